@@ -51,9 +51,11 @@ pub fn restore_administrator(meta: &MetaStore, name: &str, password: &str) -> Re
 }
 
 impl Administrator {
-    /// The user that an operator has stored before this start.
-    pub(crate) fn stored(meta: &MetaStore) -> Option<Self> {
-        meta.get(NEXT).ok().flatten().and_then(|json| serde_json::from_slice(&json).ok())
+    /// The user that an operator has stored before this start, or the reason why its record cannot be read.
+    pub(crate) fn stored(meta: &MetaStore) -> Result<Option<Self>, String> {
+        let Some(json) = meta.get(NEXT).map_err(|error| error.to_string())? else { return Ok(None) };
+        // The message of the parser may quote the record, which has the hash of a password.
+        serde_json::from_slice(&json).map_err(|error| format!("it is damaged at byte {}", error.column()))
     }
 
     /// Changes the user in the cluster, unless an administrator has changed it since the first attempt.
@@ -103,5 +105,25 @@ impl Administrator {
         if let Err(error) = node.running.site.stores.meta.put(&[(NEXT, NONE)]) {
             tracing::warn!(%error, user = self.name, "the next start tries to restore the administrator again");
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use slipring_storage::faults::FaultyFile;
+
+    use super::*;
+
+    #[test]
+    fn damaged_record_differs_from_no_record() {
+        let meta = MetaStore::with_backend(FaultyFile::new()).expect("a store");
+        let name = || Administrator::stored(&meta).map(|stored| stored.map(|user| user.name));
+        assert_eq!(name(), Ok(None));
+        meta.put(&[(NEXT, br#"{"name":"ro"#)]).expect("a store");
+        assert_eq!(name(), Err("it is damaged at byte 11".to_owned()));
+        restore_administrator(&meta, "root", "a new password").expect("a valid user");
+        assert_eq!(name(), Ok(Some("root".to_owned())));
+        meta.put(&[(NEXT, NONE)]).expect("a store");
+        assert_eq!(name(), Ok(None));
     }
 }

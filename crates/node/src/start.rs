@@ -226,8 +226,14 @@ fn start_workers(running: &Arc<Running>, sources: Arc<dyn Discovery>, protection
     if protection != Protection::Open {
         tasks.run("authority", run_authority(peering(), site.routing.group().clone()));
     }
-    if let Some(administrator) = Administrator::stored(&site.stores.meta) {
-        tasks.run("administrator", administrator.apply(Node::new(Arc::clone(running))));
+    match Administrator::stored(&site.stores.meta) {
+        Ok(Some(next)) => tasks.run("administrator", next.apply(Node::new(Arc::clone(running)))),
+        Ok(None) => {}
+        Err(error) => tracing::error!(
+            error,
+            "the administrator is not restored, because its record cannot be read: stop the node, and run \
+             `slipring recover --admin` again"
+        ),
     }
     running.repair.start(&running.requests, settings.intervals());
     tasks.run("search", run_search(Arc::clone(&running.bootstrap), sources));

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use slipring_consensus::{LayoutGroup, PROPOSAL_PATIENCE};
 use slipring_model::NodeId;
-use slipring_peering::{Entropy, NodeTrust, Peering, opens};
+use slipring_peering::{NodeTrust, Peering, opens};
 use slipring_ring::{Command, Layout, NodeState, SealedAuthority, TRUST_LEVEL, TrustChange};
 use slipring_security::{Authority, Secret};
 use slipring_storage::MetaStore;
@@ -61,8 +61,8 @@ fn next_change(peering: &Peering, layout: &Layout) -> Option<TrustChange> {
 /// A new authority, sealed for the members of this cluster. `None` if this node has no key to seal it.
 #[must_use]
 pub fn new_authority(peering: &Peering) -> Option<SealedAuthority> {
-    let seed = Secret(Entropy::System.bytes());
-    let sealed = peering.own.trust.seal()?.seal(Entropy::System.bytes(), &seed.0);
+    let seed = Secret(peering.own.entropy.bytes());
+    let sealed = peering.own.trust.seal()?.seal(peering.own.entropy.bytes(), &seed.0);
     Some(SealedAuthority { id: Authority::from_seed(&seed).id(), sealed })
 }
 

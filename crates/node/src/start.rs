@@ -92,6 +92,7 @@ pub(crate) async fn start(builder: Builder) -> Result<Node, StartError> {
         boot: draws.boot,
         addresses,
         versions: builder.versions,
+        entropy: Arc::new(entropy),
     };
     let receiver = Arc::new(Receiver::default());
     let greeting = TransportIdentity {

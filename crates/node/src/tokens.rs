@@ -7,7 +7,6 @@ use serde::Serialize;
 use slipring_accounts::{Right, check};
 use slipring_bootstrap::new_authority;
 use slipring_model::{AuthorityId, Error, ErrorKind, TokenId};
-use slipring_peering::Entropy;
 use slipring_ring::{Command, NodeState, TokenEntry, Trust, TrustChange};
 use slipring_security::{IssuedCertificate, Secret, Token};
 
@@ -46,8 +45,8 @@ impl Node {
         check(Right::Govern, None, &[], &[])?;
         let (layout, now_s) = (self.layout(), self.now_s());
         let signer = layout.trust().ok_or_else(no_authority)?.signer.id;
-        let token =
-            Token { secret: Secret(Entropy::System.bytes()), cluster: Some((layout.cluster(), signer)) };
+        let secret = Secret(self.running.site.peering.own.entropy.bytes());
+        let token = Token { secret, cluster: Some((layout.cluster(), signer)) };
         let expires_s = Some(now_s.saturating_add(life.as_secs()));
         let entry = TokenEntry { hash: token.secret.hash(), uses_left: Some(uses), expires_s, is_spare };
         self.propose(Command::Trust(TrustChange::AddToken { id: token.id(), entry, now_s })).await?;

@@ -7,6 +7,7 @@ use slipring_ring::{Addresses, start_statement};
 use slipring_transport::NodeKey;
 use slipring_wire::Hello;
 
+use crate::clock::Entropy;
 use crate::trust::NodeTrust;
 
 /// The identity of this node in one start.
@@ -29,6 +30,8 @@ pub struct ThisNode {
     pub addresses: Addresses,
     /// The protocol versions that it supports.
     pub versions: Versions,
+    /// The source of the secrets that it creates.
+    pub entropy: Arc<Entropy>,
 }
 
 impl ThisNode {

@@ -5,6 +5,7 @@ mod disks;
 mod majority;
 mod movers;
 mod processes;
+mod rotations;
 mod ways;
 
 use std::sync::Arc;
@@ -15,7 +16,7 @@ use slipring_ring::NodeState;
 use crate::history::BucketKind;
 use crate::operator;
 use crate::plan::Fault;
-use crate::world::{Aim, Event, World};
+use crate::world::{Aim, Event, Rotation, World};
 
 pub(crate) use clocks::watch as watch_clocks;
 
@@ -34,6 +35,7 @@ pub(crate) fn carry_out(world: &mut World, now_ms: u64) {
             Event::Resume { .. } => {}
             Event::FillUp { host } => disks::fill_up(world, host),
             Event::Flip(flapping) => ways::flip(world, flapping),
+            Event::Rotate(rotation) => rotations::advance(world, rotation),
             Event::Aim(aim) => movers::aim(world, aim),
             Event::KillMover { host, aim } => movers::kill(world, host, aim),
         }
@@ -92,6 +94,9 @@ fn begin(world: &mut World, fault: Fault) {
         Fault::Leave { host } => operator::set_state(world, host, NodeState::Leaving),
         Fault::Drain { host, .. } => operator::set_state(world, host, NodeState::Drained),
         Fault::Weigh { host, weight } => operator::set_weight(world, host, weight),
+        Fault::Rotate { crash } => {
+            rotations::advance(world, Rotation { former: None, order_at_ms: 0, crash })
+        }
         Fault::Revert => operator::revert(world),
         Fault::Split => operator::split(world),
         Fault::Respread { bucket, replicas } => operator::set_copies(world, bucket, replicas),

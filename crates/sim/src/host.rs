@@ -16,6 +16,7 @@ use slipring_discovery::StaticSeeds;
 use slipring_model::NodeId;
 use slipring_node::{DiskWaits, Entropy, MembershipSettings, Node, RecoverError, Remains, Settings};
 use slipring_ring::{Addresses, Layout};
+use slipring_security::Token;
 use slipring_storage::{Engine, MemoryEngine, MetaStore};
 use slipring_transport::{Identity, Inbox, Transport};
 use slipring_wire::Frame;
@@ -42,6 +43,8 @@ pub(crate) struct Host {
     pub(crate) follows: Option<NodeId>,
     /// Whether a new node of this host joins as a spare.
     pub(crate) is_spare: bool,
+    /// The token of its node. Without one, the cluster has no certificates.
+    pub(crate) token: Option<Token>,
     pub(crate) process: Option<Process>,
     pub(crate) is_paused: bool,
     /// Time that has passed while it was paused.
@@ -71,6 +74,7 @@ impl Host {
             lives: 0,
             follows: None,
             is_spare: false,
+            token: None,
             process: None,
             is_paused: false,
             missed: Duration::ZERO,
@@ -136,6 +140,7 @@ impl Host {
             ..settings()
         };
         let (sync_delay_ms, guest) = (Arc::clone(&self.sync_delay_ms), self.guest.clone());
+        let token = self.token.clone();
         async move {
             let meta = MetaStore::with_backend(file).map_err(|error| error.to_string())?;
             let port = |port: u16| format!("host-{index}:{port}");
@@ -146,7 +151,7 @@ impl Host {
             let datagrams = Arc::new(network.open_socket(index));
             let seeds = StaticSeeds::new(seeds).map_err(|error| error.to_string())?;
             let transport = move |identity: Identity, inbox: Arc<dyn Inbox>| {
-                let transport: Arc<dyn Transport> = Arc::new(network.attach(index, identity.hello, inbox));
+                let transport: Arc<dyn Transport> = Arc::new(network.attach(index, identity, inbox));
                 Ok(transport)
             };
             let node = Node::builder(settings, meta, disk, addresses, Box::new(transport));
@@ -158,6 +163,7 @@ impl Host {
                 .disk_waits(DiskWaits::Inline { delay_ms: sync_delay_ms })
                 .memory(memory)
                 .datagrams(datagrams);
+            let node = if token.is_some() { node.protect(token) } else { node };
             let node = match guest {
                 Some(guest) => guest.install(node),
                 None => node,
@@ -260,7 +266,7 @@ fn deliver(inbox: &Arc<dyn Inbox>, delivery: Delivery) {
             tokio::spawn(async move {
                 let answer = inbox.asked(&asker, request).await;
                 // An asker that is gone needs no answer.
-                let _ = reply.send((answerer, answer));
+                let _ = reply.send(Ok((answerer, answer)));
             });
         }
     }

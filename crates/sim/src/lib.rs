@@ -37,7 +37,7 @@ pub use fastrand::Rng;
 pub use history::{Action, BucketKind, History, Operation, Outcome};
 pub use hunt::{HUNTS, Hunt};
 pub use kit::{Answer, Exchange, Scenario, Simulation};
-pub use plan::{Fault, Part, Plan};
+pub use plan::{Crash, Fault, Part, Plan, RotationStep, Victims};
 pub use report::Report;
 pub use run::{Options, find_failure, run, run_all};
 pub use shrink::shrink;

@@ -7,6 +7,7 @@
 //! Invariant: frames of one connection arrive in order or not at all, and never in a later connection. The only exception is a
 //! fault that repeats frames: the second ones arrive late.
 
+mod certificates;
 mod datagrams;
 mod echo;
 mod pair;
@@ -22,7 +23,8 @@ use bytes::Bytes;
 use fastrand::Rng;
 use parking_lot::Mutex;
 use slipring_model::{ClusterId, NodeId};
-use slipring_transport::Inbox;
+use slipring_security::{Credentials, Distrust};
+use slipring_transport::{Identity, Inbox};
 use slipring_wire::{Frame, Greeting, Hello, Message, Reply, Request};
 use tokio::sync::oneshot;
 
@@ -46,13 +48,19 @@ const RESEND_MS: u64 = 200;
 /// The longest such wait: a packet that is lost more often arrives after it.
 const RESEND_MS_MAX: u64 = 1_600;
 
+/// The rest after two hosts have refused each other, in milliseconds.
+const REFUSED_MS: u64 = 200;
+
+/// The answer to a question, or the reason why the two hosts refuse each other.
+type Answer = Result<(Hello, Reply), Distrust>;
+
 /// An event or a message that reaches a host.
 pub(crate) enum Delivery {
     Dialled(Hello),
     Connected(Hello),
     Disconnected(NodeId),
     Frame { from: NodeId, bytes: Bytes },
-    Question { asker: Box<Hello>, answerer: Hello, request: Request, reply: oneshot::Sender<(Hello, Reply)> },
+    Question { asker: Box<Hello>, answerer: Hello, request: Request, reply: oneshot::Sender<Answer> },
 }
 
 /// The network of a run.
@@ -88,6 +96,9 @@ struct Port {
 /// A process that accepts connections.
 struct Life {
     hello: Hello,
+    credentials: Arc<Credentials>,
+    /// Whether it shows its key without the authority.
+    is_uncertified: bool,
     inbox: Arc<dyn Inbox>,
     peers: BTreeMap<NodeId, String>,
 }
@@ -98,7 +109,7 @@ struct Question {
     due: u64,
     asker: Hello,
     request: Request,
-    reply: oneshot::Sender<(Hello, Reply)>,
+    reply: oneshot::Sender<Answer>,
 }
 
 impl Network {
@@ -133,8 +144,15 @@ impl Network {
     }
 
     /// Connects a process to the network.
-    pub(crate) fn attach(self: &Arc<Self>, host: usize, hello: Hello, inbox: Arc<dyn Inbox>) -> SimTransport {
-        self.state.lock().port(host).life = Some(Life { hello, inbox, peers: BTreeMap::new() });
+    pub(crate) fn attach(
+        self: &Arc<Self>,
+        host: usize,
+        identity: Identity,
+        inbox: Arc<dyn Inbox>,
+    ) -> SimTransport {
+        let Identity { hello, credentials } = identity;
+        self.state.lock().port(host).life =
+            Some(Life { hello, credentials, is_uncertified: false, inbox, peers: BTreeMap::new() });
         SimTransport::new(Arc::clone(self), host)
     }
 
@@ -338,6 +356,11 @@ impl State {
             }
             return;
         }
+        if !self.trust_each_other(low, high) {
+            journal.count("certificates refused", 1);
+            journal.note(format_args!("host {low} and host {high} refuse each other"));
+            return self.pair(low, high).0.redial_at(now + REFUSED_MS);
+        }
         journal.count("connects", 1);
         journal.note(format_args!("host {low} and host {high} are connected"));
         self.pair(low, high).0.open(now, low_hello.node, high_hello.node);
@@ -352,6 +375,11 @@ impl State {
         self.questions = later;
         for Question { from, to, asker, request, reply, .. } in due {
             let is_open = !self.ways.is_cut(from, to) && !self.ways.is_cut(to, from) && self.is_listening(to);
+            if is_open && let Err(distrust) = self.check_question(from, to) {
+                // An asker that is gone needs no answer.
+                let _ = reply.send(Err(distrust));
+                continue;
+            }
             let port = self.port(to);
             if let Some(life) = port.life.as_ref().filter(|_| is_open) {
                 let answerer = life.hello.clone();

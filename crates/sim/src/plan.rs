@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use draw::Draw;
 
-pub use fault::{Fault, Part};
+pub use fault::{Crash, Fault, Part, RotationStep, Victims};
 
 /// Copies with which a majority survives the loss of one.
 const COPIES_ENOUGH: u8 = 3;
@@ -75,6 +75,11 @@ impl Plan {
             _ => 0,
         });
         joining.max().unwrap_or(0).max(founders)
+    }
+
+    /// Whether the nodes need tokens and certificates.
+    pub(crate) fn is_protected(&self) -> bool {
+        self.has(|fault| matches!(fault, Fault::Rotate { .. }))
     }
 
     /// Whether any bucket gets fewer copies than those with which a majority survives the loss of one.

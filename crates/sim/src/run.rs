@@ -12,6 +12,7 @@ mod leaderless;
 mod membership;
 mod probe;
 mod storm;
+mod trust;
 
 use std::ops::Range;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -58,6 +59,9 @@ impl Default for Options {
 
 /// The course of a run, from the first process to the last check.
 fn course(world: &mut World, plan: &Plan, storm_ms: u64) -> Result<(), Violation> {
+    if plan.is_protected() {
+        trust::protect(world);
+    }
     build::form_cluster(world)?;
     storm::run(world, plan, storm_ms)?;
     heal::end_faults(world);
@@ -76,7 +80,7 @@ fn course(world: &mut World, plan: &Plan, storm_ms: u64) -> Result<(), Violation
     // A lost write tells more than replicas that differ, so the rules about histories come first.
     convergence?;
     membership::see_each_other(world)?;
-    membership::see_death(world)
+    if plan.is_protected() { trust::check(world) } else { membership::see_death(world) }
 }
 
 /// The last phases of a run with a guest, which has rules of its own.
@@ -102,7 +106,8 @@ pub(crate) fn run_with(seed: u64, options: &Options, guest: Option<&GuestFactory
         None => Plan::draw_all(seed, founders, options.storm_ms),
     });
     Mutant::plant(options.mutant);
-    let size = Size { founders, hosts: plan.hosts(founders) };
+    // In a protected cluster, one more host tries tokens at the end.
+    let size = Size { founders, hosts: plan.hosts(founders) + usize::from(plan.is_protected()) };
     let world = World::new(seed, size, guest.map(|guest| guest()));
     run_world(world, plan, |world, plan| course(world, plan, options.storm_ms))
 }

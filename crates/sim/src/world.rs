@@ -22,7 +22,7 @@ use crate::ledger::Ledger;
 use crate::network::Network;
 use crate::workload::{Client, Workload};
 
-pub(crate) use agenda::{Agenda, Aim, Event, Flapping};
+pub(crate) use agenda::{Agenda, Aim, Event, Flapping, Rotation};
 pub(crate) use orders::{Answer, Attempt, Orders};
 pub(crate) use outage::Outage;
 

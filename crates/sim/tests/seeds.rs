@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use slipring_sim::{Fault, HUNTS, Mutant, Options, Plan, run, run_all};
+use slipring_sim::{Crash, Fault, HUNTS, Mutant, Options, Plan, RotationStep, Victims, run, run_all};
 
 /// The seeds asked for in the environment as `from..to`, or a handful.
 fn seeds() -> Range<u64> {
@@ -205,6 +205,45 @@ fn nodes_that_trust_strangers_are_caught() {
 fn relocated_hosts_find_each_other() {
     let counts = kept(include_str!("../plans/all_relocated.json"), 3, 0..3);
     assert_eq!(counts.get("hosts relocated"), Some(&12), "{counts:?}");
+}
+
+#[test]
+fn rotation_survives_crashes_at_every_step() {
+    let steps = [RotationStep::Prepared, RotationStep::Signing, RotationStep::Finished];
+    // A single node stays down until the others have finished.
+    let deaths = [(Victims::Leader, 4_000), (Victims::Follower, 4_000), (Victims::All, 500)];
+    let crashes =
+        steps.into_iter().flat_map(|step| deaths.map(|(victims, down_ms)| Crash { step, victims, down_ms }));
+    for (seed, crash) in (seeds().start..).zip(crashes) {
+        let plan = Plan { faults: vec![(300, Fault::Rotate { crash: Some(crash) })] };
+        let report = run(seed, &Options { plan: Some(plan), storm_ms: 6_000, ..Options::default() });
+        assert_eq!(report.verdict, Ok(()), "{crash:?}: {report}");
+        for name in ["authorities replaced", "deaths during a rotation", "certificates refused"] {
+            assert!(report.counts.contains_key(name), "{crash:?}: no {name}: {report}");
+        }
+    }
+}
+
+#[test]
+fn rotations_keep_every_promise_under_other_faults() {
+    for seed in seeds().step_by(4) {
+        let mut plan = Plan::draw(seed, 3, 8_000);
+        // A rotation ends the token with which these hosts would join.
+        plan.faults.retain(|(_, fault)| !matches!(fault, Fault::Join { .. } | Fault::LoseDirectory { .. }));
+        plan.faults.extend([1_000, 3_500, 6_000].map(|at_ms| (at_ms, Fault::Rotate { crash: None })));
+        let report = run(seed, &Options { plan: Some(plan), hosts: Some(3), ..Options::default() });
+        assert_eq!(report.verdict, Ok(()), "{report}");
+    }
+}
+
+#[test]
+fn rotation_that_one_host_misses_repeats_exactly() {
+    let plan =
+        serde_json::from_str(include_str!("../plans/rotation_while_one_is_away.json")).expect("a plan");
+    let options = Options { plan: Some(plan), ..Options::default() };
+    let (first, second) = (run(0, &options), run(0, &options));
+    assert_eq!(first.verdict, Ok(()), "{first}");
+    assert_eq!(first.fingerprint, second.fingerprint);
 }
 
 /// Runs a plan on a few seeds, which must keep every promise. Returns the sum of their counts.

@@ -149,6 +149,7 @@ const EDGES: &[(&str, &[&str])] = &[
             "replication",
             "wire",
             "storage",
+            "security",
             "transport",
             "consensus",
             "discovery",

@@ -38,6 +38,8 @@ pub(super) struct Post {
     rng: Rng,
     sent: u64,
     travelling: BTreeMap<(u64, u64), (usize, usize, Vec<u8>)>,
+    /// The first datagram to each host, with its sender.
+    first: BTreeMap<usize, (usize, Vec<u8>)>,
 }
 
 /// One process's socket.
@@ -49,7 +51,12 @@ pub(crate) struct SimDatagrams {
 
 impl Post {
     pub(super) fn new(seed: u64) -> Self {
-        Self { rng: Rng::with_seed(seed ^ 0x0064_6174_6167_7261), sent: 0, travelling: BTreeMap::new() }
+        Self {
+            rng: Rng::with_seed(seed ^ 0x0064_6174_6167_7261),
+            sent: 0,
+            travelling: BTreeMap::new(),
+            first: BTreeMap::new(),
+        }
     }
 
     fn chance(&mut self, in_a_thousand: u32) -> bool {
@@ -58,6 +65,7 @@ impl Post {
 
     fn put(&mut self, due: u64, from: usize, to: usize, bytes: Vec<u8>) {
         self.sent += 1;
+        self.first.entry(to).or_insert_with(|| (from, bytes.clone()));
         self.travelling.insert((due, self.sent), (from, to, bytes));
     }
 
@@ -68,6 +76,14 @@ impl Post {
 }
 
 impl Network {
+    /// Sends a host the first datagram of the run to it again.
+    pub(crate) fn replay_first_datagram(&self, host: usize) {
+        let post = &mut self.state.lock().post;
+        if let Some((from, bytes)) = post.first.get(&host).cloned() {
+            post.put(self.journal.now_ms(), from, host, bytes);
+        }
+    }
+
     /// Opens a socket for a process.
     pub(crate) fn open_socket(self: &Arc<Self>, host: usize) -> SimDatagrams {
         let mailbox = Arc::new(Mailbox::default());

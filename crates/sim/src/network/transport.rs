@@ -10,7 +10,7 @@ use slipring_transport::{AskError, SendError, Transport};
 use slipring_wire::{Hello, Message, Reply, Request};
 use tokio::sync::oneshot;
 
-use super::{Network, Question, State, through_a_frame};
+use super::{Answer, Network, Question, State, through_a_frame};
 
 /// The transport of one process.
 pub(crate) struct SimTransport {
@@ -24,7 +24,7 @@ impl SimTransport {
     }
 
     /// Sends a question; `None` when there is no such address, or when this process has ended.
-    fn put(&self, address: &str, request: Request) -> Option<oneshot::Receiver<(Hello, Reply)>> {
+    fn put(&self, address: &str, request: Request) -> Option<oneshot::Receiver<Answer>> {
         let now = self.network.journal.now_ms();
         let mut state = self.network.state.lock();
         let to = state.places.at(address)?;
@@ -75,7 +75,9 @@ impl Transport for SimTransport {
             let reason = "no host answers there".to_owned();
             let Some(answer) = answer else { return Err(AskError::Unreachable { address, reason }) };
             match tokio::time::timeout(deadline, answer).await {
-                Ok(Ok(answer)) => Ok(answer),
+                Ok(Ok(answer)) => {
+                    answer.map_err(|why| AskError::Refused { address, reason: why.to_string() })
+                }
                 Ok(Err(_)) => Err(AskError::Unreachable { address, reason }),
                 Err(_) => Err(AskError::TimedOut { address }),
             }

@@ -244,6 +244,11 @@ pub enum Fault {
         /// How long.
         for_ms: u64,
     },
+    /// The operator replaces the authority and the key of the datagrams. That ends the founding token, so no host can join later.
+    Rotate {
+        /// The nodes that die during the replacement.
+        crash: Option<Crash>,
+    },
     /// Most voters of the layout group are lost for good. The operator gives them up and recovers a node that is left.
     LoseMajority {
         /// How long after that the lost hosts come back; never when absent.
@@ -260,4 +265,37 @@ pub enum Part {
     Taker,
     /// It hands the partition over.
     Giver,
+}
+
+/// Nodes die shortly after the first node has reached a step in the replacement of the authority.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Crash {
+    /// The step.
+    pub step: RotationStep,
+    /// The nodes that die.
+    pub victims: Victims,
+    /// Until they start again.
+    pub down_ms: u64,
+}
+
+/// A step in the replacement of the authority.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum RotationStep {
+    /// The members also trust the next authority.
+    Prepared,
+    /// The next authority signs.
+    Signing,
+    /// The members trust the former authority no more.
+    Finished,
+}
+
+/// The nodes that die in a [`Crash`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Victims {
+    /// The leader of the layout group.
+    Leader,
+    /// One of the other members.
+    Follower,
+    /// All members.
+    All,
 }

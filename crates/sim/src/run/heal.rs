@@ -47,11 +47,12 @@ fn is_settled(world: &World) -> bool {
     let layouts: Vec<Arc<Layout>> = world.layouts().map(|(_, layout)| layout).collect();
     let epochs: BTreeSet<u64> = layouts.iter().map(|layout| layout.epoch()).collect();
     let is_leaving = |layout: &Arc<Layout>| layout.nodes().values().any(|entry| !entry.role.state.stays());
+    let is_rotating = |layout: &Arc<Layout>| layout.trust().is_some_and(|trust| trust.next_step().is_some());
     epochs.len() == 1
         && have_lost_hosts_stopped(world)
         && !recovery::is_majority_lost(world)
         && layouts.len() == world.members().count()
-        && !layouts.iter().any(|layout| layout.is_moving() || is_leaving(layout))
+        && !layouts.iter().any(|layout| layout.is_moving() || is_leaving(layout) || is_rotating(layout))
 }
 
 /// Whether the lost hosts that came back have all stopped, because they are members no longer.

@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use crate::plan::{Fault, Part};
+use slipring_model::AuthorityId;
+
+use crate::plan::{Crash, Fault, Part};
 
 /// One event.
 #[derive(Clone, Copy)]
@@ -25,6 +27,18 @@ pub(crate) enum Event {
     Aim(Aim),
     /// A node dies that had a part in moving data a moment ago.
     KillMover { host: usize, aim: Aim },
+    /// The operator looks at a replacement of the authority.
+    Rotate(Rotation),
+}
+
+/// A replacement of the authority that the operator wants.
+#[derive(Clone, Copy)]
+pub(crate) struct Rotation {
+    /// The authority to replace. `None` until a node has shown it.
+    pub(crate) former: Option<AuthorityId>,
+    /// When the operator gives the order again, if the replacement has not begun.
+    pub(crate) order_at_ms: u64,
+    pub(crate) crash: Option<Crash>,
 }
 
 /// A way that is cut and healed in turn.

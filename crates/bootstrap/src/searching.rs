@@ -13,7 +13,7 @@ use slipring_membership::founding::Standing;
 use slipring_model::{Mutant, NodeId};
 use slipring_peering::Peering;
 use slipring_ring::{Layout, NodeEntry, NodeState};
-use slipring_wire::WhichMembers;
+use slipring_wire::{Members, WhichMembers};
 
 use crate::bootstrap::{Bootstrap, Protection};
 
@@ -43,7 +43,12 @@ pub async fn run(bootstrap: Arc<Bootstrap>, sources: Arc<dyn Discovery>) {
         if now < *search_at.get_or_insert(now.after(PATIENCE)) {
             continue;
         }
-        let mut addresses = told_by(peering, &reached, &missed).await;
+        let reports = reports_of(peering, &reached).await;
+        // A connection outlasts its authority. So a member with a later layout does not confirm the authority of this node.
+        let is_ahead =
+            |node: &NodeId| reports.iter().any(|(by, told)| by == node && told.epoch > layout.epoch());
+        let confirming: Vec<NodeId> = reached.iter().copied().filter(|node| !is_ahead(node)).collect();
+        let mut addresses = addresses_in(reports, &missed);
         addresses.extend(sources.candidates().await);
         if bootstrap.wanted.protection != Protection::Open {
             // Members refuse the connections of this node if it has missed a change of their authority, but not its questions.
@@ -52,7 +57,7 @@ pub async fn run(bootstrap: Arc<Bootstrap>, sources: Arc<dyn Discovery>) {
         }
         addresses.sort();
         addresses.dedup();
-        search(&bootstrap, &layout, addresses, reaches_voters(&layout, peering.own.id, &reached)).await;
+        search(&bootstrap, &layout, addresses, reaches_voters(&layout, peering.own.id, &confirming)).await;
         let has_majority = reached.len() + 1 > missed.len();
         let longest = if has_majority { REST_WITH_MAJORITY } else { RESTS.1 };
         search_at = Some(peering.now().after(rest.min(longest)));
@@ -60,18 +65,24 @@ pub async fn run(bootstrap: Arc<Bootstrap>, sources: Arc<dyn Discovery>) {
     }
 }
 
-/// The addresses of missing members, as reachable members report them.
-async fn told_by(peering: &Peering, reached: &[NodeId], missed: &[NodeId]) -> Vec<String> {
+/// Asks reachable members for the members in their layouts. Silent ones are left out.
+async fn reports_of(peering: &Peering, reached: &[NodeId]) -> Vec<(NodeId, Members)> {
     let asked = reached.iter().map(|node| peering.ask(*node, WhichMembers, ANSWER_TIMEOUT));
-    let told = futures::future::join_all(asked).await.into_iter().flatten().flat_map(|members| members.nodes);
+    let answers = reached.iter().zip(futures::future::join_all(asked).await);
+    answers.filter_map(|(node, answer)| Some((*node, answer.ok()?))).collect()
+}
+
+/// The addresses of missing members in these reports.
+fn addresses_in(reports: Vec<(NodeId, Members)>, missed: &[NodeId]) -> Vec<String> {
+    let told = reports.into_iter().flat_map(|(_, members)| members.nodes);
     let of_missed = told.filter(|(node, _)| missed.contains(node)).map(|(_, address)| address);
     of_missed.filter(|address| StaticSeeds::new([address.clone()]).is_ok()).collect()
 }
 
 /// Introduces this node at each address, and notes the members that have moved there.
 ///
-/// A majority of the voters decides on the authority of the cluster. So a node that reaches one believes no single member that
-/// reports another authority.
+/// A majority of the voters decides on the authority of the cluster. If this node reaches a majority without a later layout,
+/// it believes no single member that reports another authority.
 async fn search(bootstrap: &Bootstrap, layout: &Layout, addresses: Vec<String>, reaches_voters: bool) {
     let peering = &bootstrap.peering;
     for answer in bootstrap.introductions.survey(addresses).await.answers {

@@ -246,6 +246,12 @@ fn rotation_that_one_host_misses_repeats_exactly() {
     assert_eq!(first.fingerprint, second.fingerprint);
 }
 
+#[test]
+fn member_that_reaches_only_followers_learns_the_authority() {
+    let counts = kept(include_str!("../plans/rotation_behind_a_cut.json"), 3, 0..1);
+    assert_eq!(counts.get("authorities replaced"), Some(&1), "{counts:?}");
+}
+
 /// Runs a plan on a few seeds, which must keep every promise. Returns the sum of their counts.
 fn kept(plan: &str, hosts: usize, seeds: Range<u64>) -> BTreeMap<&'static str, u64> {
     let plan: Plan = serde_json::from_str(plan).expect("a plan");

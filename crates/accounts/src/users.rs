@@ -4,7 +4,7 @@
 
 use std::fmt;
 
-use slipring_model::BucketId;
+use slipring_model::{BucketId, Mutant};
 
 use crate::passwords::{Password, random};
 use crate::rights::{Demand, Denied};
@@ -206,7 +206,7 @@ impl User {
     /// Removes a token. Returns whether the user had it.
     pub fn revoke_token(&mut self, id: &str) -> bool {
         let before = self.tokens.len();
-        self.tokens.retain(|token| token.id != id);
+        self.tokens.retain(|token| token.id != id || Mutant::KeepUserToken.is_planted());
         self.tokens.len() < before
     }
 

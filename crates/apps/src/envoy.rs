@@ -11,8 +11,9 @@ use axum::Router;
 use futures::future::try_join_all;
 use slipring_http::Routes;
 use slipring_http::grpc::{Deadline, Services, failed, invalid};
-use slipring_model::limits;
+use slipring_model::{Mutant, limits};
 use slipring_node::Node;
+use slipring_node::accounts::{Caller, User, with_caller};
 use tonic::{Request, Response, Status};
 
 use crate::limiter::{Algorithm, Limiter, Question, Rule, decide};
@@ -79,7 +80,14 @@ impl Limits {
             fails_open: false,
             timeout: deadline.left(),
         };
-        let verdict = decide(&self.node, question).await.map_err(failed)?.verdict;
+        let deciding = decide(&self.node, question);
+        let decided =
+            if Mutant::UncheckedGrpcBatch.is_planted() && request.descriptors.first() != Some(descriptor) {
+                with_caller(Caller::of(&Arc::new(User::unrestricted())), deciding).await
+            } else {
+                deciding.await
+            };
+        let verdict = decided.map_err(failed)?.verdict;
         let code = if verdict.is_allowed || is_shadow { Code::Ok } else { Code::OverLimit };
         let reset = std::time::Duration::from_millis(verdict.reset_after_ms);
         Ok(DescriptorStatus {

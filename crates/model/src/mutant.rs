@@ -1,7 +1,7 @@
 //! Deliberate bugs: each mutant is one mistake that a store like this could make.
 //!
 //! The simulator plants them one at a time to verify that its checkers detect them. The code exists only with
-//! the feature `mutants`, which the simulator enables and the server never does. Without the feature every
+//! the feature `mutants`, which only the simulator and tests enable. Without the feature every
 //! check is the constant `false`.
 //!
 //! A mutant affects only the thread that plants it, so simulated clusters on other threads stay correct.
@@ -121,13 +121,39 @@ pub enum Mutant {
     KeepSubscription,
     /// All messages for a slow subscriber are kept.
     KeepSlow,
+    /// A peer with a valid certificate counts as a member although the layout does not list its id.
+    TrustUnlisted,
+    /// A peer needs no certificate if the layout lists its id.
+    TrustUncertified,
+    /// A revoked token still admits nodes.
+    KeepJoinToken,
+    /// A node still trusts an authority that was replaced.
+    KeepFormerAuthority,
+    /// A node keeps the key of its datagrams when the authority is replaced.
+    KeepGossipKey,
+    /// A member that has missed a replacement of the authority never asks for the new one.
+    NeverLearnAuthority,
+    /// A joining node sends the secret of its token before it checks the authority of the other node.
+    ShowSecretFirst,
+    /// A revoked token of a user still logs clients in.
+    KeepUserToken,
+    /// `MGET` needs no permission.
+    UncheckedMget,
+    /// `SCAN` lists keys that its user must not see.
+    UncheckedScan,
+    /// A list of keys over HTTP or gRPC has keys that its user must not see.
+    UncheckedHttpScan,
+    /// Of several limits in one gRPC request, only the first needs a permission.
+    UncheckedGrpcBatch,
+    /// A request of a service over HTTP or gRPC needs no permission.
+    UncheckedServiceCall,
     /// Members that have restarted receive no messages for their subscribers.
     SkipRestarted,
 }
 
 impl Mutant {
     /// All mutants.
-    pub const ALL: [Self; 57] = [
+    pub const ALL: [Self; 70] = [
         Self::AckBeforeStored,
         Self::AckBeforeSync,
         Self::CountHintAsAck,
@@ -184,7 +210,30 @@ impl Mutant {
         Self::PublishLater,
         Self::KeepSubscription,
         Self::KeepSlow,
+        Self::TrustUnlisted,
+        Self::TrustUncertified,
+        Self::KeepJoinToken,
+        Self::KeepFormerAuthority,
+        Self::KeepGossipKey,
+        Self::NeverLearnAuthority,
+        Self::ShowSecretFirst,
+        Self::KeepUserToken,
+        Self::UncheckedMget,
+        Self::UncheckedScan,
+        Self::UncheckedHttpScan,
+        Self::UncheckedGrpcBatch,
+        Self::UncheckedServiceCall,
         Self::SkipRestarted,
+    ];
+
+    /// The mutants in the permissions of clients. The simulator has no users, so a test of real ports plants them.
+    pub const OF_PERMISSIONS: [Self; 6] = [
+        Self::KeepUserToken,
+        Self::UncheckedMget,
+        Self::UncheckedScan,
+        Self::UncheckedHttpScan,
+        Self::UncheckedGrpcBatch,
+        Self::UncheckedServiceCall,
     ];
 
     /// Whether this thread has planted it.

@@ -10,7 +10,8 @@ use slipring_accounts::{Accounts, KeyUse, Right, check, sees};
 use slipring_channels::Channels;
 use slipring_consensus::{GroupStatus, PROPOSAL_PATIENCE};
 use slipring_model::{
-    BucketId, BucketPolicy, ClusterId, Cursor, Error, ErrorKind, NodeId, Position, Space, limits, record_name,
+    BucketId, BucketPolicy, ClusterId, Cursor, Error, ErrorKind, Mutant, NodeId, Position, Space, limits,
+    record_name,
 };
 use slipring_peering::{MemberStatus, Presence};
 use slipring_replica::View;
@@ -295,7 +296,7 @@ impl Node {
     ) -> Result<ScanPage, Error> {
         check(Right::List, Some(bucket), &[], &[])?;
         let mut page = self.running.ranges.scan(bucket, region, cursor, count).await?;
-        page.keys.retain(|key| sees(bucket, key));
+        page.keys.retain(|key| sees(bucket, key) || Mutant::UncheckedHttpScan.is_planted());
         Ok(page)
     }
 

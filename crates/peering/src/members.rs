@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use slipring_model::NodeId;
+use slipring_model::{Mutant, NodeId};
 use slipring_ring::{Layout, NodeEntry, NodeState};
 use slipring_wire::{Hello, Members, WhichMembers};
 
@@ -27,6 +27,7 @@ impl Peering {
             Some(NodeState::Lost) => Standing::Lost,
             None if self.newer_members.has(peer, layout.epoch()) => Standing::Newer,
             None if self.newer_members.is_named(peer) => Standing::Named,
+            None if Mutant::TrustUnlisted.is_planted() => Standing::Member,
             None => Standing::NotAMember,
         }
     }

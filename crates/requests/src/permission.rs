@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use slipring_accounts::{KeyUse, Right, check, has_caller};
-use slipring_model::{BucketId, Error};
+use slipring_model::{BucketId, Error, Mutant};
 use slipring_service::{Access, Footprint, Service};
 
 /// Checks whether the caller of the current request may make this request.
@@ -11,7 +11,7 @@ pub(crate) fn check_caller<S: Service>(
     (bucket, key): (BucketId, &Bytes),
     request: &S::Request,
 ) -> Result<(), Error> {
-    if !has_caller() {
+    if !has_caller() || Mutant::UncheckedServiceCall.is_planted() {
         return Ok(());
     }
     let (right, used) = match service.access(request) {

@@ -13,7 +13,7 @@ use parking_lot::RwLock;
 use rustls::crypto::aws_lc_rs::sign::any_eddsa_type;
 use rustls::pki_types::CertificateDer;
 use rustls::sign::CertifiedKey;
-use slipring_model::{AuthorityId, NodeId, TokenId};
+use slipring_model::{AuthorityId, Mutant, NodeId, TokenId};
 
 use crate::authority::{Authority, CERTIFICATE_LIFE, NODE_NAME, pkcs8, self_signed};
 use crate::certificate::{Distrust, check, node_of};
@@ -119,7 +119,10 @@ impl Credentials {
         self.follow(&mut state, rules);
     }
 
-    fn follow(&self, state: &mut State, rules: Rules) {
+    fn follow(&self, state: &mut State, mut rules: Rules) {
+        if let Some(trusted) = rules.trusted.as_mut().filter(|_| Mutant::KeepFormerAuthority.is_planted()) {
+            trusted.extend(state.rules.trusted.iter().flatten());
+        }
         if rules.seed != state.rules.seed {
             state.authority = rules.seed.as_ref().map(Authority::from_seed);
             self.certify(state, now());
@@ -162,6 +165,9 @@ impl Credentials {
     pub fn examine(&self, chain: &[CertificateDer<'_>]) -> Result<Examined, Distrust> {
         let node = chain.first().and_then(node_of).ok_or(Distrust::Invalid)?;
         let state = self.state.read();
+        if Mutant::TrustUncertified.is_planted() && state.rules.members.contains(&node) {
+            return Ok(Examined { node, distrust: None });
+        }
         let trusted = state.rules.trusted.as_ref();
         Ok(Examined { node, distrust: trusted.and_then(|trusted| check(chain, trusted, now()).err()) })
     }

@@ -23,8 +23,8 @@ pub struct Hunt {
     guests: Option<fn() -> GuestFactory>,
 }
 
-/// Every mutant.
-pub const HUNTS: [Hunt; 57] = [
+/// Every mutant in code that the simulator runs.
+pub const HUNTS: [Hunt; 63] = [
     hunt(Mutant::AckBeforeStored, 10, None),
     hunt(Mutant::AckBeforeSync, 10, Some(include_str!("../plans/blackout.json"))),
     hunt(Mutant::CountHintAsAck, 20, Some(include_str!("../plans/isolations.json"))),
@@ -82,6 +82,12 @@ pub const HUNTS: [Hunt; 57] = [
     hunt(Mutant::KeepSubscription, 10, None).with(channels::guests),
     hunt(Mutant::KeepSlow, 10, None).with(channels::guests),
     hunt(Mutant::SkipRestarted, 10, None).with(channels::guests),
+    hunt(Mutant::TrustUnlisted, 3, Some(include_str!("../plans/strangers.json"))),
+    hunt(Mutant::TrustUncertified, 3, Some(include_str!("../plans/rotation.json"))),
+    hunt(Mutant::KeepJoinToken, 3, Some(include_str!("../plans/rotation.json"))),
+    hunt(Mutant::KeepFormerAuthority, 3, Some(include_str!("../plans/rotation.json"))),
+    hunt(Mutant::KeepGossipKey, 3, Some(include_str!("../plans/rotation.json"))),
+    hunt(Mutant::NeverLearnAuthority, 3, Some(include_str!("../plans/rotation_while_one_is_away.json"))),
     hunt(Mutant::NeverSearch, 3, Some(include_str!("../plans/all_relocated.json"))),
 ];
 
@@ -115,7 +121,10 @@ mod tests {
     #[test]
     fn every_mutant_is_listed_with_a_valid_plan() {
         let is_hunted = |mutant: &Mutant| HUNTS.iter().any(|hunt| hunt.mutant == *mutant);
-        assert!(Mutant::ALL.iter().all(is_hunted));
+        // The simulator has no TLS and no users. Tests of the transport and of the library plant these.
+        let is_elsewhere =
+            |mutant: &Mutant| *mutant == Mutant::ShowSecretFirst || Mutant::OF_PERMISSIONS.contains(mutant);
+        assert!(Mutant::ALL.iter().all(|mutant| is_hunted(mutant) != is_elsewhere(mutant)));
         for json in HUNTS.iter().filter_map(|hunt| hunt.plan) {
             serde_json::from_str::<crate::Plan>(json).expect("a plan");
         }

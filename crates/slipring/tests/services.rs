@@ -1,5 +1,8 @@
 //! A service of one's own in a real node: its requests arrive as Rust values, as JSON over HTTP, and as Redis commands.
 
+#[path = "services/permissions.rs"]
+mod permissions;
+
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -8,12 +8,13 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
-use slipring_model::{ClusterId, NodeId, StorageId, limits};
+use slipring_model::{ClusterId, Mutant, NodeId, StorageId, limits};
 use slipring_security::{Credentials, Rules, Secret, Token};
 use slipring_transport::{Identity, Inbox, NodeKey, Settings, TcpTransport, Transport};
 use slipring_wire::{Hello, Message, PROTOCOL_VERSIONS, Reply, Request};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
+use tokio_rustls::TlsAcceptor;
 
 const CLUSTER: ClusterId = ClusterId([1; 16]);
 
@@ -303,6 +304,38 @@ async fn joining_nodes_show_their_token_to_the_right_cluster_alone() {
     let foreign = asked(&joiner, &other).await.unwrap_err();
     assert!(foreign.contains("different authorities"), "{foreign}");
     assert!(other.seen.questions.lock().is_empty());
+}
+
+/// Whether a server with the authority of this founding token reads the secret of a node that joins the cluster of token 7.
+async fn reads_the_secret(token: Option<Token>) -> bool {
+    let (_, authority) = founding(7).and_then(|token| token.founding_authority()).expect("a founding token");
+    let joining = Token { secret: Secret([9; 32]), cluster: Some((CLUSTER, authority.id())) };
+    let joiner = with_token(key(3).node(), 3, Some(joining.clone())).await;
+    let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+    let address = listener.local_addr().expect("it is bound").to_string();
+    let acceptor = TlsAcceptor::from(Arc::new(Credentials::new(Secret([4; 32]), token)).tls().server);
+    let reading = async {
+        let (stream, _) = listener.accept().await.expect("the node dials");
+        let mut stream = acceptor.accept(stream).await.expect("TLS accepts each certificate");
+        let mut read = Vec::new();
+        while let Ok(1..) = stream.read_buf(&mut read).await {
+            if read.windows(32).any(|bytes| bytes == joining.secret.0) {
+                return true;
+            }
+        }
+        false
+    };
+    tokio::join!(reading, joiner.transport.ask(address, Request::Status, Duration::from_secs(20))).0
+}
+
+#[tokio::test]
+async fn servers_of_other_authorities_never_read_the_secret() {
+    assert!(reads_the_secret(founding(7)).await, "the right cluster needs it");
+    assert!(!reads_the_secret(founding(8)).await && !reads_the_secret(None).await);
+    Mutant::plant(Some(Mutant::ShowSecretFirst));
+    let is_caught = reads_the_secret(founding(8)).await;
+    Mutant::plant(None);
+    assert!(is_caught, "the mutant survives");
 }
 
 #[tokio::test]

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use slipring_model::{Cursor, Pattern, Position, limits};
+use slipring_model::{Cursor, Mutant, Pattern, Position, limits};
 use slipring_resp::{Command, decimal};
 
 use super::row::{Row, row};
@@ -141,7 +141,7 @@ async fn select(
     mut pattern: Option<&mut Pattern>,
     found: &mut Vec<Bytes>,
 ) {
-    let caller = session.choices.login.limited();
+    let caller = session.choices.login.limited().filter(|_| !Mutant::UncheckedScan.is_planted());
     for key in keys {
         let is_visible = caller.as_ref().is_none_or(|caller| caller.sees(session.bucket, &key));
         if is_visible && pattern.as_mut().is_none_or(|pattern| pattern.matches(&key)) {

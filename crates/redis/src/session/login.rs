@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use slipring_model::BucketId;
+use slipring_model::{BucketId, Mutant};
 use slipring_node::accounts::{
     Accounts, Caller, Command as Named, DEFAULT_USER, Demand, Denied, LoginError, is_token,
 };
@@ -94,6 +94,9 @@ pub(crate) fn denial(session: &mut Session, spec: &Spec, command: &Command) -> O
         return None;
     }
     let Some(caller) = session.choices.login.caller.clone() else { return Some(NO_LOGIN.to_owned()) };
+    if Mutant::UncheckedMget.is_planted() && spec.name == "mget" {
+        return None;
+    }
     let denied = check(session, &caller, spec, command).err()?;
     let (reason, object, error) = match denied {
         Denied::Command | Denied::Bucket => {

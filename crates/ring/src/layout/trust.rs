@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
-use slipring_model::{AuthorityId, TokenId, limits};
+use slipring_model::{AuthorityId, Mutant, TokenId, limits};
 
 use super::Refused;
 
@@ -124,6 +124,7 @@ impl Trust {
             }
             TrustChange::Finish(id) => drop(self.former.take_if(|former| former.id == *id)),
             TrustChange::AddToken { id, entry, now_s } => self.add_token(*id, entry, *now_s)?,
+            TrustChange::RevokeToken(_) if Mutant::KeepJoinToken.is_planted() => {}
             TrustChange::RevokeToken(id) => drop(self.tokens.remove(id)),
         }
         Ok(*self != before)

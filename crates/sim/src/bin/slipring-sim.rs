@@ -231,7 +231,7 @@ fn read_plan(path: &Path) -> Result<Plan, String> {
 }
 
 fn mutant(name: &str) -> Result<Mutant, String> {
-    let all = || Mutant::ALL.into_iter();
+    let all = || HUNTS.iter().map(|hunt| hunt.mutant);
     let named = all().find(|mutant| format!("{mutant:?}").eq_ignore_ascii_case(name));
     named.ok_or_else(|| {
         let names: Vec<String> = all().map(|mutant| format!("{mutant:?}")).collect();

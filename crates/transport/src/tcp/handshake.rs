@@ -8,7 +8,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use slipring_model::NodeId;
+use slipring_model::{Mutant, NodeId};
 use slipring_security::{Distrust, Examined, Secret};
 use slipring_wire::{Greeting, Hello};
 use tokio::io::{AsyncRead, AsyncWrite, BufReader, split};
@@ -88,6 +88,12 @@ impl Secured {
         expected: Option<NodeId>,
     ) -> Result<Proven, Failed> {
         let (is_question, node) = (expected.is_none(), self.peer.node);
+        if Mutant::ShowSecretFirst.is_planted() && self.peer.distrust.is_some() {
+            let secret = shared.credentials.token().map(|token| token.secret.0);
+            self.outgoing
+                .send(Greeting { hello: shared.hello(is_question), secret, to: expected }.encode())
+                .await?;
+        }
         if is_question {
             shared.credentials.check_guest(&self.peer, None).map_err(|distrust| refused(node, &distrust))?;
         }

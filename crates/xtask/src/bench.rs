@@ -21,6 +21,7 @@ mod report;
 mod sample;
 mod scale;
 pub(crate) mod scaling;
+mod security;
 mod space;
 mod speed;
 

@@ -4,10 +4,10 @@ use super::comparison::Comparison;
 use super::peer::{Etcd, Memcached, Redis, Setup, Surface};
 use super::scale::Scale;
 use super::speed::{Extra, Speed};
-use super::{applications, space};
+use super::{applications, security, space};
 
 /// The names of all parts.
-pub(super) const NAMES: [&str; 9] = [
+pub(super) const NAMES: [&str; 10] = [
     "copies-on-disk",
     "copies-in-memory",
     "disk",
@@ -17,6 +17,7 @@ pub(super) const NAMES: [&str; 9] = [
     "space",
     "applications",
     "cache",
+    "security",
 ];
 /// The pipelines of most parts.
 const PIPELINES: &[usize] = &[1, 16, 100];
@@ -28,6 +29,7 @@ pub(super) fn all(scale: &Scale) -> Vec<Comparison> {
     let mut parts = vec![copies_on_disk(scale), copies_in_memory(scale), disk(scale), memory(scale)];
     parts.extend([shards(scale), consensus(scale), space::compare(scale)]);
     parts.extend(applications::compare(scale));
+    parts.push(security::compare(scale));
     parts
 }
 

@@ -2,6 +2,7 @@
 
 mod etcd;
 mod memcached;
+mod protected;
 mod redis;
 mod slipring;
 
@@ -14,6 +15,7 @@ use tempfile::TempDir;
 
 pub(super) use etcd::Etcd;
 pub(super) use memcached::Memcached;
+pub(super) use protected::{RedisWithTls, SealedSlipring, SlipringWithTls};
 pub(super) use redis::Redis;
 pub(super) use slipring::{Slipring, Surface};
 
@@ -54,6 +56,11 @@ pub(super) trait Peer: Sync {
 
     /// Starts the system on the data in a folder, which is empty the first time. Returns when it serves.
     fn start(&self, folder: &Path, processes: &mut Processes) -> Result<Endpoint>;
+
+    /// The options with which redis-benchmark connects and logs in.
+    fn login(&self) -> &'static [&'static str] {
+        &[]
+    }
 }
 
 /// A running system with data of its own. Both end when this is dropped.
@@ -76,6 +83,10 @@ impl<'p> Server<'p> {
 
     pub(super) fn name(&self) -> &'static str {
         self.peer.name()
+    }
+
+    pub(super) fn login(&self) -> &'static [&'static str] {
+        self.peer.login()
     }
 
     pub(super) fn clients(&self, keys: u32) -> Result<Clients> {

@@ -30,7 +30,7 @@ impl Redis {
         Self { name: "Valkey", setup, source: &tools::VALKEY, program: String::new() }
     }
 
-    fn spawn(&self, folder: &Path, port: u16, options: &[String]) -> Result<std::process::Child> {
+    pub(super) fn spawn(&self, folder: &Path, port: u16, options: &[String]) -> Result<std::process::Child> {
         let folder = folder.join(port.to_string());
         std::fs::create_dir_all(&folder)?;
         let mut command = Command::new(&self.program);

@@ -70,7 +70,7 @@ pub struct Health {
 impl Health {
     /// Removes the record of a peer, because the peer answered in time.
     fn mended(&self, peer: NodeId) {
-        if self.is_noting.load(Ordering::Acquire) {
+        if self.has_records() {
             let mut records = self.records.lock();
             records.remove(&peer);
             self.is_noting.store(!records.is_empty(), Ordering::Release);
@@ -107,10 +107,15 @@ impl Health {
         false
     }
 
+    /// Whether any peer has a record.
+    pub(crate) fn has_records(&self) -> bool {
+        self.is_noting.load(Ordering::Acquire)
+    }
+
     /// Whether other nodes currently coordinate in a peer's place.
     #[must_use]
     pub fn is_avoided(&self, peer: NodeId, now: Moment) -> bool {
-        self.is_noting.load(Ordering::Acquire)
+        self.has_records()
             && self
                 .records
                 .lock()

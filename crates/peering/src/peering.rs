@@ -200,7 +200,8 @@ impl Peering {
     /// gossip doubts it.
     #[must_use]
     pub fn is_doubtful(&self, peer: NodeId) -> bool {
-        peer != self.own.id && (self.health.is_avoided(peer, self.now()) || self.gossip.doubts(peer))
+        let is_avoided = || self.health.has_records() && self.health.is_avoided(peer, self.now());
+        peer != self.own.id && (is_avoided() || self.gossip.doubts(peer))
     }
 
     /// Records the outcome of a request that was forwarded to a peer. `timeout` is the timeout of all requests.

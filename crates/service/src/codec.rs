@@ -6,13 +6,17 @@ use serde::de::DeserializeOwned;
 use slipring_model::{Error, ErrorKind};
 
 const VERSION: u8 = 1;
+/// Most messages fit into a buffer of this size, so it need not grow.
+const USUAL_BYTES: usize = 128;
 
 /// Encodes a request or a response of a service.
 ///
 /// # Errors
 /// `Invalid`: its type has no binary form.
 pub(crate) fn encode<T: Serialize>(service: &str, value: &T) -> Result<Bytes, Error> {
-    postcard::to_extend(value, vec![VERSION]).map(Bytes::from).map_err(|error| {
+    let mut bytes = Vec::with_capacity(USUAL_BYTES);
+    bytes.push(VERSION);
+    postcard::to_extend(value, bytes).map(Bytes::from).map_err(|error| {
         let message = format!(
             "a message of the service \"{service}\" has no binary form for other nodes ({error}); change its types: they \
              cannot have `flatten`, `untagged` or `skip_serializing_if`"

@@ -80,8 +80,12 @@ impl Link {
         }
         queue.bytes += message.weight();
         queue.messages.push_back(message);
+        // With earlier messages in the queue, the writer is awake or waits for credit.
+        let is_first = queue.messages.len() == 1;
         drop(queue);
-        self.work.notify_one();
+        if is_first {
+            self.work.notify_one();
+        }
         Ok(())
     }
 
@@ -121,7 +125,7 @@ impl Link {
     /// Takes as many messages as fit into one frame; `None` if there is nothing to send.
     pub(crate) fn take(&self) -> Option<Outgoing> {
         let mut queue = self.queue.lock();
-        let mut messages = Vec::new();
+        let mut messages = Vec::with_capacity(queue.messages.len().min(limits::FRAME_MESSAGES_MAX));
         let mut bytes = 0;
         while queue.outstanding < CREDIT_WINDOW && messages.len() < limits::FRAME_MESSAGES_MAX {
             let Some(weight) = queue.messages.front().map(Message::weight) else { break };

@@ -171,8 +171,9 @@ impl Evictor {
     /// Notes that the records of a position have changed their size.
     fn resize(&self, position: Position, before: u64, after: u64) {
         let group = group(position);
-        let others = self.sizes.peek(&group).unwrap_or(0).saturating_sub(before);
-        match others + after {
+        let known = self.sizes.peek(&group).unwrap_or(0);
+        match known.saturating_sub(before) + after {
+            bytes if bytes == known => {}
             // Unlike `remove`, this keeps the memory of keys that were evicted, which makes them more valuable if they return.
             0 => drop(self.sizes.remove_if(&group, |_| true)),
             bytes => {

@@ -97,13 +97,9 @@ impl Live {
 }
 
 fn change(count: Option<&AtomicU32>, was: bool, is: bool) {
-    let Some(count) = count else { return };
+    let Some(count) = count.filter(|_| was != is) else { return };
     let now = count.load(Ordering::Relaxed);
-    match (was, is) {
-        (false, true) => count.store(now.saturating_add(1), Ordering::Relaxed),
-        (true, false) => count.store(now.saturating_sub(1), Ordering::Relaxed),
-        _ => {}
-    }
+    count.store(if is { now.saturating_add(1) } else { now.saturating_sub(1) }, Ordering::Relaxed);
 }
 
 fn sum(counts: &[AtomicU32], partition: PartitionId, bits: u8) -> u64 {

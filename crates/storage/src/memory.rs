@@ -1,13 +1,11 @@
 //! The memory engine: ordered tables in shards, one heap block per record.
 //!
-//! A shard holds the positions with the same top twelve bits. Its table is small, so a lookup visits few nodes of
-//! it. Two keys can share a position, though only on purpose. The second one goes to a separate table, so that
-//! the first needs no space for this case. A batch locks all its shards before it changes any. So a read, or a
-//! scan within one shard, never sees half of a batch. A scan over several shards may see one of them before a
-//! batch and the next one after it.
+//! A shard holds the positions with the same top twelve bits. A batch locks all its shards before it changes any. So a read,
+//! or a scan within one shard, never sees half of a batch. A scan over several shards may see one of them before a batch and
+//! the next one after it.
 
-use std::collections::btree_map::Entry;
-use std::collections::{BTreeMap, BTreeSet};
+mod shard;
+
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -15,9 +13,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 use slipring_model::{BucketId, Position, Room, Space};
-use thin_vec::ThinVec;
 
 use crate::{Engine, Error, RecordKey, Write};
+use shard::Shard;
 
 const SHARD_BITS: u8 = 12;
 /// The memory of a record besides key and bytes: its table entry, its length, and the allocator's overhead.
@@ -41,66 +39,10 @@ pub struct MemoryEngine {
     limit: AtomicU64,
 }
 
-/// The bytes that a record counts for, without its key.
-fn cost(key: &[u8], record: &[u8]) -> u64 {
-    let bytes = (key.len() + record.len()) as u64;
+/// The bytes that a record counts for, if it has this length together with its key.
+fn cost(length: usize) -> u64 {
+    let bytes = length as u64;
     RECORD_BYTES + bytes + bytes / ROUNDING_SHARE
-}
-
-#[derive(Default)]
-struct Shard {
-    /// The first record of each position.
-    first: BTreeMap<u64, Block>,
-    /// Further records of positions with several.
-    others: BTreeMap<(u64, Box<[u8]>), Box<[u8]>>,
-}
-
-/// Key and record in one heap block: key length (two bytes), number of unused bytes at the end (one), key,
-/// record. The block consists of pieces, because the vector adds its elements one by one.
-struct Block(ThinVec<Piece>);
-
-type Piece = [u8; 16];
-const HEAD_BYTES: usize = 3;
-
-impl Block {
-    fn new(key: &[u8], record: &[u8]) -> Self {
-        let [low, high] = u16::try_from(key.len()).expect("keys are shorter than 64 KiB").to_le_bytes();
-        let bytes = HEAD_BYTES + key.len() + record.len();
-        let pieces = bytes.div_ceil(size_of::<Piece>());
-        let spare = (pieces * size_of::<Piece>() - bytes) as u8;
-        let mut block = ThinVec::with_capacity(pieces);
-        block.resize(pieces, Piece::default());
-        let mut rest = block.as_flattened_mut();
-        for part in [&[low, high, spare], key, record] {
-            let (place, behind) = rest.split_at_mut_checked(part.len()).expect("there is room for all parts");
-            place.copy_from_slice(part);
-            rest = behind;
-        }
-        Self(block)
-    }
-
-    fn parts(&self) -> (&[u8], &[u8]) {
-        let ([low, high, spare], rest) =
-            self.0.as_flattened().split_first_chunk::<HEAD_BYTES>().expect("a block begins with its head");
-        let parts = rest.get(..rest.len() - usize::from(*spare)).expect("less is spare than a piece has");
-        let key_bytes = usize::from(u16::from_le_bytes([*low, *high]));
-        parts.split_at_checked(key_bytes).expect("a block holds its whole key")
-    }
-
-    fn key(&self) -> &[u8] {
-        self.parts().0
-    }
-
-    /// Replaces the record in place if it has the same length.
-    fn replace(&mut self, record: &[u8]) {
-        let (key, old) = self.parts();
-        if old.len() != record.len() {
-            *self = Self::new(key, record);
-            return;
-        }
-        let place = HEAD_BYTES + key.len()..HEAD_BYTES + key.len() + record.len();
-        self.0.as_flattened_mut().get_mut(place).expect("the record lies here").copy_from_slice(record);
-    }
 }
 
 impl MemoryEngine {
@@ -126,8 +68,9 @@ impl MemoryEngine {
     }
 
     fn count(&self, (more, less): (u64, u64)) {
-        self.used.fetch_add(more, Ordering::Relaxed);
-        self.used.fetch_sub(less, Ordering::Relaxed);
+        if more != less {
+            self.used.fetch_add(more.wrapping_sub(less), Ordering::Relaxed);
+        }
     }
 
     fn with_shard<R>(
@@ -142,19 +85,24 @@ impl MemoryEngine {
 
     /// Locks all shards in a fixed order, so that batches cannot deadlock.
     fn apply_together(&self, writes: &[Write<'_>]) {
-        writes.iter().filter(|write| write.record.is_some()).for_each(|write| self.ensure(write.at.bucket));
         let place = |write: &Write<'_>| (write.at.bucket, shard_index(write.at.position));
-        let places: BTreeSet<_> = writes.iter().map(place).collect();
-        let buckets = self.buckets.load();
-        let shards = places
-            .into_iter()
-            .filter_map(|(bucket, index)| Some(((bucket, index), shard_of(&buckets, bucket, index)?.lock())));
-        let mut locked: BTreeMap<_, _> = shards.collect();
-        for write in writes {
-            // A bucket without shards has no record to remove.
-            if let Some(shard) = locked.get_mut(&place(write)) {
-                self.count(shard.change(write));
-            }
+        // The sort is stable, so writes to one record keep their order.
+        let mut writes: Vec<_> = writes.iter().collect();
+        writes.sort_by_key(|write| place(write));
+        for of_bucket in writes.chunk_by(|one, other| one.at.bucket == other.at.bucket) {
+            of_bucket
+                .iter()
+                .find(|write| write.record.is_some())
+                .inspect(|write| self.ensure(write.at.bucket));
+        }
+        let (buckets, mut locked) = (self.buckets.load(), Vec::with_capacity(writes.len()));
+        // A bucket without shards has no record to remove.
+        locked.extend(writes.chunk_by(|one, other| place(one) == place(other)).filter_map(|writes| {
+            let (bucket, index) = place(writes.first()?);
+            Some((shard_of(&buckets, bucket, index)?.lock(), writes))
+        }));
+        for (shard, writes) in &mut locked {
+            writes.iter().for_each(|write| self.count(change(shard, write)));
         }
     }
 
@@ -192,90 +140,19 @@ fn shard_of(
     Some(shards.get(index).expect("every shard exists"))
 }
 
-impl Shard {
-    /// Applies a write. Returns the bytes that it adds and those that it frees.
-    fn change(&mut self, write: &Write<'_>) -> (u64, u64) {
-        let Write { at, record } = *write;
-        match record {
-            Some(record) => (cost(at.key, record), self.set(at, record)),
-            None => {
-                let less = self.get(at).map_or(0, |record| cost(at.key, record));
-                self.remove(at);
-                (0, less)
-            }
-        }
-    }
-
-    fn get(&self, at: RecordKey<'_>) -> Option<&[u8]> {
-        let (key, record) = self.first.get(&at.position.0)?.parts();
-        if key == at.key {
-            return Some(record);
-        }
-        self.others.get(&(at.position.0, at.key.into())).map(AsRef::as_ref)
-    }
-
-    /// Stores a record. Returns the bytes that it frees.
-    fn set(&mut self, at: RecordKey<'_>, record: &[u8]) -> u64 {
-        match self.first.entry(at.position.0) {
-            Entry::Vacant(free) => {
-                free.insert(Block::new(at.key, record));
-                0
-            }
-            Entry::Occupied(mut first) if first.get().key() == at.key => {
-                let less = cost(at.key, first.get().parts().1);
-                first.get_mut().replace(record);
-                less
-            }
-            Entry::Occupied(_) => {
-                let before = self.others.insert((at.position.0, at.key.into()), record.into());
-                before.map_or(0, |before| cost(at.key, &before))
-            }
-        }
-    }
-
-    fn remove(&mut self, at: RecordKey<'_>) {
-        let position = at.position.0;
-        if self.first.get(&position).is_some_and(|block| block.key() == at.key) {
-            self.first.remove(&position);
-            let next = self.others.range((position, Box::default())..).next().map(|(key, _)| key.clone());
-            if let Some(key) = next.filter(|(other, _)| *other == position)
-                && let Some(record) = self.others.remove(&key)
-            {
-                self.first.insert(position, Block::new(&key.1, &record));
-            }
-        } else {
-            self.others.remove(&(position, at.key.into()));
-        }
-    }
-
-    /// Visits the records of one position in key order.
-    fn visit(
-        &self,
-        position: u64,
-        block: &Block,
-        after: Option<(Position, &[u8])>,
-        with: &mut dyn FnMut(Position, &[u8], Option<&[u8]>) -> bool,
-    ) -> bool {
-        let is_after = |key: &[u8]| after.is_none_or(|after| (Position(position), key) > after);
-        let (key, record) = block.parts();
-        if self.others.is_empty() {
-            return !is_after(key) || with(Position(position), key, Some(record));
-        }
-        let others =
-            self.others.range((position, Box::default())..).take_while(|((at, _), _)| *at == position);
-        let others = others.map(|((_, key), record)| (key.as_ref(), record.as_ref()));
-        let mut records: Vec<_> = std::iter::once((key, record)).chain(others).collect();
-        records.sort_unstable();
-        records
-            .into_iter()
-            .filter(|(key, _)| is_after(key))
-            .all(|(key, record)| with(Position(position), key, Some(record)))
-    }
+/// Applies a write. Returns the bytes that it adds and those that it frees.
+fn change(shard: &mut Shard, Write { at, record }: &Write<'_>) -> (u64, u64) {
+    let before = match record {
+        Some(record) => shard.set((at.position, at.key), record),
+        None => shard.remove((at.position, at.key)),
+    };
+    let cost = |bytes: Option<usize>| bytes.map_or(0, |bytes| cost(at.key.len() + bytes));
+    (cost(record.map(<[u8]>::len)), cost(before))
 }
 
 impl Engine for MemoryEngine {
     fn read(&self, at: RecordKey<'_>, with: &mut dyn FnMut(Option<&[u8]>)) -> Result<(), Error> {
-        if self.with_shard(at.bucket, at.position, |shard| with(shard.get(at))).is_none() {
+        if self.with_shard(at.bucket, at.position, |shard| with(shard.get((at.position, at.key)))).is_none() {
             with(None);
         }
         Ok(())
@@ -283,7 +160,7 @@ impl Engine for MemoryEngine {
 
     fn apply(&self, writes: &[Write<'_>]) -> Result<(), Error> {
         let changed = match writes {
-            [write] => self.with_shard(write.at.bucket, write.at.position, |shard| shard.change(write)),
+            [write] => self.with_shard(write.at.bucket, write.at.position, |shard| change(shard, write)),
             _ => None,
         };
         match changed {
@@ -310,8 +187,10 @@ impl Engine for MemoryEngine {
         let indices = shard_index(start)..=shard_index(Position(*range.end()));
         for shard in shards.get(indices).unwrap_or_default() {
             let shard = shard.lock();
-            let mut records = shard.first.range(range.clone());
-            if !records.all(|(position, block)| shard.visit(*position, block, after, with)) {
+            let from = after.filter(|(position, _)| *position == start).unwrap_or((start, &[]));
+            let records = shard.from(from).skip_while(|(position, key, _)| Some((*position, *key)) == after);
+            let mut records = records.take_while(|(position, ..)| range.contains(&position.0));
+            if !records.all(|(position, key, record)| with(position, key, Some(record))) {
                 break;
             }
         }

@@ -1,0 +1,211 @@
+//! The records of one shard, in sorted arrays that also serve as hash tables.
+//!
+//! A position is a hash of its key, so the positions of an array are spread evenly. A lookup computes the index from the
+//! position, and finds the record close to it. If the positions are not spread evenly, it ends with a binary search.
+//!
+//! Invariant: no run is empty, and the records of all runs together are in the order of position and key.
+//! Source: interpolation search (Peterson 1957).
+
+use std::cmp::Ordering;
+
+use slipring_model::Position;
+use smallvec::SmallVec;
+
+/// A run with more records is split in two, so that an insertion moves few bytes.
+const RUN_RECORDS_MAX: usize = 384;
+/// The records beside the computed index that a lookup compares one by one.
+const STEPS_MAX: usize = 8;
+/// A full run grows by its length divided by this.
+const GROWTH_SHARE: usize = 4;
+
+/// A position and a key.
+type At<'k> = (Position, &'k [u8]);
+
+/// Ordered records.
+#[derive(Default)]
+pub(super) struct Shard(SmallVec<[Run; 1]>);
+
+struct Run {
+    /// The first and the last position. With them, a lookup reads neither end of the array.
+    ends: (Position, Position),
+    entries: Vec<Entry>,
+}
+
+struct Entry {
+    position: Position,
+    /// The length of the key in two bytes, the key, and the record.
+    block: Box<[u8]>,
+}
+
+impl Shard {
+    pub(super) fn get(&self, at: At<'_>) -> Option<&[u8]> {
+        let run = self.0.get(self.run_of(at))?;
+        Some(run.entries.get(run.find(at).ok()?)?.parts().1)
+    }
+
+    /// Stores a record. Returns the length of the one that it replaces.
+    pub(super) fn set(&mut self, at: At<'_>, record: &[u8]) -> Option<usize> {
+        let number = self.run_of(at);
+        let Some(run) = self.0.get_mut(number) else {
+            self.0.push(Run::of(vec![Entry::new(at, record)]));
+            return None;
+        };
+        match run.find(at) {
+            Ok(index) => return run.entries.get_mut(index).map(|entry| entry.replace(at, record)),
+            Err(index) => run.insert(index, Entry::new(at, record)),
+        }
+        if run.entries.len() > RUN_RECORDS_MAX {
+            let upper = Run::of(run.entries.split_off(RUN_RECORDS_MAX / 2));
+            run.shrink();
+            self.0.insert(number + 1, upper);
+        }
+        None
+    }
+
+    /// Removes a record. Returns its length.
+    pub(super) fn remove(&mut self, at: At<'_>) -> Option<usize> {
+        let number = self.run_of(at);
+        let run = self.0.get_mut(number)?;
+        let removed = run.entries.remove(run.find(at).ok()?);
+        match run.entries.is_empty() {
+            true => drop(self.0.remove(number)),
+            false => run.shrink(),
+        }
+        Some(removed.parts().1.len())
+    }
+
+    /// The positions, keys and records from `at` on, in order.
+    pub(super) fn from(&self, at: At<'_>) -> impl Iterator<Item = (Position, &[u8], &[u8])> {
+        let runs = self.0.get(self.run_of(at)..).unwrap_or_default();
+        let before = runs.first().map_or(0, |run| run.find(at).unwrap_or_else(|index| index));
+        runs.iter().flat_map(|run| &run.entries).skip(before).map(|entry| {
+            let (key, record) = entry.parts();
+            (entry.position, key, record)
+        })
+    }
+
+    /// The number of the run that has a record, or would get it.
+    fn run_of(&self, at: At<'_>) -> usize {
+        self.0.get(1..).unwrap_or_default().partition_point(|run| {
+            let by_key = || run.entries.first().map_or(Ordering::Less, |first| first.compare(at));
+            run.ends.0.cmp(&at.0).then_with(by_key).is_le()
+        })
+    }
+}
+
+impl Run {
+    fn of(entries: Vec<Entry>) -> Self {
+        Self { ends: ends_of(&entries), entries }
+    }
+
+    /// The index of a record, or the index at which to insert it.
+    fn find(&self, at: At<'_>) -> Result<usize, usize> {
+        let (first, last) = self.ends;
+        let density = self.entries.len() as f64 / (distance(first, last) + 1.0);
+        let estimate = |index: usize, there: Position| {
+            ((index as f64 + distance(there, at.0) * density) as usize).min(self.entries.len() - 1)
+        };
+        let rough = estimate(0, first);
+        let mut index = self.entries.get(rough).map_or(rough, |entry| estimate(rough, entry.position));
+        let (mut low, mut high) = (0, self.entries.len());
+        for _ in 0..STEPS_MAX {
+            match self.entries.get(index).filter(|_| low < high).map(|entry| entry.compare(at)) {
+                None => return Err(low),
+                Some(Ordering::Equal) => return Ok(index),
+                Some(Ordering::Less) => (low, index) = (index + 1, index + 1),
+                Some(Ordering::Greater) => (high, index) = (index, index.saturating_sub(1)),
+            }
+        }
+        self.entries.binary_search_by(|entry| entry.compare(at))
+    }
+
+    fn insert(&mut self, index: usize, entry: Entry) {
+        if self.entries.len() == self.entries.capacity() {
+            self.entries.reserve_exact(self.entries.len() / GROWTH_SHARE + 3);
+        }
+        self.ends = (self.ends.0.min(entry.position), self.ends.1.max(entry.position));
+        self.entries.insert(index, entry);
+    }
+
+    /// Notes that records are gone, and frees their space if they were many.
+    fn shrink(&mut self) {
+        self.ends = ends_of(&self.entries);
+        if self.entries.capacity() > 2 * self.entries.len() {
+            self.entries.shrink_to_fit();
+        }
+    }
+}
+
+fn ends_of(entries: &[Entry]) -> (Position, Position) {
+    entries
+        .first()
+        .zip(entries.last())
+        .map(|(first, last)| (first.position, last.position))
+        .unwrap_or_default()
+}
+
+/// The signed distance between two positions of one shard.
+fn distance(from: Position, to: Position) -> f64 {
+    to.0.wrapping_sub(from.0) as i64 as f64
+}
+
+impl Entry {
+    fn new((position, key): At<'_>, record: &[u8]) -> Self {
+        let length = u16::try_from(key.len()).expect("keys are shorter than 64 KiB").to_le_bytes();
+        Self { position, block: [&length, key, record].concat().into() }
+    }
+
+    /// The key and the record.
+    fn parts(&self) -> (&[u8], &[u8]) {
+        let (length, rest) = self.block.split_first_chunk().expect("a block begins with a length");
+        rest.split_at(u16::from_le_bytes(*length).into())
+    }
+
+    #[inline]
+    fn compare(&self, (position, key): At<'_>) -> Ordering {
+        self.position.cmp(&position).then_with(|| self.parts().0.cmp(key))
+    }
+
+    /// Replaces the record, in place if it has the same length. Returns the length of the old one.
+    fn replace(&mut self, at: At<'_>, record: &[u8]) -> usize {
+        let before = self.parts().1.len();
+        match before == record.len() {
+            true => self.block.split_at_mut(size_of::<u16>() + at.1.len()).1.copy_from_slice(record),
+            false => *self = Self::new(at, record),
+        }
+        before
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use super::*;
+
+    #[test]
+    fn shard_behaves_like_an_ordered_map() {
+        let even: fn(u64) -> u64 = |key| xxhash_rust::xxh3::xxh3_64(&key.to_le_bytes()) >> 12;
+        let spreads = [even, |key| key % 2, |key| 1 << (key % 64), |key| u64::MAX - key.pow(4)];
+        for (spread, seed) in spreads.into_iter().zip(0..) {
+            let (mut shard, mut map, mut random) =
+                (Shard::default(), BTreeMap::new(), fastrand::Rng::with_seed(seed));
+            for step in 0..40_000 {
+                let number = random.u64(..2_000);
+                let (position, key) = (Position(spread(number)), number.to_le_bytes());
+                let (at, record) = ((position, &key[..]), vec![step as u8; random.usize(..3)]);
+                assert_eq!(shard.get(at), map.get(&(position, key)).map(Vec::as_slice));
+                let expected =
+                    map.range((position, key)..).map(|((at, key), record)| (*at, &key[..], &record[..]));
+                assert!(shard.from(at).take(3).eq(expected.take(3)));
+                // The shard grows first, and is emptied then.
+                let (got, expected) = match step < 10_000 && random.u8(..4) > 0 {
+                    true => (shard.set(at, &record), map.insert((position, key), record)),
+                    false => (shard.remove(at), map.remove(&(position, key))),
+                };
+                assert_eq!(got, expected.map(|record| record.len()));
+            }
+            assert_eq!(shard.0.is_empty(), map.is_empty());
+        }
+    }
+}

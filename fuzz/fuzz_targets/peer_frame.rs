@@ -6,7 +6,7 @@ mod seeds;
 use bytes::Bytes;
 use libfuzzer_sys::fuzz_target;
 use slipring_model::{BucketId, ClusterId, ErrorKind, NodeId, Position, Signature, StorageId};
-use slipring_wire::{Clear, Cleared, Count, Differences, Execute, Fetch, Frame, Greeting, Hello, Keys, Members, MergeCleared, Message, Page, Reply, Request, Roots, StartProof, Store, PROTOCOL_VERSIONS};
+use slipring_wire::{Ack, Clear, Cleared, Count, Differences, DigestMany, Execute, Fetch, Frame, Greeting, Hello, Keys, Members, MergeCleared, Message, Packed, Page, Reply, Request, Roots, StartProof, Store, StoreMany, PROTOCOL_VERSIONS};
 
 /// Frames with one message of many kinds, one with all of them, and a greeting.
 fn examples() -> Vec<Bytes> {
@@ -30,6 +30,8 @@ fn examples() -> Vec<Bytes> {
         Request::MergeCleared(MergeCleared { bucket, epoch, from, to, cells: vec![(key.clone(), cell.clone())] }),
         Request::Roots(Roots { bucket, bits: 8, roots: vec![(1, Bytes::from_static(&[7; 16]))] }),
         Request::Join(Bytes::from("{}")),
+        Request::DigestMany(DigestMany { bucket, epoch, keys: Packed::of([[&key[..]]; 2].into_iter()) }),
+        Request::StoreMany(StoreMany { bucket, epoch, is_overwrite: true, cells: Packed::of([[&key[..], &cell]; 2].into_iter()) }),
         Request::Status,
         Request::LaterStart(StartProof {
             storage: StorageId([2; 16]),
@@ -42,6 +44,8 @@ fn examples() -> Vec<Bytes> {
         Reply::Stored,
         Reply::Cell(Some(cell.clone())),
         Reply::Digest(None),
+        Reply::DigestMany(vec![None, Some(7)]),
+        Reply::Acks(vec![Ack::Stored, Ack::Overtaken(cell.clone()), Ack::Again { epoch }]),
         Reply::Keys(Keys { keys: vec![key.clone()], next: None }),
         Reply::Digests(Differences { missing: vec![key.clone()], cells: vec![(key, cell)], next: None }),
         Reply::Cleared(Cleared { count: 3, next: Some(to) }),
@@ -74,6 +78,13 @@ fn examples() -> Vec<Bytes> {
 fuzz_target!(init: seeds::plant(examples()), |bytes: &[u8]| {
     if let Ok(mut frame) = Frame::decode(Bytes::copy_from_slice(bytes)) {
         frame.unknown.clear();
+        for message in &frame.messages {
+            if let Message::Request { request: Request::StoreMany(StoreMany { cells, .. }), .. } = message
+                && let Some(rows) = cells.rows()
+            {
+                assert_eq!(Packed::of(rows.into_iter()), *cells);
+            }
+        }
         assert_eq!(Frame::decode(frame.encode()), Ok(frame));
     }
     if let Ok(greeting) = Greeting::decode(bytes) {

@@ -149,11 +149,19 @@ pub enum Mutant {
     UncheckedServiceCall,
     /// Members that have restarted receive no messages for their subscribers.
     SkipRestarted,
+    /// The changes of a batch are acknowledged although the engine has not received the batch.
+    AckBeforeBatch,
+    /// The last write of a group shares the acknowledgement of a message that left without it.
+    ShareLateAck,
+    /// A group of reads answers from this node's copies although the digests of the other replica differ.
+    IgnoreDigests,
+    /// The cache of the disk engine keeps a record that a later write has replaced.
+    ServeReplaced,
 }
 
 impl Mutant {
     /// All mutants.
-    pub const ALL: [Self; 70] = [
+    pub const ALL: [Self; 74] = [
         Self::AckBeforeStored,
         Self::AckBeforeSync,
         Self::CountHintAsAck,
@@ -224,6 +232,10 @@ impl Mutant {
         Self::UncheckedGrpcBatch,
         Self::UncheckedServiceCall,
         Self::SkipRestarted,
+        Self::AckBeforeBatch,
+        Self::ShareLateAck,
+        Self::IgnoreDigests,
+        Self::ServeReplaced,
     ];
 
     /// The mutants in the permissions of clients. The simulator has no users, so a test of real ports plants them.

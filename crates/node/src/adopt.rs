@@ -138,7 +138,7 @@ impl Running {
         drop(turn);
         self.repair.adopted(&before, &view);
         self.count_layout(&view);
-        self.requests.regroup(&view);
+        slipring_requests::regroup(&self.requests, &view);
         site.routing.adopted(view.epoch());
         site.peering.adopt(layout);
         Ok(())

@@ -11,7 +11,7 @@ use slipring_consensus::AnswerError;
 use slipring_model::{Error, NodeId, TraceContext};
 use slipring_peering::{Peering, Standing, is_question, may_ask, outdates};
 use slipring_replica::Stores;
-use slipring_requests::first_here;
+use slipring_requests::{Turn, first_here};
 use slipring_transport::Inbox;
 use slipring_wire::{
     BulkRequest, Hello, MemberRequest, Message, NewcomerRequest, Reply, Request, Sorted, StartProof,
@@ -123,11 +123,13 @@ impl Inbox for Receiver {
     fn messages(&self, from: NodeId, messages: Vec<Message>) {
         let Some(node) = self.node() else { return };
         let standing = node.peering().standing(from);
+        let mut turn = None;
         for message in messages {
             match message {
                 Message::Request { id, request, trace } => match &node {
                     Present::Running(node) if may_ask(standing, &request) => {
-                        node.serve(from, id, request, trace);
+                        let turn = turn.get_or_insert_with(|| Turn::new(Arc::clone(&node.requests)));
+                        node.serve(turn, (from, id), request, trace);
                     }
                     _ => deny(&node, (from, standing), id, request),
                 },
@@ -142,6 +144,7 @@ impl Inbox for Receiver {
                 }
             }
         }
+        turn.iter_mut().for_each(Turn::run);
     }
 
     fn asked(&self, hello: &Hello, request: Request) -> BoxFuture<'static, Reply> {
@@ -161,6 +164,7 @@ impl Inbox for Receiver {
                     Some(_),
                     Sorted::Execute(_)
                     | Sorted::Copy(_)
+                    | Sorted::Group(_)
                     | Sorted::Range(_)
                     | Sorted::Bulk(_)
                     | Sorted::Member(_)
@@ -215,10 +219,17 @@ fn not_joined() -> Error {
 
 impl Running {
     /// Answers a request of a peer that may send it.
-    fn serve(self: &Arc<Self>, from: NodeId, id: u64, request: Request, trace: Option<TraceContext>) {
+    fn serve(
+        self: &Arc<Self>,
+        turn: &mut Turn,
+        (from, id): (NodeId, u64),
+        request: Request,
+        trace: Option<TraceContext>,
+    ) {
         let reply = match request.sort() {
-            Sorted::Execute(execute) => return self.requests.coordinate_for(from, id, execute, trace),
+            Sorted::Execute(execute) => return turn.coordinate_for(from, id, execute, trace),
             Sorted::Copy(request) => return self.copies.serve(from, id, request, trace),
+            Sorted::Group(request) => self.copies.serve_group(&request),
             Sorted::Range(request) => self.ranges.serve(request).unwrap_or_else(Reply::from),
             Sorted::Bulk(request) => {
                 let node = Arc::clone(self);

@@ -39,7 +39,7 @@ pub use slipring_repair::Wholeness;
 pub use slipring_replica::DiskWaits;
 pub use slipring_requests::{
     Call, CallOptions, ClientLimits, ClientMemory, DURATION_BUCKETS, Durations, Gateway, Held, OpenSpan,
-    Pending, Region, RequestGroup, ScanPage, Span, Traces, Transaction, duration_bucket,
+    Pending, Region, RequestGroup, ScanPage, Span, Traces, Transaction, Turn, duration_bucket,
 };
 pub use slipring_security as security;
 pub use slipring_wire::{GroupPlace, OwnStatus};

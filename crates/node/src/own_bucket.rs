@@ -2,13 +2,14 @@
 //!
 //! The first request of such a client creates the bucket.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures::FutureExt;
 use slipring_accounts::{Right, check};
 use slipring_model::{BucketId, BucketPolicy, Error, ErrorKind};
-use slipring_requests::CallOptions;
+use slipring_requests::{CallOptions, Turn};
 use slipring_ring::Command;
 use slipring_service::Service;
 use tokio::sync::oneshot;
@@ -66,6 +67,12 @@ impl Node {
         (!view.bucket(selected).is_some_and(is_of_service)).then_some(own)
     }
 
+    /// An empty turn, for the Redis commands of one connection.
+    #[must_use]
+    pub fn turn(&self) -> Turn {
+        Turn::new(Arc::clone(&self.running.requests))
+    }
+
     /// Runs a Redis command of a service on one key. The arguments begin with the key.
     ///
     /// With a transaction, the request is added to it instead.
@@ -95,7 +102,7 @@ impl Node {
         self.running.site.peering.tasks.spawn("first request of a service", async move {
             let answer = match node.own_bucket_named(name, command.service).await {
                 Ok(bucket) => {
-                    let target = RedisTarget { bucket, options, transaction: None };
+                    let target = RedisTarget { bucket, options, transaction: None, turn: None };
                     match command.call(&node.running.requests, target, &arguments) {
                         RedisAnswer::Ready(result) => result,
                         RedisAnswer::Pending(pending) => pending.await,

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::{BoxFuture, ready};
 use slipring_model::{BucketId, Error, ErrorKind};
-use slipring_requests::{Call, CallOptions, Requests, Services, Transaction};
+use slipring_requests::{Call, CallOptions, Requests, Services, Transaction, Turn};
 use slipring_service::{
     Footprint, Lookup, RedisCall, RedisCommand, RedisReply, RedisRequest, Service, redis_flags,
 };
@@ -78,6 +78,8 @@ pub struct RedisTarget<'t> {
     pub options: CallOptions,
     /// The transaction that gets the request.
     pub transaction: Option<&'t mut Transaction>,
+    /// The turn that gets a request without a transaction.
+    pub turn: Option<&'t mut Turn>,
 }
 
 /// Runs one Redis command.
@@ -205,16 +207,17 @@ impl<S: Service> Bound<S> {
 
 impl<S: Service> Runner for Bound<S> {
     fn run(&self, requests: &Arc<Requests>, target: RedisTarget<'_>, call: &RedisCall<'_>) -> RedisAnswer {
-        let RedisTarget { bucket, options, transaction } = target;
+        let RedisTarget { bucket, options, transaction, turn } = target;
         let RedisRequest { request, reply } = match self.contain(|| (self.command.run)(call)) {
             Ok(Ok(request)) => request,
             Ok(Err(reply)) => return RedisAnswer::Ready(Ok(RedisOutcome { reply, lookup: None })),
             Err(error) => return RedisAnswer::Ready(Err(error)),
         };
         let (service, key) = (self.service, call.key.clone());
-        let call = match transaction {
-            Some(transaction) => transaction.add(service, key, request),
-            None => slipring_requests::call(requests, service, (bucket, key), request, options),
+        let call = match (transaction, turn) {
+            (Some(transaction), _) => transaction.add(service, key, request),
+            (None, Some(turn)) => turn.call(service, (bucket, key), request, options),
+            (None, None) => slipring_requests::call(requests, service, (bucket, key), request, options),
         };
         match call {
             Call::Ready(result) => {

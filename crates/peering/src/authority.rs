@@ -78,6 +78,8 @@ pub fn may_ask(standing: Standing, request: &Request) -> bool {
         | Request::Overwrite(_)
         | Request::Fetch(_)
         | Request::Digest(_)
+        | Request::DigestMany(_)
+        | Request::StoreMany(_)
         | Request::Execute(_)
         | Request::Scan(_)
         | Request::Count(_)

@@ -96,6 +96,7 @@ impl Session {
         Self {
             memory: Memory { input_bytes: 0, held: node.client_memory().held() },
             redirections: Redirections::new(&node),
+            waiting: Waiting::new(node.turn()),
             node,
             server,
             registration,
@@ -106,7 +107,6 @@ impl Session {
             transaction: Transaction::default(),
             choices: Choices::default(),
             pushes: Pushes::default(),
-            waiting: Waiting::default(),
             time_slice: TimeSlice::begin(),
             meter: Meter::begin(),
         }
@@ -272,6 +272,9 @@ impl Session {
     }
 
     async fn handle(&mut self, spec: &Spec, handler: Handler, command: &Command) {
+        if !matches!(handler, Handler::Service(_)) {
+            self.waiting.turn.run();
+        }
         match handler {
             Handler::Now(run) => self.in_order(|session| run(session, command)),
             Handler::Service(service) => calls::call_service(self, (spec, service), command).await,

@@ -16,6 +16,7 @@ mod room;
 mod split;
 pub mod transaction;
 mod upkeep;
+mod writer;
 
 use std::collections::BTreeSet;
 use std::ops::{Bound, RangeInclusive};
@@ -35,6 +36,7 @@ use slipring_tasks::{lock, lock_unless_crowded};
 
 use crate::failure::{damaged, is_damage, stored};
 
+use batch::Batch;
 pub use clear::{Clearing, Page};
 use dead_cells::Found;
 use ends::Ends;
@@ -46,6 +48,7 @@ use orders::Orders;
 pub use orders::first_of;
 use room::Difference;
 pub use upkeep::{DropTimes, Dropped};
+pub use writer::Writer;
 
 /// Scratch space that a partition keeps between writes. After a larger write, the partition frees it.
 const SCRATCH_BYTES_MAX: usize = 4 * 1024;
@@ -98,6 +101,13 @@ struct Partition {
     /// Whether cells may have died since the last sweep.
     has_dead_cells: bool,
     scratch: Vec<u8>,
+}
+
+/// A locked partition that has admitted a request.
+struct Locked<'l> {
+    partition: &'l mut Partition,
+    /// Collects the change. Without it, the change goes to the engine at once.
+    batch: Option<&'l mut Batch>,
 }
 
 /// The key of a request, and the actor that changes it.
@@ -181,13 +191,22 @@ impl Bucket {
     pub fn execute<R>(
         &self,
         address: &CellAddress<'_>,
-        mut context: Context,
+        context: Context,
         epoch: u64,
         run: impl FnOnce(&Context, &mut Cells<'_>) -> R,
     ) -> Result<Executed<R>, Refusal> {
-        let mut guard = self.enter(address.position)?;
-        let partition = &mut *guard;
+        let mut partition = self.enter(address.position)?;
         partition.admit(epoch)?;
+        self.execute_in(Locked { partition: &mut partition, batch: None }, address, context, run)
+    }
+
+    fn execute_in<R>(
+        &self,
+        Locked { partition, batch }: Locked<'_>,
+        address: &CellAddress<'_>,
+        mut context: Context,
+        run: impl FnOnce(&Context, &mut Cells<'_>) -> R,
+    ) -> Result<Executed<R>, Refusal> {
         context.random = partition.draw(address.actor);
         let may_lack_keys = self.may_lack_keys(address);
         let run = |context: &Context, cells: &mut Cells<'_>| {
@@ -207,7 +226,12 @@ impl Bucket {
         let Some((difference, overwrite)) = change else {
             return Ok(Executed { response, cell: None, is_changed: false, overwrite: None });
         };
-        self.store(partition, (address.position, address.key), &difference, Some(address.others))?;
+        self.store(
+            Locked { partition, batch },
+            (address.position, address.key),
+            &difference,
+            Some(address.others),
+        )?;
         let cell = (!address.is_alone).then(|| Bytes::copy_from_slice(&partition.scratch));
         partition.tidy();
         Ok(Executed { response, cell, is_changed: true, overwrite })
@@ -230,15 +254,24 @@ impl Bucket {
         if Bundle::is(cell) {
             return transaction::merge(self, position, cell, epoch).map(|()| None);
         }
-        let mut guard = self.enter(position)?;
-        let partition = &mut *guard;
+        let mut partition = self.enter(position)?;
         partition.admit(epoch)?;
+        self.merge_in(Locked { partition: &mut partition, batch: None }, position, key, cell)
+    }
+
+    fn merge_in(
+        &self,
+        Locked { partition, batch }: Locked<'_>,
+        position: Position,
+        key: &[u8],
+        cell: &[u8],
+    ) -> Result<Option<Bytes>, Refusal> {
         let mut outcome = Ok(Merged { difference: None, is_overtaken: false });
         self.read(position, key, &mut |record| outcome = partition.merge(record, cell))?;
         let merged = self.noting(position, key, outcome)?;
         let winning = merged.is_overtaken.then(|| Bytes::copy_from_slice(&partition.scratch));
         if let Some(difference) = merged.difference {
-            self.store(partition, (position, key), &difference, None)?;
+            self.store(Locked { partition, batch }, (position, key), &difference, None)?;
             partition.tidy();
         }
         Ok(winning)
@@ -381,14 +414,19 @@ impl Bucket {
             was: Worth::of_damaged(),
             is: merged.as_ref().map(Worth::of).unwrap_or_default(),
         };
-        self.store(partition, (position, key), &difference, None)?;
+        self.store(Locked { partition, batch: None }, (position, key), &difference, None)?;
         partition.tidy();
         self.damaged.lock().remove(&(position, key.clone()));
         Ok(())
     }
 
-    /// Reads one record. Notes damage for repair.
-    fn read(&self, position: Position, key: &[u8], with: &mut dyn FnMut(Option<&[u8]>)) -> Result<(), Error> {
+    /// Calls `with` once, with the record of a key. `with` must not use the bucket. Notes damage for repair.
+    pub fn read(
+        &self,
+        position: Position,
+        key: &[u8],
+        with: &mut dyn FnMut(Option<&[u8]>),
+    ) -> Result<(), Error> {
         if let Some(evictor) = &self.evictor {
             evictor.note_use(position);
         }
@@ -497,23 +535,30 @@ impl Partition {
     }
 
     /// Merges a cell into a record. Leaves the merged cell in `scratch`, and returns how it differs from the old one.
-    fn merge(&mut self, record: Option<&[u8]>, theirs: &[u8]) -> Result<Merged, Error> {
+    fn merge(&mut self, record: Option<&[u8]>, received: &[u8]) -> Result<Merged, Error> {
         let ours = decode(record)?;
         let was = Worth::of(&ours);
-        let mut theirs = Cell::decode(theirs).map_err(|_| not_a_cell())?;
+        let mut theirs = Cell::decode(received).map_err(|_| not_a_cell())?;
         if Mutant::RestampOnReplay.is_planted() {
             self.last_stamp = Timestamp::next(0, self.last_stamp, theirs.last_stamp());
             theirs.siblings.iter_mut().for_each(|sibling| sibling.stamp = self.last_stamp);
         }
-        let seen = theirs.context.clone();
-        let merged = ours.merge(theirs);
+        self.scratch.clear();
+        let (merged, is_overtaken) = if theirs.replaces(&ours) && !Mutant::RestampOnReplay.is_planted() {
+            self.scratch.extend_from_slice(received);
+            (theirs, false)
+        } else {
+            let seen = theirs.context.clone();
+            let merged = ours.merge(theirs);
+            merged.encode(&mut self.scratch);
+            let is_overtaken = merged.winner().is_some_and(|dot| !seen.covers(dot));
+            (merged, is_overtaken)
+        };
         // The timestamp of the next write must be later than all timestamps that this partition has seen.
         self.last_stamp = self.last_stamp.max(merged.last_stamp());
-        self.scratch.clear();
-        merged.encode(&mut self.scratch);
         let is_changed = record != Some(self.scratch.as_slice());
         let difference = is_changed.then(|| Difference::between(record, was, &merged));
-        Ok(Merged { difference, is_overtaken: merged.winner().is_some_and(|dot| !seen.covers(dot)) })
+        Ok(Merged { difference, is_overtaken })
     }
 
     fn commit(&mut self) {

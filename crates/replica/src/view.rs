@@ -125,6 +125,12 @@ impl Place {
         self.is_held_by(one) && self.is_held_by(other)
     }
 
+    /// Whether another partition has the same current replicas, in any order.
+    pub fn has_replicas_of(&self, other: &Self) -> bool {
+        self.replicas.len() == other.replicas.len()
+            && other.replicas.iter().all(|node| self.is_held_by(*node))
+    }
+
     /// Whether data that was read from this node's copy under the layout `epoch` is still valid under this one.
     pub fn still_counts(&self, epoch: u64) -> bool {
         self.since <= epoch && self.mine.is_some()

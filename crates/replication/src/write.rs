@@ -96,7 +96,7 @@ pub enum WriteOutcome {
 }
 
 /// One write in progress.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct WriteCoordinator {
     me: NodeId,
     quorums: Quorums,
@@ -242,8 +242,10 @@ impl WriteCoordinator {
             self.is_settled = true;
             effects.push(WriteEffect::Settle(WriteOutcome::Stored));
         }
-        let waiting = self.waiting.clone();
-        self.repeat_unless(|node| waiting.contains(&node), effects);
+        if self.has_been_overtaken {
+            let waiting = self.waiting.clone();
+            self.repeat_unless(|node| waiting.contains(&node), effects);
+        }
         if self.is_finished {
             return;
         }

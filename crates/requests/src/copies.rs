@@ -1,8 +1,9 @@
-//! The replica's side of reads and writes: it serves this node's copy of one key to a coordinator.
+//! The replica's side of reads and writes: it serves this node's copies of keys to a coordinator.
+
+mod group;
 
 use std::sync::Arc;
 
-use bytes::Bytes;
 use slipring_model::{BucketId, Error, ErrorKind, Mutant, NodeId, Position, TraceContext, limits};
 use slipring_replica::{BucketView, Refusal, Waiter, transaction};
 use slipring_wire::{CopyRequest, Digest, Fetch, Reply, Store};
@@ -118,15 +119,15 @@ impl Copies {
 
     /// Reads a cell. The result counts only if the layout of the request is still valid for the partition after the
     /// read.
-    fn read(
+    fn read<R>(
         &self,
         bucket: BucketId,
         epoch: u64,
-        key: &Bytes,
-        read: impl FnOnce(&BucketView, Position) -> Result<Reply, Error>,
-    ) -> Result<Reply, Refusal> {
+        key: &[u8],
+        read: impl FnOnce(&BucketView, Position) -> Result<R, Error>,
+    ) -> Result<R, Refusal> {
         let position = Position::of(key);
-        let view = self.site.view();
+        let view = self.site.routing.load();
         let (bucket_view, place) = view.place(bucket, position).ok_or_else(unknown_bucket)?;
         if place.mine.is_none() {
             return Err(Refusal::Stale);

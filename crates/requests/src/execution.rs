@@ -3,7 +3,9 @@
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use slipring_model::{BucketId, Error, ErrorKind, EventClass, Position};
-use slipring_replica::{BucketView, CellAddress, Executed, Place, Refusal, View, damaged, transaction};
+use slipring_replica::{
+    BucketView, CellAddress, Executed, Place, Refusal, View, Writer, damaged, transaction,
+};
 use slipring_service::{Access, Cell, Cells, Context};
 
 use crate::operation::Operation;
@@ -35,6 +37,11 @@ impl<'v> Target<'v> {
             .place(bucket, position)
             .ok_or_else(|| Error::new(ErrorKind::Invalid, "there is no such bucket; create it first"))?;
         Ok(Self { view, bucket, place, position })
+    }
+
+    /// The target of another key of the same bucket.
+    pub(crate) fn at(self, position: Position) -> Self {
+        Self::of(self.view, self.bucket.bucket.id, position).expect("a bucket has a place for every position")
     }
 }
 
@@ -92,6 +99,23 @@ impl Requests {
         let executed = bucket.bucket.execute(&address, self.site.context(policy), view.epoch(), run);
         self.note(&executed);
         executed
+    }
+
+    /// Runs a request of a group on this node's copy of its key. The writer stores the change.
+    pub(crate) fn execute_with(
+        &self,
+        writer: &mut Writer<'_>,
+        target: Target<'_>,
+        operation: &mut dyn Operation,
+    ) -> Result<Executed<Result<(), Error>>, Refusal> {
+        let (view, bucket, key) = (target.view, &target.bucket.bucket, operation.key().clone());
+        let wall_ms = || self.site.peering.time.wall_ms();
+        let address = self.address(target, (&key, &wall_ms), (target.place.alone().is_some(), None))?;
+        writer.execute(&address, self.site.context(&bucket.policy), view.epoch(), |context, cells| {
+            self.guard(&bucket.policy.service, cells, |cells| {
+                Self::run((view, bucket.id), operation, context, cells)
+            })
+        })
     }
 
     /// Runs the requests of a transaction on this node's copies. Stores all their changes or none.
@@ -164,7 +188,8 @@ impl Requests {
         Ok(response)
     }
 
-    fn note<R>(&self, executed: &Result<Executed<R>, Refusal>) {
+    /// Notes that a change was stored or refused.
+    pub(crate) fn note<R>(&self, executed: &Result<Executed<R>, Refusal>) {
         match executed {
             Ok(executed) if executed.is_changed => self.site.stores.syncer.mark_dirty(),
             Err(Refusal::Failed(error)) if error.kind == ErrorKind::Overloaded => {
@@ -177,15 +202,25 @@ impl Requests {
     /// Runs a read on a cell that a quorum has agreed on.
     pub(crate) fn execute_on(
         &self,
-        Target { view, bucket, .. }: Target<'_>,
+        target: Target<'_>,
         cell: Option<&[u8]>,
         operation: &mut dyn Operation,
     ) -> Result<(), Error> {
         let cell = cell.map(Cell::decode).transpose().map_err(damaged)?.unwrap_or_default();
+        self.execute_on_cell(target, &cell, operation)
+    }
+
+    /// As [`Requests::execute_on`], for a decoded cell.
+    pub(crate) fn execute_on_cell(
+        &self,
+        Target { view, bucket, .. }: Target<'_>,
+        cell: &Cell<'_>,
+        operation: &mut dyn Operation,
+    ) -> Result<(), Error> {
         let context = self.site.context(&bucket.bucket.policy);
         let service = &bucket.bucket.policy.service;
         let at = (view, bucket.bucket.id);
-        contain(service, || Self::run(at, operation, &context, &mut Cells::new(&cell, context.now_ms)))
+        contain(service, || Self::run(at, operation, &context, &mut Cells::new(cell, context.now_ms)))
     }
 }
 

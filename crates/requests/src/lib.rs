@@ -3,6 +3,9 @@
 //! Reading order: `requests` accepts a request, and `execution` is the only place that runs a service. `read` and
 //! `write` drive the quorum machines, and `replies` passes the answers of peers to them. `copies` and `ranges` are the
 //! replica's side. `routing` has the layout that all of them use.
+//!
+//! A `turn` collects requests that arrive together. Those with the same replicas form a `group`, which `group_read` and
+//! `group_write` drive.
 
 mod acks;
 mod call;
@@ -15,6 +18,9 @@ mod events;
 mod execution;
 mod failure;
 mod footprint;
+mod group;
+mod group_read;
+mod group_write;
 mod in_flight;
 mod load;
 mod metrics;
@@ -29,9 +35,11 @@ mod routing;
 mod search;
 mod services;
 mod site;
+mod table;
 mod together;
 mod traces;
 mod transaction;
+mod turn;
 mod write;
 
 pub use call::{Call, CallOptions, Pending};
@@ -41,6 +49,7 @@ pub use copies::Copies;
 pub use durations::{DURATION_BUCKETS, Durations, Gateway, RequestGroup, duration_bucket};
 pub use events::EventSink;
 pub use footprint::call;
+pub use group_write::regroup;
 pub use metrics::RequestMetrics;
 pub use ranges::{Counted, Ranges, Region, ScanPage};
 pub use requests::{HintSink, Requests};
@@ -50,3 +59,4 @@ pub use services::Services;
 pub use site::{Site, Timeouts};
 pub use traces::{OpenSpan, Span, Traces};
 pub use transaction::Transaction;
+pub use turn::Turn;

@@ -19,6 +19,8 @@ pub struct RequestMetrics {
     pub(crate) read_repairs: Counter,
     pub(crate) writes_repeated: Counter,
     pub(crate) writes_refused: Counter,
+    groups: Counter,
+    grouped: Counter,
     rejected: Counter,
     unknown: Counter,
     in_flight: Gauge,
@@ -38,6 +40,9 @@ impl RequestMetrics {
         let coordinated =
             counter("requests_coordinated", "Requests of this node's clients that needed other nodes");
         let forwarded = counter("requests_forwarded", "Requests forwarded to another coordinator");
+        let groups =
+            counter("request_groups", "Groups of requests that shared their messages and writes to the disk");
+        let grouped = counter("requests_grouped", "Requests that ran in groups");
         let rejected = counter("requests_rejected", "Requests refused without effect");
         let unknown = counter("requests_unknown", "Writes with an unknown outcome");
         let restarted = counter("requests_restarted", "Requests that began again under a newer layout");
@@ -59,6 +64,8 @@ impl RequestMetrics {
             read_repairs,
             writes_repeated,
             writes_refused,
+            groups,
+            grouped,
             rejected,
             unknown,
             in_flight,
@@ -70,6 +77,12 @@ impl RequestMetrics {
     #[must_use]
     pub fn count(&self) -> u64 {
         self.answered_alone.get() + self.coordinated.get()
+    }
+
+    /// Counts a group of so many requests.
+    pub(crate) fn count_group(&self, requests: usize) {
+        self.groups.inc();
+        self.grouped.inc_by(requests as u64);
     }
 
     /// Counts an error that a client receives.

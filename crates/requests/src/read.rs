@@ -100,7 +100,7 @@ impl Requests {
 
     /// Whether this node's copy of a key is still valid for the layout `epoch`. A read of the copy counts only if it
     /// is.
-    fn still_holds(&self, epoch: u64, work: &Work) -> bool {
+    pub(crate) fn still_holds(&self, epoch: u64, work: &Work) -> bool {
         let now = self.site.routing.load();
         now.place(work.bucket, work.position).is_some_and(|(_, place)| place.still_counts(epoch))
     }

@@ -9,11 +9,13 @@ use slipring_peering::Outcome;
 use slipring_replication::{ReadInput, WriteInput};
 use slipring_wire::Reply;
 
-use crate::durability;
 use crate::failure::not_sent_in_time;
-use crate::in_flight::{Entry, Nodes, Timer, Work};
+use crate::group::Group;
+use crate::in_flight::{Entry, Nodes, Work};
 use crate::requests::Requests;
 use crate::services::is_missing;
+use crate::table::Timer;
+use crate::{durability, group_read, group_write};
 
 /// The interval between two checks of the timers. All timeouts of requests have this resolution.
 const TICK: Duration = Duration::from_millis(10);
@@ -36,6 +38,9 @@ impl Requests {
 
     /// Passes a reply to its request, if the request was sent to that peer. Other replies are counted and dropped.
     pub fn replied(self: &Arc<Self>, from: NodeId, id: u64, reply: Reply) {
+        if self.groups.issues(id) {
+            return self.group_replied(from, id, reply);
+        }
         let is_stale = matches!(reply, Reply::Stale { .. });
         let waiting = self.in_flight.with(id, |entry| match (entry.asked(from), &*entry) {
             (None, _) => (None, false),
@@ -55,6 +60,28 @@ impl Requests {
                 }
             }
         }
+    }
+
+    fn group_replied(self: &Arc<Self>, from: NodeId, id: u64, reply: Reply) {
+        let metrics = &self.site.peering.metrics;
+        match (self.group_waiting_for(from, id), reply) {
+            (None, _) => drop(metrics.replies_late.inc()),
+            (Some(None), _) => drop(metrics.refusals.replies.inc()),
+            (Some(Some(Waiting::Read)), Reply::DigestMany(digests)) => {
+                group_read::digested(self, id, &digests)
+            }
+            (Some(Some(Waiting::Read)), _) => group_read::split(self, id),
+            (Some(Some(_)), reply) => group_write::replied(self, id, from, reply),
+        }
+    }
+
+    /// The kind of a group if it has asked a peer. Returns `None` if the group is gone.
+    fn group_waiting_for(&self, peer: NodeId, id: u64) -> Option<Option<Waiting>> {
+        let waiting = self.groups.with(id, |group| {
+            let kind = if matches!(group, Group::Reads(_)) { Waiting::Read } else { Waiting::Write };
+            (group.has_asked(peer).then_some(kind), false)
+        });
+        Some(waiting?.0)
     }
 
     fn read_replied(self: &Arc<Self>, id: u64, from: NodeId, reply: Reply, removed: Option<Entry>) {
@@ -139,6 +166,14 @@ impl Requests {
                 _ => {}
             }
         }
+        // Groups come last: their reads start again, perhaps on a new connection to the same peer.
+        for id in self.groups.ids() {
+            match self.group_waiting_for(peer, id).flatten() {
+                Some(Waiting::Read) => group_read::split(self, id),
+                Some(_) => group_write::drive(self, id, WriteInput::Failed { from: peer }),
+                None => {}
+            }
+        }
     }
 
     /// Ends requests at their deadline, until the node stops.
@@ -161,6 +196,15 @@ impl Requests {
             }
         }
         self.give_up_forwarded(late);
+        for (id, timer) in self.groups.due(self.site.now()) {
+            match timer {
+                Timer::Hedge => group_read::hedge(self, id),
+                Timer::Deadline => {
+                    group_read::give_up(self, id);
+                    group_write::drive(self, id, WriteInput::DeadlinePassed);
+                }
+            }
+        }
     }
 
     /// Ends a request at its deadline. A forwarded request is returned instead, so that the caller ends all of them

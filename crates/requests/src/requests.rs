@@ -23,12 +23,14 @@ use crate::clients::{ClientLimits, Clients};
 use crate::events::{Events, events_of};
 use crate::execution::Target;
 use crate::failure::unsent;
+use crate::group::Group;
 use crate::in_flight::{Entry, InFlight, Nodes, Work};
 use crate::load::Load;
 use crate::metrics::RequestMetrics;
 use crate::operation::{Client, Operation, Typed};
 use crate::services::Services;
 use crate::site::Site;
+use crate::table::Table;
 use crate::traces::{self, Trace};
 
 /// The time of a forwarded request divided by this number is reserved for the way back of the answer.
@@ -54,6 +56,7 @@ pub struct Requests {
     pub(crate) services: Services,
     pub(crate) hints: Arc<dyn HintSink>,
     pub(crate) in_flight: InFlight,
+    pub(crate) groups: Table<Group>,
     pub(crate) load: Load,
 }
 
@@ -66,14 +69,15 @@ impl Requests {
         hints: Arc<dyn HintSink>,
         metrics: RequestMetrics,
     ) -> Self {
-        let in_flight = InFlight::new(site.peering.own.incarnation);
+        let incarnation = site.peering.own.incarnation;
         Self {
             site,
             clients: Clients::new(limits),
             metrics,
             services,
             hints,
-            in_flight,
+            in_flight: Table::new(0, incarnation),
+            groups: Table::new(1, incarnation),
             load: Load::default(),
         }
     }
@@ -90,10 +94,19 @@ impl Requests {
         options: CallOptions,
     ) -> Call<S::Response> {
         let view = self.site.routing.load();
-        let target = match Target::of(&view, bucket, Position::of(&key)) {
-            Ok(target) => target,
-            Err(error) => return Call::Ready(Err(error)),
-        };
+        match Target::of(&view, bucket, Position::of(&key)) {
+            Ok(target) => self.call_at(target, service, (key, request), options),
+            Err(error) => Call::Ready(Err(error)),
+        }
+    }
+
+    pub(crate) fn call_at<S: Service>(
+        self: &Arc<Self>,
+        target: Target<'_>,
+        service: &'static S,
+        (key, request): (Bytes, S::Request),
+        options: CallOptions,
+    ) -> Call<S::Response> {
         if let Err(error) = self.check(target, service, (&key, &request), &options) {
             return Call::Ready(Err(error));
         }
@@ -101,7 +114,7 @@ impl Requests {
         let is_answered_now = self.can_answer_now(target, access);
         let mut request = Some(request);
         if is_answered_now {
-            let wants_events = Self::wants_events(&view, access);
+            let wants_events = Self::wants_events(target.view, access);
             match self.run_alone(target, service, (&key, &mut request), wants_events) {
                 Ok(response) => return Call::Ready(Ok(response)),
                 Err(Refusal::Failed(error)) => return Call::Ready(Err(error)),
@@ -109,13 +122,26 @@ impl Requests {
             }
         }
         let request = request.expect("a request that was refused as stale was not run");
-        let (client, answer) = oneshot::channel();
-        let operation = Typed::new(service, (key, request), Client::Here(client)).counted(self.load.add());
-        let operation = Box::new(operation);
-        self.metrics.coordinated.inc();
-        let work = self.work(target, operation, options);
+        let (work, pending) = self.accept(target, service, (key, request), options);
         self.begin(target, work, Nodes::new(), None);
-        Call::Pending(Pending::new(answer))
+        Call::Pending(pending)
+    }
+
+    /// Wraps a request of a client of this node as work, with its future answer.
+    pub(crate) fn accept<S: Service>(
+        &self,
+        target: Target<'_>,
+        service: &'static S,
+        request: (Bytes, S::Request),
+        options: CallOptions,
+    ) -> (Work, Pending<S::Response>) {
+        let (client, answer) = oneshot::channel();
+        let operation = Box::new(Typed::new(service, request, Client::Here(client)).counted(self.load.add()));
+        match self.can_answer_now(target, operation.access()) {
+            true => self.metrics.answered_alone.inc(),
+            false => self.metrics.coordinated.inc(),
+        };
+        (self.work(target, operation, options), Pending::new(answer))
     }
 
     pub(crate) fn check<S: Service>(
@@ -218,27 +244,15 @@ impl Requests {
         }
     }
 
-    /// Coordinates a request that a peer has forwarded with the id `id`.
-    pub fn coordinate_for(
-        self: &Arc<Self>,
-        from: NodeId,
-        id: u64,
-        execute: Execute,
-        trace: Option<TraceContext>,
-    ) {
-        if let Err(error) = self.try_to_coordinate_for((from, id), execute, trace) {
-            self.site.peering.answer(from, id, error.into());
-        }
-    }
-
-    fn try_to_coordinate_for(
-        self: &Arc<Self>,
+    /// Wraps a request that a peer has forwarded as work.
+    pub(crate) fn accept_forwarded(
+        &self,
         client: (NodeId, u64),
         execute: Execute,
         trace: Option<TraceContext>,
-    ) -> Result<(), Error> {
+    ) -> Result<Work, Error> {
         self.site.peering.check_may_serve()?;
-        let view = self.site.view();
+        let view = self.site.routing.load();
         let bucket = view.bucket(execute.bucket).ok_or_else(unknown_bucket)?;
         let target = Target::of(&view, execute.bucket, Position::of(&execute.key))?;
         let wish = |acks: u8| (acks != 0).then_some(acks);
@@ -249,9 +263,12 @@ impl Requests {
             stays_here: true,
         };
         let operation = self.services.read(&bucket.bucket.policy.service, execute, client)?;
-        let work = Work { trace: Trace::new(trace), ..self.work(target, operation, options) };
-        self.begin(target, work, Nodes::new(), None);
-        Ok(())
+        Ok(Work { trace: Trace::new(trace), ..self.work(target, operation, options) })
+    }
+
+    /// Starts requests as single ones, in order.
+    pub(crate) fn submit_each(self: &Arc<Self>, works: Vec<Work>) {
+        works.into_iter().for_each(|work| self.submit(work, Nodes::new(), None));
     }
 
     /// Sends a request to a replica that was not tried yet. `refusal` is the error of the last replica.
@@ -271,7 +288,7 @@ impl Requests {
         refusal: Option<Error>,
     ) {
         self.site.stores.budget.serves();
-        if self.in_flight.is_full() {
+        if self.is_full() {
             let message = "too many requests are under way on this node; back off";
             return self.answer(work.operation, Err(Error::new(ErrorKind::Overloaded, message)));
         }
@@ -287,7 +304,7 @@ impl Requests {
         }
     }
 
-    fn coordinator(
+    pub(crate) fn coordinator(
         &self,
         place: &Place,
         work: &Work,
@@ -302,14 +319,17 @@ impl Requests {
         }
         let is_up = |node: NodeId| if node == *me { may_serve } else { peering.is_reachable(node) };
         let usable = |node: &NodeId| is_up(*node) && !tried.contains(node);
-        let best = place.members().find(|node| usable(node) && !peering.is_doubtful(*node));
+        let best = || place.members().find(|node| usable(node) && !peering.is_doubtful(*node));
         let has_room = |node: &NodeId| work.access == Access::Read || self.site.has_room(*node, policy);
         let roomy =
             place.members().find(|node| usable(node) && !peering.is_doubtful(*node) && has_room(node));
-        roomy.or(best).or_else(|| place.members().find(usable)).filter(|node| node == me || !work.stays_here)
+        roomy
+            .or_else(best)
+            .or_else(|| place.members().find(usable))
+            .filter(|node| node == me || !work.stays_here)
     }
 
-    fn forward(self: &Arc<Self>, mut work: Work, to: NodeId, mut tried: Nodes, epoch: u64) {
+    pub(crate) fn forward(self: &Arc<Self>, mut work: Work, to: NodeId, mut tried: Nodes, epoch: u64) {
         tried.push(to);
         let left = work.deadline.since(self.site.now());
         // The coordinator knows the outcome best, so it must give up before this node does.
@@ -404,7 +424,12 @@ impl Requests {
     /// The number of requests in flight.
     #[must_use]
     pub fn in_flight(&self) -> usize {
-        self.in_flight.len()
+        self.in_flight.len() + self.groups.len()
+    }
+
+    /// Whether the limit on requests in flight is reached.
+    pub(crate) fn is_full(&self) -> bool {
+        self.in_flight() >= limits::REQUESTS_IN_FLIGHT_MAX
     }
 
     /// Checks that the service of a bucket can run on it.

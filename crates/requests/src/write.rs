@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use slipring_model::bucket::OnConflict;
 use slipring_model::{BucketPolicy, Error, ErrorKind, Moment, Mutant, NodeId, Position};
-use slipring_replica::{BucketView, Refusal, View, Waiter, is_damage, transaction};
+use slipring_replica::{BucketView, Executed, Refusal, View, Waiter, is_damage, transaction};
 use slipring_replication::{Quorums, WriteCoordinator, WriteEffect, WriteInput, WriteOutcome};
 use slipring_service::{Access, Bundle};
 use slipring_wire::{Message, Request, Store};
@@ -16,14 +16,23 @@ use crate::requests::Requests;
 
 impl Requests {
     pub(crate) fn write(self: &Arc<Self>, target: Target<'_>, mut work: Work) {
-        let Target { view, bucket, place, position } = target;
-        let policy = &bucket.bucket.policy;
         let key = work.operation.key().clone();
-        let acks = (place.alone().is_some(), work.write_acks);
+        let acks = (target.place.alone().is_some(), work.write_acks);
         let executed = match work.operation.steps().0.is_empty() {
             true => self.execute_operation(target, &key, acks, work.operation.as_mut()),
             false => self.execute_together(target, &key, acks, work.operation.as_mut()),
         };
+        self.replicate(target, work, executed);
+    }
+
+    /// Goes on with a write that has run on this node's copy, or that the copy has refused.
+    pub(crate) fn replicate(
+        self: &Arc<Self>,
+        Target { view, bucket, place, position }: Target<'_>,
+        work: Work,
+        executed: Result<Executed<Result<(), Error>>, Refusal>,
+    ) {
+        let (policy, key) = (&bucket.bucket.policy, work.operation.key().clone());
         let executed = match executed {
             Ok(executed) => executed,
             Err(Refusal::Stale) => return self.submit_again(work, view.epoch_to_wait_for()),
@@ -171,8 +180,8 @@ impl Requests {
         });
     }
 
-    /// Makes all writes in flight use the quorums of a new view.
-    pub fn regroup(self: &Arc<Self>, view: &View) {
+    /// Makes all single writes in flight use the quorums of a new view.
+    pub(crate) fn regroup(self: &Arc<Self>, view: &View) {
         for id in self.in_flight.ids() {
             self.with_write(id, |entry, effects| regroup(view, entry, effects));
         }
@@ -196,11 +205,11 @@ fn regroup(view: &View, entry: &mut WriteEntry, effects: &mut Vec<WriteEffect>) 
 
 /// Whether a write may run again so that it wins over every value acknowledged before it. If write quorums need not
 /// overlap, no replica can report all those values. If clients resolve conflicts, no value wins.
-fn is_ordered(work: &Work, policy: &BucketPolicy, quorums: &Quorums) -> bool {
+pub(crate) fn is_ordered(work: &Work, policy: &BucketPolicy, quorums: &Quorums) -> bool {
     work.access == Access::BlindWrite && policy.on_conflict == OnConflict::Latest && quorums.overlap()
 }
 
-fn settled(outcome: WriteOutcome) -> Result<(), Error> {
+pub(crate) fn settled(outcome: WriteOutcome) -> Result<(), Error> {
     match outcome {
         WriteOutcome::Stored => Ok(()),
         WriteOutcome::Unknown { acked } if Mutant::TimeOutIsFailure.is_planted() => {

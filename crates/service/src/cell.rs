@@ -92,6 +92,14 @@ impl<'a> Cell<'a> {
         Self { siblings, context }
     }
 
+    /// Whether this cell has seen all writes of `older`, and has only newer ones. A merge of both is this cell then.
+    #[must_use]
+    pub fn replaces(&self, older: &Cell<'_>) -> bool {
+        self.context.descends(&older.context)
+            && self.siblings.iter().all(|sibling| !older.context.covers(sibling.dot))
+            && !Mutant::AddOnMerge.is_planted()
+    }
+
     /// The newest stamp among the siblings. A new write must have a later one.
     #[must_use]
     pub fn last_stamp(&self) -> Timestamp {

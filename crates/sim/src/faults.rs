@@ -101,6 +101,7 @@ fn begin(world: &mut World, fault: Fault) {
         Fault::Split => operator::split(world),
         Fault::Respread { bucket, replicas } => operator::set_copies(world, bucket, replicas),
         Fault::Clear { host, bucket } => clear(world, host, bucket),
+        Fault::Pipeline => world.workload.pipeline(),
         Fault::Transact => world.workload.transact(),
     }
     if let Some(after_ms) = undone_after_ms(fault) {

@@ -24,7 +24,7 @@ pub struct Hunt {
 }
 
 /// Every mutant in code that the simulator runs.
-pub const HUNTS: [Hunt; 63] = [
+pub const HUNTS: [Hunt; 66] = [
     hunt(Mutant::AckBeforeStored, 10, None),
     hunt(Mutant::AckBeforeSync, 10, Some(include_str!("../plans/blackout.json"))),
     hunt(Mutant::CountHintAsAck, 20, Some(include_str!("../plans/isolations.json"))),
@@ -60,12 +60,15 @@ pub const HUNTS: [Hunt; 63] = [
     hunt(Mutant::SweepByOwnClock, 20, Some(include_str!("../plans/clock_jumps.json"))),
     hunt(Mutant::JudgeByOwnClock, 10, Some(include_str!("../plans/clock_jumps.json"))),
     hunt(Mutant::TrustUnaskedReply, 10, Some(include_str!("../plans/strangers.json"))),
-    hunt(Mutant::DecideOnStaleCopy, 200, Some(include_str!("../plans/disks_fail_after_cuts.json"))).from(380),
+    hunt(Mutant::DecideOnStaleCopy, 200, Some(include_str!("../plans/disks_fail_after_cuts.json"))).from(495),
     hunt(Mutant::AckWithoutRoom, 10, Some(include_str!("../plans/disks_fill.json"))),
     hunt(Mutant::ClearOneReplica, 20, Some(include_str!("../plans/clears.json"))),
     hunt(Mutant::IgnoreOvertaken, 20, Some(include_str!("../plans/wrong_clocks.json"))),
     hunt(Mutant::NeverContactGroup, 3, Some(include_str!("../plans/joined_while_recovered_was_away.json")))
         .from(1_266),
+    hunt(Mutant::AckBeforeBatch, 10, Some(include_str!("../plans/pipelines.json"))),
+    hunt(Mutant::ShareLateAck, 10, Some(include_str!("../plans/pipelines.json"))),
+    hunt(Mutant::IgnoreDigests, 20, Some(include_str!("../plans/pipelines.json"))),
     hunt(Mutant::RunQueued, 10, Some(include_str!("../plans/transactions.json"))),
     hunt(Mutant::SplitTransaction, 40, None).with(pairs::guests),
     hunt(Mutant::ForgetClearing, 10, None).with(fields::guests),
@@ -121,9 +124,11 @@ mod tests {
     #[test]
     fn every_mutant_is_listed_with_a_valid_plan() {
         let is_hunted = |mutant: &Mutant| HUNTS.iter().any(|hunt| hunt.mutant == *mutant);
-        // The simulator has no TLS and no users. Tests of the transport and of the library plant these.
-        let is_elsewhere =
-            |mutant: &Mutant| *mutant == Mutant::ShowSecretFirst || Mutant::OF_PERMISSIONS.contains(mutant);
+        // The simulator has no TLS, no users and no files. Tests of the transport, the library and the storage plant these.
+        let is_elsewhere = |mutant: &Mutant| {
+            matches!(mutant, Mutant::ShowSecretFirst | Mutant::ServeReplaced)
+                || Mutant::OF_PERMISSIONS.contains(mutant)
+        };
         assert!(Mutant::ALL.iter().all(|mutant| is_hunted(mutant) != is_elsewhere(mutant)));
         for json in HUNTS.iter().filter_map(|hunt| hunt.plan) {
             serde_json::from_str::<crate::Plan>(json).expect("a plan");

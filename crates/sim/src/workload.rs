@@ -32,6 +32,8 @@ const COUNTERS: usize = 3;
 const COUNTER: &str = "counter";
 /// Between two operations of one client, in milliseconds.
 const REST_MS: std::ops::Range<u64> = 5..70;
+/// The commands of a pipeline.
+const PIPELINE: std::ops::Range<usize> = 2..12;
 /// Hosts that may be probed, with those that join.
 const HOSTS_PROBED: usize = 16;
 /// Lifetimes of values that expire, in milliseconds.
@@ -45,6 +47,8 @@ pub(crate) struct Workload {
     is_resting: AtomicBool,
     /// Whether Redis clients send increments in transactions.
     transacts: AtomicBool,
+    /// Whether Redis clients also send pipelines.
+    pipelines: AtomicBool,
     /// Values that must outlive the hosts.
     kept: Mutex<Vec<Box<dyn Any + Send>>>,
 }
@@ -71,6 +75,7 @@ impl Workload {
             is_open: AtomicBool::new(false),
             is_resting: AtomicBool::new(false),
             transacts: AtomicBool::new(false),
+            pipelines: AtomicBool::new(false),
             kept: Mutex::default(),
         }
     }
@@ -97,6 +102,11 @@ impl Workload {
     /// Lets Redis clients send increments in transactions from now on.
     pub(crate) fn transact(&self) {
         self.transacts.store(true, Ordering::Relaxed);
+    }
+
+    /// Lets Redis clients also send pipelines from now on.
+    pub(crate) fn pipeline(&self) {
+        self.pipelines.store(true, Ordering::Relaxed);
     }
 
     /// Keeps a value until the run is over.
@@ -161,7 +171,13 @@ impl Client {
                 return;
             }
             let (bucket, key) = self.draw_key();
+            let pipelines = self.redis.is_some() && self.workload.pipelines.load(Ordering::Relaxed);
             match bucket {
+                BucketKind::Buffered | BucketKind::Cache | BucketKind::Single
+                    if pipelines && self.rng.bool() =>
+                {
+                    self.send_pipeline(bucket).await;
+                }
                 _ if key.starts_with(COUNTER) => self.count(bucket, key).await,
                 BucketKind::Buffered | BucketKind::Fsync | BucketKind::Cache => {
                     let action = self.draw_action();
@@ -183,6 +199,27 @@ impl Client {
         match outcome {
             Some(outcome) => self.end(number, &action, excused(bucket, outcome)),
             None => self.call(number, bucket, &key, action, None).await.0,
+        }
+    }
+
+    /// Sends several operations on different registers at once, and notes them.
+    async fn send_pipeline(&mut self, bucket: BucketKind) {
+        let mut actions = BTreeMap::new();
+        for _ in 0..self.rng.usize(PIPELINE) {
+            let is_read = self.rng.u8(..3) == 0;
+            let action = if is_read {
+                Action::Get
+            } else {
+                Action::Set { value: self.fresh_value(), expires_at: None }
+            };
+            actions.insert(register_key(self.rng.usize(..HOT_KEYS + COLD_KEYS)), action);
+        }
+        let numbers: Vec<_> =
+            actions.iter().map(|(key, action)| self.begin(bucket, key, action, false)).collect();
+        let outcomes = self.redis.as_mut().expect("a Redis client").perform_all(bucket, &actions).await;
+        self.workload.journal.count("pipelines", 1);
+        for ((number, action), outcome) in numbers.into_iter().zip(actions.values()).zip(outcomes) {
+            self.end(number, action, excused(bucket, outcome));
         }
     }
 

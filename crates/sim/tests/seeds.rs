@@ -106,6 +106,24 @@ fn promises_are_kept_while_buckets_are_cleared() {
 }
 
 #[test]
+fn promises_are_kept_for_pipelines() {
+    let plans = [
+        include_str!("../plans/pipelines.json"),
+        include_str!("../plans/pipelines_while_disks_fail.json"),
+        include_str!("../plans/wrong_clocks.json"),
+        include_str!("../plans/splits.json"),
+        include_str!("../plans/disks_fill.json"),
+    ];
+    for (plan, seed) in plans.into_iter().cycle().zip(0..10) {
+        let mut plan: Plan = serde_json::from_str(plan).expect("a plan");
+        plan.faults.insert(0, (0, Fault::Pipeline));
+        let report = run(seed, &Options { plan: Some(plan), ..Options::default() });
+        assert_eq!(report.verdict, Ok(()), "{report}");
+        assert!(report.counts.get("pipelines").is_some_and(|count| *count > 10), "{report}");
+    }
+}
+
+#[test]
 fn increments_in_transactions_happen_once() {
     let plan: Plan = serde_json::from_str(include_str!("../plans/transactions.json")).expect("a plan");
     for seed in 0..4 {

@@ -76,7 +76,8 @@ impl Frame {
     /// Encodes this frame in the version that two nodes have agreed on. All versions so far share one format.
     #[must_use]
     pub fn encode_as(&self, version: u8) -> Bytes {
-        let mut out = Vec::with_capacity(HEADER_BYTES + self.messages.len() * 64);
+        let mut out =
+            Vec::with_capacity(HEADER_BYTES + self.messages.iter().map(Message::weight).sum::<usize>());
         out.push(version);
         out.extend_from_slice(&self.cluster.0);
         out.extend_from_slice(&self.credit.to_le_bytes());
@@ -120,6 +121,7 @@ impl Frame {
         let cluster = ClusterId::from_slice(&bytes.split_to(16)).ok_or(DecodeError::Malformed)?;
         let credit = bytes.get_u32_le();
         let mut frame = Self::new(cluster, credit, Vec::new());
+        let mut bytes = bytes.as_ref();
         while !bytes.is_empty() {
             if frame.messages.len() + frame.unknown.len() >= limits::FRAME_MESSAGES_MAX {
                 return Err(DecodeError::TooLarge);
@@ -129,16 +131,16 @@ impl Frame {
         Ok(frame)
     }
 
-    fn take_message(&mut self, bytes: &mut Bytes) -> Result<(), DecodeError> {
+    fn take_message(&mut self, bytes: &mut &[u8]) -> Result<(), DecodeError> {
         let length = bytes.try_get_u32_le().map_err(|_| DecodeError::Malformed)? as usize;
-        if length < MESSAGE_HEADER_BYTES || length > bytes.len() {
+        if length < MESSAGE_HEADER_BYTES {
             return Err(DecodeError::Malformed);
         }
-        let mut body = bytes.split_to(length);
+        let mut body = bytes.split_off(..length).ok_or(DecodeError::Malformed)?;
         let kind = body.get_u8();
         let id = body.get_u64_le();
         match kind {
-            REQUEST => match postcard::take_from_bytes::<Request>(&body) {
+            REQUEST => match postcard::take_from_bytes::<Request>(body) {
                 Ok((request, rest)) => {
                     let trace = TraceContext::from_bytes(rest);
                     self.messages.push(Message::Request { id, request, trace });
@@ -147,7 +149,7 @@ impl Frame {
             },
             REPLY => {
                 // An unreadable reply is dropped: its request runs into its deadline.
-                if let Ok(reply) = postcard::from_bytes::<Reply>(&body) {
+                if let Ok(reply) = postcard::from_bytes::<Reply>(body) {
                     self.messages.push(Message::Reply { id, reply });
                 }
             }

@@ -5,6 +5,7 @@
 
 mod frame;
 mod greeting;
+mod group;
 mod message;
 mod publish;
 mod question;
@@ -14,13 +15,14 @@ mod status;
 
 pub use frame::{DecodeError, Frame, PROTOCOL_VERSION, PROTOCOL_VERSIONS};
 pub use greeting::{Greeting, Hello};
+pub use group::{Ack, DigestMany, Packed, StoreMany};
 pub use message::Message;
 pub use publish::{Publish, Subscribed, Topic, TopicKind};
 pub use question::{Question, Unanswered, WhichMembers};
 pub use reply::{Cleared, Differences, Keys, Members, Page, Places, Reply};
 pub use request::{
-    BulkRequest, Clear, CopyRequest, Count, Digest, Digests, Execute, Fetch, First, MemberRequest,
-    MergeCleared, NewcomerRequest, Pull, RangeRequest, Request, Roots, Scan, Sorted, StartProof, Store,
-    StoreRooms,
+    BulkRequest, Clear, CopyRequest, Count, Digest, Digests, Execute, Fetch, First, GroupRequest,
+    MemberRequest, MergeCleared, NewcomerRequest, Pull, RangeRequest, Request, Roots, Scan, Sorted,
+    StartProof, Store, StoreRooms,
 };
 pub use status::{GroupPlace, OwnStatus};

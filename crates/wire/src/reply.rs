@@ -5,6 +5,8 @@ use serde::{Deserialize, Serialize};
 use slipring_model::{Error, ErrorKind, NodeId, Position};
 use slipring_service::Place;
 
+use crate::group::Ack;
+
 /// A reply, as it travels.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Reply {
@@ -74,6 +76,10 @@ pub enum Reply {
     Places(Places),
     /// Topics, and the number of subscribers of each.
     Subscribed(Vec<(Bytes, u64)>),
+    /// The digest of each key of the request; `None` if the replica has never seen the key.
+    DigestMany(Vec<Option<u64>>),
+    /// The answer for each cell of the request.
+    Acks(Vec<Ack>),
 }
 
 impl Reply {
@@ -91,6 +97,8 @@ impl Reply {
             Self::Failed { message, .. } => message.len(),
             Self::Roots(partitions) => partitions.len() * 3,
             Self::Page(Page { cells, .. }) | Self::StillThere(Page { cells, .. }) => weight_of(cells),
+            Self::DigestMany(digests) => digests.len() * 11,
+            Self::Acks(acks) => acks.iter().map(Ack::weight).sum(),
             Self::TakenOver(moves) => moves.len() * 16,
             Self::Places(Places { places, .. }) => weight_of(places),
             Self::Subscribed(topics) => topics.iter().map(|(name, _)| name.len() + 12).sum(),

@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use slipring_model::{BucketId, Position, Room, Signature, StorageId};
 use slipring_service::{Scope, Search};
 
+use crate::group::{DigestMany, StoreMany};
 use crate::publish::{Publish, Subscribed};
 
 /// A request, as it travels.
@@ -65,6 +66,10 @@ pub enum Request {
     Publish(Publish),
     /// The topics with subscribers.
     Subscribed(Subscribed),
+    /// The digests of several keys.
+    DigestMany(DigestMany),
+    /// Merge several cells. The reply is `Stored` if that is true for all of them, and otherwise `Acks`.
+    StoreMany(StoreMany),
 }
 
 /// A request by the part of a node that answers it.
@@ -74,6 +79,8 @@ pub enum Sorted {
     Execute(Execute),
     /// On this node's copy of one key; answered at once.
     Copy(CopyRequest),
+    /// On this node's copies of several keys; answered at once.
+    Group(GroupRequest),
     /// A look at a range of this node's copies; answered at once.
     Range(RangeRequest),
     /// Reads or writes many records; answered by a task of its own.
@@ -97,6 +104,15 @@ pub enum CopyRequest {
     Fetch(Fetch),
     /// See [`Request::Digest`].
     Digest(Digest),
+}
+
+/// Requests on a replica's copies of several keys.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum GroupRequest {
+    /// See [`Request::DigestMany`].
+    Digest(DigestMany),
+    /// See [`Request::StoreMany`].
+    Store(StoreMany),
 }
 
 /// Looks at a range of a replica's copies.
@@ -166,6 +182,8 @@ impl Request {
             Self::Overwrite(store) => Sorted::Copy(CopyRequest::Overwrite(store)),
             Self::Fetch(fetch) => Sorted::Copy(CopyRequest::Fetch(fetch)),
             Self::Digest(digest) => Sorted::Copy(CopyRequest::Digest(digest)),
+            Self::DigestMany(many) => Sorted::Group(GroupRequest::Digest(many)),
+            Self::StoreMany(many) => Sorted::Group(GroupRequest::Store(many)),
             Self::Execute(execute) => Sorted::Execute(execute),
             Self::Scan(scan) => Sorted::Range(RangeRequest::Scan(scan)),
             Self::Count(count) => Sorted::Range(RangeRequest::Count(count)),
@@ -199,6 +217,8 @@ impl Request {
             Self::Fetch(Fetch { key, more, .. }) | Self::Digest(Digest { key, more, .. }) => {
                 key.len() + more.weight()
             }
+            Self::DigestMany(DigestMany { keys, .. }) => keys.weight(),
+            Self::StoreMany(StoreMany { cells, .. }) => cells.weight(),
             Self::Execute(Execute { key, request, .. }) => key.len() + request.len(),
             Self::Layout(bytes) | Self::Join(bytes) | Self::Introduce(bytes) => bytes.len(),
             Self::Digests(Digests { entries, .. }) | Self::Pull(Pull { entries, .. }) => {

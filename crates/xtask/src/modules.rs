@@ -57,7 +57,7 @@ const MODULES: &[(&str, &str)] = &[
     ("replication", "exchange hint quorums read write"),
     (
         "requests",
-        "clients durations failure load routing metrics events operation traces together services site call in_flight acks execution+requests copies durability overwrite read write ranges replies permission transaction search footprint clearing",
+        "clients durations failure load routing metrics events operation traces together services site call table in_flight group acks execution+requests copies durability overwrite read write group_read group_write ranges replies permission transaction search footprint turn clearing",
     ),
     ("resp", "parse"),
     ("ring", "placement layout objections"),
@@ -84,7 +84,7 @@ const MODULES: &[(&str, &str)] = &[
     ("tasks", "block_in_place lock stuck_threads tasks"),
     ("telemetry", "messages collector spans metrics export"),
     ("transport", "identity keepalive link transport tcp"),
-    ("wire", "frame greeting publish reply request message question status"),
+    ("wire", "frame greeting group publish reply request message question status"),
     (
         "xtask",
         "steps shell cluster edges flaky fuzz processes proto tidy tools bench circles clients+e2e kube mutants sbom package structs wording modules upgrade",

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use slipring_model::Slot;
+use slipring_model::{Slot, limits};
 use slipring_node::{RedisAnswer, RedisTarget, ServiceCommand};
 use slipring_resp::Command;
 use slipring_tasks::run_for;
@@ -43,8 +43,14 @@ pub(super) async fn call_service(
 /// Sends a request to a service, or adds it to the transaction that EXEC collects. The arguments begin with the key.
 fn ask(session: &mut Session, service: &ServiceCommand, arguments: &[Bytes]) -> RedisAnswer {
     let (bucket, options) = (session.bucket, session.choices.options);
-    let target = RedisTarget { bucket, options, transaction: session.transaction.together.as_mut() };
-    let bytes = arguments.iter().map(Bytes::len).sum();
+    let (transaction, bytes) =
+        (session.transaction.together.as_mut(), arguments.iter().map(Bytes::len).sum());
+    let is_small = bytes <= limits::TURN_ITEM_BYTES_MAX;
+    if !is_small {
+        session.waiting.turn.run();
+    }
+    let target =
+        RedisTarget { bucket, options, transaction, turn: is_small.then_some(&mut session.waiting.turn) };
     run_for(bytes, || session.node.call_redis(service, target, arguments))
 }
 
@@ -126,7 +132,7 @@ fn call_together<'c>(
     let mut calls = Calls::with_room_for(last.len(), spec);
     let is_last = |arguments: &[Bytes], at| arguments.first().and_then(|key| last.get(key)) == Some(&at);
     for (arguments, _) in requests.into_iter().zip(0..).filter(|(arguments, at)| is_last(arguments, *at)) {
-        let target = RedisTarget { bucket, options, transaction: Some(&mut transaction) };
+        let target = RedisTarget { bucket, options, transaction: Some(&mut transaction), turn: None };
         match session.node.call_redis(service, target, arguments) {
             // The arguments are wrong, so nothing runs.
             RedisAnswer::Ready(refused) => return reply::write(refused, &mut session.writer),
@@ -134,6 +140,7 @@ fn call_together<'c>(
         }
         session.waiting.touch(arguments);
     }
+    session.waiting.turn.run();
     transaction.run();
     session.waiting.push(Content::Calls(calls));
 }

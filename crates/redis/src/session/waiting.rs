@@ -1,11 +1,13 @@
 //! Replies that wait for earlier replies, or for other nodes.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{HashSet, VecDeque};
+use std::hash::BuildHasher;
 use std::pin::Pin;
 
 use bytes::Bytes;
+use foldhash::fast::RandomState;
 use slipring_model::{Error, limits};
-use slipring_node::{OpenSpan, RedisAnswer, RedisOutcome};
+use slipring_node::{OpenSpan, RedisAnswer, RedisOutcome, Turn};
 use slipring_resp::Command;
 use tokio::time::Instant;
 
@@ -14,15 +16,20 @@ use crate::reply::{self, error_text};
 use crate::spec::Spec;
 use crate::spec::flags::{Combination, WRITE};
 
+/// A connection keeps the memory for so many keys of pending requests.
+const KEYS_KEPT: usize = 112;
+
 /// The unwritten replies of one connection, in the order of their commands. The first one waits for other nodes.
-#[derive(Default)]
 pub(super) struct Waiting {
+    /// Pending requests that have not started. It runs before each wait for a reply.
+    pub(super) turn: Turn,
     replies: VecDeque<Reply>,
     /// The bytes of finished replies in the queue.
     reply_bytes: usize,
     /// The bytes of values for unfinished replies.
     pub(super) value_bytes: usize,
-    busy_keys: BTreeSet<Bytes>,
+    /// The hashes of the keys of pending requests. Two keys with one hash only cause a needless wait.
+    busy_keys: HashSet<u64, RandomState>,
 }
 
 struct Reply {
@@ -84,6 +91,10 @@ impl Calls {
 }
 
 impl Waiting {
+    pub(super) fn new(turn: Turn) -> Self {
+        Self { turn, replies: VecDeque::new(), reply_bytes: 0, value_bytes: 0, busy_keys: HashSet::default() }
+    }
+
     pub(super) fn len(&self) -> usize {
         self.replies.len()
     }
@@ -105,7 +116,9 @@ impl Waiting {
 
     /// Notes the key of a pending request, which is the first of its arguments.
     pub(super) fn touch(&mut self, arguments: &[Bytes]) {
-        self.busy_keys.extend(arguments.first().cloned());
+        if let Some(key) = arguments.first() {
+            self.busy_keys.insert(self.busy_keys.hasher().hash_one(key));
+        }
     }
 
     pub(super) fn has_keys(&self) -> bool {
@@ -113,7 +126,7 @@ impl Waiting {
     }
 
     pub(super) fn touches(&self, key: &Bytes) -> bool {
-        self.busy_keys.contains(key)
+        self.busy_keys.contains(&self.busy_keys.hasher().hash_one(key))
     }
 
     /// Replaces the last reply, if it is finished.
@@ -161,8 +174,10 @@ impl Session {
 
     /// Waits for the next reply and writes it, or a part of it. Returns `false` if there was none.
     pub(crate) async fn settle_one(&mut self) -> bool {
+        self.waiting.turn.run();
         let Some(Reply { content, run, is_hidden }) = self.waiting.replies.pop_front() else {
             self.waiting.busy_keys.clear();
+            self.waiting.busy_keys.shrink_to(KEYS_KEPT);
             return false;
         };
         let before = self.mark();
@@ -246,6 +261,7 @@ impl Session {
 
     /// Waits for the answers to the requests of a command that were sent so far.
     pub(super) async fn finish_calls(&mut self, calls: &mut Calls) {
+        self.waiting.turn.run();
         for answer in calls.answers.iter_mut().skip(calls.ready) {
             if let RedisAnswer::Pending(pending) = answer {
                 let result = pending.await;

@@ -1,4 +1,4 @@
-//! Changes to several records of one partition, applied together under its lock.
+//! Changes to several records of one bucket, applied together under the locks of their partitions.
 
 use slipring_model::Position;
 use slipring_service::Cell;
@@ -34,18 +34,40 @@ impl Batch {
         self.changes.push(Changed { position, was, is, key_end, end, is_kept });
     }
 
-    /// Replaces a record with another one, which has other counts.
+    /// Replaces a record with another one, which has other counts. `None` removes it.
     pub(super) fn add_record(
         &mut self,
         position: Position,
         key: &[u8],
         (was, is): (Worth, Worth),
-        record: &[u8],
+        record: Option<&[u8]>,
     ) {
         self.bytes.extend_from_slice(key);
         let key_end = self.bytes.len();
-        self.bytes.extend_from_slice(record);
-        self.changes.push(Changed { position, was, is, key_end, end: self.bytes.len(), is_kept: true });
+        self.bytes.extend_from_slice(record.unwrap_or_default());
+        self.changes.push(Changed {
+            position,
+            was,
+            is,
+            key_end,
+            end: self.bytes.len(),
+            is_kept: record.is_some(),
+        });
+    }
+
+    /// An empty batch with room for so many usual changes.
+    pub(super) fn with_room_for(count: usize) -> Self {
+        Self { bytes: Vec::with_capacity(count * 192), changes: Vec::with_capacity(count) }
+    }
+
+    pub(super) fn clear(&mut self) {
+        self.bytes.clear();
+        self.changes.clear();
+    }
+
+    /// The bytes of all keys and records.
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes.len()
     }
 
     pub(super) fn is_empty(&self) -> bool {

@@ -16,7 +16,7 @@ use super::{Bucket, Orders, Partition};
 const WIPED_AT_ONCE: usize = PIECE_RECORDS;
 
 /// The reason why a partition did not run a request.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub enum Refusal {
     /// The request was made under an older layout of this partition. Nothing was changed.
     Stale,

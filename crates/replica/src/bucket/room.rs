@@ -13,7 +13,7 @@ use slipring_tasks::run_for;
 use super::batch::Batch;
 use super::eviction::size;
 use super::live::Worth;
-use super::{Bucket, Merged, Partition};
+use super::{Bucket, Locked, Merged, Partition};
 use crate::failure::stored;
 
 /// The approximate bytes that a new record takes in addition to its key and value.
@@ -43,7 +43,7 @@ impl Bucket {
     /// A copy from another replica may use a little more room than a client's write.
     pub(super) fn store(
         &self,
-        partition: &mut Partition,
+        Locked { partition, batch }: Locked<'_>,
         (position, key): (Position, &[u8]),
         difference: &Difference,
         others: Option<Room>,
@@ -57,6 +57,10 @@ impl Bucket {
         let at = RecordKey { bucket: self.id, position, key };
         let bytes = record.map_or(0, <[u8]>::len);
         self.large.note(position, bytes);
+        if let Some(batch) = batch {
+            batch.add_record(position, key, (difference.was, difference.is), record);
+            return Ok(());
+        }
         let applied = run_for(bytes, || self.write(&[Write { at, record }]));
         match applied {
             Ok(()) => self.orders.note(position, key, record),
@@ -104,15 +108,19 @@ impl Bucket {
 
     /// Stores all changes. If this fails, the engine may have stored all of them, or none.
     pub(super) fn apply(&self, partition: &mut Partition, batch: &Batch) -> Result<(), Error> {
-        let write = |(position, key, record)| Write { at: self.at(position, key), record };
-        let writes: Vec<Write<'_>> = batch.records().map(write).collect();
-        let bytes = writes.iter().filter_map(|write| write.record).map(<[u8]>::len).sum();
-        let applied = run_for(bytes, || self.write(&writes));
-        applied.inspect_err(|_| self.orders.forget(|_| true))?;
-        for (change, (position, name, record)) in batch.changes.iter().zip(batch.records()) {
-            self.orders.note(position, name, record);
+        self.write_batch(batch)?;
+        for (change, (position, name, _)) in batch.changes.iter().zip(batch.records()) {
             partition.note(&self.live, (position, name), change.was, change.is);
         }
+        Ok(())
+    }
+
+    /// Applies a batch to the engine. The caller holds the partitions of its records, and notes the changes there.
+    pub(super) fn write_batch(&self, batch: &Batch) -> Result<(), Error> {
+        let write = |(position, key, record)| Write { at: self.at(position, key), record };
+        let writes: Vec<Write<'_>> = batch.records().map(write).collect();
+        run_for(batch.bytes(), || self.write(&writes)).inspect_err(|_| self.orders.forget(|_| true))?;
+        writes.iter().for_each(|Write { at, record }| self.orders.note(at.position, at.key, *record));
         Ok(())
     }
 
@@ -126,7 +134,7 @@ impl Bucket {
     ) -> Result<(), Error> {
         let Some(difference) = self.noting(position, key, merged)?.difference else { return Ok(()) };
         self.check_room(key, partition.scratch.len(), &difference, None)?;
-        batch.add_record(position, key, (difference.was, difference.is), &partition.scratch);
+        batch.add_record(position, key, (difference.was, difference.is), Some(&partition.scratch));
         Ok(())
     }
 

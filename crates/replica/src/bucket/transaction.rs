@@ -253,7 +253,7 @@ fn store_touched(
         bytes += key.len() + length;
         match record {
             Some(record) => {
-                batch.add_record(Position::of(&key), &key, (difference.was, difference.is), &record);
+                batch.add_record(Position::of(&key), &key, (difference.was, difference.is), Some(&record));
                 if !address.is_alone {
                     bundle.0.insert(key, record.into());
                 }
@@ -282,9 +282,9 @@ pub fn copy(bucket: &Bucket, position: Position, key: &Bytes, more: &Scope) -> R
 }
 
 /// The digest of the same copy as [`copy`] returns.
-pub fn digest(bucket: &Bucket, position: Position, key: &Bytes, more: &Scope) -> Result<Option<u64>, Error> {
+pub fn digest(bucket: &Bucket, position: Position, key: &[u8], more: &Scope) -> Result<Option<u64>, Error> {
     if !more.is_empty() {
-        let copy = copy(bucket, position, key, more)?;
+        let copy = copy(bucket, position, &Bytes::copy_from_slice(key), more)?;
         return copy.as_deref().map(digest_of).transpose().map_err(damaged);
     }
     let mut digest = Ok(None);

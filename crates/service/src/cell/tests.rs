@@ -355,6 +355,15 @@ proptest! {
     }
 
     #[test]
+    fn cell_that_replaces_another_is_their_merge(steps in steps(), earlier in 0..24_usize) {
+        for older in play(&steps[..earlier.min(steps.len())]) {
+            for cell in play(&steps).into_iter().filter(|cell| cell.replaces(&older)) {
+                prop_assert_eq!(older.clone().merge(cell.clone()), cell);
+            }
+        }
+    }
+
+    #[test]
     fn counters_without_other_writes_never_lose_an_increment(adds in proptest::collection::vec((0..3_usize, -9..9_i64, 0..3_usize), 0..30)) {
         let steps: Vec<Step> = adds.iter().flat_map(|(replica, delta, to)| [
             Step::Write { replica: *replica, change: Change::Add(*delta) },

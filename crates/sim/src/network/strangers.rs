@@ -118,7 +118,8 @@ impl State {
 fn reply(rng: &mut Rng) -> Reply {
     match rng.u8(..16) {
         0..=3 => Reply::Stored,
-        4..=6 => Reply::Digest(None),
+        4 | 5 => Reply::Digest(None),
+        6 => Reply::DigestMany(vec![None]),
         7 => Reply::Cell(None),
         8 => Reply::Executed(Bytes::new()),
         9 => Reply::Stale { epoch: u64::MAX },

@@ -6,6 +6,8 @@ use super::{Fault, Plan};
 
 /// Of so many seeds one has a host that sleeps for hours.
 const SEEDS_PER_SLEEP: u64 = 150;
+/// Of so many seeds one has clients that send pipelines.
+const SEEDS_PER_PIPELINES: u8 = 3;
 
 /// The run that faults are drawn for.
 #[derive(Clone, Copy)]
@@ -70,6 +72,9 @@ pub(super) fn faults(draw: Draw) -> Vec<(u64, Fault)> {
             _ => Fault::FlipBits { host, bits: rng.u8(1..20) },
         };
         faults.push((at_ms, fault));
+    }
+    if draw.rng(0x7069_7065).u8(..SEEDS_PER_PIPELINES) == 0 {
+        faults.push((0, Fault::Pipeline));
     }
     faults
 }

@@ -237,6 +237,8 @@ pub enum Fault {
     },
     /// Redis clients send increments in transactions from now on.
     Transact,
+    /// Redis clients also send pipelines from now on.
+    Pipeline,
     /// Hosts that are no members send valid messages to a host.
     Strangers {
         /// The host.

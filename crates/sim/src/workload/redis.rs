@@ -67,13 +67,36 @@ impl Redis {
         if transacts {
             self.workload.journal.count("transactions", 1);
         }
-        Some(match reply {
+        Some(self.conclude(bucket, action, reply))
+    }
+
+    /// Performs actions on keys in one pipeline. Redis must have a command for each.
+    pub(crate) async fn perform_all(
+        &mut self,
+        bucket: BucketKind,
+        actions: &BTreeMap<String, Action>,
+    ) -> Vec<Outcome> {
+        let commands: Vec<_> =
+            actions.iter().flat_map(|(key, action)| command(key, action).expect("a command")).collect();
+        let mut replies = Vec::new();
+        if let Some(connection) = self.connection(bucket).await {
+            replies.push(connection.ask(&commands).await);
+            for _ in 1..actions.len() {
+                replies.push(connection.reply().await);
+            }
+        }
+        let mut replies = replies.into_iter();
+        actions.values().map(|action| self.conclude(bucket, action, replies.next().flatten())).collect()
+    }
+
+    fn conclude(&mut self, bucket: BucketKind, action: &Action, reply: Option<Reply>) -> Outcome {
+        match reply {
             Some(reply) => outcome(action, reply),
             None => {
                 self.connections.remove(&bucket);
                 Outcome::Unknown("the connection ended".to_owned())
             }
-        })
+        }
     }
 
     async fn connection(&mut self, bucket: BucketKind) -> Option<&mut Connection> {

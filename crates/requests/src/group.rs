@@ -1,0 +1,61 @@
+//! Groups in flight: requests of one turn that have the same replicas.
+//!
+//! A group has one entry, one deadline, and one message and one reply for each replica. It handles only the usual case. A
+//! request that needs more, such as a repair, goes on as a single request.
+//!
+//! Invariant: a thread may lock single requests while it holds a group, and never the reverse.
+
+use bytes::Bytes;
+use slipring_model::{Dot, Moment, NodeId};
+use slipring_replication::WriteCoordinator;
+use slipring_wire::{DigestMany, StoreMany};
+
+use crate::in_flight::{Nodes, Work};
+use crate::operation::Operation;
+
+/// A group in flight.
+#[expect(clippy::large_enum_variant, reason = "the table puts each group into a box")]
+pub(crate) enum Group {
+    Reads(Reads),
+    Writes(Writes),
+}
+
+/// Reads that need this node and one other replica.
+pub(crate) struct Reads {
+    pub(crate) works: Vec<Work>,
+    pub(crate) message: DigestMany,
+    /// The replicas that were asked. Only their replies count.
+    pub(crate) asked: Nodes,
+    /// The replica to ask if the first one is late.
+    pub(crate) spare: Option<NodeId>,
+}
+
+/// Writes that are applied on this node and are on their way to the other replicas.
+pub(crate) struct Writes {
+    pub(crate) machine: WriteCoordinator,
+    pub(crate) message: StoreMany,
+    /// The other replicas. Only their replies count.
+    pub(crate) asked: Nodes,
+    pub(crate) deadline: Moment,
+    /// The writes, in the order of the message. Empty after a split.
+    pub(crate) members: Vec<Member>,
+    /// After a split, the ids of the single writes in the same order, and whether each is an overwrite.
+    pub(crate) singles: Vec<(u64, bool)>,
+}
+
+/// One write of a group.
+pub(crate) struct Member {
+    pub(crate) cell: Bytes,
+    /// The dot of a write that must win over every value acknowledged before it.
+    pub(crate) overwrite: Option<Dot>,
+    /// Taken when the client gets its answer.
+    pub(crate) operation: Option<Box<dyn Operation>>,
+}
+
+impl Group {
+    /// Whether a reply of this node counts.
+    pub(crate) fn has_asked(&self, node: NodeId) -> bool {
+        let (Self::Reads(Reads { asked, .. }) | Self::Writes(Writes { asked, .. })) = self;
+        asked.contains(&node)
+    }
+}

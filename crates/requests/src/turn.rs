@@ -1,0 +1,184 @@
+//! Turns: requests that arrive together, in one read from a client or in one frame of a peer, run together.
+//!
+//! A turn collects reads and blind writes on the headers of keys. When it runs, those that this node coordinates form groups
+//! by their replicas. Nothing waits for a turn to fill: its owner runs it as soon as it has no more requests.
+//!
+//! Invariant: a request that the turn cannot take starts after all requests that the turn has taken before it.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use slipring_model::bucket::{Durability, EngineKind};
+use slipring_model::{BucketId, NodeId, Position, TraceContext, limits};
+use slipring_service::{Access, Footprint, Service};
+use slipring_wire::Execute;
+use smallvec::SmallVec;
+
+use crate::call::{Call, CallOptions};
+use crate::execution::Target;
+use crate::in_flight::{Nodes, Work};
+use crate::permission::check_caller;
+use crate::requests::Requests;
+use crate::transaction::name_of;
+use crate::{footprint, group_read, group_write};
+
+/// The deadlines of the requests in one turn differ from the first one by at most this time.
+const DEADLINE_SPREAD: Duration = Duration::from_millis(10);
+/// A turn keeps the memory for so many requests.
+const WORKS_KEPT: usize = 16;
+
+/// Requests that start together. The owner must call [`Turn::run`] before it waits for their answers.
+///
+/// Writes to one key keep their order. A read and a write on one key do not, so the owner must wait between them.
+pub struct Turn {
+    requests: Arc<Requests>,
+    works: Vec<Work>,
+    /// Whether the last request since the turn ran was a blind write.
+    follows_write: bool,
+}
+
+impl Turn {
+    /// An empty turn.
+    #[must_use]
+    pub fn new(requests: Arc<Requests>) -> Self {
+        Self { requests, works: Vec::new(), follows_write: false }
+    }
+
+    /// As [`call`](crate::call()), but the request may wait until the turn runs.
+    pub fn call<S: Service>(
+        &mut self,
+        service: &'static S,
+        (bucket, key): (BucketId, Bytes),
+        request: S::Request,
+        options: CallOptions,
+    ) -> Call<S::Response> {
+        if !matches!(service.footprint(&request), Footprint::Header) {
+            self.run();
+            return footprint::call(&self.requests, service, (bucket, key), request, options);
+        }
+        if let Err(error) = check_caller(service, (bucket, &key), &request) {
+            return Call::Ready(Err(error));
+        }
+        let (view, key, access) = (self.requests.site.routing.load(), name_of(key), service.access(&request));
+        let target = match Target::of(&view, bucket, Position::of(&key)) {
+            Ok(target) => target,
+            Err(error) => return Call::Ready(Err(error)),
+        };
+        // A node with the only copy answers at once, unless several writes can share a write to the disk.
+        let gains = target.place.alone().is_none()
+            || self.follows_write && target.bucket.bucket.policy.engine == EngineKind::Disk;
+        if !gains || !can_share(target, access) {
+            self.run();
+            self.follows_write = access == Access::BlindWrite;
+            return self.requests.call_at(target, service, (key, request), options);
+        }
+        if let Err(error) = self.requests.check(target, service, (&key, &request), &options) {
+            return Call::Ready(Err(error));
+        }
+        let (work, pending) = self.requests.accept(target, service, (key, request), options);
+        self.add(work);
+        self.follows_write = access == Access::BlindWrite;
+        Call::Pending(pending)
+    }
+
+    /// Coordinates a request that a peer has forwarded with the id `id`.
+    pub fn coordinate_for(&mut self, from: NodeId, id: u64, execute: Execute, trace: Option<TraceContext>) {
+        let is_small = !execute.is_transaction && execute.request.len() <= limits::TURN_ITEM_BYTES_MAX;
+        match self.requests.accept_forwarded((from, id), execute, trace) {
+            Ok(work) if is_small && work.access != Access::ReadModifyWrite => self.add(work),
+            Ok(work) => self.start_alone(work),
+            Err(error) => self.requests.site.peering.answer(from, id, error.into()),
+        }
+    }
+
+    /// Starts all requests that wait. The turn is empty afterwards.
+    #[inline]
+    pub fn run(&mut self) {
+        self.follows_write = false;
+        if !self.works.is_empty() {
+            self.start_all();
+        }
+    }
+
+    fn add(&mut self, work: Work) {
+        if work.read_acks.is_some() || work.write_acks.is_some() || work.trace.is_some() {
+            return self.start_alone(work);
+        }
+        let fits = |first: &Work| {
+            let spread = first.deadline.max(work.deadline).since(first.deadline.min(work.deadline));
+            first.bucket == work.bucket && spread <= DEADLINE_SPREAD
+        };
+        // A peer may forward a read after a write to the same key without a wait.
+        let conflicts = |other: &Work| other.access != work.access && other.position == work.position;
+        let is_full = self.works.len() >= limits::TURN_REQUESTS_MAX;
+        if is_full
+            || !self.works.first().is_none_or(fits)
+            || work.stays_here && self.works.iter().any(conflicts)
+        {
+            self.run();
+        }
+        self.works.push(work);
+    }
+
+    fn start_alone(&mut self, work: Work) {
+        self.run();
+        self.requests.submit(work, Nodes::new(), None);
+    }
+
+    fn start_all(&mut self) {
+        let (requests, count) = (&self.requests, self.works.len());
+        let (view, has_room) = (requests.site.view(), !requests.is_full());
+        requests.site.stores.budget.serves();
+        let mut groups: SmallVec<[(Target<'_>, Access, Vec<Work>); 2]> = SmallVec::new();
+        for work in self.works.drain(..) {
+            let target = Target::of(&view, work.bucket, work.position).ok();
+            let Some(target) = target.filter(|target| has_room && can_share(*target, work.access)) else {
+                requests.submit(work, Nodes::new(), None);
+                continue;
+            };
+            match requests.coordinator(target.place, &work, (target.bucket, &[])) {
+                Some(node) if node == requests.site.me => {}
+                Some(node) => {
+                    requests.forward(work, node, Nodes::new(), view.epoch());
+                    continue;
+                }
+                None => {
+                    requests.submit(work, Nodes::new(), None);
+                    continue;
+                }
+            }
+            let group = groups.iter_mut().find(|(first, access, _)| {
+                *access == work.access && first.place.has_replicas_of(target.place)
+            });
+            match group {
+                Some((.., works)) => works.push(work),
+                None => {
+                    let (access, mut works) = (work.access, Vec::with_capacity(count.min(WORKS_KEPT)));
+                    works.push(work);
+                    groups.push((target, access, works));
+                }
+            }
+        }
+        self.works.shrink_to(WORKS_KEPT);
+        for (target, access, works) in groups {
+            let deadline = works.iter().map(|work| work.deadline).min().unwrap_or_default();
+            requests.metrics.count_group(works.len());
+            match access {
+                Access::Read => group_read::start(requests, target, works, deadline),
+                _ => group_write::start(requests, target, works, deadline),
+            }
+        }
+    }
+}
+
+/// Whether requests with this access to a key can form a group.
+#[inline]
+fn can_share(Target { bucket, place, .. }: Target<'_>, access: Access) -> bool {
+    place.next.is_none()
+        && match access {
+            Access::Read => place.quorum.r == group_read::QUORUM,
+            Access::BlindWrite => bucket.bucket.policy.durability != Durability::Fsync,
+            Access::ReadModifyWrite => false,
+        }
+}

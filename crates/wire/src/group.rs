@@ -1,0 +1,108 @@
+//! Requests on many keys of one bucket, which share one message and one reply.
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use slipring_model::{BucketId, limits};
+
+/// Asks for the digests of the cells of several keys.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DigestMany {
+    /// The bucket of the keys.
+    pub bucket: BucketId,
+    /// The sender's layout.
+    pub epoch: u64,
+    /// The keys.
+    pub keys: Packed<1>,
+}
+
+/// Several cells to merge into a replica's copies, in order. Their bucket does not wait for syncs.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StoreMany {
+    /// The bucket of the keys.
+    pub bucket: BucketId,
+    /// The sender's layout.
+    pub epoch: u64,
+    /// Whether the replica must report values that win over these cells.
+    pub is_overwrite: bool,
+    /// Each key with its encoded cell.
+    pub cells: Packed<2>,
+}
+
+/// The answer of a replica for one cell of a [`StoreMany`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Ack {
+    /// The cell is merged.
+    Stored,
+    /// The cell is merged into this one, in which a value wins that the coordinator has not seen.
+    Overtaken(Bytes),
+    /// The coordinator must send the cell again, alone, once it uses this layout.
+    Again {
+        /// The epoch of the layout.
+        epoch: u64,
+    },
+    /// The replica could not store the cell.
+    Failed,
+}
+
+/// Rows of `N` byte strings in one buffer, which all receivers share. Each string follows its length: four bytes, little-endian.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Packed<const N: usize>(Bytes);
+
+impl<const N: usize> Packed<N> {
+    /// Packs rows.
+    pub fn of<'r>(rows: impl Iterator<Item = [&'r [u8]; N]> + Clone) -> Self {
+        let strings = rows.flatten();
+        let mut bytes = Vec::with_capacity(strings.clone().map(|string| 4 + string.len()).sum());
+        strings.for_each(|string| {
+            bytes.extend_from_slice(&(string.len() as u32).to_le_bytes());
+            bytes.extend_from_slice(string);
+        });
+        Self(bytes.into())
+    }
+
+    /// The rows. Returns `None` if the bytes are malformed, or if they have more rows than a turn has requests.
+    #[must_use]
+    pub fn rows(&self) -> Option<Vec<[&[u8]; N]>> {
+        let (mut rest, mut rows) = (self.0.as_ref(), Vec::with_capacity(16));
+        while !rest.is_empty() && rows.len() < limits::TURN_REQUESTS_MAX {
+            let mut row = [rest; N];
+            for string in &mut row {
+                let (length, after) = rest.split_first_chunk()?;
+                (*string, rest) = after.split_at_checked(u32::from_le_bytes(*length) as usize)?;
+            }
+            rows.push(row);
+        }
+        rest.is_empty().then_some(rows)
+    }
+
+    pub(crate) fn weight(&self) -> usize {
+        self.0.len()
+    }
+}
+
+impl Ack {
+    pub(crate) fn weight(&self) -> usize {
+        12 + if let Self::Overtaken(cell) = self { cell.len() } else { 0 }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn rows_are_read_whole_or_not_at_all() {
+        let rows: [[&[u8]; 2]; 2] = [[b"key", b""], [b"", b"cell"]];
+        let packed = Packed::of(rows.into_iter());
+        assert_eq!(packed.rows(), Some(rows.to_vec()));
+        let is_valid = |length: &usize| Packed::<2>(packed.0.slice(..*length)).rows().is_some();
+        assert_eq!((0..packed.weight()).filter(is_valid).collect::<Vec<_>>(), [0, 11]);
+    }
+
+    #[test]
+    fn rows_are_limited() {
+        let read = |count| Packed::of(std::iter::repeat_n([&b"k"[..]], count)).rows().map(|rows| rows.len());
+        assert_eq!(read(limits::TURN_REQUESTS_MAX), Some(limits::TURN_REQUESTS_MAX));
+        assert_eq!(read(limits::TURN_REQUESTS_MAX + 1), None);
+    }
+}

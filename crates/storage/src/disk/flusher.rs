@@ -1,16 +1,18 @@
-//! The thread that moves full tables to the store.
+//! The thread that moves full tables to the store, and compacts the store when writes pause.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{self, JoinHandle};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use super::records::Records;
 use crate::Error;
 
 /// The time between two snapshots of the store, which merges tables in a thread of its own.
 const SNAPSHOT_INTERVAL: Duration = Duration::from_secs(1);
+/// The time without a write after which the store may be compacted.
+const PAUSE: Duration = Duration::from_secs(10);
 
 /// The thread. It ends when this is dropped.
 pub(super) struct Flusher {
@@ -48,7 +50,15 @@ fn run(records: &Records, is_over: &AtomicBool) {
         catch_unwind(AssertUnwindSafe(work)).unwrap_or_else(|_| Err(panicked()))
     };
     let flush = || contain(&|| records.flush(is_over));
+    let (mut changed, mut since) = (0, Instant::now());
     while !is_over.load(Ordering::Relaxed) {
+        let now_changed = records.changed.load(Ordering::Relaxed);
+        if now_changed != changed {
+            (changed, since) = (now_changed, Instant::now());
+        } else if since.elapsed() >= PAUSE {
+            // The engine keeps a failure, and reports it to the next writer.
+            let _ = records.health.change(|| contain(&|| records.compact(is_over)));
+        }
         // The tables stay as they are after a failure. The records are opened again once its cause is over.
         if !records.is_full() || records.health.change(flush).is_err() {
             thread::park_timeout(SNAPSHOT_INTERVAL);

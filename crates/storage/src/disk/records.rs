@@ -2,12 +2,14 @@
 //!
 //! A write goes to the log and to the active table. A read looks into the tables, the cache and the store, in this order.
 
+use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use arc_swap::ArcSwap;
 use parking_lot::{Mutex, RwLock};
+use slipring_model::{Mutant, Room};
 use slipring_tasks::{access_disk, lock, lock_shared};
 
 use super::batch::Batch;
@@ -29,6 +31,11 @@ pub(super) const SEALED_LOG: &str = "sealed-log";
 /// The store takes over a table with so many bytes in the log, even if most were overwritten. This limits the replay at a
 /// start.
 pub(super) const LOG_BYTES: u64 = 128 * 1024 * 1024;
+/// The bytes of log and store at which a full compaction is worth its time. It cannot be interrupted, so a larger store has
+/// only the compactions that writes cause.
+const COMPACTED_BYTES: Range<u64> = 16 * 1024 * 1024..1024 * 1024 * 1024;
+/// A full compaction needs as many writes since the last one as the store has records, divided by this.
+const CHANGED_SHARE: u64 = 4;
 
 /// The open files, and the records in memory.
 pub(super) struct Records {
@@ -39,6 +46,8 @@ pub(super) struct Records {
     pub(super) cache: Arc<Cache>,
     /// The bytes in the log that are also in the active table.
     pub(super) logged: AtomicU64,
+    /// The records that were written since the start or the last full compaction.
+    pub(super) changed: AtomicU64,
     /// Writers share it. A table begins together with a file of the log, while no writer holds this.
     turn: RwLock<()>,
     /// Held by the thread that moves a table to the store. Contains the snapshot before the present one. Otherwise its last
@@ -99,6 +108,7 @@ impl Records {
             store,
             cache: Arc::clone(cache),
             logged: AtomicU64::new(logged),
+            changed: AtomicU64::new(0),
             turn: RwLock::default(),
             flushing: Mutex::new(stored),
             syncing: Mutex::default(),
@@ -115,6 +125,7 @@ impl Records {
         let number = access_disk(|| log.append(&mut batch))?;
         drop(log);
         self.logged.fetch_add(batch.writes().len() as u64, Ordering::Relaxed);
+        self.changed.fetch_add(writes.len() as u64, Ordering::Relaxed);
         tables::store(&self.tables.load().active, batch.writes());
         Ok(number)
     }
@@ -219,6 +230,24 @@ impl Records {
     pub(super) fn release_merged(&self) {
         let mut before = self.flushing.lock();
         *before = self.refresh(self.tables.load().frozen.clone());
+        // A list that cannot be removed only takes space, and the next call tries again.
+        let _ = self.store.forget_merged();
+    }
+
+    /// Gives back the space of overwritten and removed records, if there may be many, and if the disk has room for a copy.
+    pub(super) fn compact(&self, is_over: &AtomicBool) -> Result<(), Error> {
+        let (stored, records) = self.store.size();
+        let bytes = stored + self.logged.load(Ordering::Relaxed);
+        let has_changed = self.changed.load(Ordering::Relaxed) > records / CHANGED_SHARE;
+        if !has_changed || !COMPACTED_BYTES.contains(&bytes) || self.health.space.room(bytes) != Room::Ample {
+            return Ok(());
+        }
+        self.changed.store(0, Ordering::Relaxed);
+        self.flush(is_over)?;
+        if is_over.load(Ordering::Relaxed) {
+            return Ok(());
+        }
+        self.store.compact_all().map_err(|error| self.health.failure(error))
     }
 
     /// Moves all records of the active table to the store, and removes their files of the log. Stops early if `is_over`.
@@ -228,7 +257,11 @@ impl Records {
             return Err(Error::Stopped("an earlier table could not be moved to the store".to_owned()));
         }
         let (last, frozen, first) = self.begin_table()?;
-        let taken = self.store.take(&frozen, last, is_over, &mut |key, record| self.cache.set(key, record));
+        let taken = self.store.take(&frozen, last, is_over, &mut |key, record| {
+            if !Mutant::ServeReplaced.is_planted() {
+                self.cache.set(key, record);
+            }
+        });
         if taken.map_err(|error| self.health.failure(error))? {
             *before = self.refresh(None);
             Log::remove_before(&self.log, first)?;

@@ -8,12 +8,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use fjall::{AbstractTree, Database, Keyspace, KeyspaceCreateOptions, PersistMode};
+use lsm_tree::SeqNo;
 use slipring_model::Position;
 
 use super::record::{record_key, unseal};
 use super::sealed::Intake;
 use super::snapshot::Snapshot;
-use super::tables::piece_of;
+use super::tables::{TABLE_BYTES, piece_of};
 use crate::data_dir::sync_folders;
 use crate::mark::Mark;
 use crate::open_files::tables_of_process;
@@ -120,6 +121,23 @@ impl Store {
             self.compact()?;
         }
         Ok(true)
+    }
+
+    /// Drops the store's earlier lists of tables. Otherwise they keep the files of merged tables until the next two flushes.
+    /// Readers do not need them: each has a snapshot with a list of its own.
+    pub(super) fn forget_merged(&self) -> Result<(), fjall::Error> {
+        let tree = &self.records.tree;
+        Ok(tree.get_version_history_lock().maintenance(&tree.tree_config().path, SeqNo::MAX)?)
+    }
+
+    /// The bytes of all tables, and the number of their records with overwritten and removed ones.
+    pub(super) fn size(&self) -> (u64, u64) {
+        (self.records.tree.disk_space(), self.records.tree.approximate_len() as u64)
+    }
+
+    /// Merges all tables, so that only the newest record of each key is left.
+    pub(super) fn compact_all(&self) -> Result<(), fjall::Error> {
+        Ok(self.records.tree.major_compact(TABLE_BYTES, SeqNo::MAX)?)
     }
 
     /// Merges tables until few are left that every read must look into, unless `is_over`. Fails if the store's own thread has

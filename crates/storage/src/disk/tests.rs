@@ -7,7 +7,7 @@ use std::sync::mpsc::channel;
 use std::time::Duration;
 
 use fjall::{AbstractTree, PersistMode};
-use slipring_model::{BucketId, Position};
+use slipring_model::{BucketId, Mutant, Position};
 use slipring_tasks::BLOCKED_MAX;
 
 use super::DiskEngine;
@@ -149,4 +149,58 @@ fn slow_read_leaves_no_old_record_in_the_cache() {
     assert_eq!(read(&records, at), b"new");
     records.remember(&records.tables.load_full(), &store_key(at), b"copy");
     assert_eq!(read(&records, at), b"copy", "otherwise the copy counts");
+}
+
+fn bytes_in(path: &Path) -> u64 {
+    match std::fs::read_dir(path) {
+        Ok(entries) => entries.flatten().map(|entry| bytes_in(&entry.path())).sum(),
+        Err(_) => path.metadata().map_or(0, |file| file.len()),
+    }
+}
+
+#[test]
+fn space_of_old_records_comes_back() {
+    const VALUE_BYTES: u64 = 100_000;
+    let (folder, never) = (tempfile::tempdir().expect("a folder"), AtomicBool::new(false));
+    let records = open(folder.path());
+    let empty = bytes_in(folder.path());
+    let write_all = |record: Option<&[u8]>| {
+        for at in (0..200).map(|key| RecordKey { position: Position(key), ..AT }) {
+            records.apply(&[Write { at, record }]).expect("applied");
+        }
+    };
+    let compacted = || {
+        records.compact(&never).expect("compacted");
+        (0..2).for_each(|_| records.release_merged());
+        bytes_in(folder.path()).saturating_sub(empty) / VALUE_BYTES
+    };
+    let mut value = vec![0; VALUE_BYTES as usize];
+    for _ in 0..3 {
+        records.flush(&never).expect("flushed");
+        fastrand::fill(&mut value);
+        write_all(Some(&value));
+    }
+    assert!((200..210).contains(&compacted()));
+    assert!(read(&records, AT) == value);
+    write_all(None);
+    assert_eq!(compacted(), 0);
+    drop(records);
+    let records = open(folder.path());
+    assert_eq!((records.last(), scan(&records).len()), (800, 0));
+}
+
+#[test]
+fn cache_drops_a_record_that_was_replaced() {
+    let is_always_new = |mutant| {
+        Mutant::plant(mutant);
+        let folder = tempfile::tempdir().expect("a folder");
+        let records = open(folder.path());
+        [Some(&b"old"[..]), Some(b"new"), None].into_iter().all(|record| {
+            records.apply(&[Write { at: AT, record }]).expect("applied");
+            records.flush(&AtomicBool::new(false)).expect("flushed");
+            read(&records, AT) == record.unwrap_or_default()
+        })
+    };
+    assert!(!is_always_new(Some(Mutant::ServeReplaced)));
+    assert!(is_always_new(None));
 }

@@ -17,8 +17,9 @@ use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use futures::future::BoxFuture;
 use http_body::{Frame, SizeHint};
-use slipring_node::Node;
+use slipring_model::Error;
 use slipring_node::accounts::{Caller, LoginError, Right, User, check, with_caller, with_caller_now};
+use slipring_node::{Node, Seat};
 use tokio::time::timeout;
 
 use super::failure::Failure;
@@ -37,7 +38,7 @@ const EXPIRY_INTERVAL_MAX: Duration = Duration::from_secs(60);
 pub(super) struct ClientAddress(pub(super) IpAddr);
 
 /// Runs a request for the user that its `Authorization` names, or for the user `default`.
-pub(super) async fn identify(State(node): State<Node>, request: Request, next: Next) -> Response {
+pub(super) async fn identify(State(node): State<Node>, mut request: Request, next: Next) -> Response {
     let path = request.uri().path();
     let is_open = OPEN.contains(&path) || path.starts_with(OPEN_SERVICES);
     let is_grpc = grpc::is_grpc(request.headers());
@@ -52,16 +53,31 @@ pub(super) async fn identify(State(node): State<Node>, request: Request, next: N
         }
         Err(error) => return refusal(is_grpc, &error.to_string()),
     };
+    let seat = match if is_open { Ok(None) } else { admit(&node, &caller, &mut request) } {
+        Ok(seat) => seat,
+        Err(error) if is_grpc => return grpc::overloaded(&error.message),
+        Err(error) => return Failure::from(error).into_response(),
+    };
     let mut response = with_caller(caller.clone(), next.run(request)).await;
     // A browser must not take a value for a page or a script.
     response.headers_mut().insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
-    if response.body().size_hint().exact().is_some() || is_open {
+    // A request keeps its seat until its response is sent.
+    if response.body().size_hint().exact().is_some() && seat.is_none() || is_open {
         return response;
     }
     response.map(|body| {
         let revoked = Box::pin(revoked(node, caller.clone()));
-        Body::new(CallersBody { body, caller, revoked })
+        Body::new(CallersBody { body, caller, revoked, _seat: seat })
     })
+}
+
+/// Counts a request for its user, if users have limits. The request gets the memory of its user as an extension.
+fn admit(node: &Node, caller: &Caller, request: &mut Request) -> Result<Option<Seat>, Error> {
+    let Some(quotas) = node.quotas() else { return Ok(None) };
+    let seat = quotas.seat(caller.name())?;
+    seat.count_request()?;
+    request.extensions_mut().insert(seat.memory().clone());
+    Ok(Some(seat))
 }
 
 async fn log_in(node: &Node, headers: &HeaderMap, address: &str) -> Result<Option<Caller>, LoginError> {
@@ -119,6 +135,7 @@ struct CallersBody {
     body: Body,
     caller: Caller,
     revoked: BoxFuture<'static, ()>,
+    _seat: Option<Seat>,
 }
 
 impl HttpBody for CallersBody {

@@ -21,6 +21,7 @@ const REFUSED_TIME: Duration = Duration::from_secs(5);
 
 /// Runs a request with its whole body. Counts the bodies of the request and the response.
 pub(super) async fn hold(State(memory): State<ClientMemory>, request: Request, next: Next) -> Response {
+    let memory = request.extensions().get().cloned().unwrap_or(memory);
     let is_read = matches!(*request.method(), Method::GET | Method::HEAD);
     let (head, body) = request.into_parts();
     let response = match receive(&memory, body).await {

@@ -39,7 +39,8 @@ pub use slipring_repair::Wholeness;
 pub use slipring_replica::DiskWaits;
 pub use slipring_requests::{
     Call, CallOptions, ClientLimits, ClientMemory, DURATION_BUCKETS, Durations, Gateway, Held, OpenSpan,
-    Pending, Region, RequestGroup, ScanPage, Span, Traces, Transaction, Turn, duration_bucket,
+    Pending, Quotas, Region, RequestGroup, ScanPage, Seat, Span, Traces, Transaction, Turn, UserLimits,
+    duration_bucket,
 };
 pub use slipring_security as security;
 pub use slipring_wire::{GroupPlace, OwnStatus};

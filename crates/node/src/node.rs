@@ -16,7 +16,8 @@ use slipring_model::{
 use slipring_peering::{MemberStatus, Presence};
 use slipring_replica::View;
 use slipring_requests::{
-    Call, CallOptions, ClientLimits, ClientMemory, Counted, Durations, Region, ScanPage, Traces, Transaction,
+    Call, CallOptions, ClientLimits, ClientMemory, Counted, Durations, Quotas, Region, ScanPage, Traces,
+    Transaction,
 };
 use slipring_ring::{Addresses, Applied, Changes, Command, Layout, Spread, objection, objection_to_force};
 use slipring_service::Service;
@@ -455,6 +456,12 @@ impl Node {
     #[must_use]
     pub fn client_memory(&self) -> &ClientMemory {
         &self.running.requests.clients.memory
+    }
+
+    /// The limits of each user, if there are any.
+    #[must_use]
+    pub fn quotas(&self) -> Option<&Quotas> {
+        self.running.requests.quotas.as_ref()
     }
 
     /// The durations of clients' requests. Each gateway adds those that it answers.

@@ -14,7 +14,7 @@ use tokio::time::Instant;
 use super::commands::{self, Found};
 use super::input::{Input, READ_BYTES, STRANGER_BYTES_MAX, Transfer, send_now};
 use super::reply::error_text;
-use super::session::{SMALL_BYTES, Session, login};
+use super::session::{SMALL_BYTES, Session, login, quota};
 
 /// The time limit for the next byte in or out of a connection that holds memory.
 const STALL_TIME: Duration = Duration::from_secs(60);
@@ -48,13 +48,15 @@ pub(super) async fn serve(
     while !session.is_closing && !input.has_ended {
         let missing = parser.missing(&input.buffer);
         stranger_since = login::is_missing(&mut session).then(|| stranger_since.unwrap_or_else(Instant::now));
-        if stranger_since.is_some() && input.buffer.len() + missing > STRANGER_BYTES_MAX {
-            refuse(TOO_LARGE_BEFORE_LOGIN, &mut session, &mut input, &mut stream).await?;
+        if input.buffer.len() + missing > STRANGER_BYTES_MAX
+            && let Err(error) = admit_large(&mut session)
+        {
+            refuse(&error, &mut session, &mut input, &mut stream).await?;
             break;
         }
         input.make_room(missing, room);
         if !session.count_input(input.buffer.capacity()) {
-            let refusal = error_text(&session.node.client_memory().refusal());
+            let refusal = error_text(&session.no_room(false));
             let error = format!("{refusal}; the node closes this connection");
             refuse(&error, &mut session, &mut input, &mut stream).await?;
             break;
@@ -89,6 +91,15 @@ pub(super) async fn serve(
     }
     stream.shutdown().await?;
     linger(&mut stream).await
+}
+
+/// Checks that a client may send a large command. Its bytes count for its user, even if it is the first command.
+fn admit_large(session: &mut Session) -> Result<(), String> {
+    if login::is_missing(session) {
+        Err(TOO_LARGE_BEFORE_LOGIN.to_owned())
+    } else {
+        quota::take_seat(session)
+    }
 }
 
 /// Sends waiting lines. Then runs the commands that have arrived during that time.

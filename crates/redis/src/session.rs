@@ -8,6 +8,7 @@ mod handler;
 pub(crate) mod login;
 mod meter;
 mod pushes;
+pub(crate) mod quota;
 mod redirect;
 mod reply_mode;
 mod subscriptions;
@@ -18,7 +19,7 @@ mod waiting;
 use std::sync::Arc;
 
 use slipring_model::{BucketId, Error, ErrorKind, Mutant};
-use slipring_node::{CallOptions, Held, Node, Region};
+use slipring_node::{CallOptions, Held, Node, Region, Seat};
 use slipring_resp::Command;
 
 use super::reply::error_text;
@@ -81,6 +82,8 @@ struct Memory {
     /// The size of the input buffer.
     input_bytes: usize,
     held: Held,
+    /// Present if the user has limits. `held` is a part of its memory then.
+    seat: Option<Seat>,
 }
 
 /// The state of replies at the begin of a command.
@@ -94,7 +97,7 @@ struct Mark {
 impl Session {
     pub(crate) fn new(node: Node, server: Arc<Server>, registration: Registration, view: View) -> Self {
         Self {
-            memory: Memory { input_bytes: 0, held: node.client_memory().held() },
+            memory: Memory { input_bytes: 0, held: node.client_memory().held(), seat: None },
             redirections: Redirections::new(&node),
             waiting: Waiting::new(node.turn()),
             node,
@@ -174,7 +177,7 @@ impl Session {
         let before = self.mark();
         self.pushes.pushed_to = 0;
         self.choices.reply_mode.next();
-        let denial = login::denial(self, spec, command);
+        let denial = login::denial(self, spec, command).or_else(|| quota::refusal(self, spec));
         let runs_now = denial.is_none() && spec.accepts(command.len()) && !self.transaction.queues(spec);
         if runs_now {
             self.tell_monitors(spec, command);
@@ -229,9 +232,10 @@ impl Session {
         self.waiting.hide_from(before.waiting);
     }
 
-    fn no_room(&self, is_write: bool) -> Error {
+    /// The error for a command that finds no memory.
+    pub(crate) fn no_room(&self, is_write: bool) -> Error {
         match is_write {
-            false => self.node.client_memory().refusal(),
+            false => self.memory.held.refusal(),
             true => {
                 let message = "the command was run, but clients have too many bytes in flight for its reply";
                 Error::new(ErrorKind::OutcomeUnknown, message)

@@ -32,6 +32,19 @@ pub struct ClientLimits {
     pub keepalive: Option<Duration>,
     /// How long a Redis connection may be silent. `None` means no limit.
     pub redis_silence: Option<Duration>,
+    /// The limits of each user.
+    pub user: UserLimits,
+}
+
+/// The limits of each user on one node. `None` means no limit besides that of all clients.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct UserLimits {
+    /// Redis connections and open HTTP and gRPC requests, together.
+    pub connections: Option<usize>,
+    /// Requests in one second.
+    pub per_second: Option<u32>,
+    /// Bytes of input and of unsent replies.
+    pub memory_bytes: Option<usize>,
 }
 
 impl Default for ClientLimits {
@@ -42,6 +55,7 @@ impl Default for ClientLimits {
             http_connections: limits::CONNECTIONS_MAX,
             keepalive: Some(KEEPALIVE),
             redis_silence: None,
+            user: UserLimits::default(),
         }
     }
 }
@@ -79,6 +93,31 @@ struct Shared {
     /// The maximum number of held bytes since the last call of `take_peak`.
     peak: AtomicUsize,
     refused: AtomicU64,
+    /// The memory of all clients, if this is the part of one user. Bytes count in both.
+    whole: Option<Arc<Shared>>,
+}
+
+impl Shared {
+    fn try_add(&self, more: usize) -> bool {
+        let grown = self.held.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |held| {
+            held.checked_add(more).filter(|held| *held <= self.bytes_max)
+        });
+        let Ok(before) = grown else {
+            self.whole.as_deref().unwrap_or(self).refused.fetch_add(1, Ordering::Relaxed);
+            return false;
+        };
+        if self.whole.as_ref().is_some_and(|whole| !whole.try_add(more)) {
+            self.held.fetch_sub(more, Ordering::Relaxed);
+            return false;
+        }
+        self.peak.fetch_max(before + more, Ordering::Relaxed);
+        true
+    }
+
+    fn replace(&self, before: usize, now: usize) {
+        self.held.fetch_add(now.wrapping_sub(before), Ordering::Relaxed);
+        self.whole.iter().for_each(|whole| whole.replace(before, now));
+    }
 }
 
 /// The metrics of clients, for Prometheus. They are updated when they are read.
@@ -140,7 +179,13 @@ impl ClientMemory {
     #[must_use]
     pub fn new(bytes_max: usize) -> Self {
         let (held, peak, refused) = Default::default();
-        Self(Arc::new(Shared { bytes_max, held, peak, refused }))
+        Self(Arc::new(Shared { bytes_max, held, peak, refused, whole: None }))
+    }
+
+    /// A part of this memory for one user, with a limit of its own.
+    pub(crate) fn part(&self, bytes_max: usize) -> Self {
+        let (held, peak, refused) = Default::default();
+        Self(Arc::new(Shared { bytes_max, held, peak, refused, whole: Some(Arc::clone(&self.0)) }))
     }
 
     /// Returns a holder without any bytes.
@@ -161,10 +206,16 @@ impl ClientMemory {
     /// The error for a client if there is no room.
     #[must_use]
     pub fn refusal(&self) -> Error {
+        let (max, setting) = match &self.0.whole {
+            None => (self.bytes_max().to_string(), "clients_memory"),
+            Some(whole) => (
+                format!("{} for this user and {} for all", self.bytes_max(), whole.bytes_max),
+                "user_memory or clients_memory",
+            ),
+        };
         let message = format!(
-            "clients have too many bytes in flight on this node, of {} at most; nothing was done: back off and try again, \
-             or raise clients_memory",
-            self.bytes_max()
+            "clients have too many bytes in flight on this node, of {max} at most; nothing was done: back off and try again, \
+             or raise {setting}"
         );
         Error::new(ErrorKind::Overloaded, message)
     }
@@ -201,30 +252,17 @@ impl Held {
             self.set(bytes);
             return true;
         };
-        let shared = &self.memory.0;
-        if more == 0 {
-            return true;
+        let has_room = more == 0 || self.memory.0.try_add(more);
+        if has_room {
+            self.bytes = bytes;
         }
-        let grown = shared.held.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |held| {
-            held.checked_add(more).filter(|held| *held <= shared.bytes_max)
-        });
-        match grown {
-            Ok(before) => {
-                shared.peak.fetch_max(before + more, Ordering::Relaxed);
-                self.bytes = bytes;
-            }
-            Err(_) => drop(shared.refused.fetch_add(1, Ordering::Relaxed)),
-        }
-        grown.is_ok()
+        has_room
     }
 
     /// Holds `bytes` from now on, even without room. This is for data that has already arrived.
     pub fn set(&mut self, bytes: usize) {
-        let held = &self.memory.0.held;
-        match bytes.checked_sub(self.bytes) {
-            Some(0) => {}
-            Some(more) => drop(held.fetch_add(more, Ordering::Relaxed)),
-            None => drop(held.fetch_sub(self.bytes - bytes, Ordering::Relaxed)),
+        if bytes != self.bytes {
+            self.memory.0.replace(self.bytes, bytes);
         }
         self.bytes = bytes;
     }

@@ -28,6 +28,7 @@ use crate::in_flight::{Entry, InFlight, Nodes, Work};
 use crate::load::Load;
 use crate::metrics::RequestMetrics;
 use crate::operation::{Client, Operation, Typed};
+use crate::quotas::Quotas;
 use crate::services::Services;
 use crate::site::Site;
 use crate::table::Table;
@@ -51,6 +52,8 @@ pub struct Requests {
     pub site: Site,
     /// The limits on the resources of clients.
     pub clients: Clients,
+    /// The limits of each user, if there are any.
+    pub quotas: Option<Quotas>,
     /// Counters.
     pub metrics: RequestMetrics,
     pub(crate) services: Services,
@@ -70,9 +73,11 @@ impl Requests {
         metrics: RequestMetrics,
     ) -> Self {
         let incarnation = site.peering.own.incarnation;
+        let clients = Clients::new(limits);
         Self {
             site,
-            clients: Clients::new(limits),
+            quotas: Quotas::new(clients.limits.user, &clients.memory),
+            clients,
             metrics,
             services,
             hints,

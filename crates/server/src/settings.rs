@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use slipring_http::HostName;
 use slipring_model::{NodeId, limits};
 use slipring_node::security::TlsFiles;
-use slipring_node::{ClientLimits, ClusterSecret, MembershipSettings};
+use slipring_node::{ClientLimits, ClusterSecret, MembershipSettings, UserLimits};
 use slipring_storage::DataDir;
 use slipring_telemetry::Collector;
 
@@ -186,6 +186,12 @@ settings! {
     /// The memory for clients: their input, requests and replies on all ports together. At least 64MiB. 0 means a
     /// quarter of the memory of the machine, or of the control group.
     clients_memory: ByteSize = ByteSize::default(), "SLIPRING_CLIENTS_MEMORY";
+    /// The most Redis connections and open HTTP and gRPC requests of each user on this node. 0 means no limit.
+    user_connections: usize = 0, "SLIPRING_USER_CONNECTIONS";
+    /// The most requests a second of each user on this node. 0 means no limit.
+    user_rate: u32 = 0, "SLIPRING_USER_RATE";
+    /// The part of clients_memory that each user may take for its input and its unsent replies. 0 means all of it.
+    user_memory: ByteSize = ByteSize::default(), "SLIPRING_USER_MEMORY";
     /// The memory for buckets in memory on this node, which refuses writes above it. At least 1MiB. 0 means two fifths
     /// of the memory of the machine, or of the control group, after a deduction of 256MiB, but at least one eighth.
     memory_limit: ByteSize = ByteSize::default(), "SLIPRING_MEMORY_LIMIT";
@@ -361,6 +367,11 @@ impl Settings {
             http_connections: connections.http,
             keepalive: seconds(self.tcp_keepalive_s),
             redis_silence: seconds(self.redis_timeout_s),
+            user: UserLimits {
+                connections: Some(self.user_connections).filter(|max| *max > 0),
+                per_second: Some(self.user_rate).filter(|max| *max > 0),
+                memory_bytes: Some(bytes_of(self.user_memory.0)).filter(|max| *max > 0),
+            },
         }
     }
 

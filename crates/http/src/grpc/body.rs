@@ -31,6 +31,7 @@ pub(super) async fn receive_whole(
     request: Request,
     next: Next,
 ) -> Response {
+    let memory = request.extensions().get().cloned().unwrap_or(memory);
     let (mut head, body) = request.into_parts();
     let received = match tokio::time::timeout(ARRIVAL_TIME, receive(&memory, body)).await {
         Ok(received) => received,

@@ -54,9 +54,9 @@ pub(crate) fn unauthenticated(message: &str) -> Response {
     refused(Code::Unauthenticated, message).into_http()
 }
 
-/// The response to a request if the node has no free connection.
-pub(crate) fn overloaded(message: &'static str) -> Response {
-    failed(Error::new(ErrorKind::Overloaded, message)).into_http()
+/// The response to a request if the node or its user is at a limit.
+pub(crate) fn overloaded(message: &str) -> Response {
+    failed(Error::new(ErrorKind::Overloaded, message.to_owned())).into_http()
 }
 
 /// Marks errors that tonic returned before a method ran as errors of the client that changed nothing. The message was

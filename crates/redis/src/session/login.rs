@@ -10,7 +10,7 @@ use slipring_node::accounts::{
 };
 use slipring_resp::Command;
 
-use super::Session;
+use super::{Session, quota};
 use crate::server::denials::{Denial, Reason};
 use crate::spec::Spec;
 use crate::spec::flags::{ADMIN, NO_AUTH, READONLY, WRITE};
@@ -194,7 +194,7 @@ pub(crate) async fn log_in(session: &mut Session, name: &[u8], password: &[u8]) 
     match logged_in {
         Ok(caller) => {
             accept(session, caller);
-            Ok(())
+            quota::take_seat(session)
         }
         Err(error) => {
             note(session, &String::from_utf8_lossy(name), Reason::Login, b"AUTH".to_vec());

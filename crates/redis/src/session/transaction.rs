@@ -34,6 +34,7 @@ const COMMAND_REFUSED: &str = "ERR the command was not run: the node refuses thi
 pub(crate) struct Transaction {
     state: State,
     bytes: usize,
+    is_running: bool,
     /// Collects the requests of EXEC while they run together.
     pub(super) together: Option<slipring_node::Transaction>,
 }
@@ -58,6 +59,11 @@ impl Transaction {
     /// Whether the connection is between MULTI and EXEC.
     pub(crate) fn is_open(&self) -> bool {
         matches!(self.state, State::Queueing(_) | State::Aborted | State::Refused)
+    }
+
+    /// Whether the commands of EXEC run now.
+    pub(super) fn is_running(&self) -> bool {
+        self.is_running
     }
 
     /// Whether a command must be queued.
@@ -135,7 +141,7 @@ impl Transaction {
         match &mut self.state {
             State::Due(commands) => {
                 let commands = take(commands);
-                self.state = State::None;
+                (self.state, self.is_running) = (State::None, true);
                 Some(commands)
             }
             _ => None,
@@ -144,7 +150,7 @@ impl Transaction {
 
     /// Ends EXEC, after all its commands have run.
     pub(crate) fn end(&mut self) {
-        self.bytes = 0;
+        (self.bytes, self.is_running) = (0, false);
     }
 
     /// Queues a copy of a command. If the queue would exceed its limit, aborts the transaction and returns `false`.
@@ -306,7 +312,8 @@ mod tests {
 
     #[test]
     fn exec_without_memory_for_its_reply_runs_nothing() {
-        let mut transaction = Transaction { state: State::Due(vec![set_of(9)]), bytes: 9, together: None };
+        let mut transaction =
+            Transaction { state: State::Due(vec![set_of(9)]), bytes: 9, ..Transaction::default() };
         transaction.lacks_room();
         assert!(transaction.due().is_none() && transaction.bytes() == 0);
     }

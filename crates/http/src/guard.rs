@@ -10,7 +10,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use axum::body::{Body, Bytes, HttpBody};
-use axum::http::header::CONNECTION;
+use axum::http::header::{AUTHORIZATION, CONNECTION};
 use axum::http::{HeaderValue, Request, StatusCode, Version};
 use axum::response::{IntoResponse, Response};
 use axum::{BoxError, Router};
@@ -18,13 +18,13 @@ use futures::future::BoxFuture;
 use tokio::sync::watch;
 use tower::Service;
 
-use crate::grpc;
+use crate::{cors, grpc};
 
 use super::access::ClientAddress;
 use super::bodies::{Arrival, PacedBody, TrackedBody};
 use super::connections::Connection;
 use super::failure::Failure;
-use super::hosts::Hosts;
+use super::hosts::{Foreign, Hosts};
 
 /// The paths that a connection in the reserve may request.
 const HEALTH: [&str; 4] = ["/health", "/healthz", "/readyz", "/metrics"];
@@ -47,11 +47,19 @@ pub(super) struct Guard {
 }
 
 impl Guard {
-    /// The response to a request that the guard refuses.
+    /// The response to a request that the guard refuses, or answers itself.
     fn refusal<B>(&self, request: &Request<B>) -> Option<Response> {
         let is_grpc = grpc::is_grpc(request.headers());
         let asked = (request.version(), request.uri(), request.headers());
-        if let Err(foreign) = self.hosts.judge(asked, self.arrived) {
+        let is_allowed = || self.hosts.allowed_origin(request.headers()).is_some();
+        let judged = match self.hosts.judge(asked, self.arrived) {
+            Ok(()) | Err(Foreign::Page) if cors::is_preflight(request) && is_allowed() => {
+                return Some(cors::permission());
+            }
+            Err(Foreign::Page) if request.headers().contains_key(AUTHORIZATION) && is_allowed() => Ok(()),
+            judged => judged,
+        };
+        if let Err(foreign) = judged {
             let message = foreign.message();
             return Some(match is_grpc {
                 true => grpc::forbidden(message),
@@ -85,7 +93,8 @@ where
 
     fn call(&mut self, request: Request<B>) -> Self::Future {
         let active = self.connection.begin_request();
-        let end = End { is_http1: request.version() < Version::HTTP_2, guard: self.clone() };
+        let origin = self.hosts.allowed_origin(request.headers()).cloned();
+        let end = End { origin, is_http1: request.version() < Version::HTTP_2, guard: self.clone() };
         if let Some(refusal) = self.refusal(&request) {
             let body = request.into_body();
             return Box::pin(async move {
@@ -113,8 +122,10 @@ where
     }
 }
 
-/// Decides whether a response is the last one of its connection.
+/// Adds the last headers to a response.
 struct End {
+    /// The origin of the page that may read it.
+    origin: Option<HeaderValue>,
     is_http1: bool,
     guard: Guard,
 }
@@ -126,6 +137,9 @@ impl End {
         let is_last = !is_whole || self.guard.connection.is_reserve() || *self.guard.stopping.borrow();
         if self.is_http1 && is_last {
             answer.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+        }
+        if let Some(origin) = &self.origin {
+            cors::share(&mut answer, origin.clone());
         }
         answer
     }

@@ -1,11 +1,11 @@
 //! The host names that a node answers to.
 //!
-//! There are no passwords yet, so a web page in an operator's browser could send requests to a node. Two things reveal
+//! A node may have no passwords, so a web page in an operator's browser could send requests to a node. Two things reveal
 //! such a page. One is the `Host` header, if the page uses its own host name for the node's address (DNS rebinding).
 //! The other is `Origin` or `Sec-Fetch-Site`, headers that the browser adds and the page cannot change.
 //!
 //! Invariant: a request passes only if every host that it names belongs to this node, and no header shows that it comes
-//! from a page of another origin.
+//! from a page of another origin. The exception is a request with a login from an origin that an operator has allowed.
 
 use std::net::IpAddr;
 use std::str::FromStr;
@@ -24,7 +24,13 @@ pub struct Hosts {
     advertised: Vec<HostName>,
     /// The names that an operator added.
     named: Vec<HostName>,
+    /// The origins of pages that may send requests with a login.
+    origins: Vec<Origin>,
 }
+
+/// The scheme, host and port of a web page, as browsers write them.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Origin(String);
 
 /// A name or an address, without a port.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -64,7 +70,8 @@ impl Foreign {
             }
             Self::Page => {
                 "the request comes from a web page of another origin, which must not use this node; send it without a \
-                 browser, or, if a proxy serves the page and the node, start the node with --http-host and the page's host"
+                 browser, or, if a proxy serves the page and the node, start the node with --http-host and the page's host; \
+                 a page that sends Authorization can be allowed with --http-origin"
             }
         }
     }
@@ -76,7 +83,18 @@ impl Hosts {
     pub fn new(bound: IpAddr, advertised: &[&str], named: Vec<HostName>) -> Self {
         let host = |place: &&str| Some(Authority::parse(place.as_bytes())?.host.owned());
         let advertised = advertised.iter().filter_map(host).collect();
-        Self { bound: bound.to_canonical(), advertised, named }
+        Self { bound: bound.to_canonical(), advertised, named, origins: Vec::new() }
+    }
+
+    /// The same hosts, which also serve pages of these origins if they log in.
+    #[must_use]
+    pub fn allowing(self, origins: Vec<Origin>) -> Self {
+        Self { origins, ..self }
+    }
+
+    /// The origin of a request, if an operator has allowed it.
+    pub(super) fn allowed_origin<'h>(&self, headers: &'h HeaderMap) -> Option<&'h HeaderValue> {
+        headers.get(header::ORIGIN).filter(|origin| self.origins.iter().any(|allowed| allowed.0 == **origin))
     }
 
     /// Checks that a request is meant for this node and comes from no page of another origin. `arrived` is the local
@@ -150,6 +168,24 @@ impl FromStr for HostName {
             Some(Authority { host, port: None }) => Ok(host.owned()),
             _ => Err(format!(
                 "\"{text}\" must be a host name or an IP address without a port, such as ring.example"
+            )),
+        }
+    }
+}
+
+impl FromStr for Origin {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let lower = text.to_ascii_lowercase();
+        let is_valid = |scheme| {
+            lower.strip_prefix(scheme).is_some_and(|rest| Authority::parse(rest.as_bytes()).is_some())
+        };
+        // Browsers leave out the usual port.
+        match [("https://", ":443"), ("http://", ":80")].into_iter().find(|(scheme, _)| is_valid(*scheme)) {
+            Some((_, usual)) => Ok(Self(lower.strip_suffix(usual).unwrap_or(&lower).to_owned())),
+            None => Err(format!(
+                "\"{text}\" must be an origin without a path or a wildcard, such as https://app.example"
             )),
         }
     }

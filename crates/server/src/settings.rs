@@ -161,6 +161,9 @@ settings! {
     /// addresses and its advertised host. It refuses requests for other hosts, as they may come from a web page.
     #[arg(value_delimiter = ',')]
     http_host: Vec<String> = Vec::new(), "SLIPRING_HTTP_HOST";
+    /// The origin of web pages that may use the HTTP port if they send a login (CORS). May be repeated.
+    #[arg(value_delimiter = ',')]
+    http_origin: Vec<String> = Vec::new(), "SLIPRING_HTTP_ORIGIN";
     /// The node's zone. The copies of a key are placed in different zones. Counts only when the node first joins. To
     /// change it later: slipring layout commit --zone NODE=ZONE.
     zone: String = "default".to_owned(), "SLIPRING_ZONE";
@@ -438,6 +441,12 @@ impl Settings {
         hosts.collect::<Result<_, _>>().map_err(|error| anyhow::anyhow!("http_host: {error}"))
     }
 
+    /// The origins of web pages that may send requests.
+    pub(crate) fn http_origins(&self) -> anyhow::Result<Vec<slipring_http::Origin>> {
+        let origins = self.http_origin.iter().map(|origin| origin.parse());
+        origins.collect::<Result<_, _>>().map_err(|error| anyhow::anyhow!("http_origin: {error}"))
+    }
+
     /// Whether other machines can reach the client ports.
     pub(crate) fn is_reachable(&self) -> bool {
         self.bind.parse().is_ok_and(|address: std::net::IpAddr| !address.is_loopback())
@@ -563,6 +572,7 @@ impl Settings {
         announced::check(self, address)?;
         self.tls_files()?;
         self.http_hosts()?;
+        self.http_origins()?;
         self.collector()?;
         if !["text", "json"].contains(&self.log_format.as_str()) {
             bail!("log_format = \"{}\" must be text or json", self.log_format);

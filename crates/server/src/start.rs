@@ -230,7 +230,8 @@ fn serve_clients(
     let plain = slipring_redis::Port::new(node.clone(), stopping.clone())?.with_changes(changes);
     let cluster = plain.with_view(slipring_redis::View::Cluster);
     let announced = [node.addresses().peer.as_str(), &node.addresses().http];
-    let hosts = Hosts::new(http.local_addr()?.ip(), &announced, settings.http_hosts()?);
+    let hosts = Hosts::new(http.local_addr()?.ip(), &announced, settings.http_hosts()?)
+        .allowing(settings.http_origins()?);
     let routes = slipring_apps::routes(node, domains);
     let listen = |tcp, tls: &Option<_>| ClientListener { tcp, tls: tls.clone() };
     let http = listen(http, &tls.http);

@@ -25,7 +25,7 @@ const MODULES: &[(&str, &str)] = &[
     ),
     (
         "http",
-        "base64 body connections failure measured hosts openapi bodies explorer grpc access json memory parameters call_options stream error_format guard registry routes status users layout+buckets tokens key_path channels services router port",
+        "base64 body connections failure measured cors hosts openapi bodies explorer grpc access json memory parameters call_options stream error_format guard registry routes status users layout+buckets tokens key_path channels services router port",
     ),
     (
         "harness",

@@ -7,7 +7,7 @@ COPY . .
 ARG FEATURES=kubernetes
 RUN --mount=type=cache,target=/usr/local/cargo/registry \
     --mount=type=cache,target=/source/target \
-    cargo build --locked --profile dist --package slipring-server --features "$FEATURES" \
+    cargo build --locked --profile dist --package slipring --features "$FEATURES" \
     && cp target/dist/slipring /usr/local/bin/ \
     && mkdir /empty
 

@@ -229,8 +229,8 @@ fn sources() -> Result<Tally> {
     tools::servers()?;
     let apiserver = kube::apiserver()?;
     // Both packages at once, so that their dependencies are compiled once.
-    let packages = ["test", "--package", "slipring-discovery", "--package", "slipring-server"];
-    let features: Vec<String> = SOURCES.iter().map(|source| format!("slipring-server/{source}")).collect();
+    let packages = ["test", "--package", "slipring-discovery", "--package", "slipring"];
+    let features: Vec<String> = SOURCES.iter().map(|source| format!("slipring/{source}")).collect();
     let mut features = features.join(",");
     let all = format!("{features},{KUBE_APISERVER_TEST}");
     let lints = [&["clippy"], &packages[1..], &["--all-targets", "--features", &all, "--", "-D", "warnings"]];
@@ -252,7 +252,7 @@ fn sources() -> Result<Tally> {
 
 /// Builds the binary that users build.
 fn release() -> Result<()> {
-    cargo(&["build", "--release", "--package", "slipring-server"])
+    cargo(&["build", "--release", "--package", "slipring"])
 }
 
 /// Runs simulated clusters with the simulator's own command line. The build is that of the tests. Alone, the

@@ -52,7 +52,7 @@ pub(crate) fn run(binary: Option<PathBuf>) -> Result<()> {
 }
 
 fn build() -> Result<PathBuf> {
-    let package = ["--package", "slipring-server", "--features", FEATURES];
+    let package = ["--package", "slipring", "--features", FEATURES];
     cargo(&[&["build", "--locked", "--profile", "dist"], &package[..]].concat())?;
     Ok(root().join("target/dist/slipring"))
 }

@@ -8,8 +8,8 @@ use serde_json::{Value, json};
 use crate::shell::output;
 
 /// The package of the binary.
-const BINARY: &str = "slipring-server";
-const MANIFEST: &str = "crates/server/Cargo.toml";
+const BINARY: &str = "slipring";
+const MANIFEST: &str = "crates/slipring/Cargo.toml";
 
 /// The list for a build with these features for this target.
 pub(crate) fn of(features: &str, target: &str) -> Result<String> {

@@ -1,4 +1,4 @@
-//! The binary `slipring`: the node, the client commands and the demonstration.
+//! The commands of the binary `slipring`: the node, the client commands and the demonstration.
 
 #![deny(
     clippy::print_stdout,
@@ -31,10 +31,7 @@ mod top;
 
 use std::process::ExitCode;
 
-#[cfg(feature = "mimalloc")]
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
-
-fn main() -> ExitCode {
+/// Runs the command line of this process, and returns its exit code.
+pub fn main() -> ExitCode {
     cli::main()
 }

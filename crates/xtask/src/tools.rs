@@ -59,13 +59,20 @@ const COMPONENTS: &[(&str, &str)] = &[("fmt", "rustfmt"), ("clippy", "clippy")];
 /// The installed version of cargo-mutants. Other versions find other mutants.
 const MUTANTS_VERSION: &str = "27.1.0";
 
-/// A gRPC client for the command line, built by Go.
+/// A gRPC client for the command line, as Go and conda-forge name it.
 const GRPCURL: &str = "github.com/fullstorydev/grpcurl/cmd/grpcurl@v1.9.3";
+const GRPCURL_FORGE: &str = "grpcurl=1.9.3";
 
-/// Builds grpcurl into `target/tools/bin` if it is missing. Without Go, the tests that need it are skipped.
+/// Installs grpcurl into `target/tools/bin` if it is missing. Without micromamba and Go, its tests are skipped.
 pub(crate) fn grpcurl() -> Result<()> {
     let folder = root().join("target/tools/bin");
     if folder.join("grpcurl").exists() {
+        return Ok(());
+    }
+    let package = root().join("target/tools/grpcurl");
+    if has_forge() && forge(&package, &[GRPCURL_FORGE]).is_ok() {
+        std::fs::create_dir_all(&folder)?;
+        std::fs::copy(package.join("bin/grpcurl"), folder.join("grpcurl"))?;
         return Ok(());
     }
     if !succeeds(&["go", "version"]) {
@@ -98,7 +105,7 @@ impl Program {
         if succeeds(&[self.name, "--version"]) {
             return Ok(self.name.to_owned());
         }
-        if let Some(package) = self.forge.filter(|_| succeeds(&["micromamba", "--version"])) {
+        if let Some(package) = self.forge.filter(|_| has_forge()) {
             let folder = root().join("target/tools").join(self.name);
             let program = folder.join("bin").join(self.name);
             if !program.exists() {
@@ -109,6 +116,11 @@ impl Program {
         packages(&[(&[self.name, "--version"], self.package)])?;
         Ok(self.name.to_owned())
     }
+}
+
+/// Whether packages of conda-forge can be installed.
+fn has_forge() -> bool {
+    succeeds(&["micromamba", "--version"])
 }
 
 /// Installs packages of conda-forge into a folder of their own.
@@ -125,7 +137,7 @@ const PACKAGERS: [&str; 2] = ["kubernetes-helm", "docker-compose"];
 /// use installed programs, or are skipped.
 pub(crate) fn packagers() -> Result<()> {
     let folder = root().join("target/tools/packaging");
-    if folder.join("bin/helm").exists() || !succeeds(&["micromamba", "--version"]) {
+    if folder.join("bin/helm").exists() || !has_forge() {
         return Ok(());
     }
     forge(&folder, &PACKAGERS)

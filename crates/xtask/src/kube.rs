@@ -1,4 +1,4 @@
-//! A kube-apiserver for the tests of discovery: the one that a variable names, or one built with Go.
+//! A kube-apiserver for the tests of discovery: the one that a variable names, that of conda-forge, or one built with Go.
 //!
 //! `go install` refuses the module of Kubernetes, because its go.mod replaces other modules. So a module
 //! below `target/tools` requires it, and replaces them by the versions of the same release.
@@ -68,7 +68,7 @@ pub(crate) enum ApiServer {
     },
 }
 
-/// The kube-apiserver that the variable names, or an earlier build, or a new build.
+/// The kube-apiserver that the variable names, an earlier build, that of conda-forge, or a new build.
 ///
 /// # Errors
 /// The variable names a missing file, or the build fails.
@@ -83,6 +83,10 @@ pub(crate) fn apiserver() -> Result<ApiServer> {
     let program = root().join(format!("target/tools/bin/kube-apiserver-1.{MINOR}.{PATCH}"));
     if program.is_file() {
         return Ok(ApiServer::At(text(&program)?));
+    }
+    let packaged = root().join("target/tools/packaging/bin/kube-apiserver");
+    if tools::packagers().is_ok() && packaged.is_file() {
+        return Ok(ApiServer::At(text(&packaged)?));
     }
     let folder = root().join("target/tools/kube-apiserver");
     if let Err(error) = go().and_then(|()| fetch(&folder)) {

@@ -130,17 +130,24 @@ fn forge(folder: &Path, packages: &[&str]) -> Result<()> {
     run_with("micromamba", &[&line[..], packages].concat(), &[])
 }
 
-/// Programs that check the files in `packaging`, as conda-forge names them.
-const PACKAGERS: [&str; 2] = ["kubernetes-helm", "docker-compose"];
+/// Programs that check the files in `packaging`, and their packages in conda-forge.
+const PACKAGERS: [(&str, &str); 5] = [
+    ("helm", "kubernetes-helm"),
+    ("docker-compose", "docker-compose"),
+    ("kube-apiserver", "kubernetes-server=1.34"),
+    ("kubectl", "kubernetes-client=1.34"),
+    ("etcd", "etcd"),
+];
 
 /// Installs programs that check the files in `packaging` into `target/tools/packaging`. Without micromamba, their tests
 /// use installed programs, or are skipped.
 pub(crate) fn packagers() -> Result<()> {
     let folder = root().join("target/tools/packaging");
-    if folder.join("bin/helm").exists() || !has_forge() {
+    let is_complete = PACKAGERS.iter().all(|(program, _)| folder.join("bin").join(program).exists());
+    if is_complete || !has_forge() {
         return Ok(());
     }
-    forge(&folder, &PACKAGERS)
+    forge(&folder, &PACKAGERS.map(|(_, package)| package))
 }
 
 /// Installs cargo-mutants if it is missing.

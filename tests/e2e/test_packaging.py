@@ -1,10 +1,7 @@
 """The files in `packaging` are valid, and use commands and settings that the binary has."""
 
 import json
-import os
 import re
-import shutil
-import subprocess
 import tomllib
 
 import kubernetes_validate
@@ -12,31 +9,12 @@ import pytest
 import yaml
 
 from conftest import ROOT, free_port, slipring
+from packagers import ALL, CHART, PACKAGING, render, tool
 
-PACKAGING = ROOT / "packaging"
-CHART = PACKAGING / "helm" / "slipring"
 # The oldest and the newest release of Kubernetes to check.
 KUBERNETES = ["1.27", "1.34"]
 # Variables that are no settings of a node.
 OTHERS = {"SLIPRING_CA", "SLIPRING_IMAGE", "SLIPRING_NODE"}
-# Every optional part of the chart.
-ALL = ["discovery=kubernetes", "insecure=false", "tls.secret=certificate", "zoneFromKubernetes=true", "storage.class=fast",
-       "settings.log_format=json", "image.pullSecrets[0].name=registry", "podAnnotations.a=b", "nodeSelector.a=b",
-       "service.annotations.a=b", "tolerations[0].operator=Exists", "networkPolicy.clients[0].namespaceSelector.matchLabels.a=b"]
-
-
-def tool(name, *arguments, environment=None, check=True):
-    """Runs a tool that `cargo xtask e2e` installs where it can."""
-    path = f"{ROOT}/target/tools/packaging/bin:{os.environ['PATH']}"
-    program = shutil.which(name, path=path)
-    if not program:
-        pytest.skip(f"there is no {name}")
-    return subprocess.run([program, *arguments], env={**os.environ, **(environment or {})}, check=check, capture_output=True, text=True)
-
-
-def render(*settings, check=True):
-    flags = [part for setting in settings for part in ("--set", setting)]
-    return tool("helm", "template", "slipring", str(CHART), *flags, check=check)
 
 
 def validate(text):

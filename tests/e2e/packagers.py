@@ -1,0 +1,38 @@
+"""Runs the programs that read the files in `packaging`."""
+
+import os
+import shutil
+import subprocess
+
+import pytest
+
+from conftest import COMMAND_TIMEOUT, ROOT
+
+PACKAGING = ROOT / "packaging"
+CHART = PACKAGING / "helm" / "slipring"
+# Every optional part of the chart.
+ALL = ["discovery=kubernetes", "insecure=false", "tls.secret=certificate", "zoneFromKubernetes=true", "storage.class=fast",
+       "settings.log_format=json", "image.pullSecrets[0].name=registry", "podAnnotations.a=b", "nodeSelector.a=b",
+       "service.annotations.a=b", "tolerations[0].operator=Exists", "networkPolicy.clients[0].namespaceSelector.matchLabels.a=b"]
+
+
+def program(name):
+    """The path of a program that `cargo xtask e2e` installs where it can. Without it, the test is skipped."""
+    path = f"{ROOT}/target/tools/packaging/bin:{os.environ['PATH']}"
+    return shutil.which(name, path=path) or pytest.skip(f"there is no {name}")
+
+
+def tool(name, *arguments, environment=None, check=True, input=None, timeout=COMMAND_TIMEOUT):
+    done = subprocess.run([program(name), *arguments], env={**os.environ, **(environment or {})}, input=input,
+                          capture_output=True, text=True, timeout=timeout)
+    assert not check or done.returncode == 0, done.stdout + done.stderr
+    return done
+
+
+def values(*settings):
+    """The flags of Helm for these values of the chart."""
+    return [part for setting in settings for part in ("--set", setting)]
+
+
+def render(*settings, check=True):
+    return tool("helm", "template", "slipring", CHART, *values(*settings), check=check)

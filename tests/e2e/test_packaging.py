@@ -2,15 +2,19 @@
 
 import json
 import re
+import shutil
 import tomllib
 
 import kubernetes_validate
 import pytest
 import yaml
 
-from conftest import ROOT, free_port, slipring
+from conftest import BINARY, ROOT, free_port, slipring
 from packagers import ALL, CHART, PACKAGING, render, tool
 
+CONTAINER_FILE = PACKAGING / "container" / "Dockerfile"
+# The time limit in seconds for the image, which compiles the server.
+BUILD_TIMEOUT = 3600
 # The oldest and the newest release of Kubernetes to check.
 KUBERNETES = ["1.27", "1.34"]
 # Variables that are no settings of a node.
@@ -55,6 +59,41 @@ def test_compose_file_has_five_nodes_with_volumes():
     volumes = {volume["source"] for service in services.values() for volume in service["volumes"]}
     assert len(services) == len(volumes) == 5
     assert {volume["target"] for service in services.values() for volume in service["volumes"]} == {"/data"}
+
+
+def lint(file):
+    """The errors and warnings in a container file."""
+    return json.loads(tool("npx", "--yes", "dockerfile-utils@0.16.3", "lint", "--json", file, check=False).stdout)
+
+
+@pytest.mark.feature_22
+def test_container_file_is_valid(tmp_path):
+    """Lints the file. If an engine runs, the test also builds the image and runs its binary."""
+    assert lint(CONTAINER_FILE) == []
+    (tmp_path / "broken").write_text(CONTAINER_FILE.read_text().replace("--interval", "--intervall"))
+    assert "intervall" in str(lint(tmp_path / "broken"))
+    runs = lambda engine: shutil.which(engine) and tool(engine, "info", check=False).returncode == 0
+    if engine := next(filter(runs, ["docker", "podman"]), None):
+        tool(engine, "build", "-t", "slipring-test", "-f", CONTAINER_FILE, ROOT, timeout=BUILD_TIMEOUT)
+        assert tool(engine, "run", "--rm", "slipring-test", "--version").stdout == slipring("--version").stdout
+
+
+def test_image_needs_neither_root_nor_a_shell():
+    stage = CONTAINER_FILE.read_text().rpartition("\nFROM ")[2]
+    assert "/distroless/" in stage.splitlines()[0]
+    assert re.findall(r"^USER (.*)", stage, re.M) == ["65532:65532"]
+    name, *arguments = json.loads(re.search(r"^HEALTHCHECK .* CMD (.*)", stage, re.M)[1])
+    assert name == "slipring"
+    slipring(*arguments, "--help")
+
+
+def test_systemd_service_is_valid_and_hardened(tmp_path):
+    unit = tmp_path / "slipring.service"
+    unit.write_text((PACKAGING / "systemd" / unit.name).read_text().replace("ExecStart=slipring", f"ExecStart={BINARY}"))
+    # An unknown key is only a warning.
+    assert unit.name not in tool("systemd-analyze", "verify", "--man=no", unit).stderr
+    # The threshold is an exposure of 2 out of 10.
+    tool("systemd-analyze", "security", "--offline=true", "--threshold=20", unit)
 
 
 def test_packages_use_only_settings_that_exist():

@@ -97,7 +97,7 @@ pub enum StartError {
     #[error(
         "clients of other machines would need no password: run `slipring user add root --admin` and `slipring --user root \
          user disable default` on a member, or first start this node with --bind 127.0.0.1 and run them there; or add \
-         --insecure if you trust the whole network"
+         --initial-password-file FILE; or add --insecure if you trust the whole network"
     )]
     NoUsers,
     /// The transport cannot start.

@@ -11,6 +11,7 @@ use clap::Args;
 use slipring_apps::envoy::Domain;
 use slipring_discovery::{Discovery, Sources};
 use slipring_http::Hosts;
+use slipring_node::accounts::DEFAULT_USER;
 use slipring_node::security::ClientListener;
 use slipring_node::{Builder, Node, StartError, TransportFactory, UdpDatagrams};
 use slipring_ring::{Addresses, NodeState};
@@ -23,6 +24,7 @@ use tokio::task::JoinHandle;
 
 use crate::announced::{self, Listens};
 use crate::client::titled;
+use crate::credentials::read_secret;
 use crate::disk_key;
 use crate::give_back;
 use crate::join_token;
@@ -35,6 +37,8 @@ use crate::tls::{self, PortTls};
 /// The time limit for the cluster's agreement to a start, and the interval of checks.
 const AGREEMENT_PATIENCE: Duration = Duration::from_secs(5);
 const AGREEMENT_INTERVAL: Duration = Duration::from_millis(5);
+/// The rest between two attempts to set the initial password.
+const PASSWORD_REST: Duration = Duration::from_millis(200);
 /// The interval of warnings about missing passwords.
 const REMINDER_INTERVAL: Duration = Duration::from_secs(3_600);
 /// The longest time that a new node waits for its share before it serves.
@@ -90,6 +94,7 @@ pub(crate) fn run(settings: &Settings, origins: &[Origin], supervision: &Supervi
 
 async fn serve(settings: &Settings, origins: &[Origin], supervision: &Supervision) -> anyhow::Result<()> {
     let secret = settings.cluster_secret()?;
+    let password = initial_password(settings)?;
     let domains = limit_files::read(&settings.limits)?;
     let (tls, mut helpers) = tls::of_ports(settings.tls_files()?, settings.tls == "optional")?;
     let connections = connections(settings)?;
@@ -111,9 +116,9 @@ async fn serve(settings: &Settings, origins: &[Origin], supervision: &Supervisio
         .datagrams(Arc::new(UdpDatagrams::new(ports.gossip)?))
         .clients(settings.clients(connections))
         .protect(join_token::of(settings, is_member)?)
-        .need_users(settings.is_reachable() && !settings.insecure)
+        .need_users(settings.is_reachable() && !settings.insecure && password.is_none())
         .secret(secret);
-    let starting = join_and_wait(slipring_apps::install(builder), settings, &seeds);
+    let starting = join_and_wait(slipring_apps::install(builder), settings, &seeds, password);
     let started = tokio::select! {
         started = starting => started.map(Some),
         _ = stop.recv() => Ok(None),
@@ -163,12 +168,35 @@ async fn join_and_wait(
     builder: Builder,
     settings: &Settings,
     seeds: &Arc<Sources>,
+    password: Option<String>,
 ) -> Result<Node, StartError> {
     let builder = builder.join(Arc::clone(seeds) as Arc<dyn Discovery>).expect(settings.expect.0);
     let node = builder.found(settings.found).start().await?;
     await_agreement(&node).await;
+    if let Some(password) = password {
+        require_login(&node, &password).await;
+    }
     await_share(&node).await;
     Ok(node)
+}
+
+fn initial_password(settings: &Settings) -> anyhow::Result<Option<String>> {
+    let file = &settings.initial_password_file;
+    (!file.as_os_str().is_empty()).then(|| read_secret(file)).transpose()
+}
+
+/// Gives the user `default` this password if clients need no login. Several nodes may do this at the same time.
+async fn require_login(node: &Node, password: &str) {
+    let stopped = node.stopped();
+    while node.accounts().are_open() && stopped.borrow().is_none() {
+        // Before the agreement, the node may not know that the user already has another password.
+        if node.is_agreed()
+            && let Err(error) = node.users().set(DEFAULT_USER, vec![format!(">{password}")]).await
+        {
+            tracing::warn!(%error, "cannot set the initial password yet");
+        }
+        tokio::time::sleep(PASSWORD_REST).await;
+    }
 }
 
 /// Refuses to serve clients of other machines without a login. The users may have changed since this node joined.

@@ -1,7 +1,12 @@
-# Five nodes on one machine. The first start needs a token in the file .env beside this one:
+# Five nodes on one machine. They need a token and a password in the file .env beside this one:
 #   echo "SLIPRING_TOKEN=$(docker run --rm slipring token create --founding)" > .env
+#   echo "SLIPRING_PASSWORD=$(openssl rand -hex 24)" >> .env
 #   docker compose up --wait
 name: slipring
+
+x-required:
+  - ${SLIPRING_TOKEN:?see the first lines of compose.yaml}
+  - ${SLIPRING_PASSWORD:?see the first lines of compose.yaml}
 
 x-node: &node
   image: ${SLIPRING_IMAGE:-slipring}
@@ -12,7 +17,9 @@ x-node: &node
   cap_drop: [ALL]
   security_opt: ["no-new-privileges:true"]
   ulimits: { nofile: 65536 }
-  secrets: [{ source: token, uid: "65532", mode: 0o400 }]
+  secrets:
+    - { source: token, uid: "65532", mode: 0o400 }
+    - { source: password, uid: "65532", mode: 0o400 }
   healthcheck:
     test: [CMD, slipring, health]
     interval: 5s
@@ -23,8 +30,13 @@ x-environment: &environment
   SLIPRING_EXPECT: 5
   SLIPRING_JOIN: a:7946,b:7946,c:7946,d:7946,e:7946
   SLIPRING_BIND: 0.0.0.0
-  # Clients need no password. Only this machine reaches the ports below.
-  SLIPRING_INSECURE: "true"
+  SLIPRING_TLS: auto
+  SLIPRING_INITIAL_PASSWORD_FILE: /run/secrets/password
+  # For client commands in the containers.
+  SLIPRING_NODE: https://127.0.0.1:7379
+  SLIPRING_CA: /data/client-authority.pem
+  SLIPRING_USER: default
+  SLIPRING_PASSWORD_FILE: /run/secrets/password
 
 services:
   a:
@@ -57,3 +69,4 @@ volumes: { data-a: , data-b: , data-c: , data-d: , data-e: }
 
 secrets:
   token: { environment: SLIPRING_TOKEN }
+  password: { environment: SLIPRING_PASSWORD }

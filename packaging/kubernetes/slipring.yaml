@@ -1,5 +1,6 @@
-# Three nodes, with the defaults of the Helm chart. They need a secret with a token to join each other:
-#   kubectl create secret generic slipring-token --from-literal=token="$(slipring token create --founding)"
+# Three nodes, with the defaults of the Helm chart. They need a token to join each other, and a password for clients:
+#   kubectl create secret generic slipring --from-literal=token="$(slipring token create --founding)" \
+#       --from-literal=password="$(openssl rand -hex 24)"
 #   kubectl apply -f packaging/kubernetes/slipring.yaml
 # Change the chart, not this file. `helm template slipring packaging/helm/slipring` prints the objects below.
 ---
@@ -188,8 +189,20 @@ spec:
             # Clients use the names of the service. The node refuses unknown names, because web pages can invent them.
             - name: SLIPRING_HTTP_HOST
               value: "slipring,slipring.$(POD_NAMESPACE),slipring.$(POD_NAMESPACE).svc,slipring.$(POD_NAMESPACE).svc.cluster.local"
-            - name: SLIPRING_INSECURE
-              value: "true"
+            - name: SLIPRING_INITIAL_PASSWORD_FILE
+              value: /run/secrets/slipring/password
+            # The login of client commands in this container.
+            - name: SLIPRING_USER
+              value: default
+            - name: SLIPRING_PASSWORD_FILE
+              value: /run/secrets/slipring/password
+            - name: SLIPRING_TLS
+              value: auto
+            # For client commands in this container.
+            - name: SLIPRING_CA
+              value: /data/client-authority.pem
+            - name: SLIPRING_NODE
+              value: https://127.0.0.1:7379
           ports:
             - { name: redis, containerPort: 6379 }
             - { name: redis-cluster, containerPort: 6479 }
@@ -198,16 +211,16 @@ spec:
             - { name: gossip, containerPort: 7946, protocol: UDP }
           # The first start waits for the other nodes, however long their images and volumes take.
           startupProbe:
-            httpGet: { path: /healthz, port: http, scheme: HTTP }
+            httpGet: { path: /healthz, port: http, scheme: HTTPS }
             periodSeconds: 2
             failureThreshold: 1800
           livenessProbe:
-            httpGet: { path: /healthz, port: http, scheme: HTTP }
+            httpGet: { path: /healthz, port: http, scheme: HTTPS }
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 6
           readinessProbe:
-            httpGet: { path: /readyz, port: http, scheme: HTTP }
+            httpGet: { path: /readyz, port: http, scheme: HTTPS }
             periodSeconds: 5
             timeoutSeconds: 5
           # Before a node stops, no partition may lack a copy. So a rolling update waits for the repair after each node.
@@ -225,10 +238,10 @@ spec:
             capabilities: { drop: [ALL] }
           volumeMounts:
             - { name: data, mountPath: /data }
-            - { name: token, mountPath: /run/secrets/slipring, readOnly: true }
+            - { name: secret, mountPath: /run/secrets/slipring, readOnly: true }
       volumes:
-        - name: token
-          secret: { secretName: slipring-token, defaultMode: 0440 }
+        - name: secret
+          secret: { secretName: slipring, defaultMode: 0440 }
   volumeClaimTemplates:
     - metadata: { name: data }
       spec:

@@ -11,7 +11,7 @@ from conftest import COMMAND_TIMEOUT, ROOT
 PACKAGING = ROOT / "packaging"
 CHART = PACKAGING / "helm" / "slipring"
 # Every optional part of the chart.
-ALL = ["discovery=kubernetes", "insecure=false", "tls.secret=certificate", "zoneFromKubernetes=true", "storage.class=fast",
+ALL = ["discovery=kubernetes", "tls.secret=certificate", "zoneFromKubernetes=true", "storage.class=fast",
        "settings.log_format=json", "image.pullSecrets[0].name=registry", "podAnnotations.a=b", "nodeSelector.a=b",
        "service.annotations.a=b", "tolerations[0].operator=Exists", "networkPolicy.clients[0].namespaceSelector.matchLabels.a=b"]
 
@@ -36,3 +36,9 @@ def values(*settings):
 
 def render(*settings, check=True):
     return tool("helm", "template", "slipring", CHART, *values(*settings), check=check)
+
+
+def compose(token, password, check=True):
+    """Prints the Compose file as JSON."""
+    return tool("docker-compose", "-f", PACKAGING / "compose" / "compose.yaml", "config", "--format", "json",
+                environment={"SLIPRING_TOKEN": token, "SLIPRING_PASSWORD": password}, check=check)

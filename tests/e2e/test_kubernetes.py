@@ -108,8 +108,8 @@ def test_server_accepts_the_plain_manifests(namespace):
 
 
 def test_upgrade_to_more_nodes_keeps_pods_and_secret(namespace):
-    namespace.create({"kind": "Secret", "metadata": {"name": "slipring-token"}, "stringData": {"token": "a"}})
-    kept = lambda: (namespace.get("secret/slipring-token"), namespace.get("statefulset/slipring")["spec"]["template"])
+    namespace.create({"kind": "Secret", "metadata": {"name": "slipring"}, "stringData": {"token": "a", "password": "b"}})
+    kept = lambda: (namespace.get("secret/slipring"), namespace.get("statefulset/slipring")["spec"]["template"])
     namespace.install()
     before = kept()
     namespace.install("replicas=5")

@@ -10,7 +10,7 @@ import pytest
 import yaml
 
 from conftest import BINARY, ROOT, free_port, slipring
-from packagers import ALL, CHART, PACKAGING, render, tool
+from packagers import ALL, CHART, PACKAGING, compose, render, tool
 
 CONTAINER_FILE = PACKAGING / "container" / "Dockerfile"
 # The time limit in seconds for the image, which compiles the server.
@@ -18,7 +18,7 @@ BUILD_TIMEOUT = 3600
 # The oldest and the newest release of Kubernetes to check.
 KUBERNETES = ["1.27", "1.34"]
 # Variables that are no settings of a node.
-OTHERS = {"SLIPRING_CA", "SLIPRING_IMAGE", "SLIPRING_NODE"}
+OTHERS = {"SLIPRING_CA", "SLIPRING_IMAGE", "SLIPRING_NODE", "SLIPRING_PASSWORD", "SLIPRING_PASSWORD_FILE", "SLIPRING_USER"}
 
 
 def validate(text):
@@ -46,19 +46,22 @@ def test_every_option_of_the_chart_is_valid():
     assert {"Role", "RoleBinding", "ServiceAccount"} <= set(validate(text))
     rules = lambda text: [one["rules"] for one in yaml.safe_load_all(text) if one and one["kind"] == "Role"]
     assert rules(text) == rules((ROOT / "docs" / "kubernetes-role.yaml").read_text()), "the permissions that discovery needs"
-    refused = render("insecure=false", check=False)
+    refused = render("settings.tls=optional", check=False)
     assert refused.returncode != 0 and "set tls.secret" in refused.stderr
 
 
 @pytest.mark.feature_22
 @pytest.mark.feature_44
 def test_compose_file_has_five_nodes_with_volumes():
-    file = str(PACKAGING / "compose" / "compose.yaml")
-    done = tool("docker-compose", "-f", file, "config", "--format", "json", environment={"SLIPRING_TOKEN": "x"})
-    services = json.loads(done.stdout)["services"]
+    services = json.loads(compose("token", "password").stdout)["services"]
     volumes = {volume["source"] for service in services.values() for volume in service["volumes"]}
     assert len(services) == len(volumes) == 5
     assert {volume["target"] for service in services.values() for volume in service["volumes"]} == {"/data"}
+
+
+def test_compose_file_has_no_default_password():
+    refused = compose("token", "", check=False)
+    assert refused.returncode != 0 and "SLIPRING_PASSWORD" in refused.stderr
 
 
 def lint(file):

@@ -9,16 +9,16 @@ image:
   # Names of secrets, each as `name: NAME`.
   pullSecrets: []
 
-# The secret with the key `token`, with which the nodes join each other.
-tokenSecret: slipring-token
+# The secret with two keys. `token` lets the nodes join each other. `password` is the first password of the user `default`.
+secret: slipring
 
 tls:
-  # A secret with tls.crt, tls.key and ca.crt, as cert-manager writes it. Clients then need TLS. The certificate must
-  # name *.RELEASE-peers.NAMESPACE.svc, and the service for clients.
+  # A secret with tls.crt, tls.key and ca.crt, as cert-manager writes it. The certificate must
+  # name *.RELEASE-peers.NAMESPACE.svc, and the service for clients. Empty: Slipring issues the certificates.
   secret: ""
 
-# Accept clients without a password. Needed until the cluster has users. Then set it to false, which also needs TLS.
-insecure: true
+# Accept clients without a password and, if tls.secret is empty, without TLS. This removes no existing password.
+insecure: false
 
 # The source with which nodes find each other: dns, or kubernetes (its API; the chart then adds the permissions).
 discovery: dns

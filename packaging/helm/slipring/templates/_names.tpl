@@ -22,5 +22,5 @@ kubernetes://$(POD_NAMESPACE)/?selector=kubernetes.io/service-name={{ $peers }}
 {{- end }}
 
 {{- define "slipring.scheme" -}}
-{{ if .Values.tls.secret }}HTTPS{{ else }}HTTP{{ end }}
+{{ if or .Values.tls.secret (not .Values.insecure) }}HTTPS{{ else }}HTTP{{ end }}
 {{- end }}

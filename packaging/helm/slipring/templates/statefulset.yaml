@@ -84,8 +84,14 @@ spec:
             {{- if .Values.insecure }}
             - name: SLIPRING_INSECURE
               value: "true"
-            {{- else if not .Values.tls.secret }}
-            {{- fail "insecure: false needs TLS; set tls.secret" }}
+            {{- else }}
+            - name: SLIPRING_INITIAL_PASSWORD_FILE
+              value: /run/secrets/slipring/password
+            # The login of client commands in this container.
+            - name: SLIPRING_USER
+              value: default
+            - name: SLIPRING_PASSWORD_FILE
+              value: /run/secrets/slipring/password
             {{- end }}
             {{- if .Values.tls.secret }}
             - name: SLIPRING_TLS_CERT
@@ -97,6 +103,17 @@ spec:
               value: /run/secrets/tls/ca.crt
             - name: SLIPRING_NODE
               value: "https://$(SLIPRING_NAME).{{ .Release.Name }}-peers.$(POD_NAMESPACE).svc:7379"
+            {{- else if not .Values.insecure }}
+            {{- if .Values.settings.tls }}
+            {{- fail "settings.tls needs a certificate; set tls.secret" }}
+            {{- end }}
+            - name: SLIPRING_TLS
+              value: auto
+            # For client commands in this container.
+            - name: SLIPRING_CA
+              value: /data/client-authority.pem
+            - name: SLIPRING_NODE
+              value: https://127.0.0.1:7379
             {{- end }}
             {{- if .Values.zoneFromKubernetes }}
             - name: SLIPRING_ZONE
@@ -136,13 +153,13 @@ spec:
             capabilities: { drop: [ALL] }
           volumeMounts:
             - { name: data, mountPath: /data }
-            - { name: token, mountPath: /run/secrets/slipring, readOnly: true }
+            - { name: secret, mountPath: /run/secrets/slipring, readOnly: true }
             {{- if .Values.tls.secret }}
             - { name: tls, mountPath: /run/secrets/tls, readOnly: true }
             {{- end }}
       volumes:
-        - name: token
-          secret: { secretName: {{ .Values.tokenSecret }}, defaultMode: 0440 }
+        - name: secret
+          secret: { secretName: {{ .Values.secret }}, defaultMode: 0440 }
         {{- if .Values.tls.secret }}
         - name: tls
           secret: { secretName: {{ .Values.tls.secret }}, defaultMode: 0440 }

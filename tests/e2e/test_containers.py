@@ -1,0 +1,167 @@
+"""The containers of the chart and of the Compose file run as processes, with their arguments, variables and probes.
+
+Only places differ: each container gets a folder and free ports, and reaches the others on loopback.
+"""
+
+import json
+import re
+import secrets
+import subprocess
+
+import pytest
+import redis
+import yaml
+
+from conftest import BINARY, COMMAND_TIMEOUT, PATIENCE, SOONER, free_port, keep_logs, slipring, wait_until
+from packagers import compose, render, tool
+
+pytestmark = pytest.mark.feature_22
+PASSWORD = secrets.token_hex()
+
+
+class Container:
+    def __init__(self, folder, arguments, variables, files):
+        name = variables["SLIPRING_NAME"]
+        self.root, self.log, self.process = folder / name, folder / f"log-{name}", None
+        self.ports = {port: free_port() for port in ("redis", "redis_cluster", "http", "peer")}
+        self.arguments = [self.local(argument) for argument in arguments]
+        self.variables = {name: self.local(value) for name, value in {"SLIPRING_DATA": "/data", **variables}.items()}
+        self.variables |= {f"SLIPRING_{name.upper()}_PORT": str(port) for name, port in self.ports.items()}
+        self.variables["SLIPRING_ADVERTISE"] = f"127.0.0.1:{self.ports['peer']}"
+        self.variables.setdefault("SLIPRING_NODE", self.local("http://127.0.0.1:7379"))
+        for path, text in files.items():
+            file = self.root / path.lstrip("/")
+            file.parent.mkdir(parents=True, exist_ok=True)
+            file.write_text(text)
+
+    def local(self, text):
+        return f"{self.root}{text}" if text.startswith("/") else text.replace(":7379", f":{self.ports['http']}")
+
+    def start(self):
+        with open(self.log, "ab") as log:
+            self.process = subprocess.Popen([BINARY, *self.arguments, *SOONER], env=self.variables, stdout=log, stderr=log)
+
+    def execute(self, name, *arguments, input=None):
+        assert name == "slipring", "the image has no other program"
+        assert self.process.poll() is None, self.log.read_text()
+        return subprocess.run([BINARY, *arguments], env=self.variables, input=input, capture_output=True, text=True,
+                              timeout=COMMAND_TIMEOUT)
+
+    def wait_for(self, *command):
+        wait_until(f"{command} succeeds", lambda: self.execute(*command).returncode == 0)
+
+    def answers(self, probe):
+        """Like the kubelet, this sends no login and checks no certificate."""
+        assert self.process.poll() is None, self.log.read_text()
+        url = f"{probe['scheme']}://127.0.0.1:{self.ports[probe['port']]}{probe['path']}"
+        return tool("curl", "-fsk", "--max-time", "5", url, check=False).returncode == 0
+
+    def client(self, password):
+        return redis.Redis(port=self.ports["redis"], password=password, ssl=True, ssl_check_hostname=True,
+                           ssl_ca_certs=self.variables["SLIPRING_CA"])
+
+
+@pytest.fixture
+def start(tmp_path):
+    """Starts containers together. Each is a tuple of its arguments, its variables and its files."""
+    containers = []
+
+    def start(descriptions):
+        containers.extend(Container(tmp_path, *description) for description in descriptions)
+        for container in containers:
+            container.variables["SLIPRING_JOIN"] = ",".join(other.variables["SLIPRING_ADVERTISE"] for other in containers)
+            container.start()
+        return containers
+
+    yield start
+    for container in containers:
+        container.process.kill()
+        container.process.wait()
+    keep_logs(tmp_path)
+
+
+def founding_token():
+    return slipring("token", "create", "--founding").stdout.strip()
+
+
+def variables_of_pod(entries, name, config):
+    variables, fields = {}, {"metadata.name": name, "metadata.namespace": "blue"}
+    for entry in entries:
+        match entry:
+            case {"valueFrom": {"fieldRef": {"fieldPath": field}}}:
+                value = fields[field]
+            case {"valueFrom": {"configMapKeyRef": {"key": key}}}:
+                value = config[key]
+            case _:
+                value = re.sub(r"\$\((\w+)\)", lambda found: variables[found[1]], entry["value"])
+        variables[entry["name"]] = value
+    return variables
+
+
+def start_pods(start, secret, *settings):
+    """Starts the pods of the chart, and waits until all probes and `preStop` succeed."""
+    objects = {one["kind"]: one for one in yaml.safe_load_all(render(*settings).stdout) if one}
+    stateful_set = objects["StatefulSet"]["spec"]
+    spec, = stateful_set["template"]["spec"]["containers"]
+    mount, = (mount["mountPath"] for mount in spec["volumeMounts"] if mount["name"] == "secret")
+    files = {f"{mount}/{key}": text for key, text in secret.items()}
+    pods = start((spec["args"], variables_of_pod(spec["env"], f"slipring-{index}", objects["ConfigMap"]["data"]), files)
+                 for index in range(stateful_set["replicas"]))
+    for pod in pods:
+        for probe in ("startupProbe", "livenessProbe", "readinessProbe"):
+            wait_until(f"{probe} succeeds", lambda: pod.answers(spec[probe]["httpGet"]))
+        pod.wait_for(*spec["lifecycle"]["preStop"]["exec"]["command"])
+    return pods
+
+
+def check_protection(containers):
+    for container in containers:
+        assert "SLIPRING_INSECURE" not in container.variables
+        with pytest.raises(redis.AuthenticationError):
+            container.client(None).get("key")
+        with pytest.raises((redis.ConnectionError, redis.InvalidResponse, redis.ResponseError)):
+            redis.Redis(port=container.ports["redis"], password=PASSWORD).ping()
+        wait_until("a write succeeds", lambda: container.client(PASSWORD).set("key", "value"))
+    count = lambda: len(json.loads(containers[0].execute("slipring", "status", "--json").stdout)["nodes"])
+    wait_until("all containers are one cluster", lambda: count() == len(containers))
+
+
+def test_pods_need_tls_and_the_password(start):
+    pods = start_pods(start, {"token": founding_token(), "password": PASSWORD})
+    check_protection(pods)
+    authority, port = pods[0].root / "authority.pem", pods[1].ports["http"]
+    authority.write_text(pods[0].execute("slipring", "ca", "show", "--pem").stdout)
+    for service in ("slipring", "slipring.blue.svc"):
+        tool("curl", "-fsS", "--noproxy", "*", "--cacert", authority, "--resolve", f"{service}:{port}:127.0.0.1",
+             "-u", f"default:{PASSWORD}", f"https://{service}:{port}/v1/kv/default/key")
+
+
+@pytest.mark.feature_44
+def test_compose_services_need_tls_and_the_password(start):
+    secret = {"token": founding_token(), "password": PASSWORD}
+    services = json.loads(compose(**secret).stdout)["services"].values()
+    files = lambda service: {f"/run/secrets/{one['source']}": secret[one["source"]] for one in service["secrets"]}
+    containers = start((service["command"], service["environment"], files(service)) for service in services)
+    for container, service in zip(containers, services):
+        container.wait_for(*service["healthcheck"]["test"][1:])
+    check_protection(containers)
+
+
+def test_restart_keeps_a_changed_password(start):
+    pod, = start_pods(start, {"token": founding_token(), "password": PASSWORD}, "replicas=1")
+    check_protection([pod])
+    changed = secrets.token_hex()
+    pod.execute("slipring", "user", "passwd", "default", input=changed).check_returncode()
+    pod.process.terminate()
+    assert pod.process.wait(PATIENCE) == 0
+    pod.start()
+    # The secret still has the first password.
+    pod.wait_for("slipring", "health", "--whole")
+    assert pod.client(changed).get("key") == b"value"
+    with pytest.raises(redis.AuthenticationError):
+        pod.client(PASSWORD).ping()
+
+
+def test_insecure_pod_needs_no_password(start):
+    pod, = start_pods(start, {"token": founding_token()}, "replicas=1", "insecure=true", "settings.bind=127.0.0.1")
+    assert redis.Redis(port=pod.ports["redis"]).set("key", "value")

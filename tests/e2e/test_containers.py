@@ -150,6 +150,7 @@ def test_compose_services_need_tls_and_the_password(start):
 def test_restart_keeps_a_changed_password(start):
     pod, = start_pods(start, {"token": founding_token(), "password": PASSWORD}, "replicas=1")
     check_protection([pod])
+    assert "--initial-password-file" in pod.execute("slipring", "audit", "--json").stdout
     changed = secrets.token_hex()
     pod.execute("slipring", "user", "passwd", "default", input=changed).check_returncode()
     pod.process.terminate()

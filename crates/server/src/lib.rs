@@ -17,6 +17,7 @@ mod demo;
 mod disk_key;
 mod give_back;
 mod http;
+mod initial_password;
 mod join_token;
 mod limit_files;
 mod machine_memory;

@@ -127,7 +127,7 @@ settings! {
     /// Accept connections from other machines, even without encryption or passwords.
     #[arg(num_args = 0..=1, default_missing_value = "true")]
     insecure: bool = false, "SLIPRING_INSECURE";
-    /// A file with a password. If clients need no login, the user default gets it before the node serves them.
+    /// A file with the first password of the user default. It has no effect once the cluster requires a login.
     initial_password_file: PathBuf = PathBuf::new(), "SLIPRING_INITIAL_PASSWORD_FILE";
     /// A file with the certificate for the client ports, followed by those of its issuers (PEM). The node then needs TLS
     /// from all clients. It reads a changed file again.

@@ -11,7 +11,6 @@ use clap::Args;
 use slipring_apps::envoy::Domain;
 use slipring_discovery::{Discovery, Sources};
 use slipring_http::Hosts;
-use slipring_node::accounts::DEFAULT_USER;
 use slipring_node::security::ClientListener;
 use slipring_node::{Builder, Node, StartError, TransportFactory, UdpDatagrams};
 use slipring_ring::{Addresses, NodeState};
@@ -24,9 +23,9 @@ use tokio::task::JoinHandle;
 
 use crate::announced::{self, Listens};
 use crate::client::titled;
-use crate::credentials::read_secret;
 use crate::disk_key;
 use crate::give_back;
+use crate::initial_password;
 use crate::join_token;
 use crate::limit_files;
 use crate::open_files::{self, Connections};
@@ -37,8 +36,6 @@ use crate::tls::{self, PortTls};
 /// The time limit for the cluster's agreement to a start, and the interval of checks.
 const AGREEMENT_PATIENCE: Duration = Duration::from_secs(5);
 const AGREEMENT_INTERVAL: Duration = Duration::from_millis(5);
-/// The rest between two attempts to set the initial password.
-const PASSWORD_REST: Duration = Duration::from_millis(200);
 /// The interval of warnings about missing passwords.
 const REMINDER_INTERVAL: Duration = Duration::from_secs(3_600);
 /// The longest time that a new node waits for its share before it serves.
@@ -94,7 +91,7 @@ pub(crate) fn run(settings: &Settings, origins: &[Origin], supervision: &Supervi
 
 async fn serve(settings: &Settings, origins: &[Origin], supervision: &Supervision) -> anyhow::Result<()> {
     let secret = settings.cluster_secret()?;
-    let password = initial_password(settings)?;
+    let password = initial_password::read(&settings.initial_password_file)?;
     let domains = limit_files::read(&settings.limits)?;
     let (tls, mut helpers) = tls::of_ports(settings.tls_files()?, settings.tls == "optional")?;
     let connections = connections(settings)?;
@@ -174,29 +171,10 @@ async fn join_and_wait(
     let node = builder.found(settings.found).start().await?;
     await_agreement(&node).await;
     if let Some(password) = password {
-        require_login(&node, &password).await;
+        initial_password::set(&node, &password).await;
     }
     await_share(&node).await;
     Ok(node)
-}
-
-fn initial_password(settings: &Settings) -> anyhow::Result<Option<String>> {
-    let file = &settings.initial_password_file;
-    (!file.as_os_str().is_empty()).then(|| read_secret(file)).transpose()
-}
-
-/// Gives the user `default` this password if clients need no login. Several nodes may do this at the same time.
-async fn require_login(node: &Node, password: &str) {
-    let stopped = node.stopped();
-    while node.accounts().are_open() && stopped.borrow().is_none() {
-        // Before the agreement, the node may not know that the user already has another password.
-        if node.is_agreed()
-            && let Err(error) = node.users().set(DEFAULT_USER, vec![format!(">{password}")]).await
-        {
-            tracing::warn!(%error, "cannot set the initial password yet");
-        }
-        tokio::time::sleep(PASSWORD_REST).await;
-    }
 }
 
 /// Refuses to serve clients of other machines without a login. The users may have changed since this node joined.

@@ -64,7 +64,7 @@ const MODULES: &[(&str, &str)] = &[
     ("samples", "layouts"),
     (
         "server",
-        "audit_log byte_size give_back limit_files machine_memory open_files output credentials tls http connection announced+settings join_token disk_key client demo shell top recover start cli",
+        "audit_log byte_size give_back limit_files machine_memory open_files output credentials initial_password tls http connection announced+settings join_token disk_key client demo shell top recover start cli",
     ),
     ("slipring", "bucket node+builder"),
     ("accounts", "vocabulary glob rights passwords selector tokens users logins caller accounts"),

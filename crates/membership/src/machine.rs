@@ -310,7 +310,7 @@ impl Membership {
             Input::RosterChanged(roster) => self.change_roster(step, roster),
             Input::Connected(node) => self.peer_connected(step, node),
             Input::Announced(metadata) => self.announce(metadata),
-            Input::KeysChanged(keys) => self.sealer.keys = keys,
+            Input::KeysChanged(keys) => self.change_keys(keys),
             Input::Leaving => self.leave(step),
         }
         self.schedule_known(step);

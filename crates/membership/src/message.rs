@@ -66,6 +66,16 @@ impl Claim {
             Self::Suspected { node, .. } | Self::Down { node, .. } | Self::Left { node, .. } => node.0,
         }
     }
+
+    /// The incarnation that the claim is about.
+    pub(crate) fn incarnation(&self) -> Incarnation {
+        match self {
+            Self::Alive(member) => member.incarnation,
+            Self::Suspected { incarnation, .. }
+            | Self::Down { incarnation, .. }
+            | Self::Left { incarnation, .. } => *incarnation,
+        }
+    }
 }
 
 /// The bytes are not a valid plaintext.

@@ -5,17 +5,23 @@ use std::net::SocketAddr;
 use slipring_model::NodeId;
 
 use super::{Effect, Membership, Phase, Step};
-use crate::member::Liveness;
+use crate::member::{Incarnation, Liveness};
 use crate::message::{Claim, DATAGRAM_BYTES_MAX, Envelope, Message, append};
-use crate::seal::SealError;
+use crate::seal::{Keyring, SealError};
 
 /// The most views requested from new contacts between two ordinary comparisons. If many nodes start at once,
 /// they learn of each other by gossip.
 const CONTACTS_PER_PULL: u32 = 6;
+/// The limit for both numbers of an incarnation in 1970. Only a forged claim comes near it.
+const INCARNATION_BASE_MAX: u64 = 1 << 62;
 
 impl Membership {
     pub(super) fn datagram(&mut self, step: &mut Step<'_>, from: SocketAddr, bytes: &[u8]) {
         let Some((mut envelope, claims)) = self.open(bytes) else { return };
+        if !self.is_refutable(step, envelope.from.incarnation) {
+            self.counters.dropped_malformed = self.counters.dropped_malformed.saturating_add(1);
+            return;
+        }
         let sender = envelope.from.node;
         if !self.admits(&sender) {
             self.counters.dropped_strangers = self.counters.dropped_strangers.saturating_add(1);
@@ -31,13 +37,29 @@ impl Membership {
         self.hear_alive(step, envelope.from.clone());
         self.seen(step, &envelope.from);
         for claim in claims {
-            self.hear(step, claim);
+            if self.is_refutable(step, claim.incarnation()) {
+                self.hear(step, claim);
+            }
         }
         if self.phase != Phase::Running {
             return;
         }
         self.answer(step, from, sender, envelope.message);
         self.heard_from(step, sender, envelope.from.address, was_gone);
+    }
+
+    /// Replaces the keys. A thief of a former key may have forged counters that make all real datagrams look like
+    /// replays, so the windows begin again.
+    pub(super) fn change_keys(&mut self, keys: Keyring) {
+        self.sealer.keys = keys;
+        self.replays.retain(|_| false);
+    }
+
+    /// Whether a member could answer a claim with a later incarnation. A fixed limit would itself be an incarnation
+    /// without a later one, so the limit rises each millisecond.
+    fn is_refutable(&self, step: &Step<'_>, incarnation: Incarnation) -> bool {
+        let unix_ms = self.zero_unix_ms.saturating_add(step.now.0 / 1_000);
+        incarnation.start.max(incarnation.renewal) <= INCARNATION_BASE_MAX.saturating_add(unix_ms)
     }
 
     fn open(&mut self, bytes: &[u8]) -> Option<(Envelope, Vec<Claim>)> {
@@ -80,7 +102,7 @@ impl Membership {
         match message {
             Message::Ping { target: Some(target), .. } if target.0 != self.me.node => {}
             Message::Ping { token, target, incarnation } => {
-                if target.is_some() {
+                if target.is_some() && self.is_refutable(step, incarnation) {
                     self.hear_of_me(step, incarnation, false);
                 }
                 self.send(step, from, Some(sender), Message::Ack { token });

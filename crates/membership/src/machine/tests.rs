@@ -353,3 +353,61 @@ fn run_until_down(machine: &mut Membership, node: NodeId) {
     }
     panic!("no node went down");
 }
+
+/// The state of member 2 in the view of member 1, after a forged datagram, a new key, and 15 s of gossip.
+fn state_after_forgery(envelope: &Envelope, claims: &[Claim]) -> Option<Liveness> {
+    let settings = || Settings { is_stream_probing: false, ..Settings::local() };
+    let mut machines = [1, 2].map(|byte| machine(byte, settings()));
+    let mut inputs = std::collections::VecDeque::new();
+    for index in 0..2 {
+        let forged = sealed(envelope, claims, &keys(1));
+        let first = [Input::Started, roster(&[1, 2, 3]), forged, Input::KeysChanged(keys(2))];
+        inputs.extend(first.map(|input| (index, input)));
+    }
+    let (mut now, mut timers) = (Moment(0), std::collections::BTreeSet::new());
+    while now < Moment(15_000_000) {
+        let (index, input) = inputs.pop_front().unwrap_or_else(|| {
+            let (at, index, timer) = timers.pop_first().unwrap();
+            now = at;
+            (index, Input::Expired(timer))
+        });
+        for effect in feed(&mut machines[index], now, input) {
+            match effect {
+                Effect::Arm { timer, at } => drop(timers.insert((at, index, timer))),
+                Effect::Send { to, bytes } if to == machines[1 - index].me().address => {
+                    inputs.push_back((
+                        1 - index,
+                        Input::Datagram { from: machines[index].me().address, bytes },
+                    ));
+                }
+                _ => {}
+            }
+        }
+    }
+    machines[0].liveness(&NodeId([2; 32]))
+}
+
+#[test]
+fn forgeries_with_a_stolen_key_end_with_that_key() {
+    let (node, numbers) = (Target(NodeId([2; 32])), [1, 1 << 62, u64::MAX - 1, u64::MAX]);
+    let envelope = |from, message| Envelope { counter: u64::MAX, from, message };
+    let third = |message| envelope(member(3, Incarnation::at_start(1)), message);
+    for incarnation in
+        numbers.into_iter().flat_map(|start| numbers.map(|renewal| Incarnation { start, renewal }))
+    {
+        let ping = Message::Ping { token: 5, target: Some(node), incarnation };
+        for envelope in
+            [third(Message::Gossip), third(ping), envelope(member(2, incarnation), Message::Gossip)]
+        {
+            for claim in [
+                Claim::Alive(Member { address: address(77), ..member(2, incarnation) }),
+                Claim::Suspected { node, incarnation, by: Target(NodeId([3; 32])) },
+                Claim::Down { node, incarnation },
+                Claim::Left { node, incarnation },
+            ] {
+                let state = state_after_forgery(&envelope, std::slice::from_ref(&claim));
+                assert_eq!(state, Some(Liveness::Alive), "{envelope:?} {claim:?}");
+            }
+        }
+    }
+}

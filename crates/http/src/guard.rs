@@ -1,7 +1,7 @@
 //! The guard in front of every route of the port, for HTTP and gRPC. A refused request reaches no handler.
 //!
 //! The guard refuses requests that a web page may have sent (`hosts`), and requests of reserve connections for anything
-//! but health. It also ends request bodies that arrive too slowly.
+//! but health. It applies the rate of the connection. It also ends request bodies that arrive too slowly.
 
 use std::convert::Infallible;
 use std::net::IpAddr;
@@ -15,6 +15,7 @@ use axum::http::{HeaderValue, Request, StatusCode, Version};
 use axum::response::{IntoResponse, Response};
 use axum::{BoxError, Router};
 use futures::future::BoxFuture;
+use slipring_node::ConnectionRate;
 use tokio::sync::watch;
 use tower::Service;
 
@@ -28,6 +29,8 @@ use super::hosts::{Foreign, Hosts};
 
 /// The paths that a connection in the reserve may request.
 const HEALTH: [&str; 4] = ["/health", "/healthz", "/readyz", "/metrics"];
+/// The begin of the paths of the health service of gRPC.
+const GRPC_HEALTH: &str = "/grpc.health.";
 
 /// Limits for reading the body of a refused request.
 const REFUSED_BYTES_MAX: usize = 16 * 1024;
@@ -39,6 +42,7 @@ pub(super) struct Guard {
     pub(super) router: Router,
     pub(super) hosts: Arc<Hosts>,
     pub(super) connection: Arc<Connection>,
+    pub(super) rate: Option<Arc<ConnectionRate>>,
     /// The local address of the connection.
     pub(super) arrived: IpAddr,
     /// The address of the client.
@@ -74,7 +78,12 @@ impl Guard {
                 false => Failure::new(StatusCode::SERVICE_UNAVAILABLE, "overloaded", message).into_response(),
             });
         }
-        None
+        let (rate, path) = (self.rate.as_ref()?, request.uri().path());
+        if HEALTH.contains(&path) || path.starts_with(GRPC_HEALTH) {
+            return None;
+        }
+        let error = rate.count_request().err()?;
+        Some(if is_grpc { grpc::overloaded(&error.message) } else { Failure::from(error).into_response() })
     }
 }
 

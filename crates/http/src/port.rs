@@ -12,7 +12,7 @@ use hyper_util::server::graceful::{GracefulShutdown, Watcher};
 use hyper_util::service::TowerToHyperService;
 use slipring_model::limits;
 use slipring_node::security::{ClientListener, ClientStream, ClientTls};
-use slipring_node::{ClientLimits, Node};
+use slipring_node::{ClientLimits, ConnectionRate, Node};
 use slipring_transport::keep_alive;
 use tokio::net::TcpStream;
 use tokio::sync::watch;
@@ -41,6 +41,7 @@ struct Port {
     hosts: Arc<Hosts>,
     connections: Arc<Connections>,
     keepalive: Option<Duration>,
+    connection_rate: Option<u32>,
     stopping: watch::Receiver<bool>,
 }
 
@@ -90,6 +91,7 @@ impl Port {
             hosts: Arc::new(hosts),
             connections: Connections::new(limits.http_connections),
             keepalive: limits.keepalive,
+            connection_rate: limits.connection_rate,
             stopping,
         }
     }
@@ -106,6 +108,7 @@ impl Port {
             router: self.router.clone(),
             hosts: Arc::clone(&self.hosts),
             connection: Arc::clone(&open.connection),
+            rate: self.connection_rate.map(ConnectionRate::new).map(Arc::new),
             arrived: local.ip(),
             client,
             stopping: self.stopping.clone(),

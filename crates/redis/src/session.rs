@@ -19,7 +19,7 @@ mod waiting;
 use std::sync::Arc;
 
 use slipring_model::{BucketId, Error, ErrorKind, Mutant};
-use slipring_node::{CallOptions, Held, Node, Region, Seat};
+use slipring_node::{CallOptions, ConnectionRate, Held, Node, Region, Seat};
 use slipring_resp::Command;
 
 use super::reply::error_text;
@@ -77,13 +77,14 @@ pub(crate) struct Choices {
     pub(crate) login: Login,
 }
 
-/// The part of the clients' memory that one connection uses.
+/// The part of the clients' memory that one connection uses, and its limits.
 struct Memory {
     /// The size of the input buffer.
     input_bytes: usize,
     held: Held,
     /// Present if the user has limits. `held` is a part of its memory then.
     seat: Option<Seat>,
+    rate: Option<ConnectionRate>,
 }
 
 /// The state of replies at the begin of a command.
@@ -96,8 +97,9 @@ struct Mark {
 
 impl Session {
     pub(crate) fn new(node: Node, server: Arc<Server>, registration: Registration, view: View) -> Self {
+        let rate = node.client_limits().connection_rate.map(ConnectionRate::new);
         Self {
-            memory: Memory { input_bytes: 0, held: node.client_memory().held(), seat: None },
+            memory: Memory { input_bytes: 0, held: node.client_memory().held(), seat: None, rate },
             redirections: Redirections::new(&node),
             waiting: Waiting::new(node.turn()),
             node,

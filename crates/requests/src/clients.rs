@@ -32,6 +32,8 @@ pub struct ClientLimits {
     pub keepalive: Option<Duration>,
     /// How long a Redis connection may be silent. `None` means no limit.
     pub redis_silence: Option<Duration>,
+    /// Requests of one connection in one second. `None` means no limit.
+    pub connection_rate: Option<u32>,
     /// The limits of each user.
     pub user: UserLimits,
 }
@@ -55,6 +57,7 @@ impl Default for ClientLimits {
             http_connections: limits::CONNECTIONS_MAX,
             keepalive: Some(KEEPALIVE),
             redis_silence: None,
+            connection_rate: None,
             user: UserLimits::default(),
         }
     }

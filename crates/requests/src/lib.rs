@@ -52,7 +52,7 @@ pub use events::EventSink;
 pub use footprint::call;
 pub use group_write::regroup;
 pub use metrics::RequestMetrics;
-pub use quotas::{Quotas, Seat};
+pub use quotas::{ConnectionRate, Quotas, Seat};
 pub use ranges::{Counted, Ranges, Region, ScanPage};
 pub use requests::{HintSink, Requests};
 pub use routing::Routing;

@@ -1,4 +1,4 @@
-//! The limits of each user on this node, so that one user cannot take the resources of all others.
+//! The limits of each user and each connection on this node, so that one cannot take the resources of all others.
 //!
 //! Source: the generic cell rate algorithm (ITU-T I.371), with a burst of one second.
 
@@ -25,14 +25,22 @@ pub struct Quotas {
 struct Quota {
     user: String,
     memory: ClientMemory,
-    per_second: Option<u32>,
+    rate: Option<Rate>,
+}
+
+/// A limit of requests a second.
+struct Rate {
+    per_second: u32,
     began: Instant,
-    /// The time at which the user has its whole burst again, in nanoseconds since `began`.
+    /// The time at which the whole burst is available again, in nanoseconds since `began`.
     rested_ns: AtomicU64,
 }
 
 /// One Redis connection of a user, or one of its open HTTP requests. Dropping it frees the place.
 pub struct Seat(Arc<Quota>);
+
+/// The limit of requests a second of one connection.
+pub struct ConnectionRate(Rate);
 
 impl Quotas {
     /// The quotas within the memory of all clients. Returns `None` if no limit is set.
@@ -54,7 +62,7 @@ impl Quotas {
             // A user that reconnects must not get a new burst, or new memory beside the bytes that wait in a socket's buffer.
             users.retain(|_, quota| {
                 let has_bytes = self.limits.memory_bytes.is_some() && quota.memory.bytes() > 0;
-                has_bytes || Arc::strong_count(quota) > 1 || quota.rested_ns.load(Relaxed) > quota.now_ns()
+                has_bytes || Arc::strong_count(quota) > 1 || quota.rate.as_ref().is_some_and(Rate::is_in_use)
             });
         }
         let quota = users.entry(user.to_owned()).or_insert_with(|| self.quota_of(user));
@@ -73,14 +81,53 @@ impl Quotas {
                 .limits
                 .memory_bytes
                 .map_or_else(|| self.memory.clone(), |bytes| self.memory.part(bytes)),
-            per_second: self.limits.per_second,
-            began: Instant::now(),
-            rested_ns: AtomicU64::new(0),
+            rate: self.limits.per_second.map(Rate::new),
         })
     }
 }
 
-impl Quota {
+impl ConnectionRate {
+    /// The limit of a new connection. The requests of one second may come at once.
+    #[must_use]
+    pub fn new(per_second: u32) -> Self {
+        Self(Rate::new(per_second))
+    }
+
+    /// Counts one request.
+    ///
+    /// # Errors
+    /// `Overloaded`: the connection sends too many. The refused request does not count.
+    pub fn count_request(&self) -> Result<(), Error> {
+        if self.0.admits(self.0.now_ns()) {
+            return Ok(());
+        }
+        let message = format!(
+            "this connection has reached its limit of {} requests a second; nothing was done: back off, or raise \
+             connection_rate",
+            self.0.per_second
+        );
+        Err(Error::new(ErrorKind::Overloaded, message))
+    }
+}
+
+impl Rate {
+    fn new(per_second: u32) -> Self {
+        Self { per_second, began: Instant::now(), rested_ns: AtomicU64::new(0) }
+    }
+
+    /// Counts a request if it is within the limit.
+    fn admits(&self, now_ns: u64) -> bool {
+        let later = |rested_ns: u64| {
+            let rested_ns = rested_ns.max(now_ns) + SECOND_NS.checked_div(self.per_second.into())?;
+            (rested_ns <= now_ns + SECOND_NS).then_some(rested_ns)
+        };
+        self.rested_ns.fetch_update(Relaxed, Relaxed, later).is_ok()
+    }
+
+    fn is_in_use(&self) -> bool {
+        self.rested_ns.load(Relaxed) > self.now_ns()
+    }
+
     fn now_ns(&self) -> u64 {
         self.began.elapsed().as_nanos() as u64
     }
@@ -104,17 +151,13 @@ impl Seat {
     /// # Errors
     /// `Overloaded`: the user sends too many. The refused request does not count.
     pub fn count_request(&self) -> Result<(), Error> {
-        self.0.per_second.map_or(Ok(()), |rate| self.count_at(self.0.now_ns(), rate))
-    }
-
-    fn count_at(&self, now_ns: u64, rate: u32) -> Result<(), Error> {
-        let later = |rested_ns: u64| {
-            let rested_ns = rested_ns.max(now_ns) + SECOND_NS.checked_div(rate.into())?;
-            (rested_ns <= now_ns + SECOND_NS).then_some(rested_ns)
-        };
-        let refused =
-            |_| refusal(self.user(), &format!("{rate} requests a second"), "back off, or raise user_rate");
-        self.0.rested_ns.fetch_update(Relaxed, Relaxed, later).map(drop).map_err(refused)
+        match &self.0.rate {
+            Some(rate) if !rate.admits(rate.now_ns()) => {
+                let limit = format!("{} requests a second", rate.per_second);
+                Err(refusal(self.user(), &limit, "back off, or raise user_rate"))
+            }
+            _ => Ok(()),
+        }
     }
 }
 
@@ -148,7 +191,8 @@ mod tests {
         let quotas = quotas(&ClientMemory::new(100));
         let allowed = |(user, ms): (&str, u64)| {
             let seat = quotas.seat(user).expect("a seat");
-            (0..50).filter(|_| seat.count_at((1_000_000 + ms) * 1_000_000, 10).is_ok()).count()
+            let rate = seat.0.rate.as_ref().expect("a rate");
+            (0..50).filter(|_| rate.admits((1_000_000 + ms) * 1_000_000)).count()
         };
         assert_eq!(
             [("a", 0), ("b", 0), ("a", 99), ("a", 300), ("a", 60_000)].map(allowed),

@@ -191,6 +191,8 @@ settings! {
     /// The memory for clients: their input, requests and replies on all ports together. At least 64MiB. 0 means a
     /// quarter of the memory of the machine, or of the control group.
     clients_memory: ByteSize = ByteSize::default(), "SLIPRING_CLIENTS_MEMORY";
+    /// The most requests a second of each Redis, HTTP or gRPC connection. 0 means no limit.
+    connection_rate: u32 = 0, "SLIPRING_CONNECTION_RATE";
     /// The most Redis connections and open HTTP and gRPC requests of each user on this node. 0 means no limit.
     user_connections: usize = 0, "SLIPRING_USER_CONNECTIONS";
     /// The most requests a second of each user on this node. 0 means no limit.
@@ -372,6 +374,7 @@ impl Settings {
             http_connections: connections.http,
             keepalive: seconds(self.tcp_keepalive_s),
             redis_silence: seconds(self.redis_timeout_s),
+            connection_rate: Some(self.connection_rate).filter(|max| *max > 0),
             user: UserLimits {
                 connections: Some(self.user_connections).filter(|max| *max > 0),
                 per_second: Some(self.user_rate).filter(|max| *max > 0),

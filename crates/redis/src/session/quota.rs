@@ -1,23 +1,25 @@
-//! The limits of the user of a connection.
+//! The limits of a connection and of its user.
 //!
-//! Only commands on keys and messages count for the rate. If the node refused `SELECT` or `MULTI`, the rest of a pipeline
+//! Only commands on keys and messages count for the rates. If the node refused `SELECT` or `MULTI`, the rest of a pipeline
 //! would run in the wrong bucket, or outside its transaction.
 
-use super::Session;
+use super::{Memory, Session};
 use crate::reply::error_text;
 use crate::spec::Spec;
 use crate::spec::flags::{NO_AUTH, PUBLISHES, READONLY, WRITE};
 
-/// Counts a command. Returns its error if the user is at a limit.
+/// Counts a command. Returns its error if the connection or its user is at a limit.
 pub(super) fn refusal(session: &mut Session, spec: &Spec) -> Option<String> {
-    if session.node.quotas().is_none() || spec.has(NO_AUTH) {
+    if session.node.quotas().is_none() && session.memory.rate.is_none() || spec.has(NO_AUTH) {
         return None;
     }
     take_seat(session).err().or_else(|| {
         // The commands of a transaction were counted when they were queued.
         let counts = spec.has(READONLY | WRITE | PUBLISHES) && !session.transaction.is_running();
-        let seat = session.memory.seat.as_ref().filter(|_| counts)?;
-        seat.count_request().err().map(|error| error_text(&error))
+        let Memory { rate, seat, .. } = counts.then_some(&session.memory)?;
+        // The connection comes first, so that its refused commands leave the user's rate to other connections.
+        let error = rate.as_ref().and_then(|rate| rate.count_request().err());
+        error.or_else(|| seat.as_ref()?.count_request().err()).map(|error| error_text(&error))
     })
 }
 

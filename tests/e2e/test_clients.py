@@ -100,6 +100,7 @@ def test_http_keeps_values_contexts_and_conditions(cluster):
     assert http(a, "PUT", "/v1/kv/default/web", data=b"one")[0] == 204
     status, body, headers = http(b, "GET", "/v1/kv/default/web")
     assert (status, body) == (200, b"one")
+    assert headers["x-content-type-options"] == "nosniff"
     tag = headers["etag"]
     assert http(c, "PUT", "/v1/kv/default/web", "-H", f"If-Match: {tag}", data=b"two")[0] == 204
     assert http(a, "PUT", "/v1/kv/default/web", "-H", f"If-Match: {tag}", data=b"three")[0] == 412

@@ -13,6 +13,7 @@ import pytest
 import redis
 
 from conftest import PATIENCE, Node, http, slipring, wait_until
+from test_clocks import library
 
 SMALL = ("--partition-bits", "4", "--membership", "local")
 
@@ -72,6 +73,18 @@ def test_one_use_admits_one_of_two_nodes(machines):
     wait_until("one is refused and the other one serves", lambda: ended() and any(node.ready.exists() for node in both))
     assert len(ended()) == 1 and "as often as it may" in ended()[0].tail()
     assert len(members(founder)) == 2
+
+
+@pytest.mark.parametrize("offset", ["+1d", "-1d"])
+def test_spare_joins_by_a_token_file_with_a_wrong_clock(machines, tmp_path, offset):
+    founder = machines().start()
+    (tmp_path / "token").write_text(token(founder, "--role", "spare"))
+    spare = machines(founder, extra=("--token-file", tmp_path / "token"))
+    spare.environment |= {"LD_PRELOAD": library(), "FAKETIME": offset, "DONT_FAKE_MONOTONIC": "1", "FAKETIME_DONT_FAKE_MONOTONIC": "1"}
+    spare.start()
+    wait_until("both are connected", lambda: [node["is_connected"] for node in members(founder)] == [True, True])
+    listed = json.loads(slipring("layout", "show", "--json", node=founder).stdout)["nodes"]
+    assert sorted(node["role"]["state"] for node in listed.values()) == ["active", "drained"]
 
 
 def test_wrong_tokens_are_refused_with_the_next_step(machines):

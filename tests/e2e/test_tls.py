@@ -16,14 +16,14 @@ from conftest import BINARY, COMMAND_TIMEOUT, ROOT, Node, wait_until
 GRPCURL = ROOT / "target" / "tools" / "bin" / "grpcurl"
 
 
-def issue(folder, name):
-    """An authority, and a certificate of it for 127.0.0.1."""
+def issue(folder, name, days=2, hosts="IP:127.0.0.1,DNS:localhost"):
+    """An authority, and a certificate of it for some hosts."""
     openssl = lambda *arguments: subprocess.run(["openssl", *arguments], cwd=folder, check=True, capture_output=True)
     key = ("-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:prime256v1", "-nodes")
     openssl("req", "-x509", *key, "-keyout", f"{name}-ca.key", "-out", f"{name}-ca.pem", "-days", "2", "-subj", f"/CN={name} authority")
     openssl("req", *key, "-keyout", f"{name}.key", "-out", f"{name}.csr", "-subj", f"/CN={name}")
-    (folder / f"{name}.ext").write_text("subjectAltName=IP:127.0.0.1,DNS:localhost\n")
-    openssl("x509", "-req", "-in", f"{name}.csr", "-CA", f"{name}-ca.pem", "-CAkey", f"{name}-ca.key", "-CAcreateserial", "-days", "2",
+    (folder / f"{name}.ext").write_text(f"subjectAltName={hosts}\n")
+    openssl("x509", "-req", "-in", f"{name}.csr", "-CA", f"{name}-ca.pem", "-CAkey", f"{name}-ca.key", "-CAcreateserial", "-days", str(days),
             "-extfile", f"{name}.ext", "-out", f"{name}.pem")
     return [str(folder / f"{name}{end}") for end in ("-ca.pem", ".pem", ".key")]
 
@@ -67,6 +67,8 @@ def test_every_client_can_use_tls(node, certificates):
         pipe.get("large")
     assert pipe.execute() == [large] * 20
     assert run("redis-cli", "--tls", "--cacert", authority, "-p", str(node.redis_port), "get", "k") == "v\n"
+    verified = ("-quiet", "-verify_return_error", "-CAfile", authority)
+    assert "$1\nv\n" in run("openssl", "s_client", *verified, "-connect", node.redis, input="GET k\nQUIT\n")
     for version in ("--http1.1", "--http2"):
         assert run("curl", "-s", version, "--cacert", authority, f"https://{node.http}/v1/kv/default/k") == "v"
     credentials = grpc.ssl_channel_credentials(pathlib.Path(authority).read_bytes())
@@ -85,6 +87,18 @@ def test_clients_without_tls_get_the_reason(node):
     assert "use https://" in run("curl", "-s", f"http://{node.http}/healthz")
 
 
+def test_half_handshakes_end_and_delay_no_client(node):
+    ports = [int(address.rsplit(":", 1)[1]) for address in (node.redis, node.http, node.peer)]
+    halves = [socket.create_connection(("127.0.0.1", port), timeout=50) for port in ports * 10]
+    for half in halves:
+        half.sendall(b"\x16\x03\x01\x02\x00\x01")
+    assert redis.Redis(port=node.redis_port, ssl=True, ssl_cert_reqs="none").ping()
+    assert run("curl", "-sk", f"https://{node.http}/healthz") == "ok\n"
+    for half in halves:
+        with half:
+            assert half.recv(1) == b""
+
+
 def test_changed_certificate_counts_for_new_connections(node, certificates):
     (authority, *_), (other_authority, *files) = certificates
     opened = redis.Redis(port=node.redis_port, ssl=True, ssl_ca_certs=authority, single_connection_client=True)
@@ -101,9 +115,10 @@ def test_client_certificates_and_optional_tls(tmp_path, certificates):
     own = ("--tls-cert", certificate, "--tls-key", key)
     node = Node(tmp_path, 0, extra=(*own, "--tls-client-ca", authority)).start()
     try:
-        anonymous = redis.Redis(port=node.redis_port, ssl=True, ssl_ca_certs=authority, retry=None)
-        with pytest.raises((redis.ConnectionError, ssl.SSLError)):
-            anonymous.ping()
+        self_signed, *foreign = certificates[1]
+        for shown, its_key in ((None, None), foreign, (self_signed, self_signed.removesuffix("pem") + "key")):
+            with pytest.raises((redis.ConnectionError, ssl.SSLError)):
+                redis.Redis(port=node.redis_port, ssl=True, ssl_ca_certs=authority, ssl_certfile=shown, ssl_keyfile=its_key, retry=None).ping()
         assert redis.Redis(port=node.redis_port, ssl=True, ssl_ca_certs=authority, ssl_certfile=certificate, ssl_keyfile=key).ping()
         command = lambda *own, code=0: run(BINARY, "--node", f"HTTPS://{node.http}", "--ca", authority, *own, "status", code=code)
         assert "cluster" in command("--cert", certificate, "--key", key) and "--key" in command("--cert", certificate, code=1)

@@ -434,6 +434,8 @@ def test_commands_manage_users_and_show_the_history(tmp_path):
         assert all(change in told for change in ("create user ada", "change user default", "create bucket orders", "root", "127.0.0.1"))
         for secret in ("first secret", "second secret", token, "argon2"):
             assert secret not in told + run("user", "list") + run("layout", "show", "--json") + node.log.read_text()
+        run("user", "passwd", "ada", text="first secret\n")
+        assert "no such key" in run("get", "app:1", user="ada", code=1)
         run("user", "delete", "ada")
         assert "ada" not in run("user", "list")
     finally:

@@ -99,6 +99,27 @@ def test_half_handshakes_end_and_delay_no_client(node):
             assert half.recv(1) == b""
 
 
+def test_certificate_without_its_key_stops_the_start(tmp_path, certificates):
+    (authority, certificate, _), (*_, other_key) = certificates
+    ports = ("--redis-port", "0", "--redis-cluster-port", "0", "--http-port", "0", "--peer-port", "0")
+    start = lambda *files: run(BINARY, "start", "--data", tmp_path, *ports, *files, code=1)
+    assert "needs both tls_cert and tls_key" in start("--tls-cert", authority)
+    for key in (other_key, authority, str(tmp_path / "missing")):
+        told = start("--tls-cert", certificate, "--tls-key", key)
+        assert key in told and "name the file with the private key" in told
+
+
+@pytest.mark.parametrize("flaw, reason", [({"days": -1}, "expired"), ({"hosts": "DNS:a.example"}, "not valid for name")])
+def test_client_commands_refuse_a_wrong_certificate(tmp_path, flaw, reason):
+    authority, certificate, key = issue(tmp_path, "wrong", **flaw)
+    node = Node(tmp_path, 0, extra=("--tls-cert", certificate, "--tls-key", key)).start()
+    try:
+        told = run(BINARY, "--node", f"https://{node.http}", "--ca", authority, "status", code=1)
+        assert reason in told.lower() and "--ca" in told, told
+    finally:
+        node.kill()
+
+
 def test_changed_certificate_counts_for_new_connections(node, certificates):
     (authority, *_), (other_authority, *files) = certificates
     opened = redis.Redis(port=node.redis_port, ssl=True, ssl_ca_certs=authority, single_connection_client=True)

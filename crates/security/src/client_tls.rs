@@ -99,8 +99,12 @@ impl TlsFiles {
 
     fn certified_key(&self, provider: &CryptoProvider) -> Result<CertifiedKey, TlsError> {
         let chain = certificates(&self.certificate)?;
-        let key = PrivateKeyDer::from_pem_file(&self.key).map_err(|error| wrong(&self.key, &error))?;
-        CertifiedKey::from_der(chain, key, provider).map_err(|error| wrong(&self.key, &error))
+        let unusable = |error: &dyn std::fmt::Display| {
+            let certificate = self.certificate.display();
+            wrong(&self.key, &format!("{error}; name the file with the private key of {certificate} (PEM)"))
+        };
+        let key = PrivateKeyDer::from_pem_file(&self.key).map_err(|error| unusable(&error))?;
+        CertifiedKey::from_der(chain, key, provider).map_err(|error| unusable(&error))
     }
 
     fn config(&self, protocols: &[Vec<u8>]) -> Result<ServerConfig, TlsError> {

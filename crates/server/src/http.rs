@@ -85,6 +85,13 @@ impl HttpPort {
     /// The error for a request without a response.
     fn failed(&self, method: &str, error: NoResponse) -> anyhow::Error {
         let (reason, remedy) = match &error {
+            NoResponse::NotConnected(reason) if reason.starts_with("invalid peer certificate") => {
+                return anyhow::anyhow!(
+                    "cannot trust the node at {}: {reason}; name its authority with --ca, use a host name of its \
+                     certificate in --node, or give the node a new certificate",
+                    self.url
+                );
+            }
             NoResponse::NotConnected(_) => return anyhow::Error::new(error).context(self.not_found()),
             NoResponse::Late(time) => (
                 format!("did not respond within {} s", time.as_secs()),

@@ -120,6 +120,18 @@ def test_client_commands_refuse_a_wrong_certificate(tmp_path, flaw, reason):
         node.kill()
 
 
+def test_insecure_node_says_so(tmp_path):
+    node = Node(tmp_path, 0, extra=("--bind", "0.0.0.0", "--advertise", "192.0.2.1:7946", "--insecure")).start()
+    try:
+        url = "http://127.0.0.1:" + node.http.rsplit(":", 1)[1]
+        for words, metric in (("need no password", "need_no_login"), ("without TLS", "lack_tls")):
+            assert words in run(BINARY, "--node", url, "status")
+            assert f"slipring_clients_{metric} 1" in run("curl", "-s", f"{url}/metrics")
+            wait_until("the log warns", lambda: words in node.log.read_text())
+    finally:
+        node.kill()
+
+
 def test_changed_certificate_counts_for_new_connections(node, certificates):
     (authority, *_), (other_authority, *files) = certificates
     opened = redis.Redis(port=node.redis_port, ssl=True, ssl_ca_certs=authority, single_connection_client=True)

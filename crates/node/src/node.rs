@@ -458,6 +458,11 @@ impl Node {
         &self.running.requests.clients.memory
     }
 
+    /// Shows in the status and in the metrics that this node serves clients of other machines without TLS.
+    pub fn report_missing_tls(&self) {
+        self.running.metrics.lacks_tls.set(1);
+    }
+
     /// The limits of each user, if there are any.
     #[must_use]
     pub fn quotas(&self) -> Option<&Quotas> {

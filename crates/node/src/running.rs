@@ -40,6 +40,7 @@ pub(crate) struct NodeMetrics {
     pub(crate) partitions: Gauge,
     failed_logins: Counter,
     is_open: Gauge,
+    pub(crate) lacks_tls: Gauge,
     disk: [Gauge; 3],
     memory: [Gauge; 3],
 }
@@ -66,10 +67,11 @@ impl NodeMetrics {
         ];
         let is_open =
             gauge("clients_need_no_login", "Whether clients may do everything without a login: 0 or 1");
+        let lacks_tls = gauge("clients_lack_tls", "Whether clients of other machines have no TLS: 0 or 1");
         let failed_logins = Counter::default();
         let help = "Logins of clients with a wrong name, password or token";
         registry.register("failed_logins", help, failed_logins.clone());
-        Self { registry, epoch, partitions, failed_logins, is_open, disk, memory }
+        Self { registry, epoch, partitions, failed_logins, is_open, lacks_tls, disk, memory }
     }
 
     fn set_spaces(&self, disk: &Space, memory: &Space) {

@@ -198,6 +198,7 @@ impl Running {
             group: Some(GroupPlace { leader: group.deciding(), term: group.ballot.term, applied }),
             disk,
             memory,
+            lacks_tls: self.metrics.lacks_tls.get() != 0,
         }
     }
 

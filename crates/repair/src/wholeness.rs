@@ -171,6 +171,7 @@ mod tests {
 
     fn own(layout: &Layout) -> Option<OwnStatus> {
         Some(OwnStatus {
+            lacks_tls: false,
             disk: slipring_model::Space::default(),
             memory: slipring_model::Space::default(),
             epoch: layout.epoch(),

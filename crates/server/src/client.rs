@@ -310,6 +310,9 @@ fn tell(status: &Status) -> anyhow::Result<()> {
     if status.is_open && own.is_some_and(|node| !is_local(&node.addresses.http)) {
         say!("clients of other machines need no password; create users with `slipring user add`");
     }
+    for node in status.nodes.iter().filter(|node| node.own.as_ref().is_some_and(|own| own.lacks_tls)) {
+        say!("node {} serves other machines without TLS; start it with `--tls auto`", node.id.short());
+    }
     clocks::tell(status)?;
     safety::tell(&status.wholeness)?;
     tell_full_memory(status)?;

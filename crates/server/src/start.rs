@@ -205,7 +205,11 @@ fn of_cluster(
 
 /// Starts the tasks beside the ports.
 fn help(settings: &Settings, node: &Node) -> impl Iterator<Item = JoinHandle<()>> {
-    let reminding = settings.is_reachable().then(|| tokio::spawn(remind(node.clone())));
+    let lacks_tls = settings.is_reachable() && matches!(settings.has_tls(), Ok(false));
+    if lacks_tls {
+        node.report_missing_tls();
+    }
+    let reminding = settings.is_reachable().then(|| tokio::spawn(remind(node.clone(), lacks_tls)));
     let workers = [
         tokio::spawn(give_back::run(node.client_memory().clone())),
         tokio::spawn(export(node.clone(), settings.clone())),
@@ -213,9 +217,12 @@ fn help(settings: &Settings, node: &Node) -> impl Iterator<Item = JoinHandle<()>
     workers.into_iter().chain(reminding)
 }
 
-/// Repeats a warning as long as clients of other machines need no login.
-async fn remind(node: Node) {
+/// Repeats a warning as long as clients of other machines need no login, or have no TLS.
+async fn remind(node: Node, lacks_tls: bool) {
     loop {
+        if lacks_tls {
+            tracing::warn!("this node serves other machines without TLS; start it with `--tls auto`");
+        }
         if node.accounts().are_open() {
             tracing::warn!(
                 "clients of other machines need no password; create users with `slipring user add`"

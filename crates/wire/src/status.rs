@@ -40,6 +40,9 @@ pub struct OwnStatus {
     /// The space for its buckets in memory.
     #[serde(default)]
     pub memory: Space,
+    /// Whether the node serves clients of other machines and has no TLS for them.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub lacks_tls: bool,
 }
 
 /// The participation of one node in the layout group.

@@ -125,6 +125,8 @@ def test_unsent_http_response_counts_for_its_user(tmp_path):
                 silent.sendall(b"GET /v1/kv/default/large HTTP/1.1\r\nHost: localhost\r\n\r\n")
                 assert silent.recv(12) == b"HTTP/1.1 200"
             assert (status(), get(node, "other", "large")[0]) == (503, 200)
+            with channel_to(node) as channel:
+                assert "user_memory" in grpc_refusal(channel, request=b"\x12\x05large")
         wait_until("the memory is free", lambda: status() == 200)
     finally:
         node.kill()

@@ -25,6 +25,11 @@ const ARRIVAL_TIME: Duration = Duration::from_secs(60);
 /// The size of the prefix of each message: a flag and the length.
 pub(super) const PREFIX_BYTES: usize = 5;
 
+tokio::task_local! {
+    /// The memory of the current call: that of its user, if users have limits.
+    static MEMORY: ClientMemory;
+}
+
 /// Runs a call with its whole message.
 pub(super) async fn receive_whole(
     State(memory): State<ClientMemory>,
@@ -43,7 +48,8 @@ pub(super) async fn receive_whole(
     };
     match plain {
         Ok((message, _held)) => {
-            let mut response = next.run(Request::from_parts(head, Body::from(message))).await;
+            let call = next.run(Request::from_parts(head, Body::from(message)));
+            let mut response = MEMORY.scope(memory.clone(), call).await;
             let held = response.extensions_mut().remove::<Arc<Held>>();
             until_sent(response, &memory, held)
         }
@@ -51,12 +57,14 @@ pub(super) async fn receive_whole(
     }
 }
 
-/// A response that holds memory for `bytes` of values. Fails if there is no memory for them.
+/// A response that holds memory for `bytes` of values. Fails if there is no memory for them, on the node or
+/// for the user of the call.
 ///
 /// # Errors
 /// The one of [`ClientMemory::hold`].
 pub fn response<T>(message: T, bytes: usize, memory: &ClientMemory) -> Result<tonic::Response<T>, Status> {
-    let held = memory.hold(bytes).map_err(failed)?;
+    let held =
+        MEMORY.try_with(|own| own.hold(bytes)).unwrap_or_else(|_| memory.hold(bytes)).map_err(failed)?;
     let mut response = tonic::Response::new(message);
     response.extensions_mut().insert(Arc::new(held));
     Ok(response)

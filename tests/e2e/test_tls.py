@@ -157,6 +157,8 @@ def test_client_certificates_and_optional_tls(tmp_path, certificates):
         assert "cluster" in command("--cert", certificate, "--key", key) and "--key" in command("--cert", certificate, code=1)
     finally:
         node.kill()
+    public = ("--data", tmp_path / "public", "--bind", "0.0.0.0", "--advertise", "192.0.2.1:7946")
+    assert "without encryption" in run(BINARY, "start", *public, *own, "--tls", "optional", code=1)
     both = Node(tmp_path, 1, extra=(*own, "--tls", "optional")).start()
     try:
         assert redis.Redis(port=both.redis_port).ping() and redis.Redis(port=both.redis_port, ssl=True, ssl_ca_certs=authority).ping()

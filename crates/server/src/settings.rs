@@ -482,9 +482,9 @@ impl Settings {
         self.tls == "auto"
     }
 
-    /// Whether the client ports have TLS.
-    pub(crate) fn has_tls(&self) -> anyhow::Result<bool> {
-        Ok(self.tls_files()?.is_some() || self.is_tls_automatic())
+    /// Whether the client ports serve only clients with TLS.
+    pub(crate) fn requires_tls(&self) -> anyhow::Result<bool> {
+        Ok(self.tls_files()?.is_some() && self.tls == "required" || self.is_tls_automatic())
     }
 
     /// The cluster key, if one is set. The setting itself contains only the path of its file, so no command prints the
@@ -560,10 +560,10 @@ impl Settings {
         }
         let address: std::net::IpAddr =
             self.bind.parse().with_context(|| format!("bind = \"{}\" is not an IP address", self.bind))?;
-        if !address.is_loopback() && !self.insecure && !self.has_tls()? {
+        if !address.is_loopback() && !self.insecure && !self.requires_tls()? {
             bail!(
                 "bind = {address} would accept clients from other machines without encryption; add --tls auto, or --tls-cert \
-                 and --tls-key, use 127.0.0.1, or add --insecure if you trust the whole network"
+                 and --tls-key without --tls optional, use 127.0.0.1, or add --insecure if you trust the whole network"
             );
         }
         if let Some(expected) = self.expect.0.filter(|expected| expected.get() > 1)

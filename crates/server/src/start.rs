@@ -205,7 +205,7 @@ fn of_cluster(
 
 /// Starts the tasks beside the ports.
 fn help(settings: &Settings, node: &Node) -> impl Iterator<Item = JoinHandle<()>> {
-    let lacks_tls = settings.is_reachable() && matches!(settings.has_tls(), Ok(false));
+    let lacks_tls = settings.is_reachable() && matches!(settings.requires_tls(), Ok(false));
     if lacks_tls {
         node.report_missing_tls();
     }
@@ -482,7 +482,7 @@ fn print_started(node: &Node, settings: &Settings) -> anyhow::Result<()> {
     say!("  cluster  {} of {} nodes", node.cluster().short(), node.layout().nodes().len());
     say!("  data     {}", settings.data.display());
     say!("  redis    {}; cluster clients: {}", addresses.redis, addresses.redis_cluster);
-    let scheme = if settings.has_tls()? { "https" } else { "http" };
+    let scheme = if settings.requires_tls()? { "https" } else { "http" };
     say!("  http     {scheme}://{}", addresses.http);
     say!("  peers    {}", addresses.peer);
     Ok(())

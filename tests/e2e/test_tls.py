@@ -155,6 +155,7 @@ def test_client_certificates_and_optional_tls(tmp_path, certificates):
         assert redis.Redis(port=node.redis_port, ssl=True, ssl_ca_certs=authority, ssl_certfile=certificate, ssl_keyfile=key).ping()
         command = lambda *own, code=0: run(BINARY, "--node", f"HTTPS://{node.http}", "--ca", authority, *own, "status", code=code)
         assert "cluster" in command("--cert", certificate, "--key", key) and "--key" in command("--cert", certificate, code=1)
+        assert "--tls-client-ca" in command(code=1)
     finally:
         node.kill()
     public = ("--data", tmp_path / "public", "--bind", "0.0.0.0", "--advertise", "192.0.2.1:7946")

@@ -97,6 +97,11 @@ impl HttpPort {
                 format!("did not respond within {} s", time.as_secs()),
                 ", or a longer limit with --answer-within",
             ),
+            // In TLS 1.3, a node refuses the certificate of a client after the client's handshake has ended.
+            NoResponse::Broken(error) if is_secure(&self.url) => (
+                format!("sent no valid response ({error})"),
+                ", or show a valid certificate with --cert and --key if the node has --tls-client-ca",
+            ),
             NoResponse::Broken(error) => (format!("sent no valid response ({error})"), ""),
         };
         let outcome = match method {

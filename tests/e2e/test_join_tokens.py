@@ -40,6 +40,11 @@ def token(node, *options):
     return slipring("token", "create", *options, node=node).stdout.strip()
 
 
+def clock(offset):
+    """The variables for a node with a wrong clock."""
+    return {"LD_PRELOAD": library(), "FAKETIME": offset, "DONT_FAKE_MONOTONIC": "1", "FAKETIME_DONT_FAKE_MONOTONIC": "1"}
+
+
 def members(node):
     return json.loads(slipring("status", "--json", node=node).stdout)["nodes"]
 
@@ -80,11 +85,20 @@ def test_spare_joins_by_a_token_file_with_a_wrong_clock(machines, tmp_path, offs
     founder = machines().start()
     (tmp_path / "token").write_text(token(founder, "--role", "spare"))
     spare = machines(founder, extra=("--token-file", tmp_path / "token"))
-    spare.environment |= {"LD_PRELOAD": library(), "FAKETIME": offset, "DONT_FAKE_MONOTONIC": "1", "FAKETIME_DONT_FAKE_MONOTONIC": "1"}
+    spare.environment |= clock(offset)
     spare.start()
     wait_until("both are connected", lambda: [node["is_connected"] for node in members(founder)] == [True, True])
     listed = json.loads(slipring("layout", "show", "--json", node=founder).stdout)["nodes"]
     assert sorted(node["role"]["state"] for node in listed.values()) == ["active", "drained"]
+
+
+def test_node_refuses_an_expired_certificate_of_a_peer(machines):
+    founder = machines().start()
+    late = machines(founder, token(founder))
+    late.environment |= clock("+100d")
+    late.launch()
+    wait_until("the node names the reason", lambda: "set the clocks" in late.tail())
+    assert len(members(founder)) == 1
 
 
 def test_wrong_tokens_are_refused_with_the_next_step(machines):

@@ -56,9 +56,18 @@ pub fn serve(
     hosts: Hosts,
     stopping: watch::Receiver<bool>,
 ) -> BoxFuture<'static, ()> {
+    // Not generic and not inlined, so the code of connections is compiled once, with the settings of this crate.
+    #[inline(never)]
+    fn boxed(
+        listener: ClientListener,
+        port: Port,
+        stopping: watch::Receiver<bool>,
+    ) -> BoxFuture<'static, ()> {
+        Box::pin(accept(listener, port, stopping))
+    }
     let router = router(&node, added, stopping.clone());
     let port = Port::new(router, hosts, node.client_limits(), stopping.clone());
-    Box::pin(accept(listener.into(), port, stopping))
+    boxed(listener.into(), port, stopping)
 }
 
 async fn accept(listener: ClientListener, port: Port, mut stopping: watch::Receiver<bool>) {

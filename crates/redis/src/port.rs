@@ -84,7 +84,12 @@ impl Port {
 
 /// Serves Redis clients on `listener` until the port stops. Connections finish the commands that they have read.
 pub fn serve(listener: impl Into<ClientListener>, port: Port) -> BoxFuture<'static, ()> {
-    Box::pin(accept(listener.into(), port))
+    // Not generic and not inlined, so the code of connections is compiled once, with the settings of this crate.
+    #[inline(never)]
+    fn boxed(listener: ClientListener, port: Port) -> BoxFuture<'static, ()> {
+        Box::pin(accept(listener, port))
+    }
+    boxed(listener.into(), port)
 }
 
 async fn accept(listener: ClientListener, port: Port) {

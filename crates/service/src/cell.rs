@@ -11,6 +11,7 @@
 
 mod codec;
 mod resolve;
+mod siblings;
 
 use std::borrow::Cow;
 use std::cmp::Reverse;
@@ -19,6 +20,7 @@ use slipring_model::{Dot, Mutant, Timestamp, VersionVector};
 
 pub use codec::InvalidCell;
 pub use resolve::{Value, ValueKind, integer};
+pub use siblings::Siblings;
 
 use crate::Change;
 
@@ -26,7 +28,7 @@ use crate::Change;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Cell<'a> {
     /// The values that no other value of this cell has seen, in dot order.
-    pub siblings: Vec<Sibling<'a>>,
+    pub siblings: Siblings<'a>,
     /// Every write that this cell has seen, including its siblings.
     pub context: VersionVector,
 }
@@ -83,9 +85,9 @@ impl<'a> Cell<'a> {
             })
             .cloned()
             .collect();
-        let mut siblings: Vec<Sibling<'a>> =
-            self.siblings.into_iter().filter(|sibling| survives(sibling, &other)).collect();
-        siblings.extend(from_other);
+        let mut siblings = self.siblings;
+        siblings.retain(|sibling| survives(sibling, &other));
+        from_other.into_iter().for_each(|sibling| siblings.push(sibling));
         siblings.sort_by_key(|sibling| sibling.dot);
         let mut context = self.context;
         context.join(&other.context);
@@ -165,7 +167,7 @@ impl<'a> Cell<'a> {
     /// values.
     #[must_use]
     pub fn without_values(mut self) -> Self {
-        for sibling in &mut self.siblings {
+        for sibling in self.siblings.iter_mut() {
             if matches!(sibling.content, Content::Register(_) | Content::Expired) {
                 sibling.content = Content::Tombstone;
             }
@@ -177,7 +179,7 @@ impl<'a> Cell<'a> {
     #[must_use]
     pub fn expired(mut self, now_ms: u64) -> Option<Self> {
         let mut dropped = false;
-        for sibling in &mut self.siblings {
+        for sibling in self.siblings.iter_mut() {
             let is_over = sibling.expires_at.is_some_and(|at| at <= now_ms);
             if is_over && matches!(sibling.content, Content::Register(_)) {
                 sibling.content = Content::Expired;

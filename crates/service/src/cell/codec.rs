@@ -5,6 +5,7 @@
 //! Equal cells have equal bytes.
 
 use std::borrow::Cow;
+use std::cell::RefCell;
 use std::fmt;
 
 use slipring_model::{Actor, Dot, Timestamp, VersionVector};
@@ -21,6 +22,8 @@ const HAS_EXPIRY: u8 = 0b100;
 const HAS_BASELINES: u8 = 0b1000;
 const HAS_CLEARED: u8 = 0b1_0000;
 const TAG_MAX: u8 = 0b1_1111;
+/// Each thread keeps a buffer of at most this size for digests.
+const SKELETON_BYTES_KEPT: usize = 1024;
 
 /// The bytes are not a cell of a known format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -45,10 +48,7 @@ impl<'a> Cell<'a> {
             return Err(InvalidCell);
         }
         let mut cell = Self::default();
-        let count = take_count(input)?;
-        // Nearly every cell has one sibling. A false count must not reserve much memory.
-        cell.siblings.reserve_exact(count.min(1));
-        for _ in 0..count {
+        for _ in 0..take_count(input)? {
             let sibling = take_sibling(input)?;
             cell.context.add(sibling.dot);
             cell.siblings.push(sibling);
@@ -71,15 +71,20 @@ impl<'a> Cell<'a> {
     /// Dots identify writes permanently, so the contents are not hashed. An expired value keeps its digest.
     #[must_use]
     pub fn digest(&self) -> u64 {
-        let mut skeleton = Vec::with_capacity(64);
-        self.encode_parts(&mut skeleton, false);
-        xxhash_rust::xxh3::xxh3_64(&skeleton)
+        thread_local!(static SKELETON: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) });
+        SKELETON.with_borrow_mut(|skeleton| {
+            self.encode_parts(skeleton, false);
+            let digest = xxhash_rust::xxh3::xxh3_64(skeleton);
+            skeleton.clear();
+            skeleton.shrink_to(SKELETON_BYTES_KEPT);
+            digest
+        })
     }
 
     fn encode_parts(&self, out: &mut Vec<u8>, with_contents: bool) {
         out.push(FORMAT);
         put_number(out, self.siblings.len() as u64);
-        for sibling in &self.siblings {
+        for sibling in self.siblings.iter() {
             put_sibling(out, sibling, with_contents);
         }
         let implies = |dot: Dot, seen: Dot| dot.actor == seen.actor && dot.counter >= seen.counter;

@@ -117,7 +117,7 @@ impl Cell<'_> {
     /// and so before the winner.
     fn grown(&self) -> Option<i64> {
         let mut total = None;
-        for sibling in &self.siblings {
+        for sibling in self.siblings.iter() {
             if let Content::Sum(sum) = sibling.content {
                 let notes = self.baselines().filter(|(dot, _)| dot.actor == sibling.dot.actor);
                 let noted = notes.max_by_key(|(dot, _)| dot.counter).map_or(0, |(_, sum)| sum);

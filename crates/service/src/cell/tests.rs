@@ -252,10 +252,10 @@ fn malformed_cells_are_refused() {
     let both = left.clone().merge(write(&Cell::default(), &put("b"), dot(2, 1), 1));
     let bytes = |siblings: Vec<Sibling<'static>>| {
         let mut bytes = Vec::new();
-        Cell { siblings, context: both.context.clone() }.encode(&mut bytes);
+        Cell { siblings: siblings.into_iter().collect(), context: both.context.clone() }.encode(&mut bytes);
         bytes
     };
-    let [first, second] = <[Sibling<'_>; 2]>::try_from(both.siblings.clone()).expect("two");
+    let [first, second] = <[Sibling<'_>; 2]>::try_from(both.siblings.to_vec()).expect("two");
     let good = bytes(vec![first.clone(), second.clone()]);
     assert_eq!(Cell::decode(&good).map(|cell| own(&cell)), Ok(both.clone()));
     for bad in

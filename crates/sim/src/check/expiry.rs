@@ -124,7 +124,8 @@ mod tests {
         let (dot, stamp) = (slipring_model::Dot::default(), Timestamp(1));
         let sibling = Sibling { dot, stamp, expires_at, content, baselines: Vec::new(), cleared: None };
         let mut record = Vec::new();
-        Cell { siblings: vec![sibling], context: [dot].into_iter().collect() }.encode(&mut record);
+        Cell { siblings: [sibling].into_iter().collect(), context: [dot].into_iter().collect() }
+            .encode(&mut record);
         let records = [(b"k".to_vec(), record)].into_iter().collect();
         let copy = Copy { host: 0, bucket: "fsync", partition: PartitionId(0), records };
         check_copies(&[copy], (0, now_ms), &Terms { skew_ms: 10, ..Terms::default() }).is_ok()

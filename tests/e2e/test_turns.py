@@ -1,10 +1,12 @@
 """Commands of a pipeline share messages and writes to the disk, and keep the promises of single commands."""
 
+import os
 import re
 import signal
+import subprocess
 
 import redis
-from conftest import PATIENCE, Cluster, answered, http, wait_until
+from conftest import PATIENCE, Cluster, Node, answered, http, wait_until
 
 KEYS = [f"turn:{number}" for number in range(600)]
 
@@ -73,3 +75,20 @@ def test_acknowledged_batches_survive_a_kill():
         check_all(node.start(), "b")
     finally:
         alone.close()
+
+
+def test_space_of_many_pipelines_returns_in_a_pause(tmp_path):
+    node = Node(tmp_path, 0).start()
+    megabytes = lambda: int(subprocess.run(["du", "-sm", node.data], capture_output=True).stdout.split()[0])
+    try:
+        # With so many bytes, the engine also prefetches.
+        value = os.urandom(32 << 10).hex()
+        write_all(node, value)
+        with client(node).pipeline(transaction=False) as pipe:
+            [pipe.get(key) for key in KEYS]
+            assert pipe.execute() == [value + key for key in KEYS]
+        assert megabytes() > 30
+        client(node).flushall()
+        wait_until("the space is free", lambda: megabytes() < 8)
+    finally:
+        node.kill()

@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use slipring_model::limits;
-use slipring_resp::{Command, Parser, ProtocolError};
+use slipring_resp::{Command, Parser, ProtocolError, first_arguments};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -27,6 +27,9 @@ const TOO_LARGE_BEFORE_LOGIN: &str = "ERR Protocol error: unauthenticated bulk l
 
 /// Finished replies wait for later ones at most about this long.
 const SHORT_TIME: Duration = Duration::from_millis(1);
+
+/// The records for so many commands of a pipeline are prefetched together.
+const PREFETCH_COMMANDS: usize = 16;
 
 /// The number of reads after the last reply, which discard their data, and the time limit of each.
 const LINGER_READS: usize = 64;
@@ -159,6 +162,7 @@ async fn run_all(
     stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
 ) -> std::io::Result<()> {
     let mut last: Option<Found> = None;
+    let mut count = 0_usize;
     while !session.is_closing {
         match parser.next(&mut input.buffer) {
             Ok(Some(mut command)) => {
@@ -168,6 +172,10 @@ async fn run_all(
                 }
                 run_one(found, &mut command, session, input, stream).await?;
                 last = Some(found);
+                if count.is_multiple_of(PREFETCH_COMMANDS) && !input.buffer.is_empty() {
+                    session.prefetch(first_arguments(&input.buffer).take(PREFETCH_COMMANDS));
+                }
+                count += 1;
                 if let Some(commands) = session.transaction.due() {
                     run_queue(commands, session, input, stream).await?;
                     session.transaction.end();

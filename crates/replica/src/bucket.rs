@@ -8,6 +8,7 @@ mod count;
 pub mod dead_cells;
 mod ends;
 mod eviction;
+mod execution;
 mod large;
 mod live;
 mod moves;
@@ -26,7 +27,7 @@ use std::sync::atomic::AtomicBool;
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 use slipring_model::{
-    Actor, BucketId, BucketName, BucketPolicy, Dot, Error, ErrorKind, Mutant, PartitionId, Position, Room,
+    Actor, BucketId, BucketName, BucketPolicy, Dot, Error, ErrorKind, Mutant, PartitionId, Position,
     Timestamp, limits, record_name,
 };
 use slipring_replication::PageEntry;
@@ -41,6 +42,7 @@ pub use clear::{Clearing, Page};
 use dead_cells::Found;
 use ends::Ends;
 use eviction::Evictor;
+pub use execution::{CellAddress, Executed};
 use large::LargeRecords;
 use live::{Live, Worth};
 pub use moves::{Refusal, Wiped};
@@ -108,34 +110,6 @@ struct Locked<'l> {
     partition: &'l mut Partition,
     /// Collects the change. Without it, the change goes to the engine at once.
     batch: Option<&'l mut Batch>,
-}
-
-/// The key of a request, and the actor that changes it.
-pub struct CellAddress<'a> {
-    /// The position of the key.
-    pub position: Position,
-    /// The key.
-    pub key: &'a [u8],
-    /// The actor of the change.
-    pub actor: Actor,
-    /// Whether this node holds the only copy, so that a deletion needs no tombstone.
-    pub is_alone: bool,
-    /// The room that enough other replicas for a write quorum have.
-    pub others: Room,
-    /// Returns milliseconds on this node's own clock, for the timestamps of concurrent writes.
-    pub wall_ms: &'a dyn Fn() -> u64,
-}
-
-/// The result of an execution.
-pub struct Executed<R> {
-    /// The response of the function.
-    pub response: R,
-    /// The new cell, if it changed and other replicas need it.
-    pub cell: Option<Bytes>,
-    /// Whether the cell changed.
-    pub is_changed: bool,
-    /// The dot of a change that replaced the whole cell and depends on no earlier value.
-    pub overwrite: Option<Dot>,
 }
 
 /// The result of merging a cell.
@@ -440,6 +414,14 @@ impl Bucket {
         let read = self.large.read(position, read).map_err(stored);
         self.large.note(position, bytes);
         self.noting(position, key, read)
+    }
+
+    /// Announces that the records at these positions are read soon.
+    pub fn prefetch(&self, mut positions: impl Iterator<Item = Position>) {
+        // A single lookup has no other one to share its waits with.
+        if positions.size_hint().1 != Some(1) {
+            self.engine.prefetch(self.id, &mut positions);
+        }
     }
 
     /// Returns `result` unchanged. Notes damage for repair.

@@ -78,6 +78,9 @@ pub(crate) fn digested(requests: &Arc<Requests>, id: u64, digests: &[Option<u64>
         return requests.submit_each(works);
     }
     let view = requests.site.view();
+    if let Some(known) = view.bucket(message.bucket) {
+        known.bucket.prefetch(works.iter().map(|work| work.position));
+    }
     for (mut work, digest) in works.into_iter().zip(digests) {
         let target = Target::of(&view, work.bucket, work.position).ok();
         let result = target.and_then(|target| run_if_equal(requests, target, &mut work, *digest));

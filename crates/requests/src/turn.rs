@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use slipring_model::bucket::{Durability, EngineKind};
-use slipring_model::{BucketId, NodeId, Position, TraceContext, limits};
+use slipring_model::{BucketId, NodeId, Position, TraceContext, limits, record_name};
 use slipring_service::{Access, Footprint, Service};
 use slipring_wire::Execute;
 use smallvec::SmallVec;
@@ -80,6 +80,17 @@ impl Turn {
         self.add(work);
         self.follows_write = access == Access::BlindWrite;
         Call::Pending(pending)
+    }
+
+    /// Announces the keys of the next calls, for those that this node answers at once. A group prefetches its own keys.
+    pub fn prefetch<'k>(&self, bucket: BucketId, keys: impl Iterator<Item = &'k [u8]>) {
+        let view = self.requests.site.routing.load();
+        let is_alone =
+            |at: &Position| view.place(bucket, *at).is_some_and(|(_, place)| place.alone().is_some());
+        if let Some(known) = view.bucket(bucket).filter(|_| self.works.is_empty()) {
+            let keys = keys.filter(|key| key.len() <= limits::KEY_BYTES_MAX && record_name::is_plain(key));
+            known.bucket.prefetch(keys.map(Position::of).take_while(is_alone));
+        }
     }
 
     /// Coordinates a request that a peer has forwarded with the id `id`.

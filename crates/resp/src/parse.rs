@@ -133,6 +133,25 @@ impl Parser {
     }
 }
 
+/// The first argument after the name of each command in a buffer. For most commands, this is the key.
+///
+/// Ends before a command that is incomplete, invalid or inline, or has no argument or more than seven.
+pub fn first_arguments(buffer: &[u8]) -> impl Iterator<Item = &[u8]> {
+    let mut rest = buffer;
+    std::iter::from_fn(move || {
+        let [b'*', count @ b'2'..=b'8', b'\r', b'\n', strings @ ..] = rest else { return None };
+        let (mut strings, mut first) = (strings, None);
+        for number in 0..count - b'0' {
+            let (length, line) = short_length(strings.strip_prefix(b"$")?)?;
+            let (string, after) = strings.get(1 + line..)?.split_at_checked(length as usize)?;
+            strings = after.strip_prefix(b"\r\n")?;
+            first = first.or((number == 1).then_some(string));
+        }
+        rest = strings;
+        first
+    })
+}
+
 /// The start and end of the bulk string at `at`.
 fn bulk(buffer: &[u8], at: usize) -> Result<Progress<(usize, usize)>, ProtocolError> {
     match buffer.get(at) {
@@ -251,6 +270,17 @@ mod tests {
 
     fn refused(bytes: &[u8]) -> Cow<'static, str> {
         Parser::default().next(&mut BytesMut::from(bytes)).expect_err("refused").0
+    }
+
+    #[test]
+    fn first_arguments_come_from_complete_commands() {
+        let (get, set) = ("*2\r\n$3\r\nGET\r\n$1\r\na\r\n", "*3\r\n$3\r\nSET\r\n$2\r\nbc\r\n$1\r\nv\r\n");
+        let buffer = format!("{get}{set}PING\r\n{get}");
+        for length in 0..=buffer.len() {
+            let complete = usize::from(length >= get.len()) + usize::from(length >= get.len() + set.len());
+            let expected = ["a", "bc"].map(str::as_bytes).into_iter().take(complete);
+            assert!(first_arguments(buffer.as_bytes().split_at(length).0).eq(expected), "{length}");
+        }
     }
 
     #[test]

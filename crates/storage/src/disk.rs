@@ -195,6 +195,12 @@ impl Engine for DiskEngine {
         }
     }
 
+    fn prefetch(&self, bucket: BucketId, positions: &mut dyn Iterator<Item = Position>) {
+        if let Some(open) = self.open.load().as_ref() {
+            open.records.tables.load().active.prefetch(bucket, positions);
+        }
+    }
+
     fn apply(&self, writes: &[Write<'_>]) -> Result<(), Error> {
         self.health.check()?;
         let open = self.opened()?;

@@ -34,6 +34,10 @@ pub trait Engine: Send + Sync + 'static {
     /// [`Error::Damaged`] if the stored bytes are corrupt. `with` is not called then.
     fn read(&self, at: RecordKey<'_>, with: &mut dyn FnMut(Option<&[u8]>)) -> Result<(), Error>;
 
+    /// Loads the records at these positions into the processor's cache, because they are read soon. Waits for no lock and
+    /// for no disk.
+    fn prefetch(&self, _bucket: BucketId, _positions: &mut dyn Iterator<Item = Position>) {}
+
     /// Applies all writes or none. When a disk engine returns, the operating system has the writes, so they
     /// survive the death of the process.
     ///

@@ -20,6 +20,8 @@ use shard::Shard;
 const SHARD_BITS: u8 = 12;
 /// The memory of a record besides key and bytes: its table entry, its length, and the allocator's overhead.
 const RECORD_BYTES: u64 = 72;
+/// An engine with fewer bytes stays in the processor's cache, so it needs no prefetch.
+const CACHED_BYTES: u64 = 4 * 1024 * 1024;
 /// The allocator rounds sizes up, by at most the size divided by this.
 const ROUNDING_SHARE: u64 = 8;
 /// Counters in a full store sometimes grow by a byte. Such growth may exceed the limit, by at most the limit
@@ -158,6 +160,19 @@ impl Engine for MemoryEngine {
         Ok(())
     }
 
+    fn prefetch(&self, bucket: BucketId, positions: &mut dyn Iterator<Item = Position>) {
+        if self.used() < CACHED_BYTES {
+            return;
+        }
+        let buckets = self.buckets.load();
+        let mut wanted = positions
+            .filter_map(|position| Some((shard_of(&buckets, bucket, shard_index(position))?, position)))
+            .peekable();
+        while wanted.peek().is_some() {
+            shard::prefetch(&mut wanted);
+        }
+    }
+
     fn apply(&self, writes: &[Write<'_>]) -> Result<(), Error> {
         let changed = match writes {
             [write] => self.with_shard(write.at.bucket, write.at.position, |shard| change(shard, write)),
@@ -187,6 +202,9 @@ impl Engine for MemoryEngine {
         let indices = shard_index(start)..=shard_index(Position(*range.end()));
         for shard in shards.get(indices).unwrap_or_default() {
             let shard = shard.lock();
+            if shard.is_empty() {
+                continue;
+            }
             let from = after.filter(|(position, _)| *position == start).unwrap_or((start, &[]));
             let records = shard.from(from).skip_while(|(position, key, _)| Some((*position, *key)) == after);
             let mut records = records.take_while(|(position, ..)| range.contains(&position.0));

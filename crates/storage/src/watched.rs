@@ -34,6 +34,10 @@ impl Engine for WatchedEngine {
         self.engine.read(at, with)
     }
 
+    fn prefetch(&self, bucket: BucketId, positions: &mut dyn Iterator<Item = Position>) {
+        self.engine.prefetch(bucket, positions);
+    }
+
     fn apply(&self, writes: &[Write<'_>]) -> Result<(), Error> {
         let applied = self.engine.apply(writes);
         // Failed writes may be present nevertheless.

@@ -166,6 +166,11 @@ impl Waiting {
 }
 
 impl Session {
+    /// Announces the keys of the next commands.
+    pub(crate) fn prefetch<'k>(&self, keys: impl Iterator<Item = &'k [u8]>) {
+        self.waiting.turn.prefetch(self.bucket, keys);
+    }
+
     /// Replies with a number once other nodes have counted. Until then, `bytes` of the sent message count.
     pub(crate) fn reply_with_count(&mut self, count: Count, bytes: usize) {
         self.waiting.value_bytes += bytes;

@@ -28,6 +28,9 @@ impl Copies {
 
     fn digest_many(&self, DigestMany { bucket, epoch, keys }: &DigestMany) -> Result<Reply, Refusal> {
         let (keys, header) = (keys.rows().ok_or_else(malformed)?, Scope::default());
+        if let Some(known) = self.site.routing.load().bucket(*bucket) {
+            known.bucket.prefetch(keys.iter().map(|[key]| Position::of(key)));
+        }
         let mut digests = Vec::with_capacity(keys.len());
         for [key] in keys {
             digests.push(self.read(*bucket, *epoch, key, |view, at| {
@@ -51,6 +54,7 @@ impl Copies {
         else {
             return Ok(Reply::Acks(vec![Ack::Again { epoch: *epoch }; rows.len()]));
         };
+        known.bucket.prefetch(rows.iter().map(|[key, _]| Position::of(key)));
         let (rows, mut bytes) = (rows.into_iter().map(|row @ [key, _]| (Position::of(key), row)), 0);
         let results = Writer::change_all(&known.bucket, rows, |writer, position, [key, cell]| {
             view.place(*bucket, position).and_then(|(_, place)| place.mine).ok_or(Refusal::Stale)?;

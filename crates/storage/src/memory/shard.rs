@@ -7,7 +7,9 @@
 //! Source: interpolation search (Peterson 1957).
 
 use std::cmp::Ordering;
+use std::hint::black_box;
 
+use parking_lot::Mutex;
 use slipring_model::Position;
 use smallvec::SmallVec;
 
@@ -18,6 +20,10 @@ const STEPS_MAX: usize = 8;
 /// A full run grows by its length divided by this.
 const GROWTH_SHARE: usize = 4;
 
+/// The records that are prefetched together.
+const PREFETCH_RECORDS: usize = 16;
+
+type Few<T> = SmallVec<[T; PREFETCH_RECORDS]>;
 /// A position and a key.
 type At<'k> = (Position, &'k [u8]);
 
@@ -37,7 +43,37 @@ struct Entry {
     block: Box<[u8]>,
 }
 
+/// Loads the next few records into the processor's cache. Skips shards that are locked.
+///
+/// A lookup waits for memory four times. Here, each of these steps runs for all records before the next one, so their waits
+/// overlap. Source: group prefetching (Chen et al. 2004).
+pub(super) fn prefetch<'s>(wanted: impl Iterator<Item = (&'s Mutex<Shard>, Position)>) {
+    let mut wanted: Few<_> = wanted.take(PREFETCH_RECORDS).collect();
+    wanted.retain(|(shard, _)| !shard.is_locked());
+    let locked: Few<_> = wanted.iter().filter_map(|(shard, at)| Some((shard.try_lock()?, *at))).collect();
+    let mut lookups = Few::new();
+    for (shard, at) in &locked {
+        if let Some(run) = shard.0.get(shard.run_of((*at, &[]))) {
+            lookups.push((run, *at, run.estimate(*at, (0, run.ends.0))));
+        }
+    }
+    for _ in 0..2 {
+        for (run, _, index) in &lookups {
+            black_box(run.entries.get(*index).map(|entry| entry.position));
+        }
+        lookups.iter_mut().for_each(|(run, at, index)| *index = run.improve(*at, *index));
+    }
+    let found: Few<_> = lookups.iter().filter_map(|(run, at, index)| run.near(*at, *index)).collect();
+    for Entry { block, .. } in found {
+        black_box([block.first(), block.get(block.len() / 2), block.last()].map(Option::<&u8>::copied));
+    }
+}
+
 impl Shard {
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
     pub(super) fn get(&self, at: At<'_>) -> Option<&[u8]> {
         let run = self.0.get(self.run_of(at))?;
         Some(run.entries.get(run.find(at).ok()?)?.parts().1)
@@ -98,15 +134,26 @@ impl Run {
         Self { ends: ends_of(&entries), entries }
     }
 
+    /// The likely index of a position, from the index of another one.
+    fn estimate(&self, at: Position, (index, there): (usize, Position)) -> usize {
+        let density = self.entries.len() as f64 / (distance(self.ends.0, self.ends.1) + 1.0);
+        ((index as f64 + distance(there, at) * density) as usize).min(self.entries.len() - 1)
+    }
+
+    /// A better estimate than `index`.
+    fn improve(&self, at: Position, index: usize) -> usize {
+        self.entries.get(index).map_or(index, |entry| self.estimate(at, (index, entry.position)))
+    }
+
+    /// An entry with this position close to `index`. Reads no key.
+    fn near(&self, at: Position, index: usize) -> Option<&Entry> {
+        let from = index.saturating_sub(STEPS_MAX / 2);
+        self.entries.get(from..)?.iter().take(STEPS_MAX).find(|entry| entry.position == at)
+    }
+
     /// The index of a record, or the index at which to insert it.
     fn find(&self, at: At<'_>) -> Result<usize, usize> {
-        let (first, last) = self.ends;
-        let density = self.entries.len() as f64 / (distance(first, last) + 1.0);
-        let estimate = |index: usize, there: Position| {
-            ((index as f64 + distance(there, at.0) * density) as usize).min(self.entries.len() - 1)
-        };
-        let rough = estimate(0, first);
-        let mut index = self.entries.get(rough).map_or(rough, |entry| estimate(rough, entry.position));
+        let mut index = self.improve(at.0, self.estimate(at.0, (0, self.ends.0)));
         let (mut low, mut high) = (0, self.entries.len());
         for _ in 0..STEPS_MAX {
             match self.entries.get(index).filter(|_| low < high).map(|entry| entry.compare(at)) {
@@ -182,6 +229,19 @@ mod tests {
     use std::collections::BTreeMap;
 
     use super::*;
+
+    #[test]
+    fn prefetch_waits_for_no_lock_and_keeps_none() {
+        let [full, busy, empty] = &<[Mutex<Shard>; 3]>::default();
+        for number in 0..1_000 {
+            full.lock().set((Position(number * number), b""), b"");
+        }
+        let _held = busy.lock();
+        for at in [0, 2, 400 * 400, 999 * 999, u64::MAX] {
+            prefetch([full, busy, empty, full].into_iter().map(|shard| (shard, Position(at))));
+            assert!(!full.is_locked() && !empty.is_locked());
+        }
+    }
 
     #[test]
     fn shard_behaves_like_an_ordered_map() {

@@ -55,11 +55,12 @@ impl Slipring {
     /// Prepares the bucket of the setup. Returns the argument of `SELECT`.
     fn prepare(&self, nodes: &[Node]) -> Result<u16> {
         match self.setup {
-            // The buckets `default` and `cache` of every cluster.
+            // The bucket `default` of every cluster.
             Setup::Disk | Setup::CopiesOnDisk => Ok(0),
-            Setup::Memory => Ok(1),
             Setup::SmallCache => self.create(nodes, "cache", &[&format!("max_bytes={CACHE_BYTES}")]),
-            Setup::CopiesInMemory => self.create(nodes, "durable", &["engine=memory", "durability=none"]),
+            Setup::Memory | Setup::CopiesInMemory => {
+                self.create(nodes, "durable", &["engine=memory", "durability=none"])
+            }
             Setup::Synced => self.create(nodes, "durable", &["durability=fsync"]),
             Setup::Shards => {
                 self.run(

@@ -12,6 +12,7 @@ use anyhow::{Context, Result, bail};
 use crate::shell::{output, root};
 use crate::steps::Tally;
 
+const FOLDER: &str = "target/fuzz";
 const TARGETS: [&str; 5] = ["resp_command", "peer_frame", "gossip", "user_rules", "token"];
 /// The compiler flags of the coverage-guided fuzzer.
 const COUNTERS: &str = "--cfg tokio_unstable --cfg fuzzing -Cpasses=sancov-module \
@@ -28,8 +29,8 @@ const INPUT_SECONDS_MAX: u32 = 10;
 ///
 /// A seed other than 0 gives the same inputs in the same order, unless an earlier run has stored new inputs.
 pub(crate) fn run(seconds: u64, seed: u32) -> Result<Tally> {
-    let folder = root().join("target/fuzz");
-    let binaries = build(&folder)?;
+    let folder = root().join(FOLDER);
+    let binaries = build()?;
     let mut running = Vec::new();
     for target in TARGETS {
         let crashes = folder.join("crashes").join(target);
@@ -54,7 +55,8 @@ pub(crate) fn run(seconds: u64, seed: u32) -> Result<Tally> {
 }
 
 /// Builds the targets; returns the folder with their binaries.
-fn build(folder: &Path) -> Result<PathBuf> {
+pub(crate) fn build() -> Result<PathBuf> {
+    let folder = root().join(FOLDER);
     let version = output("rustc", &["-vV"])?;
     let host = version.lines().find_map(|line| line.strip_prefix("host: "));
     let host = host.context("rustc does not tell its host")?;
@@ -62,7 +64,7 @@ fn build(folder: &Path) -> Result<PathBuf> {
     // counters.
     let mut build = Command::new("cargo");
     build.args(["build", "--release", "--target", host]).current_dir(root().join("fuzz"));
-    build.env("RUSTFLAGS", COUNTERS).env("CARGO_TARGET_DIR", folder);
+    build.env("RUSTFLAGS", COUNTERS).env("CARGO_TARGET_DIR", &folder);
     if !build.status().context("cargo cannot be run")?.success() {
         bail!("the fuzz targets do not build");
     }

@@ -209,11 +209,15 @@ fn tidy(steps: &mut Steps) -> &mut Steps {
 fn test(steps: &mut Steps) -> &mut Steps {
     let mut flaky = Vec::new();
     steps.run("tools", tools::install).run("builds", builds);
-    check(steps)
-        .run("simulation", || sim(&["--seeds".to_owned(), SEEDS.to_string()]))
-        .count("end to end", || e2e::run(&[], &mut flaky))
-        .count("fuzzing", || fuzz::run(FUZZ_SECONDS, FUZZ_SEED))
-        .note(flaky)
+    let background = |steps: &mut Steps| {
+        steps
+            .run("fuzz targets", || fuzz::build().map(drop))
+            .run("simulation", || sim(&["--seeds".to_owned(), SEEDS.to_string()]));
+    };
+    steps.beside(background, |steps| {
+        check(steps).count("end to end", || e2e::run(&[], &mut flaky));
+    });
+    steps.count("fuzzing", || fuzz::run(FUZZ_SECONDS, FUZZ_SEED)).note(flaky)
 }
 
 fn fix() -> Result<()> {

@@ -5,6 +5,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
 
+const LOWEST_PRIORITY: i32 = 19;
+
 /// The numbers of passed and failed tests.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Tally {
@@ -58,10 +60,16 @@ struct Step {
 }
 
 /// Steps that have run, and lines to print at the end.
-#[derive(Default)]
 pub(crate) struct Steps {
+    began: Instant,
     steps: Vec<Step>,
     notes: Vec<String>,
+}
+
+impl Default for Steps {
+    fn default() -> Self {
+        Self { began: Instant::now(), steps: Vec::new(), notes: Vec::new() }
+    }
 }
 
 impl Steps {
@@ -82,6 +90,26 @@ impl Steps {
         self
     }
 
+    /// Runs two sequences at once. The first one gets the processors only while the second one waits.
+    pub(crate) fn beside(
+        &mut self,
+        background: impl FnOnce(&mut Self) + Send,
+        foreground: impl FnOnce(&mut Self),
+    ) {
+        let mut others = Self::default();
+        std::thread::scope(|scope| {
+            scope.spawn(|| {
+                // Linux applies this to the thread and its programs alone.
+                if let Err(error) = rustix::process::setpriority_process(None, LOWEST_PRIORITY) {
+                    println!("steps in the background keep their priority: {error}");
+                }
+                background(&mut others);
+            });
+            foreground(self);
+        });
+        self.steps.append(&mut others.steps);
+    }
+
     /// Adds lines to print after the table of steps.
     pub(crate) fn note(&mut self, lines: Vec<String>) -> &mut Self {
         self.notes.extend(lines);
@@ -97,8 +125,7 @@ impl Steps {
             println!("{:>7.1} s  {word:<6}  {:>4} passed  {name}", took.as_secs_f64(), tally.passed);
             sum = sum.plus(*tally);
         }
-        let took: Duration = self.steps.iter().map(|step| step.took).sum();
-        println!("{:>7.1} s  in all", took.as_secs_f64());
+        println!("{:>7.1} s  in all", self.began.elapsed().as_secs_f64());
         self.notes.iter().for_each(|note| println!("{note}"));
         println!("{} passed, {} failed", sum.passed, sum.failed);
         if sum.failed == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
@@ -108,6 +135,17 @@ impl Steps {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn failure_in_the_background_counts() {
+        let mut steps = Steps::default();
+        steps.beside(
+            |steps| _ = steps.run("bad", || bail!("planted")),
+            |steps| _ = steps.run("good", || Ok(())),
+        );
+        let failures: Vec<_> = steps.steps.iter().map(|step| (step.name, step.tally.failed)).collect();
+        assert_eq!(failures, [("good", 0), ("bad", 1)]);
+    }
 
     #[test]
     fn closing_lines_are_read_and_others_are_not() {

@@ -1,7 +1,7 @@
 //! The transport over TCP with TLS: one connection per pair of nodes, many messages per frame.
 //!
-//! Every node dials every peer to which it has no connection. If a pair has two connections, the one dialled
-//! by the node with the lower id stays.
+//! Every node dials every peer to which it has no connection. If both nodes of a pair dial at once, the node with the
+//! lower id chooses: it greets on only one of the two connections. So no message travels on the other one.
 //!
 //! Invariant: `connected` and `disconnected` of a peer alternate, beginning with `connected`. `connected`
 //! comes only after the peer has proven its id.
@@ -25,7 +25,7 @@ use slipring_model::{ClusterId, NodeId, limits};
 use slipring_security::{Credentials, PeerTls};
 use slipring_wire::{Hello, Message, Reply, Request};
 use tokio::net::TcpListener;
-use tokio::sync::{Notify, watch};
+use tokio::sync::{Mutex as AsyncMutex, Notify, OwnedMutexGuard, watch};
 use tokio::task::JoinHandle;
 
 use failed::Failed;
@@ -78,6 +78,8 @@ pub(crate) struct Shared {
     /// The local address for outgoing connections; the system chooses one if absent.
     dials_from: Option<IpAddr>,
     peers: Mutex<BTreeMap<NodeId, Peer>>,
+    /// Held while a link changes and the inbox learns of it. Taken before `peers`.
+    reporting: Mutex<()>,
     stopping: watch::Sender<bool>,
 }
 
@@ -88,7 +90,12 @@ struct Peer {
     dialler: Option<JoinHandle<()>>,
     /// Ends the wait before the next dial.
     hastened: Arc<Notify>,
+    /// See [`Choice`].
+    choosing: Arc<AsyncMutex<()>>,
 }
+
+/// The right to greet a peer with a higher id. One handshake holds it until its connection is established or fails.
+type Choice = OwnedMutexGuard<()>;
 
 impl TcpTransport {
     /// Accepts peers on `listener` and presents this node with `identity`. Outgoing connections use the same
@@ -114,6 +121,7 @@ impl TcpTransport {
             inbox,
             dials_from: listener.local_addr().ok().and_then(|address| source(address.ip())),
             peers: Mutex::default(),
+            reporting: Mutex::default(),
             stopping: watch::Sender::new(false),
         });
         tokio::spawn(server::run(Arc::clone(&shared), listener));
@@ -182,23 +190,34 @@ impl Shared {
         }
     }
 
+    /// Waits for the other handshakes with a peer, if this node chooses the connection of the pair.
+    async fn choose(&self, node: NodeId) -> Option<Choice> {
+        let choosing = self.peers.lock().get(&node).map(|peer| Arc::clone(&peer.choosing));
+        Some(choosing.filter(|_| self.hello.node < node)?.lock_owned().await)
+    }
+
+    /// Whether the present connection with a peer stays in place of a new one. `is_ours` if this node dialled the new one.
+    fn keeps_present(&self, peer: &Hello, is_ours: bool) -> bool {
+        let keeps_ours = self.hello.node < peer.node;
+        self.link(peer.node).is_some_and(|known| {
+            known.is_ours == keeps_ours
+                && is_ours != keeps_ours
+                && known.peer.incarnation == peer.incarnation
+                && !known.is_closed()
+        })
+    }
+
+    fn link(&self, peer: NodeId) -> Option<Arc<Link>> {
+        self.peers.lock().get(&peer).and_then(|peer| peer.link.clone())
+    }
+
     /// Registers a new connection. Returns `false` if another connection of the pair stays instead.
     fn establish(&self, link: &Arc<Link>) -> bool {
-        let keeps_ours = self.hello.node < link.peer.node;
-        let replaced = {
-            let mut peers = self.peers.lock();
-            let peer = peers.entry(link.peer.node).or_default();
-            let stays = |known: &Arc<Link>| {
-                known.is_ours == keeps_ours
-                    && link.is_ours != keeps_ours
-                    && known.peer.incarnation == link.peer.incarnation
-                    && !known.is_closed()
-            };
-            if peer.link.as_ref().is_some_and(stays) {
-                return false;
-            }
-            peer.link.replace(Arc::clone(link))
-        };
+        let _reporting = self.reporting.lock();
+        if self.keeps_present(&link.peer, link.is_ours) {
+            return false;
+        }
+        let replaced = self.peers.lock().entry(link.peer.node).or_default().link.replace(Arc::clone(link));
         if let Some(known) = replaced {
             self.inbox.disconnected(link.peer.node, known.close_and_drain());
         }
@@ -208,6 +227,7 @@ impl Shared {
 
     /// Removes a closed connection.
     fn ended(&self, link: &Arc<Link>) {
+        let _reporting = self.reporting.lock();
         let unsent = link.close_and_drain();
         let mut peers = self.peers.lock();
         let Some(peer) = peers.get_mut(&link.peer.node) else { return };
@@ -233,8 +253,7 @@ impl Shared {
 
 impl Transport for TcpTransport {
     fn send(&self, to: NodeId, message: Message) -> Result<(), SendError> {
-        let link = self.0.peers.lock().get(&to).and_then(|peer| peer.link.clone());
-        link.ok_or(SendError::NotConnected)?.push(message)
+        self.0.link(to).ok_or(SendError::NotConnected)?.push(message)
     }
 
     fn set_peers(&self, addresses: BTreeMap<NodeId, String>) {
@@ -268,13 +287,11 @@ impl Transport for TcpTransport {
     }
 
     fn is_overloaded(&self, peer: NodeId) -> bool {
-        let link = self.0.peers.lock().get(&peer).and_then(|peer| peer.link.clone());
-        link.is_some_and(|link| link.is_full())
+        self.0.link(peer).is_some_and(|link| link.is_full())
     }
 
     fn withdraw(&self, to: NodeId, ids: &BTreeSet<u64>) -> BTreeSet<u64> {
-        let link = self.0.peers.lock().get(&to).and_then(|peer| peer.link.clone());
-        link.map_or_else(BTreeSet::new, |link| link.withdraw(ids))
+        self.0.link(to).map_or_else(BTreeSet::new, |link| link.withdraw(ids))
     }
 
     fn dial_now(&self, peer: NodeId) {

@@ -136,3 +136,24 @@ async fn node_may_ask_itself_a_question() {
     let answer = one.transport.ask(one.address.clone(), Request::Status, Duration::from_secs(5)).await;
     assert!(matches!(answer, Ok((hello, Reply::Done)) if hello.node == one.node));
 }
+
+#[tokio::test]
+async fn nodes_that_dial_each_other_at_once_connect_once() {
+    for number in 1..20 {
+        let (one, other) = (side(number, Some(OURS)).await, side(number + 1, Some(OURS)).await);
+        meet(&one, &other);
+        for _ in 0..number / 4 {
+            tokio::task::yield_now().await;
+        }
+        meet(&other, &one);
+        for (from, to) in [(&one, &other), (&other, &one)] {
+            let is_sent = || from.transport.send(to.node, Message::request(1, Request::Status)).is_ok();
+            wait_until("a message is sent", is_sent).await;
+            wait_until("it arrives", || *to.seen.messages.lock() == 1).await;
+        }
+        let events = [&one, &other].map(|side| (*side.seen.connected.lock(), *side.seen.disconnected.lock()));
+        assert_eq!(events, [(1, 0); 2]);
+        one.transport.shutdown();
+        other.transport.shutdown();
+    }
+}

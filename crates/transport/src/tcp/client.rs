@@ -14,7 +14,6 @@ use super::failed::Failed;
 use super::handshake::{Proven, secure_dialled};
 use super::socket::{Incoming, Outgoing};
 use super::{Shared, stream};
-use crate::link::Link;
 
 /// The most addresses of one name that are tried.
 const ADDRESSES_MAX: usize = 4;
@@ -76,8 +75,7 @@ async fn dial(shared: &Shared, peer: NodeId, address: &str) -> Result<(), Failed
     let opening = open(shared, address, Purpose::Peer(peer));
     let Opened { proven, outgoing, incoming } =
         timeout(shared.settings.connect, opening).await.map_err(|_| "no answer in time".to_owned())??;
-    let link = Arc::new(Link::new(proven.hello, true, proven.version));
-    stream::run(shared, &link, incoming, outgoing).await;
+    stream::run(shared, proven, true, incoming, outgoing).await;
     Ok(())
 }
 

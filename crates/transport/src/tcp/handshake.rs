@@ -17,9 +17,9 @@ use tokio::time::sleep;
 use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName};
 use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
 
-use super::Shared;
 use super::failed::Failed;
 use super::socket::{Incoming, Outgoing};
+use super::{Choice, Shared};
 
 /// The name that TLS needs. It has no effect, because certificates prove ids.
 const NAME: &str = "node.slipring.internal";
@@ -42,6 +42,7 @@ pub(super) struct Proven {
     pub(super) hello: Hello,
     /// The agreed version.
     pub(super) version: u8,
+    pub(super) choice: Option<Choice>,
 }
 
 /// Begins TLS on a connection that this node has opened.
@@ -97,6 +98,10 @@ impl Secured {
         if is_question {
             shared.credentials.check_guest(&self.peer, None).map_err(|distrust| refused(node, &distrust))?;
         }
+        let choice = if expected == Some(node) { shared.choose(node).await } else { None };
+        if choice.is_some() && shared.is_connected(node) {
+            return Err(already_connected());
+        }
         let token = shared.credentials.token().filter(|_| is_question && self.peer.distrust.is_none());
         let secret = token.map(|token| token.secret.0);
         let greeting = Greeting { hello: shared.hello(is_question), secret, to: expected };
@@ -106,7 +111,7 @@ impl Secured {
         expected.map_or(Ok(()), |expected| check_expected(expected, node))?;
         match &self.peer.distrust {
             Some(distrust) if !is_question => Err(refused(node, distrust)),
-            _ => Ok(Proven { hello, version }),
+            _ => Ok(Proven { hello, version, choice }),
         }
     }
 
@@ -124,8 +129,12 @@ impl Secured {
             _ => admit(shared, &self.peer, secret.map(Secret)).await,
         };
         allowed.map_err(|distrust| refused(hello.node, &distrust))?;
+        let choice = if hello.is_question { None } else { shared.choose(hello.node).await };
+        if choice.is_some() && shared.keeps_present(&hello, false) {
+            return Err(already_connected());
+        }
         self.outgoing.send(Greeting { hello: shared.hello(false), secret: None, to: None }.encode()).await?;
-        Ok(Proven { hello, version })
+        Ok(Proven { hello, version, choice })
     }
 
     async fn read(&mut self) -> Result<Greeting, Failed> {
@@ -160,6 +169,10 @@ fn check_expected(expected: NodeId, node: NodeId) -> Result<(), Failed> {
             Err(Failed::Unreachable(format!("node {} answers there, not {}", node.short(), expected.short())))
         }
     }
+}
+
+fn already_connected() -> Failed {
+    Failed::Unreachable("the two nodes have another connection".to_owned())
 }
 
 fn refused(node: NodeId, distrust: &Distrust) -> Failed {

@@ -13,7 +13,6 @@ use super::handshake::{Proven, Secured, secure_accepted};
 use super::lobby::{GUEST_STAYS, Visit};
 use super::socket::{Incoming, Outgoing};
 use super::{Shared, stream};
-use crate::link::Link;
 
 /// The interval between checks of the guests.
 const LOBBY_INTERVAL: Duration = Duration::from_millis(250);
@@ -66,8 +65,7 @@ async fn greet(shared: Arc<Shared>, stream: TcpStream, source: IpAddr) {
         return answer(&shared, (&proven.hello, proven.version), incoming, outgoing).await;
     }
     shared.let_members_through();
-    let link = Arc::new(Link::new(proven.hello, false, proven.version));
-    stream::run(&shared, &link, incoming, outgoing).await;
+    stream::run(&shared, proven, false, incoming, outgoing).await;
 }
 
 /// Waits until the other side has proven its id and has greeted. `None` if it is refused.

@@ -11,6 +11,7 @@ use slipring_model::ErrorKind;
 use slipring_wire::{Frame, Message, Reply};
 use tokio::time::{Instant, sleep};
 
+use super::handshake::Proven;
 use super::socket::{Incoming, Outgoing};
 use super::{Settings, Shared};
 use crate::link::Link;
@@ -27,11 +28,19 @@ impl Drop for Connected<'_> {
     }
 }
 
-/// Runs a connection until it ends.
-pub(super) async fn run(shared: &Shared, link: &Arc<Link>, mut incoming: Incoming, mut outgoing: Outgoing) {
+/// Runs a connection until it ends. `is_ours` if this node dialled.
+pub(super) async fn run(
+    shared: &Shared,
+    proven: Proven,
+    is_ours: bool,
+    mut incoming: Incoming,
+    mut outgoing: Outgoing,
+) {
+    let link = &Arc::new(Link::new(proven.hello, is_ours, proven.version));
     if !shared.establish(link) {
         return;
     }
+    drop(proven.choice);
     let _connected = Connected(shared, link);
     let reason = tokio::select! {
         biased;

@@ -9,6 +9,7 @@ import redis
 
 from conftest import PATIENCE, Node, answered, http, slipring, wait_until
 from test_faults import check
+from test_membership import ProxiedNode
 
 WHOLE = ("ok-to-stop", "--wait", "--timeout", str(PATIENCE))
 KEYS = 50
@@ -188,3 +189,27 @@ def test_a_node_alone_may_be_stopped(tmp_path):
         assert "may be stopped" in slipring("ok-to-stop", node=node).stdout
     finally:
         node.kill()
+
+
+@pytest.mark.feature_12
+def test_a_stop_fails_no_write_even_without_datagrams(tmp_path):
+    nodes, stop = [], threading.Event()
+    try:
+        for index in range(3):
+            nodes.append(ProxiedNode(tmp_path, index, nodes[0].proxy.address if nodes else None).start())
+        wait_until("the cluster is whole", lambda: all(judged(node)["is_whole"] for node in nodes))
+        *others, stopped = nodes
+        clients = [Client(node, stop) for node in others * 8]
+        for client in clients:
+            client.start()
+        wait_until("all clients write", lambda: all(client.acknowledged() > KEYS for client in clients))
+        began = time.monotonic()
+        assert stopped.terminate() == 0
+        stop.set()
+        for client in clients:
+            client.join()
+        assert [text for client in clients for at, text in client.refusals if at > began] == []
+    finally:
+        stop.set()
+        for node in nodes:
+            node.kill()

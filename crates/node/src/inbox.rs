@@ -280,6 +280,7 @@ impl Running {
             }
             MemberRequest::Goodbye => {
                 tracing::info!(peer = %from.short(), "a peer stops; it stays a member");
+                peering.health.stops(from, peering.now());
                 Reply::Done
             }
             MemberRequest::Moves => self.repair.taken_over(),

@@ -6,7 +6,7 @@
 //! After a few strikes in a row, this node avoids the peer as coordinator for a while. If the peer fails again after
 //! that, the time grows. The peer stays a replica and is asked as one. It still coordinates if no other node is left.
 //!
-//! Invariant: one answer in time clears the peer.
+//! Invariant: one answer in time clears the peer, unless it has announced that it stops.
 //! Source: Dean, Barroso, "The Tail at Scale" (2013), latency-induced probation.
 
 use std::collections::BTreeMap;
@@ -57,6 +57,8 @@ struct Record {
     strikes: u32,
     /// The end and the length of the time for which the peer is avoided.
     probation: Option<(Moment, Duration)>,
+    /// Whether the peer has announced that it stops.
+    is_stopping: bool,
 }
 
 /// The records of peers. A peer that answers in time has none.
@@ -70,9 +72,25 @@ pub struct Health {
 impl Health {
     /// Removes the record of a peer, because the peer answered in time.
     fn mended(&self, peer: NodeId) {
+        self.remove(peer, |record| !record.is_stopping);
+    }
+
+    /// Avoids a peer that has announced that it stops, until it disconnects.
+    pub fn stops(&self, peer: NodeId, now: Moment) {
+        let probation = Some((now.after(AVOIDED.1), AVOIDED.1));
+        self.records.lock().insert(peer, Record { strikes: 0, probation, is_stopping: true });
+        self.is_noting.store(true, Ordering::Release);
+    }
+
+    /// Forgets that a peer stops, so its next start may coordinate at once.
+    pub(crate) fn disconnected(&self, peer: NodeId) {
+        self.remove(peer, |record| record.is_stopping);
+    }
+
+    fn remove(&self, peer: NodeId, is_over: fn(&Record) -> bool) {
         if self.has_records() {
             let mut records = self.records.lock();
-            records.remove(&peer);
+            records.retain(|node, record| *node != peer || !is_over(record));
             self.is_noting.store(!records.is_empty(), Ordering::Release);
         }
     }

@@ -164,6 +164,7 @@ impl Peering {
     /// Ends the questions to a peer that has disconnected.
     pub fn peer_lost(&self, peer: NodeId) {
         self.questions.end(peer);
+        self.health.disconnected(peer);
     }
 
     /// Whether requests can be sent to a node. Always `true` for this node.

@@ -239,7 +239,7 @@ impl Engine for DiskEngine {
     }
 
     fn room(&self, growth: u64) -> Room {
-        self.health.room(|space| space.room(growth))
+        self.health.room(|space| space.admit(growth))
     }
 
     fn room_for_copy(&self, growth: u64) -> Room {

@@ -63,9 +63,30 @@ impl DiskSpace {
             self.total.store(told.f_blocks.saturating_mul(told.f_frsize), Ordering::Relaxed);
             self.free.store(told.f_bavail.saturating_mul(told.f_frsize), Ordering::Relaxed);
         }
-        let is_scarce = self.room(0) != Room::Ample;
-        self.is_scarce.store(is_scarce, Ordering::Relaxed);
-        self.was_scarce.fetch_or(is_scarce, Ordering::Relaxed);
+        if self.room(0) != Room::Ample {
+            self.note_scarce();
+        } else if !self.is_near_reserve() {
+            self.is_scarce.store(false, Ordering::Relaxed);
+        }
+    }
+
+    /// As [`DiskSpace::room`], for a write that is refused without room. Refused writes never bring the free space below
+    /// the reserve, so a refusal near it makes room scarce.
+    pub(crate) fn admit(&self, growth: u64) -> Room {
+        let room = self.room(growth);
+        if room != Room::Ample && self.is_near_reserve() {
+            self.note_scarce();
+        }
+        room
+    }
+
+    fn is_near_reserve(&self) -> bool {
+        self.free() < with_margin(self.reserve())
+    }
+
+    fn note_scarce(&self) {
+        self.is_scarce.store(true, Ordering::Relaxed);
+        self.was_scarce.store(true, Ordering::Relaxed);
     }
 
     /// Subtracts written bytes from the free space.
@@ -78,9 +99,8 @@ impl DiskSpace {
     /// Which writes are accepted if they add so many bytes.
     pub(crate) fn room(&self, growth: u64) -> Room {
         let reserve = self.reserve();
-        // Once room is scarce, it is ample again with an eighth more than the reserve.
-        let more = if self.is_scarce.load(Ordering::Relaxed) { reserve / 8 } else { 0 };
-        judge(self.free().saturating_sub(growth), reserve.saturating_add(more), reserve / 2)
+        let enough = if self.is_scarce.load(Ordering::Relaxed) { with_margin(reserve) } else { reserve };
+        judge(self.free().saturating_sub(growth), enough, reserve / 2)
     }
 
     /// The same for a copy of another replica's data, which may use a quarter of the reserve.
@@ -117,6 +137,11 @@ fn share_of(total: u64) -> u64 {
     (total / RESERVE_SHARE).clamp(RESERVE_BYTES_MIN, RESERVE_BYTES_MAX).min(total / RESERVE_SHARE_MAX)
 }
 
+/// Once room is scarce, it is ample again with an eighth more than the reserve.
+fn with_margin(reserve: u64) -> u64 {
+    reserve.saturating_add(reserve / 8)
+}
+
 fn judge(free: u64, enough: u64, least: u64) -> Room {
     match free {
         free if free >= enough => Room::Ample,
@@ -147,6 +172,24 @@ mod tests {
         assert_eq!([899, 900, 901].map(writes), [Room::Scarce, Room::Ample, Room::Ample]);
         space.set.store(u64::MAX, Ordering::Relaxed);
         assert_eq!(writes(u64::MAX), Room::Ample);
+    }
+
+    #[test]
+    fn a_refusal_near_the_reserve_makes_room_scarce() {
+        // The system reports nothing for this path, so only the test changes the free space.
+        let space = DiskSpace::of(Path::new(""));
+        space.set_reserve(800);
+        let write = |free, growth| {
+            space.free.store(free, Ordering::Relaxed);
+            let admitted = space.admit(growth);
+            space.measure();
+            (admitted, space.space().room)
+        };
+        assert_eq!(write(900, 200), (Room::Scarce, Room::Ample), "only this write is too large");
+        assert_eq!(write(810, 10), (Room::Ample, Room::Ample));
+        assert_eq!(write(810, 11), (Room::Scarce, Room::Scarce));
+        assert_eq!(write(900, 0), (Room::Ample, Room::Ample));
+        assert_eq!(write(810, 10), (Room::Ample, Room::Ample));
     }
 
     #[test]

@@ -99,7 +99,9 @@ fn form_cluster(ports: &[u16]) -> Result<Vec<u16>> {
     for port in ports {
         wait_until(|| {
             slots = slot_ports(*port)?;
-            Ok(slots.iter().all(|port| *port != 0))
+            // A new primary knows all slots up to two seconds before it serves them.
+            let serves = Client::connect(*port)?.text(&["CLUSTER", "INFO"])?.contains("cluster_state:ok");
+            Ok(serves && slots.iter().all(|port| *port != 0))
         })?;
     }
     Ok(slots)

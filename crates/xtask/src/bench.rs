@@ -24,6 +24,7 @@ pub(crate) mod scaling;
 mod security;
 mod space;
 mod speed;
+pub(crate) mod training;
 
 use std::path::PathBuf;
 use std::time::{Duration, Instant};

@@ -6,9 +6,11 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
+use serde_json::json;
 
-use crate::sbom;
+use crate::bench::training;
 use crate::shell::{cargo, output, root, run_in};
+use crate::{sbom, tools};
 
 /// The features of released binaries. The container file has the same.
 const FEATURES: &str = "kubernetes";
@@ -37,7 +39,7 @@ const SHELLS: [(&str, &str); 3] = [
 pub(crate) fn run(binary: Option<PathBuf>) -> Result<()> {
     let binary = binary.map_or_else(build, |path| Ok(std::path::absolute(path)?))?;
     let release = output(text(&binary)?, &["--version"])?.trim().replace(' ', "-");
-    let target = target()?;
+    let target = of_compiler("host")?;
     let name = format!("{release}-{target}");
     let folder = root().join("target/packages");
     if folder.exists() {
@@ -51,17 +53,34 @@ pub(crate) fn run(binary: Option<PathBuf>) -> Result<()> {
     Ok(())
 }
 
+/// Builds the binary twice: the first one counts its branches under load, and these counts guide the second build.
 fn build() -> Result<PathBuf> {
-    let package = ["--package", "slipring", "--features", FEATURES];
-    cargo(&[&["build", "--locked", "--profile", "dist"], &package[..]].concat())?;
-    Ok(root().join("target/dist/slipring"))
+    let merger = tools::profile_merger(&of_compiler("LLVM version")?)?;
+    tools::REDIS.install()?;
+    let (counts, profile) = (root().join("target/counts"), root().join("target/slipring.profdata"));
+    if counts.exists() {
+        std::fs::remove_dir_all(&counts)?;
+    }
+    training::run(text(&compile("profile-generate", &counts)?)?)?;
+    output(text(&merger)?, &["merge", "--output", text(&profile)?, text(&counts)?])
+        .context("cannot merge the counts; there are none if RUSTFLAGS is set")?;
+    compile("profile-use", &profile)
 }
 
-/// The target that the compiler builds for by default.
-fn target() -> Result<String> {
-    let version = output("rustc", &["-vV"])?;
-    let host = version.lines().find_map(|line| line.strip_prefix("host: "));
-    host.map(str::to_owned).context("`rustc -vV` names no host")
+/// Builds with one more option for the compiler. With a named target, build scripts do not get it.
+fn compile(option: &str, path: &Path) -> Result<PathBuf> {
+    let flags = format!("build.rustflags={}", json!([format!("-C{option}={}", text(path)?)]));
+    let target = of_compiler("host")?;
+    let package = ["--package", "slipring", "--features", FEATURES, "--target", &target];
+    cargo(&[&["build", "--locked", "--profile", "dist", "--config", &flags], &package[..]].concat())?;
+    Ok(root().join("target").join(target).join("dist/slipring"))
+}
+
+/// A field of the compiler's description.
+fn of_compiler(field: &str) -> Result<String> {
+    let description = output("rustc", &["-vV"])?;
+    let value = description.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(": "));
+    value.map(str::to_owned).with_context(|| format!("`rustc -vV` names no {field}"))
 }
 
 /// Copies and generates all files of the archive.

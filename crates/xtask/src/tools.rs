@@ -3,12 +3,12 @@
 //! Only missing programs are installed, and nothing is left running. If the system starts a server when it
 //! installs the package, that server is stopped, because tests start their own on their own ports.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, bail};
 
-use crate::shell::{root, run_with};
+use crate::shell::{output, root, run_with};
 
 /// A command that succeeds if the tool is installed, and the Debian package of the tool.
 const TOOLS: &[(&[&str], &str)] = &[
@@ -116,6 +116,25 @@ impl Program {
         packages(&[(&[self.name, "--version"], self.package)])?;
         Ok(self.name.to_owned())
     }
+}
+
+/// Installs the program that merges profiles, in the version of the compiler's LLVM. Returns its path.
+pub(crate) fn profile_merger(llvm_version: &str) -> Result<PathBuf> {
+    let libraries = output("rustc", &["--print", "target-libdir"])?;
+    let own = Path::new(libraries.trim()).with_file_name("bin").join("llvm-profdata");
+    if own.exists() {
+        return Ok(own);
+    }
+    if !has_forge() {
+        return run_with("rustup", &["component", "add", "llvm-tools"], &[]).map(|()| own);
+    }
+    let major = llvm_version.split('.').next().unwrap_or_default();
+    let folder = root().join(format!("target/tools/llvm-{major}"));
+    let program = folder.join("bin/llvm-profdata");
+    if !program.exists() {
+        forge(&folder, &[&format!("llvm-tools={major}")])?;
+    }
+    Ok(program)
 }
 
 /// Whether packages of conda-forge can be installed.

@@ -28,6 +28,11 @@ impl Processes {
         self.0.iter().map(Child::id)
     }
 
+    /// Closes the input of each node, and waits until it has stopped.
+    pub(super) fn stop(&mut self) -> Result<()> {
+        self.0.iter_mut().try_for_each(|child| Ok(child.wait().map(drop)?))
+    }
+
     /// Kills all processes, as `kill -9` does.
     pub(super) fn kill(&mut self) {
         for mut child in self.0.drain(..) {

@@ -7,6 +7,7 @@ mod applications;
 mod client;
 mod comparison;
 mod document;
+mod goals;
 mod grpc;
 pub(crate) mod instructions;
 mod load;
@@ -61,7 +62,10 @@ pub(crate) struct Options {
     /// Measure this binary of Slipring, and build none.
     #[arg(long, value_name = "FILE")]
     binary: Option<PathBuf>,
-    /// Write the results and the plots to docs/benchmarks.md and docs/benchmarks. Takes up to 15 minutes.
+    /// Also measure this binary from `cargo xtask package`, in the parts that have goals.
+    #[arg(long, value_name = "FILE", conflicts_with = "quick")]
+    package: Option<PathBuf>,
+    /// Write the results and the plots to docs/benchmarks.md and docs/benchmarks. Takes about 20 minutes.
     #[arg(long, conflicts_with_all = ["quick", "only"])]
     write: bool,
 }
@@ -71,9 +75,10 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     if !(options.seconds > 0.0 && options.seconds <= SECONDS_MAX) {
         bail!("--seconds must be above 0, and at most {SECONDS_MAX}");
     }
+    let package = options.package.as_ref().map(|path| binary(Some(path))).transpose()?;
     let binary = binary(options.binary.as_ref())?;
     let time = Duration::from_secs_f64(options.seconds);
-    let mut scale = Scale { rounds: options.rounds, time, keys: options.keys, binary };
+    let mut scale = Scale { rounds: options.rounds, time, keys: options.keys, binary, package };
     let mut parts = if options.quick {
         scale = scale.quick();
         parts::quick(&scale)
@@ -96,14 +101,15 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     progress.finish_and_clear();
     let cores = std::thread::available_parallelism()?;
     let head = format!(
-        "{cores} processors, {} rounds, loads of {} s. The run took {:.0} s: {}.",
+        "{cores} processors, {} rounds, loads of {} s. The run took {:.0} s: {}.\n{}",
         scale.rounds,
         options.seconds,
         began.elapsed().as_secs_f64(),
-        times.join(", ")
+        times.join(", "),
+        goals::markdown(&results)
     );
     println!("{head}");
-    if options.write { report::write(&head, &results) } else { Ok(()) }
+    if options.write { report::write(head.trim_end(), &results) } else { Ok(()) }
 }
 
 /// The path of the given binary, or of a new release.

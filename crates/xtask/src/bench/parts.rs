@@ -48,7 +48,7 @@ fn copies_on_disk(scale: &Scale) -> Comparison {
         name: "copies-on-disk",
         title: "Three processes with a copy each, on disk. A write waits for two of them, and Slipring reads two. Redis reads \
                 one, and after each pipeline of writes comes a `WAIT 1`",
-        peers: scale.with_redis(Setup::CopiesOnDisk),
+        peers: scale.with_package(Setup::CopiesOnDisk),
         keys: scale.keys / 10,
         pipelines: PIPELINES,
         extra: Extra::None,
@@ -61,7 +61,7 @@ fn copies_in_memory(scale: &Scale) -> Comparison {
         name: "copies-in-memory",
         title: "Three processes with a copy each, in memory. A write waits for two of them, and Slipring reads two. Redis reads \
                 one, and after each pipeline of writes comes a `WAIT 1`",
-        peers: scale.with_redis(Setup::CopiesInMemory),
+        peers: scale.with_package(Setup::CopiesInMemory),
         keys: scale.keys / 10,
         pipelines: PIPELINES,
         extra: Extra::None,
@@ -73,7 +73,7 @@ fn disk(scale: &Scale) -> Comparison {
     Speed {
         name: "disk",
         title: "One process, on disk. Redis appends to its file and syncs it every second",
-        peers: scale.with_redis(Setup::Disk),
+        peers: scale.with_package(Setup::Disk),
         keys: scale.keys,
         pipelines: PIPELINES,
         extra: Extra::Restart,
@@ -82,7 +82,7 @@ fn disk(scale: &Scale) -> Comparison {
 }
 
 fn memory(scale: &Scale) -> Comparison {
-    let mut peers = scale.with_redis(Setup::Memory);
+    let mut peers = scale.with_package(Setup::Memory);
     peers.insert(1, Box::new(Redis::valkey(Setup::Memory)));
     peers.insert(2, Box::<Memcached>::default());
     Speed {
@@ -131,8 +131,13 @@ mod tests {
 
     #[test]
     fn each_part_has_its_name() {
-        let scale =
-            Scale { rounds: 1, time: std::time::Duration::ZERO, keys: 1000, binary: "slipring".to_owned() };
+        let scale = Scale {
+            rounds: 1,
+            time: std::time::Duration::ZERO,
+            keys: 1000,
+            binary: "slipring".to_owned(),
+            package: None,
+        };
         assert_eq!(all(&scale).iter().map(|part| part.name).collect::<Vec<_>>(), NAMES);
         assert_eq!(quick(&scale).len(), QUICK.len());
         assert!(quick(&scale).iter().all(|part| part.peers.len() == 2));

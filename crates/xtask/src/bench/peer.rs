@@ -17,7 +17,7 @@ pub(super) use etcd::Etcd;
 pub(super) use memcached::Memcached;
 pub(super) use protected::{RedisWithTls, SealedSlipring, SlipringWithTls};
 pub(super) use redis::Redis;
-pub(super) use slipring::{Slipring, Surface};
+pub(super) use slipring::{Packaged, Slipring, Surface};
 
 use super::load::{CONNECTIONS, Clients, Endpoint};
 use super::processes::Processes;

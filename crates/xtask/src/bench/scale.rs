@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::peer::{Peer, Redis, Setup, Slipring, Surface};
+use super::peer::{Packaged, Peer, Redis, Setup, Slipring, Surface};
 
 /// The most rounds and keys of a quick run.
 const QUICK_ROUNDS: u32 = 3;
@@ -17,6 +17,8 @@ pub(super) struct Scale {
     pub(super) keys: u32,
     /// The binary of Slipring.
     pub(super) binary: String,
+    /// The binary of a package, if it is measured too.
+    pub(super) package: Option<String>,
 }
 
 impl Scale {
@@ -26,6 +28,19 @@ impl Scale {
 
     pub(super) fn slipring(&self, setup: Setup, surface: Surface) -> Box<dyn Peer> {
         Box::new(Slipring { setup, surface, program: vec![self.binary.clone()] })
+    }
+
+    /// Redis, Slipring, and its package if there is one.
+    pub(super) fn with_package(&self, setup: Setup) -> Vec<Box<dyn Peer>> {
+        let mut peers = self.with_redis(setup);
+        if let Some(binary) = self.package.clone() {
+            peers.push(Box::new(Packaged(Slipring {
+                setup,
+                surface: Surface::Redis,
+                program: vec![binary],
+            })));
+        }
+        peers
     }
 
     /// Redis and Slipring.

@@ -31,7 +31,13 @@ const COMMANDS: [&str; 10] = [
 
 /// Sends the load to nodes of this binary. Each node ends by itself, because it writes its counts only then.
 pub(crate) fn run(binary: &str) -> Result<()> {
-    let scale = Scale { rounds: 1, time: Duration::from_millis(300), keys: KEYS, binary: binary.to_owned() };
+    let scale = Scale {
+        rounds: 1,
+        time: Duration::from_millis(300),
+        keys: KEYS,
+        binary: binary.to_owned(),
+        package: None,
+    };
     let mut parts = parts::all(&scale);
     // One of these kills its node, and the other mostly waits.
     parts.retain(|part| !["disk", "space"].contains(&part.name));

@@ -115,3 +115,20 @@ impl Peer for Slipring {
         })
     }
 }
+
+/// The binary of a package, under a name of its own.
+pub(in crate::bench) struct Packaged(pub(in crate::bench) Slipring);
+
+impl Peer for Packaged {
+    fn name(&self) -> &'static str {
+        "Slipring (package)"
+    }
+
+    fn install(&mut self) -> Result<String> {
+        self.0.install()
+    }
+
+    fn start(&self, folder: &Path, processes: &mut Processes) -> Result<Endpoint> {
+        self.0.start(folder, processes)
+    }
+}

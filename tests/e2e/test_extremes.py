@@ -38,6 +38,7 @@ class Writer(threading.Thread):
         super().__init__()
         self.client = redis.Redis(port=node.redis_port, socket_timeout=PATIENCE)
         self.keys, self.stored, self.errors, self.times, self.is_over = keys, {}, set(), [], False
+        self.unknown = set()
         self.start()
 
     def run(self):
@@ -49,7 +50,8 @@ class Writer(threading.Thread):
                 self.stored[key] = number
             except redis.ResponseError as error:
                 self.errors.add(str(error).split(" ", 1)[0])
-                # An unknown write may be there, and then it wins over the earlier one.
+                if str(error).startswith("UNKNOWN"):
+                    self.unknown.add((key, number))
             self.times.append((began, time.monotonic() - began))
 
     def slowest(self, since=0.0):
@@ -62,11 +64,11 @@ class Writer(threading.Thread):
         return self
 
     def check(self, node):
-        """Every acknowledged value, or a later one, is there."""
+        """Each key has its last acknowledged value, or that of an unknown write, which may win at any later time."""
         client = redis.Redis(port=node.redis_port)
         for key, number in self.stored.items():
             found = wait_until(f"{key} is read", lambda: (client.get(key),), is_passing=is_passing)[0]
-            assert found is not None and int(found) >= number, (key, number, found)
+            assert found is not None and (int(found) == number or (key, int(found)) in self.unknown), (key, number, found)
 
 
 @pytest.fixture(scope="module")

@@ -183,5 +183,7 @@ def test_client_goes_on_after_a_node_is_killed(ring, name, capsys):
             recoveries[1].program.close()
             gone.start()
             ring.wait_until_whole()
-        running.step("round", "running", KEYS, "returned")
+        # After many failed dials, go-redis repeats the last error until its next probe, up to a second later.
+        is_refused = lambda error: isinstance(error, StepError) and "connection refused" in str(error)
+        wait_until("the client uses the node again", lambda: [running.step("round", "running", KEYS, "returned")], SOON, is_refused)
         check_cluster(running, gone)

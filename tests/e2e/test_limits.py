@@ -288,7 +288,7 @@ def is_readable(client):
 
 
 def test_many_values_from_replicas_share_the_limit():
-    cluster = Cluster(3, SMALL)
+    cluster = Cluster(3, (*SMALL, "--request-timeout-ms", "30000"))
     try:
         node = cluster.nodes[0]
         client = redis.Redis(port=node.redis_port)

@@ -184,9 +184,10 @@ def test_nothing_is_acknowledged_after_a_sync_that_failed(start, disk):
     node.kill()
 
 
-def test_a_node_answers_while_its_disk_hangs(start, disk, tmp_path):
+@pytest.mark.parametrize("workers", ["1", "2"])
+def test_a_node_answers_while_its_disk_hangs(start, disk, tmp_path, workers):
     hangs = tmp_path / "hangs"
-    node = start({**disk.environment(HANGS=hangs), "SLIPRING_WORKERS": "2", "SLIPRING_DISK_CACHE": "1MiB"})
+    node = start({**disk.environment(HANGS=hangs), "SLIPRING_WORKERS": workers, "SLIPRING_DISK_CACHE": "1MiB"})
     acknowledged, fill = [], random.Random(1).randbytes(1_000_000)
     # The first 64 MB leave the memory.
     write_until_refused(node, "default", acknowledged, fill, count=140)

@@ -27,6 +27,7 @@ mod recover;
 mod settings;
 mod shell;
 mod start;
+mod threads;
 mod tls;
 mod top;
 

@@ -178,7 +178,7 @@ settings! {
     spare: bool = false, "SLIPRING_SPARE";
     /// The number of partitions of a new cluster, as a power of two: 8 means 256 partitions. 1 to 14.
     partition_bits: u8 = 8, "SLIPRING_PARTITION_BITS";
-    /// The number of threads that serve clients and peers. 0 means one per processor.
+    /// The number of threads that serve clients and peers. 0 means one less than the processors, and at least one.
     workers: usize = 0, "SLIPRING_WORKERS";
     /// The connection limit of each client port. The node lowers it if the process may not open enough files. 16 to
     /// 10,000.

@@ -1,7 +1,6 @@
 //! Runs a node: locks its directory, binds the ports, joins the cluster, and serves until a signal stops it.
 
 use std::net::SocketAddr;
-use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -31,6 +30,7 @@ use crate::limit_files;
 use crate::open_files::{self, Connections};
 use crate::output::{note, say};
 use crate::settings::{Origin, Settings};
+use crate::threads::Threads;
 use crate::tls::{self, PortTls};
 
 /// The time limit for the cluster's agreement to a start, and the interval of checks.
@@ -78,15 +78,7 @@ impl Ports {
 
 /// Runs a node until it stops.
 pub(crate) fn run(settings: &Settings, origins: &[Origin], supervision: &Supervision) -> anyhow::Result<()> {
-    let mut runtime = tokio::runtime::Builder::new_multi_thread();
-    let processors = std::thread::available_parallelism().map_or(1, NonZeroUsize::get);
-    // With one thread, a disk that hangs would stop the node.
-    runtime.worker_threads(if settings.workers > 0 { settings.workers } else { processors.max(2) });
-    // Otherwise, a thread that waits for a disk would keep the task that it woke last.
-    runtime.disable_lifo_slot();
-    let runtime = runtime.enable_all().build()?;
-    slipring_tasks::watch_threads(runtime.handle().clone())?;
-    runtime.block_on(serve(settings, origins, supervision))
+    Threads::start(settings.workers)?.block_on(serve(settings, origins, supervision))
 }
 
 async fn serve(settings: &Settings, origins: &[Origin], supervision: &Supervision) -> anyhow::Result<()> {

@@ -2,10 +2,8 @@
 
 mod block_in_place;
 mod lock;
-mod stuck_threads;
 mod tasks;
 
 pub use block_in_place::{BLOCKED_MAX, LARGE_BYTES, access_disk, block_in_place, is_crowded, run_for};
 pub use lock::{lock, lock_shared, lock_unless_crowded};
-pub use stuck_threads::watch_threads;
 pub use tasks::Tasks;

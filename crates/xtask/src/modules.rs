@@ -64,7 +64,7 @@ const MODULES: &[(&str, &str)] = &[
     ("samples", "layouts"),
     (
         "server",
-        "audit_log byte_size give_back limit_files machine_memory open_files output credentials initial_password tls http connection announced+settings join_token disk_key client demo shell top recover start cli",
+        "audit_log byte_size give_back limit_files machine_memory open_files output threads credentials initial_password tls http connection announced+settings join_token disk_key client demo shell top recover start cli",
     ),
     ("slipring", "bucket node+builder"),
     ("accounts", "vocabulary glob rights passwords selector tokens users logins caller accounts"),
@@ -81,7 +81,7 @@ const MODULES: &[(&str, &str)] = &[
         "storage",
         "ballast disk_space engine faults journal manifest memory open_files seal sealed_file data_dir error meta_file mark meta watched disk",
     ),
-    ("tasks", "block_in_place lock stuck_threads tasks"),
+    ("tasks", "block_in_place lock tasks"),
     ("telemetry", "messages collector spans metrics export"),
     ("transport", "identity keepalive link transport tcp"),
     ("wire", "frame greeting group publish reply request message question status"),

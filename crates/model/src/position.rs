@@ -116,31 +116,38 @@ impl PartitionId {
 /// The part of the key between the first `{` and the next `}`, when it is not empty.
 #[inline]
 fn hash_tag(key: &[u8]) -> Option<&[u8]> {
-    let open = key.iter().position(|byte| *byte == b'{')?;
+    let open = memchr::memchr(b'{', key)?;
     let rest = key.get(open + 1..)?;
     let close = rest.iter().position(|byte| *byte == b'}')?;
     rest.get(..close).filter(|tag| !tag.is_empty())
 }
 
-/// CRC16/XMODEM: polynomial 0x1021, initial value 0, no reflection.
+/// CRC16/XMODEM: polynomial 0x1021, initial value 0, no reflection. Each step takes four bytes.
+///
+/// Source: slicing-by-4 (Kounavis and Berry 2005).
 #[inline]
 fn crc16(bytes: &[u8]) -> u16 {
-    bytes.iter().fold(0, |crc, byte| {
-        let index = usize::from((crc >> 8) as u8 ^ byte);
-        crc << 8 ^ CRC16_TABLE.get(index).copied().unwrap_or_default()
-    })
+    let [one, two, three, four] = &CRC16_TABLES;
+    let of = |table: &[u16; 256], byte: u8| table.get(usize::from(byte)).copied().unwrap_or_default();
+    let (words, rest) = bytes.as_chunks();
+    let crc = words.iter().fold(0_u16, |crc, [first, second, third, fourth]| {
+        let [high, low] = crc.to_be_bytes();
+        of(four, high ^ first) ^ of(three, low ^ second) ^ of(two, *third) ^ of(one, *fourth)
+    });
+    rest.iter().fold(crc, |crc, byte| crc << 8 ^ of(one, (crc >> 8) as u8 ^ byte))
 }
 
-const CRC16_TABLE: [u16; 256] = crc16_table();
+static CRC16_TABLES: [[u16; 256]; 4] = [crc16_table(1), crc16_table(2), crc16_table(3), crc16_table(4)];
 
+/// The checksums of all strings of `length` bytes in which only the first byte differs from zero.
 #[expect(clippy::indexing_slicing, reason = "evaluated by the compiler, which refuses a bad index")]
-const fn crc16_table() -> [u16; 256] {
+const fn crc16_table(length: u32) -> [u16; 256] {
     let mut table = [0; 256];
     let mut byte = 0;
     while byte < 256 {
         let mut crc = (byte as u16) << 8;
         let mut bit = 0;
-        while bit < 8 {
+        while bit < 8 * length {
             crc = if crc & 0x8000 == 0 { crc << 1 } else { crc << 1 ^ 0x1021 };
             bit += 1;
         }
@@ -159,6 +166,17 @@ mod tests {
         assert_eq!(crc16(b"123456789"), 0x31c3);
         for (key, slot) in [("foo", 12182), ("bar", 5061), ("hello", 866), ("", 0), ("123456789", 12739)] {
             assert_eq!(Slot::of(key.as_bytes()), Slot(slot), "{key}");
+        }
+    }
+
+    #[test]
+    fn checksum_of_each_length_matches_the_definition() {
+        let shift = |crc: u16, _| if crc & 0x8000 == 0 { crc << 1 } else { crc << 1 ^ 0x1021 };
+        let (mut bytes, mut expected) = (Vec::new(), 0);
+        for byte in (0..2_000_u32).map(|number| (number.pow(2) / 7) as u8) {
+            bytes.push(byte);
+            expected = (0..8).fold(expected ^ u16::from(byte) << 8, shift);
+            assert_eq!(crc16(&bytes), expected, "{}", bytes.len());
         }
     }
 

@@ -36,18 +36,29 @@ pub struct VersionVector(SmallVec<[Dot; 2]>);
 impl VersionVector {
     /// Whether the write named by `dot` has been seen.
     #[must_use]
+    #[inline]
     pub fn covers(&self, dot: Dot) -> bool {
         self.0.iter().any(|seen| seen.actor == dot.actor && seen.counter >= dot.counter)
     }
 
     /// Whether this vector has seen every write that `other` has seen.
     #[must_use]
+    #[inline]
     pub fn descends(&self, other: &Self) -> bool {
         other.0.iter().all(|dot| self.covers(*dot))
     }
 
     /// Marks `dot`, and all of its actor's earlier ones, as seen.
+    #[inline]
     pub fn add(&mut self, dot: Dot) {
+        match self.0.last_mut() {
+            Some(last) if last.actor == dot.actor => last.counter = last.counter.max(dot.counter),
+            Some(last) if last.actor > dot.actor => self.insert(dot),
+            _ => self.0.push(dot),
+        }
+    }
+
+    fn insert(&mut self, dot: Dot) {
         match self.0.binary_search_by_key(&dot.actor, |seen| seen.actor) {
             Ok(at) => {
                 if let Some(seen) = self.0.get_mut(at) {
@@ -64,18 +75,21 @@ impl VersionVector {
     }
 
     /// The highest dot seen of each actor, in actor order.
+    #[inline]
     pub fn iter(&self) -> impl Iterator<Item = Dot> + '_ {
         self.0.iter().copied()
     }
 
     /// The number of actors seen.
     #[must_use]
+    #[inline]
     pub fn len(&self) -> usize {
         self.0.len()
     }
 
     /// Whether no write has been seen.
     #[must_use]
+    #[inline]
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }

@@ -11,12 +11,14 @@ pub struct Moment(pub u64);
 impl Moment {
     /// The moment `after` this one; saturates.
     #[must_use]
+    #[inline]
     pub fn after(self, after: Duration) -> Self {
         Self(self.0.saturating_add(u64::try_from(after.as_micros()).unwrap_or(u64::MAX)))
     }
 
     /// The time since `earlier`; zero if `earlier` is later than this moment.
     #[must_use]
+    #[inline]
     pub fn since(self, earlier: Self) -> Duration {
         Duration::from_micros(self.0.saturating_sub(earlier.0))
     }
@@ -48,6 +50,7 @@ impl Timestamp {
     /// A timestamp for a new write: at least `wall`, and later than both given stamps unless `LATEST` is
     /// reached.
     #[must_use]
+    #[inline]
     pub fn next(wall_ms: u64, last: Self, stored: Self) -> Self {
         let floor = last.max(stored).0.saturating_add(1);
         Self(Self::from_unix_ms(wall_ms).0.max(floor)).min(Self::LATEST)

@@ -96,6 +96,7 @@ impl<'a> Cell<'a> {
 
     /// Whether this cell has seen all writes of `older`, and has only newer ones. A merge of both is this cell then.
     #[must_use]
+    #[inline]
     pub fn replaces(&self, older: &Cell<'_>) -> bool {
         self.context.descends(&older.context)
             && self.siblings.iter().all(|sibling| !older.context.covers(sibling.dot))
@@ -104,6 +105,7 @@ impl<'a> Cell<'a> {
 
     /// The newest stamp among the siblings. A new write must have a later one.
     #[must_use]
+    #[inline]
     pub fn last_stamp(&self) -> Timestamp {
         self.siblings.iter().map(|sibling| sibling.stamp).max().unwrap_or_default()
     }
@@ -136,6 +138,7 @@ impl<'a> Cell<'a> {
 
     /// All writes that clearings of the key had seen, if this is the header of a key with subkeys.
     #[must_use]
+    #[inline]
     pub fn cleared(&self) -> Option<Box<VersionVector>> {
         let mut cleared = self.siblings.iter().filter_map(|sibling| sibling.cleared.as_ref());
         let mut all = cleared.next()?.clone();
@@ -159,6 +162,7 @@ impl<'a> Cell<'a> {
 
     /// Whether only deletions and expired values are left.
     #[must_use]
+    #[inline]
     pub fn is_bare(&self) -> bool {
         self.siblings.iter().all(|sibling| matches!(sibling.content, Content::Tombstone | Content::Expired))
     }
@@ -191,21 +195,25 @@ impl<'a> Cell<'a> {
 
     /// Replaces the siblings that `seen` covers by one new sibling; all of them if `seen` is absent.
     fn superseded(
-        self,
+        mut self,
         seen: Option<&VersionVector>,
         content: Content<'a>,
         expires_at: Option<u64>,
         dot: Dot,
         stamp: Timestamp,
     ) -> Self {
-        let (baselines, cleared) = (self.sums(), self.cleared());
-        let mut siblings = self.siblings;
-        siblings.retain(|sibling| seen.is_some_and(|seen| !seen.covers(sibling.dot)));
-        siblings.push(Sibling { dot, stamp, expires_at, content, baselines, cleared });
-        siblings.sort_by_key(|sibling| sibling.dot);
-        let mut context = self.context;
-        context.add(dot);
-        Self { siblings, context }
+        let sibling =
+            Sibling { dot, stamp, expires_at, content, baselines: self.sums(), cleared: self.cleared() };
+        match seen {
+            None => self.siblings = Siblings::one(sibling),
+            Some(seen) => {
+                self.siblings.retain(|sibling| !seen.covers(sibling.dot));
+                self.siblings.push(sibling);
+                self.siblings.sort_by_key(|sibling| sibling.dot);
+            }
+        }
+        self.context.add(dot);
+        self
     }
 
     /// Raises the running sum of the dot's actor. Sums wrap around, because only their growth matters.
@@ -226,6 +234,12 @@ impl<'a> Cell<'a> {
 
     /// The latest known running sum of every actor that ever incremented this cell, in actor order.
     fn sums(&self) -> Vec<(Dot, i64)> {
+        let counts = |sibling: &Sibling<'_>| {
+            matches!(sibling.content, Content::Sum(_)) || !sibling.baselines.is_empty()
+        };
+        if !self.siblings.iter().any(counts) {
+            return Vec::new();
+        }
         let own = self.siblings.iter().filter_map(|sibling| match sibling.content {
             Content::Sum(sum) => Some((sibling.dot, sum)),
             _ => None,

@@ -17,6 +17,7 @@ pub(super) struct Worth {
 }
 
 impl Worth {
+    #[inline]
     pub(super) fn of(cell: &Cell<'_>) -> Self {
         Self { is_live: cell.has_value(), end: cell.first_end() }
     }

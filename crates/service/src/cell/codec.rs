@@ -5,12 +5,12 @@
 //! Equal cells have equal bytes.
 
 use std::borrow::Cow;
-use std::cell::RefCell;
 use std::fmt;
 
 use slipring_model::{Actor, Dot, Timestamp, VersionVector};
+use xxhash_rust::xxh3::xxh3_64;
 
-use super::{Cell, Content, Sibling};
+use super::{Cell, Content, Sibling, Siblings};
 
 const FORMAT: u8 = 2;
 const KIND: u8 = 0b11;
@@ -22,8 +22,8 @@ const HAS_EXPIRY: u8 = 0b100;
 const HAS_BASELINES: u8 = 0b1000;
 const HAS_CLEARED: u8 = 0b1_0000;
 const TAG_MAX: u8 = 0b1_1111;
-/// Each thread keeps a buffer of at most this size for digests.
-const SKELETON_BYTES_KEPT: usize = 1024;
+/// The versions of nearly all cells fit into so many bytes.
+const SKELETON_BYTES: usize = 128;
 
 /// The bytes are not a cell of a known format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,18 +47,16 @@ impl<'a> Cell<'a> {
         if take_byte(input)? != FORMAT {
             return Err(InvalidCell);
         }
-        let mut cell = Self::default();
+        let mut context = VersionVector::default();
+        let siblings = match take_count(input)? {
+            1 => Siblings::one(take_sibling(input)?),
+            count => take_siblings(input, count)?,
+        };
+        siblings.iter().for_each(|sibling| context.add(sibling.dot));
         for _ in 0..take_count(input)? {
-            let sibling = take_sibling(input)?;
-            cell.context.add(sibling.dot);
-            cell.siblings.push(sibling);
+            context.add(take_dot(input)?);
         }
-        for _ in 0..take_count(input)? {
-            cell.context.add(take_dot(input)?);
-        }
-        let is_ordered =
-            cell.siblings.iter().zip(cell.siblings.iter().skip(1)).all(|(left, right)| left.dot < right.dot);
-        if input.is_empty() && is_ordered { Ok(cell) } else { Err(InvalidCell) }
+        if input.is_empty() { Ok(Self { siblings, context }) } else { Err(InvalidCell) }
     }
 
     /// Appends the bytes of this cell to `out`.
@@ -71,21 +69,29 @@ impl<'a> Cell<'a> {
     /// Dots identify writes permanently, so the contents are not hashed. An expired value keeps its digest.
     #[must_use]
     pub fn digest(&self) -> u64 {
-        thread_local!(static SKELETON: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) });
-        SKELETON.with_borrow_mut(|skeleton| {
-            self.encode_parts(skeleton, false);
-            let digest = xxhash_rust::xxh3::xxh3_64(skeleton);
-            skeleton.clear();
-            skeleton.shrink_to(SKELETON_BYTES_KEPT);
-            digest
-        })
+        let mut short = Skeleton { bytes: [0; SKELETON_BYTES], length: 0 };
+        self.encode_parts(&mut short, false);
+        short.bytes.get(..short.length).map_or_else(|| self.long_digest(), xxh3_64)
     }
 
-    fn encode_parts(&self, out: &mut Vec<u8>, with_contents: bool) {
+    #[cold]
+    fn long_digest(&self) -> u64 {
+        let mut skeleton = Vec::new();
+        self.encode_parts(&mut skeleton, false);
+        xxh3_64(&skeleton)
+    }
+
+    #[inline]
+    fn encode_parts(&self, out: &mut impl Output, with_contents: bool) {
         out.push(FORMAT);
         put_number(out, self.siblings.len() as u64);
         for sibling in self.siblings.iter() {
             put_sibling(out, sibling, with_contents);
+        }
+        if let [only] = &*self.siblings
+            && self.context.iter().all(|seen| seen == only.dot)
+        {
+            return put_number(out, 0);
         }
         let implies = |dot: Dot, seen: Dot| dot.actor == seen.actor && dot.counter >= seen.counter;
         let is_implied = |seen: Dot| self.siblings.iter().any(|sibling| implies(sibling.dot, seen));
@@ -95,7 +101,41 @@ impl<'a> Cell<'a> {
     }
 }
 
-fn put_sibling(out: &mut Vec<u8>, sibling: &Sibling<'_>, with_contents: bool) {
+/// A place for encoded bytes.
+trait Output {
+    fn extend_from_slice(&mut self, bytes: &[u8]);
+
+    #[inline]
+    fn push(&mut self, byte: u8) {
+        self.extend_from_slice(&[byte]);
+    }
+}
+
+impl Output for Vec<u8> {
+    #[inline]
+    fn extend_from_slice(&mut self, bytes: &[u8]) {
+        Self::extend_from_slice(self, bytes);
+    }
+}
+
+/// A cell without its contents, on the stack. Bytes that do not fit only count in the length.
+struct Skeleton {
+    bytes: [u8; SKELETON_BYTES],
+    length: usize,
+}
+
+impl Output for Skeleton {
+    #[inline]
+    fn extend_from_slice(&mut self, bytes: &[u8]) {
+        if let Some(place) = self.bytes.get_mut(self.length..self.length + bytes.len()) {
+            place.copy_from_slice(bytes);
+        }
+        self.length += bytes.len();
+    }
+}
+
+#[inline]
+fn put_sibling(out: &mut impl Output, sibling: &Sibling<'_>, with_contents: bool) {
     put_dot(out, sibling.dot);
     out.extend_from_slice(&sibling.stamp.0.to_le_bytes());
     let kind = match sibling.content {
@@ -135,6 +175,14 @@ fn put_sibling(out: &mut Vec<u8>, sibling: &Sibling<'_>, with_contents: bool) {
     }
 }
 
+/// Reads siblings, which must be in the order of their dots.
+#[cold]
+fn take_siblings<'a>(input: &mut &'a [u8], count: usize) -> Result<Siblings<'a>, InvalidCell> {
+    let siblings: Siblings<'a> = (0..count).map(|_| take_sibling(input)).collect::<Result<_, _>>()?;
+    if siblings.is_sorted_by(|left, right| left.dot < right.dot) { Ok(siblings) } else { Err(InvalidCell) }
+}
+
+#[inline(always)]
 fn take_sibling<'a>(input: &mut &'a [u8]) -> Result<Sibling<'a>, InvalidCell> {
     let dot = take_dot(input)?;
     let stamp = u64::from_le_bytes(take(input, 8)?.try_into().map_err(|_| InvalidCell)?);
@@ -173,18 +221,21 @@ fn take_sibling<'a>(input: &mut &'a [u8]) -> Result<Sibling<'a>, InvalidCell> {
     Ok(Sibling { dot, stamp: Timestamp(stamp), expires_at, content, baselines, cleared })
 }
 
-fn put_dot(out: &mut Vec<u8>, dot: Dot) {
+#[inline(always)]
+fn put_dot(out: &mut impl Output, dot: Dot) {
     put_number(out, dot.actor.assignment);
     put_number(out, dot.actor.incarnation);
     put_number(out, dot.counter);
 }
 
+#[inline(always)]
 fn take_dot(input: &mut &[u8]) -> Result<Dot, InvalidCell> {
     let actor = Actor { assignment: take_number(input)?, incarnation: take_number(input)? };
     Ok(Dot { actor, counter: take_number(input)? })
 }
 
-fn put_number(out: &mut Vec<u8>, mut number: u64) {
+#[inline(always)]
+fn put_number(out: &mut impl Output, mut number: u64) {
     while number >= 0x80 {
         out.push(number as u8 | 0x80);
         number >>= 7;
@@ -192,23 +243,36 @@ fn put_number(out: &mut Vec<u8>, mut number: u64) {
     out.push(number as u8);
 }
 
+#[inline(always)]
 fn take_number(input: &mut &[u8]) -> Result<u64, InvalidCell> {
+    let (number, rest) = match **input {
+        [only @ ..0x80, ref rest @ ..] => (u64::from(only), rest),
+        [low, high @ ..0x80, ref rest @ ..] => (u64::from(low & 0x7f) | u64::from(high) << 7, rest),
+        _ => long_number(input)?,
+    };
+    *input = rest;
+    Ok(number)
+}
+
+/// The number at the begin of `bytes`, and the bytes after it.
+fn long_number(mut bytes: &[u8]) -> Result<(u64, &[u8]), InvalidCell> {
     let mut number = 0;
     for shift in (0..64).step_by(7) {
-        let byte = take_byte(input)?;
+        let byte = take_byte(&mut bytes)?;
         let part = u64::from(byte & 0x7f);
         if part << shift >> shift != part {
             return Err(InvalidCell);
         }
         number += part << shift;
         if byte < 0x80 {
-            return Ok(number);
+            return Ok((number, bytes));
         }
     }
     Err(InvalidCell)
 }
 
 /// Reads a count of items, each of which takes at least one byte of the remaining input.
+#[inline(always)]
 fn take_count(input: &mut &[u8]) -> Result<usize, InvalidCell> {
     let count = usize::try_from(take_number(input)?).map_err(|_| InvalidCell)?;
     if count <= input.len() { Ok(count) } else { Err(InvalidCell) }

@@ -32,7 +32,26 @@ pub enum ValueKind {
 impl Cell<'_> {
     /// The value at `now_ms`; `None` when deleted, expired or never written.
     #[must_use]
+    #[inline]
     pub fn value(&self, now_ms: u64) -> Option<Value<'_>> {
+        match self.only_register() {
+            Some((only, bytes)) => {
+                only.expires_at.is_none_or(|at| at > now_ms).then(|| register(bytes, only))
+            }
+            None => self.resolved(now_ms),
+        }
+    }
+
+    /// The sibling and its bytes, if the cell is a single register. Nearly all cells are.
+    #[inline]
+    fn only_register(&self) -> Option<(&Sibling<'_>, &[u8])> {
+        match &*self.siblings {
+            [only @ Sibling { content: Content::Register(bytes), .. }] => Some((only, bytes)),
+            _ => None,
+        }
+    }
+
+    fn resolved(&self, now_ms: u64) -> Option<Value<'_>> {
         let base = self.base();
         let sums = self.grown();
         let is_over = base.is_some_and(|base| base.expires_at.is_some_and(|at| at <= now_ms));
@@ -51,9 +70,10 @@ impl Cell<'_> {
 
     /// Whether the cell has a value, or an expired one with its bytes still stored.
     #[must_use]
+    #[inline]
     pub fn has_value(&self) -> bool {
-        let is_dropped = self.base().is_some_and(|base| matches!(base.content, Content::Expired));
-        !is_dropped && !self.is_bare()
+        let is_dropped = || self.base().is_some_and(|base| matches!(base.content, Content::Expired));
+        self.only_register().is_some() || !self.is_bare() && !is_dropped()
     }
 
     /// Whether only deletions, expired values, and increments of those are left.
@@ -65,6 +85,7 @@ impl Cell<'_> {
 
     /// The Unix time in milliseconds at which the first of the values expires.
     #[must_use]
+    #[inline]
     pub fn first_end(&self) -> Option<u64> {
         let is_kept = |sibling: &&Sibling<'_>| matches!(sibling.content, Content::Register(_));
         self.siblings.iter().filter(is_kept).filter_map(|sibling| sibling.expires_at).min()
@@ -128,6 +149,7 @@ impl Cell<'_> {
     }
 }
 
+#[inline]
 fn register<'c>(bytes: &'c [u8], base: &Sibling<'_>) -> Value<'c> {
     Value { bytes: Cow::Borrowed(bytes), expires_at: base.expires_at, kind: ValueKind::Register }
 }

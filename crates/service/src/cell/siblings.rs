@@ -18,6 +18,11 @@ enum List<'a> {
 
 impl<'a> Siblings<'a> {
     #[inline]
+    pub(super) fn one(sibling: Sibling<'a>) -> Self {
+        Self(List::One(sibling))
+    }
+
+    #[inline]
     pub(super) fn push(&mut self, sibling: Sibling<'a>) {
         if self.is_empty() {
             self.0 = List::One(sibling);

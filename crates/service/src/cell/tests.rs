@@ -126,6 +126,20 @@ fn a_plain_value_costs_about_twenty_bytes() {
 }
 
 #[test]
+fn digest_is_the_hash_of_the_bytes_without_the_value() {
+    let mut cell = Cell::default();
+    // Each actor makes the context longer.
+    for actor in 1..100 {
+        cell = write(&cell, &put(""), dot(actor, 300), 7);
+        let mut bytes = Vec::new();
+        cell.encode(&mut bytes);
+        // Format, count, a dot of four bytes, stamp and tag come before the length of the value.
+        assert_eq!(bytes.remove(15), 0);
+        assert_eq!(cell.digest(), xxhash_rust::xxh3::xxh3_64(&bytes), "{actor}");
+    }
+}
+
+#[test]
 fn running_sums_wrap_around_while_values_stay_in_range() {
     let half = 1_i64 << 62;
     let mut cell = Cell::default();

@@ -134,9 +134,17 @@ impl Writer {
     }
 
     fn prefixed(&mut self, prefix: u8, number: i64) {
-        self.out.push(prefix);
-        push_decimal(&mut self.out, number);
-        self.out.extend_from_slice(b"\r\n");
+        let digit = |power: u16| b'0' + (number as u16 / power % 10) as u8;
+        match number {
+            0..10 => self.out.extend_from_slice(&[prefix, digit(1), b'\r', b'\n']),
+            10..100 => self.out.extend_from_slice(&[prefix, digit(10), digit(1), b'\r', b'\n']),
+            100..1000 => self.out.extend_from_slice(&[prefix, digit(100), digit(10), digit(1), b'\r', b'\n']),
+            _ => {
+                self.out.push(prefix);
+                push_decimal(&mut self.out, number);
+                self.out.extend_from_slice(b"\r\n");
+            }
+        }
     }
 }
 

@@ -11,7 +11,7 @@ mod inline;
 
 use std::borrow::Cow;
 
-use bytes::{Bytes, BytesMut};
+use bytes::{Buf, Bytes, BytesMut};
 use slipring_model::limits;
 use smallvec::SmallVec;
 
@@ -21,6 +21,8 @@ pub use inline::words;
 const COMMAND_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// The most digits of a length.
 const LENGTH_DIGITS_MAX: usize = 20;
+/// The most strings of a usual command, with its name.
+const USUAL_STRINGS_MAX: usize = 8;
 
 /// The arguments of one command; the first is its name.
 pub type Command = SmallVec<[Bytes; 4]>;
@@ -53,7 +55,21 @@ impl Parser {
     ///
     /// # Errors
     /// If the input is invalid. The parser must not be used afterwards.
+    #[inline]
     pub fn next(&mut self, buffer: &mut BytesMut) -> Result<Option<Command>, ProtocolError> {
+        let mut spans = [(0, 0); USUAL_STRINGS_MAX];
+        let usual = if self.needed == 0 { usual_command(buffer, &mut spans) } else { None };
+        let Some((count, _)) = usual else { return self.next_of_any(buffer) };
+        let mut command = Command::new();
+        for (framing, length) in spans.into_iter().take(count) {
+            buffer.advance(framing);
+            command.push(buffer.split_to(length).freeze());
+        }
+        buffer.advance(2);
+        Ok(Some(command))
+    }
+
+    fn next_of_any(&mut self, buffer: &mut BytesMut) -> Result<Option<Command>, ProtocolError> {
         while !buffer.is_empty() && buffer.len() >= self.needed {
             let is_inline = self.expected == 0 && buffer.first() != Some(&b'*');
             let progress = if is_inline { self.find_line(buffer)? } else { self.read_array(buffer)? };
@@ -135,21 +151,44 @@ impl Parser {
 
 /// The first argument after the name of each command in a buffer. For most commands, this is the key.
 ///
-/// Ends before a command that is incomplete, invalid or inline, or has no argument or more than seven.
-pub fn first_arguments(buffer: &[u8]) -> impl Iterator<Item = &[u8]> {
-    let mut rest = buffer;
+/// Ends before a command that is incomplete, invalid or inline. Also ends before one with no argument, with more than seven,
+/// or with one of 10,000 bytes or more.
+pub fn first_arguments(mut buffer: &[u8]) -> impl Iterator<Item = &[u8]> {
     std::iter::from_fn(move || {
-        let [b'*', count @ b'2'..=b'8', b'\r', b'\n', strings @ ..] = rest else { return None };
-        let (mut strings, mut first) = (strings, None);
-        for number in 0..count - b'0' {
-            let (length, line) = short_length(strings.strip_prefix(b"$")?)?;
-            let (string, after) = strings.get(1 + line..)?.split_at_checked(length as usize)?;
-            strings = after.strip_prefix(b"\r\n")?;
-            first = first.or((number == 1).then_some(string));
-        }
-        rest = strings;
-        first
+        let mut spans = [(0, 0); USUAL_STRINGS_MAX];
+        let (2.., bytes) = usual_command(buffer, &mut spans)? else { return None };
+        let [name, (framing, length), ..] = spans;
+        buffer.split_off(..bytes)?.get(name.0 + name.1 + framing..)?.get(..length)
     })
+}
+
+/// Reads a usual command in one pass: a complete array of a few short strings. Returns the number of its strings, and its
+/// length. Each span gets the bytes of framing before a string, and the length of that string.
+#[inline]
+fn usual_command(buffer: &[u8], spans: &mut [(usize, usize); USUAL_STRINGS_MAX]) -> Option<(usize, usize)> {
+    let [b'*', count @ b'1'..=b'9', b'\r', b'\n', rest @ ..] = buffer else { return None };
+    let (count, mut rest, mut line_end) = (usize::from(count - b'0'), rest, 4);
+    for span in spans.get_mut(..count)? {
+        let (length, string) = usual_length(rest)?;
+        *span = (line_end + rest.len() - string.len(), length);
+        (rest, line_end) = (string.get(length..)?.strip_prefix(b"\r\n")?, 2);
+    }
+    Some((count, buffer.len() - rest.len()))
+}
+
+/// Reads the line before a string of less than 10,000 bytes. Returns that length, and the bytes after the line.
+#[inline]
+fn usual_length(line: &[u8]) -> Option<(usize, &[u8])> {
+    let (digits, rest): (&[u8], _) = match line {
+        [b'$', only @ b'0'..=b'9', b'\r', b'\n', rest @ ..] => return Some((usize::from(only - b'0'), rest)),
+        [b'$', b'1'..=b'9', _, b'\r', b'\n', rest @ ..] => (line.get(1..3)?, rest),
+        [b'$', b'1'..=b'9', _, _, b'\r', b'\n', rest @ ..] => (line.get(1..4)?, rest),
+        [b'$', b'1'..=b'9', _, _, _, b'\r', b'\n', rest @ ..] => (line.get(1..5)?, rest),
+        _ => return None,
+    };
+    let add =
+        |length: usize, digit: &u8| digit.is_ascii_digit().then(|| length * 10 + usize::from(digit - b'0'));
+    Some((digits.iter().try_fold(0, add)?, rest))
 }
 
 /// The start and end of the bulk string at `at`.
@@ -350,6 +389,20 @@ mod tests {
                 found.extend(all(&mut parser, &mut buffer));
             }
             prop_assert_eq!(found, commands);
+        }
+
+        #[test]
+        fn usual_commands_parse_like_all_others(
+            lengths in proptest::collection::vec(prop_oneof![0..12_usize, 98..102_usize, 998..1_002_usize, 9_998..10_002_usize], 1..11),
+            damage in proptest::option::of((0..40_usize, proptest::sample::select(&b"019$*-x\r\n"[..]))),
+        ) {
+            let mut bytes = encode(&lengths.into_iter().map(|length| vec![b'7'; length]).collect::<Vec<_>>());
+            if let Some((at, byte)) = damage.filter(|(at, _)| *at < bytes.len()) {
+                bytes[at] = byte;
+            }
+            let [mut one, mut other] = [(); 2].map(|()| BytesMut::from(&bytes[..]));
+            prop_assert_eq!(Parser::default().next(&mut one), Parser::default().next_of_any(&mut other));
+            prop_assert_eq!(one, other);
         }
 
         #[test]

@@ -108,18 +108,16 @@ pub(crate) fn catalogue(services: &[ServiceCommand]) -> Result<&'static Catalogu
 pub(crate) struct Found {
     pub(crate) spec: &'static Spec,
     pub(crate) handler: Handler,
+    /// Whether the first word of a command is enough to find this row.
+    has_one_word: bool,
 }
 
 /// Finds the row as [`find`] does. Looks first at the `last` command of the connection, because many send the same one
 /// again and again.
+#[inline]
 pub(crate) fn find_after(last: Option<Found>, catalogue: &'static Catalogue, command: &Command) -> Found {
-    let is_same = |found: &Found| {
-        let name = command.first().map(AsRef::as_ref).unwrap_or_default();
-        found.spec.name.as_bytes().eq_ignore_ascii_case(name)
-            && found.spec.subcommands.is_empty()
-            && !name.contains(&b'|')
-            && catalogue.is_listed(found.spec)
-    };
+    let name = command.first().map(AsRef::as_ref).unwrap_or_default();
+    let is_same = |found: &Found| found.has_one_word && found.spec.name.as_bytes().eq_ignore_ascii_case(name);
     last.filter(is_same).unwrap_or_else(|| find(catalogue, command))
 }
 
@@ -130,7 +128,9 @@ pub(crate) fn find(catalogue: &'static Catalogue, command: &Command) -> Found {
         Some(service) => Handler::Service(service),
         None => *HANDLERS.get(spec.id).expect("each row has a handler"),
     };
-    Found { spec, handler }
+    let has_one_word =
+        spec.subcommands.is_empty() && !spec.name.as_bytes().contains(&b'|') && catalogue.is_listed(spec);
+    Found { spec, handler, has_one_word }
 }
 
 /// An argument by its index. Handlers run only if the number of arguments matches the arity.

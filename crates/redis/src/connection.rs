@@ -161,17 +161,16 @@ async fn run_all(
     session: &mut Session,
     stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
 ) -> std::io::Result<()> {
-    let mut last: Option<Found> = None;
     let mut count = 0_usize;
     while !session.is_closing {
         match parser.next(&mut input.buffer) {
             Ok(Some(mut command)) => {
-                let found = commands::find_after(last, session.server.catalogue, &command);
-                if last.is_none() && input.buffer.is_empty() && session.redirects(found.spec, &command) {
+                let found = commands::find_after(session.meter.command, session.server.catalogue, &command);
+                if count == 0 && input.buffer.is_empty() && session.redirects(found.spec, &command) {
                     continue;
                 }
                 run_one(found, &mut command, session, input, stream).await?;
-                last = Some(found);
+                session.meter.command = Some(found);
                 if count.is_multiple_of(PREFETCH_COMMANDS) && !input.buffer.is_empty() {
                     session.prefetch(first_arguments(&input.buffer).take(PREFETCH_COMMANDS));
                 }
@@ -197,8 +196,10 @@ async fn run_all(
             }
         }
     }
-    settle(session, input, stream).await?;
-    if let Some(last) = last {
+    if session.is_closing {
+        settle(session, input, stream).await?;
+    }
+    if let Some(last) = session.meter.command.filter(|_| count > 0) {
         session.account(last.spec);
         input.shrink();
     }
@@ -235,12 +236,13 @@ async fn run_queue(
 /// Runs one command. First waits for the pending commands that must come before it, and for the end of a pause.
 /// Takes the arguments.
 async fn run_one(
-    Found { spec, handler }: Found,
+    found: Found,
     command: &mut Command,
     session: &mut Session,
     input: &mut Input,
     stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
 ) -> std::io::Result<()> {
+    let spec = found.spec;
     if session.server.pause.holds(spec) {
         settle(session, input, stream).await?;
         session.server.pause.pass(spec).await;
@@ -254,7 +256,7 @@ async fn run_one(
         }
         session.begin();
     }
-    session.run(spec, handler, command).await;
+    session.run(found, command).await;
     // The arguments hold the input buffer, which is counted only up to here.
     command.clear();
     if session.writer.out.len() >= limits::REPLY_BYTES_MAX {

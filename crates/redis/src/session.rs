@@ -18,10 +18,12 @@ mod waiting;
 
 use std::sync::Arc;
 
+use futures::future::OptionFuture;
 use slipring_model::{BucketId, Error, ErrorKind, Mutant};
 use slipring_node::{CallOptions, ConnectionRate, Held, Node, Region, Seat};
 use slipring_resp::Command;
 
+use super::commands::Found;
 use super::reply::error_text;
 use super::server::Server;
 use super::server::clients::Registration;
@@ -31,6 +33,7 @@ use super::spec::{Spec, keys};
 use super::time_slice::TimeSlice;
 use super::write::Writer;
 pub(crate) use handler::Handler;
+use handler::Rest;
 use login::Login;
 use meter::Meter;
 use pushes::Pushes;
@@ -62,7 +65,7 @@ pub(crate) struct Session {
     memory: Memory,
     /// The work since other connections on this thread last had their turn.
     pub(crate) time_slice: TimeSlice,
-    meter: Meter,
+    pub(crate) meter: Meter,
 }
 
 /// The choices of a client for its connection. RESET undoes them.
@@ -129,8 +132,7 @@ impl Session {
 
     /// Begins a batch of commands that were read together.
     pub(crate) fn begin(&mut self) {
-        self.time_slice = TimeSlice::begin();
-        self.meter.restart();
+        self.time_slice = TimeSlice::since(self.meter.restart());
     }
 
     /// Counts an input buffer of `bytes`. Returns `false` if the clients' memory is full.
@@ -175,7 +177,7 @@ impl Session {
 
     /// Runs one command. Its reply goes to the writer, or to the queue if earlier replies are pending. Takes the command
     /// if its own reply is pending.
-    pub(crate) async fn run(&mut self, spec: &'static Spec, handler: Handler, command: &mut Command) {
+    pub(crate) async fn run(&mut self, Found { spec, handler, .. }: Found, command: &mut Command) {
         let before = self.mark();
         self.pushes.pushed_to = 0;
         self.choices.reply_mode.next();
@@ -186,7 +188,11 @@ impl Session {
             self.track(spec, command);
         }
         match denial {
-            None => self.dispatch(spec, handler, command).await,
+            None => {
+                if let Some(rest) = self.dispatch(spec, handler, command) {
+                    rest.await;
+                }
+            }
             Some(denial) => self.in_order(|session| session.refuse(spec, &denial)),
         }
         // This must come before a pause, because the reply is not counted until then.
@@ -198,7 +204,8 @@ impl Session {
             self.hide(before);
         }
         let now = if runs_now { self.measure(spec, command, before) } else { self.meter.restart() };
-        if self.time_slice.step_at(now).await {
+        if self.time_slice.is_over(now) {
+            self.time_slice.pause().await;
             self.meter.restart();
         }
     }
@@ -245,46 +252,48 @@ impl Session {
         }
     }
 
-    async fn dispatch(&mut self, spec: &Spec, handler: Handler, command: &Command) {
+    fn dispatch<'s>(&'s mut self, spec: &'s Spec, handler: Handler, command: &'s Command) -> Rest<'s> {
         if !spec.accepts(command.len()) {
-            return self.in_order(|session| session.refuse(spec, &wrong_arity(&spec.name)));
-        }
-        if self.only_subscribes() && !spec.has(WHILE_SUBSCRIBED) {
-            return self.in_order(|session| session.refuse_subscribed(spec));
-        }
-        if self.transaction.queues(spec) {
+            self.in_order(|session| session.refuse(spec, &wrong_arity(&spec.name)));
+        } else if self.only_subscribes() && !spec.has(WHILE_SUBSCRIBED) {
+            self.in_order(|session| session.refuse_subscribed(spec));
+        } else if self.transaction.queues(spec) {
             self.queue(spec, command);
             if Mutant::RunQueued.is_planted() {
-                let before = self.mark();
-                self.execute(spec, handler, command).await;
-                self.hide(before);
+                return Some(Box::pin(async move {
+                    let before = self.mark();
+                    OptionFuture::from(self.execute(spec, handler, command)).await;
+                    self.hide(before);
+                }));
             }
-            return;
+        } else {
+            return self.execute(spec, handler, command);
         }
-        self.execute(spec, handler, command).await;
+        None
     }
 
     /// Runs a command, and begins its trace if it is sampled. A transaction has one trace for all of its commands.
-    async fn execute(&mut self, spec: &Spec, handler: Handler, command: &Command) {
+    fn execute<'s>(&'s mut self, spec: &'s Spec, handler: Handler, command: &'s Command) -> Rest<'s> {
         let is_alone = self.transaction.together.is_none() && spec.name != "exec";
-        match is_alone.then(|| self.node.traces().begin_request(None, || spec.name.clone())).flatten() {
-            None => self.handle(spec, handler, command).await,
-            Some(span) => {
-                // In a box, so that all other commands need no space for it.
-                Box::pin(span.within(self.handle(spec, handler, command))).await;
-                self.meter.span = Some(span);
-            }
-        }
+        let span = is_alone.then(|| self.node.traces().begin_request(None, || spec.name.clone())).flatten();
+        let Some(span) = span else { return self.handle(spec, handler, command) };
+        Some(Box::pin(async move {
+            span.within(async { OptionFuture::from(self.handle(spec, handler, command)).await }).await;
+            self.meter.span = Some(span);
+        }))
     }
 
-    async fn handle(&mut self, spec: &Spec, handler: Handler, command: &Command) {
+    fn handle<'s>(&'s mut self, spec: &'s Spec, handler: Handler, command: &'s Command) -> Rest<'s> {
         if !matches!(handler, Handler::Service(_)) {
             self.waiting.turn.run();
         }
         match handler {
-            Handler::Now(run) => self.in_order(|session| run(session, command)),
-            Handler::Service(service) => calls::call_service(self, (spec, service), command).await,
-            Handler::Wait(run) => run(self, command).await,
+            Handler::Now(run) => {
+                self.in_order(|session| run(session, command));
+                None
+            }
+            Handler::Service(service) => calls::call_service(self, (spec, service), command),
+            Handler::Wait(run) => Some(run(self, command)),
         }
     }
 

@@ -14,21 +14,27 @@ pub(crate) struct TimeSlice {
 
 impl TimeSlice {
     pub(crate) fn begin() -> Self {
-        Self { until: Instant::now() + TIME_SLICE }
+        Self::since(Instant::now())
+    }
+
+    pub(crate) fn since(now: Instant) -> Self {
+        Self { until: now + TIME_SLICE }
     }
 
     /// Ends one step of the work. Pauses if the time slice is over.
     pub(crate) async fn step(&mut self) {
-        self.step_at(Instant::now()).await;
+        if self.is_over(Instant::now()) {
+            self.pause().await;
+        }
     }
 
-    /// Does the same, with the current time from the caller. Returns whether it paused.
-    pub(crate) async fn step_at(&mut self, now: Instant) -> bool {
-        let is_over = now >= self.until;
-        if is_over {
-            tokio::task::yield_now().await;
-            *self = Self::begin();
-        }
-        is_over
+    pub(crate) fn is_over(&self, now: Instant) -> bool {
+        now >= self.until
+    }
+
+    /// Lets other tasks run, and begins the next time slice.
+    pub(crate) async fn pause(&mut self) {
+        tokio::task::yield_now().await;
+        *self = Self::begin();
     }
 }

@@ -62,7 +62,8 @@ struct Queue {
 
 /// A span that has not ended. Dropping it ends it.
 pub struct OpenSpan {
-    span: Span,
+    /// In a box, because each request has a place for a span, and few have one.
+    span: Box<Span>,
     traces: Traces,
 }
 
@@ -126,7 +127,7 @@ impl Traces {
     ) -> OpenSpan {
         let context = TraceContext { trace, span: self.draw() };
         let (began_us, ended_us, error) = (self.now_us(), 0, None);
-        let span = Span { context, parent, name, is_gateway, began_us, ended_us, error };
+        let span = Box::new(Span { context, parent, name, is_gateway, began_us, ended_us, error });
         OpenSpan { span, traces: self.clone() }
     }
 
@@ -168,7 +169,7 @@ impl Drop for OpenSpan {
     fn drop(&mut self) {
         let Some(queue) = self.traces.0.queue.get() else { return };
         self.span.ended_us = self.traces.now_us();
-        if queue.spans.try_send(self.span.clone()).is_err() {
+        if queue.spans.try_send(Span::clone(&self.span)).is_err() {
             self.traces.count_dropped(1);
         }
     }

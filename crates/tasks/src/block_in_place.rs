@@ -27,8 +27,14 @@ static IS_APART: AtomicBool = AtomicBool::new(false);
 ///
 /// Of several large values at once, only one has this advantage. A thread for each of them would take the processors from
 /// all other requests.
+#[inline]
 pub fn run_for<R>(bytes: usize, work: impl FnOnce() -> R) -> R {
-    if bytes < LARGE_BYTES || IS_APART.swap(true, Ordering::Relaxed) {
+    if bytes < LARGE_BYTES { work() } else { run_large(work) }
+}
+
+#[cold]
+fn run_large<R>(work: impl FnOnce() -> R) -> R {
+    if IS_APART.swap(true, Ordering::Relaxed) {
         return work();
     }
     let _apart = Apart;

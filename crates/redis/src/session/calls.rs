@@ -8,6 +8,7 @@ use slipring_node::{RedisAnswer, RedisTarget, ServiceCommand};
 use slipring_resp::Command;
 use slipring_tasks::run_for;
 
+use super::handler::Rest;
 use super::waiting::{Calls, Content};
 use super::{SMALL_BYTES, Session, wrong_arity};
 use crate::reply;
@@ -19,28 +20,32 @@ const REQUESTS_AT_ONCE: usize = 32;
 const CROSS_SLOT: &str = "CROSSSLOT Keys in request don't hash to the same slot";
 
 /// Runs a command of a service.
-pub(super) async fn call_service(
-    session: &mut Session,
-    (spec, service): (&Spec, &ServiceCommand),
-    command: &Command,
-) {
+pub(super) fn call_service<'s>(
+    session: &'s mut Session,
+    (spec, service): (&'s Spec, &'s ServiceCommand),
+    command: &'s Command,
+) -> Rest<'s> {
+    let before = session.mark();
     if spec.is_one_request() {
-        return session.in_order(|session| call_with_all(session, (spec, service), command));
+        call_with_all(session, (spec, service), command);
+    } else if !spec.keys.are_many() {
+        call_one(session, (spec, service), command.get(spec.keys.first as usize..).unwrap_or_default());
+    } else {
+        let requests = requests(spec, command);
+        if !requests.remainder().is_empty() {
+            session.writer.error(wrong_arity(&spec.name));
+        } else if spec.has(ALL_OR_NONE) {
+            call_together(session, (spec, service), requests);
+        } else {
+            return Some(Box::pin(call_each(session, (spec, service), requests)));
+        }
     }
-    let requests = requests(spec, command);
-    if !requests.remainder().is_empty() {
-        return session.in_order(|session| session.writer.error(wrong_arity(&spec.name)));
-    }
-    if spec.has(ALL_OR_NONE) {
-        return session.in_order(|session| call_together(session, (spec, service), requests));
-    }
-    if !spec.keys.are_many() {
-        return session.in_order(|session| requests.for_each(|one| call_one(session, (spec, service), one)));
-    }
-    call_each(session, (spec, service), requests).await;
+    session.queue_since(before);
+    None
 }
 
 /// Sends a request to a service, or adds it to the transaction that EXEC collects. The arguments begin with the key.
+#[inline]
 fn ask(session: &mut Session, service: &ServiceCommand, arguments: &[Bytes]) -> RedisAnswer {
     let (bucket, options) = (session.bucket, session.choices.options);
     let (transaction, bytes) =
@@ -54,6 +59,7 @@ fn ask(session: &mut Session, service: &ServiceCommand, arguments: &[Bytes]) -> 
     run_for(bytes, || session.node.call_redis(service, target, arguments))
 }
 
+#[inline]
 fn call_one(session: &mut Session, (spec, service): (&Spec, &ServiceCommand), arguments: &[Bytes]) {
     match ask(session, service, arguments) {
         RedisAnswer::Ready(result) => session.write(result, spec.has(WRITE)),

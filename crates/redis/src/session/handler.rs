@@ -6,6 +6,9 @@ use slipring_resp::Command;
 
 use super::Session;
 
+/// The part of a command that must wait. Most commands have none, so they need no future.
+pub(super) type Rest<'s> = Option<BoxFuture<'s, ()>>;
+
 #[derive(Clone, Copy)]
 pub(crate) enum Handler {
     /// Replies at once.

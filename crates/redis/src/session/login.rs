@@ -68,7 +68,16 @@ pub(crate) fn host(address: &str) -> &str {
 }
 
 /// Reads the permissions of a session again, if a user has changed or the token has ended.
+#[inline]
 pub(crate) fn renew(session: &mut Session) {
+    let login = &session.choices.login;
+    let can_end = login.caller.as_ref().is_some_and(|caller| caller.expires_at_ms().is_some());
+    if can_end || login.revision != session.node.accounts().revision() {
+        read_again(session);
+    }
+}
+
+fn read_again(session: &mut Session) {
     let (node, client) = (&session.node, &session.registration.client);
     let login = &mut session.choices.login;
     let is_first = login.revision == 0 && !login.has_logged_in;

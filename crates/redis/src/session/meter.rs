@@ -9,11 +9,14 @@ use tokio::time::Instant;
 
 use super::waiting::Run;
 use super::{Mark, Session};
+use crate::commands::Found;
 use crate::server::stats::Tally;
 use crate::spec::Spec;
 
 /// Measures consecutive commands. Reads the clock once for each.
-pub(super) struct Meter {
+pub(crate) struct Meter {
+    /// The last command.
+    pub(crate) command: Option<Found>,
     /// The end time of the last command.
     last: Instant,
     tally: Tally,
@@ -23,7 +26,7 @@ pub(super) struct Meter {
 
 impl Meter {
     pub(super) fn begin() -> Self {
-        Self { last: Instant::now(), tally: Tally::default(), span: None }
+        Self { command: None, last: Instant::now(), tally: Tally::default(), span: None }
     }
 
     /// Starts the measurement of the next command.

@@ -223,7 +223,7 @@ impl Session {
     pub(crate) fn can_run_together(&self, commands: &[Command]) -> bool {
         let (mut slot, mut count) = (None, 0);
         let mut is_fit = |command: &Command| {
-            let Found { spec, handler } = commands::find(self.server.catalogue, command);
+            let Found { spec, handler, .. } = commands::find(self.server.catalogue, command);
             let Handler::Service(service) = handler else { return false };
             let mut requests = requests(spec, command);
             count += requests.len();
@@ -241,8 +241,7 @@ impl Session {
     pub(crate) async fn run_together(&mut self, commands: Vec<Command>) {
         self.transaction.together = Some(self.node.transaction(self.bucket).with(self.choices.options));
         for mut command in commands {
-            let Found { spec, handler } = commands::find(self.server.catalogue, &command);
-            self.run(spec, handler, &mut command).await;
+            self.run(commands::find(self.server.catalogue, &command), &mut command).await;
         }
         let Some(transaction) = self.transaction.together.take() else { return };
         match self.node.traces().begin_request(None, || "exec".to_owned()) {

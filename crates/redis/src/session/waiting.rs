@@ -194,7 +194,6 @@ impl Session {
             Content::Call { pending, is_write } => {
                 let result = pending.await;
                 self.write(result, is_write);
-                self.time_slice.step().await;
             }
             Content::Calls(calls) => self.settle_calls(calls).await,
             Content::Count { count, bytes } => {
@@ -208,13 +207,13 @@ impl Session {
                     reply::write(Ok(outcome), &mut self.writer);
                     self.release(bytes);
                     self.put_back(Content::Elements(rest));
-                    self.time_slice.step().await;
                 }
             }
         }
+        let now = Instant::now();
         if let Some(run) = run {
             let has_failed = self.writer.counts.error_count > before.errors;
-            self.note((run.spec, &run.command), run.began.elapsed(), has_failed);
+            self.note((run.spec, &run.command), now.saturating_duration_since(run.began), has_failed);
             meter::end(run.span, has_failed);
         }
         if is_hidden {
@@ -222,6 +221,9 @@ impl Session {
             self.hide_rest(before.waiting);
         }
         self.recount();
+        if self.time_slice.is_over(now) {
+            self.time_slice.pause().await;
+        }
         true
     }
 

@@ -6,7 +6,7 @@ mod seeds;
 use bytes::Bytes;
 use libfuzzer_sys::fuzz_target;
 use slipring_model::{BucketId, ClusterId, ErrorKind, NodeId, Position, Signature, StorageId};
-use slipring_wire::{Ack, Clear, Cleared, Count, Differences, DigestMany, Execute, Fetch, Frame, Greeting, Hello, Keys, Members, MergeCleared, Message, Packed, Page, Reply, Request, Roots, StartProof, Store, StoreMany, PROTOCOL_VERSIONS};
+use slipring_wire::{Ack, Clear, Cleared, Count, Differences, DigestMany, Execute, ExecuteMany, Fetch, Frame, Greeting, Hello, Keys, Members, MergeCleared, Message, Packed, Page, Reply, Request, Roots, StartProof, Store, StoreMany, PROTOCOL_VERSIONS};
 
 /// Frames with one message of many kinds, one with all of them, and a greeting.
 fn examples() -> Vec<Bytes> {
@@ -32,6 +32,7 @@ fn examples() -> Vec<Bytes> {
         Request::Join(Bytes::from("{}")),
         Request::DigestMany(DigestMany { bucket, epoch, keys: Packed::of([[&key[..]]; 2].into_iter()) }),
         Request::StoreMany(StoreMany { bucket, epoch, is_overwrite: true, cells: Packed::of([[&key[..], &cell]; 2].into_iter()) }),
+        Request::ExecuteMany(ExecuteMany { bucket, epoch, deadline_ms: 500, requests: Packed::of([[&key[..], &cell]; 2].into_iter()) }),
         Request::Status,
         Request::LaterStart(StartProof {
             storage: StorageId([2; 16]),
@@ -44,6 +45,7 @@ fn examples() -> Vec<Bytes> {
         Reply::Stored,
         Reply::Cell(Some(cell.clone())),
         Reply::Digest(None),
+        Reply::ExecutedMany(vec![Ok(cell.clone())]),
         Reply::DigestMany(vec![None, Some(7)]),
         Reply::Acks(vec![Ack::Stored, Ack::Overtaken(cell.clone()), Ack::Again { epoch }]),
         Reply::Keys(Keys { keys: vec![key.clone()], next: None }),

@@ -163,6 +163,7 @@ impl Inbox for Receiver {
                 (
                     Some(_),
                     Sorted::Execute(_)
+                    | Sorted::ExecuteMany(_)
                     | Sorted::Copy(_)
                     | Sorted::Group(_)
                     | Sorted::Range(_)
@@ -228,6 +229,7 @@ impl Running {
     ) {
         let reply = match request.sort() {
             Sorted::Execute(execute) => return turn.coordinate_for(from, id, execute, trace),
+            Sorted::ExecuteMany(many) => return turn.coordinate_many(from, id, &many),
             Sorted::Copy(request) => return self.copies.serve(from, id, request, trace),
             Sorted::Group(request) => self.copies.serve_group(&request),
             Sorted::Range(request) => self.ranges.serve(request).unwrap_or_else(Reply::from),

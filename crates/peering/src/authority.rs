@@ -81,6 +81,7 @@ pub fn may_ask(standing: Standing, request: &Request) -> bool {
         | Request::DigestMany(_)
         | Request::StoreMany(_)
         | Request::Execute(_)
+        | Request::ExecuteMany(_)
         | Request::Scan(_)
         | Request::Count(_)
         | Request::Clear(_)

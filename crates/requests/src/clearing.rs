@@ -49,7 +49,7 @@ pub async fn clear_ended(requests: &Arc<Requests>, bucket: BucketId, name: Bytes
         let (client, answer) = oneshot::channel();
         let operation = Box::new(Typed::new(&CLEARING, (name, ()), Client::Here(client)));
         let options = CallOptions { read_acks: Some(read_acks), stays_here: true, ..CallOptions::default() };
-        requests.coordinate(target, requests.work(target, operation, options));
+        requests.coordinate(target, requests.work(target, operation, options, requests.site.now()));
         Call::Pending(Pending::new(answer))
     };
     call.await

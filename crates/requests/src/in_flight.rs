@@ -11,6 +11,9 @@ use crate::operation::Operation;
 use crate::table::Table;
 use crate::traces::Trace;
 
+/// The time of a forwarded request divided by this number is reserved for the way back of the answer.
+const ANSWER_SHARE: u32 = 10;
+
 /// One request of a client, on any node.
 pub(crate) struct Work {
     pub(crate) bucket: BucketId,
@@ -49,13 +52,39 @@ pub(crate) enum Entry {
     },
     /// A write that this node coordinates.
     Write(Box<WriteEntry>),
-    /// A request that another node coordinates.
-    Forward {
-        work: Work,
-        to: NodeId,
-        /// The nodes that were asked to coordinate it so far.
-        tried: Nodes,
-    },
+    /// Requests that another node coordinates.
+    Forward(Forward),
+}
+
+/// A request, or a group of writes, in one message to the coordinator.
+pub(crate) struct Forward {
+    pub(crate) works: SmallVec<[Work; 1]>,
+    pub(crate) to: NodeId,
+    /// The nodes that were asked to coordinate so far. `to` is the last one.
+    pub(crate) tried: Nodes,
+}
+
+impl Forward {
+    /// The time at which the first request was accepted.
+    pub(crate) fn began(&self) -> Moment {
+        self.works.first().map(|work| work.began).unwrap_or_default()
+    }
+
+    /// The earliest deadline.
+    pub(crate) fn deadline(&self) -> Moment {
+        self.works.iter().map(|work| work.deadline).min().unwrap_or_default()
+    }
+
+    /// The time for the coordinator. It knows the outcome best, so it must give up before this node does.
+    pub(crate) fn time_left_ms(&self, now: Moment) -> u32 {
+        let left = self.deadline().since(now);
+        u32::try_from((left - left / ANSWER_SHARE).as_millis()).unwrap_or(u32::MAX)
+    }
+
+    /// Calls `with` for each request, and the nodes that it has tried.
+    pub(crate) fn each(self, mut with: impl FnMut(Work, Nodes)) {
+        self.works.into_iter().for_each(|work| with(work, self.tried.clone()));
+    }
 }
 
 impl Entry {
@@ -64,7 +93,7 @@ impl Entry {
         let asked = match self {
             Self::Read { asked, .. } => asked.as_slice(),
             Self::Write(write) => write.asked.as_slice(),
-            Self::Forward { to, .. } => std::slice::from_ref(to),
+            Self::Forward(forward) => std::slice::from_ref(&forward.to),
         };
         let trusted = if Mutant::TrustUnaskedReply.is_planted() { asked.first() } else { None };
         asked.iter().find(|node| **node == from).or(trusted).copied()

@@ -4,8 +4,8 @@
 //! `write` drive the quorum machines, and `replies` passes the answers of peers to them. `copies` and `ranges` are the
 //! replica's side. `routing` has the layout that all of them use.
 //!
-//! A `turn` collects requests that arrive together. Those with the same replicas form a `group`, which `group_read` and
-//! `group_write` drive.
+//! A `turn` collects requests that arrive together. `grouping` puts those with the same replicas into a `group`, which
+//! `group_read`, `group_write` and `group_forward` drive.
 
 mod acks;
 mod call;
@@ -18,9 +18,12 @@ mod events;
 mod execution;
 mod failure;
 mod footprint;
+mod forwarder;
 mod group;
+mod group_forward;
 mod group_read;
 mod group_write;
+mod grouping;
 mod in_flight;
 mod load;
 mod metrics;

@@ -4,22 +4,22 @@
 
 use bytes::Bytes;
 use slipring_model::record_name::{of_cell, of_key};
-use slipring_model::{BucketId, Error, ErrorKind, NodeId};
+use slipring_model::{BucketId, Error, ErrorKind};
 use slipring_peering::Peering;
 use slipring_service::{Access, Cells, Context, Footprint, Found, Scope, Service};
-use slipring_wire::Reply;
 use tokio::sync::oneshot;
 
 use crate::clients::{ClientMemory, Held, counted};
 use crate::events::{Events, events_of};
+use crate::forwarder::Forwarder;
 use crate::load::Waiting;
 
 /// The client of a request.
 pub(crate) enum Client<R> {
     /// A client of this node.
     Here(oneshot::Sender<Answer<R>>),
-    /// A client of a peer. The peer has forwarded the request with this id.
-    Peer { node: NodeId, id: u64 },
+    /// A client of a peer.
+    Peer(Forwarder),
 }
 
 /// The response to a client, with the memory that it holds until the client takes it.
@@ -85,13 +85,14 @@ pub(crate) struct Typed<S: Service> {
     response: Option<S::Response>,
     events: Events,
     client: Client<S::Response>,
-    found: Option<Found>,
+    found: Option<Box<Found>>,
     is_too_short: bool,
     /// Present for a single request of a client of this node.
     _waiting: Option<Waiting>,
 }
 
 impl<S: Service> Typed<S> {
+    #[inline]
     pub(crate) fn new(
         service: &'static S,
         (key, request): (Bytes, S::Request),
@@ -111,13 +112,15 @@ impl<S: Service> Typed<S> {
     }
 
     /// The same request, which counts until it is answered.
+    #[inline]
     pub(crate) fn counted(self, waiting: Waiting) -> Self {
         Self { _waiting: Some(waiting), ..self }
     }
 
     /// The same request with the cells that its search has found.
+    #[inline]
     pub(crate) fn with(self, found: Option<Found>) -> Self {
-        Self { found, ..self }
+        Self { found: found.map(Box::new), ..self }
     }
 }
 
@@ -178,7 +181,7 @@ impl<S: Service> Operation for Typed<S> {
     }
 
     fn found(&self) -> Option<&Found> {
-        self.found.as_ref()
+        self.found.as_deref()
     }
 
     fn is_too_short(&self) -> bool {
@@ -230,9 +233,10 @@ impl<S: Service> Operation for Typed<S> {
     }
 
     fn answer(mut self: Box<Self>, result: Result<(), Error>, peering: &Peering, memory: &ClientMemory) {
-        if let Client::Peer { node, id } = self.client {
+        if matches!(self.client, Client::Peer(_)) {
             let response = result.and_then(|()| self.encode_response());
-            return peering.answer(node, id, response.map_or_else(Reply::from, Reply::Executed));
+            let Client::Peer(forwarder) = &self.client else { return };
+            return forwarder.answer(response, peering);
         }
         let (response, is_read) = (self.response.take(), self.is_read());
         let answer = result.and_then(|()| {

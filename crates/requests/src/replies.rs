@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use slipring_model::{Error, ErrorKind, NodeId};
 use slipring_peering::Outcome;
 use slipring_replication::{ReadInput, WriteInput};
@@ -11,7 +12,7 @@ use slipring_wire::Reply;
 
 use crate::failure::not_sent_in_time;
 use crate::group::Group;
-use crate::in_flight::{Entry, Nodes, Work};
+use crate::in_flight::{Entry, Forward, Nodes, Work};
 use crate::requests::Requests;
 use crate::services::is_missing;
 use crate::table::Timer;
@@ -46,7 +47,7 @@ impl Requests {
             (None, _) => (None, false),
             (Some(asked), Entry::Read { .. }) => (Some((Waiting::Read, asked)), is_stale),
             (Some(asked), Entry::Write(_)) => (Some((Waiting::Write, asked)), false),
-            (Some(asked), Entry::Forward { .. }) => (Some((Waiting::Forward, asked)), true),
+            (Some(asked), Entry::Forward(_)) => (Some((Waiting::Forward, asked)), true),
         });
         let metrics = &self.site.peering.metrics;
         match waiting {
@@ -54,9 +55,9 @@ impl Requests {
             Some((None, _)) => drop(metrics.refusals.replies.inc()),
             Some((Some((Waiting::Read, from)), entry)) => self.read_replied(id, from, reply, entry),
             Some((Some((Waiting::Write, from)), _)) => self.write_replied(id, from, reply),
-            Some((Some((Waiting::Forward, from)), entry)) => {
-                if let Some(Entry::Forward { work, tried, .. }) = entry {
-                    self.forward_replied(from, reply, work, tried);
+            Some((Some((Waiting::Forward, _)), entry)) => {
+                if let Some(Entry::Forward(forward)) = entry {
+                    self.forward_replied(forward, reply);
                 }
             }
         }
@@ -113,30 +114,62 @@ impl Requests {
         }
     }
 
-    fn forward_replied(self: &Arc<Self>, from: NodeId, reply: Reply, mut work: Work, tried: Nodes) {
-        let result = match reply {
-            Reply::Executed(response) => work.operation.take_response(response),
-            Reply::Stale { epoch } => return self.submit_again(work, epoch),
-            Reply::Failed { kind, message } => Err(Error::new(kind, message)),
-            Reply::RolledBack => Err(Error::unavailable(
-                "another node refuses the requests of this one, because its start is not its latest",
-            )),
+    fn forward_replied(self: &Arc<Self>, forward: Forward, reply: Reply) {
+        let (from, is_group) = (forward.to, forward.works.len() > 1);
+        let (after, mut is_given) = (self.site.now().since(forward.began()), false);
+        let mut finish =
+            |work, tried: &Nodes, response| is_given |= self.finish_forward(work, tried, response);
+        match reply {
+            Reply::Executed(mut response) if !is_group => {
+                forward.each(|work, tried| finish(work, &tried, Ok(std::mem::take(&mut response))));
+            }
+            Reply::ExecutedMany(all) if is_group && all.len() == forward.works.len() => {
+                let Forward { works, tried, .. } = forward;
+                works.into_iter().zip(all).for_each(|(work, response)| finish(work, &tried, response));
+            }
+            // A coordinator of an earlier release knows only single requests.
+            Reply::Failed { kind: ErrorKind::Invalid, .. } if is_group => {
+                self.submit_each(forward.works.into_vec())
+            }
+            Reply::Failed { kind, message } => {
+                forward.each(|work, tried| finish(work, &tried, Err(Error::new(kind, message.clone()))));
+            }
+            Reply::RolledBack => {
+                let message =
+                    "another node refuses the requests of this one, because its start is not its latest";
+                forward.each(|work, tried| finish(work, &tried, Err(Error::unavailable(message))));
+            }
+            Reply::Stale { epoch } => forward.each(|work, _| self.submit_again(work, epoch)),
             // The peer violates the protocol, so its reply counts as no answer.
-            _ => return self.forward_failed(work, tried, true),
-        };
-        match result {
+            _ => forward.each(|work, tried| self.forward_failed(work, tried, true)),
+        }
+        if is_given {
+            self.judge(from, Outcome::Given { after });
+        }
+    }
+
+    /// Answers the client of a forwarded request. Returns `false` if the coordinator has refused, and the next one is asked.
+    fn finish_forward(
+        self: &Arc<Self>,
+        mut work: Work,
+        tried: &Nodes,
+        response: Result<Bytes, Error>,
+    ) -> bool {
+        match response.and_then(|response| work.operation.take_response(response)) {
             Err(error) if matches!(error.kind, ErrorKind::Unavailable | ErrorKind::Overloaded) => {
                 work.lacks_service |= is_missing(&error);
-                self.submit(work, tried, Some(error));
+                self.submit(work, tried.clone(), Some(error));
+                false
             }
             result => {
                 // If every replica refuses, blame none. If one succeeds, blame those that refused.
-                if result.is_ok() && !work.lacks_service {
-                    let refused = tried.iter().filter(|node| **node != from);
-                    refused.for_each(|node| self.judge(*node, Outcome::Refused));
+                if let Some((_, refused)) =
+                    tried.split_last().filter(|_| result.is_ok() && !work.lacks_service)
+                {
+                    refused.iter().for_each(|node| self.judge(*node, Outcome::Refused));
                 }
-                self.judge(from, Outcome::Given { after: self.site.now().since(work.began) });
                 self.answer(work.operation, result);
+                true
             }
         }
     }
@@ -152,16 +185,16 @@ impl Requests {
             let waiting = self.in_flight.with(id, |entry| match entry {
                 Entry::Read { .. } => (Waiting::Read, false),
                 Entry::Write(_) => (Waiting::Write, false),
-                Entry::Forward { to, .. } => (Waiting::Forward, *to == peer),
+                Entry::Forward(forward) => (Waiting::Forward, forward.to == peer),
             });
             match waiting {
                 Some((Waiting::Read, _)) => self.drive_read(id, ReadInput::Failed { from: peer }),
                 Some((Waiting::Write, _)) => self.drive_write(id, WriteInput::Failed { from: peer }),
-                Some((Waiting::Forward, Some(Entry::Forward { work, tried, .. }))) => {
-                    match unsent.contains(&id) {
+                Some((Waiting::Forward, Some(Entry::Forward(forward)))) => {
+                    forward.each(|work, tried| match unsent.contains(&id) {
                         true => self.submit(work, tried, None),
                         false => self.forward_failed(work, tried, false),
-                    }
+                    });
                 }
                 _ => {}
             }
@@ -213,7 +246,7 @@ impl Requests {
         let waiting = self.in_flight.with(id, |entry| match entry {
             Entry::Read { .. } => (Waiting::Read, false),
             Entry::Write(_) => (Waiting::Write, false),
-            Entry::Forward { .. } => (Waiting::Forward, true),
+            Entry::Forward(_) => (Waiting::Forward, true),
         });
         match waiting? {
             (Waiting::Read, _) => self.drive_read(id, ReadInput::DeadlinePassed),
@@ -227,7 +260,7 @@ impl Requests {
     fn give_up_forwarded(self: &Arc<Self>, late: Vec<(u64, Entry)>) {
         let mut of_peers: BTreeMap<NodeId, BTreeSet<u64>> = BTreeMap::new();
         for (id, entry) in &late {
-            if let Entry::Forward { to, .. } = entry {
+            if let Entry::Forward(Forward { to, .. }) = entry {
                 of_peers.entry(*to).or_default().insert(*id);
             }
         }
@@ -235,12 +268,13 @@ impl Requests {
             *ids = self.site.peering.withdraw(*peer, ids);
         }
         for (id, entry) in late {
-            let Entry::Forward { work, to, tried } = entry else { continue };
-            self.judge(to, Outcome::None { after: self.site.now().since(work.began) });
-            match of_peers.get(&to).is_some_and(|unsent| unsent.contains(&id)) {
+            let Entry::Forward(forward) = entry else { continue };
+            self.judge(forward.to, Outcome::None { after: self.site.now().since(forward.began()) });
+            let is_unsent = of_peers.get(&forward.to).is_some_and(|unsent| unsent.contains(&id));
+            forward.each(|work, tried| match is_unsent {
                 true => self.answer(work.operation, Err(not_sent_in_time())),
                 false => self.forward_failed(work, tried, true),
-            }
+            });
         }
     }
 }

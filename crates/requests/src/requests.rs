@@ -9,11 +9,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use slipring_model::bucket::Durability;
 use slipring_model::{
-    BucketId, BucketPolicy, Error, ErrorKind, Mutant, NodeId, Position, TraceContext, limits, record_name,
+    BucketId, BucketPolicy, Error, ErrorKind, Moment, Mutant, NodeId, Position, TraceContext, limits,
+    record_name,
 };
 use slipring_replica::{BucketView, Place, Refusal};
 use slipring_service::{Access, Service};
-use slipring_wire::{Execute, Message};
+use slipring_wire::{Execute, Message, Request};
 use smallvec::SmallVec;
 use tokio::sync::oneshot;
 
@@ -23,8 +24,9 @@ use crate::clients::{ClientLimits, Clients};
 use crate::events::{Events, events_of};
 use crate::execution::Target;
 use crate::failure::unsent;
+use crate::forwarder::Forwarder;
 use crate::group::Group;
-use crate::in_flight::{Entry, InFlight, Nodes, Work};
+use crate::in_flight::{Entry, Forward, InFlight, Nodes, Work};
 use crate::load::Load;
 use crate::metrics::RequestMetrics;
 use crate::operation::{Client, Operation, Typed};
@@ -33,9 +35,6 @@ use crate::services::Services;
 use crate::site::Site;
 use crate::table::Table;
 use crate::traces::{self, Trace};
-
-/// The time of a forwarded request divided by this number is reserved for the way back of the answer.
-const ANSWER_SHARE: u32 = 10;
 
 /// A response of this size counts in the memory of clients as soon as it exists.
 const LARGE_RESPONSE_BYTES: usize = 64 * 1024;
@@ -127,26 +126,25 @@ impl Requests {
             }
         }
         let request = request.expect("a request that was refused as stale was not run");
-        let (work, pending) = self.accept(target, service, (key, request), options);
-        self.begin(target, work, Nodes::new(), None);
+        let (operation, pending) = self.accept(target, service, (key, request));
+        self.begin(target, self.work(target, operation, options, self.site.now()), Nodes::new(), None);
         Call::Pending(pending)
     }
 
-    /// Wraps a request of a client of this node as work, with its future answer.
+    /// Wraps a request of a client of this node as an operation, with its future answer.
     pub(crate) fn accept<S: Service>(
         &self,
         target: Target<'_>,
         service: &'static S,
         request: (Bytes, S::Request),
-        options: CallOptions,
-    ) -> (Work, Pending<S::Response>) {
+    ) -> (Box<dyn Operation>, Pending<S::Response>) {
         let (client, answer) = oneshot::channel();
         let operation = Box::new(Typed::new(service, request, Client::Here(client)).counted(self.load.add()));
         match self.can_answer_now(target, operation.access()) {
             true => self.metrics.answered_alone.inc(),
             false => self.metrics.coordinated.inc(),
         };
-        (self.work(target, operation, options), Pending::new(answer))
+        (operation, Pending::new(answer))
     }
 
     pub(crate) fn check<S: Service>(
@@ -222,15 +220,17 @@ impl Requests {
         events.iter().for_each(|(bucket, event)| self.site.events.happened(selected, *bucket, event));
     }
 
-    /// Wraps a request as work.
+    /// Wraps a request as work. Its time limit counts from `began`.
+    #[inline]
     pub(crate) fn work(
         &self,
         target: Target<'_>,
         operation: Box<dyn Operation>,
         options: CallOptions,
+        began: Moment,
     ) -> Work {
         let CallOptions { read_acks, write_acks, deadline, stays_here } = options;
-        let (began, limit) = (self.site.now(), self.site.timeouts.request);
+        let limit = self.site.timeouts.request;
         let patience = deadline.map_or(limit, |asked| asked.min(limit));
         Work {
             bucket: target.bucket.bucket.id,
@@ -252,9 +252,10 @@ impl Requests {
     /// Wraps a request that a peer has forwarded as work.
     pub(crate) fn accept_forwarded(
         &self,
-        client: (NodeId, u64),
+        client: Forwarder,
         execute: Execute,
         trace: Option<TraceContext>,
+        began: Moment,
     ) -> Result<Work, Error> {
         self.site.peering.check_may_serve()?;
         let view = self.site.routing.load();
@@ -268,7 +269,7 @@ impl Requests {
             stays_here: true,
         };
         let operation = self.services.read(&bucket.bucket.policy.service, execute, client)?;
-        Ok(Work { trace: Trace::new(trace), ..self.work(target, operation, options) })
+        Ok(Work { trace: Trace::new(trace), ..self.work(target, operation, options, began) })
     }
 
     /// Starts requests as single ones, in order.
@@ -336,37 +337,40 @@ impl Requests {
 
     pub(crate) fn forward(self: &Arc<Self>, mut work: Work, to: NodeId, mut tried: Nodes, epoch: u64) {
         tried.push(to);
-        let left = work.deadline.since(self.site.now());
-        // The coordinator knows the outcome best, so it must give up before this node does.
-        let left = left - left / ANSWER_SHARE;
         let request = match work.operation.encode() {
             Ok(request) => request,
             Err(error) => return self.answer(work.operation, Err(error)),
         };
+        if request.len() > limits::TRANSACTION_BYTES_MAX {
+            let message =
+                "the request does not fit into one message between nodes; nothing was done, split it";
+            return self.answer(work.operation, Err(Error::new(ErrorKind::Invalid, message)));
+        }
         let execute = Execute {
             bucket: work.bucket,
             epoch,
             read_acks: work.read_acks.unwrap_or(0),
             write_acks: work.write_acks.unwrap_or(0),
-            deadline_ms: u32::try_from(left.as_millis()).unwrap_or(u32::MAX),
+            deadline_ms: 0,
             key: work.operation.key().clone(),
             request,
             is_transaction: !work.operation.steps().0.is_empty(),
         };
-        if execute.request.len() > limits::TRANSACTION_BYTES_MAX {
-            let message =
-                "the request does not fit into one message between nodes; nothing was done, split it";
-            return self.answer(work.operation, Err(Error::new(ErrorKind::Invalid, message)));
-        }
-        let deadline = work.deadline;
-        let trace = work.trace.as_ref().map(|trace| trace.context());
-        let id = self.in_flight.insert(Entry::Forward { work, to, tried }, deadline);
-        self.metrics.forwarded.inc();
-        let request = slipring_wire::Request::Execute(execute);
+        let forward = Forward { works: SmallVec::from_buf([work]), to, tried };
+        let deadline_ms = forward.time_left_ms(self.site.now());
+        self.send_forward(forward, Request::Execute(Execute { deadline_ms, ..execute }));
+    }
+
+    /// Sends the message of forwarded requests. If it cannot leave, they go to another node.
+    pub(crate) fn send_forward(self: &Arc<Self>, forward: Forward, request: Request) {
+        let (to, count, deadline) = (forward.to, forward.works.len(), forward.deadline());
+        let trace = forward.works.first().and_then(|work| Some(work.trace.as_ref()?.context()));
+        let id = self.in_flight.insert_for(count, Entry::Forward(forward), deadline);
+        self.metrics.forwarded.inc_by(count as u64);
         if let Err(refusal) = self.site.peering.try_send(to, Message::Request { id, request, trace })
-            && let Some(Entry::Forward { work, tried, .. }) = self.in_flight.remove(id)
+            && let Some(Entry::Forward(forward)) = self.in_flight.remove(id)
         {
-            self.submit(work, tried, unsent(refusal));
+            forward.each(|work, tried| self.submit(work, tried, unsent(refusal)));
         }
     }
 

@@ -4,10 +4,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use slipring_model::{BucketPolicy, Error, ErrorKind, NodeId, limits};
+use slipring_model::{BucketPolicy, Error, ErrorKind, limits};
 use slipring_service::{Consistency, Found, Rules, Service};
 use slipring_wire::Execute;
 
+use crate::forwarder::Forwarder;
 use crate::operation::{Client, Operation, Typed};
 use crate::together::{Encoded, Together};
 
@@ -24,7 +25,7 @@ trait Reader: Send + Sync {
     fn read(
         &self,
         request: (Bytes, Bytes, Option<Found>),
-        client: (NodeId, u64),
+        client: Forwarder,
     ) -> Result<Box<dyn Operation>, Error>;
 
     fn rules(&self) -> &'static dyn Rules;
@@ -38,10 +39,10 @@ impl<S: Service> Reader for Of<S> {
     fn read(
         &self,
         (key, request, found): (Bytes, Bytes, Option<Found>),
-        (node, id): (NodeId, u64),
+        client: Forwarder,
     ) -> Result<Box<dyn Operation>, Error> {
         let request = self.0.decode_request(request)?;
-        Ok(Box::new(Typed::new(self.0, (key, request), Client::Peer { node, id }).with(found)))
+        Ok(Box::new(Typed::new(self.0, (key, request), Client::Peer(client)).with(found)))
     }
 
     fn rules(&self) -> &'static dyn Rules {
@@ -63,12 +64,12 @@ impl Services {
         self.0.insert(S::NAME, Arc::new(Of(service)));
     }
 
-    /// Decodes a request that a peer has forwarded with an id.
+    /// Decodes a request that a peer has forwarded.
     pub(crate) fn read(
         &self,
         service: &str,
         execute: Execute,
-        client: (NodeId, u64),
+        client: Forwarder,
     ) -> Result<Box<dyn Operation>, Error> {
         let reader = self.reader(service)?;
         if !execute.is_transaction {
@@ -76,7 +77,7 @@ impl Services {
         }
         let transaction: Encoded = postcard::from_bytes(&execute.request)
             .map_err(|_| Error::new(ErrorKind::Invalid, "a peer sent an invalid transaction"))?;
-        let read = |request| reader.read(request, client);
+        let read = |request| reader.read(request, client.clone());
         let steps: Vec<_> = transaction.requests.into_iter().map(read).collect::<Result<_, _>>()?;
         if steps.is_empty() {
             return Err(Error::new(ErrorKind::Invalid, "a peer sent a transaction without requests"));

@@ -4,13 +4,13 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use slipring_model::{BucketId, Error, ErrorKind, NodeId, limits};
+use slipring_model::{BucketId, Error, ErrorKind, limits};
 use slipring_peering::Peering;
 use slipring_service::{Access, Cells, Context, Found, Scope};
-use slipring_wire::Reply;
 
 use crate::clients::ClientMemory;
 use crate::events::Events;
+use crate::forwarder::Forwarder;
 use crate::load::Waiting;
 use crate::operation::{Operation, after_run};
 
@@ -23,8 +23,8 @@ pub(crate) struct Together {
     is_all_or_none: bool,
     /// All records besides the header of the first key.
     scope: Scope,
-    /// The peer that has forwarded the transaction, with its id.
-    peer: Option<(NodeId, u64)>,
+    /// The peer that has forwarded the transaction.
+    peer: Option<Forwarder>,
     /// Present for a client of this node.
     pub(crate) _waiting: Option<Waiting>,
 }
@@ -38,11 +38,7 @@ pub(crate) struct Encoded {
 }
 
 impl Together {
-    pub(crate) fn new(
-        steps: Vec<Box<dyn Operation>>,
-        is_all_or_none: bool,
-        peer: Option<(NodeId, u64)>,
-    ) -> Self {
+    pub(crate) fn new(steps: Vec<Box<dyn Operation>>, is_all_or_none: bool, peer: Option<Forwarder>) -> Self {
         let (mut names, mut whole) = (BTreeSet::new(), BTreeSet::new());
         for step in &steps {
             let scope = step.scope();
@@ -121,14 +117,14 @@ impl Operation for Together {
     }
 
     fn answer(mut self: Box<Self>, result: Result<(), Error>, peering: &Peering, memory: &ClientMemory) {
-        match self.peer {
-            Some((node, id)) => {
+        match self.peer.take() {
+            Some(forwarder) => {
                 let response = result.and_then(|()| self.encode_response());
                 let response = response.and_then(|bytes| match bytes.len() {
                     ..=limits::TRANSACTION_BYTES_MAX => Ok(bytes),
                     _ => Err(Error::new(ErrorKind::OutcomeUnknown, LARGE_RESPONSE)),
                 });
-                peering.answer(node, id, response.map_or_else(Reply::from, Reply::Executed));
+                forwarder.answer(response, peering);
             }
             None => {
                 for step in self.steps {

@@ -138,7 +138,7 @@ impl Transaction {
         }
         operation._waiting = Some(requests.load.add());
         requests.metrics.coordinated.inc();
-        let work = requests.work(target, operation, options);
+        let work = requests.work(target, operation, options, requests.site.now());
         requests.begin(target, work, Nodes::new(), None);
     }
 }

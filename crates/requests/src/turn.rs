@@ -1,7 +1,7 @@
 //! Turns: requests that arrive together, in one read from a client or in one frame of a peer, run together.
 //!
-//! A turn collects reads and blind writes on the headers of keys. When it runs, those that this node coordinates form groups
-//! by their replicas. Nothing waits for a turn to fill: its owner runs it as soon as it has no more requests.
+//! A turn collects reads and blind writes on the headers of keys. When it runs, they form groups by their replicas.
+//! Nothing waits for a turn to fill: its owner runs it as soon as it has no more requests.
 //!
 //! Invariant: a request that the turn cannot take starts after all requests that the turn has taken before it.
 
@@ -9,19 +9,22 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use slipring_model::bucket::{Durability, EngineKind};
-use slipring_model::{BucketId, NodeId, Position, TraceContext, limits, record_name};
+use slipring_model::bucket::EngineKind;
+use slipring_model::{
+    BucketId, Error, ErrorKind, Moment, NodeId, Position, TraceContext, limits, record_name,
+};
 use slipring_service::{Access, Footprint, Service};
-use slipring_wire::Execute;
-use smallvec::SmallVec;
+use slipring_wire::{Execute, ExecuteMany};
 
 use crate::call::{Call, CallOptions};
 use crate::execution::Target;
+use crate::forwarder::Forwarder;
+use crate::grouping::can_share;
 use crate::in_flight::{Nodes, Work};
 use crate::permission::check_caller;
 use crate::requests::Requests;
 use crate::transaction::name_of;
-use crate::{footprint, group_read, group_write};
+use crate::{footprint, grouping};
 
 /// The deadlines of the requests in one turn differ from the first one by at most this time.
 const DEADLINE_SPREAD: Duration = Duration::from_millis(10);
@@ -36,13 +39,15 @@ pub struct Turn {
     works: Vec<Work>,
     /// Whether the last request since the turn ran was a blind write.
     follows_write: bool,
+    /// Whether the turn has both reads and writes.
+    is_mixed: bool,
 }
 
 impl Turn {
     /// An empty turn.
     #[must_use]
     pub fn new(requests: Arc<Requests>) -> Self {
-        Self { requests, works: Vec::new(), follows_write: false }
+        Self { requests, works: Vec::new(), follows_write: false, is_mixed: false }
     }
 
     /// As [`call`](crate::call()), but the request may wait until the turn runs.
@@ -76,8 +81,8 @@ impl Turn {
         if let Err(error) = self.requests.check(target, service, (&key, &request), &options) {
             return Call::Ready(Err(error));
         }
-        let (work, pending) = self.requests.accept(target, service, (key, request), options);
-        self.add(work);
+        let (operation, pending) = self.requests.accept(target, service, (key, request));
+        self.add(self.requests.work(target, operation, options, self.began()));
         self.follows_write = access == Access::BlindWrite;
         Call::Pending(pending)
     }
@@ -95,12 +100,42 @@ impl Turn {
 
     /// Coordinates a request that a peer has forwarded with the id `id`.
     pub fn coordinate_for(&mut self, from: NodeId, id: u64, execute: Execute, trace: Option<TraceContext>) {
+        self.coordinate(&Forwarder::Single { node: from, id }, execute, trace);
+    }
+
+    /// Coordinates the writes that a peer has forwarded together with the id `id`.
+    pub fn coordinate_many(&mut self, from: NodeId, id: u64, many: &ExecuteMany) {
+        let ExecuteMany { bucket, epoch, deadline_ms, ref requests } = *many;
+        let Some(rows) = requests.rows().filter(|rows| !rows.is_empty()) else {
+            let error =
+                Error::new(ErrorKind::Invalid, "a peer sent an invalid list of writes; nothing was done");
+            return self.requests.site.peering.answer(from, id, error.into());
+        };
+        for (forwarder, [key, request]) in Forwarder::of_group(from, id, rows.len()).zip(rows) {
+            // A hint can keep the key for long, so it must not hold the whole message.
+            let (key, request) = (Bytes::copy_from_slice(key), requests.share(request));
+            let (read_acks, write_acks, is_transaction) = (0, 0, false);
+            let execute =
+                Execute { bucket, epoch, read_acks, write_acks, deadline_ms, key, request, is_transaction };
+            self.coordinate(&forwarder, execute, None);
+        }
+    }
+
+    fn coordinate(&mut self, forwarder: &Forwarder, execute: Execute, trace: Option<TraceContext>) {
         let is_small = !execute.is_transaction && execute.request.len() <= limits::TURN_ITEM_BYTES_MAX;
-        match self.requests.accept_forwarded((from, id), execute, trace) {
+        match self.requests.accept_forwarded(forwarder.clone(), execute, trace, self.began()) {
             Ok(work) if is_small && work.access != Access::ReadModifyWrite => self.add(work),
             Ok(work) => self.start_alone(work),
-            Err(error) => self.requests.site.peering.answer(from, id, error.into()),
+            Err(error) => forwarder.answer(Err(error), &self.requests.site.peering),
         }
+    }
+
+    /// The time at which the requests of this turn have arrived. A full turn does not pass it on to the next one.
+    fn began(&self) -> Moment {
+        self.works
+            .first()
+            .filter(|_| self.works.len() < limits::TURN_REQUESTS_MAX)
+            .map_or_else(|| self.requests.site.now(), |first| first.began)
     }
 
     /// Starts all requests that wait. The turn is empty afterwards.
@@ -123,9 +158,10 @@ impl Turn {
         // A peer may forward a read after a write to the same key without a wait.
         let conflicts = |other: &Work| other.access != work.access && other.position == work.position;
         let is_full = self.works.len() >= limits::TURN_REQUESTS_MAX;
+        self.is_mixed |= self.works.first().is_some_and(|first| first.access != work.access);
         if is_full
             || !self.works.first().is_none_or(fits)
-            || work.stays_here && self.works.iter().any(conflicts)
+            || self.is_mixed && work.stays_here && self.works.iter().any(conflicts)
         {
             self.run();
         }
@@ -138,58 +174,8 @@ impl Turn {
     }
 
     fn start_all(&mut self) {
-        let (requests, count) = (&self.requests, self.works.len());
-        let (view, has_room) = (requests.site.view(), !requests.is_full());
-        requests.site.stores.budget.serves();
-        let mut groups: SmallVec<[(Target<'_>, Access, Vec<Work>); 2]> = SmallVec::new();
-        for work in self.works.drain(..) {
-            let target = Target::of(&view, work.bucket, work.position).ok();
-            let Some(target) = target.filter(|target| has_room && can_share(*target, work.access)) else {
-                requests.submit(work, Nodes::new(), None);
-                continue;
-            };
-            match requests.coordinator(target.place, &work, (target.bucket, &[])) {
-                Some(node) if node == requests.site.me => {}
-                Some(node) => {
-                    requests.forward(work, node, Nodes::new(), view.epoch());
-                    continue;
-                }
-                None => {
-                    requests.submit(work, Nodes::new(), None);
-                    continue;
-                }
-            }
-            let group = groups.iter_mut().find(|(first, access, _)| {
-                *access == work.access && first.place.has_replicas_of(target.place)
-            });
-            match group {
-                Some((.., works)) => works.push(work),
-                None => {
-                    let (access, mut works) = (work.access, Vec::with_capacity(count.min(WORKS_KEPT)));
-                    works.push(work);
-                    groups.push((target, access, works));
-                }
-            }
-        }
+        self.is_mixed = false;
+        grouping::start(&self.requests, self.works.drain(..));
         self.works.shrink_to(WORKS_KEPT);
-        for (target, access, works) in groups {
-            let deadline = works.iter().map(|work| work.deadline).min().unwrap_or_default();
-            requests.metrics.count_group(works.len());
-            match access {
-                Access::Read => group_read::start(requests, target, works, deadline),
-                _ => group_write::start(requests, target, works, deadline),
-            }
-        }
     }
-}
-
-/// Whether requests with this access to a key can form a group.
-#[inline]
-fn can_share(Target { bucket, place, .. }: Target<'_>, access: Access) -> bool {
-    place.next.is_none()
-        && match access {
-            Access::Read => place.quorum.r == group_read::QUORUM,
-            Access::BlindWrite => bucket.bucket.policy.durability != Durability::Fsync,
-            Access::ReadModifyWrite => false,
-        }
 }

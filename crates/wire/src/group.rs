@@ -28,6 +28,19 @@ pub struct StoreMany {
     pub cells: Packed<2>,
 }
 
+/// Several blind writes for their coordinator, in order. Each needs the acknowledgements of its bucket.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ExecuteMany {
+    /// The bucket of the keys.
+    pub bucket: BucketId,
+    /// The sender's layout.
+    pub epoch: u64,
+    /// The milliseconds that the coordinator has for all of them.
+    pub deadline_ms: u32,
+    /// Each key with its encoded request.
+    pub requests: Packed<2>,
+}
+
 /// The answer of a replica for one cell of a [`StoreMany`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Ack {
@@ -73,6 +86,15 @@ impl<const N: usize> Packed<N> {
             rows.push(row);
         }
         rest.is_empty().then_some(rows)
+    }
+
+    /// A string of one of the rows, without a copy.
+    ///
+    /// # Panics
+    /// If the string is not from [`Packed::rows`] of this value.
+    #[must_use]
+    pub fn share(&self, string: &[u8]) -> Bytes {
+        self.0.slice_ref(string)
     }
 
     pub(crate) fn weight(&self) -> usize {

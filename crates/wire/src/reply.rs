@@ -80,6 +80,8 @@ pub enum Reply {
     DigestMany(Vec<Option<u64>>),
     /// The answer for each cell of the request.
     Acks(Vec<Ack>),
+    /// The encoded response or the error for each write of the request.
+    ExecutedMany(Vec<Result<Bytes, Error>>),
 }
 
 impl Reply {
@@ -99,6 +101,10 @@ impl Reply {
             Self::Page(Page { cells, .. }) | Self::StillThere(Page { cells, .. }) => weight_of(cells),
             Self::DigestMany(digests) => digests.len() * 11,
             Self::Acks(acks) => acks.iter().map(Ack::weight).sum(),
+            Self::ExecutedMany(all) => all
+                .iter()
+                .map(|one| 6 + one.as_ref().map_or_else(|error| error.message.len(), Bytes::len))
+                .sum(),
             Self::TakenOver(moves) => moves.len() * 16,
             Self::Places(Places { places, .. }) => weight_of(places),
             Self::Subscribed(topics) => topics.iter().map(|(name, _)| name.len() + 12).sum(),

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use slipring_model::{BucketId, Position, Room, Signature, StorageId};
 use slipring_service::{Scope, Search};
 
-use crate::group::{DigestMany, StoreMany};
+use crate::group::{DigestMany, ExecuteMany, StoreMany};
 use crate::publish::{Publish, Subscribed};
 
 /// A request, as it travels.
@@ -70,6 +70,8 @@ pub enum Request {
     DigestMany(DigestMany),
     /// Merge several cells. The reply is `Stored` if that is true for all of them, and otherwise `Acks`.
     StoreMany(StoreMany),
+    /// Coordinate several writes. The reply is `ExecutedMany`, or one refusal for all of them.
+    ExecuteMany(ExecuteMany),
 }
 
 /// A request by the part of a node that answers it.
@@ -77,6 +79,8 @@ pub enum Request {
 pub enum Sorted {
     /// A client's request, for the coordinator.
     Execute(Execute),
+    /// Several writes of clients, for the coordinator.
+    ExecuteMany(ExecuteMany),
     /// On this node's copy of one key; answered at once.
     Copy(CopyRequest),
     /// On this node's copies of several keys; answered at once.
@@ -185,6 +189,7 @@ impl Request {
             Self::DigestMany(many) => Sorted::Group(GroupRequest::Digest(many)),
             Self::StoreMany(many) => Sorted::Group(GroupRequest::Store(many)),
             Self::Execute(execute) => Sorted::Execute(execute),
+            Self::ExecuteMany(many) => Sorted::ExecuteMany(many),
             Self::Scan(scan) => Sorted::Range(RangeRequest::Scan(scan)),
             Self::Count(count) => Sorted::Range(RangeRequest::Count(count)),
             Self::Roots(roots) => Sorted::Bulk(BulkRequest::Roots(roots)),
@@ -219,6 +224,7 @@ impl Request {
             }
             Self::DigestMany(DigestMany { keys, .. }) => keys.weight(),
             Self::StoreMany(StoreMany { cells, .. }) => cells.weight(),
+            Self::ExecuteMany(ExecuteMany { requests, .. }) => requests.weight(),
             Self::Execute(Execute { key, request, .. }) => key.len() + request.len(),
             Self::Layout(bytes) | Self::Join(bytes) | Self::Introduce(bytes) => bytes.len(),
             Self::Digests(Digests { entries, .. }) | Self::Pull(Pull { entries, .. }) => {

@@ -17,5 +17,12 @@ pub(super) fn echo(frame: &Bytes) -> Option<Bytes> {
 
 fn may_be_repeated(message: &Message) -> bool {
     let Message::Request { request, .. } = message else { return true };
-    !matches!(request, Request::Execute(_) | Request::Join(_) | Request::Goodbye | Request::Publish(_))
+    !matches!(
+        request,
+        Request::Execute(_)
+            | Request::ExecuteMany(_)
+            | Request::Join(_)
+            | Request::Goodbye
+            | Request::Publish(_)
+    )
 }

@@ -281,6 +281,7 @@ async fn finish_replies(
     input: &mut Input,
     stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
 ) -> std::io::Result<()> {
+    session.share_turn().await;
     while session.settle_one().await {
         if session.writer.out.len() >= limits::REPLY_BYTES_MAX {
             flush(session, input, stream).await?;

@@ -14,6 +14,9 @@ use crate::traces::Trace;
 /// The time of a forwarded request divided by this number is reserved for the way back of the answer.
 const ANSWER_SHARE: u32 = 10;
 
+/// The deadlines of the requests in one turn differ from the first one by at most so many microseconds.
+const DEADLINE_SPREAD_US: u64 = 10_000;
+
 /// One request of a client, on any node.
 pub(crate) struct Work {
     pub(crate) bucket: BucketId,
@@ -34,6 +37,13 @@ pub(crate) struct Work {
     pub(crate) lacks_service: bool,
     /// Present if the request is traced.
     pub(crate) trace: Option<Box<Trace>>,
+}
+
+impl Work {
+    /// Whether a later request can be in the same turn as this one.
+    pub(crate) fn can_precede(&self, later: &Self) -> bool {
+        self.bucket == later.bucket && self.deadline.0.abs_diff(later.deadline.0) <= DEADLINE_SPREAD_US
+    }
 }
 
 /// A short list of nodes.

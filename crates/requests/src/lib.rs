@@ -5,7 +5,7 @@
 //! replica's side. `routing` has the layout that all of them use.
 //!
 //! A `turn` collects requests that arrive together. `grouping` puts those with the same replicas into a `group`, which
-//! `group_read`, `group_write` and `group_forward` drive.
+//! `group_read`, `group_write` and `group_forward` drive. In a `shared_turn`, connections join their turns.
 
 mod acks;
 mod call;
@@ -38,6 +38,7 @@ mod requests;
 mod routing;
 mod search;
 mod services;
+mod shared_turn;
 mod site;
 mod table;
 mod together;

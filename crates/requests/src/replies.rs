@@ -15,8 +15,9 @@ use crate::group::Group;
 use crate::in_flight::{Entry, Forward, Nodes, Work};
 use crate::requests::Requests;
 use crate::services::is_missing;
+use crate::shared_turn::SharedTurn;
 use crate::table::Timer;
-use crate::{durability, group_read, group_write};
+use crate::{durability, group_read, group_write, grouping};
 
 /// The interval between two checks of the timers. All timeouts of requests have this resolution.
 const TICK: Duration = Duration::from_millis(10);
@@ -209,7 +210,7 @@ impl Requests {
         }
     }
 
-    /// Ends requests at their deadline, until the node stops.
+    /// Ends requests at their deadline and starts abandoned shared turns, until the node stops.
     async fn run_timers(self: Arc<Self>) {
         loop {
             tokio::time::sleep(TICK).await;
@@ -218,6 +219,15 @@ impl Requests {
     }
 
     fn tick(self: &Arc<Self>) {
+        // The connection that should start a shared turn may have ended.
+        for works in self.shared_turns.all().map(SharedTurn::take).filter(|works| !works.is_empty()) {
+            let requests = Arc::clone(self);
+            // Writes can wait for the disk, and the timers must not.
+            self.site
+                .peering
+                .tasks
+                .spawn("shared turn", async move { grouping::start(&requests, works.into_iter()) });
+        }
         let mut late = Vec::new();
         for (id, timer) in self.in_flight.due(self.site.now()) {
             match timer {

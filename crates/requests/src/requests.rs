@@ -32,6 +32,7 @@ use crate::metrics::RequestMetrics;
 use crate::operation::{Client, Operation, Typed};
 use crate::quotas::Quotas;
 use crate::services::Services;
+use crate::shared_turn::SharedTurns;
 use crate::site::Site;
 use crate::table::Table;
 use crate::traces::{self, Trace};
@@ -59,6 +60,7 @@ pub struct Requests {
     pub(crate) hints: Arc<dyn HintSink>,
     pub(crate) in_flight: InFlight,
     pub(crate) groups: Table<Group>,
+    pub(crate) shared_turns: SharedTurns,
     pub(crate) load: Load,
 }
 
@@ -82,6 +84,7 @@ impl Requests {
             hints,
             in_flight: Table::new(0, incarnation),
             groups: Table::new(1, incarnation),
+            shared_turns: SharedTurns::default(),
             load: Load::default(),
         }
     }

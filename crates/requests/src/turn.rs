@@ -6,7 +6,6 @@
 //! Invariant: a request that the turn cannot take starts after all requests that the turn has taken before it.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use slipring_model::bucket::EngineKind;
@@ -14,6 +13,7 @@ use slipring_model::{
     BucketId, Error, ErrorKind, Moment, NodeId, Position, TraceContext, limits, record_name,
 };
 use slipring_service::{Access, Footprint, Service};
+use slipring_tasks::let_others_run;
 use slipring_wire::{Execute, ExecuteMany};
 
 use crate::call::{Call, CallOptions};
@@ -23,11 +23,10 @@ use crate::grouping::can_share;
 use crate::in_flight::{Nodes, Work};
 use crate::permission::check_caller;
 use crate::requests::Requests;
+use crate::shared_turn::Duty;
 use crate::transaction::name_of;
 use crate::{footprint, grouping};
 
-/// The deadlines of the requests in one turn differ from the first one by at most this time.
-const DEADLINE_SPREAD: Duration = Duration::from_millis(10);
 /// A turn keeps the memory for so many requests.
 const WORKS_KEPT: usize = 16;
 
@@ -72,7 +71,9 @@ impl Turn {
         };
         // A node with the only copy answers at once, unless several writes can share a write to the disk.
         let gains = target.place.alone().is_none()
-            || self.follows_write && target.bucket.bucket.policy.engine == EngineKind::Disk;
+            || access == Access::BlindWrite
+                && target.bucket.bucket.policy.engine == EngineKind::Disk
+                && (self.follows_write || self.requests.shared_turns.of(access).try_next());
         if !gains || !can_share(target, access) {
             self.run();
             self.follows_write = access == Access::BlindWrite;
@@ -147,14 +148,24 @@ impl Turn {
         }
     }
 
+    /// Starts all requests that wait, together with those of other connections that are ready now.
+    ///
+    /// The requests may start after this returns. So the owner must wait for all their answers before its next call.
+    pub async fn run_shared(&mut self) {
+        let Some(first) = self.works.first().filter(|_| !self.is_mixed) else { return self.run() };
+        let shared = self.requests.shared_turns.of(first.access);
+        if shared.offer(&mut self.works) == Duty::Lead {
+            let_others_run().await;
+            grouping::start(&self.requests, shared.take().into_iter());
+        }
+        self.run();
+    }
+
     fn add(&mut self, work: Work) {
         if work.read_acks.is_some() || work.write_acks.is_some() || work.trace.is_some() {
             return self.start_alone(work);
         }
-        let fits = |first: &Work| {
-            let spread = first.deadline.max(work.deadline).since(first.deadline.min(work.deadline));
-            first.bucket == work.bucket && spread <= DEADLINE_SPREAD
-        };
+        let fits = |first: &Work| first.can_precede(&work);
         // A peer may forward a read after a write to the same key without a wait.
         let conflicts = |other: &Work| other.access != work.access && other.position == work.position;
         let is_full = self.works.len() >= limits::TURN_REQUESTS_MAX;

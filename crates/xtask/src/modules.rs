@@ -57,7 +57,7 @@ const MODULES: &[(&str, &str)] = &[
     ("replication", "exchange hint quorums read write"),
     (
         "requests",
-        "clients quotas durations failure load routing metrics events forwarder operation traces together services site call table in_flight group acks execution+requests copies durability overwrite read write group_read group_write group_forward grouping ranges replies permission transaction search footprint turn clearing",
+        "clients quotas durations failure load routing metrics events forwarder operation traces together services site call table in_flight shared_turn group acks execution+requests copies durability overwrite read write group_read group_write group_forward grouping ranges replies permission transaction search footprint turn clearing",
     ),
     ("resp", "parse"),
     ("ring", "placement layout objections"),
@@ -81,7 +81,7 @@ const MODULES: &[(&str, &str)] = &[
         "storage",
         "ballast disk_space engine faults journal manifest memory open_files seal sealed_file data_dir error meta_file mark meta watched disk",
     ),
-    ("tasks", "block_in_place lock tasks"),
+    ("tasks", "block_in_place company let_others_run lock tasks"),
     ("telemetry", "messages collector spans metrics export"),
     ("transport", "identity keepalive link transport tcp"),
     ("wire", "frame greeting group publish reply request message question status"),

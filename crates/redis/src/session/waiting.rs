@@ -177,6 +177,11 @@ impl Session {
         self.waiting.push(Content::Count { count, bytes });
     }
 
+    /// Starts the pending requests together with those of other connections. All replies must be settled next.
+    pub(crate) async fn share_turn(&mut self) {
+        self.waiting.turn.run_shared().await;
+    }
+
     /// Waits for the next reply and writes it, or a part of it. Returns `false` if there was none.
     pub(crate) async fn settle_one(&mut self) -> bool {
         self.waiting.turn.run();

@@ -1,13 +1,12 @@
 //! A running connection. One task receives and sends. It handles the messages of a read from the socket, and then sends
 //! their answers together.
 
-use std::future::poll_fn;
 use std::sync::Arc;
-use std::task::Poll;
 use std::time::Duration;
 
 use bytes::Bytes;
 use slipring_model::ErrorKind;
+use slipring_tasks::let_others_run;
 use slipring_wire::{Frame, Message, Reply};
 use tokio::time::{Instant, sleep};
 
@@ -103,20 +102,6 @@ async fn read(shared: &Shared, link: &Link, incoming: &mut Incoming) -> String {
         }
         link.heard();
     }
-}
-
-/// Lets the other branches of the same task run once.
-async fn let_others_run() {
-    let mut have_run = false;
-    poll_fn(|context| {
-        if have_run {
-            return Poll::Ready(());
-        }
-        have_run = true;
-        context.waker().wake_by_ref();
-        Poll::Pending
-    })
-    .await;
 }
 
 /// Passes the messages of one frame on.

@@ -1,24 +1,24 @@
-//! The memory engine: ordered tables in shards, one heap block per record.
+//! The memory engine: ordered tables in shards.
 //!
 //! A shard holds the positions with the same top twelve bits. A batch locks all its shards before it changes any. So a read,
 //! or a scan within one shard, never sees half of a batch. A scan over several shards may see one of them before a batch and
 //! the next one after it.
 
+mod blocks;
+mod buckets;
 mod shard;
 
 use std::ops::RangeInclusive;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 use slipring_model::{BucketId, Position, Room, Space};
 
 use crate::{Engine, Error, RecordKey, Write};
+use buckets::{Buckets, SHARD_BITS};
 use shard::Shard;
 
-const SHARD_BITS: u8 = 12;
-/// The memory of a record besides key and bytes: its table entry, its length, and the allocator's overhead.
+/// The memory of a record besides key and bytes: its table entry, its lengths, and unused space around it.
 const RECORD_BYTES: u64 = 72;
 /// An engine with fewer bytes stays in the processor's cache, so it needs no prefetch.
 const CACHED_BYTES: u64 = 4 * 1024 * 1024;
@@ -34,8 +34,7 @@ const COPIES_SHARE: u64 = 16;
 /// Records in memory, lost when the process ends.
 #[derive(Default)]
 pub struct MemoryEngine {
-    buckets: ArcSwap<Vec<(BucketId, Arc<[Mutex<Shard>]>)>>,
-    growing: Mutex<()>,
+    buckets: Buckets,
     used: AtomicU64,
     /// The limit in bytes; 0 for none.
     limit: AtomicU64,
@@ -75,14 +74,11 @@ impl MemoryEngine {
         }
     }
 
-    fn with_shard<R>(
-        &self,
-        bucket: BucketId,
-        position: Position,
-        run: impl FnOnce(&mut Shard) -> R,
-    ) -> Option<R> {
-        let buckets = self.buckets.load();
-        Some(run(&mut shard_of(&buckets, bucket, shard_index(position))?.lock()))
+    /// The shard for a write. A bucket without shards has no record to remove.
+    fn shard_for(&self, Write { at, record }: &Write<'_>) -> Option<&Mutex<Shard>> {
+        let shards =
+            self.buckets.get(at.bucket).or_else(|| record.map(|_| self.buckets.get_or_add(at.bucket)));
+        Some(shard_of(shards?, at.position))
     }
 
     /// Locks all shards in a fixed order, so that batches cannot deadlock.
@@ -91,17 +87,9 @@ impl MemoryEngine {
         // The sort is stable, so writes to one record keep their order.
         let mut writes: Vec<_> = writes.iter().collect();
         writes.sort_by_key(|write| place(write));
-        for of_bucket in writes.chunk_by(|one, other| one.at.bucket == other.at.bucket) {
-            of_bucket
-                .iter()
-                .find(|write| write.record.is_some())
-                .inspect(|write| self.ensure(write.at.bucket));
-        }
-        let (buckets, mut locked) = (self.buckets.load(), Vec::with_capacity(writes.len()));
-        // A bucket without shards has no record to remove.
+        let mut locked = Vec::with_capacity(writes.len());
         locked.extend(writes.chunk_by(|one, other| place(one) == place(other)).filter_map(|writes| {
-            let (bucket, index) = place(writes.first()?);
-            Some((shard_of(&buckets, bucket, index)?.lock(), writes))
+            Some((writes.iter().find_map(|write| self.shard_for(write))?.lock(), writes))
         }));
         for (shard, writes) in &mut locked {
             writes.iter().for_each(|write| self.count(change(shard, write)));
@@ -115,17 +103,7 @@ impl MemoryEngine {
 
     /// The buckets that were ever written to.
     pub(crate) fn buckets(&self) -> Vec<BucketId> {
-        self.buckets.load().iter().map(|(id, _)| *id).collect()
-    }
-
-    fn ensure(&self, bucket: BucketId) {
-        let _growing = self.growing.lock();
-        let buckets = self.buckets.load();
-        if !buckets.iter().any(|(id, _)| *id == bucket) {
-            let mut grown = Vec::clone(&buckets);
-            grown.push((bucket, (0..1 << SHARD_BITS).map(|_| Mutex::default()).collect()));
-            self.buckets.store(Arc::new(grown));
-        }
+        self.buckets.ids()
     }
 }
 
@@ -133,13 +111,8 @@ fn shard_index(position: Position) -> usize {
     position.partition(SHARD_BITS).index()
 }
 
-fn shard_of(
-    buckets: &[(BucketId, Arc<[Mutex<Shard>]>)],
-    bucket: BucketId,
-    index: usize,
-) -> Option<&Mutex<Shard>> {
-    let (_, shards) = buckets.iter().find(|(id, _)| *id == bucket)?;
-    Some(shards.get(index).expect("every shard exists"))
+fn shard_of(shards: &[Mutex<Shard>], position: Position) -> &Mutex<Shard> {
+    shards.get(shard_index(position)).expect("every shard exists")
 }
 
 /// Applies a write. Returns the bytes that it adds and those that it frees.
@@ -154,33 +127,28 @@ fn change(shard: &mut Shard, Write { at, record }: &Write<'_>) -> (u64, u64) {
 
 impl Engine for MemoryEngine {
     fn read(&self, at: RecordKey<'_>, with: &mut dyn FnMut(Option<&[u8]>)) -> Result<(), Error> {
-        if self.with_shard(at.bucket, at.position, |shard| with(shard.get((at.position, at.key)))).is_none() {
-            with(None);
+        match self.buckets.get(at.bucket) {
+            Some(shards) => with(shard_of(shards, at.position).lock().get((at.position, at.key))),
+            None => with(None),
         }
         Ok(())
     }
 
     fn prefetch(&self, bucket: BucketId, positions: &mut dyn Iterator<Item = Position>) {
-        if self.used() < CACHED_BYTES {
-            return;
-        }
-        let buckets = self.buckets.load();
-        let mut wanted = positions
-            .filter_map(|position| Some((shard_of(&buckets, bucket, shard_index(position))?, position)))
-            .peekable();
+        let Some(shards) = self.buckets.get(bucket).filter(|_| self.used() >= CACHED_BYTES) else { return };
+        let mut wanted = positions.map(|position| (shard_of(shards, position), position)).peekable();
         while wanted.peek().is_some() {
             shard::prefetch(&mut wanted);
         }
     }
 
     fn apply(&self, writes: &[Write<'_>]) -> Result<(), Error> {
-        let changed = match writes {
-            [write] => self.with_shard(write.at.bucket, write.at.position, |shard| change(shard, write)),
-            _ => None,
-        };
-        match changed {
-            Some(changed) => self.count(changed),
-            None => self.apply_together(writes),
+        match writes {
+            [write] => self
+                .shard_for(write)
+                .into_iter()
+                .for_each(|shard| self.count(change(&mut shard.lock(), write))),
+            _ => self.apply_together(writes),
         }
         Ok(())
     }
@@ -197,8 +165,7 @@ impl Engine for MemoryEngine {
         if range.is_empty() {
             return Ok(());
         }
-        let buckets = self.buckets.load();
-        let Some((_, shards)) = buckets.iter().find(|(id, _)| *id == bucket) else { return Ok(()) };
+        let Some(shards) = self.buckets.get(bucket) else { return Ok(()) };
         let indices = shard_index(start)..=shard_index(Position(*range.end()));
         for shard in shards.get(indices).unwrap_or_default() {
             let shard = shard.lock();

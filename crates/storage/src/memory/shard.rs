@@ -13,15 +13,19 @@ use parking_lot::Mutex;
 use slipring_model::Position;
 use smallvec::SmallVec;
 
+use super::blocks::{Blocks, Place};
+
 /// A run with more records is split in two, so that an insertion moves few bytes.
 const RUN_RECORDS_MAX: usize = 384;
 /// The records beside the computed index that a lookup compares one by one.
 const STEPS_MAX: usize = 8;
 /// A full run grows by its length divided by this.
-const GROWTH_SHARE: usize = 4;
+const GROWTH_SHARE: usize = 8;
 
 /// The records that are prefetched together.
 const PREFETCH_RECORDS: usize = 16;
+/// The prefetch reads these bytes of a record: one in each line of the cache that a usual record needs.
+const PREFETCH_OFFSETS: [usize; 3] = [0, 64, 128];
 
 type Few<T> = SmallVec<[T; PREFETCH_RECORDS]>;
 /// A position and a key.
@@ -35,17 +39,20 @@ struct Run {
     /// The first and the last position. With them, a lookup reads neither end of the array.
     ends: (Position, Position),
     entries: Vec<Entry>,
+    blocks: Blocks,
 }
 
+/// Twelve bytes.
+#[derive(Clone, Copy)]
+#[repr(Rust, packed(4))]
 struct Entry {
     position: Position,
-    /// The length of the key in two bytes, the key, and the record.
-    block: Box<[u8]>,
+    place: Place,
 }
 
 /// Loads the next few records into the processor's cache. Skips shards that are locked.
 ///
-/// A lookup waits for memory four times. Here, each of these steps runs for all records before the next one, so their waits
+/// A lookup waits for memory five times. Here, each of these steps runs for all records before the next one, so their waits
 /// overlap. Source: group prefetching (Chen et al. 2004).
 pub(super) fn prefetch<'s>(wanted: impl Iterator<Item = (&'s Mutex<Shard>, Position)>) {
     let mut wanted: Few<_> = wanted.take(PREFETCH_RECORDS).collect();
@@ -63,9 +70,11 @@ pub(super) fn prefetch<'s>(wanted: impl Iterator<Item = (&'s Mutex<Shard>, Posit
         }
         lookups.iter_mut().for_each(|(run, at, index)| *index = run.improve(*at, *index));
     }
-    let found: Few<_> = lookups.iter().filter_map(|(run, at, index)| run.near(*at, *index)).collect();
-    for Entry { block, .. } in found {
-        black_box([block.first(), block.get(block.len() / 2), block.last()].map(Option::<&u8>::copied));
+    let found: Few<_> =
+        lookups.iter().filter_map(|(run, at, index)| Some((run, run.near(*at, *index)?))).collect();
+    let records: Few<_> = found.iter().map(|(run, place)| run.blocks.ahead(*place)).collect();
+    for bytes in records {
+        black_box(PREFETCH_OFFSETS.map(|offset| bytes.get(offset).copied()));
     }
 }
 
@@ -76,23 +85,25 @@ impl Shard {
 
     pub(super) fn get(&self, at: At<'_>) -> Option<&[u8]> {
         let run = self.0.get(self.run_of(at))?;
-        Some(run.entries.get(run.find(at).ok()?)?.parts().1)
+        Some(run.blocks.get(run.entries.get(run.find(at).ok()?)?.place).1)
     }
 
     /// Stores a record. Returns the length of the one that it replaces.
     pub(super) fn set(&mut self, at: At<'_>, record: &[u8]) -> Option<usize> {
         let number = self.run_of(at);
         let Some(run) = self.0.get_mut(number) else {
-            self.0.push(Run::of(vec![Entry::new(at, record)]));
+            let mut blocks = Blocks::default();
+            let entries = vec![Entry { position: at.0, place: blocks.add(at.1, record) }];
+            self.0.push(Run { ends: (at.0, at.0), entries, blocks });
             return None;
         };
         match run.find(at) {
-            Ok(index) => return run.entries.get_mut(index).map(|entry| entry.replace(at, record)),
-            Err(index) => run.insert(index, Entry::new(at, record)),
+            Ok(index) => return run.replace(index, at.1, record),
+            Err(index) => run.insert(index, at, record),
         }
         if run.entries.len() > RUN_RECORDS_MAX {
-            let upper = Run::of(run.entries.split_off(RUN_RECORDS_MAX / 2));
-            run.shrink();
+            let upper = Run::packed(run.entries.split_off(RUN_RECORDS_MAX / 2), &mut run.blocks);
+            run.repack();
             self.0.insert(number + 1, upper);
         }
         None
@@ -102,20 +113,20 @@ impl Shard {
     pub(super) fn remove(&mut self, at: At<'_>) -> Option<usize> {
         let number = self.run_of(at);
         let run = self.0.get_mut(number)?;
-        let removed = run.entries.remove(run.find(at).ok()?);
-        match run.entries.is_empty() {
-            true => drop(self.0.remove(number)),
-            false => run.shrink(),
+        let removed = run.remove(run.find(at).ok()?);
+        if run.entries.is_empty() {
+            self.0.remove(number);
         }
-        Some(removed.parts().1.len())
+        Some(removed)
     }
 
     /// The positions, keys and records from `at` on, in order.
     pub(super) fn from(&self, at: At<'_>) -> impl Iterator<Item = (Position, &[u8], &[u8])> {
         let runs = self.0.get(self.run_of(at)..).unwrap_or_default();
         let before = runs.first().map_or(0, |run| run.find(at).unwrap_or_else(|index| index));
-        runs.iter().flat_map(|run| &run.entries).skip(before).map(|entry| {
-            let (key, record) = entry.parts();
+        let entries = runs.iter().flat_map(|run| run.entries.iter().map(move |entry| (run, entry)));
+        entries.skip(before).map(|(run, entry)| {
+            let (key, record) = run.blocks.get(entry.place);
             (entry.position, key, record)
         })
     }
@@ -123,15 +134,28 @@ impl Shard {
     /// The number of the run that has a record, or would get it.
     fn run_of(&self, at: At<'_>) -> usize {
         self.0.get(1..).unwrap_or_default().partition_point(|run| {
-            let by_key = || run.entries.first().map_or(Ordering::Less, |first| first.compare(at));
+            let by_key = || run.entries.first().map_or(Ordering::Less, |first| run.compare(*first, at));
             run.ends.0.cmp(&at.0).then_with(by_key).is_le()
         })
     }
 }
 
 impl Run {
-    fn of(entries: Vec<Entry>) -> Self {
-        Self { ends: ends_of(&entries), entries }
+    /// A run without gaps. It takes the records of these entries from `source`.
+    fn packed(mut entries: Vec<Entry>, source: &mut Blocks) -> Self {
+        let mut blocks = Blocks::default();
+        entries.iter_mut().for_each(|entry| entry.place = source.move_to(entry.place, &mut blocks));
+        entries.shrink_to_fit();
+        Self { ends: ends_of(&entries), entries, blocks }
+    }
+
+    fn repack(&mut self) {
+        *self = Self::packed(std::mem::take(&mut self.entries), &mut self.blocks);
+    }
+
+    #[inline]
+    fn compare(&self, Entry { position, place }: Entry, at: At<'_>) -> Ordering {
+        position.cmp(&at.0).then_with(|| self.blocks.get(place).0.cmp(at.1))
     }
 
     /// The likely index of a position, from the index of another one.
@@ -145,10 +169,15 @@ impl Run {
         self.entries.get(index).map_or(index, |entry| self.estimate(at, (index, entry.position)))
     }
 
-    /// An entry with this position close to `index`. Reads no key.
-    fn near(&self, at: Position, index: usize) -> Option<&Entry> {
+    /// The place of a record with this position close to `index`. Reads no key.
+    fn near(&self, at: Position, index: usize) -> Option<Place> {
         let from = index.saturating_sub(STEPS_MAX / 2);
-        self.entries.get(from..)?.iter().take(STEPS_MAX).find(|entry| entry.position == at)
+        self.entries
+            .get(from..)?
+            .iter()
+            .take(STEPS_MAX)
+            .find(|entry| at == { entry.position })
+            .map(|entry| entry.place)
     }
 
     /// The index of a record, or the index at which to insert it.
@@ -156,30 +185,45 @@ impl Run {
         let mut index = self.improve(at.0, self.estimate(at.0, (0, self.ends.0)));
         let (mut low, mut high) = (0, self.entries.len());
         for _ in 0..STEPS_MAX {
-            match self.entries.get(index).filter(|_| low < high).map(|entry| entry.compare(at)) {
+            match self.entries.get(index).filter(|_| low < high).map(|entry| self.compare(*entry, at)) {
                 None => return Err(low),
                 Some(Ordering::Equal) => return Ok(index),
                 Some(Ordering::Less) => (low, index) = (index + 1, index + 1),
                 Some(Ordering::Greater) => (high, index) = (index, index.saturating_sub(1)),
             }
         }
-        self.entries.binary_search_by(|entry| entry.compare(at))
+        self.entries.binary_search_by(|entry| self.compare(*entry, at))
     }
 
-    fn insert(&mut self, index: usize, entry: Entry) {
+    fn insert(&mut self, index: usize, (position, key): At<'_>, record: &[u8]) {
         if self.entries.len() == self.entries.capacity() {
             self.entries.reserve_exact(self.entries.len() / GROWTH_SHARE + 3);
         }
-        self.ends = (self.ends.0.min(entry.position), self.ends.1.max(entry.position));
-        self.entries.insert(index, entry);
+        self.ends = (self.ends.0.min(position), self.ends.1.max(position));
+        self.entries.insert(index, Entry { position, place: self.blocks.add(key, record) });
     }
 
-    /// Notes that records are gone, and frees their space if they were many.
-    fn shrink(&mut self) {
-        self.ends = ends_of(&self.entries);
-        if self.entries.capacity() > 2 * self.entries.len() {
-            self.entries.shrink_to_fit();
+    /// Replaces a record. Returns the length of the old one.
+    fn replace(&mut self, index: usize, key: &[u8], record: &[u8]) -> Option<usize> {
+        let entry = self.entries.get_mut(index)?;
+        let before = self.blocks.get(entry.place).1.len();
+        entry.place = self.blocks.replace(entry.place, key, record);
+        if self.blocks.is_wasteful() {
+            self.repack();
         }
+        Some(before)
+    }
+
+    /// Removes a record. Returns its length.
+    fn remove(&mut self, index: usize) -> usize {
+        let place = self.entries.remove(index).place;
+        let before = self.blocks.get(place).1.len();
+        self.blocks.remove(place);
+        self.ends = ends_of(&self.entries);
+        if self.blocks.is_wasteful() {
+            self.repack();
+        }
+        before
     }
 }
 
@@ -194,34 +238,6 @@ fn ends_of(entries: &[Entry]) -> (Position, Position) {
 /// The signed distance between two positions of one shard.
 fn distance(from: Position, to: Position) -> f64 {
     to.0.wrapping_sub(from.0) as i64 as f64
-}
-
-impl Entry {
-    fn new((position, key): At<'_>, record: &[u8]) -> Self {
-        let length = u16::try_from(key.len()).expect("keys are shorter than 64 KiB").to_le_bytes();
-        Self { position, block: [&length, key, record].concat().into() }
-    }
-
-    /// The key and the record.
-    fn parts(&self) -> (&[u8], &[u8]) {
-        let (length, rest) = self.block.split_first_chunk().expect("a block begins with a length");
-        rest.split_at(u16::from_le_bytes(*length).into())
-    }
-
-    #[inline]
-    fn compare(&self, (position, key): At<'_>) -> Ordering {
-        self.position.cmp(&position).then_with(|| self.parts().0.cmp(key))
-    }
-
-    /// Replaces the record, in place if it has the same length. Returns the length of the old one.
-    fn replace(&mut self, at: At<'_>, record: &[u8]) -> usize {
-        let before = self.parts().1.len();
-        match before == record.len() {
-            true => self.block.split_at_mut(size_of::<u16>() + at.1.len()).1.copy_from_slice(record),
-            false => *self = Self::new(at, record),
-        }
-        before
-    }
 }
 
 #[cfg(test)]
@@ -244,6 +260,23 @@ mod tests {
     }
 
     #[test]
+    fn changed_and_removed_records_leave_little_space() {
+        let (mut shard, mut random) = (Shard::default(), fastrand::Rng::with_seed(1));
+        let bytes = |shard: &Shard| shard.0.iter().map(|run| run.blocks.bytes()).sum::<usize>();
+        let used = |shard: &Shard| {
+            shard.from((Position(0), b"")).map(|(.., record)| 2 + record.len()).sum::<usize>()
+        };
+        for _ in 0..100_000 {
+            shard.set((Position(random.u64(..1_000)), b""), &vec![0; random.usize(..300)]);
+        }
+        assert!(bytes(&shard) < used(&shard) * 3 / 2, "{} for {}", bytes(&shard), used(&shard));
+        for number in (0..1_000).filter(|number| number % 10 != 0) {
+            shard.remove((Position(number), b""));
+        }
+        assert!(bytes(&shard) < used(&shard) * 2, "{} for {}", bytes(&shard), used(&shard));
+    }
+
+    #[test]
     fn shard_behaves_like_an_ordered_map() {
         let even: fn(u64) -> u64 = |key| xxhash_rust::xxh3::xxh3_64(&key.to_le_bytes()) >> 12;
         let spreads = [even, |key| key % 2, |key| 1 << (key % 64), |key| u64::MAX - key.pow(4)];
@@ -253,7 +286,9 @@ mod tests {
             for step in 0..40_000 {
                 let number = random.u64(..2_000);
                 let (position, key) = (Position(spread(number)), number.to_le_bytes());
-                let (at, record) = ((position, &key[..]), vec![step as u8; random.usize(..3)]);
+                // Records grow and shrink, also across the limit of short ones.
+                let length = [0, 254][random.usize(..2)] + random.usize(..4);
+                let (at, record) = ((position, &key[..]), vec![step as u8; length]);
                 assert_eq!(shard.get(at), map.get(&(position, key)).map(Vec::as_slice));
                 let expected =
                     map.range((position, key)..).map(|((at, key), record)| (*at, &key[..], &record[..]));

@@ -1,0 +1,182 @@
+//! The bytes of some records. Short records share blocks, so they need no allocation and no rounding of their own.
+//!
+//! A short record is appended to the open block: the lengths of key and record in one byte each, the key, and the record. A long
+//! record has a block of its own: the length of the key in two bytes, the key, and the record.
+//!
+//! A record that is removed or grows leaves a gap. If the gaps are too large, the owner moves all records to new blocks.
+
+/// The size of a full block of short records. The allocator has a class of exactly this size.
+const BLOCK_BYTES: usize = 2048;
+/// The offset of a record with a block of its own.
+const ALONE: u16 = u16::MAX;
+/// The open block grows by the used bytes divided by this.
+const GROWTH_SHARE: usize = 4;
+/// Gaps may take the used bytes divided by this, and `GAP_BYTES_FREE` more.
+const GAP_SHARE: u32 = 4;
+const GAP_BYTES_FREE: u32 = 128;
+/// The bytes of a block in the list of blocks.
+const SLOT_BYTES: u32 = size_of::<Vec<u8>>() as u32;
+
+/// The place of one record.
+#[derive(Clone, Copy)]
+pub(super) struct Place {
+    block: u16,
+    offset: u16,
+}
+
+/// At most some hundred records.
+#[derive(Default)]
+pub(super) struct Blocks {
+    blocks: Vec<Vec<u8>>,
+    /// The block for the next short record.
+    open: Option<u16>,
+    /// The bytes of short records, and those of the slots of long ones.
+    used: u32,
+    gaps: u32,
+}
+
+impl Blocks {
+    /// The key and the record.
+    #[inline]
+    pub(super) fn get(&self, place: Place) -> (&[u8], &[u8]) {
+        let block = self.block(place);
+        let parts = if place.offset == ALONE {
+            block
+                .split_first_chunk()
+                .and_then(|(key, rest)| rest.split_at_checked(u16::from_le_bytes(*key).into()))
+        } else {
+            block.get(place.offset.into()..).and_then(<[u8]>::split_first_chunk).and_then(
+                |([key, record], rest)| {
+                    rest.get(..usize::from(*key) + usize::from(*record))?.split_at_checked((*key).into())
+                },
+            )
+        };
+        parts.expect("a place has a record")
+    }
+
+    /// The bytes of a block from the begin of a record on. This reads none of them.
+    #[inline]
+    pub(super) fn ahead(&self, place: Place) -> &[u8] {
+        self.block(place)
+            .get(if place.offset == ALONE { 0 } else { place.offset.into() }..)
+            .unwrap_or_default()
+    }
+
+    /// Stores a record.
+    pub(super) fn add(&mut self, key: &[u8], record: &[u8]) -> Place {
+        let Some(lengths) = short_lengths(key, record) else { return self.add_long(long(key, record)) };
+        let bytes = lengths.len() + key.len() + record.len();
+        let has_room = |open: &u16| {
+            self.blocks.get(usize::from(*open)).is_some_and(|block| block.len() + bytes <= BLOCK_BYTES)
+        };
+        let number = self.open.filter(has_room).unwrap_or_else(|| self.push(Vec::new()));
+        let growth = bytes.max(self.used as usize / GROWTH_SHARE);
+        (self.open, self.used) = (Some(number), self.used + bytes as u32);
+        let block = self.block_mut(number);
+        let offset = block.len();
+        if block.capacity() < offset + bytes {
+            block.reserve_exact(growth.min(BLOCK_BYTES - offset));
+        }
+        block.extend_from_slice(&lengths);
+        block.extend_from_slice(key);
+        block.extend_from_slice(record);
+        Place { block: number, offset: offset as u16 }
+    }
+
+    /// Replaces the record of a key, at the same place if it fits. Returns its place.
+    pub(super) fn replace(&mut self, place: Place, key: &[u8], record: &[u8]) -> Place {
+        let before = self.get(place).1.len();
+        let is_long = place.offset == ALONE;
+        if record.len() == before || !is_long && record.len() < before {
+            let start = if is_long { 0 } else { place.offset.into() };
+            let (head, rest) = self.block_mut(place.block).split_at_mut(start).1.split_at_mut(2 + key.len());
+            rest.split_at_mut(record.len()).0.copy_from_slice(record);
+            if let [_, length, ..] = head
+                && !is_long
+            {
+                *length = record.len() as u8;
+                self.free((before - record.len()) as u32);
+            }
+            return place;
+        }
+        if is_long && short_lengths(key, record).is_none() {
+            *self.block_mut(place.block) = long(key, record);
+            return place;
+        }
+        self.remove(place);
+        self.add(key, record)
+    }
+
+    /// Removes a record. Its place must not be used again.
+    pub(super) fn remove(&mut self, place: Place) {
+        if place.offset == ALONE {
+            self.take_long(place);
+        } else {
+            let (key, record) = self.get(place);
+            self.free((2 + key.len() + record.len()) as u32);
+        }
+    }
+
+    /// Whether the records must move to new blocks. This also limits the number of blocks.
+    pub(super) fn is_wasteful(&self) -> bool {
+        self.gaps > self.used / GAP_SHARE + GAP_BYTES_FREE
+    }
+
+    /// Moves a record to other blocks. Returns its place there. A long record is not copied.
+    pub(super) fn move_to(&mut self, place: Place, other: &mut Self) -> Place {
+        if place.offset == ALONE {
+            return other.add_long(self.take_long(place));
+        }
+        let (key, record) = self.get(place);
+        other.add(key, record)
+    }
+
+    /// The bytes that are allocated.
+    #[cfg(test)]
+    pub(super) fn bytes(&self) -> usize {
+        self.blocks.iter().map(|block| block.capacity() + size_of_val(block)).sum()
+    }
+
+    fn add_long(&mut self, block: Vec<u8>) -> Place {
+        self.used += SLOT_BYTES;
+        Place { block: self.push(block), offset: ALONE }
+    }
+
+    fn take_long(&mut self, place: Place) -> Vec<u8> {
+        self.free(SLOT_BYTES);
+        std::mem::take(self.block_mut(place.block))
+    }
+
+    fn free(&mut self, bytes: u32) {
+        (self.used, self.gaps) = (self.used - bytes, self.gaps + bytes);
+    }
+
+    fn push(&mut self, block: Vec<u8>) -> u16 {
+        let number = u16::try_from(self.blocks.len()).expect("the owner closes the gaps");
+        if self.blocks.len() == self.blocks.capacity() {
+            self.blocks.reserve_exact(self.blocks.len() / GROWTH_SHARE + 1);
+        }
+        self.blocks.push(block);
+        number
+    }
+
+    #[inline]
+    fn block(&self, place: Place) -> &[u8] {
+        self.blocks.get(usize::from(place.block)).expect("a place has a block")
+    }
+
+    fn block_mut(&mut self, number: u16) -> &mut Vec<u8> {
+        self.blocks.get_mut(usize::from(number)).expect("a place has a block")
+    }
+}
+
+/// The lengths of a key and its record, if both are short.
+fn short_lengths(key: &[u8], record: &[u8]) -> Option<[u8; 2]> {
+    Some([u8::try_from(key.len()).ok()?, u8::try_from(record.len()).ok()?])
+}
+
+/// The block of a long record.
+fn long(key: &[u8], record: &[u8]) -> Vec<u8> {
+    let length = u16::try_from(key.len()).expect("keys are shorter than 64 KiB").to_le_bytes();
+    [&length, key, record].concat()
+}

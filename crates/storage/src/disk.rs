@@ -197,7 +197,7 @@ impl Engine for DiskEngine {
 
     fn prefetch(&self, bucket: BucketId, positions: &mut dyn Iterator<Item = Position>) {
         if let Some(open) = self.open.load().as_ref() {
-            open.records.tables.load().active.prefetch(bucket, positions);
+            open.records.prefetch(bucket, positions);
         }
     }
 

@@ -79,8 +79,11 @@ impl Batch {
 impl Header {
     pub(super) fn encode(self) -> [u8; HEADER_BYTES] {
         let mut bytes = [0; HEADER_BYTES];
-        let fields = [&self.length.to_le_bytes()[..], &self.number.to_le_bytes(), &self.sum.to_le_bytes()];
-        bytes.iter_mut().zip(fields.into_iter().flatten()).for_each(|(place, byte)| *place = *byte);
+        let (length, rest) = bytes.split_at_mut(4);
+        let (number, rest) = rest.split_at_mut(8);
+        length.copy_from_slice(&self.length.to_le_bytes());
+        number.copy_from_slice(&self.number.to_le_bytes());
+        rest.split_at_mut(8).0.copy_from_slice(&self.sum.to_le_bytes());
         if let Some((fields, sum)) = bytes.split_last_chunk_mut::<4>() {
             *sum = (xxh3_64(fields) as u32).to_le_bytes();
         }

@@ -9,8 +9,9 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use arc_swap::ArcSwap;
 use parking_lot::{Mutex, RwLock};
-use slipring_model::{Mutant, Room};
+use slipring_model::{BucketId, Mutant, Position, Room};
 use slipring_tasks::{access_disk, lock, lock_shared};
+use smallvec::SmallVec;
 
 use super::batch::Batch;
 use super::cache::Cache;
@@ -23,7 +24,7 @@ use super::tables::{self, TABLE_BYTES, Tables};
 use crate::mark::Mark;
 use crate::open_files::patiently;
 use crate::seal::Seal;
-use crate::{Error, MemoryEngine, RecordKey, Write};
+use crate::{Engine, Error, MemoryEngine, RecordKey, Write};
 
 const LOG: &str = "log";
 /// The log of a sealed directory. Releases that know no disk keys do not find it, so they cannot replace it.
@@ -133,14 +134,10 @@ impl Records {
     /// Reads one record, as [`crate::Engine::read`] does.
     pub(super) fn read(&self, at: RecordKey<'_>, with: &mut dyn FnMut(Option<&[u8]>)) -> Result<(), Error> {
         let tables = self.tables.load();
-        if tables.read(at, with) {
+        if tables.read(at, with) || self.cache.read(at, |record| with(Some(record))) {
             return Ok(());
         }
         let key = store_key(at);
-        if let Some(record) = self.cache.get(&key) {
-            with(Some(&record));
-            return Ok(());
-        }
         let stored = access_disk(|| patiently(|| tables.stored.get(&key)))
             .map_err(|error| self.health.failure(error))?;
         let Some(bytes) = stored else {
@@ -153,19 +150,26 @@ impl Records {
                 "a record of bucket {bucket} at position {position:016x} has a wrong checksum"
             ))
         })?;
-        self.remember(&tables, &key, record);
+        self.remember(&tables, at, record);
         with(Some(record));
         Ok(())
+    }
+
+    /// As [`crate::Engine::prefetch`].
+    pub(super) fn prefetch(&self, bucket: BucketId, positions: &mut dyn Iterator<Item = Position>) {
+        let positions: SmallVec<[Position; 32]> = positions.collect();
+        self.tables.load().active.prefetch(bucket, &mut positions.iter().copied());
+        self.cache.prefetch(bucket, &positions);
     }
 
     /// Keeps a copy of a record of the store, which was read while the tables were `tables`.
     ///
     /// If they have changed, the store may have taken over a newer record.
-    pub(super) fn remember(&self, tables: &Arc<Tables>, key: &[u8], record: &[u8]) {
+    pub(super) fn remember(&self, tables: &Arc<Tables>, at: RecordKey<'_>, record: &[u8]) {
         if let Some(_turn) = self.turn.try_read()
             && Arc::ptr_eq(tables, &self.tables.load())
         {
-            self.cache.set(key, Some(record));
+            self.cache.set(at, Some(record));
         }
     }
 
@@ -257,9 +261,9 @@ impl Records {
             return Err(Error::Stopped("an earlier table could not be moved to the store".to_owned()));
         }
         let (last, frozen, first) = self.begin_table()?;
-        let taken = self.store.take(&frozen, last, is_over, &mut |key, record| {
+        let taken = self.store.take(&frozen, last, is_over, &mut |at, record| {
             if !Mutant::ServeReplaced.is_planted() {
-                self.cache.set(key, record);
+                self.cache.set(at, record);
             }
         });
         if taken.map_err(|error| self.health.failure(error))? {

@@ -19,7 +19,7 @@ use crate::data_dir::sync_folders;
 use crate::mark::Mark;
 use crate::open_files::tables_of_process;
 use crate::seal::Seal;
-use crate::{Error, MemoryEngine, journal, manifest};
+use crate::{Error, MemoryEngine, RecordKey, journal, manifest};
 
 /// The size of the cache of blocks. Another cache has the hot records.
 const CACHE_BYTES: u64 = 32 * 1024 * 1024;
@@ -86,7 +86,7 @@ impl Store {
         table: &MemoryEngine,
         last: u64,
         is_over: &AtomicBool,
-        seen: &mut dyn FnMut(&[u8], Option<&[u8]>),
+        seen: &mut dyn FnMut(RecordKey<'_>, Option<&[u8]>),
     ) -> Result<bool, fjall::Error> {
         self.catch_up(is_over)?;
         let mut ingestion = self.records.start_ingestion()?;
@@ -107,7 +107,7 @@ impl Store {
                     if is_over.load(Ordering::Relaxed) {
                         return Ok(false);
                     }
-                    seen(key, unseal(record));
+                    seen(record_key(key).expect("a table has whole keys"), unseal(record));
                     intake.add(key, record, &mut write)?;
                 }
                 has_more = piece.has_more;

@@ -145,9 +145,9 @@ fn slow_read_leaves_no_old_record_in_the_cache() {
     write(b"old");
     let tables = records.tables.load_full();
     write(b"new");
-    records.remember(&tables, &store_key(at), b"old");
+    records.remember(&tables, at, b"old");
     assert_eq!(read(&records, at), b"new");
-    records.remember(&records.tables.load_full(), &store_key(at), b"copy");
+    records.remember(&records.tables.load_full(), at, b"copy");
     assert_eq!(read(&records, at), b"copy", "otherwise the copy counts");
 }
 

@@ -59,6 +59,7 @@ impl Node {
 
     /// The name of the bucket in which a Redis command runs, if it is not the selected one.
     #[must_use]
+    #[inline]
     pub fn bucket_instead(&self, command: &ServiceCommand, selected: BucketId) -> Option<&'static str> {
         let own = command.own_bucket?;
         let view = self.running.site.routing.load();

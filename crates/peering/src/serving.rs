@@ -9,6 +9,7 @@ impl Peering {
     /// Whether this node may serve its copies. The cluster must have agreed to its start, and its clock must be
     /// compared. A node that is the only member needs neither. A dispute always prevents it.
     #[must_use]
+    #[inline]
     pub fn may_serve(&self) -> bool {
         let is_agreed = self.starts.is_agreed() && self.time.is_compared()
             || self.layout.borrow().as_ref().is_some_and(|layout| layout.nodes().len() == 1);

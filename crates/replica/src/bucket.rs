@@ -395,6 +395,7 @@ impl Bucket {
     }
 
     /// Calls `with` once, with the record of a key. `with` must not use the bucket. Notes damage for repair.
+    #[inline]
     pub fn read(
         &self,
         position: Position,
@@ -425,6 +426,7 @@ impl Bucket {
     }
 
     /// Returns `result` unchanged. Notes damage for repair.
+    #[inline]
     fn noting<R>(&self, position: Position, key: &[u8], result: Result<R, Error>) -> Result<R, Error> {
         result.inspect_err(|error| {
             if is_damage(error) {
@@ -441,6 +443,7 @@ impl Bucket {
     }
 
     /// Decodes a scanned record as a cell. Notes damage for repair.
+    #[inline]
     fn decode<'r>(&self, position: Position, key: &[u8], record: Option<&'r [u8]>) -> Option<Cell<'r>> {
         let cell = record.and_then(|record| Cell::decode(record).ok());
         if cell.is_none() {
@@ -455,6 +458,7 @@ impl Bucket {
 
     /// Locks a partition for a request. Refuses the request if too many threads wait, so that a disk that hangs does not take
     /// the threads of all others.
+    #[inline]
     fn enter(&self, position: Position) -> Result<MutexGuard<'_, Partition>, Error> {
         self.evict_some()?;
         let message = "too many requests wait for this node's disk; nothing was done";
@@ -467,10 +471,12 @@ impl Bucket {
     }
 
     /// Whether other replicas may have keys that this one has evicted.
+    #[inline]
     fn may_lack_keys(&self, address: &CellAddress<'_>) -> bool {
         !address.is_alone && self.evicted() > 0
     }
 
+    #[inline]
     fn mutex(&self, position: Position) -> &Mutex<Partition> {
         let index = position.partition(self.bits).index();
         self.partitions.get(index).expect("a bucket has every partition")
@@ -543,10 +549,12 @@ impl Partition {
         Ok(Merged { difference, is_overtaken })
     }
 
+    #[inline]
     fn commit(&mut self) {
         self.version += 1;
     }
 
+    #[inline]
     fn tidy(&mut self) {
         if self.scratch.capacity() > SCRATCH_BYTES_MAX {
             self.scratch = Vec::new();
@@ -554,6 +562,7 @@ impl Partition {
     }
 
     /// SplitMix64 over the actor and a counter. The result differs for each request, and repeats for the same history.
+    #[inline]
     fn draw(&mut self, actor: Actor) -> u64 {
         self.draws += 1;
         let mut mixed = (actor.assignment << 32 ^ actor.incarnation)

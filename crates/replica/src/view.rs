@@ -70,6 +70,7 @@ impl View {
     }
 
     /// The epoch of the layout.
+    #[inline]
     pub fn epoch(&self) -> u64 {
         self.layout.epoch()
     }
@@ -116,6 +117,7 @@ impl Place {
     }
 
     /// Whether a node is a current replica, and so has all data of the partition.
+    #[inline]
     pub fn is_held_by(&self, node: NodeId) -> bool {
         self.replicas.contains(&node)
     }
@@ -126,6 +128,7 @@ impl Place {
     }
 
     /// Whether another partition has the same current replicas, in any order.
+    #[inline]
     pub fn has_replicas_of(&self, other: &Self) -> bool {
         self.replicas.len() == other.replicas.len()
             && other.replicas.iter().all(|node| self.is_held_by(*node))

@@ -5,7 +5,7 @@ mod group;
 use std::sync::Arc;
 
 use slipring_model::{BucketId, Error, ErrorKind, Mutant, NodeId, Position, TraceContext, limits};
-use slipring_replica::{BucketView, Refusal, Waiter, transaction};
+use slipring_replica::{BucketView, Refusal, View, Waiter, transaction};
 use slipring_wire::{CopyRequest, Digest, Fetch, Reply, Store};
 
 use crate::requests::unknown_bucket;
@@ -127,24 +127,30 @@ impl Copies {
         read: impl FnOnce(&BucketView, Position) -> Result<R, Error>,
     ) -> Result<R, Refusal> {
         let position = Position::of(key);
-        let view = self.site.routing.load();
-        let (bucket_view, place) = view.place(bucket, position).ok_or_else(unknown_bucket)?;
-        if place.mine.is_none() {
-            return Err(Refusal::Stale);
-        }
-        if bucket_view.bucket.is_closed(position.partition(view.bits)) {
-            return Err(Error::unavailable(
-                "this node is still removing an earlier copy of the partition; try again",
-            )
-            .into());
-        }
-        let reply = read(bucket_view, position)?;
-        let now = self.site.routing.load();
-        let is_stale = now
-            .place(bucket, position)
-            .is_none_or(|(_, place)| epoch < place.since && !Mutant::IgnoreFence.is_planted());
-        if is_stale { Err(Refusal::Stale) } else { Ok(reply) }
+        let reply = read(held(&self.site.routing.load(), bucket, position)?, position)?;
+        check_fence(&self.site.routing.load(), bucket, position, epoch).map(|()| reply)
     }
+}
+
+/// The bucket, if this node holds a copy of the position that can be read.
+fn held(view: &View, bucket: BucketId, position: Position) -> Result<&BucketView, Refusal> {
+    let (known, place) = view.place(bucket, position).ok_or_else(unknown_bucket)?;
+    if place.mine.is_none() {
+        return Err(Refusal::Stale);
+    }
+    if known.bucket.is_closed(position.partition(view.bits)) {
+        let message = "this node is still removing an earlier copy of the partition; try again";
+        return Err(Error::unavailable(message).into());
+    }
+    Ok(known)
+}
+
+/// Refuses a read under the layout `epoch` if its partition has changed since. `now` must be a view from after the read.
+fn check_fence(now: &View, bucket: BucketId, position: Position, epoch: u64) -> Result<(), Refusal> {
+    let is_stale = now
+        .place(bucket, position)
+        .is_none_or(|(_, place)| epoch < place.since && !Mutant::IgnoreFence.is_planted());
+    if is_stale { Err(Refusal::Stale) } else { Ok(()) }
 }
 
 /// Whether a request from the layout `epoch` must wait until this node uses that layout. It must if this node has no

@@ -32,6 +32,7 @@ impl<'v> Target<'v> {
     ///
     /// # Errors
     /// `Invalid`: there is no such bucket.
+    #[inline]
     pub(crate) fn of(view: &'v View, bucket: BucketId, position: Position) -> Result<Self, Error> {
         let (bucket, place) = view
             .place(bucket, position)
@@ -40,6 +41,7 @@ impl<'v> Target<'v> {
     }
 
     /// The target of another key of the same bucket.
+    #[inline]
     pub(crate) fn at(self, position: Position) -> Self {
         Self::of(self.view, self.bucket.bucket.id, position).expect("a bucket has a place for every position")
     }
@@ -47,6 +49,7 @@ impl<'v> Target<'v> {
 
 impl Requests {
     /// Whether clients receive events of requests with this access.
+    #[inline]
     pub(crate) fn wants_events(view: &View, access: Access) -> bool {
         let selected = view.layout.key_events();
         selected.are_on() && (access != Access::Read || selected.has(EventClass::Missing))
@@ -101,17 +104,19 @@ impl Requests {
         executed
     }
 
-    /// Runs a request of a group on this node's copy of its key. The writer stores the change.
+    /// Runs a request of a group on this node's copy of its key. The writer stores the change. The clocks are read once
+    /// for the whole group.
     pub(crate) fn execute_with(
         &self,
         writer: &mut Writer<'_>,
         target: Target<'_>,
+        (context, wall_ms): (Context, u64),
         operation: &mut dyn Operation,
     ) -> Result<Executed<Result<(), Error>>, Refusal> {
         let (view, bucket, key) = (target.view, &target.bucket.bucket, operation.key().clone());
-        let wall_ms = || self.site.peering.time.wall_ms();
+        let wall_ms = || wall_ms;
         let address = self.address(target, (&key, &wall_ms), (target.place.alone().is_some(), None))?;
-        writer.execute(&address, self.site.context(&bucket.policy), view.epoch(), |context, cells| {
+        writer.execute(&address, context, view.epoch(), |context, cells| {
             self.guard(&bucket.policy.service, cells, |cells| {
                 Self::run((view, bucket.id), operation, context, cells)
             })
@@ -158,6 +163,7 @@ impl Requests {
         }
     }
 
+    #[inline]
     fn address<'k>(
         &self,
         Target { bucket, place, position, .. }: Target<'_>,
@@ -174,6 +180,7 @@ impl Requests {
     }
 
     /// Runs a service. After an error it changes nothing.
+    #[inline]
     fn guard<R>(
         &self,
         service: &str,
@@ -189,6 +196,7 @@ impl Requests {
     }
 
     /// Notes that a change was stored or refused.
+    #[inline]
     pub(crate) fn note<R>(&self, executed: &Result<Executed<R>, Refusal>) {
         match executed {
             Ok(executed) if executed.is_changed => self.site.stores.syncer.mark_dirty(),
@@ -207,20 +215,20 @@ impl Requests {
         operation: &mut dyn Operation,
     ) -> Result<(), Error> {
         let cell = cell.map(Cell::decode).transpose().map_err(damaged)?.unwrap_or_default();
-        self.execute_on_cell(target, &cell, operation)
+        self.execute_on_cell(target, &self.site.context(&target.bucket.bucket.policy), &cell, operation)
     }
 
     /// As [`Requests::execute_on`], for a decoded cell.
     pub(crate) fn execute_on_cell(
         &self,
         Target { view, bucket, .. }: Target<'_>,
+        context: &Context,
         cell: &Cell<'_>,
         operation: &mut dyn Operation,
     ) -> Result<(), Error> {
-        let context = self.site.context(&bucket.bucket.policy);
         let service = &bucket.bucket.policy.service;
         let at = (view, bucket.bucket.id);
-        contain(service, || Self::run(at, operation, &context, &mut Cells::new(cell, context.now_ms)))
+        contain(service, || Self::run(at, operation, context, &mut Cells::new(cell, context.now_ms)))
     }
 }
 
@@ -235,6 +243,7 @@ fn named(error: Error, service: &str) -> Error {
 }
 
 /// Runs a service. If it panics, only its request fails.
+#[inline]
 fn contain<R>(service: &str, run: impl FnOnce() -> R) -> Result<R, Error> {
     catch_unwind(AssertUnwindSafe(run)).map_err(|_| {
         let message = format!(

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use slipring_model::{Error, Moment, Mutant, NodeId};
-use slipring_service::Cell;
+use slipring_service::{Cell, Context};
 use slipring_wire::{DigestMany, Message, Packed, Request};
 
 use crate::clients::counted;
@@ -78,12 +78,12 @@ pub(crate) fn digested(requests: &Arc<Requests>, id: u64, digests: &[Option<u64>
         return requests.submit_each(works);
     }
     let view = requests.site.view();
-    if let Some(known) = view.bucket(message.bucket) {
-        known.bucket.prefetch(works.iter().map(|work| work.position));
-    }
+    let Some(known) = view.bucket(message.bucket) else { return requests.submit_each(works) };
+    known.bucket.prefetch(works.iter().map(|work| work.position));
+    let context = requests.site.context(&known.bucket.policy);
     for (mut work, digest) in works.into_iter().zip(digests) {
         let target = Target::of(&view, work.bucket, work.position).ok();
-        let result = target.and_then(|target| run_if_equal(requests, target, &mut work, *digest));
+        let result = target.and_then(|target| run_if_equal(requests, target, &context, &mut work, *digest));
         // The layout is checked after the read, because the node may remove a copy as soon as it has a newer layout.
         match result.filter(|_| requests.still_holds(message.epoch, &work)) {
             Some(result) => requests.answer(work.operation, result),
@@ -96,20 +96,21 @@ pub(crate) fn digested(requests: &Arc<Requests>, id: u64, digests: &[Option<u64>
 fn run_if_equal(
     requests: &Requests,
     target: Target<'_>,
+    context: &Context,
     work: &mut Work,
     digest: Option<u64>,
 ) -> Option<Result<(), Error>> {
     let (key, mut result) = (work.operation.key().clone(), None);
     let read = target.bucket.bucket.read(target.position, &key, &mut |record| {
-        let Ok(cell) = record.map(Cell::decode).transpose() else { return };
-        if cell.as_ref().map(Cell::digest) != digest && !Mutant::IgnoreDigests.is_planted() {
+        let decoded = record.map_or_else(|| Ok(Cell::default()), Cell::decode);
+        let Ok(cell) = &decoded else { return };
+        if record.map(|_| cell.digest()) != digest && !Mutant::IgnoreDigests.is_planted() {
             return;
         }
         // The service copies a large value only if clients have the memory for it.
         let bytes = counted(record.map_or(0, <[u8]>::len));
         let held = (bytes > 0).then(|| requests.clients.memory.hold(bytes)).transpose();
-        let run =
-            |_held| requests.execute_on_cell(target, &cell.unwrap_or_default(), work.operation.as_mut());
+        let run = |_held| requests.execute_on_cell(target, context, cell, work.operation.as_mut());
         result = Some(held.and_then(run));
     });
     read.ok().and(result)

@@ -27,11 +27,12 @@ pub(crate) fn start(requests: &Arc<Requests>, target: Target<'_>, mut works: Vec
         return requests.submit_each(works);
     }
     bucket.prefetch(works.iter().map(|work| work.position));
+    let clocks = (requests.site.context(&bucket.policy), peering.time.wall_ms());
     let operations = works.iter_mut().map(|work| (work.position, work.operation.as_mut()));
     let results = Writer::change_all(bucket, operations, |writer, position, operation| {
-        requests.execute_with(writer, target.at(position), operation)
+        requests.execute_with(writer, target.at(position), clocks, operation)
     });
-    let mut members = Vec::with_capacity(works.len());
+    let mut members = Vec::with_capacity(if is_alone { 0 } else { works.len() });
     for (work, executed) in works.into_iter().zip(results) {
         requests.note(&executed);
         match executed {

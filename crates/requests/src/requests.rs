@@ -107,6 +107,7 @@ impl Requests {
         }
     }
 
+    #[inline]
     pub(crate) fn call_at<S: Service>(
         self: &Arc<Self>,
         target: Target<'_>,
@@ -150,6 +151,7 @@ impl Requests {
         (operation, Pending::new(answer))
     }
 
+    #[inline]
     pub(crate) fn check<S: Service>(
         &self,
         target: Target<'_>,
@@ -177,6 +179,7 @@ impl Requests {
     }
 
     /// Whether a request needs neither another node nor the disk.
+    #[inline]
     pub(crate) fn can_answer_now(&self, target: Target<'_>, access: Access) -> bool {
         let waits_for_disk =
             access != Access::Read && target.bucket.bucket.policy.durability == Durability::Fsync;
@@ -191,30 +194,33 @@ impl Requests {
         wants_events: bool,
     ) -> Result<S::Response, Refusal> {
         let (at, mut events, mut held) = ((target.bucket.bucket.id, key), Events::new(), None);
+        // The response stays here. If the function returned it, each layer below would copy it.
+        let mut answer = None;
         let executed = self.execute(target, key, (true, None), |context, cells| {
             let request = request.take().expect("the request runs once");
             let is_read = service.access(&request) == Access::Read;
             let asked = wants_events.then(|| request.clone());
             cells.follow(service);
-            let response = service.execute(context, request, cells);
+            let response = &*answer.insert(service.execute(context, request, cells));
             if let Some(asked) = asked {
-                events = events_of(service, at, (&asked, &response), cells);
+                events = events_of(service, at, (&asked, response), cells);
             }
             // The next thread makes its copy of a large value only after this one has counted or dropped its own.
-            let bytes = service.response_bytes(&response);
+            let bytes = service.response_bytes(response);
             if is_read && bytes >= LARGE_RESPONSE_BYTES {
                 held = Some(self.clients.memory.hold(bytes)?);
             }
-            Ok::<_, Error>(response)
+            Ok::<_, Error>(())
         })?;
         // From now on the caller counts the memory of the response.
         drop(held);
-        let response = executed.response??;
+        executed.response??;
         self.publish(events);
         self.metrics.answered_alone.inc();
-        Ok(response)
+        Ok(answer.expect("a request that succeeds has a response"))
     }
 
+    #[inline]
     fn publish(&self, events: Events) {
         if events.is_empty() {
             return;
@@ -429,6 +435,7 @@ impl Requests {
 
     /// Whether a client that waits for answers should send no more requests until it has them.
     #[must_use]
+    #[inline]
     pub fn is_load_high(&self) -> bool {
         self.load.is_high()
     }

@@ -45,6 +45,7 @@ pub struct Site {
 impl Site {
     /// The node's monotonic time.
     #[must_use]
+    #[inline]
     pub fn now(&self) -> Moment {
         self.peering.now()
     }
@@ -57,6 +58,7 @@ impl Site {
 
     /// The actor of this node's changes under an assignment.
     #[must_use]
+    #[inline]
     pub fn actor(&self, assignment: u64) -> Actor {
         let incarnation = if Mutant::ReuseDots.is_planted() { 0 } else { self.peering.own.incarnation };
         Actor { assignment, incarnation }
@@ -64,6 +66,7 @@ impl Site {
 
     /// The context in which a service runs on a bucket.
     #[must_use]
+    #[inline]
     pub fn context(&self, policy: &BucketPolicy) -> Context {
         Context {
             now_ms: self.peering.time.agreed_ms(),
@@ -87,6 +90,7 @@ impl Site {
 
     /// The least room on the replicas that a write needs, if it uses those with the most room.
     #[must_use]
+    #[inline]
     pub fn room_of_others(&self, policy: &BucketPolicy, needed: impl FnOnce() -> Quorums) -> Room {
         let (peering, rooms) = (&self.peering, &self.peering.rooms);
         if rooms.are_ample() || policy.on_full == OnFull::Evict {

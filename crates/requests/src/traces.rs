@@ -99,6 +99,7 @@ impl Traces {
 
     /// Begins the span of a gateway, if the request is sampled. `header` is the client's `traceparent`.
     #[must_use]
+    #[inline]
     pub fn begin_request(&self, header: Option<&str>, name: impl FnOnce() -> String) -> Option<OpenSpan> {
         let queue = self.0.queue.get()?;
         let (trace, parent) = match header.and_then(TraceContext::of_header) {

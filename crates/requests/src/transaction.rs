@@ -24,6 +24,7 @@ use crate::requests::{Requests, check_key};
 use crate::together::Together;
 
 /// The name of the header of a key.
+#[inline]
 pub(crate) fn name_of(key: Bytes) -> Bytes {
     if let Cow::Owned(name) = record_name::of_key(&key) {
         return name.into();

@@ -19,6 +19,7 @@ impl LargeRecords {
     }
 
     /// Notes the size of a record.
+    #[inline]
     pub(super) fn note(&self, at: Position, bytes: usize) {
         if bytes >= LARGE_BYTES
             && let Some(slot) = self.slots.get(usize::from(at.slot().0))

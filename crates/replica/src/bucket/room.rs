@@ -31,6 +31,7 @@ pub(super) struct Difference {
 
 impl Difference {
     /// The difference between a record and a cell that replaces it.
+    #[inline]
     pub(super) fn between(record: Option<&[u8]>, was: Worth, cell: &Cell<'_>) -> Self {
         let before = record.map_or(0, <[u8]>::len);
         Self { before, is_kept: true, was, is: Worth::of(cell) }
@@ -74,6 +75,7 @@ impl Bucket {
     }
 
     /// The number of keys that this node has evicted.
+    #[inline]
     pub fn evicted(&self) -> u64 {
         self.evictor.as_ref().map_or(0, |evictor| evictor.evicted())
     }
@@ -94,6 +96,7 @@ impl Bucket {
     }
 
     /// Evicts some keys that a cache has given up.
+    #[inline]
     pub fn evict_some(&self) -> Result<(), Error> {
         self.evictor.as_ref().map_or(Ok(()), |evictor| evictor.evict_some(self))
     }

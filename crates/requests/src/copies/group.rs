@@ -6,7 +6,7 @@ use slipring_replica::{Refusal, Writer, transaction};
 use slipring_service::Scope;
 use slipring_wire::{Ack, DigestMany, GroupRequest, Reply, StoreMany};
 
-use super::{Copies, refused};
+use super::{Copies, check_fence, held, refused};
 
 /// The most bytes of winning cells in one reply. The coordinator asks for further ones alone.
 const WINNING_BYTES_MAX: usize = limits::TRANSACTION_BYTES_MAX;
@@ -28,15 +28,16 @@ impl Copies {
 
     fn digest_many(&self, DigestMany { bucket, epoch, keys }: &DigestMany) -> Result<Reply, Refusal> {
         let (keys, header) = (keys.rows().ok_or_else(malformed)?, Scope::default());
-        if let Some(known) = self.site.routing.load().bucket(*bucket) {
-            known.bucket.prefetch(keys.iter().map(|[key]| Position::of(key)));
+        let (view, positions) = (self.site.routing.load(), positions(&keys));
+        if let Some(known) = view.bucket(*bucket) {
+            known.bucket.prefetch(positions.iter().copied());
         }
         let mut digests = Vec::with_capacity(keys.len());
-        for [key] in keys {
-            digests.push(self.read(*bucket, *epoch, key, |view, at| {
-                transaction::digest(&view.bucket, at, key, &header)
-            })?);
+        for ([key], at) in keys.into_iter().zip(&positions) {
+            digests.push(transaction::digest(&held(&view, *bucket, *at)?.bucket, *at, key, &header)?);
         }
+        let now = self.site.routing.load();
+        positions.iter().try_for_each(|at| check_fence(&now, *bucket, *at, *epoch))?;
         Ok(Reply::DigestMany(digests))
     }
 
@@ -54,8 +55,9 @@ impl Copies {
         else {
             return Ok(Reply::Acks(vec![Ack::Again { epoch: *epoch }; rows.len()]));
         };
-        known.bucket.prefetch(rows.iter().map(|[key, _]| Position::of(key)));
-        let (rows, mut bytes) = (rows.into_iter().map(|row @ [key, _]| (Position::of(key), row)), 0);
+        let positions = positions(&rows);
+        known.bucket.prefetch(positions.iter().copied());
+        let (rows, mut bytes) = (positions.into_iter().zip(rows), 0);
         let results = Writer::change_all(&known.bucket, rows, |writer, position, [key, cell]| {
             view.place(*bucket, position).and_then(|(_, place)| place.mine).ok_or(Refusal::Stale)?;
             let winning = writer.merge(position, key, cell, *epoch)?;
@@ -87,6 +89,11 @@ impl Copies {
             }
         }
     }
+}
+
+/// The positions of rows that begin with their keys.
+fn positions<const N: usize>(rows: &[[&[u8]; N]]) -> Vec<Position> {
+    rows.iter().map(|row| Position::of(row.first().copied().unwrap_or_default())).collect()
 }
 
 fn malformed() -> Error {

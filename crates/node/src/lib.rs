@@ -39,8 +39,8 @@ pub use slipring_repair::Wholeness;
 pub use slipring_replica::DiskWaits;
 pub use slipring_requests::{
     Call, CallOptions, ClientLimits, ClientMemory, ConnectionRate, DURATION_BUCKETS, Durations, Gateway,
-    Held, OpenSpan, Pending, Quotas, Region, RequestGroup, ScanPage, Seat, Span, Traces, Transaction, Turn,
-    UserLimits, duration_bucket,
+    Held, Mailbox, OpenSpan, Pending, Quotas, Region, RequestGroup, ScanPage, Seat, Span, Traces,
+    Transaction, Turn, UserLimits, duration_bucket,
 };
 pub use slipring_security as security;
 pub use slipring_wire::{GroupPlace, OwnStatus};

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use futures::FutureExt;
 use slipring_accounts::{Right, check};
 use slipring_model::{BucketId, BucketPolicy, Error, ErrorKind};
-use slipring_requests::{CallOptions, Turn};
+use slipring_requests::{CallOptions, Mailbox, Turn};
 use slipring_ring::Command;
 use slipring_service::Service;
 use tokio::sync::oneshot;
@@ -104,10 +104,7 @@ impl Node {
             let answer = match node.own_bucket_named(name, command.service).await {
                 Ok(bucket) => {
                     let target = RedisTarget { bucket, options, transaction: None, turn: None };
-                    match command.call(&node.running.requests, target, &arguments) {
-                        RedisAnswer::Ready(result) => result,
-                        RedisAnswer::Pending(pending) => pending.await,
-                    }
+                    command.call(&node.running.requests, target, &arguments).wait(&Mailbox::default()).await
                 }
                 Err(error) => Err(error),
             };

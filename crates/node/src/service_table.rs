@@ -11,7 +11,7 @@ use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::{BoxFuture, ready};
 use slipring_model::{BucketId, Error, ErrorKind};
-use slipring_requests::{Call, CallOptions, Requests, Services, Transaction, Turn};
+use slipring_requests::{Call, CallOptions, Mailbox, Requests, Services, Ticket, Transaction, Turn};
 use slipring_service::{
     Footprint, Lookup, RedisCall, RedisCommand, RedisReply, RedisRequest, Service, redis_flags,
 };
@@ -66,8 +66,24 @@ pub struct RedisOutcome {
 pub enum RedisAnswer {
     /// This node answered alone.
     Ready(Result<RedisOutcome, Error>),
+    /// The answer comes to the mailbox of the turn.
+    Posted(Ticket),
     /// The answer depends on other nodes or on the disk.
     Pending(Pin<Box<dyn Future<Output = Result<RedisOutcome, Error>> + Send + Sync>>),
+}
+
+impl RedisAnswer {
+    /// Waits for the reply. `mailbox` is that of the target.
+    ///
+    /// # Errors
+    /// Those of the request.
+    pub async fn wait(self, mailbox: &Mailbox<RedisOutcome>) -> Result<RedisOutcome, Error> {
+        match self {
+            Self::Ready(result) => result,
+            Self::Posted(ticket) => mailbox.take(ticket).await,
+            Self::Pending(pending) => pending.await,
+        }
+    }
 }
 
 /// The target of a Redis command of a service.
@@ -78,8 +94,8 @@ pub struct RedisTarget<'t> {
     pub options: CallOptions,
     /// The transaction that gets the request.
     pub transaction: Option<&'t mut Transaction>,
-    /// The turn that gets a request without a transaction.
-    pub turn: Option<&'t mut Turn>,
+    /// The turn that gets a request without a transaction, and the mailbox for its answer.
+    pub turn: Option<(&'t mut Turn, &'t Mailbox<RedisOutcome>)>,
 }
 
 /// Runs one Redis command.
@@ -213,21 +229,25 @@ impl<S: Service> Runner for Bound<S> {
             Ok(Err(reply)) => return RedisAnswer::Ready(Ok(RedisOutcome { reply, lookup: None })),
             Err(error) => return RedisAnswer::Ready(Err(error)),
         };
-        let (service, key) = (self.service, call.key.clone());
+        let (service, key, command) = (self.service, call.key.clone(), self.command);
+        let (mut finish, mut ticket) =
+            (Some(move |response| Self { service, command }.outcome(response, reply)), None);
+        let mut finish = || finish.take().expect("a request has one answer");
         let call = match (transaction, turn) {
-            (Some(transaction), _) => transaction.add(service, key, request),
-            (None, Some(turn)) => turn.call(service, (bucket, key), request, options),
-            (None, None) => slipring_requests::call(requests, service, (bucket, key), request, options),
+            (Some(transaction), _) => Some(transaction.add(service, key, request)),
+            (None, Some((turn, mailbox))) => turn.call(service, (bucket, key), (request, options), || {
+                let (letter, posted) = mailbox.expect(finish());
+                ticket = Some(posted);
+                letter
+            }),
+            (None, None) => Some(slipring_requests::call(requests, service, (bucket, key), request, options)),
         };
         match call {
-            Call::Ready(result) => {
-                RedisAnswer::Ready(result.and_then(|response| self.outcome(response, reply)))
-            }
-            Call::Pending(pending) => {
-                let bound = Self { service: self.service, command: self.command };
-                let finish =
-                    move |result: Result<_, _>| result.and_then(|response| bound.outcome(response, reply));
-                RedisAnswer::Pending(Box::pin(pending.map(finish)))
+            None => RedisAnswer::Posted(ticket.expect("the turn has taken the request")),
+            Some(Call::Ready(result)) => RedisAnswer::Ready(result.and_then(finish())),
+            Some(Call::Pending(pending)) => {
+                let finish = finish();
+                RedisAnswer::Pending(Box::pin(pending.map(|result| result.and_then(finish))))
             }
         }
     }

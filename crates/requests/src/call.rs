@@ -55,7 +55,7 @@ impl<R> Future for Pending<R> {
 }
 
 /// The error for a client if its answer was dropped because the node is stopping.
-fn dropped() -> Error {
+pub(crate) fn dropped() -> Error {
     let message = "the node stopped before the request was answered; it may have happened";
     Error::new(ErrorKind::OutcomeUnknown, message)
 }

@@ -26,6 +26,7 @@ mod group_write;
 mod grouping;
 mod in_flight;
 mod load;
+mod mailbox;
 mod metrics;
 mod operation;
 mod overwrite;
@@ -55,7 +56,9 @@ pub use durations::{DURATION_BUCKETS, Durations, Gateway, RequestGroup, duration
 pub use events::EventSink;
 pub use footprint::call;
 pub use group_write::regroup;
+pub use mailbox::{Letter, Mailbox, Ticket};
 pub use metrics::RequestMetrics;
+pub use operation::Recipient;
 pub use quotas::{ConnectionRate, Quotas, Seat};
 pub use ranges::{Counted, Ranges, Region, ScanPage};
 pub use requests::{HintSink, Requests};

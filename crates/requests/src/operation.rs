@@ -15,15 +15,31 @@ use crate::forwarder::Forwarder;
 use crate::load::Waiting;
 
 /// The client of a request.
-pub(crate) enum Client<R> {
+pub(crate) enum Client<C> {
     /// A client of this node.
-    Here(oneshot::Sender<Answer<R>>),
+    Here(C),
     /// A client of a peer.
     Peer(Forwarder),
 }
 
 /// The response to a client, with the memory that it holds until the client takes it.
 pub(crate) type Answer<R> = (Result<R, Error>, Option<Held>);
+
+/// Receives the answer to one request on this node.
+pub trait Recipient<R>: Send + Sync + 'static {
+    /// Takes the answer. The caller may be the task of another client or of a peer, so this must be short.
+    fn receive(self, answer: Answer<R>);
+}
+
+/// The recipient of a request that has a future of its own.
+pub(crate) type Channel<R> = oneshot::Sender<Answer<R>>;
+
+impl<R: Send + 'static> Recipient<R> for Channel<R> {
+    fn receive(self, answer: Answer<R>) {
+        // A client that is gone needs no answer.
+        drop(self.send(answer));
+    }
+}
 
 /// One request, or a transaction of several.
 pub(crate) trait Operation: Send + Sync {
@@ -78,26 +94,22 @@ pub(crate) trait Operation: Send + Sync {
 }
 
 /// A request of one service.
-pub(crate) struct Typed<S: Service> {
+pub(crate) struct Typed<S: Service, C = Channel<<S as Service>::Response>> {
     service: &'static S,
     key: Bytes,
     request: S::Request,
     response: Option<S::Response>,
     events: Events,
-    client: Client<S::Response>,
+    client: Client<C>,
     found: Option<Box<Found>>,
     is_too_short: bool,
     /// Present for a single request of a client of this node.
     _waiting: Option<Waiting>,
 }
 
-impl<S: Service> Typed<S> {
+impl<S: Service, C> Typed<S, C> {
     #[inline]
-    pub(crate) fn new(
-        service: &'static S,
-        (key, request): (Bytes, S::Request),
-        client: Client<S::Response>,
-    ) -> Self {
+    pub(crate) fn new(service: &'static S, (key, request): (Bytes, S::Request), client: Client<C>) -> Self {
         Self {
             service,
             key,
@@ -156,7 +168,7 @@ pub(crate) fn answer_of<R>(answer: Result<(R, Option<Held>), Error>) -> Answer<R
     }
 }
 
-impl<S: Service> Operation for Typed<S> {
+impl<S: Service, C: Recipient<S::Response>> Operation for Typed<S, C> {
     fn key(&self) -> &Bytes {
         &self.key
     }
@@ -244,7 +256,6 @@ impl<S: Service> Operation for Typed<S> {
             hold(self.service, &response, is_read, memory).map(|held| (response, held))
         });
         let Client::Here(client) = self.client else { return };
-        // A client that is gone needs no answer.
-        drop(client.send(answer_of(answer)));
+        client.receive(answer_of(answer));
     }
 }

@@ -29,7 +29,7 @@ use crate::group::Group;
 use crate::in_flight::{Entry, Forward, InFlight, Nodes, Work};
 use crate::load::Load;
 use crate::metrics::RequestMetrics;
-use crate::operation::{Client, Operation, Typed};
+use crate::operation::{Client, Operation, Recipient, Typed};
 use crate::quotas::Quotas;
 use crate::services::Services;
 use crate::shared_turn::SharedTurns;
@@ -130,25 +130,26 @@ impl Requests {
             }
         }
         let request = request.expect("a request that was refused as stale was not run");
-        let (operation, pending) = self.accept(target, service, (key, request));
+        let (client, answer) = oneshot::channel();
+        let operation = self.accept(target, service, (key, request), client);
         self.begin(target, self.work(target, operation, options, self.site.now()), Nodes::new(), None);
-        Call::Pending(pending)
+        Call::Pending(Pending::new(answer))
     }
 
-    /// Wraps a request of a client of this node as an operation, with its future answer.
+    /// Wraps a request of a client of this node as an operation.
     pub(crate) fn accept<S: Service>(
         &self,
         target: Target<'_>,
         service: &'static S,
         request: (Bytes, S::Request),
-    ) -> (Box<dyn Operation>, Pending<S::Response>) {
-        let (client, answer) = oneshot::channel();
+        client: impl Recipient<S::Response>,
+    ) -> Box<dyn Operation> {
         let operation = Box::new(Typed::new(service, request, Client::Here(client)).counted(self.load.add()));
         match self.can_answer_now(target, operation.access()) {
             true => self.metrics.answered_alone.inc(),
             false => self.metrics.coordinated.inc(),
         };
-        (operation, Pending::new(answer))
+        operation
     }
 
     #[inline]

@@ -42,7 +42,7 @@ impl<S: Service> Reader for Of<S> {
         client: Forwarder,
     ) -> Result<Box<dyn Operation>, Error> {
         let request = self.0.decode_request(request)?;
-        Ok(Box::new(Typed::new(self.0, (key, request), Client::Peer(client)).with(found)))
+        Ok(Box::new(Typed::<S>::new(self.0, (key, request), Client::Peer(client)).with(found)))
     }
 
     fn rules(&self) -> &'static dyn Rules {

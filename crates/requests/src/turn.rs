@@ -21,6 +21,7 @@ use crate::execution::Target;
 use crate::forwarder::Forwarder;
 use crate::grouping::can_share;
 use crate::in_flight::{Nodes, Work};
+use crate::operation::Recipient;
 use crate::permission::check_caller;
 use crate::requests::Requests;
 use crate::shared_turn::Duty;
@@ -50,24 +51,26 @@ impl Turn {
     }
 
     /// As [`call`](crate::call()), but the request may wait until the turn runs.
-    pub fn call<S: Service>(
+    ///
+    /// Returns `None` if the turn has taken the request. Only then it calls `recipient`, which gets the answer.
+    pub fn call<S: Service, C: Recipient<S::Response>>(
         &mut self,
         service: &'static S,
         (bucket, key): (BucketId, Bytes),
-        request: S::Request,
-        options: CallOptions,
-    ) -> Call<S::Response> {
+        (request, options): (S::Request, CallOptions),
+        recipient: impl FnOnce() -> C,
+    ) -> Option<Call<S::Response>> {
         if !matches!(service.footprint(&request), Footprint::Header) {
             self.run();
-            return footprint::call(&self.requests, service, (bucket, key), request, options);
+            return Some(footprint::call(&self.requests, service, (bucket, key), request, options));
         }
         if let Err(error) = check_caller(service, (bucket, &key), &request) {
-            return Call::Ready(Err(error));
+            return Some(Call::Ready(Err(error)));
         }
         let (view, key, access) = (self.requests.site.routing.load(), name_of(key), service.access(&request));
         let target = match Target::of(&view, bucket, Position::of(&key)) {
             Ok(target) => target,
-            Err(error) => return Call::Ready(Err(error)),
+            Err(error) => return Some(Call::Ready(Err(error))),
         };
         // A node with the only copy answers at once, unless several writes can share a write to the disk.
         let gains = target.place.alone().is_none()
@@ -77,15 +80,15 @@ impl Turn {
         if !gains || !can_share(target, access) {
             self.run();
             self.follows_write = access == Access::BlindWrite;
-            return self.requests.call_at(target, service, (key, request), options);
+            return Some(self.requests.call_at(target, service, (key, request), options));
         }
         if let Err(error) = self.requests.check(target, service, (&key, &request), &options) {
-            return Call::Ready(Err(error));
+            return Some(Call::Ready(Err(error)));
         }
-        let (operation, pending) = self.requests.accept(target, service, (key, request));
+        let operation = self.requests.accept(target, service, (key, request), recipient());
         self.add(self.requests.work(target, operation, options, self.began()));
         self.follows_write = access == Access::BlindWrite;
-        Call::Pending(pending)
+        None
     }
 
     /// Announces the keys of the next calls, for those that this node answers at once. A group prefetches its own keys.

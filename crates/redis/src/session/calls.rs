@@ -54,8 +54,8 @@ fn ask(session: &mut Session, service: &ServiceCommand, arguments: &[Bytes]) -> 
     if !is_small {
         session.waiting.turn.run();
     }
-    let target =
-        RedisTarget { bucket, options, transaction, turn: is_small.then_some(&mut session.waiting.turn) };
+    let turn = is_small.then_some((&mut session.waiting.turn, &session.waiting.mailbox));
+    let target = RedisTarget { bucket, options, transaction, turn };
     run_for(bytes, || session.node.call_redis(service, target, arguments))
 }
 
@@ -63,7 +63,7 @@ fn ask(session: &mut Session, service: &ServiceCommand, arguments: &[Bytes]) -> 
 fn call_one(session: &mut Session, (spec, service): (&Spec, &ServiceCommand), arguments: &[Bytes]) {
     match ask(session, service, arguments) {
         RedisAnswer::Ready(result) => session.write(result, spec.has(WRITE)),
-        RedisAnswer::Pending(pending) => {
+        pending => {
             session.waiting.touch(arguments);
             session.waiting.push(Content::Call { pending, is_write: spec.has(WRITE) });
         }
@@ -98,7 +98,7 @@ async fn call_each(
             RedisAnswer::Ready(result) => {
                 RedisAnswer::Ready(result.and_then(|outcome| session.counted(outcome, calls.is_write)))
             }
-            pending @ RedisAnswer::Pending(_) => {
+            pending => {
                 is_pending = true;
                 session.waiting.touch(arguments);
                 pending
@@ -142,7 +142,7 @@ fn call_together<'c>(
         match session.node.call_redis(service, target, arguments) {
             // The arguments are wrong, so nothing runs.
             RedisAnswer::Ready(refused) => return reply::write(refused, &mut session.writer),
-            pending @ RedisAnswer::Pending(_) => calls.answers.push(pending),
+            pending => calls.answers.push(pending),
         }
         session.waiting.touch(arguments);
     }

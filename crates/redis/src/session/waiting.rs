@@ -7,8 +7,9 @@ use std::pin::Pin;
 use bytes::Bytes;
 use foldhash::fast::RandomState;
 use slipring_model::{Error, limits};
-use slipring_node::{OpenSpan, RedisAnswer, RedisOutcome, Turn};
+use slipring_node::{Mailbox, OpenSpan, RedisAnswer, RedisOutcome, Turn};
 use slipring_resp::Command;
+use slipring_service::RedisReply;
 use tokio::time::Instant;
 
 use super::{SMALL_BYTES, Session, meter};
@@ -23,6 +24,8 @@ const KEYS_KEPT: usize = 112;
 pub(super) struct Waiting {
     /// Pending requests that have not started. It runs before each wait for a reply.
     pub(super) turn: Turn,
+    /// The answers to the requests of its turns.
+    pub(super) mailbox: Mailbox<RedisOutcome>,
     replies: VecDeque<Reply>,
     /// The bytes of finished replies in the queue.
     reply_bytes: usize,
@@ -52,7 +55,7 @@ pub(super) struct Run {
 pub(super) enum Content {
     Written(Vec<u8>),
     Call {
-        pending: Pending,
+        pending: RedisAnswer,
         is_write: bool,
     },
     Calls(Calls),
@@ -67,7 +70,6 @@ pub(super) enum Content {
 
 /// A number for which other nodes count.
 type Count = Pin<Box<dyn Future<Output = u64> + Send + Sync>>;
-type Pending = Pin<Box<dyn Future<Output = Result<RedisOutcome, Error>> + Send + Sync>>;
 
 /// The requests of one command with several keys.
 pub(super) struct Calls {
@@ -92,7 +94,14 @@ impl Calls {
 
 impl Waiting {
     pub(super) fn new(turn: Turn) -> Self {
-        Self { turn, replies: VecDeque::new(), reply_bytes: 0, value_bytes: 0, busy_keys: HashSet::default() }
+        Self {
+            turn,
+            mailbox: Mailbox::default(),
+            replies: VecDeque::new(),
+            reply_bytes: 0,
+            value_bytes: 0,
+            busy_keys: HashSet::default(),
+        }
     }
 
     pub(super) fn len(&self) -> usize {
@@ -197,7 +206,7 @@ impl Session {
                 self.writer.out.extend_from_slice(&bytes);
             }
             Content::Call { pending, is_write } => {
-                let result = pending.await;
+                let result = pending.wait(&self.waiting.mailbox).await;
                 self.write(result, is_write);
             }
             Content::Calls(calls) => self.settle_calls(calls).await,
@@ -275,8 +284,9 @@ impl Session {
     pub(super) async fn finish_calls(&mut self, calls: &mut Calls) {
         self.waiting.turn.run();
         for answer in calls.answers.iter_mut().skip(calls.ready) {
-            if let RedisAnswer::Pending(pending) = answer {
-                let result = pending.await;
+            if !matches!(answer, RedisAnswer::Ready(_)) {
+                let nothing = RedisAnswer::Ready(Ok(RedisOutcome { reply: RedisReply::Null, lookup: None }));
+                let result = std::mem::replace(answer, nothing).wait(&self.waiting.mailbox).await;
                 *answer =
                     RedisAnswer::Ready(result.and_then(|outcome| self.counted(outcome, calls.is_write)));
             }
@@ -290,7 +300,7 @@ impl Session {
         self.finish_calls(&mut calls).await;
         let results = calls.answers.into_iter().filter_map(|answer| match answer {
             RedisAnswer::Ready(result) => Some(result),
-            RedisAnswer::Pending(_) => None,
+            RedisAnswer::Posted(_) | RedisAnswer::Pending(_) => None,
         });
         self.write_all(results.collect(), calls.combination).await;
     }

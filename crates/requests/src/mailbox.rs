@@ -1,0 +1,149 @@
+//! The answers for one connection. Its requests share one lock and one waker, so none needs a channel.
+//!
+//! Invariant: each ticket gets exactly one answer, also if its request is dropped.
+
+use std::collections::VecDeque;
+use std::future::poll_fn;
+use std::sync::Arc;
+use std::task::{Poll, Waker};
+
+use parking_lot::Mutex;
+use slipring_model::Error;
+
+use crate::call::dropped;
+use crate::operation::{Answer, Recipient};
+
+/// An empty mailbox keeps the memory for so many answers.
+const SLOTS_KEPT: usize = 32;
+
+/// Answers of the type `T`. One task takes them.
+pub struct Mailbox<T>(Arc<Mutex<Slots<T>>>);
+
+/// The right to take one answer. Until it is used, the mailbox keeps a place for each later answer.
+#[must_use = "the mailbox keeps the answer until it is taken"]
+pub struct Ticket(u64);
+
+/// The recipient of one response. It converts the response with `F`, and puts it into the mailbox.
+pub struct Letter<T, F> {
+    slots: Arc<Mutex<Slots<T>>>,
+    number: u64,
+    /// Taken with the answer.
+    convert: Option<F>,
+}
+
+struct Slots<T> {
+    slots: VecDeque<Slot<T>>,
+    /// The number of the first slot.
+    first: u64,
+    /// The answer that the owner waits for.
+    awaited: Option<(u64, Waker)>,
+}
+
+enum Slot<T> {
+    Empty,
+    Filled(Answer<T>),
+    Taken,
+}
+
+impl<T> Default for Mailbox<T> {
+    fn default() -> Self {
+        Self(Arc::new(Mutex::new(Slots { slots: VecDeque::new(), first: 0, awaited: None })))
+    }
+}
+
+impl<T> Mailbox<T> {
+    /// Makes a place for one more answer.
+    pub fn expect<F>(&self, convert: F) -> (Letter<T, F>, Ticket) {
+        let mut slots = self.0.lock();
+        let number = slots.first + slots.slots.len() as u64;
+        slots.slots.push_back(Slot::Empty);
+        (Letter { slots: Arc::clone(&self.0), number, convert: Some(convert) }, Ticket(number))
+    }
+
+    /// Waits for an answer. From then on, the caller counts its memory.
+    ///
+    /// # Errors
+    /// Those of the request, and `OutcomeUnknown` if the node has stopped.
+    pub fn take(&self, Ticket(number): Ticket) -> impl Future<Output = Result<T, Error>> {
+        poll_fn(move |context| {
+            let mut slots = self.0.lock();
+            let Some((answer, _held)) = slots.take(number) else {
+                slots.awaited = Some((number, context.waker().clone()));
+                return Poll::Pending;
+            };
+            Poll::Ready(answer)
+        })
+    }
+}
+
+impl<T> Slots<T> {
+    fn slot(&mut self, number: u64) -> &mut Slot<T> {
+        self.slots.get_mut((number - self.first) as usize).expect("a slot stays until its answer is taken")
+    }
+
+    fn take(&mut self, number: u64) -> Option<Answer<T>> {
+        let slot = Some(self.slot(number)).filter(|slot| matches!(slot, Slot::Filled(_)))?;
+        let Slot::Filled(answer) = std::mem::replace(slot, Slot::Taken) else { return None };
+        while self.slots.pop_front_if(|slot| matches!(slot, Slot::Taken)).is_some() {
+            self.first += 1;
+        }
+        if self.slots.is_empty() {
+            // The next answers begin at the start of the buffer again, which is still in the processor's cache.
+            self.slots.clear();
+            self.slots.shrink_to(SLOTS_KEPT);
+        }
+        Some(answer)
+    }
+}
+
+impl<T, F> Letter<T, F> {
+    fn deliver(&self, answer: Answer<T>) {
+        let mut slots = self.slots.lock();
+        *slots.slot(self.number) = Slot::Filled(answer);
+        let awaited = slots.awaited.take_if(|(number, _)| *number == self.number);
+        drop(slots);
+        awaited.into_iter().for_each(|(_, waker)| waker.wake());
+    }
+}
+
+impl<R, T, F> Recipient<R> for Letter<T, F>
+where
+    T: Send + 'static,
+    F: FnOnce(R) -> Result<T, Error> + Send + Sync + 'static,
+{
+    fn receive(mut self, (response, held): Answer<R>) {
+        let Some(convert) = self.convert.take() else { return };
+        self.deliver((response.and_then(convert), held));
+    }
+}
+
+impl<T, F> Drop for Letter<T, F> {
+    fn drop(&mut self) {
+        if self.convert.is_some() {
+            self.deliver((Err(dropped()), None));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt;
+
+    use super::*;
+
+    #[test]
+    fn each_ticket_gets_its_own_answer_in_any_order() {
+        let mailbox = Mailbox::default();
+        let [first, second, third] =
+            [1, 2, 3].map(|more| mailbox.expect(move |number: u8| Ok(number + more)));
+        third.0.receive((Ok(30), None));
+        drop(second.0);
+        assert_eq!(mailbox.take(third.1).now_or_never(), Some(Ok(33)));
+        let mut waiting = Box::pin(mailbox.take(first.1));
+        assert_eq!(waiting.as_mut().now_or_never(), None);
+        first.0.receive((Ok(10), None));
+        assert_eq!(waiting.now_or_never(), Some(Ok(11)));
+        assert_eq!(mailbox.take(second.1).now_or_never(), Some(Err(dropped())));
+        assert!(mailbox.0.lock().slots.is_empty());
+    }
+}

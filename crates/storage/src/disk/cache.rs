@@ -1,91 +1,138 @@
 //! Copies of records that the store has, so that reads of hot records do not ask it.
 //!
-//! A position is a hash of its key, so the cache finds a record by bucket and position alone. An entry is one allocation: the
-//! length of the key in two bytes, the key, and the record. Two keys with one position take turns in their entry.
+//! The copies are in a memory engine, so a hit costs as much as a read from a memory bucket. An index has their sizes, and
+//! chooses the copies to drop. It learns of hits only once the cache has been full.
+//!
+//! A copy has the length of the key in two bytes, the key, and the record. Keys with one position replace each other, which
+//! is rare. The limit does not count the shards of the engine, about 400 KB for each bucket.
+//!
+//! Invariant: after each call, the index has the position of every copy.
+//! Source: S3-FIFO (SOSP 2023), in the library `quick_cache`.
 
-use std::hint::black_box;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use foldhash::fast::RandomState;
-use quick_cache::Weighter;
-use quick_cache::sync::{Cache as QuickCache, DefaultLifecycle};
+use parking_lot::Mutex;
+use quick_cache::sync::Cache as QuickCache;
+use quick_cache::{Lifecycle, Weighter};
 use slipring_model::{BucketId, Position};
+use smallvec::SmallVec;
 
-use crate::RecordKey;
+use crate::{Engine, MemoryEngine, RecordKey, Write};
 
-/// The memory that an entry takes besides its own bytes.
+/// The memory that a copy takes besides its own bytes.
 const ENTRY_BYTES: u64 = 96;
-/// The expected average size of an entry.
-const USUAL_BYTES: u64 = 256;
+/// The expected average size of a copy.
+const USUAL_BYTES: usize = 256;
 /// Longer records are not worth their place.
 const RECORD_BYTES_MAX: usize = 64 * 1024;
 
-type Key = (BucketId, Position);
+type Place = (BucketId, Position);
 
 /// The cache. A record in a table is newer than the one here.
 pub(super) struct Cache {
-    entries: QuickCache<Key, Arc<[u8]>, Weights, RandomState>,
-    /// Whether it has ever had a record.
-    is_used: AtomicBool,
+    copies: MemoryEngine,
+    index: QuickCache<Place, u32, Weights, RandomState, Dropped>,
+    dropped: Dropped,
+    has_been_full: AtomicBool,
 }
 
 #[derive(Clone)]
 struct Weights;
 
-impl Weighter<Key, Arc<[u8]>> for Weights {
-    fn weight(&self, _: &Key, entry: &Arc<[u8]>) -> u64 {
-        ENTRY_BYTES + entry.len() as u64
+impl Weighter<Place, u32> for Weights {
+    fn weight(&self, _: &Place, bytes: &u32) -> u64 {
+        ENTRY_BYTES + u64::from(*bytes)
+    }
+}
+
+/// The places that the index has dropped or replaced.
+#[derive(Clone, Default)]
+struct Dropped(Arc<Mutex<Vec<Place>>>);
+
+impl Lifecycle<Place, u32> for Dropped {
+    type RequestState = ();
+
+    fn begin_request(&self) {}
+
+    fn on_evict(&self, (): &mut (), place: Place, _: u32) {
+        self.0.lock().push(place);
     }
 }
 
 impl Cache {
     /// A cache of at most so many bytes.
     pub(super) fn new(bytes: u64) -> Self {
-        let count = (bytes / USUAL_BYTES) as usize;
-        let entries =
-            QuickCache::with(count, bytes, Weights, RandomState::default(), DefaultLifecycle::default());
-        Self { entries, is_used: AtomicBool::new(false) }
+        let dropped = Dropped::default();
+        let index = QuickCache::with(
+            bytes as usize / USUAL_BYTES,
+            bytes,
+            Weights,
+            RandomState::default(),
+            dropped.clone(),
+        );
+        Self { copies: MemoryEngine::new(), index, dropped, has_been_full: AtomicBool::new(false) }
     }
 
     /// Limits the cache to so many bytes.
     pub(super) fn set_limit(&self, bytes: u64) {
-        self.entries.set_capacity(bytes);
+        self.index.set_capacity(bytes);
+        self.remove_dropped();
     }
 
     /// Removes all records.
     pub(super) fn clear(&self) {
-        self.entries.clear();
+        self.index.drain().for_each(|(place, _)| self.store(place, None));
     }
 
     /// Calls `with` and returns `true` if the cache has the record.
-    pub(super) fn read(&self, at: RecordKey<'_>, with: impl FnOnce(&[u8])) -> bool {
-        let entry = self.entries.get(&(at.bucket, at.position));
-        let record =
-            entry.as_deref().and_then(|entry| entry.strip_prefix(&length_of(at.key))?.strip_prefix(at.key));
-        record.map(with).is_some()
+    pub(super) fn read(&self, at: RecordKey<'_>, with: &mut dyn FnMut(Option<&[u8]>)) -> bool {
+        let mut is_found = false;
+        let read = self.copies.read(RecordKey { key: &[], ..at }, &mut |copy| {
+            let record = copy.and_then(|copy| copy.strip_prefix(&length_of(at.key))?.strip_prefix(at.key));
+            is_found = record.inspect(|record| with(Some(record))).is_some();
+        });
+        read.expect("memory returns every record");
+        if is_found && self.has_been_full.load(Ordering::Relaxed) {
+            self.index.get(&(at.bucket, at.position));
+        }
+        is_found
     }
 
-    /// Loads records into the processor's cache. In such a short loop, their waits for memory overlap.
-    pub(super) fn prefetch(&self, bucket: BucketId, positions: &[Position]) {
-        if !self.is_used.load(Ordering::Relaxed) {
-            return;
-        }
-        for entry in positions.iter().filter_map(|position| self.entries.peek(&(bucket, *position))) {
-            black_box([entry.get(entry.len() / 2), entry.last()].map(Option::<&u8>::copied));
-        }
+    /// As [`Engine::prefetch`].
+    pub(super) fn prefetch(&self, bucket: BucketId, positions: &mut dyn Iterator<Item = Position>) {
+        self.copies.prefetch(bucket, positions);
     }
 
     /// Replaces the record of a key; `None` removes it.
     pub(super) fn set(&self, at: RecordKey<'_>, record: Option<&[u8]>) {
-        let key = (at.bucket, at.position);
-        match record.filter(|record| record.len() <= RECORD_BYTES_MAX) {
-            Some(record) => self.entries.insert(key, [&length_of(at.key), at.key, record].concat().into()),
-            None => drop(self.entries.remove(&key)),
+        let place = (at.bucket, at.position);
+        let Some(record) = record.filter(|record| record.len() <= RECORD_BYTES_MAX) else {
+            self.index.remove(&place);
+            return self.store(place, None);
+        };
+        let mut copy = SmallVec::<[u8; USUAL_BYTES]>::new();
+        [&length_of(at.key), at.key, record].into_iter().for_each(|part| copy.extend_from_slice(part));
+        self.store(place, Some(&copy));
+        let bytes = copy.len() as u32;
+        if self.index.peek(&place) != Some(bytes) {
+            self.index.insert(place, bytes);
+            self.remove_dropped();
         }
-        if !self.is_used.load(Ordering::Relaxed) {
-            self.is_used.store(true, Ordering::Relaxed);
+    }
+
+    fn remove_dropped(&self) {
+        let dropped = std::mem::take(&mut *self.dropped.0.lock());
+        for place in dropped.into_iter().filter(|place| !self.index.contains_key(place)) {
+            self.has_been_full.store(true, Ordering::Relaxed);
+            self.store(place, None);
         }
+    }
+
+    fn store(&self, (bucket, position): Place, record: Option<&[u8]>) {
+        let at = RecordKey { bucket, position, key: &[] };
+        self.copies.apply(&[Write { at, record }]).expect("memory takes every write");
     }
 }
 
@@ -98,12 +145,32 @@ mod tests {
     use super::*;
 
     #[test]
+    fn full_cache_keeps_its_limit_and_its_hot_records() {
+        let cache = Cache::new(1 << 20);
+        let at = |number: u64| RecordKey { bucket: BucketId(0), position: Position(number << 40), key: b"" };
+        let mut misses = 0;
+        for number in 0..50_000 {
+            cache.set(at(100 + number), Some(&[0; 200]));
+            if !cache.read(at(number % 100), &mut |_| {}) {
+                misses += 1;
+                cache.set(at(number % 100), Some(&[0; 200]));
+            }
+        }
+        assert!(misses <= 300 && cache.copies.used() < 9 << 17, "{misses}, {}", cache.copies.used());
+        cache.set_limit(1 << 10);
+        cache.set(at(0), Some(&[0; 2_000]));
+        assert!(cache.copies.used() < 2 << 10, "{}", cache.copies.used());
+        cache.clear();
+        assert_eq!(cache.copies.used(), 0);
+    }
+
+    #[test]
     fn key_never_gets_the_record_of_another_at_its_position() {
         let cache = Cache::new(1 << 20);
         let at = |key| RecordKey { bucket: BucketId(0), position: Position(1), key };
         let read = |key| {
             let mut found = None;
-            cache.read(at(key), |record| found = Some(record.to_vec()));
+            cache.read(at(key), &mut |record| found = record.map(<[u8]>::to_vec));
             found
         };
         cache.set(at(b"ab"), Some(b"c"));

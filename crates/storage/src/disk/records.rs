@@ -134,7 +134,7 @@ impl Records {
     /// Reads one record, as [`crate::Engine::read`] does.
     pub(super) fn read(&self, at: RecordKey<'_>, with: &mut dyn FnMut(Option<&[u8]>)) -> Result<(), Error> {
         let tables = self.tables.load();
-        if tables.read(at, with) || self.cache.read(at, |record| with(Some(record))) {
+        if tables.read(at, with) || self.cache.read(at, with) {
             return Ok(());
         }
         let key = store_key(at);
@@ -159,7 +159,7 @@ impl Records {
     pub(super) fn prefetch(&self, bucket: BucketId, positions: &mut dyn Iterator<Item = Position>) {
         let positions: SmallVec<[Position; 32]> = positions.collect();
         self.tables.load().active.prefetch(bucket, &mut positions.iter().copied());
-        self.cache.prefetch(bucket, &positions);
+        self.cache.prefetch(bucket, &mut positions.into_iter());
     }
 
     /// Keeps a copy of a record of the store, which was read while the tables were `tables`.

@@ -169,11 +169,13 @@ async fn run_all(
                 if count == 0 && input.buffer.is_empty() && session.redirects(found.spec, &command) {
                     continue;
                 }
+                if count.is_multiple_of(PREFETCH_COMMANDS) && !input.buffer.is_empty() {
+                    let keys =
+                        command.get(1).map(AsRef::as_ref).into_iter().chain(first_arguments(&input.buffer));
+                    session.prefetch(keys.take(PREFETCH_COMMANDS));
+                }
                 run_one(found, &mut command, session, input, stream).await?;
                 session.meter.command = Some(found);
-                if count.is_multiple_of(PREFETCH_COMMANDS) && !input.buffer.is_empty() {
-                    session.prefetch(first_arguments(&input.buffer).take(PREFETCH_COMMANDS));
-                }
                 count += 1;
                 if let Some(commands) = session.transaction.due() {
                     run_queue(commands, session, input, stream).await?;

@@ -185,6 +185,7 @@ async fn run_all(
             }
             Ok(None) => {
                 let waiting = input.buffer.len();
+                session.yield_before_sending().await;
                 settle(session, input, stream).await?;
                 // The bytes received during the flush may contain whole commands.
                 if input.buffer.len() == waiting {

@@ -12,6 +12,7 @@ pub(crate) mod slow_log;
 pub(crate) mod stats;
 pub(crate) mod tracking;
 
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -48,6 +49,8 @@ pub(crate) struct Server {
     pub(crate) tracking: Arc<Tracking>,
     /// Whether `tracking` receives changes of records.
     pub(crate) has_changes: bool,
+    /// The number of times that a connection has finished its replies. A change shows that other connections are busy.
+    pub(crate) finished_batches: AtomicU64,
 }
 
 /// Reports changed records, for client-side caching. A port that uses it must receive every change on its node.
@@ -85,6 +88,7 @@ impl Server {
             monitors: Monitors::default(),
             pause: Pause::default(),
             denials: Denials::default(),
+            finished_batches: AtomicU64::new(0),
             has_changes: changes.is_some(),
             tracking: changes.unwrap_or_default().0,
         }

@@ -3,6 +3,7 @@
 use std::collections::{HashSet, VecDeque};
 use std::hash::BuildHasher;
 use std::pin::Pin;
+use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
 use foldhash::fast::RandomState;
@@ -10,6 +11,7 @@ use slipring_model::{Error, limits};
 use slipring_node::{Mailbox, OpenSpan, RedisAnswer, RedisOutcome, Turn};
 use slipring_resp::Command;
 use slipring_service::RedisReply;
+use slipring_tasks::{Company, let_others_run};
 use tokio::time::Instant;
 
 use super::{SMALL_BYTES, Session, meter};
@@ -26,6 +28,8 @@ pub(super) struct Waiting {
     pub(super) turn: Turn,
     /// The answers to the requests of its turns.
     pub(super) mailbox: Mailbox<RedisOutcome>,
+    /// Whether other connections are usually ready together with this one.
+    company: Company,
     replies: VecDeque<Reply>,
     /// The bytes of finished replies in the queue.
     reply_bytes: usize,
@@ -97,6 +101,7 @@ impl Waiting {
         Self {
             turn,
             mailbox: Mailbox::default(),
+            company: Company::default(),
             replies: VecDeque::new(),
             reply_bytes: 0,
             value_bytes: 0,
@@ -184,6 +189,19 @@ impl Session {
     pub(crate) fn reply_with_count(&mut self, count: Count, bytes: usize) {
         self.waiting.value_bytes += bytes;
         self.waiting.push(Content::Count { count, bytes });
+    }
+
+    /// Lets the other ready connections run before this one sends finished replies. So the replies of all leave in a row, and the
+    /// system wakes a client with many connections only once.
+    pub(crate) async fn yield_before_sending(&mut self) {
+        if self.waiting.len() > 0 || !(1..=SMALL_BYTES).contains(&self.writer.out.len()) {
+            return;
+        }
+        let before = self.server.finished_batches.fetch_add(1, Relaxed);
+        if self.waiting.company.try_next() {
+            let_others_run().await;
+            self.waiting.company.note(self.server.finished_batches.load(Relaxed) != before.wrapping_add(1));
+        }
     }
 
     /// Starts the pending requests together with those of other connections. All replies must be settled next.

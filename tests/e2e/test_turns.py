@@ -3,8 +3,10 @@
 import os
 import re
 import signal
+import socket
 import subprocess
 
+import pytest
 import redis
 from conftest import PATIENCE, Cluster, Node, answered, http, wait_until
 
@@ -42,6 +44,53 @@ def test_pipeline_runs_in_few_groups(cluster):
     check_all(cluster.nodes[1], "a")
     groups, requests = (now - then for now, then in zip(groups_of(cluster.nodes), before))
     assert requests >= 2 * len(KEYS) and groups < requests / 2
+
+
+def together(node, connections, command_of):
+    """Sends one command on each connection while the node is paused, so that all are ready at once."""
+    node.process.send_signal(signal.SIGSTOP)
+    try:
+        for number, connection in enumerate(connections):
+            connection.sendall(command_of(number).encode() + b"\r\n")
+    finally:
+        node.process.send_signal(signal.SIGCONT)
+
+
+@pytest.fixture
+def connections(cluster):
+    opened = [socket.create_connection(("127.0.0.1", cluster.nodes[0].redis_port), PATIENCE) for _ in range(48)]
+    for connection in opened:
+        connection.sendall(b"PING\r\n")
+        assert connection.recv(99) == b"+PONG\r\n"
+    yield opened
+    for connection in opened:
+        connection.close()
+
+
+def test_connections_without_pipelines_share_groups(cluster, connections):
+    node, before, rounds = cluster.nodes[0], groups_of(cluster.nodes), 10
+    for turn in range(rounds):
+        together(node, connections, lambda number: f"SET {KEYS[number]} {turn}:{number:02}")
+        assert {connection.recv(99) for connection in connections} == {b"+OK\r\n"}
+        together(node, connections, lambda number: f"GET {KEYS[number]}")
+        for number, connection in enumerate(connections):
+            assert connection.recv(99) == f"$4\r\n{turn}:{number:02}\r\n".encode()
+    groups, requests = (now - then for now, then in zip(groups_of(cluster.nodes), before))
+    assert requests >= 2 * rounds * len(connections) and groups < requests / 3
+
+
+def test_shared_turn_outlives_its_first_connection(cluster, connections):
+    # Each connection that may lead the turn is killed before it runs again.
+    readers, killers = connections[0::2], connections[1::2]
+    ids = []
+    for reader in readers:
+        reader.sendall(b"CLIENT ID\r\n")
+        ids.append(int(reader.recv(99)[1:]))
+    doomed = len(readers) // 2
+    kill = lambda at: f"CLIENT KILL ID {ids[at]}" if at < doomed else "PING"
+    together(cluster.nodes[0], connections, lambda at: kill(at // 2) if at % 2 else "GET missing")
+    assert {killer.recv(99) for killer in killers[:doomed]} == {b":1\r\n"}
+    assert {reader.recv(99) for reader in readers[doomed:]} == {b"$-1\r\n"}
 
 
 def test_last_write_to_a_key_wins_within_one_command(cluster):

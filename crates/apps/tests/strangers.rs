@@ -20,9 +20,9 @@ use slipring_storage::faults::FaultyFile;
 use slipring_storage::{MemoryEngine, MetaStore};
 use slipring_transport::{Identity, Inbox, NodeKey, TcpTransport, Transport};
 use slipring_wire::{
-    Clear, Count, Differences, Digest, Digests, Execute, Fetch, Hello, Keys, Members, MergeCleared, Message,
-    PROTOCOL_VERSIONS, Page, Publish, Pull, Reply, Request, Roots, Scan, StartProof, Store, StoreRooms,
-    Subscribed, Topic, TopicKind,
+    Clear, Count, Differences, Digest, Digests, Execute, ExecuteMany, Fetch, Hello, Keys, Members,
+    MergeCleared, Message, PROTOCOL_VERSIONS, Packed, Page, Publish, Pull, Reply, Request, Roots, Scan,
+    StartProof, Store, StoreRooms, Subscribed, Topic, TopicKind,
 };
 use tokio::net::TcpListener;
 
@@ -192,7 +192,7 @@ impl Speaker {
                     let asked = self.transport.ask(home.address.clone(), question, Duration::from_secs(2));
                     assert!(!matches!(
                         asked.await,
-                        Ok((_, Reply::Executed(_) | Reply::Stored | Reply::Page(_)))
+                        Ok((_, Reply::Executed(_) | Reply::ExecutedMany(_) | Reply::Stored | Reply::Page(_)))
                     ));
                 }
             }
@@ -212,6 +212,7 @@ fn changes() -> Vec<Request> {
     let (bucket, key) = (BUCKET, Bytes::from_static(b"key-0"));
     let request = KV.encode_request(&set("forged")).expect("plain data");
     let (read_acks, write_acks, deadline_ms) = (0, 0, 500);
+    let requests = Packed::of([[key.as_ref(), &request]; 2].into_iter());
     vec![
         Request::Store(Store { bucket, epoch: u64::MAX, key: key.clone(), cell: Bytes::new() }),
         Request::Store(Store { bucket, epoch: 1, key: key.clone(), cell: Bytes::new() }),
@@ -234,6 +235,7 @@ fn changes() -> Vec<Request> {
             request,
             is_transaction: false,
         }),
+        Request::ExecuteMany(ExecuteMany { bucket, epoch: 1, deadline_ms, requests }),
     ]
 }
 
@@ -289,6 +291,7 @@ fn replies() -> Vec<Reply> {
         Reply::Cell(None),
         Reply::Digest(None),
         Reply::Executed(bytes.clone()),
+        Reply::ExecutedMany(vec![Ok(bytes.clone()); 2]),
         Reply::Keys(Keys { keys: vec![bytes.clone()], next: None }),
         Reply::Count(9),
         Reply::Roots(vec![1]),

@@ -153,6 +153,8 @@ pub enum Mutant {
     AckBeforeBatch,
     /// The last write of a group shares the acknowledgement of a message that left without it.
     ShareLateAck,
+    /// A forwarded group has its first write in place of its last one, which gets that response.
+    AckUnforwarded,
     /// A group of reads answers from this node's copies although the digests of the other replica differ.
     IgnoreDigests,
     /// The cache of the disk engine keeps a record that a later write has replaced.
@@ -161,7 +163,7 @@ pub enum Mutant {
 
 impl Mutant {
     /// All mutants.
-    pub const ALL: [Self; 74] = [
+    pub const ALL: [Self; 75] = [
         Self::AckBeforeStored,
         Self::AckBeforeSync,
         Self::CountHintAsAck,
@@ -234,6 +236,7 @@ impl Mutant {
         Self::SkipRestarted,
         Self::AckBeforeBatch,
         Self::ShareLateAck,
+        Self::AckUnforwarded,
         Self::IgnoreDigests,
         Self::ServeReplaced,
     ];

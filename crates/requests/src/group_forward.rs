@@ -5,7 +5,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use slipring_model::{NodeId, limits};
+use slipring_model::{Mutant, NodeId, limits};
 use slipring_wire::{ExecuteMany, Packed, Request};
 
 use crate::execution::Target;
@@ -19,7 +19,8 @@ pub(crate) fn start(requests: &Arc<Requests>, target: Target<'_>, works: Vec<Wor
         return works.into_iter().for_each(|work| requests.forward(work, to, Nodes::new(), epoch));
     };
     let rows = works.iter().zip(&encoded).map(|(work, request)| [work.operation.key().as_ref(), request]);
-    let packed = Packed::of(rows);
+    let left_out = usize::from(Mutant::AckUnforwarded.is_planted());
+    let packed = Packed::of(rows.clone().take(works.len() - left_out).chain(rows.take(left_out)));
     let forward = Forward { works: works.into(), to, tried: Nodes::from_slice(&[to]) };
     let (bucket, deadline_ms) = (target.bucket.bucket.id, forward.time_left_ms(requests.site.now()));
     let message = ExecuteMany { bucket, epoch, deadline_ms, requests: packed };

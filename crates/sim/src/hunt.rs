@@ -24,7 +24,7 @@ pub struct Hunt {
 }
 
 /// Every mutant in code that the simulator runs.
-pub const HUNTS: [Hunt; 66] = [
+pub const HUNTS: [Hunt; 67] = [
     hunt(Mutant::AckBeforeStored, 10, None),
     hunt(Mutant::AckBeforeSync, 10, Some(include_str!("../plans/blackout.json"))),
     hunt(Mutant::CountHintAsAck, 20, Some(include_str!("../plans/isolations.json"))),
@@ -68,6 +68,7 @@ pub const HUNTS: [Hunt; 66] = [
         .from(1_266),
     hunt(Mutant::AckBeforeBatch, 10, Some(include_str!("../plans/pipelines.json"))),
     hunt(Mutant::ShareLateAck, 10, Some(include_str!("../plans/pipelines.json"))),
+    hunt(Mutant::AckUnforwarded, 10, Some(include_str!("../plans/pipelines.json"))),
     hunt(Mutant::IgnoreDigests, 20, Some(include_str!("../plans/pipelines.json"))),
     hunt(Mutant::RunQueued, 10, Some(include_str!("../plans/transactions.json"))),
     hunt(Mutant::SplitTransaction, 40, None).with(pairs::guests),

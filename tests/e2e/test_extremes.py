@@ -171,15 +171,40 @@ def test_writes_go_on_beside_a_silent_node():
         cluster.close()
 
 
-def test_writes_go_on_beside_a_slow_disk(tmp_path):
-    library, setting = tmp_path / "slow_disk.so", tmp_path / "milliseconds"
+def slow_disk(folder):
+    """The environment of a node with a slow disk, and the file with the milliseconds of each write."""
+    library, setting = folder / "slow_disk.so", folder / "milliseconds"
     source = ROOT / "tests" / "e2e" / "slow_disk.c"
     subprocess.run(["cc", "-shared", "-fPIC", "-O2", "-o", library, source, "-ldl"], check=True)
+    return {"LD_PRELOAD": str(library), "SLOW_DISK": str(setting)}, setting
+
+
+def test_only_worker_answers_while_a_write_waits(tmp_path):
+    node = Node(tmp_path, 0, None, ("--workers", "1"))
+    node.environment, setting = slow_disk(tmp_path)
+    node.start()
+    try:
+        # Each write is too short to release the spare thread.
+        setting.write_text("8")
+        writer, client, pings = Writer(node, ["key"]), redis.Redis(port=node.redis_port, socket_timeout=PATIENCE), 0
+        wait_until("the writer has begun", lambda: len(writer.times) > 10)
+        before, began = len(writer.times), time.monotonic()
+        while len(writer.times) < before + 50 and time.monotonic() < began + PATIENCE:
+            pings += client.ping()
+        writer.finish().check(node)
+        # If the thread waited for each write, it would answer about once between two of them.
+        assert pings > 5 * 50
+    finally:
+        node.kill()
+
+
+def test_writes_go_on_beside_a_slow_disk(tmp_path):
+    environment, setting = slow_disk(tmp_path)
     cluster = Cluster(3)
     try:
         slow = cluster.nodes[2]
         assert slow.terminate() == 0
-        slow.environment = {"LD_PRELOAD": str(library), "SLOW_DISK": str(setting)}
+        slow.environment = environment
         slow.start()
         cluster.wait_until_whole()
         writers = [Writer(node, [f"{node.index}:{number}" for number in range(50)]) for node in cluster.nodes]

@@ -1,6 +1,7 @@
 //! Runs blocking work so that the other tasks of the same thread go on.
 
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicUsize, Ordering};
+use std::time::{Duration, Instant};
 
 use tokio::runtime::{Handle, RuntimeFlavor};
 
@@ -19,6 +20,16 @@ const DISK_SPINS: usize = 1000;
 
 /// The number of threads that access a disk and keep their tasks.
 static AT_DISK: AtomicUsize = AtomicUsize::new(0);
+
+/// An access to a disk is slow if it takes longer than this. To pass on the tasks of a thread takes about a tenth.
+const SLOW_ACCESS: Duration = Duration::from_micros(250);
+/// A slow access counts as much as so many fast ones.
+const SLOW_WEIGHT: u8 = 4;
+/// From this score on, a disk is slow. A single slow access does not reach it, because the system may have paused the thread.
+const SLOW_SCORE: u8 = 3 * SLOW_WEIGHT;
+
+/// The score of the last accesses to disks.
+static SLOWNESS: Slowness = Slowness(AtomicU8::new(0));
 
 /// Whether a thread works on a large value while another one runs its tasks.
 static IS_APART: AtomicBool = AtomicBool::new(false);
@@ -69,9 +80,18 @@ pub fn block_in_place<R>(work: impl FnOnce() -> R) -> R {
 
 /// Runs a short access to a disk, which usually takes microseconds: less than passing on the tasks of the thread.
 ///
-/// A disk can hang. So one thread of the runtime never keeps its tasks during an access. It waits a moment for the others
-/// to finish theirs, and otherwise passes on its tasks.
+/// If recent accesses were slow, the thread passes on its tasks. A disk can also hang without a warning. So one thread of the
+/// runtime, which may be a spare one, never keeps its tasks. It waits a moment for the others, and otherwise passes them on.
 pub fn access_disk<R>(access: impl FnOnce() -> R) -> R {
+    let access = || {
+        let began = Instant::now();
+        let result = access();
+        SLOWNESS.note(began.elapsed());
+        result
+    };
+    if SLOWNESS.is_high() {
+        return block_in_place(access);
+    }
     let keeps_tasks = AT_DISK.compare_exchange(0, 1, Ordering::Relaxed, Ordering::Relaxed).is_ok() || {
         let others = threads().saturating_sub(1);
         let enter =
@@ -84,6 +104,27 @@ pub fn access_disk<R>(access: impl FnOnce() -> R) -> R {
     }
     let _at_disk = AtDisk;
     access()
+}
+
+/// A score that slow accesses raise and fast ones lower. Two threads may lose an update, which only delays a change.
+struct Slowness(AtomicU8);
+
+impl Slowness {
+    fn is_high(&self) -> bool {
+        self.0.load(Ordering::Relaxed) >= SLOW_SCORE
+    }
+
+    fn note(&self, took: Duration) {
+        let before = self.0.load(Ordering::Relaxed);
+        let now = if took > SLOW_ACCESS {
+            (before + SLOW_WEIGHT).min(2 * SLOW_SCORE)
+        } else {
+            before.saturating_sub(1)
+        };
+        if now != before {
+            self.0.store(now, Ordering::Relaxed);
+        }
+    }
 }
 
 /// The number of threads that run tasks, or 0 outside of a runtime.
@@ -128,5 +169,16 @@ mod tests {
         assert!(run_for(LARGE_BYTES, || (second(), is_apart()).1), "the end of a second one changes nothing");
         let panicked = std::panic::catch_unwind(|| run_for(LARGE_BYTES, || panic!("planted")));
         assert!(panicked.is_err() && !is_apart());
+    }
+
+    #[test]
+    fn disk_is_slow_only_while_many_accesses_are() {
+        let slowness = Slowness(AtomicU8::new(0));
+        let mut after = |slow_of_twenty: u32| {
+            (0..200)
+                .for_each(|at| slowness.note(SLOW_ACCESS * 2 * u32::from(at % 20 >= 20 - slow_of_twenty)));
+            slowness.is_high()
+        };
+        assert_eq!([1, 6, 20, 0, 2].map(&mut after), [false, true, true, false, false]);
     }
 }

@@ -94,6 +94,11 @@ async fn call_each(
     let mut calls = Calls::with_room_for(requests.len(), spec);
     let mut is_pending = false;
     for arguments in requests {
+        // A write that is refused once runs later. So a second write to its key must wait for it.
+        let is_again = || arguments.first().is_some_and(|key| session.waiting.touches(key));
+        if is_pending && calls.is_write && session.transaction.together.is_none() && is_again() {
+            session.finish_calls(&mut calls).await;
+        }
         calls.answers.push(match ask(session, service, arguments) {
             RedisAnswer::Ready(result) => {
                 RedisAnswer::Ready(result.and_then(|outcome| session.counted(outcome, calls.is_write)))

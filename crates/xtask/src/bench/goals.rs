@@ -17,27 +17,29 @@ const GOALS: [(&str, &str, &[f64]); 8] = [
 const HEAD: &str = "
 The ratios to Redis that have a goal. Those furthest from it come first:
 
-| part | load | goal | own build | package |
-|---|---|--:|--:|--:|
 ";
+const COLUMNS: &str = "| part | load | goal | own build |\n|---|---|--:|--:|\n";
+const COLUMNS_WITH_PACKAGE: &str = "| part | load | goal | own build | package |\n|---|---|--:|--:|--:|\n";
 
 /// The table of all goals that were measured, in Markdown.
 pub(super) fn markdown(results: &[Results]) -> String {
-    let mut lines = Vec::new();
+    let (mut lines, mut columns) = (Vec::new(), COLUMNS);
     for (part, operation, goals) in GOALS {
         for (goal, pipeline) in goals.iter().zip([1, 16, 100]) {
             let load = format!("{operation}, pipelines of {pipeline}");
             let ratios = ratios(results, part, &load);
             let Some(own) = ratios.first() else { continue };
             let cell = |ratio: &f64| format!("{}{ratio:.2}", if ratio <= goal { "met: " } else { "" });
-            let package = ratios.get(1).map(cell).unwrap_or_default();
-            lines
-                .push((own / goal, format!("| {part} | {load} | {goal:.1} | {} | {package} |\n", cell(own))));
+            if ratios.len() > 1 {
+                columns = COLUMNS_WITH_PACKAGE;
+            }
+            let cells: Vec<String> = ratios.iter().map(cell).collect();
+            lines.push((own / goal, format!("| {part} | {load} | {goal:.1} | {} |\n", cells.join(" | "))));
         }
     }
     lines.sort_by(|a, b| b.0.total_cmp(&a.0));
-    let head = lines.first().map(|_| HEAD);
-    head.into_iter().chain(lines.iter().map(|(_, line)| line.as_str())).collect()
+    let head = lines.first().map(|_| [HEAD, columns]);
+    head.into_iter().flatten().chain(lines.iter().map(|(_, line)| line.as_str())).collect()
 }
 
 /// The ratios of all builds of Slipring. There are none if Redis was not measured.

@@ -418,11 +418,8 @@ impl Bucket {
     }
 
     /// Announces that the records at these positions are read soon.
-    pub fn prefetch(&self, mut positions: impl Iterator<Item = Position>) {
-        // A single lookup has no other one to share its waits with.
-        if positions.size_hint().1 != Some(1) {
-            self.engine.prefetch(self.id, &mut positions);
-        }
+    pub fn prefetch(&self, positions: &[Position]) {
+        self.engine.prefetch(self.id, positions);
     }
 
     /// Returns `result` unchanged. Notes damage for repair.

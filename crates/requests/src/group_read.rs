@@ -79,7 +79,7 @@ pub(crate) fn digested(requests: &Arc<Requests>, id: u64, digests: &[Option<u64>
     }
     let view = requests.site.view();
     let Some(known) = view.bucket(message.bucket) else { return requests.submit_each(works) };
-    known.bucket.prefetch(works.iter().map(|work| work.position));
+    known.bucket.prefetch(&works.iter().map(|work| work.position).collect::<Vec<_>>());
     let context = requests.site.context(&known.bucket.policy);
     for (mut work, digest) in works.into_iter().zip(digests) {
         let target = Target::of(&view, work.bucket, work.position).ok();

@@ -26,7 +26,7 @@ pub(crate) fn start(requests: &Arc<Requests>, target: Target<'_>, mut works: Vec
     if !quorums.is_met(|node| peering.is_reachable(node) && peering.takes_more(node)) {
         return requests.submit_each(works);
     }
-    bucket.prefetch(works.iter().map(|work| work.position));
+    bucket.prefetch(&works.iter().map(|work| work.position).collect::<Vec<_>>());
     let clocks = (requests.site.context(&bucket.policy), peering.time.wall_ms());
     let operations = works.iter_mut().map(|work| (work.position, work.operation.as_mut()));
     let results = Writer::change_all(bucket, operations, |writer, position, operation| {

@@ -15,6 +15,7 @@ use slipring_model::{
 use slipring_service::{Access, Footprint, Service};
 use slipring_tasks::let_others_run;
 use slipring_wire::{Execute, ExecuteMany};
+use smallvec::SmallVec;
 
 use crate::call::{Call, CallOptions};
 use crate::execution::Target;
@@ -98,7 +99,8 @@ impl Turn {
             |at: &Position| view.place(bucket, *at).is_some_and(|(_, place)| place.alone().is_some());
         if let Some(known) = view.bucket(bucket).filter(|_| self.works.is_empty()) {
             let keys = keys.filter(|key| key.len() <= limits::KEY_BYTES_MAX && record_name::is_plain(key));
-            known.bucket.prefetch(keys.map(Position::of).take_while(is_alone));
+            let positions: SmallVec<[_; 32]> = keys.map(Position::of).take_while(is_alone).collect();
+            known.bucket.prefetch(&positions);
         }
     }
 

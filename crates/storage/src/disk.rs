@@ -195,7 +195,7 @@ impl Engine for DiskEngine {
         }
     }
 
-    fn prefetch(&self, bucket: BucketId, positions: &mut dyn Iterator<Item = Position>) {
+    fn prefetch(&self, bucket: BucketId, positions: &[Position]) {
         if let Some(open) = self.open.load().as_ref() {
             open.records.prefetch(bucket, positions);
         }

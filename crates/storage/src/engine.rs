@@ -36,7 +36,7 @@ pub trait Engine: Send + Sync + 'static {
 
     /// Loads the records at these positions into the processor's cache, because they are read soon. Waits for no lock and
     /// for no disk.
-    fn prefetch(&self, _bucket: BucketId, _positions: &mut dyn Iterator<Item = Position>) {}
+    fn prefetch(&self, _bucket: BucketId, _positions: &[Position]) {}
 
     /// Applies all writes or none. When a disk engine returns, the operating system has the writes, so they
     /// survive the death of the process.

@@ -6,6 +6,7 @@
 
 mod blocks;
 mod buckets;
+mod hint;
 mod shard;
 
 use std::ops::RangeInclusive;
@@ -134,12 +135,9 @@ impl Engine for MemoryEngine {
         Ok(())
     }
 
-    fn prefetch(&self, bucket: BucketId, positions: &mut dyn Iterator<Item = Position>) {
+    fn prefetch(&self, bucket: BucketId, positions: &[Position]) {
         let Some(shards) = self.buckets.get(bucket).filter(|_| self.used() >= CACHED_BYTES) else { return };
-        let mut wanted = positions.map(|position| (shard_of(shards, position), position)).peekable();
-        while wanted.peek().is_some() {
-            shard::prefetch(&mut wanted);
-        }
+        shard::prefetch(positions, |position| shard_of(shards, position));
     }
 
     fn apply(&self, writes: &[Write<'_>]) -> Result<(), Error> {

@@ -34,7 +34,7 @@ impl Engine for WatchedEngine {
         self.engine.read(at, with)
     }
 
-    fn prefetch(&self, bucket: BucketId, positions: &mut dyn Iterator<Item = Position>) {
+    fn prefetch(&self, bucket: BucketId, positions: &[Position]) {
         self.engine.prefetch(bucket, positions);
     }
 

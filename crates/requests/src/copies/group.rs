@@ -30,7 +30,7 @@ impl Copies {
         let (keys, header) = (keys.rows().ok_or_else(malformed)?, Scope::default());
         let (view, positions) = (self.site.routing.load(), positions(&keys));
         if let Some(known) = view.bucket(*bucket) {
-            known.bucket.prefetch(positions.iter().copied());
+            known.bucket.prefetch(&positions);
         }
         let mut digests = Vec::with_capacity(keys.len());
         for ([key], at) in keys.into_iter().zip(&positions) {
@@ -56,7 +56,7 @@ impl Copies {
             return Ok(Reply::Acks(vec![Ack::Again { epoch: *epoch }; rows.len()]));
         };
         let positions = positions(&rows);
-        known.bucket.prefetch(positions.iter().copied());
+        known.bucket.prefetch(&positions);
         let (rows, mut bytes) = (positions.into_iter().zip(rows), 0);
         let results = Writer::change_all(&known.bucket, rows, |writer, position, [key, cell]| {
             view.place(*bucket, position).and_then(|(_, place)| place.mine).ok_or(Refusal::Stale)?;

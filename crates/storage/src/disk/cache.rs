@@ -101,7 +101,7 @@ impl Cache {
     }
 
     /// As [`Engine::prefetch`].
-    pub(super) fn prefetch(&self, bucket: BucketId, positions: &mut dyn Iterator<Item = Position>) {
+    pub(super) fn prefetch(&self, bucket: BucketId, positions: &[Position]) {
         self.copies.prefetch(bucket, positions);
     }
 

@@ -11,7 +11,6 @@ use arc_swap::ArcSwap;
 use parking_lot::{Mutex, RwLock};
 use slipring_model::{BucketId, Mutant, Position, Room};
 use slipring_tasks::{access_disk, lock, lock_shared};
-use smallvec::SmallVec;
 
 use super::batch::Batch;
 use super::cache::Cache;
@@ -156,10 +155,9 @@ impl Records {
     }
 
     /// As [`crate::Engine::prefetch`].
-    pub(super) fn prefetch(&self, bucket: BucketId, positions: &mut dyn Iterator<Item = Position>) {
-        let positions: SmallVec<[Position; 32]> = positions.collect();
-        self.tables.load().active.prefetch(bucket, &mut positions.iter().copied());
-        self.cache.prefetch(bucket, &mut positions.into_iter());
+    pub(super) fn prefetch(&self, bucket: BucketId, positions: &[Position]) {
+        self.tables.load().active.prefetch(bucket, positions);
+        self.cache.prefetch(bucket, positions);
     }
 
     /// Keeps a copy of a record of the store, which was read while the tables were `tables`.

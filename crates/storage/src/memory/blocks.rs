@@ -5,8 +5,12 @@
 //!
 //! A record that is removed or grows leaves a gap. If the gaps are too large, the owner moves all records to new blocks.
 
+use super::hint::{hint, hint_all};
+
 /// The size of a full block of short records. The allocator has a class of exactly this size.
 const BLOCK_BYTES: usize = 2048;
+/// The lines of the processor's cache that a usual record needs.
+const RECORD_LINES: usize = 3;
 /// The offset of a record with a block of its own.
 const ALONE: u16 = u16::MAX;
 /// The open block grows by the used bytes divided by this.
@@ -54,12 +58,20 @@ impl Blocks {
         parts.expect("a place has a record")
     }
 
-    /// The bytes of a block from the begin of a record on. This reads none of them.
+    /// Prefetches the list of blocks: the item for a record, or all items.
     #[inline]
-    pub(super) fn ahead(&self, place: Place) -> &[u8] {
-        self.block(place)
-            .get(if place.offset == ALONE { 0 } else { place.offset.into() }..)
-            .unwrap_or_default()
+    pub(super) fn hint_list(&self, place: Option<Place>) {
+        match place {
+            Some(place) => self.blocks.get(usize::from(place.block)).into_iter().for_each(hint_all),
+            None => hint_all(self.blocks.as_slice()),
+        }
+    }
+
+    /// Prefetches the begin of a record.
+    #[inline]
+    pub(super) fn hint_record(&self, place: Place) {
+        let offset = if place.offset == ALONE { 0 } else { place.offset.into() };
+        hint(self.block(place).get(offset..).unwrap_or_default(), RECORD_LINES);
     }
 
     /// Stores a record.

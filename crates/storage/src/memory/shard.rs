@@ -7,27 +7,26 @@
 //! Source: interpolation search (Peterson 1957).
 
 use std::cmp::Ordering;
-use std::hint::black_box;
 
 use parking_lot::Mutex;
 use slipring_model::Position;
 use smallvec::SmallVec;
 
 use super::blocks::{Blocks, Place};
+use super::hint::{hint, hint_all};
 
 /// A run with more records is split in two, so that an insertion moves few bytes.
 const RUN_RECORDS_MAX: usize = 384;
-/// The records beside the computed index that a lookup compares one by one.
-const STEPS_MAX: usize = 8;
+/// A lookup compares so many positions around the computed index. It needs no branch for that.
+const WINDOW: usize = 8;
+/// After so many windows without the position, a binary search follows.
+const WINDOWS_MAX: usize = 3;
 /// A full run grows by its length divided by this.
 const GROWTH_SHARE: usize = 8;
 
 /// The records that are prefetched together.
-const PREFETCH_RECORDS: usize = 16;
-/// The prefetch reads these bytes of a record: one in each line of the cache that a usual record needs.
-const PREFETCH_OFFSETS: [usize; 3] = [0, 64, 128];
+const PREFETCH_RECORDS: usize = 32;
 
-type Few<T> = SmallVec<[T; PREFETCH_RECORDS]>;
 /// A position and a key.
 type At<'k> = (Position, &'k [u8]);
 
@@ -36,8 +35,10 @@ type At<'k> = (Position, &'k [u8]);
 pub(super) struct Shard(SmallVec<[Run; 1]>);
 
 struct Run {
-    /// The first and the last position. With them, a lookup reads neither end of the array.
-    ends: (Position, Position),
+    /// The first position, and the number of entries for each position up to the last one. With them, a lookup reads neither
+    /// end of the array.
+    first: Position,
+    density: f32,
     entries: Vec<Entry>,
     blocks: Blocks,
 }
@@ -50,31 +51,60 @@ struct Entry {
     place: Place,
 }
 
-/// Loads the next few records into the processor's cache. Skips shards that are locked.
+/// Loads records into the processor's cache. Skips shards that are locked.
 ///
-/// A lookup waits for memory five times. Here, each of these steps runs for all records before the next one, so their waits
+/// A lookup waits for memory five times. Here, each of these steps runs for many records before the next one, so their waits
 /// overlap. Source: group prefetching (Chen et al. 2004).
-pub(super) fn prefetch<'s>(wanted: impl Iterator<Item = (&'s Mutex<Shard>, Position)>) {
-    let mut wanted: Few<_> = wanted.take(PREFETCH_RECORDS).collect();
-    wanted.retain(|(shard, _)| !shard.is_locked());
-    let locked: Few<_> = wanted.iter().filter_map(|(shard, at)| Some((shard.try_lock()?, *at))).collect();
-    let mut lookups = Few::new();
-    for (shard, at) in &locked {
-        if let Some(run) = shard.0.get(shard.run_of((*at, &[]))) {
-            lookups.push((run, *at, run.estimate(*at, (0, run.ends.0))));
+pub(super) fn prefetch<'s>(positions: &[Position], shard_of: impl Fn(Position) -> &'s Mutex<Shard>) {
+    for positions in positions.chunks(PREFETCH_RECORDS) {
+        positions.iter().for_each(|at| hint_all(shard_of(*at)));
+        let mut locked = [const { None }; PREFETCH_RECORDS];
+        locked.iter_mut().zip(positions).for_each(|(locked, at)| *locked = shard_of(*at).try_lock());
+        let mut lookups = SmallVec::<[_; PREFETCH_RECORDS]>::new();
+        for (shard, at) in locked.iter().zip(positions) {
+            if let Some(run) = shard.as_ref().and_then(|shard| shard.0.get(shard.run_of((*at, &[])))) {
+                lookups.push(Lookup::begin(run, *at, positions.len() == 1));
+            }
+        }
+        lookups.iter_mut().for_each(Lookup::improve);
+        lookups.iter_mut().for_each(Lookup::find);
+        for Lookup { run, place, .. } in &lookups {
+            place.iter().for_each(|place| run.blocks.hint_record(*place));
         }
     }
-    for _ in 0..2 {
-        for (run, _, index) in &lookups {
-            black_box(run.entries.get(*index).map(|entry| entry.position));
+}
+
+/// The prefetch of one record. Each step asks for the memory that the next one reads.
+struct Lookup<'r> {
+    run: &'r Run,
+    at: Position,
+    index: usize,
+    place: Option<Place>,
+}
+
+impl<'r> Lookup<'r> {
+    /// A single lookup has no other one to share its waits with. So it loads more memory at once.
+    fn begin(run: &'r Run, at: Position, is_single: bool) -> Self {
+        let index = run.estimate(at, (0, run.first));
+        let (from, lines) = if is_single { (index.saturating_sub(2 * WINDOW), 7) } else { (index, 1) };
+        hint(run.entries.get(from..).unwrap_or_default(), lines);
+        if is_single {
+            run.blocks.hint_list(None);
         }
-        lookups.iter_mut().for_each(|(run, at, index)| *index = run.improve(*at, *index));
+        Self { run, at, index, place: None }
     }
-    let found: Few<_> =
-        lookups.iter().filter_map(|(run, at, index)| Some((run, run.near(*at, *index)?))).collect();
-    let records: Few<_> = found.iter().map(|(run, place)| run.blocks.ahead(*place)).collect();
-    for bytes in records {
-        black_box(PREFETCH_OFFSETS.map(|offset| bytes.get(offset).copied()));
+
+    fn improve(&mut self) {
+        self.index = self.run.improve(self.at, self.index);
+        hint(self.run.entries.get(self.index.saturating_sub(WINDOW / 2)..).unwrap_or_default(), 3);
+    }
+
+    fn find(&mut self) {
+        let entry = self.run.entries.get(self.run.first_from(self.at, self.index));
+        self.place = entry.filter(|entry| self.at == { entry.position }).map(|entry| entry.place);
+        if self.place.is_some() {
+            self.run.blocks.hint_list(self.place);
+        }
     }
 }
 
@@ -94,7 +124,7 @@ impl Shard {
         let Some(run) = self.0.get_mut(number) else {
             let mut blocks = Blocks::default();
             let entries = vec![Entry { position: at.0, place: blocks.add(at.1, record) }];
-            self.0.push(Run { ends: (at.0, at.0), entries, blocks });
+            self.0.push(Run::new(entries, blocks));
             return None;
         };
         match run.find(at) {
@@ -135,18 +165,31 @@ impl Shard {
     fn run_of(&self, at: At<'_>) -> usize {
         self.0.get(1..).unwrap_or_default().partition_point(|run| {
             let by_key = || run.entries.first().map_or(Ordering::Less, |first| run.compare(*first, at));
-            run.ends.0.cmp(&at.0).then_with(by_key).is_le()
+            run.first.cmp(&at.0).then_with(by_key).is_le()
         })
     }
 }
 
 impl Run {
+    fn new(entries: Vec<Entry>, blocks: Blocks) -> Self {
+        let mut run = Self { first: Position::default(), density: 0.0, entries, blocks };
+        run.measure();
+        run
+    }
+
+    /// Must follow each change of the positions.
+    fn measure(&mut self) {
+        let Some((first, last)) = self.entries.first().zip(self.entries.last()) else { return };
+        self.first = first.position;
+        self.density = self.entries.len() as f32 / (distance(first.position, last.position).abs() + 1.0);
+    }
+
     /// A run without gaps. It takes the records of these entries from `source`.
     fn packed(mut entries: Vec<Entry>, source: &mut Blocks) -> Self {
         let mut blocks = Blocks::default();
         entries.iter_mut().for_each(|entry| entry.place = source.move_to(entry.place, &mut blocks));
         entries.shrink_to_fit();
-        Self { ends: ends_of(&entries), entries, blocks }
+        Self::new(entries, blocks)
     }
 
     fn repack(&mut self) {
@@ -159,39 +202,49 @@ impl Run {
     }
 
     /// The likely index of a position, from the index of another one.
+    #[inline]
     fn estimate(&self, at: Position, (index, there): (usize, Position)) -> usize {
-        let density = self.entries.len() as f64 / (distance(self.ends.0, self.ends.1) + 1.0);
-        ((index as f64 + distance(there, at) * density) as usize).min(self.entries.len() - 1)
+        let steps = (distance(there, at) * self.density) as i32;
+        index.saturating_add_signed(steps as isize).min(self.entries.len() - 1)
     }
 
     /// A better estimate than `index`.
+    #[inline]
     fn improve(&self, at: Position, index: usize) -> usize {
         self.entries.get(index).map_or(index, |entry| self.estimate(at, (index, entry.position)))
     }
 
-    /// The place of a record with this position close to `index`. Reads no key.
-    fn near(&self, at: Position, index: usize) -> Option<Place> {
-        let from = index.saturating_sub(STEPS_MAX / 2);
-        self.entries
-            .get(from..)?
-            .iter()
-            .take(STEPS_MAX)
-            .find(|entry| at == { entry.position })
-            .map(|entry| entry.place)
+    /// The index of the first entry with this position or a higher one. The search begins around `near`.
+    #[inline]
+    fn first_from(&self, at: Position, near: usize) -> usize {
+        let is_lower = |entry: &Entry| at > { entry.position };
+        let last = self.entries.len().saturating_sub(WINDOW);
+        let mut from = near.saturating_sub(WINDOW / 2).min(last);
+        for _ in 0..WINDOWS_MAX {
+            let Some(window) = self.entries.get(from..).and_then(<[_]>::first_chunk::<WINDOW>) else { break };
+            match window.iter().map(|entry| usize::from(is_lower(entry))).sum() {
+                0 if from > 0 => from = from.saturating_sub(WINDOW - 1),
+                WINDOW if from < last => from = last.min(from + WINDOW - 1),
+                lower => return from + lower,
+            }
+        }
+        self.entries.partition_point(is_lower)
     }
 
     /// The index of a record, or the index at which to insert it.
+    #[inline]
     fn find(&self, at: At<'_>) -> Result<usize, usize> {
-        let mut index = self.improve(at.0, self.estimate(at.0, (0, self.ends.0)));
-        let (mut low, mut high) = (0, self.entries.len());
-        for _ in 0..STEPS_MAX {
-            match self.entries.get(index).filter(|_| low < high).map(|entry| self.compare(*entry, at)) {
-                None => return Err(low),
-                Some(Ordering::Equal) => return Ok(index),
-                Some(Ordering::Less) => (low, index) = (index + 1, index + 1),
-                Some(Ordering::Greater) => (high, index) = (index, index.saturating_sub(1)),
-            }
+        let index = self.first_from(at.0, self.improve(at.0, self.estimate(at.0, (0, self.first))));
+        match self.entries.get(index).filter(|entry| at.0 == { entry.position }) {
+            None => Err(index),
+            Some(entry) if self.blocks.get(entry.place).0 == at.1 => Ok(index),
+            Some(_) => self.find_among_equal(at),
         }
+    }
+
+    /// As [`Self::find`], if another key has the same position.
+    #[cold]
+    fn find_among_equal(&self, at: At<'_>) -> Result<usize, usize> {
         self.entries.binary_search_by(|entry| self.compare(*entry, at))
     }
 
@@ -199,8 +252,8 @@ impl Run {
         if self.entries.len() == self.entries.capacity() {
             self.entries.reserve_exact(self.entries.len() / GROWTH_SHARE + 3);
         }
-        self.ends = (self.ends.0.min(position), self.ends.1.max(position));
         self.entries.insert(index, Entry { position, place: self.blocks.add(key, record) });
+        self.measure();
     }
 
     /// Replaces a record. Returns the length of the old one.
@@ -219,7 +272,7 @@ impl Run {
         let place = self.entries.remove(index).place;
         let before = self.blocks.get(place).1.len();
         self.blocks.remove(place);
-        self.ends = ends_of(&self.entries);
+        self.measure();
         if self.blocks.is_wasteful() {
             self.repack();
         }
@@ -227,17 +280,9 @@ impl Run {
     }
 }
 
-fn ends_of(entries: &[Entry]) -> (Position, Position) {
-    entries
-        .first()
-        .zip(entries.last())
-        .map(|(first, last)| (first.position, last.position))
-        .unwrap_or_default()
-}
-
 /// The signed distance between two positions of one shard.
-fn distance(from: Position, to: Position) -> f64 {
-    to.0.wrapping_sub(from.0) as i64 as f64
+fn distance(from: Position, to: Position) -> f32 {
+    to.0.wrapping_sub(from.0) as i64 as f32
 }
 
 #[cfg(test)]
@@ -254,7 +299,10 @@ mod tests {
         }
         let _held = busy.lock();
         for at in [0, 2, 400 * 400, 999 * 999, u64::MAX] {
-            prefetch([full, busy, empty, full].into_iter().map(|shard| (shard, Position(at))));
+            for shard in [full, busy, empty] {
+                prefetch(&[Position(at)], |_| shard);
+                prefetch(&[Position(at); 40], |_| shard);
+            }
             assert!(!full.is_locked() && !empty.is_locked());
         }
     }

@@ -1,0 +1,19 @@
+//! Tells the processor that memory is read soon. Unlike a read, this does not delay the next instructions.
+
+use branches::prefetch_read_data;
+
+/// The usual size of a line of the processor's cache.
+const LINE_BYTES: usize = 64;
+
+/// Loads so many lines of the cache, from the begin of `data` on. They may end behind it.
+#[inline]
+pub(super) fn hint<T: ?Sized>(data: &T, lines: usize) {
+    let begin = std::ptr::from_ref(data).cast::<u8>();
+    (0..lines).for_each(|line| prefetch_read_data::<u8, 0>(begin.wrapping_add(line * LINE_BYTES)));
+}
+
+/// Loads all of `data`.
+#[inline]
+pub(super) fn hint_all<T: ?Sized>(data: &T) {
+    hint(data, size_of_val(data).div_ceil(LINE_BYTES) + 1);
+}

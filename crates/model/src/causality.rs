@@ -34,6 +34,13 @@ pub struct Dot {
 pub struct VersionVector(SmallVec<[Dot; 2]>);
 
 impl VersionVector {
+    /// The vector that has seen one write, and the earlier ones of its actor.
+    #[must_use]
+    #[inline]
+    pub fn of(dot: Dot) -> Self {
+        Self(SmallVec::from_buf_and_len([dot; 2], 1))
+    }
+
     /// Whether the write named by `dot` has been seen.
     #[must_use]
     #[inline]

@@ -116,10 +116,22 @@ impl PartitionId {
 /// The part of the key between the first `{` and the next `}`, when it is not empty.
 #[inline]
 fn hash_tag(key: &[u8]) -> Option<&[u8]> {
-    let open = memchr::memchr(b'{', key)?;
+    if !may_have_brace(key) {
+        return None;
+    }
+    let open = key.iter().position(|byte| *byte == b'{')?;
     let rest = key.get(open + 1..)?;
     let close = rest.iter().position(|byte| *byte == b'}')?;
     rest.get(..close).filter(|tag| !tag.is_empty())
+}
+
+/// Whether a key has a `{`, or is short. Compares eight bytes at once.
+#[inline]
+fn may_have_brace(key: &[u8]) -> bool {
+    const ONES: u64 = u64::from_ne_bytes([1; 8]);
+    let has_zero = |word: u64| word.wrapping_sub(ONES) & !word & ONES << 7 != 0;
+    let has_brace = |word: &[u8; 8]| has_zero(u64::from_ne_bytes(*word) ^ u64::from_ne_bytes([b'{'; 8]));
+    key.last_chunk().is_none_or(has_brace) || key.as_chunks().0.iter().any(has_brace)
 }
 
 /// CRC16/XMODEM: polynomial 0x1021, initial value 0, no reflection. Each step takes four bytes.

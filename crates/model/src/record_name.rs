@@ -74,7 +74,7 @@ pub fn key_of(name: &[u8]) -> Cow<'_, [u8]> {
 #[must_use]
 #[inline]
 pub fn is_cell(name: &[u8]) -> bool {
-    split(name).1.is_some()
+    !is_plain(name) && split(name).1.is_some()
 }
 
 /// Whether a name is a key without any escape, and so the name of a header. All text is.

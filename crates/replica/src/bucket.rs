@@ -13,6 +13,7 @@ mod large;
 mod live;
 mod moves;
 mod orders;
+mod partition;
 mod room;
 mod split;
 pub mod transaction;
@@ -27,15 +28,14 @@ use std::sync::atomic::AtomicBool;
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 use slipring_model::{
-    Actor, BucketId, BucketName, BucketPolicy, Dot, Error, ErrorKind, Mutant, PartitionId, Position,
-    Timestamp, limits, record_name,
+    BucketId, BucketName, BucketPolicy, Error, ErrorKind, PartitionId, Position, limits, record_name,
 };
 use slipring_replication::PageEntry;
-use slipring_service::{Bundle, Cell, Cells, Change, Context};
+use slipring_service::{Bundle, Cell, Cells, Context};
 use slipring_storage::{Engine, RecordKey};
 use slipring_tasks::{lock, lock_unless_crowded};
 
-use crate::failure::{damaged, is_damage, stored};
+use crate::failure::{is_damage, stored};
 
 use batch::Batch;
 pub use clear::{Clearing, Page};
@@ -44,16 +44,13 @@ use ends::Ends;
 use eviction::Evictor;
 pub use execution::{CellAddress, Executed};
 use large::LargeRecords;
-use live::{Live, Worth};
+use live::{Difference, Live, Worth};
 pub use moves::{Refusal, Wiped};
 use orders::Orders;
 pub use orders::first_of;
-use room::Difference;
+use partition::{Merged, Partition, decode, not_a_cell};
 pub use upkeep::{DropTimes, Dropped};
 pub use writer::Writer;
-
-/// Scratch space that a partition keeps between writes. After a larger write, the partition frees it.
-const SCRATCH_BYTES_MAX: usize = 4 * 1024;
 
 /// The number of damaged keys that a bucket remembers. The scrub finds the rest again.
 const DAMAGED_KEYS_MAX: usize = 100_000;
@@ -82,42 +79,11 @@ pub struct Bucket {
     evictor: Option<Arc<Evictor>>,
 }
 
-#[derive(Default)]
-struct Partition {
-    /// The partition refuses requests made under a layout older than this epoch.
-    fence: u64,
-    /// Whether the node is still removing the leftovers of an earlier assignment.
-    is_closed: bool,
-    /// Whether the partition was split into others. If so, nothing changes here any more.
-    is_over: bool,
-    counter: u64,
-    draws: u64,
-    last_stamp: Timestamp,
-    /// Rises with each change. It shows whether `root` is still valid.
-    version: u64,
-    root: Option<(u64, u128)>,
-    /// The times at which the values of this partition expire.
-    ends: Ends,
-    /// The position from which the keys are not counted yet.
-    uncounted: Option<Position>,
-    /// Whether cells may have died since the last sweep.
-    has_dead_cells: bool,
-    scratch: Vec<u8>,
-}
-
 /// A locked partition that has admitted a request.
 struct Locked<'l> {
     partition: &'l mut Partition,
     /// Collects the change. Without it, the change goes to the engine at once.
     batch: Option<&'l mut Batch>,
-}
-
-/// The result of merging a cell.
-struct Merged {
-    /// `None` if the stored cell did not change.
-    difference: Option<Difference>,
-    /// Whether the winning value is unknown to the other replica.
-    is_overtaken: bool,
 }
 
 impl Bucket {
@@ -478,104 +444,6 @@ impl Bucket {
         let index = position.partition(self.bits).index();
         self.partitions.get(index).expect("a bucket has every partition")
     }
-}
-
-impl Partition {
-    /// Runs the function. Leaves a changed cell in `scratch`, and returns how it differs from the old one.
-    ///
-    /// The dot is present if the change replaced the whole cell and depends on no earlier value.
-    fn execute<R>(
-        &mut self,
-        record: Option<&[u8]>,
-        address: &CellAddress<'_>,
-        context: &Context,
-        run: impl FnOnce(&Context, &mut Cells<'_>) -> R,
-    ) -> Result<(R, Option<(Difference, Option<Dot>)>), Error> {
-        let cell = decode(record)?;
-        let dot = Dot { actor: address.actor, counter: self.counter + 1 };
-        let mut cells = Cells::new(&cell, context.now_ms).before(dot);
-        let response = run(context, &mut cells);
-        let Some(change) = cells.into_change() else { return Ok((response, None)) };
-        let was = Worth::of(&cell);
-        let stamp = match change {
-            Change::End => cell.last_stamp(),
-            _ => Timestamp::next((address.wall_ms)(), self.last_stamp, cell.last_stamp()),
-        };
-        self.counter = dot.counter;
-        self.last_stamp = self.last_stamp.max(stamp);
-        let is_overwrite = matches!(
-            change,
-            Change::Put { seen: None, .. } | Change::Remove { seen: None } | Change::Clear { .. }
-        );
-        let is_clearing = matches!(change, Change::Clear { .. } | Change::End);
-        self.has_dead_cells |= is_clearing && !cell.context.is_empty();
-        let changed = cell.changed(&change, dot, stamp);
-        self.scratch.clear();
-        changed.encode(&mut self.scratch);
-        let is_last = address.is_alone || Mutant::DropTombstone.is_planted();
-        // The cells of a deleted key are dead only as long as its header says so.
-        let is_kept = !is_last || !changed.is_bare() || changed.cleared().is_some();
-        let difference = Difference { is_kept, ..Difference::between(record, was, &changed) };
-        Ok((response, Some((difference, is_overwrite.then_some(dot)))))
-    }
-
-    /// Merges a cell into a record. Leaves the merged cell in `scratch`, and returns how it differs from the old one.
-    fn merge(&mut self, record: Option<&[u8]>, received: &[u8]) -> Result<Merged, Error> {
-        let ours = decode(record)?;
-        let was = Worth::of(&ours);
-        let mut theirs = Cell::decode(received).map_err(|_| not_a_cell())?;
-        if Mutant::RestampOnReplay.is_planted() {
-            self.last_stamp = Timestamp::next(0, self.last_stamp, theirs.last_stamp());
-            theirs.siblings.iter_mut().for_each(|sibling| sibling.stamp = self.last_stamp);
-        }
-        self.scratch.clear();
-        let (merged, is_overtaken) = if theirs.replaces(&ours) && !Mutant::RestampOnReplay.is_planted() {
-            self.scratch.extend_from_slice(received);
-            (theirs, false)
-        } else {
-            let seen = theirs.context.clone();
-            let merged = ours.merge(theirs);
-            merged.encode(&mut self.scratch);
-            let is_overtaken = merged.winner().is_some_and(|dot| !seen.covers(dot));
-            (merged, is_overtaken)
-        };
-        // The timestamp of the next write must be later than all timestamps that this partition has seen.
-        self.last_stamp = self.last_stamp.max(merged.last_stamp());
-        let is_changed = record != Some(self.scratch.as_slice());
-        let difference = is_changed.then(|| Difference::between(record, was, &merged));
-        Ok(Merged { difference, is_overtaken })
-    }
-
-    #[inline]
-    fn commit(&mut self) {
-        self.version += 1;
-    }
-
-    #[inline]
-    fn tidy(&mut self) {
-        if self.scratch.capacity() > SCRATCH_BYTES_MAX {
-            self.scratch = Vec::new();
-        }
-    }
-
-    /// SplitMix64 over the actor and a counter. The result differs for each request, and repeats for the same history.
-    #[inline]
-    fn draw(&mut self, actor: Actor) -> u64 {
-        self.draws += 1;
-        let mut mixed = (actor.assignment << 32 ^ actor.incarnation)
-            .wrapping_add(self.draws.wrapping_mul(0x9e37_79b9_7f4a_7c15));
-        mixed = (mixed ^ mixed >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        mixed = (mixed ^ mixed >> 27).wrapping_mul(0x94d0_49bb_1331_11eb);
-        mixed ^ mixed >> 31
-    }
-}
-
-fn decode(record: Option<&[u8]>) -> Result<Cell<'_>, Error> {
-    record.map_or_else(|| Ok(Cell::default()), |bytes| Cell::decode(bytes).map_err(damaged))
-}
-
-fn not_a_cell() -> Error {
-    Error::new(ErrorKind::Invalid, "a peer sent bytes that are not a cell; nothing was stored")
 }
 
 #[cfg(test)]

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use slipring_model::Mutant;
 
-use crate::cell::{Cell, InvalidCell};
+use crate::cell::{Cell, InvalidCell, PlainCell};
 
 /// The first byte of a bundle. A cell begins with a lower number.
 const FORMAT: u8 = 128;
@@ -69,6 +69,9 @@ impl Scope {
 /// # Errors
 /// [`InvalidCell`]: the bytes are no copy.
 pub fn digest_of(copy: &[u8]) -> Result<u64, InvalidCell> {
+    if let Some(plain) = PlainCell::of(copy) {
+        return Ok(plain.digest());
+    }
     if !Bundle::is(copy) {
         return Cell::decode(copy).map(|cell| cell.digest());
     }

@@ -10,6 +10,7 @@
 //! Source: Preguiça et al., "Dotted Version Vectors" (2010); Shapiro et al., CRDT report (2011), PN-counter.
 
 mod codec;
+mod plain;
 mod resolve;
 mod siblings;
 
@@ -19,6 +20,7 @@ use std::cmp::Reverse;
 use slipring_model::{Dot, Mutant, Timestamp, VersionVector};
 
 pub use codec::InvalidCell;
+pub use plain::PlainCell;
 pub use resolve::{Value, ValueKind, integer};
 pub use siblings::Siblings;
 

@@ -39,9 +39,16 @@ pub trait Rules: Send + Sync {
 
 /// The value of a cell at `now_ms`. Concurrent values are merged if the service has a rule for that.
 #[must_use]
+#[inline]
 pub fn value_of<'c>(cell: &'c Cell<'_>, now_ms: u64, rules: Option<&dyn Rules>) -> Option<Value<'c>> {
+    match rules.filter(|_| cell.siblings.len() > 1) {
+        None => cell.value(now_ms),
+        Some(rules) => merged_value(cell, now_ms, rules),
+    }
+}
+
+fn merged_value<'c>(cell: &'c Cell<'_>, now_ms: u64, rules: &dyn Rules) -> Option<Value<'c>> {
     let latest = cell.value(now_ms);
-    let Some(rules) = rules.filter(|_| cell.siblings.len() > 1) else { return latest };
     let mut values = cell.values(now_ms);
     let Some(first) = values.next() else { return latest };
     // A single value also counts if it has a concurrent deletion.

@@ -11,9 +11,9 @@ use slipring_model::{Actor, Dot, Error, ErrorKind, Position, Room, Timestamp, li
 use slipring_service::{Cell, Change};
 
 use super::batch::Batch;
+use super::live::Difference;
 use super::live::Worth;
 use super::moves::Refusal;
-use super::room::Difference;
 use super::{Bucket, Partition, decode, not_a_cell};
 use crate::failure::stored;
 

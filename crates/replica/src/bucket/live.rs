@@ -28,6 +28,31 @@ impl Worth {
     }
 }
 
+/// The difference between a record and its successor. The new record is in the partition's scratch space.
+pub(super) struct Difference {
+    /// Bytes of the old record. 0 if there was none.
+    pub(super) before: usize,
+    /// Whether a record remains after the change.
+    pub(super) is_kept: bool,
+    pub(super) was: Worth,
+    pub(super) is: Worth,
+}
+
+impl Difference {
+    /// The difference between a record and a cell that replaces it.
+    #[inline]
+    pub(super) fn between(record: Option<&[u8]>, was: Worth, cell: &Cell<'_>) -> Self {
+        let before = record.map_or(0, <[u8]>::len);
+        Self { before, is_kept: true, was, is: Worth::of(cell) }
+    }
+
+    /// The difference between a record and a single value that replaces it.
+    #[inline]
+    pub(super) fn to_value(record: Option<&[u8]>, was: Worth, end: Option<u64>) -> Self {
+        Self { before: record.map_or(0, <[u8]>::len), is_kept: true, was, is: Worth { is_live: true, end } }
+    }
+}
+
 /// Two numbers for each slot. Clones share them. Each number changes only under the lock of its partition.
 #[derive(Clone)]
 pub(super) struct Live {

@@ -6,37 +6,17 @@
 use bytes::Bytes;
 use slipring_model::bucket::EngineKind;
 use slipring_model::{Error, ErrorKind, Mutant, Position, Room};
-use slipring_service::Cell;
 use slipring_storage::{RecordKey, Write};
 use slipring_tasks::run_for;
 
 use super::batch::Batch;
 use super::eviction::size;
-use super::live::Worth;
+use super::live::Difference;
 use super::{Bucket, Locked, Merged, Partition};
 use crate::failure::stored;
 
 /// The approximate bytes that a new record takes in addition to its key and value.
 const RECORD_BYTES: usize = 72;
-
-/// The difference between a record and its successor. The new record is in the partition's scratch space.
-pub(super) struct Difference {
-    /// Bytes of the old record. 0 if there was none.
-    pub(super) before: usize,
-    /// Whether a record remains after the change.
-    pub(super) is_kept: bool,
-    pub(super) was: Worth,
-    pub(super) is: Worth,
-}
-
-impl Difference {
-    /// The difference between a record and a cell that replaces it.
-    #[inline]
-    pub(super) fn between(record: Option<&[u8]>, was: Worth, cell: &Cell<'_>) -> Self {
-        let before = record.map_or(0, <[u8]>::len);
-        Self { before, is_kept: true, was, is: Worth::of(cell) }
-    }
-}
 
 impl Bucket {
     /// Stores the change in `partition.scratch` if there is room for it here and, by `others`, on other replicas.

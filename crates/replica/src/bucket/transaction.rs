@@ -13,9 +13,9 @@ use slipring_service::{Bundle, Cell, Cells, Change, Context, Scope, Subcells, di
 use slipring_tasks::run_for;
 
 use super::batch::Batch;
+use super::live::Difference;
 use super::live::Worth;
 use super::moves::Refusal;
-use super::room::Difference;
 use super::{Bucket, CellAddress, Executed, Partition, decode, not_a_cell};
 use crate::failure::damaged;
 use records::{Records, Touched, check_size, record_beside, touch};

@@ -11,19 +11,20 @@ use slipring_model::{Actor, Dot, Timestamp, VersionVector};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::{Cell, Content, Sibling, Siblings};
+use crate::Change;
 
-const FORMAT: u8 = 2;
+pub(super) const FORMAT: u8 = 2;
 const KIND: u8 = 0b11;
-const REGISTER: u8 = 0;
+pub(super) const REGISTER: u8 = 0;
 const SUM: u8 = 1;
 const TOMBSTONE: u8 = 2;
 const EXPIRED: u8 = 3;
-const HAS_EXPIRY: u8 = 0b100;
+pub(super) const HAS_EXPIRY: u8 = 0b100;
 const HAS_BASELINES: u8 = 0b1000;
 const HAS_CLEARED: u8 = 0b1_0000;
 const TAG_MAX: u8 = 0b1_1111;
 /// The versions of nearly all cells fit into so many bytes.
-const SKELETON_BYTES: usize = 128;
+pub(super) const SKELETON_BYTES: usize = 128;
 
 /// The bytes are not a cell of a known format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -62,6 +63,39 @@ impl<'a> Cell<'a> {
     /// Appends the bytes of this cell to `out`.
     pub fn encode(&self, out: &mut Vec<u8>) {
         self.encode_parts(out, true);
+    }
+
+    /// Appends the cell that `change` leaves, if the change puts a value in place of plain ones. Returns whether it does.
+    ///
+    /// The bytes are those of [`Cell::changed`], but no cell is built for them.
+    #[inline]
+    pub fn encode_overwritten(
+        &self,
+        change: &Change,
+        (dot, stamp): (Dot, Timestamp),
+        out: &mut Vec<u8>,
+    ) -> bool {
+        let is_plain = |sibling: &Sibling<'_>| {
+            sibling.baselines.is_empty()
+                && sibling.cleared.is_none()
+                && !matches!(sibling.content, Content::Sum(_))
+        };
+        let Change::Put { value, expires_at, seen: None } = change else { return false };
+        if !self.siblings.iter().all(is_plain) {
+            return false;
+        }
+        let (content, expires_at) = (Content::Register(Cow::Borrowed(value)), *expires_at);
+        out.extend_from_slice(&[FORMAT, 1]);
+        put_sibling(
+            out,
+            &Sibling { dot, stamp, expires_at, content, baselines: Vec::new(), cleared: None },
+            true,
+        );
+        let extra =
+            || self.context.iter().filter(|seen| seen.actor != dot.actor || seen.counter > dot.counter);
+        put_number(out, extra().count() as u64);
+        extra().for_each(|dot| put_dot(out, dot));
+        true
     }
 
     /// A 64-bit digest of the cell's siblings and context.
@@ -134,7 +168,7 @@ impl Output for Skeleton {
     }
 }
 
-#[inline]
+#[inline(always)]
 fn put_sibling(out: &mut impl Output, sibling: &Sibling<'_>, with_contents: bool) {
     put_dot(out, sibling.dot);
     out.extend_from_slice(&sibling.stamp.0.to_le_bytes());
@@ -229,7 +263,7 @@ fn put_dot(out: &mut impl Output, dot: Dot) {
 }
 
 #[inline(always)]
-fn take_dot(input: &mut &[u8]) -> Result<Dot, InvalidCell> {
+pub(super) fn take_dot(input: &mut &[u8]) -> Result<Dot, InvalidCell> {
     let actor = Actor { assignment: take_number(input)?, incarnation: take_number(input)? };
     Ok(Dot { actor, counter: take_number(input)? })
 }
@@ -244,10 +278,13 @@ fn put_number(out: &mut impl Output, mut number: u64) {
 }
 
 #[inline(always)]
-fn take_number(input: &mut &[u8]) -> Result<u64, InvalidCell> {
+pub(super) fn take_number(input: &mut &[u8]) -> Result<u64, InvalidCell> {
     let (number, rest) = match **input {
         [only @ ..0x80, ref rest @ ..] => (u64::from(only), rest),
         [low, high @ ..0x80, ref rest @ ..] => (u64::from(low & 0x7f) | u64::from(high) << 7, rest),
+        [low, middle, high @ ..0x80, ref rest @ ..] => {
+            (u64::from(low & 0x7f) | u64::from(middle & 0x7f) << 7 | u64::from(high) << 14, rest)
+        }
         _ => long_number(input)?,
     };
     *input = rest;
@@ -273,17 +310,19 @@ fn long_number(mut bytes: &[u8]) -> Result<(u64, &[u8]), InvalidCell> {
 
 /// Reads a count of items, each of which takes at least one byte of the remaining input.
 #[inline(always)]
-fn take_count(input: &mut &[u8]) -> Result<usize, InvalidCell> {
+pub(super) fn take_count(input: &mut &[u8]) -> Result<usize, InvalidCell> {
     let count = usize::try_from(take_number(input)?).map_err(|_| InvalidCell)?;
     if count <= input.len() { Ok(count) } else { Err(InvalidCell) }
 }
 
-fn take<'a>(input: &mut &'a [u8], length: usize) -> Result<&'a [u8], InvalidCell> {
+#[inline]
+pub(super) fn take<'a>(input: &mut &'a [u8], length: usize) -> Result<&'a [u8], InvalidCell> {
     let (taken, rest) = input.split_at_checked(length).ok_or(InvalidCell)?;
     *input = rest;
     Ok(taken)
 }
 
+#[inline]
 fn take_byte(input: &mut &[u8]) -> Result<u8, InvalidCell> {
     take(input, 1)?.first().copied().ok_or(InvalidCell)
 }

@@ -378,6 +378,45 @@ proptest! {
     }
 
     #[test]
+    fn shortcuts_on_bytes_equal_the_decoded_cells(steps in steps(), earlier in 0..24_usize, expires_at: Option<u64>, actor in 0..4_u64) {
+        let encoded = |cell: &Cell<'_>| {
+            let mut bytes = Vec::new();
+            cell.encode(&mut bytes);
+            bytes
+        };
+        let change = Change::Put { value: "new".into(), expires_at, seen: None };
+        let (next, stamp) = (dot(actor, 20_000), Timestamp(7));
+        for cell in play(&steps) {
+            let (mut short, changed) = (Vec::new(), write(&cell, &change, next, stamp.0));
+            if cell.encode_overwritten(&change, (next, stamp), &mut short) {
+                prop_assert_eq!(&short, &encoded(&changed));
+                prop_assert!(PlainCell::of(&short).is_some());
+            }
+            for newer in [cell, changed] {
+                let bytes = encoded(&newer);
+                let Some(plain) = PlainCell::of(&bytes) else { continue };
+                prop_assert_eq!((plain.cell(), plain.digest()), (newer.clone(), newer.digest()));
+                for older in play(&steps[..earlier.min(steps.len())]) {
+                    let follows = PlainCell::of(&encoded(&older)).is_some_and(|older| plain.follows(&older));
+                    prop_assert!(!follows || newer.replaces(&older));
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn plain_cell_accepts_only_valid_bytes(at in 0..30_usize, byte: u8, length in 0..32_usize) {
+        let first = write(&Cell::default(), &put("a"), dot(1, 1), 10);
+        let mut bytes = Vec::new();
+        write(&first, &expiring("b", 300), dot(2, 1), 11).encode(&mut bytes);
+        bytes.iter_mut().skip(at).take(1).for_each(|place| *place = byte);
+        bytes.truncate(length);
+        if let Some(plain) = PlainCell::of(&bytes) {
+            prop_assert_eq!(Cell::decode(&bytes), Ok(plain.cell()));
+        }
+    }
+
+    #[test]
     fn counters_without_other_writes_never_lose_an_increment(adds in proptest::collection::vec((0..3_usize, -9..9_i64, 0..3_usize), 0..30)) {
         let steps: Vec<Step> = adds.iter().flat_map(|(replica, delta, to)| [
             Step::Write { replica: *replica, change: Change::Add(*delta) },

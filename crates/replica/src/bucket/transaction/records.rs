@@ -7,7 +7,7 @@ use bytes::Bytes;
 use slipring_model::{Dot, Error, ErrorKind, Mutant, Position, limits, record_name};
 use slipring_service::{Cell, Scope};
 
-use super::super::room::Difference;
+use super::super::live::Difference;
 use super::super::{Bucket, decode};
 use crate::failure::stored;
 

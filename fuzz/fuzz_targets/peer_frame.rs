@@ -46,6 +46,7 @@ fn examples() -> Vec<Bytes> {
         Reply::Cell(Some(cell.clone())),
         Reply::Digest(None),
         Reply::ExecutedMany(vec![Ok(cell.clone())]),
+        Reply::ExecutedOne { index: 1, response: cell.clone() },
         Reply::DigestMany(vec![None, Some(7)]),
         Reply::Acks(vec![Ack::Stored, Ack::Overtaken(cell.clone()), Ack::Again { epoch }]),
         Reply::Keys(Keys { keys: vec![key.clone()], next: None }),

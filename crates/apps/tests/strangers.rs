@@ -210,7 +210,9 @@ fn set(value: &'static str) -> kv::Request {
 /// Messages that would change data if the node accepted them.
 fn changes() -> Vec<Request> {
     let (bucket, key) = (BUCKET, Bytes::from_static(b"key-0"));
-    let request = KV.encode_request(&set("forged")).expect("plain data");
+    let mut request = Vec::new();
+    KV.encode_request(&set("forged"), &mut request).expect("plain data");
+    let request = Bytes::from(request);
     let (read_acks, write_acks, deadline_ms) = (0, 0, 500);
     let requests = Packed::of([[key.as_ref(), &request]; 2].into_iter());
     vec![
@@ -292,6 +294,7 @@ fn replies() -> Vec<Reply> {
         Reply::Digest(None),
         Reply::Executed(bytes.clone()),
         Reply::ExecutedMany(vec![Ok(bytes.clone()); 2]),
+        Reply::ExecutedOne { index: 0, response: bytes.clone() },
         Reply::Keys(Keys { keys: vec![bytes.clone()], next: None }),
         Reply::Count(9),
         Reply::Roots(vec![1]),

@@ -157,13 +157,15 @@ pub enum Mutant {
     AckUnforwarded,
     /// A group of reads answers from this node's copies although the digests of the other replica differ.
     IgnoreDigests,
+    /// A group of changes that read first runs on this node's copies although the digests of the other replica differ.
+    ChangeWithoutQuorum,
     /// The cache of the disk engine keeps a record that a later write has replaced.
     ServeReplaced,
 }
 
 impl Mutant {
     /// All mutants.
-    pub const ALL: [Self; 75] = [
+    pub const ALL: [Self; 76] = [
         Self::AckBeforeStored,
         Self::AckBeforeSync,
         Self::CountHintAsAck,
@@ -238,6 +240,7 @@ impl Mutant {
         Self::ShareLateAck,
         Self::AckUnforwarded,
         Self::IgnoreDigests,
+        Self::ChangeWithoutQuorum,
         Self::ServeReplaced,
     ];
 

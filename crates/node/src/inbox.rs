@@ -11,7 +11,7 @@ use slipring_consensus::AnswerError;
 use slipring_model::{Error, NodeId, TraceContext};
 use slipring_peering::{Peering, Standing, is_question, may_ask, outdates};
 use slipring_replica::Stores;
-use slipring_requests::{Turn, first_here};
+use slipring_requests::{PeerTurn, first_here};
 use slipring_transport::Inbox;
 use slipring_wire::{
     BulkRequest, Hello, MemberRequest, Message, NewcomerRequest, Reply, Request, Sorted, StartProof,
@@ -128,7 +128,7 @@ impl Inbox for Receiver {
             match message {
                 Message::Request { id, request, trace } => match &node {
                     Present::Running(node) if may_ask(standing, &request) => {
-                        let turn = turn.get_or_insert_with(|| Turn::new(Arc::clone(&node.requests)));
+                        let turn = turn.get_or_insert_with(|| PeerTurn::new(Arc::clone(&node.requests)));
                         node.serve(turn, (from, id), request, trace);
                     }
                     _ => deny(&node, (from, standing), id, request),
@@ -144,7 +144,7 @@ impl Inbox for Receiver {
                 }
             }
         }
-        turn.iter_mut().for_each(Turn::run);
+        turn.iter_mut().for_each(PeerTurn::run);
     }
 
     fn asked(&self, hello: &Hello, request: Request) -> BoxFuture<'static, Reply> {
@@ -222,16 +222,16 @@ impl Running {
     /// Answers a request of a peer that may send it.
     fn serve(
         self: &Arc<Self>,
-        turn: &mut Turn,
+        turn: &mut PeerTurn,
         (from, id): (NodeId, u64),
         request: Request,
         trace: Option<TraceContext>,
     ) {
         let reply = match request.sort() {
-            Sorted::Execute(execute) => return turn.coordinate_for(from, id, execute, trace),
+            Sorted::Execute(execute) => return turn.coordinate(from, id, execute, trace),
             Sorted::ExecuteMany(many) => return turn.coordinate_many(from, id, &many),
             Sorted::Copy(request) => return self.copies.serve(from, id, request, trace),
-            Sorted::Group(request) => self.copies.serve_group(&request),
+            Sorted::Group(request) => return self.copies.serve_group(from, id, &request),
             Sorted::Range(request) => self.ranges.serve(request).unwrap_or_else(Reply::from),
             Sorted::Bulk(request) => {
                 let node = Arc::clone(self);

@@ -23,7 +23,7 @@ pub use administrator::restore_administrator;
 pub use builder::{Builder, TransportFactory};
 pub use node::{Force, Node};
 pub use plan::Proposal;
-pub use service_table::{RedisAnswer, RedisOutcome, RedisTarget, ServiceCommand};
+pub use service_table::{RedisAnswer, RedisOutcome, RedisTarget, RedisTurn, ServiceCommand};
 pub use settings::Settings;
 pub use slipring_accounts as accounts;
 pub use slipring_bootstrap::{Losses, RecoverError, Remains, Rival, StartError, recover};
@@ -38,9 +38,9 @@ pub use slipring_peering::{
 pub use slipring_repair::Wholeness;
 pub use slipring_replica::DiskWaits;
 pub use slipring_requests::{
-    Call, CallOptions, ClientLimits, ClientMemory, ConnectionRate, DURATION_BUCKETS, Durations, Gateway,
-    Held, Mailbox, OpenSpan, Pending, Quotas, Region, RequestGroup, ScanPage, Seat, Span, Traces,
-    Transaction, Turn, UserLimits, duration_bucket,
+    Arrival, Call, CallOptions, ClientLimits, ClientMemory, ConnectionRate, DURATION_BUCKETS, Durations,
+    Gateway, Held, Mailbox, OpenSpan, Pending, Quotas, Region, RequestGroup, ScanPage, Seat, Span, Ticket,
+    Traces, Transaction, Turn, UserLimits, duration_bucket,
 };
 pub use slipring_security as security;
 pub use slipring_wire::{GroupPlace, OwnStatus};

@@ -15,7 +15,7 @@ use slipring_service::Service;
 use tokio::sync::oneshot;
 
 use crate::node::Node;
-use crate::service_table::{RedisAnswer, RedisTarget, ServiceCommand};
+use crate::service_table::{RedisAnswer, RedisOutcome, RedisTarget, ServiceCommand};
 
 /// The number of checks whether all members know a new bucket, and the rest before the next one.
 const CHECKS_MAX: usize = 20;
@@ -70,13 +70,14 @@ impl Node {
 
     /// An empty turn, for the Redis commands of one connection.
     #[must_use]
-    pub fn turn(&self) -> Turn {
+    pub fn turn(&self) -> Turn<RedisOutcome> {
         Turn::new(Arc::clone(&self.running.requests))
     }
 
     /// Runs a Redis command of a service on one key. The arguments begin with the key.
     ///
     /// With a transaction, the request is added to it instead.
+    #[inline]
     pub fn call_redis(
         &self,
         command: &ServiceCommand,
@@ -88,7 +89,7 @@ impl Node {
         let Some(name) = instead else { return command.call(requests, target, arguments) };
         match self.bucket_named(name) {
             Some(bucket) => command.call(requests, RedisTarget { bucket, ..target }, arguments),
-            None => self.call_in_new_bucket((name, target.options), command.clone(), arguments.to_vec()),
+            None => self.call_in_new_bucket((name, *target.options), command.clone(), arguments.to_vec()),
         }
     }
 
@@ -103,7 +104,7 @@ impl Node {
         self.running.site.peering.tasks.spawn("first request of a service", async move {
             let answer = match node.own_bucket_named(name, command.service).await {
                 Ok(bucket) => {
-                    let target = RedisTarget { bucket, options, transaction: None, turn: None };
+                    let target = RedisTarget { bucket, options: &options, transaction: None, turn: None };
                     command.call(&node.running.requests, target, &arguments).wait(&Mailbox::default()).await
                 }
                 Err(error) => Err(error),

@@ -4,14 +4,12 @@
 
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::pin::Pin;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use futures::FutureExt;
 use futures::future::{BoxFuture, ready};
-use slipring_model::{BucketId, Error, ErrorKind};
-use slipring_requests::{Call, CallOptions, Mailbox, Requests, Services, Ticket, Transaction, Turn};
+use slipring_model::{BucketId, Error, ErrorKind, Position};
+use slipring_requests::{Address, Arrival, CallOptions, Delivery, Requests, Services, Transaction, Turn};
 use slipring_service::{
     Footprint, Lookup, RedisCall, RedisCommand, RedisReply, RedisRequest, Service, redis_flags,
 };
@@ -63,39 +61,28 @@ pub struct RedisOutcome {
 }
 
 /// The reply to a Redis command on one key, now or later.
-pub enum RedisAnswer {
-    /// This node answered alone.
-    Ready(Result<RedisOutcome, Error>),
-    /// The answer comes to the mailbox of the turn.
-    Posted(Ticket),
-    /// The answer depends on other nodes or on the disk.
-    Pending(Pin<Box<dyn Future<Output = Result<RedisOutcome, Error>> + Send + Sync>>),
-}
-
-impl RedisAnswer {
-    /// Waits for the reply. `mailbox` is that of the target.
-    ///
-    /// # Errors
-    /// Those of the request.
-    pub async fn wait(self, mailbox: &Mailbox<RedisOutcome>) -> Result<RedisOutcome, Error> {
-        match self {
-            Self::Ready(result) => result,
-            Self::Posted(ticket) => mailbox.take(ticket).await,
-            Self::Pending(pending) => pending.await,
-        }
-    }
-}
+pub type RedisAnswer = Delivery<RedisOutcome>;
 
 /// The target of a Redis command of a service.
 pub struct RedisTarget<'t> {
     /// The bucket.
     pub bucket: BucketId,
     /// The options of a request without a transaction.
-    pub options: CallOptions,
+    pub options: &'t CallOptions,
     /// The transaction that gets the request.
     pub transaction: Option<&'t mut Transaction>,
-    /// The turn that gets a request without a transaction, and the mailbox for its answer.
-    pub turn: Option<(&'t mut Turn, &'t Mailbox<RedisOutcome>)>,
+    /// The turn that gets a request without a transaction.
+    pub turn: Option<RedisTurn<'t>>,
+}
+
+/// The place of a Redis command in a turn.
+pub struct RedisTurn<'t> {
+    /// The turn.
+    pub turn: &'t mut Turn<RedisOutcome>,
+    /// The layout and the time for the command.
+    pub arrival: &'t Arrival,
+    /// As in [`Address`].
+    pub position: Option<Position>,
 }
 
 /// Runs one Redis command.
@@ -179,6 +166,7 @@ impl ServiceCommand {
         })
     }
 
+    #[inline]
     pub(crate) fn call(
         &self,
         requests: &Arc<Requests>,
@@ -188,24 +176,21 @@ impl ServiceCommand {
         let Some((key, rest)) = arguments.split_first() else {
             return RedisAnswer::Ready(Err(Error::new(ErrorKind::Invalid, "the key is missing")));
         };
-        let now_ms = || requests.site.peering.time.agreed_ms();
+        // A time to live counts from the same time at which the request runs.
+        let arrival = target.turn.as_ref().map(|turn| turn.arrival);
+        let now_ms = || arrival.map_or_else(|| requests.site.peering.time.agreed_ms(), Arrival::agreed_ms);
         self.runner.run(requests, target, &RedisCall::new(key, rest, &now_ms))
     }
 }
 
 impl<S: Service> Bound<S> {
     /// Runs a function of the service's author. If it panics, only its command fails.
+    #[inline(always)]
     fn contain<R>(&self, run: impl FnOnce() -> R) -> Result<R, Error> {
-        catch_unwind(AssertUnwindSafe(run)).map_err(|_| {
-            let message = format!(
-                "the Redis command \"{}\" of the service \"{}\" panicked; the log of the node has the panic's message",
-                self.command.name,
-                S::NAME
-            );
-            Error::new(ErrorKind::Internal, message)
-        })
+        catch_unwind(AssertUnwindSafe(run)).map_err(|_| panicked(self.command.name, S::NAME))
     }
 
+    #[inline]
     fn outcome(
         &self,
         response: S::Response,
@@ -229,26 +214,20 @@ impl<S: Service> Runner for Bound<S> {
             Ok(Err(reply)) => return RedisAnswer::Ready(Ok(RedisOutcome { reply, lookup: None })),
             Err(error) => return RedisAnswer::Ready(Err(error)),
         };
-        let (service, key, command) = (self.service, call.key.clone(), self.command);
-        let (mut finish, mut ticket) =
-            (Some(move |response| Self { service, command }.outcome(response, reply)), None);
-        let mut finish = || finish.take().expect("a request has one answer");
-        let call = match (transaction, turn) {
-            (Some(transaction), _) => Some(transaction.add(service, key, request)),
-            (None, Some((turn, mailbox))) => turn.call(service, (bucket, key), (request, options), || {
-                let (letter, posted) = mailbox.expect(finish());
-                ticket = Some(posted);
-                letter
-            }),
-            (None, None) => Some(slipring_requests::call(requests, service, (bucket, key), request, options)),
-        };
-        match call {
-            None => RedisAnswer::Posted(ticket.expect("the turn has taken the request")),
-            Some(Call::Ready(result)) => RedisAnswer::Ready(result.and_then(finish())),
-            Some(Call::Pending(pending)) => {
-                let finish = finish();
-                RedisAnswer::Pending(Box::pin(pending.map(|result| result.and_then(finish))))
-            }
+        let (service, key, command) = (self.service, call.key, self.command);
+        let finish = move |response| Self { service, command }.outcome(response, reply);
+        match (transaction, turn) {
+            (Some(transaction), _) => Delivery::of(transaction.add(service, key.clone(), request), finish),
+            (None, Some(RedisTurn { turn, arrival, position })) => turn.call(
+                service,
+                Address { arrival, bucket, key, position, options },
+                &mut Some(request),
+                finish,
+            ),
+            (None, None) => Delivery::of(
+                slipring_requests::call(requests, service, (bucket, key.clone()), request, *options),
+                finish,
+            ),
         }
     }
 
@@ -257,6 +236,14 @@ impl<S: Service> Runner for Bound<S> {
         let Ok(Ok(RedisRequest { request, .. })) = request else { return false };
         matches!(self.service.footprint(&request), Footprint::First(_))
     }
+}
+
+#[cold]
+fn panicked(command: &str, service: &str) -> Error {
+    let message = format!(
+        "the Redis command \"{command}\" of the service \"{service}\" panicked; the log of the node has the panic's message"
+    );
+    Error::new(ErrorKind::Internal, message)
 }
 
 fn fail<R: Send + 'static>(kind: ErrorKind, message: String) -> Answer<R> {

@@ -70,6 +70,13 @@ impl AgreedTime {
         self.at_offset(self.offset_us.load(Ordering::Acquire))
     }
 
+    /// The agreed time at a recent moment, in Unix milliseconds.
+    #[must_use]
+    #[inline]
+    pub fn agreed_ms_at(&self, now: Moment) -> u64 {
+        now.0.saturating_add_signed(self.offset_us.load(Ordering::Acquire)) / 1_000
+    }
+
     /// Unix milliseconds by this node's own clock.
     #[must_use]
     #[inline]

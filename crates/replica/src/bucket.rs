@@ -32,7 +32,7 @@ use slipring_model::{
 };
 use slipring_replication::PageEntry;
 use slipring_service::{Bundle, Cell, Cells, Context};
-use slipring_storage::{Engine, RecordKey};
+use slipring_storage::{Engine, RecordKey, hint_all};
 use slipring_tasks::{lock, lock_unless_crowded};
 
 use crate::failure::{is_damage, stored};
@@ -128,6 +128,7 @@ impl Bucket {
     /// Runs a service's function on the cell of a key, and stores the change that it makes.
     ///
     /// `epoch` is that of the layout under which the request was made.
+    #[inline]
     pub fn execute<R>(
         &self,
         address: &CellAddress<'_>,
@@ -137,15 +138,17 @@ impl Bucket {
     ) -> Result<Executed<R>, Refusal> {
         let mut partition = self.enter(address.position)?;
         partition.admit(epoch)?;
-        self.execute_in(Locked { partition: &mut partition, batch: None }, address, context, run)
+        let keep = |cell: &[u8]| Some(Bytes::copy_from_slice(cell));
+        self.execute_in(Locked { partition: &mut partition, batch: None }, address, context, (run, keep))
     }
 
+    #[inline]
     fn execute_in<R>(
         &self,
         Locked { partition, batch }: Locked<'_>,
         address: &CellAddress<'_>,
         mut context: Context,
-        run: impl FnOnce(&Context, &mut Cells<'_>) -> R,
+        (run, keep): (impl FnOnce(&Context, &mut Cells<'_>) -> R, impl FnOnce(&[u8]) -> Option<Bytes>),
     ) -> Result<Executed<R>, Refusal> {
         context.random = partition.draw(address.actor);
         let may_lack_keys = self.may_lack_keys(address);
@@ -172,7 +175,7 @@ impl Bucket {
             &difference,
             Some(address.others),
         )?;
-        let cell = (!address.is_alone).then(|| Bytes::copy_from_slice(&partition.scratch));
+        let cell = if address.is_alone { None } else { keep(&partition.scratch) };
         partition.tidy();
         Ok(Executed { response, cell, is_changed: true, overwrite })
     }
@@ -385,6 +388,7 @@ impl Bucket {
 
     /// Announces that the records at these positions are read soon.
     pub fn prefetch(&self, positions: &[Position]) {
+        positions.iter().for_each(|at| hint_all(self.mutex(*at)));
         self.engine.prefetch(self.id, positions);
     }
 

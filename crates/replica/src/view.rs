@@ -127,11 +127,10 @@ impl Place {
         self.is_held_by(one) && self.is_held_by(other)
     }
 
-    /// Whether another partition has the same current replicas, in any order.
+    /// Whether these are the current replicas, in any order.
     #[inline]
-    pub fn has_replicas_of(&self, other: &Self) -> bool {
-        self.replicas.len() == other.replicas.len()
-            && other.replicas.iter().all(|node| self.is_held_by(*node))
+    pub fn has_replicas(&self, nodes: &[NodeId]) -> bool {
+        self.replicas.len() == nodes.len() && nodes.iter().all(|node| self.is_held_by(*node))
     }
 
     /// Whether data that was read from this node's copy under the layout `epoch` is still valid under this one.

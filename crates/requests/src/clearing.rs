@@ -47,7 +47,7 @@ pub async fn clear_ended(requests: &Arc<Requests>, bucket: BucketId, name: Bytes
         let Quorum { n, r, w } = target.place.quorum;
         let read_acks = r.max(n + 1 - w.min(n));
         let (client, answer) = oneshot::channel();
-        let operation = Box::new(Typed::new(&CLEARING, (name, ()), Client::Here(client)));
+        let operation = Box::new(Typed::new(&CLEARING, (name, ()), Client::Here(client), None));
         let options = CallOptions { read_acks: Some(read_acks), stays_here: true, ..CallOptions::default() };
         requests.coordinate(target, requests.work(target, operation, options, requests.site.now()));
         Call::Pending(Pending::new(answer))

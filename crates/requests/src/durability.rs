@@ -8,6 +8,7 @@ use slipring_replica::stored;
 use slipring_replication::WriteInput;
 use slipring_wire::Reply;
 
+use crate::grouping::write;
 use crate::in_flight::Entry;
 use crate::requests::Requests;
 
@@ -20,6 +21,9 @@ pub(crate) async fn sync(requests: Arc<Requests>, interval: Duration) {
             Ok(()) => {
                 for (from, id) in synced.requests {
                     match from == requests.site.me {
+                        true if requests.groups.issues(id) => {
+                            write::drive(&requests, id, WriteInput::Persisted)
+                        }
                         true => requests.drive_write(id, WriteInput::Persisted),
                         false => requests.site.peering.answer(from, id, Reply::Stored),
                     }
@@ -51,14 +55,20 @@ fn sync_failed(requests: &Arc<Requests>, waiting: Vec<(NodeId, u64)>, error: &sl
             site.peering.answer(from, id, stored(error.clone()).into());
             continue;
         }
-        let operation = requests.in_flight.with(id, |entry| match entry {
-            Entry::Write(write) => (write.operation.take(), false),
-            _ => (None, false),
-        });
-        if let Some((Some(operation), _)) = operation {
-            let message = format!("{reason}; this write may be kept or lost");
-            requests.answer(operation, Err(Error::new(ErrorKind::OutcomeUnknown, message)));
-        }
-        requests.drive_write(id, WriteInput::DeadlinePassed);
+        let singles = if requests.groups.issues(id) { write::split(requests, id) } else { vec![id] };
+        singles.into_iter().for_each(|id| give_up(requests, id, &reason));
     }
+}
+
+/// Ends a write that this node coordinates, because its sync has failed.
+fn give_up(requests: &Arc<Requests>, id: u64, reason: &str) {
+    let operation = requests.in_flight.with(id, |entry| match entry {
+        Entry::Write(write) => (write.operation.take(), false),
+        _ => (None, false),
+    });
+    if let Some((Some(operation), _)) = operation {
+        let message = format!("{reason}; this write may be kept or lost");
+        requests.answer(operation, Err(Error::new(ErrorKind::OutcomeUnknown, message)));
+    }
+    requests.drive_write(id, WriteInput::DeadlinePassed);
 }

@@ -2,14 +2,17 @@
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
+use bytes::Bytes;
 use slipring_model::{BucketId, Error, ErrorKind, EventClass, Position};
 use slipring_replica::{
     BucketView, CellAddress, Executed, Place, Refusal, View, Writer, damaged, transaction,
 };
 use slipring_service::{Access, Cell, Cells, Context};
 
+use crate::arrival::Arrival;
 use crate::operation::Operation;
 use crate::requests::Requests;
+use crate::site::Site;
 
 const TOO_SHORT: &str = "the first cells of the key are too many or too large, or the replicas differ too much; nothing was done: search for fewer";
 
@@ -40,10 +43,17 @@ impl<'v> Target<'v> {
         Ok(Self { view, bucket, place, position })
     }
 
+    /// The target of a key in a bucket of `view`.
+    #[inline]
+    pub(crate) fn within(view: &'v View, bucket: &'v BucketView, position: Position) -> Self {
+        let place = bucket.places.get(position.partition(view.bits).index());
+        Self { view, bucket, place: place.expect("a bucket has a place for every position"), position }
+    }
+
     /// The target of another key of the same bucket.
     #[inline]
     pub(crate) fn at(self, position: Position) -> Self {
-        Self::of(self.view, self.bucket.bucket.id, position).expect("a bucket has a place for every position")
+        Self::within(self.view, self.bucket, position)
     }
 }
 
@@ -78,49 +88,55 @@ impl Requests {
         operation: &mut dyn Operation,
     ) -> Result<Executed<Result<(), Error>>, Refusal> {
         let at = (target.view, target.bucket.bucket.id);
-        self.execute(target, key, acks, |context, cells| Self::run(at, operation, context, cells))
+        self.execute((target, &Arrival::at(&self.site)), key, acks, |context, cells| {
+            Self::run(at, operation, context, cells)
+        })
     }
 
     /// Runs a request on this node's copy of a key and stores the resulting change.
     ///
     /// `is_alone`: no other replica needs the change. `write_acks`: the acknowledgements that the request itself asks
     /// for.
+    #[inline]
     pub(crate) fn execute<R>(
         &self,
-        target: Target<'_>,
+        (target, arrival): (Target<'_>, &Arrival),
         key: &[u8],
         (is_alone, write_acks): (bool, Option<u8>),
         run: impl FnOnce(&Context, &mut Cells<'_>) -> R,
     ) -> Result<Executed<Result<R, Error>>, Refusal> {
         let Target { view, bucket, .. } = target;
         let policy = &bucket.bucket.policy;
-        let wall_ms = || self.site.peering.time.wall_ms();
+        let wall_ms = || arrival.wall_ms(&self.site);
         let address = self.address(target, (key, &wall_ms), (is_alone, write_acks))?;
         let run = |context: &Context, cells: &mut Cells<'_>| {
             self.guard(&policy.service, cells, |cells| run(context, cells))
         };
-        let executed = bucket.bucket.execute(&address, self.site.context(policy), view.epoch(), run);
+        let executed =
+            bucket.bucket.execute(&address, Site::context_at(arrival.agreed_ms(), policy), view.epoch(), run);
         self.note(&executed);
         executed
     }
 
-    /// Runs a request of a group on this node's copy of its key. The writer stores the change. The clocks are read once
-    /// for the whole group.
+    /// Runs a request of a group on this node's copy of its key. The writer stores the change, and `keep` gets the key and the
+    /// cell for other replicas.
     pub(crate) fn execute_with(
         &self,
         writer: &mut Writer<'_>,
-        target: Target<'_>,
-        (context, wall_ms): (Context, u64),
+        (target, arrival): (Target<'_>, &Arrival),
         operation: &mut dyn Operation,
+        keep: impl FnOnce(&[u8], &[u8]) -> Option<Bytes>,
     ) -> Result<Executed<Result<(), Error>>, Refusal> {
         let (view, bucket, key) = (target.view, &target.bucket.bucket, operation.key().clone());
-        let wall_ms = || wall_ms;
+        let wall_ms = || arrival.wall_ms(&self.site);
         let address = self.address(target, (&key, &wall_ms), (target.place.alone().is_some(), None))?;
-        writer.execute(&address, context, view.epoch(), |context, cells| {
+        let run = |context: &Context, cells: &mut Cells<'_>| {
             self.guard(&bucket.policy.service, cells, |cells| {
                 Self::run((view, bucket.id), operation, context, cells)
             })
-        })
+        };
+        let context = Site::context_at(arrival.agreed_ms(), &bucket.policy);
+        writer.execute(&address, (context, view.epoch()), run, |cell| keep(&key, cell))
     }
 
     /// Runs the requests of a transaction on this node's copies. Stores all their changes or none.

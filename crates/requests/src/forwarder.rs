@@ -1,5 +1,6 @@
 //! The peer that has forwarded a request, and the way of the response back to it.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -8,8 +9,8 @@ use slipring_model::{Error, ErrorKind, NodeId, limits};
 use slipring_peering::Peering;
 use slipring_wire::Reply;
 
-const LARGE_RESPONSES: &str =
-    "the write was run, but the responses of its pipeline do not fit into one message between nodes";
+/// Stands for a large response in the reply to a group. The peer reads it only if the response itself was not sent.
+const SENT_APART: &str = "the request was run, but its large response has not reached the node of the client";
 
 /// The receiver of one response.
 #[derive(Clone)]
@@ -20,7 +21,7 @@ pub(crate) enum Forwarder {
     Group { reply: Arc<GroupReply>, index: usize },
 }
 
-/// The reply to a forwarded group. It leaves with the last response.
+/// The reply to a forwarded group. It leaves with the last response. A large response leaves earlier, on its own.
 pub(crate) struct GroupReply {
     node: NodeId,
     id: u64,
@@ -28,9 +29,10 @@ pub(crate) struct GroupReply {
 }
 
 struct Responses {
-    all: Vec<Result<Bytes, Error>>,
+    /// All responses so far.
+    bytes: Vec<u8>,
+    each: Vec<Result<Range<usize>, Error>>,
     missing: usize,
-    bytes: usize,
 }
 
 impl Forwarder {
@@ -40,37 +42,60 @@ impl Forwarder {
         (0..count).map(move |index| Self::Group { reply: Arc::clone(&reply), index })
     }
 
-    /// Sends an encoded response, or an error.
-    pub(crate) fn answer(&self, response: Result<Bytes, Error>, peering: &Peering) {
+    /// Sends the response that `encode` appends, or its error.
+    pub(crate) fn answer(
+        &self,
+        encode: &mut dyn FnMut(&mut Vec<u8>) -> Result<(), Error>,
+        peering: &Peering,
+    ) {
         match self {
             Self::Single { node, id } => {
-                peering.answer(*node, *id, response.map_or_else(Reply::from, Reply::Executed));
+                let mut bytes = Vec::new();
+                let reply = encode(&mut bytes).map_or_else(Reply::from, |()| Reply::Executed(bytes.into()));
+                peering.answer(*node, *id, reply);
             }
-            Self::Group { reply, index } => {
-                let all = reply.responses.lock().add(*index, response);
-                all.into_iter()
-                    .for_each(|all| peering.answer(reply.node, reply.id, Reply::ExecutedMany(all)));
+            Self::Group { reply: group, index } => {
+                // The lock keeps each large response before the reply to the group.
+                group
+                    .responses
+                    .lock()
+                    .add(*index, encode, |reply| peering.answer(group.node, group.id, reply));
             }
         }
+    }
+
+    /// Sends an error.
+    pub(crate) fn refuse(&self, error: Error, peering: &Peering) {
+        self.answer(&mut |_| Err(error.clone()), peering);
     }
 }
 
 impl Responses {
     fn of(count: usize) -> Self {
-        Self { all: vec![Ok(Bytes::new()); count], missing: count, bytes: 0 }
+        Self { bytes: Vec::with_capacity(count * 8), each: vec![Ok(0..0); count], missing: count }
     }
 
-    /// Stores a response. Returns all of them if it is the last one.
-    fn add(&mut self, index: usize, response: Result<Bytes, Error>) -> Option<Vec<Result<Bytes, Error>>> {
-        let bytes = self.bytes + response.as_ref().map_or(0, Bytes::len);
-        *self.all.get_mut(index)? = if bytes <= limits::TRANSACTION_BYTES_MAX {
-            self.bytes = bytes;
-            response
-        } else {
-            Err(Error::new(ErrorKind::OutcomeUnknown, LARGE_RESPONSES))
-        };
+    /// Stores a response, and sends the replies that are due.
+    fn add(
+        &mut self,
+        index: usize,
+        encode: &mut dyn FnMut(&mut Vec<u8>) -> Result<(), Error>,
+        mut send: impl FnMut(Reply),
+    ) {
+        let start = self.bytes.len();
+        let mut response = encode(&mut self.bytes).map(|()| start..self.bytes.len());
+        if response.as_ref().is_ok_and(|range| range.len() > limits::TURN_ITEM_BYTES_MAX) {
+            let earlier = self.bytes.get(..start).unwrap_or_default().to_vec();
+            let all = Bytes::from(std::mem::replace(&mut self.bytes, earlier));
+            send(Reply::ExecutedOne { index: index as u32, response: all.slice(start..) });
+            response = Err(Error::new(ErrorKind::OutcomeUnknown, SENT_APART));
+        }
+        *self.each.get_mut(index).expect("each receiver has a place") = response;
         self.missing -= 1;
-        (self.missing == 0).then(|| std::mem::take(&mut self.all))
+        if self.missing == 0 {
+            let bytes = Bytes::from(std::mem::take(&mut self.bytes));
+            send(Reply::ExecutedMany(self.each.drain(..).map(|range| Ok(bytes.slice(range?))).collect()));
+        }
     }
 }
 
@@ -79,16 +104,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reply_has_the_order_of_the_requests_and_fits_a_frame() {
-        let (mut responses, refusal) = (Responses::of(4), Error::unavailable("no"));
-        let large = Bytes::from(vec![0; limits::TRANSACTION_BYTES_MAX - 1]);
-        assert!(responses.add(2, Ok(large.clone())).is_none());
-        assert!(responses.add(0, Err(refusal.clone())).is_none());
-        assert!(responses.add(3, Ok("ab".into())).is_none());
-        let unknown = Error::new(ErrorKind::OutcomeUnknown, LARGE_RESPONSES);
-        assert!(
-            responses.add(1, Ok("a".into()))
-                == Some(vec![Err(refusal), Ok("a".into()), Ok(large), Err(unknown)])
-        );
+    fn reply_has_the_order_of_the_requests_and_no_large_response() {
+        let (mut responses, refusal, mut sent) = (Responses::of(4), Error::unavailable("no"), Vec::new());
+        let large = Bytes::from(vec![0; limits::TURN_ITEM_BYTES_MAX + 1]);
+        let answers =
+            [(3, Ok("ab".into())), (2, Ok(large.clone())), (0, Err(refusal.clone())), (1, Ok("a".into()))];
+        for (index, answer) in answers {
+            let encode =
+                &mut |bytes: &mut Vec<u8>| answer.clone().map(|response: Bytes| bytes.extend(response));
+            responses.add(index, encode, |reply| sent.push(reply));
+        }
+        let apart = Error::new(ErrorKind::OutcomeUnknown, SENT_APART);
+        let all = vec![Err(refusal), Ok("a".into()), Err(apart), Ok("ab".into())];
+        assert!(sent == [Reply::ExecutedOne { index: 2, response: large }, Reply::ExecutedMany(all)]);
     }
 }

@@ -5,13 +5,16 @@
 //!
 //! Invariant: a thread may lock single requests while it holds a group, and never the reverse.
 
-use bytes::Bytes;
-use slipring_model::{Dot, Moment, NodeId};
+mod forming;
+mod shared;
+
+use slipring_model::{Dot, Error, Moment, NodeId};
 use slipring_replication::WriteCoordinator;
 use slipring_wire::{DigestMany, StoreMany};
 
-use crate::in_flight::{Nodes, Work};
-use crate::operation::Operation;
+use crate::in_flight::{Members, Nodes};
+pub(crate) use forming::{Candidate, Formed, Forming};
+pub(crate) use shared::{Duty, SharedTurns};
 
 /// A group in flight.
 #[expect(clippy::large_enum_variant, reason = "the table puts each group into a box")]
@@ -22,7 +25,9 @@ pub(crate) enum Group {
 
 /// Reads that need this node and one other replica.
 pub(crate) struct Reads {
-    pub(crate) works: Vec<Work>,
+    pub(crate) members: Members,
+    /// For changes that read first: the digests of this node at the start.
+    pub(crate) own: Vec<Result<Option<u64>, Error>>,
     pub(crate) message: DigestMany,
     /// The replicas that were asked. Only their replies count.
     pub(crate) asked: Nodes,
@@ -37,19 +42,22 @@ pub(crate) struct Writes {
     /// The other replicas. Only their replies count.
     pub(crate) asked: Nodes,
     pub(crate) deadline: Moment,
+    /// Whether this node's disk has not synced the writes yet, and has to.
+    pub(crate) waits_for_sync: bool,
+    /// Taken when the clients get their answers, or at a split.
+    pub(crate) members: Option<Members>,
     /// The writes, in the order of the message. Empty after a split.
-    pub(crate) members: Vec<Member>,
+    pub(crate) rows: Vec<Row>,
     /// After a split, the ids of the single writes in the same order, and whether each is an overwrite.
     pub(crate) singles: Vec<(u64, bool)>,
 }
 
 /// One write of a group.
-pub(crate) struct Member {
-    pub(crate) cell: Bytes,
+pub(crate) struct Row {
+    /// Its index among the members.
+    pub(crate) index: usize,
     /// The dot of a write that must win over every value acknowledged before it.
     pub(crate) overwrite: Option<Dot>,
-    /// Taken when the client gets its answer.
-    pub(crate) operation: Option<Box<dyn Operation>>,
 }
 
 impl Group {

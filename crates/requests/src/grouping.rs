@@ -1,87 +1,69 @@
-//! Divides the requests of a turn into groups, by their access, their coordinator and their replicas.
+//! Puts requests into groups, by their access, their coordinator and their replicas, and starts the groups.
+
+pub(crate) mod forward;
+pub(crate) mod read;
+pub(crate) mod write;
 
 use std::sync::Arc;
 
-use slipring_model::NodeId;
 use slipring_model::bucket::Durability;
 use slipring_service::Access;
-use smallvec::SmallVec;
 
 use crate::execution::Target;
-use crate::in_flight::{Nodes, Work};
+use crate::group::{Candidate, Formed, Forming};
+use crate::in_flight::Terms;
+use crate::operation::{Kind, List};
 use crate::requests::Requests;
-use crate::{group_forward, group_read, group_write};
-
-/// A group begins with memory for at most so many requests.
-const USUAL_WORKS: usize = 64;
-
-/// A group before its start. `target` is that of its first request.
-struct Forming<'v> {
-    target: Target<'v>,
-    access: Access,
-    coordinator: NodeId,
-    works: Vec<Work>,
-}
-
-/// Starts requests of one bucket. Writes to one key keep their order.
-pub(crate) fn start(requests: &Arc<Requests>, works: impl ExactSizeIterator<Item = Work>) {
-    let (view, has_room, count) = (requests.site.view(), !requests.is_full(), works.len());
-    requests.site.stores.budget.serves();
-    let mut groups: SmallVec<[Forming<'_>; 3]> = SmallVec::new();
-    for work in works {
-        let target = Target::of(&view, work.bucket, work.position).ok();
-        let target = target.filter(|target| has_room && can_share(*target, work.access));
-        let coordinator = target.and_then(|at| requests.coordinator(at.place, &work, (at.bucket, &[])));
-        let Some((target, coordinator)) = target.zip(coordinator) else {
-            requests.submit(work, Nodes::new(), None);
-            continue;
-        };
-        let access = work.access;
-        let fits = |group: &&mut Forming<'_>| {
-            (group.access, group.coordinator) == (access, coordinator)
-                && group.target.place.has_replicas_of(target.place)
-        };
-        match groups.iter_mut().find(fits) {
-            Some(group) => group.works.push(work),
-            None => {
-                let mut works = Vec::with_capacity(count.min(USUAL_WORKS) / (1 + groups.len()));
-                works.push(work);
-                groups.push(Forming { target, access, coordinator, works });
-            }
-        }
-    }
-    // Only writes on this node can wait for the disk, so they start last.
-    groups.sort_by_key(|group| group.access != Access::Read && group.coordinator == requests.site.me);
-    groups.into_iter().for_each(|group| group.start(requests));
-}
-
-impl Forming<'_> {
-    fn start(self, requests: &Arc<Requests>) {
-        let Self { target, access, coordinator, works } = self;
-        if coordinator != requests.site.me {
-            // The responses of reads can be large, so each has a message of its own.
-            let forward = |work| requests.forward(work, coordinator, Nodes::new(), target.view.epoch());
-            return match access {
-                Access::Read => works.into_iter().for_each(forward),
-                _ => group_forward::start(requests, target, works, coordinator),
-            };
-        }
-        let deadline = works.iter().map(|work| work.deadline).min().unwrap_or_default();
-        requests.metrics.count_group(works.len());
-        match access {
-            Access::Read => group_read::start(requests, target, works, deadline),
-            _ => group_write::start(requests, target, works, deadline),
-        }
-    }
-}
 
 /// Whether requests with this access to a key can form a group.
 #[inline]
 pub(crate) fn can_share(Target { bucket, place, .. }: Target<'_>, access: Access) -> bool {
+    // The only copy has no message that could bring the cell to the next replicas while the write waits for its sync.
+    let waits_alone = || bucket.bucket.policy.durability == Durability::Fsync && place.alone().is_some();
     place.next.is_none()
-        && match access {
-            Access::Read => place.quorum.r == group_read::QUORUM,
-            Access::BlindWrite => bucket.bucket.policy.durability != Durability::Fsync,
-            Access::ReadModifyWrite => false,
+        && (access == Access::BlindWrite || place.quorum.r <= read::QUORUM_MAX)
+        && (access == Access::Read || !waits_alone())
+}
+
+/// Makes a request a member of a group. The caller must add its operation to the list. Returns `None` if no replica can
+/// coordinate the request.
+pub(crate) fn join<'g>(
+    requests: &Requests,
+    groups: &'g mut Forming,
+    Target { view, bucket, place, position }: Target<'_>,
+    (terms, kind): (Terms, Kind),
+) -> Option<&'g mut dyn List> {
+    let (candidate, me) =
+        (Candidate { terms, kind, position, place, epoch: view.epoch() }, &requests.site.me);
+    let first_choice = if terms.is_free() && place.mine.is_some() { me } else { place.replicas.first()? };
+    // If that node coordinates a group already, its health was checked a moment ago.
+    let number = groups.find(&candidate, first_choice).or_else(|| {
+        let coordinator = requests.coordinator(place, &terms, (bucket, &[]))?;
+        Some(groups.find(&candidate, &coordinator).unwrap_or_else(|| groups.open(&candidate, coordinator)))
+    })?;
+    Some(groups.join(number, &candidate))
+}
+
+/// Starts all groups. Writes to one key with the same access keep their order.
+pub(crate) fn start(requests: &Arc<Requests>, groups: &mut Forming) {
+    let (view, me) = (requests.site.view(), requests.site.me);
+    requests.site.stores.budget.serves();
+    // Only writes on this node can wait for the disk, so they start last.
+    for group in groups.drain(|group| group.members.terms.access != Access::Read && group.coordinator == me) {
+        let Formed { members, coordinator, epoch, .. } = group;
+        let first = members.positions.first().filter(|_| epoch == view.epoch() && !requests.is_full());
+        let Some(target) = first.and_then(|at| Target::of(&view, members.terms.bucket, *at).ok()) else {
+            requests.submit_each(members);
+            continue;
+        };
+        if coordinator != me {
+            forward::start(requests, target, members, coordinator);
+            continue;
         }
+        requests.metrics.count_group(members.len());
+        match members.terms.access {
+            Access::Read | Access::ReadModifyWrite => read::start(requests, target, members),
+            Access::BlindWrite => write::start(requests, target, members),
+        }
+    }
 }

@@ -1,5 +1,7 @@
 //! Single requests in flight, each with its state machine.
 
+mod members;
+
 use bytes::Bytes;
 use slipring_model::{BucketId, Dot, Moment, Mutant, NodeId, Position};
 use slipring_replication::{ReadCoordinator, WriteCoordinator};
@@ -10,25 +12,32 @@ use crate::clients::Held;
 use crate::operation::Operation;
 use crate::table::Table;
 use crate::traces::Trace;
+pub(crate) use members::Members;
 
 /// The time of a forwarded request divided by this number is reserved for the way back of the answer.
 const ANSWER_SHARE: u32 = 10;
 
-/// The deadlines of the requests in one turn differ from the first one by at most so many microseconds.
+/// The deadlines of the requests in one group differ from the first one by at most so many microseconds.
 const DEADLINE_SPREAD_US: u64 = 10_000;
 
-/// One request of a client, on any node.
-pub(crate) struct Work {
+/// The facts of a request that all requests of a group share.
+#[derive(Clone, Copy)]
+pub(crate) struct Terms {
     pub(crate) bucket: BucketId,
-    pub(crate) position: Position,
     pub(crate) access: Access,
-    pub(crate) operation: Box<dyn Operation>,
-    pub(crate) read_acks: Option<u8>,
-    pub(crate) write_acks: Option<u8>,
     pub(crate) began: Moment,
     pub(crate) deadline: Moment,
     /// Whether this node must run the request, because another node has forwarded it or its client asks for that.
     pub(crate) stays_here: bool,
+}
+
+/// One request of a client, on any node.
+pub(crate) struct Work {
+    pub(crate) terms: Terms,
+    pub(crate) position: Position,
+    pub(crate) operation: Box<dyn Operation>,
+    pub(crate) read_acks: Option<u8>,
+    pub(crate) write_acks: Option<u8>,
     /// Memory for large cells that were read for it.
     pub(crate) held: Option<Held>,
     /// Whether a node refused its part because it is overloaded.
@@ -39,10 +48,34 @@ pub(crate) struct Work {
     pub(crate) trace: Option<Box<Trace>>,
 }
 
-impl Work {
-    /// Whether a later request can be in the same turn as this one.
-    pub(crate) fn can_precede(&self, later: &Self) -> bool {
-        self.bucket == later.bucket && self.deadline.0.abs_diff(later.deadline.0) <= DEADLINE_SPREAD_US
+impl Terms {
+    /// Whether any replica may coordinate the request, and not only the first healthy one.
+    #[inline]
+    pub(crate) fn is_free(&self) -> bool {
+        self.stays_here || self.access == Access::Read
+    }
+
+    /// Whether a request with other terms can join a group with these.
+    #[inline]
+    pub(crate) fn admit(&self, other: &Self) -> bool {
+        (self.bucket, self.access, self.stays_here) == (other.bucket, other.access, other.stays_here)
+            && self.deadline.0.abs_diff(other.deadline.0) <= DEADLINE_SPREAD_US
+    }
+
+    /// A request with these terms, and with the acknowledgements of its bucket.
+    pub(crate) fn work(self, position: Position, operation: Box<dyn Operation>) -> Work {
+        let (read_acks, write_acks, held, trace) = (None, None, None, None);
+        Work {
+            terms: self,
+            position,
+            operation,
+            read_acks,
+            write_acks,
+            held,
+            is_overloaded: false,
+            lacks_service: false,
+            trace,
+        }
     }
 }
 
@@ -66,34 +99,39 @@ pub(crate) enum Entry {
     Forward(Forward),
 }
 
-/// A request, or a group of writes, in one message to the coordinator.
+/// A request, or a group of them, in one message to the coordinator.
 pub(crate) struct Forward {
-    pub(crate) works: SmallVec<[Work; 1]>,
+    pub(crate) requests: Forwarded,
     pub(crate) to: NodeId,
     /// The nodes that were asked to coordinate so far. `to` is the last one.
     pub(crate) tried: Nodes,
 }
 
-impl Forward {
-    /// The time at which the first request was accepted.
-    pub(crate) fn began(&self) -> Moment {
-        self.works.first().map(|work| work.began).unwrap_or_default()
-    }
+/// The requests of a [`Forward`].
+pub(crate) enum Forwarded {
+    Single(Work),
+    Group(Members),
+}
 
-    /// The earliest deadline.
-    pub(crate) fn deadline(&self) -> Moment {
-        self.works.iter().map(|work| work.deadline).min().unwrap_or_default()
+impl Forward {
+    pub(crate) fn terms(&self) -> Terms {
+        let (Forwarded::Single(Work { terms, .. }) | Forwarded::Group(Members { terms, .. })) =
+            &self.requests;
+        *terms
     }
 
     /// The time for the coordinator. It knows the outcome best, so it must give up before this node does.
     pub(crate) fn time_left_ms(&self, now: Moment) -> u32 {
-        let left = self.deadline().since(now);
+        let left = self.terms().deadline.since(now);
         u32::try_from((left - left / ANSWER_SHARE).as_millis()).unwrap_or(u32::MAX)
     }
 
     /// Calls `with` for each request, and the nodes that it has tried.
     pub(crate) fn each(self, mut with: impl FnMut(Work, Nodes)) {
-        self.works.into_iter().for_each(|work| with(work, self.tried.clone()));
+        match self.requests {
+            Forwarded::Single(work) => with(work, self.tried),
+            Forwarded::Group(members) => members.into_works().for_each(|work| with(work, self.tried.clone())),
+        }
     }
 }
 

@@ -4,10 +4,10 @@
 //! `write` drive the quorum machines, and `replies` passes the answers of peers to them. `copies` and `ranges` are the
 //! replica's side. `routing` has the layout that all of them use.
 //!
-//! A `turn` collects requests that arrive together. `grouping` puts those with the same replicas into a `group`, which
-//! `group_read`, `group_write` and `group_forward` drive. In a `shared_turn`, connections join their turns.
+//! A `turn` collects requests that arrive together. `grouping` puts those with the same replicas into a `group`, and drives it.
 
 mod acks;
+mod arrival;
 mod call;
 mod clearing;
 mod clients;
@@ -20,9 +20,6 @@ mod failure;
 mod footprint;
 mod forwarder;
 mod group;
-mod group_forward;
-mod group_read;
-mod group_write;
 mod grouping;
 mod in_flight;
 mod load;
@@ -39,7 +36,6 @@ mod requests;
 mod routing;
 mod search;
 mod services;
-mod shared_turn;
 mod site;
 mod table;
 mod together;
@@ -48,6 +44,7 @@ mod transaction;
 mod turn;
 mod write;
 
+pub use arrival::Arrival;
 pub use call::{Call, CallOptions, Pending};
 pub use clearing::clear_ended;
 pub use clients::{ClientLimits, ClientMemory, Clients, Held, UserLimits};
@@ -55,10 +52,9 @@ pub use copies::Copies;
 pub use durations::{DURATION_BUCKETS, Durations, Gateway, RequestGroup, duration_bucket};
 pub use events::EventSink;
 pub use footprint::call;
-pub use group_write::regroup;
-pub use mailbox::{Letter, Mailbox, Ticket};
+pub use grouping::write::regroup;
+pub use mailbox::{Delivery, Mailbox, Ticket};
 pub use metrics::RequestMetrics;
-pub use operation::Recipient;
 pub use quotas::{ConnectionRate, Quotas, Seat};
 pub use ranges::{Counted, Ranges, Region, ScanPage};
 pub use requests::{HintSink, Requests};
@@ -68,4 +64,4 @@ pub use services::Services;
 pub use site::{Site, Timeouts};
 pub use traces::{OpenSpan, Span, Traces};
 pub use transaction::Transaction;
-pub use turn::Turn;
+pub use turn::{Address, PeerTurn, Turn};

@@ -4,13 +4,15 @@
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Poll, Waker};
 
+use futures::FutureExt;
 use parking_lot::Mutex;
 use slipring_model::Error;
 
-use crate::call::dropped;
+use crate::call::{Call, dropped};
 use crate::operation::{Answer, Recipient};
 
 /// An empty mailbox keeps the memory for so many answers.
@@ -19,12 +21,22 @@ const SLOTS_KEPT: usize = 32;
 /// Answers of the type `T`. One task takes them.
 pub struct Mailbox<T>(Arc<Mutex<Slots<T>>>);
 
+/// The answer to a request of a connection, now or later.
+pub enum Delivery<T> {
+    /// This node answered alone.
+    Ready(Result<T, Error>),
+    /// The answer comes to the mailbox of the turn.
+    Posted(Ticket),
+    /// The request runs outside of all groups.
+    Pending(Pin<Box<dyn Future<Output = Result<T, Error>> + Send + Sync>>),
+}
+
 /// The right to take one answer. Until it is used, the mailbox keeps a place for each later answer.
 #[must_use = "the mailbox keeps the answer until it is taken"]
 pub struct Ticket(u64);
 
 /// The recipient of one response. It converts the response with `F`, and puts it into the mailbox.
-pub struct Letter<T, F> {
+pub(crate) struct Letter<T, F> {
     slots: Arc<Mutex<Slots<T>>>,
     number: u64,
     /// Taken with the answer.
@@ -51,9 +63,38 @@ impl<T> Default for Mailbox<T> {
     }
 }
 
+impl<T> Delivery<T> {
+    /// The answer to a call. `convert` makes it from the response.
+    pub fn of<R: Send + Sync + 'static>(
+        call: Call<R>,
+        convert: impl FnOnce(R) -> Result<T, Error> + Send + Sync + 'static,
+    ) -> Self
+    where
+        T: 'static,
+    {
+        match call {
+            Call::Ready(result) => Self::Ready(result.and_then(convert)),
+            Call::Pending(pending) => Self::Pending(Box::pin(pending.map(|result| result.and_then(convert)))),
+        }
+    }
+
+    /// Waits for the answer. `mailbox` is that of the turn.
+    ///
+    /// # Errors
+    /// Those of the request.
+    pub async fn wait(self, mailbox: &Mailbox<T>) -> Result<T, Error> {
+        match self {
+            Self::Ready(result) => result,
+            Self::Posted(ticket) => mailbox.take(ticket).await,
+            Self::Pending(pending) => pending.await,
+        }
+    }
+}
+
 impl<T> Mailbox<T> {
     /// Makes a place for one more answer.
-    pub fn expect<F>(&self, convert: F) -> (Letter<T, F>, Ticket) {
+    #[inline]
+    pub(crate) fn expect<F>(&self, convert: F) -> (Letter<T, F>, Ticket) {
         let mut slots = self.0.lock();
         let number = slots.first + slots.slots.len() as u64;
         slots.slots.push_back(Slot::Empty);
@@ -127,8 +168,6 @@ impl<T, F> Drop for Letter<T, F> {
 
 #[cfg(test)]
 mod tests {
-    use futures::FutureExt;
-
     use super::*;
 
     #[test]

@@ -2,6 +2,8 @@
 //!
 //! A request and its response are encoded only for the way between nodes.
 
+mod list;
+
 use bytes::Bytes;
 use slipring_model::record_name::{of_cell, of_key};
 use slipring_model::{BucketId, Error, ErrorKind};
@@ -13,6 +15,10 @@ use crate::clients::{ClientMemory, Held, counted};
 use crate::events::{Events, events_of};
 use crate::forwarder::Forwarder;
 use crate::load::Waiting;
+pub(crate) use list::{Kind, List, Lists};
+
+/// Most encoded requests and responses fit into so many bytes.
+const USUAL_BYTES: usize = 128;
 
 /// The client of a request.
 pub(crate) enum Client<C> {
@@ -26,7 +32,7 @@ pub(crate) enum Client<C> {
 pub(crate) type Answer<R> = (Result<R, Error>, Option<Held>);
 
 /// Receives the answer to one request on this node.
-pub trait Recipient<R>: Send + Sync + 'static {
+pub(crate) trait Recipient<R>: Send + Sync + 'static {
     /// Takes the answer. The caller may be the task of another client or of a peer, so this must be short.
     fn receive(self, answer: Answer<R>);
 }
@@ -80,17 +86,17 @@ pub(crate) trait Operation: Send + Sync {
     /// Takes the events that were noted.
     fn take_events(&mut self) -> Events;
 
-    /// Encodes the request for its coordinator.
-    fn encode(&self) -> Result<Bytes, Error>;
+    /// Appends the encoded request, for its coordinator.
+    fn encode(&self, bytes: &mut Vec<u8>) -> Result<(), Error>;
 
-    /// Takes the stored response, and encodes it for another node.
-    fn encode_response(&mut self) -> Result<Bytes, Error>;
+    /// Appends the stored response, encoded for another node.
+    fn encode_response(&self, bytes: &mut Vec<u8>) -> Result<(), Error>;
 
     /// Stores the response that another coordinator has sent.
     fn take_response(&mut self, response: Bytes) -> Result<(), Error>;
 
-    /// Answers the client with the stored response or with an error.
-    fn answer(self: Box<Self>, result: Result<(), Error>, peering: &Peering, memory: &ClientMemory);
+    /// Answers the client with the stored response or with an error. Only the first call has an effect.
+    fn answer(&mut self, result: Result<(), Error>, peering: &Peering, memory: &ClientMemory);
 }
 
 /// A request of one service.
@@ -100,7 +106,8 @@ pub(crate) struct Typed<S: Service, C = Channel<<S as Service>::Response>> {
     request: S::Request,
     response: Option<S::Response>,
     events: Events,
-    client: Client<C>,
+    /// Taken with the answer.
+    client: Option<Client<C>>,
     found: Option<Box<Found>>,
     is_too_short: bool,
     /// Present for a single request of a client of this node.
@@ -109,24 +116,24 @@ pub(crate) struct Typed<S: Service, C = Channel<<S as Service>::Response>> {
 
 impl<S: Service, C> Typed<S, C> {
     #[inline]
-    pub(crate) fn new(service: &'static S, (key, request): (Bytes, S::Request), client: Client<C>) -> Self {
+    pub(crate) fn new(
+        service: &'static S,
+        (key, request): (Bytes, S::Request),
+        client: Client<C>,
+        waiting: Option<Waiting>,
+    ) -> Self {
+        let (events, client) = (Events::new(), Some(client));
         Self {
             service,
             key,
             request,
             response: None,
-            events: Events::new(),
+            events,
             client,
             found: None,
             is_too_short: false,
-            _waiting: None,
+            _waiting: waiting,
         }
-    }
-
-    /// The same request, which counts until it is answered.
-    #[inline]
-    pub(crate) fn counted(self, waiting: Waiting) -> Self {
-        Self { _waiting: Some(waiting), ..self }
     }
 
     /// The same request with the cells that its search has found.
@@ -134,6 +141,12 @@ impl<S: Service, C> Typed<S, C> {
     pub(crate) fn with(self, found: Option<Found>) -> Self {
         Self { found: found.map(Box::new), ..self }
     }
+}
+
+/// The bytes that `encode` appends to an empty buffer.
+pub(crate) fn encoded(encode: impl FnOnce(&mut Vec<u8>) -> Result<(), Error>) -> Result<Bytes, Error> {
+    let mut bytes = Vec::with_capacity(USUAL_BYTES);
+    encode(&mut bytes).map(|()| bytes.into())
 }
 
 /// An error about the response to a request that was run.
@@ -161,6 +174,7 @@ pub(crate) fn hold<S: Service>(
 }
 
 /// A response with its memory, or an error, as an answer.
+#[inline]
 pub(crate) fn answer_of<R>(answer: Result<(R, Option<Held>), Error>) -> Answer<R> {
     match answer {
         Ok((response, held)) => (Ok(response), held),
@@ -226,13 +240,13 @@ impl<S: Service, C: Recipient<S::Response>> Operation for Typed<S, C> {
         std::mem::take(&mut self.events)
     }
 
-    fn encode(&self) -> Result<Bytes, Error> {
-        self.service.encode_request(&self.request)
+    fn encode(&self, bytes: &mut Vec<u8>) -> Result<(), Error> {
+        self.service.encode_request(&self.request, bytes)
     }
 
-    fn encode_response(&mut self) -> Result<Bytes, Error> {
-        let response = self.response.take().expect("a request that succeeds has a response");
-        self.service.encode_response(&response).map_err(|error| after_run(error, self.is_read()))
+    fn encode_response(&self, bytes: &mut Vec<u8>) -> Result<(), Error> {
+        let response = self.response.as_ref().expect("a request that succeeds has a response");
+        self.service.encode_response(response, bytes).map_err(|error| after_run(error, self.is_read()))
     }
 
     fn take_response(&mut self, response: Bytes) -> Result<(), Error> {
@@ -244,18 +258,20 @@ impl<S: Service, C: Recipient<S::Response>> Operation for Typed<S, C> {
         Ok(())
     }
 
-    fn answer(mut self: Box<Self>, result: Result<(), Error>, peering: &Peering, memory: &ClientMemory) {
-        if matches!(self.client, Client::Peer(_)) {
-            let response = result.and_then(|()| self.encode_response());
-            let Client::Peer(forwarder) = &self.client else { return };
-            return forwarder.answer(response, peering);
+    fn answer(&mut self, result: Result<(), Error>, peering: &Peering, memory: &ClientMemory) {
+        match self.client.take() {
+            Some(Client::Peer(forwarder)) => {
+                forwarder
+                    .answer(&mut |bytes| result.clone().and_then(|()| self.encode_response(bytes)), peering);
+            }
+            Some(Client::Here(client)) => {
+                let response = self.response.take();
+                client.receive(answer_of(result.and_then(|()| {
+                    let response = response.expect("a request that succeeds has a response");
+                    hold(self.service, &response, self.is_read(), memory).map(|held| (response, held))
+                })));
+            }
+            None => {}
         }
-        let (response, is_read) = (self.response.take(), self.is_read());
-        let answer = result.and_then(|()| {
-            let response = response.expect("a request that succeeds has a response");
-            hold(self.service, &response, is_read, memory).map(|held| (response, held))
-        });
-        let Client::Here(client) = self.client else { return };
-        client.receive(answer_of(answer));
     }
 }

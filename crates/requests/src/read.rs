@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use slipring_model::{Error, Mutant, NodeId};
+use slipring_model::{BucketId, Error, Mutant, NodeId, Position};
 use slipring_replica::{Refusal, damaged, is_damage, transaction};
 use slipring_replication::{Quorums, ReadCoordinator, ReadEffect, ReadInput, ReadOutcome};
 use slipring_service::{Access, digest_of};
@@ -25,10 +25,10 @@ impl Requests {
         let peering = &self.site.peering;
         let reads = target.place.read_quorums(work.read_acks);
         let steps = work.operation.steps().0;
-        let only_reads = work.access == Access::Read
+        let only_reads = work.terms.access == Access::Read
             || !steps.is_empty() && steps.iter().all(|step| step.access() == Access::Read);
         let writes = (!only_reads).then(|| target.place.write_quorums(work.write_acks));
-        let needs_read = only_reads || work.access == Access::ReadModifyWrite;
+        let needs_read = only_reads || work.terms.access == Access::ReadModifyWrite;
         let needed = [needs_read.then_some(&reads), writes.as_ref()];
         // This check comes before any change here. If a replica is overloaded later, the outcome of the write is
         // unknown.
@@ -45,7 +45,9 @@ impl Requests {
             return self.answer(work.operation, Err(error));
         }
         let is_enough_alone = reads.is_met(|node| node == self.site.me);
-        if work.access == Access::BlindWrite || is_enough_alone && work.access == Access::ReadModifyWrite {
+        if work.terms.access == Access::BlindWrite
+            || is_enough_alone && work.terms.access == Access::ReadModifyWrite
+        {
             return self.write(target, work);
         }
         self.read(target, work, (reads, is_enough_alone));
@@ -73,7 +75,7 @@ impl Requests {
             Err(error) if is_damage(&error) => return self.pass_on(work, &error),
             Err(error) => return self.answer(work.operation, Err(error)),
         };
-        if is_enough_alone && !self.still_holds(view.epoch(), &work) {
+        if is_enough_alone && !self.still_holds(view.epoch(), (work.terms.bucket, position)) {
             return self.submit_again(work, view.epoch());
         }
         if is_enough_alone {
@@ -91,7 +93,7 @@ impl Requests {
         let mut others: Nodes = place.others(me).collect();
         others.sort_by_key(|node| !peering.is_reachable(*node));
         let machine = Box::new(ReadCoordinator::new(me, needed, own.zip(digest), others));
-        let deadline = work.deadline;
+        let deadline = work.terms.deadline;
         let entry = Entry::Read { machine, work, epoch: view.epoch(), asked: Nodes::new() };
         let id = self.in_flight.insert(entry, deadline);
         self.in_flight.arm_hedge(id, self.site.now().after(self.site.timeouts.hedge));
@@ -100,9 +102,9 @@ impl Requests {
 
     /// Whether this node's copy of a key is still valid for the layout `epoch`. A read of the copy counts only if it
     /// is.
-    pub(crate) fn still_holds(&self, epoch: u64, work: &Work) -> bool {
+    pub(crate) fn still_holds(&self, epoch: u64, (bucket, position): (BucketId, Position)) -> bool {
         let now = self.site.routing.load();
-        now.place(work.bucket, work.position).is_some_and(|(_, place)| place.still_counts(epoch))
+        now.place(bucket, position).is_some_and(|(_, place)| place.still_counts(epoch))
     }
 
     /// Passes one input to a read in flight and carries out its effects.
@@ -118,7 +120,7 @@ impl Requests {
                 let names_keys = effects.iter().any(|effect| !matches!(effect, ReadEffect::Settle(_)));
                 let keys = names_keys.then(|| (work.operation.key().clone(), work.operation.scope()));
                 let trace = work.trace.as_ref().map(|trace| trace.context());
-                (Some((work.bucket, keys, (*epoch, trace))), is_over)
+                (Some((work.terms.bucket, keys, (*epoch, trace))), is_over)
             });
             let Some((Some((bucket, keys, (epoch, trace))), mut settled)) = handled else { return };
             for effect in effects {
@@ -168,7 +170,7 @@ impl Requests {
         self.metrics.read_repairs.inc();
         let view = self.site.view();
         let Some(bucket) = view.bucket(bucket) else { return Ok(()) };
-        let merged = bucket.bucket.merge(slipring_model::Position::of(&key), &key, &cell, epoch);
+        let merged = bucket.bucket.merge(Position::of(&key), &key, &cell, epoch);
         if let Err(Refusal::Failed(error)) = &merged {
             tracing::warn!(%error, "a read repair could not be stored here");
         }
@@ -179,14 +181,14 @@ impl Requests {
     /// Completes a read that ran under the layout `epoch`.
     fn settle_read(self: &Arc<Self>, mut work: Work, outcome: ReadOutcome, epoch: u64) {
         let view = self.site.view();
-        let Ok(target) = Target::of(&view, work.bucket, work.position) else {
+        let Ok(target) = Target::of(&view, work.terms.bucket, work.position) else {
             let error = Error::unavailable("the bucket was deleted during the request");
             return self.answer(work.operation, Err(error));
         };
         if epoch < target.place.since && !Mutant::IgnoreFence.is_planted() {
             return self.submit_again(work, view.epoch());
         }
-        match (outcome, work.access) {
+        match (outcome, work.terms.access) {
             (ReadOutcome::TooFew { answered }, _) => {
                 let error = if work.is_overloaded { overloaded(answered) } else { too_few(answered) };
                 self.answer(work.operation, Err(error));

@@ -10,14 +10,15 @@ use slipring_peering::Outcome;
 use slipring_replication::{ReadInput, WriteInput};
 use slipring_wire::Reply;
 
+use crate::durability;
 use crate::failure::not_sent_in_time;
-use crate::group::Group;
-use crate::in_flight::{Entry, Forward, Nodes, Work};
+use crate::group::{Forming, Group};
+use crate::grouping::{self, read, write};
+use crate::in_flight::{Entry, Forward, Forwarded, Members, Nodes, Work};
 use crate::requests::Requests;
 use crate::services::is_missing;
-use crate::shared_turn::SharedTurn;
 use crate::table::Timer;
-use crate::{durability, group_read, group_write, grouping};
+use slipring_service::Access;
 
 /// The interval between two checks of the timers. All timeouts of requests have this resolution.
 const TICK: Duration = Duration::from_millis(10);
@@ -42,6 +43,9 @@ impl Requests {
     pub fn replied(self: &Arc<Self>, from: NodeId, id: u64, reply: Reply) {
         if self.groups.issues(id) {
             return self.group_replied(from, id, reply);
+        }
+        if let Reply::ExecutedOne { index, response } = reply {
+            return self.member_replied((from, id), index as usize, response);
         }
         let is_stale = matches!(reply, Reply::Stale { .. });
         let waiting = self.in_flight.with(id, |entry| match (entry.asked(from), &*entry) {
@@ -69,11 +73,9 @@ impl Requests {
         match (self.group_waiting_for(from, id), reply) {
             (None, _) => drop(metrics.replies_late.inc()),
             (Some(None), _) => drop(metrics.refusals.replies.inc()),
-            (Some(Some(Waiting::Read)), Reply::DigestMany(digests)) => {
-                group_read::digested(self, id, &digests)
-            }
-            (Some(Some(Waiting::Read)), _) => group_read::split(self, id),
-            (Some(Some(_)), reply) => group_write::replied(self, id, from, reply),
+            (Some(Some(Waiting::Read)), Reply::DigestMany(digests)) => read::digested(self, id, &digests),
+            (Some(Some(Waiting::Read)), _) => read::split(self, id),
+            (Some(Some(_)), reply) => write::replied(self, id, from, reply),
         }
     }
 
@@ -115,23 +117,73 @@ impl Requests {
         }
     }
 
+    /// Answers one request of a forwarded group, which has a large response.
+    fn member_replied(self: &Arc<Self>, (from, id): (NodeId, u64), index: usize, response: Bytes) {
+        let taken = self.in_flight.with(id, |entry| match entry {
+            Entry::Forward(Forward { requests: Forwarded::Group(members), to, .. }) if *to == from => {
+                (members.take(index), false)
+            }
+            _ => (None, false),
+        });
+        match taken {
+            Some((Some(work), _)) => {
+                self.finish_forward(work, &Nodes::from_slice(&[from]), Ok(response));
+            }
+            Some((None, _)) => drop(self.site.peering.metrics.refusals.replies.inc()),
+            None => drop(self.site.peering.metrics.replies_late.inc()),
+        }
+    }
+
     fn forward_replied(self: &Arc<Self>, forward: Forward, reply: Reply) {
-        let (from, is_group) = (forward.to, forward.works.len() > 1);
-        let (after, mut is_given) = (self.site.now().since(forward.began()), false);
+        let (from, after) = (forward.to, self.site.now().since(forward.terms().began));
+        let is_given = match (forward.requests, reply) {
+            (Forwarded::Single(work), Reply::Executed(response)) => {
+                self.finish_forward(work, &forward.tried, Ok(response))
+            }
+            (Forwarded::Group(members), Reply::ExecutedMany(all)) if all.len() == members.len() => {
+                self.finish_group(members, &forward.tried, all)
+            }
+            // A coordinator of an earlier release knows only single requests.
+            (Forwarded::Group(members), Reply::Failed { kind: ErrorKind::Invalid, .. }) => {
+                return self.submit_each(members);
+            }
+            (requests, reply) => self.forward_refused(Forward { requests, ..forward }, reply),
+        };
+        if is_given {
+            self.judge(from, Outcome::Given { after });
+        }
+    }
+
+    /// Answers the clients of a forwarded group. Returns `false` if the coordinator has refused all requests.
+    fn finish_group(
+        self: &Arc<Self>,
+        mut members: Members,
+        tried: &Nodes,
+        all: Vec<Result<Bytes, Error>>,
+    ) -> bool {
+        let mut is_given = false;
+        for (index, response) in all.into_iter().enumerate() {
+            let Some(operation) = members.operations.get(index) else { continue };
+            let Err(mut error) = response.and_then(|response| operation.take_response(response)) else {
+                self.answer_member(&mut members, index, Ok(()));
+                is_given = true;
+                continue;
+            };
+            // A large response was lost. A read can run again.
+            if members.terms.access == Access::Read && error.kind == ErrorKind::OutcomeUnknown {
+                error.kind = ErrorKind::Unavailable;
+            }
+            is_given |= members.take(index).is_some_and(|work| self.finish_forward(work, tried, Err(error)));
+        }
+        is_given
+    }
+
+    /// Handles a reply without responses. Returns whether it is the answer for a client.
+    fn forward_refused(self: &Arc<Self>, forward: Forward, reply: Reply) -> bool {
+        let mut is_given = false;
         let mut finish =
             |work, tried: &Nodes, response| is_given |= self.finish_forward(work, tried, response);
         match reply {
-            Reply::Executed(mut response) if !is_group => {
-                forward.each(|work, tried| finish(work, &tried, Ok(std::mem::take(&mut response))));
-            }
-            Reply::ExecutedMany(all) if is_group && all.len() == forward.works.len() => {
-                let Forward { works, tried, .. } = forward;
-                works.into_iter().zip(all).for_each(|(work, response)| finish(work, &tried, response));
-            }
-            // A coordinator of an earlier release knows only single requests.
-            Reply::Failed { kind: ErrorKind::Invalid, .. } if is_group => {
-                self.submit_each(forward.works.into_vec())
-            }
             Reply::Failed { kind, message } => {
                 forward.each(|work, tried| finish(work, &tried, Err(Error::new(kind, message.clone()))));
             }
@@ -144,9 +196,7 @@ impl Requests {
             // The peer violates the protocol, so its reply counts as no answer.
             _ => forward.each(|work, tried| self.forward_failed(work, tried, true)),
         }
-        if is_given {
-            self.judge(from, Outcome::Given { after });
-        }
+        is_given
     }
 
     /// Answers the client of a forwarded request. Returns `false` if the coordinator has refused, and the next one is asked.
@@ -203,8 +253,8 @@ impl Requests {
         // Groups come last: their reads start again, perhaps on a new connection to the same peer.
         for id in self.groups.ids() {
             match self.group_waiting_for(peer, id).flatten() {
-                Some(Waiting::Read) => group_read::split(self, id),
-                Some(_) => group_write::drive(self, id, WriteInput::Failed { from: peer }),
+                Some(Waiting::Read) => read::split(self, id),
+                Some(_) => write::drive(self, id, WriteInput::Failed { from: peer }),
                 None => {}
             }
         }
@@ -220,13 +270,17 @@ impl Requests {
 
     fn tick(self: &Arc<Self>) {
         // The connection that should start a shared turn may have ended.
-        for works in self.shared_turns.all().map(SharedTurn::take).filter(|works| !works.is_empty()) {
-            let requests = Arc::clone(self);
-            // Writes can wait for the disk, and the timers must not.
-            self.site
-                .peering
-                .tasks
-                .spawn("shared turn", async move { grouping::start(&requests, works.into_iter()) });
+        for shared in self.shared_turns.all() {
+            let mut groups = Forming::default();
+            shared.end(&mut groups);
+            if groups.len() > 0 {
+                let requests = Arc::clone(self);
+                // Writes can wait for the disk, and the timers must not.
+                self.site
+                    .peering
+                    .tasks
+                    .spawn("shared turn", async move { grouping::start(&requests, &mut groups) });
+            }
         }
         let mut late = Vec::new();
         for (id, timer) in self.in_flight.due(self.site.now()) {
@@ -241,10 +295,10 @@ impl Requests {
         self.give_up_forwarded(late);
         for (id, timer) in self.groups.due(self.site.now()) {
             match timer {
-                Timer::Hedge => group_read::hedge(self, id),
+                Timer::Hedge => read::hedge(self, id),
                 Timer::Deadline => {
-                    group_read::give_up(self, id);
-                    group_write::drive(self, id, WriteInput::DeadlinePassed);
+                    read::give_up(self, id);
+                    write::drive(self, id, WriteInput::DeadlinePassed);
                 }
             }
         }
@@ -279,7 +333,7 @@ impl Requests {
         }
         for (id, entry) in late {
             let Entry::Forward(forward) = entry else { continue };
-            self.judge(forward.to, Outcome::None { after: self.site.now().since(forward.began()) });
+            self.judge(forward.to, Outcome::None { after: self.site.now().since(forward.terms().began) });
             let is_unsent = of_peers.get(&forward.to).is_some_and(|unsent| unsent.contains(&id));
             forward.each(|work, tried| match is_unsent {
                 true => self.answer(work.operation, Err(not_sent_in_time())),

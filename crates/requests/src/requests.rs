@@ -4,13 +4,11 @@
 //! failures, all changes of a key run on one node, and each sees the previous ones.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use slipring_model::bucket::Durability;
 use slipring_model::{
-    BucketId, BucketPolicy, Error, ErrorKind, Moment, Mutant, NodeId, Position, TraceContext, limits,
-    record_name,
+    BucketId, BucketPolicy, Error, ErrorKind, Moment, Mutant, NodeId, Position, limits, record_name,
 };
 use slipring_replica::{BucketView, Place, Refusal};
 use slipring_service::{Access, Service};
@@ -19,20 +17,19 @@ use smallvec::SmallVec;
 use tokio::sync::oneshot;
 
 use crate::acks::check_acks;
+use crate::arrival::Arrival;
 use crate::call::{Call, CallOptions, Pending};
 use crate::clients::{ClientLimits, Clients};
 use crate::events::{Events, events_of};
 use crate::execution::Target;
 use crate::failure::unsent;
-use crate::forwarder::Forwarder;
-use crate::group::Group;
-use crate::in_flight::{Entry, Forward, InFlight, Nodes, Work};
-use crate::load::Load;
+use crate::group::{Group, SharedTurns};
+use crate::in_flight::{Entry, Forward, Forwarded, InFlight, Members, Nodes, Terms, Work};
+use crate::load::{Load, Waiting};
 use crate::metrics::RequestMetrics;
-use crate::operation::{Client, Operation, Recipient, Typed};
+use crate::operation::{Client, Operation, Typed, encoded};
 use crate::quotas::Quotas;
 use crate::services::Services;
-use crate::shared_turn::SharedTurns;
 use crate::site::Site;
 use crate::table::Table;
 use crate::traces::{self, Trace};
@@ -100,56 +97,29 @@ impl Requests {
         request: S::Request,
         options: CallOptions,
     ) -> Call<S::Response> {
-        let view = self.site.routing.load();
-        match Target::of(&view, bucket, Position::of(&key)) {
-            Ok(target) => self.call_at(target, service, (key, request), options),
-            Err(error) => Call::Ready(Err(error)),
-        }
-    }
-
-    #[inline]
-    pub(crate) fn call_at<S: Service>(
-        self: &Arc<Self>,
-        target: Target<'_>,
-        service: &'static S,
-        (key, request): (Bytes, S::Request),
-        options: CallOptions,
-    ) -> Call<S::Response> {
-        if let Err(error) = self.check(target, service, (&key, &request), &options) {
-            return Call::Ready(Err(error));
-        }
-        let access = service.access(&request);
-        let is_answered_now = self.can_answer_now(target, access);
-        let mut request = Some(request);
-        if is_answered_now {
-            let wants_events = Self::wants_events(target.view, access);
-            match self.run_alone(target, service, (&key, &mut request), wants_events) {
-                Ok(response) => return Call::Ready(Ok(response)),
-                Err(Refusal::Failed(error)) => return Call::Ready(Err(error)),
-                Err(Refusal::Stale) => {}
-            }
-        }
-        let request = request.expect("a request that was refused as stale was not run");
+        let (arrival, mut request, mut response) = (Arrival::at(&self.site), Some(request), None);
+        let target = Target::of(&arrival.view, bucket, Position::of(&key)).and_then(|target| {
+            request.iter().try_for_each(|request| self.check(target, service, (&key, request), &options))?;
+            self.try_alone((target, &arrival), service, (&key, &mut request), &mut response).map(|()| target)
+        });
+        let target = match (target, response) {
+            (Err(error), _) => return Call::Ready(Err(error)),
+            (Ok(_), Some(response)) => return Call::Ready(Ok(response)),
+            (Ok(target), None) => target,
+        };
+        let request = request.expect("a request without a response was not run");
+        let waiting = self.accept(self.can_answer_now(target, service.access(&request)));
         let (client, answer) = oneshot::channel();
-        let operation = self.accept(target, service, (key, request), client);
-        self.begin(target, self.work(target, operation, options, self.site.now()), Nodes::new(), None);
+        let operation = Box::new(Typed::new(service, (key, request), Client::Here(client), Some(waiting)));
+        self.begin(target, self.work(target, operation, options, arrival.now), Nodes::new(), None);
         Call::Pending(Pending::new(answer))
     }
 
-    /// Wraps a request of a client of this node as an operation.
-    pub(crate) fn accept<S: Service>(
-        &self,
-        target: Target<'_>,
-        service: &'static S,
-        request: (Bytes, S::Request),
-        client: impl Recipient<S::Response>,
-    ) -> Box<dyn Operation> {
-        let operation = Box::new(Typed::new(service, request, Client::Here(client)).counted(self.load.add()));
-        match self.can_answer_now(target, operation.access()) {
-            true => self.metrics.answered_alone.inc(),
-            false => self.metrics.coordinated.inc(),
-        };
-        operation
+    /// Counts a request of a client of this node that has no answer yet. `is_alone`: it needs no other node.
+    #[inline]
+    pub(crate) fn accept(&self, is_alone: bool) -> Waiting {
+        if is_alone { &self.metrics.answered_alone } else { &self.metrics.coordinated }.inc();
+        self.load.add()
     }
 
     #[inline]
@@ -187,24 +157,30 @@ impl Requests {
         target.place.alone().is_some() && !waits_for_disk && self.site.peering.may_serve()
     }
 
-    fn run_alone<S: Service>(
+    /// Runs a request if this node alone can answer it now. Only then it takes the request, and stores the response.
+    ///
+    /// Both stay in their places. Otherwise each layer below would copy them.
+    #[inline]
+    pub(crate) fn try_alone<S: Service>(
         &self,
-        target: Target<'_>,
+        (target, arrival): (Target<'_>, &Arrival),
         service: &'static S,
         (key, request): (&Bytes, &mut Option<S::Request>),
-        wants_events: bool,
-    ) -> Result<S::Response, Refusal> {
+        answer: &mut Option<S::Response>,
+    ) -> Result<(), Error> {
+        let access = request.as_ref().map(|request| service.access(request));
+        let Some(access) = access.filter(|access| self.can_answer_now(target, *access)) else {
+            return Ok(());
+        };
+        let (is_read, wants_events) = (access == Access::Read, Self::wants_events(target.view, access));
         let (at, mut events, mut held) = ((target.bucket.bucket.id, key), Events::new(), None);
-        // The response stays here. If the function returned it, each layer below would copy it.
-        let mut answer = None;
-        let executed = self.execute(target, key, (true, None), |context, cells| {
-            let request = request.take().expect("the request runs once");
-            let is_read = service.access(&request) == Access::Read;
-            let asked = wants_events.then(|| request.clone());
+        let executed = self.execute((target, arrival), key, (true, None), |context, cells| {
             cells.follow(service);
-            let response = &*answer.insert(service.execute(context, request, cells));
-            if let Some(asked) = asked {
-                events = events_of(service, at, (&asked, response), cells);
+            let taken = if wants_events { request.clone() } else { request.take() };
+            let response =
+                &*answer.insert(service.execute(context, taken.expect("the request runs once"), cells));
+            if let Some(asked) = request {
+                events = events_of(service, at, (asked, response), cells);
             }
             // The next thread makes its copy of a large value only after this one has counted or dropped its own.
             let bytes = service.response_bytes(response);
@@ -212,13 +188,17 @@ impl Requests {
                 held = Some(self.clients.memory.hold(bytes)?);
             }
             Ok::<_, Error>(())
-        })?;
+        });
         // From now on the caller counts the memory of the response.
         drop(held);
-        executed.response??;
+        match executed {
+            Ok(executed) => executed.response??,
+            Err(Refusal::Failed(error)) => return Err(error),
+            Err(Refusal::Stale) => return Ok(()),
+        }
         self.publish(events);
         self.metrics.answered_alone.inc();
-        Ok(answer.expect("a request that succeeds has a response"))
+        Ok(())
     }
 
     #[inline]
@@ -230,8 +210,21 @@ impl Requests {
         events.iter().for_each(|(bucket, event)| self.site.events.happened(selected, *bucket, event));
     }
 
-    /// Wraps a request as work. Its time limit counts from `began`.
+    /// The terms of a request. Its time limit counts from `began`.
     #[inline]
+    pub(crate) fn terms(
+        &self,
+        bucket: BucketId,
+        access: Access,
+        options: &CallOptions,
+        began: Moment,
+    ) -> Terms {
+        let limit = self.site.timeouts.request;
+        let deadline = began.after(options.deadline.map_or(limit, |asked| asked.min(limit)));
+        Terms { bucket, access, began, deadline, stays_here: options.stays_here }
+    }
+
+    /// Wraps a request as work. Its time limit counts from `began`.
     pub(crate) fn work(
         &self,
         target: Target<'_>,
@@ -239,58 +232,30 @@ impl Requests {
         options: CallOptions,
         began: Moment,
     ) -> Work {
-        let CallOptions { read_acks, write_acks, deadline, stays_here } = options;
-        let limit = self.site.timeouts.request;
-        let patience = deadline.map_or(limit, |asked| asked.min(limit));
+        let CallOptions { read_acks, write_acks, .. } = options;
+        let terms = self.terms(target.bucket.bucket.id, operation.access(), &options, began);
         Work {
-            bucket: target.bucket.bucket.id,
-            position: target.position,
-            access: operation.access(),
-            operation,
             read_acks,
             write_acks,
-            began,
-            deadline: began.after(patience),
-            stays_here,
-            held: None,
-            is_overloaded: false,
-            lacks_service: false,
             trace: Trace::new(traces::current()),
+            ..terms.work(target.position, operation)
         }
     }
 
-    /// Wraps a request that a peer has forwarded as work.
-    pub(crate) fn accept_forwarded(
-        &self,
-        client: Forwarder,
-        execute: Execute,
-        trace: Option<TraceContext>,
-        began: Moment,
-    ) -> Result<Work, Error> {
-        self.site.peering.check_may_serve()?;
-        let view = self.site.routing.load();
-        let bucket = view.bucket(execute.bucket).ok_or_else(unknown_bucket)?;
-        let target = Target::of(&view, execute.bucket, Position::of(&execute.key))?;
-        let wish = |acks: u8| (acks != 0).then_some(acks);
-        let options = CallOptions {
-            read_acks: wish(execute.read_acks),
-            write_acks: wish(execute.write_acks),
-            deadline: Some(Duration::from_millis(u64::from(execute.deadline_ms))),
-            stays_here: true,
-        };
-        let operation = self.services.read(&bucket.bucket.policy.service, execute, client)?;
-        Ok(Work { trace: Trace::new(trace), ..self.work(target, operation, options, began) })
+    /// Starts the requests of a group as single ones, in order.
+    pub(crate) fn submit_each(self: &Arc<Self>, members: Members) {
+        members.into_works().for_each(|work| self.submit(work, Nodes::new(), None));
     }
 
-    /// Starts requests as single ones, in order.
-    pub(crate) fn submit_each(self: &Arc<Self>, works: Vec<Work>) {
-        works.into_iter().for_each(|work| self.submit(work, Nodes::new(), None));
+    /// Removes a request from its group, and starts it as a single one.
+    pub(crate) fn submit_member(self: &Arc<Self>, members: &mut Members, index: usize) {
+        members.take(index).into_iter().for_each(|work| self.submit(work, Nodes::new(), None));
     }
 
     /// Sends a request to a replica that was not tried yet. `refusal` is the error of the last replica.
     pub(crate) fn submit(self: &Arc<Self>, work: Work, tried: Nodes, refusal: Option<Error>) {
         let view = self.site.view();
-        match Target::of(&view, work.bucket, work.position) {
+        match Target::of(&view, work.terms.bucket, work.position) {
             Ok(target) => self.begin(target, work, tried, refusal),
             Err(error) => self.answer(work.operation, Err(error)),
         }
@@ -308,7 +273,7 @@ impl Requests {
             let message = "too many requests are under way on this node; back off";
             return self.answer(work.operation, Err(Error::new(ErrorKind::Overloaded, message)));
         }
-        match self.coordinator(target.place, &work, (target.bucket, &tried)) {
+        match self.coordinator(target.place, &work.terms, (target.bucket, &tried)) {
             Some(node) if node == self.site.me => self.coordinate(target, work),
             Some(node) => self.forward(work, node, tried, target.view.epoch()),
             None => {
@@ -323,31 +288,30 @@ impl Requests {
     pub(crate) fn coordinator(
         &self,
         place: &Place,
-        work: &Work,
+        terms: &Terms,
         (bucket, tried): (&BucketView, &[NodeId]),
     ) -> Option<NodeId> {
         let Site { me, peering, .. } = &self.site;
         let policy = &bucket.bucket.policy;
         let may_serve = peering.may_serve();
-        let is_free = work.stays_here || work.access == Access::Read;
-        if place.is_held_by(*me) && may_serve && is_free && !tried.contains(me) {
+        if place.is_held_by(*me) && may_serve && terms.is_free() && !tried.contains(me) {
             return Some(*me);
         }
         let is_up = |node: NodeId| if node == *me { may_serve } else { peering.is_reachable(node) };
         let usable = |node: &NodeId| is_up(*node) && !tried.contains(node);
         let best = || place.members().find(|node| usable(node) && !peering.is_doubtful(*node));
-        let has_room = |node: &NodeId| work.access == Access::Read || self.site.has_room(*node, policy);
+        let has_room = |node: &NodeId| terms.access == Access::Read || self.site.has_room(*node, policy);
         let roomy =
             place.members().find(|node| usable(node) && !peering.is_doubtful(*node) && has_room(node));
         roomy
             .or_else(best)
             .or_else(|| place.members().find(usable))
-            .filter(|node| node == me || !work.stays_here)
+            .filter(|node| node == me || !terms.stays_here)
     }
 
     pub(crate) fn forward(self: &Arc<Self>, mut work: Work, to: NodeId, mut tried: Nodes, epoch: u64) {
         tried.push(to);
-        let request = match work.operation.encode() {
+        let request = match encoded(|bytes| work.operation.encode(bytes)) {
             Ok(request) => request,
             Err(error) => return self.answer(work.operation, Err(error)),
         };
@@ -357,7 +321,7 @@ impl Requests {
             return self.answer(work.operation, Err(Error::new(ErrorKind::Invalid, message)));
         }
         let execute = Execute {
-            bucket: work.bucket,
+            bucket: work.terms.bucket,
             epoch,
             read_acks: work.read_acks.unwrap_or(0),
             write_acks: work.write_acks.unwrap_or(0),
@@ -366,15 +330,18 @@ impl Requests {
             request,
             is_transaction: !work.operation.steps().0.is_empty(),
         };
-        let forward = Forward { works: SmallVec::from_buf([work]), to, tried };
+        let forward = Forward { requests: Forwarded::Single(work), to, tried };
         let deadline_ms = forward.time_left_ms(self.site.now());
         self.send_forward(forward, Request::Execute(Execute { deadline_ms, ..execute }));
     }
 
     /// Sends the message of forwarded requests. If it cannot leave, they go to another node.
     pub(crate) fn send_forward(self: &Arc<Self>, forward: Forward, request: Request) {
-        let (to, count, deadline) = (forward.to, forward.works.len(), forward.deadline());
-        let trace = forward.works.first().and_then(|work| Some(work.trace.as_ref()?.context()));
+        let (to, deadline) = (forward.to, forward.terms().deadline);
+        let (count, trace) = match &forward.requests {
+            Forwarded::Single(work) => (1, work.trace.as_ref().map(|trace| trace.context())),
+            Forwarded::Group(members) => (members.len(), None),
+        };
         let id = self.in_flight.insert_for(count, Entry::Forward(forward), deadline);
         self.metrics.forwarded.inc_by(count as u64);
         if let Err(refusal) = self.site.peering.try_send(to, Message::Request { id, request, trace })
@@ -386,7 +353,7 @@ impl Requests {
 
     /// Handles a forwarded request without an answer: its peer was lost, or its deadline has passed.
     pub(crate) fn forward_failed(self: &Arc<Self>, work: Work, tried: Nodes, is_late: bool) {
-        match work.access {
+        match work.terms.access {
             Access::Read if !is_late => self.submit(work, tried, None),
             Access::Read => {
                 self.answer(work.operation, Err(Error::unavailable("no replica answered in time")));
@@ -405,7 +372,7 @@ impl Requests {
             ErrorKind::Overloaded => reason.clone(),
             _ => Error::unavailable(reason.message.clone()),
         };
-        if work.stays_here {
+        if work.terms.stays_here {
             return self.answer(work.operation, Err(error));
         }
         self.submit(work, SmallVec::from_slice(&[self.site.me]), Some(error));
@@ -416,7 +383,7 @@ impl Requests {
         let requests = Arc::clone(self);
         self.metrics.restarted.inc();
         self.site.peering.tasks.spawn("request of an older layout", async move {
-            let patience = work.deadline.since(requests.site.now());
+            let patience = work.terms.deadline.since(requests.site.now());
             if requests.site.routing.at_least(epoch, patience).await {
                 return requests.submit(work, Nodes::new(), None);
             }
@@ -427,6 +394,19 @@ impl Requests {
 
     /// Answers the client of a request.
     pub(crate) fn answer(&self, mut operation: Box<dyn Operation>, result: Result<(), Error>) {
+        self.answer_in_place(operation.as_mut(), result);
+    }
+
+    /// Answers the client of a request in a group, unless the request has left it.
+    #[inline]
+    pub(crate) fn answer_member(&self, members: &mut Members, index: usize, result: Result<(), Error>) {
+        if let Some(operation) = members.operations.get(index) {
+            self.answer_in_place(operation, result);
+            members.operations.remove(index);
+        }
+    }
+
+    fn answer_in_place(&self, operation: &mut dyn Operation, result: Result<(), Error>) {
         match &result {
             Ok(()) => self.publish(operation.take_events()),
             Err(error) => self.metrics.count_error(error.kind),

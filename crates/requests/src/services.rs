@@ -6,10 +6,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use slipring_model::{BucketPolicy, Error, ErrorKind, limits};
 use slipring_service::{Consistency, Found, Rules, Service};
-use slipring_wire::Execute;
 
 use crate::forwarder::Forwarder;
-use crate::operation::{Client, Operation, Typed};
+use crate::operation::{Client, Kind, Lists, Operation, Typed};
 use crate::together::{Encoded, Together};
 
 /// The begin of the error of a replica without a service.
@@ -21,7 +20,14 @@ pub(crate) fn is_missing(error: &Error) -> bool {
 }
 
 /// Decodes the requests of one service that peers forward.
-trait Reader: Send + Sync {
+pub(crate) trait Reader: Send + Sync {
+    /// Adds a request to the list that `lists` chooses. Returns the request if there is none.
+    fn read_into(
+        &self,
+        lists: &mut dyn Lists,
+        request: (Bytes, Bytes),
+        client: Forwarder,
+    ) -> Result<Option<Box<dyn Operation>>, Error>;
     fn read(
         &self,
         request: (Bytes, Bytes, Option<Found>),
@@ -35,14 +41,46 @@ trait Reader: Send + Sync {
 
 struct Of<S: 'static>(&'static S);
 
+impl dyn Reader {
+    /// Decodes the requests of a transaction.
+    pub(crate) fn read_transaction(
+        &self,
+        bytes: &[u8],
+        client: &Forwarder,
+    ) -> Result<Box<dyn Operation>, Error> {
+        let transaction: Encoded = postcard::from_bytes(bytes)
+            .map_err(|_| Error::new(ErrorKind::Invalid, "a peer sent an invalid transaction"))?;
+        let read = |request| self.read(request, client.clone());
+        let steps: Vec<_> = transaction.requests.into_iter().map(read).collect::<Result<_, _>>()?;
+        if steps.is_empty() {
+            return Err(Error::new(ErrorKind::Invalid, "a peer sent a transaction without requests"));
+        }
+        Ok(Box::new(Together::new(steps, transaction.is_all_or_none, Some(client.clone()))))
+    }
+}
+
 impl<S: Service> Reader for Of<S> {
+    fn read_into(
+        &self,
+        lists: &mut dyn Lists,
+        (key, request): (Bytes, Bytes),
+        client: Forwarder,
+    ) -> Result<Option<Box<dyn Operation>>, Error> {
+        let request = self.0.decode_request(request)?;
+        let list = lists.choose(self.0.access(&request), Kind::of::<Typed<S>>());
+        let operation = || Typed::<S>::new(self.0, (key, request), Client::Peer(client), None);
+        let Some(list) = list else { return Ok(Some(Box::new(operation()))) };
+        list.push(operation);
+        Ok(None)
+    }
+
     fn read(
         &self,
         (key, request, found): (Bytes, Bytes, Option<Found>),
         client: Forwarder,
     ) -> Result<Box<dyn Operation>, Error> {
         let request = self.0.decode_request(request)?;
-        Ok(Box::new(Typed::<S>::new(self.0, (key, request), Client::Peer(client)).with(found)))
+        Ok(Box::new(Typed::<S>::new(self.0, (key, request), Client::Peer(client), None).with(found)))
     }
 
     fn rules(&self) -> &'static dyn Rules {
@@ -64,28 +102,8 @@ impl Services {
         self.0.insert(S::NAME, Arc::new(Of(service)));
     }
 
-    /// Decodes a request that a peer has forwarded.
-    pub(crate) fn read(
-        &self,
-        service: &str,
-        execute: Execute,
-        client: Forwarder,
-    ) -> Result<Box<dyn Operation>, Error> {
-        let reader = self.reader(service)?;
-        if !execute.is_transaction {
-            return reader.read((execute.key, execute.request, None), client);
-        }
-        let transaction: Encoded = postcard::from_bytes(&execute.request)
-            .map_err(|_| Error::new(ErrorKind::Invalid, "a peer sent an invalid transaction"))?;
-        let read = |request| reader.read(request, client.clone());
-        let steps: Vec<_> = transaction.requests.into_iter().map(read).collect::<Result<_, _>>()?;
-        if steps.is_empty() {
-            return Err(Error::new(ErrorKind::Invalid, "a peer sent a transaction without requests"));
-        }
-        Ok(Box::new(Together::new(steps, transaction.is_all_or_none, Some(client))))
-    }
-
-    fn reader(&self, service: &str) -> Result<&dyn Reader, Error> {
+    /// Decodes the requests of a service that peers forward.
+    pub(crate) fn reader(&self, service: &str) -> Result<&(dyn Reader + 'static), Error> {
         // Another replica may run it.
         self.0.get(service).map(AsRef::as_ref).ok_or_else(|| {
             Error::unavailable(format!(

@@ -68,8 +68,13 @@ impl Site {
     #[must_use]
     #[inline]
     pub fn context(&self, policy: &BucketPolicy) -> Context {
+        Self::context_at(self.peering.time.agreed_ms(), policy)
+    }
+
+    #[inline]
+    pub(crate) fn context_at(now_ms: u64, policy: &BucketPolicy) -> Context {
         Context {
-            now_ms: self.peering.time.agreed_ms(),
+            now_ms,
             random: 0,
             default_ttl_ms: policy.ttl_ms.map(std::num::NonZeroU64::get),
             keeps_siblings: policy.on_conflict == OnConflict::Siblings,

@@ -12,7 +12,7 @@ use crate::clients::ClientMemory;
 use crate::events::Events;
 use crate::forwarder::Forwarder;
 use crate::load::Waiting;
-use crate::operation::{Operation, after_run};
+use crate::operation::{Operation, after_run, encoded};
 
 const LARGE_RESPONSE: &str = "the transaction was run, but its responses do not fit into one message between nodes: \
                               read less in one transaction";
@@ -87,21 +87,26 @@ impl Operation for Together {
         self.steps.iter_mut().flat_map(|step| step.take_events()).collect()
     }
 
-    fn encode(&self) -> Result<Bytes, Error> {
+    fn encode(&self, bytes: &mut Vec<u8>) -> Result<(), Error> {
         let mut requests = Vec::with_capacity(self.steps.len());
         for step in &self.steps {
-            requests.push((step.key().clone(), step.encode()?, step.found().cloned()));
+            requests.push((step.key().clone(), encoded(|bytes| step.encode(bytes))?, step.found().cloned()));
         }
-        let encoded = Encoded { requests, is_all_or_none: self.is_all_or_none };
-        Ok(postcard::to_extend(&encoded, Vec::new()).expect("requests are bytes").into())
+        postcard::to_io(&Encoded { requests, is_all_or_none: self.is_all_or_none }, bytes)
+            .expect("requests are bytes");
+        Ok(())
     }
 
-    fn encode_response(&mut self) -> Result<Bytes, Error> {
-        let is_read = self.is_read();
-        let responses = self.steps.iter_mut().map(|step| step.encode_response());
+    fn encode_response(&self, bytes: &mut Vec<u8>) -> Result<(), Error> {
+        let responses = self.steps.iter().map(|step| encoded(|bytes| step.encode_response(bytes)));
         let responses: Vec<Bytes> =
-            responses.collect::<Result<_, _>>().map_err(|error| after_run(error, is_read))?;
-        Ok(postcard::to_extend(&responses, Vec::new()).expect("responses are bytes").into())
+            responses.collect::<Result<_, _>>().map_err(|error| after_run(error, self.is_read()))?;
+        let start = bytes.len();
+        postcard::to_io(&responses, &mut *bytes).expect("responses are bytes");
+        match bytes.len() - start {
+            ..=limits::TRANSACTION_BYTES_MAX => Ok(()),
+            _ => Err(Error::new(ErrorKind::OutcomeUnknown, LARGE_RESPONSE)),
+        }
     }
 
     fn take_response(&mut self, response: Bytes) -> Result<(), Error> {
@@ -116,21 +121,13 @@ impl Operation for Together {
         taken.map_err(|error| after_run(error, is_read))
     }
 
-    fn answer(mut self: Box<Self>, result: Result<(), Error>, peering: &Peering, memory: &ClientMemory) {
+    fn answer(&mut self, result: Result<(), Error>, peering: &Peering, memory: &ClientMemory) {
         match self.peer.take() {
             Some(forwarder) => {
-                let response = result.and_then(|()| self.encode_response());
-                let response = response.and_then(|bytes| match bytes.len() {
-                    ..=limits::TRANSACTION_BYTES_MAX => Ok(bytes),
-                    _ => Err(Error::new(ErrorKind::OutcomeUnknown, LARGE_RESPONSE)),
-                });
-                forwarder.answer(response, peering);
+                forwarder
+                    .answer(&mut |bytes| result.clone().and_then(|()| self.encode_response(bytes)), peering);
             }
-            None => {
-                for step in self.steps {
-                    step.answer(result.clone(), peering, memory);
-                }
-            }
+            None => self.steps.drain(..).for_each(|mut step| step.answer(result.clone(), peering, memory)),
         }
     }
 }

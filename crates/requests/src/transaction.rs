@@ -113,7 +113,8 @@ impl Transaction {
             return Call::Ready(Err(error));
         }
         let (client, answer) = oneshot::channel();
-        self.steps.push(Box::new(Typed::new(service, (key, request), Client::Here(client)).with(found)));
+        self.steps
+            .push(Box::new(Typed::new(service, (key, request), Client::Here(client), None).with(found)));
         Call::Pending(Pending::new(answer))
     }
 

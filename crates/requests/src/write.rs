@@ -53,17 +53,17 @@ impl Requests {
             return self.answer(work.operation, executed.response);
         }
         let quorums = place.write_quorums(work.write_acks);
-        let overwrite = executed.overwrite.filter(|_| is_ordered(&work, policy, &quorums));
+        let overwrite = executed.overwrite.filter(|_| is_ordered(work.terms.access, policy, &quorums));
         // Without other replicas, no node needs the cell now. But the partition may begin to move before the disk has
         // the cell.
         let copy =
             || transaction::copy(&bucket.bucket, position, &key, &work.operation.scope()).ok().flatten();
         let cell = executed.cell.or_else(copy);
-        let deadline = work.deadline;
+        let deadline = work.terms.deadline;
         let entry = WriteEntry {
             machine: WriteCoordinator::new(self.site.me, quorums),
             asked: Nodes::new(),
-            bucket: work.bucket,
+            bucket: work.terms.bucket,
             key,
             cell: cell.unwrap_or_default(),
             write_acks: work.write_acks,
@@ -205,8 +205,8 @@ fn regroup(view: &View, entry: &mut WriteEntry, effects: &mut Vec<WriteEffect>) 
 
 /// Whether a write may run again so that it wins over every value acknowledged before it. If write quorums need not
 /// overlap, no replica can report all those values. If clients resolve conflicts, no value wins.
-pub(crate) fn is_ordered(work: &Work, policy: &BucketPolicy, quorums: &Quorums) -> bool {
-    work.access == Access::BlindWrite && policy.on_conflict == OnConflict::Latest && quorums.overlap()
+pub(crate) fn is_ordered(access: Access, policy: &BucketPolicy, quorums: &Quorums) -> bool {
+    access == Access::BlindWrite && policy.on_conflict == OnConflict::Latest && quorums.overlap()
 }
 
 pub(crate) fn settled(outcome: WriteOutcome) -> Result<(), Error> {

@@ -1,22 +1,18 @@
 //! The default encoding of requests and responses between nodes: one byte of version, then postcard.
 
-use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use slipring_model::{Error, ErrorKind};
 
 const VERSION: u8 = 1;
-/// Most messages fit into a buffer of this size, so it need not grow.
-const USUAL_BYTES: usize = 128;
 
-/// Encodes a request or a response of a service.
+/// Appends an encoded request or response of a service.
 ///
 /// # Errors
 /// `Invalid`: its type has no binary form.
-pub(crate) fn encode<T: Serialize>(service: &str, value: &T) -> Result<Bytes, Error> {
-    let mut bytes = Vec::with_capacity(USUAL_BYTES);
+pub(crate) fn encode<T: Serialize>(service: &str, value: &T, bytes: &mut Vec<u8>) -> Result<(), Error> {
     bytes.push(VERSION);
-    postcard::to_extend(value, bytes).map(Bytes::from).map_err(|error| {
+    postcard::to_io(value, bytes).map(drop).map_err(|error| {
         let message = format!(
             "a message of the service \"{service}\" has no binary form for other nodes ({error}); change its types: they \
              cannot have `flatten`, `untagged` or `skip_serializing_if`"
@@ -49,7 +45,8 @@ mod tests {
     #[test]
     fn message_of_another_version_is_refused() {
         let value = (7_u64, "text".to_owned());
-        let bytes = encode("scores", &value).expect("plain data");
+        let mut bytes = Vec::new();
+        encode("scores", &value, &mut bytes).expect("plain data");
         let read = |bytes: &[u8]| decode::<(u64, String)>("scores", bytes);
         assert_eq!(read(&bytes), Ok(value));
         let other = [&[VERSION + 1], bytes.get(1..).unwrap_or_default()].concat();
@@ -66,7 +63,8 @@ mod tests {
             #[serde(flatten)]
             rest: std::collections::BTreeMap<String, u8>,
         }
-        let error = encode("scores", &Flat { rest: [("a".to_owned(), 1)].into() }).expect_err("it is flat");
+        let error = encode("scores", &Flat { rest: [("a".to_owned(), 1)].into() }, &mut Vec::new())
+            .expect_err("it is flat");
         assert!(error.message.contains("scores") && error.message.contains("flatten"), "{error}");
     }
 }

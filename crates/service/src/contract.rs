@@ -174,12 +174,12 @@ pub trait Service: Send + Sync + 'static {
         &[]
     }
 
-    /// Encodes a request for another node.
+    /// Encodes a request for another node, and appends it to `bytes`.
     ///
     /// # Errors
     /// `Invalid` if the request has no binary form.
-    fn encode_request(&self, request: &Self::Request) -> Result<Bytes, Error> {
-        codec::encode(Self::NAME, request)
+    fn encode_request(&self, request: &Self::Request, bytes: &mut Vec<u8>) -> Result<(), Error> {
+        codec::encode(Self::NAME, request, bytes)
     }
 
     /// Decodes a request from another node.
@@ -190,12 +190,12 @@ pub trait Service: Send + Sync + 'static {
         codec::decode(Self::NAME, &bytes)
     }
 
-    /// Encodes a response for another node.
+    /// Encodes a response for another node, and appends it to `bytes`.
     ///
     /// # Errors
     /// `Invalid` if the response has no binary form.
-    fn encode_response(&self, response: &Self::Response) -> Result<Bytes, Error> {
-        codec::encode(Self::NAME, response)
+    fn encode_response(&self, response: &Self::Response, bytes: &mut Vec<u8>) -> Result<(), Error> {
+        codec::encode(Self::NAME, response, bytes)
     }
 
     /// Decodes a response from another node.

@@ -24,7 +24,7 @@ pub struct Hunt {
 }
 
 /// Every mutant in code that the simulator runs.
-pub const HUNTS: [Hunt; 67] = [
+pub const HUNTS: [Hunt; 68] = [
     hunt(Mutant::AckBeforeStored, 10, None),
     hunt(Mutant::AckBeforeSync, 10, Some(include_str!("../plans/blackout.json"))),
     hunt(Mutant::CountHintAsAck, 20, Some(include_str!("../plans/isolations.json"))),
@@ -60,7 +60,7 @@ pub const HUNTS: [Hunt; 67] = [
     hunt(Mutant::SweepByOwnClock, 20, Some(include_str!("../plans/clock_jumps.json"))),
     hunt(Mutant::JudgeByOwnClock, 10, Some(include_str!("../plans/clock_jumps.json"))),
     hunt(Mutant::TrustUnaskedReply, 10, Some(include_str!("../plans/strangers.json"))),
-    hunt(Mutant::DecideOnStaleCopy, 200, Some(include_str!("../plans/disks_fail_after_cuts.json"))).from(495),
+    hunt(Mutant::DecideOnStaleCopy, 10, Some(include_str!("../plans/disks_fill_behind_a_stale_copy.json"))),
     hunt(Mutant::AckWithoutRoom, 10, Some(include_str!("../plans/disks_fill.json"))),
     hunt(Mutant::ClearOneReplica, 20, Some(include_str!("../plans/clears.json"))),
     hunt(Mutant::IgnoreOvertaken, 20, Some(include_str!("../plans/wrong_clocks.json"))),
@@ -70,6 +70,7 @@ pub const HUNTS: [Hunt; 67] = [
     hunt(Mutant::ShareLateAck, 10, Some(include_str!("../plans/pipelines.json"))),
     hunt(Mutant::AckUnforwarded, 10, Some(include_str!("../plans/pipelines.json"))),
     hunt(Mutant::IgnoreDigests, 20, Some(include_str!("../plans/pipelines.json"))),
+    hunt(Mutant::ChangeWithoutQuorum, 20, Some(include_str!("../plans/pipelines.json"))),
     hunt(Mutant::RunQueued, 10, Some(include_str!("../plans/transactions.json"))),
     hunt(Mutant::SplitTransaction, 40, None).with(pairs::guests),
     hunt(Mutant::ForgetClearing, 10, None).with(fields::guests),

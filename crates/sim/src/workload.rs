@@ -173,7 +173,7 @@ impl Client {
             let (bucket, key) = self.draw_key();
             let pipelines = self.redis.is_some() && self.workload.pipelines.load(Ordering::Relaxed);
             match bucket {
-                BucketKind::Buffered | BucketKind::Cache | BucketKind::Single
+                BucketKind::Buffered | BucketKind::Fsync | BucketKind::Cache | BucketKind::Single
                     if pipelines && self.rng.bool() =>
                 {
                     self.send_pipeline(bucket).await;
@@ -202,17 +202,18 @@ impl Client {
         }
     }
 
-    /// Sends several operations on different registers at once, and notes them.
+    /// Sends several operations on different keys at once, and notes them.
     async fn send_pipeline(&mut self, bucket: BucketKind) {
         let mut actions = BTreeMap::new();
         for _ in 0..self.rng.usize(PIPELINE) {
-            let is_read = self.rng.u8(..3) == 0;
-            let action = if is_read {
-                Action::Get
-            } else {
-                Action::Set { value: self.fresh_value(), expires_at: None }
+            let register = register_key(self.rng.usize(..HOT_KEYS + COLD_KEYS));
+            let (key, action) = match self.rng.u8(..12) {
+                0..=3 => (register, Action::Get),
+                4 => (register, Action::Delete),
+                5 => (counter_key(self.rng.usize(..COUNTERS)), Action::Add(self.rng.i64(1..10))),
+                _ => (register, Action::Set { value: self.fresh_value(), expires_at: None }),
             };
-            actions.insert(register_key(self.rng.usize(..HOT_KEYS + COLD_KEYS)), action);
+            actions.insert(key, action);
         }
         let numbers: Vec<_> =
             actions.iter().map(|(key, action)| self.begin(bucket, key, action, false)).collect();

@@ -25,7 +25,7 @@ pub use data_dir::DataDir;
 pub use disk::DiskEngine;
 pub use engine::{Engine, RecordKey, Write};
 pub use error::Error;
-pub use memory::MemoryEngine;
+pub use memory::{MemoryEngine, hint_all};
 pub use meta::MetaStore;
 pub use open_files::store_files_max;
 pub use watched::{Observer, WatchedEngine};

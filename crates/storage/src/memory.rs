@@ -17,6 +17,7 @@ use slipring_model::{BucketId, Position, Room, Space};
 
 use crate::{Engine, Error, RecordKey, Write};
 use buckets::{Buckets, SHARD_BITS};
+pub use hint::hint_all;
 use shard::Shard;
 
 /// The memory of a record besides key and bytes: its table entry, its lengths, and unused space around it.

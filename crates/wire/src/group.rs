@@ -1,8 +1,8 @@
 //! Requests on many keys of one bucket, which share one message and one reply.
 
 use bytes::Bytes;
-use serde::{Deserialize, Serialize};
-use slipring_model::{BucketId, limits};
+use serde::{Deserialize, Deserializer, Serialize};
+use slipring_model::{BucketId, Error, limits};
 
 /// Asks for the digests of the cells of several keys.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -15,7 +15,7 @@ pub struct DigestMany {
     pub keys: Packed<1>,
 }
 
-/// Several cells to merge into a replica's copies, in order. Their bucket does not wait for syncs.
+/// Several cells to merge into a replica's copies, in order.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StoreMany {
     /// The bucket of the keys.
@@ -28,7 +28,7 @@ pub struct StoreMany {
     pub cells: Packed<2>,
 }
 
-/// Several blind writes for their coordinator, in order. Each needs the acknowledgements of its bucket.
+/// Several requests for their coordinator, in order. Each needs the acknowledgements of its bucket.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ExecuteMany {
     /// The bucket of the keys.
@@ -63,20 +63,19 @@ pub struct Packed<const N: usize>(Bytes);
 
 impl<const N: usize> Packed<N> {
     /// Packs rows.
-    pub fn of<'r>(rows: impl Iterator<Item = [&'r [u8]; N]> + Clone) -> Self {
-        let strings = rows.flatten();
-        let mut bytes = Vec::with_capacity(strings.clone().map(|string| 4 + string.len()).sum());
-        strings.for_each(|string| {
-            bytes.extend_from_slice(&(string.len() as u32).to_le_bytes());
-            bytes.extend_from_slice(string);
-        });
-        Self(bytes.into())
+    pub fn of<'r>(rows: impl Iterator<Item = [&'r [u8]; N]>) -> Self {
+        let mut packer = Packer::with_room_for(0);
+        rows.flatten().for_each(|string| packer.push(string));
+        packer.finish()
     }
 
     /// The rows. Returns `None` if the bytes are malformed, or if they have more rows than a turn has requests.
     #[must_use]
     pub fn rows(&self) -> Option<Vec<[&[u8]; N]>> {
-        let (mut rest, mut rows) = (self.0.as_ref(), Vec::with_capacity(16));
+        let (mut rest, mut rows) = (
+            self.0.as_ref(),
+            Vec::with_capacity((self.0.len() / (20 * N * N)).min(limits::TURN_REQUESTS_MAX)),
+        );
         while !rest.is_empty() && rows.len() < limits::TURN_REQUESTS_MAX {
             let mut row = [rest; N];
             for string in &mut row {
@@ -100,6 +99,58 @@ impl<const N: usize> Packed<N> {
     pub(crate) fn weight(&self) -> usize {
         self.0.len()
     }
+}
+
+/// Builds a [`Packed`] from its strings, row after row.
+#[derive(Debug)]
+pub struct Packer<const N: usize>(Vec<u8>);
+
+impl<const N: usize> Packer<N> {
+    /// An empty buffer with room for so many usual rows: a key, and perhaps a short value.
+    #[must_use]
+    pub fn with_room_for(rows: usize) -> Self {
+        Self(Vec::with_capacity(rows * if N == 1 { 48 } else { 192 }))
+    }
+
+    /// Adds a string.
+    #[inline]
+    pub fn push(&mut self, string: &[u8]) {
+        self.0.extend_from_slice(&(string.len() as u32).to_le_bytes());
+        self.0.extend_from_slice(string);
+    }
+
+    /// Adds the string that `append` appends, and returns its result.
+    #[inline]
+    pub fn push_with<R>(&mut self, append: impl FnOnce(&mut Vec<u8>) -> R) -> R {
+        let start = self.0.len();
+        self.push(&[]);
+        let result = append(&mut self.0);
+        if let Some((length, string)) = self.0.get_mut(start..).and_then(<[u8]>::split_first_chunk_mut) {
+            *length = (string.len() as u32).to_le_bytes();
+        }
+        result
+    }
+
+    /// The bytes so far.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        self.0.len()
+    }
+
+    /// The rows.
+    #[must_use]
+    pub fn finish(self) -> Packed<N> {
+        Packed(self.0.into())
+    }
+}
+
+/// Reads the responses of a group into one buffer, so that none needs an allocation of its own.
+pub(crate) fn responses<'de, D: Deserializer<'de>>(input: D) -> Result<Vec<Result<Bytes, Error>>, D::Error> {
+    let all = Vec::<Result<&[u8], Error>>::deserialize(input)?;
+    let mut bytes = Vec::with_capacity(all.iter().flatten().map(|response| response.len()).sum());
+    all.iter().flatten().for_each(|response| bytes.extend_from_slice(response));
+    let mut bytes = Bytes::from(bytes);
+    Ok(all.into_iter().map(|response| Ok(bytes.split_to(response?.len()))).collect())
 }
 
 impl Ack {

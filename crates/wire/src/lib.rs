@@ -15,7 +15,7 @@ mod status;
 
 pub use frame::{DecodeError, Frame, PROTOCOL_VERSION, PROTOCOL_VERSIONS};
 pub use greeting::{Greeting, Hello};
-pub use group::{Ack, DigestMany, ExecuteMany, Packed, StoreMany};
+pub use group::{Ack, DigestMany, ExecuteMany, Packed, Packer, StoreMany};
 pub use message::Message;
 pub use publish::{Publish, Subscribed, Topic, TopicKind};
 pub use question::{Question, Unanswered, WhichMembers};

@@ -80,8 +80,15 @@ pub enum Reply {
     DigestMany(Vec<Option<u64>>),
     /// The answer for each cell of the request.
     Acks(Vec<Ack>),
-    /// The encoded response or the error for each write of the request.
-    ExecutedMany(Vec<Result<Bytes, Error>>),
+    /// The encoded response or the error for each request of a group.
+    ExecutedMany(#[serde(deserialize_with = "crate::group::responses")] Vec<Result<Bytes, Error>>),
+    /// A large response to one request of a group. It comes before the `ExecutedMany`, which has an error in its place.
+    ExecutedOne {
+        /// The place of the request in its group.
+        index: u32,
+        /// The service's encoded response.
+        response: Bytes,
+    },
 }
 
 impl Reply {
@@ -90,6 +97,7 @@ impl Reply {
         match self {
             Self::Cell(Some(bytes)) | Self::Overtaken { cell: bytes } => bytes.len(),
             Self::Executed(bytes)
+            | Self::ExecutedOne { response: bytes, .. }
             | Self::Layout(bytes)
             | Self::Joined(bytes)
             | Self::Introduced(bytes)

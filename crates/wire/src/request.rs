@@ -70,7 +70,7 @@ pub enum Request {
     DigestMany(DigestMany),
     /// Merge several cells. The reply is `Stored` if that is true for all of them, and otherwise `Acks`.
     StoreMany(StoreMany),
-    /// Coordinate several writes. The reply is `ExecutedMany`, or one refusal for all of them.
+    /// Coordinate several requests. The reply is `ExecutedMany`, or one refusal for all of them.
     ExecuteMany(ExecuteMany),
 }
 

@@ -57,7 +57,7 @@ const MODULES: &[(&str, &str)] = &[
     ("replication", "exchange hint quorums read write"),
     (
         "requests",
-        "clients quotas durations failure load routing metrics events forwarder operation traces together services site call mailbox table in_flight shared_turn group acks execution+requests copies durability overwrite read write group_read group_write group_forward grouping ranges replies permission transaction search footprint turn clearing",
+        "clients quotas durations failure load routing metrics events forwarder operation traces together services site arrival call mailbox table in_flight group acks execution+requests copies overwrite read write grouping durability ranges replies permission transaction search footprint turn clearing",
     ),
     ("resp", "parse"),
     ("ring", "placement layout objections"),

@@ -20,8 +20,9 @@ struct Key {
 
 impl Key {
     fn ask(&mut self, request: Request) -> Response {
-        let request =
-            KV.decode_request(KV.encode_request(&request).expect("plain data")).expect("its own encoding");
+        let (mut asked, mut answered) = (Vec::new(), Vec::new());
+        KV.encode_request(&request, &mut asked).expect("plain data");
+        let request = KV.decode_request(asked.into()).expect("its own encoding");
         let context = Context {
             now_ms: self.now_ms,
             random: 0,
@@ -39,7 +40,8 @@ impl Key {
             cell.clone().changed(&change, dot, Timestamp(self.counter)).encode(&mut bytes);
             self.bytes = Some(bytes);
         }
-        KV.decode_response(KV.encode_response(&response).expect("plain data")).expect("its own encoding")
+        KV.encode_response(&response, &mut answered).expect("plain data");
+        KV.decode_response(answered.into()).expect("its own encoding")
     }
 
     fn get(&mut self) -> Option<String> {

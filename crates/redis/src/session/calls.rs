@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use slipring_model::{Slot, limits};
-use slipring_node::{RedisAnswer, RedisTarget, ServiceCommand};
+use slipring_node::{RedisAnswer, RedisTarget, RedisTurn, ServiceCommand};
 use slipring_resp::Command;
 use slipring_tasks::run_for;
 
@@ -47,14 +47,15 @@ pub(super) fn call_service<'s>(
 /// Sends a request to a service, or adds it to the transaction that EXEC collects. The arguments begin with the key.
 #[inline]
 fn ask(session: &mut Session, service: &ServiceCommand, arguments: &[Bytes]) -> RedisAnswer {
-    let (bucket, options) = (session.bucket, session.choices.options);
+    let (bucket, options) = (session.bucket, &session.choices.options);
     let (transaction, bytes) =
         (session.transaction.together.as_mut(), arguments.iter().map(Bytes::len).sum());
     let is_small = bytes <= limits::TURN_ITEM_BYTES_MAX;
     if !is_small {
         session.waiting.turn.run();
     }
-    let turn = is_small.then_some((&mut session.waiting.turn, &session.waiting.mailbox));
+    let arrival = &session.waiting.turn.arrival();
+    let turn = is_small.then_some(RedisTurn { turn: &mut session.waiting.turn, arrival, position: None });
     let target = RedisTarget { bucket, options, transaction, turn };
     run_for(bytes, || session.node.call_redis(service, target, arguments))
 }
@@ -143,7 +144,8 @@ fn call_together<'c>(
     let mut calls = Calls::with_room_for(last.len(), spec);
     let is_last = |arguments: &[Bytes], at| arguments.first().and_then(|key| last.get(key)) == Some(&at);
     for (arguments, _) in requests.into_iter().zip(0..).filter(|(arguments, at)| is_last(arguments, *at)) {
-        let target = RedisTarget { bucket, options, transaction: Some(&mut transaction), turn: None };
+        let target =
+            RedisTarget { bucket, options: &options, transaction: Some(&mut transaction), turn: None };
         match session.node.call_redis(service, target, arguments) {
             // The arguments are wrong, so nothing runs.
             RedisAnswer::Ready(refused) => return reply::write(refused, &mut session.writer),

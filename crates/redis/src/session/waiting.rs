@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use bytes::Bytes;
 use foldhash::fast::RandomState;
 use slipring_model::{Error, limits};
-use slipring_node::{Mailbox, OpenSpan, RedisAnswer, RedisOutcome, Turn};
+use slipring_node::{OpenSpan, RedisAnswer, RedisOutcome, Turn};
 use slipring_resp::Command;
 use slipring_service::RedisReply;
 use slipring_tasks::{Company, let_others_run};
@@ -25,9 +25,7 @@ const KEYS_KEPT: usize = 112;
 /// The unwritten replies of one connection, in the order of their commands. The first one waits for other nodes.
 pub(super) struct Waiting {
     /// Pending requests that have not started. It runs before each wait for a reply.
-    pub(super) turn: Turn,
-    /// The answers to the requests of its turns.
-    pub(super) mailbox: Mailbox<RedisOutcome>,
+    pub(super) turn: Turn<RedisOutcome>,
     /// Whether other connections are usually ready together with this one.
     company: Company,
     replies: VecDeque<Reply>,
@@ -97,10 +95,9 @@ impl Calls {
 }
 
 impl Waiting {
-    pub(super) fn new(turn: Turn) -> Self {
+    pub(super) fn new(turn: Turn<RedisOutcome>) -> Self {
         Self {
             turn,
-            mailbox: Mailbox::default(),
             company: Company::default(),
             replies: VecDeque::new(),
             reply_bytes: 0,
@@ -182,7 +179,8 @@ impl Waiting {
 impl Session {
     /// Announces the keys of the next commands.
     pub(crate) fn prefetch<'k>(&self, keys: impl Iterator<Item = &'k [u8]>) {
-        self.waiting.turn.prefetch(self.bucket, keys);
+        let positions: Vec<_> = keys.map(slipring_model::Position::of).collect();
+        self.waiting.turn.arrival().prefetch(self.bucket, &positions);
     }
 
     /// Replies with a number once other nodes have counted. Until then, `bytes` of the sent message count.
@@ -224,7 +222,7 @@ impl Session {
                 self.writer.out.extend_from_slice(&bytes);
             }
             Content::Call { pending, is_write } => {
-                let result = pending.wait(&self.waiting.mailbox).await;
+                let result = pending.wait(self.waiting.turn.mailbox()).await;
                 self.write(result, is_write);
             }
             Content::Calls(calls) => self.settle_calls(calls).await,
@@ -304,7 +302,7 @@ impl Session {
         for answer in calls.answers.iter_mut().skip(calls.ready) {
             if !matches!(answer, RedisAnswer::Ready(_)) {
                 let nothing = RedisAnswer::Ready(Ok(RedisOutcome { reply: RedisReply::Null, lookup: None }));
-                let result = std::mem::replace(answer, nothing).wait(&self.waiting.mailbox).await;
+                let result = std::mem::replace(answer, nothing).wait(self.waiting.turn.mailbox()).await;
                 *answer =
                     RedisAnswer::Ready(result.and_then(|outcome| self.counted(outcome, calls.is_write)));
             }

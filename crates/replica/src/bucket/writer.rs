@@ -53,15 +53,15 @@ impl<'b> Writer<'b> {
         results
     }
 
-    /// As [`Bucket::execute`].
+    /// As [`Bucket::execute`]. If other replicas need the changed cell, `keep` gets it, and returns the cell of the result.
     pub fn execute<R>(
         &mut self,
         address: &CellAddress<'_>,
-        context: Context,
-        epoch: u64,
+        (context, epoch): (Context, u64),
         run: impl FnOnce(&Context, &mut Cells<'_>) -> R,
+        keep: impl FnOnce(&[u8]) -> Option<Bytes>,
     ) -> Result<Executed<R>, Refusal> {
-        self.bucket.execute_in(self.admit(address.position, epoch)?, address, context, run)
+        self.bucket.execute_in(self.admit(address.position, epoch)?, address, context, (run, keep))
     }
 
     /// As [`Bucket::merge_and_look`], for a single cell.
@@ -158,10 +158,15 @@ mod tests {
             let (actor, others) = (Actor::default(), Room::Ample);
             let address = CellAddress { position, key: &key, actor, is_alone: true, others, wall_ms: &|| 5 };
             let context = Context { now_ms: 5, random: 0, default_ttl_ms: None, keeps_siblings: false };
-            writer.execute(&address, context, 1, |_, cells| {
-                cells.add(1);
-                cells.integer().expect("a number").unwrap_or(0)
-            })
+            writer.execute(
+                &address,
+                (context, 1),
+                |_, cells| {
+                    cells.add(1);
+                    cells.integer().expect("a number").unwrap_or(0)
+                },
+                |_| None,
+            )
         });
         results.into_iter().map(|result| Some(result.ok()?.response)).collect()
     }

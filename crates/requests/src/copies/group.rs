@@ -1,8 +1,10 @@
 //! The replica's side of groups: one reply for many keys.
 
+use std::sync::Arc;
+
 use slipring_model::bucket::Durability;
-use slipring_model::{Error, ErrorKind, Mutant, Position, limits};
-use slipring_replica::{Refusal, Writer, transaction};
+use slipring_model::{Error, ErrorKind, Mutant, NodeId, Position, limits};
+use slipring_replica::{Refusal, Waiter, Writer, transaction};
 use slipring_service::Scope;
 use slipring_wire::{Ack, DigestMany, GroupRequest, Reply, StoreMany};
 
@@ -12,18 +14,16 @@ use super::{Copies, check_fence, held, refused};
 const WINNING_BYTES_MAX: usize = limits::TRANSACTION_BYTES_MAX;
 
 impl Copies {
-    /// The reply to a coordinator of a group.
-    #[must_use]
-    pub fn serve_group(&self, request: &GroupRequest) -> Reply {
-        if let Err(error) = self.site.peering.check_may_serve() {
-            return error.into();
-        }
+    /// Answers the coordinator of a group, at once or when the disk has stored the cells.
+    pub fn serve_group(&self, from: NodeId, id: u64, request: &GroupRequest) {
         self.site.stores.budget.serves();
-        let reply = match request {
-            GroupRequest::Digest(request) => self.digest_many(request),
-            GroupRequest::Store(request) => self.store_many(request),
-        };
-        reply.unwrap_or_else(|refusal| refused(&self.site, refusal))
+        let reply = self.site.peering.check_may_serve().map_err(Refusal::from).and_then(|()| match request {
+            GroupRequest::Digest(request) => self.digest_many(request).map(Some),
+            GroupRequest::Store(request) => self.store_many((from, id), request),
+        });
+        if let Some(reply) = reply.unwrap_or_else(|refusal| Some(refused(&self.site, refusal))) {
+            self.site.peering.answer(from, id, reply);
+        }
     }
 
     fn digest_many(&self, DigestMany { bucket, epoch, keys }: &DigestMany) -> Result<Reply, Refusal> {
@@ -41,19 +41,19 @@ impl Copies {
         Ok(Reply::DigestMany(digests))
     }
 
+    /// Merges cells. Returns no reply if the reply must wait for the disk.
     fn store_many(
         &self,
+        (from, id): (NodeId, u64),
         StoreMany { bucket, epoch, is_overwrite, cells }: &StoreMany,
-    ) -> Result<Reply, Refusal> {
+    ) -> Result<Option<Reply>, Refusal> {
         let (view, rows) = (self.site.view(), cells.rows().ok_or_else(malformed)?);
         if rows.iter().any(|[key, _]| key.len() > limits::RECORD_NAME_BYTES_MAX) {
             return Err(malformed().into());
         }
-        // Only single writes can wait for a newer layout or for a sync.
-        let Some(known) =
-            view.bucket(*bucket).filter(|known| known.bucket.policy.durability != Durability::Fsync)
-        else {
-            return Ok(Reply::Acks(vec![Ack::Again { epoch: *epoch }; rows.len()]));
+        // Only single writes can wait for a newer layout.
+        let Some(known) = view.bucket(*bucket) else {
+            return Ok(Some(Reply::Acks(vec![Ack::Again { epoch: *epoch }; rows.len()])));
         };
         let positions = positions(&rows);
         known.bucket.prefetch(&positions);
@@ -74,9 +74,20 @@ impl Copies {
         });
         self.site.stores.syncer.mark_dirty();
         if results.iter().all(|result| matches!(result, Ok(Ack::Stored))) {
-            return Ok(Reply::Stored);
+            let must_wait = self.site.stores.must_wait(&known.bucket, || Waiter::Request { from, id });
+            return Ok((!must_wait).then_some(Reply::Stored));
         }
-        Ok(Reply::Acks(results.into_iter().map(|result| self.ack(result)).collect()))
+        let reply = Reply::Acks(results.into_iter().map(|result| self.ack(result)).collect());
+        if known.bucket.policy.durability != Durability::Fsync {
+            return Ok(Some(reply));
+        }
+        // The answers must stay as they are now. If the cells came again, a later write could overtake one that readers have seen.
+        let (site, bucket) = (self.site.clone(), Arc::clone(&known.bucket));
+        self.site.peering.tasks.spawn("answers after a sync", async move {
+            let synced = site.stores.durable(&bucket).await;
+            site.peering.answer(from, id, synced.map_or_else(Reply::from, |()| reply));
+        });
+        Ok(None)
     }
 
     fn ack(&self, result: Result<Ack, Refusal>) -> Ack {

@@ -140,7 +140,9 @@ fn request(rng: &mut Rng, hello: &Hello, words: Bytes) -> Request {
     match rng.u8(..9) {
         0..=2 => {
             let set = kv::Request::set(Bytes::from_static(b"of a stranger"));
-            let (request, deadline_ms) = (KV.encode_request(&set).expect("plain data"), 1_000);
+            let mut request = Vec::new();
+            KV.encode_request(&set, &mut request).expect("plain data");
+            let (request, deadline_ms) = (request.into(), 1_000);
             Request::Execute(Execute {
                 bucket,
                 epoch: 0,

@@ -12,8 +12,8 @@ pub(super) fn hint<T: ?Sized>(data: &T, lines: usize) {
     (0..lines).for_each(|line| prefetch_read_data::<u8, 0>(begin.wrapping_add(line * LINE_BYTES)));
 }
 
-/// Loads all of `data`.
+/// Loads `data` into the processor's cache, without a wait.
 #[inline]
-pub(super) fn hint_all<T: ?Sized>(data: &T) {
+pub fn hint_all<T: ?Sized>(data: &T) {
     hint(data, size_of_val(data).div_ceil(LINE_BYTES) + 1);
 }

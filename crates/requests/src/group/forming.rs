@@ -1,0 +1,108 @@
+//! Groups before their start. Requests join them one by one.
+
+use std::any::TypeId;
+
+use slipring_model::{NodeId, Position};
+use slipring_replica::Place;
+use slipring_service::Access;
+use smallvec::SmallVec;
+
+use crate::in_flight::{Members, Nodes, Terms};
+use crate::operation::{Kind, List};
+
+/// A new group has room for at least so many requests.
+const ROOM_MIN: usize = 2;
+
+/// Groups in the order of their first requests.
+#[derive(Default)]
+pub(crate) struct Forming {
+    groups: Vec<Formed>,
+    requests: usize,
+    /// The size of the largest group at the last start. New groups get room for so many requests.
+    usual: usize,
+}
+
+/// Requests with the same terms, type, coordinator and replicas.
+pub(crate) struct Formed {
+    pub(crate) members: Members,
+    pub(crate) coordinator: NodeId,
+    /// The epoch of the layout that has these replicas.
+    pub(crate) epoch: u64,
+    replicas: Nodes,
+    kind: TypeId,
+}
+
+/// A request that looks for a group.
+#[derive(Clone, Copy)]
+pub(crate) struct Candidate<'v> {
+    pub(crate) terms: Terms,
+    pub(crate) kind: Kind,
+    pub(crate) position: Position,
+    pub(crate) place: &'v Place,
+    pub(crate) epoch: u64,
+}
+
+impl Forming {
+    /// The number of requests in all groups.
+    #[inline]
+    pub(crate) fn len(&self) -> usize {
+        self.requests
+    }
+
+    /// Announces so many requests, most of them for one group.
+    pub(crate) fn expect(&mut self, requests: usize) {
+        self.usual = requests;
+    }
+
+    /// Whether a request with another access has this position.
+    pub(crate) fn conflicts(&self, position: Position, access: Access) -> bool {
+        let mut others = self.groups.iter().filter(|group| group.members.terms.access != access);
+        others.any(|group| group.members.positions.contains(&position))
+    }
+
+    /// The number of the group with this coordinator that a request fits into.
+    #[inline]
+    pub(crate) fn find(&self, candidate: &Candidate<'_>, coordinator: &NodeId) -> Option<usize> {
+        self.groups.iter().rposition(|group| {
+            group.coordinator == *coordinator
+                && (group.kind, group.epoch) == (candidate.kind.id, candidate.epoch)
+                && group.members.terms.admit(&candidate.terms)
+                && candidate.place.has_replicas(&group.replicas)
+        })
+    }
+
+    /// Adds an empty group for a request. Returns its number.
+    pub(crate) fn open(&mut self, candidate: &Candidate<'_>, coordinator: NodeId) -> usize {
+        let Candidate { terms, kind, place, epoch, .. } = *candidate;
+        let room = self.usual.max(ROOM_MIN);
+        let members =
+            Members { terms, positions: SmallVec::with_capacity(room), operations: (kind.list)(room) };
+        let replicas = Nodes::from_slice(&place.replicas);
+        self.groups.push(Formed { members, coordinator, epoch, replicas, kind: kind.id });
+        self.groups.len() - 1
+    }
+
+    /// Counts a request as a member of a group. The caller must add its operation to the list.
+    #[inline]
+    pub(crate) fn join(&mut self, number: usize, candidate: &Candidate<'_>) -> &mut dyn List {
+        let members = &mut self.groups.get_mut(number).expect("the group was found or opened").members;
+        members.terms.deadline = members.terms.deadline.min(candidate.terms.deadline);
+        members.positions.push(candidate.position);
+        self.requests += 1;
+        members.operations.as_mut()
+    }
+
+    /// Moves all groups of `other` behind these ones.
+    pub(crate) fn append(&mut self, other: &mut Self) {
+        self.groups.append(&mut other.groups);
+        self.requests += std::mem::take(&mut other.requests);
+    }
+
+    /// Removes all groups, in the order of `rank`. Groups of equal rank keep their order.
+    pub(crate) fn drain(&mut self, rank: impl Fn(&Formed) -> bool) -> impl Iterator<Item = Formed> {
+        self.usual = self.groups.iter().map(|group| group.members.len()).max().unwrap_or(self.usual);
+        self.requests = 0;
+        self.groups.sort_by_key(rank);
+        self.groups.drain(..)
+    }
+}

@@ -1,0 +1,103 @@
+//! Shared turns: the requests of connections that are ready at the same time.
+//!
+//! Without pipelines, the turn of a connection has one request. So the connection leaves its groups here. The next connection
+//! takes them, adds its own requests, and puts them back. The first one lets the other ready tasks of its thread run, and then
+//! starts the groups. It waits for no timer and for no socket.
+//!
+//! Reads and writes have separate turns, so no read waits for the writes of other connections.
+//!
+//! Invariant: groups are either here or in the turn of one connection. The timer of requests also takes the groups here,
+//! because their first connection may have ended.
+
+use parking_lot::Mutex;
+use slipring_tasks::Company;
+
+use super::Forming;
+
+/// Threads beyond this number share the turns of others.
+const THREADS: usize = 16;
+
+/// One turn for the reads and one for the writes of each thread.
+#[derive(Default)]
+pub(crate) struct SharedTurns([[SharedTurn; 2]; THREADS]);
+
+/// Groups of several connections.
+#[derive(Default)]
+#[repr(align(64))]
+pub(crate) struct SharedTurn(Mutex<State>);
+
+#[derive(Default)]
+struct State {
+    groups: Forming,
+    /// Whether a connection will start the groups.
+    has_leader: bool,
+    /// Whether a second connection has come since the first one.
+    has_company: bool,
+    company: Company,
+}
+
+/// The duty of a connection after it has offered its groups.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Duty {
+    /// It must start its groups at once.
+    StartOwn,
+    /// It must let other tasks run, and then start the shared turn.
+    Lead,
+    /// Another connection starts its groups.
+    Wait,
+}
+
+impl SharedTurns {
+    /// The turns of this thread: that of reads, and that of writes.
+    pub(crate) fn here(&self) -> &[SharedTurn; 2] {
+        let thread = tokio::runtime::worker_index().unwrap_or(0) % THREADS;
+        self.0.get(thread).expect("an index modulo the length is in range")
+    }
+
+    pub(crate) fn all(&self) -> impl Iterator<Item = &SharedTurn> {
+        self.0.iter().flatten()
+    }
+}
+
+impl SharedTurn {
+    /// Decides whether to share the next turn. A connection without company does so only rarely.
+    pub(crate) fn try_next(&self) -> bool {
+        self.0.lock().company.try_next()
+    }
+
+    /// Gives the waiting groups to a connection that has none.
+    pub(crate) fn lend(&self, own: &mut Forming) {
+        let mut state = self.0.lock();
+        if state.groups.len() > 0 {
+            state.has_company = true;
+            std::mem::swap(&mut state.groups, own);
+        }
+    }
+
+    /// Takes the groups of a connection, unless the connection should start them at once.
+    pub(crate) fn offer(&self, own: &mut Forming) -> Duty {
+        let mut state = self.0.lock();
+        if state.groups.len() > 0 || !state.has_leader && !state.company.try_next() {
+            return Duty::StartOwn;
+        }
+        std::mem::swap(&mut state.groups, own);
+        if std::mem::replace(&mut state.has_leader, true) { Duty::Wait } else { Duty::Lead }
+    }
+
+    /// Takes the groups of a connection that ends.
+    pub(crate) fn keep(&self, own: &mut Forming) {
+        self.0.lock().groups.append(own);
+    }
+
+    /// Ends the turn. The caller has no groups. It gets those that wait, and must start them.
+    pub(crate) fn end(&self, own: &mut Forming) {
+        let mut state = self.0.lock();
+        let has_company = std::mem::take(&mut state.has_company);
+        if std::mem::take(&mut state.has_leader) {
+            state.company.note(has_company);
+        }
+        if state.groups.len() > 0 {
+            std::mem::swap(&mut state.groups, own);
+        }
+    }
+}

@@ -5,7 +5,7 @@ mod seeds;
 
 use bytes::BytesMut;
 use libfuzzer_sys::fuzz_target;
-use slipring_resp::{Command, Parser, first_arguments};
+use slipring_resp::{Command, Parser, UsualCommand};
 
 const SEEDS: [&str; 8] = [
     "*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$5\r\nvalue\r\n*2\r\n$3\r\nGET\r\n$1\r\nk\r\n",
@@ -35,8 +35,9 @@ fn commands(chunks: &[&[u8]]) -> (Vec<Command>, bool) {
 
 fuzz_target!(init: seeds::plant(SEEDS), |bytes: &[u8]| {
     let whole = commands(&[bytes]);
-    for (number, first) in first_arguments(bytes).enumerate() {
-        assert_eq!(first, whole.0[number][1], "the look ahead found another argument");
+    let usual = std::iter::successors(UsualCommand::at(bytes, 0), |last| UsualCommand::at(bytes, last.end()));
+    for (number, command) in usual.enumerate() {
+        assert!(command.ranges().map(|range| &bytes[range]).eq(&whole.0[number]), "the look ahead found other strings");
     }
     let cut = bytes.first().map_or(0, |first| usize::from(*first) % bytes.len());
     let (left, right) = bytes.split_at(cut);

@@ -23,6 +23,7 @@ pub struct Slot(pub u16);
 impl Slot {
     /// The slot of a key: CRC16/XMODEM of its hash tag, or of the whole key, modulo 16384.
     #[must_use]
+    #[inline]
     pub fn of(key: &[u8]) -> Self {
         Self(crc16(hash_tag(key).unwrap_or(key)) % SLOT_COUNT)
     }

@@ -112,6 +112,13 @@ pub(crate) struct Found {
     has_one_word: bool,
 }
 
+impl Found {
+    /// The row of a command of a service that has no subcommands.
+    pub(crate) fn of_service(spec: &'static Spec) -> Option<Self> {
+        Some(Self { spec, handler: Handler::Service(spec.service?), has_one_word: true })
+    }
+}
+
 /// Finds the row as [`find`] does. Looks first at the `last` command of the connection, because many send the same one
 /// again and again.
 #[inline]

@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use slipring_model::limits;
-use slipring_resp::{Command, Parser, ProtocolError, first_arguments};
+use slipring_resp::{Command, Parser, ProtocolError};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -14,7 +14,7 @@ use tokio::time::Instant;
 use super::commands::{self, Found};
 use super::input::{Input, READ_BYTES, STRANGER_BYTES_MAX, Transfer, send_now};
 use super::reply::error_text;
-use super::session::{SMALL_BYTES, Session, login, quota};
+use super::session::{SMALL_BYTES, Series, Session, login, quota};
 
 /// The time limit for the next byte in or out of a connection that holds memory.
 const STALL_TIME: Duration = Duration::from_secs(60);
@@ -27,9 +27,6 @@ const TOO_LARGE_BEFORE_LOGIN: &str = "ERR Protocol error: unauthenticated bulk l
 
 /// Finished replies wait for later ones at most about this long.
 const SHORT_TIME: Duration = Duration::from_millis(1);
-
-/// The records for so many commands of a pipeline are prefetched together.
-const PREFETCH_COMMANDS: usize = 16;
 
 /// The number of reads after the last reply, which discard their data, and the time limit of each.
 const LINGER_READS: usize = 64;
@@ -161,18 +158,25 @@ async fn run_all(
     session: &mut Session,
     stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
 ) -> std::io::Result<()> {
-    let mut count = 0_usize;
+    let (mut count, mut series) = (0, Series::default());
     while !session.is_closing {
-        match parser.next(&mut input.buffer) {
+        if series.is_over() && parser.is_idle() && !input.buffer.is_empty() {
+            series.fill(session, &mut input.buffer);
+        }
+        if let ran @ 1.. = series.run(session) {
+            count += ran;
+            session.pause_if_due().await;
+            if session.writer.out.len() >= limits::REPLY_BYTES_MAX {
+                settle(session, input, stream).await?;
+            }
+            continue;
+        }
+        match series.pop().map_or_else(|| parser.next(&mut input.buffer), |command| Ok(Some(command))) {
             Ok(Some(mut command)) => {
                 let found = commands::find_after(session.meter.command, session.server.catalogue, &command);
-                if count == 0 && input.buffer.is_empty() && session.redirects(found.spec, &command) {
+                let is_single = count == 0 && input.buffer.is_empty() && series.is_over();
+                if is_single && session.redirects(found.spec, &command) {
                     continue;
-                }
-                if count.is_multiple_of(PREFETCH_COMMANDS) && !input.buffer.is_empty() {
-                    let keys =
-                        command.get(1).map(AsRef::as_ref).into_iter().chain(first_arguments(&input.buffer));
-                    session.prefetch(keys.take(PREFETCH_COMMANDS));
                 }
                 run_one(found, &mut command, session, input, stream).await?;
                 session.meter.command = Some(found);

@@ -9,12 +9,18 @@ use super::spec::flags::Combination;
 use super::write::{Counts, Writer};
 
 /// Writes the reply of a service, or the error of the platform.
+#[inline]
 pub(crate) fn write(result: Result<RedisOutcome, Error>, writer: &mut Writer) {
     match result {
         Err(error) => writer.error(error_text(&error)),
         Ok(RedisOutcome { reply, lookup }) => {
             count(lookup, &mut writer.counts);
-            write_reply(&reply, writer);
+            match &reply {
+                // The two most common replies need no call.
+                RedisReply::Ok => writer.ok(),
+                RedisReply::Text(bytes) => run_for(bytes.len(), || writer.bulk(bytes)),
+                other => write_reply(other, writer),
+            }
         }
     }
 }
@@ -57,6 +63,7 @@ fn write_reply(reply: &RedisReply, writer: &mut Writer) {
 }
 
 /// Counts a read in the statistics, and notes the earliest expiry for client-side caching.
+#[inline]
 fn count(lookup: Option<Lookup>, counts: &mut Counts) {
     match lookup {
         Some(Lookup::Found { expires_at }) => {

@@ -7,10 +7,12 @@ mod calls;
 mod handler;
 pub(crate) mod login;
 mod meter;
+mod posted;
 mod pushes;
 pub(crate) mod quota;
 mod redirect;
 mod reply_mode;
+mod series;
 mod subscriptions;
 mod transaction;
 mod view;
@@ -40,6 +42,7 @@ use pushes::Pushes;
 pub(crate) use pushes::TrackingMode;
 use redirect::Redirections;
 pub(crate) use reply_mode::ReplyMode;
+pub(crate) use series::Series;
 pub(crate) use subscriptions::{confirm, subscribe, topics, unsubscribe};
 pub(crate) use transaction::Transaction;
 pub use view::View;
@@ -153,6 +156,7 @@ impl Session {
     }
 
     /// Counts the memory of this connection. Returns `false` if the clients' memory is full.
+    #[inline]
     fn has_room(&mut self) -> bool {
         let bytes = self.bytes();
         self.memory.held.try_set(bytes)
@@ -170,6 +174,7 @@ impl Session {
         (self.memory.input_bytes + kept + replies).saturating_sub(SMALL_BYTES)
     }
 
+    #[inline]
     fn mark(&self) -> Mark {
         let (written, errors) = (self.writer.out.len(), self.writer.counts.error_count);
         Mark { written, waiting: self.waiting.len(), errors }
@@ -203,8 +208,17 @@ impl Session {
         if self.choices.reply_mode.is_silent() && !confirms {
             self.hide(before);
         }
-        let now = if runs_now { self.measure(spec, command, before) } else { self.meter.restart() };
-        if self.time_slice.is_over(now) {
+        if runs_now {
+            self.measure(spec, command, before);
+        } else {
+            self.meter.restart();
+        }
+        self.pause_if_due().await;
+    }
+
+    /// Lets other tasks run if the time slice was over at the end of the last command.
+    pub(crate) async fn pause_if_due(&mut self) {
+        if self.time_slice.is_over(self.meter.last) {
             self.time_slice.pause().await;
             self.meter.restart();
         }
@@ -321,6 +335,7 @@ impl Session {
     }
 
     /// Queues the output since `before`, if earlier replies are pending.
+    #[inline]
     fn queue_since(&mut self, before: Mark) {
         if before.waiting > 0
             && self.waiting.len() == before.waiting

@@ -4,6 +4,7 @@
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
+use std::ops::Range;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Poll, Waker};
@@ -31,9 +32,9 @@ pub enum Delivery<T> {
     Pending(Pin<Box<dyn Future<Output = Result<T, Error>> + Send + Sync>>),
 }
 
-/// The right to take one answer. Until it is used, the mailbox keeps a place for each later answer.
+/// The right to take one answer, or several consecutive ones. Until it is used, the mailbox keeps a place for each later answer.
 #[must_use = "the mailbox keeps the answer until it is taken"]
-pub struct Ticket(u64);
+pub struct Ticket(Range<u64>);
 
 /// The recipient of one response. It converts the response with `F`, and puts it into the mailbox.
 pub(crate) struct Letter<T, F> {
@@ -47,8 +48,8 @@ struct Slots<T> {
     slots: VecDeque<Slot<T>>,
     /// The number of the first slot.
     first: u64,
-    /// The answer that the owner waits for.
-    awaited: Option<(u64, Waker)>,
+    /// The answers that the owner waits for, from the first missing one on.
+    awaited: Option<(Range<u64>, Waker)>,
 }
 
 enum Slot<T> {
@@ -60,6 +61,24 @@ enum Slot<T> {
 impl<T> Default for Mailbox<T> {
     fn default() -> Self {
         Self(Arc::new(Mutex::new(Slots { slots: VecDeque::new(), first: 0, awaited: None })))
+    }
+}
+
+impl Ticket {
+    /// Adds the ticket that the mailbox has issued next.
+    ///
+    /// # Panics
+    /// If it is another one.
+    #[inline]
+    pub fn extend(&mut self, next: Self) {
+        assert_eq!(self.0.end, next.0.start, "only consecutive answers share a ticket");
+        self.0.end = next.0.end;
+    }
+
+    /// Whether all its answers are taken.
+    #[must_use]
+    pub fn is_used(&self) -> bool {
+        self.0.is_empty()
     }
 }
 
@@ -98,22 +117,37 @@ impl<T> Mailbox<T> {
         let mut slots = self.0.lock();
         let number = slots.first + slots.slots.len() as u64;
         slots.slots.push_back(Slot::Empty);
-        (Letter { slots: Arc::clone(&self.0), number, convert: Some(convert) }, Ticket(number))
+        (Letter { slots: Arc::clone(&self.0), number, convert: Some(convert) }, Ticket(number..number + 1))
     }
 
     /// Waits for an answer. From then on, the caller counts its memory.
     ///
     /// # Errors
     /// Those of the request, and `OutcomeUnknown` if the node has stopped.
-    pub fn take(&self, Ticket(number): Ticket) -> impl Future<Output = Result<T, Error>> {
+    pub async fn take(&self, mut ticket: Ticket) -> Result<T, Error> {
+        self.wait_for(&ticket).await;
+        self.try_take(&mut ticket).unwrap_or_else(|| Err(dropped()))
+    }
+
+    /// Waits until all answers of a ticket have come.
+    pub fn wait_for(&self, ticket: &Ticket) -> impl Future<Output = ()> {
         poll_fn(move |context| {
             let mut slots = self.0.lock();
-            let Some((answer, _held)) = slots.take(number) else {
-                slots.awaited = Some((number, context.waker().clone()));
-                return Poll::Pending;
-            };
-            Poll::Ready(answer)
+            let missing = slots.skip_filled(ticket.0.clone());
+            if missing.is_empty() {
+                return Poll::Ready(());
+            }
+            slots.awaited = Some((missing, context.waker().clone()));
+            Poll::Pending
         })
+    }
+
+    /// Takes the next answer of a ticket, if it has come. From then on, the caller counts its memory.
+    #[inline]
+    pub fn try_take(&self, ticket: &mut Ticket) -> Option<Result<T, Error>> {
+        let (answer, _held) = self.0.lock().take(ticket.0.clone().next()?)?;
+        ticket.0.start += 1;
+        Some(answer)
     }
 }
 
@@ -122,6 +156,15 @@ impl<T> Slots<T> {
         self.slots.get_mut((number - self.first) as usize).expect("a slot stays until its answer is taken")
     }
 
+    /// The numbers from the first one without an answer on.
+    fn skip_filled(&mut self, mut numbers: Range<u64>) -> Range<u64> {
+        while !numbers.is_empty() && !matches!(self.slot(numbers.start), Slot::Empty) {
+            numbers.start += 1;
+        }
+        numbers
+    }
+
+    #[inline]
     fn take(&mut self, number: u64) -> Option<Answer<T>> {
         let slot = Some(self.slot(number)).filter(|slot| matches!(slot, Slot::Filled(_)))?;
         let Slot::Filled(answer) = std::mem::replace(slot, Slot::Taken) else { return None };
@@ -138,12 +181,20 @@ impl<T> Slots<T> {
 }
 
 impl<T, F> Letter<T, F> {
+    #[inline]
     fn deliver(&self, answer: Answer<T>) {
         let mut slots = self.slots.lock();
         *slots.slot(self.number) = Slot::Filled(answer);
-        let awaited = slots.awaited.take_if(|(number, _)| *number == self.number);
-        drop(slots);
-        awaited.into_iter().for_each(|(_, waker)| waker.wake());
+        let Some((numbers, waker)) = slots.awaited.take_if(|(numbers, _)| numbers.start == self.number)
+        else {
+            return;
+        };
+        let missing = slots.skip_filled(numbers);
+        if missing.is_empty() {
+            drop(slots);
+            return waker.wake();
+        }
+        slots.awaited = Some((missing, waker));
     }
 }
 

@@ -86,6 +86,13 @@ impl Traces {
         self.0.queue.set(Queue { spans, share }).ok().map(|()| receiver)
     }
 
+    /// Whether requests may be recorded.
+    #[must_use]
+    #[inline]
+    pub fn is_open(&self) -> bool {
+        self.0.queue.get().is_some()
+    }
+
     /// Counts spans that the collector did not get.
     pub fn count_dropped(&self, count: u64) {
         self.0.dropped.inc_by(count);
@@ -116,7 +123,7 @@ impl Traces {
 
     /// Begins the span of a part of a request that another span has caused.
     pub(crate) fn begin(&self, cause: Option<TraceContext>, name: &'static str) -> Option<OpenSpan> {
-        let cause = cause.filter(|_| self.0.queue.get().is_some())?;
+        let cause = cause.filter(|_| self.is_open())?;
         Some(self.begin_span((cause.trace, Some(cause.span)), name.into(), false))
     }
 

@@ -4,4 +4,4 @@
 
 mod parse;
 
-pub use parse::{Command, Parser, ProtocolError, decimal, first_arguments, words};
+pub use parse::{Command, Parser, ProtocolError, UsualCommand, decimal, words};

@@ -8,21 +8,21 @@
 //! Source: the Redis serialization protocol specification.
 
 mod inline;
+mod usual;
 
 use std::borrow::Cow;
 
-use bytes::{Buf, Bytes, BytesMut};
+use bytes::{Bytes, BytesMut};
 use slipring_model::limits;
 use smallvec::SmallVec;
 
 pub use inline::words;
+pub use usual::UsualCommand;
 
 /// The most bytes of one command, with all of its arguments.
 const COMMAND_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// The most digits of a length.
 const LENGTH_DIGITS_MAX: usize = 20;
-/// The most strings of a usual command, with its name.
-const USUAL_STRINGS_MAX: usize = 8;
 
 /// The arguments of one command; the first is its name.
 pub type Command = SmallVec<[Bytes; 4]>;
@@ -57,16 +57,17 @@ impl Parser {
     /// If the input is invalid. The parser must not be used afterwards.
     #[inline]
     pub fn next(&mut self, buffer: &mut BytesMut) -> Result<Option<Command>, ProtocolError> {
-        let mut spans = [(0, 0); USUAL_STRINGS_MAX];
-        let usual = if self.needed == 0 { usual_command(buffer, &mut spans) } else { None };
-        let Some((count, _)) = usual else { return self.next_of_any(buffer) };
-        let mut command = Command::new();
-        for (framing, length) in spans.into_iter().take(count) {
-            buffer.advance(framing);
-            command.push(buffer.split_to(length).freeze());
+        match self.is_idle().then(|| UsualCommand::at(buffer, 0)).flatten() {
+            Some(usual) => Ok(Some(usual.command(&buffer.split_to(usual.end()).freeze()))),
+            None => self.next_of_any(buffer),
         }
-        buffer.advance(2);
-        Ok(Some(command))
+    }
+
+    /// Whether no incomplete command is in front of the buffer. Only then the caller may remove commands from it.
+    #[must_use]
+    #[inline]
+    pub fn is_idle(&self) -> bool {
+        self.needed == 0
     }
 
     fn next_of_any(&mut self, buffer: &mut BytesMut) -> Result<Option<Command>, ProtocolError> {
@@ -147,48 +148,6 @@ impl Parser {
             _ => Err(ProtocolError("Protocol error: too big inline request".into())),
         }
     }
-}
-
-/// The first argument after the name of each command in a buffer. For most commands, this is the key.
-///
-/// Ends before a command that is incomplete, invalid or inline. Also ends before one with no argument, with more than seven,
-/// or with one of 10,000 bytes or more.
-pub fn first_arguments(mut buffer: &[u8]) -> impl Iterator<Item = &[u8]> {
-    std::iter::from_fn(move || {
-        let mut spans = [(0, 0); USUAL_STRINGS_MAX];
-        let (2.., bytes) = usual_command(buffer, &mut spans)? else { return None };
-        let [name, (framing, length), ..] = spans;
-        buffer.split_off(..bytes)?.get(name.0 + name.1 + framing..)?.get(..length)
-    })
-}
-
-/// Reads a usual command in one pass: a complete array of a few short strings. Returns the number of its strings, and its
-/// length. Each span gets the bytes of framing before a string, and the length of that string.
-#[inline]
-fn usual_command(buffer: &[u8], spans: &mut [(usize, usize); USUAL_STRINGS_MAX]) -> Option<(usize, usize)> {
-    let [b'*', count @ b'1'..=b'9', b'\r', b'\n', rest @ ..] = buffer else { return None };
-    let (count, mut rest, mut line_end) = (usize::from(count - b'0'), rest, 4);
-    for span in spans.get_mut(..count)? {
-        let (length, string) = usual_length(rest)?;
-        *span = (line_end + rest.len() - string.len(), length);
-        (rest, line_end) = (string.get(length..)?.strip_prefix(b"\r\n")?, 2);
-    }
-    Some((count, buffer.len() - rest.len()))
-}
-
-/// Reads the line before a string of less than 10,000 bytes. Returns that length, and the bytes after the line.
-#[inline]
-fn usual_length(line: &[u8]) -> Option<(usize, &[u8])> {
-    let (digits, rest): (&[u8], _) = match line {
-        [b'$', only @ b'0'..=b'9', b'\r', b'\n', rest @ ..] => return Some((usize::from(only - b'0'), rest)),
-        [b'$', b'1'..=b'9', _, b'\r', b'\n', rest @ ..] => (line.get(1..3)?, rest),
-        [b'$', b'1'..=b'9', _, _, b'\r', b'\n', rest @ ..] => (line.get(1..4)?, rest),
-        [b'$', b'1'..=b'9', _, _, _, b'\r', b'\n', rest @ ..] => (line.get(1..5)?, rest),
-        _ => return None,
-    };
-    let add =
-        |length: usize, digit: &u8| digit.is_ascii_digit().then(|| length * 10 + usize::from(digit - b'0'));
-    Some((digits.iter().try_fold(0, add)?, rest))
 }
 
 /// The start and end of the bulk string at `at`.
@@ -312,13 +271,16 @@ mod tests {
     }
 
     #[test]
-    fn first_arguments_come_from_complete_commands() {
+    fn usual_commands_are_found_only_when_complete() {
         let (get, set) = ("*2\r\n$3\r\nGET\r\n$1\r\na\r\n", "*3\r\n$3\r\nSET\r\n$2\r\nbc\r\n$1\r\nv\r\n");
         let buffer = format!("{get}{set}PING\r\n{get}");
         for length in 0..=buffer.len() {
             let complete = usize::from(length >= get.len()) + usize::from(length >= get.len() + set.len());
             let expected = ["a", "bc"].map(str::as_bytes).into_iter().take(complete);
-            assert!(first_arguments(buffer.as_bytes().split_at(length).0).eq(expected), "{length}");
+            let bytes = buffer.as_bytes().split_at(length).0;
+            let all =
+                std::iter::successors(UsualCommand::at(bytes, 0), |last| UsualCommand::at(bytes, last.end()));
+            assert!(all.map(|command| command.string(bytes, 1)).eq(expected), "{length}");
         }
     }
 

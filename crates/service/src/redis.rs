@@ -130,7 +130,16 @@ impl RedisReply {
 
     /// The memory that the reply holds outside of its own value.
     #[must_use]
+    #[inline]
     pub fn held_bytes(&self) -> usize {
+        match self {
+            Self::Text(bytes) => bytes.len(),
+            Self::Null | Self::Ok | Self::Integer(_) => 0,
+            _ => self.nested_bytes(),
+        }
+    }
+
+    fn nested_bytes(&self) -> usize {
         match self {
             Self::Text(bytes) => bytes.len(),
             Self::List(items) => items.iter().map(|item| size_of::<Self>() + item.held_bytes()).sum(),

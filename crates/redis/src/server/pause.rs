@@ -43,9 +43,14 @@ impl Pause {
         });
     }
 
+    /// Whether a pause may be active.
+    pub(crate) fn is_set(&self) -> bool {
+        self.is_set.load(Relaxed)
+    }
+
     /// Whether a command must wait now.
     pub(crate) fn holds(&self, spec: &Spec) -> bool {
-        self.is_set.load(Relaxed) && self.held_until(spec).is_some()
+        self.is_set() && self.held_until(spec).is_some()
     }
 
     /// Waits until no pause delays the command.

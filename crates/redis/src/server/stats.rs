@@ -77,16 +77,16 @@ impl Counters {
 }
 
 impl Tally {
-    /// Counts a command that has run.
-    pub(crate) fn add(&mut self, stats: &Stats, command: usize, took: Duration) {
+    /// Counts commands that have run, each with this duration.
+    pub(crate) fn add(&mut self, stats: &Stats, command: usize, (calls, took): (u64, Duration)) {
         let nanos = nanos(took);
         let bucket = duration_bucket(nanos);
         if (command, bucket) != (self.command, self.bucket) {
             self.settle(stats);
             (self.command, self.bucket) = (command, bucket);
         }
-        self.calls += 1;
-        self.nanos = self.nanos.saturating_add(nanos);
+        self.calls += calls;
+        self.nanos = self.nanos.saturating_add(nanos.saturating_mul(calls));
     }
 
     /// Adds the tally to the shared counters.
@@ -231,7 +231,7 @@ mod tests {
         let groups = [RequestGroup::Read; 3].into_iter();
         let (stats, mut tally) = (Stats::new(groups, Durations::default()), Tally::default());
         for (command, micros) in [(1, 1), (1, 1), (1, 3), (2, 100), (1, 1)] {
-            tally.add(&stats, command, Duration::from_micros(micros));
+            tally.add(&stats, command, (1, Duration::from_micros(micros)));
         }
         assert_eq!(stats.calls(), 4, "the last tally is not settled yet");
         tally.settle(&stats);

@@ -93,10 +93,15 @@ pub(crate) fn is_missing(session: &mut Session) -> bool {
     session.choices.login.caller.is_none()
 }
 
+/// Whether the user of the session may do everything.
+pub(super) fn is_free(session: &mut Session) -> bool {
+    renew(session);
+    session.choices.login.is_free
+}
+
 /// The error for a command that the user of the session may not run. `None` if it may run, or is invalid.
 pub(crate) fn denial(session: &mut Session, spec: &Spec, command: &Command) -> Option<String> {
-    renew(session);
-    if session.choices.login.is_free || spec.has(NO_AUTH) {
+    if is_free(session) || spec.has(NO_AUTH) {
         return None;
     }
     if !spec.accepts(command.len()) || !session.server.catalogue.is_listed(spec) {

@@ -7,20 +7,27 @@ use slipring_node::OpenSpan;
 use slipring_resp::Command;
 use tokio::time::Instant;
 
-use super::waiting::Run;
 use super::{Mark, Session};
 use crate::commands::Found;
 use crate::server::stats::Tally;
 use crate::spec::Spec;
 
-/// Measures consecutive commands. Reads the clock once for each.
+/// Measures consecutive commands. Reads the clock once for each, or for each series.
 pub(crate) struct Meter {
     /// The last command.
     pub(crate) command: Option<Found>,
     /// The end time of the last command.
-    last: Instant,
+    pub(super) last: Instant,
     tally: Tally,
     /// The trace of the command that runs, if it is recorded.
+    pub(super) span: Option<OpenSpan>,
+}
+
+/// A running command.
+pub(super) struct Run {
+    pub(super) spec: &'static Spec,
+    pub(super) command: Command,
+    pub(super) began: Instant,
     pub(super) span: Option<OpenSpan>,
 }
 
@@ -43,9 +50,26 @@ pub(super) fn end(span: Option<OpenSpan>, has_failed: bool) {
     }
 }
 
+/// Measures the first `count` commands of one kind that have run together. Each counts with the duration `each`. The slow log cannot tell which
+/// of them was slow, so it gets all with the duration `whole`.
+pub(super) fn note_many(
+    session: &mut Session,
+    spec: &Spec,
+    (count, commands): (usize, impl Iterator<Item = Command>),
+    (each, whole): (Duration, Duration),
+) {
+    let Session { meter, server, registration, node, .. } = session;
+    meter.tally.add(&server.stats, spec.id, (count as u64, each));
+    if server.settings.is_slow(whole) || server.settings.is_latency_event(whole) {
+        commands.take(count).for_each(|command| {
+            server.log_if_slow((spec, &command), whole, &registration.client, || node.wall_ms())
+        });
+    }
+}
+
 impl Session {
     /// Measures the command that has just run. If it waits for other nodes, the measurement ends with its reply.
-    pub(super) fn measure(&mut self, spec: &'static Spec, command: &mut Command, before: Mark) -> Instant {
+    pub(super) fn measure(&mut self, spec: &'static Spec, command: &mut Command, before: Mark) {
         let began = self.meter.last;
         let (now, span) = (self.meter.restart(), self.meter.span.take());
         if self.waiting.is_pending(before.waiting) {
@@ -56,12 +80,11 @@ impl Session {
             end(span, has_failed);
             self.note((spec, command), now.saturating_duration_since(began), has_failed);
         }
-        now
     }
 
     pub(super) fn note(&mut self, (spec, command): (&Spec, &Command), took: Duration, has_failed: bool) {
         self.track_end(spec, command);
-        self.meter.tally.add(&self.server.stats, spec.id, took);
+        self.meter.tally.add(&self.server.stats, spec.id, (1, took));
         if has_failed {
             self.server.stats.fail(spec.id);
         }

@@ -83,6 +83,11 @@ impl Session {
         moved.is_some()
     }
 
+    /// Whether [`Session::redirects`] may redirect the next command.
+    pub(super) fn may_redirect(&mut self) -> bool {
+        self.view == View::Cluster && self.redirections.are_due(self.meter.last, || basis(&self.node))
+    }
+
     fn redirection(&mut self, spec: &Spec, command: &Command) -> Option<String> {
         let is_read = spec.has(READONLY) && spec.accepts(command.len());
         if self.view != View::Cluster

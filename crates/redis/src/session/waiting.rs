@@ -8,12 +8,13 @@ use std::sync::atomic::Ordering::Relaxed;
 use bytes::Bytes;
 use foldhash::fast::RandomState;
 use slipring_model::{Error, limits};
-use slipring_node::{OpenSpan, RedisAnswer, RedisOutcome, Turn};
-use slipring_resp::Command;
+use slipring_node::{OpenSpan, RedisAnswer, RedisOutcome, Ticket, Turn};
 use slipring_service::RedisReply;
 use slipring_tasks::{Company, let_others_run};
 use tokio::time::Instant;
 
+use super::meter::Run;
+use super::posted::Posted;
 use super::{SMALL_BYTES, Session, meter};
 use crate::reply::{self, error_text};
 use crate::spec::Spec;
@@ -29,6 +30,8 @@ pub(super) struct Waiting {
     /// Whether other connections are usually ready together with this one.
     company: Company,
     replies: VecDeque<Reply>,
+    /// The number of commands in all [`Content::Posted`].
+    posted: usize,
     /// The bytes of finished replies in the queue.
     reply_bytes: usize,
     /// The bytes of values for unfinished replies.
@@ -45,14 +48,6 @@ struct Reply {
     is_hidden: bool,
 }
 
-/// A running command.
-pub(super) struct Run {
-    pub(super) spec: &'static Spec,
-    pub(super) command: Command,
-    pub(super) began: Instant,
-    pub(super) span: Option<OpenSpan>,
-}
-
 /// A reply, from the requests that it waits for to its bytes.
 pub(super) enum Content {
     Written(Vec<u8>),
@@ -61,6 +56,7 @@ pub(super) enum Content {
         is_write: bool,
     },
     Calls(Calls),
+    Posted(Posted),
     Count {
         count: Count,
         /// The size of the message.
@@ -100,6 +96,7 @@ impl Waiting {
             turn,
             company: Company::default(),
             replies: VecDeque::new(),
+            posted: 0,
             reply_bytes: 0,
             value_bytes: 0,
             busy_keys: HashSet::default(),
@@ -115,7 +112,7 @@ impl Waiting {
     }
 
     pub(super) fn is_full(&self) -> bool {
-        self.len() >= limits::PIPELINE_IN_FLIGHT_MAX || self.bytes() >= limits::REPLY_BYTES_MAX
+        self.len() + self.posted >= limits::PIPELINE_IN_FLIGHT_MAX || self.bytes() >= limits::REPLY_BYTES_MAX
     }
 
     pub(super) fn push(&mut self, content: Content) {
@@ -125,10 +122,20 @@ impl Waiting {
         self.replies.push_back(Reply { content, run: None, is_hidden: false });
     }
 
+    /// Queues the reply to a command of a series. If it `follows` an equal command, both may share a place.
+    #[inline]
+    pub(super) fn post(&mut self, ticket: Ticket, follows: bool, posted: impl FnOnce(Ticket) -> Posted) {
+        self.posted += 1;
+        match self.replies.back_mut() {
+            Some(Reply { content: Content::Posted(last), .. }) if follows => last.ticket.extend(ticket),
+            _ => self.push(Content::Posted(posted(ticket))),
+        }
+    }
+
     /// Notes the key of a pending request, which is the first of its arguments.
     pub(super) fn touch(&mut self, arguments: &[Bytes]) {
         if let Some(key) = arguments.first() {
-            self.busy_keys.insert(self.busy_keys.hasher().hash_one(key));
+            self.busy_keys.insert(self.busy_keys.hasher().hash_one(key.as_ref()));
         }
     }
 
@@ -136,7 +143,7 @@ impl Waiting {
         !self.busy_keys.is_empty()
     }
 
-    pub(super) fn touches(&self, key: &Bytes) -> bool {
+    pub(super) fn touches(&self, key: &[u8]) -> bool {
         self.busy_keys.contains(&self.busy_keys.hasher().hash_one(key))
     }
 
@@ -177,12 +184,6 @@ impl Waiting {
 }
 
 impl Session {
-    /// Announces the keys of the next commands.
-    pub(crate) fn prefetch<'k>(&self, keys: impl Iterator<Item = &'k [u8]>) {
-        let positions: Vec<_> = keys.map(slipring_model::Position::of).collect();
-        self.waiting.turn.arrival().prefetch(self.bucket, &positions);
-    }
-
     /// Replies with a number once other nodes have counted. Until then, `bytes` of the sent message count.
     pub(crate) fn reply_with_count(&mut self, count: Count, bytes: usize) {
         self.waiting.value_bytes += bytes;
@@ -226,6 +227,13 @@ impl Session {
                 self.write(result, is_write);
             }
             Content::Calls(calls) => self.settle_calls(calls).await,
+            Content::Posted(mut posted) => {
+                self.waiting.turn.mailbox().wait_for(&posted.ticket).await;
+                self.waiting.posted -= posted.write(self);
+                if !posted.ticket.is_used() {
+                    self.put_back(Content::Posted(posted));
+                }
+            }
             Content::Count { count, bytes } => {
                 let count = count.await;
                 self.release(bytes);
@@ -269,6 +277,7 @@ impl Session {
     }
 
     /// Writes the reply to one request. A large reply and its copy in the buffer count before the copy exists.
+    #[inline]
     pub(super) fn write(&mut self, mut result: Result<RedisOutcome, Error>, is_write: bool) {
         let bytes = result.as_ref().map_or(0, |outcome| outcome.reply.held_bytes());
         if bytes > SMALL_BYTES {

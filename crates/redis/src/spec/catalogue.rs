@@ -45,7 +45,8 @@ impl Catalogue {
         }
     }
 
-    fn command(&self, name: &[u8]) -> Option<&Spec> {
+    /// The command with this name, in any case.
+    pub(crate) fn command(&self, name: &[u8]) -> Option<&Spec> {
         let at = self.packed.binary_search(&pack(name)?).ok()?;
         self.specs.get(at).filter(|spec| spec.name.len() == name.len())
     }

@@ -46,6 +46,7 @@ impl Service for Kv {
 
     const NAME: &'static str = "kv";
 
+    #[inline]
     fn access(&self, request: &Request) -> Access {
         match request {
             Request::Get | Request::GetAll | Request::Age | Request::GetWith { .. } => Access::Read,
@@ -66,6 +67,7 @@ impl Service for Kv {
         }
     }
 
+    #[inline]
     fn footprint(&self, request: &Request) -> Footprint {
         match request {
             Request::CopyTo { key, .. } => Footprint::Keys(vec![key.clone()]),
@@ -74,6 +76,7 @@ impl Service for Kv {
         }
     }
 
+    #[inline]
     fn names_time(&self, request: &Request) -> bool {
         match request {
             Request::Set { expiry, .. }
@@ -88,6 +91,7 @@ impl Service for Kv {
         }
     }
 
+    #[inline]
     fn execute(&self, context: &Context, request: Request, cells: &mut Cells<'_>) -> Response {
         execute::execute(context, request, cells)
     }
@@ -100,6 +104,7 @@ impl Service for Kv {
         events::events(key, run, cells)
     }
 
+    #[inline]
     fn lookup(&self, response: &Response) -> Option<Lookup> {
         let expires_at = match response {
             Response::Value(found) => found.as_ref().map(|found| found.expires_at),
@@ -113,6 +118,7 @@ impl Service for Kv {
         Some(expires_at.map_or(Lookup::Missing, |expires_at| Lookup::Found { expires_at }))
     }
 
+    #[inline]
     fn response_bytes(&self, response: &Response) -> usize {
         match response {
             Response::Value(found) => found.as_ref().map_or(0, |found| found.value.len()),

@@ -62,7 +62,7 @@ impl Position {
         })
     }
 
-    #[inline]
+    #[inline(always)]
     fn of_key(key: &[u8]) -> Self {
         Self(u64::from(Slot::of(key).0) << 50 | xxhash_rust::xxh3::xxh3_64(key) >> 14)
     }

@@ -59,7 +59,7 @@ impl Node {
 
     /// The name of the bucket in which a Redis command runs, if it is not the selected one.
     #[must_use]
-    #[inline]
+    #[inline(always)]
     pub fn bucket_instead(&self, command: &ServiceCommand, selected: BucketId) -> Option<&'static str> {
         let own = command.own_bucket?;
         let view = self.running.site.routing.load();
@@ -77,16 +77,27 @@ impl Node {
     /// Runs a Redis command of a service on one key. The arguments begin with the key.
     ///
     /// With a transaction, the request is added to it instead.
-    #[inline]
+    #[inline(always)]
     pub fn call_redis(
         &self,
         command: &ServiceCommand,
         target: RedisTarget<'_>,
         arguments: &[Bytes],
     ) -> RedisAnswer {
+        match self.bucket_instead(command, target.bucket).filter(|_| target.transaction.is_none()) {
+            None => command.call(&self.running.requests, target, arguments),
+            Some(name) => self.call_in_own_bucket(name, command, target, arguments),
+        }
+    }
+
+    fn call_in_own_bucket(
+        &self,
+        name: &'static str,
+        command: &ServiceCommand,
+        target: RedisTarget<'_>,
+        arguments: &[Bytes],
+    ) -> RedisAnswer {
         let requests = &self.running.requests;
-        let instead = self.bucket_instead(command, target.bucket).filter(|_| target.transaction.is_none());
-        let Some(name) = instead else { return command.call(requests, target, arguments) };
         match self.bucket_named(name) {
             Some(bucket) => command.call(requests, RedisTarget { bucket, ..target }, arguments),
             None => self.call_in_new_bucket((name, *target.options), command.clone(), arguments.to_vec()),

@@ -13,7 +13,7 @@ use slipring_requests::{Address, Arrival, CallOptions, Delivery, Requests, Servi
 use slipring_service::{
     Footprint, Lookup, RedisCall, RedisCommand, RedisReply, RedisRequest, Service, redis_flags,
 };
-use slipring_tasks::run_for;
+use slipring_tasks::{LARGE_BYTES, run_for};
 
 type Answer<R> = BoxFuture<'static, Result<R, Error>>;
 /// Runs a JSON request on a key of a bucket.
@@ -166,7 +166,7 @@ impl ServiceCommand {
         })
     }
 
-    #[inline]
+    #[inline(always)]
     pub(crate) fn call(
         &self,
         requests: &Arc<Requests>,
@@ -190,42 +190,41 @@ impl<S: Service> Bound<S> {
         catch_unwind(AssertUnwindSafe(run)).map_err(|_| panicked(self.command.name, S::NAME))
     }
 
-    #[inline]
+    #[inline(always)]
     fn outcome(
         &self,
         response: S::Response,
         reply: impl FnOnce(S::Response) -> RedisReply,
     ) -> Result<RedisOutcome, Error> {
         let bytes = self.service.response_bytes(&response);
-        run_for(bytes, || {
-            self.contain(|| {
-                let lookup = self.service.lookup(&response);
-                RedisOutcome { reply: reply(response), lookup }
-            })
-        })
+        let convert = |response: S::Response| {
+            self.contain(|| RedisOutcome { lookup: self.service.lookup(&response), reply: reply(response) })
+        };
+        if bytes < LARGE_BYTES { convert(response) } else { run_for(bytes, || convert(response)) }
     }
 }
 
 impl<S: Service> Runner for Bound<S> {
     fn run(&self, requests: &Arc<Requests>, target: RedisTarget<'_>, call: &RedisCall<'_>) -> RedisAnswer {
         let RedisTarget { bucket, options, transaction, turn } = target;
-        let RedisRequest { request, reply } = match self.contain(|| (self.command.run)(call)) {
-            Ok(Ok(request)) => request,
+        let made = self.contain(|| (self.command.run)(call));
+        let (request, reply) = match made {
+            // A request can be large, so it stays in its place.
+            Ok(Ok(RedisRequest { ref request, reply })) => (request, reply),
             Ok(Err(reply)) => return RedisAnswer::Ready(Ok(RedisOutcome { reply, lookup: None })),
             Err(error) => return RedisAnswer::Ready(Err(error)),
         };
         let (service, key, command) = (self.service, call.key, self.command);
         let finish = move |response| Self { service, command }.outcome(response, reply);
         match (transaction, turn) {
-            (Some(transaction), _) => Delivery::of(transaction.add(service, key.clone(), request), finish),
-            (None, Some(RedisTurn { turn, arrival, position })) => turn.call(
-                service,
-                Address { arrival, bucket, key, position, options },
-                &mut Some(request),
-                finish,
-            ),
+            (Some(transaction), _) => {
+                Delivery::of(transaction.add(service, key.clone(), request.clone()), finish)
+            }
+            (None, Some(RedisTurn { turn, arrival, position })) => {
+                turn.call(service, Address { arrival, bucket, key, position, options }, request, finish)
+            }
             (None, None) => Delivery::of(
-                slipring_requests::call(requests, service, (bucket, key.clone()), request, *options),
+                slipring_requests::call(requests, service, (bucket, key.clone()), request.clone(), *options),
                 finish,
             ),
         }

@@ -28,14 +28,14 @@ use std::sync::atomic::AtomicBool;
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 use slipring_model::{
-    BucketId, BucketName, BucketPolicy, Error, ErrorKind, PartitionId, Position, limits, record_name,
+    Actor, BucketId, BucketName, BucketPolicy, Error, ErrorKind, PartitionId, Position, limits, record_name,
 };
 use slipring_replication::PageEntry;
-use slipring_service::{Bundle, Cell, Cells, Context};
+use slipring_service::{Bundle, Cell, Cells, Context, InvalidCell, with_cell};
 use slipring_storage::{Engine, RecordKey, hint_all};
 use slipring_tasks::{lock, lock_unless_crowded};
 
-use crate::failure::{is_damage, stored};
+use crate::failure::{damaged, is_damage, stored};
 
 use batch::Batch;
 pub use clear::{Clearing, Page};
@@ -128,7 +128,7 @@ impl Bucket {
     /// Runs a service's function on the cell of a key, and stores the change that it makes.
     ///
     /// `epoch` is that of the layout under which the request was made.
-    #[inline]
+    #[inline(always)]
     pub fn execute<R>(
         &self,
         address: &CellAddress<'_>,
@@ -142,7 +142,7 @@ impl Bucket {
         self.execute_in(Locked { partition: &mut partition, batch: None }, address, context, (run, keep))
     }
 
-    #[inline]
+    #[inline(always)]
     fn execute_in<R>(
         &self,
         Locked { partition, batch }: Locked<'_>,
@@ -152,32 +152,62 @@ impl Bucket {
     ) -> Result<Executed<R>, Refusal> {
         context.random = partition.draw(address.actor);
         let may_lack_keys = self.may_lack_keys(address);
-        let run = |context: &Context, cells: &mut Cells<'_>| {
-            if may_lack_keys {
-                cells.expect_other_keys();
-            }
-            run(context, cells)
-        };
-        let mut run = Some(run);
-        let mut outcome = Err(Error::new(ErrorKind::Internal, "the engine did not answer"));
+        let (mut run, mut response, mut change, mut failure) = (Some(run), None, None, None);
         self.read(address.position, address.key, &mut |record| {
-            if let Some(run) = run.take() {
-                outcome = partition.execute(record, address, &context, run);
-            }
+            let decoded = with_cell(record, |cell| {
+                let mut cells = Cells::new(cell, context.now_ms).before(partition.next_dot(address.actor));
+                if may_lack_keys {
+                    cells.expect_other_keys();
+                }
+                response = run.take().map(|run| run(&context, &mut cells));
+                if let Some(made) = cells.header_change() {
+                    change = Some(partition.apply((record, cell), made, address));
+                }
+            });
+            failure = decoded.err();
         })?;
-        let (response, change) = self.noting(address.position, address.key, outcome)?;
-        let Some((difference, overwrite)) = change else {
+        let Some(response) = response else {
+            return Err(self.unreadable(address.position, address.key, failure));
+        };
+        let Some((difference, overwrite)) = &change else {
             return Ok(Executed { response, cell: None, is_changed: false, overwrite: None });
         };
         self.store(
             Locked { partition, batch },
             (address.position, address.key),
-            &difference,
+            difference,
             Some(address.others),
         )?;
         let cell = if address.is_alone { None } else { keep(&partition.scratch) };
         partition.tidy();
-        Ok(Executed { response, cell, is_changed: true, overwrite })
+        Ok(Executed { response, cell, is_changed: true, overwrite: *overwrite })
+    }
+
+    /// Runs a read on the cell of a key, under the layout `epoch`. The read also gets a random number.
+    #[inline(always)]
+    pub fn inspect(
+        &self,
+        (position, key, actor): (Position, &[u8], Actor),
+        epoch: u64,
+        mut run: impl FnMut(&Cell<'_>, u64) -> Result<(), Error>,
+    ) -> Result<(), Refusal> {
+        let mut partition = self.enter(position)?;
+        partition.admit(epoch)?;
+        let (random, mut response, mut failure) = (partition.draw(actor), None, None);
+        self.read(position, key, &mut |record| {
+            failure = with_cell(record, |cell| response = Some(run(cell, random))).err()
+        })?;
+        Ok(response.ok_or_else(|| self.unreadable(position, key, failure))??)
+    }
+
+    /// The refusal for a record that is no cell. Notes it for repair.
+    #[cold]
+    fn unreadable(&self, position: Position, key: &[u8], cause: Option<InvalidCell>) -> Refusal {
+        let Some(cause) = cause else {
+            return Error::new(ErrorKind::Internal, "the engine did not answer").into();
+        };
+        self.note_damage(position, key);
+        damaged(cause).into()
     }
 
     /// Merges a cell that another replica sent under the layout `epoch`, or a bundle of cells of the same partition.
@@ -364,7 +394,7 @@ impl Bucket {
     }
 
     /// Calls `with` once, with the record of a key. `with` must not use the bucket. Notes damage for repair.
-    #[inline]
+    #[inline(always)]
     pub fn read(
         &self,
         position: Position,
@@ -425,7 +455,7 @@ impl Bucket {
 
     /// Locks a partition for a request. Refuses the request if too many threads wait, so that a disk that hangs does not take
     /// the threads of all others.
-    #[inline]
+    #[inline(always)]
     fn enter(&self, position: Position) -> Result<MutexGuard<'_, Partition>, Error> {
         self.evict_some()?;
         let message = "too many requests wait for this node's disk; nothing was done";

@@ -3,6 +3,7 @@
 //! Each change of the layout creates a new view, and no view changes afterwards. A request keeps the view with which it
 //! started.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -38,6 +39,8 @@ pub struct BucketView {
 pub struct Place {
     /// The replicas, in preference order. During a move, these are the current replicas.
     pub replicas: SmallVec<[NodeId; 3]>,
+    /// Partitions of a bucket have the same number here if they have the same current replicas, in any order.
+    pub replica_set: usize,
     /// This node's assignment, if it is a current or a next replica.
     pub mine: Option<u64>,
     /// The quorums of the current replicas.
@@ -127,12 +130,6 @@ impl Place {
         self.is_held_by(one) && self.is_held_by(other)
     }
 
-    /// Whether these are the current replicas, in any order.
-    #[inline]
-    pub fn has_replicas(&self, nodes: &[NodeId]) -> bool {
-        self.replicas.len() == nodes.len() && nodes.iter().all(|node| self.is_held_by(*node))
-    }
-
     /// Whether data that was read from this node's copy under the layout `epoch` is still valid under this one.
     pub fn still_counts(&self, epoch: u64) -> bool {
         self.since <= epoch && self.mine.is_some()
@@ -187,8 +184,12 @@ fn places(layout: &Layout, me: NodeId, bucket: &Bucket) -> Vec<Place> {
     let nodes = |replicas: &[Replica]| -> SmallVec<[NodeId; 3]> {
         replicas.iter().map(|replica| replica.node).collect()
     };
+    let mut sets = BTreeMap::new();
     let place = |holders: &Holders| {
         let replicas = nodes(&holders.replicas);
+        let (mut set, count_before) = (replicas.clone(), sets.len());
+        set.sort_unstable();
+        let replica_set = *sets.entry(set).or_insert(count_before);
         let next = holders.next.as_ref().map(|next| {
             let replicas = nodes(&next.replicas);
             Box::new(NextPlace { quorum: bucket.policy.quorum(count(&replicas)), replicas })
@@ -197,6 +198,7 @@ fn places(layout: &Layout, me: NodeId, bucket: &Bucket) -> Vec<Place> {
             mine: holders.of(me).map(|replica| replica.assignment),
             quorum: bucket.policy.quorum(count(&replicas)),
             replicas,
+            replica_set,
             next,
             since: holders.since,
         }

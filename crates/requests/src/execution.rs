@@ -97,7 +97,7 @@ impl Requests {
     ///
     /// `is_alone`: no other replica needs the change. `write_acks`: the acknowledgements that the request itself asks
     /// for.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn execute<R>(
         &self,
         (target, arrival): (Target<'_>, &Arrival),
@@ -116,6 +116,23 @@ impl Requests {
             bucket.bucket.execute(&address, Site::context_at(arrival.agreed_ms(), policy), view.epoch(), run);
         self.note(&executed);
         executed
+    }
+
+    /// Runs a read on the only copy of a key.
+    #[inline(always)]
+    pub(crate) fn inspect(
+        &self,
+        (Target { view, bucket, place, position }, arrival): (Target<'_>, &Arrival),
+        key: &[u8],
+        run: &mut impl FnMut(&Context, &mut Cells<'_>),
+    ) -> Result<(), Refusal> {
+        let (policy, actor) = (&bucket.bucket.policy, self.site.actor(place.mine.ok_or(Refusal::Stale)?));
+        self.site.stores.budget.serves();
+        let mut context = Site::context_at(arrival.agreed_ms(), policy);
+        bucket.bucket.inspect((position, key, actor), view.epoch(), |cell, random| {
+            context.random = random;
+            contain(&policy.service, || run(&context, &mut Cells::new(cell, context.now_ms)))
+        })
     }
 
     /// Runs a request of a group on this node's copy of its key. The writer stores the change, and `keep` gets the key and the
@@ -179,7 +196,7 @@ impl Requests {
         }
     }
 
-    #[inline]
+    #[inline(always)]
     fn address<'k>(
         &self,
         Target { bucket, place, position, .. }: Target<'_>,
@@ -196,7 +213,7 @@ impl Requests {
     }
 
     /// Runs a service. After an error it changes nothing.
-    #[inline]
+    #[inline(always)]
     fn guard<R>(
         &self,
         service: &str,
@@ -212,7 +229,7 @@ impl Requests {
     }
 
     /// Notes that a change was stored or refused.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn note<R>(&self, executed: &Result<Executed<R>, Refusal>) {
         match executed {
             Ok(executed) if executed.is_changed => self.site.stores.syncer.mark_dirty(),
@@ -259,12 +276,15 @@ fn named(error: Error, service: &str) -> Error {
 }
 
 /// Runs a service. If it panics, only its request fails.
-#[inline]
+#[inline(always)]
 fn contain<R>(service: &str, run: impl FnOnce() -> R) -> Result<R, Error> {
-    catch_unwind(AssertUnwindSafe(run)).map_err(|_| {
-        let message = format!(
-            "the service \"{service}\" panicked, and nothing was changed; the log of the node has the panic's message"
-        );
-        Error::new(ErrorKind::Internal, message)
-    })
+    catch_unwind(AssertUnwindSafe(run)).map_err(|_| panicked(service))
+}
+
+#[cold]
+fn panicked(service: &str) -> Error {
+    let message = format!(
+        "the service \"{service}\" panicked, and nothing was changed; the log of the node has the panic's message"
+    );
+    Error::new(ErrorKind::Internal, message)
 }

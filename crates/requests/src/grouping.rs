@@ -33,8 +33,10 @@ pub(crate) fn join<'g>(
     Target { view, bucket, place, position }: Target<'_>,
     (terms, kind): (Terms, Kind),
 ) -> Option<&'g mut dyn List> {
-    let (candidate, me) =
-        (Candidate { terms, kind, position, place, epoch: view.epoch() }, &requests.site.me);
+    let (candidate, me) = (
+        Candidate { terms, kind, position, replica_set: place.replica_set, epoch: view.epoch() },
+        &requests.site.me,
+    );
     let first_choice = if terms.is_free() && place.mine.is_some() { me } else { place.replicas.first()? };
     // If that node coordinates a group already, its health was checked a moment ago.
     let number = groups.find(&candidate, first_choice).or_else(|| {

@@ -236,4 +236,31 @@ mod tests {
         assert_eq!(mailbox.take(second.1).now_or_never(), Some(Err(dropped())));
         assert!(mailbox.0.lock().slots.is_empty());
     }
+
+    #[test]
+    fn shared_ticket_wakes_its_owner_once_with_the_last_answer() {
+        #[derive(Default)]
+        struct Wakes(Mutex<usize>);
+        impl std::task::Wake for Wakes {
+            fn wake(self: Arc<Self>) {
+                *self.0.lock() += 1;
+            }
+        }
+        let (mailbox, wakes) = (Mailbox::default(), Arc::new(Wakes::default()));
+        let [(first, mut ticket), (second, more), (third, last)] =
+            [(); 3].map(|()| mailbox.expect(Ok::<u8, Error>));
+        [more, last].into_iter().for_each(|next| ticket.extend(next));
+        let waker = Waker::from(Arc::clone(&wakes));
+        assert!(
+            mailbox.wait_for(&ticket).poll_unpin(&mut std::task::Context::from_waker(&waker)).is_pending()
+        );
+        first.receive((Ok(1), None));
+        third.receive((Ok(3), None));
+        assert_eq!(*wakes.0.lock(), 0);
+        second.receive((Ok(2), None));
+        assert_eq!(*wakes.0.lock(), 1);
+        assert!(
+            std::iter::from_fn(|| mailbox.try_take(&mut ticket)).eq([1, 2, 3].map(Ok)) && ticket.is_used()
+        );
+    }
 }

@@ -6,6 +6,7 @@ use slipring_model::{BucketId, Error, Mutant};
 use slipring_service::{Access, Footprint, Service};
 
 /// Checks whether the caller of the current request may make this request.
+#[inline(always)]
 pub(crate) fn check_caller<S: Service>(
     service: &S,
     (bucket, key): (BucketId, &Bytes),
@@ -14,6 +15,14 @@ pub(crate) fn check_caller<S: Service>(
     if !has_caller() || Mutant::UncheckedServiceCall.is_planted() {
         return Ok(());
     }
+    check_rights(service, (bucket, key), request)
+}
+
+fn check_rights<S: Service>(
+    service: &S,
+    (bucket, key): (BucketId, &Bytes),
+    request: &S::Request,
+) -> Result<(), Error> {
     let (right, used) = match service.access(request) {
         Access::Read => (Right::Read, KeyUse::READS),
         Access::BlindWrite => (Right::Write, KeyUse::WRITES),

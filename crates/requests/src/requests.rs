@@ -11,7 +11,7 @@ use slipring_model::{
     BucketId, BucketPolicy, Error, ErrorKind, Moment, Mutant, NodeId, Position, limits, record_name,
 };
 use slipring_replica::{BucketView, Place, Refusal};
-use slipring_service::{Access, Service};
+use slipring_service::{Access, Cells, Context, Service};
 use slipring_wire::{Execute, Message, Request};
 use smallvec::SmallVec;
 use tokio::sync::oneshot;
@@ -97,17 +97,16 @@ impl Requests {
         request: S::Request,
         options: CallOptions,
     ) -> Call<S::Response> {
-        let (arrival, mut request, mut response) = (Arrival::at(&self.site), Some(request), None);
+        let (arrival, mut response) = (Arrival::at(&self.site), None);
         let target = Target::of(&arrival.view, bucket, Position::of(&key)).and_then(|target| {
-            request.iter().try_for_each(|request| self.check(target, service, (&key, request), &options))?;
-            self.try_alone((target, &arrival), service, (&key, &mut request), &mut response).map(|()| target)
+            self.check(target, service, (&key, &request), &options)?;
+            self.try_alone((target, &arrival), service, (&key, &request), &mut response).map(|()| target)
         });
         let target = match (target, response) {
             (Err(error), _) => return Call::Ready(Err(error)),
             (Ok(_), Some(response)) => return Call::Ready(Ok(response)),
             (Ok(target), None) => target,
         };
-        let request = request.expect("a request without a response was not run");
         let waiting = self.accept(self.can_answer_now(target, service.access(&request)));
         let (client, answer) = oneshot::channel();
         let operation = Box::new(Typed::new(service, (key, request), Client::Here(client), Some(waiting)));
@@ -122,7 +121,7 @@ impl Requests {
         self.load.add()
     }
 
-    #[inline]
+    #[inline(always)]
     pub(crate) fn check<S: Service>(
         &self,
         target: Target<'_>,
@@ -135,11 +134,7 @@ impl Requests {
             check_key(&record_name::key_of(key))?;
         }
         if policy.service != S::NAME {
-            let (owner, asked) = (&policy.service, S::NAME);
-            let message = format!(
-                "the bucket belongs to the service \"{owner}\" and not to \"{asked}\"; select a bucket of \"{asked}\""
-            );
-            return Err(Error::new(ErrorKind::Invalid, message));
+            return Err(other_service(&policy.service, S::NAME));
         }
         // Most requests set no acknowledgements, so they skip this look at the policy.
         if options.read_acks.is_some() || options.write_acks.is_some() {
@@ -150,59 +145,61 @@ impl Requests {
     }
 
     /// Whether a request needs neither another node nor the disk.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn can_answer_now(&self, target: Target<'_>, access: Access) -> bool {
         let waits_for_disk =
             access != Access::Read && target.bucket.bucket.policy.durability == Durability::Fsync;
         target.place.alone().is_some() && !waits_for_disk && self.site.peering.may_serve()
     }
 
-    /// Runs a request if this node alone can answer it now. Only then it takes the request, and stores the response.
+    /// Runs a request if this node alone can answer it now. Only then it stores the response.
     ///
-    /// Both stay in their places. Otherwise each layer below would copy them.
-    #[inline]
+    /// The response stays in its place. If the function returned it, each layer below would copy it.
+    #[inline(always)]
     pub(crate) fn try_alone<S: Service>(
         &self,
         (target, arrival): (Target<'_>, &Arrival),
         service: &'static S,
-        (key, request): (&Bytes, &mut Option<S::Request>),
+        (key, request): (&Bytes, &S::Request),
         answer: &mut Option<S::Response>,
     ) -> Result<(), Error> {
-        let access = request.as_ref().map(|request| service.access(request));
-        let Some(access) = access.filter(|access| self.can_answer_now(target, *access)) else {
+        let access = service.access(request);
+        if !self.can_answer_now(target, access) {
             return Ok(());
-        };
-        let (is_read, wants_events) = (access == Access::Read, Self::wants_events(target.view, access));
-        let (at, mut events, mut held) = ((target.bucket.bucket.id, key), Events::new(), None);
-        let executed = self.execute((target, arrival), key, (true, None), |context, cells| {
+        }
+        let (mut events, mut held) = (None, None);
+        let mut run = |context: &Context, cells: &mut Cells<'_>| {
             cells.follow(service);
-            let taken = if wants_events { request.clone() } else { request.take() };
-            let response =
-                &*answer.insert(service.execute(context, taken.expect("the request runs once"), cells));
-            if let Some(asked) = request {
-                events = events_of(service, at, (asked, response), cells);
+            let response = &*answer.insert(service.execute(context, request.clone(), cells));
+            if Self::wants_events(target.view, access) {
+                events = Some(events_of(service, (target.bucket.bucket.id, key), (request, response), cells));
             }
             // The next thread makes its copy of a large value only after this one has counted or dropped its own.
-            let bytes = service.response_bytes(response);
-            if is_read && bytes >= LARGE_RESPONSE_BYTES {
-                held = Some(self.clients.memory.hold(bytes)?);
+            if access == Access::Read
+                && let bytes @ LARGE_RESPONSE_BYTES.. = service.response_bytes(response)
+            {
+                held = Some(self.clients.memory.hold(bytes));
             }
-            Ok::<_, Error>(())
-        });
-        // From now on the caller counts the memory of the response.
-        drop(held);
+        };
+        let executed = match access {
+            Access::Read => self.inspect((target, arrival), key, &mut run),
+            _ => self
+                .execute((target, arrival), key, (true, None), &mut run)
+                .and_then(|executed| Ok(executed.response?)),
+        };
         match executed {
-            Ok(executed) => executed.response??,
+            Ok(()) => {}
             Err(Refusal::Failed(error)) => return Err(error),
             Err(Refusal::Stale) => return Ok(()),
         }
-        self.publish(events);
+        // From now on the caller counts the memory of the response.
+        held.transpose()?;
+        events.into_iter().for_each(|events| self.publish(&events));
         self.metrics.answered_alone.inc();
         Ok(())
     }
 
-    #[inline]
-    fn publish(&self, events: Events) {
+    fn publish(&self, events: &Events) {
         if events.is_empty() {
             return;
         }
@@ -408,7 +405,7 @@ impl Requests {
 
     fn answer_in_place(&self, operation: &mut dyn Operation, result: Result<(), Error>) {
         match &result {
-            Ok(()) => self.publish(operation.take_events()),
+            Ok(()) => self.publish(&operation.take_events()),
             Err(error) => self.metrics.count_error(error.kind),
         }
         operation.answer(result, &self.site.peering, &self.clients.memory);
@@ -439,6 +436,14 @@ impl Requests {
     pub fn check_policy(&self, policy: &BucketPolicy) -> Result<(), Error> {
         self.services.check(policy)
     }
+}
+
+#[cold]
+fn other_service(owner: &str, asked: &str) -> Error {
+    let message = format!(
+        "the bucket belongs to the service \"{owner}\" and not to \"{asked}\"; select a bucket of \"{asked}\""
+    );
+    Error::new(ErrorKind::Invalid, message)
 }
 
 /// Checks the length of a key.

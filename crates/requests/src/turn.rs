@@ -77,30 +77,27 @@ impl<T: Send + 'static> Turn<T> {
     }
 
     /// As [`call`](crate::call()), but the request may wait until the turn runs. `convert` makes the answer from the response.
-    ///
-    /// Takes the request. It is passed in its place because it can be large.
     #[inline(always)]
     pub fn call<S: Service, F>(
         &mut self,
         service: &'static S,
         address: Address<'_>,
-        request: &mut Option<S::Request>,
+        request: &S::Request,
         convert: F,
     ) -> Delivery<T>
     where
         F: FnOnce(S::Response) -> Result<T, Error> + Send + Sync + 'static,
     {
         let Address { arrival, bucket, key, position, options } = address;
-        let asked = request.as_ref().expect("a call has a request");
         let escaped = position.is_none().then(|| name_of(key.clone()));
         let name = escaped.as_ref().unwrap_or(key);
         let target = Target::of(&arrival.view, bucket, position.unwrap_or_else(|| Position::of(name)));
         let is_usual = |target: &Target<'_>| {
-            matches!(service.footprint(asked), Footprint::Header)
-                && check_caller(service, (bucket, key), asked).is_ok()
-                && self.requests.check(*target, service, (name, asked), options).is_ok()
+            matches!(service.footprint(request), Footprint::Header)
+                && check_caller(service, (bucket, key), request).is_ok()
+                && self.requests.check(*target, service, (name, request), options).is_ok()
         };
-        let (Some(target), access) = (target.ok().filter(is_usual), service.access(asked)) else {
+        let (Some(target), access) = (target.ok().filter(is_usual), service.access(request)) else {
             return self.call_alone(service, address, request, convert);
         };
         if self.takes(target, access, options) {
@@ -115,8 +112,9 @@ impl<T: Send + 'static> Turn<T> {
                 return self.call_alone(service, address, request, convert);
             };
             let ((letter, ticket), waiting) = (self.mailbox.expect(convert), requests.accept(is_alone));
-            let request = (name.clone(), request.take().expect("a call has a request"));
-            list.push(|| Typed::new(service, request, Client::Here(letter), Some(waiting)));
+            list.push(|| {
+                Typed::new(service, (name.clone(), request.clone()), Client::Here(letter), Some(waiting))
+            });
             return Delivery::Posted(ticket);
         }
         self.run();
@@ -137,13 +135,12 @@ impl<T: Send + 'static> Turn<T> {
         &mut self,
         service: &'static S,
         Address { bucket, key, options, .. }: Address<'_>,
-        request: &mut Option<S::Request>,
+        request: &S::Request,
         convert: impl FnOnce(S::Response) -> Result<T, Error> + Send + Sync + 'static,
     ) -> Delivery<T> {
         self.run();
-        let request = request.take().expect("the request has not run");
         Delivery::of(
-            footprint::call(&self.requests, service, (bucket, key.clone()), request, *options),
+            footprint::call(&self.requests, service, (bucket, key.clone()), request.clone(), *options),
             convert,
         )
     }
@@ -172,8 +169,9 @@ impl<T: Send + 'static> Turn<T> {
         if groups.len() == 0 {
             shared.lend(groups);
         }
+        // Writes can wait for the disk. So the reads start as well, because some may be those of other connections.
         if groups.len() >= limits::TURN_REQUESTS_MAX {
-            grouping::start(&self.requests, groups);
+            self.run();
         }
         self.follows_write = access == Access::BlindWrite;
         self.requests.can_answer_now(target, access)

@@ -105,6 +105,7 @@ pub fn place(replicas: &[u8], next: Option<&[u8]>) -> Place {
     let nodes = |numbers: &[u8]| numbers.iter().map(|number| node(*number)).collect();
     let quorum = |numbers: &[u8]| Quorum { n: numbers.len() as u8, r: 1, w: numbers.len() as u8 };
     Place {
+        replica_set: 0,
         replicas: nodes(replicas),
         mine: Some(9),
         quorum: quorum(replicas),

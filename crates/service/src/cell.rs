@@ -20,7 +20,7 @@ use std::cmp::Reverse;
 use slipring_model::{Dot, Mutant, Timestamp, VersionVector};
 
 pub use codec::InvalidCell;
-pub use plain::PlainCell;
+pub use plain::{PlainCell, with_cell};
 pub use resolve::{Value, ValueKind, integer};
 pub use siblings::Siblings;
 

@@ -249,8 +249,13 @@ impl<'c> Cells<'c> {
     }
 
     /// Writes a register in place of all siblings.
+    #[inline]
     pub fn put(&mut self, value: impl Into<Bytes>, expires_at: Option<u64>) {
-        self.begin_or(Change::Put { value: value.into(), expires_at, seen: None });
+        let value = value.into();
+        match self.cell.cleared() {
+            None => self.change = Some(Change::Put { value, expires_at, seen: None }),
+            Some(_) => self.begin_or(Change::Put { value, expires_at, seen: None }),
+        }
     }
 
     /// Writes the header with this change. If the key has no value, its old cells must not return: a new key begins.
@@ -315,6 +320,12 @@ impl<'c> Cells<'c> {
     #[must_use]
     #[inline]
     pub fn sets_expiry(&self) -> bool {
+        let is_usual =
+            matches!(self.change, None | Some(Change::Put { expires_at: None, .. })) && self.beside.is_none();
+        !is_usual && self.sets_any_expiry()
+    }
+
+    fn sets_any_expiry(&self) -> bool {
         let expiry = |change: &Change| match change {
             Change::Put { expires_at, .. } | Change::Clear { expires_at, .. } => *expires_at,
             _ => None,
@@ -361,9 +372,16 @@ impl<'c> Cells<'c> {
     /// The request has changed a subkey, but its footprint has none.
     #[must_use]
     #[inline]
-    pub fn into_change(self) -> Option<Change> {
-        let has_others = self.beside.is_some_and(|beside| !beside.changes.is_empty());
+    pub fn header_change(&self) -> Option<&Change> {
+        let has_others = self.beside.as_ref().is_some_and(|beside| !beside.changes.is_empty());
         assert!(!has_others, "a request changes subkeys only if its footprint has some");
+        self.change.as_ref()
+    }
+
+    /// Takes the [`Cells::header_change`].
+    #[must_use]
+    pub fn into_change(self) -> Option<Change> {
+        self.header_change()?;
         self.change
     }
 

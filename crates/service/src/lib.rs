@@ -16,7 +16,9 @@ mod order;
 mod redis;
 
 pub use bundle::{Bundle, Scope, digest_of, merge_copies};
-pub use cell::{Cell, Content, InvalidCell, PlainCell, Sibling, Siblings, Value, ValueKind, integer};
+pub use cell::{
+    Cell, Content, InvalidCell, PlainCell, Sibling, Siblings, Value, ValueKind, integer, with_cell,
+};
 pub use cells::{Cells, Change, Subcells};
 pub use contract::{Access, Consistency, Context, Footprint, Service};
 pub use key_event::KeyEvent;

@@ -75,6 +75,7 @@ pub(super) fn execute(context: &Context, request: Request, cells: &mut Cells<'_>
     }
 }
 
+#[inline]
 fn found(cells: &Cells<'_>) -> Option<Found> {
     let value = cells.value()?;
     Some(Found { value: Bytes::from(value.bytes.into_owned()), expires_at: value.expires_at })

@@ -1,7 +1,7 @@
 //! The state of one partition, and the changes of a cell under its lock.
 
 use slipring_model::{Actor, Dot, Error, ErrorKind, Mutant, Position, Timestamp};
-use slipring_service::{Cell, Cells, Change, Context, PlainCell};
+use slipring_service::{Cell, Change, PlainCell};
 
 use super::ends::Ends;
 use super::execution::CellAddress;
@@ -43,25 +43,23 @@ pub(super) struct Merged {
 }
 
 impl Partition {
-    /// Runs the function. Leaves a changed cell in `scratch`, and returns how it differs from the old one.
+    /// The dot of the next change.
+    #[inline]
+    pub(super) fn next_dot(&self, actor: Actor) -> Dot {
+        Dot { actor, counter: self.counter + 1 }
+    }
+
+    /// Applies a change to the cell of a record. Leaves the new cell in `scratch`, and returns how it differs from the old one.
     ///
     /// The dot is present if the change replaced the whole cell and depends on no earlier value.
-    pub(super) fn execute<R>(
+    pub(super) fn apply(
         &mut self,
-        record: Option<&[u8]>,
+        (record, cell): (Option<&[u8]>, &Cell<'_>),
+        change: &Change,
         address: &CellAddress<'_>,
-        context: &Context,
-        run: impl FnOnce(&Context, &mut Cells<'_>) -> R,
-    ) -> Result<(R, Option<(Difference, Option<Dot>)>), Error> {
-        let cell = match record.and_then(PlainCell::of) {
-            Some(plain) => plain.cell(),
-            None => decode(record)?,
-        };
-        let dot = Dot { actor: address.actor, counter: self.counter + 1 };
-        let mut cells = Cells::new(&cell, context.now_ms).before(dot);
-        let response = run(context, &mut cells);
-        let Some(change) = cells.into_change() else { return Ok((response, None)) };
-        let was = Worth::of(&cell);
+    ) -> (Difference, Option<Dot>) {
+        let dot = self.next_dot(address.actor);
+        let was = Worth::of(cell);
         let stamp = match change {
             Change::End => cell.last_stamp(),
             _ => Timestamp::next((address.wall_ms)(), self.last_stamp, cell.last_stamp()),
@@ -75,18 +73,18 @@ impl Partition {
         let is_clearing = matches!(change, Change::Clear { .. } | Change::End);
         self.has_dead_cells |= is_clearing && !cell.context.is_empty();
         self.scratch.clear();
-        if cell.encode_overwritten(&change, (dot, stamp), &mut self.scratch)
+        if cell.encode_overwritten(change, (dot, stamp), &mut self.scratch)
             && let Change::Put { expires_at, .. } = change
         {
-            return Ok((response, Some((Difference::to_value(record, was, expires_at), Some(dot)))));
+            return (Difference::to_value(record, was, *expires_at), Some(dot));
         }
-        let changed = cell.changed(&change, dot, stamp);
+        let changed = cell.clone().changed(change, dot, stamp);
         changed.encode(&mut self.scratch);
         let is_last = address.is_alone || Mutant::DropTombstone.is_planted();
         // The cells of a deleted key are dead only as long as its header says so.
         let is_kept = !is_last || !changed.is_bare() || changed.cleared().is_some();
         let difference = Difference { is_kept, ..Difference::between(record, was, &changed) };
-        Ok((response, Some((difference, is_overwrite.then_some(dot)))))
+        (difference, is_overwrite.then_some(dot))
     }
 
     /// Merges a cell into a record. Leaves the merged cell in `scratch`, and returns how it differs from the old one.

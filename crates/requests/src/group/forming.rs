@@ -3,11 +3,9 @@
 use std::any::TypeId;
 
 use slipring_model::{NodeId, Position};
-use slipring_replica::Place;
-use slipring_service::Access;
 use smallvec::SmallVec;
 
-use crate::in_flight::{Members, Nodes, Terms};
+use crate::in_flight::{Members, Terms};
 use crate::operation::{Kind, List};
 
 /// A new group has room for at least so many requests.
@@ -28,17 +26,17 @@ pub(crate) struct Formed {
     pub(crate) coordinator: NodeId,
     /// The epoch of the layout that has these replicas.
     pub(crate) epoch: u64,
-    replicas: Nodes,
+    replica_set: usize,
     kind: TypeId,
 }
 
 /// A request that looks for a group.
 #[derive(Clone, Copy)]
-pub(crate) struct Candidate<'v> {
+pub(crate) struct Candidate {
     pub(crate) terms: Terms,
     pub(crate) kind: Kind,
     pub(crate) position: Position,
-    pub(crate) place: &'v Place,
+    pub(crate) replica_set: usize,
     pub(crate) epoch: u64,
 }
 
@@ -54,37 +52,36 @@ impl Forming {
         self.usual = requests;
     }
 
-    /// Whether a request with another access has this position.
-    pub(crate) fn conflicts(&self, position: Position, access: Access) -> bool {
-        let mut others = self.groups.iter().filter(|group| group.members.terms.access != access);
+    /// Whether a request with other terms has this position.
+    pub(crate) fn conflicts(&self, position: Position, terms: &Terms) -> bool {
+        let mut others = self.groups.iter().filter(|group| !group.members.terms.admit(terms));
         others.any(|group| group.members.positions.contains(&position))
     }
 
     /// The number of the group with this coordinator that a request fits into.
     #[inline]
-    pub(crate) fn find(&self, candidate: &Candidate<'_>, coordinator: &NodeId) -> Option<usize> {
+    pub(crate) fn find(&self, candidate: &Candidate, coordinator: &NodeId) -> Option<usize> {
         self.groups.iter().rposition(|group| {
             group.coordinator == *coordinator
-                && (group.kind, group.epoch) == (candidate.kind.id, candidate.epoch)
+                && (group.replica_set, group.epoch, group.kind)
+                    == (candidate.replica_set, candidate.epoch, candidate.kind.id)
                 && group.members.terms.admit(&candidate.terms)
-                && candidate.place.has_replicas(&group.replicas)
         })
     }
 
     /// Adds an empty group for a request. Returns its number.
-    pub(crate) fn open(&mut self, candidate: &Candidate<'_>, coordinator: NodeId) -> usize {
-        let Candidate { terms, kind, place, epoch, .. } = *candidate;
+    pub(crate) fn open(&mut self, candidate: &Candidate, coordinator: NodeId) -> usize {
+        let Candidate { terms, kind, replica_set, epoch, .. } = *candidate;
         let room = self.usual.max(ROOM_MIN);
         let members =
             Members { terms, positions: SmallVec::with_capacity(room), operations: (kind.list)(room) };
-        let replicas = Nodes::from_slice(&place.replicas);
-        self.groups.push(Formed { members, coordinator, epoch, replicas, kind: kind.id });
+        self.groups.push(Formed { members, coordinator, epoch, replica_set, kind: kind.id });
         self.groups.len() - 1
     }
 
     /// Counts a request as a member of a group. The caller must add its operation to the list.
     #[inline]
-    pub(crate) fn join(&mut self, number: usize, candidate: &Candidate<'_>) -> &mut dyn List {
+    pub(crate) fn join(&mut self, number: usize, candidate: &Candidate) -> &mut dyn List {
         let members = &mut self.groups.get_mut(number).expect("the group was found or opened").members;
         members.terms.deadline = members.terms.deadline.min(candidate.terms.deadline);
         members.positions.push(candidate.position);

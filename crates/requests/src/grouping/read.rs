@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use slipring_model::{Error, Mutant, NodeId, Position};
 use slipring_replica::transaction;
-use slipring_service::{Access, Cell, Context, PlainCell, Scope};
+use slipring_service::{Access, Context, Scope, digest_of, with_cell};
 use slipring_wire::{DigestMany, Message, Packer, Request};
 
 use super::write;
@@ -153,20 +153,20 @@ fn run_if_equal(
 ) -> Option<Result<(), Error>> {
     let (key, mut result) = (operation.key().clone(), None);
     let read = target.bucket.bucket.read(target.position, &key, &mut |record| {
-        let plain = record.and_then(PlainCell::of);
-        let decoded = match plain {
-            Some(plain) => Ok(plain.cell()),
-            None => record.map_or_else(|| Ok(Cell::default()), Cell::decode),
-        };
-        let Ok(cell) = &decoded else { return };
-        let own = || record.map(|_| plain.map_or_else(|| cell.digest(), |plain| plain.digest()));
-        if digest.is_some_and(|digest| *digest != own()) && !Mutant::IgnoreDigests.is_planted() {
+        let differs = |digest: &Digest| record.map(digest_of).transpose() != Ok(*digest);
+        if digest.is_some_and(differs) && !Mutant::IgnoreDigests.is_planted() {
             return;
         }
         // The service copies a large value only if clients have the memory for it.
         let bytes = counted(record.map_or(0, <[u8]>::len));
-        let held = (bytes > 0).then(|| requests.clients.memory.hold(bytes)).transpose();
-        result = Some(held.and_then(|_held| requests.execute_on_cell(target, context, cell, operation)));
+        let _held = match (bytes > 0).then(|| requests.clients.memory.hold(bytes)).transpose() {
+            Ok(held) => held,
+            Err(refusal) => return result = Some(Err(refusal)),
+        };
+        // A single read reports a damaged record.
+        let _ = with_cell(record, |cell| {
+            result = Some(requests.execute_on_cell(target, context, cell, operation))
+        });
     });
     read.ok().and(result)
 }

@@ -132,10 +132,10 @@ impl Lists for Joining<'_> {
         if !*is_usual || !can_share(*target, access) {
             return None;
         }
-        if turn.groups.len() >= limits::TURN_REQUESTS_MAX || turn.groups.conflicts(target.position, access) {
+        let terms = turn.requests.terms(target.bucket.bucket.id, access, options, *began);
+        if turn.groups.len() >= limits::TURN_REQUESTS_MAX || turn.groups.conflicts(target.position, &terms) {
             turn.run();
         }
-        let terms = turn.requests.terms(target.bucket.bucket.id, access, options, *began);
         grouping::join(&turn.requests, &mut turn.groups, *target, (terms, kind))
     }
 }

@@ -93,8 +93,9 @@ impl<'a> Cell<'a> {
         );
         let extra =
             || self.context.iter().filter(|seen| seen.actor != dot.actor || seen.counter > dot.counter);
-        put_number(out, extra().count() as u64);
-        extra().for_each(|dot| put_dot(out, dot));
+        let count = extra().count();
+        put_number(out, count as u64);
+        extra().take(count).for_each(|dot| put_dot(out, dot));
         true
     }
 
@@ -269,7 +270,17 @@ pub(super) fn take_dot(input: &mut &[u8]) -> Result<Dot, InvalidCell> {
 }
 
 #[inline(always)]
-fn put_number(out: &mut impl Output, mut number: u64) {
+fn put_number(out: &mut impl Output, number: u64) {
+    let [low, middle, high] = [0, 7, 14].map(|shift| (number >> shift) as u8);
+    match number {
+        ..0x80 => out.push(low),
+        0x80..0x4000 => out.extend_from_slice(&[low | 0x80, middle]),
+        0x4000..0x20_0000 => out.extend_from_slice(&[low | 0x80, middle | 0x80, high]),
+        _ => put_long_number(out, number),
+    }
+}
+
+fn put_long_number(out: &mut impl Output, mut number: u64) {
     while number >= 0x80 {
         out.push(number as u8 | 0x80);
         number >>= 7;

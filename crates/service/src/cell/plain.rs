@@ -10,7 +10,7 @@ use slipring_model::{Dot, Timestamp, VersionVector};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::codec::{FORMAT, HAS_EXPIRY, REGISTER, SKELETON_BYTES, take, take_count, take_dot, take_number};
-use super::{Cell, Content, Sibling, Siblings};
+use super::{Cell, Content, InvalidCell, Sibling, Siblings};
 
 /// A valid encoded cell with one value.
 #[derive(Clone, Copy, Debug)]
@@ -54,12 +54,12 @@ impl<'a> PlainCell<'a> {
     #[inline(always)]
     pub fn cell(&self) -> Cell<'a> {
         let Self { dot, stamp, expires_at, value, others, .. } = *self;
-        let content = Content::Register(Cow::Borrowed(value));
-        let sibling = Sibling { dot, stamp, expires_at, content, baselines: Vec::new(), cleared: None };
         let context = match others {
             [0] => VersionVector::of(dot),
             _ => context(dot, others).expect("a plain cell is valid"),
         };
+        let content = Content::Register(Cow::Borrowed(value));
+        let sibling = Sibling { dot, stamp, expires_at, content, baselines: Vec::new(), cleared: None };
         Cell { siblings: Siblings::one(sibling), context }
     }
 
@@ -85,6 +85,28 @@ impl<'a> PlainCell<'a> {
         others.copy_from_slice(self.others);
         xxh3_64(skeleton)
     }
+}
+
+/// Calls `with` once, with the cell of a record. An absent record has an empty cell.
+///
+/// # Errors
+/// The record is no cell. `with` is not called then.
+#[inline(always)]
+pub fn with_cell(record: Option<&[u8]>, mut with: impl FnMut(&Cell<'_>)) -> Result<(), InvalidCell> {
+    // Each cell is built in a place of its own. A common one would cost a copy.
+    let (plain, other);
+    let cell = match record.and_then(PlainCell::of) {
+        Some(found) => {
+            plain = found.cell();
+            &plain
+        }
+        None => {
+            other = record.map_or_else(|| Ok(Cell::default()), Cell::decode)?;
+            &other
+        }
+    };
+    with(cell);
+    Ok(())
 }
 
 /// The context of a cell. Returns `None` if `others` is invalid, or has the actor of `dot`.

@@ -13,8 +13,9 @@ const BLOCK_BYTES: usize = 2048;
 const RECORD_LINES: usize = 3;
 /// The offset of a record with a block of its own.
 const ALONE: u16 = u16::MAX;
-/// The open block grows by the used bytes divided by this.
+/// The open block grows by the used bytes divided by this, and by at most `GROWTH_BYTES_MAX`.
 const GROWTH_SHARE: usize = 4;
+const GROWTH_BYTES_MAX: usize = 512;
 /// Gaps may take the used bytes divided by this, and `GAP_BYTES_FREE` more.
 const GAP_SHARE: u32 = 4;
 const GAP_BYTES_FREE: u32 = 128;
@@ -76,18 +77,22 @@ impl Blocks {
 
     /// Stores a record.
     pub(super) fn add(&mut self, key: &[u8], record: &[u8]) -> Place {
+        self.add_with(key, record, (self.used as usize / GROWTH_SHARE).min(GROWTH_BYTES_MAX))
+    }
+
+    /// Stores a record. If the open block is too small, it grows by `growth` bytes.
+    fn add_with(&mut self, key: &[u8], record: &[u8], growth: usize) -> Place {
         let Some(lengths) = short_lengths(key, record) else { return self.add_long(long(key, record)) };
         let bytes = lengths.len() + key.len() + record.len();
         let has_room = |open: &u16| {
             self.blocks.get(usize::from(*open)).is_some_and(|block| block.len() + bytes <= BLOCK_BYTES)
         };
         let number = self.open.filter(has_room).unwrap_or_else(|| self.push(Vec::new()));
-        let growth = bytes.max(self.used as usize / GROWTH_SHARE);
         (self.open, self.used) = (Some(number), self.used + bytes as u32);
         let block = self.block_mut(number);
         let offset = block.len();
         if block.capacity() < offset + bytes {
-            block.reserve_exact(growth.min(BLOCK_BYTES - offset));
+            block.reserve_exact(growth.max(bytes).min(BLOCK_BYTES - offset));
         }
         block.extend_from_slice(&lengths);
         block.extend_from_slice(key);
@@ -140,7 +145,7 @@ impl Blocks {
             return other.add_long(self.take_long(place));
         }
         let (key, record) = self.get(place);
-        other.add(key, record)
+        other.add_with(key, record, self.used.saturating_sub(other.used) as usize)
     }
 
     /// The bytes that are allocated.

@@ -15,5 +15,7 @@ pub(super) fn hint<T: ?Sized>(data: &T, lines: usize) {
 /// Loads `data` into the processor's cache, without a wait.
 #[inline]
 pub fn hint_all<T: ?Sized>(data: &T) {
-    hint(data, size_of_val(data).div_ceil(LINE_BYTES) + 1);
+    let bytes = size_of_val(data);
+    hint(data, bytes.div_ceil(LINE_BYTES));
+    prefetch_read_data::<u8, 0>(std::ptr::from_ref(data).cast::<u8>().wrapping_add(bytes.saturating_sub(1)));
 }

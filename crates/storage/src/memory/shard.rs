@@ -6,6 +6,7 @@
 //! Invariant: no run is empty, and the records of all runs together are in the order of position and key.
 //! Source: interpolation search (Peterson 1957).
 
+use std::cell::Cell;
 use std::cmp::Ordering;
 
 use parking_lot::Mutex;
@@ -39,6 +40,8 @@ struct Run {
     /// end of the array.
     first: Position,
     density: f32,
+    /// The position of the last search, and its result. A prefetch, a read and a write of one record follow each other.
+    last: Cell<(Position, usize)>,
     entries: Vec<Entry>,
     blocks: Blocks,
 }
@@ -96,11 +99,15 @@ impl<'r> Lookup<'r> {
 
     fn improve(&mut self) {
         self.index = self.run.improve(self.at, self.index);
-        hint(self.run.entries.get(self.index.saturating_sub(WINDOW / 2)..).unwrap_or_default(), 3);
+        let from = self.run.entries.get(self.index.saturating_sub(WINDOW / 2)..).unwrap_or_default();
+        from.first_chunk::<WINDOW>().map_or_else(|| hint(from, 2), hint_all);
     }
 
+    #[inline(always)]
     fn find(&mut self) {
-        let entry = self.run.entries.get(self.run.first_from(self.at, self.index));
+        let index = self.run.first_from(self.at, self.index);
+        self.run.last.set((self.at, index));
+        let entry = self.run.entries.get(index);
         self.place = entry.filter(|entry| self.at == { entry.position }).map(|entry| entry.place);
         if self.place.is_some() {
             self.run.blocks.hint_list(self.place);
@@ -113,6 +120,7 @@ impl Shard {
         self.0.is_empty()
     }
 
+    #[inline(always)]
     pub(super) fn get(&self, at: At<'_>) -> Option<&[u8]> {
         let run = self.0.get(self.run_of(at))?;
         Some(run.blocks.get(run.entries.get(run.find(at).ok()?)?.place).1)
@@ -162,7 +170,12 @@ impl Shard {
     }
 
     /// The number of the run that has a record, or would get it.
+    #[inline(always)]
     fn run_of(&self, at: At<'_>) -> usize {
+        if self.0.len() > 1 { self.run_among_many(at) } else { 0 }
+    }
+
+    fn run_among_many(&self, at: At<'_>) -> usize {
         self.0.get(1..).unwrap_or_default().partition_point(|run| {
             let by_key = || run.entries.first().map_or(Ordering::Less, |first| run.compare(*first, at));
             run.first.cmp(&at.0).then_with(by_key).is_le()
@@ -172,7 +185,8 @@ impl Shard {
 
 impl Run {
     fn new(entries: Vec<Entry>, blocks: Blocks) -> Self {
-        let mut run = Self { first: Position::default(), density: 0.0, entries, blocks };
+        let mut run =
+            Self { first: Position::default(), density: 0.0, last: Cell::default(), entries, blocks };
         run.measure();
         run
     }
@@ -180,6 +194,7 @@ impl Run {
     /// Must follow each change of the positions.
     fn measure(&mut self) {
         let Some((first, last)) = self.entries.first().zip(self.entries.last()) else { return };
+        self.last.take();
         self.first = first.position;
         self.density = self.entries.len() as f32 / (distance(first.position, last.position).abs() + 1.0);
     }
@@ -231,10 +246,21 @@ impl Run {
         self.entries.partition_point(is_lower)
     }
 
+    /// As [`Self::first_from`], without an estimate.
+    #[inline(never)]
+    fn search(&self, at: Position) -> usize {
+        let index = self.first_from(at, self.improve(at, self.estimate(at, (0, self.first))));
+        self.last.set((at, index));
+        index
+    }
+
     /// The index of a record, or the index at which to insert it.
     #[inline]
     fn find(&self, at: At<'_>) -> Result<usize, usize> {
-        let index = self.first_from(at.0, self.improve(at.0, self.estimate(at.0, (0, self.first))));
+        let index = match self.last.get() {
+            (position, index) if position == at.0 => index,
+            _ => self.search(at.0),
+        };
         match self.entries.get(index).filter(|entry| at.0 == { entry.position }) {
             None => Err(index),
             Some(entry) if self.blocks.get(entry.place).0 == at.1 => Ok(index),

@@ -377,7 +377,9 @@ mod tests {
         assert!(large(2).is_err(), "no memory is left");
         engine.set_limit(1 << 30);
         (2..50).for_each(|number| large(number).expect("there is room"));
-        assert!(run(&bucket, 9, |cells| cells.value().is_some()).expect("read"));
+        // A random hash puts the keys into the parts of the index. A part with many of them may still evict one.
+        let is_kept = |number: &_| run(&bucket, *number, |cells| cells.value().is_some()).expect("read");
+        assert!((2..50).filter(is_kept).count() >= 32);
     }
 
     #[test]

@@ -1,6 +1,8 @@
 """Commands of a pipeline share messages and writes to the disk, and keep the promises of single commands."""
 
+import json
 import os
+import random
 import re
 import signal
 import socket
@@ -8,7 +10,7 @@ import subprocess
 
 import pytest
 import redis
-from conftest import PATIENCE, Cluster, Node, answered, http, wait_until
+from conftest import PATIENCE, Cluster, Node, answered, http, slipring, wait_until
 
 KEYS = [f"turn:{number}" for number in range(600)]
 
@@ -44,6 +46,87 @@ def test_pipeline_runs_in_few_groups(cluster):
     check_all(cluster.nodes[1], "a")
     groups, requests = (now - then for now, then in zip(groups_of(cluster.nodes), before))
     assert requests >= 2 * len(KEYS) and groups < requests / 2
+
+
+def bucket_of(cluster, name, *settings):
+    """A client of a new bucket."""
+    options = [word for setting in settings for word in ("--set", setting)]
+    number = json.loads(slipring("bucket", "create", name, "--json", *options, node=cluster.nodes[0]).stdout)["number"]
+    cluster.wait_until_whole()
+    return redis.Redis(port=cluster.nodes[0].redis_port, db=number, decode_responses=True, socket_timeout=PATIENCE)
+
+
+def pipelined(connection, commands):
+    with connection.pipeline(transaction=False) as pipe:
+        [pipe.execute_command(*command) for command in commands]
+        return pipe.execute()
+
+
+@pytest.mark.parametrize("durability", ["buffered", "fsync"])
+def test_changes_that_read_first_run_in_few_groups(cluster, durability):
+    counters, before = bucket_of(cluster, f"turn-{durability}", f"durability={durability}"), groups_of(cluster.nodes)
+    for total in (1, 2):
+        assert pipelined(counters, [("INCR", key) for key in KEYS]) == [total] * len(KEYS)
+    assert pipelined(counters, [("DEL", key) for key in KEYS + ["missing"]]) == [1] * len(KEYS) + [0]
+    groups, requests = (now - then for now, then in zip(groups_of(cluster.nodes), before))
+    assert requests >= 3 * len(KEYS) and groups < requests / 4
+    assert counters.mget(KEYS) == [None] * len(KEYS)
+
+
+def test_increments_of_one_key_in_one_group_all_count(cluster, connections):
+    for turn in range(5):
+        together(cluster.nodes[0], connections, lambda _: "INCR turn:shared")
+        sums = sorted(int(connection.recv(99)[1:]) for connection in connections)
+        assert sums == list(range(turn * len(connections) + 1, (turn + 1) * len(connections) + 1))
+
+
+def test_forwarded_group_returns_large_and_small_responses(cluster):
+    # With one copy, other nodes coordinate most keys, also for reads.
+    single, keys = bucket_of(cluster, "turn-single", "replicas=1"), KEYS[:48]
+    values = [key * (300_000 if number % 4 else 1) for number, key in enumerate(keys)]
+    [single.set(key, value) for key, value in zip(keys, values)]
+    assert pipelined(single, [("GET", key) for key in keys]) == values
+    assert pipelined(single, [("GETDEL", key) for key in keys]) == values
+    assert single.exists(*keys) == 0
+
+
+@pytest.mark.parametrize("settings", [["replicas=3"], ["replicas=1"], ["replicas=3", "read_acks=1"]], ids="-".join)
+def test_pipeline_has_the_replies_of_its_single_commands(cluster, settings):
+    draw, keys = random.Random(1), KEYS[:40]
+    kinds = [("GET",), ("SET", "7"), ("SET", "text"), ("INCR",), ("DEL",), ("STRLEN",), ("PEXPIRE", 0), ("SET", "v", "EX", "no"), ("GET", "more")]
+    # Only a quorum read is sure to see the write before it.
+    if "read_acks=1" in settings:
+        kinds = [("GET",), ("STRLEN",), ("SET", "v", "EX", "no")]
+    commands = [(kind[0], draw.choice(keys), *kind[1:]) for kind in draw.choices(kinds, k=1500)]
+    bucket, replies = bucket_of(cluster, "-".join(["turn", *settings]).replace("=", "").replace("_", ""), *settings), []
+    for size in (1, len(commands)):
+        bucket.execute_command("MSET", *[word for key in keys for word in (key, "1")])
+        wait_until("this node has the values", lambda: bucket.mget(keys) == ["1"] * len(keys))
+        replies.append([])
+        for start in range(0, len(commands), size):
+            with bucket.pipeline(transaction=False) as pipe:
+                [pipe.execute_command(*command) for command in commands[start:start + size]]
+                replies[-1] += map(repr, pipe.execute(raise_on_error=False))
+    assert replies[0] == replies[1]
+
+
+def test_commands_of_a_pipeline_are_counted_and_logged_each(cluster):
+    connection, keys = redis.Redis(port=cluster.nodes[0].redis_port), [key.encode() for key in KEYS[:50]]
+    connection.config_resetstat()
+    connection.config_set("slowlog-log-slower-than", 0)
+    try:
+        connection.slowlog_reset()
+        with connection.pipeline(transaction=False) as pipe:
+            [pipe.set(key, "text") for key in keys]
+            [pipe.incr(key) for key in keys[:5]]
+            [pipe.execute_command("SET", key, "v", "unknown") for key in keys[:3]]
+            pipe.execute(raise_on_error=False)
+        logged = [entry["command"].split()[:2] for entry in connection.slowlog_get(128)]
+    finally:
+        connection.config_set("slowlog-log-slower-than", 10_000)
+    assert sorted(key for name, key in logged if name == b"SET") == sorted(keys + keys[:3])
+    stats = connection.info("commandstats")
+    assert [(stats[name]["calls"], stats[name]["failed_calls"]) for name in ("cmdstat_set", "cmdstat_incrby")] == [(53, 3), (5, 5)]
 
 
 def together(node, connections, command_of):

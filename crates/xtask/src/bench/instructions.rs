@@ -11,6 +11,7 @@ use anyhow::{Context, Result, bail};
 use clap::Args;
 use tempfile::TempDir;
 
+use super::client::Client;
 use super::document::Section;
 use super::load::{Clients, Length, Load};
 use super::peer::{Server, Setup, Slipring, Surface};
@@ -24,9 +25,14 @@ const SECTION: Section = Section {
     document: "docs/instructions.md",
     begin: "<!-- written by cargo xtask bench-instructions --write -->\n",
 };
-const HEAD: &str = "| | instructions per request |\n|---|--:|\n";
+const HEAD: &str = "| | instructions per request | allocations per request |\n|---|--:|--:|\n";
 /// The measured clusters, and their pipelines.
-const CLUSTERS: [(&str, Setup, &[usize]); 1] = [("One node, in memory", Setup::Memory, &[1, 16])];
+const CLUSTERS: [(&str, Setup, &[usize]); 2] = [
+    ("One node, in memory", Setup::Memory, &[1, 16]),
+    ("Three nodes, in memory", Setup::CopiesInMemory, &[100]),
+];
+/// The functions of the allocator that return new memory.
+const ALLOCATING: [&str; 3] = ["mi_malloc_aligned", "mi_zalloc_aligned", "mi_realloc_aligned"];
 /// Settings that make counts repeatable: one thread for requests, no second question to a slow peer, and no work in the
 /// background that depends on time.
 const SETTINGS: [&str; 6] = [
@@ -64,13 +70,13 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     let (mut table, mut grown) = (HEAD.to_owned(), Vec::new());
     for (title, setup, pipelines) in CLUSTERS {
         let counts = count(&binary, setup, pipelines, options.requests).context(title)?;
-        for (load, count) in counts {
+        for (load, [count, allocations]) in counts {
             let name = format!("{title}: {load}");
-            table += &format!("| {name} | {count:.0} |\n");
+            table += &format!("| {name} | {count:.0} | {allocations:.1} |\n");
             let before = kept.iter().find(|(known, _)| *known == name).map(|(_, count)| *count);
             let change = before.map(|before| (count / before - 1.0) * 100.0);
             let note = change.map_or("new".to_owned(), |change| format!("{change:+.1} %"));
-            println!("{name}: {count:.0} ({note})");
+            println!("{name}: {count:.0} ({note}), {allocations:.1} allocations");
             grown.extend(change.filter(|change| *change > GROWTH_MAX).map(|_| name));
         }
     }
@@ -86,14 +92,24 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     }
 }
 
-/// The instructions per request of each load, over all nodes.
-fn count(binary: &str, setup: Setup, pipelines: &[usize], requests: u32) -> Result<Vec<(String, f64)>> {
+/// The instructions and the allocations per request of each load, over all nodes.
+fn count(binary: &str, setup: Setup, pipelines: &[usize], requests: u32) -> Result<Vec<(String, [f64; 2])>> {
     let folder = TempDir::with_prefix("slipring-instructions-")?;
     let file = format!("--callgrind-out-file={}/%p", folder.path().display());
-    let valgrind = ["valgrind", "--quiet", "--tool=callgrind", "--instr-atstart=no", &file, binary];
+    let valgrind = [
+        "valgrind",
+        "--quiet",
+        "--tool=callgrind",
+        "--instr-atstart=no",
+        "--compress-strings=no",
+        &file,
+        binary,
+    ];
     let program = ["env"].iter().chain(&SETTINGS).chain(&valgrind).map(|word| (*word).to_owned()).collect();
     let peer = Slipring { setup, surface: Surface::Redis, program };
     let server = Server::start(&peer)?;
+    // Under valgrind every pipeline is slow, and each entry of the slow log takes allocations.
+    Client::open(&server.endpoint)?.ask(&["CONFIG", "SET", "slowlog-log-slower-than", "-1"])?;
     // With one connection, each pipeline causes the same steps. With several, the steps would depend on their timing.
     let mut clients = Clients::open(&server.endpoint, 1, requests)?;
     // The first requests also prepare connections and memory.
@@ -102,7 +118,6 @@ fn count(binary: &str, setup: Setup, pipelines: &[usize], requests: u32) -> Resu
         std::thread::sleep(IDLE);
         Ok(())
     })?;
-    let idle_per_second = idle as f64 / IDLE.as_secs_f64();
     let mut counts = Vec::new();
     for operation in [Operation::Get, Operation::Set] {
         for pipeline in pipelines {
@@ -113,14 +128,17 @@ fn count(binary: &str, setup: Setup, pipelines: &[usize], requests: u32) -> Resu
                 Ok(())
             })?;
             let name = format!("{operation}, pipelines of {pipeline}");
-            counts.push((name, (all as f64 - idle_per_second * seconds) / f64::from(requests)));
+            let own = |all: u64, idle: u64| {
+                (all as f64 - idle as f64 / IDLE.as_secs_f64() * seconds).max(0.0) / f64::from(requests)
+            };
+            counts.push((name, [own(all.0, idle.0), own(all.1, idle.1)]));
         }
     }
     Ok(counts)
 }
 
-/// The instructions of all nodes during some work.
-fn instructions(server: &Server<'_>, folder: &Path, work: impl FnOnce() -> Result<()>) -> Result<u64> {
+/// The instructions and the allocations of all nodes during some work.
+fn instructions(server: &Server<'_>, folder: &Path, work: impl FnOnce() -> Result<()>) -> Result<(u64, u64)> {
     let control = |arguments: &[&str]| {
         server.processes.ids().try_for_each(|id| {
             output("callgrind_control", &[arguments, &[&id.to_string()]].concat()).map(drop)
@@ -134,25 +152,35 @@ fn instructions(server: &Server<'_>, folder: &Path, work: impl FnOnce() -> Resul
 }
 
 /// Adds the counts of all dumps up, and removes them.
-fn take_counts(folder: &Path) -> Result<u64> {
-    let mut sum = 0;
+fn take_counts(folder: &Path) -> Result<(u64, u64)> {
+    let (mut sum, mut allocations) = (0, 0);
     for entry in std::fs::read_dir(folder)? {
         let path = entry?.path();
         let text = String::from_utf8_lossy(&std::fs::read(&path)?).into_owned();
         // Each process also has an empty file until its end.
         if let Some(total) = text.lines().find_map(|line| line.strip_prefix("totals: ")) {
             sum += total.trim().parse::<u64>()?;
+            allocations += allocations_in(&text);
             std::fs::remove_file(path)?;
         }
     }
-    if sum == 0 { bail!("valgrind has counted nothing") } else { Ok(sum) }
+    if sum == 0 { bail!("valgrind has counted nothing") } else { Ok((sum, allocations)) }
+}
+
+/// The calls of the allocator in a dump. Each line with a called function precedes the line with its number of calls.
+fn allocations_in(dump: &str) -> u64 {
+    let calls = dump.lines().zip(dump.lines().skip(1)).filter_map(|(function, calls)| {
+        function.strip_prefix("cfn=").filter(|name| ALLOCATING.contains(name))?;
+        calls.strip_prefix("calls=")?.split(' ').next()?.parse::<u64>().ok()
+    });
+    calls.sum()
 }
 
 /// The names and counts of a table in Markdown.
 fn read_table(text: &str) -> Vec<(String, f64)> {
     let rows = text.lines().filter_map(|line| {
         let (name, count) = line.strip_prefix("| ")?.strip_suffix(" |")?.split_once(" | ")?;
-        Some((name.to_owned(), count.parse().ok()?))
+        Some((name.to_owned(), count.split(' ').next()?.parse().ok()?))
     });
     rows.collect()
 }
@@ -162,8 +190,14 @@ mod tests {
     use super::*;
 
     #[test]
+    fn only_calls_of_the_allocator_count() {
+        let dump = "fn=a\ncfn=mi_malloc_aligned\ncalls=7 0\n1 90\ncfn=mi_free\ncalls=7 0\ncfn=mi_realloc_aligned\ncalls=2 0\n";
+        assert_eq!(allocations_in(dump), 9);
+    }
+
+    #[test]
     fn kept_counts_are_read_from_the_table() {
-        let text = format!("{HEAD}| One node: GET | 8123 |\n| One node: SET | 9 |\n");
+        let text = format!("{HEAD}| One node: GET | 8123 | 1.0 |\n| One node: SET | 9 | 0.1 |\n");
         assert_eq!(
             read_table(&text),
             [("One node: GET".to_owned(), 8123.0), ("One node: SET".to_owned(), 9.0)]

@@ -12,7 +12,7 @@ use super::speed::fill;
 
 /// The writes of each key after its first one.
 const OVERWRITES: usize = 10;
-/// The time that a system gets to give back the space of deleted keys.
+/// The time that a system gets to give back the space of overwritten or deleted keys.
 const PATIENCE: Duration = Duration::from_secs(30);
 
 /// One round takes minutes, and its figures hardly change.
@@ -36,6 +36,8 @@ fn measure(server: &mut Server<'_>, keys: u32) -> Result<Round> {
     drop(clients);
     server.processes.wait_until_quiet()?;
     let full = server.disk_bytes() as f64;
+    std::thread::sleep(PATIENCE);
+    let later = server.disk_bytes() as f64;
     Client::open(&server.endpoint)?.ask(&["FLUSHALL"])?;
     std::thread::sleep(PATIENCE);
     let empty = server.disk_bytes() as f64;
@@ -44,6 +46,7 @@ fn measure(server: &mut Server<'_>, keys: u32) -> Result<Round> {
             format!("bytes on disk per key, after {OVERWRITES} overwrites of {keys} keys"),
             full / f64::from(keys),
         ),
+        (format!("bytes on disk per key, {} s later", PATIENCE.as_secs()), later / f64::from(keys)),
         (format!("MB on disk {} s after `FLUSHALL`", PATIENCE.as_secs()), empty / 1e6),
     ];
     Ok(Round { samples: Vec::new(), figures })

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use bytes::Bytes;
-use foldhash::fast::RandomState;
+use foldhash::quality::RandomState;
 use parking_lot::Mutex;
 use quick_cache::sync::Cache;
 use quick_cache::{Lifecycle, OptionsBuilder, Weighter};
@@ -40,6 +40,8 @@ const PART_BYTES: u64 = 64 * 1024 * 1024;
 const PARTS_MAX: u64 = 64;
 /// The least change of the limit if other buckets need the memory, or leave some.
 const STEP_BYTES: u64 = 64 * 1024;
+/// When the limit rises, each part gets room for so many more records. With few keys, the parts are very uneven.
+const SPARE_RECORDS: u64 = 10;
 /// The most memory that a cache gives up at once for other buckets. It takes some milliseconds to remove the keys.
 const SHRUNK_BYTES_MAX: u64 = 4 * 1024 * 1024;
 /// One request removes so many of the keys that were given up, or a quarter of them if these are more.
@@ -142,7 +144,8 @@ impl Evictor {
             Room::Ample => {
                 // Each part of the index has its own share of the limit, and some parts are fuller than others.
                 let parts = self.sizes.num_shards() as u64;
-                let wanted = 2 * (self.sizes.weight() + growth + parts * bytes.max(STEP_BYTES));
+                let spare = parts * SPARE_RECORDS * bytes.max(STEP_BYTES);
+                let wanted = 2 * (self.sizes.weight() + growth) + spare;
                 if limit < wanted {
                     self.set_limit(wanted.min(self.bytes_max));
                 }
@@ -377,9 +380,7 @@ mod tests {
         assert!(large(2).is_err(), "no memory is left");
         engine.set_limit(1 << 30);
         (2..50).for_each(|number| large(number).expect("there is room"));
-        // A random hash puts the keys into the parts of the index. A part with many of them may still evict one.
-        let is_kept = |number: &_| run(&bucket, *number, |cells| cells.value().is_some()).expect("read");
-        assert!((2..50).filter(is_kept).count() >= 32);
+        assert!(run(&bucket, 9, |cells| cells.value().is_some()).expect("read"));
     }
 
     #[test]

@@ -1,5 +1,7 @@
 //! A request of a client and its answer, which is often available at once.
 
+pub(crate) mod mailbox;
+
 use std::future::{Future, IntoFuture, Ready, ready};
 use std::pin::Pin;
 use std::task::{Context, Poll};

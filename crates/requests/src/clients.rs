@@ -5,6 +5,9 @@
 //!
 //! Invariant: the number of held bytes is the sum over all existing [`Held`] values.
 
+pub(crate) mod load;
+pub(crate) mod quotas;
+
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;

@@ -9,10 +9,10 @@ use slipring_replica::{
 };
 use slipring_service::{Access, Cell, Cells, Context};
 
-use crate::arrival::Arrival;
 use crate::operation::Operation;
 use crate::requests::Requests;
 use crate::site::Site;
+use crate::site::arrival::Arrival;
 
 const TOO_SHORT: &str = "the first cells of the key are too many or too large, or the replicas differ too much; nothing was done: search for fewer";
 

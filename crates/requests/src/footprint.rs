@@ -1,5 +1,7 @@
 //! How a request runs, by the cells that it uses.
 
+pub(crate) mod search;
+
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -9,7 +11,6 @@ use slipring_service::{Footprint, Service};
 use crate::call::{Call, CallOptions};
 use crate::permission::check_caller;
 use crate::requests::Requests;
-use crate::search;
 use crate::transaction::{Transaction, name_of};
 
 /// Runs one request of a service on a key of a bucket.

@@ -1,6 +1,7 @@
 //! Single requests in flight, each with its state machine.
 
 mod members;
+pub(crate) mod table;
 
 use bytes::Bytes;
 use slipring_model::{BucketId, Dot, Moment, Mutant, NodeId, Position};
@@ -10,9 +11,9 @@ use smallvec::SmallVec;
 
 use crate::clients::Held;
 use crate::operation::Operation;
-use crate::table::Table;
 use crate::traces::Trace;
 pub(crate) use members::Members;
+use table::Table;
 
 /// The time of a forwarded request divided by this number is reserved for the way back of the answer.
 const ANSWER_SHARE: u32 = 10;

@@ -1,12 +1,14 @@
 //! The metrics of requests, for Prometheus.
 
+pub(crate) mod durations;
+
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 use slipring_model::ErrorKind;
 
 use crate::clients::{ClientMetrics, Clients};
-use crate::durations::Durations;
+use durations::Durations;
 
 /// The metrics of requests.
 pub struct RequestMetrics {

@@ -2,7 +2,11 @@
 //!
 //! A request and its response are encoded only for the way between nodes.
 
+pub(crate) mod events;
+pub(crate) mod forwarder;
 mod list;
+pub(crate) mod services;
+pub(crate) mod together;
 
 use bytes::Bytes;
 use slipring_model::record_name::{of_cell, of_key};
@@ -11,10 +15,10 @@ use slipring_peering::Peering;
 use slipring_service::{Access, Cells, Context, Footprint, Found, Scope, Service};
 use tokio::sync::oneshot;
 
+use crate::clients::load::Waiting;
 use crate::clients::{ClientMemory, Held, counted};
-use crate::events::{Events, events_of};
-use crate::forwarder::Forwarder;
-use crate::load::Waiting;
+use events::{Events, events_of};
+use forwarder::Forwarder;
 pub(crate) use list::{Kind, List, Lists};
 
 /// Most encoded requests and responses fit into so many bytes.

@@ -14,10 +14,10 @@ use crate::durability;
 use crate::failure::not_sent_in_time;
 use crate::group::{Forming, Group};
 use crate::grouping::{self, read, write};
+use crate::in_flight::table::Timer;
 use crate::in_flight::{Entry, Forward, Forwarded, Members, Nodes, Work};
+use crate::operation::services::is_missing;
 use crate::requests::Requests;
-use crate::services::is_missing;
-use crate::table::Timer;
 use slipring_service::Access;
 
 /// The interval between two checks of the timers. All timeouts of requests have this resolution.

@@ -17,21 +17,21 @@ use smallvec::SmallVec;
 use tokio::sync::oneshot;
 
 use crate::acks::check_acks;
-use crate::arrival::Arrival;
 use crate::call::{Call, CallOptions, Pending};
+use crate::clients::load::{Load, Waiting};
+use crate::clients::quotas::Quotas;
 use crate::clients::{ClientLimits, Clients};
-use crate::events::{Events, events_of};
 use crate::execution::Target;
 use crate::failure::unsent;
 use crate::group::{Group, SharedTurns};
+use crate::in_flight::table::Table;
 use crate::in_flight::{Entry, Forward, Forwarded, InFlight, Members, Nodes, Terms, Work};
-use crate::load::{Load, Waiting};
 use crate::metrics::RequestMetrics;
+use crate::operation::events::{Events, events_of};
+use crate::operation::services::Services;
 use crate::operation::{Client, Operation, Typed, encoded};
-use crate::quotas::Quotas;
-use crate::services::Services;
 use crate::site::Site;
-use crate::table::Table;
+use crate::site::arrival::Arrival;
 use crate::traces::{self, Trace};
 
 /// A response of this size counts in the memory of clients as soon as it exists.

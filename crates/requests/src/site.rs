@@ -1,5 +1,8 @@
 //! The parts of a node that requests and repair use.
 
+pub(crate) mod arrival;
+pub(crate) mod routing;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,9 +13,9 @@ use slipring_replica::{Place, Stores, View};
 use slipring_replication::Quorums;
 use slipring_service::Context;
 
-use crate::events::EventSink;
-use crate::routing::Routing;
+use crate::operation::events::EventSink;
 use crate::traces::Traces;
+use routing::Routing;
 
 /// The timeouts of requests.
 #[derive(Clone, Copy, Debug)]

@@ -18,10 +18,10 @@ use tokio::sync::oneshot;
 use crate::call::{Call, CallOptions, Pending};
 use crate::execution::Target;
 use crate::in_flight::Nodes;
+use crate::operation::together::Together;
 use crate::operation::{Client, Operation, Typed};
 use crate::permission::check_caller;
 use crate::requests::{Requests, check_key};
-use crate::together::Together;
 
 /// The name of the header of a key.
 #[inline]

@@ -15,15 +15,15 @@ use slipring_model::{BucketId, Error, Position, limits};
 use slipring_service::{Access, Footprint, Service};
 use slipring_tasks::let_others_run;
 
-use crate::arrival::Arrival;
 use crate::call::CallOptions;
+use crate::call::mailbox::{Delivery, Letter, Mailbox};
 use crate::execution::Target;
 use crate::group::{Duty, Forming};
 use crate::grouping::{self, can_share};
-use crate::mailbox::{Delivery, Letter, Mailbox};
 use crate::operation::{Client, Kind, Typed};
 use crate::permission::check_caller;
 use crate::requests::Requests;
+use crate::site::arrival::Arrival;
 use crate::transaction::name_of;
 use crate::{footprint, traces};
 pub use forwarded::PeerTurn;

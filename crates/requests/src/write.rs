@@ -1,5 +1,7 @@
 //! Writes that this node coordinates: it applies each write to its own copy, and then sends it to the other replicas.
 
+pub(crate) mod overwrite;
+
 use std::sync::Arc;
 
 use slipring_model::bucket::OnConflict;

@@ -57,7 +57,7 @@ const MODULES: &[(&str, &str)] = &[
     ("replication", "exchange hint quorums read write"),
     (
         "requests",
-        "clients quotas durations failure load routing metrics events forwarder operation traces together services site arrival call mailbox table in_flight group acks execution+requests copies overwrite read write grouping durability ranges replies permission transaction search footprint turn clearing",
+        "clients failure metrics operation traces site call in_flight group acks execution+requests copies read write grouping durability ranges replies permission transaction footprint turn clearing",
     ),
     ("resp", "parse"),
     ("ring", "placement layout objections"),

@@ -14,11 +14,11 @@ use slipring_replica::{Executed, Refusal, View, Waiter, Writer};
 use slipring_replication::{Quorums, WriteCoordinator, WriteEffect, WriteInput};
 use slipring_wire::{Ack, Message, Packed, Packer, Reply, Request, StoreMany};
 
-use crate::arrival::Arrival;
 use crate::execution::Target;
 use crate::group::{Group, Row, Writes};
 use crate::in_flight::{Entry, Members, Overwrite, WriteEntry};
 use crate::requests::Requests;
+use crate::site::arrival::Arrival;
 use crate::write::{is_ordered, settled};
 
 /// The result of a write on this node's copy. `None` if the request has left the group before.

@@ -12,10 +12,10 @@ use slipring_wire::{Execute, ExecuteMany};
 
 use crate::call::CallOptions;
 use crate::execution::Target;
-use crate::forwarder::Forwarder;
 use crate::group::Forming;
 use crate::grouping::{self, can_share};
 use crate::in_flight::{Nodes, Work};
+use crate::operation::forwarder::Forwarder;
 use crate::operation::{Kind, List, Lists};
 use crate::requests::{Requests, unknown_bucket};
 use crate::traces::Trace;

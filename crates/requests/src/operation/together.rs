@@ -9,9 +9,9 @@ use slipring_peering::Peering;
 use slipring_service::{Access, Cells, Context, Found, Scope};
 
 use crate::clients::ClientMemory;
-use crate::events::Events;
-use crate::forwarder::Forwarder;
-use crate::load::Waiting;
+use crate::clients::load::Waiting;
+use crate::operation::events::Events;
+use crate::operation::forwarder::Forwarder;
 use crate::operation::{Operation, after_run, encoded};
 
 const LARGE_RESPONSE: &str = "the transaction was run, but its responses do not fit into one message between nodes: \

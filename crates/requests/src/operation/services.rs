@@ -7,9 +7,9 @@ use bytes::Bytes;
 use slipring_model::{BucketPolicy, Error, ErrorKind, limits};
 use slipring_service::{Consistency, Found, Rules, Service};
 
-use crate::forwarder::Forwarder;
+use crate::operation::forwarder::Forwarder;
+use crate::operation::together::{Encoded, Together};
 use crate::operation::{Client, Kind, Lists, Operation, Typed};
-use crate::together::{Encoded, Together};
 
 /// The begin of the error of a replica without a service.
 const MISSING: &str = "a replica does not run the service";

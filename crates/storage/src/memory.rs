@@ -7,6 +7,7 @@
 mod blocks;
 mod buckets;
 mod hint;
+mod key;
 mod shard;
 
 use std::ops::RangeInclusive;
@@ -18,6 +19,7 @@ use slipring_model::{BucketId, Position, Room, Space};
 use crate::{Engine, Error, RecordKey, Write};
 use buckets::{Buckets, SHARD_BITS};
 pub use hint::hint_all;
+use key::{Key, KeyBuffer};
 use shard::Shard;
 
 /// The memory of a record besides key and bytes: its table entry, its lengths, and unused space around it.
@@ -166,15 +168,18 @@ impl Engine for MemoryEngine {
         }
         let Some(shards) = self.buckets.get(bucket) else { return Ok(()) };
         let indices = shard_index(start)..=shard_index(Position(*range.end()));
+        let mut buffer = KeyBuffer::new();
         for shard in shards.get(indices).unwrap_or_default() {
             let shard = shard.lock();
             if shard.is_empty() {
                 continue;
             }
             let from = after.filter(|(position, _)| *position == start).unwrap_or((start, &[]));
-            let records = shard.from(from).skip_while(|(position, key, _)| Some((*position, *key)) == after);
+            let is_after =
+                |position, key: Key<'_>| after.is_some_and(|after| after.0 == position && key.is(after.1));
+            let records = shard.from(from).skip_while(|(position, key, _)| is_after(*position, *key));
             let mut records = records.take_while(|(position, ..)| range.contains(&position.0));
-            if !records.all(|(position, key, record)| with(position, key, Some(record))) {
+            if !records.all(|(position, key, record)| with(position, key.whole(&mut buffer), Some(record))) {
                 break;
             }
         }

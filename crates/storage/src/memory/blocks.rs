@@ -1,18 +1,23 @@
 //! The bytes of some records. Short records share blocks, so they need no allocation and no rounding of their own.
 //!
-//! A short record is appended to the open block: the lengths of key and record in one byte each, the key, and the record. A long
-//! record has a block of its own: the length of the key in two bytes, the key, and the record.
+//! A short record is appended to the open block: the lengths of key and record in one byte each, the key, and the record. Its key
+//! lacks the bytes that it shares with the first key. A long record has a block of its own: the length of the key in two bytes, the
+//! key, and the record.
 //!
 //! A record that is removed or grows leaves a gap. If the gaps are too large, the owner moves all records to new blocks.
 
 use super::hint::{hint, hint_all};
+use super::key::{Key, KeyBuffer, PREFIX_BYTES, Prefix};
 
 /// The size of a full block of short records. The allocator has a class of exactly this size.
 const BLOCK_BYTES: usize = 2048;
 /// The lines of the processor's cache that a usual record needs.
 const RECORD_LINES: usize = 3;
+/// The bits of an offset in a block.
+const OFFSET_BITS: u32 = 12;
 /// The offset of a record with a block of its own.
-const ALONE: u16 = u16::MAX;
+const ALONE: usize = (1 << OFFSET_BITS) - 1;
+const _: () = assert!(BLOCK_BYTES <= ALONE && PREFIX_BYTES < 1 << (u16::BITS - OFFSET_BITS));
 /// The open block grows by the used bytes divided by this, and by at most `GROWTH_BYTES_MAX`.
 const GROWTH_SHARE: usize = 4;
 const GROWTH_BYTES_MAX: usize = 512;
@@ -26,7 +31,8 @@ const SLOT_BYTES: u32 = size_of::<Vec<u8>>() as u32;
 #[derive(Clone, Copy)]
 pub(super) struct Place {
     block: u16,
-    offset: u16,
+    /// The offset, and above it the number of bytes that the key shares with the prefix.
+    bits: u16,
 }
 
 /// At most some hundred records.
@@ -38,25 +44,38 @@ pub(super) struct Blocks {
     /// The bytes of short records, and those of the slots of long ones.
     used: u32,
     gaps: u32,
+    prefix: Prefix,
+}
+
+impl Place {
+    fn new(block: u16, offset: usize, shared: usize) -> Self {
+        Self { block, bits: (shared << OFFSET_BITS | offset) as u16 }
+    }
+
+    /// The offset of a short record.
+    #[inline]
+    fn offset(self) -> Option<usize> {
+        Some(usize::from(self.bits) & ALONE).filter(|offset| *offset != ALONE)
+    }
 }
 
 impl Blocks {
     /// The key and the record.
     #[inline]
-    pub(super) fn get(&self, place: Place) -> (&[u8], &[u8]) {
+    pub(super) fn get(&self, place: Place) -> (Key<'_>, &[u8]) {
         let block = self.block(place);
-        let parts = if place.offset == ALONE {
-            block
+        let parts = match place.offset() {
+            None => block
                 .split_first_chunk()
-                .and_then(|(key, rest)| rest.split_at_checked(u16::from_le_bytes(*key).into()))
-        } else {
-            block.get(place.offset.into()..).and_then(<[u8]>::split_first_chunk).and_then(
-                |([key, record], rest)| {
+                .and_then(|(key, rest)| rest.split_at_checked(u16::from_le_bytes(*key).into())),
+            Some(offset) => {
+                block.get(offset..).and_then(<[u8]>::split_first_chunk).and_then(|([key, record], rest)| {
                     rest.get(..usize::from(*key) + usize::from(*record))?.split_at_checked((*key).into())
-                },
-            )
+                })
+            }
         };
-        parts.expect("a place has a record")
+        let (end, record) = parts.expect("a place has a record");
+        (Key { begin: self.prefix.first((place.bits >> OFFSET_BITS).into()), end }, record)
     }
 
     /// Prefetches the list of blocks: the item for a record, or all items.
@@ -71,8 +90,7 @@ impl Blocks {
     /// Prefetches the begin of a record.
     #[inline]
     pub(super) fn hint_record(&self, place: Place) {
-        let offset = if place.offset == ALONE { 0 } else { place.offset.into() };
-        hint(self.block(place).get(offset..).unwrap_or_default(), RECORD_LINES);
+        hint(self.block(place).get(place.offset().unwrap_or(0)..).unwrap_or_default(), RECORD_LINES);
     }
 
     /// Stores a record.
@@ -82,7 +100,14 @@ impl Blocks {
 
     /// Stores a record. If the open block is too small, it grows by `growth` bytes.
     fn add_with(&mut self, key: &[u8], record: &[u8], growth: usize) -> Place {
-        let Some(lengths) = short_lengths(key, record) else { return self.add_long(long(key, record)) };
+        if !is_short(key, record) {
+            return self.add_long(long(key, record));
+        }
+        if self.open.is_none() {
+            self.prefix = Prefix::of(key);
+        }
+        let Key { begin, end: key } = self.prefix.split(key);
+        let lengths = [key.len() as u8, record.len() as u8];
         let bytes = lengths.len() + key.len() + record.len();
         let has_room = |open: &u16| {
             self.blocks.get(usize::from(*open)).is_some_and(|block| block.len() + bytes <= BLOCK_BYTES)
@@ -97,16 +122,16 @@ impl Blocks {
         block.extend_from_slice(&lengths);
         block.extend_from_slice(key);
         block.extend_from_slice(record);
-        Place { block: number, offset: offset as u16 }
+        Place::new(number, offset, begin.len())
     }
 
     /// Replaces the record of a key, at the same place if it fits. Returns its place.
     pub(super) fn replace(&mut self, place: Place, key: &[u8], record: &[u8]) -> Place {
-        let before = self.get(place).1.len();
-        let is_long = place.offset == ALONE;
+        let (stored, before) = self.get(place);
+        let (key_bytes, before, is_long) = (stored.end.len(), before.len(), place.offset().is_none());
         if record.len() == before || !is_long && record.len() < before {
-            let start = if is_long { 0 } else { place.offset.into() };
-            let (head, rest) = self.block_mut(place.block).split_at_mut(start).1.split_at_mut(2 + key.len());
+            let start = place.offset().unwrap_or(0);
+            let (head, rest) = self.block_mut(place.block).split_at_mut(start).1.split_at_mut(2 + key_bytes);
             rest.split_at_mut(record.len()).0.copy_from_slice(record);
             if let [_, length, ..] = head
                 && !is_long
@@ -116,7 +141,7 @@ impl Blocks {
             }
             return place;
         }
-        if is_long && short_lengths(key, record).is_none() {
+        if is_long && !is_short(key, record) {
             *self.block_mut(place.block) = long(key, record);
             return place;
         }
@@ -126,11 +151,11 @@ impl Blocks {
 
     /// Removes a record. Its place must not be used again.
     pub(super) fn remove(&mut self, place: Place) {
-        if place.offset == ALONE {
+        if place.offset().is_none() {
             self.take_long(place);
         } else {
             let (key, record) = self.get(place);
-            self.free((2 + key.len() + record.len()) as u32);
+            self.free((2 + key.end.len() + record.len()) as u32);
         }
     }
 
@@ -141,11 +166,15 @@ impl Blocks {
 
     /// Moves a record to other blocks. Returns its place there. A long record is not copied.
     pub(super) fn move_to(&mut self, place: Place, other: &mut Self) -> Place {
-        if place.offset == ALONE {
+        if place.offset().is_none() {
             return other.add_long(self.take_long(place));
         }
         let (key, record) = self.get(place);
-        other.add_with(key, record, self.used.saturating_sub(other.used) as usize)
+        other.add_with(
+            key.whole(&mut KeyBuffer::new()),
+            record,
+            self.used.saturating_sub(other.used) as usize,
+        )
     }
 
     /// The bytes that are allocated.
@@ -156,7 +185,7 @@ impl Blocks {
 
     fn add_long(&mut self, block: Vec<u8>) -> Place {
         self.used += SLOT_BYTES;
-        Place { block: self.push(block), offset: ALONE }
+        Place::new(self.push(block), ALONE, 0)
     }
 
     fn take_long(&mut self, place: Place) -> Vec<u8> {
@@ -187,9 +216,9 @@ impl Blocks {
     }
 }
 
-/// The lengths of a key and its record, if both are short.
-fn short_lengths(key: &[u8], record: &[u8]) -> Option<[u8; 2]> {
-    Some([u8::try_from(key.len()).ok()?, u8::try_from(record.len()).ok()?])
+/// Whether the lengths of a key and its record fit into one byte each.
+fn is_short(key: &[u8], record: &[u8]) -> bool {
+    key.len().max(record.len()) <= u8::MAX.into()
 }
 
 /// The block of a long record.

@@ -15,6 +15,7 @@ use smallvec::SmallVec;
 
 use super::blocks::{Blocks, Place};
 use super::hint::{hint, hint_all};
+use super::key::Key;
 
 /// A run with more records is split in two, so that an insertion moves few bytes.
 const RUN_RECORDS_MAX: usize = 384;
@@ -159,7 +160,7 @@ impl Shard {
     }
 
     /// The positions, keys and records from `at` on, in order.
-    pub(super) fn from(&self, at: At<'_>) -> impl Iterator<Item = (Position, &[u8], &[u8])> {
+    pub(super) fn from(&self, at: At<'_>) -> impl Iterator<Item = (Position, Key<'_>, &[u8])> {
         let runs = self.0.get(self.run_of(at)..).unwrap_or_default();
         let before = runs.first().map_or(0, |run| run.find(at).unwrap_or_else(|index| index));
         let entries = runs.iter().flat_map(|run| run.entries.iter().map(move |entry| (run, entry)));
@@ -213,7 +214,7 @@ impl Run {
 
     #[inline]
     fn compare(&self, Entry { position, place }: Entry, at: At<'_>) -> Ordering {
-        position.cmp(&at.0).then_with(|| self.blocks.get(place).0.cmp(at.1))
+        position.cmp(&at.0).then_with(|| self.blocks.get(place).0.compare(at.1))
     }
 
     /// The likely index of a position, from the index of another one.
@@ -263,7 +264,7 @@ impl Run {
         };
         match self.entries.get(index).filter(|entry| at.0 == { entry.position }) {
             None => Err(index),
-            Some(entry) if self.blocks.get(entry.place).0 == at.1 => Ok(index),
+            Some(entry) if self.blocks.get(entry.place).0.is(at.1) => Ok(index),
             Some(_) => self.find_among_equal(at),
         }
     }
@@ -351,22 +352,48 @@ mod tests {
     }
 
     #[test]
+    fn keys_that_begin_alike_take_less_space() {
+        let bytes = |key: fn(u64) -> String| {
+            let mut shard = Shard::default();
+            for number in 0..1_000 {
+                shard.set((Position(number), key(number).as_bytes()), b"");
+            }
+            shard.0.iter().map(|run| run.blocks.bytes()).sum::<usize>()
+        };
+        let (alike, other) =
+            (bytes(|n| format!("customers:open:{n}")), bytes(|n| format!("{n}:customers:open")));
+        assert!(alike < other / 2, "{alike} and {other}");
+    }
+
+    /// Keys that share nothing, a part of the prefix, its filling, or more than all of it.
+    fn key_of(number: u64) -> Vec<u8> {
+        let begins: [&[u8]; 7] =
+            [b"", b"user", b"user:", b"user:\0\0", b"customers:open:orders:", &[7; 250], &[7; 260]];
+        let digits = if number < 7 { String::new() } else { number.to_string() };
+        [begins[number as usize % 7], digits.as_bytes()].concat()
+    }
+
+    #[test]
     fn shard_behaves_like_an_ordered_map() {
         let even: fn(u64) -> u64 = |key| xxhash_rust::xxh3::xxh3_64(&key.to_le_bytes()) >> 12;
         let spreads = [even, |key| key % 2, |key| 1 << (key % 64), |key| u64::MAX - key.pow(4)];
         for (spread, seed) in spreads.into_iter().zip(0..) {
-            let (mut shard, mut map, mut random) =
-                (Shard::default(), BTreeMap::new(), fastrand::Rng::with_seed(seed));
+            let (mut shard, mut map, mut random) = (
+                Shard::default(),
+                BTreeMap::<(Position, Vec<u8>), Vec<u8>>::new(),
+                fastrand::Rng::with_seed(seed),
+            );
             for step in 0..40_000 {
                 let number = random.u64(..2_000);
-                let (position, key) = (Position(spread(number)), number.to_le_bytes());
+                let (position, key) = (Position(spread(number)), key_of(number));
                 // Records grow and shrink, also across the limit of short ones.
                 let length = [0, 254][random.usize(..2)] + random.usize(..4);
                 let (at, record) = ((position, &key[..]), vec![step as u8; length]);
-                assert_eq!(shard.get(at), map.get(&(position, key)).map(Vec::as_slice));
-                let expected =
-                    map.range((position, key)..).map(|((at, key), record)| (*at, &key[..], &record[..]));
-                assert!(shard.from(at).take(3).eq(expected.take(3)));
+                assert_eq!(shard.get(at), map.get(&(position, key.clone())).map(Vec::as_slice));
+                let expected = map.range((position, key.clone())..);
+                let got =
+                    shard.from(at).map(|(at, key, record)| ((at, [key.begin, key.end].concat()), record));
+                assert!(got.take(3).eq(expected.take(3).map(|(at, record)| (at.clone(), &record[..]))));
                 // The shard grows first, and is emptied then.
                 let (got, expected) = match step < 10_000 && random.u8(..4) > 0 {
                     true => (shard.set(at, &record), map.insert((position, key), record)),

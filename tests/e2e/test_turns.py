@@ -176,6 +176,26 @@ def test_shared_turn_outlives_its_first_connection(cluster, connections):
     assert {reader.recv(99) for reader in readers[doomed:]} == {b"$-1\r\n"}
 
 
+def test_only_copy_answers_each_of_many_ready_connections(tmp_path):
+    node = Node(tmp_path, 0).start()
+    try:
+        write_all(node, "a")
+        readers = [redis.Connection(port=node.redis_port, socket_timeout=PATIENCE) for _ in range(100)]
+        ids = [reader.send_command("CLIENT", "ID") or reader.read_response() for reader in readers]
+        # The first connection may lead the prefetch, and is killed before it runs again.
+        for _ in range(5):
+            (first, killer, *readers), (doomed, _, *ids) = readers, ids
+            node.process.send_signal(signal.SIGSTOP)
+            first.send_command("GET", KEYS[0])
+            killer.send_command("CLIENT", "KILL", "ID", doomed)
+            [reader.send_command("GET", key) for reader, key in zip(readers, KEYS)]
+            node.process.send_signal(signal.SIGCONT)
+            assert killer.read_response() == 1
+            assert [reader.read_response().decode() for reader in readers] == ["a" + key for key in KEYS[:len(readers)]]
+    finally:
+        node.kill()
+
+
 def test_last_write_to_a_key_wins_within_one_command(cluster):
     pairs = [word for key in KEYS for value in "xyz" for word in (key, value + key)]
     assert client(cluster.nodes[0]).execute_command("MSET", *pairs)

@@ -162,6 +162,9 @@ async fn run_all(
     while !session.is_closing {
         if series.is_over() && parser.is_idle() && !input.buffer.is_empty() {
             series.fill(session, &mut input.buffer);
+            if count == 0 && input.buffer.is_empty() {
+                series.prefetch_shared(session).await;
+            }
         }
         if let ran @ 1.. = series.run(session) {
             count += ran;

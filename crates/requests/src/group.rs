@@ -6,6 +6,7 @@
 //! Invariant: a thread may lock single requests while it holds a group, and never the reverse.
 
 mod forming;
+mod prefetch;
 mod shared;
 
 use slipring_model::{Dot, Error, Moment, NodeId};

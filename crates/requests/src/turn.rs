@@ -69,6 +69,22 @@ impl<T: Send + 'static> Turn<T> {
         Arrival::at(&self.requests.site)
     }
 
+    /// Prefetches the key of a single request together with those of other connections that are ready now. Returns whether it
+    /// has let them run. The turn must be empty.
+    pub async fn prefetch_shared(&self, bucket: BucketId, position: Position, is_write: bool) -> bool {
+        let (routing, shared) = (&self.requests.site.routing, self.requests.shared_turns.prefetch());
+        // All other requests join a group, which prefetches its own keys.
+        let runs_at_once = routing.load().place(bucket, position).is_some_and(|(known, place)| {
+            place.alone().is_some() && !(is_write && known.bucket.policy.engine == EngineKind::Disk)
+        });
+        let Some(round) = runs_at_once.then(|| shared.join(bucket, position)).flatten() else { return false };
+        let_others_run().await;
+        if let Some(positions) = shared.end(round) {
+            routing.load().bucket(bucket).inspect(|known| known.bucket.prefetch(&positions));
+        }
+        true
+    }
+
     /// Receives the answers to the requests that this turn takes.
     #[must_use]
     #[inline]

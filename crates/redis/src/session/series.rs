@@ -73,6 +73,16 @@ impl Series {
         }
     }
 
+    /// If the series has a single command, prefetches its key together with those of other connections.
+    pub(crate) async fn prefetch_shared(&self, session: &mut Session) {
+        if let ([entry], [position], 0) = (&self.entries[..], &self.positions[..], session.waiting.len())
+            && session.waiting.turn.prefetch_shared(session.bucket, *position, entry.spec.has(WRITE)).await
+        {
+            // The time of other connections is not that of the command.
+            session.begin();
+        }
+    }
+
     /// Runs the next commands, as far as none of them must wait. Returns their number.
     pub(crate) fn run(&mut self, session: &mut Session) -> usize {
         let (first, is_plain) = (self.done, !self.is_over() && is_plain(session));
@@ -80,7 +90,7 @@ impl Series {
             return 0;
         }
         let (arrival, written) = (session.waiting.turn.arrival(), session.writer.out.len());
-        if first == 0 {
+        if first == 0 && self.positions.len() > 1 {
             arrival.prefetch(session.bucket, &self.positions);
         }
         session.pushes.pushed_to = 0;

@@ -13,13 +13,20 @@ use parking_lot::Mutex;
 use slipring_tasks::Company;
 
 use super::Forming;
+use super::prefetch::SharedPrefetch;
 
 /// Threads beyond this number share the turns of others.
 const THREADS: usize = 16;
 
-/// One turn for the reads and one for the writes of each thread.
+/// The turns of all threads.
 #[derive(Default)]
-pub(crate) struct SharedTurns([[SharedTurn; 2]; THREADS]);
+pub(crate) struct SharedTurns([OfThread; THREADS]);
+
+#[derive(Default)]
+struct OfThread {
+    turns: [SharedTurn; 2],
+    prefetch: SharedPrefetch,
+}
 
 /// Groups of several connections.
 #[derive(Default)]
@@ -50,12 +57,21 @@ pub(crate) enum Duty {
 impl SharedTurns {
     /// The turns of this thread: that of reads, and that of writes.
     pub(crate) fn here(&self) -> &[SharedTurn; 2] {
-        let thread = tokio::runtime::worker_index().unwrap_or(0) % THREADS;
-        self.0.get(thread).expect("an index modulo the length is in range")
+        &self.of_this_thread().turns
+    }
+
+    /// The prefetch of this thread.
+    pub(crate) fn prefetch(&self) -> &SharedPrefetch {
+        &self.of_this_thread().prefetch
     }
 
     pub(crate) fn all(&self) -> impl Iterator<Item = &SharedTurn> {
-        self.0.iter().flatten()
+        self.0.iter().flat_map(|thread| &thread.turns)
+    }
+
+    fn of_this_thread(&self) -> &OfThread {
+        let thread = tokio::runtime::worker_index().unwrap_or(0) % THREADS;
+        self.0.get(thread).expect("an index modulo the length is in range")
     }
 }
 

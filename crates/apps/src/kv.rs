@@ -9,6 +9,7 @@ mod common_runs;
 mod decimal;
 mod events;
 mod execute;
+mod forwarded;
 mod grpc;
 mod http;
 mod lzf;
@@ -19,6 +20,7 @@ mod request;
 
 use bytes::Bytes;
 use slipring_http::Routes;
+use slipring_model::Error;
 use slipring_node::Node;
 use slipring_service::{Access, Cells, Context, Footprint, KeyEvent, Lookup, RedisCommand, Service};
 
@@ -65,6 +67,10 @@ impl Service for Kv {
             Request::Bits { operations } if operations.iter().all(BitOperation::is_read) => Access::Read,
             _ => Access::ReadModifyWrite,
         }
+    }
+
+    fn decode_request(&self, bytes: Bytes) -> Result<Request, Error> {
+        forwarded::decode(Self::NAME, &bytes)
     }
 
     #[inline]

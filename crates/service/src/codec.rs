@@ -1,7 +1,6 @@
 //! The default encoding of requests and responses between nodes: one byte of version, then postcard.
 
-use serde::Serialize;
-use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
 use slipring_model::{Error, ErrorKind};
 
 const VERSION: u8 = 1;
@@ -21,11 +20,11 @@ pub(crate) fn encode<T: Serialize>(service: &str, value: &T, bytes: &mut Vec<u8>
     })
 }
 
-/// Decodes a request or a response of a service.
+/// Decodes a request or a response of a service from the default encoding. The result may borrow from `bytes`.
 ///
 /// # Errors
 /// `Invalid`: the version is unknown, or the bytes are malformed.
-pub(crate) fn decode<T: DeserializeOwned>(service: &str, bytes: &[u8]) -> Result<T, Error> {
+pub fn decode<'b, T: Deserialize<'b>>(service: &str, bytes: &'b [u8]) -> Result<T, Error> {
     let body = bytes
         .strip_prefix(&[VERSION])
         .ok_or("its version is unknown")

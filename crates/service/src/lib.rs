@@ -20,6 +20,7 @@ pub use cell::{
     Cell, Content, InvalidCell, PlainCell, Sibling, Siblings, Value, ValueKind, integer, with_cell,
 };
 pub use cells::{Cells, Change, Subcells};
+pub use codec::decode as decode_message;
 pub use contract::{Access, Consistency, Context, Footprint, Service};
 pub use key_event::KeyEvent;
 pub use order::{Found, Place, Rules, Search, value_of};

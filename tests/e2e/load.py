@@ -13,9 +13,9 @@ VALUE = b"v" * 100
 PIPELINES_MAX = 2
 
 
-def start(nodes, connections, size, rate, seconds):
+def start(nodes, connections, size, rate, seconds, prefix="load"):
     """Starts a load on some nodes with pipelines of `size` writes. `result` returns its outcome."""
-    arguments = json.dumps([[node.redis_port for node in nodes], connections, size, rate, seconds])
+    arguments = json.dumps([[node.redis_port for node in nodes], connections, size, rate, seconds, prefix])
     return subprocess.Popen([sys.executable, __file__, arguments], stdout=subprocess.PIPE)
 
 
@@ -24,13 +24,13 @@ def result(load):
 
 
 class Connection:
-    def __init__(self, port, number, size):
+    def __init__(self, port, name, size):
         self.socket = socket.create_connection(("127.0.0.1", port), timeout=30)
         self.socket.setblocking(False)
         self.size, self.unsent, self.rest = size, b"", b""
         # For each pipeline the time at which it was due, and the number of its replies.
         self.sent = collections.deque()
-        keys = [b"load:%d:%d" % (number, index) for index in range(size)]
+        keys = [f"{name}:{index}".encode() for index in range(size)]
         self.pipeline = b"".join(b"*3\r\n$3\r\nSET\r\n$%d\r\n%s\r\n$%d\r\n%s\r\n" % (len(k), k, len(VALUE), VALUE) for k in keys)
 
     def send(self, due=None):
@@ -69,9 +69,9 @@ class Connection:
                 self.sent.popleft()
 
 
-def run(ports, connections, size, rate, seconds):
+def run(ports, connections, size, rate, seconds, prefix):
     """Sends `rate` writes per second. With the rate 0, each connection sends a pipeline after the replies to the last."""
-    clients = [Connection(ports[n % len(ports)], n, size) for n in range(connections)]
+    clients = [Connection(ports[n % len(ports)], f"{prefix}:{n}", size) for n in range(connections)]
     poll = selectors.DefaultSelector()
     for client in clients:
         poll.register(client.socket, selectors.EVENT_READ, client)
@@ -99,5 +99,4 @@ def run(ports, connections, size, rate, seconds):
 
 
 if __name__ == "__main__":
-    ports, connections, size, rate, seconds = json.loads(sys.argv[1])
-    print(json.dumps(run(ports, connections, size, rate, seconds)))
+    print(json.dumps(run(*json.loads(sys.argv[1]))))

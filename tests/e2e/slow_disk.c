@@ -1,5 +1,6 @@
 /* Makes a disk slow: each write to a regular file, and each sync, takes as many milliseconds as the file named by
-   SLOW_DISK says. Without that file, the disk is as fast as ever. Loaded with LD_PRELOAD. */
+   SLOW_DISK says. Without that file, the disk is as fast as ever, also for writes that wait.
+   Loaded with LD_PRELOAD. */
 #define _GNU_SOURCE
 #include <dlfcn.h>
 #include <stdio.h>
@@ -15,8 +16,9 @@ static void wait_for_disk(int file) {
     FILE *setting = fopen(name, "re");
     int milliseconds = 0;
     if (!setting) return;
-    if (fscanf(setting, "%d", &milliseconds) == 1) usleep(milliseconds * 1000);
+    if (fscanf(setting, "%d", &milliseconds) != 1) milliseconds = 0;
     fclose(setting);
+    for (; milliseconds > 0 && !access(name, F_OK); milliseconds -= 100) usleep((milliseconds < 100 ? milliseconds : 100) * 1000);
 }
 
 #define SLOW(result, name, parameters, ...)                        \

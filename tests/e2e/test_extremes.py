@@ -71,6 +71,24 @@ class Writer(threading.Thread):
             assert found is not None and (int(found) == number or (key, int(found)) in self.unknown), (key, number, found)
 
 
+def growth_during(node, before, is_over):
+    """The most bytes by which the memory of a node exceeds `before`, until `is_over`."""
+    most = node.resident_bytes()
+    while not is_over():
+        time.sleep(0.1)
+        most = max(most, node.resident_bytes())
+    return most - before
+
+
+def check_beside_load(node, before, prefix="load"):
+    """Sends more pipelines than a node starts at once. Its memory must stay near `before`, and its refusals must have a type."""
+    under_way = load.start([node], 64, 100, 0, 3, prefix)
+    assert growth_during(node, before, lambda: under_way.poll() is not None) < 4 * MEMORY
+    replies = load.result(under_way)["replies"]
+    assert set(replies) <= {"OK", "-OVERLOADED", "-UNKNOWN", "-NOREPLICAS"}, replies
+    return replies
+
+
 @pytest.fixture(scope="module")
 def busy():
     cluster = Cluster(3)
@@ -88,6 +106,36 @@ def test_overload_leaves_the_rate_of_answers(busy):
     assert set(beyond["replies"]) <= {"OK", "-OVERLOADED", "-UNKNOWN", "dropped"}
     assert beyond["replies"].get("-UNKNOWN", 0) <= beyond["replies"]["OK"] / 20
     assert beyond["per_second"] > peak["per_second"] / 4, "the machine does other work, too"
+
+
+def first_word(connection):
+    try:
+        return connection.read_response().decode()
+    except redis.ResponseError as error:
+        return str(error).split()[0]
+
+
+def test_pipelines_that_wait_too_long_are_refused_without_effect():
+    cluster = Cluster(3, ("--request-timeout-ms", "500"))
+    try:
+        node, replies = cluster.nodes[0], {}
+        client, single = redis.Redis(port=node.redis_port, socket_timeout=PATIENCE), Writer(node, ["single"])
+        # Their first pipelines alone are the work of many seconds.
+        under_way = load.start([node], 4000, 128, 0, 4)
+        probes = [redis.Connection(port=node.redis_port, socket_timeout=PATIENCE) for _ in range(50)]
+        while under_way.poll() is None:
+            pipelines = [[f"late:{len(replies)}:{index}:{number}" for number in range(5)] for index in range(len(probes))]
+            for probe, keys in zip(probes, pipelines):
+                probe.send_packed_command(probe.pack_commands([("SET", key, "v") for key in keys]))
+            replies.update((key, first_word(probe)) for probe, keys in zip(probes, pipelines) for key in keys)
+        outcome = load.result(under_way)["replies"]
+        assert {"OK", "-OVERLOADED"} <= set(outcome) <= {"OK", "-OVERLOADED", "-UNKNOWN", "-NOREPLICAS"}, outcome
+        assert single.finish().slowest() < PROMPT and single.stored
+        for word, value in (("OVERLOADED", None), ("OK", b"v")):
+            keys = [key for key, reply in replies.items() if reply == word][:500]
+            assert set(wait_until("all are read", lambda: client.mget(keys), SOON, is_passing=is_passing)) == {value}
+    finally:
+        cluster.close()
 
 
 def test_transactions_run_beside_a_full_load(busy):
@@ -117,18 +165,20 @@ def test_huge_and_tiny_values_share_a_pipeline(cluster):
     assert max(grown) < 24 * VALUE_BYTES_MAX, grown
 
 
-def test_million_commands_without_a_reader_are_bounded(tmp_path):
-    node = Node(tmp_path, 0, extra=("--clients-memory", str(MEMORY))).start()
+@pytest.mark.parametrize("key_bytes", [3, 300], ids=["within the limit", "beyond it"])
+def test_million_commands_without_a_reader_are_bounded(tmp_path, key_bytes):
+    node, key = Node(tmp_path, 0, extra=("--clients-memory", str(MEMORY))).start(), b"k" * key_bytes
     try:
         client = redis.Redis(port=node.redis_port)
-        client.set("key", "v" * 1000)
+        client.set(key, "v" * 1000)
         before, other = node.resident_bytes(), Writer(node, ["beside"])
         with socket.create_connection(("127.0.0.1", node.redis_port)) as deaf:
             deaf.settimeout(2)
-            commands = b"GET key\r\n" * 1_000_000
+            commands = b"GET %s\r\n" % key * 1_000_000
             with contextlib.suppress(OSError):
                 deaf.sendall(commands)
-            assert node.resident_bytes() < before + 3 * MEMORY
+            ends = time.monotonic() + 2
+            assert growth_during(node, before, lambda: time.monotonic() > ends) < 3 * MEMORY
             assert other.finish().slowest() < PROMPT and not other.errors
         wait_until("the connection is gone", lambda: len(client.client_list()) == 1)
     finally:
@@ -139,7 +189,7 @@ def test_keys_of_one_partition_leave_the_others_their_time(cluster):
     hot = [f"{{hot}}:{number}" for number in range(50)]
     writers = [Writer(cluster.nodes[index % 3], hot) for index in range(12)]
     other = Writer(cluster.nodes[0], [f"cold:{number}" for number in range(50)])
-    time.sleep(3)
+    assert set(check_beside_load(cluster.nodes[0], cluster.nodes[0].resident_bytes(), "{hot}")) == {"OK"}
     other.finish().check(cluster.nodes[1])
     assert other.slowest() < PROMPT and not other.errors
     for writer in writers:
@@ -198,7 +248,8 @@ def test_only_worker_answers_while_a_write_waits(tmp_path):
         node.kill()
 
 
-def test_writes_go_on_beside_a_slow_disk(tmp_path):
+@pytest.mark.parametrize("milliseconds, seconds", [(500, 5), (60_000, 60)], ids=["slow", "no acknowledgement for a minute"])
+def test_writes_go_on_beside_a_slow_disk(tmp_path, milliseconds, seconds):
     environment, setting = slow_disk(tmp_path)
     cluster = Cluster(3)
     try:
@@ -208,14 +259,20 @@ def test_writes_go_on_beside_a_slow_disk(tmp_path):
         slow.start()
         cluster.wait_until_whole()
         writers = [Writer(node, [f"{node.index}:{number}" for number in range(50)]) for node in cluster.nodes]
-        setting.write_text("500")
+        (healthy_before, _, slow_before), ends = [node.resident_bytes() for node in cluster.nodes], time.monotonic() + seconds
+        setting.write_text(str(milliseconds))
+        stored = 0
+        while time.monotonic() < ends:
+            stored += check_beside_load(cluster.nodes[0], healthy_before).get("OK", 0)
+            time.sleep(4)
+        assert slow.resident_bytes() < slow_before + 4 * MEMORY and stored > 0
         # A healthy node avoids the slow one after a few writes that waited for their whole time limit, and tries it again later.
         before = [len(writer.times) for writer in writers]
         for writer, count in list(zip(writers, before))[:2]:
             wait_until("a healthy node goes on", lambda: len(writer.times) > count + 200, 10 * SOON)
+        setting.unlink()
         slowest = [writer.finish().slowest() for writer in writers]
         print(f"slowest writes: {slowest}, numbers: {[len(writer.times) for writer in writers]}")
-        setting.unlink()
         assert max(slowest[:2]) < 2 * PROMPT, slowest
         for writer in writers:
             assert writer.errors <= {"UNKNOWN", "NOREPLICAS", "OVERLOADED"}

@@ -158,10 +158,13 @@ async fn run_all(
     session: &mut Session,
     stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
 ) -> std::io::Result<()> {
-    let (mut count, mut series) = (0, Series::default());
+    let (mut count, mut turn_end, mut series) = (0, 0, Series::default());
     while !session.is_closing {
         if series.is_over() && parser.is_idle() && !input.buffer.is_empty() {
             series.fill(session, &mut input.buffer);
+            if count >= turn_end {
+                turn_end = count + begin_turn(&series, count == 0, session, input, stream).await?;
+            }
             if count == 0 && input.buffer.is_empty() {
                 series.prefetch_shared(session).await;
             }
@@ -206,6 +209,7 @@ async fn run_all(
             }
         }
     }
+    quota::end_refusals(session);
     if session.is_closing {
         settle(session, input, stream).await?;
     }
@@ -214,6 +218,25 @@ async fn run_all(
         input.shrink();
     }
     Ok(())
+}
+
+/// Waits behind the pipelines of other connections, if the node is overloaded. Returns the number of commands until the next call.
+async fn begin_turn(
+    series: &Series,
+    is_first: bool,
+    session: &mut Session,
+    input: &mut Input,
+    stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
+) -> std::io::Result<usize> {
+    if !series.must_queue(session) {
+        return Ok(if series.is_over() { 0 } else { limits::TURN_REQUESTS_MAX });
+    }
+    settle(session, input, stream).await?;
+    if is_first {
+        // The first read may have brought only a part of the pipeline. The rest would have to queue again.
+        session.writer.counts.input_bytes += input.top_up(stream).await? as u64;
+    }
+    Ok(series.queue(session, input.buffer.len()).await)
 }
 
 /// Runs the commands of EXEC.

@@ -101,6 +101,17 @@ impl Input {
         }
     }
 
+    /// Reads the bytes that have arrived, if few are in the buffer. Returns their number. Does not wait.
+    pub(super) async fn top_up(&mut self, stream: &mut (impl AsyncRead + Unpin)) -> std::io::Result<usize> {
+        if self.has_ended || self.buffer.len() >= READ_BYTES.0 {
+            return Ok(0);
+        }
+        self.buffer.reserve(READ_BYTES.1);
+        let read = poll_fn(|context| Poll::Ready(pin!(stream.read_buf(&mut self.buffer)).poll(context)));
+        let Poll::Ready(read) = read.await else { return Ok(0) };
+        read.inspect(|bytes| self.has_ended = *bytes == 0)
+    }
+
     /// Whether the node may read more while replies wait. Makes room for it.
     pub(super) fn can_read_ahead(&mut self, session: &mut Session) -> bool {
         self.has_ended |= *self.stopping.borrow();

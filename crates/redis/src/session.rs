@@ -91,6 +91,8 @@ struct Memory {
     /// Present if the user has limits. `held` is a part of its memory then.
     seat: Option<Seat>,
     rate: Option<ConnectionRate>,
+    /// The next commands on keys that are refused, because the node had no room for them in time.
+    refusals: usize,
 }
 
 /// The state of replies at the begin of a command.
@@ -105,7 +107,13 @@ impl Session {
     pub(crate) fn new(node: Node, server: Arc<Server>, registration: Registration, view: View) -> Self {
         let rate = node.client_limits().connection_rate.map(ConnectionRate::new);
         Self {
-            memory: Memory { input_bytes: 0, held: node.client_memory().held(), seat: None, rate },
+            memory: Memory {
+                input_bytes: 0,
+                held: node.client_memory().held(),
+                seat: None,
+                rate,
+                refusals: 0,
+            },
             redirections: Redirections::new(&node),
             waiting: Waiting::new(node.turn()),
             node,

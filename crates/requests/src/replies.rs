@@ -269,6 +269,7 @@ impl Requests {
     }
 
     fn tick(self: &Arc<Self>) {
+        self.load.tick(self.site.now(), self.site.timeouts.request);
         // The connection that should start a shared turn may have ended.
         for shared in self.shared_turns.all() {
             let mut groups = Forming::default();

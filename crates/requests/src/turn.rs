@@ -85,6 +85,25 @@ impl<T: Send + 'static> Turn<T> {
         true
     }
 
+    /// Whether the node has so many requests that a pipeline must wait in [`Turn::queue`].
+    #[must_use]
+    #[inline]
+    pub fn is_queueing(&self) -> bool {
+        self.requests.load.is_queueing()
+    }
+
+    /// Waits until the node has room for so many requests, which must follow at once. Returns `false` if that takes longer than
+    /// the time limit of a request. The owner must have all its answers.
+    pub async fn queue(&self, requests: usize) -> bool {
+        self.requests.load.enqueue(requests, self.requests.site.now()).await.is_ok()
+    }
+
+    /// Reports that the owner has all its answers, so that waiting pipelines start.
+    #[inline]
+    pub fn make_way(&self) {
+        self.requests.load.advance();
+    }
+
     /// Receives the answers to the requests that this turn takes.
     #[must_use]
     #[inline]

@@ -21,6 +21,8 @@ use crate::spec::flags::{FAST, WRITE};
 
 /// The most commands of a series.
 const COMMANDS_MAX: usize = 32;
+/// A series with so few commands never waits behind pipelines.
+const UNQUEUED_MAX: usize = 2;
 
 /// Commands that have left the input buffer.
 #[derive(Default)]
@@ -71,6 +73,28 @@ impl Series {
         if end > 0 {
             self.bytes = buffer.split_to(end).freeze();
         }
+    }
+
+    /// Whether the series must wait behind the pipelines of other connections.
+    #[inline]
+    pub(crate) fn must_queue(&self, session: &mut Session) -> bool {
+        // Commands within MULTI, and those before a login, make no requests.
+        self.entries.len() > UNQUEUED_MAX
+            && session.waiting.turn.is_queueing()
+            && !session.transaction.is_open()
+            && !login::is_missing(session)
+    }
+
+    /// Waits until the node has room for the series, and for some of the commands in `more_bytes` of input. Returns the number of
+    /// all these commands. If the wait is too long, the session refuses them. The session must have all its replies.
+    pub(crate) async fn queue(&self, session: &mut Session, more_bytes: usize) -> usize {
+        let more = more_bytes.div_ceil(self.bytes.len() / self.entries.len());
+        let commands = (self.entries.len() + more).min(limits::TURN_REQUESTS_MAX);
+        if !session.waiting.turn.queue(commands).await {
+            session.memory.refusals = commands;
+        }
+        session.begin();
+        commands
     }
 
     /// If the series has a single command, prefetches its key together with those of other connections.
@@ -214,6 +238,7 @@ fn is_plain(session: &mut Session) -> bool {
     login::is_free(session)
         && session.node.quotas().is_none()
         && session.memory.rate.is_none()
+        && session.memory.refusals == 0
         && !session.node.traces().is_open()
         && !session.transaction.is_open()
         && !session.choices.reply_mode.is_silent()

@@ -212,6 +212,7 @@ impl Session {
     pub(crate) async fn settle_one(&mut self) -> bool {
         self.waiting.turn.run();
         let Some(Reply { content, run, is_hidden }) = self.waiting.replies.pop_front() else {
+            self.waiting.turn.make_way();
             self.waiting.busy_keys.clear();
             self.waiting.busy_keys.shrink_to(KEYS_KEPT);
             return false;

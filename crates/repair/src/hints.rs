@@ -11,7 +11,7 @@ use bytes::Bytes;
 use futures::future::join_all;
 use parking_lot::Mutex;
 use slipring_model::{BucketId, Error, NodeId, Position, Room, limits};
-use slipring_replica::stored;
+use slipring_replica::{Class, PIECE_RECORDS, stored};
 use slipring_replication::{HINTS, Hint};
 use slipring_requests::{HintSink, Site};
 use slipring_storage::{Engine, RecordKey, Write};
@@ -22,8 +22,8 @@ use tokio::sync::Notify;
 use crate::in_step::InStep;
 use crate::metrics::RepairMetrics;
 
-/// The maximum number of hints on their way to one peer. Its acknowledgements make room for more.
-const DELIVERY_WINDOW: usize = 128;
+/// The maximum number of hints on their way to one peer. Clients wait while either node works on them.
+const DELIVERY_WINDOW: usize = PIECE_RECORDS;
 /// The pause after a failed delivery.
 const RETRY_AFTER: Duration = Duration::from_millis(500);
 
@@ -163,7 +163,8 @@ impl Hints {
         let is_gone = || !self.site.view().layout.nodes().contains_key(&target);
         while self.log.count(target) > 0 && (peering.is_reachable(target) || is_gone()) && peering.may_serve()
         {
-            let hints = match self.log.some(engine.as_ref(), target) {
+            let some = self.site.stores.budget.run(Class::Asked, || self.log.some(engine.as_ref(), target));
+            let hints = match some.await {
                 Ok(hints) if !hints.is_empty() => hints,
                 Ok(_) => return,
                 Err(error) => return tracing::warn!(%error, "hints could not be read"),

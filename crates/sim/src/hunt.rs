@@ -24,7 +24,7 @@ pub struct Hunt {
 }
 
 /// Every mutant in code that the simulator runs.
-pub const HUNTS: [Hunt; 68] = [
+pub const HUNTS: [Hunt; 69] = [
     hunt(Mutant::AckBeforeStored, 10, None),
     hunt(Mutant::AckBeforeSync, 10, Some(include_str!("../plans/blackout.json"))),
     hunt(Mutant::CountHintAsAck, 20, Some(include_str!("../plans/isolations.json"))),
@@ -71,6 +71,7 @@ pub const HUNTS: [Hunt; 68] = [
     hunt(Mutant::AckUnforwarded, 10, Some(include_str!("../plans/pipelines.json"))),
     hunt(Mutant::IgnoreDigests, 20, Some(include_str!("../plans/pipelines.json"))),
     hunt(Mutant::ChangeWithoutQuorum, 20, Some(include_str!("../plans/pipelines.json"))),
+    hunt(Mutant::ServeReplaced, 10, None),
     hunt(Mutant::RunQueued, 10, Some(include_str!("../plans/transactions.json"))),
     hunt(Mutant::SplitTransaction, 40, None).with(pairs::guests),
     hunt(Mutant::ForgetClearing, 10, None).with(fields::guests),
@@ -113,7 +114,8 @@ impl Hunt {
     #[must_use]
     pub fn run(&self) -> Option<Report> {
         let plan = self.plan.map(|json| serde_json::from_str(json).expect("the plan is one of ours"));
-        let options = Options { mutant: Some(self.mutant), plan, ..Options::default() };
+        let has_files = Some(self.mutant == Mutant::ServeReplaced);
+        let options = Options { mutant: Some(self.mutant), plan, has_files, ..Options::default() };
         let seeds = self.first..self.first + self.seeds;
         find_failure_with(seeds, &options, self.guests.map(|guests| guests()).as_ref())
     }
@@ -126,11 +128,9 @@ mod tests {
     #[test]
     fn every_mutant_is_listed_with_a_valid_plan() {
         let is_hunted = |mutant: &Mutant| HUNTS.iter().any(|hunt| hunt.mutant == *mutant);
-        // The simulator has no TLS, no users and no files. Tests of the transport, the library and the storage plant these.
-        let is_elsewhere = |mutant: &Mutant| {
-            matches!(mutant, Mutant::ShowSecretFirst | Mutant::ServeReplaced)
-                || Mutant::OF_PERMISSIONS.contains(mutant)
-        };
+        // The simulator has no TLS and no users. Tests of the transport and the library plant these.
+        let is_elsewhere =
+            |mutant: &Mutant| *mutant == Mutant::ShowSecretFirst || Mutant::OF_PERMISSIONS.contains(mutant);
         assert!(Mutant::ALL.iter().all(|mutant| is_hunted(mutant) != is_elsewhere(mutant)));
         for json in HUNTS.iter().filter_map(|hunt| hunt.plan) {
             serde_json::from_str::<crate::Plan>(json).expect("a plan");

@@ -49,11 +49,14 @@ pub struct Options {
     pub plan: Option<Plan>,
     /// A mistake to plant in the nodes, to see it caught.
     pub mutant: Option<Mutant>,
+    /// Whether the real disk engine keeps the cells, in temporary files. When absent, every sixteenth seed without a guest does so.
+    /// The run is the same either way, unless that engine has a bug.
+    pub has_files: Option<bool>,
 }
 
 impl Default for Options {
     fn default() -> Self {
-        Self { hosts: None, storm_ms: 8_000, plan: None, mutant: None }
+        Self { hosts: None, storm_ms: 8_000, plan: None, mutant: None, has_files: None }
     }
 }
 
@@ -108,7 +111,11 @@ pub(crate) fn run_with(seed: u64, options: &Options, guest: Option<&GuestFactory
     Mutant::plant(options.mutant);
     // In a protected cluster, one more host tries tokens at the end.
     let size = Size { founders, hosts: plan.hosts(founders) + usize::from(plan.is_protected()) };
-    let world = World::new(seed, size, guest.map(|guest| guest()));
+    let mut world = World::new(seed, size, guest.map(|guest| guest()));
+    if options.has_files.unwrap_or(guest.is_none() && seed % 16 == 15) {
+        world.hosts.iter_mut().for_each(|host| host.disks.use_files());
+        world.journal.count("runs on the real disk engine", 1);
+    }
     run_world(world, plan, |world, plan| course(world, plan, options.storm_ms))
 }
 

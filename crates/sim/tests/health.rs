@@ -21,7 +21,7 @@ fn outcomes(plan: &Plan) -> (u64, u64) {
     let (mut unknown, mut answered) = (0, 0);
     for seed in 0..12 {
         let plan = Some(plan.clone());
-        let report = run(seed, &Options { hosts: Some(3), storm_ms: STORM_MS, plan, mutant: None });
+        let report = run(seed, &Options { hosts: Some(3), storm_ms: STORM_MS, plan, ..Options::default() });
         assert_eq!(report.verdict, Ok(()), "{}", report.story());
         let count = |name| report.counts.get(name).copied().unwrap_or(0);
         unknown += count("outcomes unknown");

@@ -51,6 +51,16 @@ fn seed_gives_the_same_trace_twice() {
 }
 
 #[test]
+fn real_disk_engine_gives_the_same_trace_as_its_model() {
+    for seed in 0..4 {
+        let [model, real] =
+            [false, true].map(|has| run(seed, &Options { has_files: Some(has), ..Options::default() }));
+        assert_eq!(real.verdict, Ok(()), "seed {seed}");
+        assert_eq!(model.fingerprint, real.fingerprint, "seed {seed}: frames differ");
+    }
+}
+
+#[test]
 fn replicas_that_acknowledge_without_storing_are_caught() {
     // The first replica of each key has coordinated every write, so the flaw shows only when that one dies.
     let death = Fault::Kill { host: 0, down_ms: 2_000, loses_power: false };

@@ -1,15 +1,19 @@
 //! Stores on simulated disks that fail on demand, for simulations and for tests of power failures.
 
+mod files;
+
 use std::collections::BTreeSet;
 use std::io;
 use std::ops::RangeInclusive;
+use std::path::Path;
 use std::sync::Arc;
 
-use parking_lot::Mutex;
+use parking_lot::{Mutex, RwLock};
 use redb::StorageBackend;
 use slipring_model::{BucketId, Mutant, Position, Room, Space};
 
 use crate::{Engine, Error, MemoryEngine, RecordKey, Write};
+use files::Files;
 
 /// The key of a record, owned.
 type OwnedKey = (BucketId, Position, Vec<u8>);
@@ -29,6 +33,8 @@ pub struct FaultyEngine(Arc<FaultyState>);
 #[derive(Default)]
 struct FaultyState {
     now: MemoryEngine,
+    /// If present, it gets each write too, and answers all reads.
+    files: RwLock<Option<Files>>,
     /// Batches since the last sync, oldest first.
     unsynced: Mutex<Vec<Vec<Before>>>,
     failure: Mutex<Option<Error>>,
@@ -55,6 +61,16 @@ impl FaultyEngine {
         Self::default()
     }
 
+    /// An empty disk with the real disk engine in an empty folder. The faults stay simulated.
+    ///
+    /// # Panics
+    /// This and all later calls panic if the real disk fails.
+    #[must_use]
+    pub fn on_files(folder: impl AsRef<Path> + Send + Sync + 'static) -> Self {
+        let files = RwLock::new(Some(Files::open(Box::new(folder))));
+        Self(Arc::new(FaultyState { files, ..FaultyState::default() }))
+    }
+
     /// The number of batches since the last sync.
     #[must_use]
     pub fn unsynced(&self) -> usize {
@@ -69,7 +85,7 @@ impl FaultyEngine {
         for Before { at, record, was_damaged } in lost.iter().rev().flat_map(|batch| batch.iter().rev()) {
             let (bucket, position, key) = (at.0, at.1, &at.2);
             let write = Write { at: RecordKey { bucket, position, key }, record: record.as_deref() };
-            self.0.now.apply(&[write]).expect("memory takes every write");
+            self.store(&[write]);
             if *was_damaged {
                 self.0.damaged.lock().insert(at.clone());
             }
@@ -77,13 +93,13 @@ impl FaultyEngine {
         lost.len()
     }
 
-    /// A disk with the same content.
+    /// A disk with the same content, in memory.
     #[must_use]
     pub fn copy(&self) -> Self {
         let copy = Self::new();
         for (bucket, position, key, record) in self.records() {
             let at = RecordKey { bucket, position, key: &key };
-            copy.0.now.apply(&[Write { at, record: Some(&record) }]).expect("memory takes every write");
+            copy.store(&[Write { at, record: Some(&record) }]);
         }
         *copy.0.damaged.lock() = self.0.damaged.lock().clone();
         copy
@@ -100,7 +116,7 @@ impl FaultyEngine {
             *byte ^= 1 << (bit % 8);
         }
         let at = RecordKey { bucket, position, key: &key };
-        self.0.now.apply(&[Write { at, record: Some(&record) }]).expect("memory takes every write");
+        self.store(&[Write { at, record: Some(&record) }]);
         self.0.damaged.lock().insert((bucket, position, key));
         true
     }
@@ -118,6 +134,21 @@ impl FaultyEngine {
     /// Simulates a restart of the process: an interrupted write is lost.
     pub fn restart(&self) {
         *self.0.cut_short.lock() = None;
+        let mut files = self.0.files.write();
+        *files = files.take().map(Files::reopen);
+    }
+
+    fn store(&self, writes: &[Write<'_>]) {
+        self.0.now.apply(writes).expect("memory takes every write");
+        self.0.files.read().iter().for_each(|files| files.apply(writes));
+    }
+
+    /// Calls `read` with the engine that answers reads.
+    fn reading<R>(&self, read: impl FnOnce(&dyn Engine) -> R) -> R {
+        match &*self.0.files.read() {
+            Some(files) => read(&files.engine),
+            None => read(&self.0.now),
+        }
     }
 
     /// Fails if the disk is full, or has not been checked since an interrupted write.
@@ -169,7 +200,7 @@ impl FaultyEngine {
 impl Engine for FaultyEngine {
     fn read(&self, at: RecordKey<'_>, with: &mut dyn FnMut(Option<&[u8]>)) -> Result<(), Error> {
         self.verify(at.bucket, at.position, at.key)?;
-        self.0.now.read(at, with)
+        self.reading(|engine| engine.read(at, with))
     }
 
     fn apply(&self, writes: &[Write<'_>]) -> Result<(), Error> {
@@ -183,7 +214,8 @@ impl Engine for FaultyEngine {
             batch.push(Before { at, record: before, was_damaged });
         }
         self.0.unsynced.lock().push(batch);
-        self.0.now.apply(writes)
+        self.store(writes);
+        Ok(())
     }
 
     fn scan(
@@ -193,8 +225,10 @@ impl Engine for FaultyEngine {
         after: Option<(Position, &[u8])>,
         with: &mut dyn FnMut(Position, &[u8], Option<&[u8]>) -> bool,
     ) -> Result<(), Error> {
-        self.0.now.scan(bucket, range, after, &mut |position, key, record| {
-            with(position, key, record.filter(|_| self.verify(bucket, position, key).is_ok()))
+        self.reading(|engine| {
+            engine.scan(bucket, range, after, &mut |position, key, record| {
+                with(position, key, record.filter(|_| self.verify(bucket, position, key).is_ok()))
+            })
         })
     }
 

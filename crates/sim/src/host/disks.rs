@@ -12,6 +12,8 @@ pub(crate) struct Disks {
     pub(super) meta: FaultyFile,
     copy: Option<Copy>,
     times_replaced: usize,
+    /// Whether the real disk engine has the cells.
+    has_files: bool,
 }
 
 /// Disks as they were at some time.
@@ -24,7 +26,19 @@ struct Copy {
 
 impl Disks {
     pub(super) fn new() -> Self {
-        Self { cells: FaultyEngine::new(), meta: FaultyFile::new(), copy: None, times_replaced: 0 }
+        Self {
+            cells: FaultyEngine::new(),
+            meta: FaultyFile::new(),
+            copy: None,
+            times_replaced: 0,
+            has_files: false,
+        }
+    }
+
+    /// Lets the real disk engine keep the cells. The disks must be empty.
+    pub(crate) fn use_files(&mut self) {
+        self.has_files = true;
+        self.cells = FaultyEngine::on_files(tempfile::tempdir().expect("a folder for temporary files"));
     }
 
     /// Keeps a copy for [`roll_back`](Self::roll_back).
@@ -48,6 +62,9 @@ impl Disks {
     pub(crate) fn replace(&mut self) {
         (self.cells, self.meta) = (FaultyEngine::new(), FaultyFile::new());
         self.times_replaced += 1;
+        if self.has_files {
+            self.use_files();
+        }
     }
 
     pub(super) fn times_replaced(&self) -> usize {

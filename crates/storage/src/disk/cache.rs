@@ -4,7 +4,7 @@
 //! chooses the copies to drop. It learns of hits only once the cache has been full.
 //!
 //! A copy has the length of the key in two bytes, the key, and the record. Keys with one position replace each other, which
-//! is rare. The limit does not count the shards of the engine, about 400 KB for each bucket.
+//! is rare. The limit does not count the shards of the engine, about 500 KB for each bucket.
 //!
 //! Invariant: after each call, the index has the position of every copy.
 //! Source: S3-FIFO (SOSP 2023), in the library `quick_cache`.
@@ -15,7 +15,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use foldhash::fast::RandomState;
 use parking_lot::Mutex;
 use quick_cache::sync::Cache as QuickCache;
-use quick_cache::{Lifecycle, Weighter};
+use quick_cache::{Lifecycle, OptionsBuilder, Weighter};
 use slipring_model::{BucketId, Position};
 use smallvec::SmallVec;
 
@@ -25,6 +25,8 @@ use crate::{Engine, MemoryEngine, RecordKey, Write};
 const ENTRY_BYTES: u64 = 96;
 /// The expected average size of a copy.
 const USUAL_BYTES: usize = 256;
+/// The parts of the index. They share the limit, so their number must not depend on the machine.
+const SHARDS: usize = 16;
 /// Longer records are not worth their place.
 const RECORD_BYTES_MAX: usize = 64 * 1024;
 
@@ -65,13 +67,10 @@ impl Cache {
     /// A cache of at most so many bytes.
     pub(super) fn new(bytes: u64) -> Self {
         let dropped = Dropped::default();
-        let index = QuickCache::with(
-            bytes as usize / USUAL_BYTES,
-            bytes,
-            Weights,
-            RandomState::default(),
-            dropped.clone(),
-        );
+        let mut options = OptionsBuilder::new();
+        options.shards(SHARDS).estimated_items_capacity(bytes as usize / USUAL_BYTES).weight_capacity(bytes);
+        let options = options.build().expect("both capacities are set");
+        let index = QuickCache::with_options(options, Weights, RandomState::default(), dropped.clone());
         Self { copies: MemoryEngine::new(), index, dropped, has_been_full: AtomicBool::new(false) }
     }
 

@@ -13,6 +13,7 @@ pub(crate) mod instructions;
 mod load;
 pub(crate) mod moving;
 mod nodes;
+mod overload;
 mod parts;
 mod peer;
 mod plot;

@@ -27,8 +27,9 @@ const SECTION: Section = Section {
 };
 const HEAD: &str = "| | instructions per request | allocations per request |\n|---|--:|--:|\n";
 /// The measured clusters, and their pipelines.
-const CLUSTERS: [(&str, Setup, &[usize]); 2] = [
+const CLUSTERS: [(&str, Setup, &[usize]); 3] = [
     ("One node, in memory", Setup::Memory, &[1, 16]),
+    ("One node, on disk", Setup::Disk, &[16]),
     ("Three nodes, in memory", Setup::CopiesInMemory, &[100]),
 ];
 /// The functions of the allocator that return new memory.
@@ -112,8 +113,8 @@ fn count(binary: &str, setup: Setup, pipelines: &[usize], requests: u32) -> Resu
     Client::open(&server.endpoint)?.ask(&["CONFIG", "SET", "slowlog-log-slower-than", "-1"])?;
     // With one connection, each pipeline causes the same steps. With several, the steps would depend on their timing.
     let mut clients = Clients::open(&server.endpoint, 1, requests)?;
-    // The first requests also prepare connections and memory.
-    fill(&server, &mut clients)?;
+    // The first requests also prepare connections and memory. Records grow by a byte after 127 writes to their partition.
+    (0..3).try_for_each(|_| fill(&server, &mut clients))?;
     let idle = instructions(&server, folder.path(), || {
         std::thread::sleep(IDLE);
         Ok(())

@@ -47,7 +47,9 @@ pub(super) enum Length {
 
 /// The result of a load.
 pub(super) struct Done {
+    /// The requests that have succeeded.
     pub(super) operations: usize,
+    pub(super) refused: usize,
     pub(super) seconds: f64,
     /// The latencies of all batches, sorted.
     pub(super) latencies: Vec<Duration>,
@@ -98,10 +100,20 @@ impl Clients {
         Ok(Self { poll, connections, shares: endpoint.shares(keys) })
     }
 
-    /// Sends the load, and waits for all answers.
+    /// Sends the load, and waits for all answers. Fails if the server refuses a request.
     pub(super) fn run(&mut self, load: Load) -> Result<Done> {
+        match self.run_with_refusals(load)? {
+            Done { refused: refused @ 1.., .. } => {
+                bail!("the server was overloaded, and refused {refused} requests")
+            }
+            done => Ok(done),
+        }
+    }
+
+    /// Sends the load, and waits for all answers.
+    pub(super) fn run_with_refusals(&mut self, load: Load) -> Result<Done> {
         let began = Instant::now();
-        let mut done = Done { operations: 0, seconds: 0.0, latencies: Vec::new() };
+        let mut done = Done { operations: 0, refused: 0, seconds: 0.0, latencies: Vec::new() };
         self.shares.iter_mut().for_each(|share| share.next = 0);
         let mut busy = 0;
         for connection in &mut self.connections {
@@ -121,7 +133,9 @@ impl Clients {
                 let connection = self.connections.get_mut(event.token().0).context("it is registered")?;
                 if connection.missing > 0 && connection.progress()? {
                     done.latencies.push(connection.asked.elapsed());
-                    done.operations += connection.batch;
+                    let refused = connection.dialect.take_refused();
+                    done.operations += connection.batch - refused;
+                    done.refused += refused;
                     let share = self.shares.get_mut(connection.share).context("each port has keys")?;
                     busy -= usize::from(!connection.ask(share, load, began)?);
                 }

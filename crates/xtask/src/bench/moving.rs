@@ -1,15 +1,17 @@
 //! A fourth node joins three that hold many keys. Measures how fast its share moves, at which cost, and the
-//! latency for clients.
+//! latency for clients during a move and during a repair.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 use clap::Args;
+use rustix::process::{Pid, Signal, kill_process};
 
 use super::load::{CONNECTIONS, Clients, Endpoint, Length, Load};
 use super::nodes::{Node, http, is_settled, start, start_cluster, wait_until_settled};
+use super::peer::wait_until;
 use super::processes::Processes;
 use super::protocol::{Operation, Protocol};
 use crate::shell::output;
@@ -19,6 +21,8 @@ const REQUESTS: usize = 20_000;
 const WAITING: &str = "4";
 /// Measurements at rest, and the most measurements while data moves.
 const MEASUREMENTS: usize = 9;
+/// The time in which all nodes notice that one is paused.
+const NOTICED: Duration = Duration::from_secs(8);
 
 /// The p99 of one measurement, in milliseconds.
 struct Felt {
@@ -48,14 +52,7 @@ fn measure(program: &[String], folder: &Path, processes: &mut Processes, keys: u
     let mut nodes = start_cluster(program, folder, 3, processes)?;
     let port = nodes.first().context("three were started")?.redis_port;
     println!("filling three nodes with {keys} keys");
-    let protocol = Protocol::Redis { database: 0, replicas: 0 };
-    let mut clients =
-        Clients::open(&Endpoint { protocol, ports: vec![port], slots: None }, CONNECTIONS, keys)?;
-    clients.run(Load {
-        operation: Operation::Set,
-        pipeline: protocol.pipeline_max(),
-        length: Length::EachKey,
-    })?;
+    fill(port, keys)?;
     processes.wait_until_quiet()?;
 
     let before = processes.times()?;
@@ -77,23 +74,59 @@ fn measure(program: &[String], folder: &Path, processes: &mut Processes, keys: u
     );
 
     processes.wait_until_quiet()?;
-    let idle: Vec<Felt> = (0..MEASUREMENTS).map(|_| felt(port, keys)).collect::<Result<_>>()?;
-    let fourth = nodes.last().context("it joined")?.peer.clone();
-    drain(program, &nodes, &fourth)?;
-    let mut busy = Vec::new();
-    while busy.len() < MEASUREMENTS && !is_settled(&nodes)? {
-        busy.push(felt(port, keys)?);
+    let idle = felt_while(port, keys, || Ok(true))?;
+    drain(program, &nodes, &nodes.last().context("it joined")?.peer)?;
+    print_latencies(&idle, &felt_while(port, keys, || Ok(!is_settled(&nodes)?))?, "the fourth is drained");
+    wait_until_settled(&nodes)?;
+    measure_repair(&nodes, processes, port, keys)
+}
+
+/// The third node misses the writes of a fifth of the keys, and then gets them.
+fn measure_repair(nodes: &[Node], processes: &Processes, port: u16, keys: u32) -> Result<()> {
+    processes.wait_until_quiet()?;
+    let idle = felt_while(port, keys, || Ok(true))?;
+    let third = processes
+        .ids()
+        .nth(2)
+        .and_then(|id| Pid::from_raw(id.cast_signed()))
+        .context("three were started")?;
+    kill_process(third, Signal::STOP)?;
+    std::thread::sleep(NOTICED);
+    fill(port, keys / 5)?;
+    kill_process(third, Signal::CONT)?;
+    // Without clients, the repair would have no limit and end soon.
+    let delivered = || metric(nodes, "slipring_hints_delivered_total");
+    let before = delivered()?;
+    wait_until(|| Ok(delivered()? > before))?;
+    let busy = felt_while(port, keys, || Ok(metric(nodes, "slipring_hints_waiting")? > 0.0))?;
+    print_latencies(&idle, &busy, &format!("{:.0} hints are delivered", delivered()? - before));
+    Ok(())
+}
+
+/// Writes each of so many keys.
+fn fill(port: u16, keys: u32) -> Result<()> {
+    let protocol = Protocol::Redis { database: 0, replicas: 0 };
+    let load = Load { operation: Operation::Set, pipeline: protocol.pipeline_max(), length: Length::EachKey };
+    Clients::open(&Endpoint { protocol, ports: vec![port], slots: None }, CONNECTIONS, keys)?
+        .run(load)
+        .map(drop)
+}
+
+/// Measures again and again, while a condition holds.
+fn felt_while(port: u16, keys: u32, holds: impl Fn() -> Result<bool>) -> Result<Vec<Felt>> {
+    let mut all = Vec::new();
+    while all.len() < MEASUREMENTS && holds()? {
+        all.push(felt(port, keys)?);
     }
-    println!(
-        "p99 of four nodes' clients in ms, median (most) of {} and {} measurements",
-        idle.len(),
-        busy.len()
-    );
+    Ok(all)
+}
+
+fn print_latencies(idle: &[Felt], busy: &[Felt], work: &str) {
+    println!("p99 of clients in ms, median (most) of {} and {} measurements", idle.len(), busy.len());
     for (name, of) in [("SET", (|felt| felt.set) as fn(&Felt) -> f64), ("GET", |felt| felt.get)] {
         let told = |all: &[Felt]| median_and_most(all.iter().map(of).collect());
-        println!("{name}: {} at rest, {} while the fourth is drained", told(&idle), told(&busy));
+        println!("{name}: {} at rest, {} while {work}", told(idle), told(busy));
     }
-    Ok(())
 }
 
 fn median_and_most(mut values: Vec<f64>) -> String {

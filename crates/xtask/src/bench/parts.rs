@@ -4,16 +4,17 @@ use super::comparison::Comparison;
 use super::peer::{Etcd, Memcached, Redis, Setup, Surface};
 use super::scale::Scale;
 use super::speed::{Extra, Speed};
-use super::{applications, security, space};
+use super::{applications, overload, security, space};
 
 /// The names of all parts.
-pub(super) const NAMES: [&str; 10] = [
+pub(super) const NAMES: [&str; 11] = [
     "copies-on-disk",
     "copies-in-memory",
     "disk",
     "memory",
     "shards",
     "consensus",
+    "overload",
     "space",
     "applications",
     "cache",
@@ -27,7 +28,7 @@ const QUICK: [&str; 2] = ["copies-on-disk", "memory"];
 /// All parts.
 pub(super) fn all(scale: &Scale) -> Vec<Comparison> {
     let mut parts = vec![copies_on_disk(scale), copies_in_memory(scale), disk(scale), memory(scale)];
-    parts.extend([shards(scale), consensus(scale), space::compare(scale)]);
+    parts.extend([shards(scale), consensus(scale), overload::compare(scale), space::compare(scale)]);
     parts.extend(applications::compare(scale));
     parts.push(security::compare(scale));
     parts

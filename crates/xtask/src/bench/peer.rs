@@ -136,7 +136,7 @@ fn free_ports<const N: usize>() -> Result<[u16; N]> {
 }
 
 /// Waits until `is_ready` succeeds and returns true.
-fn wait_until(mut is_ready: impl FnMut() -> Result<bool>) -> Result<()> {
+pub(super) fn wait_until(mut is_ready: impl FnMut() -> Result<bool>) -> Result<()> {
     let deadline = Instant::now() + START_TIMEOUT;
     loop {
         let ready = is_ready();

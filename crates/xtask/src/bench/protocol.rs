@@ -57,6 +57,11 @@ pub(super) trait Dialect {
         0
     }
 
+    /// The requests that the server has refused for overload since the last call.
+    fn take_refused(&mut self) -> usize {
+        0
+    }
+
     /// Reads the message at the start of `input`, or returns nothing if a part is missing. Fails on an error of the
     /// server, and on a read without a value.
     fn read(&mut self, input: &[u8], output: &mut Vec<u8>) -> Result<Option<Message>>;
@@ -83,7 +88,7 @@ impl Protocol {
                         bail!("SELECT {database} was refused");
                     }
                 }
-                Box::new(Redis { replicas })
+                Box::new(Redis { replicas, refused: 0 })
             }
             Self::Memcached => Box::<Memcached>::default(),
             Self::Http { bucket } => Box::new(Http { bucket }),
@@ -104,6 +109,7 @@ pub(super) fn key_text(mut key: u32) -> [u8; KEY_BYTES] {
 
 struct Redis {
     replicas: u8,
+    refused: usize,
 }
 
 impl Dialect for Redis {
@@ -114,8 +120,11 @@ impl Dialect for Redis {
         }
         output.extend_from_slice(&key_text(key));
         if operation == Operation::Set {
+            // Values that compress well would hide the cost of the disk.
+            let mut value = [0; VALUE_BYTES];
+            fastrand::fill(&mut value);
             output.extend_from_slice(b"\r\n$100\r\n");
-            output.extend_from_slice(&[b'v'; VALUE_BYTES]);
+            output.extend_from_slice(&value);
         }
         output.extend_from_slice(b"\r\n");
     }
@@ -128,10 +137,18 @@ impl Dialect for Redis {
         1
     }
 
+    fn take_refused(&mut self) -> usize {
+        std::mem::take(&mut self.refused)
+    }
+
     fn read(&mut self, input: &[u8], _output: &mut Vec<u8>) -> Result<Option<Message>> {
         let Some((line, end)) = line(input) else { return Ok(None) };
         let bytes = match line.split_first() {
             Some((b'+', _)) => end,
+            Some((b'-', error)) if error.starts_with(b"OVERLOADED ") => {
+                self.refused += 1;
+                end
+            }
             // The answer to WAIT.
             Some((b':', count)) if number(count) >= Some(usize::from(self.replicas)) => end,
             Some((b'$', length)) if number(length).is_some() => end + number(length).unwrap_or_default() + 2,
@@ -258,8 +275,8 @@ mod tests {
     #[test]
     fn answers_are_read_when_they_are_complete() {
         let value = "v".repeat(VALUE_BYTES);
-        check(&mut Redis { replicas: 0 }, format!("$100\r\n{value}\r\n").as_bytes());
-        check(&mut Redis { replicas: 1 }, b":1\r\n");
+        check(&mut Redis { replicas: 0, refused: 0 }, format!("$100\r\n{value}\r\n").as_bytes());
+        check(&mut Redis { replicas: 1, refused: 0 }, b":1\r\n");
         check(&mut Memcached { missing: 2 }, format!("VALUE key 0 100\r\n{value}\r\n").as_bytes());
         check(&mut Memcached::default(), b"END\r\n");
         let head = "HTTP/1.1 200 OK\r\nContent-Length: 100\r\n\r\n";
@@ -269,7 +286,7 @@ mod tests {
     #[test]
     fn missing_values_and_errors_end_a_measurement() {
         for answer in ["$-1\r\n", "-ERR no\r\n", ":0\r\n"] {
-            assert!(read(&mut Redis { replicas: 1 }, answer.as_bytes()).is_err(), "{answer}");
+            assert!(read(&mut Redis { replicas: 1, refused: 0 }, answer.as_bytes()).is_err(), "{answer}");
         }
         assert!(read(&mut Memcached { missing: 1 }, b"END\r\n").is_err());
         assert!(read(&mut Http { bucket: "default" }, b"HTTP/1.1 404 Not Found\r\n\r\n").is_err());

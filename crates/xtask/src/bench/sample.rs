@@ -2,6 +2,8 @@
 
 use std::fmt;
 
+use super::load::Done;
+
 /// The figures of one load in one round.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Sample {
@@ -10,6 +12,17 @@ pub(super) struct Sample {
     pub(super) cpu_us: f64,
     /// The latencies that 50, 99 and 99.9 percent of the requests do not exceed. Absent in loads of applications.
     pub(super) latencies_us: Option<[f64; 3]>,
+}
+
+impl Sample {
+    /// The figures of a load for which the servers have used so many seconds of processors.
+    pub(super) fn of(done: &Done, cpu_seconds: f64) -> Self {
+        Self {
+            per_second: done.operations as f64 / done.seconds,
+            cpu_us: cpu_seconds * 1e6 / done.operations as f64,
+            latencies_us: Some([0.5, 0.99, 0.999].map(|share| done.latency_us(share))),
+        }
+    }
 }
 
 /// The median of some figures, with the smallest and the largest one.

@@ -29,6 +29,7 @@ pub(super) fn compare(scale: &Scale) -> Comparison {
 }
 
 fn measure(server: &mut Server<'_>, keys: u32) -> Result<Round> {
+    let new = server.disk_bytes() as f64;
     let mut clients = server.clients(keys)?;
     for _ in 0..=OVERWRITES {
         fill(server, &mut clients)?;
@@ -48,6 +49,7 @@ fn measure(server: &mut Server<'_>, keys: u32) -> Result<Round> {
         ),
         (format!("bytes on disk per key, {} s later", PATIENCE.as_secs()), later / f64::from(keys)),
         (format!("MB on disk {} s after `FLUSHALL`", PATIENCE.as_secs()), empty / 1e6),
+        ("MB on disk before the first write".to_owned(), new / 1e6),
     ];
     Ok(Round { samples: Vec::new(), figures })
 }

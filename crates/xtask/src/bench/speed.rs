@@ -82,10 +82,5 @@ pub(super) fn fill(server: &Server<'_>, clients: &mut Clients) -> Result<()> {
 fn sample(server: &Server<'_>, clients: &mut Clients, load: Load) -> Result<Sample> {
     let before = server.processes.times()?;
     let done = clients.run(load)?;
-    let seconds = server.processes.times()?.since(&before);
-    Ok(Sample {
-        per_second: done.operations as f64 / done.seconds,
-        cpu_us: seconds * 1e6 / done.operations as f64,
-        latencies_us: Some([0.5, 0.99, 0.999].map(|share| done.latency_us(share))),
-    })
+    Ok(Sample::of(&done, server.processes.times()?.since(&before)))
 }

@@ -39,8 +39,8 @@ pub(crate) fn run(binary: &str) -> Result<()> {
         package: None,
     };
     let mut parts = parts::all(&scale);
-    // One of these kills its node, and the other mostly waits.
-    parts.retain(|part| !["disk", "space"].contains(&part.name));
+    // The first of these kills its node, the second mostly waits, and the third is no usual load.
+    parts.retain(|part| !["disk", "space", "overload"].contains(&part.name));
     parts.extend([disk(&scale), commands(&scale)]);
     for Comparison { name, peers, work, .. } in parts {
         for mut peer in peers.into_iter().filter(|peer| peer.name().starts_with("Slipring")) {

@@ -1,0 +1,58 @@
+//! More and more clients with pipelines, far beyond the load that saturates a cluster, and then the first load again.
+
+use anyhow::Result;
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+
+use super::comparison::{Comparison, Round};
+use super::load::{Clients, Length, Load};
+use super::peer::{Server, Setup, Surface};
+use super::protocol::Operation;
+use super::sample::Sample;
+use super::scale::Scale;
+use super::speed::fill;
+
+/// The name and the connections of each load. One load follows the other without a pause.
+const STEPS: [(&str, usize); 5] = [
+    ("50 connections", 50),
+    ("250 connections", 250),
+    ("1,000 connections", 1_000),
+    ("4,000 connections", 4_000),
+    ("50 connections, right after that", 50),
+];
+/// These loads take so many times as long as others, so that the queues fill.
+const TIMES: u32 = 8;
+
+pub(super) fn compare(scale: &Scale) -> Comparison {
+    let (keys, length) = (scale.keys / 10, Length::For(scale.time * TIMES));
+    let load = Load { operation: Operation::Set, pipeline: 100, length };
+    Comparison {
+        name: "overload",
+        title: "Overload of three nodes on disk, with pipelines of 100 `SET`s. Refused writes are no operations, but their \
+            latencies count",
+        loads: STEPS.map(|(name, _)| name.to_owned()).into(),
+        peers: vec![scale.slipring(Setup::CopiesOnDisk, Surface::Redis)],
+        rounds: scale.rounds,
+        work: Box::new(move |server| measure(server, keys, load)),
+    }
+}
+
+fn measure(server: &mut Server<'_>, keys: u32, load: Load) -> Result<Round> {
+    let files = getrlimit(Resource::Nofile);
+    setrlimit(Resource::Nofile, Rlimit { current: files.maximum, ..files })?;
+    fill(server, &mut server.clients(keys)?)?;
+    let open = |(_, connections): &(&str, usize)| Clients::open(&server.endpoint, *connections, keys);
+    let mut all = STEPS.iter().map(open).collect::<Result<Vec<_>>>()?;
+    // Otherwise the first load would find empty tables, and the store would have no work.
+    server.clients(keys)?.run(load)?;
+    let (mut round, mut refused_max) = (Round::default(), 0.0_f64);
+    for clients in &mut all {
+        let before = server.processes.times()?;
+        let done = clients.run_with_refusals(load)?;
+        round.samples.push(Sample::of(&done, server.processes.times()?.since(&before)));
+        refused_max = refused_max.max(done.refused as f64 / (done.operations + done.refused) as f64);
+    }
+    round
+        .figures
+        .push(("percent of refused writes, in the load with the most".to_owned(), 100.0 * refused_max));
+    Ok(round)
+}

@@ -37,14 +37,14 @@ class Client:
         self.channel = grpc.insecure_channel(node.http, options=OPTIONS)
         self.pool = DescriptorPool(ProtoReflectionDescriptorDatabase(self.channel))
 
-    def start(self, method, timeout=PATIENCE, compression=None, **fields):
+    def start(self, method, timeout=PATIENCE, compression=None, waits=True, **fields):
         service, name = method.split("/")
         service = service if "." in service else f"slipring.v1.{service}"
         described = self.pool.FindServiceByName(service).methods_by_name[name]
         request, response = GetMessageClass(described.input_type), GetMessageClass(described.output_type)
         make = self.channel.unary_stream if described.server_streaming else self.channel.unary_unary
         call = make(f"/{service}/{name}", request.SerializeToString, response.FromString)
-        return call(request(**fields), timeout=timeout, compression=compression)
+        return (call if waits else call.future)(request(**fields), timeout=timeout, compression=compression)
 
     def __call__(self, method, **fields):
         return self.start(method, **fields)

@@ -7,10 +7,13 @@ import re
 import signal
 import socket
 import subprocess
+import time
+from http.client import HTTPConnection
 
 import pytest
 import redis
 from conftest import PATIENCE, Cluster, Node, answered, http, slipring, wait_until
+from test_grpc import Client as GrpcClient
 
 KEYS = [f"turn:{number}" for number in range(600)]
 
@@ -160,6 +163,55 @@ def test_connections_without_pipelines_share_groups(cluster, connections):
             assert connection.recv(99) == f"$4\r\n{turn}:{number:02}\r\n".encode()
     groups, requests = (now - then for now, then in zip(groups_of(cluster.nodes), before))
     assert requests >= 2 * rounds * len(connections) and groups < requests / 3
+
+
+def in_few_groups(cluster, send, receive, count=48):
+    """Sends requests to a paused node, and returns their answers. Most of them must have run in groups."""
+    node, before = cluster.nodes[0], groups_of(cluster.nodes)
+    node.process.send_signal(signal.SIGSTOP)
+    try:
+        sent = [send(number) for number in range(count)]
+        # A client may send in another thread.
+        time.sleep(0.2)
+    finally:
+        node.process.send_signal(signal.SIGCONT)
+    answers = [receive(one) for one in sent]
+    groups, requests = (now - then for now, then in zip(groups_of(cluster.nodes), before))
+    return answers, requests >= count and groups < requests / 3
+
+
+def check_shared(cluster, write, read):
+    """A node that has had no company tries to share only rarely, so the first attempts may fail."""
+    def are_shared():
+        prefix = os.urandom(4).hex()
+        value_of = lambda number: f"{prefix}:{number}".encode()
+        are_writes_shared = in_few_groups(cluster, lambda number: write[0](number, value_of(number)), write[1])[1]
+        values, are_reads_shared = in_few_groups(cluster, *read)
+        assert values == [value_of(number) for number in range(len(values))]
+        return are_writes_shared and are_reads_shared
+
+    wait_until("reads and writes share groups", are_shared, is_passing=lambda _: False)
+
+
+def test_http_connections_share_groups(cluster):
+    opened = [HTTPConnection(cluster.nodes[0].http, timeout=PATIENCE) for _ in range(48)]
+
+    def send(number, value=None):
+        opened[number].request("PUT" if value else "GET", f"/v1/kv/default/http:{number}", value)
+        return opened[number]
+
+    receive = lambda connection: connection.getresponse().read()
+    check_shared(cluster, (send, receive), (send, receive))
+    [connection.close() for connection in opened]
+
+
+def test_grpc_calls_of_one_connection_share_groups(cluster):
+    caller = GrpcClient(cluster.nodes[0])
+    caller.value(b"grpc:0")
+    put = lambda number, value: caller("Kv/Put", waits=False, key=b"grpc:%d" % number, value=value)
+    get = lambda number: caller("Kv/Get", waits=False, key=b"grpc:%d" % number)
+    check_shared(cluster, (put, lambda call: call.result()), (get, lambda call: call.result().values[0]))
+    caller.close()
 
 
 def test_shared_turn_outlives_its_first_connection(cluster, connections):

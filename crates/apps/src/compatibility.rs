@@ -71,6 +71,6 @@ impl Target<'_> {
 
     async fn call(self, request: Request) -> Result<Outcome, Failure> {
         let bucket = bucket_of(self.node, self.bucket)?;
-        Ok(self.node.call(&KV, bucket, self.key, request, self.options).await?)
+        Ok(self.node.call_shared(&KV, bucket, self.key, request, self.options).await?)
     }
 }

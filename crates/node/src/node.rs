@@ -120,6 +120,22 @@ impl Node {
         slipring_requests::call(&self.running.requests, service, (bucket, key), request, options)
     }
 
+    /// As [`Self::call`], but the request shares messages and writes to the disk with those of other tasks that are ready now.
+    /// So it costs less under load. It starts only when it is awaited.
+    ///
+    /// # Errors
+    /// Those of [`Self::call`].
+    pub async fn call_shared<S: Service>(
+        &self,
+        service: &'static S,
+        bucket: BucketId,
+        key: Bytes,
+        request: S::Request,
+        options: CallOptions,
+    ) -> Result<S::Response, Error> {
+        slipring_requests::call_shared(&self.running.requests, service, (bucket, key), request, options).await
+    }
+
     /// Begins a transaction on keys of a bucket with one hash tag.
     pub fn transaction(&self, bucket: BucketId) -> Transaction {
         Transaction::new(Arc::clone(&self.running.requests), bucket)

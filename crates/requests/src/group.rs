@@ -15,7 +15,7 @@ use slipring_wire::{DigestMany, StoreMany};
 
 use crate::in_flight::{Members, Nodes};
 pub(crate) use forming::{Candidate, Formed, Forming};
-pub(crate) use shared::{Duty, SharedTurns};
+pub(crate) use shared::{Duty, SharedTurn, SharedTurns};
 
 /// A group in flight.
 #[expect(clippy::large_enum_variant, reason = "the table puts each group into a box")]

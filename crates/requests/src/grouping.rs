@@ -10,7 +10,7 @@ use slipring_model::bucket::Durability;
 use slipring_service::Access;
 
 use crate::execution::Target;
-use crate::group::{Candidate, Formed, Forming};
+use crate::group::{Candidate, Formed, Forming, SharedTurn};
 use crate::in_flight::Terms;
 use crate::operation::{Kind, List};
 use crate::requests::Requests;
@@ -44,6 +44,16 @@ pub(crate) fn join<'g>(
         Some(groups.find(&candidate, &coordinator).unwrap_or_else(|| groups.open(&candidate, coordinator)))
     })?;
     Some(groups.join(number, &candidate))
+}
+
+/// Ends a shared turn in place of its first connection. A new task starts the groups, because writes can wait for the disk.
+pub(crate) fn start_abandoned(requests: &Arc<Requests>, shared: &SharedTurn) {
+    let mut groups = Forming::default();
+    shared.end(&mut groups);
+    if groups.len() > 0 {
+        let own = Arc::clone(requests);
+        requests.site.peering.tasks.spawn("shared turn", async move { start(&own, &mut groups) });
+    }
 }
 
 /// Starts all groups. Writes to one key with the same access keep their order.

@@ -51,4 +51,4 @@ pub use site::routing::Routing;
 pub use site::{Site, Timeouts};
 pub use traces::{OpenSpan, Span, Traces};
 pub use transaction::Transaction;
-pub use turn::{Address, PeerTurn, Turn};
+pub use turn::{Address, PeerTurn, Turn, call_shared};

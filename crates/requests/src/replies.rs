@@ -12,7 +12,7 @@ use slipring_wire::Reply;
 
 use crate::durability;
 use crate::failure::not_sent_in_time;
-use crate::group::{Forming, Group};
+use crate::group::Group;
 use crate::grouping::{self, read, write};
 use crate::in_flight::table::Timer;
 use crate::in_flight::{Entry, Forward, Forwarded, Members, Nodes, Work};
@@ -270,19 +270,8 @@ impl Requests {
 
     fn tick(self: &Arc<Self>) {
         self.load.tick(self.site.now(), self.site.timeouts.request);
-        // The connection that should start a shared turn may have ended.
-        for shared in self.shared_turns.all() {
-            let mut groups = Forming::default();
-            shared.end(&mut groups);
-            if groups.len() > 0 {
-                let requests = Arc::clone(self);
-                // Writes can wait for the disk, and the timers must not.
-                self.site
-                    .peering
-                    .tasks
-                    .spawn("shared turn", async move { grouping::start(&requests, &mut groups) });
-            }
-        }
+        // A connection that has ended may have left its groups in a shared turn.
+        self.shared_turns.all().for_each(|shared| grouping::start_abandoned(self, shared));
         let mut late = Vec::new();
         for (id, timer) in self.in_flight.due(self.site.now()) {
             match timer {

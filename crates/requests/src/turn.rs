@@ -6,8 +6,10 @@
 //! Invariant: a request that the turn cannot take starts after all requests that the turn has taken before it.
 
 mod forwarded;
+mod single;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use slipring_model::bucket::EngineKind;
@@ -18,7 +20,7 @@ use slipring_tasks::let_others_run;
 use crate::call::CallOptions;
 use crate::call::mailbox::{Delivery, Letter, Mailbox};
 use crate::execution::Target;
-use crate::group::{Duty, Forming};
+use crate::group::{Duty, Forming, SharedTurn};
 use crate::grouping::{self, can_share};
 use crate::operation::{Client, Kind, Typed};
 use crate::permission::check_caller;
@@ -27,6 +29,10 @@ use crate::site::arrival::Arrival;
 use crate::transaction::name_of;
 use crate::{footprint, traces};
 pub use forwarded::PeerTurn;
+pub use single::call_shared;
+
+/// A request with a shorter time limit runs alone, because a group may end it some milliseconds early.
+const TIME_LIMIT_MIN: Duration = Duration::from_millis(100);
 
 /// Requests of one connection that start together. The owner must run the turn before it waits for their answers.
 ///
@@ -192,6 +198,7 @@ impl<T: Send + 'static> Turn<T> {
         gains
             && can_share(target, access)
             && (options.read_acks, options.write_acks) == (None, None)
+            && options.deadline.is_none_or(|limit| limit >= TIME_LIMIT_MIN)
             && traces::current().is_none()
     }
 
@@ -231,10 +238,23 @@ impl<T: Send + 'static> Turn<T> {
         if let Some((groups, shared)) = turns.find(|(groups, _)| count == 1 && groups.len() > 0)
             && shared.offer(groups) == Duty::Lead
         {
+            let leading = Leading(&self.requests, shared);
             let_others_run().await;
+            std::mem::forget(leading);
             shared.end(groups);
         }
         self.run();
+    }
+}
+
+/// Ends a shared turn if its first request is cancelled. Otherwise the others would wait for the next tick.
+struct Leading<'a>(&'a Arc<Requests>, &'a SharedTurn);
+
+impl Drop for Leading<'_> {
+    fn drop(&mut self) {
+        if tokio::runtime::Handle::try_current().is_ok() {
+            grouping::start_abandoned(self.0, self.1);
+        }
     }
 }
 

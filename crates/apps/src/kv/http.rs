@@ -174,7 +174,7 @@ async fn call(
     Options(options): Options,
     request: Request,
 ) -> Result<Outcome, Failure> {
-    Ok(node.call(&KV, bucket_of(node, &path.bucket)?, path.key, request, options).await?)
+    Ok(node.call_shared(&KV, bucket_of(node, &path.bucket)?, path.key, request, options).await?)
 }
 
 fn value_response(value: Bytes) -> Response {

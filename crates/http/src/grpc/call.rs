@@ -58,8 +58,8 @@ impl Call {
     ) -> Result<S::Response, Status> {
         let outcome = if service.access(&request) == Access::Read { UNCHANGED } else { UNKNOWN };
         let (bucket, key) = self.at;
-        let call = node.call(service, bucket, key, request, self.options);
-        finish(self.deadline, outcome, call.into_future()).await
+        let call = node.call_shared(service, bucket, key, request, self.options);
+        finish(self.deadline, outcome, call).await
     }
 
     /// Runs a request, as JSON, of the service with this name. Returns the response as JSON.

@@ -26,6 +26,8 @@ pub(crate) struct Formed {
     pub(crate) coordinator: NodeId,
     /// The epoch of the layout that has these replicas.
     pub(crate) epoch: u64,
+    /// The terms of the first request. The deadline of the members falls as others join, and this one stays.
+    first: Terms,
     replica_set: usize,
     kind: TypeId,
 }
@@ -54,7 +56,7 @@ impl Forming {
 
     /// Whether a request with other terms has this position.
     pub(crate) fn conflicts(&self, position: Position, terms: &Terms) -> bool {
-        let mut others = self.groups.iter().filter(|group| !group.members.terms.admit(terms));
+        let mut others = self.groups.iter().filter(|group| !group.first.admit(terms));
         others.any(|group| group.members.positions.contains(&position))
     }
 
@@ -65,7 +67,7 @@ impl Forming {
             group.coordinator == *coordinator
                 && (group.replica_set, group.epoch, group.kind)
                     == (candidate.replica_set, candidate.epoch, candidate.kind.id)
-                && group.members.terms.admit(&candidate.terms)
+                && group.first.admit(&candidate.terms)
         })
     }
 
@@ -75,7 +77,7 @@ impl Forming {
         let room = self.usual.max(ROOM_MIN);
         let members =
             Members { terms, positions: SmallVec::with_capacity(room), operations: (kind.list)(room) };
-        self.groups.push(Formed { members, coordinator, epoch, replica_set, kind: kind.id });
+        self.groups.push(Formed { members, coordinator, epoch, first: terms, replica_set, kind: kind.id });
         self.groups.len() - 1
     }
 

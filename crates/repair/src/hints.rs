@@ -22,8 +22,10 @@ use tokio::sync::Notify;
 use crate::in_step::InStep;
 use crate::metrics::RepairMetrics;
 
-/// The maximum number of hints on their way to one peer. Clients wait while either node works on them.
+/// The maximum number of hints on their way to one peer.
 const DELIVERY_WINDOW: usize = PIECE_RECORDS;
+/// The hints of one piece of work. Each costs as much as a write, and clients wait while either node works on them.
+const PIECE_HINTS: usize = 8;
 /// The pause after a failed delivery.
 const RETRY_AFTER: Duration = Duration::from_millis(500);
 
@@ -40,6 +42,19 @@ pub(crate) struct Hints {
 #[derive(Default)]
 struct HintLog {
     counts: Mutex<BTreeMap<NodeId, u64>>,
+}
+
+/// A hint, and the place of its record.
+struct Stored {
+    position: Position,
+    key: Vec<u8>,
+    hint: Hint,
+}
+
+impl Stored {
+    fn at(&self) -> RecordKey<'_> {
+        RecordKey { bucket: HINTS, position: self.position, key: &self.key }
+    }
 }
 
 impl HintLog {
@@ -78,23 +93,28 @@ impl HintLog {
         Ok(true)
     }
 
-    fn remove(&self, engine: &dyn Engine, (position, hint): &(Position, Hint)) -> Result<(), Error> {
-        let key = Hint::record_key(hint.target, hint.bucket, &hint.key);
-        let at = RecordKey { bucket: HINTS, position: *position, key: &key };
+    /// Removes hints for `target` in one batch.
+    fn remove(&self, engine: &dyn Engine, target: NodeId, hints: &[Stored]) -> Result<(), Error> {
+        let removals: Vec<_> = hints.iter().map(|hint| Write { at: hint.at(), record: None }).collect();
         let mut counts = lock(&self.counts);
-        engine.apply(&[Write { at, record: None }]).map_err(stored)?;
-        let count = counts.entry(hint.target).or_default();
-        *count = count.saturating_sub(1);
+        engine.apply(&removals).map_err(stored)?;
+        let count = counts.entry(target).or_default();
+        *count = count.saturating_sub(hints.len() as u64);
         Ok(())
     }
 
-    /// Some hints for `target`, with their positions.
-    fn some(&self, engine: &dyn Engine, target: NodeId) -> Result<Vec<(Position, Hint)>, Error> {
-        let mut hints = Vec::new();
+    /// The next hints for `target`. A search from the begin would pass all hints that were removed a short time ago.
+    fn next(
+        &self,
+        engine: &dyn Engine,
+        target: NodeId,
+        after: Option<&Stored>,
+    ) -> Result<Vec<Stored>, Error> {
+        let (mut hints, after) = (Vec::new(), after.map(|hint| (hint.position, &*hint.key)));
         engine
-            .scan(HINTS, Hint::positions(target), None, &mut |position, key, _| {
+            .scan(HINTS, Hint::positions(target), after, &mut |position, key, _| {
                 let hint = Hint::from_record_key(key).filter(|hint| hint.target == target);
-                hints.extend(hint.map(|hint| (position, hint)));
+                hints.extend(hint.map(|hint| Stored { position, key: key.to_vec(), hint }));
                 hints.len() < DELIVERY_WINDOW
             })
             .map_err(stored)?;
@@ -156,54 +176,92 @@ impl Hints {
         }
     }
 
-    /// Delivers hints until the target has all of them or a delivery fails.
+    /// Passes once over the hints for a target, or until a delivery fails.
     async fn deliver(&self, target: NodeId, engine: &Arc<dyn Engine>) {
         let peering = &self.site.peering;
         // If the target is no longer a member, its hints have no use and are removed.
         let is_gone = || !self.site.view().layout.nodes().contains_key(&target);
+        let mut last = None;
         while self.log.count(target) > 0 && (peering.is_reachable(target) || is_gone()) && peering.may_serve()
         {
-            let some = self.site.stores.budget.run(Class::Asked, || self.log.some(engine.as_ref(), target));
-            let hints = match some.await {
+            let next = || self.log.next(engine.as_ref(), target, last.as_ref());
+            let hints = match self.site.stores.budget.run(Class::Asked, next).await {
                 Ok(hints) if !hints.is_empty() => hints,
                 Ok(_) => return,
                 Err(error) => return tracing::warn!(%error, "hints could not be read"),
             };
-            let delivered = join_all(hints.iter().map(|(_, hint)| self.deliver_one(hint))).await;
-            let done = || hints.iter().zip(&delivered).filter(|(_, is_delivered)| **is_delivered);
-            for (hint, _) in done() {
-                if let Err(error) = self.log.remove(engine.as_ref(), hint) {
-                    return tracing::warn!(%error, "a delivered hint could not be removed");
-                }
+            let pieces = hints.chunks(PIECE_HINTS).map(|piece| self.deliver_piece(target, piece));
+            let delivered = join_all(pieces).await.concat();
+            let mut done: Vec<_> = hints
+                .into_iter()
+                .zip(&delivered)
+                .filter_map(|(hint, is_done)| is_done.then_some(hint))
+                .collect();
+            if done.is_empty() {
+                return;
             }
-            self.metrics.hints_delivered.inc_by(done().count() as u64);
+            if let Err(error) = self.log.remove(engine.as_ref(), target, &done) {
+                return tracing::warn!(%error, "delivered hints could not be removed");
+            }
+            self.metrics.hints_delivered.inc_by(done.len() as u64);
             if delivered.contains(&false) {
                 return;
             }
+            last = done.pop();
         }
     }
 
-    /// Sends the target the current cell of a key. Returns `true` if the target holds the cell, or if the hint no
+    /// Sends the target the current cells of some keys. Returns for each hint whether the target holds the cell, or the hint no
     /// longer has a use.
-    async fn deliver_one(&self, hint: &Hint) -> bool {
+    async fn deliver_piece(&self, target: NodeId, hints: &[Stored]) -> Vec<bool> {
+        let Site { peering, stores, timeouts, .. } = &self.site;
+        let read = || hints.iter().map(|stored| self.message_of(&stored.hint)).collect::<Vec<_>>();
+        let send = async |message| match message {
+            Some(message) => peering.ask::<Store>(target, message, timeouts.request).await.is_ok(),
+            None => true,
+        };
+        join_all(stores.budget.run(Class::Asked, read).await.into_iter().map(send)).await
+    }
+
+    /// The message with the current cell of a key, unless the hint no longer has a use.
+    fn message_of(&self, hint: &Hint) -> Option<Store> {
         let view = self.site.view();
-        let Some((bucket, place)) = view.place(hint.bucket, Position::of(&hint.key)) else { return true };
+        let (bucket, place) = view.place(hint.bucket, Position::of(&hint.key))?;
         // If this node no longer holds the partition, it must not send its copy: the other replicas may have deleted
         // the key since.
         if place.mine.is_none() || place.members().all(|node| node != hint.target) {
-            return true;
+            return None;
         }
         let key = Bytes::copy_from_slice(&hint.key);
-        match bucket.bucket.cell(Position::of(&key), &key) {
-            Ok(None) => true,
-            Ok(Some(cell)) => {
-                let store = Store { bucket: hint.bucket, epoch: view.epoch(), key, cell };
-                self.site.peering.ask(hint.target, store, self.site.timeouts.request).await.is_ok()
-            }
-            Err(error) => {
-                tracing::warn!(%error, "the cell of a hint could not be read; the exchange will send it");
-                true
-            }
+        let cell = bucket.bucket.cell(Position::of(&key), &key).unwrap_or_else(|error| {
+            tracing::warn!(%error, "the cell of a hint could not be read; the exchange will send it");
+            None
+        })?;
+        Some(Store { bucket: hint.bucket, epoch: view.epoch(), key, cell })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use slipring_storage::MemoryEngine;
+
+    use super::*;
+
+    #[test]
+    fn one_pass_finds_each_hint_once() {
+        let (log, engine, target, other) =
+            (HintLog::default(), MemoryEngine::new(), NodeId([1; 32]), NodeId([2; 32]));
+        for (key, target) in (0..100).flat_map(|key| [(key, target), (key, other)]) {
+            assert_eq!(log.add(&engine, target, BucketId(0), &[key]), Ok(true));
         }
+        let (mut all, mut next) = (Vec::new(), log.next(&engine, target, None).expect("read"));
+        while !next.is_empty() && all.len() <= 100 {
+            all.append(&mut next);
+            next = log.next(&engine, target, all.last()).expect("read");
+        }
+        assert_eq!(all.len(), 100);
+        log.remove(&engine, target, &all).expect("removed");
+        assert!(log.next(&engine, target, None).expect("read").is_empty());
+        assert_eq!((log.count(target), log.count(other)), (0, 100));
     }
 }

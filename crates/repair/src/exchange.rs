@@ -27,7 +27,7 @@ const ROOTS_PER_REQUEST: usize = 64;
 /// The cells of one answer stop at this number of bytes. The next round brings the rest.
 const ANSWER_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// The maximum number of keys of the asking replica in one page.
-pub(crate) const PAGE_KEYS: usize = 128;
+pub(crate) const PAGE_KEYS: usize = 2 * PIECE_RECORDS;
 /// The maximum number of records that the asked replica compares with one page. It is larger, so that one answer brings
 /// all cells that the asking replica lacks.
 const ANSWER_RECORDS: usize = 2 * PAGE_KEYS;

@@ -8,18 +8,22 @@ use std::time::Duration;
 use slipring_model::{Mutant, NodeId};
 use slipring_ring::{Command, Layout, MoveId, TableId};
 use slipring_wire::{Reply, Request};
+use tokio::time::Instant;
 
 use super::Moves;
 
-/// The interval between two rounds of questions to the next replicas. All arrivals of a round become one change of the
-/// layout, because each change costs every node a write to its disk.
+/// The interval between two rounds of questions to the next replicas.
 const INTERVAL: Duration = Duration::from_millis(200);
+/// While other moves go on, arrivals are collected for this time. Each change of the layout takes milliseconds on every node,
+/// and delays its clients.
+const COLLECTED_FOR: Duration = Duration::from_secs(1);
 /// The time limit for an answer.
 const PATIENCE: Duration = Duration::from_millis(500);
 
 impl Moves {
     /// Completes moves while this node leads, until the node stops.
     pub(super) async fn run_driver(self: Arc<Self>) {
+        let mut due = Instant::now();
         loop {
             tokio::time::sleep(INTERVAL).await;
             let view = self.site.view();
@@ -27,9 +31,10 @@ impl Moves {
                 continue;
             }
             let arrived = self.arrived(&view.layout).await;
-            if arrived.is_empty() {
+            if arrived.is_empty() || Instant::now() < due && arrived.len() < view.layout.moves().count() {
                 continue;
             }
+            due = Instant::now() + COLLECTED_FOR;
             tracing::info!(partitions = arrived.len(), "partitions have arrived");
             if let Err(error) = self.site.routing.propose(Command::Arrived { moves: arrived }).await {
                 tracing::info!(%error, "the layout group has not agreed on the arrivals yet");

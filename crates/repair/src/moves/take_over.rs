@@ -10,7 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::StreamExt;
 use slipring_model::{BucketPolicy, Error, Mutant, NodeId, PartitionId, Position};
-use slipring_replica::{BucketView, Class, PIECE_RECORDS, Refusal, View};
+use slipring_replica::{BucketView, Class, PIECE_RECORDS, Refusal, View, Writer};
 use slipring_ring::{Holders, MoveId, NodeState};
 use slipring_wire::{Page, Pull};
 
@@ -162,10 +162,14 @@ impl Moves {
             let bytes: usize = some.iter().map(|(key, cell)| key.len() + cell.len()).sum();
             self.metrics.moved_cells.inc_by(some.len() as u64);
             self.metrics.moved_bytes.inc_by(bytes as u64);
-            let merge = |(key, cell): &(Bytes, Bytes)| {
-                bucket.bucket.merge(Position::of(key), key, cell, view.epoch())
+            let merge = || {
+                let cells = some.iter().map(|(key, cell)| (Position::of(key), (key, cell)));
+                let merged = Writer::change_all(&bucket.bucket, cells, |writer, position, (key, cell)| {
+                    writer.merge(position, key, cell, view.epoch())
+                });
+                merged.into_iter().try_for_each(|merged| merged.map(drop))
             };
-            match self.site.stores.budget.run(class, || some.iter().try_for_each(merge)).await {
+            match self.site.stores.budget.run(class, merge).await {
                 Ok(()) => self.site.stores.syncer.mark_dirty(),
                 Err(Refusal::Stale) => return Ok(false),
                 Err(Refusal::Failed(error)) => return Err(error),

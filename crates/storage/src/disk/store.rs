@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use fjall::{AbstractTree, Database, Keyspace, KeyspaceCreateOptions, PersistMode};
 use lsm_tree::SeqNo;
+use lsm_tree::compaction::Leveled;
 use slipring_model::Position;
 
 use super::record::{record_key, unseal};
@@ -25,6 +26,8 @@ use crate::{Error, MemoryEngine, RecordKey, journal, manifest};
 const CACHE_BYTES: u64 = 32 * 1024 * 1024;
 /// With so many tables in its first level, the store gets no further one.
 const UNMERGED_MAX: usize = 12;
+/// A smaller store merges its first level at two tables, not at four. Otherwise these tables could be larger than all others.
+const SMALL_BYTES: u64 = 8 * TABLE_BYTES;
 const MERGE_INTERVAL: Duration = Duration::from_millis(10);
 /// With more than one, a waiting thread of the store takes a whole processor.
 const THREADS: usize = 1;
@@ -166,7 +169,13 @@ impl Store {
     /// Runs one step of compaction.
     fn compact(&self) -> Result<(), fjall::Error> {
         let oldest_read = self.database.supervisor.snapshot_tracker.get_seqno_safe_to_gc();
-        let strategy = Arc::clone(&self.records.config.compaction_strategy);
+        let strategy = match self.records.tree.disk_space() {
+            // The product of both numbers is the size of the next level, which stays as it is.
+            ..SMALL_BYTES => {
+                Arc::new(Leveled::default().with_l0_threshold(2).with_table_target_size(2 * TABLE_BYTES))
+            }
+            _ => Arc::clone(&self.records.config.compaction_strategy),
+        };
         Ok(self.records.tree.compact(strategy, oldest_read)?)
     }
 }

@@ -190,6 +190,18 @@ fn space_of_old_records_comes_back() {
 }
 
 #[test]
+fn small_store_keeps_few_overwritten_records() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let records = open(folder.path());
+    for value in 0..12 {
+        records.apply(&[Write { at: AT, record: Some(&[value]) }]).expect("applied");
+        records.flush(&AtomicBool::new(false)).expect("flushed");
+        assert!(records.store.records.l0_table_count() < 3, "after {value} overwrites");
+    }
+    assert_eq!(read(&records, AT), [11]);
+}
+
+#[test]
 fn cache_drops_a_record_that_was_replaced() {
     let is_always_new = |mutant| {
         Mutant::plant(mutant);

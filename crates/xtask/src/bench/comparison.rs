@@ -1,7 +1,10 @@
 //! A comparison of several systems: the same work for each of them, in turns and with fresh processes.
 
+use std::panic::resume_unwind;
+
 use anyhow::{Context, Result};
 use indicatif::ProgressBar;
+use parking_lot::Mutex;
 
 use super::peer::{Peer, Server};
 use super::sample::Sample;
@@ -16,8 +19,10 @@ pub(super) struct Comparison {
     pub(super) peers: Vec<Box<dyn Peer>>,
     pub(super) rounds: u32,
     /// The work of one round on a system that has just started.
-    pub(super) work: Box<dyn Fn(&mut Server<'_>) -> Result<Round>>,
+    pub(super) work: Box<Work>,
 }
+
+type Work = dyn Fn(&mut Server<'_>) -> Result<Round> + Sync;
 
 /// The figures of one round on one system.
 #[derive(Default)]
@@ -56,20 +61,18 @@ impl Comparison {
             }
         }
         for round in 1..=rounds {
-            let mut index = 0;
-            while let Some((peer, _, results)) = systems.get_mut(index) {
-                progress.set_message(format!("{name}, round {round} of {rounds}: {}", peer.name()));
-                let result = Server::start(&**peer).and_then(|mut server| work(&mut server));
-                progress.inc(1);
-                match result {
+            progress.set_message(format!("{name}, round {round} of {rounds}"));
+            let outcomes = in_turns(systems.iter().map(|(peer, ..)| &**peer), &*work);
+            progress.inc(outcomes.len() as u64);
+            for ((peer, version, mut results), outcome) in
+                std::mem::take(&mut systems).into_iter().zip(outcomes)
+            {
+                match outcome {
                     Ok(result) => {
                         results.push(result);
-                        index += 1;
+                        systems.push((peer, version, results));
                     }
-                    Err(error) => {
-                        notes.push(note(&**peer, error)?);
-                        systems.remove(index);
-                    }
+                    Err(error) => notes.push(note(&*peer, error)?),
                 }
             }
         }
@@ -78,6 +81,16 @@ impl Comparison {
         };
         Ok(Results { name, title, loads, systems: systems.into_iter().map(named).collect(), notes })
     }
+}
+
+/// One round. Only one system has load at a time: from its start until its work ends, or calls [`Server::let_others_run`].
+fn in_turns<'p>(peers: impl Iterator<Item = &'p dyn Peer>, work: &Work) -> Vec<Result<Round>> {
+    let machine = &Mutex::new(());
+    std::thread::scope(|scope| {
+        let run = |peer| scope.spawn(move || work(&mut Server::start_in_turn(peer, machine.lock())?));
+        let threads: Vec<_> = peers.map(run).collect();
+        threads.into_iter().map(|thread| thread.join().unwrap_or_else(|panic| resume_unwind(panic))).collect()
+    })
 }
 
 /// The reason why a system is left out. An error of Slipring ends the run.
@@ -120,6 +133,23 @@ mod tests {
         let work = Box::new(|_: &mut Server<'_>| Ok(Round::default()));
         Comparison { name: "a", title: "A", loads: Vec::new(), peers, rounds: 3, work }
             .run(&ProgressBar::hidden())
+    }
+
+    #[test]
+    fn systems_take_turns_within_a_round() {
+        static TURNS: Mutex<String> = Mutex::new(String::new());
+        let work = |server: &mut Server<'_>| {
+            for _ in 0..3 {
+                // In this time, the other thread begins to wait.
+                std::thread::sleep(std::time::Duration::from_millis(200));
+                TURNS.lock().push_str(server.name());
+                server.let_others_run();
+            }
+            Ok(Round::default())
+        };
+        let peers: [&dyn Peer; 2] = [&Sample("x", "1"), &Sample("y", "1")];
+        assert_eq!(in_turns(peers.into_iter(), &work).len(), 2);
+        assert!(["xyxyxy", "yxyxyx"].contains(&TURNS.lock().as_str()));
     }
 
     #[test]

@@ -49,6 +49,6 @@ fn ratios(results: &[Results], part: &str, load: &str) -> Vec<f64> {
         row.load == load && row.cells.first().is_some_and(|cell| cell.system.starts_with("Redis"))
     })
     .flat_map(|row| row.cells)
-    .filter_map(|cell| cell.system.starts_with("Slipring").then_some(cell.ratio))
+    .filter_map(|cell| cell.system.starts_with("Slipring").then_some(cell.ratio.median))
     .collect()
 }

@@ -46,6 +46,7 @@ pub(super) enum Length {
 }
 
 /// The result of a load.
+#[derive(Default)]
 pub(super) struct Done {
     /// The requests that have succeeded.
     pub(super) operations: usize,
@@ -113,7 +114,7 @@ impl Clients {
     /// Sends the load, and waits for all answers.
     pub(super) fn run_with_refusals(&mut self, load: Load) -> Result<Done> {
         let began = Instant::now();
-        let mut done = Done { operations: 0, refused: 0, seconds: 0.0, latencies: Vec::new() };
+        let mut done = Done::default();
         self.shares.iter_mut().for_each(|share| share.next = 0);
         let mut busy = 0;
         for connection in &mut self.connections {
@@ -148,6 +149,15 @@ impl Clients {
 }
 
 impl Done {
+    /// Adds the result of another piece of the same load.
+    pub(super) fn add(&mut self, other: Self) {
+        self.operations += other.operations;
+        self.refused += other.refused;
+        self.seconds += other.seconds;
+        self.latencies.extend(other.latencies);
+        self.latencies.sort();
+    }
+
     /// The latency in microseconds that this share of the requests does not exceed.
     pub(super) fn latency_us(&self, share: f64) -> f64 {
         let at = ((self.latencies.len() as f64 * share) as usize).min(self.latencies.len().saturating_sub(1));

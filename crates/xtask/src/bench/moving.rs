@@ -2,7 +2,6 @@
 //! latency for clients during a move and during a repair.
 
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
@@ -10,17 +9,19 @@ use clap::Args;
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::load::{CONNECTIONS, Clients, Endpoint, Length, Load};
-use super::nodes::{Node, http, is_settled, start, start_cluster, wait_until_settled};
+use super::nodes::{Node, http, is_settled, start, start_cluster, wait_until_over};
 use super::peer::wait_until;
 use super::processes::Processes;
 use super::protocol::{Operation, Protocol};
+use super::sample::Spread;
 use crate::shell::output;
 
-/// Requests of one latency measurement, and the connections that wait for each answer.
-const REQUESTS: usize = 20_000;
-const WAITING: &str = "4";
-/// Measurements at rest, and the most measurements while data moves.
-const MEASUREMENTS: usize = 9;
+const PROTOCOL: Protocol = Protocol::Redis { database: 0, replicas: 0 };
+/// The time of one latency measurement, and the connections that wait for each answer.
+const LOAD: Duration = Duration::from_millis(400);
+const WAITING: usize = 4;
+/// The most measurements in a row.
+const MEASUREMENTS: usize = 15;
 /// The time in which all nodes notice that one is paused.
 const NOTICED: Duration = Duration::from_secs(8);
 
@@ -58,7 +59,7 @@ fn measure(program: &[String], folder: &Path, processes: &mut Processes, keys: u
     let before = processes.times()?;
     let began = Instant::now();
     nodes.push(start(program, folder, 4, nodes.first(), processes)?);
-    wait_until_settled(&nodes)?;
+    wait_until_over(|| is_settled(&nodes))?;
     let (took, cpu) = (began.elapsed(), processes.times()?.since(&before));
     let moved = metric(&nodes, "slipring_moved_cells_total")?;
     let bytes = metric(&nodes, "slipring_moved_bytes_total")?;
@@ -73,66 +74,76 @@ fn measure(program: &[String], folder: &Path, processes: &mut Processes, keys: u
         cpu * 1e6 / moved
     );
 
-    processes.wait_until_quiet()?;
-    let idle = felt_while(port, keys, || Ok(true))?;
-    drain(program, &nodes, &nodes.last().context("it joined")?.peer)?;
-    print_latencies(&idle, &felt_while(port, keys, || Ok(!is_settled(&nodes)?))?, "the fourth is drained");
-    wait_until_settled(&nodes)?;
-    measure_repair(&nodes, processes, port, keys)
+    let clients = &mut clients(port, WAITING, keys)?;
+    let begin = || drain(program, &nodes, &nodes.last().context("it joined")?.peer);
+    compare("the fourth node is drained", (clients, processes), begin, || is_settled(&nodes))?;
+    let is_repaired = || Ok(metric(&nodes, "slipring_hints_waiting")? == 0.0);
+    let begin = || miss_writes(&nodes, processes, port, keys / 5);
+    compare("the third node is repaired", (clients, processes), begin, is_repaired)
 }
 
-/// The third node misses the writes of a fifth of the keys, and then gets them.
-fn measure_repair(nodes: &[Node], processes: &Processes, port: u16, keys: u32) -> Result<()> {
-    processes.wait_until_quiet()?;
-    let idle = felt_while(port, keys, || Ok(true))?;
-    let third = processes
-        .ids()
-        .nth(2)
-        .and_then(|id| Pid::from_raw(id.cast_signed()))
-        .context("three were started")?;
+/// The third node misses the writes of so many keys. Returns when it begins to get them.
+fn miss_writes(nodes: &[Node], processes: &Processes, port: u16, keys: u32) -> Result<()> {
+    let third = processes.ids().nth(2).and_then(|id| Pid::from_raw(id.cast_signed()));
+    let third = third.context("three were started")?;
     kill_process(third, Signal::STOP)?;
     std::thread::sleep(NOTICED);
-    fill(port, keys / 5)?;
+    fill(port, keys)?;
     kill_process(third, Signal::CONT)?;
     // Without clients, the repair would have no limit and end soon.
     let delivered = || metric(nodes, "slipring_hints_delivered_total");
     let before = delivered()?;
-    wait_until(|| Ok(delivered()? > before))?;
-    let busy = felt_while(port, keys, || Ok(metric(nodes, "slipring_hints_waiting")? > 0.0))?;
-    print_latencies(&idle, &busy, &format!("{:.0} hints are delivered", delivered()? - before));
-    Ok(())
+    wait_until(|| Ok(delivered()? > before))
+}
+
+fn clients(port: u16, connections: usize, keys: u32) -> Result<Clients> {
+    Clients::open(&Endpoint { protocol: PROTOCOL, ports: vec![port], slots: None }, connections, keys)
 }
 
 /// Writes each of so many keys.
 fn fill(port: u16, keys: u32) -> Result<()> {
-    let protocol = Protocol::Redis { database: 0, replicas: 0 };
-    let load = Load { operation: Operation::Set, pipeline: protocol.pipeline_max(), length: Length::EachKey };
-    Clients::open(&Endpoint { protocol, ports: vec![port], slots: None }, CONNECTIONS, keys)?
-        .run(load)
-        .map(drop)
+    let load = Load { operation: Operation::Set, pipeline: PROTOCOL.pipeline_max(), length: Length::EachKey };
+    clients(port, CONNECTIONS, keys)?.run(load).map(drop)
 }
 
-/// Measures again and again, while a condition holds.
-fn felt_while(port: u16, keys: u32, holds: impl Fn() -> Result<bool>) -> Result<Vec<Felt>> {
+/// Measures again and again. A measurement counts if the condition still holds after it.
+fn felt_while(clients: &mut Clients, holds: impl Fn() -> Result<bool>) -> Result<Vec<Felt>> {
+    let mut p99 = |operation| -> Result<f64> {
+        Ok(clients.run(Load { operation, pipeline: 1, length: Length::For(LOAD) })?.latency_us(0.99) / 1e3)
+    };
     let mut all = Vec::new();
-    while all.len() < MEASUREMENTS && holds()? {
-        all.push(felt(port, keys)?);
+    while all.len() < MEASUREMENTS {
+        let felt = Felt { set: p99(Operation::Set)?, get: p99(Operation::Get)? };
+        if !holds()? {
+            break;
+        }
+        all.push(felt);
     }
     Ok(all)
 }
 
-fn print_latencies(idle: &[Felt], busy: &[Felt], work: &str) {
-    println!("p99 of clients in ms, median (most) of {} and {} measurements", idle.len(), busy.len());
+/// Prints the latency during some work in the background, and that at rest before and after it. `is_over` tells its end.
+fn compare(
+    work: &str,
+    (clients, processes): (&mut Clients, &Processes),
+    begin: impl FnOnce() -> Result<()>,
+    is_over: impl Fn() -> Result<bool>,
+) -> Result<()> {
+    processes.wait_until_quiet()?;
+    let mut idle = felt_while(clients, || Ok(true))?;
+    begin()?;
+    let busy = felt_while(clients, || Ok(!is_over()?))?;
+    wait_until_over(&is_over)?;
+    processes.wait_until_quiet()?;
+    idle.extend(felt_while(clients, || Ok(true))?);
+    println!("p99 of clients in ms: {} measurements at rest, and {} while {work}", idle.len(), busy.len());
     for (name, of) in [("SET", (|felt| felt.set) as fn(&Felt) -> f64), ("GET", |felt| felt.get)] {
-        let told = |all: &[Felt]| median_and_most(all.iter().map(of).collect());
-        println!("{name}: {} at rest, {} while {work}", told(idle), told(busy));
+        let spread =
+            |all: &[Felt]| Spread::of(all.iter().map(of)).context("it ended too soon; use more keys");
+        let (idle, busy) = (spread(&idle)?, spread(&busy)?);
+        println!("{name}: {idle} and {busy}, ratio {:.2}", busy.median / idle.median);
     }
-}
-
-fn median_and_most(mut values: Vec<f64>) -> String {
-    values.sort_by(f64::total_cmp);
-    let at = |index: usize| values.get(index).copied().unwrap_or(f64::NAN);
-    format!("{:.2} ({:.2})", at(values.len() / 2), at(values.len().saturating_sub(1)))
+    Ok(())
 }
 
 /// The sum of one metric over all nodes.
@@ -150,24 +161,4 @@ fn drain(program: &[String], nodes: &[Node], node: &str) -> Result<()> {
     let first = nodes.first().context("there are nodes")?;
     let binary = program.last().context("there is a binary")?;
     output(binary, &["drain", node, "--node", &format!("http://{}", first.http)]).map(drop)
-}
-
-/// The latency for clients that wait for each answer.
-fn felt(port: u16, keys: u32) -> Result<Felt> {
-    let output = Command::new("redis-benchmark")
-        .args(["-p", &port.to_string(), "-c", WAITING, "-d", "100", "-r", &keys.to_string(), "--csv"])
-        .args(["-n", &REQUESTS.to_string(), "-t", "set,get"])
-        .output()
-        .context("redis-benchmark cannot be run; is it installed?")?;
-    let text = String::from_utf8_lossy(&output.stdout).into_owned();
-    let mut rows =
-        text.lines().map(|line| line.split(',').map(|cell| cell.trim_matches('"')).collect::<Vec<_>>());
-    let heads = rows.next().context("redis-benchmark said nothing")?;
-    let p99 = heads.iter().position(|head| *head == "p99_latency_ms").context("no column of p99")?;
-    let mut value = |name: &str| {
-        let row =
-            rows.next().filter(|row| row.first() == Some(&name)).with_context(|| format!("no {name}"))?;
-        row.get(p99).and_then(|cell| cell.parse().ok()).context("a number")
-    };
-    Ok(Felt { set: value("SET")?, get: value("GET")? })
 }

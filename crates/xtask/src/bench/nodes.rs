@@ -65,9 +65,14 @@ pub(super) fn port(address: &str) -> Result<u16> {
 }
 
 pub(super) fn wait_until_settled(nodes: &[Node]) -> Result<()> {
+    wait_until_over(|| is_settled(nodes))
+}
+
+/// Waits for the end of a move or a repair.
+pub(super) fn wait_until_over(is_over: impl Fn() -> Result<bool>) -> Result<()> {
     let deadline = Instant::now() + PATIENCE;
     while Instant::now() < deadline {
-        if is_settled(nodes)? {
+        if is_over()? {
             return Ok(());
         }
         std::thread::sleep(INTERVAL);

@@ -1,10 +1,10 @@
-//! More and more clients with pipelines, far beyond the load that saturates a cluster, and then the first load again.
+//! Clients with pipelines, far beyond the load that saturates a cluster, in turns with that load.
 
 use anyhow::Result;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use super::comparison::{Comparison, Round};
-use super::load::{Clients, Length, Load};
+use super::load::{CONNECTIONS, Clients, Length, Load};
 use super::peer::{Server, Setup, Surface};
 use super::protocol::Operation;
 use super::sample::Sample;
@@ -13,14 +13,16 @@ use super::speed::fill;
 
 /// The name and the connections of each load. One load follows the other without a pause.
 const STEPS: [(&str, usize); 5] = [
-    ("50 connections", 50),
-    ("250 connections", 250),
+    ("50 connections", CONNECTIONS),
     ("1,000 connections", 1_000),
+    ("50 connections, right after 1,000", CONNECTIONS),
     ("4,000 connections", 4_000),
-    ("50 connections, right after that", 50),
+    ("50 connections, right after 4,000", CONNECTIONS),
 ];
 /// These loads take so many times as long as others, so that the queues fill.
-const TIMES: u32 = 8;
+const TIMES: u32 = 6;
+/// Loads that do not count. New nodes are faster, until their stores have tables to merge.
+const WARM_UPS: usize = 3;
 
 pub(super) fn compare(scale: &Scale) -> Comparison {
     let (keys, length) = (scale.keys / 10, Length::For(scale.time * TIMES));
@@ -42,17 +44,21 @@ fn measure(server: &mut Server<'_>, keys: u32, load: Load) -> Result<Round> {
     fill(server, &mut server.clients(keys)?)?;
     let open = |(_, connections): &(&str, usize)| Clients::open(&server.endpoint, *connections, keys);
     let mut all = STEPS.iter().map(open).collect::<Result<Vec<_>>>()?;
-    // Otherwise the first load would find empty tables, and the store would have no work.
-    server.clients(keys)?.run(load)?;
-    let (mut round, mut refused_max) = (Round::default(), 0.0_f64);
+    for _ in 0..WARM_UPS {
+        server.clients(keys)?.run(load)?;
+    }
+    let (mut samples, mut refused) = (Vec::new(), 0.0_f64);
     for clients in &mut all {
         let before = server.processes.times()?;
         let done = clients.run_with_refusals(load)?;
-        round.samples.push(Sample::of(&done, server.processes.times()?.since(&before)));
-        refused_max = refused_max.max(done.refused as f64 / (done.operations + done.refused) as f64);
+        samples.push(Sample::of(&done, server.processes.times()?.since(&before)));
+        refused = refused.max(done.refused as f64 / (done.operations + done.refused) as f64);
     }
-    round
-        .figures
-        .push(("percent of refused writes, in the load with the most".to_owned(), 100.0 * refused_max));
-    Ok(round)
+    let mut figures =
+        vec![("percent of refused writes, in the load with the most".to_owned(), 100.0 * refused)];
+    let first = samples.first().map_or(f64::NAN, |first| first.per_second);
+    figures.extend(STEPS.iter().zip(&samples).skip(1).map(|((name, _), sample)| {
+        (format!("percent of the rate of the first load, with {name}"), 100.0 * sample.per_second / first)
+    }));
+    Ok(Round { samples, figures })
 }

@@ -11,6 +11,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
+use parking_lot::MutexGuard;
 use tempfile::TempDir;
 
 pub(super) use etcd::Etcd;
@@ -69,6 +70,8 @@ pub(super) struct Server<'p> {
     pub(super) endpoint: Endpoint,
     pub(super) processes: Processes,
     folder: TempDir,
+    /// The right to load the machine, if other systems run too.
+    turn: Option<MutexGuard<'p, ()>>,
 }
 
 impl<'p> Server<'p> {
@@ -78,7 +81,16 @@ impl<'p> Server<'p> {
         let endpoint = peer
             .start(folder.path(), &mut processes)
             .with_context(|| format!("{} does not start", peer.name()))?;
-        Ok(Self { peer, endpoint, processes, folder })
+        Ok(Self { peer, endpoint, processes, folder, turn: None })
+    }
+
+    pub(super) fn start_in_turn(peer: &'p dyn Peer, turn: MutexGuard<'p, ()>) -> Result<Self> {
+        Ok(Self { turn: Some(turn), ..Self::start(peer)? })
+    }
+
+    /// Waits until each other system of the round has had a turn. This one should be quiet.
+    pub(super) fn let_others_run(&mut self) {
+        self.turn.iter_mut().for_each(MutexGuard::bump);
     }
 
     pub(super) fn name(&self) -> &'static str {

@@ -27,7 +27,7 @@ text { fill: #e6edf3 } .g { fill: #0d1117 } .o { fill: #4493f8 }
 
 /// Draws all rows. A group shares its scale with the others, so long bars are bad everywhere.
 pub(super) fn svg(rows: &[Row<'_>]) -> String {
-    let longest = rows.iter().flat_map(|row| &row.cells).map(|cell| cell.ratio).fold(1.0, f64::max);
+    let longest = rows.iter().flat_map(|row| &row.cells).map(|cell| cell.ratio.median).fold(1.0, f64::max);
     let unit = (RIGHT - LEFT) / longest;
     let (mut bars, mut y) = (String::new(), TOP);
     for row in rows {
@@ -48,8 +48,8 @@ pub(super) fn svg(rows: &[Row<'_>]) -> String {
 
 fn bar(cell: &Cell<'_>, index: usize, y: f64, unit: f64) -> String {
     let class = if cell.system.starts_with("Slipring") { "o".to_owned() } else { format!("p{}", index % 3) };
-    let length = cell.ratio * unit;
-    let label = format!("{}: {:.2} us, × {:.2}", cell.system, cell.cpu_us.median, cell.ratio);
+    let length = cell.ratio.median * unit;
+    let label = format!("{}: {:.2} us, × {:.2}", cell.system, cell.cpu_us.median, cell.ratio.median);
     format!(
         "<rect class=\"{class}\" x=\"{LEFT}\" y=\"{y:.0}\" width=\"{length:.1}\" height=\"{BAR}\"/>\
          <text x=\"{:.0}\" y=\"{:.0}\">{}</text>",
@@ -78,7 +78,7 @@ mod tests {
             system,
             per_second: Spread { median: 1.0, min: 1.0, max: 1.0 },
             cpu_us: Spread { median: ratio, min: ratio, max: ratio },
-            ratio,
+            ratio: Spread { median: ratio, min: ratio, max: ratio },
             latencies_us: Vec::new(),
         };
         let row = Row { load: "GET & SET", cells: vec![cell("Redis 7", 1.0), cell("Slipring 1", 4.0)] };

@@ -2,22 +2,35 @@
 
 use std::collections::BTreeMap;
 use std::process::Child;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 
 /// Processes are quiet if they use less than this share of one processor during an interval.
-const QUIET_SHARE: f64 = 0.1;
+const QUIET_SHARE: f64 = 0.2;
 const QUIET_INTERVAL: Duration = Duration::from_millis(200);
-/// The most intervals until a measurement begins on processes that are not quiet.
-const QUIET_LOOKS_MAX: usize = 150;
+/// The interval after a load. It is short, because it counts as a part of that load.
+const BACKGROUND_INTERVAL: Duration = Duration::from_millis(10);
+/// Work after writes can pause for less than this: a store waits for its disk, and Redis begins a rewrite up to 100 ms late.
+const WRITES_INTERVAL: Duration = Duration::from_millis(110);
+/// The longest wait for processes that are not quiet.
+const QUIET_PATIENCE: Duration = Duration::from_secs(30);
+/// The unit of the times in `/proc/PID/stat`.
+const TICK_NS: u64 = 10_000_000;
 
 /// Processes that are killed when this is dropped.
 #[derive(Default)]
 pub(super) struct Processes(Vec<Child>);
 
-/// The time of each thread on processors so far, in nanoseconds.
-pub(super) struct Times(BTreeMap<u32, u64>);
+/// The time of each worker on processors so far, in nanoseconds.
+pub(super) struct Times(BTreeMap<Worker, u64>);
+
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Worker {
+    Thread(u32),
+    /// Redis rewrites its file in a child.
+    ChildrenOf(u32),
+}
 
 impl Processes {
     pub(super) fn add(&mut self, child: Child) {
@@ -46,25 +59,38 @@ impl Processes {
     pub(super) fn times(&self) -> Result<Times> {
         let mut times = BTreeMap::new();
         for id in self.ids() {
-            let before = times.len();
-            add_times(id, &mut times);
-            if times.len() == before {
+            let threads = threads_of(id);
+            if threads.is_empty() {
                 bail!("a measured process ended, or this system has no /proc/PID/task/TID/schedstat");
             }
+            times.extend(threads.into_iter().map(|(thread, time)| (Worker::Thread(thread), time)));
+            times.insert(Worker::ChildrenOf(id), time_of_children(id));
         }
         Ok(Times(times))
     }
 
     /// Waits until the processes are almost idle, for a limited time.
     pub(super) fn wait_until_quiet(&self) -> Result<()> {
-        for _ in 0..QUIET_LOOKS_MAX {
+        self.wait_for_quiet(QUIET_INTERVAL).map(drop)
+    }
+
+    /// The times at the end of the work that a load has begun, such as a compaction after writes.
+    pub(super) fn times_after_background(&self, has_written: bool) -> Result<Times> {
+        self.wait_for_quiet(BACKGROUND_INTERVAL)?;
+        if has_written { self.wait_for_quiet(WRITES_INTERVAL) } else { self.times() }
+    }
+
+    /// Returns the times before the first quiet interval.
+    fn wait_for_quiet(&self, interval: Duration) -> Result<Times> {
+        let began = Instant::now();
+        while began.elapsed() < QUIET_PATIENCE {
             let before = self.times()?;
-            std::thread::sleep(QUIET_INTERVAL);
-            if self.times()?.since(&before) < QUIET_SHARE * QUIET_INTERVAL.as_secs_f64() {
-                break;
+            std::thread::sleep(interval);
+            if self.times()?.since(&before) < QUIET_SHARE * interval.as_secs_f64() {
+                return Ok(before);
             }
         }
-        Ok(())
+        self.times()
     }
 
     /// The memory in use.
@@ -90,21 +116,34 @@ impl Times {
     }
 }
 
-/// Adds the threads of a process and of its children. Redis rewrites its file in a child. Threads and children may end
-/// at any moment, and are left out then.
-fn add_times(process: u32, times: &mut BTreeMap<u32, u64>) {
-    let Ok(threads) = std::fs::read_dir(format!("/proc/{process}/task")) else { return };
-    for thread in threads.flatten() {
-        let read = |file: &str| std::fs::read_to_string(thread.path().join(file)).unwrap_or_default();
-        let id = thread.file_name().to_string_lossy().parse();
-        let time = read("schedstat").split_whitespace().next().and_then(|time| time.parse().ok());
-        if let (Ok(id), Some(time)) = (id, time) {
-            times.insert(id, time);
-        }
-        for child in read("children").split_whitespace().flat_map(str::parse) {
-            add_times(child, times);
-        }
+/// One file of each thread of a process. Threads may end at any moment, and are left out then.
+fn of_each_thread(process: u32, file: &str) -> impl Iterator<Item = (u32, String)> {
+    let threads = std::fs::read_dir(format!("/proc/{process}/task")).into_iter().flatten().flatten();
+    threads.filter_map(move |thread| {
+        Some((
+            thread.file_name().to_str()?.parse().ok()?,
+            std::fs::read_to_string(thread.path().join(file)).ok()?,
+        ))
+    })
+}
+
+/// The threads of a process, and their times.
+fn threads_of(process: u32) -> Vec<(u32, u64)> {
+    let time = |(thread, text): (u32, String)| Some((thread, text.split_whitespace().next()?.parse().ok()?));
+    of_each_thread(process, "schedstat").filter_map(time).collect()
+}
+
+/// The time of all children of a process, also of those that have ended.
+fn time_of_children(process: u32) -> u64 {
+    let stat = std::fs::read_to_string(format!("/proc/{process}/stat")).unwrap_or_default();
+    // The fields `cutime` and `cstime`.
+    let ended = stat.rsplit(')').next().unwrap_or_default().split_whitespace().skip(13).take(2);
+    let mut time = ended.flat_map(str::parse::<u64>).sum::<u64>() * TICK_NS;
+    for (_, children) in of_each_thread(process, "children") {
+        let threads = children.split_whitespace().flat_map(str::parse).flat_map(threads_of);
+        time += threads.map(|(_, time)| time).sum::<u64>();
     }
+    time
 }
 
 fn resident_bytes(process: u32) -> Result<f64> {
@@ -121,8 +160,10 @@ mod tests {
 
     #[test]
     fn ended_threads_cost_no_negative_time() {
-        let earlier = Times(BTreeMap::from([(1, 5_000_000_000), (2, 7_000_000_000)]));
-        let later = Times(BTreeMap::from([(1, 6_000_000_000), (3, 500_000_000)]));
+        let times =
+            |threads: [(u32, u64); 2]| Times(threads.map(|(id, time)| (Worker::Thread(id), time)).into());
+        let earlier = times([(1, 5_000_000_000), (2, 7_000_000_000)]);
+        let later = times([(1, 6_000_000_000), (3, 500_000_000)]);
         assert!((later.since(&earlier) - 1.5).abs() < 1e-9);
     }
 }

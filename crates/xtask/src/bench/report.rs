@@ -29,8 +29,8 @@ pub(super) struct Cell<'r> {
     pub(super) system: &'r str,
     pub(super) per_second: Spread,
     pub(super) cpu_us: Spread,
-    /// The processor time against that of the first system.
-    pub(super) ratio: f64,
+    /// The processor time against that of the first system in the same round.
+    pub(super) ratio: Spread,
     pub(super) latencies_us: Vec<Option<Spread>>,
 }
 
@@ -56,7 +56,11 @@ impl Results {
             let latency = |index: usize| {
                 Spread::of(samples().filter_map(|sample| sample.latencies_us?.get(index).copied()))
             };
-            let ratio = cells.first().map_or(1.0, |first| cpu_us.median / first.cpu_us.median);
+            let firsts = self.systems.iter().take(1).flat_map(|(_, rounds)| rounds);
+            let pairs = samples().zip(firsts.filter_map(|round| round.samples.get(load)));
+            let Some(ratio) = Spread::of(pairs.map(|(own, first)| own.cpu_us / first.cpu_us)) else {
+                continue;
+            };
             let latencies_us = (0..3).map(latency).collect();
             cells.push(Cell { system, per_second, cpu_us, ratio, latencies_us });
         }
@@ -73,7 +77,7 @@ impl Results {
             for (index, cell) in cells.iter().enumerate() {
                 let load = if index == 0 { load } else { "" };
                 text += &format!(
-                    "| {load} | {} | {} | {} | {:.2} |",
+                    "| {load} | {} | {} | {} | {} |",
                     cell.system, cell.per_second, cell.cpu_us, cell.ratio
                 );
                 for latency in &cell.latencies_us {
@@ -109,7 +113,7 @@ impl Row<'_> {
     /// The highest processor time of Slipring against the first system.
     fn ratio(&self) -> f64 {
         let ours = self.cells.iter().filter(|cell| cell.system.starts_with("Slipring"));
-        ours.map(|cell| cell.ratio).fold(0.0, f64::max)
+        ours.map(|cell| cell.ratio.median).fold(0.0, f64::max)
     }
 }
 
@@ -146,7 +150,7 @@ mod tests {
             title: "A",
             loads: vec!["GET".to_owned(), "SET".to_owned()],
             systems: vec![
-                ("Redis 7".to_owned(), vec![round([2.0, 2.0])]),
+                ("Redis 7".to_owned(), vec![round([2.0, 2.0]), round([2.0, 2.0]), round([2.0, 4.0])]),
                 ("Slipring 1".to_owned(), vec![round([1.0, 4.0]), round([1.0, 6.0]), round([1.0, 5.0])]),
             ],
             notes: vec!["x was not measured: it is broken".to_owned()],
@@ -156,8 +160,8 @@ mod tests {
         assert_eq!(
             lines,
             [
-                "| SET | Redis 7 | 10.0 | 2.00 | 1.00 | | | |",
-                "|  | Slipring 1 | 10.0 | 5.00 (4.00–6.00) | 2.50 | | | |",
+                "| SET | Redis 7 | 10.0 | 2.00 (2.00–4.00) | 1.00 | | | |",
+                "|  | Slipring 1 | 10.0 | 5.00 (4.00–6.00) | 2.00 (1.25–3.00) | | | |",
                 "| GET | Redis 7 | 10.0 | 2.00 | 1.00 | | | |",
                 "|  | Slipring 1 | 10.0 | 1.00 | 0.50 | | | |",
                 "",

@@ -3,11 +3,14 @@
 use anyhow::Result;
 
 use super::comparison::{Comparison, Round};
-use super::load::{Clients, Length, Load};
+use super::load::{Clients, Done, Length, Load};
 use super::peer::{Peer, Server};
 use super::protocol::Operation;
 use super::sample::Sample;
 use super::scale::Scale;
+
+/// Each load is sent in so many pieces, with those of the other systems between them.
+const PIECES: u32 = 5;
 
 /// A comparison of reads and writes.
 pub(super) struct Speed {
@@ -32,8 +35,7 @@ pub(super) enum Extra {
 impl Speed {
     pub(super) fn compare(self, scale: &Scale) -> Comparison {
         let Self { name, title, peers, keys, pipelines, extra } = self;
-        let length = Length::For(scale.time);
-        // Writes come last: their work in the background goes on after the answers.
+        let length = Length::For(scale.time / PIECES);
         let loads: Vec<Load> = [Operation::Get, Operation::Set]
             .into_iter()
             .flat_map(|operation| {
@@ -79,8 +81,15 @@ pub(super) fn fill(server: &Server<'_>, clients: &mut Clients) -> Result<()> {
     Ok(())
 }
 
-fn sample(server: &Server<'_>, clients: &mut Clients, load: Load) -> Result<Sample> {
-    let before = server.processes.times()?;
-    let done = clients.run(load)?;
-    Ok(Sample::of(&done, server.processes.times()?.since(&before)))
+/// Sends all pieces of a load. The work that they leave for the background counts too.
+fn sample(server: &mut Server<'_>, clients: &mut Clients, piece: Load) -> Result<Sample> {
+    let (mut done, mut cpu_seconds) = (Done::default(), 0.0);
+    for _ in 0..PIECES {
+        server.let_others_run();
+        let before = server.processes.times()?;
+        done.add(clients.run(piece)?);
+        cpu_seconds +=
+            server.processes.times_after_background(piece.operation == Operation::Set)?.since(&before);
+    }
+    Ok(Sample::of(&done, cpu_seconds))
 }

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use slipring_model::{BucketId, Error, ErrorKind, NodeId, Position, limits};
-use slipring_replica::first_of;
+use slipring_replica::{first_of, is_damage};
 use slipring_service::{Access, Found, Place, Search, Service};
 use slipring_wire::{First, Places};
 use tokio::sync::oneshot;
@@ -96,12 +96,12 @@ async fn find(
         (node, answer)
     };
     let mut answers: FuturesUnordered<_> = place.members().map(ask).collect();
-    let (mut found, mut answered, mut refusal) = (Found::default(), Vec::new(), None);
+    let (mut found, mut answered, mut refusal) = (Found::default(), Vec::new(), None::<Error>);
     while let Some((node, answer)) = answers.next().await {
         let Places { places, is_whole } = match answer {
             Ok(answer) => answer,
             Err(error) => {
-                refusal = Some(error);
+                refusal = refusal.filter(|earlier| !is_damage(earlier)).or(Some(error));
                 continue;
             }
         };
@@ -120,6 +120,8 @@ async fn find(
     if !needed.is_met(is_reachable) {
         return Err(unreachable(needed.shortfall(is_reachable)));
     }
+    // A damaged copy is repaired from the others. So the client hears of damage only if all replicas report it.
+    let refusal = refusal.filter(|error| !is_damage(error) || answered.is_empty());
     Err(refusal.unwrap_or_else(|| too_few(needed.shortfall(|node| answered.contains(&node)))))
 }
 

@@ -55,7 +55,7 @@ pub(crate) struct Options {
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..=1000))]
     rounds: u32,
     /// The seconds of each load.
-    #[arg(long, default_value_t = 0.75)]
+    #[arg(long, default_value_t = 0.5)]
     seconds: f64,
     /// The number of keys, of 16 bytes each with values of 100. Parts with three processes have a tenth of them.
     #[arg(long, default_value_t = 1_000_000, value_parser = clap::value_parser!(u32).range(1000..=100_000_000))]
@@ -66,7 +66,7 @@ pub(crate) struct Options {
     /// Also measure this binary from `cargo xtask package`, in the parts that have goals.
     #[arg(long, value_name = "FILE", conflicts_with = "quick")]
     package: Option<PathBuf>,
-    /// Write the results and the plots to docs/benchmarks.md and docs/benchmarks. Takes about 25 minutes.
+    /// Write the results and the plots to docs/benchmarks.md and docs/benchmarks. Takes about 30 minutes.
     #[arg(long, conflicts_with_all = ["quick", "only"])]
     write: bool,
 }

@@ -1,5 +1,7 @@
 //! The speed of reads and writes of single keys.
 
+use std::time::{Duration, Instant};
+
 use anyhow::Result;
 
 use super::comparison::{Comparison, Round};
@@ -11,6 +13,8 @@ use super::scale::Scale;
 
 /// Each load is sent in so many pieces, with those of the other systems between them.
 const PIECES: u32 = 5;
+/// A large store is compacted ten seconds after its last write. That work belongs to the filling, and not to the first reads.
+const COMPACTED_AFTER: Duration = Duration::from_secs(12);
 
 /// A comparison of reads and writes.
 pub(super) struct Speed {
@@ -61,6 +65,11 @@ fn measure(server: &mut Server<'_>, keys: u32, loads: &[Load], extra: Extra) -> 
     if extra == Extra::Memory {
         let bytes = (server.processes.resident_bytes()? - empty) / f64::from(keys);
         figures.push((format!("bytes of memory per key, at {keys} keys"), bytes));
+    }
+    if extra == Extra::Restart {
+        let filled = Instant::now();
+        server.let_others_run();
+        std::thread::sleep(COMPACTED_AFTER.saturating_sub(filled.elapsed()));
     }
     server.processes.wait_until_quiet()?;
     let samples = loads.iter().map(|load| sample(server, &mut clients, *load)).collect::<Result<_>>()?;

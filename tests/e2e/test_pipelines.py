@@ -50,7 +50,8 @@ def test_client_that_takes_no_reply_is_closed_and_named(small):
     with socket.create_connection(("127.0.0.1", small.redis_port), timeout=PATIENCE) as greedy:
         name = "%s:%d" % greedy.getsockname()
         with pytest.raises(ConnectionError):
-            for _ in range(64):
+            # The buffers of the system may take as much again as the node does.
+            for _ in range(256):
                 greedy.sendall(echo)
                 assert redis.Redis(port=small.redis_port).ping()
     said = lambda: [line for line in small.log.read_text(errors="replace").splitlines() if "reads no replies" in line]

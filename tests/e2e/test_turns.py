@@ -205,6 +205,13 @@ def test_http_connections_share_groups(cluster):
     [connection.close() for connection in opened]
 
 
+@pytest.mark.parametrize("limit_ms, grouped", [(99, 0), (100, 1)])
+def test_request_with_a_short_time_limit_runs_alone(cluster, limit_ms, grouped):
+    before = groups_of(cluster.nodes)[1]
+    http(cluster.nodes[0], "GET", f"/v1/kv/default/short?timeout_ms={limit_ms}")
+    assert groups_of(cluster.nodes)[1] - before == grouped
+
+
 def test_grpc_calls_of_one_connection_share_groups(cluster):
     caller = GrpcClient(cluster.nodes[0])
     caller.value(b"grpc:0")

@@ -121,7 +121,7 @@ impl Node {
     }
 
     /// As [`Self::call`], but the request shares messages and writes to the disk with those of other tasks that are ready now.
-    /// So it costs less under load. It starts only when it is awaited.
+    /// It starts only when it is awaited.
     ///
     /// # Errors
     /// Those of [`Self::call`].

@@ -15,7 +15,6 @@ RUN --mount=type=cache,target=/usr/local/cargo/registry \
 FROM gcr.io/distroless/cc-debian12:nonroot
 LABEL org.opencontainers.image.title="Slipring" \
       org.opencontainers.image.description="A peer-to-peer data store for Redis, HTTP and gRPC clients" \
-      org.opencontainers.image.source="https://github.com/slipring/slipring" \
       org.opencontainers.image.licenses="Apache-2.0"
 COPY --from=build /usr/local/bin/slipring /usr/local/bin/slipring
 # A new volume takes its owner from this folder.

@@ -20,7 +20,7 @@ use slipring_security::Token;
 use slipring_storage::{Engine, MemoryEngine, MetaStore};
 use slipring_transport::{Identity, Inbox, Transport};
 use slipring_wire::Frame;
-use tokio::runtime::{Builder, RngSeed, Runtime, UnhandledPanic};
+use tokio::runtime::{Builder, Runtime};
 
 use crate::guest::Guest;
 use crate::journal::{HostClock, Journal};
@@ -104,11 +104,9 @@ impl Host {
         self.disks.cells.restart();
         let seed = self.seed.wrapping_mul(1_000_003).wrapping_add(self.lives);
         network.power_on(self.index);
-        let runtime = Builder::new_current_thread()
+        let runtime = seeded(seed)
             .enable_time()
             .start_paused(true)
-            .rng_seed(RngSeed::from_bytes(&seed.to_le_bytes()))
-            .unhandled_panic(UnhandledPanic::ShutdownRuntime)
             .build()
             .expect("a runtime without sockets needs nothing of the system");
         let memory = Arc::new(MemoryEngine::new());
@@ -155,7 +153,9 @@ impl Host {
                 Ok(transport)
             };
             let node = Node::builder(settings, meta, disk, addresses, Box::new(transport));
-            let node = slipring_apps::install(node)
+            let node = node
+                .service(&slipring_kv::KV)
+                .service(&slipring_limiter::LIMITER)
                 .join(seeds)
                 .expect(expected)
                 .clock(clock)
@@ -283,4 +283,21 @@ fn settings() -> Settings {
         membership: MembershipSettings::local(),
         ..Settings::default()
     }
+}
+
+/// A runtime that schedules its tasks by a seed, and that ends when a task panics.
+#[cfg(tokio_unstable)]
+fn seeded(seed: u64) -> Builder {
+    use tokio::runtime::{RngSeed, UnhandledPanic};
+    let mut builder = Builder::new_current_thread();
+    builder
+        .rng_seed(RngSeed::from_bytes(&seed.to_le_bytes()))
+        .unhandled_panic(UnhandledPanic::ShutdownRuntime);
+    builder
+}
+
+/// Lets the `compile_error!` of this crate be the only error of a build without the flag.
+#[cfg(not(tokio_unstable))]
+fn seeded(_: u64) -> Builder {
+    Builder::new_current_thread()
 }

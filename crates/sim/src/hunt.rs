@@ -24,7 +24,7 @@ pub struct Hunt {
 }
 
 /// Every mutant in code that the simulator runs.
-pub const HUNTS: [Hunt; 69] = [
+pub const HUNTS: [Hunt; 70] = [
     hunt(Mutant::AckBeforeStored, 10, None),
     hunt(Mutant::AckBeforeSync, 10, Some(include_str!("../plans/blackout.json"))),
     hunt(Mutant::CountHintAsAck, 20, Some(include_str!("../plans/isolations.json"))),
@@ -71,6 +71,7 @@ pub const HUNTS: [Hunt; 69] = [
     hunt(Mutant::AckUnforwarded, 10, Some(include_str!("../plans/pipelines.json"))),
     hunt(Mutant::IgnoreDigests, 20, Some(include_str!("../plans/pipelines.json"))),
     hunt(Mutant::ChangeWithoutQuorum, 20, Some(include_str!("../plans/pipelines.json"))),
+    hunt(Mutant::RefusePartlyDone, 10, Some(include_str!("../plans/pipelines.json"))),
     hunt(Mutant::ServeReplaced, 10, None),
     hunt(Mutant::RunQueued, 10, Some(include_str!("../plans/transactions.json"))),
     hunt(Mutant::SplitTransaction, 40, None).with(pairs::guests),

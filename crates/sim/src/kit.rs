@@ -165,8 +165,8 @@ impl<S: Scenario> Simulation<S> {
 
 #[cfg(test)]
 mod tests {
-    use slipring_apps::kv::Request;
-    use slipring_apps::{KV, Kv};
+    use slipring_kv::Request;
+    use slipring_kv::{KV, Kv};
     use slipring_model::Mutant;
 
     use super::*;

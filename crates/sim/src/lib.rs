@@ -5,6 +5,14 @@
 //! hosts and their network, `time` moves them. `workload` is the clients and `history` their operations; each rule in
 //! `check` has its own file. `pure` runs the machines of the data path without nodes, many times faster.
 
+// Clippy runs without the flag, and so shows that no other crate needs it.
+#[cfg(not(any(tokio_unstable, clippy, doc)))]
+compile_error!(
+    "the simulator seeds tokio's scheduler, which needs a compiler flag. Add these two lines to the file \
+     `.cargo/config.toml` of your project, and to RUSTFLAGS if you set that variable:\n\n\
+     [build]\nrustflags = [\"--cfg\", \"tokio_unstable\"]\n"
+);
+
 mod channels;
 pub mod check;
 mod faults;

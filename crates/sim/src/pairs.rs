@@ -11,8 +11,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::{BoxFuture, join_all};
 use parking_lot::Mutex;
-use slipring_apps::KV;
-use slipring_apps::kv::{Condition, Request, Response};
+use slipring_kv::KV;
+use slipring_kv::{Condition, Request, Response};
 use slipring_model::{BucketPolicy, Error, ErrorKind};
 use slipring_node::Builder;
 

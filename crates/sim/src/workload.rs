@@ -14,8 +14,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use fastrand::Rng;
 use parking_lot::Mutex;
-use slipring_apps::KV;
-use slipring_apps::kv::Response;
+use slipring_kv::KV;
+use slipring_kv::Response;
 use slipring_model::{Error, ErrorKind};
 use slipring_node::{CallOptions, Node};
 
@@ -215,12 +215,31 @@ impl Client {
             };
             actions.insert(key, action);
         }
+        if actions.len().is_multiple_of(3) {
+            return self.send_with_many_keys(bucket, actions).await;
+        }
         let numbers: Vec<_> =
             actions.iter().map(|(key, action)| self.begin(bucket, key, action, false)).collect();
         let outcomes = self.redis.as_mut().expect("a Redis client").perform_all(bucket, &actions).await;
         self.workload.journal.count("pipelines", 1);
         for ((number, action), outcome) in numbers.into_iter().zip(actions.values()).zip(outcomes) {
             self.end(number, action, excused(bucket, outcome));
+        }
+    }
+
+    /// Sends the writes of values as one command, and then the deletions as one. Each key has the outcome of its command.
+    async fn send_with_many_keys(&mut self, bucket: BucketKind, actions: BTreeMap<String, Action>) {
+        let writes =
+            actions.into_iter().filter(|(_, action)| matches!(action, Action::Set { .. } | Action::Delete));
+        let (deletions, sets): (Vec<_>, Vec<_>) = writes.partition(|(_, action)| *action == Action::Delete);
+        for command in [sets, deletions].iter().filter(|command| !command.is_empty()) {
+            let numbers: Vec<_> =
+                command.iter().map(|(key, action)| self.begin(bucket, key, action, false)).collect();
+            let outcome = self.redis.as_mut().expect("a Redis client").perform_as_one(bucket, command).await;
+            self.workload.journal.count("commands with many keys", 1);
+            for (number, (_, action)) in numbers.into_iter().zip(command) {
+                self.end(number, action, excused(bucket, outcome.clone()));
+            }
         }
     }
 

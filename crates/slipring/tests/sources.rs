@@ -4,18 +4,18 @@
 
 #![expect(clippy::indexing_slicing, reason = "a panic in a test shows the error")]
 
-#[path = "../../discovery/tests/servers/etcd.rs"]
+#[path = "../../system/discovery/tests/servers/etcd.rs"]
 mod etcd;
 #[expect(dead_code, reason = "these tests break no watches")]
-#[path = "../../discovery/tests/servers/kube.rs"]
+#[path = "../../system/discovery/tests/servers/kube.rs"]
 mod kube;
 #[path = "processes/node.rs"]
 mod node;
-#[path = "../../discovery/tests/servers/port.rs"]
+#[path = "../../system/discovery/tests/servers/port.rs"]
 mod port;
-#[path = "../../discovery/tests/servers/process.rs"]
+#[path = "../../system/discovery/tests/servers/process.rs"]
 mod process;
-#[path = "../../discovery/tests/servers/zookeeper.rs"]
+#[path = "../../system/discovery/tests/servers/zookeeper.rs"]
 mod zookeeper;
 
 use std::net::TcpListener;

@@ -7,8 +7,8 @@ use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 use fastrand::Rng;
-use slipring_apps::KV;
-use slipring_apps::kv;
+use slipring_kv as kv;
+use slipring_kv::KV;
 use slipring_model::{BucketId, ClusterId, NodeId, Position, Signature};
 use slipring_service::Service;
 use slipring_wire::{Digests, Execute, Frame, Hello, Message, Page, Pull, Reply, Request, StartProof, Store};

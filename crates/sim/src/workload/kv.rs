@@ -1,7 +1,7 @@
 //! Actions as requests to the key-value application, and its responses as outcomes.
 
 use bytes::Bytes;
-use slipring_apps::kv::{Condition, Expiry, Found, Request, Response};
+use slipring_kv::{Condition, Expiry, Found, Request, Response};
 use slipring_model::{Error, ErrorKind};
 
 use crate::history::{Action, Outcome};

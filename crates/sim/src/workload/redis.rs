@@ -89,6 +89,31 @@ impl Redis {
         actions.values().map(|action| self.conclude(bucket, action, replies.next().flatten())).collect()
     }
 
+    /// Performs writes of values as one `MSET`, or deletions as one `DEL`. Returns the outcome that each of them has.
+    pub(crate) async fn perform_as_one(
+        &mut self,
+        bucket: BucketKind,
+        actions: &[(String, Action)],
+    ) -> Outcome {
+        let (_, first) = actions.first().expect("a command has keys");
+        let mut words = vec![if *first == Action::Delete { "DEL" } else { "MSET" }];
+        for (key, action) in actions {
+            words.push(key);
+            words.extend(action.value());
+        }
+        let reply = match self.connection(bucket).await {
+            Some(connection) => connection.ask(&encode(&words)).await,
+            None => None,
+        };
+        match reply {
+            Some(Reply::Integer(count)) if count == actions.len() as i64 => Outcome::Written,
+            Some(Reply::Integer(1..)) => {
+                Outcome::Unknown("the reply does not say which keys existed".to_owned())
+            }
+            reply => self.conclude(bucket, first, reply),
+        }
+    }
+
     fn conclude(&mut self, bucket: BucketKind, action: &Action, reply: Option<Reply>) -> Outcome {
         match reply {
             Some(reply) => outcome(action, reply),

@@ -1,0 +1,16 @@
+//! The rate limiter over HTTP and gRPC, and its decision while replicas are away.
+
+mod decision;
+mod grpc;
+mod http;
+
+pub use decision::{DecidedBy, Decision, Question, decide};
+use slipring_http::Routes;
+pub use slipring_limiter::*;
+use slipring_node::Node;
+
+/// The HTTP routes and the gRPC service of the rate limiter.
+#[must_use]
+pub fn routes(node: &Node) -> Routes {
+    Routes { http: http::router(), openapi: http::OPENAPI, grpc: grpc::services(node) }
+}

@@ -1,0 +1,215 @@
+//! Adopts layouts: the node creates a view of each new one, and its partitions refuse requests of older ones if
+//! necessary.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use slipring_bootstrap::retire;
+use slipring_model::{BucketId, Mutant, NodeId, PartitionId};
+use slipring_peering::{NO_MEMBER, outdates, proof_of};
+use slipring_repair::HeldPartitions;
+use slipring_replica::{Bucket, Stores, View};
+use slipring_ring::{Layout, NodeEntry, NodeState};
+use slipring_tasks::block_in_place;
+
+use crate::running::Running;
+
+/// The interval at which a node checks that its member of the layout group is alive.
+const GROUP_WATCH_INTERVAL: Duration = Duration::from_millis(500);
+/// The rest between two greetings, each to another member.
+const GREETING_INTERVAL: Duration = Duration::from_secs(2);
+/// The time that a member has to answer a greeting.
+const GREETING_PATIENCE: Duration = Duration::from_secs(1);
+
+/// The stop reason if the node's own signature proves a later start.
+const OLDER_COPY: &str = "the cluster has another start of this node that is not earlier than this one: this data \
+                          directory was rolled back to an older copy, or a copy of it runs elsewhere (`slipring \
+                          status` shows the address). Use only one of the two, and start this one again only as a new \
+                          node, with an empty directory";
+/// The stop reason if the layout has a start of this node that the node has not signed.
+const UNKNOWN_START: &str = "the layout has a start of this node that this node has not signed: start the node again. \
+                             If that does not help, compare `slipring status` on the other nodes";
+
+/// Creates the view of a layout, opens its buckets and closes leftovers.
+///
+/// `before` is the current view, if there is one. The caller holds `held`'s turn until requests use the new view.
+///
+/// # Errors
+/// The reason why the node cannot work with the layout.
+pub(crate) fn prepare(
+    stores: &Stores,
+    held: &HeldPartitions,
+    me: NodeId,
+    before: Option<&View>,
+    layout: &Arc<Layout>,
+) -> Result<Arc<View>, String> {
+    let mut buckets: BTreeMap<BucketId, Arc<Bucket>> = BTreeMap::new();
+    for (id, entry) in layout.buckets() {
+        let known = before.and_then(|view| view.bucket(*id)).map(|known| Arc::clone(&known.bucket));
+        let open = || stores.open(*id, entry, layout.bits()).map(Arc::new);
+        let bucket = known.map_or_else(open, Ok).map_err(|error| format!("cannot open a bucket: {error}"))?;
+        buckets.insert(*id, bucket);
+    }
+    if !held.split(layout) {
+        return Err("the layout has fewer partitions than an earlier layout on this node".to_owned());
+    }
+    if let Some(before) = before.filter(|view| view.bits != layout.bits()) {
+        before.end();
+    }
+    for bucket in buckets.values_mut().filter(|bucket| bucket.bits() != layout.bits()) {
+        *bucket = Arc::new(bucket.split(layout.bits()));
+    }
+    let view = View::new(Arc::clone(layout), me, |id| {
+        buckets.remove(&id).expect("every bucket of the layout was opened")
+    });
+    held.close_leftovers(&stores.meta, &view)
+        .map_err(|error| format!("cannot store the list of this node's partitions: {error}"))?;
+    Ok(Arc::new(view))
+}
+
+/// Raises the fences of all partitions. When this returns, all requests that were admitted before have finished.
+///
+/// A partition then refuses requests of older layouts with other replicas. Without a copy on this node, it refuses all
+/// requests.
+pub(crate) fn raise_fences(view: &View) {
+    for bucket in view.buckets() {
+        for (partition, place) in bucket.places.iter().enumerate() {
+            let since = place.mine.map(|_| place.since);
+            bucket.bucket.fence(PartitionId(partition as u16), since);
+        }
+    }
+}
+
+/// Checks this node's entry in a layout. The latest start in it must be the current one.
+///
+/// # Errors
+/// The reason why the node must stop. If its own signature proves a later start, its data directory is marked for good.
+pub(crate) fn check_own_start(
+    own: &slipring_peering::ThisNode,
+    stores: &Stores,
+    entry: &NodeEntry,
+) -> Result<(), String> {
+    if !entry.is_rolled_back(own.incarnation, own.boot) {
+        return Ok(());
+    }
+    match proof_of(entry).filter(|proof| outdates(proof, own)) {
+        Some(_) => Err(mark_as_older_copy(stores)),
+        // The node must stop as well, but its directory may be the right one.
+        None => Err(UNKNOWN_START.to_owned()),
+    }
+}
+
+/// Marks the data directory as an older copy. Returns the reason why the node must stop.
+pub(crate) fn mark_as_older_copy(stores: &Stores) -> String {
+    if let Err(error) = retire(&stores.meta) {
+        tracing::error!(%error, "cannot mark the data directory as rolled back");
+    }
+    OLDER_COPY.to_owned()
+}
+
+impl Running {
+    /// Adopts a layout if it is newer than the current one.
+    fn adopt(&self, layout: &Arc<Layout>) {
+        // This takes long if there are many partitions.
+        if let Err(reason) = block_in_place(|| self.try_to_adopt(layout)) {
+            self.local.peering.tasks.fail(reason);
+        }
+    }
+
+    fn try_to_adopt(&self, layout: &Arc<Layout>) -> Result<(), String> {
+        let Self { local, .. } = self;
+        let before = local.view();
+        if before.epoch() >= layout.epoch() && !Mutant::AdoptOlder.is_planted() {
+            return Ok(());
+        }
+        let own = layout.nodes().get(&local.me);
+        own.map_or(Ok(()), |entry| check_own_start(&local.peering.own, &local.stores, entry))?;
+        if own.is_none() && before.layout.nodes().contains_key(&local.me) {
+            self.was_removed(&before);
+            return Ok(());
+        }
+        let turn = self.held.turn();
+        let view = prepare(&local.stores, &self.held, local.me, Some(&before), layout)?;
+        // A change of a user has ended once requests use the new view.
+        self.adopt_users(layout);
+        local.routing.replace(Arc::clone(&view));
+        raise_fences(&view);
+        drop(turn);
+        self.repair.adopted(&before, &view);
+        self.count_layout(&view);
+        slipring_requests::regroup(&self.requests, &view);
+        local.routing.adopted(view.epoch());
+        local.peering.adopt(layout);
+        Ok(())
+    }
+
+    /// Updates the users of the client ports.
+    pub(crate) fn adopt_users(&self, layout: &Layout) {
+        self.accounts.adopt(layout.users(), &|name| layout.bucket_named(name).map(|(id, _)| id));
+    }
+
+    pub(crate) fn count_layout(&self, view: &View) {
+        self.metrics.epoch.set(view.epoch() as i64);
+        self.metrics.partitions.set(view.layout.partition_count().into());
+    }
+
+    /// Stops the node because the layout does not contain it any more. If the node was leaving, this is the planned
+    /// end.
+    fn was_removed(&self, before: &View) {
+        let own = before.layout.nodes().get(&self.local.me);
+        let tasks = &self.local.peering.tasks;
+        match own.is_some_and(|entry| entry.role.state == NodeState::Leaving) {
+            true => tasks.finish(NO_MEMBER.to_owned()),
+            false => tasks.fail(NO_MEMBER.to_owned()),
+        }
+    }
+
+    /// Adopts each new layout on which the group agrees.
+    pub(crate) async fn run_follower(self: Arc<Self>) {
+        let mut layouts = self.local.routing.group().layout();
+        loop {
+            let layout = layouts.borrow_and_update().clone();
+            if let Some(layout) = layout {
+                self.adopt(&layout);
+            }
+            if layouts.changed().await.is_err() {
+                return;
+            }
+        }
+    }
+
+    /// Stops the node if its member of the layout group has failed, because its layout would become stale. A node alone
+    /// in its cluster stays, so that its data can be read.
+    pub(crate) async fn run_group_watch(self: Arc<Self>) {
+        loop {
+            tokio::time::sleep(GROUP_WATCH_INTERVAL).await;
+            let has_peers = self.local.view().layout.nodes().len() > 1;
+            if let Some(reason) = self.local.routing.group().failure().filter(|_| has_peers) {
+                return self
+                    .local
+                    .peering
+                    .tasks
+                    .fail(format!("this node's member of the layout group has failed: {reason}"));
+            }
+        }
+    }
+
+    /// Greets one member after the other. Without greetings, a node that never votes would not learn that its group was
+    /// recovered without it.
+    pub(crate) async fn run_greetings(self: Arc<Self>) {
+        let local = &self.local;
+        let mut last = local.me;
+        loop {
+            tokio::time::sleep(GREETING_INTERVAL).await;
+            let view = local.view();
+            let is_there = |node: &&NodeId| **node != local.me && local.peering.is_reachable(**node);
+            let members = || view.layout.nodes().keys().filter(is_there);
+            let next = members().find(|node| **node > last).or_else(|| members().next());
+            if let Some(next) = next.filter(|_| !Mutant::NeverContactGroup.is_planted()) {
+                last = *next;
+                local.routing.group().greet(last, GREETING_PATIENCE).await;
+            }
+        }
+    }
+}

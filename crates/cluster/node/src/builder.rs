@@ -1,0 +1,250 @@
+//! Builds and starts a node: it founds a cluster, joins one, or continues in its own.
+
+use std::num::NonZeroU32;
+use std::sync::Arc;
+
+use futures::future::BoxFuture;
+use slipring_bootstrap::{Identity, Membership, Protection, StartError};
+use slipring_clients::ClientLimits;
+use slipring_discovery::{Discovery, StaticSeeds};
+use slipring_model::{ClusterId, StorageId, Versions};
+use slipring_peering::{Clock, ClusterSecret, Datagrams, Entropy, SystemClock};
+use slipring_replica::DiskWaits;
+use slipring_ring::Addresses;
+use slipring_security::Token;
+use slipring_service::Service;
+use slipring_storage::{Engine, MemoryEngine, MetaStore};
+use slipring_transport::{Identity as TransportIdentity, Inbox, Transport};
+use slipring_wire::PROTOCOL_VERSIONS;
+
+use crate::node::Node;
+use crate::service_table::ServiceTable;
+use crate::settings::Settings;
+use crate::start::start;
+
+/// Starts a node's transport, given the node's greeting and key, and the receiver of its messages.
+pub type TransportFactory =
+    Box<dyn FnOnce(TransportIdentity, Arc<dyn Inbox>) -> Result<Arc<dyn Transport>, StartError> + Send>;
+
+/// The configuration of a node before its start.
+pub struct Builder {
+    pub(crate) settings: Settings,
+    pub(crate) storage: Storage,
+    pub(crate) transport: TransportFactory,
+    pub(crate) addresses: Addresses,
+    pub(crate) clock: Arc<dyn Clock>,
+    pub(crate) entropy: Entropy,
+    pub(crate) entry: Entry,
+    pub(crate) services: ServiceTable,
+    pub(crate) group: slipring_consensus::Settings,
+    pub(crate) datagrams: Option<Arc<dyn Datagrams>>,
+    pub(crate) secret: Option<ClusterSecret>,
+    pub(crate) clients: ClientLimits,
+    pub(crate) versions: Versions,
+}
+
+/// How a node enters a cluster.
+pub(crate) struct Entry {
+    pub(crate) seeds: Arc<dyn Discovery>,
+    pub(crate) expected: Option<NonZeroU32>,
+    pub(crate) is_founder: bool,
+    pub(crate) protection: Protection,
+    pub(crate) needs_users: bool,
+    pub(crate) token: Option<Token>,
+}
+
+/// The stores of a node.
+pub(crate) struct Storage {
+    pub(crate) meta: MetaStore,
+    pub(crate) disk: Arc<dyn Engine>,
+    pub(crate) memory: Arc<dyn Engine>,
+    pub(crate) waits: DiskWaits,
+}
+
+impl Node {
+    /// The cluster to which the node with this store already belongs, if any. Starts nothing.
+    ///
+    /// # Errors
+    /// [`StartError::Storage`] and [`StartError::DamagedIdentity`].
+    pub fn cluster_in(meta: &MetaStore) -> Result<Option<ClusterId>, StartError> {
+        Ok(Membership::read(meta)?.map(|membership| membership.cluster))
+    }
+
+    /// The identity of the data directory with this store. Creates one in an empty store. Starts nothing.
+    ///
+    /// # Errors
+    /// [`StartError::Storage`] and [`StartError::DamagedIdentity`].
+    pub fn storage_in(meta: &MetaStore) -> Result<StorageId, StartError> {
+        Identity::storage(meta)
+    }
+
+    /// Creates a builder for a node with these stores. Other nodes reach it through this transport at `addresses`.
+    #[must_use]
+    pub fn builder(
+        settings: Settings,
+        meta: MetaStore,
+        disk: Arc<dyn Engine>,
+        addresses: Addresses,
+        transport: TransportFactory,
+    ) -> Builder {
+        Builder {
+            settings,
+            storage: Storage {
+                meta,
+                disk,
+                memory: Arc::new(MemoryEngine::new()),
+                waits: DiskWaits::OnThread,
+            },
+            transport,
+            addresses,
+            clock: Arc::new(SystemClock),
+            entropy: Entropy::System,
+            entry: Entry {
+                seeds: Arc::new(StaticSeeds::default()),
+                expected: None,
+                is_founder: false,
+                protection: Protection::default(),
+                needs_users: false,
+                token: None,
+            },
+            services: ServiceTable::default(),
+            group: slipring_consensus::Settings::default(),
+            datagrams: None,
+            secret: None,
+            clients: ClientLimits::default(),
+            versions: PROTOCOL_VERSIONS,
+        }
+    }
+}
+
+impl Builder {
+    /// Runs `service` on the buckets that name it.
+    #[must_use]
+    pub fn service<S: Service>(mut self, service: &'static S) -> Self {
+        self.services.add(service);
+        self
+    }
+
+    /// The protocol versions that this node speaks with other nodes. By default, they are those of the build. Tests
+    /// imitate several builds in one cluster.
+    #[must_use]
+    pub fn versions(mut self, versions: Versions) -> Self {
+        self.versions = versions;
+        self
+    }
+
+    /// Protects the cluster: a node joins it only with a token, and members know each other by certificates.
+    ///
+    /// `token` admits this node. If the node founds the cluster, others can join with the same founding token. Without this
+    /// call each node may join, which only tests should allow.
+    #[must_use]
+    pub fn protect(mut self, token: Option<Token>) -> Self {
+        self.entry.protection =
+            if token.is_some() { Protection::WithToken } else { Protection::WithoutToken };
+        self.entry.token = token;
+        self
+    }
+
+    /// Founds no cluster, and joins one only if its clients need a login. For a node with client ports that other machines reach.
+    /// The setting has no effect once the node has joined.
+    #[must_use]
+    pub fn need_users(mut self, needs_users: bool) -> Self {
+        self.entry.needs_users = needs_users;
+        self
+    }
+
+    /// Joins the cluster of one of the nodes that `seeds` returns. If `seeds` is empty, the node founds a cluster.
+    ///
+    /// After it has joined, the node searches here for missing members, because they may have moved.
+    #[must_use]
+    pub fn join(mut self, seeds: impl Discovery) -> Self {
+        self.entry.seeds = Arc::new(seeds);
+        self
+    }
+
+    /// Expects `nodes` nodes to start at the same time, including this one. One of them founds a cluster when all are
+    /// present, and the others join it.
+    ///
+    /// If one of them is already a member of a cluster, the others join that cluster. At most one node founds a cluster
+    /// if fewer than twice as many nodes start. The node announces itself at its sources. The setting has no effect
+    /// once the node has joined.
+    #[must_use]
+    pub fn expect(mut self, nodes: Option<NonZeroU32>) -> Self {
+        self.entry.expected = nodes;
+        self
+    }
+
+    /// Sets how much of the node clients may use.
+    #[must_use]
+    pub fn clients(mut self, limits: ClientLimits) -> Self {
+        self.clients = limits;
+        self
+    }
+
+    /// Founds a cluster although there are nodes to join. It does not if one of them is a member of a cluster.
+    ///
+    /// The setting has no effect once the node has joined.
+    #[must_use]
+    pub fn found(mut self, is_founder: bool) -> Self {
+        self.entry.is_founder = is_founder;
+        self
+    }
+
+    /// Reads the wall-clock time from `clock`.
+    #[must_use]
+    pub fn clock(mut self, clock: Arc<dyn Clock>) -> Self {
+        self.clock = clock;
+        self
+    }
+
+    /// Takes random ids from `entropy`.
+    #[must_use]
+    pub fn entropy(mut self, entropy: Entropy) -> Self {
+        self.entropy = entropy;
+        self
+    }
+
+    /// Sets how the node waits for its disk.
+    #[must_use]
+    pub fn disk_waits(mut self, waits: DiskWaits) -> Self {
+        self.storage.waits = waits;
+        self
+    }
+
+    /// Stores memory buckets in this engine.
+    #[must_use]
+    pub fn memory(mut self, memory: Arc<dyn Engine>) -> Self {
+        self.storage.memory = memory;
+        self
+    }
+
+    /// Runs the layout group with these settings.
+    #[must_use]
+    pub fn group(mut self, group: slipring_consensus::Settings) -> Self {
+        self.group = group;
+        self
+    }
+
+    /// Sends gossip through these datagrams. Without them, the node takes no part in gossip.
+    #[must_use]
+    pub fn datagrams(mut self, datagrams: Arc<dyn Datagrams>) -> Self {
+        self.datagrams = Some(datagrams);
+        self
+    }
+
+    /// Sets the cluster's secret, which all nodes must share. Without it, the node uses the key that the founder
+    /// created.
+    #[must_use]
+    pub fn secret(mut self, secret: Option<ClusterSecret>) -> Self {
+        self.secret = secret;
+        self
+    }
+
+    /// Starts the node. It serves when this returns.
+    ///
+    /// # Errors
+    /// [`StartError`]. While no seed can be reached, joining is retried. It fails when all nodes that answer refuse.
+    pub fn start(self) -> BoxFuture<'static, Result<Node, StartError>> {
+        Box::pin(start(self))
+    }
+}

@@ -1,0 +1,356 @@
+//! Receives messages from other nodes, and passes each to the part of this node that answers it.
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, Weak};
+
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use parking_lot::RwLock;
+use slipring_bootstrap::Bootstrap;
+use slipring_consensus::AnswerError;
+use slipring_model::{Error, NodeId, TraceContext};
+use slipring_peering::{Peering, Standing, is_question, may_ask, outdates};
+use slipring_replica::Stores;
+use slipring_requests::{PeerTurn, first_here};
+use slipring_transport::Inbox;
+use slipring_wire::{
+    BulkRequest, Hello, MemberRequest, Message, NewcomerRequest, Reply, Request, Sorted, StartProof,
+    StoreRooms,
+};
+
+use crate::adopt::mark_as_older_copy;
+use crate::running::Running;
+
+/// The receiver of the transport's messages. It is empty until the node has its parts.
+#[derive(Default)]
+pub(crate) struct Receiver(RwLock<Stage>);
+
+/// The progress of the node's start. Weak references let the node end while the transport still exists.
+#[derive(Clone, Default)]
+enum Stage {
+    /// Only the transport exists.
+    #[default]
+    Opening,
+    /// The node is on its way into a cluster.
+    Starting(Weak<Starting>),
+    /// The node belongs to a cluster.
+    Running(Weak<Running>),
+}
+
+/// A node that is on its way into a cluster.
+pub(crate) struct Starting {
+    pub(crate) peering: Arc<Peering>,
+    pub(crate) bootstrap: Arc<Bootstrap>,
+    pub(crate) stores: Arc<Stores>,
+}
+
+/// A node that can answer messages.
+enum Present {
+    Starting(Arc<Starting>),
+    Running(Arc<Running>),
+}
+
+impl Present {
+    fn peering(&self) -> &Arc<Peering> {
+        match self {
+            Self::Starting(node) => &node.peering,
+            Self::Running(node) => &node.local.peering,
+        }
+    }
+
+    fn bootstrap(&self) -> &Arc<Bootstrap> {
+        match self {
+            Self::Starting(node) => &node.bootstrap,
+            Self::Running(node) => &node.bootstrap,
+        }
+    }
+}
+
+/// Checks the proof of a start from a peer. Only a later start that this node itself has signed stops the node.
+fn check_start(peering: &Peering, stores: &Stores, proof: &StartProof) -> Reply {
+    match outdates(proof, &peering.own) {
+        true => peering.tasks.fail(mark_as_older_copy(stores)),
+        false => drop(peering.metrics.refusals.starts.inc()),
+    }
+    Reply::Done
+}
+
+impl Receiver {
+    pub(crate) fn start(&self, node: &Arc<Starting>) {
+        *self.0.write() = Stage::Starting(Arc::downgrade(node));
+    }
+
+    pub(crate) fn run(&self, node: &Arc<Running>) {
+        *self.0.write() = Stage::Running(Arc::downgrade(node));
+    }
+
+    fn node(&self) -> Option<Present> {
+        match &*self.0.read() {
+            Stage::Opening => None,
+            Stage::Starting(node) => node.upgrade().map(Present::Starting),
+            Stage::Running(node) => node.upgrade().map(Present::Running),
+        }
+    }
+}
+
+impl Inbox for Receiver {
+    fn dialled(&self, by: &Hello, is_trusted: bool) {
+        if let Some(node) = self.node() {
+            node.bootstrap().was_dialled(by, is_trusted);
+        }
+    }
+
+    fn connected(&self, peer: &Hello) {
+        tracing::info!(peer = %peer.node.short(), incarnation = peer.incarnation, "connected");
+        let Some(node) = self.node() else { return };
+        let is_known = node.peering().connected(peer);
+        if let Present::Running(node) = node
+            && is_known
+        {
+            node.repair.peer_connected(peer.node);
+        }
+    }
+
+    fn disconnected(&self, peer: NodeId, unsent: BTreeSet<u64>) {
+        tracing::info!(peer = %peer.short(), "disconnected");
+        let Some(node) = self.node() else { return };
+        node.peering().peer_lost(peer);
+        if let Present::Running(node) = node {
+            node.requests.peer_lost(peer, &unsent);
+        }
+    }
+
+    fn messages(&self, from: NodeId, messages: Vec<Message>) {
+        let Some(node) = self.node() else { return };
+        let standing = node.peering().standing(from);
+        let mut turn = None;
+        for message in messages {
+            match message {
+                Message::Request { id, request, trace } => match &node {
+                    Present::Running(node) if may_ask(standing, &request) => {
+                        let turn = turn.get_or_insert_with(|| PeerTurn::new(Arc::clone(&node.requests)));
+                        node.serve(turn, (from, id), request, trace);
+                    }
+                    _ => deny(&node, (from, standing), id, request),
+                },
+                Message::Reply { .. } if standing == Standing::Outdated => {
+                    node.peering().metrics.refusals.replies.inc();
+                }
+                Message::Reply { id, reply } if is_question(id) => node.peering().replied(from, id, reply),
+                Message::Reply { id, reply } => {
+                    if let Present::Running(node) = &node {
+                        node.requests.replied(from, id, reply);
+                    }
+                }
+            }
+        }
+        turn.iter_mut().for_each(PeerTurn::run);
+    }
+
+    fn asked(&self, hello: &Hello, request: Request) -> BoxFuture<'static, Reply> {
+        let (node, from) = (self.node(), hello.node);
+        Box::pin(async move {
+            let answer = match (node, request.sort()) {
+                (None, _) => Err(Error::unavailable("the node is starting or stopping; try again")),
+                (Some(Present::Running(node)), Sorted::Newcomer(NewcomerRequest::Join(descriptor))) => {
+                    let (group, is_open) = (node.local.routing.group(), node.accounts.are_open());
+                    node.bootstrap.admit_node(group, from, &descriptor, is_open).await
+                }
+                (Some(_), Sorted::Newcomer(NewcomerRequest::Join(_))) => Err(not_joined()),
+                (Some(node), Sorted::Newcomer(NewcomerRequest::Introduce(introduction))) => {
+                    node.bootstrap().meet(from, &introduction)
+                }
+                (
+                    Some(_),
+                    Sorted::Execute(_)
+                    | Sorted::ExecuteMany(_)
+                    | Sorted::Copy(_)
+                    | Sorted::Batch(_)
+                    | Sorted::Range(_)
+                    | Sorted::Bulk(_)
+                    | Sorted::Member(_)
+                    | Sorted::LaterStart(_),
+                ) => {
+                    let message = "a node that is not a member can only introduce itself or ask to join";
+                    Err(Error::new(slipring_model::ErrorKind::Invalid, message))
+                }
+            };
+            answer.unwrap_or_else(Reply::from)
+        })
+    }
+}
+
+/// Refuses a request that a peer may not send, and returns the reason.
+fn deny(node: &Present, (from, standing): (NodeId, Standing), id: u64, request: Request) {
+    let peering = node.peering();
+    if let (Present::Starting(node), Request::LaterStart(proof)) = (node, &request) {
+        return peering.answer(from, id, check_start(peering, &node.stores, proof));
+    }
+    peering.metrics.refusals.requests.inc();
+    let reply = match (standing, request) {
+        (Standing::Outdated, _) => {
+            peering.show_start(from);
+            Reply::RolledBack
+        }
+        (Standing::NotAMember, Request::Layout(message)) => match node {
+            Present::Running(node) => node.answer_stranger(from, &message),
+            Present::Starting(_) => not_joined().into(),
+        },
+        (Standing::NotAMember, _) => {
+            peering.look_for_newer_members();
+            no_member(peering, from).into()
+        }
+        _ => no_member(peering, from).into(),
+    };
+    peering.answer(from, id, reply);
+}
+
+/// The reason why a peer gets no answer.
+fn no_member(peering: &Peering, peer: NodeId) -> Error {
+    let Some(layout) = peering.layout() else { return not_joined() };
+    let (peer, epoch) = (peer.short(), layout.epoch());
+    Error::unavailable(format!(
+        "the layout of epoch {epoch} does not allow this request from node {peer}; try again later"
+    ))
+}
+
+fn not_joined() -> Error {
+    Error::unavailable("this node has not joined its cluster yet; try again later")
+}
+
+impl Running {
+    /// Answers a request of a peer that may send it.
+    fn serve(
+        self: &Arc<Self>,
+        turn: &mut PeerTurn,
+        (from, id): (NodeId, u64),
+        request: Request,
+        trace: Option<TraceContext>,
+    ) {
+        let reply = match request.sort() {
+            Sorted::Execute(execute) => return turn.coordinate(from, id, execute, trace),
+            Sorted::ExecuteMany(many) => return turn.coordinate_many(from, id, &many),
+            Sorted::Copy(request) => return self.copies.serve(from, id, request, trace),
+            Sorted::Batch(request) => return self.copies.serve_batch(from, id, &request),
+            Sorted::Range(request) => self.ranges.serve(request).unwrap_or_else(Reply::from),
+            Sorted::Bulk(request) => {
+                let node = Arc::clone(self);
+                return self.local.peering.tasks.spawn("bulk request", async move {
+                    let reply = node.serve_bulk(request).await;
+                    node.local.peering.answer(from, id, reply);
+                });
+            }
+            Sorted::Member(request) => return self.serve_member(from, id, request),
+            Sorted::LaterStart(proof) => check_start(&self.local.peering, &self.local.stores, &proof),
+            // These requests never arrive on a connection between members.
+            Sorted::Newcomer(NewcomerRequest::Join(_) | NewcomerRequest::Introduce(_)) => {
+                no_member(&self.local.peering, from).into()
+            }
+        };
+        self.local.peering.answer(from, id, reply);
+    }
+
+    /// Answers a request that reads or writes many records.
+    async fn serve_bulk(&self, request: BulkRequest) -> Reply {
+        let reply = match request {
+            BulkRequest::Roots(roots) => self.repair.compare_roots(roots).await,
+            BulkRequest::Digests(page) => self.repair.compare_page(page).await,
+            BulkRequest::Pull(pull) => self.repair.hand_over(pull).await,
+            BulkRequest::Clear(clear) => self.ranges.clear_here(&clear).await.map(Reply::Cleared),
+            BulkRequest::MergeCleared(request) => return self.ranges.merge_cleared(request).await,
+            BulkRequest::First(first) => first_here(&self.requests, &first).await.map(Reply::Places),
+        };
+        reply.unwrap_or_else(Reply::from)
+    }
+
+    /// Answers a request to this node in its role as a member.
+    fn serve_member(self: &Arc<Self>, from: NodeId, id: u64, request: MemberRequest) {
+        let peering = &self.local.peering;
+        let reply = match request {
+            MemberRequest::Layout(message) => {
+                let node = Arc::clone(self);
+                return peering.tasks.spawn("layout group", async move {
+                    let reply = node.answer_group(from, message).await.unwrap_or_else(Reply::from);
+                    node.local.peering.answer(from, id, reply);
+                });
+            }
+            MemberRequest::Status => {
+                let node = Arc::clone(self);
+                return peering.tasks.spawn("status", async move {
+                    node.local.peering.answer(from, id, Reply::Status(node.own_status_json()));
+                });
+            }
+            MemberRequest::Goodbye => {
+                tracing::info!(peer = %from.short(), "a peer stops; it stays a member");
+                peering.health.stops(from, peering.now());
+                Reply::Done
+            }
+            MemberRequest::Moves => self.repair.taken_over(),
+            MemberRequest::Clock => Reply::Clock { wall_us: peering.time.wall_us() },
+            MemberRequest::Members => peering.members().map_or_else(|| not_joined().into(), Reply::Members),
+            MemberRequest::Room(rooms) => return self.record_room(from, rooms),
+            MemberRequest::Publish(message) => Reply::Count(self.channels.receive(&message)),
+            MemberRequest::Subscribed(which) => Reply::Subscribed(self.channels.subscribed_here(&which)),
+        };
+        peering.answer(from, id, reply);
+    }
+
+    fn record_room(&self, from: NodeId, rooms: StoreRooms) {
+        if self.local.peering.record_room(from, rooms) {
+            self.repair.peer_has_room(from);
+        }
+    }
+
+    async fn answer_group(&self, from: NodeId, message: Bytes) -> Result<Reply, Error> {
+        let peering = &self.local.peering;
+        match self.local.routing.group().answer(message).await {
+            Ok(answer) => Ok(Reply::Layout(answer)),
+            Err(AnswerError::LeftBehind | AnswerError::Apart { .. }) if peering.is_given_up(from) => {
+                Ok(Reply::Removed)
+            }
+            Err(AnswerError::KnewLess) if !peering.is_given_up(from) => {
+                let reason = AnswerError::KnewLess.to_string();
+                peering.was_claimed(from, &reason);
+                Err(Error::unavailable(reason))
+            }
+            Err(AnswerError::Apart { goes_on }) => Err(self.met_another_recovery(from, goes_on)),
+            Err(error) => Err(Error::unavailable(error.to_string())),
+        }
+    }
+
+    /// Answers a message of the layout group from a node that is not a member. It changes nothing on this node.
+    ///
+    /// If the group was recovered without that node, the node learns it from the answer.
+    fn answer_stranger(&self, from: NodeId, message: &[u8]) -> Reply {
+        let peering = &self.local.peering;
+        let verdict = self.local.routing.group().judge(message);
+        let is_left_behind = matches!(verdict, Err(AnswerError::LeftBehind | AnswerError::Apart { .. }));
+        if is_left_behind && peering.is_given_up(from) {
+            return Reply::Removed;
+        }
+        if matches!(verdict, Err(AnswerError::NotYet)) {
+            peering.warn_of_recovered(from);
+        }
+        peering.look_for_newer_members();
+        no_member(peering, from).into()
+    }
+
+    /// Handles a peer from another recovery of the same group: the two recoveries did not know each other.
+    ///
+    /// The members of one of the two then serve no copies. Otherwise, both would give the same numbers to different
+    /// things.
+    fn met_another_recovery(&self, peer: NodeId, goes_on: bool) -> Error {
+        let short = peer.short();
+        if !goes_on {
+            let reason = format!(
+                "`slipring recover` ran twice, apart from each other, and only one of the two clusters may continue: \
+                 to keep that of node {short}, remove this data directory and join as a new node; to keep this one, \
+                 stop the nodes of the other cluster and start this node again"
+            );
+            self.local.peering.was_claimed(peer, &reason);
+        }
+        Error::unavailable(format!(
+            "this layout group and that of node {short} were recovered apart from each other"
+        ))
+    }
+}

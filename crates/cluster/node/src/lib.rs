@@ -1,0 +1,50 @@
+//! A running node: it connects all parts, and offers the public [`Node`].
+//!
+//! Reading order: `start` creates a node, and `running` contains its parts. `inbox` passes each message to the part
+//! that answers it. `adopt` applies new layouts. The other modules are for operators.
+
+mod administrator;
+mod adopt;
+mod builder;
+mod history;
+mod inbox;
+mod node;
+mod own_bucket;
+mod plan;
+mod running;
+mod service_table;
+mod settings;
+mod start;
+mod status;
+mod tokens;
+mod users;
+
+pub use administrator::restore_administrator;
+pub use builder::{Builder, TransportFactory};
+pub use node::{Force, Node};
+pub use plan::Proposal;
+pub use service_table::{RedisAnswer, RedisOutcome, RedisTarget, RedisTurn, ServiceCommand};
+pub use settings::Settings;
+pub use slipring_accounts as accounts;
+pub use slipring_bootstrap::{Losses, RecoverError, Remains, Rival, StartError, recover};
+pub use slipring_channels::{
+    Channels, Delivery, Inbox, Received, Receivers, Subscriber, Subscriptions, Topic, TopicKind,
+};
+pub use slipring_clients::{ClientLimits, ClientMemory, ConnectionRate, Held, Quotas, Seat, UserLimits};
+pub use slipring_membership::Settings as MembershipSettings;
+pub use slipring_peering::{
+    Clock, ClusterSecret, Datagrams, Entropy, GossipStatus, InvalidSecret, MemberState, MemberStatus,
+    Presence, SystemClock, UdpDatagrams,
+};
+pub use slipring_repair::Wholeness;
+pub use slipring_replica::DiskWaits;
+pub use slipring_requests::{
+    Arrival, Call, CallOptions, DURATION_BUCKETS, Durations, Gateway, Mailbox, Pending, Region, RequestGroup,
+    ScanPage, Ticket, Transaction, Turn, duration_bucket,
+};
+pub use slipring_security as security;
+pub use slipring_traces::{OpenSpan, Span, Traces};
+pub use slipring_wire::{GroupPlace, OwnStatus};
+pub use status::{BucketStatus, LayoutGroupStatus, NodeStatus, Status};
+pub use tokens::{AuthorityStatus, TokenStatus};
+pub use users::Users;

@@ -1,0 +1,597 @@
+//! A running node, for programs that embed it and for its gateways.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use slipring_accounts::{Accounts, KeyUse, Right, check, sees};
+use slipring_channels::Channels;
+use slipring_clients::{ClientLimits, ClientMemory, Quotas};
+use slipring_consensus::{GroupStatus, PROPOSAL_PATIENCE};
+use slipring_model::{
+    BucketId, BucketPolicy, ClusterId, Cursor, Error, ErrorKind, Mutant, NodeId, Position, Space, limits,
+    record_name,
+};
+use slipring_peering::{MemberStatus, Presence};
+use slipring_replica::View;
+use slipring_requests::{Call, CallOptions, Counted, Durations, Region, ScanPage, Transaction};
+use slipring_ring::{Addresses, Applied, Changes, Command, Layout, Spread, objection, objection_to_force};
+use slipring_service::Service;
+use slipring_tasks::block_in_place;
+use slipring_traces::Traces;
+use slipring_wire::Request;
+use tokio::sync::watch;
+
+use crate::history;
+use crate::plan::{self, Proposal};
+use crate::running::Running;
+use crate::service_table::ServiceCommand;
+use crate::status::Status;
+
+/// The end of an objection to a change.
+const ADVICE: &str = "nothing was changed. Preview it with `slipring layout plan`, or override with --force";
+/// The number of attempts to make a change while the layout changes, and the rest before the next attempt.
+const CHANGE_ATTEMPTS_MAX: usize = 20;
+const CHANGE_REST: Duration = Duration::from_millis(50);
+/// The time that a peer has to acknowledge that this node stops.
+const GOODBYE_PATIENCE: Duration = Duration::from_millis(200);
+
+/// Whether an operator overrides an objection to a change.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub enum Force {
+    /// An objection stops the change.
+    #[default]
+    Off,
+    /// The change is made in spite of an objection. A node that answers is given up only if `named` contains it.
+    On {
+        /// The nodes that the operator named by their whole ids, so that none is given up by mistake.
+        named: Vec<NodeId>,
+    },
+}
+
+/// A handle for a running node. Clones refer to the same node.
+#[derive(Clone)]
+pub struct Node {
+    pub(crate) running: Arc<Running>,
+}
+
+impl Node {
+    pub(crate) fn new(running: Arc<Running>) -> Self {
+        Self { running }
+    }
+
+    /// This node's id.
+    #[must_use]
+    pub fn id(&self) -> NodeId {
+        self.running.local.me
+    }
+
+    /// The number of this node's starts.
+    #[must_use]
+    pub fn incarnation(&self) -> u64 {
+        self.running.local.peering.own.incarnation
+    }
+
+    /// The cluster to which this node belongs.
+    #[must_use]
+    pub fn cluster(&self) -> ClusterId {
+        self.running.local.view().layout.cluster()
+    }
+
+    /// The addresses of this node, as it announces them to others.
+    #[must_use]
+    pub fn addresses(&self) -> &Addresses {
+        &self.running.local.peering.own.addresses
+    }
+
+    /// The layout with which this node works.
+    #[must_use]
+    pub fn layout(&self) -> Arc<Layout> {
+        Arc::clone(&self.running.local.view().layout)
+    }
+
+    /// The bucket with this name.
+    #[must_use]
+    pub fn bucket_named(&self, name: &str) -> Option<BucketId> {
+        self.running.local.view().layout.bucket_named(name).map(|(id, _)| id)
+    }
+
+    /// Whether a bucket with this number exists.
+    #[must_use]
+    pub fn has_bucket(&self, bucket: BucketId) -> bool {
+        self.running.local.routing.load().bucket(bucket).is_some()
+    }
+
+    /// Runs one request of a service on a key of a bucket.
+    ///
+    /// The result is ready at once if this node can answer alone. Otherwise the request continues even if the call is
+    /// dropped.
+    pub fn call<S: Service>(
+        &self,
+        service: &'static S,
+        bucket: BucketId,
+        key: Bytes,
+        request: S::Request,
+        options: CallOptions,
+    ) -> Call<S::Response> {
+        slipring_requests::call(&self.running.requests, service, (bucket, key), request, options)
+    }
+
+    /// As [`Self::call`], but the request shares messages and writes to the disk with those of other tasks that are ready now.
+    /// It starts only when it is awaited.
+    ///
+    /// # Errors
+    /// Those of [`Self::call`].
+    pub async fn call_shared<S: Service>(
+        &self,
+        service: &'static S,
+        bucket: BucketId,
+        key: Bytes,
+        request: S::Request,
+        options: CallOptions,
+    ) -> Result<S::Response, Error> {
+        slipring_requests::call_shared(&self.running.requests, service, (bucket, key), request, options).await
+    }
+
+    /// Begins a transaction on keys of a bucket with one hash tag.
+    pub fn transaction(&self, bucket: BucketId) -> Transaction {
+        Transaction::new(Arc::clone(&self.running.requests), bucket)
+    }
+
+    /// Runs a JSON request of the service with this name on a key of a bucket. Returns the response as JSON.
+    ///
+    /// # Errors
+    /// - `Invalid`: this node does not run the service, or the JSON is no request of it.
+    /// - `Internal`: the request was run, but its response has no JSON form.
+    /// - The errors of [`Self::call`].
+    pub fn call_json(
+        &self,
+        service: &str,
+        (bucket, key): (BucketId, Bytes),
+        request: &[u8],
+        options: CallOptions,
+    ) -> BoxFuture<'static, Result<Bytes, Error>> {
+        self.running.services.call_json(&self.running.requests, service, (bucket, key), (request, options))
+    }
+
+    /// The Redis commands of this node's services.
+    #[must_use]
+    pub fn redis_commands(&self) -> &[ServiceCommand] {
+        self.running.services.commands()
+    }
+
+    /// Changes the layout through its group: creates or deletes a bucket, or changes roles of nodes.
+    ///
+    /// Returns when this node works with the change.
+    ///
+    /// # Errors
+    /// - `Forbidden`: the client may not change the cluster.
+    /// - `Conflict`: the command is refused.
+    /// - `Unavailable`: the group has no majority.
+    /// - `OutcomeUnknown`: the answer was lost, or the change is made but this node does not work with it yet. The
+    ///   caller may send the same command again.
+    /// - `Invalid`: this node does not run the service of a new bucket, or the bucket has less than the service needs.
+    pub async fn propose(&self, command: Command) -> Result<Applied, Error> {
+        check(Right::Manage, None, &[], &[])?;
+        self.commit(command).await
+    }
+
+    /// Like [`Node::propose`], for work that needs no permission of the caller.
+    pub(crate) async fn commit(&self, command: Command) -> Result<Applied, Error> {
+        if let Command::CreateBucket { policy, .. } = &command {
+            self.running.requests.check_policy(policy)?;
+        }
+        let deleted = match &command {
+            Command::DeleteBucket { name } => self.bucket_named(&name.to_string()),
+            _ => None,
+        };
+        let routing = &self.running.local.routing;
+        let applied = history::propose(routing, command, self.wall_ms()).await?;
+        let mut epochs = routing.epochs();
+        let is_known = epochs.wait_for(|_| is_known(&routing.load(), applied, deleted));
+        if tokio::time::timeout(PROPOSAL_PATIENCE, is_known).await.is_err() {
+            let message = "the change is made, but this node does not work with it yet: try again, or see \
+                           `slipring status`";
+            return Err(Error::new(ErrorKind::OutcomeUnknown, message));
+        }
+        Ok(applied)
+    }
+
+    /// Changes roles of nodes and numbers of copies. Without force, it refuses changes that remove copies or
+    /// acknowledged writes.
+    ///
+    /// Returns when this node works with the change. `expected_epoch` is the epoch of the layout for which the change
+    /// was planned.
+    ///
+    /// # Errors
+    /// Those of [`Node::propose`], and `Conflict` with the reason if the change needs force, or if force is not enough.
+    pub async fn change(
+        &self,
+        changes: Changes,
+        expected_epoch: Option<u64>,
+        force: Force,
+    ) -> Result<Applied, Error> {
+        self.check_spreads(&changes)?;
+        let peering = &self.running.local.peering;
+        if let Force::On { named } = force {
+            if let Some(objection) = objection_to_force(&changes, &named, |node| peering.is_up(node)) {
+                return Err(Error::new(ErrorKind::Conflict, format!("{objection}; nothing was changed")));
+            }
+            return self.propose(changes.command(expected_epoch)).await;
+        }
+        for _ in 0..CHANGE_ATTEMPTS_MAX {
+            let layout = self.layout();
+            let is_up = |node| peering.is_up(node);
+            if let Some(objection) = block_in_place(|| objection(&layout, &changes, is_up))? {
+                return Err(Error::new(ErrorKind::Conflict, format!("{objection}; {ADVICE}")));
+            }
+            // The change must apply to the layout that was checked.
+            let checked = expected_epoch.or(Some(layout.epoch()));
+            match self.propose(changes.clone().command(checked)).await {
+                Err(error) if error.kind == ErrorKind::Conflict && expected_epoch.is_none() => {
+                    tokio::time::sleep(CHANGE_REST).await;
+                    if self.layout().epoch() == layout.epoch() {
+                        return Err(error);
+                    }
+                }
+                changed => return changed,
+            }
+        }
+        let message = "the layout keeps changing; nothing was changed, try again";
+        Err(Error::new(ErrorKind::Conflict, message))
+    }
+
+    /// Checks that buckets still meet the needs of their services.
+    fn check_spreads(&self, changes: &Changes) -> Result<(), Error> {
+        let layout = self.layout();
+        for Spread { bucket, replicas } in &changes.spreads {
+            if let Some(entry) = layout.buckets().get(bucket) {
+                let requests = &self.running.requests;
+                let policy = BucketPolicy { replicas: *replicas, ..entry.policy.clone() };
+                requests.check_policy(&entry.policy).map_or(Ok(()), |()| requests.check_policy(&policy))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// The plan of some changes, with the data that they would move. Changes nothing.
+    ///
+    /// # Errors
+    /// `Conflict`: the changes would be refused.
+    pub async fn plan(&self, changes: &Changes) -> Result<Proposal, Error> {
+        plan::plan(&self.running.local, &self.running.ranges, changes).await
+    }
+
+    /// The plan of a split into `partitions` partitions. Changes nothing.
+    ///
+    /// # Errors
+    /// `Invalid`: this number of partitions is not possible. `Conflict`: the split would be refused.
+    pub fn plan_split(&self, partitions: u32) -> Result<Proposal, Error> {
+        plan::plan_split(&self.layout(), bits_of(partitions)?)
+    }
+
+    /// Splits the ring into `partitions` partitions, twice as many as now. Does nothing if the ring has that many
+    /// already.
+    ///
+    /// Returns when this node works with the change. `expected_epoch` is the epoch of the layout for which the split
+    /// was planned.
+    ///
+    /// # Errors
+    /// Those of [`Node::propose`], and `Invalid` if this number of partitions is not possible.
+    pub async fn split(&self, partitions: u32, expected_epoch: Option<u64>) -> Result<Applied, Error> {
+        let bits = bits_of(partitions)?;
+        let layout = self.layout();
+        if layout.bits() == bits {
+            return Ok(Applied::Changed { epoch: layout.epoch() });
+        }
+        // A refused command must not enter the log, because older releases could not read it.
+        plan::plan_split(&layout, bits)?;
+        self.propose(Command::Split { bits, expected_epoch }).await
+    }
+
+    /// Returns about `count` keys from `cursor` on. A full scan returns each key that exists throughout at least once.
+    ///
+    /// # Errors
+    /// `Unavailable`: no replica of a partition answers. Continue with the same cursor.
+    pub async fn scan(&self, bucket: BucketId, cursor: Cursor, count: usize) -> Result<ScanPage, Error> {
+        self.scan_region(bucket, &Region::whole(), cursor, count).await
+    }
+
+    /// Like [`Node::scan`], but only in one region.
+    ///
+    /// # Errors
+    /// Those of [`Node::scan`].
+    pub async fn scan_region(
+        &self,
+        bucket: BucketId,
+        region: &Region,
+        cursor: Cursor,
+        count: usize,
+    ) -> Result<ScanPage, Error> {
+        check(Right::List, Some(bucket), &[], &[])?;
+        let mut page = self.running.ranges.scan(bucket, region, cursor, count).await?;
+        page.keys.retain(|key| sees(bucket, key) || Mutant::UncheckedHttpScan.is_planted());
+        Ok(page)
+    }
+
+    /// The number of keys of a bucket in a region, over all nodes, without expired ones. A region contains whole
+    /// partitions.
+    ///
+    /// # Errors
+    /// `Unavailable`: no replica of a partition answers.
+    pub async fn count(&self, bucket: BucketId, region: &Region) -> Result<u64, Error> {
+        check(Right::List, Some(bucket), &[], &[])?;
+        self.running.ranges.count(bucket, region, Counted::Keys).await
+    }
+
+    /// The number of keys as in [`Node::count`] that will expire.
+    ///
+    /// # Errors
+    /// `Unavailable`: no replica of a partition answers.
+    pub async fn count_ending(&self, bucket: BucketId, region: &Region) -> Result<u64, Error> {
+        self.running.ranges.count(bucket, region, Counted::Ending).await
+    }
+
+    /// Deletes every key of a bucket that was acknowledged before the call. Returns the number of these keys.
+    ///
+    /// Keys that are written at the same time may stay.
+    ///
+    /// # Errors
+    /// - `Unavailable`: too few replicas of a partition can be reached. Nothing was done.
+    /// - `OutcomeUnknown`: replicas became unreachable during the request. Some keys may be deleted.
+    pub async fn clear(&self, bucket: BucketId) -> Result<u64, Error> {
+        self.clear_region(bucket, &Region::whole()).await
+    }
+
+    /// Like [`Node::clear`], but only in one region.
+    ///
+    /// # Errors
+    /// Those of [`Node::clear`].
+    pub async fn clear_region(&self, bucket: BucketId, region: &Region) -> Result<u64, Error> {
+        check(Right::Clear, Some(bucket), &[(b"*", KeyUse::WRITES)], &[])?;
+        self.running.ranges.clear(bucket, region).await
+    }
+
+    /// The nodes that hold a key, in the order in which they are asked.
+    #[must_use]
+    pub fn preference_list(&self, bucket: BucketId, key: &[u8]) -> Vec<NodeId> {
+        let view = self.running.local.view();
+        let place = view.place(bucket, Position::of(&record_name::of_key(key)));
+        place.map(|(_, place)| place.replicas.to_vec()).unwrap_or_default()
+    }
+
+    /// Whether this node can send requests to `peer`. Always `true` for this node itself.
+    #[must_use]
+    pub fn is_connected(&self, peer: NodeId) -> bool {
+        self.running.local.peering.is_reachable(peer)
+    }
+
+    /// Whether clients should use a member. Always so for this node itself.
+    #[must_use]
+    pub fn presence(&self, node: NodeId) -> Presence {
+        self.running.local.peering.presence(node)
+    }
+
+    /// The address of a member for Redis Cluster clients. Empty if the member has not announced one, as in older
+    /// releases.
+    #[must_use]
+    pub fn redis_cluster_address(&self, node: NodeId) -> String {
+        self.running.local.peering.redis_cluster_address(node)
+    }
+
+    /// The state of another member according to gossip: a hint for people and for routing. `None` without gossip.
+    #[must_use]
+    pub fn member(&self, peer: NodeId) -> Option<MemberStatus> {
+        let peering = &self.running.local.peering;
+        peering.gossip.member(peer, peering.now())
+    }
+
+    /// Whether the cluster has agreed to this node's start. Only then does the node serve its copies.
+    #[must_use]
+    pub fn is_agreed(&self) -> bool {
+        self.running.local.peering.may_serve()
+    }
+
+    /// Whether this node founded its cluster during its current start.
+    #[must_use]
+    pub fn has_founded(&self) -> bool {
+        self.running.bootstrap.has_founded(&self.layout())
+    }
+
+    /// Whether this node can serve clients: the cluster has agreed to its start, and it reaches most of its peers.
+    #[must_use]
+    pub fn serves(&self) -> bool {
+        self.running.check_serves().is_ok()
+    }
+
+    /// Whether clients should use this node: it serves, and it has caught up with every peer that it could reach since
+    /// its start.
+    ///
+    /// A peer that fails later does not change this.
+    ///
+    /// # Errors
+    /// The reason why the node is not ready.
+    pub fn is_ready(&self) -> Result<(), String> {
+        self.running.check_serves()?;
+        self.running.repair.check_caught_up()
+    }
+
+    /// The reason why this node accepts only reads and deletions, or only reads. `None` if it accepts all writes.
+    ///
+    /// The node is ready even so, because it passes other writes to replicas with room.
+    #[must_use]
+    pub fn why_reads_only(&self) -> Option<String> {
+        self.running.local.stores.why_reads_only()
+    }
+
+    /// The used and the free space on disk and in the memory for buckets.
+    #[must_use]
+    pub fn spaces(&self) -> (Space, Space) {
+        self.running.local.stores.spaces()
+    }
+
+    /// The state of the cluster as this node sees it. Each member reports its own part.
+    pub async fn status(&self) -> Status {
+        self.running.status().await
+    }
+
+    /// The layout group as this node sees it.
+    #[must_use]
+    pub fn layout_group(&self) -> GroupStatus {
+        self.running.local.routing.group().status()
+    }
+
+    /// The channels of the cluster, for publish/subscribe.
+    #[must_use]
+    pub fn channels(&self) -> &Channels {
+        &self.running.channels
+    }
+
+    /// The users of the client ports, and their logins on this node.
+    #[must_use]
+    pub fn accounts(&self) -> &Accounts {
+        &self.running.accounts
+    }
+
+    /// The limits for clients of this node.
+    #[must_use]
+    pub fn client_limits(&self) -> &ClientLimits {
+        &self.running.requests.clients.limits
+    }
+
+    /// Whether this node has so many requests that a client should wait for its answers before it sends more.
+    #[must_use]
+    pub fn is_load_high(&self) -> bool {
+        self.running.requests.is_load_high()
+    }
+
+    /// The memory for requests of clients in flight.
+    #[must_use]
+    pub fn client_memory(&self) -> &ClientMemory {
+        &self.running.requests.clients.memory
+    }
+
+    /// Shows in the status and in the metrics that this node serves clients of other machines without TLS.
+    pub fn report_missing_tls(&self) {
+        self.running.metrics.lacks_tls.set(1);
+    }
+
+    /// The limits of each user, if there are any.
+    #[must_use]
+    pub fn quotas(&self) -> Option<&Quotas> {
+        self.running.requests.quotas.as_ref()
+    }
+
+    /// The durations of clients' requests. Each gateway adds those that it answers.
+    #[must_use]
+    pub fn durations(&self) -> &Durations {
+        &self.running.requests.metrics.durations
+    }
+
+    /// The recorder of traces.
+    #[must_use]
+    pub fn traces(&self) -> &Traces {
+        &self.running.local.traces
+    }
+
+    /// Counts a transaction that a gateway runs as commands in order, without isolation from others.
+    pub fn count_transaction(&self) {
+        self.running.requests.clients.transactions.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// The node's counters, in Prometheus' text format.
+    #[must_use]
+    pub fn metrics(&self) -> String {
+        self.running.metrics_text()
+    }
+
+    /// The time on which the members' clocks agree, in Unix milliseconds. Values expire by this time.
+    #[must_use]
+    pub fn wall_ms(&self) -> u64 {
+        self.running.local.peering.time.agreed_ms()
+    }
+
+    /// The milliseconds by which this node's clock is ahead of the agreed time. Negative if it is behind.
+    #[must_use]
+    pub fn clock_ahead_ms(&self) -> i64 {
+        let ahead_ms = &self.running.local.peering.time.judgement().ahead_ms;
+        ahead_ms.get(&self.id()).copied().unwrap_or(0)
+    }
+
+    /// A channel that receives the reason when the node must stop. Examples are a failed disk and a directory that was
+    /// rolled back.
+    #[must_use]
+    pub fn stopped(&self) -> watch::Receiver<Option<String>> {
+        self.running.local.peering.tasks.ended()
+    }
+
+    /// Whether the node stops because it has left the cluster, as its operator asked.
+    #[must_use]
+    pub fn has_left(&self) -> bool {
+        self.running.local.peering.tasks.has_finished()
+    }
+
+    /// The reason why this node answers no client, if a member reports that the cluster continues without it.
+    #[must_use]
+    pub fn claimed(&self) -> Option<String> {
+        self.running.local.peering.disputes.first()
+    }
+
+    /// Finishes requests in flight, flushes, notifies the peers and stops. The node stays a member.
+    ///
+    /// # Errors
+    /// `Unavailable`: the last flush failed, and not for lack of space. Writes that were acknowledged as forced to disk
+    /// are safe.
+    pub async fn shutdown(&self) -> Result<(), Error> {
+        let Running { local, requests, .. } = &*self.running;
+        let peering = &local.peering;
+        let deadline = local.now().after(local.timeouts.request);
+        let leaving = peering.gossip.leave();
+        let finished = async || {
+            while requests.in_flight() > 0 && local.now() < deadline {
+                tokio::time::sleep(Duration::from_millis(5)).await;
+            }
+        };
+        finished().await;
+        let view = local.view();
+        let peers = view.layout.nodes().keys().filter(|node| **node != local.me);
+        let goodbyes = peers.map(|peer| peering.request(*peer, Request::Goodbye, GOODBYE_PATIENCE));
+        futures::future::join_all(goodbyes).await;
+        // Peers have forwarded requests until they received the goodbye.
+        finished().await;
+        leaving.await;
+        local.routing.group().shutdown().await;
+        peering.tasks.stop();
+        peering.transport().shutdown();
+        view.buckets().for_each(|bucket| local.stores.keep_count(&bucket.bucket));
+        match local.stores.disk.sync() {
+            Err(error) if error.passes() => {
+                tracing::warn!(%error, "the operating system has the last writes, but they are not forced to disk");
+                Ok(())
+            }
+            synced => synced.map_err(|error| Error::unavailable(error.to_string())),
+        }
+    }
+}
+
+/// Whether a view includes a change of the layout. `deleted` is the bucket that the change deletes.
+fn is_known(view: &View, applied: Applied, deleted: Option<BucketId>) -> bool {
+    match applied {
+        Applied::Changed { epoch } => view.epoch() >= epoch,
+        // Numbers of buckets only rise. If a later bucket exists, this one was deleted again.
+        Applied::Bucket(bucket) => view.layout.buckets().range(bucket..).next().is_some(),
+        Applied::Node { .. } | Applied::Done => deleted.is_none_or(|bucket| view.bucket(bucket).is_none()),
+    }
+}
+
+/// The number of bits that name one of `partitions` partitions.
+fn bits_of(partitions: u32) -> Result<u8, Error> {
+    let most = 1_u32 << limits::PARTITION_BITS_MAX;
+    if partitions.is_power_of_two() && (2..=most).contains(&partitions) {
+        return Ok(partitions.trailing_zeros() as u8);
+    }
+    let message = format!("{partitions} partitions are not possible: choose a power of two from 2 to {most}");
+    Err(Error::new(ErrorKind::Invalid, message))
+}

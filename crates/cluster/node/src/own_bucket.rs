@@ -1,0 +1,130 @@
+//! The buckets of services for clients that name none, such as Redis clients that have selected another bucket.
+//!
+//! The first request of such a client creates the bucket.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::FutureExt;
+use slipring_accounts::{Right, check};
+use slipring_model::{BucketId, BucketPolicy, Error, ErrorKind};
+use slipring_requests::{CallOptions, Mailbox, Turn};
+use slipring_ring::Command;
+use slipring_service::Service;
+use tokio::sync::oneshot;
+
+use crate::node::Node;
+use crate::service_table::{RedisAnswer, RedisOutcome, RedisTarget, ServiceCommand};
+
+/// The number of checks whether all members know a new bucket, and the rest before the next one.
+const CHECKS_MAX: usize = 20;
+const CHECK_REST: Duration = Duration::from_millis(20);
+
+impl Node {
+    /// The bucket of a service for clients that name none. Creates it if it is missing.
+    ///
+    /// # Errors
+    /// `Invalid` if the service has no such bucket, and those of [`Node::propose`].
+    pub async fn own_bucket<S: Service>(&self) -> Result<BucketId, Error> {
+        let name = S::BUCKET.ok_or_else(|| {
+            Error::new(
+                ErrorKind::Invalid,
+                format!("the service \"{}\" has no bucket of its own; name one", S::NAME),
+            )
+        })?;
+        self.own_bucket_named(name, S::NAME).await
+    }
+
+    async fn own_bucket_named(&self, name: &str, service: &str) -> Result<BucketId, Error> {
+        if let Some(bucket) = self.bucket_named(name) {
+            return Ok(bucket);
+        }
+        // No rule for buckets contains one that does not exist yet.
+        check(Right::Write, Some(BucketId(u32::MAX)), &[], &[])?;
+        let policy = BucketPolicy { service: service.to_owned(), ..BucketPolicy::durable() };
+        let invalid = |error| Error::new(ErrorKind::Invalid, format!("the bucket \"{name}\": {error}"));
+        self.commit(Command::CreateBucket { name: name.parse().map_err(invalid)?, policy }).await?;
+        // A member that does not know the bucket yet would refuse the request.
+        for _ in 0..CHECKS_MAX {
+            let status = self.status().await;
+            if status.nodes.iter().flat_map(|node| &node.own).all(|own| own.epoch >= status.epoch) {
+                break;
+            }
+            tokio::time::sleep(CHECK_REST).await;
+        }
+        self.bucket_named(name)
+            .ok_or_else(|| Error::unavailable("the bucket was deleted again; nothing was done"))
+    }
+
+    /// The name of the bucket in which a Redis command runs, if it is not the selected one.
+    #[must_use]
+    #[inline(always)]
+    pub fn bucket_instead(&self, command: &ServiceCommand, selected: BucketId) -> Option<&'static str> {
+        let own = command.own_bucket?;
+        let view = self.running.local.routing.load();
+        let is_of_service =
+            |bucket: &slipring_replica::BucketView| bucket.bucket.policy.service == command.service;
+        (!view.bucket(selected).is_some_and(is_of_service)).then_some(own)
+    }
+
+    /// An empty turn, for the Redis commands of one connection.
+    #[must_use]
+    pub fn turn(&self) -> Turn<RedisOutcome> {
+        Turn::new(Arc::clone(&self.running.requests))
+    }
+
+    /// Runs a Redis command of a service on one key. The arguments begin with the key.
+    ///
+    /// With a transaction, the request is added to it instead.
+    #[inline(always)]
+    pub fn call_redis(
+        &self,
+        command: &ServiceCommand,
+        target: RedisTarget<'_>,
+        arguments: &[Bytes],
+    ) -> RedisAnswer {
+        match self.bucket_instead(command, target.bucket).filter(|_| target.transaction.is_none()) {
+            None => command.call(&self.running.requests, target, arguments),
+            Some(name) => self.call_in_own_bucket(name, command, target, arguments),
+        }
+    }
+
+    fn call_in_own_bucket(
+        &self,
+        name: &'static str,
+        command: &ServiceCommand,
+        target: RedisTarget<'_>,
+        arguments: &[Bytes],
+    ) -> RedisAnswer {
+        let requests = &self.running.requests;
+        match self.bucket_named(name) {
+            Some(bucket) => command.call(requests, RedisTarget { bucket, ..target }, arguments),
+            None => self.call_in_new_bucket((name, *target.options), command.clone(), arguments.to_vec()),
+        }
+    }
+
+    fn call_in_new_bucket(
+        &self,
+        (name, options): (&'static str, CallOptions),
+        command: ServiceCommand,
+        arguments: Vec<Bytes>,
+    ) -> RedisAnswer {
+        let (client, answer) = oneshot::channel();
+        let node = self.clone();
+        self.running.local.peering.tasks.spawn("first request of a service", async move {
+            let answer = match node.own_bucket_named(name, command.service).await {
+                Ok(bucket) => {
+                    let target = RedisTarget { bucket, options: &options, transaction: None, turn: None };
+                    command.call(&node.running.requests, target, &arguments).wait(&Mailbox::default()).await
+                }
+                Err(error) => Err(error),
+            };
+            // A client that is gone needs no answer.
+            drop(client.send(answer));
+        });
+        let stopped =
+            || Error::new(ErrorKind::OutcomeUnknown, "the node stopped before the request was answered");
+        RedisAnswer::Pending(Box::pin(answer.map(move |answer| answer.unwrap_or_else(|_| Err(stopped())))))
+    }
+}

@@ -1,0 +1,106 @@
+//! The parts of a running node, and its own metrics.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+use prometheus_client::encoding::text::encode;
+use prometheus_client::metrics::counter::Counter;
+use prometheus_client::metrics::gauge::Gauge;
+use prometheus_client::registry::Registry;
+use slipring_accounts::Accounts;
+use slipring_bootstrap::Bootstrap;
+use slipring_channels::Channels;
+use slipring_model::Space;
+use slipring_repair::{HeldPartitions, Repair};
+use slipring_requests::{Copies, LocalNode, Ranges, Requests};
+
+use crate::service_table::ServiceTable;
+use crate::settings::Settings;
+
+/// A node that belongs to its cluster: one field for each part.
+pub(crate) struct Running {
+    pub(crate) local: LocalNode,
+    pub(crate) settings: Settings,
+    pub(crate) services: ServiceTable,
+    pub(crate) requests: Arc<Requests>,
+    pub(crate) copies: Arc<Copies>,
+    pub(crate) ranges: Arc<Ranges>,
+    pub(crate) repair: Arc<Repair>,
+    pub(crate) channels: Arc<Channels>,
+    pub(crate) held: Arc<HeldPartitions>,
+    pub(crate) bootstrap: Arc<Bootstrap>,
+    pub(crate) accounts: Accounts,
+    pub(crate) metrics: NodeMetrics,
+}
+
+/// The registry of all metrics, and the gauges of the node itself.
+pub(crate) struct NodeMetrics {
+    registry: Registry,
+    pub(crate) epoch: Gauge,
+    pub(crate) partitions: Gauge,
+    failed_logins: Counter,
+    is_open: Gauge,
+    pub(crate) lacks_tls: Gauge,
+    disk: [Gauge; 3],
+    memory: [Gauge; 3],
+}
+
+impl NodeMetrics {
+    /// Adds the node's own gauges to the registry, in which every part already has its counters.
+    pub(crate) fn new(mut registry: Registry) -> Self {
+        let mut gauge = |name: &str, help: &str| {
+            let gauge = Gauge::default();
+            registry.register(name, help, gauge.clone());
+            gauge
+        };
+        let epoch = gauge("layout_epoch", "The epoch of the layout with which this node works");
+        let partitions = gauge("layout_partitions", "The number of partitions of the ring");
+        let disk = [
+            gauge("disk_room", "The writes that the disk accepts: 0 all, 1 only deletions, 2 none"),
+            gauge("disk_free_bytes", "Free bytes on the disk"),
+            gauge("disk_reserve_bytes", "With fewer free bytes than this, the disk accepts only deletions"),
+        ];
+        let memory = [
+            gauge("memory_room", "The writes that the buckets in memory accept: 0 all, 1 none that grow"),
+            gauge("memory_used_bytes", "Bytes that the buckets in memory use"),
+            gauge("memory_limit_bytes", "The limit for these bytes; 0 for no limit"),
+        ];
+        let is_open =
+            gauge("clients_need_no_login", "Whether clients may do everything without a login: 0 or 1");
+        let lacks_tls = gauge("clients_lack_tls", "Whether clients of other machines have no TLS: 0 or 1");
+        let failed_logins = Counter::default();
+        let help = "Logins of clients with a wrong name, password or token";
+        registry.register("failed_logins", help, failed_logins.clone());
+        Self { registry, epoch, partitions, failed_logins, is_open, lacks_tls, disk, memory }
+    }
+
+    fn set_spaces(&self, disk: &Space, memory: &Space) {
+        let set = |gauges: &[Gauge; 3], values: [u64; 3]| {
+            for (gauge, value) in gauges.iter().zip(values) {
+                gauge.set(i64::try_from(value).unwrap_or(i64::MAX));
+            }
+        };
+        set(&self.disk, [disk.room as u64, disk.free, disk.reserve]);
+        set(&self.memory, [memory.room as u64, memory.used, memory.limit]);
+    }
+}
+
+impl Running {
+    /// All metrics in Prometheus' text format.
+    pub(crate) fn metrics_text(&self) -> String {
+        let peering = &self.local.peering;
+        let view = self.local.view();
+        let peers = view.layout.nodes().keys().filter(|node| **node != self.local.me);
+        let connected = peers.filter(|node| peering.is_reachable(**node)).count();
+        peering.metrics.refresh(connected, &peering.gossip, &peering.time.judgement());
+        self.requests.metrics.refresh(self.requests.in_flight(), &self.requests.clients);
+        self.repair.refresh_metrics();
+        let (disk, memory) = self.local.stores.spaces();
+        self.metrics.set_spaces(&disk, &memory);
+        self.metrics.failed_logins.inner().store(self.accounts.failed_logins(), Relaxed);
+        self.metrics.is_open.set(self.accounts.are_open().into());
+        let mut text = String::new();
+        encode(&mut text, &self.metrics.registry).expect("writing to a string does not fail");
+        text
+    }
+}

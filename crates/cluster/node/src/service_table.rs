@@ -1,0 +1,278 @@
+//! The services of a node for gateways, which know a service only by its name.
+//!
+//! JSON requests and Redis commands become typed requests here.
+
+use std::collections::BTreeMap;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures::future::{BoxFuture, ready};
+use slipring_model::{BucketId, Error, ErrorKind, Position};
+use slipring_requests::{Address, Arrival, CallOptions, Delivery, Requests, Services, Transaction, Turn};
+use slipring_service::{
+    Footprint, Lookup, RedisCall, RedisCommand, RedisReply, RedisRequest, Service, redis_flags,
+};
+use slipring_tasks::{LARGE_BYTES, run_for};
+
+type Answer<R> = BoxFuture<'static, Result<R, Error>>;
+/// Runs a JSON request on a key of a bucket.
+type JsonCall =
+    dyn Fn(&Arc<Requests>, (BucketId, Bytes), (&[u8], CallOptions)) -> Answer<Bytes> + Send + Sync;
+
+/// All services of a node.
+#[derive(Clone, Default)]
+pub(crate) struct ServiceTable {
+    of_peers: Services,
+    json: BTreeMap<&'static str, Arc<JsonCall>>,
+    commands: Vec<ServiceCommand>,
+    /// A name that two services share.
+    duplicate: Option<&'static str>,
+}
+
+/// A Redis command of a service, without the types of the service.
+#[derive(Clone)]
+pub struct ServiceCommand {
+    /// The name in lower case.
+    pub name: &'static str,
+    /// The arguments in the notation of the Redis manual.
+    pub arguments: &'static str,
+    /// One sentence for `COMMAND DOCS`.
+    pub summary: &'static str,
+    /// The first version with this command.
+    pub since: &'static str,
+    /// The properties of the command.
+    pub flags: redis_flags::Flags,
+    /// The name of the service.
+    pub service: &'static str,
+    /// The bucket of the service for clients that name none.
+    pub own_bucket: Option<&'static str>,
+    /// The places of the command and its service in memory, which tell it from all others of the process.
+    pub id: (usize, usize),
+    runner: Arc<dyn Runner>,
+}
+
+/// The reply of a service to a Redis command on one key.
+pub struct RedisOutcome {
+    /// The reply.
+    pub reply: RedisReply,
+    /// Whether the key has a value, if the request has looked at it.
+    pub lookup: Option<Lookup>,
+}
+
+/// The reply to a Redis command on one key, now or later.
+pub type RedisAnswer = Delivery<RedisOutcome>;
+
+/// The target of a Redis command of a service.
+pub struct RedisTarget<'t> {
+    /// The bucket.
+    pub bucket: BucketId,
+    /// The options of a request without a transaction.
+    pub options: &'t CallOptions,
+    /// The transaction that gets the request.
+    pub transaction: Option<&'t mut Transaction>,
+    /// The turn that gets a request without a transaction.
+    pub turn: Option<RedisTurn<'t>>,
+}
+
+/// The place of a Redis command in a turn.
+pub struct RedisTurn<'t> {
+    /// The turn.
+    pub turn: &'t mut Turn<RedisOutcome>,
+    /// The layout and the time for the command.
+    pub arrival: &'t Arrival,
+    /// As in [`Address`].
+    pub position: Option<Position>,
+}
+
+/// Runs one Redis command.
+trait Runner: Send + Sync {
+    fn run(&self, requests: &Arc<Requests>, target: RedisTarget<'_>, call: &RedisCall<'_>) -> RedisAnswer;
+
+    fn is_search(&self, call: &RedisCall<'_>) -> bool;
+}
+
+/// A command with its service.
+struct Bound<S: Service> {
+    service: &'static S,
+    command: &'static RedisCommand<S>,
+}
+
+impl ServiceTable {
+    pub(crate) fn add<S: Service>(&mut self, service: &'static S) {
+        self.of_peers.add(service);
+        let json: Arc<JsonCall> =
+            Arc::new(move |requests: &Arc<Requests>, at, request: (&[u8], CallOptions)| {
+                call_json(requests, service, at, request)
+            });
+        if self.json.insert(S::NAME, json).is_some() {
+            self.duplicate = Some(S::NAME);
+        }
+        self.commands.extend(ServiceCommand::all_of(service));
+    }
+
+    /// Fails if two services have the same name.
+    pub(crate) fn check(&self) -> Result<(), String> {
+        self.duplicate.map_or(Ok(()), |name| Err(format!("two services are called \"{name}\"; rename one")))
+    }
+
+    /// The services for requests that peers forward.
+    pub(crate) fn of_peers(&self) -> Services {
+        self.of_peers.clone()
+    }
+
+    pub(crate) fn commands(&self) -> &[ServiceCommand] {
+        &self.commands
+    }
+
+    pub(crate) fn call_json(
+        &self,
+        requests: &Arc<Requests>,
+        service: &str,
+        at: (BucketId, Bytes),
+        request: (&[u8], CallOptions),
+    ) -> Answer<Bytes> {
+        if let Some(call) = self.json.get(service) {
+            return call(requests, at, request);
+        }
+        let names: Vec<_> = self.json.keys().copied().collect();
+        fail(
+            ErrorKind::Invalid,
+            format!("this node runs no service of that name; it runs {}", names.join(", ")),
+        )
+    }
+}
+
+impl ServiceCommand {
+    /// All Redis commands of a service.
+    pub fn all_of<S: Service>(service: &'static S) -> impl Iterator<Item = Self> {
+        service.redis_commands().iter().map(|command| Self::of(service, command))
+    }
+
+    fn of<S: Service>(service: &'static S, command: &'static RedisCommand<S>) -> Self {
+        let RedisCommand { name, arguments, summary, since, flags, .. } = *command;
+        let id = (std::ptr::from_ref(command).addr(), std::ptr::from_ref(service).addr());
+        let runner = Arc::new(Bound { service, command });
+        let own_bucket = S::BUCKET;
+        Self { name, arguments, summary, since, flags, service: S::NAME, own_bucket, id, runner }
+    }
+
+    /// Whether a call of the command searches for the first cells of its key. No transaction can contain one.
+    #[must_use]
+    pub fn is_search(&self, arguments: &[Bytes]) -> bool {
+        arguments.split_first().is_some_and(|(key, rest)| {
+            // The time has no influence on the cells that a request uses.
+            self.runner.is_search(&RedisCall::new(key, rest, &|| 0))
+        })
+    }
+
+    #[inline(always)]
+    pub(crate) fn call(
+        &self,
+        requests: &Arc<Requests>,
+        target: RedisTarget<'_>,
+        arguments: &[Bytes],
+    ) -> RedisAnswer {
+        let Some((key, rest)) = arguments.split_first() else {
+            return RedisAnswer::Ready(Err(Error::new(ErrorKind::Invalid, "the key is missing")));
+        };
+        // A time to live counts from the same time at which the request runs.
+        let arrival = target.turn.as_ref().map(|turn| turn.arrival);
+        let now_ms = || arrival.map_or_else(|| requests.local.peering.time.agreed_ms(), Arrival::agreed_ms);
+        self.runner.run(requests, target, &RedisCall::new(key, rest, &now_ms))
+    }
+}
+
+impl<S: Service> Bound<S> {
+    /// Runs a function of the service's author. If it panics, only its command fails.
+    #[inline(always)]
+    fn contain<R>(&self, run: impl FnOnce() -> R) -> Result<R, Error> {
+        catch_unwind(AssertUnwindSafe(run)).map_err(|_| panicked(self.command.name, S::NAME))
+    }
+
+    #[inline(always)]
+    fn outcome(
+        &self,
+        response: S::Response,
+        reply: impl FnOnce(S::Response) -> RedisReply,
+    ) -> Result<RedisOutcome, Error> {
+        let bytes = self.service.response_bytes(&response);
+        let convert = |response: S::Response| {
+            self.contain(|| RedisOutcome { lookup: self.service.lookup(&response), reply: reply(response) })
+        };
+        if bytes < LARGE_BYTES { convert(response) } else { run_for(bytes, || convert(response)) }
+    }
+}
+
+impl<S: Service> Runner for Bound<S> {
+    fn run(&self, requests: &Arc<Requests>, target: RedisTarget<'_>, call: &RedisCall<'_>) -> RedisAnswer {
+        let RedisTarget { bucket, options, transaction, turn } = target;
+        let made = self.contain(|| (self.command.run)(call));
+        let (request, reply) = match made {
+            // A request can be large, so it stays in its place.
+            Ok(Ok(RedisRequest { ref request, reply })) => (request, reply),
+            Ok(Err(reply)) => return RedisAnswer::Ready(Ok(RedisOutcome { reply, lookup: None })),
+            Err(error) => return RedisAnswer::Ready(Err(error)),
+        };
+        let (service, key, command) = (self.service, call.key, self.command);
+        let finish = move |response| Self { service, command }.outcome(response, reply);
+        match (transaction, turn) {
+            (Some(transaction), _) => {
+                Delivery::of(transaction.add(service, key.clone(), request.clone()), finish)
+            }
+            (None, Some(RedisTurn { turn, arrival, position })) => {
+                turn.call(service, Address { arrival, bucket, key, position, options }, request, finish)
+            }
+            (None, None) => Delivery::of(
+                slipring_requests::call(requests, service, (bucket, key.clone()), request.clone(), *options),
+                finish,
+            ),
+        }
+    }
+
+    fn is_search(&self, call: &RedisCall<'_>) -> bool {
+        let request = self.contain(|| (self.command.run)(call));
+        let Ok(Ok(RedisRequest { request, .. })) = request else { return false };
+        matches!(self.service.footprint(&request), Footprint::First(_))
+    }
+}
+
+#[cold]
+fn panicked(command: &str, service: &str) -> Error {
+    let message = format!(
+        "the Redis command \"{command}\" of the service \"{service}\" panicked; the log of the node has the panic's message"
+    );
+    Error::new(ErrorKind::Internal, message)
+}
+
+fn fail<R: Send + 'static>(kind: ErrorKind, message: String) -> Answer<R> {
+    Box::pin(ready(Err(Error::new(kind, message))))
+}
+
+fn call_json<S: Service>(
+    requests: &Arc<Requests>,
+    service: &'static S,
+    at: (BucketId, Bytes),
+    (request, options): (&[u8], CallOptions),
+) -> Answer<Bytes> {
+    let request = match serde_json::from_slice(request) {
+        Ok(request) => request,
+        Err(error) => {
+            let message =
+                format!("this is no request of the service \"{}\": {error}; nothing was done", S::NAME);
+            return fail(ErrorKind::Invalid, message);
+        }
+    };
+    let call = slipring_requests::call(requests, service, at, request, options);
+    Box::pin(async move {
+        let response = call.await?;
+        let json = serde_json::to_vec(&response).map_err(|error| {
+            let message = format!(
+                "the service \"{}\" ran the request, but its response has no JSON form: {error}",
+                S::NAME
+            );
+            Error::new(ErrorKind::Internal, message)
+        })?;
+        Ok(json.into())
+    })
+}

@@ -1,0 +1,241 @@
+//! Starts a node: creates its parts in the order in which they depend on each other.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use prometheus_client::registry::Registry;
+use slipring_accounts::Accounts;
+use slipring_bootstrap::{
+    Bootstrap, Founding, Identity, Joined, Protection, StartError, register, run_authority, run_search,
+};
+use slipring_channels::Channels;
+use slipring_clients::ClientLimits;
+use slipring_consensus::LayoutGroup;
+use slipring_discovery::Discovery;
+use slipring_membership::{ClusterKey, Keyring, Zone};
+use slipring_model::ClusterId;
+use slipring_peering::{
+    AgreedTime, Datagrams, Entropy, GossipDependencies, Peering, ThisNode, run_clocks, start_gossip,
+};
+use slipring_repair::{HeldPartitions, Repair};
+use slipring_replica::Stores;
+use slipring_requests::{Copies, EventSink, LocalNode, Ranges, RequestMetrics, Requests, Routing};
+use slipring_ring::Layout;
+use slipring_security::{Secret, Token};
+use slipring_tasks::Tasks;
+use slipring_traces::Traces;
+use slipring_transport::{Identity as TransportIdentity, Inbox};
+
+use crate::administrator::Administrator;
+use crate::adopt::{check_own_start, prepare, raise_fences};
+use crate::builder::{Builder, Entry, Storage};
+use crate::inbox::{Receiver, Starting};
+use crate::node::Node;
+use crate::running::{NodeMetrics, Running};
+use crate::service_table::ServiceTable;
+use crate::settings::Settings;
+
+/// The first incarnation of a data directory.
+const FIRST_START: u64 = 1;
+
+/// The random values of one start, drawn in this order.
+struct Draws {
+    cluster: ClusterId,
+    key: ClusterKey,
+    gossip: u64,
+    group: u64,
+    boot: u64,
+    seal: Secret,
+    nonce: [u8; 12],
+    /// The secret of a token that no other node has.
+    token: Secret,
+}
+
+impl Draws {
+    fn new(entropy: &Entropy) -> Self {
+        let number = || u64::from_le_bytes(entropy.bytes());
+        Self {
+            cluster: ClusterId(entropy.bytes()),
+            key: ClusterKey(entropy.bytes()),
+            gossip: number(),
+            group: number(),
+            boot: number(),
+            seal: Secret(entropy.bytes()),
+            nonce: entropy.bytes(),
+            token: Secret(entropy.bytes()),
+        }
+    }
+}
+
+/// Starts a node. It serves when this returns.
+///
+/// # Errors
+/// [`StartError`]: no part of the node is left running.
+pub(crate) async fn start(builder: Builder) -> Result<Node, StartError> {
+    let Builder { settings, storage, transport, addresses, clock, entropy, .. } = builder;
+    settings.validate().map_err(StartError::Settings)?;
+    builder.services.check().map_err(StartError::Settings)?;
+    let mut registry = Registry::with_prefix("slipring");
+    let identity = Identity::begin(&storage.meta, &entropy)?;
+    let held = Arc::new(HeldPartitions::open(&storage.meta)?);
+    let draws = Draws::new(&entropy);
+    let Entry { seeds, expected, is_founder, protection, needs_users, token } = builder.entry;
+    let own_token = || Token { secret: draws.token.clone(), cluster: None };
+    let token = token.or_else(|| (protection != Protection::Open).then(own_token));
+    let trust = Arc::new(identity.trust(&storage.meta, token, builder.secret.as_ref())?);
+    let own = ThisNode {
+        trust: Arc::clone(&trust),
+        id: identity.node,
+        key: identity.key,
+        storage: identity.storage,
+        incarnation: identity.incarnation,
+        boot: draws.boot,
+        addresses,
+        versions: builder.versions,
+        entropy: Arc::new(entropy),
+    };
+    let receiver = Arc::new(Receiver::default());
+    let greeting = TransportIdentity {
+        hello: own.hello(identity.membership.map(|membership| membership.cluster)),
+        credentials: Arc::clone(&trust.credentials),
+    };
+    let transport = transport(greeting, Arc::clone(&receiver) as Arc<dyn Inbox>)?;
+    let time = AgreedTime::new(clock, own.id, own.incarnation == FIRST_START);
+    let tasks = Tasks::new(&mut registry);
+    let peering = Arc::new(Peering::new((own, time), transport, tasks, settings.follow, &mut registry));
+    let Storage { meta, disk, memory, waits } = storage;
+    let way = (meta.clone(), identity.membership);
+    let wanted = settings.wanted(protection, needs_users);
+    let starting = Arc::new(Starting {
+        bootstrap: Arc::new(Bootstrap::new(Arc::clone(&peering), way, wanted, builder.secret)),
+        stores: Arc::new(Stores::new((disk, memory), meta, waits, settings.background_share)),
+        peering,
+    });
+    receiver.start(&starting);
+    let founding = Founding {
+        cluster: draws.cluster,
+        key: draws.key,
+        seal: draws.seal,
+        nonce: draws.nonce,
+        expected,
+        is_founder,
+    };
+    let group = slipring_consensus::Settings { seed: draws.group, ..builder.group };
+    let disk = starting.stores.disk.as_ref();
+    let joined = starting.bootstrap.enter(disk, seeds.as_ref(), founding, group).await;
+    let Joined { group, layout, keys } = joined.inspect_err(|_| starting.peering.transport().shutdown())?;
+    let requests = (builder.services, builder.clients);
+    let parts = Parts { settings, held, requests, registry, receiver: &receiver };
+    match run(&starting, parts, (group.clone(), layout)) {
+        Ok(running) => {
+            start_workers(&running, seeds, protection);
+            gossip(&running, builder.datagrams, keys, draws.gossip);
+            Ok(Node::new(running))
+        }
+        Err(error) => {
+            group.shutdown().await;
+            starting.peering.transport().shutdown();
+            Err(error)
+        }
+    }
+}
+
+/// Starts gossip, if the node has datagrams and the cluster's key.
+fn gossip(running: &Running, datagrams: Option<Arc<dyn Datagrams>>, keys: Option<Keyring>, seed: u64) {
+    let (local, settings) = (&running.local, &running.settings);
+    let Some(datagrams) = datagrams else { return };
+    let Some(keys) = keys else {
+        return tracing::warn!(
+            "this node has no cluster key, so it takes no part in gossip: the other nodes have the \
+             cluster's secret in their configuration; set the same secret on this node"
+        );
+    };
+    let dependencies = GossipDependencies {
+        datagrams,
+        keys,
+        seed,
+        settings: settings.membership.clone(),
+        zone: Zone::new(&settings.zone).expect("a zone of the settings has at most 64 bytes"),
+        meta: local.stores.meta.clone(),
+    };
+    start_gossip(&local.peering, dependencies);
+}
+
+/// The parts of a node that are used only once it belongs to a cluster.
+struct Parts<'r> {
+    settings: Settings,
+    held: Arc<HeldPartitions>,
+    requests: (ServiceTable, ClientLimits),
+    registry: Registry,
+    receiver: &'r Receiver,
+}
+
+/// Creates the running node after it has joined. When this returns, the node works with the cluster's layout.
+fn run(
+    starting: &Arc<Starting>,
+    parts: Parts<'_>,
+    (group, layout): (LayoutGroup, Arc<Layout>),
+) -> Result<Arc<Running>, StartError> {
+    let Parts { settings, held, requests, mut registry, receiver } = parts;
+    let (peering, stores) = (Arc::clone(&starting.peering), Arc::clone(&starting.stores));
+    let me = peering.own.id;
+    let entry = layout.nodes().get(&me).ok_or(StartError::Removed)?;
+    check_own_start(&peering.own, &stores, entry).map_err(StartError::Group)?;
+    let view = prepare(&stores, &held, me, None, &layout).map_err(StartError::Group)?;
+    raise_fences(&view);
+    let routing = Arc::new(Routing::new(group, Arc::clone(&view)));
+    let timeouts = settings.timeouts();
+    let channels = Arc::new(Channels::new(Arc::clone(&peering), timeouts.request));
+    let events = Arc::clone(&channels) as Arc<dyn EventSink>;
+    let traces = Traces::new(Arc::clone(&peering), &mut registry);
+    let local = LocalNode { me, peering, stores, routing, timeouts, events, traces };
+    let repair = Arc::new(Repair::new(&local, Arc::clone(&held), &mut registry)?);
+    let metrics = RequestMetrics::register(&mut registry);
+    let (services, limits) = requests;
+    let requests = (services.of_peers(), limits);
+    let running = Arc::new(Running {
+        requests: Arc::new(Requests::new(local.clone(), requests, repair.hint_sink(), metrics)),
+        copies: Arc::new(Copies::new(local.clone())),
+        channels,
+        ranges: Arc::new(Ranges::new(local.clone(), repair.hint_sink())),
+        repair,
+        held,
+        services,
+        bootstrap: Arc::clone(&starting.bootstrap),
+        accounts: Accounts::default(),
+        metrics: NodeMetrics::new(registry),
+        settings,
+        local,
+    });
+    running.count_layout(&view);
+    running.adopt_users(&layout);
+    receiver.run(&running);
+    running.local.peering.adopt(&layout);
+    Ok(running)
+}
+
+/// Starts the workers of every part.
+fn start_workers(running: &Arc<Running>, sources: Arc<dyn Discovery>, protection: Protection) {
+    let (local, settings) = (&running.local, &running.settings);
+    let (peering, tasks) = (|| Arc::clone(&local.peering), &local.peering.tasks);
+    running.requests.start(Duration::from_millis(settings.sync_interval_ms));
+    tasks.run("layout", Arc::clone(running).run_follower());
+    tasks.run("clocks", run_clocks(peering()));
+    tasks.run("layout group watch", Arc::clone(running).run_group_watch());
+    tasks.run("greetings", Arc::clone(running).run_greetings());
+    tasks.run("registration", register(peering(), local.routing.group().clone()));
+    if protection != Protection::Open {
+        tasks.run("authority", run_authority(peering(), local.routing.group().clone()));
+    }
+    match Administrator::stored(&local.stores.meta) {
+        Ok(Some(next)) => tasks.run("administrator", next.apply(Node::new(Arc::clone(running)))),
+        Ok(None) => {}
+        Err(error) => tracing::error!(
+            error,
+            "the administrator is not restored, because its record cannot be read: stop the node, and run \
+             `slipring recover --admin` again"
+        ),
+    }
+    running.repair.start(&running.requests, settings.intervals());
+    tasks.run("search", run_search(Arc::clone(&running.bootstrap), sources));
+}

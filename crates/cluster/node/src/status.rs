@@ -1,0 +1,227 @@
+//! The status of a node and its cluster, for people and for tools.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use slipring_model::{ClusterId, NodeId, PartitionId, Versions};
+use slipring_peering::{GossipStatus, MemberStatus};
+use slipring_repair::Wholeness;
+use slipring_ring::{Addresses, NodeState};
+use slipring_wire::{GroupPlace, OwnStatus, Reply, Request};
+
+use crate::running::Running;
+
+/// The time that a peer has to report its status.
+const STATUS_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// The state of a cluster, as one node sees it.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Status {
+    /// The cluster.
+    pub cluster: ClusterId,
+    /// The reporting node.
+    pub node: NodeId,
+    /// The epoch of its layout.
+    pub epoch: u64,
+    /// The newest protocol version that every member supports.
+    #[serde(default)]
+    pub level: u8,
+    /// The number of partitions of the ring.
+    pub partitions: u16,
+    /// All members.
+    pub nodes: Vec<NodeStatus>,
+    /// All buckets.
+    pub buckets: Vec<BucketStatus>,
+    /// The number of partitions that are moving, over all tables.
+    pub moving: u64,
+    /// The number of partitions with fewer replicas than their bucket asks for, over all buckets.
+    pub under_replicated: u64,
+    /// The layout group.
+    #[serde(flatten)]
+    pub layout_group: LayoutGroupStatus,
+    /// The gossip counters of the reporting node. `None` if it has no cluster key.
+    #[serde(default)]
+    pub gossip: Option<GossipStatus>,
+    /// Whether enough clocks agree to set times to live, according to the reporting node.
+    pub clocks_agree: bool,
+    /// Whether one node may be stopped now, according to the reporting node.
+    #[serde(default)]
+    pub wholeness: Wholeness,
+    /// Whether clients of the reporting node need no login, and may do everything.
+    #[serde(default)]
+    pub is_open: bool,
+    /// The reason why the reporting node answers no client. Either another running cluster lists its address, or a
+    /// member reports that the cluster continues without it.
+    #[serde(default)]
+    pub rival: Option<String>,
+}
+
+/// The layout group, as the reporting node sees it.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct LayoutGroupStatus {
+    /// The leader of the layout group, if it is known.
+    pub layout_leader: Option<NodeId>,
+    /// The voters of the layout group, as far as the reporting node knows.
+    #[serde(default)]
+    pub layout_voters: Vec<NodeId>,
+}
+
+/// One member.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct NodeStatus {
+    /// The id of the member.
+    pub id: NodeId,
+    /// Its addresses.
+    pub addresses: Addresses,
+    /// Its zone.
+    pub zone: String,
+    /// Its share of the data, relative to the others.
+    pub weight: u32,
+    /// Its state, which decides whether it holds data.
+    pub state: NodeState,
+    /// The incarnation of its latest start to which the cluster has agreed.
+    pub incarnation: u64,
+    /// The protocol versions that it supported at that start.
+    #[serde(default)]
+    pub versions: Versions,
+    /// Whether the reporting node can reach it.
+    pub is_connected: bool,
+    /// Its state according to gossip on the reporting node. `None` for the reporting node itself, and without gossip.
+    #[serde(default)]
+    pub seen: Option<MemberStatus>,
+    /// The milliseconds by which its clock is ahead of the agreed time, from a recent reading by the reporting node.
+    #[serde(default)]
+    pub clock_ahead_ms: Option<i64>,
+    /// Its own report, if it could be reached.
+    pub own: Option<OwnStatus>,
+}
+
+/// One bucket.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct BucketStatus {
+    /// Its number, as the argument of `SELECT` on the Redis port.
+    pub number: u32,
+    /// Its name.
+    pub name: String,
+    /// Its policy.
+    pub policy: slipring_model::BucketPolicy,
+    /// The number of copies that every key has now. It is lower than in the policy while the cluster is small or new
+    /// copies are being made.
+    pub copies: u8,
+}
+
+impl Running {
+    /// The state of the cluster as this node sees it. Each member reports its own part.
+    pub(crate) async fn status(&self) -> Status {
+        let (local, peering) = (&self.local, &self.local.peering);
+        let view = local.view();
+        let own =
+            futures::future::join_all(view.layout.nodes().keys().map(|node| self.status_of(*node))).await;
+        let group = local.routing.group().status();
+        let told = view.layout.nodes().keys().copied().zip(&own).collect();
+        let wholeness = Wholeness::of(&view.layout, &told, &group);
+        let (now, clocks) = (local.now(), peering.time.judgement());
+        let nodes = view.layout.nodes().iter().zip(own).map(|((id, entry), own)| NodeStatus {
+            id: *id,
+            addresses: entry.addresses.clone(),
+            zone: entry.role.zone.clone(),
+            weight: entry.role.weight,
+            state: entry.role.state,
+            incarnation: entry.incarnation,
+            versions: entry.versions,
+            is_connected: peering.is_reachable(*id),
+            seen: peering.gossip.member(*id, now),
+            clock_ahead_ms: clocks.ahead_ms.get(id).copied(),
+            own,
+        });
+        let buckets =
+            view.layout.buckets().values().zip(view.buckets()).map(|(entry, bucket)| BucketStatus {
+                number: bucket.bucket.id.0,
+                name: bucket.bucket.name.to_string(),
+                policy: entry.policy.clone(),
+                copies: bucket.places.iter().map(|place| place.quorum.n).min().unwrap_or(0),
+            });
+        Status {
+            cluster: view.layout.cluster(),
+            node: local.me,
+            epoch: view.epoch(),
+            level: view.layout.level(),
+            partitions: view.layout.partition_count(),
+            nodes: nodes.collect(),
+            buckets: buckets.collect(),
+            moving: view.layout.moves().count() as u64,
+            under_replicated: view.layout.under_replicated() as u64,
+            layout_group: LayoutGroupStatus { layout_leader: group.deciding(), layout_voters: group.voters },
+            gossip: peering.gossip.status(),
+            wholeness,
+            is_open: self.accounts.are_open(),
+            rival: peering.dispute(),
+            clocks_agree: clocks.is_agreed,
+        }
+    }
+
+    async fn status_of(&self, node: NodeId) -> Option<OwnStatus> {
+        if node == self.local.me {
+            return Some(self.own_status());
+        }
+        match self.local.peering.request(node, Request::Status, STATUS_TIMEOUT).await {
+            Some(Reply::Status(json)) => serde_json::from_slice::<Option<OwnStatus>>(&json).ok().flatten(),
+            _ => None,
+        }
+    }
+
+    fn own_status(&self) -> OwnStatus {
+        let local = &self.local;
+        let view = local.view();
+        let places = || view.buckets().flat_map(|bucket| bucket.places.iter());
+        let held = places().filter(|place| place.mine.is_some()).count();
+        let primaries = places().filter(|place| place.replicas.first() == Some(&local.me)).count();
+        let now_ms = local.peering.time.agreed_ms();
+        let keys = view.buckets().map(|bucket| {
+            let live = |partition| bucket.bucket.live(PartitionId(partition), view.bits, now_ms);
+            (0..view.layout.partition_count()).map(live).sum::<u64>()
+        });
+        let (disk, memory) = local.stores.spaces();
+        let group = local.routing.group().status();
+        let applied = group.applied.map(|entry| entry.index);
+        OwnStatus {
+            epoch: view.epoch(),
+            replicas: held as u64,
+            primaries: primaries as u64,
+            keys: keys.sum(),
+            hints: self.repair.hints(),
+            in_flight: self.requests.in_flight() as u64,
+            requests: self.requests.metrics.count(),
+            is_agreed: Some(local.peering.may_serve()),
+            out_of_step: self.repair.out_of_step(),
+            group: Some(GroupPlace { leader: group.deciding(), term: group.ballot.term, applied }),
+            disk,
+            memory,
+            lacks_tls: self.metrics.lacks_tls.get() != 0,
+        }
+    }
+
+    pub(crate) fn own_status_json(&self) -> Bytes {
+        serde_json::to_vec(&self.own_status()).expect("a status is plain data").into()
+    }
+
+    /// Checks that this node can serve clients now.
+    ///
+    /// # Errors
+    /// The reason why it cannot.
+    pub(crate) fn check_serves(&self) -> Result<(), String> {
+        let peering = &self.local.peering;
+        if let Some(reason) = peering.tasks.end_reason() {
+            return Err(reason);
+        }
+        peering.check_may_serve().map_err(|error| error.message.into_owned())?;
+        let view = self.local.view();
+        let nodes = view.layout.nodes();
+        let reachable = nodes.keys().filter(|node| peering.is_reachable(**node)).count();
+        if reachable * 2 <= nodes.len() && nodes.len() > 1 {
+            return Err(format!("only {reachable} of {} nodes can be reached", nodes.len()));
+        }
+        Ok(())
+    }
+}

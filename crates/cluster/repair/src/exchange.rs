@@ -1,0 +1,419 @@
+//! Exchanges between replicas: the safety net beneath acknowledgements, read repair and hints.
+//!
+//! Of two replicas, the one with the lower id asks. It compares the roots of the partitions that they share. Where
+//! roots differ, it compares pages of keys and digests, each page once. After that, both replicas hold all cells that
+//! either held before the comparison.
+//!
+//! A write during the exchange reaches the other replica by itself or with the next exchange. The exchange does not
+//! wait until a page is equal. It would never end if clients write faster than the two replicas compare.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use slipring_model::{BucketId, Error, ErrorKind, Mutant, NodeId, PartitionId, Position, limits};
+use slipring_replica::{BucketView, Class, PIECE_RECORDS, Place, Refusal, View, is_damage};
+use slipring_replication::{PageEntry, compare};
+use slipring_requests::LocalNode;
+use slipring_service::digest_of;
+use slipring_wire::{Differences, Digests, Roots, Store, Unanswered};
+use tokio::time::{Instant, timeout_at};
+
+use crate::metrics::RepairMetrics;
+
+/// The maximum number of partitions with their roots in one request.
+const ROOTS_PER_REQUEST: usize = 64;
+/// The cells of one answer stop at this number of bytes. The next round brings the rest.
+const ANSWER_BYTES_MAX: usize = 4 * 1024 * 1024;
+/// The maximum number of keys of the asking replica in one page.
+pub(crate) const PAGE_KEYS: usize = 2 * PIECE_RECORDS;
+/// The maximum number of records that the asked replica compares with one page. It is larger, so that one answer brings
+/// all cells that the asking replica lacks.
+const ANSWER_RECORDS: usize = 2 * PAGE_KEYS;
+
+/// Compares this node's copies with those of its peers.
+pub(crate) struct Exchange {
+    local: LocalNode,
+    metrics: RepairMetrics,
+}
+
+impl Exchange {
+    pub(crate) fn new(local: LocalNode, metrics: RepairMetrics) -> Self {
+        Self { local, metrics }
+    }
+
+    /// Exchanges with every connected peer once an interval.
+    pub(crate) async fn run(self: Arc<Self>, interval: Duration) {
+        loop {
+            tokio::time::sleep(interval).await;
+            if !self.local.peering.may_serve() || Mutant::SkipExchange.is_planted() {
+                continue;
+            }
+            let view = self.local.view();
+            let peers = view
+                .layout
+                .nodes()
+                .keys()
+                .filter(|node| **node > self.local.me && self.local.peering.is_reachable(**node));
+            for peer in peers {
+                // The copies of a full cache always differ, because each node removes the keys that it uses least. So they are
+                // compared only after each new connection (`in_step.rs`).
+                for bucket in view.buckets().filter(|bucket| bucket.bucket.evicted() == 0) {
+                    // A peer that does not hold the partition yet takes it over page by page. An exchange would do the
+                    // same work again.
+                    let is_shared = |place: &Place| place.is_held_by_both(self.local.me, *peer);
+                    // The next round compares the rest.
+                    if let Err(error) = self.exchange(&view, (*peer, Class::Upkeep), bucket, is_shared).await
+                    {
+                        tracing::warn!(peer = %peer.short(), %error, "an exchange stopped early");
+                    }
+                }
+            }
+        }
+    }
+
+    /// Compares the partitions of a bucket that this node and a peer share. Returns `false` if some of them could not
+    /// be compared.
+    pub(crate) async fn exchange(
+        &self,
+        view: &View,
+        (peer, class): (NodeId, Class),
+        bucket: &BucketView,
+        is_shared: impl Fn(&Place) -> bool + Send,
+    ) -> Result<bool, Error> {
+        let mut is_complete = true;
+        let shared = |(index, place): (usize, &Place)| is_shared(place).then_some(index as u16);
+        let partitions: Vec<u16> = bucket.places.iter().enumerate().filter_map(shared).collect();
+        for some in partitions.chunks(ROOTS_PER_REQUEST) {
+            let mut roots = Vec::with_capacity(some.len());
+            for partition in some {
+                if bucket.bucket.is_closed(PartitionId(*partition)) {
+                    is_complete = false;
+                    continue;
+                }
+                match bucket.bucket.root(PartitionId(*partition), (&self.local.stores.budget, class)).await {
+                    Ok(root) => roots.push((*partition, Bytes::copy_from_slice(&root.to_be_bytes()))),
+                    Err(error) => {
+                        tracing::warn!(partition, %error, "a partition cannot be read for an exchange");
+                        is_complete = false;
+                    }
+                }
+            }
+            let Ok(differing) = self.ask_roots(peer, view, bucket.bucket.id, roots).await else {
+                return Ok(false);
+            };
+            for partition in differing.into_iter().filter(|partition| some.contains(partition)) {
+                is_complete &=
+                    self.exchange_partition(view, (peer, class), bucket, PartitionId(partition)).await?;
+            }
+        }
+        Ok(is_complete)
+    }
+
+    /// Asks a peer which roots differ from its own.
+    async fn ask_roots(
+        &self,
+        peer: NodeId,
+        view: &View,
+        bucket: BucketId,
+        roots: Vec<(u16, Bytes)>,
+    ) -> Result<Vec<u16>, Unanswered> {
+        let question = Roots { bucket, bits: view.bits, roots };
+        self.local.peering.ask(peer, question, self.local.timeouts.request * 4).await
+    }
+
+    async fn exchange_partition(
+        &self,
+        view: &View,
+        (peer, class): (NodeId, Class),
+        bucket: &BucketView,
+        partition: PartitionId,
+    ) -> Result<bool, Error> {
+        // Uses the epoch of this view and not the latest one, because the partition may have moved away since.
+        let (bits, epoch) = (view.bits, view.epoch());
+        let (mut from, end) = (partition.start(bits), partition.end(bits));
+        let mut received = Received::default();
+        loop {
+            let (page, next) =
+                self.local.stores.budget.run(class, || bucket.bucket.page(from..=end, PAGE_KEYS)).await?;
+            let to = next.map_or(end, |next| Position(next.0 - 1));
+            let entries = received.beside(page.into_iter().map(|entry| (entry.key, entry.digest)).collect());
+            // A full cache would evict other keys for those that it lacks.
+            let held = (bucket.bucket.evicted() > 0).then(|| names_of(&entries));
+            let question = Digests { bucket: bucket.bucket.id, from, to, entries };
+            let asked = self.local.peering.ask(peer, question, self.local.timeouts.request * 4).await;
+            let Ok(Differences { missing, mut cells, next: more }) = asked else { return Ok(false) };
+            self.metrics.exchanged.inc_by((missing.len() + cells.len()) as u64);
+            if !received.note(from, more, &cells) {
+                return Ok(false);
+            }
+            let more = rest((from, to), more);
+            cells.retain(|(key, _)| held.as_ref().is_none_or(|held| held.contains(key)));
+            for some in cells.chunks(PIECE_RECORDS) {
+                let merge = |(key, cell): &(Bytes, Bytes)| match bucket.bucket.merge(
+                    Position::of(key),
+                    key,
+                    cell,
+                    epoch,
+                ) {
+                    Err(Refusal::Failed(error)) if is_damage(&error) => Ok(()),
+                    merged => merged,
+                };
+                self.local.stores.budget.run(class, || some.iter().try_for_each(merge)).await?;
+                self.local.stores.syncer.mark_dirty();
+            }
+            for key in missing {
+                if !self.send_cell(peer, bucket, key, epoch).await? {
+                    return Ok(false);
+                }
+            }
+            match more.or(next) {
+                Some(next) => from = next,
+                None => return Ok(true),
+            }
+        }
+    }
+
+    /// Sends a peer this node's cell of a key. Returns `false` if the peer did not accept it.
+    ///
+    /// `epoch` belongs to the layout in which this node holds a copy.
+    async fn send_cell(
+        &self,
+        peer: NodeId,
+        bucket: &BucketView,
+        key: Bytes,
+        epoch: u64,
+    ) -> Result<bool, Error> {
+        let cell = match bucket.bucket.cell(Position::of(&key), &key) {
+            Ok(Some(cell)) => cell,
+            Ok(None) => return Ok(true),
+            Err(error) if is_damage(&error) => return Ok(true),
+            Err(error) => return Err(error),
+        };
+        let store = Store { bucket: bucket.bucket.id, epoch, key, cell };
+        Ok(match self.local.peering.ask(peer, store, self.local.timeouts.request).await {
+            Ok(()) => true,
+            // The peer heals its damaged copy itself.
+            Err(Unanswered::Refused(error)) => error.kind == ErrorKind::Corrupt,
+            Err(_) => false,
+        })
+    }
+
+    /// Returns the partitions with a root that differs from this node's root, or that this node cannot compare now.
+    pub(crate) async fn compare_roots(
+        &self,
+        Roots { bucket, bits, roots }: &Roots,
+    ) -> Result<Vec<u16>, Error> {
+        let view = self.local.view();
+        if view.bits != *bits {
+            return Err(Error::unavailable(
+                "the ring was split, and one of the two nodes does not know it yet; try again",
+            ));
+        }
+        let bucket = view.bucket(*bucket).ok_or_else(unknown_bucket)?;
+        let mut differing = Vec::new();
+        // If the roots take longer than the peer waits, the remaining partitions count as different. The comparison of
+        // their pages makes progress anyway.
+        let until = Instant::now() + self.local.timeouts.request;
+        for (partition, root) in roots {
+            let is_held =
+                bucket.places.get(usize::from(*partition)).is_some_and(|place| place.mine.is_some());
+            let is_equal = if !is_held || bucket.bucket.is_closed(PartitionId(*partition)) {
+                false
+            } else {
+                match timeout_at(
+                    until,
+                    bucket.bucket.root(PartitionId(*partition), (&self.local.stores.budget, Class::Asked)),
+                )
+                .await
+                {
+                    Ok(Ok(ours)) => ours.to_be_bytes()[..] == root[..],
+                    Err(_late) => false,
+                    Ok(Err(error)) => {
+                        tracing::warn!(partition, %error, "a partition cannot be read for an exchange");
+                        false
+                    }
+                }
+            };
+            if !is_equal {
+                differing.push(*partition);
+            }
+        }
+        Ok(differing)
+    }
+
+    /// Compares a page of a peer with this node's copy. Returns the keys that this node wants, and the cells that the
+    /// peer lacks.
+    pub(crate) fn compare_page(
+        &self,
+        Digests { bucket, from, to, entries }: Digests,
+    ) -> Result<Differences, Error> {
+        let view = self.local.view();
+        let (bucket, place) = view.place(bucket, from).ok_or_else(unknown_bucket)?;
+        let is_closed = bucket.bucket.is_closed(from.partition(view.bits));
+        if place.mine.is_none() || is_closed || to > from.partition(view.bits).end(view.bits) {
+            return Err(Error::unavailable("this node holds no such part of a partition"));
+        }
+        let found = compare_with(bucket, from, to, entries)?;
+        let mut missing = found.wanted;
+        if bucket.bucket.evicted() > 0 {
+            let held = names_of(&found.cells);
+            missing.retain(|key| held.contains(key));
+        }
+        Ok(Differences { missing, cells: found.cells, next: found.next })
+    }
+}
+
+fn names_of<T>(entries: &[(Bytes, T)]) -> BTreeSet<Bytes> {
+    entries.iter().map(|(key, _)| key.clone()).collect()
+}
+
+/// Compares a page of a peer with this node's records, as far as one answer reaches.
+pub(crate) fn compare_with(
+    bucket: &BucketView,
+    from: Position,
+    to: Position,
+    entries: Vec<(Bytes, u64)>,
+) -> Result<Difference, Error> {
+    let (ours, mut next) = bucket.bucket.page(from..=to, ANSWER_RECORDS)?;
+    // If this node holds more than one page, only the part that both pages cover is compared.
+    let is_covered = |position: Position| next.is_none_or(|next| position < next);
+    let entry = |(key, digest): (Bytes, u64)| PageEntry { position: Position::of(&key), key, digest };
+    let mut theirs: Vec<PageEntry<Bytes>> =
+        entries.into_iter().map(entry).filter(|entry| is_covered(entry.position)).collect();
+    theirs.sort_by(|left, right| (left.position, &left.key).cmp(&(right.position, &right.key)));
+    let found = compare(&theirs, &ours);
+    let (mut cells, mut bytes): (Vec<(Bytes, Bytes)>, usize) = (Vec::new(), 0);
+    let mut unread = None;
+    for key in found.unknown_there {
+        let position = Position::of(&key);
+        let is_new = cells.last().is_none_or(|(last, _)| Position::of(last) != position);
+        if bytes >= ANSWER_BYTES_MAX && is_new {
+            next = Some(position);
+            break;
+        }
+        match bucket.bucket.cell(position, &key) {
+            // Large cells can share a position. The next answer has the rest.
+            Ok(Some(cell)) if bytes > 0 && bytes + key.len() + cell.len() > limits::TRANSACTION_BYTES_MAX => {
+                next = Some(position);
+                break;
+            }
+            Ok(Some(cell)) => {
+                bytes += key.len() + cell.len();
+                cells.push((key, cell));
+            }
+            Ok(None) => {}
+            Err(error) => unread = Some(error),
+        }
+    }
+    Ok(Difference { wanted: found.wanted, cells, next, unread })
+}
+
+/// The cells that earlier answers had at the position where the next question begins.
+///
+/// Large cells can share a position, and then several answers bring them. This node may drop some of them, because their key
+/// was cleared, or keep newer values. It names the cells as they came, or the peer would send them again and again.
+#[derive(Default)]
+pub(crate) struct Received(BTreeMap<Bytes, u64>);
+
+impl Received {
+    /// The keys and digests of a page. Received cells have the digests with which they came.
+    pub(crate) fn beside(&self, page: Vec<(Bytes, u64)>) -> Vec<(Bytes, u64)> {
+        if self.0.is_empty() {
+            return page;
+        }
+        let others = page.into_iter().filter(|(key, _)| !self.0.contains_key(key));
+        others.chain(self.0.iter().map(|(key, digest)| (key.clone(), *digest))).collect()
+    }
+
+    /// Notes the cells of an answer to a question that began at `from`. The next one begins at `next`. Returns `false` if the
+    /// answer brings the comparison no further.
+    pub(crate) fn note(&mut self, from: Position, next: Option<Position>, cells: &[(Bytes, Bytes)]) -> bool {
+        let is_next = |key: &Bytes| Some(Position::of(key)) == next;
+        self.0.retain(|key, _| is_next(key));
+        let mut is_new = false;
+        for (key, cell) in cells.iter().filter(|(key, _)| is_next(key)) {
+            if let Ok(digest) = digest_of(cell) {
+                is_new |= self.0.insert(key.clone(), digest) != Some(digest);
+            }
+        }
+        is_new || next != Some(from)
+    }
+}
+
+/// The position to continue at after an answer about `from..=to`. `more` is that of the answer.
+pub(crate) fn rest((from, to): (Position, Position), more: Option<Position>) -> Option<Position> {
+    more.filter(|more| (from..=to).contains(more))
+}
+
+pub(crate) fn unknown_bucket() -> Error {
+    Error::unavailable("this node does not know that bucket yet")
+}
+
+/// The differences between a page of a peer and this node's records.
+pub(crate) struct Difference {
+    /// Keys that only the peer has, or that it has with another digest.
+    pub(crate) wanted: Vec<Bytes>,
+    /// Keys and cells that only this node has, or that it has with another digest, in position order.
+    pub(crate) cells: Vec<(Bytes, Bytes)>,
+    /// The position to continue at, if the page goes further.
+    pub(crate) next: Option<Position>,
+    /// The error if a cell is missing here because it could not be read.
+    pub(crate) unread: Option<Error>,
+}
+
+#[cfg(test)]
+mod tests {
+    use slipring_model::{Actor, Dot, Timestamp, record_name};
+    use slipring_samples::{settled, view_of};
+    use slipring_service::{Cell, Change};
+
+    use super::*;
+
+    /// The names of two cells of a key that share a position.
+    fn neighbours() -> [Bytes; 2] {
+        let mut seen = BTreeMap::new();
+        let names = (0_u32..).map(|number| Bytes::from(record_name::of_cell(b"key", &number.to_be_bytes())));
+        for name in names {
+            if let Some(other) = seen.insert(Position::of(&name), name.clone()) {
+                return [other, name];
+            }
+        }
+        unreachable!("positions repeat")
+    }
+
+    #[test]
+    fn large_cells_at_one_position_are_sent_once() {
+        let view = view_of(&settled(1), 1);
+        let bucket = view.buckets().next().expect("a bucket");
+        let value = Bytes::from(vec![0; limits::TRANSACTION_BYTES_MAX / 2 + 1]);
+        let change = Change::Put { value, expires_at: None, seen: None };
+        let names = neighbours();
+        for (counter, name) in (1..).zip(&names) {
+            let cell = Cell::default().changed(
+                &change,
+                Dot { actor: Actor::default(), counter },
+                Timestamp::default(),
+            );
+            let mut record = Vec::new();
+            cell.encode(&mut record);
+            let merged = bucket.bucket.merge(Position::of(name), name, &record, view.epoch());
+            assert!(merged.is_ok());
+        }
+        let partition = Position::of(&names[0]).partition(view.bits);
+        // The asking node keeps none of the cells, or has a newer value of the first one.
+        for page in [Vec::new(), vec![(names[0].clone(), 7)]] {
+            let (mut received, mut sent) = (Received::default(), Vec::new());
+            let (mut from, end) = (Some(partition.start(view.bits)), partition.end(view.bits));
+            while let Some(position) = from {
+                let entries = received.beside(page.clone());
+                let found = compare_with(bucket, position, end, entries).expect("compared");
+                sent.extend(found.cells.iter().map(|(key, _)| key.clone()));
+                assert!(received.note(position, found.next, &found.cells), "each answer has a new cell");
+                from = rest((position, end), found.next);
+            }
+            assert_eq!(sent, names);
+        }
+    }
+}

@@ -1,0 +1,90 @@
+//! Healing: a damaged record is replaced with the data of the other replicas.
+//!
+//! Code that reads a damaged record notes its key in the bucket. Until the key is healed, this replica neither
+//! acknowledges writes to the key nor answers reads of it. So it counts as a failed replica for this key.
+//!
+//! Invariant: a healed copy includes every acknowledged write. It merges the cells of so many other replicas that at
+//! least one of them took part in each write.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::future::join_all;
+use prometheus_client::metrics::counter::Counter;
+use slipring_model::{BucketId, Error, NodeId, Position};
+use slipring_replica::{BucketView, Place, View};
+use slipring_requests::LocalNode;
+use slipring_wire::Fetch;
+
+/// The interval between two searches for damage.
+const INTERVAL: Duration = Duration::from_millis(250);
+/// The maximum number of keys of a bucket that are healed in one round.
+const KEYS_PER_TURN: usize = 64;
+
+/// Heals damaged records until the node stops.
+pub(crate) async fn run(local: LocalNode, healed: Counter) {
+    // The last key that was tried in each bucket. A key that cannot be healed must not delay the others.
+    let mut tried: BTreeMap<BucketId, (Position, Bytes)> = BTreeMap::new();
+    loop {
+        tokio::time::sleep(INTERVAL).await;
+        if !local.peering.may_serve() {
+            continue;
+        }
+        let view = local.view();
+        for bucket in view.buckets() {
+            let last = tried.entry(bucket.bucket.id).or_default();
+            let keys = bucket.bucket.damaged(last, KEYS_PER_TURN);
+            *last = keys.last().cloned().unwrap_or_default();
+            let healing = keys.iter().map(|(position, key)| heal(&local, &view, bucket, (*position, key)));
+            for outcome in join_all(healing).await {
+                match outcome {
+                    Ok(()) => {
+                        healed.inc();
+                        tracing::info!(bucket = %bucket.bucket.name, "a damaged record was healed from other replicas");
+                    }
+                    Err(error) => {
+                        tracing::warn!(bucket = %bucket.bucket.name, %error, "a damaged record could not be healed yet");
+                    }
+                }
+            }
+        }
+    }
+}
+
+async fn heal(
+    local: &LocalNode,
+    view: &View,
+    bucket: &BucketView,
+    (position, key): (Position, &Bytes),
+) -> Result<(), Error> {
+    let (_, place) = view
+        .place(bucket.bucket.id, position)
+        .filter(|(_, place)| place.mine.is_some())
+        .ok_or_else(|| Error::unavailable("this node no longer holds a copy of the key"))?;
+    let asked = join_all(place.others(local.me).map(async |node| {
+        let fetch = Fetch {
+            bucket: bucket.bucket.id,
+            epoch: view.epoch(),
+            key: key.clone(),
+            more: Default::default(),
+        };
+        let cell = local.peering.ask(node, fetch, local.timeouts.request).await.ok()?;
+        Some((node, cell))
+    }));
+    let cells: Vec<(NodeId, Option<Bytes>)> = asked.await.into_iter().flatten().collect();
+    let told = cells.iter().filter(|(node, _)| place.is_held_by(*node)).count();
+    if told < others_needed(place) {
+        return Err(Error::unavailable(format!("only {told} other replicas sent their cell")));
+    }
+    let cells = cells.iter().filter_map(|(_, cell)| cell.as_deref());
+    bucket.bucket.restore(position, key, cells, view.epoch())?;
+    local.stores.syncer.mark_dirty();
+    Ok(())
+}
+
+/// The number of other replicas that must answer, so that at least one of them knows each acknowledged write.
+fn others_needed(place: &Place) -> usize {
+    let (n, w) = (usize::from(place.quorum.n), usize::from(place.quorum.w));
+    (n - w.min(n) + 1).min(n - 1).max(1)
+}

@@ -1,0 +1,171 @@
+//! The repair of one node: its parts, its workers, and its answers to peers.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use prometheus_client::registry::Registry;
+use slipring_model::{Error, NodeId};
+use slipring_replica::{Class, View};
+use slipring_requests::{HintSink, LocalNode, Requests};
+use slipring_wire::{Digests, Pull, Reply, Roots};
+
+use crate::exchange::Exchange;
+use crate::hints::Hints;
+use crate::in_step::InStep;
+use crate::metrics::RepairMetrics;
+use crate::moves::{HeldPartitions, Moves};
+use crate::{heal, replacement, room, sweep, upkeep};
+
+/// How long a piece of background work for a peer may wait for its turn, in request timeouts.
+const PATIENCE_TIMEOUTS: u32 = 4;
+
+/// The intervals of the repair workers.
+#[derive(Clone, Copy, Debug)]
+pub struct Intervals {
+    /// Between two exchanges with a peer.
+    pub exchange: Duration,
+    /// Between two searches for values that have expired.
+    pub expiry: Duration,
+    /// Between the scrubs of two partitions.
+    pub scrub: Duration,
+    /// How long a node may be gone before it is given up. Zero means that it is never given up.
+    pub replace_after: Duration,
+}
+
+/// The workers that keep replicas equal and move data between nodes.
+pub struct Repair {
+    local: LocalNode,
+    exchange: Arc<Exchange>,
+    in_step: Arc<InStep>,
+    hints: Arc<Hints>,
+    moves: Arc<Moves>,
+    metrics: RepairMetrics,
+}
+
+impl Repair {
+    /// Creates the repair of a node that holds these partitions.
+    ///
+    /// # Errors
+    /// The hints on disk cannot be read.
+    pub fn new(local: &LocalNode, held: Arc<HeldPartitions>, registry: &mut Registry) -> Result<Self, Error> {
+        let metrics = RepairMetrics::register(registry);
+        let exchange = Arc::new(Exchange::new(local.clone(), metrics.clone()));
+        let in_step = Arc::new(InStep::new(local.clone(), Arc::clone(&exchange)));
+        let hints = Arc::new(Hints::open(local.clone(), Arc::clone(&in_step), metrics.clone())?);
+        let moves = Arc::new(Moves::new(local.clone(), held, metrics.clone()));
+        Ok(Self { local: local.clone(), exchange, in_step, hints, moves, metrics })
+    }
+
+    /// Starts the workers.
+    pub fn start(&self, requests: &Arc<Requests>, intervals: Intervals) {
+        let (tasks, local) = (&self.local.peering.tasks, || self.local.clone());
+        tasks.run("hint delivery", Arc::clone(&self.hints).run());
+        tasks.run("exchange", Arc::clone(&self.exchange).run(intervals.exchange));
+        tasks.run("recovery", Arc::clone(&self.in_step).run());
+        tasks.run("healing", heal::run(local(), self.metrics.healed.clone()));
+        tasks.run("scrub", upkeep::scrub(local(), intervals.scrub));
+        let (in_step, expired) = (Arc::clone(&self.in_step), self.metrics.expired.clone());
+        tasks.run("expiry", upkeep::drop_expired(in_step, intervals.expiry, expired));
+        tasks.run("sweep", sweep::run(local(), Arc::clone(requests)));
+        self.moves.start();
+        tasks.run("room", room::run(local(), Arc::clone(&self.in_step)));
+        tasks.run("caches", room::shrink_caches(local()));
+        tasks.run("counting", upkeep::count_keys(local()));
+        if !intervals.replace_after.is_zero() {
+            tasks.run("replacement", replacement::run(local(), intervals.replace_after));
+        }
+    }
+
+    /// The sink in which requests store hints.
+    #[must_use]
+    pub fn hint_sink(&self) -> Arc<dyn HintSink> {
+        Arc::clone(&self.hints) as Arc<dyn HintSink>
+    }
+
+    /// The number of hints on this node.
+    #[must_use]
+    pub fn hints(&self) -> u64 {
+        self.hints.total()
+    }
+
+    /// Starts a comparison with a member that has connected. Either node may lack writes of the other.
+    pub fn peer_connected(&self, peer: NodeId) {
+        self.hints.wake();
+        self.in_step.peer_connected(peer);
+    }
+
+    /// Starts a comparison with a member that has more room than before. It can now store the copies that it refused.
+    pub fn peer_has_room(&self, peer: NodeId) {
+        self.in_step.peer_connected(peer);
+        self.hints.wake();
+    }
+
+    /// Records a new view.
+    pub fn adopted(&self, before: &View, now: &View) {
+        self.in_step.adopted(before, now);
+    }
+
+    /// The members that share partitions with this node and cannot be reached or are not in step with it.
+    #[must_use]
+    pub fn out_of_step(&self) -> Vec<NodeId> {
+        self.in_step.out_of_step(&self.local.view())
+    }
+
+    /// Checks that this node has the writes that it missed before its start.
+    ///
+    /// # Errors
+    /// The reason why this node still waits.
+    pub fn check_caught_up(&self) -> Result<(), String> {
+        self.in_step.check_caught_up()
+    }
+
+    /// Updates the gauges before they are read.
+    pub fn refresh_metrics(&self) {
+        self.metrics.hints_waiting.set(self.hints.total() as i64);
+        let evicted = self.local.view().buckets().map(|bucket| bucket.bucket.take_evicted()).sum();
+        self.metrics.evicted.inc_by(evicted);
+    }
+
+    /// The moves that this node has taken over.
+    #[must_use]
+    pub fn taken_over(&self) -> Reply {
+        self.moves.held.taken_over()
+    }
+
+    /// Compares partition roots for a peer.
+    ///
+    /// # Errors
+    /// `Unavailable`: this node cannot compare them now.
+    pub async fn compare_roots(&self, roots: Roots) -> Result<Reply, Error> {
+        self.local.peering.check_may_serve()?;
+        self.exchange.compare_roots(&roots).await.map(Reply::Roots)
+    }
+
+    /// Compares a page of a peer with this node's copy.
+    ///
+    /// # Errors
+    /// `Unavailable`: this node cannot compare it now.
+    pub async fn compare_page(&self, page: Digests) -> Result<Reply, Error> {
+        self.local.peering.check_may_serve()?;
+        self.in_turn(|| self.exchange.compare_page(page).map(Reply::Digests)).await
+    }
+
+    /// Hands a page of a partition over to a peer.
+    ///
+    /// # Errors
+    /// This node has no such copy, or a record of the page is damaged.
+    pub async fn hand_over(&self, pull: Pull) -> Result<Reply, Error> {
+        self.local.peering.check_may_serve()?;
+        self.moves.wait_for_layout(&pull).await?;
+        self.in_turn(|| self.moves.hand_over(pull)).await
+    }
+
+    /// Does a piece of background work for a peer. Returns an error if its turn does not come before the peer gives up.
+    async fn in_turn(&self, piece: impl FnOnce() -> Result<Reply, Error>) -> Result<Reply, Error> {
+        let patience = self.local.timeouts.request * PATIENCE_TIMEOUTS;
+        match tokio::time::timeout(patience, self.local.stores.budget.run(Class::Asked, piece)).await {
+            Ok(reply) => reply,
+            Err(_late) => Err(Error::unavailable("other background work came first; ask again")),
+        }
+    }
+}

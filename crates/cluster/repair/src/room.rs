@@ -1,0 +1,97 @@
+//! The room on this node's disk and in its memory. The node measures it and reports changes to its peers.
+//!
+//! A node with a full disk or memory stays a member and serves reads. Its peers send writes to replicas with room. If
+//! too few replicas have room for a write, the peers refuse it before anything is done. When there is room again, the
+//! replicas are compared.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use slipring_model::Room;
+use slipring_model::bucket::EngineKind;
+use slipring_peering::has_more;
+use slipring_replica::Class;
+use slipring_requests::LocalNode;
+use slipring_wire::StoreRooms;
+
+use crate::in_step::InStep;
+
+/// The interval between two measurements of the room.
+const INTERVAL: Duration = Duration::from_millis(250);
+/// The number of measurements between two reports while room is scarce. A repeated report replaces one that was lost.
+const TELL_EVERY: u32 = 4;
+/// Caches give up memory while less than this part of the limit is free.
+const NEEDED_SHARE: u64 = 32;
+
+/// Measures the room and reports changes to the peers, until the node stops.
+pub(crate) async fn run(local: LocalNode, in_step: Arc<InStep>) {
+    for turn in (0..TELL_EVERY).cycle() {
+        tokio::select! {
+            biased;
+            () = local.stores.refused() => tokio::time::sleep(INTERVAL / 10).await,
+            () = tokio::time::sleep(INTERVAL) => {}
+        }
+        let disk = Arc::clone(&local.stores.disk);
+        match local.stores.syncer.on_disk(move || disk.check_room()).await {
+            Ok(false) => {}
+            Ok(true) => disk_took_writes_again(&local),
+            Err(error) => {
+                tracing::warn!(%error, "the disk has room and files are free, but the store cannot be opened again yet");
+            }
+        }
+        tell(&local, &in_step, turn == 0);
+    }
+}
+
+/// Removes a part of each cache while other buckets have nearly filled the memory, until the node stops.
+pub(crate) async fn shrink_caches(local: LocalNode) {
+    loop {
+        let memory = local.stores.memory.space();
+        if memory.free >= memory.limit / NEEDED_SHARE {
+            tokio::time::sleep(INTERVAL).await;
+            continue;
+        }
+        // A split replaces the buckets, so each round asks for them again.
+        for bucket in local.view().buckets() {
+            bucket.bucket.shrink();
+            if let Err(error) = local.stores.budget.run(Class::Upkeep, || bucket.bucket.evict_some()).await {
+                tracing::warn!(bucket = %bucket.bucket.name, %error, "a cache could not give memory to other buckets");
+            }
+        }
+        tokio::time::sleep(INTERVAL / 50).await;
+    }
+}
+
+fn disk_took_writes_again(local: &LocalNode) {
+    tracing::info!("the disk has room and files are free: the store was opened again, and writes go on");
+    let view = local.view();
+    let on_disk = view.buckets().filter(|bucket| bucket.bucket.policy.engine == EngineKind::Disk);
+    on_disk.for_each(|bucket| bucket.bucket.doubt());
+    local.stores.syncer.mark_dirty();
+}
+
+fn tell(local: &LocalNode, in_step: &InStep, is_reminder: bool) {
+    let (disk, memory) = local.stores.spaces();
+    let now = StoreRooms { disk: disk.room, memory: memory.room };
+    let before = local.peering.rooms.replace_own(now);
+    if now == before && !(is_reminder && now != StoreRooms::default()) {
+        return;
+    }
+    for (store, before, now) in [("disk", before.disk, now.disk), ("memory", before.memory, now.memory)] {
+        match now {
+            now if now == before => {}
+            Room::Ample => tracing::info!("the {store} has room again: every write is taken"),
+            Room::Scarce => {
+                tracing::warn!("the {store} has little room: only deletions are taken, and reads go on");
+            }
+            Room::Spent => tracing::error!("the {store} is full: no write is taken; reads go on"),
+        }
+    }
+    let view = local.view();
+    for peer in view.layout.nodes().keys().filter(|node| **node != local.me) {
+        local.peering.send_room(*peer, now);
+        if has_more(now, before) {
+            in_step.peer_connected(*peer);
+        }
+    }
+}

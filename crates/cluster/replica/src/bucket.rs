@@ -1,0 +1,484 @@
+//! One bucket on this node: its engine, and for each partition the lock under which cells change.
+//!
+//! Requests on one partition run one at a time under a short lock. No task holds this lock while it waits.
+
+mod batch;
+mod clear;
+mod count;
+pub mod dead_cells;
+mod ends;
+mod eviction;
+mod execution;
+mod large;
+mod live;
+mod moves;
+mod orders;
+mod partition;
+mod room;
+mod split;
+mod store;
+pub mod transaction;
+mod upkeep;
+mod writer;
+
+use std::collections::BTreeSet;
+use std::ops::{Bound, RangeInclusive};
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+
+use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
+use slipring_model::{
+    Actor, BucketId, BucketName, BucketPolicy, Error, ErrorKind, PartitionId, Position, limits, record_name,
+};
+use slipring_replication::PageEntry;
+use slipring_service::{Bundle, Cell, Cells, Context, InvalidCell, with_cell};
+use slipring_storage::{Engine, RecordKey, hint_all};
+use slipring_tasks::{lock, lock_unless_crowded};
+
+use crate::failure::{damaged, is_damage, stored};
+
+use batch::Batch;
+pub use clear::{Clearing, Page};
+use dead_cells::Found;
+use ends::Ends;
+use eviction::Evictor;
+use execution::is_overwrite;
+pub use execution::{CellAddress, Executed};
+use large::LargeRecords;
+use live::{Counts, Difference, Live};
+pub use moves::{Refusal, Wiped};
+use orders::Orders;
+pub use orders::first_of;
+use partition::{Merged, Partition, decode, not_a_cell};
+pub use upkeep::{DropTimes, Dropped};
+pub use writer::Writer;
+
+/// The number of damaged keys that a bucket remembers. The scrub finds the rest again.
+const DAMAGED_KEYS_MAX: usize = 100_000;
+
+/// A bucket and its partitions.
+pub struct Bucket {
+    /// Its number.
+    pub id: BucketId,
+    /// Its name.
+    pub name: BucketName,
+    /// The policy at the time when the bucket was opened. The layout has the current number of copies.
+    pub policy: BucketPolicy,
+    /// The engine that stores its records.
+    pub engine: Arc<dyn Engine>,
+    bits: u8,
+    partitions: Box<[Mutex<Partition>]>,
+    /// The numbers of keys with a value. Expired values count until the node removes them.
+    live: Live,
+    /// Whether `live` includes the keys that existed when the bucket was opened.
+    is_counted: Arc<AtomicBool>,
+    /// Keys with a damaged record.
+    damaged: Arc<Mutex<BTreeSet<(Position, Bytes)>>>,
+    orders: Orders,
+    large: Arc<LargeRecords>,
+    /// Present if the bucket evicts keys.
+    evictor: Option<Arc<Evictor>>,
+}
+
+/// A locked partition that has admitted a request.
+struct Locked<'l> {
+    partition: &'l mut Partition,
+    /// Collects the change. Without it, the change goes to the engine at once.
+    batch: Option<&'l mut Batch>,
+}
+
+impl Bucket {
+    /// Opens the bucket on `engine`. Keys that the engine already stores are counted later.
+    pub fn open(
+        id: BucketId,
+        name: BucketName,
+        policy: BucketPolicy,
+        engine: Arc<dyn Engine>,
+        bits: u8,
+    ) -> Result<Self, Error> {
+        let partition = |_| Mutex::new(Partition { ends: Ends::new(bits), ..Partition::default() });
+        let partitions = (0..1_u32 << bits).map(partition).collect();
+        let (live, damaged, is_counted) = (Live::new(), Arc::default(), Arc::new(AtomicBool::new(true)));
+        let (orders, large) = (Orders::default(), Arc::new(LargeRecords::new()));
+        let evictor = Evictor::of(&policy, engine.as_ref()).map(Arc::new);
+        let bucket = Self {
+            id,
+            name,
+            policy,
+            engine,
+            bits,
+            partitions,
+            live,
+            is_counted,
+            damaged,
+            orders,
+            large,
+            evictor,
+        };
+        if bucket.holds_any()? {
+            bucket.recount();
+        }
+        Ok(bucket)
+    }
+
+    /// The number of bits of a position that name its partition in this bucket.
+    pub fn bits(&self) -> u8 {
+        self.bits
+    }
+
+    /// Runs a service's function on the cell of a key, and stores the change that it makes.
+    ///
+    /// `epoch` is that of the layout under which the request was made.
+    #[inline(always)]
+    pub fn execute<R>(
+        &self,
+        address: &CellAddress<'_>,
+        context: Context,
+        epoch: u64,
+        run: impl FnOnce(&Context, &mut Cells<'_>) -> R,
+    ) -> Result<Executed<R>, Refusal> {
+        let mut partition = self.enter(address.position)?;
+        partition.admit(epoch)?;
+        let keep = |cell: &[u8]| Some(Bytes::copy_from_slice(cell));
+        self.execute_in(Locked { partition: &mut partition, batch: None }, address, context, (run, keep))
+    }
+
+    #[inline(always)]
+    fn execute_in<R>(
+        &self,
+        Locked { partition, batch }: Locked<'_>,
+        address: &CellAddress<'_>,
+        mut context: Context,
+        (run, keep): (impl FnOnce(&Context, &mut Cells<'_>) -> R, impl FnOnce(&[u8]) -> Option<Bytes>),
+    ) -> Result<Executed<R>, Refusal> {
+        context.random = partition.draw(address.actor);
+        let may_lack_keys = self.may_lack_keys(address);
+        let (mut run, mut response, mut change, mut failure) = (Some(run), None, None, None);
+        self.read(address.position, address.key, &mut |record| {
+            let decoded = with_cell(record, |cell| {
+                let mut cells = Cells::new(cell, context.now_ms).before(partition.next_dot(address.actor));
+                if may_lack_keys {
+                    cells.expect_other_keys();
+                }
+                response = run.take().map(|run| run(&context, &mut cells));
+                if let Some(made) = cells.header_change() {
+                    let overwrite = is_overwrite(made).then(|| partition.next_dot(address.actor));
+                    let edit = address.edit(made, partition.next_stamp((address.wall_ms)(), cell));
+                    change = Some((partition.change(record, cell, &edit), overwrite));
+                }
+            });
+            failure = decoded.err();
+        })?;
+        let Some(response) = response else {
+            return Err(self.unreadable(address.position, address.key, failure));
+        };
+        let Some((difference, overwrite)) = &change else {
+            return Ok(Executed { response, cell: None, is_changed: false, overwrite: None });
+        };
+        let at = self.at(address.position, address.key);
+        self.store_one(Locked { partition, batch }, at, difference, Some(address.others))?;
+        let cell = if address.is_alone { None } else { keep(&partition.scratch) };
+        partition.tidy();
+        Ok(Executed { response, cell, is_changed: true, overwrite: *overwrite })
+    }
+
+    /// Runs a read on the cell of a key, under the layout `epoch`. The read also gets a random number.
+    #[inline(always)]
+    pub fn inspect(
+        &self,
+        (position, key, actor): (Position, &[u8], Actor),
+        epoch: u64,
+        mut run: impl FnMut(&Cell<'_>, u64) -> Result<(), Error>,
+    ) -> Result<(), Refusal> {
+        let mut partition = self.enter(position)?;
+        partition.admit(epoch)?;
+        let (random, mut response, mut failure) = (partition.draw(actor), None, None);
+        self.read(position, key, &mut |record| {
+            failure = with_cell(record, |cell| response = Some(run(cell, random))).err()
+        })?;
+        Ok(response.ok_or_else(|| self.unreadable(position, key, failure))??)
+    }
+
+    /// The refusal for a record that is no cell. Notes it for repair.
+    #[cold]
+    fn unreadable(&self, position: Position, key: &[u8], cause: Option<InvalidCell>) -> Refusal {
+        let Some(cause) = cause else {
+            return Error::new(ErrorKind::Internal, "the engine did not answer").into();
+        };
+        self.note_damage(position, key);
+        damaged(cause).into()
+    }
+
+    /// Merges a cell that another replica sent under the layout `epoch`, or a bundle of cells of the same partition.
+    pub fn merge(&self, position: Position, key: &[u8], cell: &[u8], epoch: u64) -> Result<(), Refusal> {
+        self.merge_and_look(position, key, cell, epoch).map(drop)
+    }
+
+    /// Merges a cell as [`Bucket::merge`] does. Returns the merged cell if its winning value is unknown to the other
+    /// replica.
+    pub fn merge_and_look(
+        &self,
+        position: Position,
+        key: &[u8],
+        cell: &[u8],
+        epoch: u64,
+    ) -> Result<Option<Bytes>, Refusal> {
+        if Bundle::is(cell) {
+            return transaction::merge(self, position, cell, epoch).map(|()| None);
+        }
+        let mut partition = self.enter(position)?;
+        partition.admit(epoch)?;
+        self.merge_in(Locked { partition: &mut partition, batch: None }, position, key, cell)
+    }
+
+    fn merge_in(
+        &self,
+        Locked { partition, batch }: Locked<'_>,
+        position: Position,
+        key: &[u8],
+        cell: &[u8],
+    ) -> Result<Option<Bytes>, Refusal> {
+        let mut outcome = Ok(Merged { difference: None, is_overtaken: false });
+        self.read(position, key, &mut |record| outcome = partition.merge(record, cell))?;
+        let merged = self.noting(position, key, outcome)?;
+        let winning = merged.is_overtaken.then(|| Bytes::copy_from_slice(&partition.scratch));
+        if let Some(difference) = merged.difference {
+            self.store_one(Locked { partition, batch }, self.at(position, key), &difference, None)?;
+            partition.tidy();
+        }
+        Ok(winning)
+    }
+
+    /// The bytes of a cell.
+    pub fn cell(&self, position: Position, key: &[u8]) -> Result<Option<Bytes>, Error> {
+        let mut cell = None;
+        self.read(position, key, &mut |record| cell = record.map(Bytes::copy_from_slice))?;
+        Ok(cell)
+    }
+
+    /// Returns up to `limit` keys with a value at `now_ms` in `range`, and the position of the next page, if keys are
+    /// left.
+    ///
+    /// Keys on one position stay on one page.
+    pub fn keys(
+        &self,
+        range: RangeInclusive<Position>,
+        limit: usize,
+        now_ms: u64,
+    ) -> Result<(Vec<Bytes>, Option<Position>), Error> {
+        let (mut keys, mut next) = (Vec::new(), None);
+        let (mut visited, mut bytes, mut last) = (0, 0, None);
+        self.engine
+            .scan(self.id, range, None, &mut |position, key, record| {
+                let is_full = keys.len() >= limit
+                    || visited >= limits::SCAN_PIECE_RECORDS
+                    || bytes >= limits::SCAN_PIECE_BYTES;
+                if is_full && last != Some(position) {
+                    next = Some(position);
+                    return false;
+                }
+                (visited, last) = (visited + 1, Some(position));
+                bytes += key.len() + record.map_or(0, <[u8]>::len);
+                // A damaged record may have a value. The other replicas know.
+                if record_name::is_cell(key) {
+                    return true;
+                }
+                let cell = self.decode(position, key, record);
+                if cell.is_none_or(|cell| cell.value(now_ms).is_some()) {
+                    keys.push(Bytes::copy_from_slice(&record_name::key_of(key)));
+                }
+                true
+            })
+            .map_err(stored)?;
+        Ok((keys, next))
+    }
+
+    /// Returns a page of the keys and digests in `range`, and the position of the next page, if keys are left.
+    ///
+    /// Dead cells are left out.
+    pub fn page(
+        &self,
+        range: RangeInclusive<Position>,
+        limit: usize,
+    ) -> Result<(Vec<PageEntry<Bytes>>, Option<Position>), Error> {
+        let mut page: Vec<PageEntry<Bytes>> = Vec::new();
+        let (mut next, mut cells) = (None, Vec::new());
+        self.engine
+            .scan(self.id, range, None, &mut |position, name, record| {
+                if page.len() >= limit && page.last().is_some_and(|entry| entry.position != position) {
+                    next = Some(position);
+                    return false;
+                }
+                if let Some(cell) = self.decode(position, name, record) {
+                    if record_name::is_cell(name) {
+                        cells.push(Found::of(position, name, &cell));
+                    }
+                    page.push(PageEntry {
+                        position,
+                        key: Bytes::copy_from_slice(name),
+                        digest: cell.digest(),
+                    });
+                }
+                true
+            })
+            .map_err(stored)?;
+        dead_cells::take_out(self, &mut page, cells)?;
+        Ok((page, next))
+    }
+
+    /// The number of keys with a value at `now_ms` in a partition, one of `1 << bits`.
+    ///
+    /// `bits` is 1 to 14 and may differ from that of the bucket.
+    pub fn live(&self, partition: PartitionId, bits: u8, now_ms: u64) -> u64 {
+        self.live.keys(partition, bits).saturating_sub(self.expired(partition, bits, now_ms))
+    }
+
+    /// The number of keys as in [`Bucket::live`] that will expire.
+    pub fn ending(&self, partition: PartitionId, bits: u8, now_ms: u64) -> u64 {
+        self.live.ending(partition, bits).saturating_sub(self.expired(partition, bits, now_ms))
+    }
+
+    /// Counts the keys of a partition that have expired at `now_ms`, and that the node has not removed yet.
+    fn expired(&self, partition: PartitionId, bits: u8, now_ms: u64) -> u64 {
+        let (start, end) = (partition.start(bits), partition.end(bits));
+        let parts = start.partition(self.bits).index()..=end.partition(self.bits).index();
+        let parts = self.partitions.get(parts).unwrap_or_default();
+        parts.iter().map(|part| lock(part).ends.passed(now_ms, start, end) as u64).sum()
+    }
+
+    /// Up to `limit` keys with a damaged record, starting after the key `after`.
+    pub fn damaged(&self, after: &(Position, Bytes), limit: usize) -> Vec<(Position, Bytes)> {
+        let after = (Bound::Excluded(after.clone()), Bound::Unbounded);
+        self.damaged.lock().range(after).take(limit).cloned().collect()
+    }
+
+    /// Replaces a damaged record with the merge of `cells`. Removes the record if there are no cells.
+    pub fn restore<'c>(
+        &self,
+        position: Position,
+        key: &Bytes,
+        cells: impl Iterator<Item = &'c [u8]>,
+        epoch: u64,
+    ) -> Result<(), Refusal> {
+        let mut guard = self.enter(position)?;
+        let partition = &mut *guard;
+        partition.admit(epoch)?;
+        let mut is_whole = false;
+        let read = self.engine.read(self.at(position, key), &mut |record| is_whole = decode(record).is_ok());
+        if read.is_ok() && is_whole {
+            // Another request noted the damage during the repair.
+            self.damaged.lock().remove(&(position, key.clone()));
+            return Ok(());
+        }
+        let mut merged: Option<Cell<'c>> = None;
+        for cell in cells {
+            let cell = Cell::decode(cell).map_err(|_| not_a_cell())?;
+            merged = Some(match merged {
+                None => cell,
+                Some(before) => before.merge(cell),
+            });
+        }
+        partition.scratch.clear();
+        merged.iter().for_each(|cell| cell.encode(&mut partition.scratch));
+        let difference = Difference {
+            before: 0,
+            is_kept: merged.is_some(),
+            was: Counts::of_damaged(),
+            is: merged.as_ref().map(Counts::of).unwrap_or_default(),
+        };
+        self.store_one(Locked { partition, batch: None }, self.at(position, key), &difference, None)?;
+        partition.tidy();
+        self.damaged.lock().remove(&(position, key.clone()));
+        Ok(())
+    }
+
+    /// Calls `with` once, with the record of a key. `with` must not use the bucket. Notes damage for repair.
+    #[inline(always)]
+    pub fn read(
+        &self,
+        position: Position,
+        key: &[u8],
+        with: &mut dyn FnMut(Option<&[u8]>),
+    ) -> Result<(), Error> {
+        if let Some(evictor) = &self.evictor {
+            evictor.note_use(position);
+        }
+        let mut bytes = 0;
+        let read = || {
+            self.engine.read(self.at(position, key), &mut |record| {
+                bytes = record.map_or(0, <[u8]>::len);
+                with(record);
+            })
+        };
+        let read = self.large.read(position, read).map_err(stored);
+        self.large.note(position, bytes);
+        self.noting(position, key, read)
+    }
+
+    /// Announces that the records at these positions are read soon.
+    pub fn prefetch(&self, positions: &[Position]) {
+        positions.iter().for_each(|at| hint_all(self.mutex(*at)));
+        self.engine.prefetch(self.id, positions);
+    }
+
+    /// Returns `result` unchanged. Notes damage for repair.
+    #[inline]
+    fn noting<R>(&self, position: Position, key: &[u8], result: Result<R, Error>) -> Result<R, Error> {
+        result.inspect_err(|error| {
+            if is_damage(error) {
+                self.note_damage(position, key);
+            }
+        })
+    }
+
+    fn note_damage(&self, position: Position, key: &[u8]) {
+        let mut damaged = self.damaged.lock();
+        if damaged.len() < DAMAGED_KEYS_MAX {
+            damaged.insert((position, Bytes::copy_from_slice(key)));
+        }
+    }
+
+    /// Decodes a scanned record as a cell. Notes damage for repair.
+    #[inline]
+    fn decode<'r>(&self, position: Position, key: &[u8], record: Option<&'r [u8]>) -> Option<Cell<'r>> {
+        let cell = record.and_then(|record| Cell::decode(record).ok());
+        if cell.is_none() {
+            self.note_damage(position, key);
+        }
+        cell
+    }
+
+    fn at<'k>(&self, position: Position, key: &'k [u8]) -> RecordKey<'k> {
+        RecordKey { bucket: self.id, position, key }
+    }
+
+    /// Locks a partition for a request. Refuses the request if too many threads wait, so that a disk that hangs does not take
+    /// the threads of all others.
+    #[inline(always)]
+    fn enter(&self, position: Position) -> Result<MutexGuard<'_, Partition>, Error> {
+        self.evict_some()?;
+        let message = "too many requests wait for this node's disk; nothing was done";
+        lock_unless_crowded(self.mutex(position)).ok_or_else(|| Error::new(ErrorKind::Overloaded, message))
+    }
+
+    /// Locks a partition for the node's own work.
+    fn partition(&self, position: Position) -> MutexGuard<'_, Partition> {
+        lock(self.mutex(position))
+    }
+
+    /// Whether other replicas may have keys that this one has evicted.
+    #[inline]
+    fn may_lack_keys(&self, address: &CellAddress<'_>) -> bool {
+        !address.is_alone && self.evicted() > 0
+    }
+
+    #[inline]
+    fn mutex(&self, position: Position) -> &Mutex<Partition> {
+        let index = position.partition(self.bits).index();
+        self.partitions.get(index).expect("a bucket has every partition")
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,295 @@
+//! Cells of keys that were cleared.
+//!
+//! They are dead: no request sees them. So comparisons with other replicas leave them out, and each replica removes its
+//! own ones in the background. The cells of an expired key live until a clearing covers them. Otherwise a replica that has
+//! missed a longer time to live could remove them.
+
+use bytes::Bytes;
+use slipring_model::limits::{SCAN_PIECE_BYTES, SCAN_PIECE_RECORDS};
+use slipring_model::{Dot, Error, Mutant, PartitionId, Position, record_name};
+use slipring_replication::PageEntry;
+use slipring_service::Cell;
+
+use super::batch::Batch;
+use super::live::Counts;
+use super::store::Effect;
+use super::{Bucket, decode};
+use crate::failure::stored;
+
+/// The result of one piece of removal.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct Swept {
+    /// The headers of keys that have cells and no value. They need a clearing.
+    pub ended: Vec<Bytes>,
+    /// The position to continue at.
+    pub next: Option<Position>,
+}
+
+/// A record that a scan has found.
+pub(super) struct Found {
+    position: Position,
+    name: Bytes,
+    counts: Counts,
+    /// The surviving writes of a cell.
+    writes: Vec<Dot>,
+}
+
+impl Found {
+    pub(super) fn of(position: Position, name: &[u8], cell: &Cell<'_>) -> Self {
+        let writes = cell.siblings.iter().map(|sibling| sibling.dot).collect();
+        Self { position, name: Bytes::copy_from_slice(name), counts: Counts::of(cell), writes }
+    }
+}
+
+/// Takes the dead cells out of a page. `cells` are all cells of the page, in its order.
+pub(super) fn take_out(
+    bucket: &Bucket,
+    page: &mut Vec<PageEntry<Bytes>>,
+    cells: Vec<Found>,
+) -> Result<(), Error> {
+    let (dead, ended) = dead_among(bucket, cells)?;
+    if let Some(name) = dead.first().map(|cell| &cell.name).or(ended.first()) {
+        bucket.partition(Position::of(name)).has_dead_cells = true;
+    }
+    let mut dead = dead.iter().peekable();
+    page.retain(|entry| dead.next_if(|dead| dead.name == entry.key).is_none());
+    Ok(())
+}
+
+/// Whether cells of a partition may have died since the last call.
+pub fn take_note(bucket: &Bucket, partition: PartitionId) -> bool {
+    std::mem::take(&mut bucket.partition(partition.start(bucket.bits)).has_dead_cells)
+}
+
+/// Removes the dead cells among the next records of a partition.
+///
+/// `is_alone` returns whether this node has the only copy. Then the header of a key without a value and without cells is
+/// removed as well.
+pub fn sweep_some(bucket: &Bucket, from: Position, is_alone: impl Fn() -> bool) -> Result<Swept, Error> {
+    let mut partition = bucket.partition(from);
+    if partition.is_over {
+        return Ok(Swept::default());
+    }
+    let is_alone = is_alone();
+    let end = from.partition(bucket.bits).end(bucket.bits);
+    let (mut visited, mut bytes, mut last, mut next) = (0, 0, None, None);
+    let (mut cells, mut headers) = (Vec::new(), Vec::new());
+    let visit = &mut |position, name: &[u8], record: Option<&[u8]>| {
+        if (visited >= SCAN_PIECE_RECORDS || bytes >= SCAN_PIECE_BYTES) && last != Some(position) {
+            next = Some(position);
+            return false;
+        }
+        (visited, last) = (visited + 1, Some(position));
+        bytes += record.map_or(0, <[u8]>::len);
+        let Some(cell) = bucket.decode(position, name, record) else { return true };
+        if record_name::is_cell(name) {
+            cells.push(Found::of(position, name, &cell));
+        } else if is_alone && cell.is_bare() && cell.cleared().is_some() {
+            headers.push(Found::of(position, name, &cell));
+        }
+        true
+    };
+    bucket.engine.scan(bucket.id, from..=end, None, visit).map_err(stored)?;
+    let (mut batch, mut bare) = (Batch::default(), Batch::default());
+    let (dead, ended) = dead_among(bucket, cells)?;
+    for cell in dead {
+        // Dead cells are no part of the sum of their partition.
+        let effect = Effect { was: cell.counts, is: Counts::default(), keeps_sum: true };
+        batch.add(cell.position, &cell.name, None, effect);
+    }
+    partition.has_dead_cells |= !ended.is_empty();
+    bucket.store_batch(&mut *partition, &batch)?;
+    for header in headers {
+        if has_cells(bucket, &header)? {
+            partition.has_dead_cells = true;
+        } else {
+            bare.remove(header.position, &header.name, header.counts);
+        }
+    }
+    bucket.store_batch(&mut *partition, &bare)?;
+    Ok(Swept { ended, next })
+}
+
+/// The dead ones of some cells in record order, and the headers of keys that have other cells but no value.
+fn dead_among(bucket: &Bucket, cells: Vec<Found>) -> Result<(Vec<Found>, Vec<Bytes>), Error> {
+    let (mut dead, mut ended, mut header) = (Vec::new(), Vec::new(), None::<(Bytes, Option<Bytes>)>);
+    for cell in cells {
+        let (of, _) = record_name::split(&cell.name);
+        // The cells of a key follow each other.
+        if header.as_ref().is_none_or(|(name, _)| name != of) {
+            header = Some((Bytes::copy_from_slice(of), bucket.cell(Position::of(of), of)?));
+        }
+        let Some((name, Some(record))) = &header else { continue };
+        let header = decode(Some(record))?;
+        let is_mistaken =
+            Mutant::BuryLater.is_planted() && header.cleared().is_some_and(|seen| !seen.is_empty());
+        if header.has_cleared(&cell.writes) || is_mistaken {
+            dead.push(cell);
+        } else if header.is_bare()
+            && cell.writes.iter().all(|write| header.context.covers(*write))
+            && ended.last() != Some(name)
+        {
+            ended.push(name.clone());
+        }
+    }
+    Ok((dead, ended))
+}
+
+/// Whether there are any cells of the key with this header.
+fn has_cells(bucket: &Bucket, header: &Found) -> Result<bool, Error> {
+    let mut has_cells = false;
+    let visit = &mut |_, name: &[u8], _: Option<&[u8]>| {
+        let (of, subkey) = record_name::split(name);
+        has_cells = of == header.name && subkey.is_some();
+        !has_cells
+    };
+    bucket.engine.scan(bucket.id, header.position.of_cells(), None, visit).map_err(stored)?;
+    Ok(has_cells)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use slipring_model::{Actor, BucketId, BucketPolicy, Room};
+    use slipring_service::{Cells, Context, Scope};
+    use slipring_storage::{Engine, MemoryEngine};
+
+    use super::super::transaction::{self, Step};
+    use super::super::{CellAddress, Clearing, DropTimes};
+    use super::*;
+
+    const KEY: &[u8] = b"k";
+    const FIELDS: usize = 3 * SCAN_PIECE_RECORDS;
+
+    fn bucket() -> Bucket {
+        let engine: Arc<dyn Engine> = Arc::new(MemoryEngine::new());
+        let name = "default".parse().expect("a name");
+        Bucket::open(BucketId(0), name, BucketPolicy::durable(), engine, 1).expect("a bucket")
+    }
+
+    /// Runs a request on the key and all its cells.
+    fn run(bucket: &Bucket, is_alone: bool, change: impl Fn(&mut Cells<'_>)) -> Option<Bytes> {
+        let actor = Actor { assignment: 1, incarnation: 1 };
+        let position = Position::of(KEY);
+        let address =
+            CellAddress { position, key: KEY, actor, is_alone, others: Room::Ample, wall_ms: &|| 5 };
+        let context = Context { now_ms: 5, random: 0, default_ttl_ms: None, keeps_siblings: false };
+        let key = Bytes::from_static(KEY);
+        let scope = Scope { names: Vec::new(), whole: vec![key.clone()] };
+        let change = |_: &Context, cells: &mut Cells<'_>| {
+            change(cells);
+            Ok(())
+        };
+        let steps = vec![Step { key, scope, run: Box::new(change) }];
+        transaction::execute(bucket, &address, context, 1, (steps, false)).expect("it ran").cell
+    }
+
+    fn put_fields(bucket: &Bucket, is_alone: bool) -> Option<Bytes> {
+        run(bucket, is_alone, |cells| {
+            (0..FIELDS).for_each(|field| cells.put_at(field.to_string(), "v", None));
+        })
+    }
+
+    fn partition() -> PartitionId {
+        Position::of(KEY).partition(1)
+    }
+
+    /// Removes all dead cells. Returns the number of pieces, and the headers of keys that have ended.
+    fn sweep(bucket: &Bucket, is_alone: bool) -> (usize, Vec<Bytes>) {
+        let (mut next, mut pieces, mut all) = (Some(partition().start(1)), 0, Vec::new());
+        while let Some(from) = next {
+            let swept = sweep_some(bucket, from, || is_alone).expect("nothing fails");
+            (next, pieces) = (swept.next, pieces + 1);
+            all.extend(swept.ended);
+        }
+        all.dedup();
+        (pieces, all)
+    }
+
+    fn stored(bucket: &Bucket) -> usize {
+        let mut count = 0;
+        let visit = &mut |_, _: &[u8], _: Option<&[u8]>| {
+            count += 1;
+            true
+        };
+        bucket.engine.scan(bucket.id, Position(0)..=Position(u64::MAX), None, visit).expect("read");
+        count
+    }
+
+    fn compared(bucket: &Bucket) -> usize {
+        bucket.page(partition().start(1)..=partition().end(1), usize::MAX).expect("a page").0.len()
+    }
+
+    #[test]
+    fn cells_of_a_cleared_key_are_removed_and_later_ones_stay() {
+        for is_alone in [false, true] {
+            let bucket = bucket();
+            put_fields(&bucket, is_alone);
+            assert!(!take_note(&bucket, partition()));
+            run(&bucket, is_alone, |cells| cells.clear());
+            assert!(take_note(&bucket, partition()) && !take_note(&bucket, partition()));
+            run(&bucket, is_alone, |cells| cells.put_at("new", "v", None));
+            assert_eq!((stored(&bucket), compared(&bucket)), (FIELDS + 2, 2));
+            assert!(take_note(&bucket, partition()), "a comparison finds them again");
+            assert!(sweep(&bucket, is_alone).0 > 3);
+            assert_eq!((stored(&bucket), compared(&bucket)), (2, 2));
+            run(&bucket, is_alone, |cells| cells.clear());
+            sweep(&bucket, is_alone);
+            assert_eq!(
+                stored(&bucket),
+                usize::from(!is_alone),
+                "other replicas need the header of a deleted key"
+            );
+        }
+    }
+
+    #[test]
+    fn cells_of_an_expired_key_wait_for_a_clearing() {
+        let bucket = bucket();
+        run(&bucket, false, |cells| cells.put("", Some(100)));
+        put_fields(&bucket, false);
+        let times = DropTimes { now_ms: 100, drop_ms: 100 };
+        bucket.drop_some(partition(), times, |_| Some(false), &mut |_, _| {}).expect("it is dropped");
+        assert!(take_note(&bucket, partition()));
+        assert_eq!(sweep(&bucket, false).1, [KEY]);
+        assert!(take_note(&bucket, partition()), "a later sweep looks again");
+        assert_eq!((stored(&bucket), compared(&bucket)), (FIELDS + 1, FIELDS + 1));
+        run(&bucket, false, |cells| cells.clear());
+        assert_eq!(sweep(&bucket, false).1, [] as [Bytes; 0]);
+        assert_eq!(stored(&bucket), 1);
+    }
+
+    #[test]
+    fn clearing_of_a_bucket_covers_all_cells() {
+        let bucket = bucket();
+        put_fields(&bucket, false);
+        let actor = Actor { assignment: 2, incarnation: 1 };
+        let clearing = Clearing { actor, epoch: 1, is_alone: false, others: Room::Ample, wall_ms: 9 };
+        let mut next = Some(partition().start(1));
+        let mut cleared = 0;
+        while let Some(from) = next {
+            let page = bucket.clear_some(from..=partition().end(1), &clearing).expect("it is cleared");
+            (next, cleared) = (page.next, cleared + page.count);
+        }
+        assert_eq!(
+            (cleared, sweep(&bucket, false).1),
+            (1, Vec::new()),
+            "one key, and nothing is left to clear"
+        );
+        assert_eq!(stored(&bucket), 1);
+    }
+
+    #[test]
+    fn cells_without_a_header_stay() {
+        let (source, bucket) = (bucket(), bucket());
+        let bundle = put_fields(&source, false).expect("a bundle");
+        let mut cells = slipring_service::Bundle::decode(&bundle).expect("a bundle").0;
+        cells.remove(KEY).expect("a header");
+        for (name, cell) in &cells {
+            bucket.merge(Position::of(name), name, cell, 1).expect("merged");
+        }
+        sweep(&bucket, false);
+        assert_eq!((stored(&bucket), compared(&bucket)), (FIELDS, FIELDS));
+    }
+}

@@ -1,0 +1,466 @@
+//! Eviction: a cache with too little memory removes the keys that were used least.
+//!
+//! An index has the size of each key, by its first possible position, and orders them by use. Once their sizes exceed the
+//! limit, it gives up some keys. The next requests remove their records.
+//!
+//! Eviction is local: other replicas keep their copies.
+//! Source: S3-FIFO (SOSP 2023), in the library `quick_cache`.
+
+use std::collections::VecDeque;
+use std::num::NonZeroU64;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+use bytes::Bytes;
+use foldhash::quality::RandomState;
+use parking_lot::Mutex;
+use quick_cache::sync::Cache;
+use quick_cache::{Lifecycle, OptionsBuilder, Weighter};
+use slipring_model::bucket::OnFull;
+use slipring_model::{BucketPolicy, Error, Position, Room, record_name};
+use slipring_storage::{Engine, Write};
+
+use super::batch::Batch;
+use super::live::Counts;
+use super::{Bucket, Partition};
+use crate::failure::stored;
+
+/// The memory of a record and its entry in the index, besides key and value.
+const RECORD_BYTES: u64 = 120;
+/// The allocator rounds sizes up, by at most the size divided by this.
+const ROUNDING_SHARE: u64 = 8;
+/// The share of the node's memory for a cache without a limit of its own. The rest lets another cache begin.
+const SHARE: (u64, u64) = (7, 8);
+/// The share for keys that were used again. New keys have the rest until then.
+const HOT_SHARE: f64 = 0.9;
+/// The expected average size of a record.
+const USUAL_BYTES: u64 = 256;
+/// Each part of the index has at least this size, so that it has room for the largest value.
+const PART_BYTES: u64 = 64 * 1024 * 1024;
+const PARTS_MAX: u64 = 64;
+/// The least change of the limit if other buckets need the memory, or leave some.
+const STEP_BYTES: u64 = 64 * 1024;
+/// When the limit rises, each part gets room for so many more records. With few keys, the parts are very uneven.
+const SPARE_RECORDS: u64 = 10;
+/// The most memory that a cache gives up at once for other buckets. It takes some milliseconds to remove the keys.
+const SHRUNK_BYTES_MAX: u64 = 4 * 1024 * 1024;
+/// One request removes so many of the keys that were given up, or a quarter of them if these are more.
+const KEYS_AT_ONCE: usize = 64;
+/// The most names of removed keys that wait until the node publishes them. Events of further keys are lost.
+const NAMES_MAX: usize = 10_000;
+
+/// The sizes of the keys of one cache, in the order of their use.
+pub(super) struct Evictor {
+    sizes: Cache<Position, u64, Sizes, RandomState, Chosen>,
+    chosen: Chosen,
+    /// The highest limit. The present one is lower if other buckets use the node's memory.
+    bytes_max: u64,
+    limit: AtomicU64,
+    /// The number of keys that were removed.
+    evicted: AtomicU64,
+    /// The part of it that the metrics have.
+    counted: AtomicU64,
+    /// Whether clients receive events of removed keys.
+    notes_names: AtomicBool,
+    /// The names of the headers of removed keys, while clients receive events of them.
+    names: Mutex<Vec<Bytes>>,
+}
+
+#[derive(Clone)]
+struct Sizes;
+
+impl Weighter<Position, u64> for Sizes {
+    fn weight(&self, _position: &Position, bytes: &u64) -> u64 {
+        *bytes
+    }
+}
+
+/// The positions that the index has given up.
+#[derive(Clone, Default)]
+struct Chosen(Arc<Mutex<VecDeque<Position>>>);
+
+impl Lifecycle<Position, u64> for Chosen {
+    type RequestState = Vec<Position>;
+
+    fn begin_request(&self) -> Vec<Position> {
+        Vec::new()
+    }
+
+    fn on_evict(&self, positions: &mut Vec<Position>, position: Position, _bytes: u64) {
+        positions.push(position);
+    }
+
+    fn end_request(&self, positions: Vec<Position>) {
+        if !positions.is_empty() {
+            self.0.lock().extend(positions);
+        }
+    }
+}
+
+impl Evictor {
+    /// The evictor of a bucket on `engine`, if its policy asks for one.
+    pub(super) fn of(policy: &BucketPolicy, engine: &dyn Engine) -> Option<Self> {
+        if policy.on_full != OnFull::Evict {
+            return None;
+        }
+        let share = |limit: u64| limit / SHARE.1 * SHARE.0;
+        let limit_of_node = Some(engine.space().limit).filter(|limit| *limit > 0).map(share);
+        let bytes_max = policy.max_bytes.map(NonZeroU64::get).or(limit_of_node).unwrap_or(u64::MAX / 2);
+        let options = OptionsBuilder::new()
+            .shards((bytes_max / PART_BYTES).clamp(1, PARTS_MAX) as usize)
+            .estimated_items_capacity((bytes_max / USUAL_BYTES).min(u64::from(u32::MAX)) as usize)
+            .weight_capacity(bytes_max)
+            .hot_allocation(HOT_SHARE)
+            .build()
+            .expect("all options are set");
+        let chosen = Chosen::default();
+        let sizes = Cache::with_options(options, Sizes, RandomState::default(), chosen.clone());
+        Some(Self {
+            sizes,
+            chosen,
+            bytes_max,
+            limit: AtomicU64::new(bytes_max),
+            evicted: AtomicU64::new(0),
+            counted: AtomicU64::new(0),
+            notes_names: AtomicBool::new(false),
+            names: Mutex::default(),
+        })
+    }
+
+    /// Notes that a client has read a key.
+    pub(super) fn note_use(&self, position: Position) {
+        self.sizes.get(&group(position));
+    }
+
+    /// Makes room for a record of `bytes` that grows by `growth`, given the room that the node's memory has. Returns `false` if
+    /// the record is too large for this cache.
+    pub(super) fn make_room(&self, bytes: u64, growth: u64, room: Room) -> bool {
+        if bytes > self.largest(self.bytes_max) {
+            return false;
+        }
+        let limit = self.limit.load(Ordering::Relaxed);
+        match room {
+            Room::Ample if limit == self.bytes_max => {}
+            Room::Ample => {
+                // Each part of the index has its own share of the limit, and some parts are fuller than others.
+                let parts = self.sizes.num_shards() as u64;
+                let spare = parts * SPARE_RECORDS * bytes.max(STEP_BYTES);
+                let wanted = 2 * (self.sizes.weight() + growth) + spare;
+                if limit < wanted {
+                    self.set_limit(wanted.min(self.bytes_max));
+                }
+            }
+            // The records that were given up still take memory.
+            _ if self.has_chosen() => {}
+            _ => self.set_limit(self.sizes.weight().saturating_sub(growth.max(STEP_BYTES))),
+        }
+        bytes <= self.largest(self.limit.load(Ordering::Relaxed))
+    }
+
+    /// The largest record for which the index has room with this limit.
+    fn largest(&self, limit: u64) -> u64 {
+        limit / self.sizes.num_shards() as u64 / 32 * 28
+    }
+
+    fn has_chosen(&self) -> bool {
+        !self.chosen.0.lock().is_empty()
+    }
+
+    fn set_limit(&self, bytes: u64) {
+        self.limit.store(bytes, Ordering::Relaxed);
+        self.sizes.set_capacity(bytes);
+    }
+
+    /// Notes that the records of a position have changed their size.
+    fn resize(&self, position: Position, before: u64, after: u64) {
+        let group = group(position);
+        let known = self.sizes.peek(&group).unwrap_or(0);
+        match known.saturating_sub(before) + after {
+            bytes if bytes == known => {}
+            // Unlike `remove`, this keeps the memory of keys that were evicted, which makes them more valuable if they return.
+            0 => drop(self.sizes.remove_if(&group, |_| true)),
+            bytes => {
+                // The library also reports the size that was replaced.
+                let mut given_up = self.sizes.insert_with_lifecycle(group, bytes);
+                given_up.retain(|at| *at != group || !self.sizes.contains_key(at));
+                self.chosen.end_request(given_up);
+            }
+        }
+    }
+
+    /// Takes some positions that were given up. Their keys may have been written again since.
+    fn take_chosen(&self) -> Vec<Position> {
+        let mut chosen = self.chosen.0.lock();
+        let count = chosen.len().min(KEYS_AT_ONCE.max(chosen.len() / 4));
+        chosen.drain(..count).collect()
+    }
+}
+
+/// The first position that a record of the same key can have.
+fn group(position: Position) -> Position {
+    *position.of_cells().start()
+}
+
+/// The memory of a record with a key and a value of this length.
+pub(super) fn size(bytes: usize) -> u64 {
+    RECORD_BYTES + bytes as u64 + bytes as u64 / ROUNDING_SHARE
+}
+
+fn size_of(key: &[u8], record: Option<&[u8]>) -> u64 {
+    record.map_or(0, |record| size(key.len() + record.len()))
+}
+
+impl Evictor {
+    /// The number of keys that this node has removed for lack of memory.
+    pub(super) fn evicted(&self) -> u64 {
+        self.evicted.load(Ordering::Relaxed)
+    }
+
+    /// The number of keys that were removed since the last call.
+    pub(super) fn take_evicted(&self) -> u64 {
+        let now = self.evicted();
+        now - self.counted.swap(now, Ordering::Relaxed)
+    }
+
+    /// Takes the names of the headers of the keys that were removed since the last call. Notes them only if `notes_more` was
+    /// set then.
+    pub(super) fn take_names(&self, notes_more: bool) -> Vec<Bytes> {
+        self.notes_names.store(notes_more, Ordering::Relaxed);
+        std::mem::take(&mut *self.names.lock())
+    }
+
+    fn note_name(&self, name: &[u8]) {
+        if !self.notes_names.load(Ordering::Relaxed) {
+            return;
+        }
+        let mut names = self.names.lock();
+        if names.len() < NAMES_MAX {
+            names.push(Bytes::copy_from_slice(name));
+        }
+    }
+
+    /// Gives up a part of the cache, because other buckets need the memory.
+    pub(super) fn shrink(&self) {
+        if !self.has_chosen() {
+            let bytes = self.sizes.weight();
+            self.set_limit(bytes.saturating_sub((bytes / 16).clamp(STEP_BYTES, SHRUNK_BYTES_MAX)));
+        }
+    }
+
+    /// Applies writes to the engine, and notes the sizes of their records.
+    pub(super) fn write(&self, engine: &dyn Engine, writes: &[Write<'_>]) -> Result<(), Error> {
+        let mut before = Vec::with_capacity(writes.len());
+        for Write { at, .. } in writes {
+            let mut note = |record: Option<&[u8]>| before.push(size_of(at.key, record));
+            engine.read(*at, &mut note).map_err(stored)?;
+        }
+        engine.apply(writes).map_err(stored)?;
+        for (Write { at, record }, before) in writes.iter().zip(before) {
+            self.resize(at.position, before, size_of(at.key, *record));
+        }
+        Ok(())
+    }
+
+    /// Removes some of the records that were given up. The caller holds no partition.
+    pub(super) fn evict_some(&self, bucket: &Bucket) -> Result<(), Error> {
+        for position in self.take_chosen() {
+            let mut partition = bucket.partition(position);
+            if partition.is_over {
+                // The same bucket with finer partitions removes it.
+                self.chosen.0.lock().push_back(position);
+            } else if self.sizes.contains_key(&position) {
+                self.measure(bucket, position)?;
+            } else {
+                self.evict(bucket, &mut partition, position)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Notes the size of all records of a key.
+    fn measure(&self, bucket: &Bucket, position: Position) -> Result<(), Error> {
+        let mut bytes = 0;
+        let visit = &mut |_, name: &[u8], record: Option<&[u8]>| {
+            bytes += size_of(name, record);
+            true
+        };
+        bucket.engine.scan(bucket.id, position.of_cells(), None, visit).map_err(stored)?;
+        self.resize(position, u64::MAX, bytes);
+        Ok(())
+    }
+
+    /// Removes all records of a key.
+    fn evict(&self, bucket: &Bucket, partition: &mut Partition, position: Position) -> Result<(), Error> {
+        let (mut batch, mut keys) = (Batch::default(), 0);
+        let visit = &mut |position, name: &[u8], record: Option<&[u8]>| {
+            if let Some(cell) = bucket.decode(position, name, record) {
+                if cell.has_value() && !record_name::is_cell(name) {
+                    keys += 1;
+                    self.note_name(name);
+                }
+                batch.remove(position, name, Counts::of(&cell));
+            }
+            true
+        };
+        bucket.engine.scan(bucket.id, position.of_cells(), None, visit).map_err(stored)?;
+        bucket.store_batch(partition, &batch)?;
+        self.evicted.fetch_add(keys, Ordering::Relaxed);
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use slipring_model::{Actor, BucketId, PartitionId};
+    use slipring_service::{Cells, Context, Scope};
+    use slipring_storage::MemoryEngine;
+
+    use super::super::CellAddress;
+    use super::super::transaction::{self, Step};
+    use super::*;
+
+    const VALUE: &str = "a value of forty bytes, as in many caches";
+
+    fn cache(max_bytes: Option<u64>, engine: &Arc<MemoryEngine>) -> Bucket {
+        let policy = BucketPolicy { max_bytes: max_bytes.and_then(NonZeroU64::new), ..BucketPolicy::cache() };
+        let name = "cache".parse().expect("a name");
+        Bucket::open(BucketId(1), name, policy, Arc::clone(engine) as Arc<dyn Engine>, 1).expect("a bucket")
+    }
+
+    /// Runs a request on the key with this number.
+    fn run<R>(bucket: &Bucket, number: u64, run: impl FnOnce(&mut Cells<'_>) -> R) -> Result<R, Error> {
+        let address = CellAddress {
+            position: Position(number << 32),
+            key: b"key",
+            actor: Actor { assignment: 1, incarnation: 1 },
+            is_alone: true,
+            others: Room::Ample,
+            wall_ms: &|| 5,
+        };
+        let context = Context { now_ms: 5, random: 0, default_ttl_ms: None, keeps_siblings: false };
+        let executed = bucket.execute(&address, context, 1, |_, cells| run(cells));
+        executed.map(|executed| executed.response).map_err(|refusal| match refusal {
+            super::super::Refusal::Failed(error) => error,
+            super::super::Refusal::Stale => panic!("the layout is the newest"),
+        })
+    }
+
+    fn put(bucket: &Bucket, number: u64) {
+        run(bucket, number, |cells| cells.put(VALUE, None)).expect("there is room");
+    }
+
+    fn has(bucket: &Bucket, number: u64) -> bool {
+        run(bucket, number, |cells| cells.value().is_some()).expect("read")
+    }
+
+    #[test]
+    fn cache_stays_below_its_limit_and_keeps_the_keys_in_use() {
+        let engine = Arc::new(MemoryEngine::new());
+        let bucket = cache(Some(1 << 20), &engine);
+        for number in 0..50_000 {
+            put(&bucket, number);
+            assert!(number < 100 || has(&bucket, number % 50), "key {} is in use", number % 50);
+            assert!(engine.space().used <= 1 << 20);
+        }
+        let kept = (0..50_000).filter(|number| has(&bucket, *number)).count() as u64;
+        assert_eq!(bucket.evicted(), 50_000 - kept);
+        assert_eq!(bucket.live(PartitionId(0), 1, 0), kept, "removed keys do not count");
+        assert!(kept > 4_000, "{kept}");
+    }
+
+    #[test]
+    fn limit_rises_again_when_other_buckets_leave_memory() {
+        let engine = Arc::new(MemoryEngine::new());
+        engine.set_limit(1 << 30);
+        let bucket = cache(None, &engine);
+        put(&bucket, 1);
+        engine.set_limit(1);
+        let large = |number| run(&bucket, number, |cells| cells.put(vec![0; 100_000], None));
+        assert!(large(2).is_err(), "no memory is left");
+        engine.set_limit(1 << 30);
+        (2..50).for_each(|number| large(number).expect("there is room"));
+        assert!(run(&bucket, 9, |cells| cells.value().is_some()).expect("read"));
+    }
+
+    #[test]
+    fn deletion_of_an_evicted_key_deletes_the_other_copies() {
+        let (position, key) = (Position::of(b"gone"), b"gone");
+        let actor = Actor { assignment: 2, incarnation: 1 };
+        let address =
+            CellAddress { position, key, actor, is_alone: false, others: Room::Ample, wall_ms: &|| 6 };
+        let context = Context { now_ms: 6, random: 0, default_ttl_ms: None, keeps_siblings: false };
+        for is_in_transaction in [false, true] {
+            let [one, other] = [(); 2].map(|()| cache(Some(1 << 20), &Arc::new(MemoryEngine::new())));
+            let has = || {
+                let found = other.execute(&address, context, 1, |_, cells| cells.value().is_some());
+                found.map_err(|_| "refused").expect("read").response
+            };
+            let there =
+                CellAddress { actor: Actor { assignment: 1, incarnation: 1 }, wall_ms: &|| 5, ..address };
+            let put_there = other.execute(&there, context, 1, |_, cells| cells.put(VALUE, None));
+            assert!(put_there.is_ok() && has());
+            let bury = || {
+                let run = Box::new(|_: &Context, cells: &mut Cells<'_>| {
+                    cells.bury();
+                    Ok(())
+                });
+                let steps = vec![Step { key: Bytes::from_static(key), scope: Scope::default(), run }];
+                let cell = match is_in_transaction {
+                    true => {
+                        transaction::execute(&one, &address, context, 1, (steps, false)).map(|done| done.cell)
+                    }
+                    false => one.execute(&address, context, 1, |_, cells| cells.bury()).map(|done| done.cell),
+                };
+                cell.map_err(|_| "refused").expect("it ran")
+            };
+            assert!(bury().is_none(), "this node has every key that it ever had");
+            (100..10_000).for_each(|number| put(&one, number));
+            let cell = bury().expect("a copy for others");
+            assert!(other.merge(position, key, &cell, 1).is_ok() && !has());
+            assert!(bury().is_none(), "one tombstone is enough");
+        }
+    }
+
+    #[test]
+    fn caches_share_the_memory_of_the_node() {
+        let engine = Arc::new(MemoryEngine::new());
+        engine.set_limit(4 << 20);
+        let (one, other) = (cache(None, &engine), cache(None, &engine));
+        for number in 0..100_000 {
+            put(if number < 50_000 { &one } else { &other }, number);
+            assert!(engine.space().used <= (4 << 20) + STEP_BYTES, "after {number} keys");
+        }
+        assert!(other.evicted() > 0 && has(&other, 99_999));
+        let refused = run(&other, 1, |cells| cells.put(vec![0; 8 << 20], None)).expect_err("too large");
+        assert!(refused.message.contains("larger"), "{refused}");
+    }
+
+    #[test]
+    fn hit_ratio_is_that_of_the_library_alone() {
+        let engine = Arc::new(MemoryEngine::new());
+        let bucket = cache(Some(1 << 20), &engine);
+        let alone = Evictor::of(&bucket.policy, engine.as_ref()).expect("a cache");
+        let (mut hits, mut hits_alone, mut state) = (0_i32, 0_i32, 1_u64);
+        let bytes = {
+            put(&bucket, 0);
+            bucket.evictor.as_ref().expect("a cache").sizes.weight()
+        };
+        for _ in 0..100_000 {
+            state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+            // The logarithm of the rank is uniform, as in Zipf's law.
+            let number = (100_000_f64.powf((state >> 11) as f64 / (1_u64 << 53) as f64)) as u64;
+            match has(&bucket, number) {
+                true => hits += 1,
+                false => put(&bucket, number),
+            }
+            match alone.sizes.get(&Position(number)) {
+                Some(_) => hits_alone += 1,
+                None => alone.sizes.insert(Position(number), bytes),
+            }
+        }
+        assert!(
+            hits_alone > 50_000 && (hits - hits_alone).abs() < 2_000,
+            "{hits} and {hits_alone} of 100,000"
+        );
+    }
+}

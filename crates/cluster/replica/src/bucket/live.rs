@@ -1,0 +1,185 @@
+//! The numbers of live keys and of expiring ones, for each slot. A split never divides a slot, so the numbers stay
+//! valid.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+
+use slipring_model::{PartitionId, Position, SLOT_COUNT};
+use slipring_service::Cell;
+
+/// The counts to which a record adds.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Counts {
+    /// Whether it has a value. An expired value counts until the node removes it.
+    pub(super) is_live: bool,
+    /// The time at which the first of its values expires, in Unix milliseconds.
+    pub(super) end: Option<u64>,
+}
+
+impl Counts {
+    #[inline]
+    pub(super) fn of(cell: &Cell<'_>) -> Self {
+        Self { is_live: cell.has_value(), end: cell.first_end() }
+    }
+
+    /// The counts of a damaged record. Other replicas know its value.
+    pub(super) fn of_damaged() -> Self {
+        Self { is_live: true, end: None }
+    }
+}
+
+/// The difference between a record and its successor. The new record is in the partition's scratch space.
+pub(super) struct Difference {
+    /// Bytes of the old record. 0 if there was none.
+    pub(super) before: usize,
+    /// Whether a record remains after the change.
+    pub(super) is_kept: bool,
+    pub(super) was: Counts,
+    pub(super) is: Counts,
+}
+
+impl Difference {
+    /// The difference between a record and a cell that replaces it.
+    #[inline]
+    pub(super) fn between(record: Option<&[u8]>, was: Counts, cell: &Cell<'_>) -> Self {
+        let before = record.map_or(0, <[u8]>::len);
+        Self { before, is_kept: true, was, is: Counts::of(cell) }
+    }
+
+    /// The difference between a record and a single value that replaces it.
+    #[inline]
+    pub(super) fn to_value(record: Option<&[u8]>, was: Counts, end: Option<u64>) -> Self {
+        Self { before: record.map_or(0, <[u8]>::len), is_kept: true, was, is: Counts { is_live: true, end } }
+    }
+}
+
+/// Two numbers for each slot. Clones share them. Each number changes only under the lock of its partition.
+#[derive(Clone)]
+pub(super) struct Live {
+    keys: Arc<[AtomicU32]>,
+    /// The number of keys with a value that expires.
+    ending: Arc<[AtomicU32]>,
+    /// Whether cells with subkeys may expire. They are no keys.
+    have_cells_ends: Arc<AtomicBool>,
+}
+
+impl Live {
+    pub(super) fn new() -> Self {
+        let zeros = || (0..SLOT_COUNT).map(|_| AtomicU32::new(0)).collect();
+        Self { keys: zeros(), ending: zeros(), have_cells_ends: Arc::default() }
+    }
+
+    /// Notes the change of a record.
+    pub(super) fn note(&self, at: Position, was: Counts, is: Counts) {
+        let slot = usize::from(at.slot().0);
+        change(self.keys.get(slot), was.is_live, is.is_live);
+        change(self.ending.get(slot), was.end.is_some(), is.end.is_some());
+    }
+
+    /// Notes the expiry of a cell with a subkey.
+    pub(super) fn note_cell(&self, is: Counts) {
+        if is.end.is_some() {
+            self.have_cells_ends.store(true, Ordering::Relaxed);
+        }
+    }
+
+    /// Whether cells with subkeys may expire.
+    pub(super) fn have_cells_ends(&self) -> bool {
+        self.have_cells_ends.load(Ordering::Relaxed)
+    }
+
+    /// Resets the numbers of a partition, one of `1 << bits`, to zero.
+    pub(super) fn clear(&self, partition: PartitionId, bits: u8) {
+        for counts in [&self.keys, &self.ending] {
+            of(counts, partition, bits).for_each(|count| count.store(0, Ordering::Relaxed));
+        }
+    }
+
+    /// The number of live keys of a partition, one of `1 << bits`.
+    pub(super) fn keys(&self, partition: PartitionId, bits: u8) -> u64 {
+        sum(&self.keys, partition, bits)
+    }
+
+    /// The number of keys with a value that expires, in a partition, one of `1 << bits`.
+    pub(super) fn ending(&self, partition: PartitionId, bits: u8) -> u64 {
+        sum(&self.ending, partition, bits)
+    }
+
+    /// All numbers.
+    pub(super) fn numbers(&self) -> impl Iterator<Item = u32> {
+        self.keys.iter().chain(self.ending.iter()).map(|count| count.load(Ordering::Relaxed))
+    }
+
+    /// The length of the list that `numbers` returns.
+    pub(super) const fn len() -> usize {
+        2 * SLOT_COUNT as usize
+    }
+
+    /// Sets all numbers.
+    pub(super) fn set(&self, numbers: impl Iterator<Item = u32>) {
+        let counts = self.keys.iter().chain(self.ending.iter());
+        counts.zip(numbers).for_each(|(count, number)| count.store(number, Ordering::Relaxed));
+    }
+}
+
+fn change(count: Option<&AtomicU32>, was: bool, is: bool) {
+    let Some(count) = count.filter(|_| was != is) else { return };
+    let now = count.load(Ordering::Relaxed);
+    count.store(if is { now.saturating_add(1) } else { now.saturating_sub(1) }, Ordering::Relaxed);
+}
+
+fn sum(counts: &[AtomicU32], partition: PartitionId, bits: u8) -> u64 {
+    of(counts, partition, bits).map(|count| u64::from(count.load(Ordering::Relaxed))).sum()
+}
+
+fn of(counts: &[AtomicU32], partition: PartitionId, bits: u8) -> impl Iterator<Item = &AtomicU32> {
+    let [first, last] = [partition.start(bits), partition.end(bits)].map(|at| usize::from(at.slot().0));
+    counts.get(first..=last).unwrap_or_default().iter()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const GONE: Counts = Counts { is_live: false, end: None };
+    const LIVE: Counts = Counts { is_live: true, end: None };
+    const ENDING: Counts = Counts { is_live: true, end: Some(7) };
+
+    #[test]
+    fn partition_has_as_many_keys_as_its_halves() {
+        let live = Live::new();
+        for slot in [0, 8_191, 8_192, 8_192, 16_383] {
+            live.note(slipring_model::Slot(slot).start(), GONE, LIVE);
+        }
+        let sums =
+            |bits: u8| (0..1_u16 << bits).map(|at| live.keys(PartitionId(at), bits)).collect::<Vec<_>>();
+        assert_eq!((sums(1), sums(2)), (vec![2, 3], vec![1, 1, 2, 1]));
+        assert_eq!(sums(14).iter().sum::<u64>(), 5);
+        live.clear(PartitionId(2), 2);
+        assert_eq!(sums(1), [2, 1]);
+        live.note(Position(0), LIVE, LIVE);
+        live.note(Position(u64::MAX), LIVE, GONE);
+        live.note(Position(u64::MAX), LIVE, GONE);
+        assert_eq!(sums(2), [1, 1, 0, 0], "a count never falls below zero");
+    }
+
+    #[test]
+    fn expiring_keys_are_counted_separately() {
+        let live = Live::new();
+        let counts = || (live.keys(PartitionId(0), 1), live.ending(PartitionId(0), 1));
+        live.note(Position(0), GONE, ENDING);
+        live.note(Position(1), GONE, LIVE);
+        assert_eq!(counts(), (2, 1));
+        live.note(Position(0), ENDING, Counts { end: Some(9), ..ENDING });
+        assert_eq!(counts(), (2, 1), "a changed expiry time counts once");
+        let copy = Live::new();
+        copy.set(live.numbers());
+        assert_eq!((live.numbers().count(), copy.ending(PartitionId(0), 1)), (Live::len(), 1));
+        live.note(Position(0), ENDING, LIVE);
+        live.note(Position(1), LIVE, ENDING);
+        live.note(Position(1), ENDING, GONE);
+        assert_eq!(counts(), (1, 0));
+        copy.clear(PartitionId(0), 1);
+        assert_eq!(copy.ending(PartitionId(0), 1), 0);
+    }
+}

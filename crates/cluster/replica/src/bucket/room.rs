@@ -1,0 +1,197 @@
+//! Checks whether there is room for a change, and makes room in a cache.
+//!
+//! While room is scarce, a change must remove bytes or the value. So a full node can still be emptied. The rule applies
+//! to clients' writes, copies from other replicas and moves.
+
+use bytes::Bytes;
+use slipring_model::bucket::EngineKind;
+use slipring_model::{Error, ErrorKind, Room};
+
+use super::Bucket;
+use super::eviction::size;
+use super::live::Difference;
+
+/// The approximate bytes that a new record takes in addition to its key and value.
+const RECORD_BYTES: usize = 72;
+
+impl Bucket {
+    /// The number of keys that this node has evicted.
+    #[inline]
+    pub fn evicted(&self) -> u64 {
+        self.evictor.as_ref().map_or(0, |evictor| evictor.evicted())
+    }
+
+    /// The number of keys that were evicted since the last call.
+    pub fn take_evicted(&self) -> u64 {
+        self.evictor.as_ref().map_or(0, |evictor| evictor.take_evicted())
+    }
+
+    /// The names of the headers of the keys that were evicted since the last call, if `notes_more` was set then.
+    pub fn take_evicted_names(&self, notes_more: bool) -> Vec<Bytes> {
+        self.evictor.as_ref().map(|evictor| evictor.take_names(notes_more)).unwrap_or_default()
+    }
+
+    /// Begins to remove a part of a cache, because other buckets need the memory.
+    pub fn shrink(&self) {
+        self.evictor.iter().for_each(|evictor| evictor.shrink());
+    }
+
+    /// Evicts some keys that a cache has given up.
+    #[inline]
+    pub fn evict_some(&self) -> Result<(), Error> {
+        self.evictor.as_ref().map_or(Ok(()), |evictor| evictor.evict_some(self))
+    }
+
+    /// Checks that a change may be stored: there is room, or the change removes bytes.
+    ///
+    /// `others` is the room of the other replicas, for a write of a client. A copy has none, and may use a little more room.
+    pub(super) fn check_room(
+        &self,
+        key: &[u8],
+        after: usize,
+        difference: &Difference,
+        others: Option<Room>,
+    ) -> Result<(), Error> {
+        let growth = match difference {
+            Difference { is_kept: false, .. } => 0,
+            Difference { before: 0, .. } => key.len() + after + RECORD_BYTES,
+            Difference { before, .. } => after.saturating_sub(*before),
+        };
+        if let Some(evictor) = &self.evictor {
+            let (bytes, growth) = (size(key.len() + after), growth as u64);
+            let is_deletion = !difference.is_kept || !difference.is.is_live;
+            let has_room = evictor.make_room(bytes, growth, self.engine.room(growth)) || is_deletion;
+            return has_room.then_some(()).ok_or_else(|| {
+                no_room("the value is larger than the memory that this bucket has on this node")
+            });
+        }
+        let (room, others) = match others {
+            Some(others) => (self.engine.room(growth as u64), others),
+            None => (self.engine.room_for_copy(growth as u64), Room::Ample),
+        };
+        if room == Room::Ample && others == Room::Ample {
+            return Ok(());
+        }
+        let is_in_memory = self.policy.engine == EngineKind::Memory;
+        // On disk, a new record needs space of its own until compaction removes the old one, even with the same length.
+        let is_smaller = after < difference.before || is_in_memory && growth == 0;
+        let shrinks = !difference.is_kept || !difference.is.is_live || is_smaller;
+        match (room.max(others), shrinks) {
+            (Room::Scarce, true) => Ok(()),
+            _ if others > room => Err(no_room("too few replicas of the key have room for this write")),
+            (_, false) if is_in_memory => Err(no_room(
+                "the buckets in memory have reached their limit on this node: delete data, or raise --memory-limit",
+            )),
+            (Room::Spent, _) => Err(no_room("this node's disk is full: add space")),
+            _ => Err(no_room("this node's disk is nearly full: delete data, or add space")),
+        }
+    }
+}
+
+fn no_room(message: &'static str) -> Error {
+    Error::new(ErrorKind::Overloaded, format!("{message}; nothing was done"))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use slipring_model::bucket::OnFull;
+    use slipring_model::{Actor, BucketId, BucketPolicy, PartitionId, Position};
+    use slipring_service::{Cells, Context};
+    use slipring_storage::faults::FaultyEngine;
+    use slipring_storage::{Engine, MemoryEngine};
+
+    use super::super::{CellAddress, Refusal};
+    use super::*;
+
+    fn open(engine: Arc<dyn Engine>, policy: BucketPolicy) -> Bucket {
+        Bucket::open(BucketId(0), "default".parse().expect("a name"), policy, engine, 1).expect("a bucket")
+    }
+
+    /// Runs a change as an actor. Returns the new cell, or the error kind if the change is refused.
+    fn run(
+        bucket: &Bucket,
+        key: &[u8],
+        others: Room,
+        change: impl FnOnce(&mut Cells<'_>),
+    ) -> Result<Option<Vec<u8>>, ErrorKind> {
+        let actor = Actor { assignment: 1, incarnation: 1 };
+        let position = Position(u64::from(*key.first().expect("a key")) << 40);
+        let address = CellAddress { position, key, actor, is_alone: false, others, wall_ms: &|| 5 };
+        let context = Context { now_ms: 5, random: 0, default_ttl_ms: None, keeps_siblings: false };
+        match bucket.execute(&address, context, 1, |_, cells| change(cells)) {
+            Ok(executed) => Ok(executed.cell.map(|cell| cell.to_vec())),
+            Err(Refusal::Failed(error)) => Err(error.kind),
+            Err(Refusal::Stale) => panic!("the layout is the newest"),
+        }
+    }
+
+    const FULL: Result<Option<Vec<u8>>, ErrorKind> = Err(ErrorKind::Overloaded);
+
+    #[test]
+    fn scarce_room_allows_deletions_and_spent_room_allows_none() {
+        let disk = FaultyEngine::new();
+        let bucket = open(Arc::new(disk.clone()), BucketPolicy::durable());
+        let here = |room, change: &dyn Fn(&mut Cells<'_>)| {
+            disk.set_room(room);
+            let here = run(&bucket, b"a", Room::Ample, change);
+            disk.set_room(Room::Ample);
+            let elsewhere = run(&bucket, b"b", room, change);
+            assert_eq!(here.is_ok(), elsewhere.is_ok(), "{here:?} {elsewhere:?}");
+            here
+        };
+        let put = |value: &'static str| move |cells: &mut Cells<'_>| cells.put(value, None);
+        assert!(here(Room::Ample, &put("value")).is_ok());
+        for room in [Room::Scarce, Room::Spent] {
+            assert_eq!(here(room, &put("value and more")), FULL);
+            assert_eq!(here(room, &put("other")), FULL, "as long as before");
+        }
+        assert!(here(Room::Scarce, &put("v")).is_ok(), "shorter than before");
+        assert_eq!(here(Room::Spent, &|cells| cells.remove()), FULL);
+        assert_eq!(bucket.live(PartitionId(0), 1, 0), 2, "refused writes do not change the count");
+        assert!(here(Room::Scarce, &|cells| cells.remove()).is_ok());
+        assert_eq!(here(Room::Scarce, &put("value")), FULL);
+        assert_eq!(bucket.live(PartitionId(0), 1, 0), 0);
+        assert!(here(Room::Ample, &put("value")).is_ok(), "there is room again");
+    }
+
+    #[test]
+    fn scarce_room_refuses_copies_but_accepts_tombstones() {
+        let source = open(Arc::new(MemoryEngine::new()), BucketPolicy::cache());
+        let put =
+            run(&source, b"a", Room::Ample, |cells| cells.put("value", None)).expect("put").expect("a cell");
+        let gone = run(&source, b"a", Room::Ample, |cells| cells.remove()).expect("removed").expect("a cell");
+        let disk = FaultyEngine::new();
+        let bucket = open(Arc::new(disk.clone()), BucketPolicy::durable());
+        let merge = |position, cell: &[u8]| match bucket.merge(Position(position), b"a", cell, 1) {
+            Ok(()) => Ok(()),
+            Err(Refusal::Failed(error)) => Err(error.kind),
+            Err(Refusal::Stale) => panic!("the layout is the newest"),
+        };
+        disk.set_room(Room::Scarce);
+        assert_eq!(merge(1, &put), Err(ErrorKind::Overloaded));
+        assert_eq!(merge(1, &gone), Ok(()), "a tombstone for a key that this node never had");
+        disk.set_room(Room::Spent);
+        assert_eq!(merge(2, &gone), Err(ErrorKind::Overloaded));
+        disk.set_room(Room::Ample);
+        assert_eq!((merge(2, &put), merge(2, &gone)), (Ok(()), Ok(())));
+    }
+
+    #[test]
+    fn full_memory_accepts_values_that_do_not_grow() {
+        let engine = Arc::new(MemoryEngine::new());
+        let bucket = open(engine.clone(), BucketPolicy { on_full: OnFull::Refuse, ..BucketPolicy::cache() });
+        let put = |key: &[u8], value: &'static str| {
+            run(&bucket, key, Room::Ample, |cells| cells.put(value, None)).is_ok()
+        };
+        assert!(put(b"a", "a value of some length"));
+        engine.set_limit(engine.space().used);
+        assert!(put(b"a", "another of that length"), "as long as before");
+        assert!(!put(b"a", "a value that is longer than both of those"));
+        assert!(!put(b"b", "v"));
+        run(&bucket, b"a", Room::Ample, |cells| cells.remove()).expect("a deletion");
+        engine.set_limit(engine.space().used + 200);
+        assert!(put(b"b", "v"), "there is room again");
+    }
+}

@@ -1,0 +1,129 @@
+//! The only way from a bucket to its engine: stores records, and updates all that is derived from them.
+//!
+//! Invariant: the counts of keys, the expiry times, the orders, the sums and the sizes of a cache change together with their
+//! records, under the locks of the partitions.
+
+use std::mem::take;
+
+use parking_lot::MutexGuard;
+use slipring_model::{Error, Mutant, PartitionId, Position, Room};
+use slipring_storage::{RecordKey, Write};
+use slipring_tasks::run_for;
+
+use super::batch::Batch;
+use super::live::{Counts, Difference};
+use super::{Bucket, Locked, Merged, Partition};
+use crate::failure::stored;
+
+/// The locked partitions of some records.
+pub(super) trait Held {
+    fn partition(&mut self, id: PartitionId) -> &mut Partition;
+}
+
+impl Held for Partition {
+    #[inline]
+    fn partition(&mut self, _: PartitionId) -> &mut Partition {
+        self
+    }
+}
+
+impl Held for Vec<(PartitionId, MutexGuard<'_, Partition>)> {
+    fn partition(&mut self, id: PartitionId) -> &mut Partition {
+        let found = self.iter_mut().rfind(|(locked, _)| *locked == id);
+        &mut found.expect("each change is at the position of its item").1
+    }
+}
+
+/// The effect of one write on the summaries of its partition.
+#[derive(Clone, Copy)]
+pub(super) struct Effect {
+    pub(super) was: Counts,
+    pub(super) is: Counts,
+    /// Whether the sum of the partition stays valid, because other replicas cannot see the change.
+    pub(super) keeps_sum: bool,
+}
+
+impl Bucket {
+    /// Stores the record in `partition.scratch` if there is room for it, or adds it to the batch.
+    #[inline]
+    pub(super) fn store_one(
+        &self,
+        Locked { partition, batch }: Locked<'_>,
+        at: RecordKey<'_>,
+        difference: &Difference,
+        others: Option<Room>,
+    ) -> Result<(), Error> {
+        let room = self.check_room(at.key, partition.scratch.len(), difference, others);
+        if room.is_err() && Mutant::AckWithoutRoom.is_planted() {
+            return Ok(());
+        }
+        room?;
+        if let Some(batch) = batch {
+            batch.add_record(at.position, at.key, difference, partition.record(difference));
+            return Ok(());
+        }
+        let scratch = take(&mut partition.scratch);
+        let write = Write { at, record: difference.is_kept.then_some(&scratch) };
+        let effect = Effect { was: difference.was, is: difference.is, keeps_sum: false };
+        let result = self.store(partition, &[write], &[effect]);
+        partition.scratch = scratch;
+        result
+    }
+
+    /// Stores all changes of a batch. The caller has checked the room for them.
+    pub(super) fn store_batch(&self, held: &mut impl Held, batch: &Batch) -> Result<(), Error> {
+        if batch.is_empty() {
+            return Ok(());
+        }
+        let write = |(position, key, record)| Write { at: self.at(position, key), record };
+        self.store(held, &batch.records().map(write).collect::<Vec<_>>(), batch.effects())
+    }
+
+    /// Stores records, each with its effect. If this fails, the engine may have stored all of them, or none.
+    #[inline(always)]
+    fn store(&self, held: &mut impl Held, writes: &[Write<'_>], effects: &[Effect]) -> Result<(), Error> {
+        let size = |write: &Write<'_>| write.record.map_or(0, <[u8]>::len);
+        let result = run_for(writes.iter().map(size).sum(), || match &self.evictor {
+            Some(evictor) => evictor.write(self.engine.as_ref(), writes),
+            None => self.engine.apply(writes).map_err(stored),
+        });
+        for (write @ Write { at, record }, effect) in writes.iter().zip(effects) {
+            let partition = held.partition(at.position.partition(self.bits));
+            // A failed write may still be visible.
+            if !effect.keeps_sum {
+                partition.forget_sum();
+            }
+            self.large.note(at.position, size(write));
+            if result.is_ok() {
+                self.orders.note(at.position, at.key, *record);
+                partition.note(&self.live, (at.position, at.key), effect.was, effect.is);
+            }
+        }
+        result.inspect_err(|_| self.orders.forget(|_| true))
+    }
+
+    /// Adds the merged cell in `partition.scratch` to a batch, if it differs from the stored one.
+    pub(super) fn add_merged(
+        &self,
+        partition: &mut Partition,
+        batch: &mut Batch,
+        position: Position,
+        key: &[u8],
+        merged: Result<Merged, Error>,
+    ) -> Result<(), Error> {
+        let Some(difference) = self.noting(position, key, merged)?.difference else { return Ok(()) };
+        self.check_room(key, partition.scratch.len(), &difference, None)?;
+        batch.add_record(position, key, &difference, partition.record(&difference));
+        partition.tidy();
+        Ok(())
+    }
+
+    /// Drops the sums and counts of all records, because a failed write may still be visible.
+    pub fn doubt(&self) {
+        for partition in &self.partitions {
+            partition.lock().forget_sum();
+        }
+        self.orders.forget(|_| true);
+        self.recount();
+    }
+}

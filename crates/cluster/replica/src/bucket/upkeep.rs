@@ -1,0 +1,332 @@
+//! Background work on whole partitions: sums for exchanges, scrub, and the removal of expired values.
+//!
+//! The work goes page by page. Each page takes its time from the background budget.
+
+use slipring_model::{Error, Mutant, PartitionId, Position, record_name};
+use slipring_replication::root_of;
+use slipring_tasks::lock;
+
+use super::batch::Batch;
+use super::live::Counts;
+use super::store::Effect;
+use super::{Bucket, Partition};
+use crate::budget::{Backlog, Budget, Class, PIECE_RECORDS};
+use crate::failure::stored;
+
+/// The number of partitions that one piece checks for expired values.
+const PIECE_PARTITIONS: usize = 256;
+/// The number of expired values of one partition that the backlog counts at most.
+const BACKLOG_COUNTED: usize = 1024;
+
+/// The times that decide which values are removed.
+#[derive(Clone, Copy, Debug)]
+pub struct DropTimes {
+    /// The agreed time, in Unix milliseconds.
+    pub now_ms: u64,
+    /// The node removes values that expired at this time or before.
+    pub drop_ms: u64,
+}
+
+/// The result of one piece of removal.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Dropped {
+    /// The number of values that this piece removed.
+    pub count: usize,
+    /// The partition of the next piece, if there may be more work.
+    pub next: Option<PartitionId>,
+}
+
+impl Bucket {
+    /// The sum over all cells of a partition. Replicas with the same cells have the same sum.
+    pub async fn root(
+        &self,
+        partition: PartitionId,
+        (budget, class): (&Budget, Class),
+    ) -> Result<u128, Error> {
+        let version = {
+            let guard = self.partition(partition.start(self.bits));
+            if guard.is_over {
+                return Err(Error::unavailable("the partition was just split; try again"));
+            }
+            match guard.root {
+                Some((version, root)) if version == guard.version => return Ok(root),
+                _ => guard.version,
+            }
+        };
+        let (mut root, mut from) = (0_u128, Some(partition.start(self.bits)));
+        while let Some(start) = from {
+            let range = start..=partition.end(self.bits);
+            let (page, next) = budget.run(class, || self.page(range, PIECE_RECORDS)).await?;
+            root = page.iter().fold(root, |sum, entry| sum.wrapping_add(root_of(&entry.key, entry.digest)));
+            from = next;
+        }
+        let mut guard = self.partition(partition.start(self.bits));
+        if guard.version == version {
+            guard.root = Some((version, root));
+        }
+        Ok(root)
+    }
+
+    /// Reads every record of a partition. Notes damage for repair.
+    pub async fn scrub(&self, partition: PartitionId, budget: &Budget) -> Result<(), Error> {
+        let (mut next, end) = (Some(partition.start(self.bits)), partition.end(self.bits));
+        while let Some(from) = next {
+            next = budget.run(Class::Upkeep, || self.page(from..=end, PIECE_RECORDS)).await?.1;
+        }
+        Ok(())
+    }
+
+    /// Removes some expired values, starting with the partition `from`: their bytes, or the whole record if this is the
+    /// only copy.
+    ///
+    /// `is_alone` returns whether this node has the only copy of a partition, or `None` if it has no copy. `note` gets the
+    /// name of the header of each key that has expired, and the time of the expiry.
+    pub fn drop_some(
+        &self,
+        from: PartitionId,
+        times: DropTimes,
+        is_alone: impl Fn(PartitionId) -> Option<bool>,
+        note: &mut dyn FnMut(&[u8], u64),
+    ) -> Result<Dropped, Error> {
+        let mut piece = Dropped { count: 0, next: None };
+        for (looked, part) in self.partitions.iter().enumerate().skip(from.index()) {
+            let partition = PartitionId(looked as u16);
+            if piece.count >= PIECE_RECORDS || looked >= from.index() + PIECE_PARTITIONS {
+                piece.next = Some(partition);
+                break;
+            }
+            let mut guard = lock(part);
+            if guard.is_over || !guard.ends.is_due(times.now_ms) {
+                continue;
+            }
+            let Some(is_alone) = is_alone(partition) else { continue };
+            let limit = PIECE_RECORDS - piece.count;
+            let taken = guard.ends.take_passed(limit, times.drop_ms);
+            let done = self.drop_at(&mut guard, &taken, (times.drop_ms, is_alone), note);
+            let is_reading = self.read_ends(&mut guard, partition, times.now_ms);
+            // After a failure, read the partition again to find the entries that were taken.
+            piece.count += done.inspect_err(|_| guard.ends.doubt())?;
+            if is_reading? || taken.len() == limit {
+                piece.next = Some(partition);
+                break;
+            }
+        }
+        Ok(piece)
+    }
+
+    /// The number of expired values in the partitions that this node holds, and if there are any, the number of their keys.
+    pub fn backlog(&self, drop_ms: u64, is_mine: impl Fn(PartitionId) -> bool) -> Backlog {
+        let mine = || (0..1 << self.bits).map(PartitionId).filter(|partition| is_mine(*partition));
+        let ends = |partition: PartitionId| self.partition(partition.start(self.bits));
+        let due = mine().map(|at| ends(at).ends.passed_up_to(BACKLOG_COUNTED, drop_ms) as u64).sum();
+        let kept = if due == 0 { 0 } else { mine().map(|at| self.live.keys(at, self.bits)).sum() };
+        Backlog { due, kept }
+    }
+
+    /// Removes the values that have expired at some positions.
+    fn drop_at(
+        &self,
+        partition: &mut Partition,
+        positions: &[Position],
+        (drop_ms, is_alone): (u64, bool),
+        note: &mut dyn FnMut(&[u8], u64),
+    ) -> Result<usize, Error> {
+        if positions.is_empty() {
+            return Ok(0);
+        }
+        let is_last = is_alone || Mutant::DropExpired.is_planted();
+        let (mut batch, mut lasting, mut have_cells_died) = (Batch::default(), Vec::new(), false);
+        let mut record = Vec::new();
+        for at in positions {
+            let visit = &mut |position, key: &[u8], found: Option<&[u8]>| {
+                let Some(cell) = self.decode(position, key, found) else { return true };
+                let was = Counts::of(&cell);
+                match cell.expired(drop_ms) {
+                    Some(expired) => {
+                        let has_cells = expired.cleared().is_some();
+                        have_cells_died |= has_cells;
+                        let is_kept = !is_last || !expired.is_spent() || has_cells;
+                        // An expired value keeps its digest. But its cells die, and dead cells are no part of the sum.
+                        let keeps_sum = is_kept && !has_cells;
+                        let is = if is_kept { Counts::of(&expired) } else { Counts::default() };
+                        record.clear();
+                        expired.encode(&mut record);
+                        batch.add(position, key, is_kept.then_some(&record), Effect { was, is, keeps_sum });
+                    }
+                    // The key was written again, or it shares the position of an expired one.
+                    None => lasting.extend(was.end.map(|end| (end, position))),
+                }
+                true
+            };
+            self.engine.scan(self.id, *at..=*at, None, visit).map_err(stored)?;
+        }
+        self.store_batch(partition, &batch)?;
+        let expired = batch.records().map(|(_, name, _)| name).zip(batch.effects());
+        expired
+            .filter(|(name, _)| !record_name::is_cell(name))
+            .for_each(|(name, effect)| note(name, effect.was.end.unwrap_or_default()));
+        lasting.into_iter().for_each(|(end, position)| partition.ends.add(end, position));
+        partition.has_dead_cells |= have_cells_died;
+        Ok(batch.len())
+    }
+
+    /// Reads on for expiry times that the bucket has forgotten, if one of them may have passed. Returns whether more
+    /// records are left.
+    fn read_ends(&self, partition: &mut Partition, id: PartitionId, now_ms: u64) -> Result<bool, Error> {
+        let (start, end) = (id.start(self.bits), id.end(self.bits));
+        let Some(from) = partition.ends.read_on(now_ms, start) else { return Ok(false) };
+        let (mut visited, mut last, mut next) = (0, None, None);
+        let read = self.engine.scan(self.id, from..=end, None, &mut |position, key, record| {
+            if visited >= PIECE_RECORDS && last != Some(position) {
+                next = Some(position);
+                return false;
+            }
+            (visited, last) = (visited + 1, Some(position));
+            let ends = self.decode(position, key, record).and_then(|cell| cell.first_end());
+            ends.into_iter().for_each(|end| partition.ends.add(end, position));
+            true
+        });
+        read.map_err(stored).inspect_err(|_| partition.ends.doubt())?;
+        partition.ends.read_until(next);
+        Ok(next.is_some())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use slipring_model::{Actor, BucketId, BucketPolicy, Room};
+    use slipring_service::{Cells, Context};
+    use slipring_storage::{Engine, MemoryEngine};
+
+    use super::super::CellAddress;
+    use super::*;
+
+    const BITS: u8 = 1;
+    const ENDS_MS: u64 = 100;
+    const KEYS: u64 = 3 * PIECE_RECORDS as u64;
+
+    fn open(engine: &Arc<dyn Engine>) -> Bucket {
+        let name = "default".parse().expect("a name");
+        Bucket::open(BucketId(0), name, BucketPolicy::durable(), Arc::clone(engine), BITS).expect("a bucket")
+    }
+
+    fn run(bucket: &Bucket, (at, key): (u64, &[u8]), change: impl FnOnce(&mut Cells<'_>)) {
+        let actor = Actor { assignment: 1, incarnation: 1 };
+        let address = CellAddress {
+            position: Position(at),
+            key,
+            actor,
+            is_alone: false,
+            others: Room::Ample,
+            wall_ms: &|| 5,
+        };
+        let context = Context { now_ms: 5, random: 0, default_ttl_ms: None, keeps_siblings: false };
+        bucket.execute(&address, context, 1, |_, cells| change(cells)).expect("there is room");
+    }
+
+    /// Writes a key with an expiry time, or without one.
+    fn put(bucket: &Bucket, at: u64, end: Option<u64>) {
+        run(bucket, (at, b"k"), |cells| cells.put("v", end));
+    }
+
+    /// The number of keys of both halves at this time, and the number of those that expire.
+    fn count(bucket: &Bucket, now_ms: u64) -> (u64, u64) {
+        let both = [PartitionId(0), PartitionId(1)];
+        let sum = |count: &dyn Fn(PartitionId) -> u64| both.map(count).iter().sum();
+        (sum(&|at| bucket.live(at, BITS, now_ms)), sum(&|at| bucket.ending(at, BITS, now_ms)))
+    }
+
+    /// Removes all expired values of the first half. Returns the number of pieces and the number of values.
+    fn drop_all(bucket: &Bucket, drop_ms: u64, is_alone: bool) -> (usize, usize) {
+        let (mut next, mut pieces, mut count, mut noted) = (Some(PartitionId(0)), 0, 0, 0);
+        while let Some(from) = next {
+            let times = DropTimes { now_ms: drop_ms.max(ENDS_MS), drop_ms };
+            let is_held = |at: PartitionId| (at.0 == 0).then_some(is_alone);
+            let note = &mut |_: &[u8], end_ms| noted += usize::from((ENDS_MS..=drop_ms).contains(&end_ms));
+            let piece = bucket.drop_some(from, times, is_held, note).expect("nothing fails");
+            assert!(piece.count <= PIECE_RECORDS);
+            (next, pieces, count) = (piece.next, pieces + 1, count + piece.count);
+        }
+        assert_eq!(noted, count);
+        (pieces, count)
+    }
+
+    fn count_all(bucket: &Bucket) {
+        for partition in [PartitionId(0), PartitionId(1)] {
+            while bucket.count_some(partition).expect("read") {}
+        }
+        assert!(bucket.finish_counting());
+    }
+
+    #[test]
+    fn counts_leave_out_expired_values_that_are_still_stored() {
+        let bucket = open(&(Arc::new(MemoryEngine::new()) as Arc<dyn Engine>));
+        put(&bucket, 0, Some(ENDS_MS));
+        put(&bucket, 1, Some(ENDS_MS + 1));
+        put(&bucket, u64::MAX, None);
+        let counts = [ENDS_MS - 1, ENDS_MS, ENDS_MS + 1].map(|now_ms| count(&bucket, now_ms));
+        assert_eq!(counts, [(3, 2), (2, 1), (1, 0)]);
+        put(&bucket, 0, None);
+        assert_eq!(count(&bucket, ENDS_MS), (3, 1), "the key does not expire any more");
+        run(&bucket, (1, b"k"), |cells| cells.remove());
+        assert_eq!(count(&bucket, ENDS_MS), (2, 0));
+    }
+
+    #[test]
+    fn expired_values_are_removed_in_pieces_and_others_stay() {
+        for is_alone in [false, true] {
+            let bucket = open(&(Arc::new(MemoryEngine::new()) as Arc<dyn Engine>));
+            (0..KEYS).for_each(|at| put(&bucket, at, Some(ENDS_MS)));
+            put(&bucket, KEYS, Some(ENDS_MS + 1));
+            put(&bucket, KEYS + 1, None);
+            put(&bucket, u64::MAX, Some(ENDS_MS));
+            assert_eq!(drop_all(&bucket, ENDS_MS - 1, is_alone).1, 0);
+            assert_eq!(bucket.backlog(ENDS_MS, |at| at.0 == 0), Backlog { due: KEYS, kept: KEYS + 2 });
+            let (pieces, count_dropped) = drop_all(&bucket, ENDS_MS, is_alone);
+            assert_eq!((pieces > 3, count_dropped), (true, 3 * PIECE_RECORDS));
+            assert_eq!(count(&bucket, 0), (3, 2), "no other value was removed");
+            let record = bucket.cell(Position(7), b"k").expect("read");
+            assert_eq!(record.is_none(), is_alone, "only a single copy removes the whole record");
+            assert_eq!(bucket.backlog(ENDS_MS, |at| at.0 == 0).due, 0);
+        }
+    }
+
+    #[test]
+    fn keys_on_one_position_expire_at_their_own_times() {
+        let bucket = open(&(Arc::new(MemoryEngine::new()) as Arc<dyn Engine>));
+        for (key, end) in [(b"a", ENDS_MS), (b"b", ENDS_MS), (b"c", ENDS_MS + 1)] {
+            run(&bucket, (7, key), |cells| cells.put("v", Some(end)));
+        }
+        assert_eq!(drop_all(&bucket, ENDS_MS, true).1, 2);
+        assert_eq!(drop_all(&bucket, ENDS_MS + 1, true).1, 1);
+        assert_eq!(count(&bucket, 0), (0, 0));
+    }
+
+    #[test]
+    fn single_copy_removes_a_sum_together_with_its_value() {
+        let bucket = open(&(Arc::new(MemoryEngine::new()) as Arc<dyn Engine>));
+        run(&bucket, (0, b"k"), |cells| cells.put("5", Some(ENDS_MS)));
+        run(&bucket, (0, b"k"), |cells| cells.add(1));
+        assert_eq!((count(&bucket, ENDS_MS - 1), count(&bucket, ENDS_MS)), ((1, 1), (0, 0)));
+        assert_eq!(drop_all(&bucket, ENDS_MS, true).1, 1);
+        assert_eq!((count(&bucket, 0), bucket.cell(Position(0), b"k").expect("read")), ((0, 0), None));
+    }
+
+    #[test]
+    fn expiry_times_are_known_again_after_a_restart() {
+        let engine: Arc<dyn Engine> = Arc::new(MemoryEngine::new());
+        let first = open(&engine);
+        (0..KEYS).for_each(|at| put(&first, at, Some(ENDS_MS)));
+        let counted = open(&engine);
+        count_all(&counted);
+        assert_eq!((count(&counted, 0), count(&counted, ENDS_MS)), ((KEYS, KEYS), (0, 0)));
+        let stocked = open(&engine);
+        assert!(stocked.restore_count(&first.saved_count().expect("it is known")));
+        assert_eq!(count(&stocked, 0), (KEYS, KEYS));
+        assert_eq!(drop_all(&stocked, ENDS_MS - 1, false).1, 0);
+        assert_eq!(count(&stocked, ENDS_MS), (0, 0), "expiry times are read before values are removed");
+        assert_eq!(drop_all(&stocked, ENDS_MS, false).1, KEYS as usize);
+    }
+}

@@ -1,0 +1,40 @@
+//! Forwarded batches: requests with the same coordinator share one entry, one message and one reply.
+//!
+//! The coordinator answers each request as it would answer a single one. If it refuses a request, that one goes on alone.
+
+use std::sync::Arc;
+
+use slipring_model::{Mutant, NodeId, limits};
+use slipring_wire::{ExecuteMany, Packed, Packer, Request};
+
+use crate::batching::members::Members;
+use crate::execution::Target;
+use crate::in_flight::{Forward, Forwarded, Nodes};
+use crate::requests::Requests;
+
+/// Forwards requests to the coordinator `to`, in order.
+pub(super) fn start(requests: &Arc<Requests>, target: Target<'_>, mut members: Members, to: NodeId) {
+    let (bucket, epoch) = (members.terms.bucket, target.view.epoch());
+    let Some(packed) = pack(&mut members) else {
+        return members.into_works().for_each(|work| requests.forward(work, to, Nodes::new(), epoch));
+    };
+    let forward = Forward { requests: Forwarded::Batch(members), to, tried: Nodes::from_slice(&[to]) };
+    let deadline_ms = forward.time_left_ms(requests.local.now());
+    let message = ExecuteMany { bucket, epoch, deadline_ms, requests: packed };
+    requests.send_forward(forward, Request::ExecuteMany(message));
+}
+
+/// Encodes the requests, if they fit into one message.
+fn pack(members: &mut Members) -> Option<Packed<2>> {
+    let mut packer = Packer::with_room_for(members.len());
+    for index in 0..members.len() {
+        let is_left_out = Mutant::AckUnforwarded.is_planted() && index + 1 == members.len();
+        let operation = members.operations.get(if is_left_out { 0 } else { index })?;
+        packer.push(operation.key());
+        packer.push_with(|bytes| operation.encode(bytes)).ok()?;
+        if packer.bytes() > limits::TRANSACTION_BYTES_MAX / 2 {
+            return None;
+        }
+    }
+    Some(packer.finish())
+}

@@ -1,0 +1,32 @@
+//! The requests of a batch. They share their terms and one array. A request gets a box only if it leaves the batch.
+
+use slipring_model::Position;
+use smallvec::SmallVec;
+
+use crate::batching::list::List;
+use crate::in_flight::{Terms, Work};
+
+/// Requests by their index.
+pub(crate) struct Members {
+    pub(crate) terms: Terms,
+    /// The positions of all requests, also of those that have left.
+    pub(crate) positions: SmallVec<[Position; 4]>,
+    pub(crate) operations: Box<dyn List>,
+}
+
+impl Members {
+    /// The number of requests, with those that have left.
+    pub(crate) fn len(&self) -> usize {
+        self.positions.len()
+    }
+
+    /// Removes a request, so that it can go on alone.
+    pub(crate) fn take(&mut self, index: usize) -> Option<Work> {
+        Some(self.terms.work(*self.positions.get(index)?, self.operations.take(index)?))
+    }
+
+    /// All requests that have not left, as single ones.
+    pub(crate) fn into_works(mut self) -> impl Iterator<Item = Work> {
+        (0..self.len()).filter_map(move |index| self.take(index))
+    }
+}

@@ -1,0 +1,80 @@
+//! Puts requests into batches, by their access, their coordinator and their replicas, and starts the batches.
+
+use std::sync::Arc;
+
+use slipring_model::bucket::Durability;
+use slipring_service::Access;
+
+use super::{forward, read, write};
+use crate::batching::forming::{Candidate, Formed, Forming};
+use crate::batching::list::{Kind, List};
+use crate::batching::shared::SharedTurn;
+use crate::execution::Target;
+use crate::in_flight::Terms;
+use crate::requests::Requests;
+
+/// Whether requests with this access to a key can form a batch.
+#[inline]
+pub(crate) fn can_share(Target { bucket, place, .. }: Target<'_>, access: Access) -> bool {
+    // The only copy has no message that could bring the cell to the next replicas while the write waits for its sync.
+    let waits_alone = || bucket.bucket.policy.durability == Durability::Fsync && place.alone().is_some();
+    place.next.is_none()
+        && (access == Access::BlindWrite || place.quorum.r <= read::QUORUM_MAX)
+        && (access == Access::Read || !waits_alone())
+}
+
+/// Makes a request a member of a batch. The caller must add its operation to the list. Returns `None` if no replica can
+/// coordinate the request.
+pub(crate) fn join<'g>(
+    requests: &Requests,
+    batches: &'g mut Forming,
+    Target { view, bucket, place, position }: Target<'_>,
+    (terms, kind): (Terms, Kind),
+) -> Option<&'g mut dyn List> {
+    let (candidate, me) = (
+        Candidate { terms, kind, position, replica_set: place.replica_set, epoch: view.epoch() },
+        &requests.local.me,
+    );
+    let first_choice = if terms.is_free() && place.mine.is_some() { me } else { place.replicas.first()? };
+    // If that node coordinates a batch already, its health was checked a moment ago.
+    let number = batches.find(&candidate, first_choice).or_else(|| {
+        let coordinator = requests.coordinator(place, &terms, (bucket, &[]))?;
+        Some(batches.find(&candidate, &coordinator).unwrap_or_else(|| batches.open(&candidate, coordinator)))
+    })?;
+    Some(batches.join(number, &candidate))
+}
+
+/// Ends a shared turn in place of its first connection. A new task starts the batches, because writes can wait for the disk.
+pub(crate) fn start_abandoned(requests: &Arc<Requests>, shared: &SharedTurn) {
+    let mut batches = Forming::default();
+    shared.end(&mut batches);
+    if batches.len() > 0 {
+        let own = Arc::clone(requests);
+        requests.local.peering.tasks.spawn("shared turn", async move { start(&own, &mut batches) });
+    }
+}
+
+/// Starts all batches. Writes to one key with the same access keep their order.
+pub(crate) fn start(requests: &Arc<Requests>, batches: &mut Forming) {
+    let (view, me) = (requests.local.view(), requests.local.me);
+    requests.local.stores.budget.serves();
+    // Only writes on this node can wait for the disk, so they start last.
+    for batch in batches.drain(|batch| batch.members.terms.access != Access::Read && batch.coordinator == me)
+    {
+        let Formed { members, coordinator, epoch, .. } = batch;
+        let first = members.positions.first().filter(|_| epoch == view.epoch() && !requests.is_full());
+        let Some(target) = first.and_then(|at| Target::of(&view, members.terms.bucket, *at).ok()) else {
+            requests.submit_each(members);
+            continue;
+        };
+        if coordinator != me {
+            forward::start(requests, target, members, coordinator);
+            continue;
+        }
+        requests.metrics.count_batch(members.len());
+        match members.terms.access {
+            Access::Read | Access::ReadModifyWrite => read::start(requests, target, members),
+            Access::BlindWrite => write::start(requests, target, members),
+        }
+    }
+}

@@ -1,0 +1,299 @@
+//! The only place that runs a service: for a node without other replicas, for a coordinator, and for a repeated write.
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
+
+use bytes::Bytes;
+use slipring_model::{BucketId, Error, ErrorKind, EventClass, Position};
+use slipring_replica::{
+    BucketView, CellAddress, Executed, Place, Refusal, View, Writer, damaged, transaction,
+};
+use slipring_service::{Access, Cell, Cells, Context};
+
+use crate::local_node::LocalNode;
+use crate::local_node::arrival::Arrival;
+use crate::operation::Operation;
+use crate::requests::Requests;
+
+const TOO_SHORT: &str = "the first cells of the key are too many or too large, or the replicas differ too much; nothing was done: search for fewer";
+
+/// The error of a request that was not run, because its search had found too few cells. No other error of a request is a
+/// `Conflict`, so the search knows it by its kind, also from another node.
+fn too_short() -> Error {
+    Error::new(ErrorKind::Conflict, TOO_SHORT)
+}
+
+/// The key that a request runs on, with its place in one view.
+#[derive(Clone, Copy)]
+pub(crate) struct Target<'v> {
+    pub(crate) view: &'v View,
+    pub(crate) bucket: &'v BucketView,
+    pub(crate) place: &'v Place,
+    pub(crate) position: Position,
+}
+
+impl<'v> Target<'v> {
+    /// Looks up the place of a key.
+    ///
+    /// # Errors
+    /// `Invalid`: there is no such bucket.
+    #[inline]
+    pub(crate) fn of(view: &'v View, bucket: BucketId, position: Position) -> Result<Self, Error> {
+        let (bucket, place) = view
+            .place(bucket, position)
+            .ok_or_else(|| Error::new(ErrorKind::Invalid, "there is no such bucket; create it first"))?;
+        Ok(Self { view, bucket, place, position })
+    }
+
+    /// The target of a key in a bucket of `view`.
+    #[inline]
+    pub(crate) fn within(view: &'v View, bucket: &'v BucketView, position: Position) -> Self {
+        let place = bucket.places.get(position.partition(view.bits).index());
+        Self { view, bucket, place: place.expect("a bucket has a place for every position"), position }
+    }
+
+    /// The target of another key of the same bucket.
+    #[inline]
+    pub(crate) fn at(self, position: Position) -> Self {
+        Self::within(self.view, self.bucket, position)
+    }
+}
+
+impl Requests {
+    /// Whether clients receive events of requests with this access.
+    #[inline]
+    pub(crate) fn wants_events(view: &View, access: Access) -> bool {
+        let selected = view.layout.key_events();
+        selected.are_on() && (access != Access::Read || selected.has(EventClass::Missing))
+    }
+
+    /// Runs an operation, and notes its events if clients receive them.
+    fn run(
+        target: (&View, BucketId),
+        operation: &mut dyn Operation,
+        context: &Context,
+        cells: &mut Cells<'_>,
+    ) {
+        let (view, bucket) = target;
+        operation.run(context, cells);
+        if view.layout.key_events().are_on() && Self::wants_events(view, operation.access()) {
+            operation.note_events(bucket, cells);
+        }
+    }
+
+    /// Runs a request on this node's copy of a key, as [`Requests::execute`] does.
+    pub(crate) fn execute_operation(
+        &self,
+        target: Target<'_>,
+        key: &[u8],
+        acks: (bool, Option<u8>),
+        operation: &mut dyn Operation,
+    ) -> Result<Executed<Result<(), Error>>, Refusal> {
+        let at = (target.view, target.bucket.bucket.id);
+        self.execute((target, &Arrival::at(&self.local)), key, acks, |context, cells| {
+            Self::run(at, operation, context, cells)
+        })
+    }
+
+    /// Runs a request on this node's copy of a key and stores the resulting change.
+    ///
+    /// `is_alone`: no other replica needs the change. `write_acks`: the acknowledgements that the request itself asks
+    /// for.
+    #[inline(always)]
+    pub(crate) fn execute<R>(
+        &self,
+        (target, arrival): (Target<'_>, &Arrival),
+        key: &[u8],
+        (is_alone, write_acks): (bool, Option<u8>),
+        run: impl FnOnce(&Context, &mut Cells<'_>) -> R,
+    ) -> Result<Executed<Result<R, Error>>, Refusal> {
+        let Target { view, bucket, .. } = target;
+        let policy = &bucket.bucket.policy;
+        let wall_ms = || arrival.wall_ms(&self.local);
+        let address = self.address(target, (key, &wall_ms), (is_alone, write_acks))?;
+        let run = |context: &Context, cells: &mut Cells<'_>| {
+            self.guard(&policy.service, cells, |cells| run(context, cells))
+        };
+        let executed = bucket.bucket.execute(
+            &address,
+            LocalNode::context_at(arrival.agreed_ms(), policy),
+            view.epoch(),
+            run,
+        );
+        self.note(&executed);
+        executed
+    }
+
+    /// Runs a read on the only copy of a key.
+    #[inline(always)]
+    pub(crate) fn inspect(
+        &self,
+        (Target { view, bucket, place, position }, arrival): (Target<'_>, &Arrival),
+        key: &[u8],
+        run: &mut impl FnMut(&Context, &mut Cells<'_>),
+    ) -> Result<(), Refusal> {
+        let (policy, actor) = (&bucket.bucket.policy, self.local.actor(place.mine.ok_or(Refusal::Stale)?));
+        self.local.stores.budget.serves();
+        let mut context = LocalNode::context_at(arrival.agreed_ms(), policy);
+        bucket.bucket.inspect((position, key, actor), view.epoch(), |cell, random| {
+            context.random = random;
+            contain(&policy.service, || run(&context, &mut Cells::new(cell, context.now_ms)))
+        })
+    }
+
+    /// Runs a request of a batch on this node's copy of its key. The writer stores the change, and `keep` gets the key and the
+    /// cell for other replicas.
+    pub(crate) fn execute_with(
+        &self,
+        writer: &mut Writer<'_>,
+        (target, arrival): (Target<'_>, &Arrival),
+        operation: &mut dyn Operation,
+        keep: impl FnOnce(&[u8], &[u8]) -> Option<Bytes>,
+    ) -> Result<Executed<Result<(), Error>>, Refusal> {
+        let (view, bucket, key) = (target.view, &target.bucket.bucket, operation.key().clone());
+        let wall_ms = || arrival.wall_ms(&self.local);
+        let address = self.address(target, (&key, &wall_ms), (target.place.alone().is_some(), None))?;
+        let run = |context: &Context, cells: &mut Cells<'_>| {
+            self.guard(&bucket.policy.service, cells, |cells| {
+                Self::run((view, bucket.id), operation, context, cells)
+            })
+        };
+        let context = LocalNode::context_at(arrival.agreed_ms(), &bucket.policy);
+        writer.execute(&address, (context, view.epoch()), run, |cell| keep(&key, cell))
+    }
+
+    /// Runs the requests of a transaction on this node's copies. Stores all their changes or none.
+    pub(crate) fn execute_together(
+        &self,
+        target: Target<'_>,
+        key: &[u8],
+        acks: (bool, Option<u8>),
+        transaction: &mut dyn Operation,
+    ) -> Result<Executed<Result<(), Error>>, Refusal> {
+        let Target { view, bucket, .. } = target;
+        let policy = &bucket.bucket.policy;
+        let wall_ms = || self.local.peering.time.wall_ms();
+        let address = self.address(target, (key, &wall_ms), acks)?;
+        // An error of the service itself names the service. One of the replica does not.
+        let is_named = std::cell::Cell::new(false);
+        let named = |error| if is_named.get() { error } else { with_service(error, &policy.service) };
+        let (steps, is_all_or_none) = transaction.steps();
+        let steps = steps.iter_mut().map(|step| {
+            let (key, scope) = (step.key().clone(), step.scope());
+            let run = |context: &Context, cells: &mut Cells<'_>| {
+                let at = (view, bucket.bucket.id);
+                self.guard(&policy.service, cells, |cells| Self::run(at, step.as_mut(), context, cells))
+                    .inspect_err(|_| is_named.set(true))?;
+                if step.is_too_short() { Err(too_short()) } else { Ok(()) }
+            };
+            transaction::Step { key, scope, run: Box::new(run) }
+        });
+        let steps = (steps.collect(), is_all_or_none);
+        let context = self.local.context(policy);
+        let executed = transaction::execute(&bucket.bucket, &address, context, view.epoch(), steps);
+        self.note(&executed);
+        if is_all_or_none && executed.as_ref().is_ok_and(|executed| !executed.is_changed) {
+            // One of the requests has changed nothing, so the changes of the others were dropped.
+            transaction.take_events();
+        }
+        match executed {
+            Ok(executed) => {
+                let response = executed.response.map_err(named);
+                Ok(Executed { response, ..executed })
+            }
+            Err(Refusal::Failed(error)) => Err(Refusal::Failed(named(error))),
+            Err(stale) => Err(stale),
+        }
+    }
+
+    #[inline(always)]
+    fn address<'k>(
+        &self,
+        Target { bucket, place, position, .. }: Target<'_>,
+        (key, wall_ms): (&'k [u8], &'k dyn Fn() -> u64),
+        (is_alone, write_acks): (bool, Option<u8>),
+    ) -> Result<CellAddress<'k>, Error> {
+        let local = &self.local;
+        let assignment =
+            place.mine.ok_or_else(|| Error::unavailable("this node holds no copy of the key"))?;
+        local.stores.budget.serves();
+        let others = local.room_of_others(&bucket.bucket.policy, || place.write_quorums(write_acks));
+        let actor = local.actor(assignment);
+        Ok(CellAddress { position, key, actor, is_alone, others, wall_ms })
+    }
+
+    /// Runs a service. After an error it changes nothing.
+    #[inline(always)]
+    fn guard<R>(
+        &self,
+        service: &str,
+        cells: &mut Cells<'_>,
+        run: impl FnOnce(&mut Cells<'_>) -> R,
+    ) -> Result<R, Error> {
+        let response = contain(service, || run(cells)).inspect_err(|_| cells.withdraw())?;
+        // If the clocks of the nodes disagree, none of them may decide when a value expires. So nothing changes.
+        if cells.sets_expiry() {
+            self.local.peering.time.check_agreed().inspect_err(|_| cells.withdraw())?;
+        }
+        Ok(response)
+    }
+
+    /// Notes that a change was stored or refused.
+    #[inline(always)]
+    pub(crate) fn note<R>(&self, executed: &Result<Executed<R>, Refusal>) {
+        match executed {
+            Ok(executed) if executed.is_changed => self.local.stores.syncer.mark_dirty(),
+            Err(Refusal::Failed(error)) if error.kind == ErrorKind::Overloaded => {
+                self.metrics.writes_refused.inc();
+            }
+            _ => {}
+        }
+    }
+
+    /// Runs a read on a cell that a quorum has agreed on.
+    pub(crate) fn execute_on(
+        &self,
+        target: Target<'_>,
+        cell: Option<&[u8]>,
+        operation: &mut dyn Operation,
+    ) -> Result<(), Error> {
+        let cell = cell.map(Cell::decode).transpose().map_err(damaged)?.unwrap_or_default();
+        self.execute_on_cell(target, &self.local.context(&target.bucket.bucket.policy), &cell, operation)
+    }
+
+    /// As [`Requests::execute_on`], for a decoded cell.
+    pub(crate) fn execute_on_cell(
+        &self,
+        Target { view, bucket, .. }: Target<'_>,
+        context: &Context,
+        cell: &Cell<'_>,
+        operation: &mut dyn Operation,
+    ) -> Result<(), Error> {
+        let service = &bucket.bucket.policy.service;
+        let at = (view, bucket.bucket.id);
+        contain(service, || Self::run(at, operation, context, &mut Cells::new(cell, context.now_ms)))
+    }
+}
+
+/// An error about a request, with the name of the service that has to change.
+fn with_service(error: Error, service: &str) -> Error {
+    match error.kind {
+        ErrorKind::Invalid | ErrorKind::Internal => {
+            Error::new(error.kind, format!("{} (service \"{service}\")", error.message))
+        }
+        _ => error,
+    }
+}
+
+/// Runs a service. If it panics, only its request fails.
+#[inline(always)]
+fn contain<R>(service: &str, run: impl FnOnce() -> R) -> Result<R, Error> {
+    catch_unwind(AssertUnwindSafe(run)).map_err(|_| panicked(service))
+}
+
+#[cold]
+fn panicked(service: &str) -> Error {
+    let message = format!(
+        "the service \"{service}\" panicked, and nothing was changed; the log of the node has the panic's message"
+    );
+    Error::new(ErrorKind::Internal, message)
+}

@@ -1,0 +1,166 @@
+//! Requests on the first cells of a key, in the order of its service.
+//!
+//! Each replica keeps the order of its own copy, and the copies may differ. So a quorum of replicas first names the cells, and
+//! then the request reads all of them as any other does. No other cell can be among the first if it comes after the last
+//! one that any replica has named. If too few remain, the search starts again with more cells.
+//!
+//! Source: Fagin, Lotem and Naor, "Optimal aggregation algorithms for middleware" (PODS 2001): the threshold algorithm.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use slipring_model::{BucketId, Error, ErrorKind, NodeId, Position, limits};
+use slipring_replica::{first_of, is_damage};
+use slipring_service::{Access, Found, Place, Search, Service};
+use slipring_wire::{First, Places};
+use tokio::sync::oneshot;
+
+use crate::call::{Call, CallOptions, Pending};
+use crate::execution::Target;
+use crate::failure::{too_few, unreachable};
+use crate::operation::{answer_of, hold};
+use crate::requests::{Requests, unknown_bucket};
+use crate::transaction::{Transaction, name_of};
+
+/// How many more cells the first search names than the request needs. Each further search names more.
+const MORE: usize = 16;
+
+/// Runs a request on the first cells of a key.
+pub(crate) fn call<S: Service>(
+    requests: &Arc<Requests>,
+    service: &'static S,
+    (bucket, key): (BucketId, Bytes),
+    (request, search): (S::Request, Search),
+    options: CallOptions,
+) -> Call<S::Response> {
+    let (client, answer) = oneshot::channel();
+    let requests = Arc::clone(requests);
+    requests.local.peering.tasks.clone().spawn("search", async move {
+        let is_read = service.access(&request) == Access::Read;
+        let result = run(&requests, service, (bucket, key), (request, search), options).await;
+        let memory = &requests.clients.memory;
+        let answer = result
+            .and_then(|response| hold(service, &response, is_read, memory).map(|held| (response, held)));
+        // A client that is gone needs no answer.
+        drop(client.send(answer_of(answer)));
+    });
+    Call::Pending(Pending::new(answer))
+}
+
+async fn run<S: Service>(
+    requests: &Arc<Requests>,
+    service: &'static S,
+    (bucket, key): (BucketId, Bytes),
+    (request, search): (S::Request, Search),
+    options: CallOptions,
+) -> Result<S::Response, Error> {
+    if search.limit > limits::SEARCH_CELLS_MAX {
+        let message = format!("a search finds at most {} cells; nothing was done", limits::SEARCH_CELLS_MAX);
+        return Err(Error::new(ErrorKind::Invalid, message));
+    }
+    let (name, mut more) = (name_of(key.clone()), MORE);
+    loop {
+        let deeper = Search { limit: search.limit + more, ..search.clone() };
+        let found = find(requests, (bucket, &name), &deeper, options.read_acks).await?;
+        let mut transaction = Transaction::new(Arc::clone(requests), bucket).with(options);
+        let call = transaction.add_found(service, key.clone(), request.clone(), Some(found));
+        transaction.run();
+        match call.await {
+            Err(Error { kind: ErrorKind::Conflict, .. }) if more < limits::SEARCH_CELLS_MAX => more *= 8,
+            Err(Error { kind: ErrorKind::Conflict, message }) => return Err(Error::unavailable(message)),
+            result => return result,
+        }
+    }
+}
+
+/// Asks a quorum of replicas for the first cells of a key.
+async fn find(
+    requests: &Arc<Requests>,
+    (bucket, key): (BucketId, &Bytes),
+    search: &Search,
+    read_acks: Option<u8>,
+) -> Result<Found, Error> {
+    let (local, view) = (&requests.local, requests.local.view());
+    let place = Target::of(&view, bucket, Position::of(key))?.place;
+    let needed = place.read_quorums(read_acks);
+    let first = First { bucket, epoch: view.epoch(), key: key.clone(), search: search.clone() };
+    let ask = async |node: NodeId| {
+        let answer = if node == local.me {
+            first_here(requests, &first).await
+        } else {
+            let silent = "a replica did not answer the search in time; try again";
+            let asked = local.peering.ask(node, first.clone(), local.timeouts.request).await;
+            asked.map_err(|unanswered| unanswered.or(silent))
+        };
+        (node, answer)
+    };
+    let mut answers: FuturesUnordered<_> = place.members().map(ask).collect();
+    let (mut found, mut answered, mut refusal) = (Found::default(), Vec::new(), None::<Error>);
+    while let Some((node, answer)) = answers.next().await {
+        let Places { places, is_whole } = match answer {
+            Ok(answer) => answer,
+            Err(error) => {
+                refusal = refusal.filter(|earlier| !is_damage(earlier)).or(Some(error));
+                continue;
+            }
+        };
+        answered.push(node);
+        if let Some(last) = places.last().filter(|_| !is_whole) {
+            found.until = Some(found.until.map_or_else(|| last.clone(), |until| until.min(last.clone())));
+        }
+        found.subkeys.extend(places.into_iter().map(|(_, subkey)| subkey));
+        if needed.is_met(|node| answered.contains(&node)) {
+            found.subkeys.sort_unstable();
+            found.subkeys.dedup();
+            return Ok(found);
+        }
+    }
+    let is_reachable = |node| node == local.me || local.peering.is_reachable(node);
+    if !needed.is_met(is_reachable) {
+        return Err(unreachable(needed.shortfall(is_reachable)));
+    }
+    // A damaged copy is repaired from the others. So the client hears of damage only if all replicas report it.
+    let refusal = refusal.filter(|error| !is_damage(error) || answered.is_empty());
+    Err(refusal.unwrap_or_else(|| too_few(needed.shortfall(|node| answered.contains(&node)))))
+}
+
+/// Returns the first cells in this node's copy of a key.
+///
+/// # Errors
+/// - `Unavailable`: this node has no valid copy for the layout of the request, or it is still reading the cells of a large key.
+/// - `Invalid`: the key has too many cells.
+pub async fn first_here(requests: &Requests, first: &First) -> Result<Places, Error> {
+    let (local, position) = (&requests.local, Position::of(&first.key));
+    local.peering.check_may_serve()?;
+    let deadline = local.now().after(local.timeouts.request);
+    while local.now() < deadline {
+        if let Some((places, is_whole)) = look(requests, first, position)? {
+            let now = local.routing.load();
+            let is_valid =
+                now.place(first.bucket, position).is_some_and(|(_, place)| place.still_counts(first.epoch));
+            return if is_valid { Ok(Places { places, is_whole }) } else { Err(moving()) };
+        }
+        tokio::task::yield_now().await;
+    }
+    Err(Error::unavailable(
+        "a replica still reads the cells of this large key for the first search; try again",
+    ))
+}
+
+/// Reads on in this node's copy. Returns the places, and whether no other cells follow, once all cells were read.
+fn look(requests: &Requests, first: &First, position: Position) -> Result<Option<(Vec<Place>, bool)>, Error> {
+    let view = requests.local.view();
+    let (bucket, place) = view.place(first.bucket, position).ok_or_else(unknown_bucket)?;
+    if place.mine.is_none() || bucket.bucket.is_closed(position.partition(view.bits)) {
+        return Err(moving());
+    }
+    let rules = requests.services.rules(&bucket.bucket.policy.service)?;
+    let limit = first.search.limit.min(2 * limits::SEARCH_CELLS_MAX);
+    first_of(&bucket.bucket, &first.key, &Search { limit, ..first.search.clone() }, rules)
+}
+
+fn moving() -> Error {
+    Error::unavailable("the partition is moving; nothing was done, try again")
+}

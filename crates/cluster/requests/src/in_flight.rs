@@ -1,0 +1,203 @@
+//! Single requests in flight, each with its state machine.
+
+pub(crate) mod table;
+
+use bytes::Bytes;
+use slipring_model::{BucketId, Dot, Moment, Mutant, NodeId, Position};
+use slipring_replication::{ReadCoordinator, WriteCoordinator};
+use slipring_service::Access;
+use smallvec::SmallVec;
+
+use crate::batching::members::Members;
+use crate::operation::Operation;
+use slipring_clients::Held;
+use slipring_traces::Trace;
+use table::Table;
+
+/// The time of a forwarded request divided by this number is reserved for the way back of the answer.
+const ANSWER_SHARE: u32 = 10;
+
+/// The deadlines of the requests in one batch differ from the first one by at most so many microseconds.
+const DEADLINE_SPREAD_US: u64 = 10_000;
+
+/// The facts of a request that all requests of a batch share.
+#[derive(Clone, Copy)]
+pub(crate) struct Terms {
+    pub(crate) bucket: BucketId,
+    pub(crate) access: Access,
+    pub(crate) began: Moment,
+    pub(crate) deadline: Moment,
+    /// Whether this node must run the request, because another node has forwarded it or its client asks for that.
+    pub(crate) stays_here: bool,
+}
+
+/// One request of a client, on any node.
+pub(crate) struct Work {
+    pub(crate) terms: Terms,
+    pub(crate) position: Position,
+    pub(crate) operation: Box<dyn Operation>,
+    pub(crate) read_acks: Option<u8>,
+    pub(crate) write_acks: Option<u8>,
+    /// Memory for large cells that were read for it.
+    pub(crate) held: Option<Held>,
+    /// Whether a node refused its part because it is overloaded.
+    pub(crate) is_overloaded: bool,
+    /// Whether a replica refused it because it does not run the service.
+    pub(crate) lacks_service: bool,
+    /// Present if the request is traced.
+    pub(crate) trace: Option<Box<Trace>>,
+}
+
+impl Terms {
+    /// Whether any replica may coordinate the request, and not only the first healthy one.
+    #[inline]
+    pub(crate) fn is_free(&self) -> bool {
+        self.stays_here || self.access == Access::Read
+    }
+
+    /// Whether a request with other terms can join a batch with these.
+    #[inline]
+    pub(crate) fn admit(&self, other: &Self) -> bool {
+        (self.bucket, self.access, self.stays_here) == (other.bucket, other.access, other.stays_here)
+            && self.deadline.0.abs_diff(other.deadline.0) <= DEADLINE_SPREAD_US
+    }
+
+    /// A request with these terms, and with the acknowledgements of its bucket.
+    pub(crate) fn work(self, position: Position, operation: Box<dyn Operation>) -> Work {
+        let (read_acks, write_acks, held, trace) = (None, None, None, None);
+        Work {
+            terms: self,
+            position,
+            operation,
+            read_acks,
+            write_acks,
+            held,
+            is_overloaded: false,
+            lacks_service: false,
+            trace,
+        }
+    }
+}
+
+/// A short list of nodes.
+pub(crate) type Nodes = SmallVec<[NodeId; 3]>;
+
+/// A request in flight.
+pub(crate) enum Entry {
+    /// A read that this node coordinates.
+    Read {
+        machine: Box<ReadCoordinator>,
+        work: Work,
+        /// The layout epoch of the read.
+        epoch: u64,
+        /// The peers that were asked. Only their replies count.
+        asked: Nodes,
+    },
+    /// A write that this node coordinates.
+    Write(Box<WriteEntry>),
+    /// Requests that another node coordinates.
+    Forward(Forward),
+}
+
+/// A request, or a batch of them, in one message to the coordinator.
+pub(crate) struct Forward {
+    pub(crate) requests: Forwarded,
+    pub(crate) to: NodeId,
+    /// The nodes that were asked to coordinate so far. `to` is the last one.
+    pub(crate) tried: Nodes,
+}
+
+/// The requests of a [`Forward`].
+pub(crate) enum Forwarded {
+    Single(Work),
+    Batch(Members),
+}
+
+impl Forward {
+    pub(crate) fn terms(&self) -> Terms {
+        let (Forwarded::Single(Work { terms, .. }) | Forwarded::Batch(Members { terms, .. })) =
+            &self.requests;
+        *terms
+    }
+
+    /// The time for the coordinator. It knows the outcome best, so it must give up before this node does.
+    pub(crate) fn time_left_ms(&self, now: Moment) -> u32 {
+        let left = self.terms().deadline.since(now);
+        u32::try_from((left - left / ANSWER_SHARE).as_millis()).unwrap_or(u32::MAX)
+    }
+
+    /// Calls `with` for each request, and the nodes that it has tried.
+    pub(crate) fn each(self, mut with: impl FnMut(Work, Nodes)) {
+        match self.requests {
+            Forwarded::Single(work) => with(work, self.tried),
+            Forwarded::Batch(members) => members.into_works().for_each(|work| with(work, self.tried.clone())),
+        }
+    }
+}
+
+impl Entry {
+    /// Returns the peer that a reply counts for, if this node asked that peer.
+    pub(crate) fn asked(&self, from: NodeId) -> Option<NodeId> {
+        let asked = match self {
+            Self::Read { asked, .. } => asked.as_slice(),
+            Self::Write(write) => write.asked.as_slice(),
+            Self::Forward(forward) => std::slice::from_ref(&forward.to),
+        };
+        let trusted = if Mutant::TrustUnaskedReply.is_planted() { asked.first() } else { None };
+        asked.iter().find(|node| **node == from).or(trusted).copied()
+    }
+}
+
+/// Records the peers that are asked now.
+pub(crate) fn note_asked(asked: &mut Nodes, peers: impl Iterator<Item = NodeId>) {
+    for peer in peers {
+        if !asked.contains(&peer) {
+            asked.push(peer);
+        }
+    }
+}
+
+/// A write that is applied on this node and is on its way to the other replicas.
+pub(crate) struct WriteEntry {
+    pub(crate) machine: WriteCoordinator,
+    /// The peers that were asked. Only their replies count.
+    pub(crate) asked: Nodes,
+    pub(crate) bucket: BucketId,
+    pub(crate) key: Bytes,
+    pub(crate) cell: Bytes,
+    /// The acknowledgements that the request itself asks for.
+    pub(crate) write_acks: Option<u8>,
+    /// The epoch of the layout that defines the quorums of the machine.
+    pub(crate) epoch: u64,
+    /// Set if the write must win over every value acknowledged before it.
+    pub(crate) overwrite: Option<Overwrite>,
+    /// Taken when the client gets its answer.
+    pub(crate) operation: Option<Box<dyn Operation>>,
+    /// Taken with the operation.
+    pub(crate) trace: Option<Box<Trace>>,
+}
+
+/// A write that replaces the whole value without reading it, so it may run more than once.
+#[derive(Clone, Copy)]
+pub(crate) struct Overwrite {
+    /// The dot of its last run.
+    pub(crate) dot: Dot,
+    pub(crate) deadline: Moment,
+    /// The number of runs so far.
+    pub(crate) runs: u8,
+}
+
+/// All single requests in flight.
+pub(crate) type InFlight = Table<Entry>;
+
+impl InFlight {
+    /// Records that a node was too busy for its part of a read.
+    pub(crate) fn note_overload(&self, id: u64, is_overloaded: bool) {
+        if is_overloaded {
+            self.with(id, |entry| match entry {
+                Entry::Read { work, .. } => (work.is_overloaded = true, false),
+                _ => ((), false),
+            });
+        }
+    }
+}

@@ -1,0 +1,201 @@
+//! A table of entries in flight, by the ids of their messages, with their timers.
+//!
+//! A timer is only a time in its entry. Nearly all entries end before it, so they pay for no ordered list. The search for due
+//! timers reads a shard only if its earliest timer may have come.
+//!
+//! Invariant: an entry is removed exactly once, and the code that removes it answers its client.
+
+use std::collections::HashMap;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+
+use foldhash::fast::FixedState;
+use parking_lot::{Mutex, MutexGuard};
+use slipring_model::Moment;
+
+const SHARDS: usize = 16;
+/// The distance between the ids of one table. Questions have the odd ids, and two tables share the even ones.
+const ID_STEP: u64 = 4;
+/// A shard keeps the memory for so many entries after a burst.
+const SLOTS_KEPT: usize = 256;
+const NEVER: Moment = Moment(u64::MAX);
+
+/// The purpose of a timer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Timer {
+    /// A replica is late, so another one may be asked.
+    Hedge,
+    /// The deadline of the request has passed.
+    Deadline,
+}
+
+/// Entries in flight.
+pub(crate) struct Table<E> {
+    shards: [Mutex<Shard<E>>; SHARDS],
+    first_id: u64,
+    inserted: AtomicU64,
+    requests: AtomicUsize,
+}
+
+struct Shard<E> {
+    /// This node chooses the ids, so a fixed hash is safe. It also repeats the order in simulations.
+    slots: HashMap<u64, Box<Slot<E>>, FixedState>,
+    /// No timer is due before this time.
+    earliest: Moment,
+}
+
+struct Slot<E> {
+    entry: E,
+    requests: usize,
+    hedge: Moment,
+    deadline: Moment,
+}
+
+impl<E> Table<E> {
+    /// The table with this number, 0 or 1. The ids of each start begin beyond those of the previous start, so a late reply to
+    /// that one finds no entry.
+    pub(crate) fn new(number: u64, incarnation: u64) -> Self {
+        Self {
+            shards: std::array::from_fn(|_| Mutex::new(Shard { slots: HashMap::default(), earliest: NEVER })),
+            first_id: (incarnation << 40) + ID_STEP + 2 * number,
+            inserted: AtomicU64::new(0),
+            requests: AtomicUsize::new(0),
+        }
+    }
+
+    /// Whether an id is of the kind that this table issues.
+    pub(crate) fn issues(&self, id: u64) -> bool {
+        id % ID_STEP == self.first_id % ID_STEP
+    }
+
+    /// The number of requests in all entries.
+    pub(crate) fn len(&self) -> usize {
+        self.requests.load(Ordering::Relaxed)
+    }
+
+    /// Adds the entry of one request with its deadline. Returns the id of the entry.
+    pub(crate) fn insert(&self, entry: E, deadline: Moment) -> u64 {
+        self.insert_for(1, entry, deadline)
+    }
+
+    /// Adds an entry that so many requests share, at least one.
+    pub(crate) fn insert_for(&self, requests: usize, entry: E, deadline: Moment) -> u64 {
+        let id = self.first_id + ID_STEP * self.inserted.fetch_add(1, Ordering::Relaxed);
+        self.requests.fetch_add(requests, Ordering::Relaxed);
+        let slot = Box::new(Slot { entry, requests, hedge: NEVER, deadline });
+        let mut shard = self.shard(id);
+        shard.slots.insert(id, slot);
+        shard.earliest = shard.earliest.min(deadline);
+        id
+    }
+
+    /// Counts a shared entry as one request from now on, because its requests count in another table.
+    pub(crate) fn count_once(&self, id: u64) {
+        if let Some(slot) = self.shard(id).slots.get_mut(&id) {
+            self.requests.fetch_sub(std::mem::replace(&mut slot.requests, 1) - 1, Ordering::Relaxed);
+        }
+    }
+
+    /// Arms the timer for a late replica. If the entry is gone, this does nothing.
+    pub(crate) fn arm_hedge(&self, id: u64, at: Moment) {
+        let mut shard = self.shard(id);
+        if let Some(slot) = shard.slots.get_mut(&id) {
+            slot.hedge = at;
+            shard.earliest = shard.earliest.min(at);
+        }
+    }
+
+    /// Removes an entry. Returns `None` if it is gone.
+    pub(crate) fn remove(&self, id: u64) -> Option<E> {
+        self.with(id, |_| ((), true))?.1
+    }
+
+    /// Runs `change` on an entry under its lock. Removes the entry if `change` returns `true` with its result.
+    pub(crate) fn with<R>(
+        &self,
+        id: u64,
+        change: impl FnOnce(&mut E) -> (R, bool),
+    ) -> Option<(R, Option<E>)> {
+        let mut shard = self.shard(id);
+        let (result, is_over) = change(&mut shard.slots.get_mut(&id)?.entry);
+        if !is_over {
+            return Some((result, None));
+        }
+        let slot = shard.slots.remove(&id)?;
+        self.requests.fetch_sub(slot.requests, Ordering::Relaxed);
+        Some((result, Some(slot.entry)))
+    }
+
+    /// Removes and returns the timers that are due at `now`, earliest first.
+    pub(crate) fn due(&self, now: Moment) -> Vec<(u64, Timer)> {
+        let mut due = Vec::new();
+        if self.len() > 0 {
+            self.shards.iter().for_each(|shard| shard.lock().take_due(now, &mut due));
+            due.sort_unstable();
+        }
+        due.into_iter().map(|(_, id, timer)| (id, timer)).collect()
+    }
+
+    /// The ids of all entries, in order.
+    pub(crate) fn ids(&self) -> Vec<u64> {
+        let of_shard = |shard: &Mutex<Shard<E>>| shard.lock().slots.keys().copied().collect::<Vec<_>>();
+        let mut ids: Vec<u64> = self.shards.iter().flat_map(of_shard).collect();
+        ids.sort_unstable();
+        ids
+    }
+
+    fn shard(&self, id: u64) -> MutexGuard<'_, Shard<E>> {
+        self.shards
+            .get((id / ID_STEP) as usize % SHARDS)
+            .expect("an index modulo the length is in range")
+            .lock()
+    }
+}
+
+impl<E> Shard<E> {
+    fn take_due(&mut self, now: Moment, due: &mut Vec<(Moment, u64, Timer)>) {
+        if now < self.earliest {
+            return;
+        }
+        self.earliest = NEVER;
+        self.slots.shrink_to(SLOTS_KEPT.max(2 * self.slots.len()));
+        for (id, slot) in &mut self.slots {
+            for (at, timer) in [(&mut slot.hedge, Timer::Hedge), (&mut slot.deadline, Timer::Deadline)] {
+                if *at <= now {
+                    due.push((std::mem::replace(at, NEVER), *id, timer));
+                }
+                self.earliest = self.earliest.min(*at);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn timers_are_removed_with_their_request() {
+        let requests = Table::new(0, 1);
+        let ids: Vec<u64> = (0..40).map(|_| requests.insert((), Moment(100))).collect();
+        ids.iter().for_each(|id| requests.arm_hedge(*id, Moment(50)));
+        for id in ids.iter().take(30) {
+            assert!(requests.remove(*id).is_some() && requests.remove(*id).is_none());
+        }
+        requests.arm_hedge(ids[0], Moment(60));
+        assert_eq!((requests.len(), requests.due(Moment(49))), (10, vec![]));
+        let due = requests.due(Moment(50));
+        assert_eq!(due, ids[30..].iter().map(|id| (*id, Timer::Hedge)).collect::<Vec<_>>());
+        assert_eq!([99, 100, 101].map(|now| requests.due(Moment(now)).len()), [0, 10, 0]);
+    }
+
+    #[test]
+    fn shared_entries_count_all_their_requests() {
+        let (singles, batches) = (Table::<()>::new(0, 1), Table::new(1, 1));
+        let id = batches.insert_for(7, (), Moment(1));
+        assert_eq!((batches.len(), batches.issues(id), singles.issues(id)), (7, true, false));
+        batches.count_once(id);
+        assert_eq!(batches.len(), 1);
+        batches.remove(id);
+        assert_eq!(batches.len(), 0);
+    }
+}

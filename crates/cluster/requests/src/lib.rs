@@ -1,0 +1,49 @@
+//! Requests of clients: their coordination, the answers of the replicas, and the requests in flight.
+//!
+//! Reading order: `requests` accepts a request, and `execution` is the only place that runs a service. `read` and
+//! `write` drive the quorum machines, and `replies` passes the answers of peers to them. `copies` and `ranges` are the
+//! replica's side. `local_node` has the layout that all of them use.
+//!
+//! `batching` lets requests that arrive together share their messages.
+
+mod acks;
+mod batching;
+mod call;
+mod clearing;
+mod copies;
+mod durability;
+mod execution;
+mod failure;
+mod footprint;
+mod in_flight;
+mod local_node;
+mod metrics;
+mod operation;
+mod permission;
+mod ranges;
+mod read;
+mod replies;
+mod requests;
+mod transaction;
+mod write;
+
+pub use batching::mailbox::{Delivery, Mailbox, Ticket};
+pub use batching::peer_turn::PeerTurn;
+pub use batching::single::call_shared;
+pub use batching::turn::{Address, Turn};
+pub use batching::write::regroup;
+pub use call::{Call, CallOptions, Pending};
+pub use clearing::clear_ended;
+pub use copies::Copies;
+pub use footprint::call;
+pub use footprint::search::first_here;
+pub use local_node::arrival::Arrival;
+pub use local_node::routing::Routing;
+pub use local_node::{LocalNode, Timeouts};
+pub use metrics::RequestMetrics;
+pub use metrics::durations::{DURATION_BUCKETS, Durations, Gateway, RequestGroup, duration_bucket};
+pub use operation::events::EventSink;
+pub use operation::services::Services;
+pub use ranges::{Counted, Ranges, Region, ScanPage};
+pub use requests::{HintSink, Requests};
+pub use transaction::Transaction;

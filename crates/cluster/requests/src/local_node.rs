@@ -1,0 +1,120 @@
+//! The parts of a node that requests and repair use.
+
+pub(crate) mod arrival;
+pub(crate) mod routing;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use slipring_model::bucket::{OnConflict, OnFull};
+use slipring_model::{Actor, BucketPolicy, Moment, Mutant, NodeId, Room};
+use slipring_peering::Peering;
+use slipring_replica::{Place, Stores, View};
+use slipring_replication::Quorums;
+use slipring_service::Context;
+
+use crate::operation::events::EventSink;
+use routing::Routing;
+use slipring_traces::Traces;
+
+/// The timeouts of requests.
+#[derive(Clone, Copy, Debug)]
+pub struct Timeouts {
+    /// The time after which the outcome of a request is reported as unknown.
+    pub request: Duration,
+    /// The time after which a read asks one more replica.
+    pub hedge: Duration,
+}
+
+/// One node: its id, its stores, its peers and its layout. Clones share them.
+#[derive(Clone)]
+pub struct LocalNode {
+    /// The id of this node.
+    pub me: NodeId,
+    /// Its peers.
+    pub peering: Arc<Peering>,
+    /// Its stores.
+    pub stores: Arc<Stores>,
+    /// Its layout.
+    pub routing: Arc<Routing>,
+    /// The timeouts of its requests.
+    pub timeouts: Timeouts,
+    /// Publishes events of keys.
+    pub events: Arc<dyn EventSink>,
+    /// The recorder of traces.
+    pub traces: Traces,
+}
+
+impl LocalNode {
+    /// The node's monotonic time.
+    #[must_use]
+    #[inline]
+    pub fn now(&self) -> Moment {
+        self.peering.now()
+    }
+
+    /// The view for new requests.
+    #[must_use]
+    pub fn view(&self) -> Arc<View> {
+        self.routing.current()
+    }
+
+    /// The actor of this node's changes under an assignment.
+    #[must_use]
+    #[inline]
+    pub fn actor(&self, assignment: u64) -> Actor {
+        let incarnation = if Mutant::ReuseDots.is_planted() { 0 } else { self.peering.own.incarnation };
+        Actor { assignment, incarnation }
+    }
+
+    /// The context in which a service runs on a bucket.
+    #[must_use]
+    #[inline]
+    pub fn context(&self, policy: &BucketPolicy) -> Context {
+        Self::context_at(self.peering.time.agreed_ms(), policy)
+    }
+
+    #[inline]
+    pub(crate) fn context_at(now_ms: u64, policy: &BucketPolicy) -> Context {
+        Context {
+            now_ms,
+            random: 0,
+            default_ttl_ms: policy.ttl_ms.map(std::num::NonZeroU64::get),
+            keeps_siblings: policy.on_conflict == OnConflict::Siblings,
+        }
+    }
+
+    /// Whether a node accepts every write to buckets with this policy, as far as this node knows.
+    #[must_use]
+    pub fn has_room(&self, node: NodeId, policy: &BucketPolicy) -> bool {
+        if policy.on_full == OnFull::Evict {
+            return true;
+        }
+        if node == self.me {
+            return self.stores.engine(policy.engine).room(0) == Room::Ample;
+        }
+        self.peering.rooms.of(node, policy.engine) == Room::Ample
+    }
+
+    /// The least room on the replicas that a write needs, if it uses those with the most room.
+    #[must_use]
+    #[inline]
+    pub fn room_of_others(&self, policy: &BucketPolicy, needed: impl FnOnce() -> Quorums) -> Room {
+        let (peering, rooms) = (&self.peering, &self.peering.rooms);
+        if rooms.are_ample() || policy.on_full == OnFull::Evict {
+            return Room::Ample;
+        }
+        let needed = needed();
+        let takes = |node: NodeId, room: Room| {
+            node == self.me || peering.is_reachable(node) && rooms.of(node, policy.engine) <= room
+        };
+        let enough = [Room::Ample, Room::Scarce].into_iter();
+        enough.into_iter().find(|room| needed.is_met(|node| takes(node, *room))).unwrap_or(Room::Spent)
+    }
+
+    /// Whether another replica may accept a write that this node has no room for.
+    #[must_use]
+    pub fn another_has_room(&self, place: &Place, policy: &BucketPolicy) -> bool {
+        place.others(self.me).any(|node| self.peering.is_reachable(node) && self.has_room(node, policy))
+    }
+}

@@ -1,0 +1,103 @@
+//! The metrics of requests, for Prometheus.
+
+pub(crate) mod durations;
+
+use prometheus_client::metrics::counter::Counter;
+use prometheus_client::metrics::gauge::Gauge;
+use prometheus_client::registry::Registry;
+use slipring_model::ErrorKind;
+
+use durations::Durations;
+use slipring_clients::{ClientMetrics, Clients};
+
+/// The metrics of requests.
+pub struct RequestMetrics {
+    /// The durations of requests. Gateways add them.
+    pub durations: Durations,
+    pub(crate) answered_alone: Counter,
+    pub(crate) coordinated: Counter,
+    pub(crate) forwarded: Counter,
+    pub(crate) restarted: Counter,
+    pub(crate) read_repairs: Counter,
+    pub(crate) writes_repeated: Counter,
+    pub(crate) writes_refused: Counter,
+    groups: Counter,
+    grouped: Counter,
+    rejected: Counter,
+    unknown: Counter,
+    in_flight: Gauge,
+    clients: ClientMetrics,
+}
+
+impl RequestMetrics {
+    /// Registers the metrics in `registry`.
+    #[must_use]
+    pub fn register(registry: &mut Registry) -> Self {
+        let mut counter = |name: &str, help: &str| {
+            let counter = Counter::default();
+            registry.register(name, help, counter.clone());
+            counter
+        };
+        let answered_alone = counter("requests_alone", "Requests answered by this node alone");
+        let coordinated =
+            counter("requests_coordinated", "Requests of this node's clients that needed other nodes");
+        let forwarded = counter("requests_forwarded", "Requests forwarded to another coordinator");
+        let groups =
+            counter("request_groups", "Groups of requests that shared their messages and writes to the disk");
+        let grouped = counter("requests_grouped", "Requests that ran in groups");
+        let rejected = counter("requests_rejected", "Requests refused without effect");
+        let unknown = counter("requests_unknown", "Writes with an unknown outcome");
+        let restarted = counter("requests_restarted", "Requests that began again under a newer layout");
+        let read_repairs = counter("read_repairs", "Copies brought up to date by reads");
+        let writes_repeated =
+            counter("writes_repeated", "Writes run again because replicas held values that won over them");
+        let writes_refused = counter(
+            "writes_without_room",
+            "Writes that this node had no room for, here or on other replicas",
+        );
+        let in_flight = Gauge::default();
+        registry.register("requests_in_flight", "Requests under way between nodes", in_flight.clone());
+        Self {
+            durations: Durations::register(registry),
+            answered_alone,
+            coordinated,
+            forwarded,
+            restarted,
+            read_repairs,
+            writes_repeated,
+            writes_refused,
+            groups,
+            grouped,
+            rejected,
+            unknown,
+            in_flight,
+            clients: ClientMetrics::new(registry),
+        }
+    }
+
+    /// The number of requests of this node's clients.
+    #[must_use]
+    pub fn count(&self) -> u64 {
+        self.answered_alone.get() + self.coordinated.get()
+    }
+
+    /// Counts a batch of so many requests.
+    pub(crate) fn count_batch(&self, requests: usize) {
+        self.groups.inc();
+        self.grouped.inc_by(requests as u64);
+    }
+
+    /// Counts an error that a client receives.
+    pub(crate) fn count_error(&self, kind: ErrorKind) {
+        match kind {
+            ErrorKind::OutcomeUnknown => self.unknown.inc(),
+            _ => self.rejected.inc(),
+        };
+    }
+
+    /// Updates the gauges before they are read.
+    pub fn refresh(&self, in_flight: usize, clients: &Clients) {
+        self.in_flight.set(in_flight as i64);
+        self.clients.set(clients);
+    }
+}

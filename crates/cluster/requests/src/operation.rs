@@ -1,0 +1,279 @@
+//! A request without the types of its service, and the client that waits for its response.
+//!
+//! A request and its response are encoded only for the way between nodes.
+
+pub(crate) mod events;
+pub(crate) mod forwarder;
+pub(crate) mod services;
+pub(crate) mod together;
+
+use bytes::Bytes;
+use slipring_model::record_name::{of_cell, of_key};
+use slipring_model::{BucketId, Error, ErrorKind};
+use slipring_peering::Peering;
+use slipring_service::{Access, Cells, Context, Footprint, Found, Scope, Service};
+use tokio::sync::oneshot;
+
+use events::{Events, events_of};
+use forwarder::Forwarder;
+use slipring_clients::Waiting;
+use slipring_clients::{ClientMemory, Held, counted};
+
+/// Most encoded requests and responses fit into so many bytes.
+const USUAL_BYTES: usize = 128;
+
+/// The client of a request.
+pub(crate) enum Client<C> {
+    /// A client of this node.
+    Here(C),
+    /// A client of a peer.
+    Peer(Forwarder),
+}
+
+/// The response to a client, with the memory that it holds until the client takes it.
+pub(crate) type Answer<R> = (Result<R, Error>, Option<Held>);
+
+/// Receives the answer to one request on this node.
+pub(crate) trait Recipient<R>: Send + Sync + 'static {
+    /// Takes the answer. The caller may be the task of another client or of a peer, so this must be short.
+    fn receive(self, answer: Answer<R>);
+}
+
+/// The recipient of a request that has a future of its own.
+pub(crate) type Channel<R> = oneshot::Sender<Answer<R>>;
+
+impl<R: Send + 'static> Recipient<R> for Channel<R> {
+    fn receive(self, answer: Answer<R>) {
+        // A client that is gone needs no answer.
+        drop(self.send(answer));
+    }
+}
+
+/// One request, or a transaction of several.
+pub(crate) trait Operation: Send + Sync {
+    fn key(&self) -> &Bytes;
+
+    /// The records that it uses besides the header of its key.
+    fn scope(&self) -> Scope {
+        Scope::default()
+    }
+
+    /// The requests of a transaction, and whether all of them must change something. Empty for a single request.
+    fn steps(&mut self) -> (&mut [Box<dyn Operation>], bool) {
+        (&mut [], false)
+    }
+
+    /// The cells that its search has found.
+    fn found(&self) -> Option<&Found> {
+        None
+    }
+
+    /// Whether the last run found too few cells for its search, and did nothing.
+    fn is_too_short(&self) -> bool {
+        false
+    }
+
+    fn access(&self) -> Access;
+
+    fn is_read(&self) -> bool {
+        self.access() == Access::Read
+    }
+
+    /// Runs the service on a cell and stores the response. It may run again, and then the last response counts.
+    fn run(&mut self, context: &Context, cells: &mut Cells<'_>);
+
+    /// Notes the events of the last run. `cells` has its changes.
+    fn note_events(&mut self, bucket: BucketId, cells: &mut Cells<'_>);
+
+    /// Takes the events that were noted.
+    fn take_events(&mut self) -> Events;
+
+    /// Appends the encoded request, for its coordinator.
+    fn encode(&self, bytes: &mut Vec<u8>) -> Result<(), Error>;
+
+    /// Appends the stored response, encoded for another node.
+    fn encode_response(&self, bytes: &mut Vec<u8>) -> Result<(), Error>;
+
+    /// Stores the response that another coordinator has sent.
+    fn take_response(&mut self, response: Bytes) -> Result<(), Error>;
+
+    /// Answers the client with the stored response or with an error. Only the first call has an effect.
+    fn answer(&mut self, result: Result<(), Error>, peering: &Peering, memory: &ClientMemory);
+}
+
+/// A request of one service.
+pub(crate) struct Typed<S: Service, C = Channel<<S as Service>::Response>> {
+    service: &'static S,
+    key: Bytes,
+    request: S::Request,
+    response: Option<S::Response>,
+    events: Events,
+    /// Taken with the answer.
+    client: Option<Client<C>>,
+    found: Option<Box<Found>>,
+    is_too_short: bool,
+    /// Present for a single request of a client of this node.
+    _waiting: Option<Waiting>,
+}
+
+impl<S: Service, C> Typed<S, C> {
+    #[inline]
+    pub(crate) fn new(
+        service: &'static S,
+        (key, request): (Bytes, S::Request),
+        client: Client<C>,
+        waiting: Option<Waiting>,
+    ) -> Self {
+        let (events, client) = (Events::new(), Some(client));
+        Self {
+            service,
+            key,
+            request,
+            response: None,
+            events,
+            client,
+            found: None,
+            is_too_short: false,
+            _waiting: waiting,
+        }
+    }
+
+    /// The same request with the cells that its search has found.
+    #[inline]
+    pub(crate) fn with(self, found: Option<Found>) -> Self {
+        Self { found: found.map(Box::new), ..self }
+    }
+}
+
+/// The bytes that `encode` appends to an empty buffer.
+pub(crate) fn encoded(encode: impl FnOnce(&mut Vec<u8>) -> Result<(), Error>) -> Result<Bytes, Error> {
+    let mut bytes = Vec::with_capacity(USUAL_BYTES);
+    encode(&mut bytes).map(|()| bytes.into())
+}
+
+/// An error about the response to a request that was run.
+pub(crate) fn after_run(error: Error, is_read: bool) -> Error {
+    if is_read || error.kind == ErrorKind::OutcomeUnknown {
+        return error;
+    }
+    Error::new(ErrorKind::OutcomeUnknown, format!("the request was run, but {}", error.message))
+}
+
+/// Holds memory for a response until the client takes it. Small responses need none.
+pub(crate) fn hold<S: Service>(
+    service: &S,
+    response: &S::Response,
+    is_read: bool,
+    memory: &ClientMemory,
+) -> Result<Option<Held>, Error> {
+    let bytes = counted(service.response_bytes(response));
+    if bytes == 0 {
+        return Ok(None);
+    }
+    let message = "the request was run, but clients have too many bytes in flight for its answer";
+    let refused = |refusal| if is_read { refusal } else { Error::new(ErrorKind::OutcomeUnknown, message) };
+    memory.hold(bytes).map(Some).map_err(refused)
+}
+
+/// A response with its memory, or an error, as an answer.
+#[inline]
+pub(crate) fn answer_of<R>(answer: Result<(R, Option<Held>), Error>) -> Answer<R> {
+    match answer {
+        Ok((response, held)) => (Ok(response), held),
+        Err(error) => (Err(error), None),
+    }
+}
+
+impl<S: Service, C: Recipient<S::Response>> Operation for Typed<S, C> {
+    fn key(&self) -> &Bytes {
+        &self.key
+    }
+
+    fn scope(&self) -> Scope {
+        let (mut scope, header) = (Scope::default(), &self.key);
+        match self.service.footprint(&self.request) {
+            Footprint::Header => {}
+            Footprint::Subkeys(subkeys) => {
+                scope.names = subkeys.iter().map(|subkey| of_cell(header, subkey).into()).collect();
+            }
+            Footprint::All => scope.whole.push(header.clone()),
+            Footprint::First(_) => {
+                let subkeys = self.found.iter().flat_map(|found| &found.subkeys);
+                scope.names = subkeys.map(|subkey| of_cell(header, subkey).into()).collect();
+            }
+            Footprint::Keys(keys) => {
+                scope.names = keys.iter().map(|key| of_key(key).into_owned().into()).collect();
+            }
+        }
+        scope
+    }
+
+    fn found(&self) -> Option<&Found> {
+        self.found.as_deref()
+    }
+
+    fn is_too_short(&self) -> bool {
+        self.is_too_short
+    }
+
+    fn access(&self) -> Access {
+        self.service.access(&self.request)
+    }
+
+    fn run(&mut self, context: &Context, cells: &mut Cells<'_>) {
+        cells.follow(self.service);
+        if let Some(found) = &self.found
+            && let Footprint::First(search) = self.service.footprint(&self.request)
+        {
+            self.is_too_short = !cells.select(&search, found.until.as_ref());
+            if self.is_too_short {
+                return;
+            }
+        }
+        self.response = Some(self.service.execute(context, self.request.clone(), cells));
+    }
+
+    fn note_events(&mut self, bucket: BucketId, cells: &mut Cells<'_>) {
+        let Some(response) = &self.response else { return };
+        self.events = events_of(self.service, (bucket, &self.key), (&self.request, response), cells);
+    }
+
+    fn take_events(&mut self) -> Events {
+        std::mem::take(&mut self.events)
+    }
+
+    fn encode(&self, bytes: &mut Vec<u8>) -> Result<(), Error> {
+        self.service.encode_request(&self.request, bytes)
+    }
+
+    fn encode_response(&self, bytes: &mut Vec<u8>) -> Result<(), Error> {
+        let response = self.response.as_ref().expect("a request that succeeds has a response");
+        self.service.encode_response(response, bytes).map_err(|error| after_run(error, self.is_read()))
+    }
+
+    fn take_response(&mut self, response: Bytes) -> Result<(), Error> {
+        let response =
+            self.service.decode_response(response).map_err(|error| after_run(error, self.is_read()))?;
+        self.response = Some(response);
+        // The other coordinator has published its events.
+        self.events.clear();
+        Ok(())
+    }
+
+    fn answer(&mut self, result: Result<(), Error>, peering: &Peering, memory: &ClientMemory) {
+        match self.client.take() {
+            Some(Client::Peer(forwarder)) => {
+                forwarder
+                    .answer(&mut |bytes| result.clone().and_then(|()| self.encode_response(bytes)), peering);
+            }
+            Some(Client::Here(client)) => {
+                let response = self.response.take();
+                client.receive(answer_of(result.and_then(|()| {
+                    let response = response.expect("a request that succeeds has a response");
+                    hold(self.service, &response, self.is_read(), memory).map(|held| (response, held))
+                })));
+            }
+            None => {}
+        }
+    }
+}

@@ -1,0 +1,138 @@
+//! The services that a node runs, for requests that peers forward.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use slipring_model::{BucketPolicy, Error, ErrorKind, limits};
+use slipring_service::{Consistency, Found, Rules, Service};
+
+use crate::batching::list::{Kind, Lists};
+use crate::operation::forwarder::Forwarder;
+use crate::operation::together::{Encoded, Together};
+use crate::operation::{Client, Operation, Typed};
+
+/// Decodes the requests of one service that peers forward.
+pub(crate) trait Reader: Send + Sync {
+    /// Adds a request to the list that `lists` chooses. Returns the request if there is none.
+    fn read_into(
+        &self,
+        lists: &mut dyn Lists,
+        request: (Bytes, Bytes),
+        client: Forwarder,
+    ) -> Result<Option<Box<dyn Operation>>, Error>;
+    fn read(
+        &self,
+        request: (Bytes, Bytes, Option<Found>),
+        client: Forwarder,
+    ) -> Result<Box<dyn Operation>, Error>;
+
+    fn rules(&self) -> &'static dyn Rules;
+
+    fn needs(&self) -> Consistency;
+}
+
+struct Of<S: 'static>(&'static S);
+
+impl dyn Reader {
+    /// Decodes the requests of a transaction.
+    pub(crate) fn read_transaction(
+        &self,
+        bytes: &[u8],
+        client: &Forwarder,
+    ) -> Result<Box<dyn Operation>, Error> {
+        let transaction: Encoded = postcard::from_bytes(bytes)
+            .map_err(|_| Error::new(ErrorKind::Invalid, "a peer sent an invalid transaction"))?;
+        let read = |request| self.read(request, client.clone());
+        let steps: Vec<_> = transaction.requests.into_iter().map(read).collect::<Result<_, _>>()?;
+        if steps.is_empty() {
+            return Err(Error::new(ErrorKind::Invalid, "a peer sent a transaction without requests"));
+        }
+        Ok(Box::new(Together::new(steps, transaction.is_all_or_none, Some(client.clone()))))
+    }
+}
+
+impl<S: Service> Reader for Of<S> {
+    fn read_into(
+        &self,
+        lists: &mut dyn Lists,
+        (key, request): (Bytes, Bytes),
+        client: Forwarder,
+    ) -> Result<Option<Box<dyn Operation>>, Error> {
+        let request = self.0.decode_request(request)?;
+        let list = lists.choose(self.0.access(&request), Kind::of::<Typed<S>>());
+        let operation = || Typed::<S>::new(self.0, (key, request), Client::Peer(client), None);
+        let Some(list) = list else { return Ok(Some(Box::new(operation()))) };
+        list.push(operation);
+        Ok(None)
+    }
+
+    fn read(
+        &self,
+        (key, request, found): (Bytes, Bytes, Option<Found>),
+        client: Forwarder,
+    ) -> Result<Box<dyn Operation>, Error> {
+        let request = self.0.decode_request(request)?;
+        Ok(Box::new(Typed::<S>::new(self.0, (key, request), Client::Peer(client), None).with(found)))
+    }
+
+    fn rules(&self) -> &'static dyn Rules {
+        self.0
+    }
+
+    fn needs(&self) -> Consistency {
+        S::NEEDS
+    }
+}
+
+/// The services that a node runs, by name.
+#[derive(Clone, Default)]
+pub struct Services(BTreeMap<&'static str, Arc<dyn Reader>>);
+
+impl Services {
+    /// Adds a service.
+    pub fn add<S: Service>(&mut self, service: &'static S) {
+        self.0.insert(S::NAME, Arc::new(Of(service)));
+    }
+
+    /// Decodes the requests of a service that peers forward.
+    pub(crate) fn reader(&self, service: &str) -> Result<&(dyn Reader + 'static), Error> {
+        // Another replica may run it.
+        self.0.get(service).map(AsRef::as_ref).ok_or_else(|| {
+            Error::unavailable(format!(
+                "a replica does not run the service \"{service}\"; nothing was done: start a program with it on every node"
+            ))
+        })
+    }
+
+    /// The rules of a service for its cells.
+    pub(crate) fn rules(&self, service: &str) -> Result<&'static dyn Rules, Error> {
+        self.reader(service).map(Reader::rules)
+    }
+
+    /// Checks that this node runs the service of a bucket, and that the bucket meets the needs of the service.
+    ///
+    /// # Errors
+    /// `Invalid`: one of the two is not so.
+    pub fn check(&self, policy: &BucketPolicy) -> Result<(), Error> {
+        let service: String = policy.service.chars().take(limits::BUCKET_NAME_BYTES_MAX).collect();
+        let Some(reader) = self.0.get(policy.service.as_str()) else {
+            let services: Vec<_> = self.0.keys().copied().collect();
+            let message = format!(
+                "this node does not run the service \"{service}\"; nothing was done: choose one of {}",
+                services.join(", ")
+            );
+            return Err(Error::new(ErrorKind::Invalid, message));
+        };
+        let missing = match reader.needs() {
+            needed if needed <= Consistency::of(policy) => return Ok(()),
+            Consistency::Linearizable => "a linearizable bucket, and this version has none",
+            Consistency::Quorum | Consistency::Eventual => {
+                "a bucket in which reads see all acknowledged writes: read_acks and write_acks together must be more than \
+                 replicas"
+            }
+        };
+        let message = format!("the service \"{service}\" needs {missing}; nothing was done");
+        Err(Error::new(ErrorKind::Invalid, message))
+    }
+}

@@ -1,0 +1,133 @@
+//! A transaction on its way: the requests that run together, as one operation.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use slipring_model::{BucketId, Error, ErrorKind, limits};
+use slipring_peering::Peering;
+use slipring_service::{Access, Cells, Context, Found, Scope};
+
+use crate::operation::events::Events;
+use crate::operation::forwarder::Forwarder;
+use crate::operation::{Operation, after_run, encoded};
+use slipring_clients::ClientMemory;
+use slipring_clients::Waiting;
+
+const LARGE_RESPONSE: &str = "the transaction was run, but its responses do not fit into one message between nodes: \
+                              read less in one transaction";
+
+/// The requests of a transaction that runs.
+pub(crate) struct Together {
+    steps: Vec<Box<dyn Operation>>,
+    is_all_or_none: bool,
+    /// All records besides the header of the first key.
+    scope: Scope,
+    /// The peer that has forwarded the transaction.
+    peer: Option<Forwarder>,
+    /// Present for a client of this node.
+    pub(crate) _waiting: Option<Waiting>,
+}
+
+/// All requests with their keys, for the coordinator.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Encoded {
+    /// The key, the request, and the cells that its search has found.
+    pub(crate) requests: Vec<(Bytes, Bytes, Option<Found>)>,
+    pub(crate) is_all_or_none: bool,
+}
+
+impl Together {
+    pub(crate) fn new(steps: Vec<Box<dyn Operation>>, is_all_or_none: bool, peer: Option<Forwarder>) -> Self {
+        let (mut names, mut whole) = (BTreeSet::new(), BTreeSet::new());
+        for step in &steps {
+            let scope = step.scope();
+            names.insert(step.key().clone());
+            names.extend(scope.names);
+            whole.extend(scope.whole);
+        }
+        if let Some(first) = steps.first() {
+            names.remove(first.key());
+        }
+        let scope = Scope { names: names.into_iter().collect(), whole: whole.into_iter().collect() };
+        Self { steps, is_all_or_none, scope, peer, _waiting: None }
+    }
+}
+
+impl Operation for Together {
+    fn key(&self) -> &Bytes {
+        self.steps.first().expect("a transaction has a request").key()
+    }
+
+    fn scope(&self) -> Scope {
+        self.scope.clone()
+    }
+
+    fn access(&self) -> Access {
+        Access::ReadModifyWrite
+    }
+
+    fn is_read(&self) -> bool {
+        self.steps.iter().all(|step| step.is_read())
+    }
+
+    fn steps(&mut self) -> (&mut [Box<dyn Operation>], bool) {
+        (&mut self.steps, self.is_all_or_none)
+    }
+
+    fn run(&mut self, context: &Context, cells: &mut Cells<'_>) {
+        self.steps.iter_mut().for_each(|step| step.run(context, cells));
+    }
+
+    fn note_events(&mut self, bucket: BucketId, cells: &mut Cells<'_>) {
+        self.steps.iter_mut().for_each(|step| step.note_events(bucket, cells));
+    }
+
+    fn take_events(&mut self) -> Events {
+        self.steps.iter_mut().flat_map(|step| step.take_events()).collect()
+    }
+
+    fn encode(&self, bytes: &mut Vec<u8>) -> Result<(), Error> {
+        let mut requests = Vec::with_capacity(self.steps.len());
+        for step in &self.steps {
+            requests.push((step.key().clone(), encoded(|bytes| step.encode(bytes))?, step.found().cloned()));
+        }
+        postcard::to_io(&Encoded { requests, is_all_or_none: self.is_all_or_none }, bytes)
+            .expect("requests are bytes");
+        Ok(())
+    }
+
+    fn encode_response(&self, bytes: &mut Vec<u8>) -> Result<(), Error> {
+        let responses = self.steps.iter().map(|step| encoded(|bytes| step.encode_response(bytes)));
+        let responses: Vec<Bytes> =
+            responses.collect::<Result<_, _>>().map_err(|error| after_run(error, self.is_read()))?;
+        let start = bytes.len();
+        postcard::to_io(&responses, &mut *bytes).expect("responses are bytes");
+        match bytes.len() - start {
+            ..=limits::TRANSACTION_BYTES_MAX => Ok(()),
+            _ => Err(Error::new(ErrorKind::OutcomeUnknown, LARGE_RESPONSE)),
+        }
+    }
+
+    fn take_response(&mut self, response: Bytes) -> Result<(), Error> {
+        let responses: Vec<Bytes> = postcard::from_bytes(&response).unwrap_or_default();
+        if responses.len() != self.steps.len() {
+            let message = "a peer ran the transaction, but sent an invalid response";
+            return Err(Error::new(ErrorKind::OutcomeUnknown, message));
+        }
+        let is_read = self.is_read();
+        let mut steps = self.steps.iter_mut().zip(responses);
+        let taken = steps.try_for_each(|(step, response)| step.take_response(response));
+        taken.map_err(|error| after_run(error, is_read))
+    }
+
+    fn answer(&mut self, result: Result<(), Error>, peering: &Peering, memory: &ClientMemory) {
+        match self.peer.take() {
+            Some(forwarder) => {
+                forwarder
+                    .answer(&mut |bytes| result.clone().and_then(|()| self.encode_response(bytes)), peering);
+            }
+            None => self.steps.drain(..).for_each(|mut step| step.answer(result.clone(), peering, memory)),
+        }
+    }
+}

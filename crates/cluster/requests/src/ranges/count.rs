@@ -1,0 +1,100 @@
+//! Counts of the keys of a bucket, over all nodes.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use slipring_model::{BucketId, Error, ErrorKind, NodeId, PartitionId, limits};
+use slipring_wire::Count;
+
+use super::{Ranges, Region};
+use crate::requests::unknown_bucket;
+
+/// The pause before a replica that cannot count yet is asked again.
+const COUNT_AGAIN_AFTER: Duration = Duration::from_millis(20);
+
+/// The keys to count.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Counted {
+    /// All keys with a value.
+    Keys,
+    /// Keys with a value that will expire.
+    Ending,
+}
+
+impl Ranges {
+    /// Counts the keys of a bucket in a region of whole partitions. The first healthy replica of each partition
+    /// supplies the number. If a replica has just started, this call gives it some time to count.
+    ///
+    /// # Errors
+    /// `Unavailable`: no replica of a partition answers.
+    pub async fn count(&self, bucket: BucketId, region: &Region, counted: Counted) -> Result<u64, Error> {
+        let deadline = self.local.now().after(self.local.timeouts.request);
+        loop {
+            let counts = self.counts_by_replica(bucket, region, counted)?;
+            match self.sum(counts).await {
+                Err(Error { kind: ErrorKind::Unavailable, .. }) if self.local.now() < deadline => {
+                    tokio::time::sleep(COUNT_AGAIN_AFTER).await;
+                }
+                total => return total,
+            }
+        }
+    }
+
+    /// The question for each replica that supplies numbers.
+    fn counts_by_replica(
+        &self,
+        bucket: BucketId,
+        region: &Region,
+        counted: Counted,
+    ) -> Result<BTreeMap<NodeId, Count>, Error> {
+        let view = self.local.view();
+        let places = &view.bucket(bucket).ok_or_else(unknown_bucket)?.places;
+        let is_ending = counted == Counted::Ending;
+        let nothing = || Count { bucket, bits: view.bits, partitions: Vec::new(), is_ending };
+        let mut counts = BTreeMap::new();
+        for (partition, place) in (0..).map(PartitionId).zip(places.iter()) {
+            if region.contains(partition.start(view.bits)) {
+                counts.entry(self.first_healthy(place)?).or_insert_with(nothing).partitions.push(partition.0);
+            }
+        }
+        Ok(counts)
+    }
+
+    async fn sum(&self, counts: BTreeMap<NodeId, Count>) -> Result<u64, Error> {
+        let mut total = 0;
+        for (node, count) in counts {
+            total += match node == self.local.me {
+                true => self.count_here(&count)?,
+                false => {
+                    let silent = "a replica did not answer the count in time; try again";
+                    let asked = self.local.peering.ask(node, count, self.local.timeouts.request).await;
+                    asked.map_err(|unanswered| unanswered.or(silent))?
+                }
+            };
+        }
+        Ok(total)
+    }
+
+    /// Counts the keys of some partitions on this node.
+    pub(super) fn count_here(&self, count: &Count) -> Result<u64, Error> {
+        let Count { bucket, bits, partitions, is_ending } = count;
+        let (view, bits) = (self.local.view(), *bits);
+        let bucket = &view.bucket(*bucket).ok_or_else(unknown_bucket)?.bucket;
+        if !(1..=limits::PARTITION_BITS_MAX).contains(&bits) {
+            return Err(Error::new(ErrorKind::Invalid, "the ring cannot have so many partitions"));
+        }
+        if partitions.len() > 1 << bits {
+            return Err(Error::new(ErrorKind::Invalid, "there are not so many partitions to count"));
+        }
+        let known = || partitions.iter().filter(|partition| u32::from(**partition) < 1 << bits);
+        if known().any(|partition| !bucket.counts(PartitionId(*partition), bits)) {
+            return Err(Error::unavailable("a replica still counts its keys after its start; try again"));
+        }
+        let now_ms = self.local.peering.time.agreed_ms();
+        let count = |partition: &u16| match is_ending {
+            false => bucket.live(PartitionId(*partition), bits, now_ms),
+            true => bucket.ending(PartitionId(*partition), bits, now_ms),
+        };
+        Ok(known().map(count).sum())
+    }
+}

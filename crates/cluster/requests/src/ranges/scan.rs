@@ -1,0 +1,222 @@
+//! Pages of keys: a scan reads partition by partition in position order, until it has enough keys.
+//!
+//! If partitions hold few keys, the scan reads more and more partitions at the same time. So it fills a page quickly
+//! even then.
+//!
+//! Invariant: a page ends between two cells, so all keys of one cell are on the same page.
+
+use std::ops::RangeInclusive;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::StreamExt;
+use slipring_model::{BucketId, Cursor, Error, ErrorKind, Position, limits, record_name};
+use slipring_replica::{BucketView, View};
+use slipring_wire::{Keys, Scan};
+
+use super::{Ranges, Region, place_of, within_partition};
+use crate::requests::unknown_bucket;
+
+/// The maximum number of reads for one page. After them, the page has the keys that were found so far.
+const LOOKS_PER_PAGE: usize = 1024;
+/// The maximum number of attempts for a page, and the pause between two attempts.
+const ATTEMPTS: usize = 5;
+const AGAIN_AFTER: Duration = Duration::from_millis(20);
+/// The maximum number of partitions that a scan reads at the same time.
+const LOOKS_AT_ONCE: usize = 32;
+
+/// Some keys of a bucket.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ScanPage {
+    /// The keys, in position order.
+    pub keys: Vec<Bytes>,
+    /// The position to continue at. [`Cursor::START`] when the scan is complete.
+    pub cursor: Cursor,
+}
+
+/// The result of one read of a partition.
+struct Piece {
+    keys: Vec<Bytes>,
+    /// The position where the range continues. `None` when all of it was read.
+    next: Option<Position>,
+    end: Position,
+}
+
+/// A page under construction.
+struct Walk<'a> {
+    ranges: &'a Ranges,
+    view: &'a View,
+    bucket: &'a BucketView,
+    region: &'a Region,
+    /// The position to continue at. `None` when everything was read.
+    at: Option<Position>,
+    keys: Vec<Bytes>,
+    bytes: usize,
+}
+
+impl Ranges {
+    /// Returns about `count` keys of a region of whole cells, from `cursor` on. It returns at most twice as many,
+    /// except if they belong to one cell.
+    ///
+    /// # Errors
+    /// `Unavailable`: no replica of a partition answers. Continue with the same cursor.
+    pub async fn scan(
+        &self,
+        bucket: BucketId,
+        region: &Region,
+        cursor: Cursor,
+        count: usize,
+    ) -> Result<ScanPage, Error> {
+        let deadline = self.local.now().after(self.local.timeouts.request);
+        for _ in 1..ATTEMPTS {
+            match self.page(bucket, region, cursor, count).await {
+                // Since the view was taken, a partition may have moved or been split.
+                Err(error) if error.kind == ErrorKind::Unavailable && self.local.now() < deadline => {
+                    tokio::time::sleep(AGAIN_AFTER).await;
+                }
+                page => return page,
+            }
+        }
+        self.page(bucket, region, cursor, count).await
+    }
+
+    async fn page(
+        &self,
+        bucket: BucketId,
+        region: &Region,
+        cursor: Cursor,
+        count: usize,
+    ) -> Result<ScanPage, Error> {
+        let view = self.local.view();
+        let bucket = view.bucket(bucket).ok_or_else(unknown_bucket)?;
+        let at = region.from(cursor.position()).map(|rest| *rest.start());
+        let mut walk = Walk { ranges: self, view: &view, bucket, region, at, keys: Vec::new(), bytes: 0 };
+        let filled = walk.fill(count.clamp(1, limits::SCAN_KEYS_MAX)).await;
+        // Keys that were read before a failure are a page, too.
+        if walk.at == at {
+            filled?;
+        }
+        walk.finish_cell(cursor).await?;
+        Ok(ScanPage { keys: walk.keys, cursor: walk.at.map_or(Cursor::START, Cursor::of) })
+    }
+
+    /// Reads a range of one partition from its first healthy replica.
+    async fn read_range(
+        &self,
+        view: &View,
+        bucket: &BucketView,
+        range: RangeInclusive<Position>,
+        limit: usize,
+    ) -> Result<Piece, Error> {
+        let (from, end) = range.into_inner();
+        let (id, local) = (bucket.bucket.id, &self.local);
+        let node = self.first_healthy(place_of(view, id, from)?.1)?;
+        if node == local.me {
+            let now_ms = local.peering.time.agreed_ms();
+            let (keys, next) = bucket.bucket.keys(from..=end, limit, now_ms)?;
+            let now = local.view();
+            if now.bits != view.bits {
+                return Err(Error::unavailable(
+                    "the partition was just split; continue with the same cursor",
+                ));
+            }
+            if !now.place(id, from).is_some_and(|(_, place)| place.is_held_by(local.me)) {
+                return Err(Error::unavailable(
+                    "a partition has just moved away; continue with the same cursor",
+                ));
+            }
+            return Ok(Piece { keys, next, end });
+        }
+        let limit = u32::try_from(limit).unwrap_or(u32::MAX);
+        let scan = Scan { bucket: id, from, to: end, limit };
+        let silent = "a replica did not answer the scan in time; continue with the same cursor";
+        let asked = local.peering.ask(node, scan, local.timeouts.request).await;
+        let Keys { keys, next } = asked.map_err(|unanswered| unanswered.or(silent))?;
+        Ok(Piece { keys, next: next.filter(|next| from < *next && *next <= end), end })
+    }
+
+    /// Returns a page of this node's keys to a peer.
+    pub(super) fn scan_here(&self, scan: &Scan) -> Result<Keys, Error> {
+        let view = self.local.view();
+        let (bucket, place) = place_of(&view, scan.bucket, scan.from)?;
+        if !place.is_held_by(self.local.me) {
+            let message = "this node does not hold the whole partition; ask another replica";
+            return Err(Error::unavailable(message));
+        }
+        let limit = (scan.limit as usize).clamp(1, limits::PAGE_RECORDS_MAX);
+        let (end, behind) = within_partition(scan.from, scan.to, view.bits);
+        let now_ms = self.local.peering.time.agreed_ms();
+        let (keys, next) = bucket.bucket.keys(scan.from..=end, limit, now_ms)?;
+        Ok(Keys { keys, next: next.or(behind) })
+    }
+}
+
+impl Walk<'_> {
+    /// Reads until there are `count` keys or enough bytes.
+    async fn fill(&mut self, count: usize) -> Result<(), Error> {
+        let (ranges, view, bucket) = (self.ranges, self.view, self.bucket);
+        let (mut looks, mut at_once) = (0, 1);
+        while let Some(from) = self.at.filter(|_| looks < LOOKS_PER_PAGE && !self.is_full(count)) {
+            let left = count - self.keys.len();
+            let parts = self.region.pieces(view.bits, from, at_once);
+            looks += parts.len();
+            let pieces: Vec<_> =
+                parts.into_iter().map(|range| ranges.read_range(view, bucket, range, left)).collect();
+            let mut pieces = futures::stream::iter(pieces).buffered(at_once);
+            at_once = (at_once * 2).min(LOOKS_AT_ONCE);
+            while let Some(piece) = pieces.next().await {
+                let piece = piece?;
+                let is_whole = piece.next.is_none();
+                self.take(piece);
+                if !is_whole || self.is_full(count) {
+                    at_once = 1;
+                    break;
+                }
+                tokio::task::yield_now().await;
+            }
+        }
+        Ok(())
+    }
+
+    /// Reads the rest of the cell in which the page ends, if a part of it was read. A cursor can only name whole cells.
+    async fn finish_cell(&mut self, begun: Cursor) -> Result<(), Error> {
+        let last = self.keys.last().map_or(begun, |key| Cursor::of(Position::of(&record_name::of_key(key))));
+        while let Some(at) = self.at.filter(|at| is_within(*at, begun) || is_within(*at, last)) {
+            let rest = at..=Cursor::of(at).last_position();
+            let piece =
+                self.ranges.read_range(self.view, self.bucket, rest, limits::PAGE_RECORDS_MAX).await?;
+            self.take(piece);
+            tokio::task::yield_now().await;
+        }
+        Ok(())
+    }
+
+    fn is_full(&self, count: usize) -> bool {
+        self.keys.len() >= count || self.bytes >= limits::SCAN_PIECE_BYTES
+    }
+
+    fn take(&mut self, piece: Piece) {
+        self.bytes += piece.keys.iter().map(Bytes::len).sum::<usize>();
+        self.keys.extend(piece.keys);
+        let behind = piece.end.0.checked_add(1).map(Position);
+        let next = piece.next.or(behind).and_then(|next| self.region.from(next));
+        self.at = next.map(|rest| *rest.start());
+    }
+}
+
+/// Whether a position is in a cell, but after the cell's first position.
+fn is_within(position: Position, cell: Cursor) -> bool {
+    Cursor::of(position) == cell && position != cell.position()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn cell_is_finished_only_if_it_was_begun() {
+        let cell = Cursor::of(Position(4_096));
+        assert!(is_within(Position(4_097), cell) && is_within(cell.last_position(), cell));
+        assert!(!is_within(Position(4_096), cell) && !is_within(Position(6_144), cell));
+    }
+}

@@ -1,0 +1,461 @@
+//! Requests of clients: this node answers each one alone, coordinates it, or forwards it to its coordinator.
+//!
+//! A read runs on this node if it is a replica. A change runs on the first healthy replica of its key. So, without
+//! failures, all changes of a key run on one node, and each sees the previous ones.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use slipring_model::bucket::Durability;
+use slipring_model::{
+    BucketId, BucketPolicy, Error, ErrorKind, Moment, Mutant, NodeId, Position, limits, record_name,
+};
+use slipring_replica::{BucketView, Place, Refusal};
+use slipring_service::{Access, Cells, Context, Service};
+use slipring_wire::{Execute, Message, Request};
+use smallvec::SmallVec;
+use tokio::sync::oneshot;
+
+use crate::acks::check_acks;
+use crate::batching::batch::Batch;
+use crate::batching::members::Members;
+use crate::batching::shared::SharedTurns;
+use crate::call::{Call, CallOptions, Pending};
+use crate::execution::Target;
+use crate::failure::unsent;
+use crate::in_flight::table::Table;
+use crate::in_flight::{Entry, Forward, Forwarded, InFlight, Nodes, Terms, Work};
+use crate::local_node::LocalNode;
+use crate::local_node::arrival::Arrival;
+use crate::metrics::RequestMetrics;
+use crate::operation::events::{Events, events_of};
+use crate::operation::services::Services;
+use crate::operation::{Client, Operation, Typed, encoded};
+use slipring_clients::Quotas;
+use slipring_clients::{ClientLimits, Clients};
+use slipring_clients::{Load, Waiting};
+use slipring_traces::Trace;
+
+/// A response of this size counts in the memory of clients as soon as it exists.
+const LARGE_RESPONSE_BYTES: usize = 64 * 1024;
+
+/// Stores hints: notes of replicas that lack the newest value of a key.
+pub trait HintSink: Send + Sync {
+    /// Stores the hint that `target` lacks the newest value of `key`.
+    fn keep(&self, target: NodeId, bucket: BucketId, key: &Bytes);
+}
+
+/// The requests of clients, and the requests of peers that this node coordinates.
+pub struct Requests {
+    /// The parts of the node that requests use.
+    pub local: LocalNode,
+    /// The limits on the resources of clients.
+    pub clients: Clients,
+    /// The limits of each user, if there are any.
+    pub quotas: Option<Quotas>,
+    /// Counters.
+    pub metrics: RequestMetrics,
+    pub(crate) services: Services,
+    pub(crate) hints: Arc<dyn HintSink>,
+    pub(crate) in_flight: InFlight,
+    pub(crate) batches: Table<Batch>,
+    pub(crate) shared_turns: SharedTurns,
+    pub(crate) load: Load,
+}
+
+impl Requests {
+    /// Accepts requests of these services, within the limits on clients.
+    #[must_use]
+    pub fn new(
+        local: LocalNode,
+        (services, limits): (Services, ClientLimits),
+        hints: Arc<dyn HintSink>,
+        metrics: RequestMetrics,
+    ) -> Self {
+        let incarnation = local.peering.own.incarnation;
+        let clients = Clients::new(limits);
+        Self {
+            local,
+            quotas: Quotas::new(clients.limits.user, &clients.memory),
+            clients,
+            metrics,
+            services,
+            hints,
+            in_flight: Table::new(0, incarnation),
+            batches: Table::new(1, incarnation),
+            shared_turns: SharedTurns::default(),
+            load: Load::default(),
+        }
+    }
+
+    /// Runs one request of a service on the header of a key.
+    ///
+    /// The answer is ready at once if this node alone can answer. Otherwise the request continues even if the call is
+    /// dropped.
+    pub fn call<S: Service>(
+        self: &Arc<Self>,
+        service: &'static S,
+        (bucket, key): (BucketId, Bytes),
+        request: S::Request,
+        options: CallOptions,
+    ) -> Call<S::Response> {
+        let (arrival, mut response) = (Arrival::at(&self.local), None);
+        let target = Target::of(&arrival.view, bucket, Position::of(&key)).and_then(|target| {
+            self.check(target, service, (&key, &request), &options)?;
+            self.try_alone((target, &arrival), service, (&key, &request), &mut response).map(|()| target)
+        });
+        let target = match (target, response) {
+            (Err(error), _) => return Call::Ready(Err(error)),
+            (Ok(_), Some(response)) => return Call::Ready(Ok(response)),
+            (Ok(target), None) => target,
+        };
+        let waiting = self.accept(self.can_answer_now(target, service.access(&request)));
+        let (client, answer) = oneshot::channel();
+        let operation = Box::new(Typed::new(service, (key, request), Client::Here(client), Some(waiting)));
+        self.begin(target, self.work(target, operation, options, arrival.now), Nodes::new(), None);
+        Call::Pending(Pending::new(answer))
+    }
+
+    /// Counts a request of a client of this node that has no answer yet. `is_alone`: it needs no other node.
+    #[inline]
+    pub(crate) fn accept(&self, is_alone: bool) -> Waiting {
+        if is_alone { &self.metrics.answered_alone } else { &self.metrics.coordinated }.inc();
+        self.load.add()
+    }
+
+    #[inline(always)]
+    pub(crate) fn check<S: Service>(
+        &self,
+        target: Target<'_>,
+        service: &S,
+        (key, request): (&Bytes, &S::Request),
+        options: &CallOptions,
+    ) -> Result<(), Error> {
+        let policy = &target.bucket.bucket.policy;
+        if key.len() > limits::KEY_BYTES_MAX {
+            check_key(&record_name::key_of(key))?;
+        }
+        if policy.service != S::NAME {
+            return Err(other_service(&policy.service, S::NAME));
+        }
+        // Most requests set no acknowledgements, so they skip this look at the policy.
+        if options.read_acks.is_some() || options.write_acks.is_some() {
+            let replicas = target.view.replicas(target.bucket.bucket.id);
+            check_acks(options, service.access(request), (replicas, target.place))?;
+        }
+        if service.names_time(request) { self.local.peering.time.check_agreed() } else { Ok(()) }
+    }
+
+    /// Whether a request needs neither another node nor the disk.
+    #[inline(always)]
+    pub(crate) fn can_answer_now(&self, target: Target<'_>, access: Access) -> bool {
+        let waits_for_disk =
+            access != Access::Read && target.bucket.bucket.policy.durability == Durability::Fsync;
+        target.place.alone().is_some() && !waits_for_disk && self.local.peering.may_serve()
+    }
+
+    /// Runs a request if this node alone can answer it now. Only then it stores the response.
+    ///
+    /// The response stays in its place. If the function returned it, each layer below would copy it.
+    #[inline(always)]
+    pub(crate) fn try_alone<S: Service>(
+        &self,
+        (target, arrival): (Target<'_>, &Arrival),
+        service: &'static S,
+        (key, request): (&Bytes, &S::Request),
+        answer: &mut Option<S::Response>,
+    ) -> Result<(), Error> {
+        let access = service.access(request);
+        if !self.can_answer_now(target, access) {
+            return Ok(());
+        }
+        let (mut events, mut held) = (None, None);
+        let mut run = |context: &Context, cells: &mut Cells<'_>| {
+            cells.follow(service);
+            let response = &*answer.insert(service.execute(context, request.clone(), cells));
+            if Self::wants_events(target.view, access) {
+                events = Some(events_of(service, (target.bucket.bucket.id, key), (request, response), cells));
+            }
+            // The next thread makes its copy of a large value only after this one has counted or dropped its own.
+            if access == Access::Read
+                && let bytes @ LARGE_RESPONSE_BYTES.. = service.response_bytes(response)
+            {
+                held = Some(self.clients.memory.hold(bytes));
+            }
+        };
+        let executed = match access {
+            Access::Read => self.inspect((target, arrival), key, &mut run),
+            _ => self
+                .execute((target, arrival), key, (true, None), &mut run)
+                .and_then(|executed| Ok(executed.response?)),
+        };
+        match executed {
+            Ok(()) => {}
+            Err(Refusal::Failed(error)) => return Err(error),
+            Err(Refusal::Stale) => return Ok(()),
+        }
+        // From now on the caller counts the memory of the response.
+        held.transpose()?;
+        events.into_iter().for_each(|events| self.publish(&events));
+        self.metrics.answered_alone.inc();
+        Ok(())
+    }
+
+    fn publish(&self, events: &Events) {
+        if events.is_empty() {
+            return;
+        }
+        let selected = self.local.routing.load().layout.key_events();
+        events.iter().for_each(|(bucket, event)| self.local.events.happened(selected, *bucket, event));
+    }
+
+    /// The terms of a request. Its time limit counts from `began`.
+    #[inline]
+    pub(crate) fn terms(
+        &self,
+        bucket: BucketId,
+        access: Access,
+        options: &CallOptions,
+        began: Moment,
+    ) -> Terms {
+        let limit = self.local.timeouts.request;
+        let deadline = began.after(options.deadline.map_or(limit, |asked| asked.min(limit)));
+        Terms { bucket, access, began, deadline, stays_here: options.stays_here }
+    }
+
+    /// Wraps a request as work. Its time limit counts from `began`.
+    pub(crate) fn work(
+        &self,
+        target: Target<'_>,
+        operation: Box<dyn Operation>,
+        options: CallOptions,
+        began: Moment,
+    ) -> Work {
+        let CallOptions { read_acks, write_acks, .. } = options;
+        let terms = self.terms(target.bucket.bucket.id, operation.access(), &options, began);
+        Work {
+            read_acks,
+            write_acks,
+            trace: Trace::new(slipring_traces::current()),
+            ..terms.work(target.position, operation)
+        }
+    }
+
+    /// Starts the requests of a batch as single ones, in order.
+    pub(crate) fn submit_each(self: &Arc<Self>, members: Members) {
+        members.into_works().for_each(|work| self.submit(work, Nodes::new(), None));
+    }
+
+    /// Removes a request from its batch, and starts it as a single one.
+    pub(crate) fn submit_member(self: &Arc<Self>, members: &mut Members, index: usize) {
+        members.take(index).into_iter().for_each(|work| self.submit(work, Nodes::new(), None));
+    }
+
+    /// Sends a request to a replica that was not tried yet. `refusal` is the error of the last replica.
+    pub(crate) fn submit(self: &Arc<Self>, work: Work, tried: Nodes, refusal: Option<Error>) {
+        let view = self.local.view();
+        match Target::of(&view, work.terms.bucket, work.position) {
+            Ok(target) => self.begin(target, work, tried, refusal),
+            Err(error) => self.answer(work.operation, Err(error)),
+        }
+    }
+
+    pub(crate) fn begin(
+        self: &Arc<Self>,
+        target: Target<'_>,
+        work: Work,
+        tried: Nodes,
+        refusal: Option<Error>,
+    ) {
+        self.local.stores.budget.serves();
+        if self.is_full() {
+            let message = "too many requests are under way on this node; back off";
+            return self.answer(work.operation, Err(Error::new(ErrorKind::Overloaded, message)));
+        }
+        match self.coordinator(target.place, &work.terms, (target.bucket, &tried)) {
+            Some(node) if node == self.local.me => self.coordinate(target, work),
+            Some(node) => self.forward(work, node, tried, target.view.epoch()),
+            None => {
+                let refusal = refusal.or_else(|| self.local.peering.check_undisputed().err());
+                let error =
+                    refusal.unwrap_or_else(|| Error::unavailable("no replica of the key can be reached"));
+                self.answer(work.operation, Err(error));
+            }
+        }
+    }
+
+    pub(crate) fn coordinator(
+        &self,
+        place: &Place,
+        terms: &Terms,
+        (bucket, tried): (&BucketView, &[NodeId]),
+    ) -> Option<NodeId> {
+        let LocalNode { me, peering, .. } = &self.local;
+        let policy = &bucket.bucket.policy;
+        let may_serve = peering.may_serve();
+        if place.is_held_by(*me) && may_serve && terms.is_free() && !tried.contains(me) {
+            return Some(*me);
+        }
+        let is_up = |node: NodeId| if node == *me { may_serve } else { peering.is_reachable(node) };
+        let usable = |node: &NodeId| is_up(*node) && !tried.contains(node);
+        let best = || place.members().find(|node| usable(node) && !peering.is_doubtful(*node));
+        let has_room = |node: &NodeId| terms.access == Access::Read || self.local.has_room(*node, policy);
+        let roomy =
+            place.members().find(|node| usable(node) && !peering.is_doubtful(*node) && has_room(node));
+        roomy
+            .or_else(best)
+            .or_else(|| place.members().find(usable))
+            .filter(|node| node == me || !terms.stays_here)
+    }
+
+    pub(crate) fn forward(self: &Arc<Self>, mut work: Work, to: NodeId, mut tried: Nodes, epoch: u64) {
+        tried.push(to);
+        let request = match encoded(|bytes| work.operation.encode(bytes)) {
+            Ok(request) => request,
+            Err(error) => return self.answer(work.operation, Err(error)),
+        };
+        if request.len() > limits::TRANSACTION_BYTES_MAX {
+            let message =
+                "the request does not fit into one message between nodes; nothing was done, split it";
+            return self.answer(work.operation, Err(Error::new(ErrorKind::Invalid, message)));
+        }
+        let execute = Execute {
+            bucket: work.terms.bucket,
+            epoch,
+            read_acks: work.read_acks.unwrap_or(0),
+            write_acks: work.write_acks.unwrap_or(0),
+            deadline_ms: 0,
+            key: work.operation.key().clone(),
+            request,
+            is_transaction: !work.operation.steps().0.is_empty(),
+        };
+        let forward = Forward { requests: Forwarded::Single(work), to, tried };
+        let deadline_ms = forward.time_left_ms(self.local.now());
+        self.send_forward(forward, Request::Execute(Execute { deadline_ms, ..execute }));
+    }
+
+    /// Sends the message of forwarded requests. If it cannot leave, they go to another node.
+    pub(crate) fn send_forward(self: &Arc<Self>, forward: Forward, request: Request) {
+        let (to, deadline) = (forward.to, forward.terms().deadline);
+        let (count, trace) = match &forward.requests {
+            Forwarded::Single(work) => (1, work.trace.as_ref().map(|trace| trace.context())),
+            Forwarded::Batch(members) => (members.len(), None),
+        };
+        let id = self.in_flight.insert_for(count, Entry::Forward(forward), deadline);
+        self.metrics.forwarded.inc_by(count as u64);
+        if let Err(refusal) = self.local.peering.try_send(to, Message::Request { id, request, trace })
+            && let Some(Entry::Forward(forward)) = self.in_flight.remove(id)
+        {
+            forward.each(|work, tried| self.submit(work, tried, unsent(refusal)));
+        }
+    }
+
+    /// Handles a forwarded request without an answer: its peer was lost, or its deadline has passed.
+    pub(crate) fn forward_failed(self: &Arc<Self>, work: Work, tried: Nodes, is_late: bool) {
+        match work.terms.access {
+            Access::Read if !is_late => self.submit(work, tried, None),
+            Access::Read => {
+                self.answer(work.operation, Err(Error::unavailable("no replica answered in time")));
+            }
+            _ if Mutant::RetryUnknownWrite.is_planted() && !is_late => self.submit(work, tried, None),
+            Access::BlindWrite | Access::ReadModifyWrite => {
+                let message = "the node that coordinated the write did not answer; it may have happened";
+                self.answer(work.operation, Err(Error::new(ErrorKind::OutcomeUnknown, message)));
+            }
+        }
+    }
+
+    /// Passes a request to another replica. It could not run on this node's copy, and it had no effect.
+    pub(crate) fn pass_on(self: &Arc<Self>, work: Work, reason: &Error) {
+        let error = match reason.kind {
+            ErrorKind::Overloaded => reason.clone(),
+            _ => Error::unavailable(reason.message.clone()),
+        };
+        if work.terms.stays_here {
+            return self.answer(work.operation, Err(error));
+        }
+        self.submit(work, SmallVec::from_slice(&[self.local.me]), Some(error));
+    }
+
+    /// Starts a request again once this node uses the layout `epoch`. The request has had no effect so far.
+    pub(crate) fn submit_again(self: &Arc<Self>, work: Work, epoch: u64) {
+        let requests = Arc::clone(self);
+        self.metrics.restarted.inc();
+        self.local.peering.tasks.spawn("request of an older layout", async move {
+            let patience = work.terms.deadline.since(requests.local.now());
+            if requests.local.routing.at_least(epoch, patience).await {
+                return requests.submit(work, Nodes::new(), None);
+            }
+            let error = Error::unavailable("the layout is changing; nothing was done, try again");
+            requests.answer(work.operation, Err(error));
+        });
+    }
+
+    /// Answers the client of a request.
+    pub(crate) fn answer(&self, mut operation: Box<dyn Operation>, result: Result<(), Error>) {
+        self.answer_in_place(operation.as_mut(), result);
+    }
+
+    /// Answers the client of a request in a batch, unless the request has left it.
+    #[inline]
+    pub(crate) fn answer_member(&self, members: &mut Members, index: usize, result: Result<(), Error>) {
+        if let Some(operation) = members.operations.get(index) {
+            self.answer_in_place(operation, result);
+            members.operations.remove(index);
+        }
+    }
+
+    fn answer_in_place(&self, operation: &mut dyn Operation, result: Result<(), Error>) {
+        match &result {
+            Ok(()) => self.publish(&operation.take_events()),
+            Err(error) => self.metrics.count_error(error.kind),
+        }
+        operation.answer(result, &self.local.peering, &self.clients.memory);
+    }
+
+    /// Whether a client that waits for answers should send no more requests until it has them.
+    #[must_use]
+    #[inline]
+    pub fn is_load_high(&self) -> bool {
+        self.load.is_high()
+    }
+
+    /// The number of requests in flight.
+    #[must_use]
+    pub fn in_flight(&self) -> usize {
+        self.in_flight.len() + self.batches.len()
+    }
+
+    /// Whether the limit on requests in flight is reached.
+    pub(crate) fn is_full(&self) -> bool {
+        self.in_flight() >= limits::REQUESTS_IN_FLIGHT_MAX
+    }
+
+    /// Checks that the service of a bucket can run on it.
+    ///
+    /// # Errors
+    /// Those of [`Services::check`].
+    pub fn check_policy(&self, policy: &BucketPolicy) -> Result<(), Error> {
+        self.services.check(policy)
+    }
+}
+
+#[cold]
+fn other_service(owner: &str, asked: &str) -> Error {
+    let message = format!(
+        "the bucket belongs to the service \"{owner}\" and not to \"{asked}\"; select a bucket of \"{asked}\""
+    );
+    Error::new(ErrorKind::Invalid, message)
+}
+
+/// Checks the length of a key.
+pub(crate) fn check_key(key: &[u8]) -> Result<(), Error> {
+    if key.len() > limits::KEY_BYTES_MAX {
+        return Err(Error::new(ErrorKind::Invalid, "the key is longer than 4096 bytes"));
+    }
+    Ok(())
+}
+
+pub(crate) fn unknown_bucket() -> Error {
+    Error::unavailable("this node does not know that bucket yet")
+}

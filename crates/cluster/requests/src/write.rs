@@ -1,0 +1,273 @@
+//! Writes that this node coordinates: it applies each write to its own copy, and then sends it to the other replicas.
+
+pub(crate) mod overwrite;
+
+use std::sync::Arc;
+
+use slipring_model::bucket::OnConflict;
+use slipring_model::{BucketPolicy, Error, ErrorKind, Moment, Mutant, NodeId, Position};
+use slipring_replica::{BucketView, Executed, Refusal, View, Waiter, is_damage, transaction};
+use slipring_replication::{Quorums, WriteCoordinator, WriteEffect, WriteInput, WriteOutcome};
+use slipring_service::{Access, Bundle};
+use slipring_wire::{Message, Request, Store};
+
+use crate::execution::Target;
+use crate::failure::unacknowledged;
+use crate::in_flight::{Entry, Nodes, Overwrite, Work, WriteEntry, note_asked};
+use crate::requests::Requests;
+
+impl Requests {
+    pub(crate) fn write(self: &Arc<Self>, target: Target<'_>, mut work: Work) {
+        let key = work.operation.key().clone();
+        let acks = (target.place.alone().is_some(), work.write_acks);
+        let executed = match work.operation.steps().0.is_empty() {
+            true => self.execute_operation(target, &key, acks, work.operation.as_mut()),
+            false => self.execute_together(target, &key, acks, work.operation.as_mut()),
+        };
+        self.replicate(target, work, executed);
+    }
+
+    /// Goes on with a write that has run on this node's copy, or that the copy has refused.
+    pub(crate) fn replicate(
+        self: &Arc<Self>,
+        Target { view, bucket, place, position }: Target<'_>,
+        work: Work,
+        executed: Result<Executed<Result<(), Error>>, Refusal>,
+    ) {
+        let (policy, key) = (&bucket.bucket.policy, work.operation.key().clone());
+        let executed = match executed {
+            Ok(executed) => executed,
+            Err(Refusal::Stale) => return self.submit_again(work, view.epoch_to_wait_for()),
+            // The record on this node is damaged, or the disk accepts no more writes.
+            Err(Refusal::Failed(error)) if is_damage(&error) || error.kind == ErrorKind::Unavailable => {
+                return self.pass_on(work, &error);
+            }
+            Err(Refusal::Failed(error)) if error.kind == ErrorKind::Overloaded => {
+                self.local.stores.note_refusal();
+                return match self.local.another_has_room(place, policy) {
+                    true => self.pass_on(work, &error),
+                    false => self.answer(work.operation, Err(error)),
+                };
+            }
+            Err(Refusal::Failed(error)) => return self.answer(work.operation, Err(error)),
+        };
+        if executed.response.is_err() || !executed.is_changed {
+            return self.answer(work.operation, executed.response);
+        }
+        let quorums = place.write_quorums(work.write_acks);
+        let overwrite = executed.overwrite.filter(|_| is_ordered(work.terms.access, policy, &quorums));
+        // Without other replicas, no node needs the cell now. But the partition may begin to move before the disk has
+        // the cell.
+        let copy =
+            || transaction::copy(&bucket.bucket, position, &key, &work.operation.scope()).ok().flatten();
+        let cell = executed.cell.or_else(copy);
+        let deadline = work.terms.deadline;
+        let entry = WriteEntry {
+            machine: WriteCoordinator::new(self.local.me, quorums),
+            asked: Nodes::new(),
+            bucket: work.terms.bucket,
+            key,
+            cell: cell.unwrap_or_default(),
+            write_acks: work.write_acks,
+            epoch: view.epoch(),
+            overwrite: overwrite.map(|dot| Overwrite { dot, deadline, runs: 1 }),
+            operation: Some(work.operation),
+            trace: work.trace,
+        };
+        self.launch(bucket, Box::new(entry), deadline);
+    }
+
+    /// Sends a write that was applied on this node to the other replicas.
+    pub(crate) fn launch(self: &Arc<Self>, bucket: &BucketView, entry: Box<WriteEntry>, deadline: Moment) {
+        self.local.stores.syncer.mark_dirty();
+        let id = self.in_flight.insert(Entry::Write(entry), deadline);
+        self.drive_write(id, WriteInput::Started);
+        let from = self.local.me;
+        if !self.local.stores.must_wait(&bucket.bucket, || Waiter::Request { from, id }) {
+            self.drive_write(id, WriteInput::Persisted);
+        }
+    }
+
+    /// Passes one input to a write in flight and carries out its effects.
+    pub(crate) fn drive_write(self: &Arc<Self>, id: u64, input: WriteInput) {
+        self.with_write(id, |entry, effects| entry.machine.handle(input, effects));
+    }
+
+    /// Changes a write in flight and carries out the effects.
+    pub(crate) fn with_write(
+        self: &Arc<Self>,
+        id: u64,
+        change: impl FnOnce(&mut WriteEntry, &mut Vec<WriteEffect>),
+    ) {
+        let mut effects = Vec::new();
+        let handled = self.in_flight.with(id, |entry| {
+            let Entry::Write(write) = entry else { return (None, false) };
+            change(write, &mut effects);
+            note_asked(&mut write.asked, effects.iter().filter_map(WriteEffect::asks));
+            let is_over = matches!(effects.last(), Some(WriteEffect::Finish | WriteEffect::Repeat));
+            let settles = effects.iter().any(|effect| matches!(effect, WriteEffect::Settle(_)));
+            let trace = write.trace.as_ref().map(|trace| trace.context());
+            let operation = if settles { (write.operation.take(), write.trace.take()) } else { (None, None) };
+            // Once the client has its answer, the order is settled.
+            let is_overwrite = write.overwrite.is_some() && !write.machine.is_settled();
+            let (bucket, epoch) = (write.bucket, write.epoch);
+            // Most acknowledgements have no effect.
+            let store = (!effects.is_empty()).then(|| Store {
+                bucket,
+                epoch,
+                key: write.key.clone(),
+                cell: write.cell.clone(),
+            });
+            (store.map(|store| ((store, trace), operation, is_overwrite)), is_over)
+        });
+        let Some((Some(((store, trace), (mut operation, _ends_here), is_overwrite)), mut removed)) = handled
+        else {
+            return;
+        };
+        let mut failed = Nodes::new();
+        for effect in effects {
+            match effect {
+                WriteEffect::Send { to } => {
+                    let request = match is_overwrite {
+                        true => Request::Overwrite(store.clone()),
+                        false => Request::Store(store.clone()),
+                    };
+                    if !self.local.peering.send(to, Message::Request { id, request, trace }) {
+                        failed.push(to);
+                    }
+                }
+                WriteEffect::StoreHint { intended } => self.keep_hints(intended, &store),
+                WriteEffect::Settle(outcome) => {
+                    if let Some(operation) = operation.take() {
+                        self.answer(operation, settled(outcome));
+                    }
+                }
+                WriteEffect::StartTimer => {
+                    self.in_flight.arm_hedge(id, self.local.now().after(self.local.timeouts.hedge));
+                }
+                WriteEffect::Repeat => {
+                    if let Some(Entry::Write(entry)) = removed.take() {
+                        self.repeat(entry);
+                    }
+                }
+                WriteEffect::Finish => {}
+            }
+        }
+        failed.into_iter().rev().for_each(|from| self.drive_write(id, WriteInput::Failed { from }));
+    }
+
+    /// Stores hints that a replica lacks the keys of a write.
+    fn keep_hints(&self, intended: NodeId, Store { bucket, key, cell, .. }: &Store) {
+        match Bundle::decode(cell) {
+            Ok(bundle) => bundle.0.keys().for_each(|key| self.hints.keep(intended, *bucket, key)),
+            Err(_) => self.hints.keep(intended, *bucket, key),
+        }
+    }
+
+    /// Sends the cell of a write to a replica again once this node uses the layout `epoch`.
+    pub(crate) fn send_again(self: &Arc<Self>, id: u64, to: NodeId, epoch: u64) {
+        let requests = Arc::clone(self);
+        self.local.peering.tasks.spawn("write of an older layout", async move {
+            if !requests.local.routing.at_least(epoch, requests.local.timeouts.request).await {
+                return;
+            }
+            let view = requests.local.view();
+            requests.with_write(id, |entry, effects| {
+                regroup(&view, entry, effects);
+                let is_sent = effects.contains(&WriteEffect::Send { to });
+                if !is_sent {
+                    entry.machine.resend(to, effects);
+                }
+            });
+        });
+    }
+
+    /// Makes all single writes in flight use the quorums of a new view.
+    pub(crate) fn regroup(self: &Arc<Self>, view: &View) {
+        for id in self.in_flight.ids() {
+            self.with_write(id, |entry, effects| regroup(view, entry, effects));
+        }
+    }
+}
+
+fn regroup(view: &View, entry: &mut WriteEntry, effects: &mut Vec<WriteEffect>) {
+    let Some((_, place)) = view.place(entry.bucket, Position::of(&entry.key)) else { return };
+    if entry.epoch >= view.epoch() {
+        return;
+    }
+    if place.since > entry.epoch {
+        // A replica that has acknowledged the write may since have received a value that wins over it.
+        let is_repeated = entry.overwrite.is_some() && entry.machine.repeat(effects);
+        if !is_repeated {
+            entry.machine.regroup(place.write_quorums(entry.write_acks), effects);
+        }
+    }
+    entry.epoch = view.epoch();
+}
+
+/// Whether a write may run again so that it wins over every value acknowledged before it. If write quorums need not
+/// overlap, no replica can report all those values. If clients resolve conflicts, no value wins.
+pub(crate) fn is_ordered(access: Access, policy: &BucketPolicy, quorums: &Quorums) -> bool {
+    access == Access::BlindWrite && policy.on_conflict == OnConflict::Latest && quorums.overlap()
+}
+
+pub(crate) fn settled(outcome: WriteOutcome) -> Result<(), Error> {
+    match outcome {
+        WriteOutcome::Stored => Ok(()),
+        WriteOutcome::Unknown { acked } if Mutant::TimeOutIsFailure.is_planted() => {
+            Err(Error::unavailable(format!("{acked} acknowledged in time")))
+        }
+        WriteOutcome::Unknown { acked } => Err(unacknowledged(acked)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use slipring_model::{BucketId, PartitionId};
+    use slipring_samples::{create_bucket, join, node, settled, view_of};
+
+    use super::*;
+
+    #[test]
+    fn write_uses_the_quorums_of_later_moves_only() {
+        let mut layout = settled(3);
+        join(&mut layout, 4);
+        create_bucket(&mut layout, "later");
+        let (id, holders) =
+            layout.moves().find(|(id, _)| id.table == slipring_ring::TableId(3)).expect("a move");
+        let since = holders.since;
+        assert!(since < layout.epoch());
+        let position = PartitionId(id.partition).start(layout.bits());
+        let keys = (0..64_u8).map(|byte| vec![byte]);
+        let key = keys.into_iter().find(|key| Position::of(key).partition(1) == position.partition(1));
+        let key = bytes::Bytes::from(key.expect("one of 64"));
+        let view = view_of(&layout, 1);
+        let regrouped = |epoch| {
+            let before = view_of(&settled(3), 1);
+            let (_, place) = before.place(BucketId(0), position).expect("it is held");
+            let mut entry = WriteEntry {
+                machine: WriteCoordinator::new(node(1), place.write_quorums(None)),
+                asked: Nodes::new(),
+                bucket: BucketId(0),
+                key: key.clone(),
+                cell: bytes::Bytes::new(),
+                write_acks: None,
+                epoch,
+                overwrite: None,
+                operation: None,
+                trace: None,
+            };
+            let mut effects = Vec::new();
+            regroup(&view, &mut entry, &mut effects);
+            (effects, entry.epoch)
+        };
+        let sent = vec![WriteEffect::Send { to: node(4) }];
+        assert_eq!(regrouped(since - 1), (sent, layout.epoch()));
+        assert_eq!(regrouped(since), (vec![], layout.epoch()), "it was begun under this move");
+        assert_eq!(
+            regrouped(layout.epoch() + 1),
+            (vec![], layout.epoch() + 1),
+            "it knows more than the view"
+        );
+    }
+}

@@ -1,0 +1,129 @@
+//! Writes that must win over every value acknowledged before them, even if clocks differ.
+//!
+//! A blind write gets a later timestamp than the value that its coordinator holds. But the coordinator may lack a value
+//! with an even later timestamp. Two write quorums share a replica, so one replica of the new quorum has that value. It
+//! returns the value instead of an acknowledgement, and the coordinator merges it. If no quorum can acknowledge the
+//! write as it is, the request runs again on top of the merged value.
+//!
+//! A write that first read a quorum has seen every value acknowledged before it began. A value that wins over it is
+//! concurrent, so either order is correct. Such a write never runs again, because its response would no longer be
+//! valid.
+//!
+//! Invariant: only the last run answers the client. An earlier run can no longer be acknowledged, because each run has
+//! an id of its own.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use slipring_model::{Dot, Error, ErrorKind, NodeId, Position, limits};
+use slipring_replica::{Refusal, damaged};
+use slipring_replication::{WriteCoordinator, WriteInput};
+use slipring_service::Cell;
+
+use crate::execution::Target;
+use crate::in_flight::{Entry, Nodes, WriteEntry};
+use crate::requests::Requests;
+
+impl Requests {
+    /// Merges a value that a replica holds and that wins over a write of this node.
+    pub(crate) fn overtaken(self: &Arc<Self>, id: u64, from: NodeId, cell: &Bytes) {
+        let awaited = self.in_flight.with(id, |entry| match entry {
+            Entry::Write(write) if write.overwrite.is_some() && write.machine.awaits(from) => {
+                (Some((write.bucket, write.key.clone(), write.epoch)), false)
+            }
+            _ => (None, false),
+        });
+        let Some((Some((bucket, key, epoch)), _)) = awaited else {
+            self.local.peering.metrics.replies_late.inc();
+            return;
+        };
+        let view = self.local.view();
+        let bucket = view.bucket(bucket);
+        let merged = bucket.map(|bucket| bucket.bucket.merge(Position::of(&key), &key, cell, epoch));
+        self.local.stores.syncer.mark_dirty();
+        let input = match merged {
+            // If the layout has changed, the write runs again as soon as this node uses the new layout.
+            Some(Ok(()) | Err(Refusal::Stale)) => WriteInput::Overtaken { from },
+            Some(Err(Refusal::Failed(error))) => {
+                tracing::warn!(%error, "a value that a replica holds could not be merged here");
+                WriteInput::Failed { from }
+            }
+            None => WriteInput::Failed { from },
+        };
+        self.drive_write(id, input);
+    }
+
+    /// Runs a write again if its client has no answer yet.
+    pub(crate) fn repeat(self: &Arc<Self>, mut entry: Box<WriteEntry>) {
+        let view = self.local.view();
+        let target = Target::of(&view, entry.bucket, Position::of(&entry.key));
+        let (Ok(target), Some(mut overwrite)) = (target, entry.overwrite) else {
+            return self.give_up_overwrite(entry, "the bucket was deleted during the write");
+        };
+        if overwrite.runs >= limits::WRITE_RUNS_MAX {
+            return self.give_up_overwrite(entry, "other writes to the key won again and again");
+        }
+        overwrite.runs += 1;
+        self.metrics.writes_repeated.inc();
+        (entry.cell, overwrite.dot) = match self.run_again(target, &mut entry, overwrite.dot) {
+            Ok(again) => again,
+            Err(Refusal::Stale) => {
+                entry.overwrite = Some(overwrite);
+                return self.repeat_when_adopted(entry, view.epoch_to_wait_for());
+            }
+            Err(Refusal::Failed(error)) => return self.give_up_overwrite(entry, &error.message),
+        };
+        entry.machine = WriteCoordinator::new(self.local.me, target.place.write_quorums(entry.write_acks));
+        (entry.asked, entry.epoch, entry.overwrite) = (Nodes::new(), view.epoch(), Some(overwrite));
+        self.launch(target.bucket, entry, overwrite.deadline);
+    }
+
+    /// Returns the cell to send now, and the dot of the write in that cell. If no older write can win over this node's
+    /// own cell, it returns that cell. Otherwise the request runs again first.
+    fn run_again(
+        &self,
+        target: Target<'_>,
+        entry: &mut WriteEntry,
+        dot: Dot,
+    ) -> Result<(Bytes, Dot), Refusal> {
+        // If this node no longer holds a copy, its data proves nothing. The other replicas are asked again.
+        if target.place.mine.is_none() {
+            return Ok((entry.cell.clone(), dot));
+        }
+        let own = target.bucket.bucket.cell(target.position, &entry.key)?.unwrap_or_default();
+        if Cell::decode(&own).map_err(damaged)?.is_after(dot) {
+            return Ok((own, dot));
+        }
+        let Some(operation) = entry.operation.as_mut() else { return Ok((own, dot)) };
+        let acks = (false, entry.write_acks);
+        let executed = self.execute_operation(target, &entry.key, acks, operation.as_mut())?;
+        executed.response?;
+        Ok(match (executed.cell, executed.overwrite) {
+            (Some(cell), Some(dot)) => (cell, dot),
+            _ => (own, dot),
+        })
+    }
+
+    fn repeat_when_adopted(self: &Arc<Self>, entry: Box<WriteEntry>, epoch: u64) {
+        let requests = Arc::clone(self);
+        self.local.peering.tasks.spawn("overwrite of an older layout", async move {
+            let deadline = entry.overwrite.map(|overwrite| overwrite.deadline).unwrap_or_default();
+            match requests.local.routing.at_least(epoch, deadline.since(requests.local.now())).await {
+                true => requests.repeat(entry),
+                false => requests.give_up_overwrite(entry, "the layout is changing"),
+            }
+        });
+    }
+
+    /// Answers with an unknown outcome: some replicas hold the write, but none can confirm that it wins.
+    fn give_up_overwrite(&self, entry: Box<WriteEntry>, why: &str) {
+        let view = self.local.view();
+        if let Some((_, place)) = view.place(entry.bucket, Position::of(&entry.key)) {
+            place.others(self.local.me).for_each(|other| self.hints.keep(other, entry.bucket, &entry.key));
+        }
+        if let Some(operation) = entry.operation {
+            let message = format!("{why}; the write may have happened");
+            self.answer(operation, Err(Error::new(ErrorKind::OutcomeUnknown, message)));
+        }
+    }
+}

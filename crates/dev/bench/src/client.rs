@@ -1,0 +1,86 @@
+//! A Redis client that waits for its answers, to prepare servers and to measure applications.
+
+use std::io::{BufRead, BufReader, Read, Write};
+use std::net::TcpStream;
+
+use anyhow::{Result, bail};
+
+use crate::load::Endpoint;
+use crate::protocol::Protocol;
+
+/// A connection to a server under measurement.
+pub(crate) struct Client {
+    stream: BufReader<TcpStream>,
+    /// The last reply without its type: a status, a number, or the bytes of a value.
+    text: Vec<u8>,
+}
+
+/// Adds a command to a batch.
+pub(crate) fn add(batch: &mut Vec<u8>, arguments: &[&str]) {
+    batch.extend(format!("*{}\r\n", arguments.len()).bytes());
+    for argument in arguments {
+        batch.extend(format!("${}\r\n{argument}\r\n", argument.len()).bytes());
+    }
+}
+
+impl Client {
+    pub(crate) fn connect(port: u16) -> Result<Self> {
+        let stream = TcpStream::connect(("127.0.0.1", port))?;
+        stream.set_nodelay(true)?;
+        Ok(Self { stream: BufReader::with_capacity(64 * 1024, stream), text: Vec::new() })
+    }
+
+    /// Connects to the first port of a system and selects its data.
+    pub(crate) fn open(endpoint: &Endpoint) -> Result<Self> {
+        let (Protocol::Redis { database, .. }, Some(port)) = (endpoint.protocol, endpoint.ports.first())
+        else {
+            bail!("this system has no port for Redis clients");
+        };
+        let mut client = Self::connect(*port)?;
+        client.ask(&["SELECT", &database.to_string()])?;
+        Ok(client)
+    }
+
+    /// Runs one command. Returns whether its reply has a value.
+    pub(crate) fn ask(&mut self, arguments: &[&str]) -> Result<bool> {
+        let mut batch = Vec::new();
+        add(&mut batch, arguments);
+        self.send(&batch)?;
+        self.reply()
+    }
+
+    /// Runs one command. Returns its reply.
+    pub(crate) fn text(&mut self, arguments: &[&str]) -> Result<String> {
+        self.ask(arguments)?;
+        Ok(String::from_utf8_lossy(&self.text).into_owned())
+    }
+
+    pub(crate) fn send(&mut self, batch: &[u8]) -> Result<()> {
+        Ok(self.stream.get_mut().write_all(batch)?)
+    }
+
+    /// Reads one reply or pushed message. Returns whether it has a value.
+    pub(crate) fn reply(&mut self) -> Result<bool> {
+        self.text.clear();
+        self.stream.read_until(b'\n', &mut self.text)?;
+        let kind = self.text.first().copied();
+        let line = String::from_utf8_lossy(self.text.get(1..).unwrap_or_default()).trim().to_owned();
+        let length = line.parse::<i64>().unwrap_or(-1);
+        match kind {
+            Some(b'$') => {
+                let Ok(length) = u64::try_from(length) else { return Ok(false) };
+                self.text.clear();
+                self.stream.by_ref().take(length + 2).read_to_end(&mut self.text)?;
+                self.text.truncate(length as usize);
+            }
+            Some(b'*') => {
+                for _ in 0..length {
+                    self.reply()?;
+                }
+            }
+            Some(b'+' | b':') => self.text = line.into_bytes(),
+            _ => bail!("an unexpected reply: {line:?}"),
+        }
+        Ok(true)
+    }
+}

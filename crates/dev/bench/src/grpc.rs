@@ -1,0 +1,153 @@
+//! Unary gRPC calls, one after the other on a connection: the few frames of HTTP/2 that they need.
+//!
+//! The client never answers with a window update. It grants the largest window at the start, and one call at a time
+//! never fills the server's window.
+
+use std::io::Write;
+use std::net::TcpStream;
+
+use anyhow::{Result, bail};
+
+use crate::protocol::{Dialect, Message, Operation, VALUE_BYTES, key_text};
+
+/// The start of a connection: the largest window for each call, then for the connection.
+const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\
+    \x00\x00\x06\x04\x00\x00\x00\x00\x00\x00\x04\x7f\xff\xff\xff\
+    \x00\x00\x04\x08\x00\x00\x00\x00\x00\x7f\xff\x00\x00";
+const HEAD_BYTES: usize = 9;
+/// The types of frames.
+const DATA: u8 = 0;
+const HEADERS: u8 = 1;
+const RESET: u8 = 3;
+const SETTINGS: u8 = 4;
+const PING: u8 = 6;
+const GO_AWAY: u8 = 7;
+/// The flag of the last frame of a call. In `SETTINGS` and `PING`, it marks an answer.
+const END: u8 = 1;
+/// The flag of complete headers.
+const END_HEADERS: u8 = 4;
+
+/// The calls for one key of a key-value store.
+#[derive(Debug)]
+pub(crate) struct Service {
+    pub(crate) get: &'static str,
+    pub(crate) set: &'static str,
+    /// The first field of each request. Without it, the key is the first one.
+    pub(crate) bucket: Option<&'static str>,
+}
+
+/// One connection.
+pub(crate) struct Calls {
+    service: &'static Service,
+    stream: u32,
+    /// The size of the current response.
+    received: usize,
+    wanted: usize,
+}
+
+impl Calls {
+    pub(crate) fn begin(service: &'static Service, stream: &mut TcpStream) -> Result<Self> {
+        stream.write_all(PREFACE)?;
+        Ok(Self { service, stream: 1, received: 0, wanted: 0 })
+    }
+
+    /// The headers of a call. From the second call on, the server's table has all but the path.
+    fn headers(&self, path: &str) -> Vec<u8> {
+        // POST, http, and a path that is not put into the table.
+        let mut headers = vec![0x83, 0x86];
+        push(&mut headers, 0x04, path.as_bytes());
+        if self.stream == 1 {
+            push(&mut headers, 0x41, b"127.0.0.1");
+            push(&mut headers, 0x5f, b"application/grpc");
+            headers.push(0x40);
+            headers.extend_from_slice(b"\x02te\x08trailers");
+        } else {
+            headers.extend_from_slice(&[0xc0, 0xbf, 0xbe]);
+        }
+        headers
+    }
+}
+
+impl Dialect for Calls {
+    fn ask(&mut self, operation: Operation, key: u32, output: &mut Vec<u8>) {
+        let mut fields: Vec<&[u8]> = self.service.bucket.iter().map(|bucket| bucket.as_bytes()).collect();
+        let (key, value) = (key_text(key), [b'v'; VALUE_BYTES]);
+        fields.push(&key);
+        if operation == Operation::Set {
+            fields.push(&value);
+        }
+        // The mark of an uncompressed message, and its length.
+        let mut message = vec![0; 5];
+        for (number, field) in (1..).zip(fields) {
+            push(&mut message, number << 3 | 2, field);
+        }
+        let length = (message.len() - 5) as u8;
+        message.iter_mut().skip(4).take(1).for_each(|byte| *byte = length);
+        let (path, wanted) = match operation {
+            Operation::Get => (self.service.get, VALUE_BYTES),
+            Operation::Set => (self.service.set, 5),
+        };
+        frame(output, (HEADERS, END_HEADERS), self.stream, &self.headers(path));
+        frame(output, (DATA, END), self.stream, &message);
+        (self.received, self.wanted, self.stream) = (0, wanted, self.stream + 2);
+    }
+
+    fn read(&mut self, input: &[u8], output: &mut Vec<u8>) -> Result<Option<Message>> {
+        let Some(&[a, b, c, kind, flags, ..]) = input.first_chunk::<HEAD_BYTES>() else { return Ok(None) };
+        let length = u32::from_be_bytes([0, a, b, c]) as usize;
+        let Some(payload) = input.get(HEAD_BYTES..HEAD_BYTES + length) else { return Ok(None) };
+        match kind {
+            DATA => self.received += length,
+            SETTINGS if flags & END == 0 => frame(output, (SETTINGS, END), 0, &[]),
+            PING if flags & END == 0 => frame(output, (PING, END), 0, payload),
+            RESET | GO_AWAY => bail!("the server ended a call or its connection"),
+            _ => {}
+        }
+        let is_answer = kind == HEADERS && flags & END != 0;
+        // A call that fails has no message, and a key without a value has a short one.
+        if is_answer && self.received < self.wanted {
+            bail!("a call failed, or a key has no value: {}", String::from_utf8_lossy(payload));
+        }
+        Ok(Some(Message { bytes: HEAD_BYTES + length, is_answer }))
+    }
+}
+
+/// Adds a text with a byte before it and its length, which is below 127.
+fn push(output: &mut Vec<u8>, before: u8, text: &[u8]) {
+    output.extend_from_slice(&[before, text.len() as u8]);
+    output.extend_from_slice(text);
+}
+
+fn frame(output: &mut Vec<u8>, (kind, flags): (u8, u8), stream: u32, payload: &[u8]) {
+    output.extend_from_slice(&(payload.len() as u32).to_be_bytes()[1..]);
+    output.extend_from_slice(&[kind, flags]);
+    output.extend_from_slice(&stream.to_be_bytes());
+    output.extend_from_slice(payload);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SERVICE: Service = Service { get: "/get", set: "/set", bucket: Some("b") };
+
+    #[test]
+    fn calls_end_with_trailers_and_fail_without_a_message() {
+        let mut calls = Calls { service: &SERVICE, stream: 1, received: 0, wanted: 0 };
+        let mut output = Vec::new();
+        calls.ask(Operation::Set, 1, &mut output);
+        assert!(output.ends_with(&[b'v'; VALUE_BYTES]));
+        output.clear();
+        let mut trailers = Vec::new();
+        frame(&mut trailers, (HEADERS, END | END_HEADERS), 1, b"status");
+        assert!(calls.read(&trailers, &mut output).is_err());
+        let mut data = Vec::new();
+        frame(&mut data, (DATA, 0), 1, &[0; 5]);
+        assert_eq!(calls.read(&data, &mut output).unwrap().map(|one| one.is_answer), Some(false));
+        assert_eq!(calls.read(&trailers, &mut output).unwrap().map(|one| one.is_answer), Some(true));
+        assert!(output.is_empty());
+        frame(&mut data, (SETTINGS, 0), 0, &[]);
+        calls.read(&data[14..], &mut output).unwrap();
+        assert_eq!(output, [0, 0, 0, SETTINGS, END, 0, 0, 0, 0]);
+    }
+}

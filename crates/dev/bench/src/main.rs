@@ -1,0 +1,74 @@
+//! Benchmarks of real nodes. `cargo xtask` runs each of them under the same name.
+
+mod applications;
+mod binary;
+mod client;
+mod cluster;
+mod compare;
+mod comparison;
+mod document;
+mod goals;
+mod grpc;
+mod instructions;
+mod load;
+mod moving;
+mod nodes;
+mod overload;
+mod parts;
+mod peer;
+mod plot;
+mod processes;
+mod protocol;
+mod report;
+mod sample;
+mod scale;
+mod scaling;
+mod security;
+mod space;
+mod speed;
+mod training;
+
+use anyhow::Result;
+use clap::Parser;
+
+/// Measures Slipring.
+#[derive(Parser)]
+#[command(bin_name = "cargo xtask")]
+enum Task {
+    /// Compare Slipring with Redis, Valkey, memcached and etcd: throughput, latency, processor time, memory and disk space.
+    /// Installs missing servers.
+    Bench(compare::Options),
+    /// Count the server's instructions per request, and compare them with docs/instructions.md. Other work on the machine
+    /// matters little. Installs valgrind if it is missing.
+    BenchInstructions(instructions::Options),
+    /// Add a fourth node to three that hold many keys. Measures the move and its effect on clients.
+    BenchMoving(moving::Options),
+    /// Measure the cost of nodes without clients in clusters of several sizes.
+    BenchScaling {
+        /// The numbers of nodes.
+        #[arg(default_values_t = [3, 10, 20])]
+        nodes: Vec<usize>,
+    },
+    /// Start nodes on this machine and leave them running until Ctrl-C.
+    Cluster {
+        /// The number of nodes.
+        #[arg(default_value_t = 3)]
+        nodes: usize,
+    },
+    /// Send typical loads to a binary that counts its branches.
+    Train {
+        /// The binary.
+        binary: String,
+    },
+}
+
+fn main() -> Result<()> {
+    match Task::parse() {
+        Task::Bench(options) => compare::run(&options),
+        Task::BenchInstructions(options) => instructions::run(&options),
+        Task::BenchMoving(options) => moving::run(&options),
+        Task::BenchScaling { nodes } => scaling::run(nodes),
+        Task::Cluster { nodes } => cluster::run(nodes),
+        Task::Train { binary } => training::run(&binary),
+    }
+}

@@ -1,0 +1,97 @@
+//! The nodes of a measured cluster of Slipring.
+
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, bail};
+use serde_json::Value;
+
+use crate::cluster;
+use crate::processes::Processes;
+
+/// The interval between looks at the cluster.
+const INTERVAL: Duration = Duration::from_millis(100);
+/// The time limit of a move.
+const PATIENCE: Duration = Duration::from_secs(900);
+
+/// The addresses of a running node.
+pub(crate) struct Node {
+    pub(crate) redis_port: u16,
+    pub(crate) redis_cluster_port: u16,
+    pub(crate) http: String,
+    pub(crate) peer: String,
+}
+
+/// Starts `count` nodes of one cluster, and waits until each has its data.
+pub(crate) fn start_cluster(
+    program: &[String],
+    folder: &Path,
+    count: usize,
+    processes: &mut Processes,
+) -> Result<Vec<Node>> {
+    let mut nodes = Vec::new();
+    for index in 1..=count {
+        nodes.push(start(program, folder, index, nodes.first(), processes)?);
+    }
+    if count > 1 {
+        wait_until_settled(&nodes)?;
+    }
+    Ok(nodes)
+}
+
+pub(crate) fn start(
+    program: &[String],
+    folder: &Path,
+    index: usize,
+    seed: Option<&Node>,
+    processes: &mut Processes,
+) -> Result<Node> {
+    let (child, addresses) = cluster::start(program, folder, index, seed.map(|node| node.peer.as_str()))?;
+    processes.add(child);
+    let text =
+        |name: &str| addresses.get(name).and_then(Value::as_str).map(str::to_owned).context("an address");
+    Ok(Node {
+        redis_port: port(&text("redis")?)?,
+        redis_cluster_port: port(&text("redis_cluster")?)?,
+        http: text("http")?,
+        peer: text("peer")?,
+    })
+}
+
+/// The port of an address.
+pub(crate) fn port(address: &str) -> Result<u16> {
+    let port = address.rsplit(':').next().unwrap_or_default();
+    port.parse().with_context(|| format!("{address} has no port"))
+}
+
+pub(crate) fn wait_until_settled(nodes: &[Node]) -> Result<()> {
+    wait_until_over(|| is_settled(nodes))
+}
+
+/// Waits for the end of a move or a repair.
+pub(crate) fn wait_until_over(is_over: impl Fn() -> Result<bool>) -> Result<()> {
+    let deadline = Instant::now() + PATIENCE;
+    while Instant::now() < deadline {
+        if is_over()? {
+            return Ok(());
+        }
+        std::thread::sleep(INTERVAL);
+    }
+    bail!("data still moves after {PATIENCE:?}")
+}
+
+pub(crate) fn is_settled(nodes: &[Node]) -> Result<bool> {
+    for node in nodes {
+        let status: Value = serde_json::from_str(&http(node, "/v1/cluster")?)?;
+        let is_moving = status.get("moving").and_then(Value::as_u64) != Some(0);
+        let members = status.get("nodes").and_then(Value::as_array).map_or(0, Vec::len);
+        if is_moving || members != nodes.len() {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
+pub(crate) fn http(node: &Node, path: &str) -> Result<String> {
+    xtask::shell::output("curl", &["-sf", &format!("http://{}{path}", node.http)])
+}

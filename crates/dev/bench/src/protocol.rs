@@ -1,0 +1,299 @@
+//! The protocols of the measured systems, as one connection of the load generator speaks them.
+
+use std::fmt;
+use std::io::{Read, Write};
+use std::net::TcpStream;
+
+use anyhow::{Result, bail};
+
+use crate::grpc::{Calls, Service};
+
+/// The length of each value.
+pub(crate) const VALUE_BYTES: usize = 100;
+/// The length of each key.
+pub(crate) const KEY_BYTES: usize = 16;
+
+/// An operation on one key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Operation {
+    Get,
+    Set,
+}
+
+impl fmt::Display for Operation {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(if *self == Self::Get { "GET" } else { "SET" })
+    }
+}
+
+/// A protocol and its settings.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Protocol {
+    /// `database` is the argument of `SELECT`. Each batch of writes ends with a `WAIT` for `replicas`, if there are any.
+    Redis { database: u16, replicas: u8 },
+    /// The text protocol of memcached.
+    Memcached,
+    /// Slipring's own routes, in a bucket.
+    Http { bucket: &'static str },
+    /// Unary calls.
+    Grpc(&'static Service),
+}
+
+/// One message from a server.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Message {
+    pub(crate) bytes: usize,
+    /// Whether it completes the answer to an operation.
+    pub(crate) is_answer: bool,
+}
+
+/// The client's side of one connection.
+pub(crate) trait Dialect {
+    /// Adds the request for an operation to `output`.
+    fn ask(&mut self, operation: Operation, key: u32, output: &mut Vec<u8>);
+
+    /// Ends a batch of requests. Returns the number of additional answers.
+    fn end_batch(&mut self, _operation: Operation, _output: &mut Vec<u8>) -> usize {
+        0
+    }
+
+    /// The requests that the server has refused for overload since the last call.
+    fn take_refused(&mut self) -> usize {
+        0
+    }
+
+    /// Reads the message at the start of `input`, or returns nothing if a part is missing. Fails on an error of the
+    /// server, and on a read without a value.
+    fn read(&mut self, input: &[u8], output: &mut Vec<u8>) -> Result<Option<Message>>;
+}
+
+impl Protocol {
+    /// The most requests in one batch.
+    pub(crate) fn pipeline_max(self) -> usize {
+        match self {
+            Self::Redis { .. } | Self::Memcached => 100,
+            Self::Http { .. } | Self::Grpc(_) => 1,
+        }
+    }
+
+    /// Begins the conversation on a new connection.
+    pub(crate) fn begin(self, stream: &mut TcpStream) -> Result<Box<dyn Dialect>> {
+        Ok(match self {
+            Self::Redis { database, replicas } => {
+                if database > 0 {
+                    stream.write_all(format!("SELECT {database}\r\n").as_bytes())?;
+                    let mut answer = [0; 5];
+                    stream.read_exact(&mut answer)?;
+                    if &answer != b"+OK\r\n" {
+                        bail!("SELECT {database} was refused");
+                    }
+                }
+                Box::new(Redis { replicas, refused: 0 })
+            }
+            Self::Memcached => Box::<Memcached>::default(),
+            Self::Http { bucket } => Box::new(Http { bucket }),
+            Self::Grpc(service) => Box::new(Calls::begin(service, stream)?),
+        })
+    }
+}
+
+/// The text of a key: `key:` and twelve digits.
+pub(crate) fn key_text(mut key: u32) -> [u8; KEY_BYTES] {
+    let mut text = *b"key:000000000000";
+    for digit in text.iter_mut().rev().take(10) {
+        *digit = b'0' + (key % 10) as u8;
+        key /= 10;
+    }
+    text
+}
+
+struct Redis {
+    replicas: u8,
+    refused: usize,
+}
+
+impl Dialect for Redis {
+    fn ask(&mut self, operation: Operation, key: u32, output: &mut Vec<u8>) {
+        match operation {
+            Operation::Get => output.extend_from_slice(b"*2\r\n$3\r\nGET\r\n$16\r\n"),
+            Operation::Set => output.extend_from_slice(b"*3\r\n$3\r\nSET\r\n$16\r\n"),
+        }
+        output.extend_from_slice(&key_text(key));
+        if operation == Operation::Set {
+            // Values that compress well would hide the cost of the disk.
+            let mut value = [0; VALUE_BYTES];
+            fastrand::fill(&mut value);
+            output.extend_from_slice(b"\r\n$100\r\n");
+            output.extend_from_slice(&value);
+        }
+        output.extend_from_slice(b"\r\n");
+    }
+
+    fn end_batch(&mut self, operation: Operation, output: &mut Vec<u8>) -> usize {
+        if operation == Operation::Get || self.replicas == 0 {
+            return 0;
+        }
+        output.extend_from_slice(format!("WAIT {} 0\r\n", self.replicas).as_bytes());
+        1
+    }
+
+    fn take_refused(&mut self) -> usize {
+        std::mem::take(&mut self.refused)
+    }
+
+    fn read(&mut self, input: &[u8], _output: &mut Vec<u8>) -> Result<Option<Message>> {
+        let Some((line, end)) = line(input) else { return Ok(None) };
+        let bytes = match line.split_first() {
+            Some((b'+', _)) => end,
+            Some((b'-', error)) if error.starts_with(b"OVERLOADED ") => {
+                self.refused += 1;
+                end
+            }
+            // The answer to WAIT.
+            Some((b':', count)) if number(count) >= Some(usize::from(self.replicas)) => end,
+            Some((b'$', length)) if number(length).is_some() => end + number(length).unwrap_or_default() + 2,
+            _ => bail!("an unexpected reply: {}", String::from_utf8_lossy(line)),
+        };
+        Ok((input.len() >= bytes).then_some(Message { bytes, is_answer: true }))
+    }
+}
+
+/// The reads of one batch are one command.
+#[derive(Default)]
+struct Memcached {
+    /// The values that the current command still lacks.
+    missing: usize,
+}
+
+impl Dialect for Memcached {
+    fn ask(&mut self, operation: Operation, key: u32, output: &mut Vec<u8>) {
+        match operation {
+            Operation::Get if self.missing == 0 => output.extend_from_slice(b"get "),
+            Operation::Get => output.push(b' '),
+            Operation::Set => output.extend_from_slice(b"set "),
+        }
+        output.extend_from_slice(&key_text(key));
+        if operation == Operation::Get {
+            self.missing += 1;
+        } else {
+            output.extend_from_slice(b" 0 0 100\r\n");
+            output.extend_from_slice(&[b'v'; VALUE_BYTES]);
+            output.extend_from_slice(b"\r\n");
+        }
+    }
+
+    fn end_batch(&mut self, operation: Operation, output: &mut Vec<u8>) -> usize {
+        if operation == Operation::Set {
+            return 0;
+        }
+        output.extend_from_slice(b"\r\n");
+        1
+    }
+
+    fn read(&mut self, input: &[u8], _output: &mut Vec<u8>) -> Result<Option<Message>> {
+        let Some((line, end)) = line(input) else { return Ok(None) };
+        let is_value = line.starts_with(b"VALUE ");
+        let bytes = match line {
+            b"STORED" => end,
+            b"END" if self.missing == 0 => end,
+            _ if is_value => end + VALUE_BYTES + 2,
+            _ => bail!("an unexpected answer: {}", String::from_utf8_lossy(line)),
+        };
+        if input.len() < bytes {
+            return Ok(None);
+        }
+        self.missing = self.missing.saturating_sub(usize::from(is_value));
+        Ok(Some(Message { bytes, is_answer: true }))
+    }
+}
+
+struct Http {
+    bucket: &'static str,
+}
+
+impl Dialect for Http {
+    fn ask(&mut self, operation: Operation, key: u32, output: &mut Vec<u8>) {
+        let method: &[u8] = if operation == Operation::Get { b"GET" } else { b"PUT" };
+        let path: [&[u8]; 5] = [method, b" /v1/kv/", self.bucket.as_bytes(), b"/", &key_text(key)];
+        path.iter().for_each(|part| output.extend_from_slice(part));
+        output.extend_from_slice(b" HTTP/1.1\r\nHost: 127.0.0.1\r\n");
+        if operation == Operation::Set {
+            output.extend_from_slice(b"Content-Length: 100\r\n\r\n");
+            output.extend_from_slice(&[b'v'; VALUE_BYTES]);
+        } else {
+            output.extend_from_slice(b"\r\n");
+        }
+    }
+
+    fn read(&mut self, input: &[u8], _output: &mut Vec<u8>) -> Result<Option<Message>> {
+        let (mut rest, mut head, mut body) = (input, 0, 0);
+        loop {
+            let Some((line, end)) = line(rest) else { return Ok(None) };
+            if head == 0 && !line.starts_with(b"HTTP/1.1 2") {
+                bail!("an unexpected response: {}", String::from_utf8_lossy(input));
+            }
+            head += end;
+            if line.is_empty() {
+                break;
+            }
+            let text = String::from_utf8_lossy(line).to_ascii_lowercase();
+            body = text.strip_prefix("content-length: ").and_then(|n| number(n.as_bytes())).unwrap_or(body);
+            rest = rest.get(end..).unwrap_or_default();
+        }
+        let bytes = head + body;
+        Ok((input.len() >= bytes).then_some(Message { bytes, is_answer: true }))
+    }
+}
+
+/// The first line without its end, and its length with it.
+fn line(input: &[u8]) -> Option<(&[u8], usize)> {
+    let end = input.windows(2).position(|two| two == b"\r\n")?;
+    Some((input.get(..end)?, end + 2))
+}
+
+fn number(text: &[u8]) -> Option<usize> {
+    std::str::from_utf8(text).ok()?.parse().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn read(dialect: &mut dyn Dialect, input: &[u8]) -> Result<Option<Message>> {
+        dialect.read(input, &mut Vec::new())
+    }
+
+    /// Each prefix of an answer is incomplete, and bytes after it do not belong to it.
+    fn check(dialect: &mut dyn Dialect, answer: &[u8]) {
+        for length in 0..answer.len() {
+            assert_eq!(read(dialect, &answer[..length]).unwrap(), None, "{length}");
+        }
+        let more = [answer, b"+OK"].concat();
+        assert_eq!(read(dialect, &more).unwrap(), Some(Message { bytes: answer.len(), is_answer: true }));
+    }
+
+    #[test]
+    fn answers_are_read_when_they_are_complete() {
+        let value = "v".repeat(VALUE_BYTES);
+        check(&mut Redis { replicas: 0, refused: 0 }, format!("$100\r\n{value}\r\n").as_bytes());
+        check(&mut Redis { replicas: 1, refused: 0 }, b":1\r\n");
+        check(&mut Memcached { missing: 2 }, format!("VALUE key 0 100\r\n{value}\r\n").as_bytes());
+        check(&mut Memcached::default(), b"END\r\n");
+        let head = "HTTP/1.1 200 OK\r\nContent-Length: 100\r\n\r\n";
+        check(&mut Http { bucket: "default" }, format!("{head}{value}").as_bytes());
+    }
+
+    #[test]
+    fn missing_values_and_errors_end_a_measurement() {
+        for answer in ["$-1\r\n", "-ERR no\r\n", ":0\r\n"] {
+            assert!(read(&mut Redis { replicas: 1, refused: 0 }, answer.as_bytes()).is_err(), "{answer}");
+        }
+        assert!(read(&mut Memcached { missing: 1 }, b"END\r\n").is_err());
+        assert!(read(&mut Http { bucket: "default" }, b"HTTP/1.1 404 Not Found\r\n\r\n").is_err());
+    }
+
+    #[test]
+    fn keys_have_twelve_digits() {
+        assert_eq!(&key_text(1_234_567), b"key:000001234567");
+    }
+}

@@ -1,0 +1,177 @@
+//! The public gRPC interface: Rust code and descriptors generated from `proto/`, committed with the crates that use them.
+//!
+//! They are committed so that a build of Slipring needs neither protoc nor a build script. `fix` writes them,
+//! and `check` fails if they differ from the protos.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::io::Write;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+
+use anyhow::{Context, Result, bail};
+use prost::Message;
+use prost_types::field_descriptor_proto::Label;
+use prost_types::{DescriptorProto, EnumDescriptorProto};
+
+use xtask::shell::root;
+
+/// The lines of the generated files after the first one.
+const HEADER: &str = "#![allow(missing_docs, unreachable_pub, reason = \"the generator writes as it does\")]\n\
+    #![allow(clippy::all, clippy::pedantic, clippy::restriction, reason = \"the same\")]\n\n";
+
+/// Our own package.
+const PACKAGE: &str = "slipring.v1";
+const PROTOS: &str = "proto/slipring/v1";
+/// The folders with generated code, with the package and the protos of each.
+const PARTS: [(&str, &str, &[&str]); 4] = [
+    (
+        "crates/gateways/http/src/grpc/generated",
+        PACKAGE,
+        &["buckets", "channels", "cluster", "options", "services"],
+    ),
+    ("crates/apps/routes/src/kv/grpc/generated", PACKAGE, &["kv"]),
+    ("crates/apps/routes/src/limiter/grpc/generated", PACKAGE, &["limits"]),
+    ("crates/apps/routes/src/envoy/generated", "envoy.service.ratelimit.v3", &["rls"]),
+];
+/// The message that all parts share, and its Rust type outside of the first part.
+const SHARED: (&str, &str) = (".slipring.v1.Options", "::slipring_http::grpc::Options");
+
+/// Writes the generated files.
+pub(crate) fn write() -> Result<()> {
+    for (path, bytes) in generate()? {
+        // An unchanged file must keep its time, or cargo would build its crate again.
+        if fs::read(&path).ok().as_ref() != Some(&bytes) {
+            fs::write(&path, bytes).with_context(|| path.display().to_string())?;
+        }
+    }
+    Ok(())
+}
+
+/// Fails if a generated file differs from the protos, or if a proto belongs to no part.
+pub(crate) fn check() -> Result<()> {
+    let own = PARTS.iter().filter(|(_, package, _)| *package == PACKAGE);
+    let parts: usize = own.map(|(.., names)| names.len()).sum();
+    if fs::read_dir(root().join(PROTOS)).context(PROTOS)?.count() != parts {
+        bail!("a file of {PROTOS} is missing in `PARTS` of proto.rs");
+    }
+    let differs = |(path, bytes): &(PathBuf, Vec<u8>)| fs::read(path).ok().as_ref() != Some(bytes);
+    let stale: Vec<String> =
+        generate()?.iter().filter(|file| differs(file)).map(|(path, _)| path.display().to_string()).collect();
+    if !stale.is_empty() {
+        bail!("differs from the protos; run `cargo xtask fix`:\n  {}", stale.join("\n  "));
+    }
+    Ok(())
+}
+
+/// The methods, fields and values that the protos of a checkout offer.
+pub(crate) fn offered(checkout: &Path) -> Result<BTreeSet<String>> {
+    let mut compiler = protox::Compiler::new([checkout.join("proto")])?;
+    for (_, package, names) in PARTS {
+        let paths = names.iter().map(|name| format!("{}/{name}.proto", package.replace('.', "/")));
+        compiler.open_files(paths.filter(|path| checkout.join("proto").join(path).exists()))?;
+    }
+    let mut lines = BTreeSet::new();
+    for file in compiler.file_descriptor_set().file {
+        lines.insert(format!("file {}", file.name()));
+        describe(file.package(), &file.message_type, &file.enum_type, &mut lines);
+        for (service, method) in
+            file.service.iter().flat_map(|one| one.method.iter().map(move |method| (one, method)))
+        {
+            let stream = |is_stream| if is_stream { "stream " } else { "" };
+            let (input, output) = (stream(method.client_streaming()), stream(method.server_streaming()));
+            let name = format!("{}.{}/{}", file.package(), service.name(), method.name());
+            lines.insert(format!(
+                "{name}: {input}{} -> {output}{}",
+                method.input_type(),
+                method.output_type()
+            ));
+        }
+    }
+    Ok(lines)
+}
+
+fn describe(
+    scope: &str,
+    messages: &[DescriptorProto],
+    enums: &[EnumDescriptorProto],
+    lines: &mut BTreeSet<String>,
+) {
+    for one in enums {
+        lines.extend(
+            one.value
+                .iter()
+                .map(|value| format!("{scope}.{}.{} = {}", one.name(), value.name(), value.number())),
+        );
+    }
+    for message in messages {
+        let scope = format!("{scope}.{}", message.name());
+        for field in &message.field {
+            let label = match (field.label(), field.oneof_index) {
+                (Label::Repeated, _) => "repeated ",
+                (_, Some(_)) => "optional ",
+                _ => "",
+            };
+            let kind =
+                field.type_name.clone().unwrap_or_else(|| format!("{:?}", field.r#type()).to_lowercase());
+            lines.insert(format!("{scope}.{} = {}: {label}{kind}", field.name(), field.number()));
+        }
+        describe(&scope, &message.nested_type, &message.enum_type, lines);
+    }
+}
+
+/// Each generated file, and its content.
+fn generate() -> Result<Vec<(PathBuf, Vec<u8>)>> {
+    let mut files = Vec::new();
+    for (folder, package, names) in PARTS {
+        let (code, descriptors) = generate_part(package, names)?;
+        let version = package.rsplit('.').next().unwrap_or(package);
+        let file = root().join(folder).join(version);
+        files.extend([(file.with_extension("rs"), code), (file.with_extension("bin"), descriptors)]);
+    }
+    Ok(files)
+}
+
+/// The code and the descriptors of some protos of a package.
+fn generate_part(package: &str, names: &[&str]) -> Result<(Vec<u8>, Vec<u8>)> {
+    let place = package.replace('.', "/");
+    let paths: Vec<String> = names.iter().map(|name| format!("{place}/{name}.proto")).collect();
+    let mut compiler = protox::Compiler::new([root().join("proto")])?;
+    compiler.include_source_info(true).include_imports(true).open_files(&paths)?;
+    let mut descriptors = compiler.file_descriptor_set();
+    let folder = tempfile::tempdir()?;
+    let mut settings = tonic_prost_build::configure()
+        .build_client(false)
+        .build_transport(false)
+        .bytes(".")
+        .out_dir(folder.path());
+    if !names.contains(&"options") {
+        settings = settings.extern_path(SHARED.0, SHARED.1);
+    }
+    settings.compile_fds(descriptors.clone())?;
+    let code = fs::read_to_string(folder.path().join(format!("{package}.rs")))?;
+    for file in &mut descriptors.file {
+        file.source_code_info = None;
+    }
+    let title = format!(
+        "//! Messages and services of `proto/{place}`, made by `cargo xtask fix`; change the protos instead.\n"
+    );
+    Ok((formatted(&format!("{title}{HEADER}{code}"))?, descriptors.encode_to_vec()))
+}
+
+/// The code as `cargo fmt` would leave it.
+fn formatted(code: &str) -> Result<Vec<u8>> {
+    let settings = root().join("rustfmt.toml");
+    let mut child = Command::new("rustfmt")
+        .args([Path::new("--edition"), Path::new("2024"), Path::new("--config-path"), &settings])
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .spawn()
+        .context("rustfmt cannot be run; is it installed?")?;
+    child.stdin.take().expect("it was asked for").write_all(code.as_bytes())?;
+    let output = child.wait_with_output()?;
+    if !output.status.success() {
+        bail!("rustfmt failed on the generated code: {}", output.status);
+    }
+    Ok(output.stdout)
+}

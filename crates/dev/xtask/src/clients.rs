@@ -1,0 +1,100 @@
+//! Redis clients of several languages: builds a small program for each library, and tests all of them.
+//!
+//! The programs are in `tests/clients`, and the builds in `target/clients`.
+
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, Result};
+
+use xtask::shell::{root, run_in, run_with};
+use xtask::steps::Tally;
+use xtask::tools;
+
+use crate::e2e;
+
+/// The tests, and the variable with the names of the clients.
+const TESTS: [&str; 2] = ["tests/e2e/test_matrix.py", "tests/e2e/test_programs.py"];
+const ALL: (&str, &str) = ("SLIPRING_CLIENTS", "all");
+
+/// Each program in Go, and the file that names the version of its library.
+const GO_USUAL: (&str, &str) = ("go-redis-9.18", "go.mod");
+const GO_LATEST: (&str, &str) = ("go-redis-9.24", "latest.mod");
+
+/// The program that reads the metrics of Redis for Prometheus.
+const EXPORTER: (&str, &str) = ("redis_exporter", "github.com/oliver006/redis_exporter@v1.99.0");
+
+/// Builds every program and runs the tests with each.
+pub(crate) fn run(binary: &Path, arguments: &[String]) -> Result<Tally> {
+    e2e::prepare()?;
+    go(GO_LATEST)?;
+    exporter()?;
+    rust()?;
+    tools::java()?;
+    java()?;
+    python()?;
+    e2e::run_with(binary, &[&TESTS.map(str::to_owned), arguments].concat(), &[ALL])
+}
+
+/// Builds the programs that are ready in seconds, which `cargo xtask test` runs.
+pub(crate) fn build_usual() -> Result<()> {
+    tools::clients()?;
+    go(GO_USUAL)?;
+    node()
+}
+
+fn sources() -> PathBuf {
+    root().join("tests/clients")
+}
+
+fn built(name: &str) -> Result<String> {
+    let path = root().join("target/clients").join(name);
+    path.into_os_string().into_string().ok().context("the path of the workspace is not text")
+}
+
+fn go((program, versions): (&str, &str)) -> Result<()> {
+    let file = format!("-modfile={versions}");
+    run_in(&sources().join("go-redis"), "go", &["build", &file, "-o", &built(program)?, "."], &[])
+}
+
+fn exporter() -> Result<()> {
+    let (program, package) = EXPORTER;
+    if PathBuf::from(built(program)?).exists() {
+        return Ok(());
+    }
+    run_with("go", &["install", package], &[("GOBIN", &built("")?)])
+}
+
+fn rust() -> Result<()> {
+    let folder = format!("--target-dir={}", built("redis-rs")?);
+    run_in(&sources().join("redis-rs"), "cargo", &["build", "--release", "--locked", &folder], &[])
+}
+
+fn node() -> Result<()> {
+    let lock = sources().join("node/package-lock.json");
+    let folder = PathBuf::from(built("node")?);
+    tools::install_once(&folder, &[&lock], || {
+        for file in ["package.json", "package-lock.json"] {
+            std::fs::copy(sources().join("node").join(file), folder.join(file)).context(file)?;
+        }
+        run_in(&folder, "npm", &["ci", "--silent"], &[])
+    })
+}
+
+fn java() -> Result<()> {
+    let project = sources().join("java/pom.xml");
+    let libraries = PathBuf::from(built("java/lib")?);
+    let project_text = project.to_str().context("the path of the workspace is not text")?;
+    let maven = |goal: &str| run_with("mvn", &["-q", "-B", "-f", project_text, goal], &[]);
+    tools::install_once(&libraries, &[&project], || maven("dependency:copy-dependencies"))?;
+    maven("compile")
+}
+
+/// A later redis-py than the one that the other tests use.
+fn python() -> Result<()> {
+    let (python, folder) = (e2e::environment()?, built("redis-py")?);
+    let wanted = sources().join("requirements.txt");
+    let wanted_text = wanted.to_str().context("the path of the workspace is not text")?;
+    tools::install_once(folder.as_ref(), &[&wanted], || {
+        run_with(&python, &["-m", "pip", "install", "-q", "--target", &folder, "-r", wanted_text], &[])
+    })
+}

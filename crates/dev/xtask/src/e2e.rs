@@ -1,0 +1,95 @@
+//! End to end: real processes and real clients, driven by pytest in its own environment under `target`.
+
+use std::path::Path;
+
+use anyhow::{Context, Result};
+use xtask::shell::{self, root, tests_by_line};
+use xtask::steps::Tally;
+use xtask::tools;
+
+use crate::clients;
+use crate::flaky::Failures;
+
+/// The variable with the path of the tested binary.
+pub(crate) const BINARY: &str = "SLIPRING_BINARY";
+const REQUIREMENTS: &str = "tests/e2e/requirements.txt";
+/// Several processes run the tests, each one whole files. The tests wait more than they compute.
+const TOGETHER: [&str; 4] = ["-n", "4", "--dist", "loadfile"];
+
+/// The tests of a run.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Selection {
+    /// All but those in `tests/e2e/slow.txt`.
+    Quick,
+    /// Only those.
+    Slow,
+    All,
+}
+
+/// Installs the programs that the tests run.
+pub(crate) fn prepare() -> Result<()> {
+    clients::build_usual()?;
+    environment()?;
+    if let Err(error) = tools::grpcurl() {
+        println!("tests of grpcurl are skipped: {error:#}");
+    }
+    if let Err(error) = tools::packagers() {
+        println!("some tests of packages are skipped: {error:#}");
+    }
+    Ok(())
+}
+
+/// Runs the tests on a binary.
+///
+/// If only one or two tests fail, each runs once more, alone. `flaky` receives a line for each that then
+/// passes.
+pub(crate) fn run(
+    binary: &Path,
+    selection: Selection,
+    arguments: &[String],
+    flaky: &mut Vec<String>,
+) -> Result<Tally> {
+    let slow = match selection {
+        Selection::Quick => Some("--slow=no".to_owned()),
+        Selection::Slow => Some("--slow=only".to_owned()),
+        Selection::All => None,
+    };
+    let arguments: Vec<String> = arguments.iter().cloned().chain(slow).collect();
+    let mut failures = Failures::default();
+    let tally = pytest(binary, &arguments, &[], &mut |line| failures.read(line))?;
+    failures.run_again(tally, flaky, |name| run_with(binary, &[name.to_owned()], &[]))
+}
+
+/// Runs some tests once, with some variables set.
+pub(crate) fn run_with(binary: &Path, arguments: &[String], variables: &[(&str, &str)]) -> Result<Tally> {
+    pytest(binary, arguments, variables, &mut |_| {})
+}
+
+fn pytest(
+    binary: &Path,
+    arguments: &[String],
+    variables: &[(&str, &str)],
+    each: &mut dyn FnMut(&str),
+) -> Result<Tally> {
+    let mut line = vec!["-m", "pytest", "-q", "-rfE", "--durations=10", "-p", "no:cacheprovider"];
+    if !arguments.iter().any(|argument| argument.starts_with("tests/")) {
+        line.push("tests/e2e");
+        line.extend(TOGETHER);
+    }
+    line.extend(arguments.iter().map(String::as_str));
+    let binary = binary.to_str().context("the path of the binary is not text")?;
+    let variables = [&[("PYTHONUNBUFFERED", "1"), (BINARY, binary)], variables].concat();
+    tests_by_line(&environment()?, &line, &variables, each)
+}
+
+/// The path of a Python interpreter with the requirements of the tests.
+pub(crate) fn environment() -> Result<String> {
+    let folder = root().join("target/e2e-venv");
+    let path = folder.to_str().context("the path of the workspace is not text")?;
+    let python = format!("{path}/bin/python");
+    tools::install_once(&folder, &[&root().join(REQUIREMENTS)], || {
+        shell::run_with("python3", &["-m", "venv", "--clear", path], &[])?;
+        shell::run_with(&python, &["-m", "pip", "install", "--quiet", "-r", REQUIREMENTS], &[])
+    })?;
+    Ok(python)
+}

@@ -1,0 +1,245 @@
+//! The allowed dependencies between crates.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+
+use anyhow::{Result, bail};
+use serde_json::Value;
+
+use xtask::build::SAME_FEATURES;
+use xtask::shell::output;
+
+use crate::crates;
+
+/// Every crate and its allowed dependencies. Arrows point up this table only.
+const EDGES: &[(&str, &[&str])] = &[
+    ("slipring-model", &[]),
+    ("slipring-ring", &["model"]),
+    ("slipring-membership", &["model"]),
+    ("slipring-service", &["model"]),
+    ("slipring-replication", &["model", "ring", "service"]),
+    ("slipring-wire", &["model", "ring", "service", "replication"]),
+    ("slipring-kv", &["model", "service"]),
+    ("slipring-limiter", &["model", "service"]),
+    ("slipring-clients", &["model"]),
+    ("slipring-accounts", &["model"]),
+    ("slipring-resp", &["model"]),
+    ("slipring-tasks", &[]),
+    ("slipring-security", &["model"]),
+    ("slipring-storage", &["model", "tasks", "security"]),
+    ("slipring-transport", &["model", "wire", "tasks", "security"]),
+    ("slipring-raft", &["model", "tasks"]),
+    ("slipring-consensus", &["model", "ring", "raft"]),
+    ("slipring-discovery", &["model"]),
+    ("slipring-replica", &["model", "ring", "service", "replication", "storage", "tasks"]),
+    ("slipring-samples", &["model", "ring", "storage", "replica"]),
+    (
+        "slipring-peering",
+        &["model", "ring", "membership", "wire", "storage", "security", "transport", "discovery", "tasks"],
+    ),
+    ("slipring-traces", &["model", "peering"]),
+    (
+        "slipring-requests",
+        &[
+            "clients",
+            "traces",
+            "model",
+            "ring",
+            "accounts",
+            "service",
+            "replication",
+            "wire",
+            "tasks",
+            "storage",
+            "transport",
+            "consensus",
+            "replica",
+            "peering",
+        ],
+    ),
+    (
+        "slipring-repair",
+        &[
+            "model",
+            "ring",
+            "service",
+            "replication",
+            "wire",
+            "storage",
+            "consensus",
+            "replica",
+            "peering",
+            "requests",
+            "tasks",
+        ],
+    ),
+    (
+        "slipring-bootstrap",
+        &[
+            "model",
+            "ring",
+            "membership",
+            "wire",
+            "storage",
+            "security",
+            "transport",
+            "consensus",
+            "discovery",
+            "peering",
+        ],
+    ),
+    (
+        "slipring-channels",
+        &["model", "accounts", "service", "wire", "clients", "peering", "requests", "tasks"],
+    ),
+    (
+        "slipring-node",
+        &[
+            "clients",
+            "traces",
+            "model",
+            "ring",
+            "accounts",
+            "membership",
+            "service",
+            "wire",
+            "storage",
+            "security",
+            "transport",
+            "consensus",
+            "discovery",
+            "tasks",
+            "replica",
+            "peering",
+            "requests",
+            "repair",
+            "bootstrap",
+            "channels",
+        ],
+    ),
+    ("slipring-redis", &["model", "ring", "service", "resp", "tasks", "transport", "node"]),
+    ("slipring-http", &["model", "ring", "service", "tasks", "transport", "discovery", "node"]),
+    ("slipring-apps", &["model", "service", "kv", "limiter", "node", "http"]),
+    ("slipring-telemetry", &["discovery", "node"]),
+    (
+        "slipring-server",
+        &[
+            "model",
+            "ring",
+            "service",
+            "resp",
+            "storage",
+            "tasks",
+            "security",
+            "transport",
+            "discovery",
+            "node",
+            "redis",
+            "http",
+            "apps",
+            "telemetry",
+        ],
+    ),
+    (
+        "slipring",
+        &[
+            "model",
+            "ring",
+            "service",
+            "storage",
+            "security",
+            "transport",
+            "discovery",
+            "node",
+            "redis",
+            "http",
+            "apps",
+            "server",
+        ],
+    ),
+    ("slipring-example-embedded", &[]),
+    (
+        "slipring-sim",
+        &[
+            "model",
+            "ring",
+            "membership",
+            "service",
+            "replication",
+            "wire",
+            "storage",
+            "security",
+            "transport",
+            "consensus",
+            "discovery",
+            "node",
+            "kv",
+            "limiter",
+            "redis",
+        ],
+    ),
+    ("slipring-example-scores", &["service"]),
+    ("slipring-example-leaderboard", &[]),
+    ("slipring-harness", &["model", "ring", "storage", "node", "sim"]),
+    ("slipring-features", &["sim"]),
+    ("xtask", &[]),
+    ("slipring-bench", &[]),
+    ("slipring-interfaces", &[]),
+];
+
+/// Fails on a crate or a dependency that the table does not have.
+pub(crate) fn check() -> Result<()> {
+    let metadata: Value =
+        serde_json::from_str(&output("cargo", &["metadata", "--no-deps", "--format-version", "1"])?)?;
+    let mut wrong = Vec::new();
+    let list =
+        |value: &Value, name: &str| value.get(name).and_then(Value::as_array).cloned().unwrap_or_default();
+    let text =
+        |value: &Value, name: &str| value.get(name).and_then(Value::as_str).unwrap_or_default().to_owned();
+    let crates = crates::all()?;
+    let rank =
+        |path: &str| crates.iter().find(|one| Path::new(path).starts_with(&one.folder)).map(|one| one.rank);
+    for package in list(&metadata, "packages") {
+        let name = text(&package, "name");
+        let Some((_, allowed)) = EDGES.iter().find(|(known, _)| *known == name) else {
+            wrong.push(format!("{name} is not in the table of crates"));
+            continue;
+        };
+        for dependency in list(&package, "dependencies") {
+            let target = text(&dependency, "name");
+            let is_normal = dependency.get("kind").is_none_or(Value::is_null);
+            if let Some(short) = target.strip_prefix("slipring-").filter(|_| is_normal)
+                && !allowed.contains(&short)
+            {
+                wrong.push(format!("{name} must not depend on {target}"));
+            }
+            let own = rank(&text(&package, "manifest_path"));
+            if is_normal && own.is_some() && rank(&text(&dependency, "path")) > own {
+                wrong.push(format!("{name} must not depend on {target}, which is in a later group"));
+            }
+        }
+    }
+    if wrong.is_empty() {
+        Ok(())
+    } else {
+        bail!("the crates are not as ARCHITECTURE.md draws them:\n  {}", wrong.join("\n  "))
+    }
+}
+
+/// Fails if the package for features selects fewer than the workspace, so that a single package would compile libraries again.
+pub(crate) fn check_features() -> Result<()> {
+    let libraries = |packages: &str| -> Result<BTreeSet<String>> {
+        let tree = output(
+            "cargo",
+            &["tree", packages, "--edges=normal,build,dev", "--prefix=none", "--format={p} {f}"],
+        )?;
+        let lines = tree.lines().filter(|line| !line.starts_with("slipring") && !line.starts_with("xtask"));
+        let lines = lines.filter(|line| !line.is_empty());
+        Ok(lines.map(|line| line.trim_end_matches(" (*)").to_owned()).collect())
+    };
+    let missing: Vec<_> = libraries("--workspace")?.difference(&libraries(SAME_FEATURES)?).cloned().collect();
+    if !missing.is_empty() {
+        bail!("add to the dependencies of crates/dev/features:\n  {}", missing.join("\n  "));
+    }
+    Ok(())
+}

@@ -1,0 +1,6 @@
+//! The parts of `cargo xtask` that the other programs for developers use too: they run programs, install them, and build.
+
+pub mod build;
+pub mod shell;
+pub mod steps;
+pub mod tools;

@@ -1,0 +1,162 @@
+//! Which module of a crate may use which: the plan of each room, checked.
+//!
+//! Each crate lists its modules from the lowest to the highest. A module uses only those before it, and the one that it is joined
+//! to by `+`. Files in the folder of a module belong to it, unless the list names them.
+
+use std::collections::BTreeSet;
+
+use anyhow::{Result, bail};
+
+use crate::circles::{Imports, imports};
+use crate::crates::{self, Crate};
+
+/// The modules of each crate, in their order.
+const MODULES: &[(&str, &str)] = &[
+    ("routes", "kv limiter envoy compatibility"),
+    (
+        "bootstrap",
+        "courier registration rival error identity introduction bootstrap recovery waiting admission joining authority dialled searching starting",
+    ),
+    (
+        "bench",
+        "binary cluster document processes grpc+protocol load sample client nodes peer scale comparison goals speed space security overload applications parts plot+report compare instructions moving scaling training",
+    ),
+    ("clients", "clients load quotas"),
+    ("features", ""),
+    ("interfaces", "proto library commands node record"),
+    (
+        "kv",
+        "bits bitwise common_runs decimal lzf payload request forwarded execute+precondition events redis+service tests",
+    ),
+    ("limiter", "rule ledger judge redis+service tests"),
+    ("traces", "traces"),
+    ("channels", "hub channels inbox key_events"),
+    ("consensus", "machine members group propose recover"),
+    (
+        "discovery",
+        "address backoff discovery location seeds source announcement dns etcd follower http kubernetes zookeeper registry dht sources",
+    ),
+    (
+        "http",
+        "base64 body connections failure measured cors hosts openapi bodies explorer grpc access json memory parameters call_options stream error_format guard registry routes status users layout+buckets tokens key_path channels services router port",
+    ),
+    (
+        "harness",
+        "binary copies disk link place plan story wait client process proxy cluster workload report storm run",
+    ),
+    (
+        "membership",
+        "awareness founding known member replay seal settings suspicion message broadcasts table machine",
+    ),
+    (
+        "model",
+        "causality cursor identity key_events limits copies mutant outcome parts pattern record_name position quorum room time trace versions bucket",
+    ),
+    (
+        "node",
+        "history plan settings service_table running adopt status+wholeness inbox node tokens own_bucket users administrator builder+start",
+    ),
+    (
+        "peering",
+        "authority clock disputes gossip health moved_members newer_members peer_rooms questions starts trust this_node clocks metrics peering clock_rounds gossip_workers presence serving start_proof members",
+    ),
+    (
+        "raft",
+        "courier encoding error machine types status store lineage state messages recover peers group+members propose sample",
+    ),
+    ("repair", "heal metrics replacement wholeness exchange in_step upkeep sweep moves hints room repair"),
+    ("redis", "slots spec time_slice write reply server commands+session reference input connection port"),
+    ("replica", "budget failure syncer bucket stores view"),
+    ("replication", "exchange hint quorums read write"),
+    (
+        "requests",
+        "failure metrics operation+batching/list local_node call batching/mailbox in_flight+batching/members batching/batch batching/forming batching/prefetch batching/shared acks execution+requests copies batching/replica read write batching/write batching/read batching/forward batching/start durability ranges replies permission transaction footprint batching clearing",
+    ),
+    ("resp", "parse"),
+    ("ring", "placement layout objections"),
+    ("samples", "layouts"),
+    (
+        "server",
+        "audit_log byte_size give_back limit_files machine_memory open_files output threads credentials initial_password tls http connection announced+settings join_token disk_key data_dir client demo shell top recover start cli",
+    ),
+    ("slipring", "bucket node+builder"),
+    ("accounts", "vocabulary glob rights passwords selector tokens users logins caller accounts"),
+    (
+        "security",
+        "secret authority tls client_authority certificate token credentials issued local client_tls",
+    ),
+    ("service", "cell order bundle codec redis key_event contract cells"),
+    (
+        "sim",
+        "bin history journal plan violation check guest network pure report workload host ledger shrink world operator supervisor faults recovery run time forming pairs kit fields limits channels hunt",
+    ),
+    (
+        "storage",
+        "files ballast disk_space engine faults journal manifest memory open_files seal sealed_file error format meta_file mark meta watched disk migration data_dir",
+    ),
+    ("tasks", "block_in_place company let_others_run lock tasks"),
+    ("telemetry", "messages collector spans metrics export"),
+    ("transport", "identity keepalive link transport tcp"),
+    ("wire", "frame greeting batch publish reply request message question status"),
+    (
+        "xtask",
+        "steps shell tools build crates edges flaky fuzz processes tidy circles clients+e2e kube sources mutants sbom package wording modules lint install upgrade suite",
+    ),
+];
+
+/// Fails if a module is not listed, or uses one that comes after it.
+pub(crate) fn check() -> Result<()> {
+    let mut wrong = Vec::new();
+    for Crate { name, folder, .. } in crates::all()? {
+        match MODULES.iter().find(|(known, _)| *known == name) {
+            Some((_, order)) => wrong.extend(faults(&name, order, &imports(&folder.join("src"))?)),
+            None => wrong.push(format!("{name}: list its modules in modules.rs")),
+        }
+    }
+    wrong.sort();
+    if wrong.is_empty() { Ok(()) } else { bail!("modules:\n  {}", wrong.join("\n  ")) }
+}
+
+fn faults(name: &str, order: &str, imports: &Imports) -> Vec<String> {
+    let rank = |module: &str| order.split(' ').position(|group| group.split('+').any(|one| one == module));
+    let unit = |module: &[String]| {
+        let file = module.get(..2).map(|path| path.join("/")).filter(|file| rank(file).is_some());
+        file.or_else(|| module.first().cloned())
+    };
+    let edges: BTreeSet<(String, String)> = imports
+        .iter()
+        .filter(|(from, _)| from.last().is_none_or(|file| file != "tests"))
+        .flat_map(|(from, targets)| targets.iter().map(move |to| (from, to)))
+        .filter_map(|(from, to)| Some((unit(from)?, unit(to)?)))
+        .filter(|(from, to)| from != to)
+        .collect();
+    let unlisted = imports.keys().filter_map(|module| module.first()).filter(|module| rank(module).is_none());
+    let unlisted: BTreeSet<&String> = unlisted.collect();
+    let unlisted = unlisted.into_iter().map(|module| format!("{name}: {module} is not in modules.rs"));
+    let upward = edges.iter().filter(|(from, to)| rank(from) < rank(to));
+    let upward = upward.map(|(from, to)| format!("{name}: {from} must not use {to}, which comes after it"));
+    unlisted.chain(upward).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn module_uses_only_modules_before_it() {
+        let module = |path: &str| path.split('/').map(str::to_owned).collect::<Vec<_>>();
+        let edge = |from: &str, to: &str| (module(from), BTreeSet::from([module(to)]));
+        let imports = |edges: Vec<_>| edges.into_iter().collect::<Imports>();
+        let good =
+            imports(vec![edge("b/part", "a"), edge("c", "d"), edge("d", "c/part"), edge("a", "a/part")]);
+        assert_eq!(faults("x", "a b c+d", &good), Vec::<String>::new());
+        let bad = faults("x", "a b", &imports(vec![edge("a", "b"), edge("z", "a")]));
+        let [unlisted, upward, below] = bad.as_slice() else { panic!("{bad:?}") };
+        assert_eq!(unlisted, "x: z is not in modules.rs");
+        assert_eq!(upward, "x: a must not use b, which comes after it");
+        assert_eq!(
+            below, "x: z must not use a, which comes after it",
+            "a module that is not listed is below all"
+        );
+    }
+}

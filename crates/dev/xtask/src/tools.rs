@@ -1,0 +1,297 @@
+//! The programs that tests need besides cargo, and their installation.
+//!
+//! Only missing programs are installed, and nothing is left running. If the system starts a server when it
+//! installs the package, that server is stopped, because tests start their own on their own ports.
+
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+
+use anyhow::{Context, Result, bail};
+
+use crate::shell::{output, root, run_with};
+
+/// A command that succeeds if the tool is installed, and the Debian package of the tool.
+const TOOLS: &[(&[&str], &str)] = &[
+    (&["redis-server", "--version"], "redis-server"),
+    (&["redis-cli", "--version"], "redis-tools"),
+    (&["redis-benchmark", "--version"], "redis-tools"),
+    (&["dnsmasq", "--version"], "dnsmasq-base"),
+    (&["curl", "--version"], "curl"),
+    (&["faketime", "--version"], "faketime"),
+    (&["promtool", "--version"], "prometheus"),
+    (&["cc", "--version"], "gcc"),
+    (&["c++", "--version"], "g++"),
+    (&["python3", "-c", "import venv, ensurepip"], "python3-venv"),
+];
+
+/// The browser for the tests of the page `/explorer`.
+const BROWSER: &[(&[&str], &str)] = &[(&["chromium", "--version"], "chromium")];
+
+/// The servers for the tests of discovery's optional sources.
+const SERVERS: &[(&[&str], &str)] = &[
+    (&["etcd", "--version"], "etcd-server"),
+    (&["java", "-version"], "default-jre-headless"),
+    (&["test", "-e", "/usr/share/java/zookeeper.jar"], "zookeeper"),
+    (&["openssl", "version"], "openssl"),
+];
+
+/// Builds programs that Debian does not package.
+const GO: &[(&[&str], &str)] = &[(&["go", "version"], "golang-go")];
+
+/// Runs JavaScript and installs its libraries.
+const NODE: &[(&[&str], &str)] = &[(&["node", "--version"], "nodejs"), (&["npm", "--version"], "npm")];
+
+/// Builds and runs programs in Java.
+const JAVA: &[(&[&str], &str)] =
+    &[(&["javac", "-version"], "default-jdk-headless"), (&["mvn", "--version"], "maven")];
+
+/// Packages with a service that the system may start, and its name.
+const SERVICES: &[(&str, &str)] = &[
+    ("redis-server", "redis-server"),
+    ("etcd-server", "etcd"),
+    ("prometheus", "prometheus"),
+    ("memcached", "memcached"),
+];
+
+/// Parts of the Rust toolchain.
+const COMPONENTS: &[(&str, &str)] = &[("fmt", "rustfmt"), ("clippy", "clippy")];
+
+/// The installed version of cargo-mutants. Other versions find other mutants.
+const MUTANTS_VERSION: &str = "27.1.0";
+
+const DENY_VERSION: &str = "0.19.0";
+
+/// A gRPC client for the command line, as Go and conda-forge name it.
+const GRPCURL: &str = "github.com/fullstorydev/grpcurl/cmd/grpcurl@v1.9.3";
+const GRPCURL_FORGE: &str = "grpcurl=1.9.3";
+
+/// Installs grpcurl into `target/tools/bin` if it is missing. Without micromamba and Go, its tests are skipped.
+pub fn grpcurl() -> Result<()> {
+    let folder = root().join("target/tools/bin");
+    if folder.join("grpcurl").exists() {
+        return Ok(());
+    }
+    let package = root().join("target/tools/grpcurl");
+    if has_forge() && forge(&package, &[GRPCURL_FORGE]).is_ok() {
+        std::fs::create_dir_all(&folder)?;
+        std::fs::copy(package.join("bin/grpcurl"), folder.join("grpcurl"))?;
+        return Ok(());
+    }
+    if !succeeds(&["go", "version"]) {
+        println!("grpcurl is not tested: there is no Go to build it with");
+        return Ok(());
+    }
+    let folder = folder.to_str().context("the path of the workspace is not text")?;
+    run_with("go", &["install", GRPCURL], &[("GOBIN", folder)])
+}
+
+/// A program that only some tasks need.
+pub struct Program {
+    name: &'static str,
+    /// Its Debian package.
+    package: &'static str,
+    /// Its package in conda-forge, if that is preferred because Debian has none or an old one.
+    forge: Option<&'static str>,
+}
+
+/// Redis.
+pub const REDIS: Program = Program { name: "redis-server", package: "redis-server", forge: None };
+/// Valkey.
+pub const VALKEY: Program =
+    Program { name: "valkey-server", package: "valkey-server", forge: Some("valkey-server") };
+/// memcached.
+pub const MEMCACHED: Program = Program { name: "memcached", package: "memcached", forge: None };
+/// etcd.
+pub const ETCD: Program = Program { name: "etcd", package: "etcd-server", forge: None };
+/// Counts instructions.
+pub const VALGRIND: Program = Program { name: "valgrind", package: "valgrind", forge: None };
+/// The linter for shell scripts.
+pub const SHELLCHECK: Program = Program { name: "shellcheck", package: "shellcheck", forge: None };
+
+impl Program {
+    /// Installs the program if it is missing. Returns its path, or its name if it is on the search path.
+    pub fn install(&self) -> Result<String> {
+        if succeeds(&[self.name, "--version"]) {
+            return Ok(self.name.to_owned());
+        }
+        if let Some(package) = self.forge.filter(|_| has_forge()) {
+            let folder = root().join("target/tools").join(self.name);
+            let program = folder.join("bin").join(self.name);
+            if !program.exists() {
+                forge(&folder, &[package])?;
+            }
+            return Ok(program.to_str().context("the path of the workspace is not text")?.to_owned());
+        }
+        packages(&[(&[self.name, "--version"], self.package)])?;
+        Ok(self.name.to_owned())
+    }
+}
+
+/// Installs the program that merges profiles, in the version of the compiler's LLVM. Returns its path.
+pub fn profile_merger(llvm_version: &str) -> Result<PathBuf> {
+    let libraries = output("rustc", &["--print", "target-libdir"])?;
+    let own = Path::new(libraries.trim()).with_file_name("bin").join("llvm-profdata");
+    if own.exists() {
+        return Ok(own);
+    }
+    if !has_forge() {
+        return run_with("rustup", &["component", "add", "llvm-tools"], &[]).map(|()| own);
+    }
+    let major = llvm_version.split('.').next().unwrap_or_default();
+    let folder = root().join(format!("target/tools/llvm-{major}"));
+    let program = folder.join("bin/llvm-profdata");
+    if !program.exists() {
+        forge(&folder, &[&format!("llvm-tools={major}")])?;
+    }
+    Ok(program)
+}
+
+/// Whether packages of conda-forge can be installed.
+fn has_forge() -> bool {
+    succeeds(&["micromamba", "--version"])
+}
+
+/// Installs packages of conda-forge into a folder of their own.
+fn forge(folder: &Path, packages: &[&str]) -> Result<()> {
+    let folder = folder.to_str().context("the path of the workspace is not text")?;
+    let line = ["create", "--yes", "--quiet", "--prefix", folder, "--channel", "conda-forge"];
+    run_with("micromamba", &[&line[..], packages].concat(), &[])
+}
+
+/// Programs that check the files in `packaging`, and their packages in conda-forge.
+const PACKAGERS: [(&str, &str); 5] = [
+    ("helm", "kubernetes-helm"),
+    ("docker-compose", "docker-compose"),
+    ("kube-apiserver", "kubernetes-server=1.34"),
+    ("kubectl", "kubernetes-client=1.34"),
+    ("etcd", "etcd"),
+];
+
+/// Installs programs that check the files in `packaging` into `target/tools/packaging`. Without micromamba, their tests
+/// use installed programs, or are skipped.
+pub fn packagers() -> Result<()> {
+    let folder = root().join("target/tools/packaging");
+    let is_complete = PACKAGERS.iter().all(|(program, _)| folder.join("bin").join(program).exists());
+    if is_complete || !has_forge() {
+        return Ok(());
+    }
+    forge(&folder, &PACKAGERS.map(|(_, package)| package))
+}
+
+/// Installs cargo-deny if it is missing. Returns its path.
+pub fn cargo_deny() -> Result<PathBuf> {
+    let folder = root().join("target/tools/cargo-deny");
+    let program = folder.join("bin/cargo-deny");
+    if !program.exists() && has_forge() {
+        forge(&folder, &[&format!("cargo-deny={DENY_VERSION}")])?;
+    } else if !program.exists() {
+        let place = format!("--root={}", folder.display());
+        run_with("cargo", &["install", "cargo-deny", "--locked", "--version", DENY_VERSION, &place], &[])?;
+    }
+    Ok(program)
+}
+
+/// Installs cargo-mutants if it is missing.
+pub fn mutants() -> Result<()> {
+    if succeeds(&["cargo", "mutants", "--version"]) {
+        return Ok(());
+    }
+    run_with("cargo", &["install", "cargo-mutants", "--locked", "--version", MUTANTS_VERSION], &[])
+}
+
+/// Installs missing tools.
+pub fn install() -> Result<()> {
+    components()?;
+    packages(TOOLS)?;
+    if let Err(error) = packages(BROWSER) {
+        println!("the page /explorer is not tested: {error:#}");
+    }
+    grpcurl()
+}
+
+/// Installs missing servers.
+pub fn servers() -> Result<()> {
+    packages(SERVERS)
+}
+
+/// Installs Go if it is missing.
+pub fn go() -> Result<()> {
+    packages(GO)
+}
+
+/// Installs Go and Node.js if they are missing.
+pub fn clients() -> Result<()> {
+    packages(&[GO, NODE].concat())
+}
+
+/// Installs Java and Maven if they are missing.
+pub fn java() -> Result<()> {
+    packages(JAVA)
+}
+
+/// Fills a folder with `install`. Starts over if one of the files has changed since.
+pub fn install_once(folder: &Path, files: &[&Path], install: impl FnOnce() -> Result<()>) -> Result<()> {
+    let read = |file: &&Path| std::fs::read_to_string(file).with_context(|| file.display().to_string());
+    let wanted = files.iter().map(read).collect::<Result<String>>()?;
+    let ready = folder.join("ready");
+    if std::fs::read_to_string(&ready).ok().as_deref() == Some(&wanted) {
+        return Ok(());
+    }
+    // The first time, the folder does not exist.
+    let _ = std::fs::remove_dir_all(folder);
+    std::fs::create_dir_all(folder)?;
+    install()?;
+    std::fs::write(ready, wanted)?;
+    Ok(())
+}
+
+fn components() -> Result<()> {
+    for (command, component) in COMPONENTS {
+        if !succeeds(&["cargo", command, "--version"]) {
+            run_with("rustup", &["component", "add", component], &[])?;
+        }
+    }
+    Ok(())
+}
+
+fn packages(tools: &[(&[&str], &'static str)]) -> Result<()> {
+    let mut missing: Vec<&str> =
+        tools.iter().filter(|(line, _)| !succeeds(line)).map(|(_, package)| *package).collect();
+    missing.dedup();
+    if missing.is_empty() {
+        return Ok(());
+    }
+    let list = missing.join(" ");
+    if !succeeds(&["apt-get", "--version"]) {
+        bail!("please install these, by the names Debian gives them: {list}");
+    }
+    as_root(&["apt-get", "update", "-qq"])?;
+    let mut line = vec!["apt-get", "install", "-y", "-qq", "--no-install-recommends"];
+    line.extend(&missing);
+    as_root(&line)?;
+    for (_, service) in SERVICES.iter().filter(|(package, _)| missing.contains(package)) {
+        // The service runs only on systems that start services at their installation.
+        let _ = as_root(&["service", service, "stop"]);
+    }
+    match tools.iter().find(|(line, _)| !succeeds(line)) {
+        Some((line, package)) => bail!("`{}` still fails after installing {package}", line.join(" ")),
+        None => Ok(()),
+    }
+}
+
+/// Whether a program exists and succeeds. Its output is hidden.
+pub fn succeeds(line: &[&str]) -> bool {
+    let Some((program, arguments)) = line.split_first() else { return false };
+    let status = Command::new(program).args(arguments).stdout(Stdio::null()).stderr(Stdio::null()).status();
+    status.is_ok_and(|status| status.success())
+}
+
+fn as_root(line: &[&str]) -> Result<()> {
+    let is_root = crate::shell::output("id", &["-u"])?.trim() == "0";
+    // At run level 1, Debian's scripts start no service.
+    let settings = ["env", "DEBIAN_FRONTEND=noninteractive", "RUNLEVEL=1"];
+    let prefix = if is_root { &[][..] } else { &["sudo"][..] };
+    let whole: Vec<&str> = prefix.iter().chain(&settings).chain(line).copied().collect();
+    let (program, arguments) = whole.split_first().context("the line has words")?;
+    run_with(program, arguments, &[])
+}

@@ -1,0 +1,77 @@
+//! JSON request bodies. A program may declare any type, or none. A web page must declare `application/json`.
+//!
+//! A browser lets any page send the content types of HTML forms to any host, and names the page in `Origin`. For
+//! `application/json` it first asks the node with a preflight request.
+
+use axum::body::Bytes;
+use axum::extract::{FromRequest, Request};
+use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
+use axum::response::{IntoResponse, Response};
+use serde::Deserialize;
+use slipring_tasks::run_for;
+
+use super::failure::Failure;
+
+/// The bytes of a body that should be JSON. They may still be invalid.
+pub struct JsonBody(pub Bytes);
+
+/// Parses JSON. A large text delays no other request.
+///
+/// # Errors
+/// If it is no JSON of this type.
+pub fn parse_json<'t, T: Deserialize<'t>>(text: &'t [u8]) -> Result<T, serde_json::Error> {
+    run_for(text.len(), || serde_json::from_slice(text))
+}
+
+impl<S: Send + Sync> FromRequest<S> for JsonBody {
+    type Rejection = Response;
+
+    async fn from_request(request: Request, state: &S) -> Result<Self, Response> {
+        if is_of_page(request.headers()) && !is_json(request.headers()) {
+            let message = "a request of a web page needs the header Content-Type: application/json; nothing was changed";
+            return Err(Failure::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, "invalid", message).into_response());
+        }
+        Bytes::from_request(request, state).await.map(Self).map_err(IntoResponse::into_response)
+    }
+}
+
+fn is_of_page(headers: &HeaderMap) -> bool {
+    headers.contains_key(header::ORIGIN) || headers.contains_key("sec-fetch-site")
+}
+
+fn is_json(headers: &HeaderMap) -> bool {
+    let kinds = headers.get_all(header::CONTENT_TYPE);
+    let mut kinds = kinds.iter().map(HeaderValue::as_bytes);
+    let kind = kinds.next().and_then(|kind| kind.split(|byte| *byte == b';').next());
+    kinds.next().is_none()
+        && kind.is_some_and(|kind| kind.trim_ascii().eq_ignore_ascii_case(b"application/json"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn content_type_must_be_json() {
+        let is = |kinds: &[&'static str]| {
+            let mut headers = HeaderMap::new();
+            for kind in kinds {
+                headers.append(header::CONTENT_TYPE, HeaderValue::from_static(kind));
+            }
+            is_json(&headers)
+        };
+        assert!(is(&["application/json"]) && is(&["Application/JSON; charset=utf-8"]));
+        for kind in [
+            "",
+            "text/plain",
+            "application/x-www-form-urlencoded",
+            "multipart/form-data",
+            "application/jsonp",
+            "text/plain; application/json",
+            "application/octet-stream",
+        ] {
+            assert!(!is(&[kind]), "{kind}");
+        }
+        assert!(!is(&[]) && !is(&["application/json", "text/plain"]));
+    }
+}

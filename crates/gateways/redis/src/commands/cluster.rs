@@ -1,0 +1,402 @@
+//! CLUSTER: shows the cluster to Redis Cluster clients.
+//!
+//! The master of a slot is its first replica that is present. Every node is shown as a master, never as a replica.
+//! Still, every node serves every key; `redirect` explains when a client is redirected.
+
+use std::fmt::Write as _;
+
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use slipring_model::{BucketId, Cursor, NodeId, SLOT_COUNT, Slot};
+use slipring_node::{Presence, Region};
+use slipring_resp::Command;
+use slipring_ring::Layout;
+
+use super::row::{Row, family, row};
+use super::{argument, help_row, number, shown};
+use crate::reply::error_text;
+use crate::session::Handler;
+use crate::session::Handler::{Now, Wait};
+use crate::session::{Session, View};
+use crate::slots::{SlotTable, address};
+use crate::spec::flags::{
+    ADMIN, ANY_TIME, CONNECTION, DIFFERS, FAST, NO_ASYNC_LOADING, NOSCRIPT, STALE, VARYING,
+};
+
+pub(super) const ROWS: &[Row] = &[
+    row("asking", "", FAST | CONNECTION, Now(accept), ("3.0.0", "Is accepted: every node serves every key.")),
+    family("cluster", CLUSTER, ("3.0.0", "Shows the cluster in the form of Redis Cluster.")),
+    row(
+        "readonly",
+        "",
+        ANY_TIME | FAST | CONNECTION,
+        Now(accept),
+        ("3.0.0", "Is accepted: every node serves every key."),
+    ),
+    row(
+        "readwrite",
+        "",
+        ANY_TIME | FAST | CONNECTION,
+        Now(accept),
+        ("3.0.0", "Is accepted: every node serves every key."),
+    ),
+];
+
+const CHANGES: u64 = ADMIN | STALE | NO_ASYNC_LOADING;
+const TELLS: u64 = STALE | VARYING;
+const REFUSED: Handler = Now(refuse);
+const IS_REFUSED: &str = "Is refused: the cluster places its partitions by itself.";
+
+const CLUSTER: &[Row] = &[
+    row("addslots", "slot...", CHANGES, REFUSED, ("3.0.0", IS_REFUSED)),
+    row("addslotsrange", "(start-slot end-slot)...", CHANGES, REFUSED, ("7.0.0", IS_REFUSED)),
+    row("bumpepoch", "", CHANGES | VARYING, REFUSED, ("3.0.0", IS_REFUSED)),
+    row(
+        "count-failure-reports",
+        "node-id",
+        DIFFERS | ADMIN | TELLS,
+        Now(failure_reports),
+        ("3.0.0", "Returns 0: the node keeps no such reports."),
+    ),
+    row(
+        "countkeysinslot",
+        "slot",
+        STALE,
+        Wait(count_keys),
+        ("3.0.0", "Returns the number of keys in a slot of this node."),
+    ),
+    row("delslots", "slot...", CHANGES, REFUSED, ("3.0.0", IS_REFUSED)),
+    row("delslotsrange", "(start-slot end-slot)...", CHANGES, REFUSED, ("7.0.0", IS_REFUSED)),
+    row("failover", "[FORCE | TAKEOVER]", CHANGES, REFUSED, ("3.0.0", IS_REFUSED)),
+    row("flushslots", "", CHANGES, REFUSED, ("3.0.0", IS_REFUSED)),
+    row("forget", "node-id", CHANGES, REFUSED, ("3.0.0", IS_REFUSED)),
+    row(
+        "getkeysinslot",
+        "slot count",
+        TELLS,
+        Wait(get_keys),
+        ("3.0.0", "Returns keys in a slot of this node."),
+    ),
+    help_row(0, "5.0.0"),
+    row("info", "", TELLS, Now(info), ("3.0.0", "Returns the state of the cluster.")),
+    row("keyslot", "name", STALE, Now(slot_of), ("3.0.0", "Returns the slot of a key.")),
+    row(
+        "links",
+        "",
+        DIFFERS | TELLS,
+        Now(links),
+        ("7.0.0", "Returns nothing: nodes have no Redis Cluster links."),
+    ),
+    row("meet", "ip port [cluster-bus-port]", CHANGES, REFUSED, ("3.0.0", IS_REFUSED)),
+    row("myid", "", STALE, Now(own_id), ("3.0.0", "Returns the id of this node.")),
+    row(
+        "myshardid",
+        "",
+        STALE,
+        Now(own_id),
+        ("7.2.0", "Returns the id of this node, which is its own shard."),
+    ),
+    row("nodes", "", TELLS, Now(nodes), ("3.0.0", "Returns a line for each node, with its slots.")),
+    row(
+        "replicas",
+        "node-id",
+        DIFFERS | ADMIN | TELLS,
+        Now(replicas),
+        ("5.0.0", "Returns nothing: every node is shown as a master."),
+    ),
+    row("replicate", "node-id", CHANGES, REFUSED, ("3.0.0", IS_REFUSED)),
+    row("reset", "[HARD | SOFT]", ADMIN | STALE | NOSCRIPT, REFUSED, ("3.0.0", IS_REFUSED)),
+    row("saveconfig", "", CHANGES, REFUSED, ("3.0.0", IS_REFUSED)),
+    row("set-config-epoch", "config-epoch", CHANGES, REFUSED, ("3.0.0", IS_REFUSED)),
+    row(
+        "setslot",
+        "slot (IMPORTING node-id | MIGRATING node-id | NODE node-id | STABLE)",
+        CHANGES,
+        REFUSED,
+        ("3.0.0", IS_REFUSED),
+    ),
+    row("shards", "", TELLS, Now(shards), ("7.0.0", "Returns the slots and the address of each node.")),
+    row(
+        "slaves",
+        "node-id",
+        DIFFERS | ADMIN | TELLS,
+        Now(replicas),
+        ("3.0.0", "Returns nothing, as REPLICAS does."),
+    ),
+    row("slots", "", TELLS, Now(slots), ("3.0.0", "Returns the node of each range of slots.")),
+];
+
+/// The first forty digits of an id, the length of ids in Redis Cluster.
+fn id(node: NodeId) -> String {
+    node.to_string().chars().take(40).collect()
+}
+
+/// Whether a client library uses any server as a cluster if the server answers `CLUSTER`.
+fn detects_clusters(library: &[u8]) -> bool {
+    library.starts_with(b"SE.Redis") || library.starts_with(b"rueidis") || library == b"valkey"
+}
+
+/// Refuses a command of Redis Cluster if the answer would mislead an ordinary client. Returns whether it did.
+///
+/// On the plain port, the answers lead a cluster client to the cluster ports. Those have only the first bucket.
+pub(super) fn refuses(session: &mut Session) -> bool {
+    let is_welcome = || {
+        session.bucket == BucketId(0)
+            && !session.node.addresses().redis_cluster.is_empty()
+            && !detects_clusters(&session.registration.client.label().library)
+    };
+    if session.view == View::Cluster || is_welcome() {
+        return false;
+    }
+    let disabled = "ERR This instance has cluster support disabled";
+    match session.node.addresses().redis_cluster.as_str() {
+        "" => session.writer.error(disabled),
+        address => {
+            session.writer.error(format!("{disabled}: this node serves cluster clients at {address}"));
+        }
+    }
+    true
+}
+
+/// READONLY, READWRITE and ASKING have no effect, because every node serves every key.
+fn accept(session: &mut Session, _command: &Command) {
+    if !refuses(session) {
+        session.writer.ok();
+    }
+}
+
+/// The layout. To an ordinary client, replies with an error instead.
+fn layout(session: &mut Session) -> Option<std::sync::Arc<Layout>> {
+    (!refuses(session)).then(|| session.node.layout())
+}
+
+fn refuse(session: &mut Session, _command: &Command) {
+    if !refuses(session) {
+        session.writer.error("ERR the cluster places its partitions by itself; see `slipring layout show`");
+    }
+}
+
+fn own_id(session: &mut Session, _command: &Command) {
+    if !refuses(session) {
+        session.writer.bulk(id(session.node.id()).as_bytes());
+    }
+}
+
+fn slot_of(session: &mut Session, command: &Command) {
+    if !refuses(session) {
+        session.writer.integer(i64::from(Slot::of(&argument(command, 2)).0));
+    }
+}
+
+fn links(session: &mut Session, _command: &Command) {
+    if !refuses(session) {
+        session.writer.array(0);
+    }
+}
+
+/// Whether a node is in the layout. Replies with an error if it is not.
+fn knows(session: &mut Session, layout: &Layout, asked: &[u8]) -> bool {
+    let is_known = layout.nodes().keys().any(|node| id(*node).as_bytes().eq_ignore_ascii_case(asked));
+    if !is_known {
+        session.writer.error([b"ERR Unknown node ", shown(asked)].concat());
+    }
+    is_known
+}
+
+fn failure_reports(session: &mut Session, command: &Command) {
+    if let Some(layout) = layout(session)
+        && knows(session, &layout, &argument(command, 2))
+    {
+        session.writer.integer(0);
+    }
+}
+
+/// Every node is a master, so the list is empty.
+fn replicas(session: &mut Session, command: &Command) {
+    if let Some(layout) = layout(session)
+        && knows(session, &layout, &argument(command, 2))
+    {
+        session.writer.array(0);
+    }
+}
+
+fn slots(session: &mut Session, _command: &Command) {
+    let Some(layout) = layout(session) else { return };
+    let table = SlotTable::new(&session.node, &layout, session.bucket);
+    session.writer.array(table.ranges.len());
+    for range in &table.ranges {
+        let (host, port) = address(&session.node, &layout, range.master);
+        let writer = &mut session.writer;
+        writer.array(3);
+        writer.integer(i64::from(range.first));
+        writer.integer(i64::from(range.last));
+        writer.array(4);
+        writer.bulk(host.as_bytes());
+        writer.integer(port);
+        writer.bulk(id(range.master).as_bytes());
+        writer.array(0);
+    }
+}
+
+/// Lists one shard per node. Omits dead nodes without slots, because clients connect to the master of every shard.
+fn shards(session: &mut Session, _command: &Command) {
+    let Some(layout) = layout(session) else { return };
+    let table = SlotTable::new(&session.node, &layout, session.bucket);
+    let is_listed = |node: &&NodeId| {
+        table.presence(**node) == Presence::Present || table.slots_of(**node).next().is_some()
+    };
+    let listed: Vec<_> = layout.nodes().keys().filter(is_listed).collect();
+    session.writer.array(listed.len());
+    for node in listed {
+        let slots: Vec<_> = table.slots_of(*node).collect();
+        let writer = &mut session.writer;
+        writer.map(2);
+        writer.bulk(b"slots");
+        writer.array(slots.len() * 2);
+        for slot in slots.iter().flat_map(|slots| [slots.start(), slots.end()]) {
+            writer.integer(i64::from(*slot));
+        }
+        writer.bulk(b"nodes");
+        writer.array(1);
+        let health = if table.presence(*node) == Presence::Present { "online" } else { "fail" };
+        shard_node(session, &layout, *node, [("role", "master"), ("health", health)]);
+    }
+}
+
+fn shard_node(session: &mut Session, layout: &Layout, node: NodeId, state: [(&str, &str); 2]) {
+    let (host, port) = address(&session.node, layout, node);
+    let writer = &mut session.writer;
+    writer.map(7);
+    for (name, number) in [("port", port), ("replication-offset", 0)] {
+        writer.bulk(name.as_bytes());
+        writer.integer(number);
+    }
+    let id = id(node);
+    let texts = [("id", id.as_str()), ("ip", &host), ("endpoint", &host)];
+    for (name, text) in texts.into_iter().chain(state) {
+        writer.bulk(name.as_bytes());
+        writer.bulk(text.as_bytes());
+    }
+}
+
+/// Lists one line per node.
+fn nodes(session: &mut Session, _command: &Command) {
+    if let Some(layout) = layout(session) {
+        let text = node_lines(session, &layout);
+        session.writer.verbatim(&text);
+    }
+}
+
+fn node_lines(session: &Session, layout: &Layout) -> String {
+    let table = SlotTable::new(&session.node, layout, session.bucket);
+    let mut text = String::new();
+    for node in layout.nodes().keys() {
+        let (host, port) = address(&session.node, layout, *node);
+        let flags = match table.presence(*node) {
+            _ if *node == session.node.id() => "myself,master",
+            Presence::Present => "master",
+            Presence::Suspected => "master,fail?",
+            Presence::Absent => "master,fail",
+        };
+        let state = if session.node.is_connected(*node) { "connected" } else { "disconnected" };
+        let epoch = layout.epoch();
+        let _ = write!(text, "{} {host}:{port}@{port} {flags} - 0 0 {epoch} {state}", id(*node));
+        for slots in table.slots_of(*node) {
+            let _ = match slots.start() == slots.end() {
+                true => write!(text, " {}", slots.start()),
+                false => write!(text, " {}-{}", slots.start(), slots.end()),
+            };
+        }
+        text.push('\n');
+    }
+    text
+}
+
+fn info(session: &mut Session, _command: &Command) {
+    if let Some(layout) = layout(session) {
+        let text = state(session, &layout);
+        session.writer.verbatim(&text);
+    }
+}
+
+fn state(session: &Session, layout: &Layout) -> String {
+    let (nodes, epoch) = (layout.nodes().len(), layout.epoch());
+    let state = if session.node.serves() { "ok" } else { "fail" };
+    let table = SlotTable::new(&session.node, layout, session.bucket);
+    let [ok, suspected, failed] =
+        [Presence::Present, Presence::Suspected, Presence::Absent].map(|presence| table.slots_led(presence));
+    let masters = layout.nodes().keys().filter(|node| table.slots_of(**node).next().is_some()).count();
+    [
+        "cluster_enabled:1".to_owned(),
+        format!("cluster_state:{state}"),
+        format!("cluster_slots_assigned:{SLOT_COUNT}"),
+        format!("cluster_slots_ok:{ok}"),
+        format!("cluster_slots_pfail:{suspected}"),
+        format!("cluster_slots_fail:{failed}"),
+        format!("cluster_known_nodes:{nodes}"),
+        format!("cluster_size:{masters}"),
+        format!("cluster_current_epoch:{epoch}"),
+        format!("cluster_my_epoch:{epoch}"),
+        String::new(),
+    ]
+    .join("\r\n")
+}
+
+fn count_keys<'s>(session: &'s mut Session, command: &'s Command) -> BoxFuture<'s, ()> {
+    Box::pin(async move {
+        if refuses(session) {
+            return;
+        }
+        let Some(slot) = number(session, command, 2) else { return };
+        let Some(slot) = existing(slot) else { return session.writer.error("ERR Invalid slot") };
+        if let Some(keys) = keys_in_slot(session, slot, usize::MAX).await {
+            session.writer.integer(keys.len() as i64);
+        }
+    })
+}
+
+fn get_keys<'s>(session: &'s mut Session, command: &'s Command) -> BoxFuture<'s, ()> {
+    Box::pin(async move {
+        if refuses(session) {
+            return;
+        }
+        let Some(slot) = number(session, command, 2) else { return };
+        let Some(count) = number(session, command, 3) else { return };
+        let (Some(slot), Ok(count)) = (existing(slot), usize::try_from(count)) else {
+            return session.writer.error("ERR Invalid slot or number of keys");
+        };
+        if let Some(mut keys) = keys_in_slot(session, slot, count).await {
+            keys.truncate(count);
+            session.writer.bulks(&keys);
+        }
+    })
+}
+
+fn existing(slot: i64) -> Option<u16> {
+    u16::try_from(slot).ok().filter(|slot| *slot < SLOT_COUNT)
+}
+
+/// Scans a slot until `count` keys are found. Replies with an error if the scan fails. As in Redis, a slot of another
+/// master has no keys on this node.
+async fn keys_in_slot(session: &mut Session, slot: u16, count: usize) -> Option<Vec<Bytes>> {
+    let is_own = session.region().contains(Slot(slot).start());
+    let region = Region::of_slots(is_own.then_some(slot..=slot));
+    let (mut cursor, mut keys) = (Cursor::START, Vec::new());
+    let (caller, bucket) = (session.choices.login.limited(), session.bucket);
+    let is_visible = |key: &Bytes| caller.as_ref().is_none_or(|caller| caller.sees(bucket, key));
+    loop {
+        match session.node.scan_region(bucket, &region, cursor, 256).await {
+            Ok(page) => {
+                keys.extend(page.keys.into_iter().filter(is_visible));
+                cursor = page.cursor;
+            }
+            Err(error) => {
+                session.writer.error(error_text(&error));
+                return None;
+            }
+        }
+        if cursor.is_start() || keys.len() >= count {
+            return Some(keys);
+        }
+    }
+}

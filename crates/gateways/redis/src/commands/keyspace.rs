@@ -1,0 +1,224 @@
+//! Commands that scan all keys of a bucket: to count, list, find or delete them.
+
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use slipring_model::Parts;
+use slipring_model::{Cursor, Mutant, Pattern, Position, limits};
+use slipring_resp::{Command, decimal};
+
+use super::row::{Row, row};
+use super::{NOT_INTEGER, SYNTAX, argument, word};
+use crate::reply::error_text;
+use crate::session::Handler::Wait;
+use crate::session::Session;
+use crate::spec::flags::{
+    ALL_SHARDS, ALL_SUCCEEDED, DANGEROUS, FAST, KEYSPACE, READONLY, SPECIAL_REQUEST, SUM, VARYING,
+    VARYING_ORDER, WRITE,
+};
+
+pub(super) const SERVER_ROWS: &[Row] = &[
+    row(
+        "dbsize",
+        "",
+        READONLY | FAST | KEYSPACE | ALL_SHARDS | SUM,
+        Wait(dbsize),
+        ("1.0.0", "Returns the number of keys."),
+    ),
+    row("flushall", "[ASYNC | SYNC]", CLEARS, Wait(flushall), ("1.0.0", "Deletes all keys of all buckets.")),
+    row("flushdb", "[ASYNC | SYNC]", CLEARS, Wait(flushdb), ("1.0.0", "Deletes all keys of the bucket.")),
+];
+
+pub(super) const GENERIC_ROWS: &[Row] = &[
+    row(
+        "keys",
+        "pattern",
+        READONLY | DANGEROUS | ALL_SHARDS | VARYING_ORDER,
+        Wait(keys),
+        ("1.0.0", "Returns all keys that match a pattern."),
+    ),
+    row("randomkey", "", READONLY | ALL_SHARDS | VARYING, Wait(randomkey), ("1.0.0", "Returns any key.")),
+    row(
+        "scan",
+        "cursor [MATCH pattern] [COUNT count] [TYPE type]",
+        READONLY | VARYING | SPECIAL_REQUEST,
+        Wait(scan),
+        ("2.8.0", "Returns a page of keys, and the cursor of the next page."),
+    ),
+];
+
+const CLEARS: u64 = WRITE | KEYSPACE | DANGEROUS | ALL_SHARDS | ALL_SUCCEEDED;
+
+fn dbsize<'s>(session: &'s mut Session, _command: &'s Command) -> BoxFuture<'s, ()> {
+    Box::pin(async move {
+        match session.node.count(session.bucket, &session.region()).await {
+            Ok(count) => session.writer.integer(count as i64),
+            Err(error) => session.writer.error(error_text(&error)),
+        }
+    })
+}
+
+fn flushdb<'s>(session: &'s mut Session, command: &'s Command) -> BoxFuture<'s, ()> {
+    flush(session, command, false)
+}
+
+fn flushall<'s>(session: &'s mut Session, command: &'s Command) -> BoxFuture<'s, ()> {
+    flush(session, command, true)
+}
+
+/// ASYNC and SYNC have the same effect: the reply follows the deletion, and the node serves other clients during it.
+fn flush<'s>(session: &'s mut Session, command: &'s Command, takes_all: bool) -> BoxFuture<'s, ()> {
+    Box::pin(async move {
+        if !matches!((command.len(), word(command, 1).as_str()), (1, _) | (2, "async" | "sync")) {
+            return session.writer.error(SYNTAX);
+        }
+        let region = session.region();
+        let buckets = if takes_all { session.buckets() } else { vec![session.bucket] };
+        let mut parts = Parts::default();
+        for bucket in buckets {
+            if let Err(error) = session.node.clear_region(bucket, &region).await {
+                parts.note_error(error);
+                break;
+            }
+            parts.note_done();
+        }
+        match parts.outcome("buckets") {
+            Ok(()) => session.writer.ok(),
+            Err(error) => session.writer.error(error_text(&error)),
+        }
+    })
+}
+
+/// The options of SCAN.
+struct Filter {
+    pattern: Option<Pattern>,
+    count: usize,
+    takes_strings: bool,
+}
+
+impl Filter {
+    fn read(command: &Command) -> Result<Self, String> {
+        let mut filter = Self { pattern: None, count: 10, takes_strings: true };
+        for at in (2..command.len()).step_by(2) {
+            match (word(command, at).as_str(), command.get(at + 1)) {
+                ("match", Some(value)) => {
+                    filter.pattern = Some(Pattern::read(value).map_err(|error| format!("ERR {error}"))?);
+                }
+                ("count", Some(value)) => match decimal(value).map(usize::try_from) {
+                    Some(Ok(value)) if value > 0 => filter.count = value,
+                    Some(_) => return Err(SYNTAX.to_owned()),
+                    None => return Err(NOT_INTEGER.to_owned()),
+                },
+                ("type", Some(value)) => filter.takes_strings = value.eq_ignore_ascii_case(b"string"),
+                _ => return Err(SYNTAX.to_owned()),
+            }
+        }
+        Ok(filter)
+    }
+}
+
+fn scan<'s>(session: &'s mut Session, command: &'s Command) -> BoxFuture<'s, ()> {
+    Box::pin(async move {
+        let number = std::str::from_utf8(&argument(command, 1)).ok().and_then(|text| text.parse().ok());
+        let Some(cursor) = number.and_then(Cursor::new) else {
+            return session.writer.error("ERR invalid cursor");
+        };
+        let mut filter = match Filter::read(command) {
+            Ok(filter) => filter,
+            Err(error) => return session.writer.error(error),
+        };
+        match session.node.scan_region(session.bucket, &session.region(), cursor, filter.count).await {
+            Err(error) => session.writer.error(error_text(&error)),
+            Ok(page) => {
+                let mut found = Vec::new();
+                if filter.takes_strings {
+                    select(session, page.keys, filter.pattern.as_mut(), &mut found).await;
+                }
+                session.writer.array(2);
+                session.writer.bulk(page.cursor.number().to_string().as_bytes());
+                session.writer.bulks(&found);
+            }
+        }
+    })
+}
+
+/// Adds the matching keys that the user may see to `found`, in short time slices.
+async fn select(
+    session: &mut Session,
+    keys: Vec<Bytes>,
+    mut pattern: Option<&mut Pattern>,
+    found: &mut Vec<Bytes>,
+) {
+    let caller = session.choices.login.limited().filter(|_| !Mutant::UncheckedScan.is_planted());
+    for key in keys {
+        let is_visible = caller.as_ref().is_none_or(|caller| caller.sees(session.bucket, &key));
+        if is_visible && pattern.as_mut().is_none_or(|pattern| pattern.matches(&key)) {
+            found.push(key);
+        }
+        session.time_slice.step().await;
+    }
+}
+
+fn keys<'s>(session: &'s mut Session, command: &'s Command) -> BoxFuture<'s, ()> {
+    Box::pin(async move {
+        let mut pattern = match Pattern::read(&argument(command, 1)) {
+            Ok(pattern) => pattern,
+            Err(error) => return session.writer.error(format!("ERR {error}")),
+        };
+        let region = session.region();
+        let (mut cursor, mut found, mut bytes) = (Cursor::START, Vec::new(), 0);
+        loop {
+            let scanned = session.node.scan_region(session.bucket, &region, cursor, limits::PAGE_RECORDS_MAX);
+            match scanned.await {
+                Err(error) => return session.writer.error(error_text(&error)),
+                Ok(page) => {
+                    let before = found.len();
+                    select(session, page.keys, Some(&mut pattern), &mut found).await;
+                    let new = found.get(before..).unwrap_or_default();
+                    bytes += new.iter().map(|key: &Bytes| key.len() + size_of::<Bytes>()).sum::<usize>();
+                    cursor = page.cursor;
+                }
+            }
+            if !session.count_values(bytes) {
+                session.count_values(0);
+                let error = session.node.client_memory().refusal();
+                return session.writer.error(error_text(&error));
+            }
+            if cursor.is_start() {
+                break;
+            }
+        }
+        session.count_values(0);
+        session.writer.array(found.len());
+        for key in found {
+            session.writer.bulk(&key);
+            session.time_slice.step().await;
+        }
+    })
+}
+
+fn randomkey<'s>(session: &'s mut Session, _command: &'s Command) -> BoxFuture<'s, ()> {
+    Box::pin(async move {
+        let region = session.region();
+        let caller = session.choices.login.limited();
+        let count = if caller.is_some() { limits::PAGE_RECORDS_MAX } else { 1 };
+        let is_visible = |key: &&Bytes| caller.as_ref().is_none_or(|caller| caller.sees(session.bucket, key));
+        let start = Cursor::of(Position(fastrand::u64(..)));
+        for mut cursor in [start, Cursor::START] {
+            loop {
+                match session.node.scan_region(session.bucket, &region, cursor, count).await {
+                    Err(error) => return session.writer.error(error_text(&error)),
+                    Ok(page) => {
+                        if let Some(key) = page.keys.iter().find(is_visible) {
+                            return session.writer.bulk(key);
+                        }
+                        cursor = page.cursor;
+                    }
+                }
+                if cursor.is_start() {
+                    break;
+                }
+            }
+        }
+        session.writer.null();
+    })
+}

@@ -1,0 +1,89 @@
+//! Commands that the services of a node bring along.
+
+use std::panic::catch_unwind;
+
+use slipring_node::ServiceCommand;
+
+use crate::spec::catalogue::pack;
+use crate::spec::flags::{BITMAPS, GENERIC, READONLY, STRINGS, WRITE};
+use crate::spec::{CommandGroup, Spec, grammar};
+
+/// The error for a command that a server cannot offer.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("a service's Redis command \"{name}\" cannot be offered: {reason}")]
+pub struct InvalidCommand {
+    name: String,
+    reason: &'static str,
+}
+
+/// Adds a command with this id to the table. A name such as `object|encoding` is that of a subcommand.
+///
+/// # Errors
+/// The name, the flags or the arguments are invalid.
+pub(super) fn add(
+    specs: &mut Vec<Spec>,
+    command: &'static ServiceCommand,
+    id: usize,
+) -> Result<(), InvalidCommand> {
+    let wrong = |reason| InvalidCommand { name: command.name.to_owned(), reason };
+    let is_letter = |letter: u8| matches!(letter, b'a'..=b'z' | b'0'..=b'9' | b'.' | b'-' | b'_');
+    let is_word =
+        |word: &str| !word.is_empty() && pack(word.as_bytes()).is_some() && word.bytes().all(is_letter);
+    let family = command.name.split_once('|');
+    if !family.map_or(is_word(command.name), |(family, sub)| is_word(family) && is_word(sub)) {
+        return Err(wrong("its name must have 1 to 16 lower-case letters, digits, dots or hyphens"));
+    }
+    if (command.flags & (READONLY | WRITE)).count_ones() != 1 {
+        return Err(wrong("its flags must say either that it reads or that it writes"));
+    }
+    let text = command.arguments;
+    let arguments = catch_unwind(|| grammar::read(text)).map_err(|_| wrong("its arguments are malformed"))?;
+    let words = if family.is_some() { 2 } else { 1 };
+    let keys = grammar::keys(&arguments, words);
+    let mut spec = Spec {
+        name: command.name.to_owned(),
+        id,
+        group: match command.flags {
+            flags if flags & STRINGS != 0 => CommandGroup::Strings,
+            flags if flags & BITMAPS != 0 => CommandGroup::Bitmaps,
+            flags if flags & GENERIC != 0 => CommandGroup::Generic,
+            _ => CommandGroup::Service,
+        },
+        arity: grammar::arity(&arguments, words),
+        keys,
+        flags: command.flags,
+        since: command.since,
+        summary: command.summary,
+        grammar: command.arguments,
+        arguments,
+        subcommands: Vec::new(),
+        service: Some(command),
+    };
+    let keys_begin = if spec.is_one_request() { words..words + 2 } else { words..words + 1 };
+    if !keys_begin.contains(&spec.keys.first) || spec.arguments.first().is_some_and(|first| first.is_optional)
+    {
+        return Err(wrong("its first argument must be `key`"));
+    }
+    let Some((family, _)) = family else {
+        specs.push(spec);
+        return Ok(());
+    };
+    let family = specs.iter_mut().find(|spec| spec.name == family && !spec.subcommands.is_empty());
+    let family = family.ok_or(wrong("no command has such subcommands"))?;
+    spec.group = family.group;
+    family.subcommands.push(spec);
+    family.subcommands.sort_by(|one, other| one.name.cmp(&other.name));
+    Ok(())
+}
+
+/// Fails if two commands have the same name.
+pub(super) fn check_names(specs: &[Spec]) -> Result<(), InvalidCommand> {
+    let mut names = std::collections::BTreeSet::new();
+    match specs.iter().flat_map(Spec::with_subcommands).find(|spec| !names.insert(&spec.name)) {
+        Some(spec) => Err(InvalidCommand {
+            name: spec.name.clone(),
+            reason: "another command has this name; rename it",
+        }),
+        None => Ok(()),
+    }
+}

@@ -1,0 +1,162 @@
+//! Calls of services: one request for each key of a command.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use slipring_model::{Slot, limits};
+use slipring_node::{RedisAnswer, RedisTarget, RedisTurn, ServiceCommand};
+use slipring_resp::Command;
+use slipring_tasks::run_for;
+
+use super::handler::Rest;
+use super::waiting::{Calls, Content};
+use super::{SMALL_BYTES, Session, wrong_arity};
+use crate::reply;
+use crate::spec::flags::{ALL_OR_NONE, WRITE};
+use crate::spec::{Spec, keys, one_request, requests};
+
+/// The most requests of one command that a busy node runs at the same time.
+const REQUESTS_AT_ONCE: usize = 32;
+const CROSS_SLOT: &str = "CROSSSLOT Keys in request don't hash to the same slot";
+
+/// Runs a command of a service.
+pub(super) fn call_service<'s>(
+    session: &'s mut Session,
+    (spec, service): (&'s Spec, &'s ServiceCommand),
+    command: &'s Command,
+) -> Rest<'s> {
+    let before = session.mark();
+    if spec.is_one_request() {
+        call_with_all(session, (spec, service), command);
+    } else if !spec.keys.are_many() {
+        call_one(session, (spec, service), command.get(spec.keys.first as usize..).unwrap_or_default());
+    } else {
+        let requests = requests(spec, command);
+        if !requests.remainder().is_empty() {
+            session.writer.error(wrong_arity(&spec.name));
+        } else if keys(spec, command).any(|key| key.len() > limits::KEY_BYTES_MAX) {
+            // The request of that key would fail only after those of other keys have run.
+            session.writer.error("ERR the key is longer than 4096 bytes");
+        } else if spec.has(ALL_OR_NONE) {
+            call_together(session, (spec, service), requests);
+        } else {
+            return Some(Box::pin(call_each(session, (spec, service), requests)));
+        }
+    }
+    session.queue_since(before);
+    None
+}
+
+/// Sends a request to a service, or adds it to the transaction that EXEC collects. The arguments begin with the key.
+#[inline]
+fn ask(session: &mut Session, service: &ServiceCommand, arguments: &[Bytes]) -> RedisAnswer {
+    let (bucket, options) = (session.bucket, &session.choices.options);
+    let (transaction, bytes) =
+        (session.transaction.together.as_mut(), arguments.iter().map(Bytes::len).sum());
+    let is_small = bytes <= limits::TURN_ITEM_BYTES_MAX;
+    if !is_small {
+        session.waiting.turn.run();
+    }
+    let arrival = &session.waiting.turn.arrival();
+    let turn = is_small.then_some(RedisTurn { turn: &mut session.waiting.turn, arrival, position: None });
+    let target = RedisTarget { bucket, options, transaction, turn };
+    run_for(bytes, || session.node.call_redis(service, target, arguments))
+}
+
+#[inline]
+fn call_one(session: &mut Session, (spec, service): (&Spec, &ServiceCommand), arguments: &[Bytes]) {
+    match ask(session, service, arguments) {
+        RedisAnswer::Ready(result) => session.write(result, spec.has(WRITE)),
+        pending => {
+            session.waiting.touch(arguments);
+            session.waiting.push(Content::Call { pending, is_write: spec.has(WRITE) });
+        }
+    }
+}
+
+/// Sends one request that uses all keys of a command.
+fn call_with_all(session: &mut Session, (spec, service): (&Spec, &ServiceCommand), command: &Command) {
+    if !share_slot(keys(spec, command)) {
+        return session.writer.error(CROSS_SLOT);
+    }
+    keys(spec, command).for_each(|key| session.waiting.touch(std::slice::from_ref(key)));
+    call_one(session, (spec, service), &one_request(spec, command));
+}
+
+fn share_slot<'k>(keys: impl IntoIterator<Item = &'k Bytes>) -> bool {
+    let mut slots = keys.into_iter().map(|key| Slot::of(key));
+    let first = slots.next();
+    slots.all(|slot| Some(slot) == first)
+}
+
+/// Sends one request for each key, in short time slices.
+async fn call_each(
+    session: &mut Session,
+    (spec, service): (&Spec, &ServiceCommand),
+    requests: impl ExactSizeIterator<Item = &[Bytes]>,
+) {
+    let mut calls = Calls::with_room_for(requests.len(), spec);
+    let mut is_pending = false;
+    for arguments in requests {
+        // A write that is refused once runs later. So a second write to its key must wait for it.
+        let is_again = || arguments.first().is_some_and(|key| session.waiting.touches(key));
+        if is_pending && calls.is_write && session.transaction.together.is_none() && is_again() {
+            session.finish_calls(&mut calls).await;
+        }
+        calls.answers.push(match ask(session, service, arguments) {
+            RedisAnswer::Ready(result) => {
+                RedisAnswer::Ready(result.and_then(|outcome| session.counted(outcome, calls.is_write)))
+            }
+            pending => {
+                is_pending = true;
+                session.waiting.touch(arguments);
+                pending
+            }
+        });
+        // The requests of a transaction run only after the last one was added.
+        let is_sent = is_pending && session.transaction.together.is_none();
+        if is_sent && calls.unfinished() >= REQUESTS_AT_ONCE && session.node.is_load_high() {
+            session.finish_calls(&mut calls).await;
+        }
+        session.time_slice.step().await;
+    }
+    // Values that are many bytes together are written one after another, as fast as the client takes them.
+    if is_pending || session.waiting.value_bytes > SMALL_BYTES {
+        return session.waiting.push(Content::Calls(calls));
+    }
+    let before = session.mark();
+    session.settle_calls(calls).await;
+    session.queue_since(before);
+}
+
+/// Sends one request for each key, and changes all keys or none.
+fn call_together<'c>(
+    session: &mut Session,
+    (spec, service): (&Spec, &ServiceCommand),
+    requests: impl Iterator<Item = &'c [Bytes]>,
+) {
+    // Of two requests for one key, the last one counts.
+    let requests: Vec<&[Bytes]> = requests.collect();
+    let last: BTreeMap<&Bytes, usize> =
+        requests.iter().zip(0..).filter_map(|(arguments, at)| Some((arguments.first()?, at))).collect();
+    if !share_slot(last.keys().copied()) {
+        return session.writer.error(CROSS_SLOT);
+    }
+    let (bucket, options) = (session.bucket, session.choices.options);
+    let mut transaction = session.node.transaction(bucket).with(options).all_or_none();
+    let mut calls = Calls::with_room_for(last.len(), spec);
+    let is_last = |arguments: &[Bytes], at| arguments.first().and_then(|key| last.get(key)) == Some(&at);
+    for (arguments, _) in requests.into_iter().zip(0..).filter(|(arguments, at)| is_last(arguments, *at)) {
+        let target =
+            RedisTarget { bucket, options: &options, transaction: Some(&mut transaction), turn: None };
+        match session.node.call_redis(service, target, arguments) {
+            // The arguments are wrong, so nothing runs.
+            RedisAnswer::Ready(refused) => return reply::write(refused, &mut session.writer),
+            pending => calls.answers.push(pending),
+        }
+        session.waiting.touch(arguments);
+    }
+    session.waiting.turn.run();
+    transaction.run();
+    session.waiting.push(Content::Calls(calls));
+}

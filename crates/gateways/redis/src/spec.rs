@@ -1,0 +1,140 @@
+//! The description of a command or subcommand: its arguments, its keys, and the text for COMMAND DOCS.
+
+pub(crate) mod catalogue;
+pub(crate) mod flags;
+pub(crate) mod grammar;
+
+use std::slice::ChunksExact;
+
+use bytes::Bytes;
+use slipring_node::{RequestGroup, ServiceCommand};
+use slipring_resp::Command;
+
+use flags::{Flags, INSERTS_OTHER, PUBSUB, READONLY, READS_OTHERS, REPLACES_OTHER, WHILE_SUBSCRIBED, WRITE};
+use grammar::{Argument, Keys};
+
+/// The subject of a command, named as in the Redis manual.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum CommandGroup {
+    Strings,
+    Bitmaps,
+    Generic,
+    Connection,
+    Server,
+    Cluster,
+    Transactions,
+    PubSub,
+    /// Commands of a service.
+    Service,
+}
+
+impl CommandGroup {
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Self::Strings => "string",
+            Self::Bitmaps => "bitmap",
+            Self::Generic => "generic",
+            Self::Connection => "connection",
+            Self::Server => "server",
+            Self::Cluster => "cluster",
+            Self::Transactions => "transactions",
+            Self::PubSub => "pubsub",
+            Self::Service => "module",
+        }
+    }
+}
+
+/// A command, with the facts that follow from its grammar.
+pub(crate) struct Spec {
+    /// The name in lower case. The name of a subcommand includes its command, as in `client|list`.
+    pub(crate) name: String,
+    /// The index among all commands and subcommands.
+    pub(crate) id: usize,
+    pub(crate) group: CommandGroup,
+    /// The number of arguments, including the name. If negative, the minimum.
+    pub(crate) arity: i64,
+    pub(crate) keys: Keys,
+    pub(crate) flags: Flags,
+    pub(crate) since: &'static str,
+    pub(crate) summary: &'static str,
+    pub(crate) grammar: &'static str,
+    pub(crate) arguments: Vec<Argument>,
+    pub(crate) subcommands: Vec<Spec>,
+    /// The command of a service that this row describes.
+    pub(crate) service: Option<&'static ServiceCommand>,
+}
+
+impl Spec {
+    /// Whether the command accepts this number of arguments, including the name.
+    pub(crate) fn accepts(&self, length: usize) -> bool {
+        usize::try_from(self.arity).map_or(length as i64 >= -self.arity, |exact| length == exact)
+    }
+
+    /// The last part of the name.
+    pub(crate) fn word(&self) -> &str {
+        self.name.rsplit('|').next().unwrap_or_default()
+    }
+
+    pub(crate) fn has(&self, flags: Flags) -> bool {
+        self.flags & flags != 0
+    }
+
+    /// The group of the command in the statistics of requests.
+    pub(crate) fn request_group(&self) -> RequestGroup {
+        match (self.has(WRITE), self.has(READONLY)) {
+            (true, _) => RequestGroup::Write,
+            (false, true) => RequestGroup::Read,
+            (false, false) => RequestGroup::Other,
+        }
+    }
+
+    /// Whether one request has all keys.
+    pub(crate) fn is_one_request(&self) -> bool {
+        self.has(READS_OTHERS | REPLACES_OTHER | INSERTS_OTHER)
+    }
+
+    /// Whether the command changes subscriptions. Its replies are pushed lines, so that clients get them in any case.
+    pub(crate) fn confirms(&self) -> bool {
+        self.has(PUBSUB) && self.has(WHILE_SUBSCRIBED)
+    }
+
+    /// The command, then its subcommands.
+    pub(crate) fn with_subcommands(&self) -> impl Iterator<Item = &Self> {
+        std::iter::once(self).chain(&self.subcommands)
+    }
+
+    /// The subcommand with this name, in any case.
+    pub(crate) fn subcommand(&self, name: &[u8]) -> Option<&Self> {
+        self.subcommands.iter().find(|sub| sub.word().as_bytes().eq_ignore_ascii_case(name))
+    }
+}
+
+/// The keys that a command names.
+pub(crate) fn keys<'c>(spec: &Spec, command: &'c Command) -> impl Iterator<Item = &'c Bytes> {
+    keys_at(spec.keys, command)
+}
+
+/// The keys at some positions of a command.
+pub(crate) fn keys_at(at: Keys, command: &Command) -> impl Iterator<Item = &Bytes> {
+    let Keys { first, last, step } = at;
+    let length = command.len() as i64;
+    let last = if last < 0 { length + last } else { last.min(length - 1) };
+    let (first, count) = if first == 0 || last < first { (0, 0) } else { (first, (last - first) / step + 1) };
+    command.iter().skip(first as usize).step_by(step.max(1) as usize).take(count as usize)
+}
+
+/// The requests of a command of a service: the key of each, and its arguments.
+pub(crate) fn requests<'c>(spec: &Spec, command: &'c Command) -> ChunksExact<'c, Bytes> {
+    let arguments = command.get(spec.keys.first as usize..).unwrap_or_default();
+    let step = if spec.keys.are_many() { spec.keys.step as usize } else { arguments.len() };
+    arguments.chunks_exact(step.max(1))
+}
+
+/// The arguments of a command that is one request, with the first key before all others.
+pub(crate) fn one_request(spec: &Spec, command: &Command) -> Vec<Bytes> {
+    let words = spec.name.split('|').count();
+    let mut arguments = command.get(words..).unwrap_or_default().to_vec();
+    let key = spec.keys.first as usize - words;
+    arguments.get_mut(..=key).unwrap_or_default().rotate_right(1);
+    arguments
+}

@@ -1,0 +1,320 @@
+//! A named key space and the promises of its copies.
+
+use std::fmt;
+use std::num::NonZeroU64;
+use std::str::FromStr;
+
+use serde::{Deserialize, Serialize};
+
+use crate::copies::{self, ON_ALL_NODES};
+use crate::{InvalidQuorum, Quorum, Versions, limits};
+
+/// A bucket's number, given once and never used again. `SELECT n` on the Redis port means bucket `n`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct BucketId(pub u32);
+
+/// A bucket's name: 1 to 64 characters out of `a-z`, `0-9`, `-` and `_`.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(try_from = "String", into = "String")]
+pub struct BucketName(String);
+
+/// A text that cannot name a bucket.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct InvalidName;
+
+impl fmt::Display for InvalidName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a bucket name has 1 to 64 characters out of a-z, 0-9, '-' and '_'")
+    }
+}
+
+impl std::error::Error for InvalidName {}
+
+impl FromStr for BucketName {
+    type Err = InvalidName;
+
+    fn from_str(text: &str) -> Result<Self, InvalidName> {
+        let allowed = |byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-' | b'_');
+        let fits = (1..=limits::BUCKET_NAME_BYTES_MAX).contains(&text.len());
+        if fits && text.bytes().all(allowed) { Ok(Self(text.to_owned())) } else { Err(InvalidName) }
+    }
+}
+
+impl TryFrom<String> for BucketName {
+    type Error = InvalidName;
+
+    fn try_from(text: String) -> Result<Self, InvalidName> {
+        text.parse()
+    }
+}
+
+impl From<BucketName> for String {
+    fn from(name: BucketName) -> Self {
+        name.0
+    }
+}
+
+impl fmt::Display for BucketName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
+/// Where a bucket keeps its records.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum EngineKind {
+    /// On disk; survives restarts.
+    #[default]
+    Disk,
+    /// In memory. A node loses these records when it restarts, and its peers fill it again.
+    Memory,
+}
+
+/// The durability that one replica's acknowledgement promises.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Durability {
+    /// In memory only.
+    None,
+    /// Handed to the operating system: survives the death of the process, not the loss of power.
+    #[default]
+    Buffered,
+    /// Forced to the disk: survives the loss of power.
+    Fsync,
+}
+
+/// How concurrent writes to one key are settled on reads.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum OnConflict {
+    /// The latest by hybrid logical clock wins among truly concurrent values.
+    #[default]
+    Latest,
+    /// The client receives all of them and resolves.
+    Siblings,
+}
+
+/// The behaviour of a bucket in memory when its memory is full.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum OnFull {
+    /// The node refuses writes that need more memory.
+    #[default]
+    Refuse,
+    /// The node removes the keys that were used least.
+    Evict,
+}
+
+/// The promises of a bucket. Only the number of copies changes during the life of a bucket.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct BucketPolicy {
+    /// The service that runs on this bucket.
+    pub service: String,
+    /// Copies of each key, `1..=7`; a smaller cluster holds as many as it has nodes. [`copies::ON_ALL_NODES`] is one on each
+    /// node.
+    #[serde(with = "copies")]
+    pub replicas: u8,
+    /// Answers a read waits for; a majority when absent.
+    pub read_acks: Option<u8>,
+    /// Acknowledgements a write waits for; a majority when absent.
+    pub write_acks: Option<u8>,
+    /// How concurrent writes are settled.
+    pub on_conflict: OnConflict,
+    /// Where the bucket keeps its records.
+    pub engine: EngineKind,
+    /// The durability that an acknowledgement promises.
+    pub durability: Durability,
+    /// Milliseconds until a value expires if its write sets no expiry.
+    pub ttl_ms: Option<NonZeroU64>,
+    /// The behaviour when the memory is full.
+    #[serde(default, skip_serializing_if = "BucketPolicy::is_refused")]
+    pub on_full: OnFull,
+    /// The memory for this bucket on each node in bytes, if it evicts. Absent: all memory for buckets of the node.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub max_bytes: Option<NonZeroU64>,
+}
+
+impl BucketPolicy {
+    /// The default: three copies on disk, majorities.
+    #[must_use]
+    pub fn durable() -> Self {
+        Self {
+            service: "kv".to_owned(),
+            replicas: 3,
+            read_acks: None,
+            write_acks: None,
+            on_conflict: OnConflict::Latest,
+            engine: EngineKind::Disk,
+            durability: Durability::Buffered,
+            ttl_ms: None,
+            on_full: OnFull::Refuse,
+            max_bytes: None,
+        }
+    }
+
+    /// Two copies in memory, one acknowledgement: fast, but acknowledged writes can be lost. Full memory keeps the keys
+    /// in use.
+    #[must_use]
+    pub fn cache() -> Self {
+        Self {
+            replicas: 2,
+            read_acks: Some(1),
+            write_acks: Some(1),
+            engine: EngineKind::Memory,
+            durability: Durability::None,
+            on_full: OnFull::Evict,
+            ..Self::durable()
+        }
+    }
+
+    /// A policy from format 0 lacks the setting, and refuses writes.
+    #[allow(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
+    fn is_refused(on_full: &OnFull) -> bool {
+        *on_full == OnFull::Refuse
+    }
+
+    /// The first protocol version with these settings.
+    #[must_use]
+    pub fn level(&self) -> u8 {
+        let is_new = self.on_full == OnFull::Evict || self.replicas == ON_ALL_NODES;
+        if is_new { copies::LEVEL } else { Versions::UNANNOUNCED.newest }
+    }
+
+    /// A copy on each node, on disk. Each node reads its own copy, and accepts writes without the others.
+    #[must_use]
+    pub fn everywhere() -> Self {
+        Self { replicas: ON_ALL_NODES, read_acks: Some(1), write_acks: Some(1), ..Self::durable() }
+    }
+
+    /// The preset with this name: `durable`, `cache` or `everywhere`.
+    #[must_use]
+    pub fn preset(name: &str) -> Option<Self> {
+        match name {
+            "durable" => Some(Self::durable()),
+            "cache" => Some(Self::cache()),
+            "everywhere" => Some(Self::everywhere()),
+            _ => None,
+        }
+    }
+
+    /// The quorum in a replica set of `n` nodes, which may be smaller than `replicas`.
+    ///
+    /// Acknowledgement counts are clamped to the size of that set.
+    #[must_use]
+    pub fn quorum(&self, n: u8) -> Quorum {
+        let acks = |asked: Option<u8>| asked.unwrap_or(Quorum::majority(n)).clamp(1, n.max(1));
+        Quorum { n, r: acks(self.read_acks), w: acks(self.write_acks) }
+    }
+
+    /// Checks every field against its range and against the others.
+    ///
+    /// # Errors
+    /// A sentence that names the field and its range.
+    pub fn validate(&self) -> Result<(), String> {
+        if !(1..=limits::REPLICAS_MAX).contains(&self.replicas) && self.replicas != ON_ALL_NODES {
+            return Err(format!("replicas must lie in 1..={}, or be all", limits::REPLICAS_MAX));
+        }
+        if self.replicas == ON_ALL_NODES && (self.read_acks.is_none() || self.write_acks.is_none()) {
+            return Err(
+                "a bucket with a copy on each node needs read_acks and write_acks, such as 1".to_owned()
+            );
+        }
+        let acks = |asked: Option<u8>| asked.unwrap_or(Quorum::majority(self.replicas));
+        Quorum::new(self.replicas, acks(self.read_acks), acks(self.write_acks))
+            .map_err(|InvalidQuorum| "read_acks and write_acks must lie in 1..=replicas".to_owned())?;
+        if self.on_full == OnFull::Evict && self.engine == EngineKind::Disk {
+            return Err("only a memory bucket can evict keys: use engine = memory".to_owned());
+        }
+        match self.max_bytes.map(NonZeroU64::get) {
+            Some(_) if self.on_full == OnFull::Refuse => {
+                return Err("max_bytes needs on_full = evict".to_owned());
+            }
+            Some(bytes) if bytes < limits::CACHE_BYTES_MIN => {
+                return Err(format!("max_bytes must be at least {}", limits::CACHE_BYTES_MIN));
+            }
+            _ => {}
+        }
+        match (self.engine, self.durability) {
+            (EngineKind::Memory, Durability::Buffered | Durability::Fsync) => {
+                Err("a memory bucket cannot promise durability: use durability = none".to_owned())
+            }
+            (EngineKind::Disk, Durability::None) => {
+                Err("a disk bucket is at least buffered: use durability = buffered or fsync".to_owned())
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn presets_are_valid() {
+        for name in ["durable", "cache", "everywhere"] {
+            assert_eq!(BucketPolicy::preset(name).map(|policy| policy.validate()), Some(Ok(())));
+        }
+    }
+
+    #[test]
+    fn small_clusters_use_the_majority_of_their_nodes() {
+        let policy = BucketPolicy::durable();
+        assert_eq!(policy.quorum(1), Quorum { n: 1, r: 1, w: 1 });
+        assert_eq!(policy.quorum(2), Quorum { n: 2, r: 2, w: 2 });
+        assert_eq!(policy.quorum(3), Quorum { n: 3, r: 2, w: 2 });
+    }
+
+    #[test]
+    fn names_are_checked() {
+        assert!("users-2_x".parse::<BucketName>().is_ok());
+        for bad in ["", "Users", "a/b", &"x".repeat(65)] {
+            assert_eq!(bad.parse::<BucketName>(), Err(InvalidName));
+        }
+        let name: BucketName = "users".parse().expect("a name");
+        assert_eq!((name.to_string(), String::from(name)), ("users".to_owned(), "users".to_owned()));
+        assert!(InvalidName.to_string().contains("64"), "the error names the limit");
+    }
+
+    #[test]
+    fn impossible_policies_are_refused() {
+        let durable = BucketPolicy::durable;
+        let impossible = [
+            BucketPolicy { replicas: 0, ..durable() },
+            BucketPolicy { replicas: limits::REPLICAS_MAX + 1, ..durable() },
+            BucketPolicy { read_acks: Some(4), ..durable() },
+            BucketPolicy { write_acks: Some(0), ..durable() },
+            BucketPolicy { engine: EngineKind::Memory, ..durable() },
+            BucketPolicy { durability: Durability::None, ..durable() },
+            BucketPolicy { on_full: OnFull::Evict, ..durable() },
+            BucketPolicy { replicas: ON_ALL_NODES, ..durable() },
+            BucketPolicy { max_bytes: NonZeroU64::new(1 << 30), ..durable() },
+            BucketPolicy { max_bytes: NonZeroU64::new(limits::CACHE_BYTES_MIN - 1), ..BucketPolicy::cache() },
+        ];
+        for policy in impossible {
+            assert!(policy.validate().is_err(), "{policy:?}");
+        }
+        let most =
+            BucketPolicy { replicas: limits::REPLICAS_MAX, durability: Durability::Fsync, ..durable() };
+        assert_eq!(most.validate(), Ok(()));
+    }
+
+    #[test]
+    fn number_of_copies_is_a_number_or_all() {
+        let everywhere = serde_json::to_value(BucketPolicy::everywhere()).expect("plain data");
+        assert_eq!(everywhere["replicas"], "all");
+        assert_eq!(serde_json::from_value(everywhere.clone()).ok(), Some(BucketPolicy::everywhere()));
+        for (replicas, expected) in [("5", true), ("\"all\"", true), ("300", false), ("\"some\"", false)] {
+            let text = everywhere.to_string().replace("\"all\"", replicas);
+            assert_eq!(serde_json::from_str::<BucketPolicy>(&text).is_ok(), expected, "{replicas}");
+        }
+    }
+
+    #[test]
+    fn caches_wait_for_one_replica_of_two() {
+        let cache = BucketPolicy::cache();
+        assert_eq!((cache.replicas, cache.quorum(2)), (2, Quorum { n: 2, r: 1, w: 1 }));
+    }
+}

@@ -1,0 +1,38 @@
+//! The nouns of Slipring: ids, positions, time, dots, policies, limits.
+//!
+//! Pure: no sockets, files, threads, clocks or randomness. Every other crate uses these types.
+
+pub mod bucket;
+mod causality;
+pub mod copies;
+mod cursor;
+mod identity;
+mod key_events;
+pub mod limits;
+mod mutant;
+mod outcome;
+mod parts;
+mod pattern;
+mod position;
+mod quorum;
+pub mod record_name;
+mod room;
+mod time;
+mod trace;
+mod versions;
+
+pub use bucket::{BucketId, BucketName, BucketPolicy};
+pub use causality::{Actor, Dot, VersionVector};
+pub use cursor::Cursor;
+pub use identity::{AuthorityId, ClusterId, InvalidId, NodeId, Signature, StorageId, TokenId};
+pub use key_events::{EventClass, KeyEvents, UnknownClass};
+pub use mutant::Mutant;
+pub use outcome::{Error, ErrorKind};
+pub use parts::Parts;
+pub use pattern::{Pattern, TooLong};
+pub use position::{PartitionId, Position, SLOT_COUNT, Slot};
+pub use quorum::{InvalidQuorum, Quorum};
+pub use room::{Room, Space};
+pub use time::{Moment, Timestamp};
+pub use trace::TraceContext;
+pub use versions::Versions;

@@ -1,0 +1,328 @@
+//! The layout document: nodes, buckets, and the holders of each partition, under one epoch.
+//!
+//! Only commands that the layout group has agreed on change it, in log order. Applying a command is
+//! deterministic, so nodes that have applied the same commands have the same document.
+//!
+//! Invariant: each change raises the epoch by one. An assignment id is the index of the command that made the
+//! assignment; neither it nor a bucket's number is ever reused.
+
+mod change;
+mod command;
+mod history;
+mod losses;
+mod node;
+mod packed;
+mod replacement;
+mod split;
+mod spread;
+mod table;
+mod trust;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+use slipring_model::bucket::OnFull;
+use slipring_model::{
+    BucketId, BucketName, BucketPolicy, ClusterId, KeyEvents, NodeId, PartitionId, Versions, limits,
+};
+
+pub use change::{Change, Changes, Exposure, NodeChange, Plan, PlannedMove};
+pub use command::{Applied, Command, Keeper, Refused};
+pub use history::{Author, Record};
+pub use losses::giving_up;
+pub use node::{Addresses, NodeEntry, NodeState, Role, is_older, start_statement};
+pub use spread::{Spread, TableId};
+pub use table::{Holders, Move, MoveId, Replica};
+pub use trust::{LEVEL as TRUST_LEVEL, SealedAuthority, TokenEntry, Trust, TrustChange};
+
+use replacement::StandIns;
+use table::Table;
+
+/// The beginning of an id can name a member from this length on. Status tables show so many digits.
+const SHORT_ID_DIGITS: usize = 8;
+
+/// A bucket.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BucketEntry {
+    /// Its name.
+    pub name: BucketName,
+    /// Its policy.
+    pub policy: BucketPolicy,
+    /// The number of copies it was created with. Present once that number has changed; the bucket's table is
+    /// then its own.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub made_with: Option<u8>,
+}
+
+impl BucketEntry {
+    fn new(name: BucketName, policy: BucketPolicy) -> Self {
+        Self { name, policy, made_with: None }
+    }
+}
+
+/// Why a name does not identify one member.
+#[derive(Clone, Debug, thiserror::Error, PartialEq, Eq)]
+pub enum NotOneMember {
+    /// No member has this name.
+    #[error("no member is called \"{0}\": give its name, the beginning of its id, or one of its addresses")]
+    Unknown(String),
+    /// Several members have this name, or ids that begin with it.
+    #[error("several members are called \"{0}\": give the beginning of one id")]
+    Several(String),
+}
+
+/// A node's share of the ring.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NodeLoad {
+    /// Its copies of partitions, summed over all tables.
+    pub replicas: u32,
+    /// The copies of which it is the primary.
+    pub primaries: u32,
+}
+
+/// The layout document.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Layout {
+    epoch: u64,
+    cluster: ClusterId,
+    bits: u8,
+    /// How often every partition has been halved since the cluster's founding.
+    #[serde(default)]
+    splits: u8,
+    nodes: BTreeMap<NodeId, NodeEntry>,
+    buckets: BTreeMap<BucketId, BucketEntry>,
+    next_bucket: u32,
+    #[serde(with = "packed")]
+    tables: BTreeMap<TableId, Table>,
+    /// The newest protocol version that any command so far needs. A node that does not support it cannot be a
+    /// member.
+    #[serde(default)]
+    floor: u8,
+    /// The nodes' roles before the current moves began.
+    roles_before: Option<BTreeMap<NodeId, Role>>,
+    /// The former numbers of copies of buckets that have another number since the current moves began.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    copies_before: BTreeMap<BucketId, u8>,
+    /// The events of keys that clients receive.
+    #[serde(default, skip_serializing_if = "KeyEvents::is_empty")]
+    key_events: KeyEvents,
+    /// The users of the client ports, each with its rules as text.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    users: BTreeMap<String, String>,
+    /// The latest changes that clients have asked for.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    history: Vec<Record>,
+    /// `None` if the cluster was founded in format 0, until it gets an authority.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    trust: Option<Trust>,
+}
+
+impl Layout {
+    /// The first layout of a cluster: one node, the buckets `default` and `cache`, `1 << bits` partitions.
+    #[must_use]
+    pub fn found(cluster: ClusterId, bits: u8, founder: (NodeId, NodeEntry)) -> Self {
+        let name = |text: &str| text.parse().expect("the name is valid");
+        let default = BucketEntry::new(name("default"), BucketPolicy::durable());
+        let mut cache = BucketPolicy::cache();
+        if cache.level() > founder.1.versions.newest {
+            cache.on_full = OnFull::Refuse;
+        }
+        let floor = cache.level();
+        let cache = BucketEntry::new(name("cache"), cache);
+        let mut layout = Self {
+            epoch: 1,
+            cluster,
+            bits: bits.clamp(1, limits::PARTITION_BITS_MAX),
+            splits: 0,
+            nodes: BTreeMap::from([founder]),
+            buckets: BTreeMap::from([(BucketId(0), default), (BucketId(1), cache)]),
+            next_bucket: 2,
+            tables: BTreeMap::new(),
+            floor,
+            roles_before: None,
+            copies_before: BTreeMap::new(),
+            key_events: KeyEvents::default(),
+            users: BTreeMap::new(),
+            history: Vec::new(),
+            trust: None,
+        };
+        layout.place(1, 1, &StandIns::new()).expect("one node can hold everything");
+        layout
+    }
+
+    /// The same layout with this trust between its members.
+    #[must_use]
+    pub fn trusting(mut self, trust: Trust) -> Self {
+        self.floor = self.floor.max(TRUST_LEVEL);
+        Self { trust: Some(trust), ..self }
+    }
+
+    /// The trust between the members. `None` if the cluster has no authority.
+    #[must_use]
+    pub fn trust(&self) -> Option<&Trust> {
+        self.trust.as_ref()
+    }
+
+    /// The same layout as clients may see it: without the trust between its members, the users and the history.
+    #[must_use]
+    pub fn for_clients(&self) -> Self {
+        Self { trust: None, users: BTreeMap::new(), history: Vec::new(), ..self.clone() }
+    }
+
+    /// The version; each change raises it by one.
+    #[must_use]
+    pub fn epoch(&self) -> u64 {
+        self.epoch
+    }
+
+    /// Skips this many epochs, because lost voters may have used them.
+    pub fn skip(&mut self, epochs: u64) {
+        self.epoch += epochs;
+    }
+
+    /// The cluster.
+    #[must_use]
+    pub fn cluster(&self) -> ClusterId {
+        self.cluster
+    }
+
+    /// The number of position bits that name a partition.
+    #[must_use]
+    pub fn bits(&self) -> u8 {
+        self.bits
+    }
+
+    /// The number of partitions.
+    #[must_use]
+    pub fn partition_count(&self) -> u16 {
+        1 << self.bits
+    }
+
+    /// The newest protocol version that every member supports. Commands that need a later one are refused,
+    /// because some member could not read them.
+    #[must_use]
+    pub fn level(&self) -> u8 {
+        self.nodes.values().map(|entry| entry.versions.newest).min().unwrap_or(Versions::UNANNOUNCED.newest)
+    }
+
+    /// The events of keys for which the cluster publishes messages.
+    #[must_use]
+    pub fn key_events(&self) -> KeyEvents {
+        self.key_events
+    }
+
+    /// The members.
+    #[must_use]
+    pub fn nodes(&self) -> &BTreeMap<NodeId, NodeEntry> {
+        &self.nodes
+    }
+
+    /// The buckets.
+    #[must_use]
+    pub fn buckets(&self) -> &BTreeMap<BucketId, BucketEntry> {
+        &self.buckets
+    }
+
+    /// The users of the client ports, each with its rules. The rules contain hashes of passwords.
+    #[must_use]
+    pub fn users(&self) -> &BTreeMap<String, String> {
+        &self.users
+    }
+
+    /// The latest changes that clients have asked for, the oldest first.
+    #[must_use]
+    pub fn history(&self) -> &[Record] {
+        &self.history
+    }
+
+    /// The bucket with this name.
+    #[must_use]
+    pub fn bucket_named(&self, name: &str) -> Option<(BucketId, &BucketEntry)> {
+        self.buckets.iter().find(|(_, entry)| entry.name.to_string() == name).map(|(id, entry)| (*id, entry))
+    }
+
+    /// The one member with this name or address. If there is none, the one with an id that begins like this, from eight
+    /// digits on.
+    ///
+    /// # Errors
+    /// No member matches, or several do.
+    pub fn member_called(&self, name: &str) -> Result<NodeId, NotOneMember> {
+        let is_called = |entry: &NodeEntry| {
+            let Addresses { peer, redis, http, redis_cluster, name: own } = &entry.addresses;
+            !name.is_empty() && [peer, redis, http, redis_cluster, own].iter().any(|known| *known == name)
+        };
+        let is_id = name.len() >= SHORT_ID_DIGITS && !self.nodes.values().any(is_called);
+        let is_meant = |(id, entry): &(&NodeId, &NodeEntry)| {
+            is_called(entry) || is_id && id.to_string().starts_with(name)
+        };
+        let mut meant = self.nodes.iter().filter(is_meant);
+        match (meant.next(), meant.next()) {
+            (Some((id, _)), None) => Ok(*id),
+            (None, _) => Err(NotOneMember::Unknown(name.to_owned())),
+            _ => Err(NotOneMember::Several(name.to_owned())),
+        }
+    }
+
+    /// The nodes that hold a partition of a bucket, in preference order; empty if there is no such bucket.
+    ///
+    /// While the partition moves, these are the nodes it moves from.
+    #[must_use]
+    pub fn replicas(&self, bucket: BucketId, partition: PartitionId) -> &[Replica] {
+        self.holders(bucket, partition).map_or(&[], |holders| holders.replicas.as_slice())
+    }
+
+    /// The holders of a bucket's partition, and its move if there is one.
+    #[must_use]
+    pub fn holders(&self, bucket: BucketId, partition: PartitionId) -> Option<&Holders> {
+        self.tables.get(&self.table_of(bucket)?)?.get(partition.index())
+    }
+
+    /// The partitions that move, by table.
+    pub fn moves(&self) -> impl Iterator<Item = (MoveId, &Holders)> {
+        self.tables.iter().flat_map(|(id, table)| table::moves(*id, table))
+    }
+
+    /// Each node's share; partitions that move count for the nodes that they move to.
+    #[must_use]
+    pub fn load(&self) -> BTreeMap<NodeId, NodeLoad> {
+        let mut load: BTreeMap<NodeId, NodeLoad> =
+            self.nodes.keys().map(|node| (*node, NodeLoad::default())).collect();
+        for holders in self.tables.values().flatten() {
+            for (place, replica) in holders.target().iter().enumerate() {
+                let node = load.entry(replica.node).or_default();
+                node.replicas += 1;
+                node.primaries += u32::from(place == 0);
+            }
+        }
+        load
+    }
+
+    /// The nodes that should vote in the layout group: one of two nodes, three of three or four, five of
+    /// more.
+    ///
+    /// Voters spread over the zones, and within a zone the earliest members come first. A leaving node votes
+    /// only if there are too few others; a lost node never votes.
+    #[must_use]
+    pub fn voters(&self) -> BTreeSet<NodeId> {
+        let mut by_age: Vec<(&NodeId, &NodeEntry)> =
+            self.nodes.iter().filter(|(_, entry)| entry.role.state != NodeState::Lost).collect();
+        let wanted = match by_age.len() {
+            0..=2 => 1,
+            3..=4 => 3,
+            _ => limits::LAYOUT_VOTERS_MAX,
+        };
+        by_age.sort_by_key(|(_, entry)| entry.raft_id);
+        let mut taken_of_zone: BTreeMap<&str, usize> = BTreeMap::new();
+        let mut ranked: Vec<(bool, usize, u64, NodeId)> = Vec::new();
+        for (node, entry) in by_age {
+            let turn = taken_of_zone.entry(&entry.role.zone).or_default();
+            ranked.push((!entry.role.state.stays(), *turn, entry.raft_id, *node));
+            *turn += 1;
+        }
+        ranked.sort_unstable();
+        ranked.into_iter().take(wanted).map(|(.., node)| node).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests;

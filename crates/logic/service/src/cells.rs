@@ -1,0 +1,368 @@
+//! Access of a service to the cell of its request's key.
+
+mod others;
+mod platform;
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use slipring_model::{Dot, VersionVector};
+
+use crate::cell::{Cell, Value, ValueKind};
+use crate::order::{Rules, value_of};
+use others::Others;
+
+/// An expired value is removed after about two seconds. One that expired longer ago has waited while its node was away.
+const JUST_EXPIRED_MS: u64 = 3_000;
+
+/// One change to a cell. The coordinator gives it a dot and a stamp.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Change {
+    /// Writes a register.
+    Put {
+        /// The bytes.
+        value: Bytes,
+        /// Unix milliseconds at which it expires.
+        expires_at: Option<u64>,
+        /// Replaces only the siblings that this context covers; all of them if absent.
+        seen: Option<VersionVector>,
+    },
+    /// Deletes the siblings that `seen` covers; all of them if absent.
+    Remove {
+        /// The context that the deleting client had seen.
+        seen: Option<VersionVector>,
+    },
+    /// Adds to the running sum; increments on different replicas add up.
+    Add(i64),
+    /// Deletes the key with all its cells. A new header may take its place.
+    Clear {
+        /// The new header; `None` if the key is deleted.
+        value: Option<Bytes>,
+        /// Unix milliseconds at which the new key expires.
+        expires_at: Option<u64>,
+    },
+    /// Deletes a key that has expired with all its cells. It counts as old as the last write, so every new write wins.
+    End,
+}
+
+/// The cells with subkeys that a request sees, by subkey.
+pub type Subcells<'c> = BTreeMap<Bytes, Cell<'c>>;
+
+/// The cell of one request's key at one instant, and the change that the service makes to it.
+///
+/// Every method that reads sees the cell as it was when the request began. Changes take effect in the order of their calls.
+pub struct Cells<'c> {
+    cell: &'c Cell<'c>,
+    now_ms: u64,
+    next: Option<Dot>,
+    change: Option<Change>,
+    /// Whether other replicas may have keys that this one has evicted.
+    is_partial: bool,
+    /// Absent for requests on the header alone.
+    beside: Option<Box<Beside<'c>>>,
+    rules: Option<&'static dyn Rules>,
+}
+
+/// The other cells in the footprint of a request.
+#[derive(Default)]
+struct Beside<'c> {
+    cells: Option<&'c Subcells<'c>>,
+    /// Those that the search of the request has found, in their order.
+    first: Vec<&'c Bytes>,
+    changes: BTreeMap<Bytes, Change>,
+    /// Whether the request has written a cell since it last deleted the key. The key then exists.
+    has_written: bool,
+    others: Others<'c>,
+}
+
+impl<'c> Cells<'c> {
+    /// A view on `cell` at `now_ms` (Unix milliseconds).
+    #[must_use]
+    #[inline]
+    pub fn new(cell: &'c Cell<'c>, now_ms: u64) -> Self {
+        Self { cell, now_ms, next: None, change: None, is_partial: false, beside: None, rules: None }
+    }
+
+    fn subcells(&self) -> Option<&'c Subcells<'c>> {
+        self.beside.as_ref().and_then(|beside| beside.cells)
+    }
+
+    /// The cells that the search of the request has found, in their order.
+    pub fn found(&self) -> impl Iterator<Item = (&'c Bytes, Value<'c>)> {
+        let first = self.beside.iter().flat_map(|beside| &beside.first);
+        first.filter_map(|subkey| Some((*subkey, self.at(subkey)?)))
+    }
+
+    /// The value; `None` if absent, deleted or expired.
+    #[must_use]
+    #[inline]
+    pub fn value(&self) -> Option<Value<'c>> {
+        value_of(self.cell, self.now_ms, self.rules.map(|rules| rules as &dyn Rules))
+    }
+
+    /// The value as an integer: `Ok(None)` if absent, `Err(())` if it is not a canonical 64-bit integer.
+    ///
+    /// # Errors
+    /// The value exists and is not an integer.
+    #[expect(clippy::result_unit_err, reason = "the caller words the error in its own protocol")]
+    pub fn integer(&self) -> Result<Option<i64>, ()> {
+        match self.value() {
+            None => Ok(None),
+            Some(Value { kind: ValueKind::Counter(total), .. }) => Ok(Some(total)),
+            Some(value) => crate::cell::integer(&value.bytes).map(Some).ok_or(()),
+        }
+    }
+
+    /// The time of the latest write in this cell, in Unix milliseconds by its coordinator's clock; 0 if there
+    /// is none.
+    #[must_use]
+    pub fn written_at_ms(&self) -> u64 {
+        self.cell.last_stamp().unix_ms()
+    }
+
+    /// Every concurrent register, in dot order.
+    pub fn siblings(&self) -> impl Iterator<Item = &'c [u8]> + use<'c> {
+        self.cell.values(self.now_ms)
+    }
+
+    /// The number of siblings of any kind.
+    #[must_use]
+    pub fn sibling_count(&self) -> usize {
+        self.cell.siblings.len()
+    }
+
+    /// All writes that this cell has seen: the causal context for a client.
+    #[must_use]
+    pub fn context(&self) -> &'c VersionVector {
+        &self.cell.context
+    }
+
+    /// All writes that this cell will have seen after the change.
+    #[must_use]
+    pub fn context_after_change(&self) -> VersionVector {
+        let mut context = self.cell.context.clone();
+        self.next.into_iter().for_each(|dot| context.add(dot));
+        context
+    }
+
+    /// The value of the cell with a subkey; `None` if it is absent, deleted or expired, or the key is.
+    ///
+    /// # Panics
+    /// The footprint of the request does not have the subkey. The request fails then.
+    #[must_use]
+    pub fn at(&self, subkey: &[u8]) -> Option<Value<'c>> {
+        let cell = self.subcells().and_then(|cells| cells.get(subkey));
+        let cell = cell.expect("a request reads only subkeys in its footprint");
+        self.value().and_then(|_| value_of(cell, self.now_ms, self.rules.map(|rules| rules as &dyn Rules)))
+    }
+
+    /// Every concurrent value at a subkey, in the order of their dots.
+    ///
+    /// # Panics
+    /// As [`Cells::at`].
+    pub fn siblings_at(&self, subkey: &[u8]) -> impl Iterator<Item = &'c [u8]> + use<'c> {
+        let cell = self.subcells().and_then(|cells| cells.get(subkey));
+        let cell = cell.expect("a request reads only subkeys in its footprint");
+        cell.values(self.now_ms).filter({
+            let exists = self.value().is_some();
+            move |_| exists
+        })
+    }
+
+    /// The cells in the footprint that have a value, by subkey.
+    pub fn all(&self) -> impl Iterator<Item = (&'c Bytes, Value<'c>)> + use<'c> {
+        let (cells, now_ms) = (self.subcells().filter(|_| self.value().is_some()), self.now_ms);
+        let rules = self.rules.map(|rules| rules as &dyn Rules);
+        cells
+            .into_iter()
+            .flatten()
+            .filter_map(move |(subkey, cell)| Some((subkey, value_of(cell, now_ms, rules)?)))
+    }
+
+    /// Writes a value at a subkey. The key exists from then on, with an empty header if it had none.
+    ///
+    /// The request fails if its footprint does not have the subkey.
+    pub fn put_at(&mut self, subkey: impl Into<Bytes>, value: impl Into<Bytes>, expires_at: Option<u64>) {
+        let change = Change::Put { value: value.into(), expires_at, seen: None };
+        let beside = self.beside.get_or_insert_default();
+        beside.changes.insert(subkey.into(), change);
+        beside.has_written = true;
+    }
+
+    /// Deletes the value at a subkey. The key stays, even without any other value.
+    pub fn remove_at(&mut self, subkey: impl Into<Bytes>) {
+        let subkey = subkey.into();
+        let cell = self.subcells().and_then(|cells| cells.get(&subkey));
+        let changes = &mut self.beside.get_or_insert_default().changes;
+        if cell.is_none_or(|cell| !cell.siblings.is_empty()) {
+            changes.insert(subkey, Change::Remove { seen: None });
+        } else {
+            changes.remove(&subkey);
+        }
+    }
+
+    /// Deletes the key with all its cells. Cells that other replicas write at the same time remain. If the request also writes
+    /// cells, they replace the key.
+    pub fn clear(&mut self) {
+        self.delete(Change::Clear { value: None, expires_at: None });
+    }
+
+    /// Deletes a key that has expired with all its cells, unless another replica writes it at the same time.
+    pub fn end(&mut self) {
+        self.delete(Change::End);
+    }
+
+    /// Replaces all changes of this key by a deletion.
+    fn delete(&mut self, deletion: Change) {
+        self.withdraw_cells();
+        self.change = (!self.cell.siblings.is_empty()).then_some(deletion);
+    }
+
+    /// Whether the request has deleted the key as it was.
+    #[inline]
+    fn is_deleted(&self) -> bool {
+        matches!(self.change, Some(Change::Remove { .. } | Change::Clear { .. } | Change::End))
+    }
+
+    /// Writes a register in place of all siblings. The cells with subkeys stay.
+    #[inline]
+    pub fn put(&mut self, value: impl Into<Bytes>, expires_at: Option<u64>) {
+        self.write(value.into(), expires_at, None);
+    }
+
+    /// Writes a register in place of the siblings that the writer has seen. The others remain.
+    pub fn put_having_seen(&mut self, seen: VersionVector, value: impl Into<Bytes>, expires_at: Option<u64>) {
+        self.write(value.into(), expires_at, Some(seen));
+    }
+
+    #[inline]
+    fn write(&mut self, value: Bytes, expires_at: Option<u64>, seen: Option<VersionVector>) {
+        self.change = Some(match self.has_old_cells() {
+            true => Change::Clear { value: Some(value), expires_at },
+            false => Change::Put { value, expires_at, seen },
+        });
+    }
+
+    /// Whether the key is gone and may have left cells. They must not return with a new header.
+    #[inline]
+    fn has_old_cells(&self) -> bool {
+        matches!(self.change, Some(Change::Clear { .. } | Change::End))
+            || self.cell.cleared().is_some() && self.value().is_none()
+    }
+
+    /// Adds to the value, which must be absent or an integer. Keeps the time to live.
+    ///
+    /// An expired value starts again from nothing, and so does the empty header that [`Cells::put_at`] makes.
+    #[inline]
+    pub fn add(&mut self, delta: i64) {
+        let has_cells = self.cell.cleared().is_some();
+        if self.change.is_none() && !has_cells && !self.cell.is_expired(self.now_ms) {
+            self.change = Some(Change::Add(delta));
+        } else {
+            self.add_in_order(delta);
+        }
+    }
+
+    /// Adds to the value as the earlier changes of the request have left it.
+    fn add_in_order(&mut self, delta: i64) {
+        let stored = self.value();
+        match (&mut self.change, stored) {
+            (Some(Change::Add(sum)), _) => *sum = sum.wrapping_add(delta),
+            (Some(Change::Put { value, .. } | Change::Clear { value: Some(value), .. }), _) => {
+                let start = if value.is_empty() { Some(0) } else { crate::cell::integer(value) };
+                if let Some(start) = start {
+                    *value = start.wrapping_add(delta).to_string().into();
+                }
+            }
+            (Some(Change::Remove { seen }), _) => {
+                let seen = seen.take();
+                self.write(delta.to_string().into(), None, seen);
+            }
+            (Some(_), _) | (None, None) => self.put(delta.to_string(), None),
+            (None, Some(value)) if value.bytes.is_empty() => self.put(delta.to_string(), value.expires_at),
+            (None, Some(_)) => self.change = Some(Change::Add(delta)),
+        }
+    }
+
+    /// Deletes the key: all siblings, and the cells with subkeys. Does nothing if there are none.
+    pub fn remove(&mut self) {
+        match self.cell.cleared() {
+            Some(_) => self.clear(),
+            None => self.delete(Change::Remove { seen: None }),
+        }
+    }
+
+    /// Deletes a key without a value on the other replicas, if this one may have evicted it. Otherwise, nothing happens.
+    pub fn bury(&mut self) {
+        if self.is_partial && self.cell.context.is_empty() && self.change.is_none() {
+            self.change = Some(Change::Remove { seen: None });
+        }
+    }
+
+    /// Deletes the siblings that the deleting client has seen. The others remain.
+    pub fn remove_having_seen(&mut self, seen: VersionVector) {
+        let has_seen_all = self.cell.siblings.iter().all(|sibling| seen.covers(sibling.dot));
+        if has_seen_all && self.cell.cleared().is_some() {
+            return self.clear();
+        }
+        self.delete(Change::Remove { seen: Some(seen) });
+    }
+
+    /// Whether a change sets an expiry that differs from the current one. Any expiry of a cell with a subkey counts.
+    #[must_use]
+    #[inline]
+    pub fn sets_expiry(&self) -> bool {
+        let is_usual =
+            matches!(self.change, None | Some(Change::Put { expires_at: None, .. })) && self.beside.is_none();
+        !is_usual && self.sets_any_expiry()
+    }
+
+    fn sets_any_expiry(&self) -> bool {
+        let expiry = |change: &Change| match change {
+            Change::Put { expires_at, .. } | Change::Clear { expires_at, .. } => *expires_at,
+            _ => None,
+        };
+        let current = || self.value().and_then(|value| value.expires_at);
+        self.change.as_ref().and_then(expiry).is_some_and(|at| current() != Some(at))
+            || self
+                .beside
+                .iter()
+                .flat_map(|beside| beside.changes.values())
+                .any(|change| expiry(change).is_some())
+            || self.beside.iter().flat_map(|beside| beside.others.values()).any(Self::sets_expiry)
+    }
+
+    /// The change of the header so far.
+    #[must_use]
+    pub fn change(&self) -> Option<&Change> {
+        self.change.as_ref()
+    }
+
+    /// Whether the key has a value that has expired in the last seconds, and that this node has not removed yet.
+    ///
+    /// An older one shows that this node was away, so its copy may be out of date.
+    #[must_use]
+    pub fn has_just_expired(&self) -> bool {
+        let had_expired = |at_ms| self.cell.clone().expired(at_ms).is_some();
+        self.value().is_none()
+            && had_expired(self.now_ms)
+            && !had_expired(self.now_ms.saturating_sub(JUST_EXPIRED_MS))
+    }
+
+    /// Withdraws all changes.
+    pub fn withdraw(&mut self) {
+        self.change = None;
+        self.withdraw_cells();
+        self.beside.iter_mut().flat_map(|beside| beside.others.values_mut()).for_each(Self::withdraw);
+    }
+
+    fn withdraw_cells(&mut self) {
+        if let Some(beside) = &mut self.beside {
+            beside.changes.clear();
+            beside.has_written = false;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

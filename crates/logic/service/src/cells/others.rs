@@ -1,0 +1,65 @@
+//! Other keys that a request reads and changes.
+
+use std::collections::BTreeMap;
+use std::mem::take;
+
+use bytes::Bytes;
+use slipring_model::record_name;
+
+use super::{Cells, Change, Subcells};
+
+/// The cells of other keys, by the names of their headers.
+pub(super) type Others<'c> = BTreeMap<Bytes, Cells<'c>>;
+
+impl<'c> Cells<'c> {
+    /// The same view, with the headers of other keys by their names.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn with_others(mut self, headers: &'c Subcells<'c>) -> Self {
+        let now_ms = self.now_ms;
+        let others = headers.iter().map(|(name, header)| (name.clone(), Self::new(header, now_ms)));
+        self.beside.get_or_insert_default().others = others.collect();
+        self
+    }
+
+    /// Another key in the footprint of the request. Its value can be read and changed, but it has no values at subkeys.
+    ///
+    /// # Panics
+    /// The footprint of the request does not have the key. The request fails then.
+    pub fn other(&mut self, key: &[u8]) -> &mut Self {
+        let (rules, name) = (self.rules, record_name::of_key(key));
+        let other = self.beside.as_mut().and_then(|beside| beside.others.get_mut(&*name));
+        let other = other.expect("a request uses only keys in its footprint");
+        other.rules = rules;
+        other
+    }
+
+    /// Takes the changes of other keys, by the names of their headers.
+    #[doc(hidden)]
+    pub fn take_changes_of_others(&mut self) -> Vec<(Bytes, Change)> {
+        let others = self.beside.as_mut().map(|beside| take(&mut beside.others)).unwrap_or_default();
+        others.into_iter().filter_map(|(name, cells)| Some((name, cells.into_change()?))).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::Cell;
+    use super::*;
+
+    #[test]
+    fn change_of_another_key_is_taken_or_withdrawn() {
+        let (own, other) = (Cell::default(), Subcells::from([(Bytes::from("b"), Cell::default())]));
+        let mut cells = Cells::new(&own, 5).with_others(&other);
+        assert_eq!(cells.other(b"b").value(), None);
+        cells.other(b"b").put("1", Some(9));
+        assert!(cells.sets_expiry());
+        cells.withdraw();
+        assert!(!cells.sets_expiry() && cells.take_changes_of_others().is_empty());
+        let mut cells = Cells::new(&own, 5).with_others(&other);
+        cells.other(b"b").put("1", None);
+        let change = Change::Put { value: "1".into(), expires_at: None, seen: None };
+        assert_eq!(cells.take_changes_of_others(), [(Bytes::from("b"), change)]);
+        assert_eq!(cells.into_change(), None);
+    }
+}

@@ -1,0 +1,28 @@
+//! Frames between peers: their encoding, versions and limits.
+//!
+//! Pure. A frame carries several messages, each with its length. A receiver can skip a message of an unknown
+//! kind and read the others.
+
+mod batch;
+mod frame;
+mod greeting;
+mod message;
+mod publish;
+mod question;
+mod reply;
+mod request;
+mod status;
+
+pub use batch::{Ack, DigestMany, ExecuteMany, Packed, Packer, StoreMany};
+pub use frame::{DecodeError, Frame, PROTOCOL_VERSION, PROTOCOL_VERSIONS};
+pub use greeting::{Greeting, Hello};
+pub use message::Message;
+pub use publish::{Publish, Subscribed, Topic, TopicKind};
+pub use question::{Question, Unanswered, WhichMembers};
+pub use reply::{Cleared, Differences, Keys, Members, Page, Places, Reply};
+pub use request::{
+    BatchRequest, BulkRequest, Clear, CopyRequest, Count, Digest, Digests, Execute, Fetch, First,
+    MemberRequest, MergeCleared, NewcomerRequest, Pull, RangeRequest, Request, Roots, Scan, Sorted,
+    StartProof, Store, StoreRooms,
+};
+pub use status::{GroupPlace, OwnStatus};

@@ -1,0 +1,438 @@
+//! The requests between peers.
+//!
+//! New kinds are added at the end and fields never change: a peer of another version refuses a message that it does not
+//! know, and keeps the connection. Each request has a type of its own, and [`Question`](crate::Question) names its answer.
+//!
+//! [`Request::sort`] tells which part of a node answers: a new kind does not compile until it has a handler there.
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use slipring_model::{BucketId, Position, Room, Signature, StorageId};
+use slipring_service::{Scope, Search};
+
+use crate::batch::{DigestMany, ExecuteMany, StoreMany};
+use crate::publish::{Publish, Subscribed};
+
+/// A request, as it travels.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Request {
+    /// Merge a cell into the replica's copy.
+    Store(Store),
+    /// The whole cell of a key.
+    Fetch(Fetch),
+    /// The digest of a key's cell.
+    Digest(Digest),
+    /// Coordinate a client's request.
+    Execute(Execute),
+    /// Live keys of a range.
+    Scan(Scan),
+    /// The number of live keys in some partitions.
+    Count(Count),
+    /// The partitions with other roots.
+    Roots(Roots),
+    /// Compare one page of keys and digests.
+    Digests(Digests),
+    /// A message of the layout group, opaque here.
+    Layout(Bytes),
+    /// A node asks to join; its descriptor as JSON.
+    Join(Bytes),
+    /// Facts that only the node itself knows.
+    Status,
+    /// The sender stops, and stays a member.
+    Goodbye,
+    /// The cells of a range that the sender takes over.
+    Pull(Pull),
+    /// Which partitions the receiver has taken over.
+    Moves,
+    /// A node that belongs to no cluster introduces itself, as JSON.
+    Introduce(Bytes),
+    /// The time on the receiver's wall clock.
+    Clock,
+    /// The receiver has started since from a later copy of its data directory, as its own signature proves: it must stop.
+    LaterStart(StartProof),
+    /// The members by the receiver's layout.
+    Members,
+    /// As `Store`, for a write that must win over every value acknowledged before it.
+    Overwrite(Store),
+    /// How much more the sender's stores take; told when it changes, and again while it is little. Has no answer.
+    Room(StoreRooms),
+    /// Delete the keys of a page of a range, here and on the other replicas.
+    Clear(Clear),
+    /// Merge the cells of a range after its keys were deleted.
+    MergeCleared(MergeCleared),
+    /// The first cells of a key.
+    First(First),
+    /// A message for subscribers.
+    Publish(Publish),
+    /// The topics with subscribers.
+    Subscribed(Subscribed),
+    /// The digests of several keys.
+    DigestMany(DigestMany),
+    /// Merge several cells. The reply is `Stored` if that is true for all of them, and otherwise `Acks`.
+    StoreMany(StoreMany),
+    /// Coordinate several requests. The reply is `ExecutedMany`, or one refusal for all of them.
+    ExecuteMany(ExecuteMany),
+}
+
+/// A request by the part of a node that answers it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Sorted {
+    /// A client's request, for the coordinator.
+    Execute(Execute),
+    /// Several writes of clients, for the coordinator.
+    ExecuteMany(ExecuteMany),
+    /// On this node's copy of one key; answered at once.
+    Copy(CopyRequest),
+    /// On this node's copies of several keys; answered at once.
+    Batch(BatchRequest),
+    /// A look at a range of this node's copies; answered at once.
+    Range(RangeRequest),
+    /// Reads or writes many records; answered by a task of its own.
+    Bulk(BulkRequest),
+    /// To the node as a member.
+    Member(MemberRequest),
+    /// Proves itself: any node may send it.
+    LaterStart(StartProof),
+    /// From a node that is no peer yet.
+    Newcomer(NewcomerRequest),
+}
+
+/// Requests on a replica's copy of one key.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum CopyRequest {
+    /// See [`Request::Store`].
+    Store(Store),
+    /// See [`Request::Overwrite`].
+    Overwrite(Store),
+    /// See [`Request::Fetch`].
+    Fetch(Fetch),
+    /// See [`Request::Digest`].
+    Digest(Digest),
+}
+
+/// Requests on a replica's copies of several keys.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum BatchRequest {
+    /// See [`Request::DigestMany`].
+    Digest(DigestMany),
+    /// See [`Request::StoreMany`].
+    Store(StoreMany),
+}
+
+/// Looks at a range of a replica's copies.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum RangeRequest {
+    /// See [`Request::Scan`].
+    Scan(Scan),
+    /// See [`Request::Count`].
+    Count(Count),
+}
+
+/// Requests that read or write many records.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum BulkRequest {
+    /// See [`Request::Roots`].
+    Roots(Roots),
+    /// See [`Request::Digests`].
+    Digests(Digests),
+    /// See [`Request::Pull`].
+    Pull(Pull),
+    /// See [`Request::Clear`].
+    Clear(Clear),
+    /// See [`Request::MergeCleared`].
+    MergeCleared(MergeCleared),
+    /// See [`Request::First`].
+    First(First),
+}
+
+/// Requests to a node as a member of its cluster.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum MemberRequest {
+    /// See [`Request::Layout`].
+    Layout(Bytes),
+    /// See [`Request::Status`].
+    Status,
+    /// See [`Request::Goodbye`].
+    Goodbye,
+    /// See [`Request::Moves`].
+    Moves,
+    /// See [`Request::Clock`].
+    Clock,
+    /// See [`Request::Members`].
+    Members,
+    /// See [`Request::Room`].
+    Room(StoreRooms),
+    /// See [`Request::Publish`].
+    Publish(Publish),
+    /// See [`Request::Subscribed`].
+    Subscribed(Subscribed),
+}
+
+/// Requests of nodes that are no peers yet.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum NewcomerRequest {
+    /// See [`Request::Join`].
+    Join(Bytes),
+    /// See [`Request::Introduce`].
+    Introduce(Bytes),
+}
+
+impl Request {
+    /// The request by the part of a node that answers it.
+    #[must_use]
+    pub fn sort(self) -> Sorted {
+        match self {
+            Self::Store(store) => Sorted::Copy(CopyRequest::Store(store)),
+            Self::Overwrite(store) => Sorted::Copy(CopyRequest::Overwrite(store)),
+            Self::Fetch(fetch) => Sorted::Copy(CopyRequest::Fetch(fetch)),
+            Self::Digest(digest) => Sorted::Copy(CopyRequest::Digest(digest)),
+            Self::DigestMany(many) => Sorted::Batch(BatchRequest::Digest(many)),
+            Self::StoreMany(many) => Sorted::Batch(BatchRequest::Store(many)),
+            Self::Execute(execute) => Sorted::Execute(execute),
+            Self::ExecuteMany(many) => Sorted::ExecuteMany(many),
+            Self::Scan(scan) => Sorted::Range(RangeRequest::Scan(scan)),
+            Self::Count(count) => Sorted::Range(RangeRequest::Count(count)),
+            Self::Roots(roots) => Sorted::Bulk(BulkRequest::Roots(roots)),
+            Self::Digests(digests) => Sorted::Bulk(BulkRequest::Digests(digests)),
+            Self::Pull(pull) => Sorted::Bulk(BulkRequest::Pull(pull)),
+            Self::Clear(clear) => Sorted::Bulk(BulkRequest::Clear(clear)),
+            Self::MergeCleared(cleared) => Sorted::Bulk(BulkRequest::MergeCleared(cleared)),
+            Self::First(first) => Sorted::Bulk(BulkRequest::First(first)),
+            Self::Layout(message) => Sorted::Member(MemberRequest::Layout(message)),
+            Self::Status => Sorted::Member(MemberRequest::Status),
+            Self::Goodbye => Sorted::Member(MemberRequest::Goodbye),
+            Self::Moves => Sorted::Member(MemberRequest::Moves),
+            Self::Clock => Sorted::Member(MemberRequest::Clock),
+            Self::LaterStart(proof) => Sorted::LaterStart(proof),
+            Self::Members => Sorted::Member(MemberRequest::Members),
+            Self::Room(rooms) => Sorted::Member(MemberRequest::Room(rooms)),
+            Self::Publish(message) => Sorted::Member(MemberRequest::Publish(message)),
+            Self::Subscribed(which) => Sorted::Member(MemberRequest::Subscribed(which)),
+            Self::Join(descriptor) => Sorted::Newcomer(NewcomerRequest::Join(descriptor)),
+            Self::Introduce(introduction) => Sorted::Newcomer(NewcomerRequest::Introduce(introduction)),
+        }
+    }
+
+    /// About how many bytes this request takes in a frame, without its fixed part.
+    pub(crate) fn weight(&self) -> usize {
+        match self {
+            Self::Store(Store { key, cell, .. }) | Self::Overwrite(Store { key, cell, .. }) => {
+                key.len() + cell.len()
+            }
+            Self::Fetch(Fetch { key, more, .. }) | Self::Digest(Digest { key, more, .. }) => {
+                key.len() + more.weight()
+            }
+            Self::DigestMany(DigestMany { keys, .. }) => keys.weight(),
+            Self::StoreMany(StoreMany { cells, .. }) => cells.weight(),
+            Self::ExecuteMany(ExecuteMany { requests, .. }) => requests.weight(),
+            Self::Execute(Execute { key, request, .. }) => key.len() + request.len(),
+            Self::Layout(bytes) | Self::Join(bytes) | Self::Introduce(bytes) => bytes.len(),
+            Self::Digests(Digests { entries, .. }) | Self::Pull(Pull { entries, .. }) => {
+                entries.iter().map(|(key, _)| key.len() + 12).sum()
+            }
+            Self::Roots(Roots { roots, .. }) => roots.len() * 20,
+            Self::First(First { key, search, .. }) => key.len() + search.from.len(),
+            Self::Publish(Publish { topic, message }) => topic.name.len() + message.len(),
+            Self::Subscribed(Subscribed { names, .. }) => names.iter().map(|name| name.len() + 4).sum(),
+            Self::Count(Count { partitions, .. }) => partitions.len() * 3,
+            Self::MergeCleared(MergeCleared { cells, .. }) => {
+                cells.iter().map(|(key, cell)| key.len() + cell.len() + 8).sum()
+            }
+            Self::Scan(_)
+            | Self::Clear(_)
+            | Self::Status
+            | Self::Goodbye
+            | Self::Moves
+            | Self::Clock
+            | Self::Members
+            | Self::Room(_) => 0,
+            Self::LaterStart(_) => 200,
+        }
+    }
+}
+
+/// A cell to merge into a replica's copy.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Store {
+    /// The key's bucket.
+    pub bucket: BucketId,
+    /// The sender's layout. A replica refuses one that is older than its copy.
+    pub epoch: u64,
+    /// The key.
+    pub key: Bytes,
+    /// The encoded cell. For a transaction, the bundle of all cells that it changed.
+    pub cell: Bytes,
+}
+
+/// Asks for the cell of a key.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Fetch {
+    /// The key's bucket.
+    pub bucket: BucketId,
+    /// The sender's layout.
+    pub epoch: u64,
+    /// The key.
+    pub key: Bytes,
+    /// Further records. If there are any, the reply has a bundle.
+    pub more: Scope,
+}
+
+/// Asks for the digest of a key's cell.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Digest {
+    /// The key's bucket.
+    pub bucket: BucketId,
+    /// The sender's layout.
+    pub epoch: u64,
+    /// The key.
+    pub key: Bytes,
+    /// Further records. If there are any, the digest is that of a bundle.
+    pub more: Scope,
+}
+
+/// A client's request, for the coordinator.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Execute {
+    /// The key's bucket.
+    pub bucket: BucketId,
+    /// The sender's layout.
+    pub epoch: u64,
+    /// Answers that a read waits for; 0 for those of the bucket.
+    pub read_acks: u8,
+    /// Acknowledgements that a write waits for; 0 for those of the bucket.
+    pub write_acks: u8,
+    /// Milliseconds that the client still waits.
+    pub deadline_ms: u32,
+    /// The key.
+    pub key: Bytes,
+    /// The request, as the bucket's service encodes it, or all requests of a transaction.
+    pub request: Bytes,
+    /// Whether it is a transaction.
+    pub is_transaction: bool,
+}
+
+/// Asks for the live keys of a range.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Scan {
+    /// The bucket.
+    pub bucket: BucketId,
+    /// First position.
+    pub from: Position,
+    /// Last position.
+    pub to: Position,
+    /// The most keys in the answer, except for keys that share a position.
+    pub limit: u32,
+}
+
+/// Asks for the number of live keys of some partitions, of a ring with `1 << bits` of them.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Count {
+    /// The bucket.
+    pub bucket: BucketId,
+    /// The number of bits of a position that name its partition.
+    pub bits: u8,
+    /// The partitions.
+    pub partitions: Vec<u16>,
+    /// Whether only keys that will expire count.
+    pub is_ending: bool,
+}
+
+/// The roots of some partitions of a ring with `1 << bits` of them, for comparison.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Roots {
+    /// The bucket.
+    pub bucket: BucketId,
+    /// The number of bits of a position that name its partition.
+    pub bits: u8,
+    /// Partition and its 16-byte root.
+    pub roots: Vec<(u16, Bytes)>,
+}
+
+/// One page of keys and digests, for comparison.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Digests {
+    /// The bucket.
+    pub bucket: BucketId,
+    /// First position of the page.
+    pub from: Position,
+    /// Last position of the page.
+    pub to: Position,
+    /// Keys and the digests of their cells.
+    pub entries: Vec<(Bytes, u64)>,
+}
+
+/// Asks for the cells of a range that the sender lacks or has in another version.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Pull {
+    /// The bucket.
+    pub bucket: BucketId,
+    /// The layout of the move. A receiver with an older layout answers once it has this one.
+    pub epoch: u64,
+    /// First position.
+    pub from: Position,
+    /// Last position, of the same partition.
+    pub to: Position,
+    /// Keys of the range that the sender has, and the digests of their cells.
+    pub entries: Vec<(Bytes, u64)>,
+}
+
+/// Deletes the keys of a range, page by page.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Clear {
+    /// The bucket.
+    pub bucket: BucketId,
+    /// First position.
+    pub from: Position,
+    /// Last position.
+    pub to: Position,
+}
+
+/// The cells of a range after its keys were deleted.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MergeCleared {
+    /// The bucket.
+    pub bucket: BucketId,
+    /// The sender's layout.
+    pub epoch: u64,
+    /// First position.
+    pub from: Position,
+    /// Last position, of the same partition.
+    pub to: Position,
+    /// Keys and cells, in the order of positions.
+    pub cells: Vec<(Bytes, Bytes)>,
+}
+
+/// Asks for the places of the first cells of a key, in the order of its service.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct First {
+    /// The key's bucket.
+    pub bucket: BucketId,
+    /// The sender's layout.
+    pub epoch: u64,
+    /// The name of the key's header.
+    pub key: Bytes,
+    /// The cells to find.
+    pub search: Search,
+}
+
+/// A start of a node, with the node's own signature.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StartProof {
+    /// The data directory.
+    pub storage: StorageId,
+    /// How often it had started.
+    pub incarnation: u64,
+    /// Drawn at that start.
+    pub boot: u64,
+    /// The node's own.
+    pub signature: Signature,
+}
+
+/// The room of one node's stores.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StoreRooms {
+    /// On its disk.
+    pub disk: Room,
+    /// In its memory.
+    pub memory: Room,
+}

@@ -1,0 +1,50 @@
+//! The report of a node about itself. It travels as JSON, because operators read it too.
+
+use serde::{Deserialize, Serialize};
+use slipring_model::{NodeId, Space};
+
+/// The part of the status that only the node itself knows.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct OwnStatus {
+    /// The layout it works with.
+    pub epoch: u64,
+    /// The number of partition replicas that it holds, over all buckets.
+    pub replicas: u64,
+    /// The number of replicas for which it is the primary.
+    pub primaries: u64,
+    /// The number of live keys that it holds, over all buckets.
+    pub keys: u64,
+    /// The number of hints that it keeps for other nodes.
+    pub hints: u64,
+    /// The number of requests in flight.
+    pub in_flight: u64,
+    /// The number of its clients' requests since its start.
+    pub requests: u64,
+    /// Whether the cluster has agreed to its start.
+    pub is_agreed: Option<bool>,
+    /// Members that share partitions with it and are not in step with it.
+    ///
+    /// A member is listed if this node cannot reach it, or has not compared its copies with it since they last
+    /// connected.
+    pub out_of_step: Vec<NodeId>,
+    /// Its place in the layout group.
+    pub group: Option<GroupPlace>,
+    /// The space on its disk.
+    pub disk: Space,
+    /// The space for its buckets in memory.
+    pub memory: Space,
+    /// Whether the node serves clients of other machines and has no TLS for them.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub lacks_tls: bool,
+}
+
+/// The participation of one node in the layout group.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct GroupPlace {
+    /// The leader that it follows, which may be the node itself. `None` while it knows no leader.
+    pub leader: Option<NodeId>,
+    /// Its current term.
+    pub term: u64,
+    /// The last entry of the group's log that it has applied.
+    pub applied: Option<u64>,
+}

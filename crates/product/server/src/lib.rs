@@ -1,0 +1,40 @@
+//! The commands of the binary `slipring`: the node, the client commands and the demonstration.
+
+#![deny(
+    clippy::print_stdout,
+    clippy::print_stderr,
+    reason = "they panic if the output is closed; `output` does not"
+)]
+
+mod announced;
+mod audit_log;
+mod byte_size;
+mod cli;
+mod client;
+mod connection;
+mod credentials;
+mod data_dir;
+mod demo;
+mod disk_key;
+mod give_back;
+mod http;
+mod initial_password;
+mod join_token;
+mod limit_files;
+mod machine_memory;
+mod open_files;
+mod output;
+mod recover;
+mod settings;
+mod shell;
+mod start;
+mod threads;
+mod tls;
+mod top;
+
+use std::process::ExitCode;
+
+/// Runs the command line of this process, and returns its exit code.
+pub fn main() -> ExitCode {
+    cli::main()
+}

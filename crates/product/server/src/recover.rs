@@ -1,0 +1,98 @@
+//! `slipring recover`: restores the layout group on a stopped node after the loss of its majority, or an administrator.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+
+use serde_json::json;
+use slipring_model::NodeId;
+use slipring_node::{Node, Remains};
+use slipring_storage::{DataDir, MetaStore};
+
+use crate::client::table;
+use crate::credentials::new_password;
+use crate::output::say;
+use crate::settings::Settings;
+
+/// Claims the data directory of a stopped node, and reads its state.
+fn open(settings: &Settings) -> anyhow::Result<(DataDir, MetaStore, Remains)> {
+    settings.check_used()?;
+    let directory = crate::data_dir::claim(settings)?;
+    let meta = directory.meta()?;
+    let remains = Remains::read(&meta)?;
+    directory.settle(&Node::storage_in(&meta)?.0)?;
+    Ok((directory, meta, remains))
+}
+
+/// Gives a user a new password and all permissions, from the next start of the node on.
+pub(crate) fn set_administrator(settings: &Settings, name: &str, file: Option<&Path>) -> anyhow::Result<()> {
+    let (_directory, meta, _) = open(settings)?;
+    let password = new_password(name, file)?;
+    slipring_node::restore_administrator(&meta, name, &password)?;
+    say!(
+        "Now start this node as usual. The cluster then gives the user {name} this password and all permissions, and ends its \
+         former tokens and connections."
+    );
+    Ok(())
+}
+
+/// Shows the state in the data directory. With names of lost nodes, recovers the cluster without them.
+pub(crate) fn run(settings: &Settings, lost: &[String], is_json: bool) -> anyhow::Result<()> {
+    let (_directory, meta, remains) = open(settings)?;
+    let lost: BTreeSet<NodeId> =
+        lost.iter().map(|name| remains.layout.member_called(name)).collect::<Result<_, _>>()?;
+    if lost.is_empty() {
+        return show(&remains, is_json);
+    }
+    let losses = remains.losses(&lost);
+    let lost: Vec<NodeId> = lost.into_iter().collect();
+    let layout = slipring_node::recover(&meta, &lost)?;
+    if is_json {
+        say!(
+            "{}",
+            json!({ "node": remains.node, "epoch": layout.epoch(), "given_up": lost,
+            "partitions_without_copy": losses.without_copy, "partitions_without_quorum": losses.without_quorum })
+        );
+        return Ok(());
+    }
+    say!(
+        "Node {} is now the only voter, at epoch {}. Nodes given up: {}.",
+        remains.node.short(),
+        layout.epoch(),
+        lost.len()
+    );
+    say!(
+        "Over all buckets, {} partitions have lost all copies and are now empty. {} more may lack acknowledged writes.",
+        losses.without_copy,
+        losses.without_quorum
+    );
+    say!(
+        "Next, start this node as usual, then the other remaining nodes. Never start a node that was given up. Do not \
+         recover a second node: this would create a second cluster, and one of the two would have to stop."
+    );
+    Ok(())
+}
+
+fn show(remains: &Remains, is_json: bool) -> anyhow::Result<()> {
+    // Entries are ordered by term, then by candidate, because one term may have several leaders.
+    let last =
+        remains.last.map(|last| format!("{}.{}.{}", last.ballot.term, last.ballot.candidate, last.index));
+    let epoch = remains.layout.epoch();
+    if is_json {
+        let (node, voters) = (remains.node, &remains.voters);
+        say!("{}", json!({ "node": node, "epoch": epoch, "last_entry": last, "voters": voters }));
+        return Ok(());
+    }
+    let mut members = table(&["node", "peers", "zone", "votes", ""]);
+    for (node, entry) in remains.layout.nodes() {
+        let votes = if remains.voters.contains(node) { "yes" } else { "" };
+        let note = if *node == remains.node { "this one" } else { "" };
+        members.add_row([&node.short(), &entry.addresses.peer, &entry.role.zone, votes, note]);
+    }
+    say!("{members}");
+    say!("epoch {epoch}, last entry {}", last.as_deref().unwrap_or("none"));
+    say!(
+        "Recover only after a permanent loss of a majority of the voters. Of the remaining nodes, choose the one with the \
+         highest last entry (compare the numbers from left to right), and run there:\n  slipring recover --data DIR --lost NODE [--lost NODE ...]"
+    );
+    Ok(())
+}

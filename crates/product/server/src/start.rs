@@ -1,0 +1,486 @@
+//! Runs a node: locks its directory, binds the ports, joins the cluster, and serves until a signal stops it.
+
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::Context;
+use clap::Args;
+use slipring_apps::envoy::Domain;
+use slipring_discovery::{Discovery, Sources};
+use slipring_http::Hosts;
+use slipring_node::security::ClientListener;
+use slipring_node::{Builder, Node, StartError, TransportFactory, UdpDatagrams};
+use slipring_ring::Addresses;
+use slipring_storage::{DataDir, Engine, MemoryEngine, MetaStore, Observer, RecordKey, WatchedEngine};
+use slipring_transport::TcpTransport;
+use tokio::net::{TcpListener, UdpSocket};
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::sync::{oneshot, watch};
+use tokio::task::JoinHandle;
+
+use crate::announced::{self, Listens};
+use crate::client::titled;
+use crate::give_back;
+use crate::initial_password;
+use crate::join_token;
+use crate::limit_files;
+use crate::open_files::{self, Connections};
+use crate::output::{note, say};
+use crate::settings::{Origin, Settings};
+use crate::threads::Threads;
+use crate::tls::{self, PortTls};
+
+/// The time limit for the cluster's agreement to a start, and the interval of checks.
+const AGREEMENT_PATIENCE: Duration = Duration::from_secs(5);
+const AGREEMENT_INTERVAL: Duration = Duration::from_millis(5);
+/// The interval of warnings about missing passwords.
+const REMINDER_INTERVAL: Duration = Duration::from_secs(3_600);
+/// The longest time that a new node waits for its share before it serves.
+const SHARE_PATIENCE: Duration = Duration::from_secs(5);
+
+/// The number of attempts to find a port that is free for both TCP and UDP.
+const FREE_PORT_TRIES: u32 = 16;
+
+/// Options for a process that starts and supervises the node.
+#[derive(Args, Clone, Debug, Default)]
+pub(crate) struct Supervision {
+    /// Write the node's addresses to this JSON file when the node is ready.
+    #[arg(long, value_name = "FILE")]
+    ready_file: Option<PathBuf>,
+    /// Stop when standard input closes, which means that the parent process has ended.
+    #[arg(long)]
+    exit_with_stdin: bool,
+}
+
+/// The ports, which are bound first.
+struct Ports {
+    redis: TcpListener,
+    redis_cluster: TcpListener,
+    http: TcpListener,
+    peer: TcpListener,
+    /// UDP, with the same number as `peer`.
+    gossip: UdpSocket,
+}
+
+impl Ports {
+    fn listens(&self) -> std::io::Result<Listens> {
+        Ok(Listens {
+            peer: self.peer.local_addr()?,
+            redis: self.redis.local_addr()?,
+            http: self.http.local_addr()?,
+            redis_cluster: self.redis_cluster.local_addr()?,
+        })
+    }
+}
+
+/// Runs a node until it stops.
+pub(crate) fn run(settings: &Settings, origins: &[Origin], supervision: &Supervision) -> anyhow::Result<()> {
+    Threads::start(settings.workers)?.block_on(serve(settings, origins, supervision))
+}
+
+async fn serve(settings: &Settings, origins: &[Origin], supervision: &Supervision) -> anyhow::Result<()> {
+    let secret = settings.cluster_secret()?;
+    let password = initial_password::read(&settings.initial_password_file)?;
+    let domains = limit_files::read(&settings.limits)?;
+    let (tls, mut helpers) = tls::of_ports(settings.tls_files()?, settings.tls == "optional")?;
+    let connections = connections(settings)?;
+    let directory = crate::data_dir::claim(settings)?;
+    let ports = bind(settings).await?;
+    let addresses = announced::addresses(settings, &ports.listens()?)?;
+    let keys = Some(directory.path());
+    let seeds = Arc::new(Sources::read(&settings.join, keys).context("join")?);
+    let boards = Sources::read_for_announcing(&settings.announce, keys).context("announce")?;
+    let Stores { disk, memory, meta, changes } = Stores::open(settings, &directory)?;
+    let is_member = Node::cluster_in(&meta)?.is_some();
+    note_join(settings, &seeds, &meta)?;
+    let mut stop = signal(SignalKind::terminate())?;
+    let mut interrupt = signal(SignalKind::interrupt())?;
+    let listens = ports.peer.local_addr()?;
+    let transport = transport(ports.peer, connections.peers);
+    let builder = Node::builder(settings.node()?, meta, disk, addresses, transport)
+        .memory(memory)
+        .datagrams(Arc::new(UdpDatagrams::new(ports.gossip)?))
+        .clients(settings.clients(connections))
+        .protect(join_token::of(settings, is_member)?)
+        .need_users(settings.is_reachable() && !settings.insecure && password.is_none())
+        .secret(secret);
+    let starting = join_and_wait(slipring_apps::install(builder), settings, &seeds, password);
+    let started = tokio::select! {
+        started = starting => started.map(Some),
+        _ = stop.recv() => Ok(None),
+        _ = interrupt.recv() => Ok(None),
+    };
+    let Ok(Some(node)) = started else {
+        // With --expect, a node is registered before it serves.
+        seeds.withdraw().await;
+        return started.map(drop).map_err(Into::into);
+    };
+    if let Err(error) = check_users(settings, &node) {
+        seeds.withdraw().await;
+        node.shutdown().await?;
+        return Err(error);
+    }
+    let tls = if settings.is_tls_automatic() { of_cluster(&node, settings, &mut helpers)? } else { tls };
+    let (stopping, is_stopping) = watch::channel(false);
+    let listeners = [ports.redis, ports.redis_cluster, ports.http];
+    let ports = serve_clients(&node, listeners, (settings, domains, tls), changes, &is_stopping)?;
+    helpers.extend(help(settings, &node));
+    for sources in [seeds.as_ref(), &boards] {
+        sources.announce(&node.addresses().peer);
+    }
+    note_ignored_role(settings, origins, &node);
+    report_started(&node, settings, supervision, listens)?;
+    let mut failed = node.stopped();
+    let reason = tokio::select! {
+        _ = stop.recv() => None,
+        _ = interrupt.recv() => None,
+        () = stdin_closed(), if supervision.exit_with_stdin => None,
+        reason = failed.wait_for(Option::is_some) => reason.ok().and_then(|reason| reason.clone()),
+    };
+    note!("slipring: stopping; send a second signal to stop at once");
+    stopping.send_replace(true);
+    tokio::select! {
+        _ = stop.recv() => anyhow::bail!("stopped by a second signal, before all requests were finished"),
+        _ = interrupt.recv() => anyhow::bail!("stopped by a second signal, before all requests were finished"),
+        ended = async { tokio::join!(seeds.withdraw(), boards.withdraw()); node.shutdown().await } => ended?,
+    }
+    ports.iter().chain(&helpers).for_each(JoinHandle::abort);
+    reason.map_or(Ok(()), |reason| ended(reason, node.has_left()))
+}
+
+/// Starts the node, and waits until it can serve.
+async fn join_and_wait(
+    builder: Builder,
+    settings: &Settings,
+    seeds: &Arc<Sources>,
+    password: Option<String>,
+) -> Result<Node, StartError> {
+    let builder = builder.join(Arc::clone(seeds) as Arc<dyn Discovery>).expect(settings.expect.0);
+    let node = builder.found(settings.found).start().await?;
+    await_agreement(&node).await;
+    if let Some(password) = password {
+        initial_password::set(&node, &password).await;
+    }
+    await_share(&node).await;
+    Ok(node)
+}
+
+/// Refuses to serve clients of other machines without a login. The users may have changed since this node joined.
+fn check_users(settings: &Settings, node: &Node) -> anyhow::Result<()> {
+    if settings.insecure || !settings.is_reachable() || !node.accounts().are_open() {
+        return Ok(());
+    }
+    Err(StartError::NoUsers.into())
+}
+
+/// TLS of the client ports with a certificate that the cluster issues.
+fn of_cluster(
+    node: &Node,
+    settings: &Settings,
+    helpers: &mut Vec<JoinHandle<()>>,
+) -> anyhow::Result<PortTls> {
+    let Addresses { peer, redis, http, redis_cluster, .. } = node.addresses();
+    let hosts = [peer, redis, http, redis_cluster].map(|address| tls::host_in(address).to_owned());
+    let always = ["localhost", "127.0.0.1", "::1"].map(str::to_owned);
+    let mut names: Vec<String> = always.into_iter().chain(hosts).chain(settings.http_host.clone()).collect();
+    names.sort();
+    names.dedup();
+    let certificate = Arc::new(node.client_certificate(names));
+    let file = settings.data.join(tls::AUTHORITY_FILE);
+    helpers.push(tokio::spawn(tls::keep_authority(Arc::clone(&certificate), file)));
+    tls::issued(&certificate)
+}
+
+/// Starts the tasks beside the ports.
+fn help(settings: &Settings, node: &Node) -> impl Iterator<Item = JoinHandle<()>> {
+    let lacks_tls = settings.is_reachable() && matches!(settings.requires_tls(), Ok(false));
+    if lacks_tls {
+        node.report_missing_tls();
+    }
+    let reminding = settings.is_reachable().then(|| tokio::spawn(remind(node.clone(), lacks_tls)));
+    let workers = [
+        tokio::spawn(give_back::run(node.client_memory().clone())),
+        tokio::spawn(export(node.clone(), settings.clone())),
+    ];
+    workers.into_iter().chain(reminding)
+}
+
+/// Repeats a warning as long as clients of other machines need no login, or have no TLS.
+async fn remind(node: Node, lacks_tls: bool) {
+    loop {
+        if lacks_tls {
+            tracing::warn!("this node serves other machines without TLS; start it with `--tls auto`");
+        }
+        if node.accounts().are_open() {
+            tracing::warn!(
+                "clients of other machines need no password; create users with `slipring user add`"
+            );
+        }
+        tokio::time::sleep(REMINDER_INTERVAL).await;
+    }
+}
+
+/// Serves clients on the two Redis ports and on the HTTP port, until `stopping` holds `true`. Returns the tasks.
+fn serve_clients(
+    node: &Node,
+    [redis, redis_cluster, http]: [TcpListener; 3],
+    (settings, domains, tls): (&Settings, Vec<Domain>, PortTls),
+    changes: slipring_redis::Changes,
+    stopping: &watch::Receiver<bool>,
+) -> anyhow::Result<[JoinHandle<()>; 3]> {
+    let plain = slipring_redis::Port::new(node.clone(), stopping.clone())?.with_changes(changes);
+    let cluster = plain.with_view(slipring_redis::View::Cluster);
+    let announced = [node.addresses().peer.as_str(), &node.addresses().http];
+    let hosts = Hosts::new(http.local_addr()?.ip(), &announced, settings.http_hosts()?)
+        .allowing(settings.http_origins()?);
+    let routes = slipring_apps::routes(node, domains);
+    let listen = |tcp, tls: &Option<_>| ClientListener { tcp, tls: tls.clone() };
+    let http = listen(http, &tls.http);
+    Ok([
+        tokio::spawn(slipring_redis::serve(listen(redis, &tls.redis), plain)),
+        tokio::spawn(slipring_redis::serve(listen(redis_cluster, &tls.redis), cluster)),
+        tokio::spawn(slipring_http::serve(http, node.clone(), routes, hosts, stopping.clone())),
+    ])
+}
+
+/// Sends traces and metrics to the collector, if one is set.
+async fn export(node: Node, settings: Settings) {
+    if let Ok(Some(collector)) = settings.collector() {
+        let interval = Duration::from_millis(settings.otlp_interval_ms);
+        slipring_telemetry::export(node, collector, settings.trace_share, interval).await;
+    }
+}
+
+/// Reports changed records to the Redis ports.
+struct ChangeReporter(slipring_redis::Changes);
+
+impl Observer for ChangeReporter {
+    fn changed(&self, at: RecordKey<'_>) {
+        self.0.report(at.bucket, at.key);
+    }
+}
+
+fn watched(engine: Arc<dyn Engine>, changes: &slipring_redis::Changes) -> Arc<dyn Engine> {
+    Arc::new(WatchedEngine::new(engine, Arc::new(ChangeReporter(changes.clone()))))
+}
+
+/// The stores of a node.
+struct Stores {
+    disk: Arc<dyn Engine>,
+    memory: Arc<dyn Engine>,
+    meta: MetaStore,
+    /// Changed records of both engines.
+    changes: slipring_redis::Changes,
+}
+
+impl Stores {
+    fn open(settings: &Settings, directory: &DataDir) -> anyhow::Result<Self> {
+        // The order matters: a directory with a meta store but without records has lost its records.
+        let (disk, meta) = (Arc::new(directory.disk()?), directory.meta()?);
+        directory.settle(&Node::storage_in(&meta)?.0)?;
+        disk.set_reserve(settings.disk_reserve.0);
+        disk.set_cache(settings.disk_cache_bytes());
+        let memory = Arc::new(MemoryEngine::new());
+        memory.set_limit(settings.bucket_memory_bytes());
+        let changes = slipring_redis::Changes::default();
+        Ok(Self { disk: watched(disk, &changes), memory: watched(memory, &changes), meta, changes })
+    }
+}
+
+/// The transport on the port for peers.
+fn transport(port: TcpListener, connections_max: usize) -> TransportFactory {
+    Box::new(move |identity, inbox| {
+        let settings = slipring_transport::Settings { connections_max, ..Default::default() };
+        Ok(Arc::new(TcpTransport::start(settings, port, identity, inbox)))
+    })
+}
+
+/// Reports why the node stopped by itself.
+fn ended(reason: String, has_left: bool) -> anyhow::Result<()> {
+    if !has_left {
+        anyhow::bail!(reason);
+    }
+    note!("slipring: {reason}");
+    Ok(())
+}
+
+/// Raises the limit for open files, and divides it between the ports.
+fn connections(settings: &Settings) -> anyhow::Result<Connections> {
+    let limit = open_files::raise()?;
+    let connections = open_files::share_out(limit, settings.connections)?;
+    let Connections { redis, http, peers } = connections;
+    tracing::info!(limit, redis, http, peers, "open files, and the connection limit of each port");
+    if redis.min(http) < settings.connections {
+        let set = settings.connections;
+        note!(
+            "slipring: the process may open {limit} files, so the limits are {redis} Redis and {http} HTTP connections \
+             instead of {set}; to allow more, raise the limit for open files"
+        );
+    }
+    Ok(connections)
+}
+
+/// Reports how the node will find its cluster, if it has addresses of other nodes.
+fn note_join(settings: &Settings, seeds: &Sources, meta: &MetaStore) -> anyhow::Result<()> {
+    if seeds.is_empty() {
+        return Ok(());
+    }
+    let places = settings.join.join(" ");
+    match (Node::cluster_in(meta)?, settings.expect.0) {
+        (Some(cluster), _) => note!(
+            "slipring: the data directory already belongs to cluster {}; --join only helps to find its members at new \
+             addresses",
+            cluster.short()
+        ),
+        (None, _) if settings.found => {
+            note!("slipring: founding a cluster, unless a member of another cluster answers at {places}")
+        }
+        (None, Some(expected)) => {
+            note!("slipring: looking for {expected} nodes, or for a cluster, at {places}")
+        }
+        (None, None) => note!("slipring: joining the cluster of {places}"),
+    }
+    Ok(())
+}
+
+/// Reports settings of the node's role that have no effect, because only the layout changes the role of a member.
+fn note_ignored_role(settings: &Settings, origins: &[Origin], node: &Node) {
+    let (id, layout) = (node.id(), node.layout());
+    let Some(role) = layout.nodes().get(&id).map(|entry| &entry.role) else { return };
+    let settled = [
+        ("zone", settings.zone.clone(), role.zone.clone()),
+        ("weight", settings.weight.to_string(), role.weight.to_string()),
+    ];
+    let is_set = |name: &str| origins.iter().any(|origin| origin.name == name && origin.source != "default");
+    for (name, set, own) in settled.into_iter().filter(|(name, set, own)| is_set(name) && set != own) {
+        note!(
+            "slipring: {name} = {set} has no effect, because this node is already a member with {name} = {own}; to change \
+             it: slipring layout commit --{name} {}={set}",
+            id.short()
+        );
+    }
+}
+
+/// Waits until the cluster has agreed to this start, so that the node can serve when it says so. Without a majority of
+/// the layout group it continues after a time limit, because it can already forward requests.
+async fn await_agreement(node: &Node) {
+    let mut stopped = node.stopped();
+    let agreed = async {
+        while !node.is_agreed() && stopped.borrow_and_update().is_none() {
+            tokio::time::sleep(AGREEMENT_INTERVAL).await;
+        }
+    };
+    if tokio::time::timeout(AGREEMENT_PATIENCE, agreed).await.is_err() {
+        tracing::warn!(
+            "no majority of the layout group has agreed to this start yet; until then, other nodes serve the copies of this node"
+        );
+    }
+}
+
+/// Waits a short time for the share of a new node, so that a small cluster has all its copies when the node serves.
+async fn await_share(node: &Node) {
+    let arriving = async {
+        while node.layout().is_moving() {
+            tokio::time::sleep(AGREEMENT_INTERVAL).await;
+        }
+    };
+    let is_new = node.incarnation() == 1;
+    if is_new && tokio::time::timeout(SHARE_PATIENCE, arriving).await.is_err() {
+        tracing::info!(
+            "the share of this node is still arriving; `slipring layout watch` shows the progress"
+        );
+    }
+}
+
+async fn bind(settings: &Settings) -> anyhow::Result<Ports> {
+    let listen = |users: &'static str, flag: &'static str, port: u16| async move {
+        let address: SocketAddr = SocketAddr::new(settings.bind.parse()?, port);
+        TcpListener::bind(address).await.with_context(|| {
+            format!("cannot listen on {address} for {users}; if another process uses the port, set another one with --{flag}, or 0 for any free port")
+        })
+    };
+    let address = SocketAddr::new(settings.bind.parse()?, settings.peer_port);
+    let mut peer = listen("peers", "peer-port", settings.peer_port).await?;
+    let mut gossip = UdpSocket::bind(peer.local_addr()?).await;
+    for _ in 0..FREE_PORT_TRIES {
+        if gossip.is_ok() || settings.peer_port != 0 {
+            break;
+        }
+        peer = TcpListener::bind(address).await?;
+        gossip = UdpSocket::bind(peer.local_addr()?).await;
+    }
+    let gossip = gossip.with_context(|| {
+        format!("cannot listen on {address} for UDP; if another process uses the port, set another one with --peer-port")
+    })?;
+    Ok(Ports {
+        redis: listen("Redis clients", "redis-port", settings.redis_port).await?,
+        redis_cluster: listen("Redis Cluster clients", "redis-cluster-port", settings.redis_cluster_port()?)
+            .await?,
+        http: listen("HTTP clients", "http-port", settings.http_port).await?,
+        peer,
+        gossip,
+    })
+}
+
+fn report_started(
+    node: &Node,
+    settings: &Settings,
+    supervision: &Supervision,
+    listens: SocketAddr,
+) -> anyhow::Result<()> {
+    // The node serves, even if standard output is closed.
+    if let Err(error) = print_started(node, settings) {
+        tracing::warn!("{error:#}");
+    }
+    match &supervision.ready_file {
+        Some(path) => write_ready_file(node, listens, path),
+        None => Ok(()),
+    }
+}
+
+fn print_started(node: &Node, settings: &Settings) -> anyhow::Result<()> {
+    let addresses = node.addresses();
+    if node.has_founded() {
+        say!("slipring founded a new cluster {}", node.cluster());
+    }
+    say!("slipring {} serves", env!("CARGO_PKG_VERSION"));
+    say!("  node     {} (start {})", titled(node.id(), "", addresses), node.incarnation());
+    say!("  cluster  {} of {} nodes", node.cluster().short(), node.layout().nodes().len());
+    say!("  data     {}", settings.data.display());
+    say!("  redis    {}; cluster clients: {}", addresses.redis, addresses.redis_cluster);
+    let scheme = if settings.requires_tls()? { "https" } else { "http" };
+    say!("  http     {scheme}://{}", addresses.http);
+    say!("  peers    {}", addresses.peer);
+    Ok(())
+}
+
+/// Writes the file atomically, so that a waiting process never reads a part of it.
+fn write_ready_file(node: &Node, listens: SocketAddr, path: &Path) -> anyhow::Result<()> {
+    let addresses = node.addresses();
+    let ready = serde_json::json!({
+        "redis": addresses.redis,
+        "redis_cluster": addresses.redis_cluster,
+        "http": addresses.http,
+        "peer": addresses.peer,
+        "peer_listens": listens,
+        "node": node.id(),
+        "pid": std::process::id(),
+    });
+    let partial = path.with_extension("partial");
+    std::fs::write(&partial, ready.to_string()).with_context(|| partial.display().to_string())?;
+    std::fs::rename(&partial, path).with_context(|| path.display().to_string())
+}
+
+/// Waits for the end of standard input, on a thread that does not delay the end of the process.
+async fn stdin_closed() {
+    let (closed, is_closed) = oneshot::channel();
+    std::thread::spawn(move || {
+        // An error also means that the input has ended. The receiver may be gone.
+        let _ = std::io::copy(&mut std::io::stdin().lock(), &mut std::io::sink());
+        let _ = closed.send(());
+    });
+    // A dropped sender means the same as a message.
+    let _ = is_closed.await;
+}

@@ -1,0 +1,26 @@
+//! The key-value service: values, counters, expiry and conditions.
+//!
+//! Increments use mergeable counters, so concurrent increments on different replicas add up. For every other request
+//! that reads before it writes, the coordinator decides after a quorum read.
+
+mod bits;
+mod bitwise;
+mod common_runs;
+mod decimal;
+mod events;
+mod execute;
+mod forwarded;
+mod lzf;
+mod payload;
+mod precondition;
+mod redis;
+mod request;
+mod service;
+#[cfg(test)]
+mod tests;
+
+pub use bits::{BitField, BitOperation, Overflow};
+pub use bitwise::Bitwise;
+pub use payload::InvalidPayload;
+pub use request::{Condition, ExpireIf, Expiry, Found, Precondition, Request, Response, Tags};
+pub use service::{KV, Kv};

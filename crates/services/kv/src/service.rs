@@ -1,0 +1,115 @@
+//! The service: the access, the keys and the size of each request.
+
+use bytes::Bytes;
+use slipring_model::Error;
+use slipring_service::{Access, Cells, Context, Footprint, KeyEvent, Lookup, RedisCommand, Service};
+
+use crate::bits::BitOperation;
+use crate::request::{Condition, Expiry, Precondition, Request, Response};
+use crate::{events, execute, forwarded, redis};
+
+/// The key-value service.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Kv;
+
+/// The key-value service as a static.
+pub static KV: Kv = Kv;
+
+impl Service for Kv {
+    type Request = Request;
+    type Response = Response;
+
+    const NAME: &'static str = "kv";
+
+    #[inline]
+    fn access(&self, request: &Request) -> Access {
+        match request {
+            Request::Get | Request::GetAll | Request::Age | Request::GetWith { .. } => Access::Read,
+            Request::Set {
+                expiry,
+                condition: Condition::Always,
+                returns_previous: false,
+                seen: None,
+                ..
+            } if *expiry != Expiry::Keep => Access::BlindWrite,
+            Request::Put { expiry, only: Precondition { matches: None, matches_none: None }, .. }
+                if *expiry != Expiry::Keep =>
+            {
+                Access::BlindWrite
+            }
+            Request::Bits { operations } if operations.iter().all(BitOperation::is_read) => Access::Read,
+            _ => Access::ReadModifyWrite,
+        }
+    }
+
+    fn decode_request(&self, bytes: Bytes) -> Result<Request, Error> {
+        forwarded::decode(Self::NAME, &bytes)
+    }
+
+    #[inline]
+    fn footprint(&self, request: &Request) -> Footprint {
+        match request {
+            Request::CopyTo { key, .. } => Footprint::Keys(vec![key.clone()]),
+            Request::Combine { keys, .. } | Request::GetWith { keys } => Footprint::Keys(keys.clone()),
+            _ => Footprint::Header,
+        }
+    }
+
+    #[inline]
+    fn names_time(&self, request: &Request) -> bool {
+        match request {
+            Request::Set { expiry, .. }
+            | Request::GetAndExpire { expiry, .. }
+            | Request::Put { expiry, .. }
+            | Request::Restore { expiry, .. }
+            | Request::Replace { expiry, .. } => {
+                matches!(expiry, Expiry::At(_))
+            }
+            Request::Expire { .. } => true,
+            _ => false,
+        }
+    }
+
+    #[inline]
+    fn execute(&self, context: &Context, request: Request, cells: &mut Cells<'_>) -> Response {
+        execute::execute(context, request, cells)
+    }
+
+    fn redis_commands(&self) -> &'static [RedisCommand<Self>] {
+        &redis::COMMANDS
+    }
+
+    fn events(&self, key: &Bytes, run: (&Request, &Response), cells: &mut Cells<'_>) -> Vec<KeyEvent> {
+        events::events(key, run, cells)
+    }
+
+    #[inline]
+    fn lookup(&self, response: &Response) -> Option<Lookup> {
+        let expires_at = match response {
+            Response::Value(found) => found.as_ref().map(|found| found.expires_at),
+            Response::Numbers { is_found, expires_at, .. } => is_found.then_some(*expires_at),
+            Response::Values(values) => {
+                let found = || values.iter().flatten();
+                found().next().map(|_| found().filter_map(|found| found.expires_at).min())
+            }
+            _ => return None,
+        };
+        Some(expires_at.map_or(Lookup::Missing, |expires_at| Lookup::Found { expires_at }))
+    }
+
+    #[inline]
+    fn response_bytes(&self, response: &Response) -> usize {
+        match response {
+            Response::Value(found) => found.as_ref().map_or(0, |found| found.value.len()),
+            Response::All { values, context, .. } => {
+                values.iter().map(Bytes::len).sum::<usize>() + context.len()
+            }
+            Response::Numbers { numbers, .. } => size_of_val(numbers.as_slice()),
+            Response::Values(values) => values.iter().flatten().map(|found| found.value.len()).sum(),
+            Response::Written { previous, .. } | Response::Replaced { previous, .. } => {
+                previous.as_ref().map_or(0, Bytes::len)
+            }
+            _ => 0,
+        }
+    }
+}

@@ -1,0 +1,269 @@
+//! The disk engine: a log and tables in memory for the newest records, and an embedded store for all others.
+//!
+//! The engine numbers its batches, and keeps the newest number in a mark next to the log. A lower number at the next start
+//! proves that the last writes are lost, or everything. Every record carries a checksum.
+//!
+//! Invariant: after a failure of the store or of a sync, the engine acknowledges nothing until it has opened all files
+//! again. It does so in the running process only if the cause was a full disk or a lack of files, and is over
+//! (`disk/reopen.rs`).
+
+mod batch;
+mod cache;
+mod flusher;
+mod format_0;
+mod health;
+mod log;
+mod record;
+mod records;
+mod reopen;
+mod scan;
+mod sealed;
+mod snapshot;
+mod store;
+mod tables;
+
+use std::ops::RangeInclusive;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::time::Duration;
+
+use arc_swap::ArcSwapOption;
+use parking_lot::Mutex;
+use slipring_model::{BucketId, Position, Room, Space};
+use slipring_tasks::{access_disk, block_in_place, is_crowded};
+
+use crate::ballast::Ballast;
+use crate::files::make_directory;
+use crate::mark::Mark;
+use crate::seal::Seal;
+use crate::{Engine, Error, RecordKey, Write};
+use cache::Cache;
+use flusher::Flusher;
+pub(crate) use format_0::Format0;
+use health::Health;
+use records::{Records, SEALED_LOG};
+use reopen::Retry;
+use store::Store;
+
+/// Batches between marks if nothing is synced.
+const BATCHES_PER_MARK: u64 = 1000;
+/// The default memory for copies of hot records.
+const CACHE_BYTES: u64 = 64 * 1024 * 1024;
+/// The rest of a writer while the store is behind.
+const BEHIND_REST: Duration = Duration::from_millis(5);
+
+/// Records on disk.
+pub struct DiskEngine {
+    dir: PathBuf,
+    /// Absent only while the files are opened again.
+    open: ArcSwapOption<Open>,
+    mark: Mutex<Mark>,
+    health: Arc<Health>,
+    cache: Arc<Cache>,
+    ballast: Option<Ballast>,
+    retry: Mutex<Retry>,
+    /// The keys of a sealed directory.
+    seal: Option<Arc<Seal>>,
+}
+
+/// The open files, and the thread that works on them.
+struct Open {
+    records: Arc<Records>,
+    flusher: Flusher,
+}
+
+impl Open {
+    fn new(
+        dir: &Path,
+        mark: &mut Mark,
+        shared: (&Arc<Health>, &Arc<Cache>),
+        seal: Option<&Arc<Seal>>,
+    ) -> Result<Self, Error> {
+        let records = Arc::new(Records::open(dir, mark, shared, seal)?);
+        let flusher = Flusher::start(Arc::clone(&records))?;
+        Ok(Self { records, flusher })
+    }
+}
+
+impl DiskEngine {
+    /// Whether `dir` contains a sealed log.
+    pub(crate) fn is_sealed(dir: &Path) -> bool {
+        dir.join(SEALED_LOG).is_dir()
+    }
+
+    /// Whether `dir` contains records.
+    pub(crate) fn is_in(dir: &Path) -> Result<bool, Error> {
+        Store::is_in(dir)
+    }
+
+    /// Opens the records in `dir`, and creates the files if there are none.
+    ///
+    /// # Errors
+    /// [`Error::Damaged`] if records are lost; [`Error::Io`] and [`Error::Full`] from the system.
+    pub fn open(dir: &Path) -> Result<Self, Error> {
+        Self::open_beside(dir, None, None)
+    }
+
+    /// As [`Self::open`], with ballast for the node's own decisions, and with the keys of a sealed directory.
+    pub(crate) fn open_beside(
+        dir: &Path,
+        ballast: Option<Ballast>,
+        seal: Option<Arc<Seal>>,
+    ) -> Result<Self, Error> {
+        make_directory(dir)?;
+        let health = Arc::new(Health::of(dir));
+        let has_store = Self::is_in(dir)?;
+        let mark_path = dir.join(if seal.is_some() { "sealed-mark" } else { "mark" });
+        let mut mark = match Mark::open(&mark_path) {
+            // The mark is synced before the store is created. So if only the store exists, the mark was lost.
+            Err(Error::Damaged { .. }) if !has_store => Mark::create(&mark_path)?,
+            mark => mark?,
+        };
+        let cache = Arc::new(Cache::new(CACHE_BYTES));
+        let open = Open::new(dir, &mut mark, (&health, &cache), seal.as_ref())?;
+        let engine = Self {
+            dir: dir.to_owned(),
+            open: ArcSwapOption::from_pointee(open),
+            mark: Mutex::new(mark),
+            health,
+            cache,
+            ballast,
+            retry: Mutex::default(),
+            seal,
+        };
+        engine.tend_ballast();
+        Ok(engine)
+    }
+
+    /// Keeps so many bytes of the disk free; 0 for a twentieth of the disk, within 16 MiB and 2 GiB.
+    pub fn set_reserve(&self, bytes: u64) {
+        self.health.space.set_reserve(bytes);
+    }
+
+    /// Limits the memory for copies of hot records to so many bytes.
+    pub fn set_cache(&self, bytes: u64) {
+        self.cache.set_limit(bytes);
+    }
+
+    /// Moves the newest records from the log to the store now. Otherwise this happens once they take 64 MiB of memory.
+    ///
+    /// # Errors
+    /// Any disk error. After it, the engine refuses writes.
+    pub fn flush(&self) -> Result<(), Error> {
+        let open = self.opened()?;
+        self.health.change(|| open.records.flush(&AtomicBool::new(false)))
+    }
+
+    fn tend_ballast(&self) {
+        if let Some(ballast) = self.ballast.as_ref().filter(|_| self.health.space.room(0) == Room::Ample) {
+            ballast.keep();
+        }
+    }
+
+    fn opened(&self) -> Result<Arc<Open>, Error> {
+        self.open.load_full().ok_or_else(|| match self.health.check() {
+            Err(stopped @ Error::Stopped(_)) => stopped,
+            _ => Error::Refused {
+                place: self.dir.display().to_string(),
+                detail: "the records are being opened again".to_owned(),
+            },
+        })
+    }
+
+    /// Waits while the store is too far behind. Fails if it has stopped, or if too many threads wait for the disk.
+    fn wait_for_store(&self, open: &Open) -> Result<(), Error> {
+        loop {
+            if is_crowded() {
+                return Err(Error::Overloaded { place: self.dir.display().to_string() });
+            }
+            if !open.records.is_behind() {
+                return Ok(());
+            }
+            self.health.check()?;
+            open.flusher.wake();
+            block_in_place(|| std::thread::sleep(BEHIND_REST));
+        }
+    }
+}
+
+impl Engine for DiskEngine {
+    fn read(&self, at: RecordKey<'_>, with: &mut dyn FnMut(Option<&[u8]>)) -> Result<(), Error> {
+        // Many threads read at the same time, so they share no counter of references.
+        match self.open.load().as_ref() {
+            Some(open) => open.records.read(at, with),
+            None => self.opened()?.records.read(at, with),
+        }
+    }
+
+    fn prefetch(&self, bucket: BucketId, positions: &[Position]) {
+        if let Some(open) = self.open.load().as_ref() {
+            open.records.prefetch(bucket, positions);
+        }
+    }
+
+    fn apply(&self, writes: &[Write<'_>]) -> Result<(), Error> {
+        self.health.check()?;
+        let open = self.opened()?;
+        self.wait_for_store(&open)?;
+        self.health.change(|| {
+            let number = open.records.apply(writes)?;
+            if open.records.is_full() {
+                open.flusher.wake();
+            }
+            match number.is_multiple_of(BATCHES_PER_MARK) {
+                // A sync holds the mark while the disk writes it, and marks its own progress.
+                true => self.mark.try_lock().map_or(Ok(()), |mut mark| access_disk(|| mark.reached(number))),
+                false => Ok(()),
+            }
+        })
+    }
+
+    fn scan(
+        &self,
+        bucket: BucketId,
+        range: RangeInclusive<Position>,
+        after: Option<(Position, &[u8])>,
+        with: &mut dyn FnMut(Position, &[u8], Option<&[u8]>) -> bool,
+    ) -> Result<(), Error> {
+        access_disk(|| self.opened()?.records.scan(bucket, &range, after, with))
+    }
+
+    fn sync(&self) -> Result<(), Error> {
+        self.health.check()?;
+        self.opened()?.records.sync(|last| self.mark.lock().synced(last))
+    }
+
+    fn batches(&self) -> Option<u64> {
+        let open = self.opened().ok().filter(|_| self.health.check().is_ok())?;
+        Some(open.records.last())
+    }
+
+    fn room(&self, growth: u64) -> Room {
+        self.health.room(|space| space.admit(growth))
+    }
+
+    fn room_for_copy(&self, growth: u64) -> Room {
+        self.health.room(|space| space.room_for_copy(growth))
+    }
+
+    fn space(&self) -> Space {
+        Space { room: self.room(0), ..self.health.space.space() }
+    }
+
+    fn check_room(&self) -> Result<bool, Error> {
+        self.health.space.measure();
+        self.tend_ballast();
+        self.reopen_where_stopped()
+    }
+}
+
+impl Drop for DiskEngine {
+    fn drop(&mut self) {
+        // At this point no caller can handle a failure, and no acknowledgement depends on this sync.
+        let _ = self.sync();
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,67 @@
+//! Reads the records of format 0, which are all in the store and its journal.
+
+use std::ops::Bound;
+use std::path::{Path, PathBuf};
+
+use fjall::AbstractTree;
+
+use super::record::{record_key, unseal};
+use super::records::LOG;
+use super::store::{COUNT_KEY, RECORDS, Store, failure};
+use crate::mark::Mark;
+use crate::{Error, RecordKey, journal};
+
+/// The open store of a directory in format 0.
+pub(crate) struct Format0 {
+    dir: PathBuf,
+    store: Store,
+}
+
+impl Format0 {
+    /// Whether the records in `dir`, which name no owner, have format 0.
+    ///
+    /// Only format 0 writes the store's journal. A log alone proves nothing, because a release without this migration creates
+    /// one before it refuses the directory.
+    pub(crate) fn is_in(dir: &Path) -> Result<bool, Error> {
+        Ok(Store::is_in(dir)? && (!dir.join(LOG).exists() || journal::has_batches(&dir.join(RECORDS))?))
+    }
+
+    /// Opens the store, and checks that it has lost no write.
+    pub(crate) fn open(dir: &Path) -> Result<Self, Error> {
+        let mark = Mark::open(&dir.join("mark"))?;
+        let (store, batches) = Store::open(dir, &mark, None)?;
+        if batches < mark.floor() {
+            let detail = format!("it has lost its last writes, {} batches or more", mark.floor() - batches);
+            return Err(Error::Damaged { place: dir.display().to_string(), detail });
+        }
+        Ok(Self { dir: dir.to_owned(), store })
+    }
+
+    /// A number that rises with each write to the store.
+    pub(crate) fn version(&self) -> u64 {
+        self.store.records.tree.get_highest_seqno().unwrap_or(0)
+    }
+
+    /// The number of records, with overwritten and removed ones.
+    pub(crate) fn len_at_most(&self) -> u64 {
+        self.store.size().1
+    }
+
+    /// Passes each record after the stored key `after` to `with`: its stored key, its place, and its bytes unless they are damaged.
+    pub(crate) fn each_after(
+        &self,
+        after: &[u8],
+        with: &mut dyn FnMut(&[u8], RecordKey<'_>, Option<&[u8]>) -> Result<(), Error>,
+    ) -> Result<(), Error> {
+        let range = (Bound::Excluded(after.max(COUNT_KEY)), Bound::Unbounded);
+        for found in self.store.records.range::<&[u8], _>(range) {
+            let (key, record) = found.into_inner().map_err(|error| failure(&self.dir, error))?;
+            let at = record_key(&key).ok_or_else(|| Error::Damaged {
+                place: self.dir.display().to_string(),
+                detail: "it has a key that no node writes".to_owned(),
+            })?;
+            with(&key, at, unseal(&record))?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,273 @@
+//! The records of the engine: the log, the tables in memory, and the store below them.
+//!
+//! A write goes to the log and to the active table. A read looks into the tables, the cache and the store, in this order.
+
+use std::ops::Range;
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+use arc_swap::ArcSwap;
+use parking_lot::{Mutex, RwLock};
+use slipring_model::{BucketId, Mutant, Position, Room};
+use slipring_tasks::{access_disk, lock, lock_shared};
+
+use super::batch::Batch;
+use super::cache::Cache;
+use super::health::Health;
+use super::log::{Known, Log};
+use super::record::{store_key, unseal};
+use super::snapshot::Snapshot;
+use super::store::Store;
+use super::tables::{self, TABLE_BYTES, Tables};
+use crate::mark::Mark;
+use crate::open_files::patiently;
+use crate::seal::Seal;
+use crate::{Engine, Error, MemoryEngine, RecordKey, Write};
+
+pub(super) const LOG: &str = "log";
+/// The log of a sealed directory.
+pub(super) const SEALED_LOG: &str = "sealed-log";
+/// The store takes over a table with so many bytes in the log, even if most were overwritten. This limits the replay at a
+/// start.
+pub(super) const LOG_BYTES: u64 = 128 * 1024 * 1024;
+/// The bytes of log and store at which a full compaction is worth its time. It cannot be interrupted, so a larger store has
+/// only the compactions that writes cause.
+const COMPACTED_BYTES: Range<u64> = 16 * 1024 * 1024..1024 * 1024 * 1024;
+/// A full compaction needs as many writes since the last one as the store has records, divided by this.
+const CHANGED_SHARE: u64 = 4;
+
+/// The open files, and the records in memory.
+pub(super) struct Records {
+    pub(super) health: Arc<Health>,
+    log: Mutex<Log>,
+    pub(super) tables: ArcSwap<Tables>,
+    pub(super) store: Store,
+    pub(super) cache: Arc<Cache>,
+    /// The bytes in the log that are also in the active table.
+    pub(super) logged: AtomicU64,
+    /// The records that were written since the start or the last full compaction.
+    pub(super) changed: AtomicU64,
+    /// Writers share it. A table begins together with a file of the log, while no writer holds this.
+    turn: RwLock<()>,
+    /// Held by the thread that moves a table to the store. Contains the snapshot before the present one. Otherwise its last
+    /// reader would remove the files of merged tables, which takes long.
+    pub(super) flushing: Mutex<Arc<Snapshot>>,
+    /// Held by the thread that syncs the log.
+    syncing: Mutex<()>,
+    /// The keys of a sealed directory.
+    seal: Option<Arc<Seal>>,
+}
+
+impl Records {
+    /// Opens log and store in `dir`, and creates them if there are none.
+    ///
+    /// # Errors
+    /// [`Error::Damaged`] if they have lost data.
+    pub(super) fn open(
+        dir: &Path,
+        mark: &mut Mark,
+        (health, cache): (&Arc<Health>, &Arc<Cache>),
+        seal: Option<&Arc<Seal>>,
+    ) -> Result<Self, Error> {
+        cache.clear();
+        let (store, stored) = Store::open(dir, mark, seal)?;
+        let active = Arc::new(MemoryEngine::new());
+        let (mut logged, mut is_foreign) = (0, false);
+        let take = &mut |writes: &[u8]| {
+            logged += writes.len() as u64;
+            match seal.map(|seal| seal.batches.open_random(writes)) {
+                None => tables::store(&active, writes),
+                Some(Some(writes)) => tables::store(&active, &writes),
+                Some(None) => is_foreign = true,
+            }
+        };
+        let known = Known {
+            stored,
+            floor: mark.floor(),
+            synced: mark.last_synced(),
+            is_after_power_loss: !mark.is_of_this_boot(),
+        };
+        let folder = dir.join(if seal.is_some() { SEALED_LOG } else { LOG });
+        let mut log = Log::open(&folder, known, take)?;
+        if is_foreign {
+            let detail = "a batch belongs to another directory, or was changed".to_owned();
+            return Err(Error::Damaged { place: folder.display().to_string(), detail });
+        }
+        mark.resume(log.last());
+        // From now on, batches are missing only after another power failure.
+        // Without room for this mark, the node still reads.
+        if let Err(error) = mark.reached(log.last()) {
+            log.fail(error);
+        }
+        let stored = store.snapshot();
+        Ok(Self {
+            health: Arc::clone(health),
+            log: Mutex::new(log),
+            tables: ArcSwap::from_pointee(Tables { active, frozen: None, stored: Arc::clone(&stored) }),
+            store,
+            cache: Arc::clone(cache),
+            logged: AtomicU64::new(logged),
+            changed: AtomicU64::new(0),
+            turn: RwLock::default(),
+            flushing: Mutex::new(stored),
+            syncing: Mutex::default(),
+            seal: seal.cloned(),
+        })
+    }
+
+    /// Applies a batch. Returns its number.
+    pub(super) fn apply(&self, writes: &[Write<'_>]) -> Result<u64, Error> {
+        let mut batch = Batch::of(writes, self.seal.as_deref());
+        self.health.space.wrote(batch.writes().len() as u64);
+        let _turn = lock_shared(&self.turn);
+        let mut log = lock(&self.log);
+        let number = access_disk(|| log.append(&mut batch))?;
+        drop(log);
+        self.logged.fetch_add(batch.writes().len() as u64, Ordering::Relaxed);
+        self.changed.fetch_add(writes.len() as u64, Ordering::Relaxed);
+        tables::store(&self.tables.load().active, batch.writes());
+        Ok(number)
+    }
+
+    /// Reads one record, as [`crate::Engine::read`] does.
+    pub(super) fn read(&self, at: RecordKey<'_>, with: &mut dyn FnMut(Option<&[u8]>)) -> Result<(), Error> {
+        let tables = self.tables.load();
+        if tables.read(at, with) || self.cache.read(at, with) {
+            return Ok(());
+        }
+        let key = store_key(at);
+        let stored = access_disk(|| patiently(|| tables.stored.get(&key)))
+            .map_err(|error| self.health.failure(error))?;
+        let Some(bytes) = stored else {
+            with(None);
+            return Ok(());
+        };
+        let record = unseal(&bytes).ok_or_else(|| {
+            let (bucket, position) = (at.bucket.0, at.position.0);
+            self.health.damaged(&format!(
+                "a record of bucket {bucket} at position {position:016x} has a wrong checksum"
+            ))
+        })?;
+        self.remember(&tables, at, record);
+        with(Some(record));
+        Ok(())
+    }
+
+    /// As [`crate::Engine::prefetch`].
+    pub(super) fn prefetch(&self, bucket: BucketId, positions: &[Position]) {
+        self.tables.load().active.prefetch(bucket, positions);
+        self.cache.prefetch(bucket, positions);
+    }
+
+    /// Keeps a copy of a record of the store, which was read while the tables were `tables`.
+    ///
+    /// If they have changed, the store may have taken over a newer record.
+    pub(super) fn remember(&self, tables: &Arc<Tables>, at: RecordKey<'_>, record: &[u8]) {
+        if let Some(_turn) = self.turn.try_read()
+            && Arc::ptr_eq(tables, &self.tables.load())
+        {
+            self.cache.set(at, Some(record));
+        }
+    }
+
+    /// Syncs all batches applied before the call. Then calls `done` with the number of the last one.
+    pub(super) fn sync(&self, done: impl FnOnce(u64) -> Result<(), Error>) -> Result<(), Error> {
+        // Another sync may still write batches that this one no longer sees.
+        let _only = self.syncing.lock();
+        self.health.change(|| {
+            let (last, files) = lock(&self.log).take_unsynced()?;
+            files.iter().try_for_each(|file| file.sync_data()).map_err(|error| self.health.io(&error))?;
+            done(last)
+        })
+    }
+
+    /// The number of the last batch.
+    pub(super) fn last(&self) -> u64 {
+        lock(&self.log).last()
+    }
+
+    /// Whether it is time for the store to take over the active table.
+    pub(super) fn is_full(&self) -> bool {
+        self.has_grown_to(1)
+    }
+
+    /// Whether writers must wait, because the active table is too large and the store is still busy with an earlier one.
+    pub(super) fn is_behind(&self) -> bool {
+        self.has_grown_to(2)
+    }
+
+    /// Whether the active table or its part of the log has so many times its usual size.
+    fn has_grown_to(&self, times: u64) -> bool {
+        self.tables.load().active.used() >= times * TABLE_BYTES
+            || self.logged.load(Ordering::Relaxed) >= times * LOG_BYTES
+    }
+
+    /// Begins a table and a file of the log. Returns the number of the last batch before them, the table before, and the number
+    /// of the file.
+    fn begin_table(&self) -> Result<(u64, Arc<MemoryEngine>, u64), Error> {
+        loop {
+            let file = Log::next_file(&self.log)?;
+            let _alone = self.turn.write();
+            let mut log = self.log.lock();
+            let Some(first) = log.begin(file) else { continue };
+            self.logged.store(0, Ordering::Relaxed);
+            let before = self.tables.load();
+            let (frozen, stored) = (Arc::clone(&before.active), Arc::clone(&before.stored));
+            let active = Arc::new(MemoryEngine::new());
+            self.tables.store(Arc::new(Tables { active, frozen: Some(Arc::clone(&frozen)), stored }));
+            return Ok((log.last(), frozen, first));
+        }
+    }
+
+    /// Replaces the frozen table, and the snapshot by a new one. Returns the earlier snapshot.
+    fn refresh(&self, frozen: Option<Arc<MemoryEngine>>) -> Arc<Snapshot> {
+        let before = self.tables.load_full();
+        let (active, stored) = (Arc::clone(&before.active), self.store.snapshot());
+        self.tables.store(Arc::new(Tables { active, frozen, stored }));
+        Arc::clone(&before.stored)
+    }
+
+    /// Takes a new snapshot, so that the store can remove the files of merged tables.
+    pub(super) fn release_merged(&self) {
+        let mut before = self.flushing.lock();
+        *before = self.refresh(self.tables.load().frozen.clone());
+        // A list that cannot be removed only takes space, and the next call tries again.
+        let _ = self.store.forget_merged();
+    }
+
+    /// Gives back the space of overwritten and removed records, if there may be many, and if the disk has room for a copy.
+    pub(super) fn compact(&self, is_over: &AtomicBool) -> Result<(), Error> {
+        let (stored, records) = self.store.size();
+        let bytes = stored + self.logged.load(Ordering::Relaxed);
+        let has_changed = self.changed.load(Ordering::Relaxed) > records / CHANGED_SHARE;
+        if !has_changed || !COMPACTED_BYTES.contains(&bytes) || self.health.space.room(bytes) != Room::Ample {
+            return Ok(());
+        }
+        self.changed.store(0, Ordering::Relaxed);
+        self.flush(is_over)?;
+        if is_over.load(Ordering::Relaxed) {
+            return Ok(());
+        }
+        self.store.compact_all().map_err(|error| self.health.failure(error))
+    }
+
+    /// Moves all records of the active table to the store, and removes their files of the log. Stops early if `is_over`.
+    pub(super) fn flush(&self, is_over: &AtomicBool) -> Result<(), Error> {
+        let mut before = self.flushing.lock();
+        if self.tables.load().frozen.is_some() {
+            return Err(Error::Stopped("an earlier table could not be moved to the store".to_owned()));
+        }
+        let (last, frozen, first) = self.begin_table()?;
+        let taken = self.store.take(&frozen, last, is_over, &mut |at, record| {
+            if !Mutant::ServeReplaced.is_planted() {
+                self.cache.set(at, record);
+            }
+        });
+        if taken.map_err(|error| self.health.failure(error))? {
+            *before = self.refresh(None);
+            Log::remove_before(&self.log, first)?;
+        }
+        Ok(())
+    }
+}

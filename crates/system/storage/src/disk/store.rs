@@ -1,0 +1,217 @@
+//! The open embedded store, and the checks before each opening.
+
+use std::fs::File;
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use fjall::{AbstractTree, Database, Keyspace, KeyspaceCreateOptions, PersistMode};
+use lsm_tree::SeqNo;
+use lsm_tree::compaction::Leveled;
+use slipring_model::Position;
+
+use super::record::{record_key, unseal};
+use super::sealed::Intake;
+use super::snapshot::Snapshot;
+use super::tables::{TABLE_BYTES, piece_of};
+use crate::files::sync_folders;
+use crate::mark::Mark;
+use crate::open_files::tables_of_process;
+use crate::seal::Seal;
+use crate::{Error, MemoryEngine, RecordKey, journal, manifest};
+
+/// The size of the cache of blocks. Another cache has the hot records.
+const CACHE_BYTES: u64 = 32 * 1024 * 1024;
+/// With so many tables in its first level, the store gets no further one.
+const UNMERGED_MAX: usize = 12;
+/// A smaller store merges its first level at two tables, not at four. Otherwise these tables could be larger than all others.
+const SMALL_BYTES: u64 = 8 * TABLE_BYTES;
+const MERGE_INTERVAL: Duration = Duration::from_millis(10);
+/// With more than one, a waiting thread of the store takes a whole processor.
+const THREADS: usize = 1;
+
+pub(super) const RECORDS: &str = "records";
+/// The key of the number of the last batch. Shorter than any record's key, so it comes first.
+pub(super) const COUNT_KEY: &[u8] = &[0];
+
+/// The length of the file that names the version of the store's format.
+const VERSION_BYTES: u64 = 4;
+
+/// The handles of the store. The store closes when the last clones are dropped.
+pub(super) struct Store {
+    pub(super) database: Database,
+    pub(super) records: Keyspace,
+    seal: Option<Arc<Seal>>,
+}
+
+impl Store {
+    /// Whether `dir` contains a store.
+    pub(super) fn is_in(dir: &Path) -> Result<bool, Error> {
+        let store = dir.join(RECORDS);
+        store.try_exists().map_err(|error| Error::io(&store, &error))
+    }
+
+    /// Opens the store in `dir`, and creates it if there is none. Also returns the number of the last batch in it.
+    pub(super) fn open(dir: &Path, mark: &Mark, seal: Option<&Arc<Seal>>) -> Result<(Self, u64), Error> {
+        let path = dir.join(RECORDS);
+        if path.try_exists().map_err(|error| Error::io(&path, &error))? {
+            // The store treats the files that it finds as durable, and removes those that they replace. After
+            // a crash, some names may not be on disk yet.
+            sync_folders(dir)?;
+            inspect(&path, mark)?;
+        }
+        let failed = |error: fjall::Error| failure(dir, error);
+        let database = Database::builder(&path)
+            .worker_threads(THREADS)
+            .cache_size(CACHE_BYTES)
+            .max_cached_files(Some(tables_of_process()))
+            .open()
+            .map_err(failed)?;
+        let records = database.keyspace("records", KeyspaceCreateOptions::default).map_err(failed)?;
+        // The store does not sync the names of its own folders.
+        sync_folders(dir)?;
+        let stored = records.get(COUNT_KEY).map_err(failed)?;
+        let stored = stored.and_then(|bytes| Some(u64::from_be_bytes(bytes.as_ref().try_into().ok()?)));
+        Ok((Self { database, records, seal: seal.cloned() }, stored.unwrap_or(0)))
+    }
+
+    /// The present content. May wait for the disk.
+    pub(super) fn snapshot(&self) -> Arc<Snapshot> {
+        Arc::new(Snapshot::of(&self.records.tree, self.seal.as_ref()))
+    }
+
+    /// Takes over all records of a table, the last of which came with the batch `last`. Passes each key and record to `seen`.
+    /// Returns `false` if it has stopped early because of `is_over`. It has taken nothing then.
+    pub(super) fn take(
+        &self,
+        table: &MemoryEngine,
+        last: u64,
+        is_over: &AtomicBool,
+        seen: &mut dyn FnMut(RecordKey<'_>, Option<&[u8]>),
+    ) -> Result<bool, fjall::Error> {
+        self.catch_up(is_over)?;
+        let mut ingestion = self.records.start_ingestion()?;
+        ingestion.write(COUNT_KEY, last.to_be_bytes())?;
+        let mut write = |key: &[u8], record: &[u8]| match record.is_empty() {
+            true => ingestion.write_tombstone(key),
+            false => ingestion.write(key, record),
+        };
+        let mut intake = Intake::new(self.seal.as_deref());
+        let mut buckets = table.buckets();
+        buckets.sort_unstable();
+        for bucket in buckets {
+            let (mut after, mut has_more) = (Vec::new(), true);
+            while has_more {
+                let place = record_key(&after).map(|at| (at.position, at.key));
+                let piece = piece_of(table, bucket, &(Position(0)..=Position(u64::MAX)), place);
+                for (key, record) in &piece.records {
+                    if is_over.load(Ordering::Relaxed) {
+                        return Ok(false);
+                    }
+                    seen(record_key(key).expect("a table has whole keys"), unseal(record));
+                    intake.add(key, record, &mut write)?;
+                }
+                has_more = piece.has_more;
+                after = piece.records.into_iter().next_back().map_or(Vec::new(), |(key, _)| key);
+            }
+        }
+        intake.finish(&mut write)?;
+        ingestion.finish()?;
+        // The store's own thread runs one step for each table. Lower levels need another one.
+        if !is_over.load(Ordering::Relaxed) {
+            self.compact()?;
+        }
+        Ok(true)
+    }
+
+    /// Drops the store's earlier lists of tables. Otherwise they keep the files of merged tables until the next two flushes.
+    /// Readers do not need them: each has a snapshot with a list of its own.
+    pub(super) fn forget_merged(&self) -> Result<(), fjall::Error> {
+        let tree = &self.records.tree;
+        Ok(tree.get_version_history_lock().maintenance(&tree.tree_config().path, SeqNo::MAX)?)
+    }
+
+    /// The bytes of all tables, and the number of their records with overwritten and removed ones.
+    pub(super) fn size(&self) -> (u64, u64) {
+        (self.records.tree.disk_space(), self.records.tree.approximate_len() as u64)
+    }
+
+    /// Merges all tables, so that only the newest record of each key is left.
+    pub(super) fn compact_all(&self) -> Result<(), fjall::Error> {
+        Ok(self.records.tree.major_compact(TABLE_BYTES, SeqNo::MAX)?)
+    }
+
+    /// Merges tables until few are left that every read must look into, unless `is_over`. Fails if the store's own thread has
+    /// failed.
+    fn catch_up(&self, is_over: &AtomicBool) -> Result<(), fjall::Error> {
+        self.check()?;
+        while self.records.l0_table_count() >= UNMERGED_MAX && !is_over.load(Ordering::Relaxed) {
+            self.compact()?;
+            // The store's own thread may be merging these tables.
+            std::thread::sleep(MERGE_INTERVAL);
+            self.check()?;
+        }
+        Ok(())
+    }
+
+    /// Fails if the store's own thread has failed.
+    fn check(&self) -> Result<(), fjall::Error> {
+        let state = self.database.persist(PersistMode::Buffer);
+        if matches!(state, Err(fjall::Error::Poisoned)) {
+            // The store does not report why its thread has failed. The same step fails here for the same reason.
+            self.compact()?;
+        }
+        state
+    }
+
+    /// Runs one step of compaction.
+    fn compact(&self) -> Result<(), fjall::Error> {
+        let oldest_read = self.database.supervisor.snapshot_tracker.get_seqno_safe_to_gc();
+        let strategy = match self.records.tree.disk_space() {
+            // The product of both numbers is the size of the next level, which stays as it is.
+            ..SMALL_BYTES => {
+                Arc::new(Leveled::default().with_l0_threshold(2).with_table_target_size(2 * TABLE_BYTES))
+            }
+            _ => Arc::clone(&self.records.config.compaction_strategy),
+        };
+        Ok(self.records.tree.compact(strategy, oldest_read)?)
+    }
+}
+
+/// Checks the store's files before the store reads them.
+fn inspect(store: &Path, mark: &Mark) -> Result<(), Error> {
+    let failed = |error: io::Error| Error::io(store, &error);
+    // The last file that the creation of a store writes. The store never syncs it again.
+    let version = store.join("version");
+    let length = match version.metadata() {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => None,
+        metadata => Some(metadata.map_err(failed)?.len()),
+    };
+    // A shorter file shows that the creation was interrupted, unless the store had records since.
+    if length.is_some_and(|length| length >= VERSION_BYTES || mark.floor() > 0) {
+        File::open(&version).and_then(|file| file.sync_all()).map_err(failed)?;
+        // The file is empty, and the store does not open without it.
+        File::options().create(true).append(true).open(store.join("lock")).map_err(failed)?;
+        manifest::inspect(store, mark.floor() > 0)?;
+        return journal::inspect(store, !mark.is_of_this_boot());
+    }
+    if mark.floor() > 0 {
+        return Err(Error::Damaged { place: version.display().to_string(), detail: "it is gone".to_owned() });
+    }
+    // The process died during the creation of the store, so the store has no records.
+    std::fs::remove_dir_all(store).map_err(failed)
+}
+
+/// Converts an error of the store.
+pub(super) fn failure(dir: &Path, error: fjall::Error) -> Error {
+    let place = dir.display().to_string();
+    match error {
+        fjall::Error::Io(error) => Error::io(dir, &error),
+        fjall::Error::Storage(fjall::LsmError::Io(error)) => Error::io(dir, &error),
+        fjall::Error::Locked => Error::InUse { place },
+        fjall::Error::Poisoned => Error::Stopped(format!("an earlier write to {place} failed")),
+        other => Error::Damaged { place, detail: other.to_string() },
+    }
+}

@@ -1,0 +1,36 @@
+//! Storage engines: disk, memory, and a small store for data that replicas cannot repair.
+//!
+//! Records are ordered by bucket, position and key, so a partition is one contiguous range. Replicas repair
+//! each other's records. Identity and the layout group's log have no other copy; [`MetaStore`] holds them.
+
+mod ballast;
+mod data_dir;
+mod disk;
+mod disk_space;
+mod engine;
+mod error;
+pub mod faults;
+mod files;
+mod format;
+mod journal;
+mod manifest;
+mod mark;
+mod memory;
+mod meta;
+mod meta_file;
+mod migration;
+mod open_files;
+mod seal;
+mod sealed_file;
+mod watched;
+
+pub use data_dir::DataDir;
+pub use disk::DiskEngine;
+pub use engine::{Engine, RecordKey, Write};
+pub use error::Error;
+pub use format::FORMAT;
+pub use memory::{MemoryEngine, hint_all};
+pub use meta::MetaStore;
+pub use migration::Migrated;
+pub use open_files::store_files_max;
+pub use watched::{Observer, WatchedEngine};

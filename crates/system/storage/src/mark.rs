@@ -1,0 +1,196 @@
+//! The mark: the progress of the disk engine, in a file next to its log.
+//!
+//! A log without its last batches looks like a whole one. So the engine regularly writes the number of its last
+//! batch into this file. If the engine opens with a lower number, it has lost the batches between. A power
+//! failure may take writes that were not synced. So after a reboot the mark proves only the synced number.
+//!
+//! Invariant: two slots are written alternately, so a torn write damages only the newest entry.
+
+use std::fs::{File, OpenOptions};
+use std::io;
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+
+use xxhash_rust::xxh3::xxh3_64;
+
+use crate::Error;
+use crate::files::sync_entries;
+
+const SLOT_BYTES: u64 = 4096;
+/// Identifies the format; its last byte is the version.
+const MAGIC: [u8; 8] = *b"slipmrk2";
+
+/// The file and the newest entry in it.
+#[derive(Debug)]
+pub(crate) struct Mark {
+    path: PathBuf,
+    file: File,
+    /// The id of the current boot. If the system reports none, this is 0, and no two boots count as the same.
+    boot: u64,
+    newest: Entry,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct Entry {
+    /// Increases with every entry, so the higher one is the newer.
+    generation: u64,
+    /// Batches that the operating system had received.
+    reached: u64,
+    /// Batches that were synced.
+    synced: u64,
+    /// The boot during which the entry was written.
+    boot: u64,
+}
+
+impl Mark {
+    /// Creates a mark of 0, which is on disk when this returns.
+    pub(crate) fn create(path: &Path) -> Result<Self, Error> {
+        let mut options = OpenOptions::new();
+        options.read(true).write(true).create(true).truncate(true).mode(0o600);
+        let file = options.open(path).map_err(|error| Error::io(path, &error))?;
+        let mut mark = Self { path: path.to_owned(), file, boot: this_boot(), newest: Entry::default() };
+        mark.synced(0)?;
+        sync_entries(path.parent().unwrap_or(Path::new(".")))?;
+        Ok(mark)
+    }
+
+    /// Opens the mark. Returns [`Error::Damaged`] if it is missing or both slots are unreadable.
+    pub(crate) fn open(path: &Path) -> Result<Self, Error> {
+        let damaged =
+            |detail: &str| Error::Damaged { place: path.display().to_string(), detail: detail.to_owned() };
+        let file =
+            OpenOptions::new().read(true).write(true).open(path).map_err(|error| match error.kind() {
+                io::ErrorKind::NotFound => damaged("it is gone"),
+                _ => Error::io(path, &error),
+            })?;
+        let mut newest = None;
+        for slot in 0..2 {
+            let entry = read_slot(&file, slot).map_err(|error| Error::io(path, &error))?;
+            newest = newest.into_iter().chain(entry).max_by_key(|entry| entry.generation);
+        }
+        let newest = newest.ok_or_else(|| damaged("neither of its two slots can be read"))?;
+        Ok(Self { path: path.to_owned(), file, boot: this_boot(), newest })
+    }
+
+    /// The number of batches that the store must contain.
+    pub(crate) fn floor(&self) -> u64 {
+        if self.is_of_this_boot() { self.newest.reached } else { self.newest.synced }
+    }
+
+    /// The number of batches that were synced.
+    pub(crate) fn last_synced(&self) -> u64 {
+        self.newest.synced
+    }
+
+    /// Whether the system has not rebooted since the last entry, so that no power failure can have taken
+    /// data.
+    pub(crate) fn is_of_this_boot(&self) -> bool {
+        self.boot != 0 && self.newest.boot == self.boot
+    }
+
+    /// Accepts the loss of unsynced batches: the store continues from `batches`.
+    pub(crate) fn resume(&mut self, batches: u64) {
+        self.newest.reached = batches;
+    }
+
+    /// Records that the operating system has this many batches. When this returns, it has the entry too.
+    pub(crate) fn reached(&mut self, batches: u64) -> Result<(), Error> {
+        self.write(Entry { reached: batches.max(self.newest.reached), ..self.newest })
+    }
+
+    /// Records that this many batches are synced. When this returns, the entry is synced too.
+    pub(crate) fn synced(&mut self, batches: u64) -> Result<(), Error> {
+        let newest = self.newest;
+        let reached = batches.max(newest.reached);
+        self.write(Entry { reached, synced: batches.max(newest.synced), ..newest })?;
+        self.file.sync_data().map_err(|error| Error::io(&self.path, &error))
+    }
+
+    fn write(&mut self, entry: Entry) -> Result<(), Error> {
+        let entry = Entry { generation: self.newest.generation + 1, boot: self.boot, ..entry };
+        let numbers = [entry.generation, entry.reached, entry.synced, entry.boot];
+        let mut slot = [&MAGIC[..], numbers.map(u64::to_le_bytes).as_flattened()].concat();
+        slot.extend_from_slice(&xxh3_64(&slot).to_le_bytes());
+        slot.resize(SLOT_BYTES as usize, 0);
+        let at = entry.generation % 2 * SLOT_BYTES;
+        self.file.write_all_at(&slot, at).map_err(|error| Error::io(&self.path, &error))?;
+        self.newest = entry;
+        Ok(())
+    }
+}
+
+/// The entry in a slot; `None` if the slot is empty or torn.
+fn read_slot(file: &File, slot: u64) -> io::Result<Option<Entry>> {
+    let mut bytes = [0; 48];
+    match file.read_exact_at(&mut bytes, slot * SLOT_BYTES) {
+        Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Ok(None),
+        result => result?,
+    }
+    let (body, sum) = bytes.split_at(40);
+    if xxh3_64(body).to_le_bytes() != sum || !body.starts_with(&MAGIC) {
+        return Ok(None);
+    }
+    let mut numbers = body
+        .chunks_exact(8)
+        .skip(1)
+        .map(|chunk| u64::from_le_bytes(chunk.try_into().expect("chunks_exact gives chunks of eight bytes")));
+    let mut next = || numbers.next().expect("a slot holds four numbers");
+    Ok(Some(Entry { generation: next(), reached: next(), synced: next(), boot: next() }))
+}
+
+/// The id of the current boot; 0 if the system reports none.
+fn this_boot() -> u64 {
+    std::fs::read("/proc/sys/kernel/random/boot_id").map_or(0, |id| xxh3_64(&id).max(1))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn mark() -> (tempfile::TempDir, Mark) {
+        let dir = tempfile::tempdir().expect("a directory");
+        let mark = Mark::create(&dir.path().join("mark")).expect("new");
+        (dir, mark)
+    }
+
+    #[test]
+    fn torn_slot_gives_the_previous_entry() {
+        let (_dir, mut mark) = mark();
+        mark.synced(4).expect("written");
+        mark.synced(5).expect("written");
+        assert_eq!(Mark::open(&mark.path).expect("kept").floor(), 5);
+        let newest = mark.newest.generation % 2 * SLOT_BYTES;
+        mark.file.write_all_at(b"torn", newest + 12).expect("written");
+        assert_eq!(Mark::open(&mark.path).expect("the other slot").floor(), 4);
+        mark.file.write_all_at(b"torn", SLOT_BYTES - newest + 12).expect("written");
+        assert!(matches!(Mark::open(&mark.path), Err(Error::Damaged { .. })));
+    }
+
+    #[test]
+    fn mark_requires_only_synced_batches_after_a_reboot() {
+        let (_dir, mut mark) = mark();
+        mark.boot = 7;
+        mark.synced(10).expect("written");
+        mark.reached(15).expect("written");
+        let mut next = Mark::open(&mark.path).expect("kept");
+        for (boot, floor) in [(7, 15), (8, 10), (0, 10)] {
+            next.boot = boot;
+            assert_eq!(next.floor(), floor);
+        }
+        // The store kept 12 of them. The count continues from there, and the loss is not reported twice.
+        next.boot = 8;
+        next.resume(12);
+        next.reached(13).expect("written");
+        let mut last = Mark::open(&mark.path).expect("kept");
+        last.boot = 8;
+        assert_eq!(last.floor(), 13);
+    }
+
+    #[test]
+    fn missing_mark_is_damage() {
+        let (dir, mark) = mark();
+        drop(mark);
+        std::fs::remove_file(dir.path().join("mark")).expect("removed");
+        assert!(matches!(Mark::open(&dir.path().join("mark")), Err(Error::Damaged { .. })));
+    }
+}

@@ -1,0 +1,205 @@
+//! The migration of a data directory from format 0.
+//!
+//! The records are copied into a new folder. Two renames then exchange the folders, and the old one is removed last. A note in
+//! the new folder says how far the copy is synced, so the next start continues there.
+//!
+//! Invariant: at any instant, the old records or the new ones are whole and synced.
+
+use std::borrow::Cow;
+use std::io;
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+
+use slipring_model::{BucketId, record_name};
+
+use crate::disk::Format0;
+use crate::files::{DATA, FIRST_START, META, OWNER, sync_entries, sync_folders, write};
+use crate::{DiskEngine, Engine, Error, MetaStore, RecordKey, Write, format};
+
+/// The folder of the new records until they are whole, and that of the old ones from then on.
+const NEW: &str = "data-new";
+const OLD: &str = "data-format-0";
+/// The note in the new folder.
+const COPIED: &str = "copied";
+
+/// In format 0: the name of the identity that owns the records, the bucket of hints, and the bytes of a hint before its key.
+const STORAGE: &str = "identity/storage";
+const HINTS: BucketId = BucketId(u32::MAX);
+const HINT_HEAD_BYTES: usize = 36;
+/// Takes the place of a record with a wrong checksum. It is no cell, so the node finds the damage and heals it from its peers.
+const DAMAGED: &[u8] = b"damaged";
+
+/// The copy is synced after so many bytes.
+const PIECE_BYTES: usize = 4 * 1024 * 1024;
+/// The room for the engine's log beside the records, at most; and the room that the node needs to start.
+const LOG_BYTES_MAX: u64 = 256 * 1024 * 1024;
+const SPARE_BYTES: u64 = 16 * 1024 * 1024;
+
+/// The progress of a migration.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Migrated {
+    /// The records that are copied.
+    pub records: u64,
+    /// An upper bound for the number of all records.
+    pub records_max: u64,
+    /// Whether the migration continues one that was interrupted.
+    pub is_resumed: bool,
+}
+
+/// Migrates a locked directory if it has format 0, or finishes an interrupted migration. `is_named`: it has a format file.
+pub(crate) fn run(directory: &Path, is_named: bool, report: &mut dyn FnMut(Migrated)) -> Result<(), Error> {
+    let (data, new, old) = (directory.join(DATA), directory.join(NEW), directory.join(OLD));
+    if !is_named && is_format_0(directory)? {
+        copy_if_room(directory, report)?;
+        rename(&data, &old)?;
+    }
+    if !exists(&old)? {
+        return Ok(());
+    }
+    if !exists(&data)? {
+        rename(&new, &data)?;
+    }
+    format::note(directory)?;
+    remove(&data.join(COPIED))?;
+    remove(&old)
+}
+
+fn is_format_0(directory: &Path) -> Result<bool, Error> {
+    let has = |name: &str| exists(&directory.join(name));
+    let data = directory.join(DATA);
+    let is_later = has(FIRST_START)? || exists(&data.join(OWNER))? || DiskEngine::is_sealed(&data);
+    Ok(!is_later && has(META)? && Format0::is_in(&data)?)
+}
+
+fn copy_if_room(directory: &Path, report: &mut dyn FnMut(Migrated)) -> Result<(), Error> {
+    let (new, bytes) = (directory.join(NEW), size(&directory.join(DATA))?);
+    // A quarter more is for tables that are being merged.
+    let needed = bytes + bytes / 4 + bytes.min(LOG_BYTES_MAX) + SPARE_BYTES;
+    let disk = rustix::fs::statvfs(directory).map_err(|error| Error::io(directory, &error.into()))?;
+    let free = disk.f_bavail.saturating_mul(disk.f_frsize).saturating_add(size(&new)?);
+    let no_room = |needed| Error::NoRoomToMigrate { place: directory.display().to_string(), needed, free };
+    if free < needed {
+        return Err(no_room(needed));
+    }
+    let copied = match copy(directory, report) {
+        // Only the old records count, so a damaged copy begins again.
+        Err(Error::Damaged { .. }) if exists(&new)? => remove(&new).and_then(|()| copy(directory, report)),
+        copied => copied,
+    };
+    match copied {
+        Err(Error::Full { .. } | Error::NoRoom { .. }) => remove(&new).and(Err(no_room(free + needed / 2))),
+        copied => copied,
+    }
+}
+
+/// Copies all records into the new folder, and syncs it.
+fn copy(directory: &Path, report: &mut dyn FnMut(Migrated)) -> Result<(), Error> {
+    let new = directory.join(NEW);
+    let owner = MetaStore::open(&directory.join(META))?.get(STORAGE)?;
+    let owner = owner.ok_or_else(|| Error::NoIdentity {
+        place: directory.display().to_string(),
+        found: DATA.to_owned(),
+    })?;
+    let source = Format0::open(&directory.join(DATA))?;
+    let version = source.version();
+    // The earlier release may have run again since the interruption. The copy is then out of date.
+    let known = Copied::read(&new).filter(|copied| copied.version == version);
+    let is_resumed = known.is_some();
+    if !is_resumed {
+        remove(&new)?;
+    }
+    let mut copied = known.unwrap_or(Copied { version, records: 0, last: Vec::new() });
+    let records_max = source.len_at_most();
+    let mut report = |records| report(Migrated { records, records_max, is_resumed });
+    report(copied.records);
+    let (engine, mut bytes) = (DiskEngine::open(&new)?, 0);
+    source.each_after(&copied.last.clone(), &mut |stored_key, at, record| {
+        let (key, record) = (escaped(at), record.unwrap_or(DAMAGED));
+        engine.apply(&[Write { at: RecordKey { key: &key, ..at }, record: Some(record) }])?;
+        copied.records += 1;
+        bytes += stored_key.len() + record.len();
+        if bytes >= PIECE_BYTES {
+            engine.sync()?;
+            (copied.last, bytes) = (stored_key.to_vec(), 0);
+            copied.write(&new)?;
+            report(copied.records);
+        }
+        Ok(())
+    })?;
+    engine.sync()?;
+    drop(engine);
+    write(&new.join(OWNER), &owner)?;
+    report(copied.records);
+    sync_folders(&new)
+}
+
+/// The name of a record in format 1. Its position stays, because that depends on the key alone.
+fn escaped(at: RecordKey<'_>) -> Cow<'_, [u8]> {
+    match at.key.split_at_checked(HINT_HEAD_BYTES) {
+        Some((head, key)) if at.bucket == HINTS => [head, &record_name::of_key(key)].concat().into(),
+        _ => record_name::of_key(at.key),
+    }
+}
+
+/// The part of the copy that is synced.
+struct Copied {
+    /// The version of the old store.
+    version: u64,
+    records: u64,
+    /// The stored key of the last record.
+    last: Vec<u8>,
+}
+
+impl Copied {
+    /// `None` if there is no whole note.
+    fn read(folder: &Path) -> Option<Self> {
+        let bytes = std::fs::read(folder.join(COPIED)).ok()?;
+        let (sum, note) = bytes.split_first_chunk()?;
+        let (version, rest) = note.split_first_chunk()?;
+        let (records, last) = rest.split_first_chunk()?;
+        let (version, records) = (u64::from_le_bytes(*version), u64::from_le_bytes(*records));
+        (checksum(note) == *sum).then(|| Self { version, records, last: last.to_vec() })
+    }
+
+    fn write(&self, folder: &Path) -> Result<(), Error> {
+        let note = [&self.version.to_le_bytes()[..], &self.records.to_le_bytes(), &self.last].concat();
+        write(&folder.join(COPIED), &[&checksum(&note)[..], &note].concat())
+    }
+}
+
+fn checksum(note: &[u8]) -> [u8; 8] {
+    xxhash_rust::xxh3::xxh3_64(note).to_le_bytes()
+}
+
+fn exists(path: &Path) -> Result<bool, Error> {
+    path.try_exists().map_err(|error| Error::io(path, &error))
+}
+
+/// Renames a folder. The new name is on disk when this returns.
+fn rename(from: &Path, to: &Path) -> Result<(), Error> {
+    std::fs::rename(from, to).map_err(|error| Error::io(from, &error))?;
+    sync_entries(to.parent().unwrap_or(Path::new(".")))
+}
+
+/// Removes a file or a folder, if it exists.
+fn remove(path: &Path) -> Result<(), Error> {
+    match if path.is_dir() { std::fs::remove_dir_all(path) } else { std::fs::remove_file(path) } {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(Error::io(path, &error)),
+        _ => Ok(()),
+    }
+}
+
+/// The bytes that a file or a folder takes on the disk; 0 if it does not exist.
+fn size(path: &Path) -> Result<u64, Error> {
+    let failed = |error: io::Error| Error::io(path, &error);
+    match path.metadata() {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(0),
+        Ok(folder) if folder.is_dir() => {
+            std::fs::read_dir(path).map_err(failed)?.map(|entry| size(&entry.map_err(failed)?.path())).sum()
+        }
+        file => Ok(file.map_err(failed)?.blocks() * 512),
+    }
+}
+
+#[cfg(test)]
+mod tests;

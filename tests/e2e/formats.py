@@ -1,0 +1,169 @@
+"""Data directories of each stored format: their content, and the program that writes them.
+
+    python tests/e2e/formats.py FORMAT BINARY
+
+runs the binary of a release, and packs its directories into `tests/formats/FORMAT.tar.xz`. An archive never changes
+afterwards. `test_formats.py` opens them all with the current binary.
+"""
+
+import json
+import pathlib
+import subprocess
+import sys
+import tempfile
+import time
+
+import redis
+
+from conftest import ROOT, Node, answered, http, wait_until
+
+ARCHIVES = ROOT / "tests" / "formats"
+# The directories of an archive: how many nodes wrote them, and how the nodes ended.
+CASES = {"stopped": (1, "stop"), "killed": (1, "kill"), "cluster-stopped": (3, "stop"), "cluster-killed": (3, "kill")}
+# From format 1 on, there is also a killed node with a disk key.
+SEALED = "sealed"
+DISK_KEY = "5a" * 32
+
+# Format 1 gives a meaning to the bytes in the middle of these keys.
+AWKWARD = [b"a\xff\x00\x01\x01b", b"a\xff\x00\x01\x00b", b"\xff\x00\x01", b"a"]
+VALUES = {b"": b"empty key", b"empty": b"", b"bytes": bytes(range(256)), b"k" * 4096: b"longest key"}
+VALUES |= {key: key.hex().encode() for key in AWKWARD}
+VALUES |= {b"key:%d" % number: b"value %d" % number for number in range(200)}
+# These values compress well, and make a migration long enough to interrupt it.
+LARGE = {b"large:%d" % number: bytes([number]) * 2**20 for number in range(24)}
+# Written while the last node of a cluster is away, so that the others keep hints.
+MISSED = {b"missed": b"1", b"missed\xff\x00\x01\x01too": b"2"}
+# The first moment of the year 2100.
+FAR_MS = 4_102_444_800_000
+BUCKETS = {
+    "shared": {"on_conflict": "siblings"},
+    "synced": {"durability": "fsync", "replicas": 2},
+    "lasting": {"ttl_ms": 10**13},
+}
+
+
+def nodes_of(folder, format_number, case):
+    """The nodes of a case, at the addresses that their directories know. Other tests use none of these."""
+    size = CASES.get(case, (1,))[0]
+    net = f"127.{100 + format_number}.{[*CASES, SEALED].index(case)}"
+    nodes = [Node(folder / case, index, extra=("--bind", f"{net}.{index + 1}")) for index in range(size)]
+    for node in nodes:
+        host = node.extra[1]
+        node.redis, node.redis_cluster, node.http, node.peer = (f"{host}:{port}" for port in (6379, 6479, 7379, 7946))
+        node.join = nodes[0].peer if node.index > 0 else None
+        if case == SEALED:
+            node.extra += ("--disk-key-file", folder / case / "key")
+    return nodes
+
+
+def client(node, bucket=0):
+    return redis.Redis(host=node.extra[1], port=node.redis_port, db=bucket, socket_timeout=60)
+
+
+def get(node, path):
+    status, body, _ = http(node, "GET", path)
+    return status, body
+
+
+def put(node, path, value, *arguments):
+    wait_until(f"{path} is written", lambda: http(node, "PUT", path, *arguments, data=value)[0] < 300)
+
+
+def values_of(case):
+    return VALUES | MISSED | (LARGE if case == "killed" else {})
+
+
+def fill(nodes, case):
+    first = client(nodes[0])
+    for name, policy in BUCKETS.items():
+        body = json.dumps({"name": name, "policy": policy}).encode()
+        assert http(nodes[0], "POST", "/v1/buckets", data=body)[0] == 201
+        put(nodes[0], f"/v1/kv/{name}/k", name.encode())
+    seen = http(nodes[0], "GET", "/v1/kv/shared/k")[2]["etag"]
+    for value in (b"left", b"right"):
+        put(nodes[0], "/v1/kv/shared/k", value, "-H", f"If-Match: {seen}")
+    for key, value in values_of(case).items():
+        if key not in MISSED:
+            first.set(key, b"replaced")
+            first.set(key, value)
+    first.set("counter", 100)
+    for node in nodes:
+        client(node).incrby("counter", 6 // len(nodes))
+    first.set("expiring", "later", pxat=FAR_MS)
+    first.set("expired", "soon", px=1)
+    first.set("deleted", "gone")
+    first.delete("deleted")
+
+
+def check(node, case):
+    """Checks that a node serves all that `fill` has written, and nothing else."""
+    ours, values = client(node), values_of(case)
+    for key, value in values.items():
+        assert answered(lambda key=key: ours.get(key)) == value, key
+    assert ours.mget("counter", "expiring", "expired", "deleted") == [b"106", b"later", None, None]
+    assert ours.pexpiretime("expiring") == FAR_MS
+    keys = {*values, b"counter", b"expiring"}
+    wait_until("a scan finds exactly these keys", lambda: set(ours.scan_iter(count=1000)) == keys)
+    wait_until("they are counted", lambda: ours.dbsize() == len(keys))
+    for name, policy in BUCKETS.items():
+        assert json.loads(get(node, f"/v1/buckets/{name}")[1])["policy"].items() >= policy.items()
+    assert [get(node, f"/v1/kv/{name}/k") for name in ("synced", "lasting")] == [(200, b"synced"), (200, b"lasting")]
+    status, body = get(node, "/v1/kv/shared/k")
+    assert status == 300 and sorted(json.loads(body)["siblings_hex"]) == [b"left".hex(), b"right".hex()]
+
+
+def launch(node, binary):
+    """Starts a node with only the flags that every release has."""
+    flags = [
+        "--data",
+        node.data,
+        "--ready-file",
+        node.ready,
+        *node.extra,
+        *(["--join", node.join] if node.join else []),
+    ]
+    with node.log.open("ab") as log:
+        node.process = subprocess.Popen([binary, "start", *flags], stdout=log, stderr=log)
+    return node.wait()
+
+
+def write(folder, format_number, case, binary):
+    (folder / case).mkdir()
+    if case == SEALED:
+        (folder / case / "key").write_text(DISK_KEY)
+    nodes = nodes_of(folder, format_number, case)
+    try:
+        for node in nodes:
+            launch(node, binary)
+        for node in nodes:
+            wait_until("the cluster is whole", lambda node=node: get(node, "/readyz?whole=true")[0] == 200)
+        wait_until("nothing moves", lambda: not json.loads(get(nodes[0], "/v1/cluster")[1])["moving"])
+        fill(nodes, case)
+        if case == "cluster-killed":
+            nodes[-1].kill()
+        for key, value in MISSED.items():
+            wait_until("it is written", lambda key=key, value=value: client(nodes[0]).set(key, value))
+        # Hints are written after the reply.
+        time.sleep(0.3)
+        if CASES.get(case, (1, "kill"))[1] == "stop":
+            assert [node.terminate() for node in nodes] == [0] * len(nodes)
+    finally:
+        for node in nodes:
+            node.kill()
+
+
+def pack(format_number, binary):
+    archive = ARCHIVES / f"{format_number}.tar.xz"
+    assert not archive.exists(), "the archive of a format never changes"
+    with tempfile.TemporaryDirectory() as folder:
+        cases = [*CASES, *([SEALED] if format_number >= 1 else [])]
+        for case in cases:
+            write(pathlib.Path(folder), format_number, case, binary)
+        # The file `reserve` only occupies space, and a node creates it again.
+        omitted = [f"--exclude={name}" for name in ("log-?", "ready-?", "reserve")]
+        options = ["--sparse", "--owner=0", "--group=0", "--numeric-owner", *omitted]
+        subprocess.run(["tar", "-cJf", archive, "-C", folder, *options, *cases], check=True)
+
+
+if __name__ == "__main__":
+    pack(int(sys.argv[1]), sys.argv[2])

@@ -17,7 +17,9 @@ from redis.cluster import RedisCluster
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 # The tested binary. The environment may name another one.
-BINARY = pathlib.Path(os.environ.get("SLIPRING_BINARY", ROOT / "target" / "release" / "slipring"))
+BINARY = pathlib.Path(os.environ.get("SLIPRING_BINARY", ROOT / "target" / "debug" / "slipring"))
+# The tests that only the full run has.
+SLOW = ROOT / "tests" / "e2e" / "slow.txt"
 # The logs of nodes, in a folder for each module with a failed test.
 LOGS = ROOT / "target" / "e2e-logs"
 # The number of failed tests at the begin of each module.
@@ -45,6 +47,21 @@ def pytest_configure(config):
     """Each feature is a marker, so that `-m feature_12` selects its tests."""
     for number in features():
         config.addinivalue_line("markers", f"feature_{number}: a feature of docs/features.md")
+
+
+def pytest_addoption(parser):
+    parser.addoption("--slow", choices=["no", "only"], help="run none of the tests in slow.txt, or only those")
+
+
+def pytest_collection_modifyitems(config, items):
+    """Selects the slow tests or the others, on request. A line of their list that names no test is an error."""
+    if not config.getoption("--slow"):
+        return
+    slow = {line for line in SLOW.read_text().splitlines() if line and not line.startswith("#")}
+    names = {item: f"{item.path.name}::{item.originalname}" for item in items}
+    if unknown := slow - set(names.values()):
+        raise pytest.UsageError(f"{SLOW} names tests that do not exist: {sorted(unknown)}")
+    items[:] = [item for item in items if (names[item] in slow) == (config.getoption("--slow") == "only")]
 
 
 def is_passing(error):
@@ -110,10 +127,8 @@ class Node:
         port = lambda address: address.rsplit(":", 1)[1] if address else first()
         command = [self.binary, "start", "--data", self.data, "--ready-file", self.ready, "--redis-port", port(self.redis),
                    "--http-port", port(self.http), "--peer-port", port(self.peer), *self.extra]
-        # Earlier builds do not know these.
-        if self.binary == BINARY:
-            command += ["--redis-cluster-port", port(self.redis_cluster)]
-            command += () if SOONER[0] in self.extra else SOONER
+        command += ["--redis-cluster-port", port(self.redis_cluster)]
+        command += () if SOONER[0] in self.extra else SOONER
         if self.join:
             command += ["--join", self.join]
         log = open(self.log, "ab")
@@ -133,7 +148,7 @@ class Node:
             raise
         addresses = json.loads(self.ready.read_text())
         self.redis, self.http, self.peer = addresses["redis"], addresses["http"], addresses["peer"]
-        # Earlier builds have none.
+        # The release with format 0 has none.
         self.redis_cluster = addresses.get("redis_cluster")
         return self
 

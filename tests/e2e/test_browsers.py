@@ -88,16 +88,23 @@ def test_changes_are_json_and_say_so(node):
     assert len(changes) == 17, changes
     for method, path, body in changes:
         for kind in FORM_TYPES:
-            headers = {"Host": node.http, **({"Content-Type": kind} if kind else {})}
+            headers = {"Host": node.http, "Origin": f"http://{node.http}", **({"Content-Type": kind} if kind else {})}
             status, told = ask(node, method, path, headers, body or b"")
             assert status == 415 and b"application/json" in told, (method, path, kind, status, told)
     assert state(node) == before
 
 
+def test_programs_may_send_json_as_any_type(node):
+    for number, kind in enumerate(FORM_TYPES):
+        headers = {"Host": node.http, **({"Content-Type": kind} if kind else {})}
+        assert ask(node, "POST", "/v1/buckets", headers, b'{"name": "untyped-%d"}' % number)[0] == 201
+        assert ask(node, "DELETE", f"/v1/buckets/untyped-{number}", headers)[0] < 300
+
+
 def test_values_are_of_any_type_where_the_browser_must_ask_first(node):
     """A PUT is never sent to another origin before the node has agreed to it, and it never agrees."""
     for kind in FORM_TYPES:
-        headers = {"Host": node.http, **({"Content-Type": kind} if kind else {})}
+        headers = {"Host": node.http, "Origin": f"http://{node.http}", **({"Content-Type": kind} if kind else {})}
         assert ask(node, "PUT", "/v1/kv/default/typed", headers, b"any")[0] == 204
     assert ask(node, "POST", "/v1/kv/default/typed", {"Host": node.http, "Content-Type": "text/plain"}, b"any")[0] == 405
     asked = {"Host": node.http, "Access-Control-Request-Method": "PUT"}
@@ -177,8 +184,8 @@ def test_a_page_gives_no_node_up_and_reads_nothing(three):
     body = json.dumps({"changes": lost, "force": True}).encode()
     page = {"Host": a.http, "Content-Type": "text/plain", "Origin": "http://evil.example"}
     assert ask(a, "POST", "/v1/layout/changes", page, body)[0] == 403
-    # A browser that says nothing of where the page is from.
-    assert ask(a, "POST", "/v1/layout/changes", {"Host": a.http, "Content-Type": "text/plain"}, body)[0] == 415
+    # A browser that hides the address of the page.
+    assert ask(a, "POST", "/v1/layout/changes", {**page, "Origin": "null"}, body)[0] == 403
     rebound = {"Host": "evil.example"}
     assert ask(a, "GET", "/v1/kv/default/secret", rebound)[0] == 403
     assert ask(a, "DELETE", "/v1/kv/default/secret", rebound | {"Origin": "http://evil.example"})[0] == 403

@@ -192,7 +192,7 @@ def test_http_sends_and_receives_messages(cluster):
     listening.kill()
     for bad in (b"", b"{}", b'{"message": 1}', b'{"message_base64": "?"}', b'{"message": "a", "more": 1}'):
         assert send(bad)[0] == 400
-    assert http(other, "POST", "/v1/channels/web.a", "-H", "Content-Type: text/plain", data=b'{"message": "a"}')[0] == 415
+    assert http(other, "POST", "/v1/channels/web.a", "-H", "Content-Type: text/plain", "-H", f"Origin: http://{other.http}", data=b'{"message": "a"}')[0] == 415
     wait_until("the subscription ends with its connection", lambda: json.loads(send(b'{"message": "x"}')[1])["receivers"] == 0)
 
 

@@ -163,8 +163,8 @@ def test_careless_managing_commands_get_the_errors_of_redis(raw, seed):
         command = [*name.split("|"), *(chance.choice(WORDS) for _ in range(chance.choice([0, 0, 1, 1, 2, 3])))]
         ours, theirs = raw(2 + seed % 2, *command)
         is_same = ours == theirs if "error" in (kind(ours), kind(theirs)) else kind(ours) == kind(theirs)
-        # A refusal of Redis Cluster names the port that serves it.
-        is_explained = isinstance(theirs, str) and theirs.endswith("cluster support disabled") and str(ours).startswith(theirs)
+        # The plain port answers cluster clients, and a single Redis does not.
+        is_explained = isinstance(theirs, str) and theirs.endswith("cluster support disabled")
         if not is_same and not is_explained:
             differences.append((command, ours, theirs))
     assert differences == []

@@ -217,7 +217,7 @@ def test_a_registry_takes_what_is_an_entry_and_only_so_many(nodes):
              {**good, "ttl_ms": 0}, {**good, "ttl_ms": 2**64}, {**good, "ttl_ms": 300_001}, {**good, "ttl_ms": -1}]
     for body in wrong:
         assert put("ring", body)[0] == 400, body
-    assert put("ring", good, "text/plain")[0] == 415
+    assert put("plain", good, "text/plain")[0] == 204
     assert put("UPPER", good)[0] == 400 and put("a" * 65, good)[0] == 400
     assert put("ring", b" " * 4096)[0] == 413
     assert listed(node, "ring") == []

@@ -16,7 +16,7 @@ from test_moving import layout
 
 SECRET = b"a stolen key of the datagrams"
 REPLACE_AFTER_MS = 2000
-# The variants of `Message` and `Claim` in crates/membership/src/message.rs.
+# The variants of `Message` and `Claim` in crates/logic/membership/src/message.rs.
 GOSSIP, DOWN = 4, 2
 
 

@@ -182,5 +182,5 @@ def test_large_bodies_and_wrong_types_have_that_form_too(cluster):
     for path, data, sent in ((KEY + "k", large, "a/b"), ("/v1/registry/a", bytes(2000), "application/json")):
         status, body, _ = http(node, "PUT", path, "-H", f"Content-Type: {sent}", data=data)
         assert status == 413 and json.loads(body)["error"]["kind"] == "invalid", path
-    status, body, _ = http(node, "POST", "/v1/buckets", "-H", "Content-Type: text/plain", data=b"{}")
+    status, body, _ = http(node, "POST", "/v1/buckets", "-H", "Content-Type: text/plain", "-H", f"Origin: http://{node.http}", data=b"{}")
     assert status == 415 and json.loads(body)["error"]["kind"] == "invalid"

@@ -81,9 +81,11 @@ def test_client_selects_its_database(cluster, database, name):
     assert redis.Redis(port=cluster.nodes[0].redis_port).get(f"only-there:{name}") is None
 
 
-def test_client_works_with_several_masters(cluster, name):
+@pytest.mark.parametrize("port", ["cluster", "plain"])
+def test_client_works_with_several_masters(cluster, name, port):
     redis.Redis(port=cluster.nodes[0].redis_port).flushall()
-    with Program(name, "cluster", addresses(cluster)) as program:
+    seeds = addresses(cluster) if port == "cluster" else [node.redis for node in cluster.nodes]
+    with Program(name, "cluster", seeds) as program:
         check_commands(program)
         if "multi" not in CLIENTS[name].not_in_clusters:
             assert program.step("multi", "multi") == [2, "2"]

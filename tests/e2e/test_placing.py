@@ -20,7 +20,7 @@ FILLED = 2_000
 PARTITIONS = 256
 # Copies that move for each one that a node has more than before, at most. Where nodes shared many partitions, what one gets
 # must first be elsewhere: 1.32 was seen. That no table with the same loads takes fewer moves is shown for small ones, against
-# all there are, in crates/ring/tests/properties.rs; that what moves is what was planned, here.
+# all there are, in crates/logic/ring/tests/properties.rs; that what moves is what was planned, here.
 MOVED_MAX = 1.5
 
 

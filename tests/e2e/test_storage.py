@@ -15,7 +15,7 @@ import redis
 
 from conftest import BINARY, COMMAND_TIMEOUT, PATIENCE, ROOT, Node, slipring, wait_until
 
-SHIM = ROOT / "crates" / "storage" / "tests" / "power" / "power.c"
+SHIM = ROOT / "crates" / "system" / "storage" / "tests" / "power" / "power.c"
 PORTS = ("--redis-port", "0", "--http-port", "0", "--peer-port", "0")
 
 

@@ -139,13 +139,20 @@ def test_cluster_commands_agree_on_roles(ring):
 
 def test_plain_port_names_the_other_one(ring):
     for node in ring.nodes:
-        for words in ("CLUSTER INFO", "CLUSTER SLOTS", "CLUSTER KEYSLOT k", "READONLY", "READWRITE", "ASKING"):
-            with pytest.raises(redis.ResponseError) as refused:
-                plain(node).execute_command(*words.split())
-            expected = "This instance has cluster support disabled"
-            assert str(refused.value).startswith(expected) and node.redis_cluster in str(refused.value)
-    with pytest.raises(Exception, match="cluster support disabled|Cluster mode is not enabled"):
-        RedisCluster(host="127.0.0.1", port=ring.nodes[0].redis_port)
+        assert plain(node).execute_command("CLUSTER SLOTS") == shown(node).execute_command("CLUSTER SLOTS")
+        assert plain(node).info()["cluster_enabled"] == 0
+    client = RedisCluster(host="127.0.0.1", port=ring.nodes[0].redis_port)
+    assert {one.port for one in client.get_nodes()} == {node.cluster_port for node in ring.nodes}
+
+
+@pytest.mark.parametrize("options", [{"db": 1}, {"lib_name": "SE.Redis"}, {"lib_name": "rueidis"}, {"lib_name": "valkey"}])
+def test_plain_client_that_probes_finds_no_cluster(ring, options):
+    node = ring.nodes[0]
+    for words in ("CLUSTER INFO", "CLUSTER SLOTS", "CLUSTER NODES", "CLUSTER KEYSLOT k", "READONLY", "READWRITE", "ASKING"):
+        with pytest.raises(redis.ResponseError) as refused:
+            redis.Redis(port=node.redis_port, **options).execute_command(*words.split())
+        expected = "This instance has cluster support disabled"
+        assert str(refused.value).startswith(expected) and node.redis_cluster in str(refused.value)
 
 
 def test_cluster_port_has_one_database_as_in_redis(ring):

@@ -1,6 +1,6 @@
-"""Nodes of an earlier build become nodes of this one, one after the other, while clients work.
+"""Nodes of the last release become nodes of this build, one after the other, while clients work.
 
-Run by `cargo xtask upgrade`, which builds both. The two builds have a version of the protocol in common.
+Run by `cargo xtask upgrade`, which builds both.
 """
 
 import json
@@ -92,7 +92,7 @@ def test_rolling_upgrade_loses_no_write(earlier):
         wait_until("clients go on", lambda: all(now > then + 200 for now, then in zip(history.acknowledged(), before)))
         renew(last, earlier)
         assert spoken(earlier)[0] >= old[-1]
-        wait_until("all nodes support splits", lambda: "version" not in split(earlier).stderr)
+        wait_until("the split is accepted", lambda: split(earlier).returncode == 0)
         wait_until("it is split once", lambda: partitions(earlier) == 2 * count)
         joined = Node(earlier.folder, len(earlier.started), earlier.nodes[0].peer)
         earlier.started.append(joined)

@@ -3,7 +3,15 @@
 use slipring_model::Position;
 
 use super::live::{Counts, Difference};
-use super::store::Effect;
+
+/// The effect of one write on the summaries of its partition.
+#[derive(Clone, Copy)]
+pub(super) struct Effect {
+    pub(super) was: Counts,
+    pub(super) is: Counts,
+    /// Whether the sum of the partition stays valid, because other replicas cannot see the change.
+    pub(super) keeps_sum: bool,
+}
 
 /// The changes. One buffer contains all keys and records.
 #[derive(Default)]

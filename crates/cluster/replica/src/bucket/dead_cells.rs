@@ -10,9 +10,8 @@ use slipring_model::{Dot, Error, Mutant, PartitionId, Position, record_name};
 use slipring_replication::PageEntry;
 use slipring_service::Cell;
 
-use super::batch::Batch;
+use super::batch::{Batch, Effect};
 use super::live::Counts;
-use super::store::Effect;
 use super::{Bucket, decode};
 use crate::failure::stored;
 

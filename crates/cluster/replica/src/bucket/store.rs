@@ -10,8 +10,8 @@ use slipring_model::{Error, Mutant, PartitionId, Position, Room};
 use slipring_storage::{RecordKey, Write};
 use slipring_tasks::run_for;
 
-use super::batch::Batch;
-use super::live::{Counts, Difference};
+use super::batch::{Batch, Effect};
+use super::live::Difference;
 use super::{Bucket, Locked, Merged, Partition};
 use crate::failure::stored;
 
@@ -32,15 +32,6 @@ impl Held for Vec<(PartitionId, MutexGuard<'_, Partition>)> {
         let found = self.iter_mut().rfind(|(locked, _)| *locked == id);
         &mut found.expect("each change is at the position of its item").1
     }
-}
-
-/// The effect of one write on the summaries of its partition.
-#[derive(Clone, Copy)]
-pub(super) struct Effect {
-    pub(super) was: Counts,
-    pub(super) is: Counts,
-    /// Whether the sum of the partition stays valid, because other replicas cannot see the change.
-    pub(super) keeps_sum: bool,
 }
 
 impl Bucket {

@@ -6,9 +6,8 @@ use slipring_model::{Error, Mutant, PartitionId, Position, record_name};
 use slipring_replication::root_of;
 use slipring_tasks::lock;
 
-use super::batch::Batch;
+use super::batch::{Batch, Effect};
 use super::live::Counts;
-use super::store::Effect;
 use super::{Bucket, Partition};
 use crate::budget::{Backlog, Budget, Class, PIECE_RECORDS};
 use crate::failure::stored;

@@ -5,7 +5,7 @@
 
 use anyhow::Result;
 use serde_json::Value;
-use xtask::build::{self, NO_FLAGS, SAME_FEATURES, plain_target};
+use xtask::build::{self, SAME_FEATURES};
 use xtask::shell::{cargo, output, run_with, tests};
 use xtask::steps::{Steps, Tally};
 use xtask::tools;
@@ -158,8 +158,8 @@ fn simulate(seeds: std::ops::Range<u64>) -> Result<()> {
 }
 
 fn docs() -> Result<()> {
-    let line = ["doc", "--workspace", "--all-features", "--no-deps", "--quiet", &plain_target()];
-    run_with("cargo", &line, &[NO_FLAGS, ("RUSTDOCFLAGS", "-D warnings")])
+    let line = ["doc", "--workspace", "--all-features", "--no-deps", "--quiet"];
+    run_with("cargo", &line, &[("RUSTDOCFLAGS", "-D warnings")])
 }
 
 fn crate_packages() -> Result<()> {

@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 
+#[expect(clippy::large_enum_variant, reason = "the program has one value of it")]
 enum Steps {
     Plain(Connection),
     Cluster(ClusterConnection, ClusterClient, Vec<String>),

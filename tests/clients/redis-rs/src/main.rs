@@ -12,17 +12,16 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 #[expect(clippy::large_enum_variant, reason = "the program has one value of it")]
 enum Steps {
     Plain(Connection),
-    Cluster(ClusterConnection, ClusterClient, Vec<String>),
+    Cluster(ClusterConnection, ClusterClient),
 }
 
 impl Steps {
     fn connect(mode: &str, addresses: &str, database: &str) -> RedisResult<Self> {
         let urls: Vec<String> = addresses.split(',').map(|address| format!("redis://{address}")).collect();
         if mode == "cluster" {
-            let client =
-                ClusterClient::builder(urls.clone()).connection_timeout(TIMEOUT).response_timeout(TIMEOUT);
+            let client = ClusterClient::builder(urls).connection_timeout(TIMEOUT).response_timeout(TIMEOUT);
             let client = client.build()?;
-            return Ok(Self::Cluster(client.get_connection()?, client, urls));
+            return Ok(Self::Cluster(client.get_connection()?, client));
         }
         let mut connection =
             Client::open(format!("{}/{database}", urls[0]))?.get_connection_with_timeout(TIMEOUT)?;
@@ -93,11 +92,12 @@ impl Steps {
         match self {
             Self::Plain(connection) => all(connection),
             // The library has no scan of all masters.
-            Self::Cluster(_, _, urls) => {
+            Self::Cluster(connection, _) => {
+                let nodes: String = cmd("CLUSTER").arg("NODES").query(connection)?;
                 let mut found = Vec::new();
-                for url in urls {
+                for address in nodes.lines().filter_map(|line| line.split([' ', '@']).nth(1)) {
                     if let Ok(mut connection) =
-                        Client::open(url.as_str())?.get_connection_with_timeout(TIMEOUT)
+                        Client::open(format!("redis://{address}"))?.get_connection_with_timeout(TIMEOUT)
                     {
                         found.extend(all(&mut connection)?);
                     }
@@ -160,7 +160,7 @@ impl Steps {
 impl Steps {
     /// Replaces the connection after a failure, as a pool does. The library itself never leaves a node that is gone.
     fn renew(&mut self) {
-        if let Self::Cluster(connection, client, _) = self
+        if let Self::Cluster(connection, client) = self
             && let Ok(new) = client.get_connection()
         {
             *connection = new;

@@ -18,13 +18,15 @@ use crate::in_step::InStep;
 
 /// The interval between two measurements of the room.
 const INTERVAL: Duration = Duration::from_millis(250);
-/// The number of measurements between two reports while room is scarce. A repeated report replaces one that was lost.
+/// The number of measurements between two reports. A repeated report replaces one that was lost.
 const TELL_EVERY: u32 = 4;
 /// Caches give up memory while less than this part of the limit is free.
 const NEEDED_SHARE: u64 = 32;
 
 /// Measures the room and reports changes to the peers, until the node stops.
 pub(crate) async fn run(local: LocalNode, in_step: Arc<InStep>) {
+    // Peers assume ample room. Once they have heard otherwise, the report that room is back must be repeated too.
+    let mut was_scarce = false;
     for turn in (0..TELL_EVERY).cycle() {
         tokio::select! {
             biased;
@@ -39,7 +41,7 @@ pub(crate) async fn run(local: LocalNode, in_step: Arc<InStep>) {
                 tracing::warn!(%error, "the disk has room and files are free, but the store cannot be opened again yet");
             }
         }
-        tell(&local, &in_step, turn == 0);
+        was_scarce |= tell(&local, &in_step, was_scarce && turn == 0) != StoreRooms::default();
     }
 }
 
@@ -70,12 +72,13 @@ fn disk_took_writes_again(local: &LocalNode) {
     local.stores.syncer.mark_dirty();
 }
 
-fn tell(local: &LocalNode, in_step: &InStep, is_reminder: bool) {
+/// Returns the room of this node's stores, after it has reported a change to the peers.
+fn tell(local: &LocalNode, in_step: &InStep, is_reminder: bool) -> StoreRooms {
     let (disk, memory) = local.stores.spaces();
     let now = StoreRooms { disk: disk.room, memory: memory.room };
     let before = local.peering.rooms.replace_own(now);
-    if now == before && !(is_reminder && now != StoreRooms::default()) {
-        return;
+    if now == before && !is_reminder {
+        return now;
     }
     for (store, before, now) in [("disk", before.disk, now.disk), ("memory", before.memory, now.memory)] {
         match now {
@@ -94,4 +97,5 @@ fn tell(local: &LocalNode, in_step: &InStep, is_reminder: bool) {
             in_step.peer_connected(*peer);
         }
     }
+    now
 }

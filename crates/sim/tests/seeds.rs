@@ -355,3 +355,12 @@ fn drained_node_is_recovered_if_no_other_is_left() {
     ] }"#;
     kept(plan, 3, 303..304);
 }
+
+#[test]
+fn peers_learn_of_room_that_returned_during_a_cut() {
+    // In both seeds, the first report that a full disk has room again is lost.
+    for seed in [1068, 1181] {
+        let report = run(seed, &Options::default());
+        assert_eq!(report.verdict, Ok(()), "{report}");
+    }
+}

@@ -1,13 +1,15 @@
-//! The tasks of one node: background workers that stop the node when they panic, and blocking work.
+//! The tasks of one node: background workers that stop the node when they panic, blocking work, and limits for log lines.
 
 mod block_in_place;
 mod company;
 mod let_others_run;
 mod lock;
+mod log_limit;
 mod tasks;
 
 pub use block_in_place::{BLOCKED_MAX, LARGE_BYTES, access_disk, block_in_place, is_crowded, run_for};
 pub use company::Company;
 pub use let_others_run::let_others_run;
 pub use lock::{lock, lock_shared, lock_unless_crowded};
+pub use log_limit::LogLimit;
 pub use tasks::Tasks;

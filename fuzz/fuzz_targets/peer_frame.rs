@@ -16,6 +16,7 @@ fn examples() -> Vec<Bytes> {
         Request::Store(Store { bucket, epoch, key: key.clone(), cell: cell.clone() }),
         Request::Fetch(Fetch { bucket, epoch, key: key.clone(), more: Default::default() }),
         Request::Execute(Execute {
+            deadline: Some(slipring_model::Moment(7)),
             bucket,
             epoch,
             read_acks: 2,
@@ -26,13 +27,13 @@ fn examples() -> Vec<Bytes> {
             is_transaction: true,
         }),
         Request::Count(Count { bucket, bits: 8, partitions: vec![1, 2], is_ending: true }),
-        Request::Clear(Clear { bucket, from, to }),
+        Request::Clear(Clear { bucket, from, to, deadline: None }),
         Request::MergeCleared(MergeCleared { bucket, epoch, from, to, cells: vec![(key.clone(), cell.clone())] }),
         Request::Roots(Roots { bucket, bits: 8, roots: vec![(1, Bytes::from_static(&[7; 16]))] }),
         Request::Join(Bytes::from("{}")),
         Request::DigestMany(DigestMany { bucket, epoch, keys: Packed::of([[&key[..]]; 2].into_iter()) }),
         Request::StoreMany(StoreMany { bucket, epoch, is_overwrite: true, cells: Packed::of([[&key[..], &cell]; 2].into_iter()) }),
-        Request::ExecuteMany(ExecuteMany { bucket, epoch, deadline_ms: 500, requests: Packed::of([[&key[..], &cell]; 2].into_iter()) }),
+        Request::ExecuteMany(ExecuteMany { bucket, epoch, deadline_ms: 500, deadline: None, requests: Packed::of([[&key[..], &cell]; 2].into_iter()) }),
         Request::Status,
         Request::LaterStart(StartProof {
             storage: StorageId([2; 16]),

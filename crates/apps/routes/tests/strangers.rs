@@ -219,7 +219,7 @@ fn changes() -> Vec<Request> {
         Request::Store(Store { bucket, epoch: u64::MAX, key: key.clone(), cell: Bytes::new() }),
         Request::Store(Store { bucket, epoch: 1, key: key.clone(), cell: Bytes::new() }),
         Request::Overwrite(Store { bucket, epoch: 1, key: key.clone(), cell: Bytes::new() }),
-        Request::Clear(Clear { bucket, from: Position(0), to: Position(u64::MAX) }),
+        Request::Clear(Clear { bucket, from: Position(0), to: Position(u64::MAX), deadline: None }),
         Request::MergeCleared(MergeCleared {
             bucket,
             epoch: 1,
@@ -227,7 +227,9 @@ fn changes() -> Vec<Request> {
             to: Position(u64::MAX),
             cells: Vec::new(),
         }),
+        Request::Invalidate(slipring_wire::Invalidate { bucket, keys: vec![key.clone()] }),
         Request::Execute(Execute {
+            deadline: None,
             bucket,
             epoch: 1,
             read_acks,
@@ -237,7 +239,7 @@ fn changes() -> Vec<Request> {
             request,
             is_transaction: false,
         }),
-        Request::ExecuteMany(ExecuteMany { bucket, epoch: 1, deadline_ms, requests }),
+        Request::ExecuteMany(ExecuteMany { bucket, epoch: 1, deadline_ms, requests, deadline: None }),
     ]
 }
 
@@ -308,7 +310,7 @@ fn replies() -> Vec<Reply> {
         Reply::Page(Page { cells: Vec::new(), next: None }),
         Reply::TakenOver(vec![(0, 0, 0)]),
         Reply::Introduced(bytes.clone()),
-        Reply::Clock { wall_us: u64::MAX },
+        Reply::Clock { wall_us: u64::MAX, uptime: None },
         Reply::Overtaken { cell: bytes.clone() },
         Reply::Subscribed(vec![(bytes, 1)]),
         Reply::Members(Members { epoch: u64::MAX, nodes: vec![(NodeId([9; 32]), "127.0.0.1:1".to_owned())] }),

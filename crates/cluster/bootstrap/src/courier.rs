@@ -22,7 +22,8 @@ impl Courier for PeerCourier {
     ) -> BoxFuture<'static, Result<Bytes, CourierError>> {
         let peering = Arc::clone(&self.0);
         Box::pin(async move {
-            if !peering.is_reachable(to) {
+            // A leader with a hung disk applies nothing. Its silence lets the others elect another one.
+            if !peering.is_reachable(to) || peering.stalls.is_disk_hung() {
                 return Err(CourierError::NotSent);
             }
             match peering.request(to, Request::Layout(request), deadline).await {

@@ -258,6 +258,7 @@ impl Running {
             BulkRequest::Pull(pull) => self.repair.hand_over(pull).await,
             BulkRequest::Clear(clear) => self.ranges.clear_here(&clear).await.map(Reply::Cleared),
             BulkRequest::MergeCleared(request) => return self.ranges.merge_cleared(request).await,
+            BulkRequest::Invalidate(keys) => self.repair.invalidate(keys).await,
             BulkRequest::First(first) => first_here(&self.requests, &first).await.map(Reply::Places),
         };
         reply.unwrap_or_else(Reply::from)
@@ -286,7 +287,9 @@ impl Running {
                 Reply::Done
             }
             MemberRequest::Moves => self.repair.taken_over(),
-            MemberRequest::Clock => Reply::Clock { wall_us: peering.time.wall_us() },
+            MemberRequest::Clock => {
+                Reply::Clock { wall_us: peering.time.wall_us(), uptime: Some(peering.now()) }
+            }
             MemberRequest::Members => peering.members().map_or_else(|| not_joined().into(), Reply::Members),
             MemberRequest::Room(rooms) => return self.record_room(from, rooms),
             MemberRequest::Publish(message) => Reply::Count(self.channels.receive(&message)),
@@ -303,6 +306,7 @@ impl Running {
 
     async fn answer_group(&self, from: NodeId, message: Bytes) -> Result<Reply, Error> {
         let peering = &self.local.peering;
+        peering.check_disk()?;
         match self.local.routing.group().answer(message).await {
             Ok(answer) => Ok(Reply::Layout(answer)),
             Err(AnswerError::LeftBehind | AnswerError::Apart { .. }) if peering.is_given_up(from) => {

@@ -391,7 +391,7 @@ impl Node {
     /// Whether the cluster has agreed to this node's start. Only then does the node serve its copies.
     #[must_use]
     pub fn is_agreed(&self) -> bool {
-        self.running.local.peering.may_serve()
+        self.running.local.peering.is_agreed()
     }
 
     /// Whether this node founded its cluster during its current start.
@@ -414,8 +414,24 @@ impl Node {
     /// # Errors
     /// The reason why the node is not ready.
     pub fn is_ready(&self) -> Result<(), String> {
-        self.running.check_serves()?;
-        self.running.repair.check_caught_up()
+        self.running.check_ready()
+    }
+
+    /// The number of times that this process stood still, or that its disk began to hang.
+    #[must_use]
+    #[inline]
+    pub fn stalls(&self) -> u64 {
+        self.running.local.peering.stalls.count()
+    }
+
+    /// Checks that a request from a socket has not waited there through a stall. `before` is [`Node::stalls`] at its reading.
+    ///
+    /// # Errors
+    /// `Unavailable`: its client may have given up, so a gateway must not run it.
+    #[inline]
+    pub fn check_not_stalled(&self, before: u64) -> Result<(), Error> {
+        let peering = &self.running.local.peering;
+        peering.stalls.check(before, peering.now())
     }
 
     /// The reason why this node accepts only reads and deletions, or only reads. `None` if it accepts all writes.

@@ -40,6 +40,8 @@ pub(crate) struct NodeMetrics {
     pub(crate) partitions: Gauge,
     failed_logins: Counter,
     is_open: Gauge,
+    is_ready: Gauge,
+    is_disk_hung: Gauge,
     pub(crate) lacks_tls: Gauge,
     disk: [Gauge; 3],
     memory: [Gauge; 3],
@@ -68,10 +70,23 @@ impl NodeMetrics {
         let is_open =
             gauge("clients_need_no_login", "Whether clients may do everything without a login: 0 or 1");
         let lacks_tls = gauge("clients_lack_tls", "Whether clients of other machines have no TLS: 0 or 1");
+        let is_ready = gauge("ready", "Whether the node is ready for clients, as /readyz says: 0 or 1");
+        let is_disk_hung = gauge("disk_hung", "Whether the disk hangs: 0 or 1");
         let failed_logins = Counter::default();
         let help = "Logins of clients with a wrong name, password or token";
         registry.register("failed_logins", help, failed_logins.clone());
-        Self { registry, epoch, partitions, failed_logins, is_open, lacks_tls, disk, memory }
+        Self {
+            registry,
+            epoch,
+            partitions,
+            failed_logins,
+            is_open,
+            is_ready,
+            is_disk_hung,
+            lacks_tls,
+            disk,
+            memory,
+        }
     }
 
     fn set_spaces(&self, disk: &Space, memory: &Space) {
@@ -99,6 +114,8 @@ impl Running {
         self.metrics.set_spaces(&disk, &memory);
         self.metrics.failed_logins.inner().store(self.accounts.failed_logins(), Relaxed);
         self.metrics.is_open.set(self.accounts.are_open().into());
+        self.metrics.is_ready.set(self.check_ready().is_ok().into());
+        self.metrics.is_disk_hung.set(peering.stalls.is_disk_hung().into());
         let mut text = String::new();
         encode(&mut text, &self.metrics.registry).expect("writing to a string does not fail");
         text

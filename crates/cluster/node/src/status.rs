@@ -179,6 +179,10 @@ impl Running {
         let primaries = places().filter(|place| place.replicas.first() == Some(&local.me)).count();
         let now_ms = local.peering.time.agreed_ms();
         let keys = view.buckets().map(|bucket| {
+            // A thread that waits for a hung disk holds its partition.
+            if local.peering.stalls.is_disk_hung() {
+                return bucket.bucket.keys_roughly();
+            }
             let live = |partition| bucket.bucket.live(PartitionId(partition), view.bits, now_ms);
             (0..view.layout.partition_count()).map(live).sum::<u64>()
         });
@@ -193,7 +197,8 @@ impl Running {
             hints: self.repair.hints(),
             in_flight: self.requests.in_flight() as u64,
             requests: self.requests.metrics.count(),
-            is_agreed: Some(local.peering.may_serve()),
+            is_agreed: Some(local.peering.is_agreed()),
+            disk_fault: self.repair.disk_fault(),
             out_of_step: self.repair.out_of_step(),
             group: Some(GroupPlace { leader: group.deciding(), term: group.ballot.term, applied }),
             disk,
@@ -204,6 +209,12 @@ impl Running {
 
     pub(crate) fn own_status_json(&self) -> Bytes {
         serde_json::to_vec(&self.own_status()).expect("a status is plain data").into()
+    }
+
+    /// Checks that this node can serve clients now, and has the writes that it missed before its start.
+    pub(crate) fn check_ready(&self) -> Result<(), String> {
+        self.check_serves()?;
+        self.repair.check_caught_up()
     }
 
     /// Checks that this node can serve clients now.

@@ -54,7 +54,7 @@ async fn ask(peering: &Peering, peer: NodeId) {
     if !peering.is_reachable(peer) {
         return;
     }
-    if let Some(Reply::Clock { wall_us }) = peering.request(peer, Request::Clock, ANSWER_TIMEOUT).await {
+    if let Some(Reply::Clock { wall_us, .. }) = peering.request(peer, Request::Clock, ANSWER_TIMEOUT).await {
         peering.time.compare(peering.now(), Input::Told { peer, wall_us, asked });
     }
 }

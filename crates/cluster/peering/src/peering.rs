@@ -14,6 +14,7 @@ use tokio::sync::watch;
 
 use crate::authority::Standing;
 use crate::clocks::AgreedTime;
+use crate::deadlines::PeerClocks;
 use crate::disputes::{Disputes, NO_MEMBER};
 use crate::gossip::Gossip;
 use crate::health::{Health, Outcome};
@@ -22,6 +23,7 @@ use crate::moved_members::MovedMembers;
 use crate::newer_members::NewerMembers;
 use crate::peer_rooms::PeerRooms;
 use crate::questions::{Questions, Unexpected};
+use crate::stalls::Stalls;
 use crate::starts::Starts;
 use crate::this_node::ThisNode;
 
@@ -37,6 +39,8 @@ pub struct Peering {
     pub starts: Starts,
     /// Reasons why this node must not serve.
     pub disputes: Disputes,
+    /// The pauses of this process, and whether its disk hangs.
+    pub stalls: Stalls,
     /// The peers that refuse requests or answer late.
     pub health: Health,
     /// The members that are up.
@@ -45,6 +49,7 @@ pub struct Peering {
     pub rooms: PeerRooms,
     /// Counters.
     pub metrics: PeerMetrics,
+    pub(crate) peer_clocks: PeerClocks,
     pub(crate) newer_members: NewerMembers,
     pub(crate) moved_members: MovedMembers,
     /// The layout that lists the members. `None` until this node is a member.
@@ -71,6 +76,8 @@ impl Peering {
             tasks,
             starts: Starts::default(),
             disputes: Disputes::default(),
+            stalls: Stalls::register(registry),
+            peer_clocks: PeerClocks::default(),
             health: Health::default(),
             gossip: Gossip::default(),
             rooms: PeerRooms::default(),
@@ -150,6 +157,7 @@ impl Peering {
     /// Passes a reply to the question that waits for it.
     pub fn replied(&self, from: NodeId, id: u64, reply: Reply) {
         let is_removed = reply == Reply::Removed;
+        self.note_clock(from, &reply);
         match self.questions.answer(from, id, reply) {
             // This is the claim of one member, not of the layout group. The claim of a stranger does not count.
             Ok(()) if is_removed && self.standing(from) == Standing::Member => {
@@ -164,6 +172,7 @@ impl Peering {
     /// Ends the questions to a peer that has disconnected.
     pub fn peer_lost(&self, peer: NodeId) {
         self.questions.end(peer);
+        self.peer_clocks.forget(peer);
         self.health.disconnected(peer);
     }
 

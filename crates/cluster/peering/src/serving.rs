@@ -6,11 +6,18 @@ use slipring_ring::Layout;
 use crate::peering::Peering;
 
 impl Peering {
-    /// Whether this node may serve its copies. The cluster must have agreed to its start, and its clock must be
-    /// compared. A node that is the only member needs neither. A dispute always prevents it.
+    /// Whether this node may serve its copies: the cluster counts on it, and its disk does not hang.
     #[must_use]
     #[inline]
     pub fn may_serve(&self) -> bool {
+        self.is_agreed() && !self.stalls.is_disk_hung()
+    }
+
+    /// Whether the cluster counts on this node. It must have agreed to its start, and the node's clock must be compared. A
+    /// node that is the only member needs neither. A dispute always prevents it.
+    #[must_use]
+    #[inline]
+    pub fn is_agreed(&self) -> bool {
         let is_agreed = self.starts.is_agreed() && self.time.is_compared()
             || self.layout.borrow().as_ref().is_some_and(|layout| layout.nodes().len() == 1);
         is_agreed && !self.disputes.has_any()
@@ -25,9 +32,23 @@ impl Peering {
             return Ok(());
         }
         self.check_undisputed()?;
+        self.check_disk()?;
         Err(Error::unavailable(
             "the cluster has not agreed to this node's start yet; use another node, or try again later",
         ))
+    }
+
+    /// Checks that the disk does not hang.
+    ///
+    /// # Errors
+    /// `Unavailable`: it hangs.
+    pub fn check_disk(&self) -> Result<(), Error> {
+        match self.stalls.is_disk_hung() {
+            true => Err(Error::unavailable(
+                "the disk of this node hangs, so it serves no copy; use another node, and check the disk",
+            )),
+            false => Ok(()),
+        }
     }
 
     /// The reason why this node serves no client although the cluster agreed to its start: another cluster, or the

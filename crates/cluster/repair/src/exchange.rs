@@ -6,8 +6,12 @@
 //!
 //! A write during the exchange reaches the other replica by itself or with the next exchange. The exchange does not
 //! wait until a page is equal. It would never end if clients write faster than the two replicas compare.
+//!
+//! A cache that has evicted keys takes no cell without a look at its own: it may have evicted a newer one. If it asks, the peer
+//! removes the keys that only the peer has. If it answers, it removes its own copies that differ.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,7 +21,8 @@ use slipring_replica::{BucketView, Class, PIECE_RECORDS, Place, Refusal, View, i
 use slipring_replication::{PageEntry, compare};
 use slipring_requests::LocalNode;
 use slipring_service::digest_of;
-use slipring_wire::{Differences, Digests, Roots, Store, Unanswered};
+use slipring_tasks::warn_limited;
+use slipring_wire::{Differences, Digests, Invalidate, Roots, Store, Unanswered};
 use tokio::time::{Instant, timeout_at};
 
 use crate::metrics::RepairMetrics;
@@ -59,14 +64,14 @@ impl Exchange {
             for peer in peers {
                 // The copies of a full cache always differ, because each node removes the keys that it uses least. So they are
                 // compared only after each new connection (`in_step.rs`).
-                for bucket in view.buckets().filter(|bucket| bucket.bucket.evicted() == 0) {
+                for bucket in view.buckets().filter(|bucket| !bucket.bucket.has_forgotten()) {
                     // A peer that does not hold the partition yet takes it over page by page. An exchange would do the
                     // same work again.
                     let is_shared = |place: &Place| place.is_held_by_both(self.local.me, *peer);
                     // The next round compares the rest.
                     if let Err(error) = self.exchange(&view, (*peer, Class::Upkeep), bucket, is_shared).await
                     {
-                        tracing::warn!(peer = %peer.short(), %error, "an exchange stopped early");
+                        warn_limited!(peer = %peer.short(), %error, "an exchange stopped early");
                     }
                 }
             }
@@ -95,7 +100,7 @@ impl Exchange {
                 match bucket.bucket.root(PartitionId(*partition), (&self.local.stores.budget, class)).await {
                     Ok(root) => roots.push((*partition, Bytes::copy_from_slice(&root.to_be_bytes()))),
                     Err(error) => {
-                        tracing::warn!(partition, %error, "a partition cannot be read for an exchange");
+                        warn_limited!(partition, %error, "a partition cannot be read for an exchange");
                         is_complete = false;
                     }
                 }
@@ -104,8 +109,8 @@ impl Exchange {
                 return Ok(false);
             };
             for partition in differing.into_iter().filter(|partition| some.contains(partition)) {
-                is_complete &=
-                    self.exchange_partition(view, (peer, class), bucket, PartitionId(partition)).await?;
+                let range = PartitionId(partition).start(view.bits)..=PartitionId(partition).end(view.bits);
+                is_complete &= self.exchange_range(view, (peer, class), bucket, range).await?;
             }
         }
         Ok(is_complete)
@@ -123,50 +128,50 @@ impl Exchange {
         self.local.peering.ask(peer, question, self.local.timeouts.request * 4).await
     }
 
-    async fn exchange_partition(
+    /// Compares a range within one partition. Returns `false` if some of it could not be compared.
+    pub(crate) async fn exchange_range(
         &self,
         view: &View,
         (peer, class): (NodeId, Class),
         bucket: &BucketView,
-        partition: PartitionId,
+        range: RangeInclusive<Position>,
     ) -> Result<bool, Error> {
         // Uses the epoch of this view and not the latest one, because the partition may have moved away since.
-        let (bits, epoch) = (view.bits, view.epoch());
-        let (mut from, end) = (partition.start(bits), partition.end(bits));
+        let (epoch, (mut from, end)) = (view.epoch(), range.into_inner());
         let mut received = Received::default();
         loop {
             let (page, next) =
                 self.local.stores.budget.run(class, || bucket.bucket.page(from..=end, PAGE_KEYS)).await?;
             let to = next.map_or(end, |next| Position(next.0 - 1));
             let entries = received.beside(page.into_iter().map(|entry| (entry.key, entry.digest)).collect());
-            // A full cache would evict other keys for those that it lacks.
-            let held = (bucket.bucket.evicted() > 0).then(|| names_of(&entries));
             let question = Digests { bucket: bucket.bucket.id, from, to, entries };
             let asked = self.local.peering.ask(peer, question, self.local.timeouts.request * 4).await;
-            let Ok(Differences { missing, mut cells, next: more }) = asked else { return Ok(false) };
+            let Ok(Differences { missing, cells, next: more }) = asked else { return Ok(false) };
             self.metrics.exchanged.inc_by((missing.len() + cells.len()) as u64);
             if !received.note(from, more, &cells) {
                 return Ok(false);
             }
             let more = rest((from, to), more);
-            cells.retain(|(key, _)| held.as_ref().is_none_or(|held| held.contains(key)));
+            let mut evicted = Vec::new();
             for some in cells.chunks(PIECE_RECORDS) {
-                let merge = |(key, cell): &(Bytes, Bytes)| match bucket.bucket.merge(
-                    Position::of(key),
-                    key,
-                    cell,
-                    epoch,
-                ) {
-                    Err(Refusal::Failed(error)) if is_damage(&error) => Ok(()),
-                    merged => merged,
-                };
-                self.local.stores.budget.run(class, || some.iter().try_for_each(merge)).await?;
+                evicted
+                    .extend(self.local.stores.budget.run(class, || merge_found(bucket, some, epoch)).await?);
                 self.local.stores.syncer.mark_dirty();
             }
             for key in missing {
-                if !self.send_cell(peer, bucket, key, epoch).await? {
-                    return Ok(false);
+                match bucket.bucket.cell(Position::of(&key), &key) {
+                    Ok(Some(cell)) => {
+                        if !self.send_cell(peer, Store { bucket: bucket.bucket.id, epoch, key, cell }).await {
+                            return Ok(false);
+                        }
+                    }
+                    Ok(None) => evicted.extend(bucket.bucket.has_forgotten().then_some(key)),
+                    Err(error) if is_damage(&error) => {}
+                    Err(error) => return Err(error),
                 }
+            }
+            if !self.invalidate_on(peer, Invalidate { bucket: bucket.bucket.id, keys: evicted }).await {
+                return Ok(false);
             }
             match more.or(next) {
                 Some(next) => from = next,
@@ -176,28 +181,38 @@ impl Exchange {
     }
 
     /// Sends a peer this node's cell of a key. Returns `false` if the peer did not accept it.
-    ///
-    /// `epoch` belongs to the layout in which this node holds a copy.
-    async fn send_cell(
-        &self,
-        peer: NodeId,
-        bucket: &BucketView,
-        key: Bytes,
-        epoch: u64,
-    ) -> Result<bool, Error> {
-        let cell = match bucket.bucket.cell(Position::of(&key), &key) {
-            Ok(Some(cell)) => cell,
-            Ok(None) => return Ok(true),
-            Err(error) if is_damage(&error) => return Ok(true),
-            Err(error) => return Err(error),
-        };
-        let store = Store { bucket: bucket.bucket.id, epoch, key, cell };
-        Ok(match self.local.peering.ask(peer, store, self.local.timeouts.request).await {
+    async fn send_cell(&self, peer: NodeId, store: Store) -> bool {
+        match self.local.peering.ask(peer, store, self.local.timeouts.request).await {
             Ok(()) => true,
             // The peer heals its damaged copy itself.
             Err(Unanswered::Refused(error)) => error.kind == ErrorKind::Corrupt,
             Err(_) => false,
-        })
+        }
+    }
+
+    /// Makes a peer remove keys that this node's cache has evicted. Returns `false` if that must be repeated.
+    async fn invalidate_on(&self, peer: NodeId, invalidate: Invalidate) -> bool {
+        if invalidate.keys.is_empty() || Mutant::KeepReplaced.is_planted() {
+            return true;
+        }
+        match self.local.peering.ask(peer, invalidate, self.local.timeouts.request * 4).await {
+            Ok(_) => true,
+            // The peer's release does not know the request.
+            Err(Unanswered::Refused(error)) => error.kind == ErrorKind::Invalid,
+            Err(_) => false,
+        }
+    }
+
+    /// Removes keys from a cache. Returns the number that it had.
+    pub(crate) fn invalidate(&self, Invalidate { bucket, keys }: &Invalidate) -> Result<u64, Error> {
+        let view = self.local.view();
+        let bucket = &view.bucket(*bucket).ok_or_else(unknown_bucket)?.bucket;
+        let mut count = 0;
+        for key in keys {
+            count += u64::from(bucket.invalidate(Position::of(key))?);
+        }
+        self.metrics.invalidated.inc_by(count);
+        Ok(count)
     }
 
     /// Returns the partitions with a root that differs from this node's root, or that this node cannot compare now.
@@ -231,7 +246,7 @@ impl Exchange {
                     Ok(Ok(ours)) => ours.to_be_bytes()[..] == root[..],
                     Err(_late) => false,
                     Ok(Err(error)) => {
-                        tracing::warn!(partition, %error, "a partition cannot be read for an exchange");
+                        warn_limited!(partition, %error, "a partition cannot be read for an exchange");
                         false
                     }
                 }
@@ -257,16 +272,25 @@ impl Exchange {
         }
         let found = compare_with(bucket, from, to, entries)?;
         let mut missing = found.wanted;
-        if bucket.bucket.evicted() > 0 {
-            let held = names_of(&found.cells);
-            missing.retain(|key| held.contains(key));
+        if bucket.bucket.has_forgotten() {
+            // A cell that the peer sent now could arrive after the eviction of a newer one.
+            self.invalidate(&Invalidate { bucket: bucket.bucket.id, keys: std::mem::take(&mut missing) })?;
         }
         Ok(Differences { missing, cells: found.cells, next: found.next })
     }
 }
 
-fn names_of<T>(entries: &[(Bytes, T)]) -> BTreeSet<Bytes> {
-    entries.iter().map(|(key, _)| key.clone()).collect()
+/// Merges the cells of a peer. Returns the keys that a cache has not taken, because it may have evicted newer values.
+fn merge_found(bucket: &BucketView, cells: &[(Bytes, Bytes)], epoch: u64) -> Result<Vec<Bytes>, Refusal> {
+    let mut evicted = Vec::new();
+    for (key, cell) in cells {
+        match bucket.bucket.merge_found(Position::of(key), key, cell, epoch) {
+            Ok(is_merged) => evicted.extend((!is_merged).then(|| key.clone())),
+            Err(Refusal::Failed(error)) if is_damage(&error) => {}
+            Err(refusal) => return Err(refusal),
+        }
+    }
+    Ok(evicted)
 }
 
 /// Compares a page of a peer with this node's records, as far as one answer reaches.

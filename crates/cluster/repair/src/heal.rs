@@ -15,6 +15,7 @@ use prometheus_client::metrics::counter::Counter;
 use slipring_model::{BucketId, Error, NodeId, Position};
 use slipring_replica::{BucketView, Place, View};
 use slipring_requests::LocalNode;
+use slipring_tasks::warn_limited;
 use slipring_wire::Fetch;
 
 /// The interval between two searches for damage.
@@ -44,7 +45,7 @@ pub(crate) async fn run(local: LocalNode, healed: Counter) {
                         tracing::info!(bucket = %bucket.bucket.name, "a damaged record was healed from other replicas");
                     }
                     Err(error) => {
-                        tracing::warn!(bucket = %bucket.bucket.name, %error, "a damaged record could not be healed yet");
+                        warn_limited!(bucket = %bucket.bucket.name, %error, "a damaged record could not be healed yet");
                     }
                 }
             }
@@ -84,7 +85,7 @@ async fn heal(
 }
 
 /// The number of other replicas that must answer, so that at least one of them knows each acknowledged write.
-fn others_needed(place: &Place) -> usize {
+pub(crate) fn others_needed(place: &Place) -> usize {
     let (n, w) = (usize::from(place.quorum.n), usize::from(place.quorum.w));
     (n - w.min(n) + 1).min(n - 1).max(1)
 }

@@ -2,23 +2,28 @@
 //!
 //! The number of hints per target is limited. Keys without room are left to the exchange, which compares whole
 //! partitions.
+//!
+//! Invariant: a hint is removed only if its key was read after the last write that its replica has missed.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::join_all;
 use parking_lot::Mutex;
-use slipring_model::{BucketId, Error, NodeId, Position, Room, limits};
-use slipring_replica::{Class, PIECE_RECORDS, stored};
+use slipring_model::bucket::OnFull;
+use slipring_model::{BucketId, Error, Mutant, NodeId, Position, Room, limits};
+use slipring_replica::{BucketView, Class, PIECE_RECORDS, View, is_damage, stored};
 use slipring_replication::{HINTS, Hint};
 use slipring_requests::{HintSink, LocalNode};
 use slipring_storage::{Engine, RecordKey, Write};
-use slipring_tasks::{lock, lock_unless_crowded};
+use slipring_tasks::{lock, lock_unless_crowded, warn_limited};
 use slipring_wire::Store;
 use tokio::sync::Notify;
 
+use crate::exchange::Exchange;
 use crate::in_step::InStep;
 use crate::metrics::RepairMetrics;
 
@@ -33,6 +38,7 @@ const RETRY_AFTER: Duration = Duration::from_millis(500);
 pub(crate) struct Hints {
     local: LocalNode,
     in_step: Arc<InStep>,
+    exchange: Arc<Exchange>,
     metrics: RepairMetrics,
     log: HintLog,
     wake: Notify,
@@ -42,6 +48,10 @@ pub(crate) struct Hints {
 #[derive(Default)]
 struct HintLog {
     counts: Mutex<BTreeMap<NodeId, u64>>,
+    /// Their sum. The lock of the counts is held while the disk writes, and metrics must not wait for that.
+    total: AtomicU64,
+    /// The records of the hints in delivery, except those that were stored again since. Locked after the counts.
+    in_delivery: Mutex<BTreeSet<Vec<u8>>>,
 }
 
 /// A hint, and the place of its record.
@@ -63,17 +73,20 @@ impl HintLog {
         lock(&self.counts).get(&target).copied().unwrap_or(0)
     }
 
-    /// Counts the hints that an engine already holds.
-    fn count_all(&self, engine: &dyn Engine) -> Result<(), Error> {
+    /// Counts the hints that some engines hold.
+    fn recount<'e>(&self, engines: impl IntoIterator<Item = &'e dyn Engine>) -> Result<(), Error> {
         let mut counts = lock(&self.counts);
-        engine
-            .scan(HINTS, Position(0)..=Position(u64::MAX), None, &mut |_, key, _| {
-                if let Some(hint) = Hint::from_record_key(key) {
-                    *counts.entry(hint.target).or_default() += 1;
-                }
-                true
-            })
-            .map_err(stored)
+        counts.clear();
+        let count = &mut |_, key: &[u8], _: Option<&[u8]>| {
+            if let Some(hint) = Hint::from_record_key(key) {
+                *counts.entry(hint.target).or_default() += 1;
+            }
+            true
+        };
+        let all = Position(0)..=Position(u64::MAX);
+        let scanned = engines.into_iter().try_for_each(|engine| engine.scan(HINTS, all.clone(), None, count));
+        self.total.store(counts.values().sum(), Ordering::Relaxed);
+        scanned.map_err(stored)
     }
 
     /// Stores a hint if there is room. Returns whether the hint is stored now.
@@ -82,6 +95,10 @@ impl HintLog {
         let at = RecordKey { bucket: HINTS, position: Hint::position(target, &key), key: &key };
         let Some(mut counts) = lock_unless_crowded(&self.counts) else { return Ok(false) };
         let count = counts.entry(target).or_default();
+        // A delivery may have read the key before this write.
+        if !Mutant::RemoveRenewedHint.is_planted() {
+            self.in_delivery.lock().remove(&key);
+        }
         let mut is_known = false;
         engine.read(at, &mut |record| is_known = record.is_some()).map_err(stored)?;
         let has_room = engine.room(key.len() as u64) == Room::Ample;
@@ -90,20 +107,28 @@ impl HintLog {
         }
         engine.apply(&[Write { at, record: Some(&[1]) }]).map_err(stored)?;
         *count += 1;
+        self.total.fetch_add(1, Ordering::Relaxed);
         Ok(true)
     }
 
-    /// Removes hints for `target` in one batch.
-    fn remove(&self, engine: &dyn Engine, target: NodeId, hints: &[Stored]) -> Result<(), Error> {
-        let removals: Vec<_> = hints.iter().map(|hint| Write { at: hint.at(), record: None }).collect();
+    /// Removes delivered hints for `target` in one batch, except those that were stored again. Returns their number.
+    fn remove(&self, engine: &dyn Engine, target: NodeId, hints: &[Stored]) -> Result<u64, Error> {
         let mut counts = lock(&self.counts);
+        let delivered = std::mem::take(&mut *self.in_delivery.lock());
+        let hints = hints.iter().filter(|hint| delivered.contains(&hint.key));
+        let removals: Vec<_> = hints.map(|hint| Write { at: hint.at(), record: None }).collect();
+        if removals.is_empty() {
+            return Ok(0);
+        }
         engine.apply(&removals).map_err(stored)?;
         let count = counts.entry(target).or_default();
-        *count = count.saturating_sub(hints.len() as u64);
-        Ok(())
+        let removed = (removals.len() as u64).min(*count);
+        *count -= removed;
+        self.total.fetch_sub(removed, Ordering::Relaxed);
+        Ok(removed)
     }
 
-    /// The next hints for `target`. A search from the begin would pass all hints that were removed a short time ago.
+    /// Begins the delivery of the next hints for `target`. A search from the begin would pass all hints that were removed a short time ago.
     fn next(
         &self,
         engine: &dyn Engine,
@@ -118,6 +143,7 @@ impl HintLog {
                 hints.len() < DELIVERY_WINDOW
             })
             .map_err(stored)?;
+        *self.in_delivery.lock() = hints.iter().map(|hint| hint.key.clone()).collect();
         Ok(hints)
     }
 }
@@ -126,14 +152,21 @@ impl HintSink for Hints {
     fn keep(&self, target: NodeId, bucket: BucketId, key: &Bytes) {
         let view = self.local.view();
         let Some(bucket) = view.bucket(bucket) else { return };
-        match self.log.add(bucket.bucket.engine.as_ref(), target, bucket.bucket.id, key) {
+        // The caller may be the timer of all requests, which must not wait for a hung disk.
+        let added = match self.local.peering.stalls.is_disk_hung() {
+            true => Ok(false),
+            false => self.log.add(bucket.bucket.engine.as_ref(), target, bucket.bucket.id, key),
+        };
+        match added {
             Ok(true) => drop(self.metrics.hints_stored.inc()),
             Ok(false) => {
                 self.metrics.hints_overflowed.inc();
+                warn_limited!(peer = %target.short(), "a hint has no room; the exchange will repair the replica");
                 self.in_step.peer_connected(target);
             }
             Err(error) => {
-                tracing::warn!(%error, "a hint could not be stored; the exchange will repair the replica");
+                self.metrics.hints_overflowed.inc();
+                warn_limited!(%error, "a hint could not be stored; the exchange will repair the replica");
                 self.in_step.peer_connected(target);
             }
         }
@@ -146,11 +179,16 @@ impl Hints {
     pub(crate) fn open(
         local: LocalNode,
         in_step: Arc<InStep>,
+        exchange: Arc<Exchange>,
         metrics: RepairMetrics,
     ) -> Result<Self, Error> {
         let log = HintLog::default();
-        log.count_all(local.stores.disk.as_ref())?;
-        Ok(Self { local, in_step, metrics, log, wake: Notify::new() })
+        match log.recount([local.stores.disk.as_ref()]) {
+            // A start is followed by a comparison with each peer, which needs no hints.
+            Err(error) if is_damage(&error) => warn_limited!(%error, "some hints cannot be read"),
+            counted => counted?,
+        }
+        Ok(Self { local, in_step, exchange, metrics, log, wake: Notify::new() })
     }
 
     /// Starts a delivery soon, because a peer can be reached.
@@ -160,7 +198,12 @@ impl Hints {
 
     /// The number of hints for all targets.
     pub(crate) fn total(&self) -> u64 {
-        lock(&self.log.counts).values().sum()
+        self.log.total.load(Ordering::Relaxed)
+    }
+
+    /// Counts the hints again, because the disk has dropped some. The caller must compare with all peers.
+    pub(crate) fn recount(&self) -> Result<(), Error> {
+        self.log.recount([&self.local.stores.disk, &self.local.stores.memory].map(Arc::as_ref))
     }
 
     /// Delivers hints to connected peers, until the node stops.
@@ -192,7 +235,7 @@ impl Hints {
             let hints = match self.local.stores.budget.run(Class::Asked, next).await {
                 Ok(hints) if !hints.is_empty() => hints,
                 Ok(_) => return,
-                Err(error) => return tracing::warn!(%error, "hints could not be read"),
+                Err(error) => return warn_limited!(%error, "hints could not be read"),
             };
             let pieces = hints.chunks(PIECE_HINTS).map(|piece| self.deliver_piece(target, piece));
             let delivered = join_all(pieces).await.concat();
@@ -204,10 +247,10 @@ impl Hints {
             if done.is_empty() {
                 return;
             }
-            if let Err(error) = self.log.remove(engine.as_ref(), target, &done) {
-                return tracing::warn!(%error, "delivered hints could not be removed");
+            match self.log.remove(engine.as_ref(), target, &done) {
+                Ok(removed) => drop(self.metrics.hints_delivered.inc_by(removed)),
+                Err(error) => return warn_limited!(%error, "delivered hints could not be removed"),
             }
-            self.metrics.hints_delivered.inc_by(done.len() as u64);
             if delivered.contains(&false) {
                 return;
             }
@@ -219,29 +262,50 @@ impl Hints {
     /// longer has a use.
     async fn deliver_piece(&self, target: NodeId, hints: &[Stored]) -> Vec<bool> {
         let LocalNode { peering, stores, timeouts, .. } = &self.local;
-        let read = || hints.iter().map(|stored| self.message_of(&stored.hint)).collect::<Vec<_>>();
-        let send = async |message| match message {
-            Some(message) => peering.ask::<Store>(target, message, timeouts.request).await.is_ok(),
-            None => true,
-        };
-        join_all(stores.budget.run(Class::Asked, read).await.into_iter().map(send)).await
-    }
-
-    /// The message with the current cell of a key, unless the hint no longer has a use.
-    fn message_of(&self, hint: &Hint) -> Option<Store> {
         let view = self.local.view();
-        let (bucket, place) = view.place(hint.bucket, Position::of(&hint.key))?;
-        // If this node no longer holds the partition, it must not send its copy: the other replicas may have deleted
-        // the key since.
-        if place.mine.is_none() || place.members().all(|node| node != hint.target) {
-            return None;
-        }
-        let key = Bytes::copy_from_slice(&hint.key);
-        let cell = bucket.bucket.cell(Position::of(&key), &key).unwrap_or_else(|error| {
-            tracing::warn!(%error, "the cell of a hint could not be read; the exchange will send it");
-            None
-        })?;
-        Some(Store { bucket: hint.bucket, epoch: view.epoch(), key, cell })
+        let read = || hints.iter().map(|stored| delivery_of(&view, &stored.hint)).collect::<Vec<_>>();
+        let deliver = async |delivery| match delivery {
+            Delivery::Needless => true,
+            Delivery::Send(message) => peering.ask::<Store>(target, message, timeouts.request).await.is_ok(),
+            Delivery::Compare(bucket, at) => {
+                self.exchange.exchange_range(&view, (target, Class::Asked), bucket, at..=at).await == Ok(true)
+            }
+            Delivery::Unread(error) => {
+                warn_limited!(%error, "the cell of a hint could not be read; the exchange will send it");
+                self.in_step.peer_connected(target);
+                true
+            }
+        };
+        join_all(stores.budget.run(Class::Asked, read).await.into_iter().map(deliver)).await
+    }
+}
+
+/// The way in which a hint is delivered.
+enum Delivery<'v> {
+    /// The hint no longer has a use.
+    Needless,
+    Send(Store),
+    /// In a cache, either replica may have evicted the newer value. A comparison handles that.
+    Compare(&'v BucketView, Position),
+    Unread(Error),
+}
+
+fn delivery_of<'v>(view: &'v View, hint: &Hint) -> Delivery<'v> {
+    let position = Position::of(&hint.key);
+    let Some((bucket, place)) = view.place(hint.bucket, position) else { return Delivery::Needless };
+    // If this node no longer holds the partition, it must not send its copy: the other replicas may have deleted
+    // the key since.
+    if place.mine.is_none() || place.members().all(|node| node != hint.target) {
+        return Delivery::Needless;
+    }
+    if bucket.bucket.policy.on_full == OnFull::Evict {
+        return Delivery::Compare(bucket, position);
+    }
+    let key = Bytes::copy_from_slice(&hint.key);
+    match bucket.bucket.cell(position, &key) {
+        Ok(Some(cell)) => Delivery::Send(Store { bucket: hint.bucket, epoch: view.epoch(), key, cell }),
+        Ok(None) => Delivery::Needless,
+        Err(error) => Delivery::Unread(error),
     }
 }
 
@@ -264,8 +328,24 @@ mod tests {
             next = log.next(&engine, target, all.last()).expect("read");
         }
         assert_eq!(all.len(), 100);
-        log.remove(&engine, target, &all).expect("removed");
+        while log.count(target) > 0 {
+            let next = log.next(&engine, target, None).expect("read");
+            assert_eq!(log.remove(&engine, target, &next), Ok(next.len() as u64));
+        }
         assert!(log.next(&engine, target, None).expect("read").is_empty());
-        assert_eq!((log.count(target), log.count(other)), (0, 100));
+        assert_eq!((log.count(other), log.total.load(Ordering::Relaxed)), (100, 100));
+    }
+
+    #[test]
+    fn hint_stays_if_a_write_is_missed_during_its_delivery() {
+        let (log, engine, target) = (HintLog::default(), MemoryEngine::new(), NodeId([1; 32]));
+        let miss = |key: &[u8]| assert_eq!(log.add(&engine, target, BucketId(0), key), Ok(true));
+        miss(b"once");
+        miss(b"twice");
+        let delivered = log.next(&engine, target, None).expect("read");
+        miss(b"twice");
+        assert_eq!(log.remove(&engine, target, &delivered), Ok(1));
+        let left = log.next(&engine, target, None).expect("read");
+        assert!(matches!(left.as_slice(), [only] if only.hint.key == b"twice"));
     }
 }

@@ -16,10 +16,12 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use slipring_model::{Moment, Mutant, NodeId, limits};
+use slipring_model::{Moment, Mutant, NodeId, Room, limits};
 use slipring_replica::{Class, Place, View};
 use slipring_requests::LocalNode;
 use slipring_ring::Replica;
+use slipring_tasks::warn_limited;
+use slipring_wire::{OwnStatus, Reply, Request};
 use tokio::sync::Notify;
 
 use crate::exchange::Exchange;
@@ -34,6 +36,8 @@ const PATIENCE: Duration = Duration::from_secs(10);
 struct Meetings {
     connected: u64,
     compared: Option<Compared>,
+    /// Whether the last comparison failed while the peer reported a fault of its own.
+    is_faulty: bool,
 }
 
 /// The state at the beginning of a comparison.
@@ -85,6 +89,14 @@ impl Comparisons {
     fn compared(&self, view: &View, me: NodeId, peer: NodeId, begun: Compared) {
         let left_out = begun.left_out.filter(|_| will_share_more(view, me, peer));
         self.peers.lock().entry(peer).or_default().compared = Some(Compared { left_out, ..begun });
+    }
+
+    fn set_faulty(&self, peer: NodeId, is_faulty: bool) {
+        self.peers.lock().entry(peer).or_default().is_faulty = is_faulty;
+    }
+
+    fn is_faulty(&self, peer: NodeId) -> bool {
+        self.peers.lock().get(&peer).is_some_and(|meetings| meetings.is_faulty)
     }
 
     /// Forgets peers that are not members. If such a peer becomes a member later, its data is compared then.
@@ -140,6 +152,21 @@ impl InStep {
     /// Records a new view.
     pub(crate) fn adopted(&self, before: &View, now: &View) {
         self.comparisons.adopted(before, now);
+        // A move may have copied a replaced value of a cache from a replica that was not compared yet.
+        let has_settled = before.layout.is_moving() && !now.layout.is_moving();
+        if has_settled && now.buckets().any(|bucket| bucket.bucket.has_forgotten()) {
+            self.compare_with_all();
+        }
+    }
+
+    /// Starts a comparison with every member.
+    pub(crate) fn compare_with_all(&self) {
+        let view = self.local.view();
+        view.layout
+            .nodes()
+            .keys()
+            .filter(|node| **node != self.local.me)
+            .for_each(|peer| self.peer_connected(*peer));
     }
 
     /// Compares with peers that have connected, until the node stops.
@@ -165,6 +192,8 @@ impl InStep {
                 let view = self.local.view();
                 if self.compare_with_peer(&view, peer).await {
                     self.comparisons.compared(&view, self.local.me, peer, begun);
+                } else if !self.has_caught_up.load(Ordering::Acquire) {
+                    self.comparisons.set_faulty(peer, self.reports_fault(peer).await);
                 }
             }
             // This call records the result, even if no client asks for it.
@@ -180,12 +209,20 @@ impl InStep {
                 Ok(true) => {}
                 Ok(false) => return false,
                 Err(error) => {
-                    tracing::warn!(peer = %peer.short(), %error, "the comparison with a peer stopped early");
+                    warn_limited!(peer = %peer.short(), %error, "the comparison with a peer stopped early");
                     return false;
                 }
             }
         }
         true
+    }
+
+    /// Whether a peer says that its disk hangs or is damaged, or that it has no room for copies.
+    async fn reports_fault(&self, peer: NodeId) -> bool {
+        let reply = self.local.peering.request(peer, Request::Status, self.local.timeouts.request).await;
+        let Some(Reply::Status(json)) = reply else { return false };
+        serde_json::from_slice::<OwnStatus>(&json)
+            .is_ok_and(|own| own.disk_fault.is_some() || own.disk.room.max(own.memory.room) != Room::Ample)
     }
 
     /// Whether a view is as new as this node's start. A node without other members always has the newest view.
@@ -217,10 +254,13 @@ impl InStep {
         self.check_caught_up().is_ok() && self.comparisons.saw_end(place.quorum.r, &peers, end_ms)
     }
 
-    /// Returns a peer that this node waits for before it has caught up. It does not wait for a peer that stays away.
+    /// Returns a peer that this node waits for before it has caught up. It does not wait for a peer that stays away or
+    /// stays faulty.
     fn awaited(&self, view: &View) -> Option<NodeId> {
         let is_patient = self.local.now().since(Moment::default()) < PATIENCE;
-        self.out_of_step(view).into_iter().find(|peer| is_patient || self.local.peering.is_reachable(*peer))
+        let can_help =
+            |peer: NodeId| self.local.peering.is_reachable(peer) && !self.comparisons.is_faulty(peer);
+        self.out_of_step(view).into_iter().find(|peer| is_patient || can_help(*peer))
     }
 
     /// Checks that this node has the writes that it missed before its start.

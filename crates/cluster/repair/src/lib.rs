@@ -10,11 +10,13 @@ mod hints;
 mod in_step;
 mod metrics;
 mod moves;
+mod rebuild;
 mod repair;
 mod replacement;
 mod room;
 mod sweep;
 mod upkeep;
+mod watchdog;
 mod wholeness;
 
 pub use moves::HeldPartitions;

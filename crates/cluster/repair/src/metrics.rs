@@ -8,6 +8,9 @@ use prometheus_client::registry::Registry;
 #[derive(Clone)]
 pub(crate) struct RepairMetrics {
     pub(crate) healed: Counter,
+    pub(crate) rebuilt_tables: Counter,
+    pub(crate) damaged: Gauge,
+    pub(crate) invalidated: Counter,
     pub(crate) hints_stored: Counter,
     pub(crate) hints_delivered: Counter,
     pub(crate) hints_overflowed: Counter,
@@ -24,6 +27,9 @@ impl RepairMetrics {
     pub(crate) fn register(registry: &mut Registry) -> Self {
         let hints_waiting = Gauge::default();
         registry.register("hints_waiting", "Hints kept for absent replicas now", hints_waiting.clone());
+        let damaged = Gauge::default();
+        let help = "Damaged records and tables that are known and not repaired yet";
+        registry.register("damage_unrepaired", help, damaged.clone());
         let mut counter = |name: &str, help: &str| {
             let counter = Counter::default();
             registry.register(name, help, counter.clone());
@@ -31,6 +37,15 @@ impl RepairMetrics {
         };
         Self {
             healed: counter("healed_records", "Damaged records replaced from other replicas"),
+            rebuilt_tables: counter(
+                "rebuilt_tables",
+                "Damaged tables written again with the records of other replicas",
+            ),
+            damaged,
+            invalidated: counter(
+                "invalidated_keys",
+                "Keys removed from caches because they may have been replaced",
+            ),
             hints_stored: counter("hints_stored", "Hints kept for absent replicas"),
             hints_delivered: counter("hints_delivered", "Hints removed because their replica holds the cell"),
             hints_overflowed: counter("hints_overflowed", "Hints without room, left to the exchange"),

@@ -7,14 +7,14 @@ use prometheus_client::registry::Registry;
 use slipring_model::{Error, NodeId};
 use slipring_replica::{Class, View};
 use slipring_requests::{HintSink, LocalNode, Requests};
-use slipring_wire::{Digests, Pull, Reply, Roots};
+use slipring_wire::{Digests, Invalidate, Pull, Reply, Roots};
 
 use crate::exchange::Exchange;
 use crate::hints::Hints;
 use crate::in_step::InStep;
 use crate::metrics::RepairMetrics;
 use crate::moves::{HeldPartitions, Moves};
-use crate::{heal, replacement, room, sweep, upkeep};
+use crate::{heal, rebuild, replacement, room, sweep, upkeep, watchdog};
 
 /// How long a piece of background work for a peer may wait for its turn, in request timeouts.
 const PATIENCE_TIMEOUTS: u32 = 4;
@@ -51,7 +51,12 @@ impl Repair {
         let metrics = RepairMetrics::register(registry);
         let exchange = Arc::new(Exchange::new(local.clone(), metrics.clone()));
         let in_step = Arc::new(InStep::new(local.clone(), Arc::clone(&exchange)));
-        let hints = Arc::new(Hints::open(local.clone(), Arc::clone(&in_step), metrics.clone())?);
+        let hints = Arc::new(Hints::open(
+            local.clone(),
+            Arc::clone(&in_step),
+            Arc::clone(&exchange),
+            metrics.clone(),
+        )?);
         let moves = Arc::new(Moves::new(local.clone(), held, metrics.clone()));
         Ok(Self { local: local.clone(), exchange, in_step, hints, moves, metrics })
     }
@@ -63,6 +68,11 @@ impl Repair {
         tasks.run("exchange", Arc::clone(&self.exchange).run(intervals.exchange));
         tasks.run("recovery", Arc::clone(&self.in_step).run());
         tasks.run("healing", heal::run(local(), self.metrics.healed.clone()));
+        let (in_step, hints) = (Arc::clone(&self.in_step), Arc::clone(&self.hints));
+        tasks.run("rebuilding", rebuild::run(in_step, hints, self.metrics.rebuilt_tables.clone()));
+        tasks.run("watch of pauses", watchdog::pauses(local()));
+        tasks.run("watch of the disk", watchdog::disk(local()));
+        tasks.run("watch of services", watchdog::services(local()));
         tasks.run("scrub", upkeep::scrub(local(), intervals.scrub));
         let (in_step, expired) = (Arc::clone(&self.in_step), self.metrics.expired.clone());
         tasks.run("expiry", upkeep::drop_expired(in_step, intervals.expiry, expired));
@@ -119,8 +129,24 @@ impl Repair {
         self.in_step.check_caught_up()
     }
 
+    /// The fault of this node's disk, as a sentence about "it".
+    #[must_use]
+    pub fn disk_fault(&self) -> Option<String> {
+        if self.local.peering.stalls.is_disk_hung() {
+            return Some("its disk hangs, so it serves no copy".to_owned());
+        }
+        (self.damage() > 0).then(|| "it has damaged data that is not repaired yet".to_owned())
+    }
+
+    /// The number of known damaged records, and one for all damaged tables.
+    fn damage(&self) -> usize {
+        let records: usize = self.local.view().buckets().map(|bucket| bucket.bucket.damaged_count()).sum();
+        records + usize::from(self.local.stores.disk.has_damaged_table())
+    }
+
     /// Updates the gauges before they are read.
     pub fn refresh_metrics(&self) {
+        self.metrics.damaged.set(self.damage() as i64);
         self.metrics.hints_waiting.set(self.hints.total() as i64);
         let evicted = self.local.view().buckets().map(|bucket| bucket.bucket.take_evicted()).sum();
         self.metrics.evicted.inc_by(evicted);
@@ -148,6 +174,15 @@ impl Repair {
     pub async fn compare_page(&self, page: Digests) -> Result<Reply, Error> {
         self.local.peering.check_may_serve()?;
         self.in_turn(|| self.exchange.compare_page(page).map(Reply::Digests)).await
+    }
+
+    /// Removes keys from a cache for a peer.
+    ///
+    /// # Errors
+    /// `Unavailable`: this node cannot do it now.
+    pub async fn invalidate(&self, keys: Invalidate) -> Result<Reply, Error> {
+        self.local.peering.check_may_serve()?;
+        self.in_turn(|| self.exchange.invalidate(&keys).map(Reply::Count)).await
     }
 
     /// Hands a page of a partition over to a peer.

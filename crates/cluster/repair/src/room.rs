@@ -36,7 +36,12 @@ pub(crate) async fn run(local: LocalNode, in_step: Arc<InStep>) {
         let disk = Arc::clone(&local.stores.disk);
         match local.stores.syncer.on_disk(move || disk.check_room()).await {
             Ok(false) => {}
-            Ok(true) => disk_took_writes_again(&local),
+            Ok(true) => {
+                tracing::info!(
+                    "the disk has room and files are free: the store was opened again, and writes go on"
+                );
+                doubt_disk(&local);
+            }
             Err(error) => {
                 tracing::warn!(%error, "the disk has room and files are free, but the store cannot be opened again yet");
             }
@@ -64,8 +69,8 @@ pub(crate) async fn shrink_caches(local: LocalNode) {
     }
 }
 
-fn disk_took_writes_again(local: &LocalNode) {
-    tracing::info!("the disk has room and files are free: the store was opened again, and writes go on");
+/// Drops all that is derived from the records on disk, because the engine has opened its files again.
+pub(crate) fn doubt_disk(local: &LocalNode) {
     let view = local.view();
     let on_disk = view.buckets().filter(|bucket| bucket.bucket.policy.engine == EngineKind::Disk);
     on_disk.for_each(|bucket| bucket.bucket.doubt());

@@ -11,6 +11,7 @@ use slipring_model::{BucketId, Error, EventClass, PartitionId, Position, record_
 use slipring_replica::{BucketView, Class, DropTimes, View};
 use slipring_requests::LocalNode;
 use slipring_service::KeyEvent;
+use slipring_tasks::warn_limited;
 
 use crate::in_step::InStep;
 
@@ -30,7 +31,7 @@ pub(crate) async fn scrub(local: LocalNode, interval: Duration) {
         next = next.wrapping_add(1);
         for bucket in view.buckets() {
             if let Err(error) = bucket.bucket.scrub(partition, &local.stores.budget).await {
-                tracing::warn!(bucket = %bucket.bucket.name, %error, "a partition could not be scrubbed");
+                warn_limited!(bucket = %bucket.bucket.name, %error, "a partition could not be scrubbed");
             }
         }
     }
@@ -41,7 +42,7 @@ pub(crate) async fn count_keys(local: LocalNode) {
     loop {
         for bucket in local.view().buckets().filter(|bucket| !bucket.bucket.is_counted()) {
             if let Err(error) = count_bucket(&local, bucket).await {
-                tracing::warn!(bucket = %bucket.bucket.name, %error, "keys could not be counted yet");
+                warn_limited!(bucket = %bucket.bucket.name, %error, "keys could not be counted yet");
             }
         }
         tokio::time::sleep(COUNT_INTERVAL).await;
@@ -70,7 +71,7 @@ pub(crate) async fn drop_expired(in_step: Arc<InStep>, interval: Duration, dropp
             let evicted = bucket.bucket.take_evicted_names(view.layout.key_events().has(EventClass::Evicted));
             publish(local, &view, bucket, evicted, (EventClass::Evicted, "evicted")).await;
             if let Err(error) = drop_expired_of(&in_step, &view, bucket, &dropped).await {
-                tracing::warn!(bucket = %bucket.bucket.name, %error, "expired values could not be dropped");
+                warn_limited!(bucket = %bucket.bucket.name, %error, "expired values could not be dropped");
             }
         }
     }

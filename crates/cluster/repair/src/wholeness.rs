@@ -128,6 +128,7 @@ impl Members<'_> {
             if own.is_agreed == Some(false) {
                 reasons.push(format!("the cluster has not agreed to the start of node {name} yet"));
             }
+            reasons.extend(own.disk_fault.iter().map(|fault| format!("node {name} has a fault: {fault}")));
             if own.epoch < newest {
                 reasons
                     .push(format!("node {name} works with layout {}, but the newest is {newest}", own.epoch));
@@ -172,6 +173,7 @@ mod tests {
     fn own(layout: &Layout) -> Option<OwnStatus> {
         Some(OwnStatus {
             lacks_tls: false,
+            disk_fault: None,
             disk: slipring_model::Space::default(),
             memory: slipring_model::Space::default(),
             epoch: layout.epoch(),
@@ -233,11 +235,12 @@ mod tests {
     #[test]
     fn single_obstacle_prevents_wholeness() {
         let layout = layout(3);
-        let ways: [fn(&mut OwnStatus); 4] = [
+        let ways: [fn(&mut OwnStatus); 5] = [
             |own| own.is_agreed = Some(false),
             |own| own.out_of_step = vec![NodeId([3; 32])],
             |own| own.hints = 1,
             |own| own.epoch -= 1,
+            |own| own.disk_fault = Some("its disk hangs".to_owned()),
         ];
         for (index, spoil) in ways.iter().enumerate() {
             let mut members = vec![own(&layout); 3];

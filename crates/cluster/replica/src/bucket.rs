@@ -9,11 +9,13 @@ pub mod dead_cells;
 mod ends;
 mod eviction;
 mod execution;
+mod invalidation;
 mod large;
 mod live;
 mod moves;
 mod orders;
 mod partition;
+mod restore;
 mod room;
 mod split;
 mod store;
@@ -22,9 +24,10 @@ mod upkeep;
 mod writer;
 
 use std::collections::BTreeSet;
-use std::ops::{Bound, RangeInclusive};
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
+use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
@@ -36,7 +39,7 @@ use slipring_service::{Bundle, Cell, Cells, Context, InvalidCell, with_cell};
 use slipring_storage::{Engine, RecordKey, hint_all};
 use slipring_tasks::{lock, lock_unless_crowded};
 
-use crate::failure::{damaged, is_damage, stored};
+use crate::failure::{damaged, is_damage, stored, too_late};
 
 use batch::Batch;
 pub use clear::{Clearing, Page};
@@ -44,9 +47,9 @@ use dead_cells::Found;
 use ends::Ends;
 use eviction::Evictor;
 use execution::is_overwrite;
-pub use execution::{CellAddress, Executed};
+pub use execution::{CellAddress, Executed, StampClock};
 use large::LargeRecords;
-use live::{Counts, Difference, Live};
+use live::Live;
 pub use moves::{Refusal, Wiped};
 use orders::Orders;
 pub use orders::first_of;
@@ -79,6 +82,8 @@ pub struct Bucket {
     large: Arc<LargeRecords>,
     /// Present if the bucket evicts keys.
     evictor: Option<Arc<Evictor>>,
+    /// Whether a cache has removed a record that it had accepted.
+    has_forgotten: Arc<AtomicBool>,
 }
 
 /// A locked partition that has admitted a request.
@@ -115,6 +120,7 @@ impl Bucket {
             orders,
             large,
             evictor,
+            has_forgotten: Arc::default(),
         };
         if bucket.holds_any()? {
             bucket.recount();
@@ -155,6 +161,7 @@ impl Bucket {
         context.random = partition.draw(address.actor);
         let may_lack_keys = self.may_lack_keys(address);
         let (mut run, mut response, mut change, mut failure) = (Some(run), None, None, None);
+        let mut is_late = false;
         self.read(address.position, address.key, &mut |record| {
             let decoded = with_cell(record, |cell| {
                 let mut cells = Cells::new(cell, context.now_ms).before(partition.next_dot(address.actor));
@@ -163,8 +170,9 @@ impl Bucket {
                 }
                 response = run.take().map(|run| run(&context, &mut cells));
                 if let Some(made) = cells.header_change() {
+                    let Some(wall_ms) = (address.wall_ms)() else { return is_late = true };
                     let overwrite = is_overwrite(made).then(|| partition.next_dot(address.actor));
-                    let edit = address.edit(made, partition.next_stamp((address.wall_ms)(), cell));
+                    let edit = address.edit(made, partition.next_stamp(wall_ms, cell));
                     change = Some((partition.change(record, cell, &edit), overwrite));
                 }
             });
@@ -173,6 +181,9 @@ impl Bucket {
         let Some(response) = response else {
             return Err(self.unreadable(address.position, address.key, failure));
         };
+        if is_late {
+            return Err(too_late().into());
+        }
         let Some((difference, overwrite)) = &change else {
             return Ok(Executed { response, cell: None, is_changed: false, overwrite: None });
         };
@@ -347,52 +358,6 @@ impl Bucket {
         parts.iter().map(|part| lock(part).ends.passed(now_ms, start, end) as u64).sum()
     }
 
-    /// Up to `limit` keys with a damaged record, starting after the key `after`.
-    pub fn damaged(&self, after: &(Position, Bytes), limit: usize) -> Vec<(Position, Bytes)> {
-        let after = (Bound::Excluded(after.clone()), Bound::Unbounded);
-        self.damaged.lock().range(after).take(limit).cloned().collect()
-    }
-
-    /// Replaces a damaged record with the merge of `cells`. Removes the record if there are no cells.
-    pub fn restore<'c>(
-        &self,
-        position: Position,
-        key: &Bytes,
-        cells: impl Iterator<Item = &'c [u8]>,
-        epoch: u64,
-    ) -> Result<(), Refusal> {
-        let mut guard = self.enter(position)?;
-        let partition = &mut *guard;
-        partition.admit(epoch)?;
-        let mut is_whole = false;
-        let read = self.engine.read(self.at(position, key), &mut |record| is_whole = decode(record).is_ok());
-        if read.is_ok() && is_whole {
-            // Another request noted the damage during the repair.
-            self.damaged.lock().remove(&(position, key.clone()));
-            return Ok(());
-        }
-        let mut merged: Option<Cell<'c>> = None;
-        for cell in cells {
-            let cell = Cell::decode(cell).map_err(|_| not_a_cell())?;
-            merged = Some(match merged {
-                None => cell,
-                Some(before) => before.merge(cell),
-            });
-        }
-        partition.scratch.clear();
-        merged.iter().for_each(|cell| cell.encode(&mut partition.scratch));
-        let difference = Difference {
-            before: 0,
-            is_kept: merged.is_some(),
-            was: Counts::of_damaged(),
-            is: merged.as_ref().map(Counts::of).unwrap_or_default(),
-        };
-        self.store_one(Locked { partition, batch: None }, self.at(position, key), &difference, None)?;
-        partition.tidy();
-        self.damaged.lock().remove(&(position, key.clone()));
-        Ok(())
-    }
-
     /// Calls `with` once, with the record of a key. `with` must not use the bucket. Notes damage for repair.
     #[inline(always)]
     pub fn read(
@@ -453,13 +418,29 @@ impl Bucket {
         RecordKey { bucket: self.id, position, key }
     }
 
-    /// Locks a partition for a request. Refuses the request if too many threads wait, so that a disk that hangs does not take
+    /// Locks a partition for a request. Refuses the request after a long wait, or if too many threads wait, so that a disk that hangs does not take
     /// the threads of all others.
     #[inline(always)]
     fn enter(&self, position: Position) -> Result<MutexGuard<'_, Partition>, Error> {
         self.evict_some()?;
-        let message = "too many requests wait for this node's disk; nothing was done";
+        let message =
+            "earlier requests still wait for this node's disk, or for their service; nothing was done";
         lock_unless_crowded(self.mutex(position)).ok_or_else(|| Error::new(ErrorKind::Overloaded, message))
+    }
+
+    /// Whether some partition is locked now.
+    pub fn is_busy(&self) -> bool {
+        self.partitions.iter().any(Mutex::is_locked)
+    }
+
+    /// Whether a partition stays locked for this long. Blocks the thread.
+    pub fn is_stuck(&self, patience: Duration) -> bool {
+        self.partitions.iter().any(|partition| partition.try_lock_for(patience).is_none())
+    }
+
+    /// The number of keys with a value, including those that have expired a moment ago. Waits for no lock.
+    pub fn keys_roughly(&self) -> u64 {
+        (0..2).map(|half| self.live.keys(PartitionId(half), 1)).sum()
     }
 
     /// Locks a partition for the node's own work.
@@ -470,7 +451,7 @@ impl Bucket {
     /// Whether other replicas may have keys that this one has evicted.
     #[inline]
     fn may_lack_keys(&self, address: &CellAddress<'_>) -> bool {
-        !address.is_alone && self.evicted() > 0
+        !address.is_alone && self.has_forgotten()
     }
 
     #[inline]

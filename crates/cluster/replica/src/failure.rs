@@ -28,6 +28,13 @@ pub fn damaged(error: InvalidCell) -> Error {
     )
 }
 
+/// The error for a write that has waited until its deadline.
+#[cold]
+#[must_use]
+pub fn too_late() -> Error {
+    Error::unavailable("the write has waited for longer than its time limit; nothing was done: try again")
+}
+
 /// Whether an error reports a damaged record of this node.
 #[must_use]
 pub fn is_damage(error: &Error) -> bool {

@@ -12,11 +12,11 @@ mod syncer;
 mod view;
 
 pub use bucket::{
-    Bucket, CellAddress, Clearing, DropTimes, Dropped, Executed, Page, Refusal, Wiped, Writer, dead_cells,
-    first_of, transaction,
+    Bucket, CellAddress, Clearing, DropTimes, Dropped, Executed, Page, Refusal, StampClock, Wiped, Writer,
+    dead_cells, first_of, transaction,
 };
 pub use budget::{Backlog, Budget, Class, PIECE_RECORDS};
-pub use failure::{damaged, is_damage, stored};
+pub use failure::{damaged, is_damage, stored, too_late};
 pub use stores::Stores;
 pub use syncer::{DiskWaits, Synced, Syncer, Waiter};
 pub use view::{BucketView, NextPlace, Place, View};

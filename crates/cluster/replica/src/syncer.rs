@@ -53,13 +53,21 @@ pub struct Syncer {
     waiting: Mutex<Vec<Waiter>>,
     wake: Notify,
     is_dirty: AtomicBool,
+    /// Rises at the begin and at the end of each sync.
+    steps: AtomicU64,
 }
 
 impl Syncer {
     /// Creates a syncer that waits for the disk as `waits` says.
     #[must_use]
     pub fn new(waits: DiskWaits) -> Self {
-        Self { waits, waiting: Mutex::default(), wake: Notify::new(), is_dirty: AtomicBool::new(false) }
+        Self {
+            waits,
+            waiting: Mutex::default(),
+            wake: Notify::new(),
+            is_dirty: AtomicBool::new(false),
+            steps: AtomicU64::new(0),
+        }
     }
 
     /// Notes a write, so that the next interval ends with a sync.
@@ -110,7 +118,9 @@ impl Syncer {
                 break waiters;
             }
         };
+        self.steps.fetch_add(1, Ordering::Relaxed);
         let result = self.sync(Arc::clone(engine)).await;
+        self.steps.fetch_add(1, Ordering::Relaxed);
         let mut requests = Vec::with_capacity(waiters.len());
         for waiter in waiters {
             match waiter {
@@ -121,6 +131,11 @@ impl Syncer {
             }
         }
         Synced { requests, result }
+    }
+
+    /// A number for the sync that is under way, if there is one.
+    pub fn under_way(&self) -> Option<u64> {
+        Some(self.steps.load(Ordering::Relaxed)).filter(|steps| steps % 2 == 1)
     }
 
     async fn sync(&self, engine: Arc<dyn Engine>) -> Result<(), Error> {

@@ -3,9 +3,9 @@
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use bytes::Bytes;
-use slipring_model::{BucketId, Error, ErrorKind, EventClass, Position};
+use slipring_model::{BucketId, Error, ErrorKind, EventClass, Moment, Position};
 use slipring_replica::{
-    BucketView, CellAddress, Executed, Place, Refusal, View, Writer, damaged, transaction,
+    BucketView, CellAddress, Executed, Place, Refusal, StampClock, View, Writer, damaged, transaction,
 };
 use slipring_service::{Access, Cell, Cells, Context};
 
@@ -58,7 +58,36 @@ impl<'v> Target<'v> {
     }
 }
 
+/// The demands of a request on its change.
+#[derive(Clone, Copy)]
+pub(crate) struct Demands {
+    /// Whether no other replica needs the change.
+    pub(crate) is_alone: bool,
+    /// The acknowledgements that the request itself asks for.
+    pub(crate) write_acks: Option<u8>,
+    /// From this moment on, the change gets no timestamp.
+    pub(crate) deadline: Moment,
+}
+
+impl Demands {
+    /// The demands of a request that this node answers alone.
+    #[inline]
+    pub(crate) fn alone(deadline: Moment) -> Self {
+        Self { is_alone: true, write_acks: None, deadline }
+    }
+}
+
 impl Requests {
+    /// Whether a write may still begin. Otherwise its client may have written a newer value since, which the write would replace.
+    #[inline]
+    pub(crate) fn is_in_time(&self, deadline: Moment) -> bool {
+        let is_in_time = self.local.now() < deadline;
+        if !is_in_time {
+            self.metrics.count_late();
+        }
+        is_in_time
+    }
+
     /// Whether clients receive events of requests with this access.
     #[inline]
     pub(crate) fn wants_events(view: &View, access: Access) -> bool {
@@ -85,31 +114,28 @@ impl Requests {
         &self,
         target: Target<'_>,
         key: &[u8],
-        acks: (bool, Option<u8>),
+        demands: Demands,
         operation: &mut dyn Operation,
     ) -> Result<Executed<Result<(), Error>>, Refusal> {
         let at = (target.view, target.bucket.bucket.id);
-        self.execute((target, &Arrival::at(&self.local)), key, acks, |context, cells| {
+        self.execute((target, &Arrival::at(&self.local)), key, demands, |context, cells| {
             Self::run(at, operation, context, cells)
         })
     }
 
     /// Runs a request on this node's copy of a key and stores the resulting change.
-    ///
-    /// `is_alone`: no other replica needs the change. `write_acks`: the acknowledgements that the request itself asks
-    /// for.
     #[inline(always)]
     pub(crate) fn execute<R>(
         &self,
         (target, arrival): (Target<'_>, &Arrival),
         key: &[u8],
-        (is_alone, write_acks): (bool, Option<u8>),
+        demands: Demands,
         run: impl FnOnce(&Context, &mut Cells<'_>) -> R,
     ) -> Result<Executed<Result<R, Error>>, Refusal> {
         let Target { view, bucket, .. } = target;
         let policy = &bucket.bucket.policy;
-        let wall_ms = || arrival.wall_ms(&self.local);
-        let address = self.address(target, (key, &wall_ms), (is_alone, write_acks))?;
+        let wall_ms = || self.is_in_time(demands.deadline).then(|| arrival.wall_ms(&self.local));
+        let address = self.address(target, (key, &wall_ms), demands)?;
         let run = |context: &Context, cells: &mut Cells<'_>| {
             self.guard(&policy.service, cells, |cells| run(context, cells))
         };
@@ -146,12 +172,13 @@ impl Requests {
         &self,
         writer: &mut Writer<'_>,
         (target, arrival): (Target<'_>, &Arrival),
-        operation: &mut dyn Operation,
+        (operation, deadline): (&mut dyn Operation, Moment),
         keep: impl FnOnce(&[u8], &[u8]) -> Option<Bytes>,
     ) -> Result<Executed<Result<(), Error>>, Refusal> {
         let (view, bucket, key) = (target.view, &target.bucket.bucket, operation.key().clone());
-        let wall_ms = || arrival.wall_ms(&self.local);
-        let address = self.address(target, (&key, &wall_ms), (target.place.alone().is_some(), None))?;
+        let wall_ms = || self.is_in_time(deadline).then(|| arrival.wall_ms(&self.local));
+        let demands = Demands { is_alone: target.place.alone().is_some(), write_acks: None, deadline };
+        let address = self.address(target, (&key, &wall_ms), demands)?;
         let run = |context: &Context, cells: &mut Cells<'_>| {
             self.guard(&bucket.policy.service, cells, |cells| {
                 Self::run((view, bucket.id), operation, context, cells)
@@ -166,13 +193,13 @@ impl Requests {
         &self,
         target: Target<'_>,
         key: &[u8],
-        acks: (bool, Option<u8>),
+        demands: Demands,
         transaction: &mut dyn Operation,
     ) -> Result<Executed<Result<(), Error>>, Refusal> {
         let Target { view, bucket, .. } = target;
         let policy = &bucket.bucket.policy;
-        let wall_ms = || self.local.peering.time.wall_ms();
-        let address = self.address(target, (key, &wall_ms), acks)?;
+        let wall_ms = || self.is_in_time(demands.deadline).then(|| self.local.peering.time.wall_ms());
+        let address = self.address(target, (key, &wall_ms), demands)?;
         // An error of the service itself names the service. One of the replica does not.
         let is_named = std::cell::Cell::new(false);
         let named = |error| if is_named.get() { error } else { with_service(error, &policy.service) };
@@ -209,8 +236,8 @@ impl Requests {
     fn address<'k>(
         &self,
         Target { bucket, place, position, .. }: Target<'_>,
-        (key, wall_ms): (&'k [u8], &'k dyn Fn() -> u64),
-        (is_alone, write_acks): (bool, Option<u8>),
+        (key, wall_ms): (&'k [u8], StampClock<'k>),
+        Demands { is_alone, write_acks, .. }: Demands,
     ) -> Result<CellAddress<'k>, Error> {
         let local = &self.local;
         let assignment =

@@ -4,6 +4,7 @@ pub(crate) mod table;
 
 use bytes::Bytes;
 use slipring_model::{BucketId, Dot, Moment, Mutant, NodeId, Position};
+use slipring_peering::{PeerDeadline, Peering};
 use slipring_replication::{ReadCoordinator, WriteCoordinator};
 use slipring_service::Access;
 use smallvec::SmallVec;
@@ -62,6 +63,20 @@ impl Terms {
             && self.deadline.0.abs_diff(other.deadline.0) <= DEADLINE_SPREAD_US
     }
 
+    /// The time for a coordinator on another node. It knows the outcome best, so it must give up before this node does.
+    pub(crate) fn time_left_ms(&self, now: Moment) -> u32 {
+        let left = self.deadline.since(now);
+        u32::try_from((left - left / ANSWER_SHARE).as_millis()).unwrap_or(u32::MAX)
+    }
+
+    /// The deadline on the clock of a coordinator, if that clock is known. A late read does no harm, so it needs none.
+    pub(crate) fn deadline_for(&self, peering: &Peering, to: NodeId, now: Moment) -> Option<PeerDeadline> {
+        match self.access == Access::Read || Mutant::RestartDeadline.is_planted() {
+            true => Some(None),
+            false => peering.known_deadline(to, self.deadline, now),
+        }
+    }
+
     /// A request with these terms, and with the acknowledgements of its bucket.
     pub(crate) fn work(self, position: Position, operation: Box<dyn Operation>) -> Work {
         let (read_acks, write_acks, held, trace) = (None, None, None, None);
@@ -118,12 +133,6 @@ impl Forward {
         let (Forwarded::Single(Work { terms, .. }) | Forwarded::Batch(Members { terms, .. })) =
             &self.requests;
         *terms
-    }
-
-    /// The time for the coordinator. It knows the outcome best, so it must give up before this node does.
-    pub(crate) fn time_left_ms(&self, now: Moment) -> u32 {
-        let left = self.terms().deadline.since(now);
-        u32::try_from((left - left / ANSWER_SHARE).as_millis()).unwrap_or(u32::MAX)
     }
 
     /// Calls `with` for each request, and the nodes that it has tried.

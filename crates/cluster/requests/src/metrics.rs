@@ -5,7 +5,8 @@ pub(crate) mod durations;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
-use slipring_model::ErrorKind;
+use slipring_model::{Error, ErrorKind};
+use slipring_tasks::warn_limited;
 
 use durations::Durations;
 use slipring_clients::{ClientMetrics, Clients};
@@ -21,6 +22,7 @@ pub struct RequestMetrics {
     pub(crate) read_repairs: Counter,
     pub(crate) writes_repeated: Counter,
     pub(crate) writes_refused: Counter,
+    writes_late: Counter,
     groups: Counter,
     grouped: Counter,
     rejected: Counter,
@@ -55,6 +57,8 @@ impl RequestMetrics {
             "writes_without_room",
             "Writes that this node had no room for, here or on other replicas",
         );
+        let writes_late =
+            counter("writes_late", "Writes refused because they had waited until their deadline");
         let in_flight = Gauge::default();
         registry.register("requests_in_flight", "Requests under way between nodes", in_flight.clone());
         Self {
@@ -66,6 +70,7 @@ impl RequestMetrics {
             read_repairs,
             writes_repeated,
             writes_refused,
+            writes_late,
             groups,
             grouped,
             rejected,
@@ -87,12 +92,30 @@ impl RequestMetrics {
         self.grouped.inc_by(requests as u64);
     }
 
-    /// Counts an error that a client receives.
-    pub(crate) fn count_error(&self, kind: ErrorKind) {
-        match kind {
-            ErrorKind::OutcomeUnknown => self.unknown.inc(),
-            _ => self.rejected.inc(),
-        };
+    /// Counts a write that has waited until its deadline.
+    #[cold]
+    pub(crate) fn count_late(&self) {
+        self.writes_late.inc();
+    }
+
+    /// Counts and logs an error that a client receives.
+    #[cold]
+    pub(crate) fn count_error(&self, error: &Error) {
+        match error.kind {
+            ErrorKind::OutcomeUnknown => {
+                self.unknown.inc();
+                warn_limited!(reason = ?error.message, "the outcome of a write is unknown");
+            }
+            // The client has caused these, so they would hide the faults of the cluster in the log.
+            ErrorKind::Invalid | ErrorKind::Conflict => {
+                self.rejected.inc();
+                tracing::debug!(reason = ?error.message, "a request was refused");
+            }
+            _ => {
+                self.rejected.inc();
+                warn_limited!(reason = ?error.message, "a request was refused");
+            }
+        }
     }
 
     /// Updates the gauges before they are read.

@@ -10,7 +10,7 @@ use slipring_model::bucket::Durability;
 use slipring_model::{
     BucketId, BucketPolicy, Error, ErrorKind, Moment, Mutant, NodeId, Position, limits, record_name,
 };
-use slipring_replica::{BucketView, Place, Refusal};
+use slipring_replica::{BucketView, Place, Refusal, too_late};
 use slipring_service::{Access, Cells, Context, Service};
 use slipring_wire::{Execute, Message, Request};
 use smallvec::SmallVec;
@@ -21,7 +21,7 @@ use crate::batching::batch::Batch;
 use crate::batching::members::Members;
 use crate::batching::shared::SharedTurns;
 use crate::call::{Call, CallOptions, Pending};
-use crate::execution::Target;
+use crate::execution::{Demands, Target};
 use crate::failure::unsent;
 use crate::in_flight::table::Table;
 use crate::in_flight::{Entry, Forward, Forwarded, InFlight, Nodes, Terms, Work};
@@ -186,12 +186,20 @@ impl Requests {
         let executed = match access {
             Access::Read => self.inspect((target, arrival), key, &mut run),
             _ => self
-                .execute((target, arrival), key, (true, None), &mut run)
+                .execute(
+                    (target, arrival),
+                    key,
+                    Demands::alone(arrival.now.after(self.local.timeouts.request)),
+                    &mut run,
+                )
                 .and_then(|executed| Ok(executed.response?)),
         };
         match executed {
             Ok(()) => {}
-            Err(Refusal::Failed(error)) => return Err(error),
+            Err(Refusal::Failed(error)) => {
+                self.metrics.count_error(&error);
+                return Err(error);
+            }
             Err(Refusal::Stale) => return Ok(()),
         }
         // From now on the caller counts the memory of the response.
@@ -253,6 +261,9 @@ impl Requests {
 
     /// Sends a request to a replica that was not tried yet. `refusal` is the error of the last replica.
     pub(crate) fn submit(self: &Arc<Self>, work: Work, tried: Nodes, refusal: Option<Error>) {
+        if work.terms.access != Access::Read && self.local.now() >= work.terms.deadline {
+            return self.answer(work.operation, Err(refusal.unwrap_or_else(too_late)));
+        }
         let view = self.local.view();
         match Target::of(&view, work.terms.bucket, work.position) {
             Ok(target) => self.begin(target, work, tried, refusal),
@@ -276,7 +287,9 @@ impl Requests {
             Some(node) if node == self.local.me => self.coordinate(target, work),
             Some(node) => self.forward(work, node, tried, target.view.epoch()),
             None => {
-                let refusal = refusal.or_else(|| self.local.peering.check_undisputed().err());
+                let peering = &self.local.peering;
+                let refusal =
+                    refusal.or_else(|| peering.check_undisputed().and_then(|()| peering.check_disk()).err());
                 let error =
                     refusal.unwrap_or_else(|| Error::unavailable("no replica of the key can be reached"));
                 self.answer(work.operation, Err(error));
@@ -309,6 +322,10 @@ impl Requests {
     }
 
     pub(crate) fn forward(self: &Arc<Self>, mut work: Work, to: NodeId, mut tried: Nodes, epoch: u64) {
+        let now = self.local.now();
+        let Some(deadline) = work.terms.deadline_for(&self.local.peering, to, now) else {
+            return self.forward_when_timed(work, to, tried);
+        };
         tried.push(to);
         let request = match encoded(|bytes| work.operation.encode(bytes)) {
             Ok(request) => request,
@@ -324,14 +341,24 @@ impl Requests {
             epoch,
             read_acks: work.read_acks.unwrap_or(0),
             write_acks: work.write_acks.unwrap_or(0),
-            deadline_ms: 0,
+            deadline_ms: work.terms.time_left_ms(now),
+            deadline,
             key: work.operation.key().clone(),
             request,
             is_transaction: !work.operation.steps().0.is_empty(),
         };
         let forward = Forward { requests: Forwarded::Single(work), to, tried };
-        let deadline_ms = forward.time_left_ms(self.local.now());
-        self.send_forward(forward, Request::Execute(Execute { deadline_ms, ..execute }));
+        self.send_forward(forward, Request::Execute(execute));
+    }
+
+    /// Starts a write again once a peer has reported its clock. If the peer does not, the write goes to another replica.
+    fn forward_when_timed(self: &Arc<Self>, work: Work, to: NodeId, mut tried: Nodes) {
+        let requests = Arc::clone(self);
+        self.local.peering.tasks.spawn("write for a peer with an unknown clock", async move {
+            let refusal = requests.local.peering.deadline_for(to, work.terms.deadline).await.err();
+            tried.extend(refusal.is_some().then_some(to));
+            requests.submit(work, tried, refusal);
+        });
     }
 
     /// Sends the message of forwarded requests. If it cannot leave, they go to another node.
@@ -408,7 +435,7 @@ impl Requests {
     fn answer_in_place(&self, operation: &mut dyn Operation, result: Result<(), Error>) {
         match &result {
             Ok(()) => self.publish(&operation.take_events()),
-            Err(error) => self.metrics.count_error(error.kind),
+            Err(error) => self.metrics.count_error(error),
         }
         operation.answer(result, &self.local.peering, &self.clients.memory);
     }

@@ -16,7 +16,7 @@ use slipring_service::{Access, Footprint, Found, Service};
 use tokio::sync::oneshot;
 
 use crate::call::{Call, CallOptions, Pending};
-use crate::execution::Target;
+use crate::execution::{Demands, Target};
 use crate::in_flight::Nodes;
 use crate::operation::together::Together;
 use crate::operation::{Client, Operation, Typed};
@@ -130,9 +130,12 @@ impl Transaction {
             Ok(target) => target,
             Err(error) => return requests.answer(operation, Err(error)),
         };
+        let began = requests.local.now();
         if requests.can_answer_now(target, Access::ReadModifyWrite) {
             let key = operation.key().clone();
-            match requests.execute_together(target, &key, (true, None), operation.as_mut()) {
+            let demands =
+                Demands::alone(requests.terms(bucket, Access::ReadModifyWrite, &options, began).deadline);
+            match requests.execute_together(target, &key, demands, operation.as_mut()) {
                 Ok(executed) => return requests.answer(operation, executed.response),
                 Err(Refusal::Failed(error)) => return requests.answer(operation, Err(error)),
                 Err(Refusal::Stale) => {}
@@ -140,7 +143,7 @@ impl Transaction {
         }
         operation._waiting = Some(requests.load.add());
         requests.metrics.coordinated.inc();
-        let work = requests.work(target, operation, options, requests.local.now());
+        let work = requests.work(target, operation, options, began);
         requests.begin(target, work, Nodes::new(), None);
     }
 }

@@ -11,7 +11,7 @@ use slipring_replication::{Quorums, WriteCoordinator, WriteEffect, WriteInput, W
 use slipring_service::{Access, Bundle};
 use slipring_wire::{Message, Request, Store};
 
-use crate::execution::Target;
+use crate::execution::{Demands, Target};
 use crate::failure::unacknowledged;
 use crate::in_flight::{Entry, Nodes, Overwrite, Work, WriteEntry, note_asked};
 use crate::requests::Requests;
@@ -19,10 +19,11 @@ use crate::requests::Requests;
 impl Requests {
     pub(crate) fn write(self: &Arc<Self>, target: Target<'_>, mut work: Work) {
         let key = work.operation.key().clone();
-        let acks = (target.place.alone().is_some(), work.write_acks);
+        let (write_acks, deadline) = (work.write_acks, work.terms.deadline);
+        let demands = Demands { is_alone: target.place.alone().is_some(), write_acks, deadline };
         let executed = match work.operation.steps().0.is_empty() {
-            true => self.execute_operation(target, &key, acks, work.operation.as_mut()),
-            false => self.execute_together(target, &key, acks, work.operation.as_mut()),
+            true => self.execute_operation(target, &key, demands, work.operation.as_mut()),
+            false => self.execute_together(target, &key, demands, work.operation.as_mut()),
         };
         self.replicate(target, work, executed);
     }

@@ -1,12 +1,15 @@
-//! Measures requests for the histograms of the node, and begins their traces.
+//! Measures requests for the histograms of the node, and begins their traces. Refuses writes that have waited through a pause.
 
 use axum::extract::{MatchedPath, Request, State};
 use axum::http::{HeaderMap, Method, StatusCode};
 use axum::middleware::Next;
-use axum::response::Response;
+use axum::response::{IntoResponse, Response};
 use slipring_node::{Gateway, Node, RequestGroup};
 use tokio::time::Instant;
 use tonic::Code;
+
+use crate::failure::Failure;
+use crate::grpc;
 
 /// The beginnings of paths that concern no stored data.
 const OTHER_PATHS: [&str; 5] = ["/v1/cluster", "/v1/layout", "/v1/channels", "/explorer", "/openapi.json"];
@@ -38,6 +41,15 @@ pub(super) async fn measure_grpc(State(node): State<Node>, request: Request, nex
 }
 
 async fn measure(node: &Node, of: (Gateway, RequestGroup), request: Request, next: Next) -> Response {
+    if of.1 == RequestGroup::Write
+        && let Err(error) = node.check_not_stalled(node.stalls())
+    {
+        return if of.0 == Gateway::Grpc {
+            grpc::failed(error).into_http()
+        } else {
+            Failure::from(error).into_response()
+        };
+    }
     let began = Instant::now();
     let caller = request.headers().get("traceparent").and_then(|header| header.to_str().ok());
     let response = match node.traces().begin_request(caller, || name(of.0, &request)) {

@@ -66,6 +66,7 @@ pub(super) async fn serve(
         let silence = patience(&session).filter(|_| !session.registration.client.may_be_silent());
         let login_time = stranger_since.map(|since| LOGIN_TIME.saturating_sub(since.elapsed()));
         let silence = [silence, login_time].into_iter().flatten().min();
+        let has_stalled = session.node.stalls() != session.stalls;
         let read = tokio::select! {
             biased;
             read = stream.read_buf(&mut input.buffer) => Ok(read?),
@@ -73,6 +74,11 @@ pub(super) async fn serve(
             line = session.pushes.next() => Err(line),
             () = stalled(silence) => return Err(ErrorKind::TimedOut.into()),
         };
+        // A stall that an idle connection has slept through delays none of its commands. One that it has worked through may
+        // have delayed those in the socket.
+        if !has_stalled {
+            session.stalls = session.node.stalls();
+        }
         let read = match read {
             Ok(0) => return Ok(()),
             Ok(read) => read,
@@ -160,6 +166,15 @@ async fn run_all(
 ) -> std::io::Result<()> {
     let (mut count, mut turn_end, mut series) = (0, 0, Series::default());
     while !session.is_closing {
+        if (!series.is_over() || !input.buffer.is_empty())
+            && let Err(error) = session.node.check_not_stalled(session.stalls)
+        {
+            // All further commands of the pipeline have waited too.
+            settle(session, input, stream).await?;
+            session.writer.error(format!("{}; the node closes this connection", error_text(&error)));
+            session.is_closing = true;
+            break;
+        }
         if series.is_over() && parser.is_idle() && !input.buffer.is_empty() {
             series.fill(session, &mut input.buffer);
             if count >= turn_end {

@@ -60,6 +60,8 @@ pub(crate) struct Session {
     pub(crate) bucket: BucketId,
     pub(crate) writer: Writer,
     pub(crate) is_closing: bool,
+    /// The node's stalls when the connection last began to read commands.
+    pub(crate) stalls: u64,
     pub(crate) transaction: Transaction,
     pub(crate) choices: Choices,
     pub(crate) pushes: Pushes,
@@ -116,6 +118,7 @@ impl Session {
             },
             redirections: Redirections::new(&node),
             waiting: Waiting::new(node.turn()),
+            stalls: node.stalls(),
             node,
             server,
             registration,

@@ -163,11 +163,21 @@ pub enum Mutant {
     ServeReplaced,
     /// A write with several keys is reported as refused, although some of them were written.
     RefusePartlyDone,
+    /// A forwarded write gets its whole time limit again when it arrives.
+    RestartDeadline,
+    /// A delivered hint is removed although its replica has missed another write since.
+    RemoveRenewedHint,
+    /// A replica of a cache keeps a value although another one has evicted its successor.
+    KeepReplaced,
+    /// A node drops the unreadable records of a table without the copies of the other replicas.
+    SkipRebuild,
+    /// A node serves its copies although its disk hangs.
+    IgnoreHungDisk,
 }
 
 impl Mutant {
     /// All mutants.
-    pub const ALL: [Self; 77] = [
+    pub const ALL: [Self; 82] = [
         Self::AckBeforeStored,
         Self::AckBeforeSync,
         Self::CountHintAsAck,
@@ -245,6 +255,11 @@ impl Mutant {
         Self::ChangeWithoutQuorum,
         Self::ServeReplaced,
         Self::RefusePartlyDone,
+        Self::RestartDeadline,
+        Self::RemoveRenewedHint,
+        Self::KeepReplaced,
+        Self::SkipRebuild,
+        Self::IgnoreHungDisk,
     ];
 
     /// The mutants in the permissions of clients. The simulator has no users, so a test of real ports plants them.

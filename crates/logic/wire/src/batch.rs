@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use serde::{Deserialize, Deserializer, Serialize};
-use slipring_model::{BucketId, Error, limits};
+use slipring_model::{BucketId, Error, Moment, limits};
 
 /// Asks for the digests of the cells of several keys.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -39,6 +39,9 @@ pub struct ExecuteMany {
     pub deadline_ms: u32,
     /// Each key with its encoded request.
     pub requests: Packed<2>,
+    /// The deadline on the receiver's own clock. It travels after the message.
+    #[serde(skip)]
+    pub deadline: Option<Moment>,
 }
 
 /// The answer of a replica for one cell of a [`StoreMany`].

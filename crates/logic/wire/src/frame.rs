@@ -2,12 +2,13 @@
 //!
 //! A frame is `version u8, cluster 16 bytes, credit u32`, then per message `length u32, kind u8, id u64,
 //! body`. Numbers are little-endian, bodies are postcard. Lengths are checked before memory is allocated for
-//! them. The context of a trace may follow the body of a request.
+//! them. The context of a trace may follow the body of a request. A moment may come last: the deadline of a write, or the
+//! uptime in a reading of a clock. A node that does not know these additions ignores them.
 //!
 //! Invariant: decoding is total: any bytes give a frame or a typed error.
 
 use bytes::{Buf, Bytes};
-use slipring_model::{ClusterId, ErrorKind, TraceContext, Versions, limits};
+use slipring_model::{ClusterId, ErrorKind, Moment, TraceContext, Versions, limits};
 use thiserror::Error;
 
 use crate::{Message, Reply, Request};
@@ -143,8 +144,9 @@ impl Frame {
         let id = body.get_u64_le();
         match kind {
             REQUEST => match postcard::take_from_bytes::<Request>(body) {
-                Ok((request, rest)) => {
-                    let trace = TraceContext::from_bytes(rest);
+                Ok((mut request, rest)) => {
+                    let (trace, deadline) = additions(rest);
+                    deadline.into_iter().for_each(|at| request.set_deadline(at));
                     self.messages.push(Message::Request { id, request, trace });
                 }
                 Err(_) => self.unknown.push(id),
@@ -153,6 +155,9 @@ impl Frame {
                 // An unreadable reply is dropped: its request runs into its deadline.
                 let reply = match postcard::take_from_bytes::<Reply>(body) {
                     Ok((Reply::Failed { message, .. }, [NO_SERVICE])) => Reply::NoService { message },
+                    Ok((Reply::Clock { wall_us, .. }, rest)) => {
+                        Reply::Clock { wall_us, uptime: additions(rest).1 }
+                    }
                     Ok((reply, _)) => reply,
                     Err(_) => return Ok(()),
                 };
@@ -176,6 +181,17 @@ impl Message {
     }
 }
 
+/// The trace and the moment after a body. Their lengths tell them apart.
+fn additions(bytes: &[u8]) -> (Option<TraceContext>, Option<Moment>) {
+    match (TraceContext::from_bytes(bytes), bytes.split_last_chunk()) {
+        (None, Some((rest, moment))) => {
+            let trace = TraceContext::from_bytes(rest);
+            (trace, (rest.is_empty() || trace.is_some()).then(|| Moment(u64::from_le_bytes(*moment))))
+        }
+        (trace, _) => (trace, None),
+    }
+}
+
 fn encode_message(mut out: Vec<u8>, message: &Message) -> Vec<u8> {
     let (kind, id) = match message {
         Message::Request { id, .. } => (REQUEST, *id),
@@ -186,8 +202,12 @@ fn encode_message(mut out: Vec<u8>, message: &Message) -> Vec<u8> {
     let encoded = match message {
         Message::Request { request, trace, .. } => postcard::to_extend(request, out).map(|mut out| {
             out.extend(trace.iter().flat_map(|trace| trace.to_bytes()));
+            out.extend(request.deadline().iter().flat_map(|deadline| deadline.0.to_le_bytes()));
             out
         }),
+        Message::Reply { reply: reply @ Reply::Clock { uptime: Some(uptime), .. }, .. } => {
+            postcard::to_extend(&(reply, uptime.0.to_le_bytes()), out)
+        }
         Message::Reply { reply: Reply::NoService { message }, .. } => {
             let failed = Reply::Failed { kind: ErrorKind::Unavailable, message: message.clone() };
             postcard::to_extend(&(failed, NO_SERVICE), out)
@@ -240,7 +260,8 @@ mod tests {
                 deadline_ms: 9,
                 key,
                 request,
-                is_transaction: acks % 2 == 0
+                is_transaction: acks % 2 == 0,
+                deadline: (acks % 3 == 0).then(|| Moment(u64::from(acks) << 40)),
             })),
             proptest::collection::vec((bytes(), any::<u64>()), 0..4).prop_map(move |entries| {
                 Request::Digests(Digests { bucket, from: Position(1), to: Position(u64::MAX), entries })

@@ -21,7 +21,7 @@ pub use publish::{Publish, Subscribed, Topic, TopicKind};
 pub use question::{Question, Unanswered, WhichMembers};
 pub use reply::{Cleared, Differences, Keys, Members, Page, Places, Reply};
 pub use request::{
-    BatchRequest, BulkRequest, Clear, CopyRequest, Count, Digest, Digests, Execute, Fetch, First,
+    BatchRequest, BulkRequest, Clear, CopyRequest, Count, Digest, Digests, Execute, Fetch, First, Invalidate,
     MemberRequest, MergeCleared, NewcomerRequest, Pull, RangeRequest, Request, Roots, Scan, Sorted,
     StartProof, Store, StoreRooms,
 };

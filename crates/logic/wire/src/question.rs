@@ -5,7 +5,9 @@ use slipring_model::{Error, ErrorKind};
 
 use crate::publish::{Publish, Subscribed};
 use crate::reply::{Cleared, Differences, Keys, Members, Page, Places, Reply};
-use crate::request::{Clear, Count, Digests, Fetch, First, MergeCleared, Pull, Request, Roots, Scan, Store};
+use crate::request::{
+    Clear, Count, Digests, Fetch, First, Invalidate, MergeCleared, Pull, Request, Roots, Scan, Store,
+};
 
 /// A request with one type of answer. Its handler cannot answer with another one.
 pub trait Question: Into<Request> + Send {
@@ -97,6 +99,7 @@ questions! {
     Clear => Cleared, Request::Clear, Reply::Cleared;
     MergeCleared => Page, Request::MergeCleared, Reply::StillThere;
     First => Places, Request::First, Reply::Places;
+    Invalidate => u64, Request::Invalidate, Reply::Count;
     Publish => u64, Request::Publish, Reply::Count;
     Subscribed => Vec<(Bytes, u64)>, Request::Subscribed, Reply::Subscribed;
 }

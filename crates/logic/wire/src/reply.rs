@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use slipring_model::{Error, ErrorKind, NodeId, Position};
+use slipring_model::{Error, ErrorKind, Moment, NodeId, Position};
 use slipring_service::Place;
 
 use crate::batch::Ack;
@@ -60,6 +60,9 @@ pub enum Reply {
     Clock {
         /// Unix microseconds.
         wall_us: u64,
+        /// The time on the sender's monotonic clock. It travels after the message.
+        #[serde(skip)]
+        uptime: Option<Moment>,
     },
     /// The members by one node's layout.
     Members(Members),

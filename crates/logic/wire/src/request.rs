@@ -7,7 +7,7 @@
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use slipring_model::{BucketId, Position, Room, Signature, StorageId};
+use slipring_model::{BucketId, Moment, Position, Room, Signature, StorageId};
 use slipring_service::{Scope, Search};
 
 use crate::batch::{DigestMany, ExecuteMany, StoreMany};
@@ -72,6 +72,8 @@ pub enum Request {
     StoreMany(StoreMany),
     /// Coordinate several requests. The reply is `ExecutedMany`, or one refusal for all of them.
     ExecuteMany(ExecuteMany),
+    /// Remove keys from a cache.
+    Invalidate(Invalidate),
 }
 
 /// A request by the part of a node that answers it.
@@ -143,6 +145,8 @@ pub enum BulkRequest {
     MergeCleared(MergeCleared),
     /// See [`Request::First`].
     First(First),
+    /// See [`Request::Invalidate`].
+    Invalidate(Invalidate),
 }
 
 /// Requests to a node as a member of its cluster.
@@ -198,6 +202,7 @@ impl Request {
             Self::Clear(clear) => Sorted::Bulk(BulkRequest::Clear(clear)),
             Self::MergeCleared(cleared) => Sorted::Bulk(BulkRequest::MergeCleared(cleared)),
             Self::First(first) => Sorted::Bulk(BulkRequest::First(first)),
+            Self::Invalidate(keys) => Sorted::Bulk(BulkRequest::Invalidate(keys)),
             Self::Layout(message) => Sorted::Member(MemberRequest::Layout(message)),
             Self::Status => Sorted::Member(MemberRequest::Status),
             Self::Goodbye => Sorted::Member(MemberRequest::Goodbye),
@@ -210,6 +215,26 @@ impl Request {
             Self::Subscribed(which) => Sorted::Member(MemberRequest::Subscribed(which)),
             Self::Join(descriptor) => Sorted::Newcomer(NewcomerRequest::Join(descriptor)),
             Self::Introduce(introduction) => Sorted::Newcomer(NewcomerRequest::Introduce(introduction)),
+        }
+    }
+
+    /// The deadline of a write on the receiver's own clock.
+    pub(crate) fn deadline(&self) -> Option<Moment> {
+        match self {
+            Self::Execute(Execute { deadline, .. })
+            | Self::ExecuteMany(ExecuteMany { deadline, .. })
+            | Self::Clear(Clear { deadline, .. }) => *deadline,
+            _ => None,
+        }
+    }
+
+    /// Sets that deadline, if the request is of a kind that has one.
+    pub(crate) fn set_deadline(&mut self, at: Moment) {
+        if let Self::Execute(Execute { deadline, .. })
+        | Self::ExecuteMany(ExecuteMany { deadline, .. })
+        | Self::Clear(Clear { deadline, .. }) = self
+        {
+            *deadline = Some(at);
         }
     }
 
@@ -234,6 +259,7 @@ impl Request {
             Self::First(First { key, search, .. }) => key.len() + search.from.len(),
             Self::Publish(Publish { topic, message }) => topic.name.len() + message.len(),
             Self::Subscribed(Subscribed { names, .. }) => names.iter().map(|name| name.len() + 4).sum(),
+            Self::Invalidate(Invalidate { keys, .. }) => keys.iter().map(|key| key.len() + 4).sum(),
             Self::Count(Count { partitions, .. }) => partitions.len() * 3,
             Self::MergeCleared(MergeCleared { cells, .. }) => {
                 cells.iter().map(|(key, cell)| key.len() + cell.len() + 8).sum()
@@ -309,6 +335,9 @@ pub struct Execute {
     pub request: Bytes,
     /// Whether it is a transaction.
     pub is_transaction: bool,
+    /// The deadline on the receiver's own clock. It travels after the message.
+    #[serde(skip)]
+    pub deadline: Option<Moment>,
 }
 
 /// Asks for the live keys of a range.
@@ -385,6 +414,18 @@ pub struct Clear {
     pub from: Position,
     /// Last position.
     pub to: Position,
+    /// The deadline on the receiver's own clock. It travels after the message.
+    #[serde(skip)]
+    pub deadline: Option<Moment>,
+}
+
+/// Keys of which a cache may hold a replaced value, because the sender has evicted the newer one.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Invalidate {
+    /// The bucket.
+    pub bucket: BucketId,
+    /// The names of the records.
+    pub keys: Vec<Bytes>,
 }
 
 /// The cells of a range after its keys were deleted.

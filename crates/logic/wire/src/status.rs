@@ -36,6 +36,9 @@ pub struct OwnStatus {
     /// Whether the node serves clients of other machines and has no TLS for them.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub lacks_tls: bool,
+    /// The fault of its disk, as a sentence for people: the disk hangs, or damaged data is not repaired yet.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub disk_fault: Option<String>,
 }
 
 /// The participation of one node in the layout group.

@@ -7,6 +7,7 @@
 //! again. It does so in the running process only if the cause was a full disk or a lack of files, and is over
 //! (`disk/reopen.rs`).
 
+mod accesses;
 mod batch;
 mod cache;
 mod flusher;
@@ -16,6 +17,7 @@ mod log;
 mod record;
 mod records;
 mod reopen;
+mod salvage;
 mod scan;
 mod sealed;
 mod snapshot;
@@ -37,7 +39,7 @@ use crate::ballast::Ballast;
 use crate::files::make_directory;
 use crate::mark::Mark;
 use crate::seal::Seal;
-use crate::{Engine, Error, RecordKey, Write};
+use crate::{Engine, Error, RecordKey, Unreadable, Write};
 use cache::Cache;
 use flusher::Flusher;
 pub(crate) use format_0::Format0;
@@ -63,6 +65,8 @@ pub struct DiskEngine {
     cache: Arc<Cache>,
     ballast: Option<Ballast>,
     retry: Mutex<Retry>,
+    /// The result of the last search for damage. A search reads all tables, and its repair may need many attempts.
+    unreadable: Mutex<Option<Unreadable>>,
     /// The keys of a sealed directory.
     seal: Option<Arc<Seal>>,
 }
@@ -130,6 +134,7 @@ impl DiskEngine {
             cache,
             ballast,
             retry: Mutex::default(),
+            unreadable: Mutex::default(),
             seal,
         };
         engine.tend_ballast();
@@ -181,6 +186,7 @@ impl DiskEngine {
                 return Ok(());
             }
             self.health.check()?;
+            self.health.check_merging()?;
             open.flusher.wake();
             block_in_place(|| std::thread::sleep(BEHIND_REST));
         }
@@ -213,7 +219,10 @@ impl Engine for DiskEngine {
             }
             match number.is_multiple_of(BATCHES_PER_MARK) {
                 // A sync holds the mark while the disk writes it, and marks its own progress.
-                true => self.mark.try_lock().map_or(Ok(()), |mut mark| access_disk(|| mark.reached(number))),
+                true => self
+                    .mark
+                    .try_lock()
+                    .map_or(Ok(()), |mut mark| self.health.accesses.run(|| mark.reached(number))),
                 false => Ok(()),
             }
         })
@@ -255,6 +264,22 @@ impl Engine for DiskEngine {
         self.health.space.measure();
         self.tend_ballast();
         self.reopen_where_stopped()
+    }
+
+    fn probe(&self) -> bool {
+        self.health.accesses.probe()
+    }
+
+    fn has_damaged_table(&self) -> bool {
+        self.health.has_damage()
+    }
+
+    fn find_unreadable(&self) -> Result<Option<Unreadable>, Error> {
+        self.find_damage()
+    }
+
+    fn drop_unreadable(&self, part: &Unreadable) -> Result<(), Error> {
+        self.drop_damage(part)
     }
 }
 

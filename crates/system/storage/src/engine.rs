@@ -26,6 +26,25 @@ pub struct Write<'a> {
     pub record: Option<&'a [u8]>,
 }
 
+/// The part of a damaged table that cannot be read.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Unreadable {
+    /// The engine's number for the table.
+    pub table: u64,
+    /// The places of its first and its last record. Some records between them may be whole.
+    pub places: RangeInclusive<(BucketId, Position)>,
+}
+
+impl Unreadable {
+    /// The positions of a bucket in this part.
+    #[must_use]
+    pub fn within(&self, bucket: BucketId) -> Option<RangeInclusive<Position>> {
+        let first = (*self.places.start()).max((bucket, Position(0)));
+        let last = (*self.places.end()).min((bucket, Position(u64::MAX)));
+        (first <= last).then_some(first.1..=last.1)
+    }
+}
+
 /// An ordered store of records. All tasks of a node share it; calls are short and may come from any thread.
 pub trait Engine: Send + Sync + 'static {
     /// Calls `with` once, with the record or with `None`. `with` must not call the engine.
@@ -94,5 +113,32 @@ pub trait Engine: Send + Sync + 'static {
     /// Any disk error; writes remain stopped.
     fn check_room(&self) -> Result<bool, Error> {
         Ok(false)
+    }
+
+    /// Whether the disk has answered all accesses that began before the last call that returned `true`. Never waits.
+    fn probe(&self) -> bool {
+        true
+    }
+
+    /// Whether an access has met a table with an unreadable part. Never waits.
+    fn has_damaged_table(&self) -> bool {
+        false
+    }
+
+    /// Searches the tables for an unreadable part. May read all of them.
+    ///
+    /// # Errors
+    /// Any disk error.
+    fn find_unreadable(&self) -> Result<Option<Unreadable>, Error> {
+        Ok(None)
+    }
+
+    /// Syncs, and then writes a table again without its unreadable part. Records of that part that were not written since
+    /// [`Self::find_unreadable`] may be lost, but none returns to an older value.
+    ///
+    /// # Errors
+    /// Any disk error. The table may then still be damaged.
+    fn drop_unreadable(&self, _part: &Unreadable) -> Result<(), Error> {
+        Ok(())
     }
 }

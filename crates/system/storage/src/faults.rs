@@ -7,12 +7,13 @@ use std::io;
 use std::ops::RangeInclusive;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use parking_lot::{Mutex, RwLock};
 use redb::StorageBackend;
 use slipring_model::{BucketId, Mutant, Position, Room, Space};
 
-use crate::{Engine, Error, MemoryEngine, RecordKey, Write};
+use crate::{Engine, Error, MemoryEngine, RecordKey, Unreadable, Write};
 use files::Files;
 
 /// The key of a record, owned.
@@ -45,6 +46,11 @@ struct FaultyState {
     cut_short: Mutex<Option<Vec<OwnedWrite>>>,
     /// Records with a flipped bit.
     damaged: Mutex<BTreeSet<OwnedKey>>,
+    /// A block of a table that fails all scans, and whether an access has met it.
+    unreadable: Mutex<Option<(Unreadable, bool)>>,
+    is_hung: AtomicBool,
+    /// The writes so far.
+    writes: AtomicU64,
 }
 
 /// A record's state before a batch changed it.
@@ -119,6 +125,31 @@ impl FaultyEngine {
         self.store(&[Write { at, record: Some(&record) }]);
         self.0.damaged.lock().insert((bucket, position, key));
         true
+    }
+
+    /// Makes the records of a range unreadable, as a damaged block of a table does. Does nothing if there is such a range already.
+    pub fn damage_table(&self, bucket: BucketId, range: &RangeInclusive<Position>) {
+        let mut unreadable = self.0.unreadable.lock();
+        if unreadable.is_some() {
+            return;
+        }
+        // Only synced records reach a table.
+        self.0.unsynced.lock().clear();
+        let keys = self.records().into_iter().map(|(bucket, position, key, _)| (bucket, position, key));
+        self.0.damaged.lock().extend(keys.filter(|at| at.0 == bucket && range.contains(&at.1)));
+        let places = (bucket, *range.start())..=(bucket, *range.end());
+        *unreadable = Some((Unreadable { table: 0, places }, false));
+    }
+
+    /// Lets the disk fail its probes. The accesses themselves cannot wait in a simulation.
+    pub fn set_hung(&self, is_hung: bool) {
+        self.0.is_hung.store(is_hung, Ordering::Relaxed);
+    }
+
+    /// The number of batches that were applied.
+    #[must_use]
+    pub fn writes(&self) -> u64 {
+        self.0.writes.load(Ordering::Relaxed)
     }
 
     /// Makes every write and sync fail with `error`, until the next call with `None`.
@@ -214,6 +245,7 @@ impl Engine for FaultyEngine {
             batch.push(Before { at, record: before, was_damaged });
         }
         self.0.unsynced.lock().push(batch);
+        self.0.writes.fetch_add(1, Ordering::Relaxed);
         self.store(writes);
         Ok(())
     }
@@ -225,6 +257,17 @@ impl Engine for FaultyEngine {
         after: Option<(Position, &[u8])>,
         with: &mut dyn FnMut(Position, &[u8], Option<&[u8]>) -> bool,
     ) -> Result<(), Error> {
+        if let Some((part, is_met)) = &mut *self.0.unreadable.lock()
+            && part
+                .within(bucket)
+                .is_some_and(|part| part.start() <= range.end() && range.start() <= part.end())
+        {
+            *is_met = true;
+            return Err(Error::Damaged {
+                place: "a simulated table".to_owned(),
+                detail: "a block is unreadable".to_owned(),
+            });
+        }
         self.reading(|engine| {
             engine.scan(bucket, range, after, &mut |position, key, record| {
                 with(position, key, record.filter(|_| self.verify(bucket, position, key).is_ok()))
@@ -238,6 +281,32 @@ impl Engine for FaultyEngine {
         if !Mutant::SyncNothing.is_planted() {
             self.0.unsynced.lock().clear();
         }
+        Ok(())
+    }
+
+    fn probe(&self) -> bool {
+        !self.0.is_hung.load(Ordering::Relaxed)
+    }
+
+    fn has_damaged_table(&self) -> bool {
+        self.0.unreadable.lock().as_ref().is_some_and(|(_, is_met)| *is_met)
+    }
+
+    fn find_unreadable(&self) -> Result<Option<Unreadable>, Error> {
+        Ok(self.0.unreadable.lock().as_ref().map(|(part, _)| part.clone()))
+    }
+
+    fn drop_unreadable(&self, part: &Unreadable) -> Result<(), Error> {
+        self.sync()?;
+        let is_lost = |at: &OwnedKey| part.places.contains(&(at.0, at.1));
+        let lost: Vec<OwnedKey> = self.0.damaged.lock().extract_if(.., is_lost).collect();
+        for (bucket, position, key) in &lost {
+            self.store(&[Write {
+                at: RecordKey { bucket: *bucket, position: *position, key },
+                record: None,
+            }]);
+        }
+        *self.0.unreadable.lock() = None;
         Ok(())
     }
 

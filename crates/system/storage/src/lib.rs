@@ -26,7 +26,7 @@ mod watched;
 
 pub use data_dir::DataDir;
 pub use disk::DiskEngine;
-pub use engine::{Engine, RecordKey, Write};
+pub use engine::{Engine, RecordKey, Unreadable, Write};
 pub use error::Error;
 pub use format::FORMAT;
 pub use memory::{MemoryEngine, hint_all};

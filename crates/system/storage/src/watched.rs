@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use slipring_model::{BucketId, Position, Room, Space};
 
-use crate::engine::{Engine, RecordKey, Write};
+use crate::engine::{Engine, RecordKey, Unreadable, Write};
 use crate::error::Error;
 
 /// Receives notifications of changed records.
@@ -77,6 +77,22 @@ impl Engine for WatchedEngine {
 
     fn check_room(&self) -> Result<bool, Error> {
         self.engine.check_room()
+    }
+
+    fn probe(&self) -> bool {
+        self.engine.probe()
+    }
+
+    fn has_damaged_table(&self) -> bool {
+        self.engine.has_damaged_table()
+    }
+
+    fn find_unreadable(&self) -> Result<Option<Unreadable>, Error> {
+        self.engine.find_unreadable()
+    }
+
+    fn drop_unreadable(&self, part: &Unreadable) -> Result<(), Error> {
+        self.engine.drop_unreadable(part)
     }
 }
 

@@ -15,8 +15,8 @@ use super::live::Counts;
 use super::live::Difference;
 use super::moves::Refusal;
 use super::partition::Edit;
-use super::{Bucket, Partition, decode, not_a_cell};
-use crate::failure::stored;
+use super::{Bucket, Partition, StampClock, decode, not_a_cell};
+use crate::failure::{stored, too_late};
 
 /// The number of keys that one page deletes. Keys on one position stay on one page.
 const PAGE_KEYS: usize = 128;
@@ -29,15 +29,15 @@ const CLEARING: Change = Change::Clear { value: None, expires_at: None };
 
 /// The actor that clears a range, and the layout that it works with.
 #[derive(Clone, Copy)]
-pub struct Clearing {
+pub struct Clearing<'c> {
     /// The actor of the deletions.
     pub actor: Actor,
     /// Whether this node holds the only copy, so that a deletion needs no tombstone.
     pub is_alone: bool,
     /// The room that enough other replicas for a write quorum have.
     pub others: Room,
-    /// Milliseconds on this node's own clock.
-    pub wall_ms: u64,
+    /// The clock for the timestamps of the deletions.
+    pub wall_ms: StampClock<'c>,
     /// The epoch of the layout that the replica works with.
     pub epoch: u64,
 }
@@ -55,12 +55,16 @@ pub struct Page {
 
 impl Bucket {
     /// Deletes one page of keys in a range within one partition.
-    pub fn clear_some(&self, range: RangeInclusive<Position>, clearing: &Clearing) -> Result<Page, Refusal> {
+    pub fn clear_some(
+        &self,
+        range: RangeInclusive<Position>,
+        clearing: &Clearing<'_>,
+    ) -> Result<Page, Refusal> {
         let mut guard = self.enter(*range.start())?;
         let partition = &mut *guard;
         partition.admit(clearing.epoch)?;
         let (mut batch, mut page, mut walk) = (Batch::default(), Page::default(), Walk::default());
-        let mut damaged: Vec<(Position, Bytes)> = Vec::new();
+        let (mut damaged, mut buried): (Vec<(Position, Bytes)>, _) = (Vec::new(), Ok(()));
         self.engine
             .scan(self.id, range, None, &mut |position, key, record| {
                 let is_full = batch.len() >= PAGE_KEYS || walk.records >= limits::SCAN_PIECE_RECORDS;
@@ -72,16 +76,18 @@ impl Bucket {
                     // The clearing of a key covers its cells.
                     Some(cell) if cell.is_bare() || record_name::is_cell(key) => {}
                     Some(cell) => {
-                        partition.bury(&mut batch, position, key, Counts::of(&cell), &cell, clearing)
+                        buried =
+                            partition.bury(&mut batch, position, key, Counts::of(&cell), &cell, clearing);
                     }
                     None => {
                         damaged.push((position, Bytes::copy_from_slice(key)));
                         batch.remove(position, key, Counts::of_damaged());
                     }
                 }
-                true
+                buried.is_ok()
             })
             .map_err(stored)?;
+        buried?;
         // Another replica repairs a damaged record. Until then its causal context is unknown, so no tombstone can cover
         // it.
         if !damaged.is_empty() && !clearing.is_alone {
@@ -101,7 +107,7 @@ impl Bucket {
         &self,
         at: Position,
         told: &BTreeMap<(Position, Bytes), Vec<Bytes>>,
-        clearing: &Clearing,
+        clearing: &Clearing<'_>,
     ) -> Result<Page, Refusal> {
         let mut guard = self.enter(at)?;
         let partition = &mut *guard;
@@ -115,7 +121,7 @@ impl Bucket {
             for other in theirs {
                 cell = cell.merge(Cell::decode(other).map_err(|_| not_a_cell())?);
             }
-            partition.bury(&mut batch, *position, key, was, &cell, clearing);
+            partition.bury(&mut batch, *position, key, was, &cell, clearing)?;
         }
         let cells = self.store_page(partition, &batch, clearing)?;
         Ok(Page { cells, count: batch.len() as u64, next: None })
@@ -182,7 +188,7 @@ impl Bucket {
         &self,
         partition: &mut Partition,
         batch: &Batch,
-        clearing: &Clearing,
+        clearing: &Clearing<'_>,
     ) -> Result<Vec<(Bytes, Bytes)>, Error> {
         if batch.is_empty() {
             return Ok(Vec::new());
@@ -207,13 +213,15 @@ impl Partition {
         key: &[u8],
         was: Counts,
         cell: &Cell<'_>,
-        clearing: &Clearing,
-    ) {
+        clearing: &Clearing<'_>,
+    ) -> Result<(), Error> {
         let Clearing { actor, is_alone, wall_ms, .. } = *clearing;
+        let wall_ms = wall_ms().ok_or_else(too_late)?;
         let change = if cell.cleared().is_some() { &CLEARING } else { &DELETION };
         let edit = Edit { change, actor, stamp: self.next_stamp(wall_ms, cell), is_alone, has_cells: false };
         let difference = Difference { was, ..self.change(None, cell, &edit) };
         batch.add_record(position, key, &difference, self.record(&difference));
+        Ok(())
     }
 }
 
@@ -265,8 +273,8 @@ mod tests {
         Actor { assignment, incarnation: 1 }
     }
 
-    fn clearing(is_alone: bool) -> Clearing {
-        Clearing { actor: actor(1), is_alone, others: Room::Ample, wall_ms: 5, epoch: 1 }
+    fn clearing(is_alone: bool) -> Clearing<'static> {
+        Clearing { actor: actor(1), is_alone, others: Room::Ample, wall_ms: &|| Some(5), epoch: 1 }
     }
 
     fn bucket() -> (Bucket, Arc<dyn Engine>) {
@@ -287,7 +295,7 @@ mod tests {
     fn run(bucket: &Bucket, key: &Bytes, by: u64, change: impl FnOnce(&mut Cells<'_>)) -> Bytes {
         let (position, actor) = (Position::of(key), actor(by));
         let address =
-            CellAddress { position, key, actor, is_alone: false, others: Room::Ample, wall_ms: &|| 5 };
+            CellAddress { position, key, actor, is_alone: false, others: Room::Ample, wall_ms: &|| Some(5) };
         let context = Context { now_ms: 5, random: 0, default_ttl_ms: None, keeps_siblings: false };
         let executed = bucket.execute(&address, context, 1, |_, cells| change(cells)).expect("there is room");
         executed.cell.expect("it changed")

@@ -12,7 +12,7 @@ use slipring_tasks::lock;
 use super::live::{Counts, Live};
 use super::{Bucket, Partition};
 use crate::budget::PIECE_RECORDS;
-use crate::failure::stored;
+use crate::failure::{is_damage, stored};
 
 /// Bytes of records that one piece counts under its lock.
 const PIECE_BYTES: usize = 256 * 1024;
@@ -125,7 +125,10 @@ impl Bucket {
             holds_any = true;
             false
         });
-        scanned.map_err(stored).map(|()| holds_any)
+        match scanned.map_err(stored) {
+            Err(error) if is_damage(&error) => Ok(true),
+            scanned => scanned.map(|()| holds_any),
+        }
     }
 }
 
@@ -169,8 +172,14 @@ mod tests {
     fn run(bucket: &Bucket, number: u64, change: impl FnOnce(&mut Cells<'_>)) {
         let actor = Actor { assignment: 1, incarnation: 1 };
         let position = Position(number << 54);
-        let address =
-            CellAddress { position, key: b"k", actor, is_alone: false, others: Room::Ample, wall_ms: &|| 5 };
+        let address = CellAddress {
+            position,
+            key: b"k",
+            actor,
+            is_alone: false,
+            others: Room::Ample,
+            wall_ms: &|| Some(5),
+        };
         let context = Context { now_ms: 5, random: 0, default_ttl_ms: None, keeps_siblings: false };
         bucket.execute(&address, context, 1, |_, cells| change(cells)).expect("there is room");
     }

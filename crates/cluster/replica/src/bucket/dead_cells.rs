@@ -172,7 +172,7 @@ mod tests {
         let actor = Actor { assignment: 1, incarnation: 1 };
         let position = Position::of(KEY);
         let address =
-            CellAddress { position, key: KEY, actor, is_alone, others: Room::Ample, wall_ms: &|| 5 };
+            CellAddress { position, key: KEY, actor, is_alone, others: Room::Ample, wall_ms: &|| Some(5) };
         let context = Context { now_ms: 5, random: 0, default_ttl_ms: None, keeps_siblings: false };
         let key = Bytes::from_static(KEY);
         let scope = Scope { names: Vec::new(), whole: vec![key.clone()] };
@@ -264,7 +264,8 @@ mod tests {
         let bucket = bucket();
         put_fields(&bucket, false);
         let actor = Actor { assignment: 2, incarnation: 1 };
-        let clearing = Clearing { actor, epoch: 1, is_alone: false, others: Room::Ample, wall_ms: 9 };
+        let clearing =
+            Clearing { actor, epoch: 1, is_alone: false, others: Room::Ample, wall_ms: &|| Some(9) };
         let mut next = Some(partition().start(1));
         let mut cleared = 0;
         while let Some(from) = next {

@@ -303,6 +303,7 @@ impl Evictor {
             true
         };
         bucket.engine.scan(bucket.id, position.of_cells(), None, visit).map_err(stored)?;
+        bucket.note_forgetting();
         bucket.store_batch(partition, &batch)?;
         self.evicted.fetch_add(keys, Ordering::Relaxed);
         Ok(())
@@ -335,7 +336,7 @@ mod tests {
             actor: Actor { assignment: 1, incarnation: 1 },
             is_alone: true,
             others: Room::Ample,
-            wall_ms: &|| 5,
+            wall_ms: &|| Some(5),
         };
         let context = Context { now_ms: 5, random: 0, default_ttl_ms: None, keeps_siblings: false };
         let executed = bucket.execute(&address, context, 1, |_, cells| run(cells));
@@ -387,7 +388,7 @@ mod tests {
         let (position, key) = (Position::of(b"gone"), b"gone");
         let actor = Actor { assignment: 2, incarnation: 1 };
         let address =
-            CellAddress { position, key, actor, is_alone: false, others: Room::Ample, wall_ms: &|| 6 };
+            CellAddress { position, key, actor, is_alone: false, others: Room::Ample, wall_ms: &|| Some(6) };
         let context = Context { now_ms: 6, random: 0, default_ttl_ms: None, keeps_siblings: false };
         for is_in_transaction in [false, true] {
             let [one, other] = [(); 2].map(|()| cache(Some(1 << 20), &Arc::new(MemoryEngine::new())));
@@ -395,8 +396,11 @@ mod tests {
                 let found = other.execute(&address, context, 1, |_, cells| cells.value().is_some());
                 found.map_err(|_| "refused").expect("read").response
             };
-            let there =
-                CellAddress { actor: Actor { assignment: 1, incarnation: 1 }, wall_ms: &|| 5, ..address };
+            let there = CellAddress {
+                actor: Actor { assignment: 1, incarnation: 1 },
+                wall_ms: &|| Some(5),
+                ..address
+            };
             let put_there = other.execute(&there, context, 1, |_, cells| cells.put(VALUE, None));
             assert!(put_there.is_ok() && has());
             let bury = || {

@@ -18,9 +18,14 @@ pub struct CellAddress<'a> {
     pub is_alone: bool,
     /// The room that enough other replicas for a write quorum have.
     pub others: Room,
-    /// Returns milliseconds on this node's own clock, for the timestamps of concurrent writes.
-    pub wall_ms: &'a dyn Fn() -> u64,
+    /// The clock for the timestamp of the change.
+    pub wall_ms: StampClock<'a>,
 }
+
+/// Returns milliseconds on this node's own clock, or `None` if the deadline of the request has passed.
+///
+/// A change calls it under the lock of its partition, after its last read. So no wait lies between the check and the timestamp.
+pub type StampClock<'a> = &'a dyn Fn() -> Option<u64>;
 
 impl CellAddress<'_> {
     /// A change by this actor.

@@ -129,6 +129,7 @@ impl Bucket {
             orders: Orders::default(),
             large: self.large.clone(),
             evictor: self.evictor.clone(),
+            has_forgotten: self.has_forgotten.clone(),
         }
     }
 

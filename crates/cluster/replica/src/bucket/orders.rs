@@ -240,8 +240,14 @@ mod tests {
     fn run(bucket: &Bucket, change: impl Fn(&mut Cells<'_>)) {
         let actor = Actor { assignment: 1, incarnation: 1 };
         let position = Position::of(KEY);
-        let address =
-            CellAddress { position, key: KEY, actor, is_alone: false, others: Room::Ample, wall_ms: &|| 5 };
+        let address = CellAddress {
+            position,
+            key: KEY,
+            actor,
+            is_alone: false,
+            others: Room::Ample,
+            wall_ms: &|| Some(5),
+        };
         let context = Context { now_ms: 5, random: 0, default_ttl_ms: None, keeps_siblings: false };
         let key = Bytes::from_static(KEY);
         let scope = Scope { names: Vec::new(), whole: vec![key.clone()] };

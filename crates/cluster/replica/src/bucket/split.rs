@@ -57,7 +57,7 @@ mod tests {
             actor: ACTOR,
             is_alone: false,
             others: Room::Ample,
-            wall_ms: &|| 5,
+            wall_ms: &|| Some(5),
         };
         let context = Context { now_ms: 5, random: 0, default_ttl_ms: None, keeps_siblings: false };
         let executed = bucket.execute(&address, context, 1, |_, cells| {

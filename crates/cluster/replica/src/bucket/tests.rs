@@ -31,8 +31,14 @@ fn theirs(counter: u64, stamp: Timestamp) -> Vec<u8> {
 
 /// Writes a key on this node while the clock shows 5 ms. Returns the timestamp.
 fn write(bucket: &Bucket, key: &[u8]) -> Timestamp {
-    let address =
-        CellAddress { position: AT, key, actor: HERE, is_alone: false, others: Room::Ample, wall_ms: &|| 5 };
+    let address = CellAddress {
+        position: AT,
+        key,
+        actor: HERE,
+        is_alone: false,
+        others: Room::Ample,
+        wall_ms: &|| Some(5),
+    };
     let context = Context { now_ms: 5, random: 0, default_ttl_ms: None, keeps_siblings: false };
     let executed = bucket.execute(&address, context, 1, |_, cells| cells.put("ours", None)).expect("written");
     assert!(executed.overwrite.is_some_and(|dot| dot.actor == HERE));

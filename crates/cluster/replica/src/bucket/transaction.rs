@@ -17,7 +17,7 @@ use super::live::Difference;
 use super::moves::Refusal;
 use super::partition::Edit;
 use super::{Bucket, CellAddress, Executed, Partition, decode, not_a_cell};
-use crate::failure::damaged;
+use crate::failure::{damaged, too_late};
 use records::{Records, Touched, check_size, record_beside, touch};
 
 /// One request of a transaction.
@@ -68,7 +68,7 @@ pub fn execute(
         true => steps.into_iter().map(Step::expecting_other_keys).collect(),
         false => steps,
     };
-    let stamp = partition.shared_stamp(bucket, &records, (address.wall_ms)())?;
+    let stamp = partition.shared_stamp(bucket, &records, (address.wall_ms)().ok_or_else(too_late)?)?;
     let run = || partition.run_steps(steps, &mut records, address, stamp, context);
     let ran = run_for(bytes, run);
     partition.tidy();

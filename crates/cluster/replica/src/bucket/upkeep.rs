@@ -219,7 +219,7 @@ mod tests {
             actor,
             is_alone: false,
             others: Room::Ample,
-            wall_ms: &|| 5,
+            wall_ms: &|| Some(5),
         };
         let context = Context { now_ms: 5, random: 0, default_ttl_ms: None, keeps_siblings: false };
         bucket.execute(&address, context, 1, |_, cells| change(cells)).expect("there is room");

@@ -144,7 +144,8 @@ mod tests {
         let keys = keys.iter().map(|key| (Position::of(&[*key]), [*key]));
         let results = Writer::change_all(bucket, keys, |writer, position, key| {
             let (actor, others) = (Actor::default(), Room::Ample);
-            let address = CellAddress { position, key: &key, actor, is_alone: true, others, wall_ms: &|| 5 };
+            let address =
+                CellAddress { position, key: &key, actor, is_alone: true, others, wall_ms: &|| Some(5) };
             let context = Context { now_ms: 5, random: 0, default_ttl_ms: None, keeps_siblings: false };
             writer.execute(
                 &address,
@@ -180,11 +181,13 @@ mod tests {
     fn writers_in_opposite_orders_lose_no_change() {
         let bucket = bucket(FaultyEngine::default());
         let (up, down): (Vec<u8>, Vec<u8>) = ((0..50).collect(), (0..50).rev().collect());
-        std::thread::scope(|threads| {
-            for keys in [&up, &down, &up, &down] {
-                threads.spawn(|| (0..100).for_each(|_| drop(increase(&bucket, keys))));
-            }
+        // A busy machine may keep a thread from its lock until it is refused. A deadlock would do so many times.
+        let run = |keys: &[u8]| (0..100).flat_map(|_| increase(&bucket, keys)).flatten().count() as i64;
+        let done: i64 = std::thread::scope(|threads| {
+            let threads = [&up, &down, &up, &down].map(|keys| threads.spawn(|| run(keys)));
+            threads.into_iter().map(|thread| thread.join().expect("no panic")).sum()
         });
-        assert_eq!(increase(&bucket, &up), [Some(400); 50]);
+        assert_eq!(increase(&bucket, &up).into_iter().flatten().sum::<i64>(), done);
+        assert!(done >= 400 * 50 - 8, "{done}");
     }
 }

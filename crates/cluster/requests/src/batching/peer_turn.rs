@@ -7,7 +7,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use slipring_model::{Error, ErrorKind, Moment, NodeId, Position, TraceContext, limits};
+use slipring_replica::too_late;
 use slipring_service::Access;
+use slipring_tasks::warn_limited;
 use slipring_wire::{Execute, ExecuteMany, Reply};
 
 use crate::batching::forming::Forming;
@@ -78,7 +80,11 @@ impl PeerTurn {
         let reader = requests.services.reader(&bucket.bucket.policy.service).map_err(no_service)?;
         let target = Target::of(&view, execute.bucket, Position::of(&execute.key))?;
         let (read_acks, write_acks) = (wish(execute.read_acks), wish(execute.write_acks));
-        let options = CallOptions { read_acks, write_acks, ..options(execute.deadline_ms) };
+        let options = CallOptions {
+            read_acks,
+            write_acks,
+            ..options(&requests, execute.deadline_ms, execute.deadline, began)?
+        };
         let is_usual = is_small(&execute.request) && read_acks.or(write_acks).is_none() && trace.is_none();
         let operation = if execute.is_transaction {
             Some(reader.read_transaction(&execute.request, forwarder)?)
@@ -102,7 +108,8 @@ impl PeerTurn {
             || Error::new(ErrorKind::Invalid, "a peer sent an invalid list of requests; nothing was done");
         let rows = many.requests.rows().filter(|rows| !rows.is_empty()).ok_or_else(invalid)?;
         requests.local.peering.check_may_serve()?;
-        let (view, began, options) = (requests.local.view(), requests.local.now(), options(many.deadline_ms));
+        let (view, began) = (requests.local.view(), requests.local.now());
+        let options = options(&requests, many.deadline_ms, many.deadline, began)?;
         let bucket = view.bucket(many.bucket).ok_or_else(unknown_bucket)?;
         let reader = requests.services.reader(&bucket.bucket.policy.service).map_err(no_service)?;
         self.batches.expect(rows.len());
@@ -141,13 +148,20 @@ impl Lists for Joining<'_> {
     }
 }
 
-/// The options of a forwarded request.
-fn options(deadline_ms: u32) -> CallOptions {
-    CallOptions {
-        deadline: Some(Duration::from_millis(deadline_ms.into())),
-        stays_here: true,
-        ..CallOptions::default()
+/// The options of a forwarded request. It had `sent_ms` left when it was sent, and its `deadline` counts the time on its way too.
+fn options(
+    requests: &Requests,
+    sent_ms: u32,
+    deadline: Option<Moment>,
+    now: Moment,
+) -> Result<CallOptions, Error> {
+    if deadline.is_some_and(|deadline| !requests.is_in_time(deadline)) {
+        warn_limited!("a forwarded write has arrived after its deadline, and is refused");
+        return Err(too_late());
     }
+    let sent = Duration::from_millis(sent_ms.into());
+    let left = deadline.map_or(sent, |deadline| deadline.since(now).min(sent));
+    Ok(CallOptions { deadline: Some(left), stays_here: true, ..CallOptions::default() })
 }
 
 fn is_small(request: &[u8]) -> bool {

@@ -172,13 +172,17 @@ impl<T: Send + 'static> Turn<T> {
     fn call_alone<S: Service>(
         &mut self,
         service: &'static S,
-        Address { bucket, key, options, .. }: Address<'_>,
+        Address { arrival, bucket, key, options, .. }: Address<'_>,
         request: &S::Request,
         convert: impl FnOnce(S::Response) -> Result<T, Error> + Send + Sync + 'static,
     ) -> Delivery<T> {
         self.run();
+        // The requests before this one may have waited for the disk, and that time counts for it too.
+        let terms = self.requests.terms(bucket, service.access(request), options, arrival.now);
+        let options =
+            CallOptions { deadline: Some(terms.deadline.since(self.requests.local.now())), ..*options };
         Delivery::of(
-            footprint::call(&self.requests, service, (bucket, key.clone()), request.clone(), *options),
+            footprint::call(&self.requests, service, (bucket, key.clone()), request.clone(), options),
             convert,
         )
     }

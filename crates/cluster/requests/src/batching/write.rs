@@ -72,7 +72,7 @@ fn apply(
     members: &mut Members,
 ) -> (Vec<Applied>, Vec<Row>, Packed<2>) {
     let (bucket, arrival) = (&target.bucket.bucket, Arrival::at(&requests.local));
-    let Members { positions, operations, .. } = members;
+    let Members { terms, positions, operations } = members;
     bucket.prefetch(positions);
     let room = if target.place.alone().is_some() { 0 } else { positions.len() };
     let (mut rows, mut cells) = (Vec::with_capacity(room), Packer::with_room_for(room));
@@ -88,7 +88,9 @@ fn apply(
             cells.push(cell);
             None
         };
-        requests.execute_with(writer, (target.at(position), &arrival), operation, keep).map(Some)
+        requests
+            .execute_with(writer, (target.at(position), &arrival), (operation, terms.deadline), keep)
+            .map(Some)
     });
     (results, rows, cells.finish())
 }

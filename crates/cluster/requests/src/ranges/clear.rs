@@ -119,7 +119,9 @@ impl Ranges {
         let node = holders.get(attempts % holders.len().max(1)).copied();
         let node = node.ok_or_else(|| Error::unavailable("no replica of a partition can be reached"))?;
         let patience = self.local.timeouts.request * PAGE_TIMEOUTS;
-        let clear = Clear { bucket, from, to };
+        let deadline = self.local.now().after(patience);
+        let deadline = if node == me { Some(deadline) } else { peering.deadline_for(node, deadline).await? };
+        let clear = Clear { bucket, from, to, deadline };
         if node == me {
             let cleared = tokio::time::timeout(patience, self.clear_here(&clear)).await;
             return cleared
@@ -137,7 +139,7 @@ impl Ranges {
     ///
     /// # Errors
     /// `Unavailable`: nothing was done, or only a part of the page.
-    pub async fn clear_here(&self, &Clear { bucket, from, to }: &Clear) -> Result<Cleared, Error> {
+    pub async fn clear_here(&self, &Clear { bucket, from, to, deadline }: &Clear) -> Result<Cleared, Error> {
         let local = &self.local;
         local.peering.check_may_serve()?;
         local.stores.budget.serves();
@@ -148,18 +150,20 @@ impl Ranges {
             assignment.ok_or_else(|| Error::unavailable("this node does not hold the whole partition"))?;
         self.check_quorums(place)?;
         let (end, behind) = within_partition(from, to, view.bits);
-        let clearing = Clearing {
+        let is_in_time = || deadline.is_none_or(|deadline| local.now() < deadline);
+        let wall_ms = || is_in_time().then(|| local.peering.time.wall_ms());
+        let clearing = || Clearing {
             actor: local.actor(assignment),
             is_alone: place.alone().is_some(),
             others: local.room_of_others(&bucket.bucket.policy, || place.write_quorums(None)),
-            wall_ms: local.peering.time.wall_ms(),
+            wall_ms: &wall_ms,
             epoch: view.epoch(),
         };
-        let page = bucket.bucket.clear_some(from..=end, &clearing)?;
+        let page = bucket.bucket.clear_some(from..=end, &clearing())?;
         self.local.stores.syncer.mark_dirty();
         let range = from..=page.next.map_or(end, |next| Position(next.0 - 1));
         let next = page.next.or(behind);
-        if clearing.is_alone {
+        if place.alone().is_some() {
             self.local.stores.durable(&bucket.bucket).await?;
             return Ok(Cleared { count: page.count, next });
         }
@@ -169,7 +173,7 @@ impl Ranges {
         if told.keys.is_empty() || Mutant::ClearOneReplica.is_planted() {
             return Ok(Cleared { count: page.count, next: told.next.or(next) });
         }
-        let more = bucket.bucket.clear_told(from, &told.keys, &clearing)?;
+        let more = bucket.bucket.clear_told(from, &told.keys, &clearing())?;
         self.local.stores.syncer.mark_dirty();
         round.cells.extend(more.cells.into_iter().map(|(key, cell)| ((Position::of(&key), key), cell)));
         self.send_round(&round).await?;

@@ -20,8 +20,8 @@ use slipring_replica::{Refusal, damaged};
 use slipring_replication::{WriteCoordinator, WriteInput};
 use slipring_service::Cell;
 
-use crate::execution::Target;
-use crate::in_flight::{Entry, Nodes, WriteEntry};
+use crate::execution::{Demands, Target};
+use crate::in_flight::{Entry, Nodes, Overwrite, WriteEntry};
 use crate::requests::Requests;
 
 impl Requests {
@@ -65,11 +65,15 @@ impl Requests {
         }
         overwrite.runs += 1;
         self.metrics.writes_repeated.inc();
-        (entry.cell, overwrite.dot) = match self.run_again(target, &mut entry, overwrite.dot) {
+        (entry.cell, overwrite.dot) = match self.run_again(target, &mut entry, overwrite) {
             Ok(again) => again,
             Err(Refusal::Stale) => {
                 entry.overwrite = Some(overwrite);
                 return self.repeat_when_adopted(entry, view.epoch_to_wait_for());
+            }
+            Err(Refusal::Failed(_)) if self.local.now() >= overwrite.deadline => {
+                return self
+                    .give_up_overwrite(entry, "the time limit ended while another write to the key won");
             }
             Err(Refusal::Failed(error)) => return self.give_up_overwrite(entry, &error.message),
         };
@@ -84,7 +88,7 @@ impl Requests {
         &self,
         target: Target<'_>,
         entry: &mut WriteEntry,
-        dot: Dot,
+        Overwrite { dot, deadline, .. }: Overwrite,
     ) -> Result<(Bytes, Dot), Refusal> {
         // If this node no longer holds a copy, its data proves nothing. The other replicas are asked again.
         if target.place.mine.is_none() {
@@ -95,8 +99,8 @@ impl Requests {
             return Ok((own, dot));
         }
         let Some(operation) = entry.operation.as_mut() else { return Ok((own, dot)) };
-        let acks = (false, entry.write_acks);
-        let executed = self.execute_operation(target, &entry.key, acks, operation.as_mut())?;
+        let demands = Demands { is_alone: false, write_acks: entry.write_acks, deadline };
+        let executed = self.execute_operation(target, &entry.key, demands, operation.as_mut())?;
         executed.response?;
         Ok(match (executed.cell, executed.overwrite) {
             (Some(cell), Some(dot)) => (cell, dot),

@@ -50,6 +50,12 @@ pub(super) fn call_service<'s>(
 /// Sends a request to a service, or adds it to the transaction that EXEC collects. The arguments begin with the key.
 #[inline]
 fn ask(session: &mut Session, service: &ServiceCommand, arguments: &[Bytes]) -> RedisAnswer {
+    // The request of an earlier key may have waited for a hung disk.
+    if session.node.stalls() != session.stalls
+        && let Err(error) = session.node.check_not_stalled(session.stalls)
+    {
+        return RedisAnswer::Ready(Err(error));
+    }
     let (bucket, options) = (session.bucket, &session.choices.options);
     let (transaction, bytes) =
         (session.transaction.together.as_mut(), arguments.iter().map(Bytes::len).sum());

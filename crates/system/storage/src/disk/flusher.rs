@@ -57,10 +57,10 @@ fn run(records: &Records, is_over: &AtomicBool) {
             (changed, since) = (now_changed, Instant::now());
         } else if since.elapsed() >= PAUSE {
             // The engine keeps a failure, and reports it to the next writer.
-            let _ = records.health.change(|| contain(&|| records.compact(is_over)));
+            let _ = records.health.merge(|| contain(&|| records.compact(is_over)));
         }
         // The tables stay as they are after a failure. The records are opened again once its cause is over.
-        if !records.is_full() || records.health.change(flush).is_err() {
+        if !records.is_full() || records.health.merge(flush).is_err() {
             thread::park_timeout(SNAPSHOT_INTERVAL);
             let released = contain(&|| {
                 records.release_merged();

@@ -4,10 +4,12 @@ use std::fs::File;
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use arc_swap::ArcSwapOption;
 use slipring_model::Room;
 
+use super::accesses::Accesses;
 use super::store;
 use crate::Error;
 use crate::disk_space::DiskSpace;
@@ -22,12 +24,24 @@ pub(super) struct Health {
     pub(super) space: DiskSpace,
     /// The reason why the engine refuses writes, if it does.
     stopped: ArcSwapOption<Error>,
+    pub(super) accesses: Accesses,
+    /// Whether the store has reported a damaged table.
+    has_damage: AtomicBool,
+    /// The damage at which a merge of tables has failed. Writes go on while memory has room for them, so that they can repair it.
+    unmerged: ArcSwapOption<Error>,
 }
 
 impl Health {
     /// The disk of an existing directory.
     pub(super) fn of(dir: &Path) -> Self {
-        Self { dir: dir.to_owned(), space: DiskSpace::of(dir), stopped: ArcSwapOption::empty() }
+        Self {
+            dir: dir.to_owned(),
+            space: DiskSpace::of(dir),
+            stopped: ArcSwapOption::empty(),
+            accesses: Accesses::default(),
+            has_damage: AtomicBool::new(false),
+            unmerged: ArcSwapOption::empty(),
+        }
     }
 
     /// The failure that stopped all writes.
@@ -47,7 +61,46 @@ impl Health {
 
     /// Accepts writes again.
     pub(super) fn resume(&self) {
+        self.unmerged.store(None);
         self.stopped.store(None);
+    }
+
+    pub(super) fn has_damage(&self) -> bool {
+        self.has_damage.load(Ordering::Acquire)
+    }
+
+    /// Notes that all tables are readable. If a merge has failed nevertheless, the store must be opened again.
+    pub(super) fn clear_damage(&self) {
+        self.has_damage.store(false, Ordering::Release);
+        if let Some(cause) = self.unmerged.load().as_deref() {
+            self.stop(&Error::Interrupted {
+                place: self.dir.display().to_string(),
+                detail: cause.to_string(),
+            });
+        }
+    }
+
+    /// Moves records between tables, as [`Health::change`] does. Damage stops only further merges.
+    pub(super) fn merge(&self, merge: impl FnOnce() -> Result<(), Error>) -> Result<(), Error> {
+        self.check_merging()?;
+        self.change(|| match merge() {
+            Err(damage @ Error::Damaged { .. }) if self.has_damage() => {
+                Ok(self.unmerged.store(Some(Arc::new(damage))))
+            }
+            result => result,
+        })?;
+        self.check_merging()
+    }
+
+    /// # Errors
+    /// The reason why the store takes over no more records.
+    pub(super) fn check_merging(&self) -> Result<(), Error> {
+        self.unmerged.load().as_deref().map_or(Ok(()), |damage| Err(Error::Stopped(damage.to_string())))
+    }
+
+    /// The error for a write that has not got its turn at the disk.
+    pub(super) fn overloaded(&self) -> Error {
+        Error::Overloaded { place: self.dir.display().to_string() }
     }
 
     /// Makes a change, unless an earlier one failed. If this one fails, later ones are refused.
@@ -78,7 +131,7 @@ impl Health {
     /// Refuses all further writes, unless the failed one had no effect. A permanent cause replaces a temporary one.
     pub(super) fn stop(&self, cause: &Error) {
         self.space.measure();
-        if matches!(cause, Error::NoRoom { .. }) {
+        if matches!(cause, Error::NoRoom { .. } | Error::Overloaded { .. }) {
             return;
         }
         self.stopped.rcu(|before| match before {
@@ -90,7 +143,11 @@ impl Health {
     /// Converts an error of the store. If one of the store's own threads has failed, the store does not report why.
     pub(super) fn failure(&self, error: fjall::Error) -> Error {
         if !matches!(error, fjall::Error::Poisoned) {
-            return store::failure(&self.dir, error);
+            let error = store::failure(&self.dir, error);
+            if matches!(error, Error::Damaged { .. }) {
+                self.has_damage.store(true, Ordering::Release);
+            }
+            return error;
         }
         let place = self.dir.display().to_string();
         self.space.measure();
@@ -127,7 +184,7 @@ impl Health {
 }
 
 /// The error of an interrupted change. If the system refused temporarily, the outcome is unknown.
-fn unsure(error: Error) -> Error {
+pub(super) fn unsure(error: Error) -> Error {
     match error {
         Error::Busy { place, .. } => Error::NoFiles { place },
         Error::Refused { place, detail } => Error::Interrupted { place, detail },

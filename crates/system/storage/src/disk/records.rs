@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use arc_swap::ArcSwap;
 use parking_lot::{Mutex, RwLock};
 use slipring_model::{BucketId, Mutant, Position, Room};
-use slipring_tasks::{access_disk, lock, lock_shared};
+use slipring_tasks::{lock, lock_shared, lock_unless_crowded};
 
 use super::batch::Batch;
 use super::cache::Cache;
@@ -121,8 +121,8 @@ impl Records {
         let mut batch = Batch::of(writes, self.seal.as_deref());
         self.health.space.wrote(batch.writes().len() as u64);
         let _turn = lock_shared(&self.turn);
-        let mut log = lock(&self.log);
-        let number = access_disk(|| log.append(&mut batch))?;
+        let mut log = lock_unless_crowded(&self.log).ok_or_else(|| self.health.overloaded())?;
+        let number = self.health.accesses.run(|| log.append(&mut batch))?;
         drop(log);
         self.logged.fetch_add(batch.writes().len() as u64, Ordering::Relaxed);
         self.changed.fetch_add(writes.len() as u64, Ordering::Relaxed);
@@ -137,7 +137,10 @@ impl Records {
             return Ok(());
         }
         let key = store_key(at);
-        let stored = access_disk(|| patiently(|| tables.stored.get(&key)))
+        let stored = self
+            .health
+            .accesses
+            .run(|| patiently(|| tables.stored.get(&key)))
             .map_err(|error| self.health.failure(error))?;
         let Some(bytes) = stored else {
             with(None);

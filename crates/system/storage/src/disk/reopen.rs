@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use slipring_model::Room;
 
+use super::health::unsure;
 use super::{DiskEngine, Open};
 use crate::Error;
 use crate::open_files::are_files_short;
@@ -49,7 +50,8 @@ impl DiskEngine {
             Some(Error::Interrupted { .. }) => true,
             _ => false,
         };
-        if !is_over || !self.retry.lock().begin(Instant::now()) {
+        let Some(mut retry) = self.retry.try_lock().filter(|_| is_over) else { return Ok(false) };
+        if !retry.begin(Instant::now()) {
             return Ok(false);
         }
         // The system may report space that this user is not allowed to use.
@@ -59,6 +61,25 @@ impl DiskEngine {
         if !self.close() {
             return Ok(false);
         }
+        self.open_again().map(|()| true)
+    }
+
+    /// Changes the files of the store while it is closed.
+    pub(super) fn reopen_around(&self, change: impl FnOnce() -> Result<(), Error>) -> Result<(), Error> {
+        // Holding this keeps other attempts away from the closed store.
+        let _only = self.retry.lock();
+        if !self.close() {
+            return Err(self.health.overloaded());
+        }
+        let (stopped, changed) = (self.health.stopped(), change());
+        let opened = self.open_again().inspect_err(|error| self.health.stop(&unsure(error.clone())));
+        // This opening has not checked that the cause of an earlier failure is over.
+        stopped.iter().for_each(|cause| self.health.stop(cause));
+        opened.and(changed)
+    }
+
+    fn open_again(&self) -> Result<(), Error> {
+        let health = &self.health;
         let mut mark = self.mark.lock();
         health.space.take_was_scarce();
         let open = Open::new(&self.dir, &mut mark, (health, &self.cache), self.seal.as_ref());
@@ -68,7 +89,7 @@ impl DiskEngine {
             }
         })?)));
         health.resume();
-        Ok(true)
+        Ok(())
     }
 
     /// Closes the store once no call is in progress. Returns `false` if the calls take too long.

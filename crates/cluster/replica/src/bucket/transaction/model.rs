@@ -124,7 +124,7 @@ impl Replicas {
 
     fn run(&self, at: usize, scope: Scope, now_ms: u64, run: impl Fn(&mut Cells<'_>)) {
         let (position, actor) = (Position::of(KEY), Actor { assignment: at as u64 + 1, incarnation: 1 });
-        let (is_alone, wall_ms) = (self.0.len() == 1, &|| now_ms);
+        let (is_alone, wall_ms) = (self.0.len() == 1, &|| Some(now_ms));
         let address = CellAddress { position, key: KEY, actor, is_alone, others: Room::Ample, wall_ms };
         let context = Context { now_ms, random: 0, default_ttl_ms: None, keeps_siblings: false };
         let run = |_: &Context, cells: &mut Cells<'_>| {

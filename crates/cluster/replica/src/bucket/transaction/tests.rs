@@ -25,7 +25,7 @@ fn run(
     let key = KEYS[0];
     let actor = Actor { assignment: by, incarnation: 1 };
     let position = Position::of(key);
-    let wall_ms = || wall_ms;
+    let wall_ms = || Some(wall_ms);
     let address =
         CellAddress { position, key, actor, is_alone: false, others: Room::Ample, wall_ms: &wall_ms };
     let context = Context { now_ms: 5, random: 0, default_ttl_ms: None, keeps_siblings: false };

@@ -1,0 +1,144 @@
+//! Stalls of this node: its process stood still, or its disk hangs.
+//!
+//! A request that has waited in a socket during a stall looks new when the node reads it. But its client may have given up, and
+//! may have written a newer value through another node. So the gateways refuse the requests that they find after a pause.
+//!
+//! Invariant: a pause is seen from its very end, also before the task that looks for it has run.
+
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
+use std::time::Duration;
+
+use prometheus_client::metrics::counter::Counter;
+use prometheus_client::registry::Registry;
+use slipring_model::{Error, Moment};
+
+/// The interval at which the node notes that it runs.
+pub const STALL_TICK: Duration = Duration::from_millis(50);
+/// After a pause, requests count as old for so many ticks. The ticks of a busy node take longer, as does its reading.
+const WAKING_TICKS: u32 = 4;
+
+/// The stalls of one node.
+pub struct Stalls {
+    /// If the next tick has not come at this moment, the process has paused.
+    tick_due: AtomicU64,
+    waking_ticks: AtomicU32,
+    is_disk_hung: AtomicBool,
+    pauses: Counter,
+    hangs: Counter,
+    refusals: Counter,
+}
+
+impl Stalls {
+    pub(crate) fn register(registry: &mut Registry) -> Self {
+        let mut counter = |name: &str, help: &str| {
+            let counter = Counter::default();
+            registry.register(name, help, counter.clone());
+            counter
+        };
+        Self {
+            tick_due: AtomicU64::new(u64::MAX),
+            waking_ticks: AtomicU32::new(0),
+            is_disk_hung: AtomicBool::new(false),
+            pauses: counter(
+                "pauses",
+                "Times that the process stood still for longer than a request may take",
+            ),
+            hangs: counter("disk_hangs", "Times that the disk began to hang"),
+            refusals: counter(
+                "requests_stalled",
+                "Requests refused because they may have waited through a stall",
+            ),
+        }
+    }
+
+    /// Notes that the node runs. It has paused if the next call comes more than `patience` late.
+    pub fn tick(&self, now: Moment, patience: Duration) {
+        if now.0 > self.tick_due.load(Ordering::Acquire) {
+            self.waking_ticks.store(WAKING_TICKS, Ordering::Release);
+            self.pauses.inc();
+            tracing::warn!(
+                "this process stood still for longer than a request may take; it refuses the requests that have waited"
+            );
+        } else {
+            let left = self.waking_ticks.load(Ordering::Acquire).saturating_sub(1);
+            self.waking_ticks.store(left, Ordering::Release);
+        }
+        self.tick_due.store(now.after(patience + STALL_TICK).0, Ordering::Release);
+    }
+
+    /// Notes whether the disk hangs. Returns whether that has changed.
+    pub fn set_disk_hung(&self, is_hung: bool) -> bool {
+        let has_changed = self.is_disk_hung.swap(is_hung, Ordering::AcqRel) != is_hung;
+        if has_changed && is_hung {
+            self.hangs.inc();
+        }
+        has_changed
+    }
+
+    /// Whether the disk hangs.
+    #[must_use]
+    #[inline]
+    pub fn is_disk_hung(&self) -> bool {
+        self.is_disk_hung.load(Ordering::Acquire)
+    }
+
+    /// The number of stalls so far.
+    #[must_use]
+    #[inline]
+    pub fn count(&self) -> u64 {
+        self.pauses.get() + self.hangs.get()
+    }
+
+    /// Checks that requests have not waited through a stall. `before` is the count when the first of them was read.
+    ///
+    /// # Errors
+    /// `Unavailable`: they may have.
+    #[inline]
+    pub fn check(&self, before: u64, now: Moment) -> Result<(), Error> {
+        // `tick` moves the moment last, so one of the two shows a pause if the moment is read first.
+        let is_waking =
+            now.0 > self.tick_due.load(Ordering::Acquire) || self.waking_ticks.load(Ordering::Acquire) > 0;
+        if is_waking || self.count() != before { Err(self.refuse()) } else { Ok(()) }
+    }
+
+    #[cold]
+    fn refuse(&self) -> Error {
+        self.refusals.inc();
+        Error::unavailable(
+            "this node stood still, so the request may be older than its time limit; nothing was done: send it again",
+        )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const PATIENCE: Duration = Duration::from_secs(2);
+
+    fn at(ms: u64) -> Moment {
+        Moment(ms * 1_000)
+    }
+
+    #[test]
+    fn pause_is_seen_before_its_tick_and_for_some_ticks() {
+        let stalls = Stalls::register(&mut Registry::default());
+        stalls.tick(at(0), PATIENCE);
+        assert!(stalls.check(0, at(2_000)).is_ok());
+        assert!(stalls.check(0, at(5_000)).is_err());
+        for tick in 0..u64::from(WAKING_TICKS) {
+            stalls.tick(at(5_000 + 50 * tick), PATIENCE);
+            assert!(stalls.check(stalls.count(), at(5_200)).is_err());
+        }
+        stalls.tick(at(5_200), PATIENCE);
+        assert!(stalls.check(stalls.count(), at(5_200)).is_ok());
+        assert!(stalls.check(0, at(5_200)).is_err(), "it was read before the pause");
+    }
+
+    #[test]
+    fn hung_disk_ends_only_requests_that_were_read_before() {
+        let stalls = Stalls::register(&mut Registry::default());
+        assert!(stalls.set_disk_hung(true) && !stalls.set_disk_hung(true));
+        assert!(stalls.check(0, at(0)).is_err() && stalls.check(stalls.count(), at(0)).is_ok());
+    }
+}

@@ -1,0 +1,136 @@
+//! Rebuilding: a table with an unreadable part gets the records of that part from the other replicas.
+//!
+//! The engine names the range of positions that it cannot read. This node fetches all cells of that range, and stores them as new
+//! records. Only then does the engine write the table again without the range. Until then, requests on keys of the range fail here
+//! as on any damaged record, and other replicas answer them.
+//!
+//! Invariant: the damage stays visible until its records are synced, so a crash at any step only repeats the work. A range
+//! that no other replica has is never dropped.
+
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::future::join_all;
+use prometheus_client::metrics::counter::Counter;
+use slipring_model::bucket::EngineKind;
+use slipring_model::{Error, Mutant, PartitionId, Position};
+use slipring_replica::{BucketView, Class, Place, View, stored};
+use slipring_requests::LocalNode;
+use slipring_storage::Unreadable;
+use slipring_tasks::warn_limited;
+use slipring_wire::{Page, Pull};
+
+use crate::heal::others_needed;
+use crate::hints::Hints;
+use crate::in_step::InStep;
+use crate::room::doubt_disk;
+
+/// The interval between two looks for damage, and the longest rest after a failed attempt.
+const RESTS: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(8));
+
+/// Rebuilds damaged tables until the node stops.
+pub(crate) async fn run(in_step: Arc<InStep>, hints: Arc<Hints>, rebuilt: Counter) {
+    let (local, mut rest) = (&in_step.local, RESTS.0);
+    loop {
+        tokio::time::sleep(rest).await;
+        if !local.stores.disk.has_damaged_table() || !local.peering.may_serve() {
+            continue;
+        }
+        match rebuild(local).await {
+            Ok(false) => rest = RESTS.0,
+            Ok(true) => {
+                rest = RESTS.0;
+                rebuilt.inc();
+                tracing::warn!("a damaged table was rebuilt from other replicas; check the disk");
+                doubt_disk(local);
+                // The range may have had hints.
+                in_step.compare_with_all();
+                if let Err(error) = hints.recount() {
+                    warn_limited!(%error, "some hints cannot be read");
+                }
+            }
+            Err(error) => {
+                rest = (rest * 2).min(RESTS.1);
+                warn_limited!(%error, "a damaged table could not be rebuilt yet");
+            }
+        }
+    }
+}
+
+/// Rebuilds one table. Returns `false` if none is damaged.
+async fn rebuild(local: &LocalNode) -> Result<bool, Error> {
+    let (syncer, disk) = (&local.stores.syncer, || Arc::clone(&local.stores.disk));
+    let engine = disk();
+    let Some(unreadable) = syncer.on_disk(move || engine.find_unreadable()).await.map_err(stored)? else {
+        return Ok(false);
+    };
+    let view = local.view();
+    if !Mutant::SkipRebuild.is_planted() {
+        for bucket in view.buckets().filter(|bucket| bucket.bucket.policy.engine == EngineKind::Disk) {
+            fetch_bucket(local, &view, bucket, &unreadable).await?;
+        }
+    }
+    // A partition that has come to this node since then was not fetched.
+    if local.view().epoch() != view.epoch() {
+        return Err(Error::unavailable("the layout has changed"));
+    }
+    let engine = disk();
+    syncer.on_disk(move || engine.drop_unreadable(&unreadable)).await.map_err(stored).map(|()| true)
+}
+
+async fn fetch_bucket(
+    local: &LocalNode,
+    view: &View,
+    bucket: &BucketView,
+    unreadable: &Unreadable,
+) -> Result<(), Error> {
+    let Some(range) = unreadable.within(bucket.bucket.id) else { return Ok(()) };
+    for (partition, place) in (0..).map(PartitionId).zip(&bucket.places) {
+        let part =
+            partition.start(view.bits).max(*range.start())..=partition.end(view.bits).min(*range.end());
+        // The records of a closed partition are leftovers.
+        if !part.is_empty() && place.mine.is_some() && !bucket.bucket.is_closed(partition) {
+            fetch_range(local, (bucket, place), view.epoch(), part).await?;
+        }
+    }
+    Ok(())
+}
+
+/// Stores the cells that other replicas have in a range of one partition.
+async fn fetch_range(
+    local: &LocalNode,
+    (bucket, place): (&BucketView, &Place),
+    epoch: u64,
+    range: RangeInclusive<Position>,
+) -> Result<(), Error> {
+    let (mut next, to) = (Some(*range.start()), *range.end());
+    while let Some(from) = next {
+        let pull = Pull { bucket: bucket.bucket.id, epoch, from, to, entries: Vec::new() };
+        let sources = place.others(local.me).filter(|node| place.is_held_by(*node));
+        let asked = sources.map(|node| local.peering.ask(node, pull.clone(), local.timeouts.request * 4));
+        let is_useful = |page: &Page| page.next.is_none_or(|next| next > from);
+        let pages: Vec<Page> = join_all(asked).await.into_iter().flatten().filter(is_useful).collect();
+        if pages.len() < others_needed(place) {
+            let (name, count) = (&bucket.bucket.name, pages.len());
+            return Err(Error::unavailable(format!(
+                "only {count} other replicas of the bucket {name} sent their cells"
+            )));
+        }
+        // A key becomes readable when it is stored, so it needs the cells of all sources at once.
+        next = pages.iter().filter_map(|page| page.next).min().filter(|next| *next <= to);
+        let mut cells: BTreeMap<Bytes, Vec<Bytes>> = BTreeMap::new();
+        for (key, cell) in pages.into_iter().flat_map(|page| page.cells) {
+            if next.is_none_or(|next| Position::of(&key) < next) {
+                cells.entry(key).or_default().push(cell);
+            }
+        }
+        let store =
+            |(key, cells): (&Bytes, &Vec<Bytes>)| bucket.bucket.rewrite(Position::of(key), key, cells, epoch);
+        local.stores.budget.run(Class::Recovery, || cells.iter().try_for_each(store)).await?;
+        local.stores.syncer.mark_dirty();
+    }
+    Ok(())
+}

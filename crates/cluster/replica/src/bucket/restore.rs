@@ -1,0 +1,105 @@
+//! Damaged records, and their replacement by the cells of other replicas.
+
+use std::ops::Bound;
+
+use bytes::Bytes;
+use slipring_model::{Error, Position};
+use slipring_service::Cell;
+
+use super::live::{Counts, Difference};
+use super::partition::{decode, not_a_cell};
+use super::{Bucket, Locked, Partition, Refusal};
+use crate::failure::{is_damage, stored};
+
+impl Bucket {
+    /// Up to `limit` keys with a damaged record, starting after the key `after`.
+    pub fn damaged(&self, after: &(Position, Bytes), limit: usize) -> Vec<(Position, Bytes)> {
+        let after = (Bound::Excluded(after.clone()), Bound::Unbounded);
+        self.damaged.lock().range(after).take(limit).cloned().collect()
+    }
+
+    /// The number of keys that are known to have a damaged record.
+    pub fn damaged_count(&self) -> usize {
+        self.damaged.lock().len()
+    }
+
+    /// Replaces a damaged record with the merge of `cells`. Removes the record if there are no cells.
+    pub fn restore<'c>(
+        &self,
+        position: Position,
+        key: &Bytes,
+        cells: impl Iterator<Item = &'c [u8]>,
+        epoch: u64,
+    ) -> Result<(), Refusal> {
+        let mut partition = self.enter(position)?;
+        partition.admit(epoch)?;
+        // A whole record was repaired since a request noted its damage.
+        if self.whole_record(position, key)?.is_none() {
+            self.replace(&mut partition, position, key, merge_all(cells)?, Counts::of_damaged())?;
+        }
+        self.damaged.lock().remove(&(position, key.clone()));
+        Ok(())
+    }
+
+    /// Stores the merge of `cells` and of the own record, even if that is whole and has them all. The engine may then drop the
+    /// file in which the record was.
+    pub fn rewrite(
+        &self,
+        position: Position,
+        key: &Bytes,
+        cells: &[Bytes],
+        epoch: u64,
+    ) -> Result<(), Refusal> {
+        let mut partition = self.enter(position)?;
+        partition.admit(epoch)?;
+        let own = self.whole_record(position, key)?;
+        let was = match &own {
+            Some(own) => Counts::of(&decode(own.as_deref())?),
+            None => Counts::of_damaged(),
+        };
+        let merged = merge_all(own.iter().flatten().chain(cells).map(Bytes::as_ref))?;
+        self.replace(&mut partition, position, key, merged, was)?;
+        self.damaged.lock().remove(&(position, key.clone()));
+        Ok(())
+    }
+
+    /// The record of a key or its absence. `None` if it is damaged.
+    #[expect(clippy::option_option, reason = "a whole store may lack the key")]
+    fn whole_record(&self, position: Position, key: &[u8]) -> Result<Option<Option<Bytes>>, Error> {
+        let mut whole = None;
+        let keep = &mut |record: Option<&[u8]>| {
+            whole = decode(record).is_ok().then(|| record.map(Bytes::copy_from_slice));
+        };
+        match self.engine.read(self.at(position, key), keep).map_err(stored) {
+            Err(error) if !is_damage(&error) => Err(error),
+            _ => Ok(whole),
+        }
+    }
+
+    fn replace(
+        &self,
+        partition: &mut Partition,
+        position: Position,
+        key: &[u8],
+        cell: Option<Cell<'_>>,
+        was: Counts,
+    ) -> Result<(), Error> {
+        partition.scratch.clear();
+        cell.iter().for_each(|cell| cell.encode(&mut partition.scratch));
+        let is = cell.as_ref().map(Counts::of).unwrap_or_default();
+        let difference = Difference { before: 0, is_kept: cell.is_some(), was, is };
+        self.store_one(Locked { partition, batch: None }, self.at(position, key), &difference, None)?;
+        partition.tidy();
+        Ok(())
+    }
+}
+
+fn merge_all<'c>(mut cells: impl Iterator<Item = &'c [u8]>) -> Result<Option<Cell<'c>>, Error> {
+    cells.try_fold(None, |merged: Option<Cell<'c>>, cell| {
+        let cell = Cell::decode(cell).map_err(|_| not_a_cell())?;
+        Ok(Some(match merged {
+            None => cell,
+            Some(before) => before.merge(cell),
+        }))
+    })
+}

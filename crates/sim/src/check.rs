@@ -6,6 +6,7 @@ pub mod expiry;
 pub mod layout;
 pub mod linearizable;
 pub mod no_broken_answer;
+pub mod no_late_write;
 pub mod no_lost_sibling;
 pub mod no_lost_write;
 pub mod no_phantom;
@@ -95,6 +96,7 @@ pub fn check(operations: &[Operation], terms: &Terms) -> Result<Coverage, Violat
     no_broken_answer::check(operations)?;
     no_phantom::check(operations)?;
     no_lost_write::check(operations, terms)?;
+    no_late_write::check(operations, terms)?;
     counters::check(operations, terms)?;
     no_lost_sibling::check(operations, terms)?;
     no_resurrection::check(operations, terms)?;

@@ -49,11 +49,11 @@ pub(crate) fn end_all(world: &mut World) {
     world.network.heal();
     for index in 0..world.hosts.len() {
         world.resume(index);
+        disks::release(world, index);
         let host = world.host(index);
         host.clock.set_skew(0);
         host.clock.set_jump(0);
         host.clock.set_drift(0);
-        host.delay_syncs(0);
         host.disks.cells.fail_with(None);
         host.disks.cells.set_room(Room::Ample);
         if !world.ledger.is_excluded(index) {
@@ -86,6 +86,8 @@ fn begin(world: &mut World, fault: Fault) {
         Fault::FailDisk { host, .. } => disks::fail(world, host),
         Fault::FillDisk { host, down_ms } => disks::fill(world, host, down_ms),
         Fault::SlowDisk { host, by_ms, .. } => disks::slow(world, host, by_ms),
+        Fault::HangDisk { host, for_ms } => disks::hang(world, host, for_ms),
+        Fault::DamageTable { host } => disks::damage_table(world, host),
         Fault::FlipBits { host, bits } => disks::flip_bits(world, host, bits),
         Fault::LoseDirectory { host, down_ms } => disks::lose_directory(world, host, down_ms),
         Fault::RollBack { host, down_ms } => disks::roll_back(world, host, down_ms),
@@ -118,6 +120,7 @@ fn undone_after_ms(fault: Fault) -> Option<u64> {
         | Fault::Double { for_ms, .. }
         | Fault::Jump { for_ms, .. }
         | Fault::SlowDisk { for_ms, .. }
+        | Fault::HangDisk { for_ms, .. }
         | Fault::Drain { for_ms, .. } => Some(for_ms),
         Fault::FailDisk { down_ms, .. } | Fault::FillDisk { down_ms, .. } => Some(down_ms),
         _ => None,
@@ -133,6 +136,7 @@ fn end(world: &mut World, fault: Fault) {
         Fault::Double { from, to, .. } => world.network.double(from, to, 0),
         Fault::Jump { host, .. } => world.host(host).clock.set_jump(0),
         Fault::SlowDisk { host, .. } => world.host(host).delay_syncs(0),
+        Fault::HangDisk { host, .. } => disks::release(world, host),
         Fault::FailDisk { host, .. } => disks::repair(world, host),
         Fault::FillDisk { host, .. } => disks::empty(world, host),
         Fault::Drain { host, .. } if !world.orders.leaving.contains(&host) => {

@@ -29,6 +29,8 @@ use disks::Disks;
 
 /// How many bits name a partition when a cluster is founded.
 pub(crate) const PARTITION_BITS: u8 = 4;
+/// The time limit of requests.
+pub(crate) const REQUEST_TIMEOUT_MS: u64 = 1_000;
 
 /// A host.
 pub(crate) struct Host {
@@ -243,7 +245,16 @@ impl Host {
                 tokio::time::advance(missed).await;
             }
             if let Some((inbox, deliveries)) = network.deliveries(self.index) {
-                deliveries.into_iter().for_each(|delivery| deliver(&inbox, delivery));
+                for delivery in deliveries {
+                    let (disk, before) = (&self.disks.cells, self.disks.cells.writes());
+                    let sender =
+                        if let Delivery::Frame { from, .. } = &delivery { Some(*from) } else { None };
+                    deliver(&inbox, delivery);
+                    // The task of a real connection would still wait for this write, and would neither read nor send.
+                    if let Some(sender) = sender.filter(|_| !disk.probe() && disk.writes() > before) {
+                        network.stick(self.index, sender);
+                    }
+                }
             }
             tokio::time::sleep(tick).await;
         });
@@ -275,7 +286,7 @@ fn deliver(inbox: &Arc<dyn Inbox>, delivery: Delivery) {
 /// Shorter intervals than a real cluster's, so that a run sees many of each.
 fn settings() -> Settings {
     Settings {
-        request_timeout_ms: 1_000,
+        request_timeout_ms: REQUEST_TIMEOUT_MS,
         exchange_interval_ms: 1_000,
         expiry_interval_ms: 50,
         scrub_interval_ms: 50,

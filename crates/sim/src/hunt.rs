@@ -2,6 +2,7 @@
 
 use slipring_model::Mutant;
 
+use crate::drills::{self, Drill};
 use crate::guest::GuestFactory;
 use crate::limits::periods;
 use crate::report::Report;
@@ -21,10 +22,12 @@ pub struct Hunt {
     plan: Option<&'static str>,
     /// Other clients than those of the key-value service.
     guests: Option<fn() -> GuestFactory>,
+    /// A fixed course in place of a plan.
+    drill: Option<Drill>,
 }
 
 /// Every mutant in code that the simulator runs.
-pub const HUNTS: [Hunt; 70] = [
+pub const HUNTS: [Hunt; 75] = [
     hunt(Mutant::AckBeforeStored, 10, None),
     hunt(Mutant::AckBeforeSync, 10, Some(include_str!("../plans/blackout.json"))),
     hunt(Mutant::CountHintAsAck, 20, Some(include_str!("../plans/isolations.json"))),
@@ -96,10 +99,15 @@ pub const HUNTS: [Hunt; 70] = [
     hunt(Mutant::KeepGossipKey, 3, Some(include_str!("../plans/rotation.json"))),
     hunt(Mutant::NeverLearnAuthority, 3, Some(include_str!("../plans/rotation_while_one_is_away.json"))),
     hunt(Mutant::NeverSearch, 3, Some(include_str!("../plans/all_relocated.json"))),
+    hunt(Mutant::RestartDeadline, 3, None).during(drills::late_write::run),
+    hunt(Mutant::RemoveRenewedHint, 10, None).during(drills::hints::run),
+    hunt(Mutant::KeepReplaced, 3, None).during(drills::cache::run),
+    hunt(Mutant::SkipRebuild, 3, None).during(drills::damaged_table::run),
+    hunt(Mutant::IgnoreHungDisk, 3, None).during(drills::hung_disk::run),
 ];
 
 const fn hunt(mutant: Mutant, seeds: u64, plan: Option<&'static str>) -> Hunt {
-    Hunt { mutant, seeds, first: 0, plan, guests: None }
+    Hunt { mutant, seeds, first: 0, plan, guests: None, drill: None }
 }
 
 impl Hunt {
@@ -111,6 +119,10 @@ impl Hunt {
         Self { guests: Some(guests), ..self }
     }
 
+    const fn during(self, drill: Drill) -> Self {
+        Self { drill: Some(drill), ..self }
+    }
+
     /// The first run that catches the mutant; `None` when it survives.
     #[must_use]
     pub fn run(&self) -> Option<Report> {
@@ -118,6 +130,11 @@ impl Hunt {
         let has_files = Some(self.mutant == Mutant::ServeReplaced);
         let options = Options { mutant: Some(self.mutant), plan, has_files, ..Options::default() };
         let seeds = self.first..self.first + self.seeds;
+        if let Some(drill) = self.drill {
+            return seeds
+                .map(|seed| drills::run(drill, seed, options.mutant))
+                .find(|report| report.verdict.is_err());
+        }
         find_failure_with(seeds, &options, self.guests.map(|guests| guests()).as_ref())
     }
 }

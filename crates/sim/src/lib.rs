@@ -15,6 +15,7 @@ compile_error!(
 
 mod channels;
 pub mod check;
+mod drills;
 mod faults;
 mod fields;
 pub mod forming;

@@ -188,6 +188,17 @@ impl Network {
         }
     }
 
+    /// Silences a host's connection with a node, until it is replaced or released.
+    pub(crate) fn stick(&self, host: usize, peer: NodeId) {
+        let mut state = self.state.lock();
+        state.pairs_of(host).for_each(|(_, pair, side)| pair.is_stuck |= pair.peer(side) == peer);
+    }
+
+    /// Lets the stuck connections of a host go on.
+    pub(crate) fn release(&self, host: usize) {
+        self.state.lock().pairs_of(host).for_each(|(_, pair, _)| pair.is_stuck = false);
+    }
+
     /// Brings the network up to date: opens and closes connections, and delivers frames.
     pub(crate) fn step(&self) {
         let mut state = self.state.lock();
@@ -297,7 +308,7 @@ impl State {
         if !pair.is_up(side) {
             return;
         }
-        let is_peer_up = pair.is_up(1 - side);
+        let (is_open, is_peer_up) = (is_open && !pair.is_stuck, pair.is_up(1 - side));
         if is_open && is_peer_listening && is_peer_up {
             pair.heard(side, now);
         }

@@ -51,6 +51,7 @@ impl Plan {
         clocks::skew(&mut plan, draw);
         clocks::jump(&mut plan, draw);
         network::relocate(&mut plan, draw);
+        draw::sicken_disks(&mut plan, draw);
         plan.sort();
         plan
     }

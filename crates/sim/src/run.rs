@@ -29,6 +29,7 @@ use crate::report::Report;
 use crate::violation::Violation;
 use crate::world::{Size, World};
 
+pub(crate) use build::form_cluster;
 pub(crate) use probe::probe;
 pub(crate) use storm::inject_faults;
 

@@ -17,14 +17,27 @@ use super::{Terms, by_key};
 /// # Errors
 /// The first read that has missed a write.
 pub fn check(operations: &[Operation], terms: &Terms) -> Result<(), Violation> {
+    check_with("no_lost_write", operations, terms, &Operation::latest_effect_ms)
+}
+
+/// Returns the last moment at which a write can have taken effect.
+type LatestEffect<'f> = &'f dyn Fn(&Operation) -> u64;
+
+/// Checks a history under the name of a rule.
+pub(super) fn check_with(
+    rule: &'static str,
+    operations: &[Operation],
+    terms: &Terms,
+    latest_ms: LatestEffect<'_>,
+) -> Result<(), Violation> {
     for operations in by_key(operations).values() {
         let is_write = |operation: &&&Operation| {
             operation.may_have_written() && !matches!(operation.action, Action::Add(_))
         };
         let writes: Vec<&Operation> = operations.iter().filter(is_write).copied().collect();
         for read in operations.iter().filter(|read| terms.must_be_fresh(read)) {
-            if let Some(story) = missed(read, &writes, terms.skew_ms) {
-                return Err(Violation::new("no_lost_write", story));
+            if let Some(story) = missed(read, &writes, terms.skew_ms, latest_ms) {
+                return Err(Violation::new(rule, story));
             }
         }
     }
@@ -32,7 +45,12 @@ pub fn check(operations: &[Operation], terms: &Terms) -> Result<(), Violation> {
 }
 
 /// The write that a read has missed, if any.
-fn missed(read: &Operation, writes: &[&Operation], skew_ms: u64) -> Option<String> {
+fn missed(
+    read: &Operation,
+    writes: &[&Operation],
+    skew_ms: u64,
+    latest_ms: LatestEffect<'_>,
+) -> Option<String> {
     let (seen, at) = read.seen()?;
     let explains = |write: &Operation| match (&write.action, seen) {
         (action, Some(seen)) => action.value() == Some(seen),
@@ -43,7 +61,7 @@ fn missed(read: &Operation, writes: &[&Operation], skew_ms: u64) -> Option<Strin
     let explanations = || writes.iter().filter(|write| write.start_ms <= at && explains(write));
     let is_before = |write: &&&Operation| write.acked_at().is_some_and(|acked| acked < read.start_ms);
     let newest = writes.iter().filter(is_before).max_by_key(|write| write.start_ms)?;
-    let is_new_enough = |write: &&Operation| write.latest_effect_ms() >= newest.start_ms;
+    let is_new_enough = |write: &&Operation| latest_ms(write) >= newest.start_ms;
     if explanations().any(is_new_enough) {
         return None;
     }

@@ -1,9 +1,10 @@
-//! Disks that fail, fill up, get slow, flip bits, or return with old content or none.
+//! Disks that fail, fill up, get slow, hang, flip bits, or return with old content or none.
 
-use slipring_model::Room;
+use slipring_model::{Position, Room};
 use slipring_ring::NodeState;
 use slipring_storage::Error;
 
+use crate::history::BucketKind;
 use crate::operator;
 use crate::world::{Event, World};
 
@@ -49,6 +50,29 @@ pub(super) fn empty(world: &mut World, host: usize) {
 pub(super) fn slow(world: &mut World, host: usize, by_ms: u64) {
     world.host(host).delay_syncs(by_ms);
     world.journal.count("slow disks", 1);
+}
+
+pub(super) fn hang(world: &mut World, host: usize, for_ms: u64) {
+    world.host(host).delay_syncs(for_ms);
+    world.host(host).disks.cells.set_hung(true);
+    world.journal.count("hung disks", 1);
+}
+
+/// Lets a disk answer at once again.
+pub(super) fn release(world: &mut World, host: usize) {
+    world.host(host).delay_syncs(0);
+    world.host(host).disks.cells.set_hung(false);
+    world.network.release(host);
+}
+
+pub(super) fn damage_table(world: &mut World, host: usize) {
+    let first = (world.seed % 3) << 62 | 1 << 59;
+    world
+        .host(host)
+        .disks
+        .cells
+        .damage_table(BucketKind::Fsync.id(), &(Position(first)..=Position(first + (1 << 62))));
+    world.journal.count("damaged tables", 1);
 }
 
 pub(super) fn flip_bits(world: &mut World, host: usize, bits: u8) {

@@ -18,6 +18,8 @@ pub(super) struct Pair {
     redial_at: u64,
     /// When a host next connects to the other one's address, but finds another node there.
     dial_at: u64,
+    /// Whether one side's task waits for a disk, so that the connection carries nothing.
+    pub(super) is_stuck: bool,
 }
 
 /// One host's end of the connection.
@@ -49,6 +51,7 @@ impl Pair {
     pub(super) fn open(&mut self, now: u64, low: NodeId, high: NodeId) {
         let side = |peer| Side { is_up: true, peer, heard_at: now, ..Side::default() };
         self.sides = [side(high), side(low)];
+        self.is_stuck = false;
     }
 
     /// Whether it is time to connect to an address where another node answers. If so, the next time is later.

@@ -144,6 +144,7 @@ fn request(rng: &mut Rng, hello: &Hello, words: Bytes) -> Request {
             KV.encode_request(&set, &mut request).expect("plain data");
             let (request, deadline_ms) = (request.into(), 1_000);
             Request::Execute(Execute {
+                deadline: None,
                 bucket,
                 epoch: 0,
                 read_acks: 0,

@@ -122,3 +122,22 @@ pub(super) fn sleep(plan: &mut Plan, draw: Draw) {
         plan.add(at_ms, Fault::Sleep { host, for_ms: rng.u64(2..4) * 1_800_000 });
     }
 }
+
+/// Lets a disk hang in some seeds, and damages a table in some others.
+pub(super) fn sicken_disks(plan: &mut Plan, draw: Draw) {
+    let mut rng = draw.rng(0x7369_636b);
+    let (host, at_ms) = (rng.usize(..draw.hosts), rng.u64(..draw.storm_ms));
+    // A rebuild needs the other copies.
+    let loses_copies = plan.has(|fault| {
+        use Fault::{FlipBits, LoseDirectory, LoseMajority, Respread, RollBack};
+        matches!(
+            fault,
+            Respread { .. } | LoseMajority { .. } | LoseDirectory { .. } | RollBack { .. } | FlipBits { .. }
+        )
+    });
+    match rng.u8(..8) {
+        0 => plan.add(at_ms, Fault::HangDisk { host, for_ms: rng.u64(500..4_000) }),
+        1 if !loses_copies => plan.add(at_ms, Fault::DamageTable { host }),
+        _ => {}
+    }
+}

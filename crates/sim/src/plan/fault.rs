@@ -256,6 +256,18 @@ pub enum Fault {
         /// How long after that the lost hosts come back; never when absent.
         back_ms: Option<u64>,
     },
+    /// A host's disk hangs: syncs do not end, and a connection that brings a write carries nothing more.
+    HangDisk {
+        /// The host.
+        host: usize,
+        /// How long.
+        for_ms: u64,
+    },
+    /// A part of a table on a host's disk becomes unreadable: a quarter of the bucket that syncs each write.
+    DamageTable {
+        /// The host.
+        host: usize,
+    },
 }
 
 /// The part of a node in moving a partition.

@@ -12,7 +12,7 @@ use crate::world::World;
 const FORMING_MS: u64 = 20_000;
 
 /// Founds a cluster on host 0, lets the other founders join in turn, and creates the buckets.
-pub(super) fn form_cluster(world: &mut World) -> Result<(), Violation> {
+pub(crate) fn form_cluster(world: &mut World) -> Result<(), Violation> {
     for host in 0..world.founders {
         world.start(host);
         if !world.run_until(FORMING_MS, |world| world.node(host).is_some())? {

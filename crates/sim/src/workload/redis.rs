@@ -158,7 +158,12 @@ impl Connection {
     async fn transact(&mut self, command: &[u8]) -> Option<Reply> {
         let whole = [&encode(&["MULTI"]), command, &encode(&["EXEC"])].concat();
         self.stream.write_all(&whole).await.ok()?;
-        let begun = [self.reply().await?, self.reply().await?, self.reply().await?];
+        let first = self.reply().await?;
+        // A node that has stood still refuses the first command, and closes the connection.
+        if matches!(first, Reply::Error(_)) {
+            return Some(first);
+        }
+        let begun = [first, self.reply().await?, self.reply().await?];
         let expected = [Reply::Simple("OK".to_owned()), Reply::Simple("QUEUED".to_owned()), Reply::Array(1)];
         match begun.into_iter().zip(expected).find(|(reply, expected)| reply != expected) {
             Some((other, _)) => Some(Reply::Error(format!("TRANSACTION {other:?}"))),

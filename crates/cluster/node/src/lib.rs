@@ -7,6 +7,7 @@ mod administrator;
 mod adopt;
 mod builder;
 mod history;
+mod host;
 mod inbox;
 mod node;
 mod own_bucket;
@@ -43,7 +44,7 @@ pub use slipring_requests::{
     ScanPage, Ticket, Transaction, Turn, duration_bucket,
 };
 pub use slipring_security as security;
-pub use slipring_traces::{OpenSpan, Span, Traces};
+pub use slipring_traces::{Callers, OpenSpan, Sampler, Span, Traces};
 pub use slipring_wire::{GroupPlace, OwnStatus};
 pub use status::{BucketStatus, LayoutGroupStatus, NodeStatus, Status};
 pub use tokens::{AuthorityStatus, TokenStatus};

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
+use parking_lot::Mutex;
 use prometheus_client::encoding::text::encode;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::Gauge;
@@ -35,7 +36,7 @@ pub(crate) struct Running {
 
 /// The registry of all metrics, and the gauges of the node itself.
 pub(crate) struct NodeMetrics {
-    registry: Registry,
+    pub(crate) registry: Mutex<Registry>,
     pub(crate) epoch: Gauge,
     pub(crate) partitions: Gauge,
     failed_logins: Counter,
@@ -75,8 +76,10 @@ impl NodeMetrics {
         let failed_logins = Counter::default();
         let help = "Logins of clients with a wrong name, password or token";
         registry.register("failed_logins", help, failed_logins.clone());
+        slipring_transport::PeerIncident::register(&mut registry);
+        slipring_discovery::SourceIncident::register(&mut registry);
         Self {
-            registry,
+            registry: Mutex::new(registry),
             epoch,
             partitions,
             failed_logins,
@@ -117,7 +120,7 @@ impl Running {
         self.metrics.is_ready.set(self.check_ready().is_ok().into());
         self.metrics.is_disk_hung.set(peering.stalls.is_disk_hung().into());
         let mut text = String::new();
-        encode(&mut text, &self.metrics.registry).expect("writing to a string does not fail");
+        encode(&mut text, &self.metrics.registry.lock()).expect("writing to a string does not fail");
         text
     }
 }

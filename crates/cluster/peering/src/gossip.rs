@@ -104,6 +104,12 @@ impl Gossip {
         let _ = self.commands.try_send(DriverCommand::PeerConnected(peer));
     }
 
+    /// Replaces the keys of the datagrams. Returns `false` if the driver is too busy.
+    #[must_use]
+    pub fn replace_keys(&self, keys: Keyring) -> bool {
+        self.commands.try_send(DriverCommand::Keys(keys)).is_ok()
+    }
+
     /// The believed state of a member. `None` if gossip does not run or does not know the member.
     #[must_use]
     pub fn member(&self, node: NodeId, now: Moment) -> Option<MemberStatus> {

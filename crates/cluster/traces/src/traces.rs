@@ -13,7 +13,10 @@ use prometheus_client::metrics::counter::Counter;
 use prometheus_client::registry::Registry;
 use slipring_model::TraceContext;
 use slipring_peering::Peering;
+use slipring_tasks::warn_limited;
 use tokio::sync::mpsc::{Receiver, Sender, channel};
+
+use crate::sampler::{Callers, Sampler};
 
 /// The most spans that wait for the collector.
 const SPANS_WAITING_MAX: usize = 4096;
@@ -56,8 +59,7 @@ struct Shared {
 
 struct Queue {
     spans: Sender<Span>,
-    /// The share of requests without a context that are recorded.
-    share: f64,
+    sampler: Sampler,
 }
 
 /// A span that has not ended. Dropping it ends it.
@@ -82,8 +84,14 @@ impl Traces {
     /// another receiver has them.
     #[must_use]
     pub fn open(&self, share: f64) -> Option<Receiver<Span>> {
-        let (spans, receiver) = channel(SPANS_WAITING_MAX);
-        self.0.queue.set(Queue { spans, share }).ok().map(|()| receiver)
+        self.open_with(Sampler { share, callers: Callers::Decide }, SPANS_WAITING_MAX)
+    }
+
+    /// As [`Traces::open`], for the requests that `sampler` chooses. At most `waiting_max` spans wait.
+    #[must_use]
+    pub fn open_with(&self, sampler: Sampler, waiting_max: usize) -> Option<Receiver<Span>> {
+        let (spans, receiver) = channel(waiting_max.max(1));
+        self.0.queue.set(Queue { spans, sampler }).ok().map(|()| receiver)
     }
 
     /// Whether requests may be recorded.
@@ -108,17 +116,8 @@ impl Traces {
     #[must_use]
     #[inline]
     pub fn begin_request(&self, header: Option<&str>, name: impl FnOnce() -> String) -> Option<OpenSpan> {
-        let queue = self.0.queue.get()?;
-        let (trace, parent) = match header.and_then(TraceContext::of_header) {
-            Some((context, true)) => (context.trace, Some(context.span)),
-            Some((_, false)) => return None,
-            // The upper 53 bits of a random number, as a fraction.
-            None if ((self.draw() >> 11) as f64) < queue.share * (1_u64 << 53) as f64 => {
-                (u128::from(self.draw()) << 64 | u128::from(self.draw()), None)
-            }
-            None => return None,
-        };
-        Some(self.begin_span((trace, parent), name().into(), true))
+        let sampled = self.0.queue.get()?.sampler.sample(header, || self.draw())?;
+        Some(self.begin_span(sampled, name().into(), true))
     }
 
     /// Begins the span of a part of a request that another span has caused.
@@ -179,6 +178,7 @@ impl Drop for OpenSpan {
         self.span.ended_us = self.traces.now_us();
         if queue.spans.try_send(Span::clone(&self.span)).is_err() {
             self.traces.count_dropped(1);
+            warn_limited!("a span is dropped, because too many wait for the collector; trace fewer requests");
         }
     }
 }

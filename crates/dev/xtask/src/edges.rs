@@ -25,19 +25,19 @@ const EDGES: &[(&str, &[&str])] = &[
     ("slipring-accounts", &["model"]),
     ("slipring-resp", &["model"]),
     ("slipring-tasks", &[]),
-    ("slipring-security", &["model"]),
+    ("slipring-security", &["model", "tasks"]),
     ("slipring-storage", &["model", "tasks", "security"]),
     ("slipring-transport", &["model", "wire", "tasks", "security"]),
     ("slipring-raft", &["model", "tasks"]),
     ("slipring-consensus", &["model", "ring", "raft"]),
-    ("slipring-discovery", &["model"]),
+    ("slipring-discovery", &["model", "tasks"]),
     ("slipring-replica", &["model", "ring", "service", "replication", "storage", "tasks"]),
     ("slipring-samples", &["model", "ring", "storage", "replica"]),
     (
         "slipring-peering",
         &["model", "ring", "membership", "wire", "storage", "security", "transport", "discovery", "tasks"],
     ),
-    ("slipring-traces", &["model", "peering"]),
+    ("slipring-traces", &["model", "tasks", "peering"]),
     (
         "slipring-requests",
         &[
@@ -120,7 +120,7 @@ const EDGES: &[(&str, &[&str])] = &[
     ("slipring-redis", &["model", "ring", "service", "resp", "tasks", "transport", "node"]),
     ("slipring-http", &["model", "ring", "service", "tasks", "transport", "discovery", "node"]),
     ("slipring-apps", &["model", "service", "kv", "limiter", "node", "http"]),
-    ("slipring-telemetry", &["discovery", "node"]),
+    ("slipring-telemetry", &["tasks", "node"]),
     (
         "slipring-server",
         &[

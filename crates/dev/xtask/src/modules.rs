@@ -29,16 +29,16 @@ const MODULES: &[(&str, &str)] = &[
         "bits bitwise common_runs decimal lzf payload request forwarded execute+precondition events redis+service tests",
     ),
     ("limiter", "rule ledger judge redis+service tests"),
-    ("traces", "traces"),
+    ("traces", "sampler traces"),
     ("channels", "hub channels inbox key_events"),
     ("consensus", "machine members group propose recover"),
     (
         "discovery",
-        "address backoff discovery location seeds source announcement dns etcd follower http kubernetes zookeeper registry dht sources",
+        "incident resolv_conf address backoff discovery location seeds source announcement dns etcd follower http kubernetes zookeeper registry dht sources",
     ),
     (
         "http",
-        "base64 body connections failure measured cors hosts openapi bodies explorer grpc access json memory parameters call_options stream error_format guard registry routes status users layout+buckets tokens key_path channels services router port",
+        "base64 body disconnection connections failure decoded measured cors hosts openapi bodies explorer grpc access json memory parameters call_options stream error_format refusal guard registry routes status users layout+buckets tokens key_path channels services router port",
     ),
     (
         "harness",
@@ -54,7 +54,7 @@ const MODULES: &[(&str, &str)] = &[
     ),
     (
         "node",
-        "history plan settings service_table running adopt status+wholeness inbox node tokens own_bucket users administrator builder+start",
+        "history plan settings service_table running adopt status+wholeness inbox node host tokens own_bucket users administrator builder+start",
     ),
     (
         "peering",
@@ -77,13 +77,13 @@ const MODULES: &[(&str, &str)] = &[
     ("samples", "layouts"),
     (
         "server",
-        "audit_log byte_size give_back limit_files machine_memory open_files output threads credentials initial_password tls http connection announced+settings join_token disk_key data_dir client demo shell top recover start cli",
+        "byte_size give_back limit_files machine_memory open_files output audit_log table owner panics local_health threads credentials initial_password tls certificate http connection announced+settings log reload join_token disk_key data_dir client demo shell top recover start cli",
     ),
     ("slipring", "bucket node+builder"),
     ("accounts", "vocabulary glob rights passwords selector tokens users logins caller accounts"),
     (
         "security",
-        "secret authority tls client_authority certificate token credentials issued local client_tls",
+        "small_file pem_files validity secret authority tls client_authority certificate token credentials issued local client_tls",
     ),
     ("service", "cell order bundle codec redis key_event contract cells"),
     (
@@ -94,9 +94,9 @@ const MODULES: &[(&str, &str)] = &[
         "storage",
         "files ballast disk_space engine faults journal manifest memory open_files seal sealed_file error format meta_file mark meta watched disk migration data_dir",
     ),
-    ("tasks", "block_in_place company let_others_run lock tasks"),
-    ("telemetry", "messages collector spans metrics export"),
-    ("transport", "identity keepalive link transport tcp"),
+    ("tasks", "block_in_place company let_others_run lock log_limit incidents tasks"),
+    ("telemetry", "incident messages collector variables config connection delivery spans metrics export"),
+    ("transport", "identity incident keepalive link transport tcp"),
     ("wire", "frame greeting batch publish reply request message question status"),
     (
         "xtask",

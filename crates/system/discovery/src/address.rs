@@ -4,6 +4,8 @@ use std::collections::BTreeSet;
 
 use thiserror::Error;
 
+use crate::incident::SourceIncident;
+
 /// The most addresses accepted from one source. If it returns more, a random selection is used each time.
 pub(crate) const PER_SOURCE_MAX: usize = 128;
 /// The longest address, in bytes: a host name of 253, a colon and a port.
@@ -47,17 +49,11 @@ pub(crate) fn believable(source: &str, said: impl IntoIterator<Item = String>) -
         }
     }
     if let Some(text) = wrong {
-        let text: String = text.chars().take(BYTES_MAX).collect();
-        tracing::warn!(source, ?text, "a source returned an invalid address; it is ignored");
+        SourceIncident::Invalid.note(format_args!("{source}: {text}"));
     }
     if addresses.len() > PER_SOURCE_MAX {
-        let said = addresses.len();
-        tracing::warn!(
-            source,
-            said,
-            kept = PER_SOURCE_MAX,
-            "a source returned too many addresses; some are ignored"
-        );
+        SourceIncident::TooMany
+            .note(format_args!("{source}: {} of at most {PER_SOURCE_MAX}", addresses.len()));
         // A random selection, so that real addresses among many false ones are eventually used.
         fastrand::shuffle(&mut addresses);
         addresses.truncate(PER_SOURCE_MAX);

@@ -8,6 +8,7 @@ use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
 use crate::backoff::Backoff;
+use crate::incident::SourceIncident;
 use crate::source::{Source, Withdrawn};
 
 /// The task that maintains an address on a source.
@@ -64,6 +65,8 @@ async fn run(name: &str, source: &dyn Source, address: &str, withdrawn: &Withdra
             backoff.went_well(began.elapsed());
         }
         let rest = backoff.next(failure.retry_after);
+        // The pauses limit the rate of these lines.
+        SourceIncident::NotAnnounced.count();
         tracing::warn!(source = name, address, %failure, ?rest, "not announced at present; trying again later");
         let mut waiting = withdrawn.clone();
         tokio::select! {

@@ -17,7 +17,9 @@ use hickory_resolver::net::runtime::TokioRuntimeProvider;
 use hickory_resolver::proto::rr::{RData, RecordType};
 
 use crate::address::PER_SOURCE_MAX;
+use crate::incident::SourceIncident;
 use crate::location::{InvalidLocation, Location};
+use crate::resolv_conf::ResolvConf;
 use crate::source::{Failure, Found, Source};
 
 /// The shortest and the longest interval between queries of a name.
@@ -79,7 +81,14 @@ impl Dns {
     fn resolver(&self) -> Result<TokioResolver, Failure> {
         let failed = |error: NetError| Failure::new("the resolver cannot start", &error);
         let mut builder = match self.server {
-            None => TokioResolver::builder_tokio().map_err(failed)?,
+            None => {
+                let system = ResolvConf::of_system();
+                let mut builder =
+                    TokioResolver::builder_with_config(system.config(), TokioRuntimeProvider::default());
+                builder.options_mut().ndots = system.ndots;
+                builder.options_mut().edns0 = system.has_edns;
+                builder
+            }
             Some(server) => {
                 let connections = [ConnectionConfig::udp(), ConnectionConfig::tcp()].map(|mut connection| {
                     connection.port = server.port();
@@ -101,7 +110,9 @@ impl Dns {
         builder.build().map_err(failed)
     }
 
-    async fn lookup(&self, resolver: &TokioResolver) -> Result<Answer, Failure> {
+    async fn lookup(&self) -> Result<Answer, Failure> {
+        // Created for each lookup, because the system's servers and its hosts file may have changed.
+        let resolver = &self.resolver()?;
         let answer = match self.question {
             Question::Addresses(port) => addresses(resolver, &self.name, port).await,
             Question::Services => services(resolver, &self.name).await,
@@ -133,7 +144,7 @@ async fn services(resolver: &TokioResolver, name: &str) -> Result<Answer, NetErr
     let each = targets.into_iter().map(|service| async move {
         let target = service.target.to_utf8();
         addresses(resolver, &target, service.port).await.inspect_err(|error| {
-            tracing::warn!(target, %error, "a service's host has no address");
+            SourceIncident::Unresolved.note(format_args!("{target}: {error}"));
         })
     });
     let found: Vec<_> = stream::iter(each).buffered(LOOKUPS_MAX).collect().await;
@@ -148,13 +159,8 @@ async fn services(resolver: &TokioResolver, name: &str) -> Result<Answer, NetErr
 impl Source for Dns {
     fn follow<'a>(&'a self, found: &'a Found) -> BoxFuture<'a, Failure> {
         Box::pin(async {
-            // Created again after each failure, because the system's servers may have changed.
-            let resolver = match self.resolver() {
-                Ok(resolver) => resolver,
-                Err(failure) => return failure,
-            };
             loop {
-                match self.lookup(&resolver).await {
+                match self.lookup().await {
                     Ok((addresses, until)) => {
                         found.publish(addresses);
                         let rest = until.saturating_duration_since(Instant::now());

@@ -12,6 +12,7 @@ use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
 use crate::backoff::Backoff;
+use crate::incident::SourceIncident;
 use crate::source::{Found, Source};
 
 /// How long requests wait for the first answer or failure, measured from the first request. Longer than a
@@ -96,6 +97,8 @@ async fn follow(shared: &Shared) {
         }
         shared.found.fail();
         let rest = backoff.next(failure.retry_after);
+        // The pauses limit the rate of these lines.
+        SourceIncident::Failed.count();
         tracing::warn!(source = shared.name, %failure, ?rest, "a source of addresses failed; trying it again later");
         tokio::time::sleep(rest).await;
     }

@@ -24,6 +24,7 @@ use tower::util::MapResponseLayer;
 
 use self::refusal::{Requested, refused};
 use self::slice::PortChoice;
+use crate::incident::SourceIncident;
 use crate::location::{InvalidLocation, Location};
 use crate::source::{Failure, Found, Source};
 
@@ -147,9 +148,10 @@ fn insert(slices: &mut BTreeMap<String, Vec<String>>, object: &DynamicObject, po
         Ok(addresses) if slices.len() < SLICES_MAX || slices.contains_key(&name) => {
             slices.insert(name, addresses);
         }
-        Ok(_) => tracing::warn!(slice = name, "ignored, because there are more than {SLICES_MAX} slices"),
+        Ok(_) => SourceIncident::TooMany
+            .note(format_args!("slice {name}: there are more than {SLICES_MAX} slices")),
         Err(error) => {
-            tracing::warn!(slice = name, %error, "ignored, because it cannot be read");
+            SourceIncident::Invalid.note(format_args!("slice {name} cannot be read: {error}"));
             slices.remove(&name);
         }
     }

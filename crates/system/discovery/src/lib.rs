@@ -15,10 +15,12 @@ mod dns;
 mod etcd;
 mod follower;
 pub mod http;
+mod incident;
 #[cfg(feature = "kubernetes")]
 mod kubernetes;
 mod location;
 mod registry;
+mod resolv_conf;
 mod seeds;
 mod source;
 mod sources;
@@ -27,6 +29,7 @@ mod zookeeper;
 
 pub use address::InvalidAddress;
 pub use discovery::Discovery;
+pub use incident::SourceIncident;
 pub use location::InvalidLocation;
 pub use registry::book::{ADDRESSES_MAX, Book, Refusal, TTL};
 pub use seeds::StaticSeeds;

@@ -13,6 +13,7 @@ use crate::address::InvalidAddress;
 use crate::announcement::Announcement;
 use crate::dns::Dns;
 use crate::follower::Follower;
+use crate::incident::SourceIncident;
 use crate::location::{InvalidLocation, Location};
 use crate::registry::Registry;
 use crate::seeds::StaticSeeds;
@@ -162,7 +163,7 @@ impl Discovery for Sources {
         Box::pin(async {
             let ended = join_all(announcements.into_iter().map(Announcement::end));
             if tokio::time::timeout(WITHDRAWING, ended).await.is_err() {
-                tracing::warn!("not every source could remove this node's address; it expires by itself");
+                SourceIncident::NotWithdrawn.note(format_args!("no answer within {WITHDRAWING:?}"));
             }
         })
     }

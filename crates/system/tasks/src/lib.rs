@@ -2,6 +2,7 @@
 
 mod block_in_place;
 mod company;
+mod incidents;
 mod let_others_run;
 mod lock;
 mod log_limit;
@@ -9,6 +10,7 @@ mod tasks;
 
 pub use block_in_place::{BLOCKED_MAX, LARGE_BYTES, access_disk, block_in_place, is_crowded, run_for};
 pub use company::Company;
+pub use incidents::{IncidentCounts, Registry};
 pub use let_others_run::let_others_run;
 pub use lock::{lock, lock_shared, lock_unless_crowded};
 pub use log_limit::LogLimit;

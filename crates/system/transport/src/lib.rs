@@ -4,12 +4,14 @@
 //! tests.
 
 mod identity;
+mod incident;
 mod keepalive;
 mod link;
 mod tcp;
 mod transport;
 
 pub use identity::{Identity, NodeKey, SIGNATURE_BYTES, is_signed_by};
+pub use incident::PeerIncident;
 pub use keepalive::keep_alive;
 pub use tcp::{Settings, TcpTransport};
 pub use transport::{AskError, Inbox, SendError, Transport};

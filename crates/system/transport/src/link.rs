@@ -12,6 +12,7 @@ use slipring_wire::{Hello, Message};
 use tokio::sync::Notify;
 
 use crate::SendError;
+use crate::incident::PeerIncident;
 
 /// The most messages that a peer has received and not handled yet.
 const CREDIT_WINDOW: u32 = 16 * 1024;
@@ -76,6 +77,8 @@ impl Link {
             return Err(SendError::NotConnected);
         }
         if queue.is_full() {
+            drop(queue);
+            PeerIncident::QueueFull.note(format_args!("node {}", self.peer.node.short()));
             return Err(SendError::Overloaded);
         }
         queue.bytes += message.weight();

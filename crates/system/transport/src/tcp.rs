@@ -312,7 +312,7 @@ impl Transport for TcpTransport {
             match tokio::time::timeout(deadline, asking).await {
                 Ok(Ok(answer)) => Ok(answer),
                 Ok(Err(Failed::Refused(reason))) => Err(AskError::Refused { address, reason }),
-                Ok(Err(Failed::Unreachable(reason))) => Err(AskError::Unreachable { address, reason }),
+                Ok(Err(failed)) => Err(AskError::Unreachable { address, reason: failed.reason() }),
                 Err(_) => Err(AskError::TimedOut { address }),
             }
         })

@@ -6,6 +6,8 @@ use std::time::Duration;
 use libp2p::Multiaddr;
 use libp2p::multiaddr::Protocol;
 
+use crate::incident::SourceIncident;
+
 /// The time limit for resolving a name.
 const LOOKUP: Duration = Duration::from_secs(2);
 /// The most addresses per name.
@@ -78,11 +80,11 @@ async fn resolve(address: &Multiaddr) -> Vec<Multiaddr> {
             wanted.map(|ip| at(ip, port).into_iter().chain(rest.iter()).collect()).collect()
         }
         Ok(Err(error)) => {
-            tracing::warn!(%address, %error, "the name of a peer cannot be looked up");
+            SourceIncident::Unresolved.note(format_args!("{address}: {error}"));
             Vec::new()
         }
         Err(_) => {
-            tracing::warn!(%address, "the name of a peer is not looked up within {LOOKUP:?}");
+            SourceIncident::Unresolved.note(format_args!("{address}: no answer within {LOOKUP:?}"));
             Vec::new()
         }
     }

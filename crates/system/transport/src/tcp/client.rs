@@ -14,6 +14,7 @@ use super::failed::Failed;
 use super::handshake::{Proven, secure_dialled};
 use super::socket::{Incoming, Outgoing};
 use super::{Shared, stream};
+use crate::incident::PeerIncident;
 
 /// The most addresses of one name that are tried.
 const ADDRESSES_MAX: usize = 4;
@@ -40,14 +41,16 @@ pub(super) async fn keep_dialling(shared: Arc<Shared>, peer: NodeId, hastened: A
     let (first, longest) = shared.settings.redial;
     let mut rest = first;
     let (mut refused, mut times) = (String::new(), 0_u32);
+    let mut failures = 0_u32;
     loop {
         if !shared.is_connected(peer)
             && let Some(address) = shared.address(peer)
         {
             match dial(&shared, peer, &address).await {
-                Ok(()) => (rest, times) = (first, 0),
+                Ok(()) => (rest, times, failures) = (first, 0, 0),
                 Err(Failed::Refused(reason)) => {
                     times = if reason == refused { times.saturating_add(1) } else { 1 };
+                    PeerIncident::Refused.count();
                     // A node that has just started may get its certificate a moment later.
                     if times == 2 {
                         tracing::warn!(peer = %peer.short(), address, reason, "a peer refuses the connection, or is refused");
@@ -55,8 +58,16 @@ pub(super) async fn keep_dialling(shared: Arc<Shared>, peer: NodeId, hastened: A
                     refused = reason;
                     rest = (rest * 2).min(longest);
                 }
+                Err(Failed::Duplicate) => rest = (rest * 2).min(longest / 4),
                 Err(Failed::Unreachable(reason)) => {
-                    tracing::debug!(peer = %peer.short(), address, reason, "a peer cannot be dialled");
+                    failures = failures.wrapping_add(1);
+                    // A peer may be down for days, so its lines become rarer. One failure is usual if both nodes dial.
+                    match failures {
+                        1 => {}
+                        _ if failures.is_power_of_two() => PeerIncident::Unreachable
+                            .note(format_args!("node {} at {address}: {reason}", peer.short())),
+                        _ => PeerIncident::Unreachable.count(),
+                    }
                     // Another node may found a cluster at the peer's old address. It must hear from this node
                     // before it does.
                     rest = (rest * 2).min(longest / 4);

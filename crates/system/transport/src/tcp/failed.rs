@@ -6,12 +6,15 @@ pub(super) enum Failed {
     Unreachable(String),
     /// One of the two nodes refuses the connection.
     Refused(String),
+    /// Both nodes have dialled, and the other connection stays.
+    Duplicate,
 }
 
 impl Failed {
-    pub(super) fn reason(self) -> String {
+    pub(super) fn reason(&self) -> String {
         match self {
-            Self::Unreachable(reason) | Self::Refused(reason) => reason,
+            Self::Unreachable(reason) | Self::Refused(reason) => reason.clone(),
+            Self::Duplicate => "the two nodes have another connection".to_owned(),
         }
     }
 }

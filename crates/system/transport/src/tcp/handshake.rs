@@ -100,7 +100,7 @@ impl Secured {
         }
         let choice = if expected == Some(node) { shared.choose(node).await } else { None };
         if choice.is_some() && shared.is_connected(node) {
-            return Err(already_connected());
+            return Err(Failed::Duplicate);
         }
         let token = shared.credentials.token().filter(|_| is_question && self.peer.distrust.is_none());
         let secret = token.map(|token| token.secret.0);
@@ -131,7 +131,7 @@ impl Secured {
         allowed.map_err(|distrust| refused(hello.node, &distrust))?;
         let choice = if hello.is_question { None } else { shared.choose(hello.node).await };
         if choice.is_some() && shared.keeps_present(&hello, false) {
-            return Err(already_connected());
+            return Err(Failed::Duplicate);
         }
         self.outgoing.send(Greeting { hello: shared.hello(false), secret: None, to: None }.encode()).await?;
         Ok(Proven { hello, version, choice })
@@ -169,10 +169,6 @@ fn check_expected(expected: NodeId, node: NodeId) -> Result<(), Failed> {
             Err(Failed::Unreachable(format!("node {} answers there, not {}", node.short(), expected.short())))
         }
     }
-}
-
-fn already_connected() -> Failed {
-    Failed::Unreachable("the two nodes have another connection".to_owned())
 }
 
 fn refused(node: NodeId, distrust: &Distrust) -> Failed {

@@ -23,6 +23,8 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::time::Instant;
 
+use crate::incident::PeerIncident;
+
 /// How long a guest with a proven id may stay.
 pub(super) const GUEST_STAYS: Duration = Duration::from_secs(10);
 
@@ -69,7 +71,7 @@ impl Lobby {
             && let Some(number) = guests.first_of_most()
             && let Some(guest) = guests.present.remove(&number)
         {
-            guest.seat.end();
+            guest.dismiss("there are too many such connections");
         }
         guests.last += 1;
         let number = guests.last;
@@ -97,7 +99,7 @@ impl Lobby {
             let is_through = guest.node.is_some_and(&is_member);
             match is_through {
                 true => guest.seat.allowed.store(u64::MAX, Ordering::Release),
-                false if now >= guest.leaves_at => guest.seat.end(),
+                false if now >= guest.leaves_at => guest.dismiss("its time is over"),
                 false => return true,
             }
             false
@@ -116,6 +118,13 @@ impl Guests {
         self.present.values().for_each(|guest| *counts.entry(guest.source).or_default() += 1);
         let (most, _) = counts.into_iter().max_by_key(|(_, count)| *count)?;
         self.present.iter().find_map(|(number, guest)| (guest.source == most).then_some(*number))
+    }
+}
+
+impl Guest {
+    fn dismiss(&self, why: &str) {
+        PeerIncident::Guest.note(format_args!("{}: {why}", self.source));
+        self.seat.end();
     }
 }
 
@@ -139,7 +148,8 @@ impl Seat {
             _ => allowed.checked_sub(bytes),
         };
         let taken = self.allowed.fetch_update(Ordering::AcqRel, Ordering::Acquire, take);
-        taken.map(drop).map_err(|_| std::io::ErrorKind::ConnectionAborted.into())
+        let why = "it has sent more than a node that is no member may";
+        taken.map(drop).map_err(|_| std::io::Error::new(std::io::ErrorKind::ConnectionAborted, why))
     }
 }
 

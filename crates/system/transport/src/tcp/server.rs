@@ -9,10 +9,12 @@ use slipring_wire::{Frame, Hello, Message};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{sleep, timeout};
 
+use super::failed::Failed;
 use super::handshake::{Proven, Secured, secure_accepted};
 use super::lobby::{GUEST_STAYS, Visit};
 use super::socket::{Incoming, Outgoing};
 use super::{Shared, stream};
+use crate::incident::PeerIncident;
 
 /// The interval between checks of the guests.
 const LOBBY_INTERVAL: Duration = Duration::from_millis(250);
@@ -34,7 +36,7 @@ async fn accept(shared: &Arc<Shared>, listener: TcpListener) {
         match listener.accept().await {
             Ok((stream, source)) => drop(tokio::spawn(greet(Arc::clone(shared), stream, source.ip()))),
             Err(error) => {
-                tracing::warn!(%error, "a connection of a peer could not be accepted");
+                PeerIncident::NotAccepted.note(error);
                 sleep(ACCEPT_REST).await;
             }
         }
@@ -56,32 +58,41 @@ async fn greet(shared: Arc<Shared>, stream: TcpStream, source: IpAddr) {
     let patience = shared.settings.connect * 2;
     let (pass, seat) = shared.lobby.enter(source, patience);
     let visit = Visit::new(stream, Arc::clone(&shared.lobby), (pass, seat));
-    let Ok(Some((proven, secured))) = timeout(patience, meet(&shared, visit)).await else { return };
+    let (proven, secured) = match timeout(patience, meet(&shared, visit)).await {
+        Ok(Ok(met)) => met,
+        Ok(Err(Failed::Duplicate)) => return,
+        Ok(Err(Failed::Refused(reason))) => {
+            return PeerIncident::Refused.note(format_args!("{source}: {reason}"));
+        }
+        Ok(Err(Failed::Unreachable(reason))) => {
+            return PeerIncident::Handshake.note(format_args!("{source}: {reason}"));
+        }
+        Err(_) => return PeerIncident::Handshake.note(format_args!("{source}: it is too slow")),
+    };
     let Secured { mut incoming, outgoing, .. } = secured;
     let peer = (!proven.hello.is_question).then_some(proven.hello.node);
     shared.lobby.proven(pass, peer);
     incoming.allow(limits::FRAME_BYTES_MAX);
     if peer.is_none() {
-        return answer(&shared, (&proven.hello, proven.version), incoming, outgoing).await;
+        if let Err(failed) = answer(&shared, (&proven.hello, proven.version), incoming, outgoing).await {
+            PeerIncident::Question.note(format_args!("{source}: {}", failed.reason()));
+        }
+        return;
     }
     shared.let_members_through();
     stream::run(&shared, proven, false, incoming, outgoing).await;
 }
 
-/// Waits until the other side has proven its id and has greeted. `None` if it is refused.
-async fn meet(shared: &Shared, visit: Visit) -> Option<(Proven, Secured)> {
-    let failed = match secure_accepted(shared, visit).await {
-        Ok(mut secured) => match secured.answer(shared).await {
-            Ok(proven) => return Some((proven, secured)),
-            Err(failed) => {
-                secured.outgoing.refuse(&failed).await;
-                failed
-            }
-        },
-        Err(failed) => failed,
-    };
-    tracing::debug!(reason = failed.reason(), "a connection was refused");
-    None
+/// Waits until the other side has proven its id and has greeted.
+async fn meet(shared: &Shared, visit: Visit) -> Result<(Proven, Secured), Failed> {
+    let mut secured = secure_accepted(shared, visit).await?;
+    match secured.answer(shared).await {
+        Ok(proven) => Ok((proven, secured)),
+        Err(failed) => {
+            secured.outgoing.refuse(&failed).await;
+            Err(failed)
+        }
+    }
 }
 
 async fn answer(
@@ -89,20 +100,23 @@ async fn answer(
     (hello, version): (&Hello, u8),
     mut incoming: Incoming,
     mut outgoing: Outgoing,
-) {
-    let Ok(Ok(bytes)) = timeout(shared.settings.connect, incoming.next()).await else { return };
-    let Ok(frame) = Frame::decode_as(version, bytes) else { return };
-    let Some(Message::Request { id, request, .. }) = frame.messages.into_iter().next() else { return };
+) -> Result<(), Failed> {
+    let bytes = timeout(shared.settings.connect, incoming.next()).await;
+    let bytes = bytes.map_err(|_| "it did not come in time".to_owned())??;
+    let frame = Frame::decode_as(version, bytes).map_err(|error| error.to_string())?;
+    let Some(Message::Request { id, request, .. }) = frame.messages.into_iter().next() else {
+        return Err("this node does not know the request".to_owned().into());
+    };
     let answering = async {
         let reply = shared.inbox.asked(hello, request).await;
         let frame = Frame::new(shared.cluster(), 0, vec![Message::Reply { id, reply }]);
-        // The asking node may have disconnected.
-        let _ = outgoing.send(frame.encode_as(version)).await;
+        outgoing.send(frame.encode_as(version)).await
     };
     // The read ends if the other node disconnects or its time as a guest is over.
     tokio::select! {
-        () = answering => {}
-        _ = incoming.next() => {}
-        () = sleep(GUEST_STAYS) => {}
+        biased;
+        sent = answering => sent,
+        ended = incoming.next() => ended.map(drop),
+        () = sleep(GUEST_STAYS) => Err("this node took too long".to_owned().into()),
     }
 }

@@ -109,12 +109,9 @@ impl Outgoing {
 
     /// Tells the other side why this one closes the connection.
     pub(super) async fn refuse(&mut self, failed: &Failed) {
-        let (kind, reason) = match failed {
-            Failed::Refused(reason) => (REFUSAL, reason),
-            Failed::Unreachable(reason) => (FAILURE, reason),
-        };
+        let kind = if matches!(failed, Failed::Refused(_)) { REFUSAL } else { FAILURE };
         // The other side may have disconnected.
-        let _ = self.send_as(kind, Bytes::copy_from_slice(reason.as_bytes())).await;
+        let _ = self.send_as(kind, failed.reason().into()).await;
     }
 
     async fn send_as(&mut self, kind: u8, frame: Bytes) -> Result<(), Failed> {

@@ -13,6 +13,7 @@ use tokio::time::{Instant, sleep};
 use super::handshake::Proven;
 use super::socket::{Incoming, Outgoing};
 use super::{Settings, Shared};
+use crate::incident::PeerIncident;
 use crate::link::Link;
 
 /// The most reads before answers are sent.
@@ -47,7 +48,9 @@ pub(super) async fn run(
         reason = write(shared, link, &mut outgoing) => reason,
         () = watch(&shared.settings, link) => "the peer is silent".to_owned(),
     };
-    tracing::debug!(peer = %link.peer.node.short(), reason, "a connection ended");
+    if check_open(shared, link).is_ok() {
+        PeerIncident::Disconnected.note(format_args!("node {}: {reason}", link.peer.node.short()));
+    }
 }
 
 /// Fails if the link was closed. A shutdown closes only the links that exist at that time, so later ones end here.

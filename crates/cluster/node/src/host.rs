@@ -1,0 +1,19 @@
+//! The methods for the program that runs a node: its own metrics, and secrets that change.
+
+use prometheus_client::registry::Registry;
+use slipring_peering::ClusterSecret;
+
+use crate::node::Node;
+
+impl Node {
+    /// Adds the metrics of a part outside of the node to [`Node::metrics`]. Each name may be added only once.
+    pub fn add_metrics(&self, add: impl FnOnce(&mut Registry)) {
+        add(&mut self.running.metrics.registry.lock());
+    }
+
+    /// Seals gossip with another secret. Only for a node that has started with one. Returns `false` if gossip is too busy.
+    #[must_use]
+    pub fn replace_secret(&self, secret: &ClusterSecret) -> bool {
+        self.running.local.peering.gossip.replace_keys(secret.keyring(self.cluster()))
+    }
+}

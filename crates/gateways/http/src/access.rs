@@ -22,6 +22,7 @@ use slipring_node::accounts::{Caller, LoginError, Right, User, check, with_calle
 use slipring_node::{Node, Seat};
 use tokio::time::timeout;
 
+use super::disconnection::Disconnection;
 use super::failure::Failure;
 use crate::{base64, grpc};
 
@@ -147,6 +148,7 @@ impl HttpBody for CallersBody {
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
         if self.revoked.as_mut().poll(context).is_ready() {
+            Disconnection::Revoked.note(self.caller.name());
             return Poll::Ready(Some(Err(axum::Error::new("the permissions of the user have changed"))));
         }
         let Self { body, caller, .. } = &mut *self;

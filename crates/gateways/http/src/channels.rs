@@ -15,6 +15,7 @@ use serde_json::{Value, json};
 use slipring_node::{Node, Received, Topic, TopicKind};
 
 use super::base64;
+use super::disconnection::Disconnection;
 use super::failure::Failure;
 use super::json::JsonBody;
 use super::key_path::KeyPath;
@@ -66,7 +67,10 @@ pub(super) async fn subscribe(
     let topic = Topic { kind, name: path.key };
     let inbox = node.channels().subscribe(&[topic], node.client_memory())?;
     let events = unfold(inbox, |mut inbox| async {
-        let Received { channel, message } = inbox.next().await?;
+        let Some(Received { channel, message }) = inbox.next().await else {
+            Disconnection::Subscriber.note("HTTP");
+            return None;
+        };
         let fields = [field("channel", &channel), field("message", &message)];
         let data = Value::Object(fields.into_iter().collect());
         Some((Ok(Event::default().data(data.to_string())), inbox))

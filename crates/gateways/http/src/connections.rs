@@ -15,6 +15,8 @@ use slipring_model::limits;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
+use super::disconnection::Disconnection;
+
 /// The time limit for a request head, from its first byte, and for the first request of a new connection.
 const HEAD_TIME: Duration = Duration::from_secs(10);
 /// The time that an HTTP/1 connection may be idle between two requests. Most clients and proxies close theirs after 60
@@ -160,16 +162,18 @@ impl Connection {
         }
     }
 
-    /// Waits until the connection must close.
-    pub(super) async fn must_close(&self) {
+    /// Waits until the connection must close. Returns the reason.
+    pub(super) async fn must_close(&self) -> Disconnection {
         loop {
             let now = Instant::now();
             let deadline = self.deadline();
             if deadline.is_some_and(|deadline| deadline <= now) {
-                return;
+                let state = self.state.lock();
+                let is_idle = state.has_asked && state.head_since.is_none();
+                return if is_idle { Disconnection::Idle } else { Disconnection::Slow };
             }
             tokio::select! {
-                () = self.evicted.notified() => return,
+                () = self.evicted.notified() => return Disconnection::Replaced,
                 () = tokio::time::sleep_until(deadline.unwrap_or(now + HEAD_TIME)) => {}
             }
         }
@@ -202,7 +206,7 @@ mod tests {
     async fn closes_after(open: &Registration) -> Option<Duration> {
         let began = Instant::now();
         let closing = tokio::time::timeout(Duration::from_secs(120), open.connection.must_close());
-        closing.await.ok().map(|()| began.elapsed())
+        closing.await.ok().map(|_| began.elapsed())
     }
 
     #[tokio::test(start_paused = true)]

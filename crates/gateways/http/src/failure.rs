@@ -6,11 +6,11 @@ use serde_json::json;
 use slipring_model::{Error, ErrorKind};
 
 /// An error response.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Failure {
     status: StatusCode,
-    kind: &'static str,
-    message: String,
+    pub(crate) kind: &'static str,
+    pub(crate) message: String,
 }
 
 impl Failure {
@@ -60,6 +60,8 @@ impl IntoResponse for Failure {
         if self.status == StatusCode::TOO_MANY_REQUESTS || self.status == StatusCode::SERVICE_UNAVAILABLE {
             response.headers_mut().insert("retry-after", axum::http::HeaderValue::from_static("1"));
         }
+        // The guard of the port counts it.
+        response.extensions_mut().insert(self);
         response
     }
 }

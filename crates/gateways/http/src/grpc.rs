@@ -15,8 +15,10 @@ mod filter;
 mod generated;
 mod health;
 mod services;
+mod shapes;
 
 use std::convert::Infallible;
+use std::sync::Arc;
 
 use axum::Router;
 use axum::extract::Request;
@@ -35,6 +37,7 @@ use crate::measured::measure_grpc;
 pub use body::response;
 pub use call::Call;
 pub use deadline::Deadline;
+pub(crate) use failure::KIND;
 pub use failure::{UNCHANGED, failed, invalid, refused, wrong_response};
 pub(crate) use filter::{forbidden, is_grpc, overloaded, unauthenticated};
 use generated::DESCRIPTORS;
@@ -103,12 +106,13 @@ pub(crate) fn router(node: &Node, mut services: Vec<Services>, stopping: watch::
     let health = HealthServer::new(health::Health::new(node.clone(), names, stopping))
         .max_decoding_message_size(BYTES_BESIDE_VALUE_MAX);
     let reflections = reflections(&services);
+    let shapes = Arc::new(shapes::Shapes::of(services.iter().map(|services| services.descriptors)));
     let router = Router::new().route_service(&path(&health), health);
     services
         .into_iter()
         .fold(router, |router, services| router.merge(services.router))
         .route_layer(from_fn_with_state(node.clone(), measure_grpc))
-        .route_layer(from_fn_with_state(node.client_memory().clone(), body::receive_whole))
+        .route_layer(from_fn_with_state((node.client_memory().clone(), shapes), body::receive_whole))
         .merge(reflections)
         .route_layer(from_fn(filter::pass))
         .fallback(filter::no_such_service)

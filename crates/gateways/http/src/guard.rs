@@ -26,6 +26,7 @@ use super::bodies::{Arrival, PacedBody, TrackedBody};
 use super::connections::Connection;
 use super::failure::Failure;
 use super::hosts::{Foreign, Hosts};
+use super::refusal::Asked;
 
 /// The paths that a connection in the reserve may request.
 const HEALTH: [&str; 4] = ["/health", "/healthz", "/readyz", "/metrics"];
@@ -103,7 +104,9 @@ where
     fn call(&mut self, request: Request<B>) -> Self::Future {
         let active = self.connection.begin_request();
         let origin = self.hosts.allowed_origin(request.headers()).cloned();
-        let end = End { origin, is_http1: request.version() < Version::HTTP_2, guard: self.clone() };
+        let asked =
+            Asked { client: self.client, method: request.method().clone(), uri: request.uri().clone() };
+        let end = End { asked, origin, is_http1: request.version() < Version::HTTP_2, guard: self.clone() };
         if let Some(refusal) = self.refusal(&request) {
             let body = request.into_body();
             return Box::pin(async move {
@@ -131,8 +134,9 @@ where
     }
 }
 
-/// Adds the last headers to a response.
+/// Counts a refusal, and adds the last headers to a response.
 struct End {
+    asked: Asked,
     /// The origin of the page that may read it.
     origin: Option<HeaderValue>,
     is_http1: bool,
@@ -142,6 +146,7 @@ struct End {
 impl End {
     /// Adds `Connection: close` to the last response, so that the client sends no other request on the connection.
     fn mark(&self, mut answer: Response, is_whole: bool) -> Response {
+        self.asked.note(&answer);
         // After an unread body, the begin of the next request is unknown.
         let is_last = !is_whole || self.guard.connection.is_reserve() || *self.guard.stopping.borrow();
         if self.is_http1 && is_last {

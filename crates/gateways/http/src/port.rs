@@ -18,8 +18,10 @@ use tokio::net::TcpStream;
 use tokio::sync::watch;
 
 use super::connections::Connections;
+use super::disconnection::{Disconnection, note_broken};
 use super::guard::Guard;
 use super::hosts::Hosts;
+use super::refusal::Refusal;
 use super::router::router;
 use super::routes::Routes;
 use super::stream::TrackedStream;
@@ -48,7 +50,8 @@ struct Port {
 /// Serves HTTP and gRPC clients on `listener` until `stopping` holds `true`, then finishes active requests. Each
 /// request must name one of `hosts`. `added` are the routes of applications.
 ///
-/// The node's limits bound the number of connections; a few more may ask for the node's health.
+/// The node's limits bound the number of connections; a few more may ask for the node's health. Call this at most once
+/// for a node, because it adds the metrics of the port.
 pub fn serve(
     listener: impl Into<ClientListener>,
     node: Node,
@@ -65,6 +68,10 @@ pub fn serve(
     ) -> BoxFuture<'static, ()> {
         Box::pin(accept(listener, port, stopping))
     }
+    node.add_metrics(|registry| {
+        Refusal::register(registry);
+        Disconnection::register(registry);
+    });
     let router = router(&node, added, stopping.clone());
     let port = Port::new(router, hosts, node.client_limits(), stopping.clone());
     boxed(listener.into(), port, stopping)
@@ -84,7 +91,7 @@ async fn accept(listener: ClientListener, port: Port, mut stopping: watch::Recei
                 port.open((stream, client.ip()), listener.tls.clone(), graceful.watcher())
             }
             Err(error) => {
-                tracing::warn!(%error, "a connection could not be accepted");
+                Disconnection::NotAccepted.note(error);
                 tokio::time::sleep(ACCEPT_PAUSE).await;
             }
         }
@@ -125,7 +132,7 @@ impl Port {
         tokio::spawn(async move {
             let stream = tokio::select! {
                 stream = begin(stream, tls) => stream,
-                () = open.connection.must_close() => return,
+                reason = open.connection.must_close() => return reason.note(client),
             };
             let stream = match stream {
                 Ok(stream) => stream,
@@ -137,12 +144,10 @@ impl Port {
             tokio::select! {
                 ended = watcher.watch(serving) => {
                     if let Err(error) = ended {
-                        tracing::debug!(%error, "a connection ended");
+                        note_broken(client, &*error);
                     }
                 }
-                () = open.connection.must_close() => {
-                    tracing::debug!("closed a connection that was idle or too slow");
-                }
+                reason = open.connection.must_close() => reason.note(client),
             }
             drop(open);
         });

@@ -14,8 +14,8 @@ use super::measured::measure_http;
 use super::openapi::Description;
 use super::routes::Routes;
 use super::{
-    access, buckets, channels, error_format, explorer, grpc, layout, memory, parameters, registry, services,
-    status, tokens, users,
+    access, buckets, channels, decoded, error_format, explorer, grpc, layout, memory, parameters, registry,
+    services, status, tokens, users,
 };
 
 /// The description of the routes of this crate, in OpenAPI 3.1.
@@ -71,7 +71,8 @@ fn http_router(node: Node, added: Vec<Router<Node>>, description: Description) -
         .route("/v1/users/{name}", put(users::set).delete(users::delete))
         .route("/v1/users/{name}/tokens", post(users::create_token))
         .route("/openapi.json", get(|| async { ([("content-type", "application/json")], openapi) }))
-        .merge(cluster);
+        .merge(cluster)
+        .route_layer(from_fn_with_state(node.client_memory().clone(), decoded::hold_json));
     added
         .into_iter()
         .fold(own, Router::merge)

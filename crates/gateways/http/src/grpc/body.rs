@@ -14,16 +14,21 @@ use bytes::Bytes;
 use futures::StreamExt;
 use slipring_model::limits;
 use slipring_node::{ClientMemory, Held};
+use slipring_tasks::run_for;
 use tonic::{Code, Status};
 
 use super::failure::{UNCHANGED, failed, invalid, late, refused};
+use super::shapes::Shapes;
 use super::{REQUEST_BYTES_MAX, compression};
 use crate::body::{IncomingBody, until_sent};
+use crate::decoded;
 
 /// The time limit for the arrival of a message.
 const ARRIVAL_TIME: Duration = Duration::from_secs(60);
 /// The size of the prefix of each message: a flag and the length.
 pub(super) const PREFIX_BYTES: usize = 5;
+const MALFORMED: &str =
+    "the request message cannot be decoded, or has more than 100 levels; nothing was changed";
 
 tokio::task_local! {
     /// The memory of the current call: that of its user, if users have limits.
@@ -32,7 +37,7 @@ tokio::task_local! {
 
 /// Runs a call with its whole message.
 pub(super) async fn receive_whole(
-    State(memory): State<ClientMemory>,
+    State((memory, shapes)): State<(ClientMemory, Arc<Shapes>)>,
     request: Request,
     next: Next,
 ) -> Response {
@@ -46,7 +51,13 @@ pub(super) async fn receive_whole(
         Ok((message, held)) => compression::decompress(&mut head.headers, message, held).await,
         Err(status) => Err(status),
     };
-    match plain {
+    let measured = plain.and_then(|(message, held)| {
+        let bytes =
+            run_for(message.len(), || shapes.decoded_bytes(head.uri.path(), &message, memory.bytes_max()));
+        let bytes = bytes.ok_or_else(|| invalid(MALFORMED))?;
+        Ok((message, [held, decoded::hold(&memory, bytes).map_err(failed)?]))
+    });
+    match measured {
         Ok((message, _held)) => {
             let call = next.run(Request::from_parts(head, Body::from(message)));
             let mut response = MEMORY.scope(memory.clone(), call).await;
@@ -68,6 +79,12 @@ pub fn response<T>(message: T, bytes: usize, memory: &ClientMemory) -> Result<to
     let mut response = tonic::Response::new(message);
     response.extensions_mut().insert(Arc::new(held));
     Ok(response)
+}
+
+/// Holds the memory for the JSON in a message, before it is decoded.
+pub(super) fn hold_json(text: &str, memory: &ClientMemory) -> Result<Held, Status> {
+    let memory = MEMORY.try_with(ClientMemory::clone).unwrap_or_else(|_| memory.clone());
+    decoded::hold(&memory, decoded::json_bytes(text.as_bytes())).map_err(failed)
 }
 
 async fn receive(memory: &ClientMemory, body: Body) -> Result<(Bytes, Held), Status> {

@@ -6,6 +6,7 @@ use tonic::{Code, Request, Response, Status};
 
 use super::failure::{failed, invalid, refused};
 use super::generated::v1;
+use crate::disconnection::Disconnection;
 
 /// The service `slipring.v1.Channels`.
 pub(super) struct Channels(pub(super) Node);
@@ -44,7 +45,10 @@ impl v1::channels_server::Channels for Channels {
                     let message = v1::Message { channel: received.channel, message: received.message };
                     (Ok(message), Some(inbox))
                 }
-                None => (Err(refused(Code::ResourceExhausted, TOO_SLOW)), None),
+                None => {
+                    Disconnection::Subscriber.note("gRPC");
+                    (Err(refused(Code::ResourceExhausted, TOO_SLOW)), None)
+                }
             })
         });
         Ok(Response::new(messages.boxed()))

@@ -9,7 +9,7 @@ use tonic::metadata::MetadataValue;
 use tonic::{Code, Status};
 
 /// The metadata key for the kind of an error.
-pub(super) const KIND: &str = "slipring-kind";
+pub(crate) const KIND: &str = "slipring-kind";
 /// The metadata key for the outcome of a request: [`UNCHANGED`] or [`UNKNOWN`].
 pub(super) const OUTCOME: &str = "slipring-outcome";
 /// The request changed nothing.

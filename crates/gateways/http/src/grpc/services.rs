@@ -16,6 +16,7 @@ impl v1::services_server::Services for Services {
         let (metadata, _, message) = request.into_parts();
         let v1::CallRequest { service, bucket, key, request, options } = message;
         let call = Call::new(&self.0, &metadata, (&bucket, key), options)?;
+        let _held = body::hold_json(&request, self.0.client_memory())?;
         let response = call.run_json(&self.0, &service, request.as_bytes()).await?;
         let response = String::from_utf8(response.into()).map_err(|_| wrong_response())?;
         let bytes = response.len();

@@ -1,62 +1,70 @@
-//! The collector: its address, and requests to it.
+//! The address of a collector.
 
+use std::fmt;
 use std::str::FromStr;
-use std::time::Duration;
 
-use http::{Request, Uri};
-use prost::Message;
-use slipring_discovery::http::{Limits, send};
+use http::Uri;
 use thiserror::Error;
 
-/// The port of collectors for OTLP over HTTP.
+/// The port of collectors for OTLP over HTTP without TLS.
 const PORT: u16 = 4318;
-/// The time limits of one request, and the longest response.
-const LIMITS: Limits =
-    Limits { connect: Duration::from_secs(2), response: Duration::from_secs(5), response_bytes: 64 * 1024 };
 
-/// The address of a collector.
+/// The URL of a collector.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Collector {
-    /// Its name or address, and its port.
-    host: String,
-    /// The part of the path before `/v1/traces`.
-    path: String,
+    pub(crate) is_secure: bool,
+    /// Its name or address.
+    pub(crate) host: String,
+    pub(crate) port: u16,
+    pub(crate) path: String,
 }
 
 /// The text is no URL of a collector.
 #[derive(Debug, Error)]
-#[error(
-    "\"{0}\" must be the URL of an OTLP collector that accepts HTTP without TLS, such as http://127.0.0.1:4318"
-)]
+#[error("\"{0}\" must be the URL of an OTLP collector that accepts HTTP, such as http://127.0.0.1:4318")]
 pub struct InvalidUrl(String);
 
 impl FromStr for Collector {
     type Err = InvalidUrl;
 
+    /// Reads the setting `otlp`, in which `http://` has the usual port of collectors by default.
     fn from_str(text: &str) -> Result<Self, InvalidUrl> {
-        let invalid = || InvalidUrl(text.to_owned());
-        let url: Uri = text.parse().map_err(|_| invalid())?;
-        let host = url.host().filter(|_| url.scheme_str() == Some("http")).ok_or_else(invalid)?;
-        let host = format!("{host}:{}", url.port_u16().unwrap_or(PORT));
-        Ok(Self { host, path: url.path().trim_end_matches('/').to_owned() })
+        Self::read(text, PORT).ok_or_else(|| InvalidUrl(text.to_owned()))
     }
 }
 
 impl Collector {
-    /// Sends a message to the collector.
-    ///
-    /// # Errors
-    /// The reason why the collector has not accepted it.
-    pub(crate) async fn send(&self, kind: &str, message: &impl Message) -> Result<(), String> {
-        let request = Request::post(format!("{}/v1/{kind}", self.path))
-            .header("content-type", "application/x-protobuf")
-            .body(message.encode_to_vec())
-            .map_err(|error| error.to_string())?;
-        let response = send(&self.host, request, &LIMITS).await.map_err(|error| error.to_string())?;
-        match response.status() {
-            status if status.is_success() => Ok(()),
-            status => Err(format!("it responded with {status}")),
-        }
+    /// Reads a variable of OpenTelemetry, in which `http://` has port 80 by default.
+    pub(crate) fn of_variable(text: &str) -> Option<Self> {
+        Self::read(text, 80)
+    }
+
+    fn read(text: &str, plain_port: u16) -> Option<Self> {
+        let url: Uri = text.parse().ok()?;
+        let (is_secure, usual_port) = match url.scheme_str()? {
+            "http" => (false, plain_port),
+            "https" => (true, 443),
+            _ => return None,
+        };
+        let host = url.host().filter(|host| !host.is_empty())?;
+        let port = if url.authority()?.as_str().ends_with(host) { usual_port } else { url.port_u16()? };
+        Some(Self { is_secure, host: host.to_owned(), port, path: url.path().to_owned() })
+    }
+
+    /// The URL for traces or for metrics below this one.
+    pub(crate) fn below(&self, signal: &str) -> Self {
+        Self { path: format!("{}/v1/{signal}", self.path.trim_end_matches('/')), ..self.clone() }
+    }
+
+    /// Its host and its port.
+    pub(crate) fn address(&self) -> String {
+        format!("{}:{}", self.host, self.port)
+    }
+}
+
+impl fmt::Display for Collector {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}://{}{}", if self.is_secure { "https" } else { "http" }, self.address(), self.path)
     }
 }
 
@@ -66,13 +74,18 @@ mod tests {
 
     #[test]
     fn collector_has_an_http_url() {
-        let collector = |text: &str| text.parse::<Collector>().ok().map(|found| (found.host, found.path));
-        let found = |host: &str, path: &str| Some((host.to_owned(), path.to_owned()));
-        assert_eq!(collector("http://10.0.0.1:99"), found("10.0.0.1:99", ""));
-        assert_eq!(collector("http://collector/otlp/"), found("collector:4318", "/otlp"));
-        assert_eq!(collector("http://[::1]"), found("[::1]:4318", ""));
-        for bad in ["", "collector:4318", "https://collector", "http://", "grpc://collector"] {
-            assert_eq!(collector(bad), None, "{bad}");
+        let traces =
+            |text: &str| text.parse::<Collector>().ok().map(|found| found.below("traces").to_string());
+        for (text, url) in [
+            ("http://10.0.0.1:99", "http://10.0.0.1:99/v1/traces"),
+            ("http://collector/otlp/", "http://collector:4318/otlp/v1/traces"),
+            ("http://[::1]", "http://[::1]:4318/v1/traces"),
+            ("https://collector", "https://collector:443/v1/traces"),
+        ] {
+            assert_eq!(traces(text).as_deref(), Some(url));
+        }
+        for bad in ["", "collector:4318", "http://", "grpc://collector", "http://collector:99999"] {
+            assert_eq!(traces(bad), None, "{bad}");
         }
     }
 }

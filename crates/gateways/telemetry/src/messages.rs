@@ -173,6 +173,28 @@ pub(crate) struct Text {
     pub(crate) text: Option<String>,
 }
 
+/// The response to traces or metrics that the collector has accepted.
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct Accepted {
+    #[prost(message, optional, tag = "1")]
+    pub(crate) partial: Option<Partial>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct Partial {
+    #[prost(int64, tag = "1")]
+    pub(crate) rejected: i64,
+    #[prost(string, tag = "2")]
+    pub(crate) message: String,
+}
+
+/// The response with an error.
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct Refused {
+    #[prost(string, tag = "2")]
+    pub(crate) message: String,
+}
+
 impl Attribute {
     pub(crate) fn new(key: &str, value: &str) -> Self {
         Self { key: key.to_owned(), value: Some(Text { text: Some(value.to_owned()) }) }

@@ -1,7 +1,6 @@
 //! Converts metrics in Prometheus' text format to the messages of the protocol.
 //!
-//! The node writes the text itself. So each line is well-formed, a histogram begins with its sum, and no label contains
-//! a quotation mark.
+//! The node writes the text itself. So each line is well-formed, and a histogram begins with its sum.
 
 use crate::messages::{
     Attribute, CUMULATIVE, Distribution, Gauge, Histogram, Metric, Metrics, Number, Resource,
@@ -37,8 +36,16 @@ pub(crate) fn message(resource: Resource, text: &str, times: Times) -> Metrics {
             add(metric, sample, times);
         }
     }
+    metrics.retain(has_points);
     let scopes = vec![ScopeMetrics { metrics }];
     Metrics { resources: vec![ResourceMetrics { resource: Some(resource), scopes }] }
+}
+
+/// The protocol advises against empty parts.
+fn has_points(metric: &Metric) -> bool {
+    metric.gauge.as_ref().is_some_and(|gauge| !gauge.points.is_empty())
+        || metric.sum.as_ref().is_some_and(|sum| !sum.points.is_empty())
+        || metric.histogram.as_ref().is_some_and(|histogram| !histogram.points.is_empty())
 }
 
 /// A metric without values.
@@ -94,17 +101,29 @@ impl<'t> Sample<'t> {
     fn read(line: &'t str) -> Option<Self> {
         let (series, value) = line.rsplit_once(' ')?;
         let value = value.parse().ok()?;
-        let (name, labels) = series.split_once('{').unwrap_or((series, ""));
+        let (name, mut labels) = series.split_once('{').unwrap_or((series, ""));
         let (mut attributes, mut limit) = (Vec::new(), None);
-        for label in labels.trim_end_matches('}').split("\",").filter(|label| !label.is_empty()) {
-            let (key, text) = label.split_once("=\"")?;
-            let text = text.trim_end_matches('"');
+        while let Some((key, rest)) = labels.trim_start_matches(',').split_once("=\"") {
+            let text;
+            (text, labels) = unquote(rest)?;
             match key {
                 "le" => limit = text.parse().ok(),
-                _ => attributes.push(Attribute::new(key, text)),
+                _ => attributes.push(Attribute::new(key, &text)),
             }
         }
         Some(Self { name, attributes, limit, value })
+    }
+}
+
+/// The value of a label up to its closing quotation mark, and the text after that.
+fn unquote(quoted: &str) -> Option<(String, &str)> {
+    let (mut text, mut letters) = (String::new(), quoted.chars());
+    loop {
+        match letters.next()? {
+            '"' => return Some((text, letters.as_str())),
+            '\\' => text.push(letters.next().map(|letter| if letter == 'n' { '\n' } else { letter })?),
+            letter => text.push(letter),
+        }
     }
 }
 
@@ -118,7 +137,7 @@ mod tests {
 a_requests_total 7
 # HELP a_room The room.
 # TYPE a_room gauge
-a_room{peer=\"b\",state=\"gone, or so\"} -2.5
+a_room{peer=\"b\",state=\"gone\\\", or so\"} -2.5
 # HELP a_duration_seconds Durations.
 # TYPE a_duration_seconds histogram
 # UNIT a_duration_seconds seconds
@@ -127,6 +146,8 @@ a_duration_seconds_count{gateway=\"http\"} 6
 a_duration_seconds_bucket{le=\"0.1\",gateway=\"http\"} 4
 a_duration_seconds_bucket{le=\"0.2\",gateway=\"http\"} 5
 a_duration_seconds_bucket{le=\"+Inf\",gateway=\"http\"} 6
+# HELP a_empty None.
+# TYPE a_empty counter
 # EOF
 ";
 
@@ -140,7 +161,7 @@ a_duration_seconds_bucket{le=\"+Inf\",gateway=\"http\"} 6
         assert_eq!((counter.name.as_str(), counter.description.as_str()), ("a_requests", "Requests."));
         assert_eq!((sum.points[0].value, sum.points[0].start_nanos, sum.is_monotonic), (Some(7.0), 1, true));
         let point = &gauge.gauge.as_ref().expect("a gauge").points[0];
-        let labels = vec![Attribute::new("peer", "b"), Attribute::new("state", "gone, or so")];
+        let labels = vec![Attribute::new("peer", "b"), Attribute::new("state", "gone\", or so")];
         assert_eq!((point.value, &point.attributes), (Some(-2.5), &labels));
         let point = &histogram.histogram.as_ref().expect("a histogram").points[0];
         assert_eq!((point.count, point.sum), (6, Some(0.5)));

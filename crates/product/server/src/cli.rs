@@ -1,6 +1,5 @@
 //! The command line: parses the arguments of `slipring`, and runs the command.
 
-use std::io::IsTerminal;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
@@ -8,14 +7,10 @@ use std::time::Duration;
 use anyhow::Context;
 use clap::{ArgMatches, CommandFactory, FromArgMatches, Parser, Subcommand};
 use clap_complete::Shell;
-use tracing_subscriber::filter::{LevelFilter, Targets};
-use tracing_subscriber::fmt;
-use tracing_subscriber::prelude::*;
 
 use slipring_model::copies;
 use slipring_ring::NodeState;
 
-use crate::audit_log::AuditLog;
 use crate::client::{
     self, Admission, Change, Changes, Client, Health, Key, Limit, NewToken, Override, UserCommand, Users,
     Waiting,
@@ -25,7 +20,8 @@ use crate::demo;
 use crate::disk_key::KeyCommand;
 use crate::output::{self, note, say};
 use crate::recover;
-use crate::settings::{Place, Settings, Sources};
+use crate::reload::Configuration;
+use crate::settings::{Place, Sources};
 use crate::{http, shell, start, tls, top};
 
 /// A peer-to-peer data store: replicated keys without a master, for Redis, HTTP and gRPC clients.
@@ -319,7 +315,7 @@ pub(crate) fn main() -> ExitCode {
 
 fn run(cli: Cli, matches: &ArgMatches) -> anyhow::Result<bool> {
     let limit = Duration::from_secs(cli.answer_within);
-    if !matches!(cli.command, Command::Start { .. } | Command::Join { .. }) {
+    if !matches!(cli.command, Command::Start { .. } | Command::Join { .. } | Command::Config { .. }) {
         cli.login.apply()?;
         if http::is_secure(&cli.node) {
             cli.tls.apply()?;
@@ -398,9 +394,7 @@ fn start_node(
     supervision: &start::Supervision,
     matches: &ArgMatches,
 ) -> anyhow::Result<()> {
-    let (settings, origins) = sources.settings(matches)?;
-    log_to_stderr(&settings)?;
-    start::run(&settings, &origins, supervision)
+    start::run(Configuration::read(sources, matches)?, supervision)
 }
 
 fn write_manual(folder: &Path) -> anyhow::Result<()> {
@@ -420,26 +414,5 @@ fn show_config(sources: Sources, matches: &ArgMatches, is_json: bool) -> anyhow:
         table.add_row([origin.name, &origin.value.to_string(), origin.source, origin.help]);
     }
     say!("{table}");
-    Ok(())
-}
-
-fn log_to_stderr(settings: &Settings) -> anyhow::Result<()> {
-    let filter: Targets = (settings.log.parse())
-        .map_err(|error| anyhow::anyhow!("log = \"{}\" is not a valid filter: {error}", settings.log))?;
-    // Logs in files and pipes must not contain colour codes.
-    let may_colour = std::env::var_os("NO_COLOR").is_none_or(|text| text.is_empty());
-    let logs = fmt::layer()
-        .with_writer(std::io::stderr)
-        .with_ansi(may_colour && std::io::stderr().is_terminal())
-        .log_internal_errors(false);
-    let logs = match settings.log_format == "json" {
-        true => logs.json().boxed(),
-        false => logs.with_target(false).boxed(),
-    };
-    let audit =
-        fmt::layer().json().with_writer(AuditLog::new(settings.data.clone())).log_internal_errors(false);
-    let changes = Targets::new().with_target("slipring_audit", LevelFilter::INFO);
-    let both = tracing_subscriber::registry().with(logs.with_filter(filter)).with(audit.with_filter(changes));
-    both.init();
     Ok(())
 }

@@ -13,7 +13,6 @@ mod values;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
-use comfy_table::Table;
 use serde_json::{Value, json};
 use slipring_model::Room;
 use slipring_model::copies::ON_ALL_NODES;
@@ -22,7 +21,9 @@ use slipring_ring::NodeState;
 
 use crate::http::HttpPort;
 use crate::output::say;
+use crate::table::Table;
 
+pub(crate) use crate::table::table;
 pub(crate) use cluster::titled;
 pub(crate) use health::Health;
 pub(crate) use limits::Limit;
@@ -248,13 +249,6 @@ impl Answer {
             ),
         }
     }
-}
-
-/// An empty table with this head.
-pub(crate) fn table(head: &[&str]) -> Table {
-    let mut table = Table::new();
-    table.load_style(comfy_table::presets::UTF8_BORDERS_ONLY).set_header(head.to_vec());
-    table
 }
 
 /// The role of a member in the layout group. Learners receive the log, but do not vote.

@@ -7,11 +7,12 @@ use std::sync::OnceLock;
 use anyhow::{Context, bail};
 use base64::Engine;
 use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
+use slipring_security::read_small_text;
 
 use crate::output::note;
 
-/// The longest password or token in a file.
-const SECRET_BYTES_MAX: u64 = 4 * 1024;
+/// The largest file with a password or a token.
+const SECRET_BYTES_MAX: usize = 4 * 1024;
 
 /// Options for the login of all client commands.
 #[derive(clap::Args, Clone, Debug, Default)]
@@ -84,9 +85,7 @@ pub(crate) fn auth_command() -> Option<[String; 3]> {
 /// Reads the first line of a file.
 pub(crate) fn read_secret(path: &Path) -> anyhow::Result<String> {
     let place = path.display();
-    let file = std::fs::File::open(path).with_context(|| format!("cannot read {place}"))?;
-    let mut text = String::new();
-    file.take(SECRET_BYTES_MAX).read_to_string(&mut text).with_context(|| format!("cannot read {place}"))?;
+    let text = read_small_text(path, SECRET_BYTES_MAX).with_context(|| format!("cannot read {place}"))?;
     first_line(&text).with_context(|| format!("{place} is empty"))
 }
 
@@ -101,7 +100,7 @@ pub(crate) fn new_password(name: &str, path: Option<&Path>) -> anyhow::Result<St
     }
     if !io::stdin().is_terminal() {
         let mut line = String::new();
-        io::stdin().lock().take(SECRET_BYTES_MAX).read_line(&mut line)?;
+        io::stdin().lock().take(SECRET_BYTES_MAX as u64).read_line(&mut line)?;
         return first_line(&line).context("the first line of the input must be the new password");
     }
     let password = prompt(&format!("New password of {name}: "))?;

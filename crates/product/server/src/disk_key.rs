@@ -1,21 +1,20 @@
 //! The disk key, which opens an encrypted data directory: its file, and its replacement on a stopped node.
 
-use std::fs::File;
-use std::io::Read as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use clap::{ArgMatches, Subcommand};
-use slipring_security::Secret;
+use slipring_security::{Secret, read_small};
 use slipring_storage::DataDir;
 
 use crate::output::say;
+use crate::owner::Owner;
 use crate::settings::{Place, Settings};
 
 /// No form of a key is longer.
-const FILE_BYTES_MAX: u64 = 1024;
+const FILE_BYTES_MAX: usize = 1024;
 
 #[derive(Subcommand)]
 pub(crate) enum KeyCommand {
@@ -36,6 +35,7 @@ impl KeyCommand {
         let settings = place.settings(matches.subcommand().map_or(matches, |(_, own)| own))?;
         let data = settings.data.display();
         settings.check_used()?;
+        let _owner = Owner::of(&settings.data);
         let new = read(&new_key_file)?;
         let Some(old) = of(&settings)? else { bail!("name the present key with --disk-key-file") };
         let replaced = DataDir::claim_with(&settings.data, Some(&old))?.replace_key(&new);
@@ -54,9 +54,9 @@ pub(crate) fn of(settings: &Settings) -> anyhow::Result<Option<Secret>> {
 }
 
 fn read(file: &Path) -> anyhow::Result<Secret> {
-    let (place, mut bytes) = (file.display(), Vec::new());
-    let read = File::open(file).and_then(|file| file.take(FILE_BYTES_MAX).read_to_end(&mut bytes));
-    read.with_context(|| format!("cannot read the disk key file {place}"))?;
+    let place = file.display();
+    let bytes =
+        read_small(file, FILE_BYTES_MAX).with_context(|| format!("cannot read the disk key file {place}"))?;
     parse(&bytes).with_context(|| {
         format!(
             "the disk key file {place} must have 32 random bytes, or their base64 or hexadecimal form; to create a key: \

@@ -1,10 +1,13 @@
 //! The token of a node that starts: from its settings, or the one of this user for nodes on loopback.
 
 use anyhow::{Context, bail};
-use slipring_security::{Token, local_folder, local_token};
+use slipring_security::{Token, local_folder, local_token, read_small_text};
 
 use crate::output::note;
 use crate::settings::Settings;
+
+/// The largest file with a token.
+const FILE_BYTES_MAX: usize = 4 * 1024;
 
 /// The token with which the node joins or founds a cluster. `None` if it listens on another address than loopback and the
 /// settings contain none. A member needs none, so it starts even if the token cannot be read.
@@ -26,7 +29,7 @@ fn read(settings: &Settings) -> anyhow::Result<Option<Token>> {
         (false, true) => parse(text, "token"),
         (true, false) => {
             let place = file.display().to_string();
-            let text = std::fs::read_to_string(file)
+            let text = read_small_text(file, FILE_BYTES_MAX)
                 .with_context(|| format!("cannot read the token file {place}"))?;
             parse(&text, &place)
         }

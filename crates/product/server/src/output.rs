@@ -2,8 +2,10 @@
 //!
 //! The reader of a pipe may stop early, as `grep -q` does. Then the output is discarded, and the command still ends
 //! with its ordinary exit code.
+//!
+//! Invariant: a line has no character that could control the terminal, wherever its text comes from.
 
-use std::fmt;
+use std::fmt::{self, Write as _};
 use std::io::{self, Write};
 
 use anyhow::Context;
@@ -26,7 +28,7 @@ pub(crate) use {note, say};
 /// If the line cannot be written. A closed pipe is no error.
 pub(crate) fn line(text: fmt::Arguments<'_>) -> anyhow::Result<()> {
     let mut out = io::stdout().lock();
-    is_open(writeln!(out, "{text}").and_then(|()| out.flush())).map(drop)
+    is_open(writeln!(out, "{}", harmless(&text.to_string())).and_then(|()| out.flush())).map(drop)
 }
 
 /// Writes bytes to standard output.
@@ -50,7 +52,7 @@ pub(crate) fn is_written(text: &[u8]) -> anyhow::Result<bool> {
 pub(crate) fn visible(text: &str) -> String {
     let mut shown = String::with_capacity(text.len());
     for letter in text.chars() {
-        match letter.is_control() {
+        match is_control(letter) {
             true => shown.extend(letter.escape_unicode()),
             false => shown.push(letter),
         }
@@ -58,9 +60,27 @@ pub(crate) fn visible(text: &str) -> String {
     shown
 }
 
+/// As [`visible`], but keeps lines and tabs. JSON stays valid, and keeps its meaning.
+pub(crate) fn harmless(text: &str) -> String {
+    let mut shown = String::with_capacity(text.len());
+    for letter in text.chars() {
+        if is_control(letter) && !matches!(letter, '\n' | '\t') {
+            let _ = write!(shown, "\\u{:04x}", u32::from(letter));
+        } else {
+            shown.push(letter);
+        }
+    }
+    shown
+}
+
+/// Characters that change the direction of text count too, because they can reorder a line.
+fn is_control(letter: char) -> bool {
+    letter.is_control() || matches!(letter, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+}
+
 /// Writes a line to standard error. Ignores errors, as there is no other place to report them.
 pub(crate) fn message(text: fmt::Arguments<'_>) {
-    let _ = writeln!(io::stderr().lock(), "{text}");
+    let _ = writeln!(io::stderr().lock(), "{}", harmless(&text.to_string()));
 }
 
 fn is_open(written: io::Result<()>) -> anyhow::Result<bool> {
@@ -73,6 +93,14 @@ fn is_open(written: io::Result<()>) -> anyhow::Result<bool> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn json_keeps_its_meaning_without_control_characters() {
+        let text: String = ('\0'..'\u{2100}').collect();
+        let shown = harmless(&serde_json::to_string(&text).expect("JSON"));
+        assert!(!shown.chars().any(is_control));
+        assert_eq!(serde_json::from_str::<String>(&shown).expect("JSON"), text);
+    }
 
     #[test]
     fn closed_pipe_is_no_error() {

@@ -11,6 +11,7 @@ use slipring_storage::{DataDir, MetaStore};
 use crate::client::table;
 use crate::credentials::new_password;
 use crate::output::say;
+use crate::owner::Owner;
 use crate::settings::Settings;
 
 /// Claims the data directory of a stopped node, and reads its state.
@@ -25,6 +26,7 @@ fn open(settings: &Settings) -> anyhow::Result<(DataDir, MetaStore, Remains)> {
 
 /// Gives a user a new password and all permissions, from the next start of the node on.
 pub(crate) fn set_administrator(settings: &Settings, name: &str, file: Option<&Path>) -> anyhow::Result<()> {
+    let _owner = Owner::of(&settings.data);
     let (_directory, meta, _) = open(settings)?;
     let password = new_password(name, file)?;
     slipring_node::restore_administrator(&meta, name, &password)?;
@@ -37,6 +39,7 @@ pub(crate) fn set_administrator(settings: &Settings, name: &str, file: Option<&P
 
 /// Shows the state in the data directory. With names of lost nodes, recovers the cluster without them.
 pub(crate) fn run(settings: &Settings, lost: &[String], is_json: bool) -> anyhow::Result<()> {
+    let _owner = Owner::of(&settings.data);
     let (_directory, meta, remains) = open(settings)?;
     let lost: BTreeSet<NodeId> =
         lost.iter().map(|name| remains.layout.member_called(name)).collect::<Result<_, _>>()?;

@@ -1,9 +1,9 @@
 //! Settings, and their sources in order of priority: flags, environment variables, a TOML file, defaults.
 
 mod sources;
+mod telemetry;
 
 use std::num::NonZeroU32;
-use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 use std::time::Duration;
@@ -14,10 +14,10 @@ use clap::{ArgMatches, Args};
 use serde::{Deserialize, Serialize};
 use slipring_http::HostName;
 use slipring_model::{NodeId, limits};
-use slipring_node::security::TlsFiles;
+use slipring_node::security::{TlsFiles, read_small_text};
 use slipring_node::{ClientLimits, ClusterSecret, MembershipSettings, UserLimits};
 use slipring_storage::DataDir;
-use slipring_telemetry::Collector;
+use slipring_telemetry::{Collector, INTERVALS_MS, SHARES};
 
 use crate::announced;
 use crate::byte_size::ByteSize;
@@ -28,6 +28,8 @@ pub(crate) use sources::{Origin, Place, Sources};
 
 /// The environment variable for the cluster key itself.
 const KEY_VARIABLE: &str = "SLIPRING_CLUSTER_KEY";
+/// The largest file with cluster keys.
+const KEY_FILE_BYTES_MAX: usize = 16 * 1024;
 
 /// By default, clients may use this fraction (one quarter) of the memory.
 const CLIENTS_MEMORY_PART: u64 = 4;
@@ -40,8 +42,6 @@ const CLUSTER_PORT_OFFSET: u16 = 100;
 /// The longest TCP keepalive time of the system, and the longest idle timeout (one year).
 const KEEPALIVE_SECONDS_MAX: u64 = 32_767;
 const TIMEOUT_SECONDS_MAX: u64 = 365 * 24 * 3_600;
-/// The intervals between reports of metrics.
-const OTLP_INTERVALS_MS: RangeInclusive<u64> = 100..=3_600_000;
 /// The memory for disk caches and buffers.
 const CACHES_BYTES: u64 = 256 << 20;
 
@@ -248,7 +248,7 @@ settings! {
     gossip_interval_ms: u64 = 0, "SLIPRING_GOSSIP_INTERVAL_MS";
     /// The number of nodes that receive each gossip message. 1 to 32; 0 uses the value of --membership.
     gossip_fanout: u64 = 0, "SLIPRING_GOSSIP_FANOUT";
-    /// The URL of an OpenTelemetry collector that gets traces and metrics (OTLP over HTTP), such as
+    /// The URL of an OpenTelemetry collector that gets traces and metrics (OTLP over HTTP or HTTPS), such as
     /// http://127.0.0.1:4318. Also read from OTEL_EXPORTER_OTLP_ENDPOINT.
     otlp: String = String::new(), "SLIPRING_OTLP";
     /// The interval in milliseconds between two reports of metrics to the collector. 100 to 3,600,000. Also read from
@@ -430,10 +430,10 @@ impl Settings {
 
     /// The collector for traces and metrics, if one is set.
     pub(crate) fn collector(&self) -> anyhow::Result<Option<Collector>> {
-        if !(0.0..=1.0).contains(&self.trace_share) {
+        if !SHARES.contains(&self.trace_share) {
             bail!("trace_share = {} must be 0 to 1", self.trace_share);
         }
-        if !OTLP_INTERVALS_MS.contains(&self.otlp_interval_ms) {
+        if !INTERVALS_MS.contains(&self.otlp_interval_ms) {
             bail!("otlp_interval_ms = {} must be 100 to 3,600,000", self.otlp_interval_ms);
         }
         let url = Some(&self.otlp).filter(|url| !url.is_empty());
@@ -499,7 +499,7 @@ impl Settings {
             Some(text) => (text, KEY_VARIABLE.to_owned()),
             None if is_in_file => {
                 let place = self.cluster_key_file.display().to_string();
-                let text = std::fs::read_to_string(&self.cluster_key_file);
+                let text = read_small_text(&self.cluster_key_file, KEY_FILE_BYTES_MAX);
                 (text.with_context(|| format!("cannot read the cluster key file {place}"))?, place)
             }
             None => return Ok(None),

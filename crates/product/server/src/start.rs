@@ -14,6 +14,7 @@ use slipring_node::security::ClientListener;
 use slipring_node::{Builder, Node, StartError, TransportFactory, UdpDatagrams};
 use slipring_ring::Addresses;
 use slipring_storage::{DataDir, Engine, MemoryEngine, MetaStore, Observer, RecordKey, WatchedEngine};
+use slipring_telemetry::Exporter;
 use slipring_transport::TcpTransport;
 use tokio::net::{TcpListener, UdpSocket};
 use tokio::signal::unix::{SignalKind, signal};
@@ -26,8 +27,12 @@ use crate::give_back;
 use crate::initial_password;
 use crate::join_token;
 use crate::limit_files;
+use crate::local_health;
 use crate::open_files::{self, Connections};
 use crate::output::{note, say};
+use crate::owner::Owner;
+use crate::panics;
+use crate::reload::{Configuration, Reload, Resize};
 use crate::settings::{Origin, Settings};
 use crate::threads::Threads;
 use crate::tls::{self, PortTls};
@@ -76,15 +81,22 @@ impl Ports {
 }
 
 /// Runs a node until it stops.
-pub(crate) fn run(settings: &Settings, origins: &[Origin], supervision: &Supervision) -> anyhow::Result<()> {
-    Threads::start(settings.workers)?.block_on(serve(settings, origins, supervision))
+pub(crate) fn run(configuration: Configuration, supervision: &Supervision) -> anyhow::Result<()> {
+    let (settings, origins) = (configuration.settings.clone(), configuration.origins.clone());
+    let _owner = Owner::of(&settings.data);
+    let serving = async { serve(&settings, &origins, supervision, Reload::new(configuration)?).await };
+    Threads::start(settings.workers)?.block_on(serving)
 }
 
-async fn serve(settings: &Settings, origins: &[Origin], supervision: &Supervision) -> anyhow::Result<()> {
+async fn serve(
+    settings: &Settings,
+    origins: &[Origin],
+    supervision: &Supervision,
+    reload: Reload,
+) -> anyhow::Result<()> {
     let secret = settings.cluster_secret()?;
     let password = initial_password::read(&settings.initial_password_file)?;
     let domains = limit_files::read(&settings.limits)?;
-    let (tls, mut helpers) = tls::of_ports(settings.tls_files()?, settings.tls == "optional")?;
     let connections = connections(settings)?;
     let directory = crate::data_dir::claim(settings)?;
     let ports = bind(settings).await?;
@@ -92,7 +104,7 @@ async fn serve(settings: &Settings, origins: &[Origin], supervision: &Supervisio
     let keys = Some(directory.path());
     let seeds = Arc::new(Sources::read(&settings.join, keys).context("join")?);
     let boards = Sources::read_for_announcing(&settings.announce, keys).context("announce")?;
-    let Stores { disk, memory, meta, changes } = Stores::open(settings, &directory)?;
+    let Stores { disk, memory, meta, changes, resize } = Stores::open(settings, &directory)?;
     let is_member = Node::cluster_in(&meta)?.is_some();
     note_join(settings, &seeds, &meta)?;
     let mut stop = signal(SignalKind::terminate())?;
@@ -122,7 +134,9 @@ async fn serve(settings: &Settings, origins: &[Origin], supervision: &Supervisio
         node.shutdown().await?;
         return Err(error);
     }
+    let (tls, mut helpers) = (reload.tls(), vec![reload.spawn(node.clone(), resize)]);
     let tls = if settings.is_tls_automatic() { of_cluster(&node, settings, &mut helpers)? } else { tls };
+    let exporter = export(&node, settings, origins)?;
     let (stopping, is_stopping) = watch::channel(false);
     let listeners = [ports.redis, ports.redis_cluster, ports.http];
     let ports = serve_clients(&node, listeners, (settings, domains, tls), changes, &is_stopping)?;
@@ -146,6 +160,7 @@ async fn serve(settings: &Settings, origins: &[Origin], supervision: &Supervisio
         _ = interrupt.recv() => anyhow::bail!("stopped by a second signal, before all requests were finished"),
         ended = async { tokio::join!(seeds.withdraw(), boards.withdraw()); node.shutdown().await } => ended?,
     }
+    exporter.finish().await;
     ports.iter().chain(&helpers).for_each(JoinHandle::abort);
     reason.map_or(Ok(()), |reason| ended(reason, node.has_left()))
 }
@@ -195,6 +210,7 @@ fn of_cluster(
 
 /// Starts the tasks beside the ports.
 fn help(settings: &Settings, node: &Node) -> impl Iterator<Item = JoinHandle<()>> {
+    panics::record(node, &settings.data);
     let lacks_tls = settings.is_reachable() && matches!(settings.requires_tls(), Ok(false));
     if lacks_tls {
         node.report_missing_tls();
@@ -202,7 +218,7 @@ fn help(settings: &Settings, node: &Node) -> impl Iterator<Item = JoinHandle<()>
     let reminding = settings.is_reachable().then(|| tokio::spawn(remind(node.clone(), lacks_tls)));
     let workers = [
         tokio::spawn(give_back::run(node.client_memory().clone())),
-        tokio::spawn(export(node.clone(), settings.clone())),
+        tokio::spawn(local_health::serve(node.clone(), settings.data.clone())),
     ];
     workers.into_iter().chain(reminding)
 }
@@ -246,11 +262,12 @@ fn serve_clients(
 }
 
 /// Sends traces and metrics to the collector, if one is set.
-async fn export(node: Node, settings: Settings) {
-    if let Ok(Some(collector)) = settings.collector() {
-        let interval = Duration::from_millis(settings.otlp_interval_ms);
-        slipring_telemetry::export(node, collector, settings.trace_share, interval).await;
+fn export(node: &Node, settings: &Settings, origins: &[Origin]) -> anyhow::Result<Exporter> {
+    let config = settings.telemetry(origins)?;
+    for warning in &config.warnings {
+        tracing::warn!("{warning}");
     }
+    Ok(Exporter::start(node, config))
 }
 
 /// Reports changed records to the Redis ports.
@@ -273,6 +290,7 @@ struct Stores {
     meta: MetaStore,
     /// Changed records of both engines.
     changes: slipring_redis::Changes,
+    resize: Resize,
 }
 
 impl Stores {
@@ -285,7 +303,15 @@ impl Stores {
         let memory = Arc::new(MemoryEngine::new());
         memory.set_limit(settings.bucket_memory_bytes());
         let changes = slipring_redis::Changes::default();
-        Ok(Self { disk: watched(disk, &changes), memory: watched(memory, &changes), meta, changes })
+        // The task that follows the settings must not keep the stores open.
+        let engines = (Arc::downgrade(&disk), Arc::downgrade(&memory));
+        let resize = Box::new(move |settings: &Settings| {
+            if let Some((disk, memory)) = engines.0.upgrade().zip(engines.1.upgrade()) {
+                disk.set_reserve(settings.disk_reserve.0);
+                memory.set_limit(settings.bucket_memory_bytes());
+            }
+        });
+        Ok(Self { disk: watched(disk, &changes), memory: watched(memory, &changes), meta, changes, resize })
     }
 }
 

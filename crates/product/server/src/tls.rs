@@ -1,19 +1,18 @@
 //! TLS: the files of the node's client ports, and the connections of client commands.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use anyhow::Context;
-use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
+use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, ClientConnection};
-use slipring_node::security::{ClientTls, IssuedCertificate, TlsFiles, authorities};
-use tokio::task::JoinHandle;
+use slipring_node::security::{
+    ClientTls, IssuedCertificate, TlsContent, authorities, connecting, system_authorities,
+};
+use slipring_tasks::warn_limited;
 use tokio::time::sleep;
 
-/// The authorities that most systems trust, unless the variable SSL_CERT_FILE names another file.
-const SYSTEM_AUTHORITIES: &str = "/etc/ssl/certs/ca-certificates.crt";
 /// The file in the data directory with which clients check a certificate that the cluster has issued.
 pub(crate) const AUTHORITY_FILE: &str = "client-authority.pem";
 /// The interval at which a node checks whether that file is current.
@@ -28,16 +27,17 @@ pub(crate) struct PortTls {
     pub(crate) http: Option<Arc<ClientTls>>,
 }
 
-/// TLS of the client ports, if there are files for it, and the tasks that read changed files again.
-pub(crate) fn of_ports(
-    files: Option<TlsFiles>,
-    is_optional: bool,
-) -> anyhow::Result<(PortTls, Vec<JoinHandle<()>>)> {
-    let Some(files) = files else { return Ok((PortTls::default(), Vec::new())) };
-    let redis = Arc::new(ClientTls::new(&files, &[], is_optional)?);
-    let http = Arc::new(ClientTls::new(&files, &HTTP, is_optional)?);
-    let followers = [&redis, &http].map(|port| tokio::spawn(follow(Arc::clone(port), files.clone())));
-    Ok((PortTls { redis: Some(redis), http: Some(http) }, followers.into()))
+impl PortTls {
+    /// TLS with the certificate of some files.
+    pub(crate) fn new(content: &TlsContent, is_optional: bool) -> Self {
+        let port = |protocols| Some(Arc::new(ClientTls::new(content, protocols, is_optional)));
+        Self { redis: port(&[]), http: port(&HTTP) }
+    }
+
+    /// Uses another certificate for new connections.
+    pub(crate) fn replace(&self, content: &TlsContent) {
+        self.redis.iter().chain(&self.http).for_each(|port| port.replace(content));
+    }
 }
 
 /// TLS of the client ports with a certificate that the cluster issues.
@@ -57,22 +57,12 @@ pub(crate) async fn keep_authority(certificate: Arc<IssuedCertificate>, path: Pa
             match writing {
                 Ok(()) => written = Some(text),
                 Err(error) => {
-                    tracing::warn!(%error, path = %path.display(), "cannot write the file for clients")
+                    warn_limited!(%error, path = %path.display(), "cannot write the file for clients")
                 }
             }
         }
         sleep(AUTHORITY_INTERVAL).await;
     }
-}
-
-async fn follow(port: Arc<ClientTls>, files: TlsFiles) {
-    let told = |problem| match problem {
-        None => tracing::info!("new connections of clients use the changed certificate"),
-        Some(error) => {
-            tracing::error!(%error, "the certificate has changed and cannot be used; the node keeps the last one")
-        }
-    };
-    port.follow(&files, told).await;
 }
 
 /// The settings of client commands, if they use TLS.
@@ -97,24 +87,11 @@ pub(crate) struct Options {
 impl Options {
     /// Uses TLS for all later connections of the process.
     pub(crate) fn apply(&self) -> anyhow::Result<()> {
-        let system =
-            || std::env::var_os("SSL_CERT_FILE").map_or_else(|| SYSTEM_AUTHORITIES.into(), PathBuf::from);
-        let roots = authorities(&self.ca.clone().unwrap_or_else(system))
+        let roots = authorities(&self.ca.clone().unwrap_or_else(system_authorities))
             .context("name the authority of the node with --ca")?;
-        let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-        let config = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions()?;
-        let config = config.with_root_certificates(roots);
-        let config = match (&self.client_certificate, &self.client_key) {
-            (Some(certificate), Some(key)) => {
-                let unread = |path: &Path| format!("cannot use {}", path.display());
-                let chain = CertificateDer::pem_file_iter(certificate).and_then(Iterator::collect);
-                let chain: Vec<_> = chain.with_context(|| unread(certificate))?;
-                let secret = PrivateKeyDer::from_pem_file(key).with_context(|| unread(key))?;
-                config.with_client_auth_cert(chain, secret).with_context(|| unread(certificate))?
-            }
-            (None, None) => config.with_no_client_auth(),
-            _ => anyhow::bail!("--cert and --key need each other"),
-        };
+        let (certificate, key) = (self.client_certificate.as_deref(), self.client_key.as_deref());
+        anyhow::ensure!(certificate.is_some() == key.is_some(), "--cert and --key need each other");
+        let config = connecting(roots, certificate.zip(key))?;
         // Only the first call has an effect, and there is no other.
         let _ = OWN.set(Arc::new(config));
         Ok(())

@@ -8,31 +8,38 @@ use std::path::{Path, PathBuf};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use rustls::crypto::{CryptoProvider, aws_lc_rs};
-use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::ServerConfig;
+use rustls::crypto::aws_lc_rs;
 use rustls::server::{ResolvesServerCert, WebPkiClientVerifier};
-use rustls::sign::{CertifiedKey, SingleCertAndKey};
-use rustls::{RootCertStore, ServerConfig};
+use rustls::sign::SingleCertAndKey;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 
 use crate::issued::IssuedCertificate;
+use crate::pem_files::{self, TlsError, authorities, certified_key, wrong};
+use crate::secret::hash;
+use crate::validity::Validity;
 
 /// The first byte of a TLS connection.
 const HANDSHAKE: u8 = 22;
 /// The time limit for a handshake, and the most handshakes at a time.
 const HANDSHAKE_TIME: Duration = Duration::from_secs(10);
 const HANDSHAKES_MAX: usize = 1_024;
-/// The interval of the checks whether the files have changed.
-const WATCH_INTERVAL: Duration = Duration::from_secs(2);
+
+slipring_tasks::incidents! {
+    /// A reason why a client port with TLS has refused a connection.
+    pub enum TlsRefusal in "tls_refusals", "Connections that the client ports have refused because of TLS";
+    Plain = "plain", WARN, "a client is refused, because it does not use TLS";
+    Handshake = "handshake", WARN, "the TLS handshake of a client has failed";
+    Late = "late", WARN, "a client is disconnected, because its TLS handshake takes too long";
+}
 
 /// The files of a node, in the PEM format.
 #[derive(Clone, Debug)]
@@ -48,18 +55,16 @@ pub struct TlsFiles {
 /// TLS of one client port.
 pub struct ClientTls {
     config: ArcSwap<ServerConfig>,
-    protocols: Vec<Vec<u8>>,
     /// Whether clients may also connect without TLS.
     is_optional: bool,
     handshakes: Semaphore,
 }
 
-/// A problem with the files.
-#[derive(Debug, thiserror::Error)]
-#[error("{place}: {problem}", place = place.display())]
-pub struct TlsError {
-    place: PathBuf,
-    problem: String,
+/// The checked content of [`TlsFiles`].
+pub struct TlsContent {
+    config: ServerConfig,
+    /// The time in which the certificate and those of its issuers are valid.
+    pub validity: Validity,
 }
 
 /// A client port, with TLS if it is set up.
@@ -85,93 +90,54 @@ pub enum ClientStream {
 }
 
 impl TlsFiles {
-    fn paths(&self) -> impl Iterator<Item = &Path> {
-        [Some(&self.certificate), Some(&self.key), self.client_authorities.as_ref()]
-            .into_iter()
-            .flatten()
-            .map(AsRef::as_ref)
+    /// A hash of each file, which tells whether it has changed. Times of files do not: a copy may keep them.
+    #[must_use]
+    pub fn hashes(&self) -> Vec<Option<[u8; 32]>> {
+        let paths = [&self.certificate, &self.key].into_iter().chain(&self.client_authorities);
+        // A pipe could block, and has its content only once.
+        let read = |path: &PathBuf| path.is_file().then(|| pem_files::read(path).ok()).flatten();
+        paths.map(|path| read(path).map(|bytes| hash(&bytes))).collect()
     }
 
-    /// The times of the last changes.
-    fn stamps(&self) -> Vec<Option<SystemTime>> {
-        self.paths().map(|path| path.metadata().and_then(|file| file.modified()).ok()).collect()
+    /// Reads the files.
+    ///
+    /// # Errors
+    /// A file cannot be read, or its content is invalid.
+    pub fn read(&self) -> Result<TlsContent, TlsError> {
+        let key = certified_key(&self.certificate, &self.key)?;
+        let validity = Validity::of_chain(&key.cert)
+            .ok_or_else(|| wrong(&self.certificate, &"a certificate in the file is malformed"))?;
+        let config = config(Arc::new(SingleCertAndKey::from(key)), self.client_authorities.as_deref())?;
+        Ok(TlsContent { config, validity })
     }
-
-    fn certified_key(&self, provider: &CryptoProvider) -> Result<CertifiedKey, TlsError> {
-        let chain = certificates(&self.certificate)?;
-        let unusable = |error: &dyn std::fmt::Display| {
-            let certificate = self.certificate.display();
-            wrong(&self.key, &format!("{error}; name the file with the private key of {certificate} (PEM)"))
-        };
-        let key = PrivateKeyDer::from_pem_file(&self.key).map_err(|error| unusable(&error))?;
-        CertifiedKey::from_der(chain, key, provider).map_err(|error| unusable(&error))
-    }
-
-    fn config(&self, protocols: &[Vec<u8>]) -> Result<ServerConfig, TlsError> {
-        let provider = Arc::new(aws_lc_rs::default_provider());
-        let certificate = Arc::new(SingleCertAndKey::from(self.certified_key(&provider)?));
-        let authorities =
-            self.client_authorities.as_deref().map(|path| authorities(path).map(|roots| (path, roots)));
-        config(provider, certificate, authorities.transpose()?, protocols)
-    }
-}
-
-fn wrong(place: &Path, problem: &dyn std::fmt::Display) -> TlsError {
-    TlsError { place: place.to_owned(), problem: problem.to_string() }
-}
-
-fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
-    let read = CertificateDer::pem_file_iter(path).and_then(Iterator::collect::<Result<Vec<_>, _>>);
-    match read {
-        Ok(chain) if chain.is_empty() => Err(wrong(path, &"the file has no certificate")),
-        read => read.map_err(|error| wrong(path, &error)),
-    }
-}
-
-/// The certificates of authorities in a file.
-///
-/// # Errors
-/// The file cannot be read, or has no valid certificate.
-pub fn authorities(path: &Path) -> Result<RootCertStore, TlsError> {
-    let mut roots = RootCertStore::empty();
-    for certificate in certificates(path)? {
-        roots.add(certificate).map_err(|error| wrong(path, &error))?;
-    }
-    Ok(roots)
 }
 
 /// The settings of TLS. `certificate` decides the certificate of each connection, so certificates may also come from
 /// elsewhere than from files.
 fn config(
-    provider: Arc<CryptoProvider>,
     certificate: Arc<dyn ResolvesServerCert>,
-    authorities: Option<(&Path, RootCertStore)>,
-    protocols: &[Vec<u8>],
+    client_authorities: Option<&Path>,
 ) -> Result<ServerConfig, TlsError> {
+    let provider = Arc::new(aws_lc_rs::default_provider());
     let builder = ServerConfig::builder_with_provider(Arc::clone(&provider));
     let builder =
         builder.with_safe_default_protocol_versions().map_err(|error| wrong(Path::new("TLS"), &error))?;
-    let builder = match authorities {
-        Some((path, roots)) => {
-            let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider).build();
-            builder.with_client_cert_verifier(verifier.map_err(|error| wrong(path, &error))?)
+    let builder = match client_authorities {
+        Some(path) => {
+            let verifier =
+                WebPkiClientVerifier::builder_with_provider(Arc::new(authorities(path)?), provider);
+            builder.with_client_cert_verifier(verifier.build().map_err(|error| wrong(path, &error))?)
         }
         None => builder.with_no_client_auth(),
     };
-    let mut config = builder.with_cert_resolver(certificate);
-    config.alpn_protocols = protocols.to_vec();
-    Ok(config)
+    Ok(builder.with_cert_resolver(certificate))
 }
 
 impl ClientTls {
-    /// TLS with the certificates in some files. Clients choose one of `protocols`, such as `h2`, if there are any.
-    ///
-    /// # Errors
-    /// A file cannot be read, or its content is invalid.
-    pub fn new(files: &TlsFiles, protocols: &[&str], is_optional: bool) -> Result<Self, TlsError> {
-        let protocols: Vec<_> = protocols.iter().map(|name| name.as_bytes().to_vec()).collect();
-        let config = files.config(&protocols)?;
-        Ok(Self::with(config, protocols, is_optional))
+    /// TLS with the certificates of some files. Clients choose one of `protocols`, such as `h2`, if there are any.
+    #[must_use]
+    pub fn new(content: &TlsContent, protocols: &[&str], is_optional: bool) -> Self {
+        Self::with(content.config.clone(), protocols, is_optional)
     }
 
     /// TLS with a certificate that the cluster issues.
@@ -179,54 +145,62 @@ impl ClientTls {
     /// # Errors
     /// The settings of TLS are impossible.
     pub fn issued(certificate: Arc<IssuedCertificate>, protocols: &[&str]) -> Result<Self, TlsError> {
-        let protocols: Vec<_> = protocols.iter().map(|name| name.as_bytes().to_vec()).collect();
-        let config = config(Arc::new(aws_lc_rs::default_provider()), certificate, None, &protocols)?;
-        Ok(Self::with(config, protocols, false))
+        Ok(Self::with(config(certificate, None)?, protocols, false))
     }
 
-    fn with(config: ServerConfig, protocols: Vec<Vec<u8>>, is_optional: bool) -> Self {
-        let config = ArcSwap::from_pointee(config);
-        Self { config, protocols, is_optional, handshakes: Semaphore::new(HANDSHAKES_MAX) }
-    }
-
-    /// Reads the files again whenever they change. Open connections remain. `failed` gets each problem.
-    pub async fn follow(&self, files: &TlsFiles, failed: impl Fn(Option<TlsError>)) {
-        let mut stamps = files.stamps();
-        loop {
-            sleep(WATCH_INTERVAL).await;
-            let now = files.stamps();
-            if now == stamps {
-                continue;
-            }
-            stamps = now;
-            let read = files.config(&self.protocols);
-            failed(read.map(|config| self.config.store(Arc::new(config))).err());
+    fn with(mut config: ServerConfig, protocols: &[&str], is_optional: bool) -> Self {
+        config.alpn_protocols = protocols.iter().map(|name| name.as_bytes().to_vec()).collect();
+        Self {
+            config: ArcSwap::from_pointee(config),
+            is_optional,
+            handshakes: Semaphore::new(HANDSHAKES_MAX),
         }
+    }
+
+    /// Uses other certificates for new connections. Open connections remain.
+    pub fn replace(&self, content: &TlsContent) {
+        let mut config = content.config.clone();
+        config.alpn_protocols.clone_from(&self.config.load().alpn_protocols);
+        self.config.store(Arc::new(config));
     }
 
     /// Begins the connection of a client. A client without TLS gets `refusal`, unless TLS is optional.
     ///
     /// # Errors
-    /// The client is refused, or the handshake fails.
+    /// The client is refused, or the handshake fails. [`TlsRefusal`] has counted it.
     pub async fn accept(&self, mut stream: TcpStream, refusal: &str) -> io::Result<ClientStream> {
+        let client = stream.peer_addr()?;
         let mut first = [0];
-        let is_tls = match timeout(HANDSHAKE_TIME, stream.peek(&mut first)).await {
-            Ok(peeked) => peeked? == 1 && first == [HANDSHAKE],
-            Err(_) if self.is_optional => false,
-            Err(_) => return Err(io::ErrorKind::TimedOut.into()),
-        };
-        if is_tls {
-            // Only clients that have begun take a place, and later ones wait for it.
-            let place = timeout(HANDSHAKE_TIME, self.handshakes.acquire()).await?;
-            let _place = place.map_err(io::Error::other)?;
-            let accepted = TlsAcceptor::from(self.config.load_full()).accept(stream);
-            return Ok(ClientStream::Tls(Box::new(timeout(HANDSHAKE_TIME, accepted).await??)));
+        match timeout(HANDSHAKE_TIME, stream.peek(&mut first)).await {
+            // The probes of load balancers only connect. They are no refusals.
+            Ok(Ok(0)) => return Err(io::ErrorKind::UnexpectedEof.into()),
+            Ok(Err(error)) => return Err(error),
+            Err(late) if !self.is_optional => {
+                TlsRefusal::Late.note(client);
+                return Err(late.into());
+            }
+            Ok(Ok(_)) | Err(_) => {}
+        }
+        if first == [HANDSHAKE] {
+            return self.shake_hands(stream).await.inspect_err(|error| match error.kind() {
+                io::ErrorKind::TimedOut => TlsRefusal::Late.note(client),
+                _ => TlsRefusal::Handshake.note(format_args!("{client}: {error}")),
+            });
         }
         if self.is_optional {
             return Ok(ClientStream::Plain(stream));
         }
+        TlsRefusal::Plain.note(client);
         stream.write_all(refusal.as_bytes()).await?;
         Err(io::Error::other("the client did not use TLS"))
+    }
+
+    async fn shake_hands(&self, stream: TcpStream) -> io::Result<ClientStream> {
+        // Only clients that have begun take a place, and later ones wait for it.
+        let place = timeout(HANDSHAKE_TIME, self.handshakes.acquire()).await?;
+        let _place = place.map_err(io::Error::other)?;
+        let accepted = TlsAcceptor::from(self.config.load_full()).accept(stream);
+        Ok(ClientStream::Tls(Box::new(timeout(HANDSHAKE_TIME, accepted).await??)))
     }
 }
 

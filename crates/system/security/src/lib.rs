@@ -8,6 +8,7 @@
 //! - `local`: the token of nodes on loopback.
 //! - `credentials`: the certificate of this node, and the nodes that it trusts.
 //! - `tls`: the settings of connections between nodes.
+//! - `small_file`, `pem_files`, `validity`: the files of operators, and the certificates in them.
 //! - `client_tls`: TLS of the client ports. `issued` is a certificate for them from the authority of the cluster.
 
 mod authority;
@@ -17,16 +18,22 @@ mod client_tls;
 mod credentials;
 mod issued;
 mod local;
+mod pem_files;
 mod secret;
+mod small_file;
 mod tls;
 mod token;
+mod validity;
 
 pub use authority::{Authority, CERTIFICATE_LIFE, NODE_NAME};
 pub use certificate::{Distrust, check, node_of};
-pub use client_tls::{ClientListener, ClientStream, ClientTls, TlsError, TlsFiles, authorities};
+pub use client_tls::{ClientListener, ClientStream, ClientTls, TlsContent, TlsFiles, TlsRefusal};
 pub use credentials::{Credentials, Examined, Rules};
 pub use issued::IssuedCertificate;
 pub use local::{local_folder, local_token};
+pub use pem_files::{TlsError, authorities, connecting, system_authorities};
 pub use secret::Secret;
+pub use small_file::{read_small, read_small_text};
 pub use tls::PeerTls;
 pub use token::{InvalidToken, Token};
+pub use validity::Validity;

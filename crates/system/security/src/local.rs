@@ -9,10 +9,12 @@ use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _, PermissionsExt 
 use std::path::{Path, PathBuf};
 
 use crate::secret::Secret;
+use crate::small_file::read_small_text;
 use crate::token::Token;
 
 /// The name of the file.
 const FILE: &str = "loopback-token";
+const FILE_BYTES_MAX: usize = 4 * 1024;
 
 /// The folder for the file: `$XDG_STATE_HOME/slipring`, or `~/.local/state/slipring`. `None` if neither variable is set.
 #[must_use]
@@ -39,7 +41,9 @@ pub fn local_token(folder: &Path) -> io::Result<Token> {
             "other users can read the file: remove it, and start all nodes of this machine again".into(),
         ));
     }
-    fs::read_to_string(&path)?.parse().map_err(|error| invalid(format!("{error}; remove the file")))
+    read_small_text(&path, FILE_BYTES_MAX)?
+        .parse()
+        .map_err(|error| invalid(format!("{error}; remove the file")))
 }
 
 /// Writes a file that other users cannot read. If another process creates the same file, that one stays.

@@ -2,7 +2,7 @@
 
 use std::fs::{DirBuilder, File, OpenOptions};
 use std::io::{self, Write as _};
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, fchown};
 use std::path::Path;
 
 use crate::Error;
@@ -19,8 +19,12 @@ pub(crate) fn write(path: &Path, bytes: &[u8]) -> Result<(), Error> {
     let partial = path.with_extension("unfinished");
     let failed = |error: io::Error| Error::io(&partial, &error);
     let mut options = OpenOptions::new();
+    // Root must not write through a link that the user of the node has placed.
+    options.custom_flags(rustix::fs::OFlags::NOFOLLOW.bits().cast_signed());
     let file = options.write(true).create(true).truncate(true).mode(0o600).open(&partial);
     let written = file.and_then(|mut file| {
+        // If root replaces a file, the user of the node must still be able to read it. Other users may not give files away.
+        let _ = path.metadata().and_then(|old| fchown(&file, Some(old.uid()), Some(old.gid())));
         file.write_all(bytes)?;
         file.sync_all()
     });

@@ -1,9 +1,12 @@
 //! The health of one node, for containers and their supervisors. These requests need no login.
 
+use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use serde_json::json;
+use slipring_storage::DataDir;
 
+use crate::local_health::{self, Check};
 use crate::output::say;
 
 use super::Client;
@@ -20,6 +23,13 @@ pub(crate) struct Health {
     /// Check also that no partition lacks a copy, so that the node may be stopped.
     #[arg(long, conflicts_with = "live")]
     whole: bool,
+    /// Ask the node that runs on this machine with the directory --data, with any ports and TLS. If no node
+    /// has used that directory, --node counts.
+    #[arg(long)]
+    local: bool,
+    /// The node's data directory, for --local.
+    #[arg(long, env = "SLIPRING_DATA", default_value = "slipring-data")]
+    data: PathBuf,
     /// Repeat a failed check for this time. At most 86,400 seconds.
     #[arg(
         long,
@@ -31,24 +41,28 @@ pub(crate) struct Health {
 }
 
 impl Health {
-    fn path(&self) -> &'static str {
-        match (self.live, self.whole) {
-            (true, _) => "/healthz",
-            (false, true) => "/readyz?whole=true",
-            (false, false) => "/readyz",
+    /// Whether the node is healthy, and its sentence.
+    fn ask(&self, client: &Client) -> anyhow::Result<(bool, String)> {
+        let (check, path) = match (self.live, self.whole) {
+            (true, _) => (Check::Live, "/healthz"),
+            (false, true) => (Check::Whole, "/readyz?whole=true"),
+            (false, false) => (Check::Ready, "/readyz"),
+        };
+        if self.local && DataDir::is_used(&self.data) {
+            return local_health::ask(&self.data, check);
         }
+        let answer = client.ask("GET", path, None)?;
+        Ok((answer.status == 200, String::from_utf8_lossy(&answer.body).into_owned()))
     }
 
     /// Prints the health of the node, and returns whether it is good.
     pub(crate) fn check(&self, client: &Client) -> anyhow::Result<bool> {
         let deadline = Instant::now() + Duration::from_secs(self.within);
         loop {
-            let answer = client.ask("GET", self.path(), None);
+            let answer = self.ask(client);
             let is_over = Instant::now() >= deadline;
             match answer {
-                Ok(answer) if answer.status == 200 || is_over => {
-                    let is_healthy = answer.status == 200;
-                    let text = String::from_utf8_lossy(&answer.body);
+                Ok((is_healthy, text)) if is_healthy || is_over => {
                     match client.is_json {
                         true => say!("{}", json!({ "is_healthy": is_healthy, "message": text.trim() })),
                         false => say!("{}", text.trim()),

@@ -1,5 +1,7 @@
 //! Commands for values: read, write, delete.
 
+use std::io::IsTerminal;
+
 use anyhow::bail;
 use serde_json::json;
 
@@ -96,6 +98,11 @@ impl Client {
     fn print(&self, name: &str, value: &[u8]) -> anyhow::Result<()> {
         if self.is_json {
             say!("{}", json!({ name: String::from_utf8_lossy(value) }));
+            return Ok(());
+        }
+        // A pipe or a file gets the bytes as they are.
+        if std::io::stdout().is_terminal() {
+            say!("{}", String::from_utf8_lossy(value));
             return Ok(());
         }
         output::bytes(&[value, b"\n"].concat())

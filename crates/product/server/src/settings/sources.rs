@@ -6,9 +6,13 @@ use anyhow::Context;
 use clap::parser::ValueSource;
 use clap::{ArgAction, ArgMatches, Args};
 use serde::Serialize;
-use slipring_telemetry::Collector;
+use slipring_security::read_small_text;
+use slipring_telemetry::{Collector, INTERVALS_MS, SHARES};
 
 use super::{Layer, Settings, is_name};
+
+/// The largest configuration file. The parser refuses more than 80 levels.
+const FILE_BYTES_MAX: usize = 256 * 1024;
 
 /// The settings that some tools and platforms have in variables of their own, with these variables.
 const OTHER_VARIABLES: [(&str, &str); 7] = [
@@ -35,8 +39,12 @@ impl Layer {
                 "join" => add(&mut self.join, Some(vec![value])),
                 "redis_port" => add(&mut self.redis_port, value.parse().ok()),
                 "otlp" => add(&mut self.otlp, Some(value).filter(|url| url.parse::<Collector>().is_ok())),
-                "otlp_interval_ms" => add(&mut self.otlp_interval_ms, value.parse().ok()),
-                "trace_share" => add(&mut self.trace_share, value.parse().ok()),
+                "otlp_interval_ms" => {
+                    add(&mut self.otlp_interval_ms, value.parse().ok().filter(|ms| INTERVALS_MS.contains(ms)))
+                }
+                "trace_share" => {
+                    add(&mut self.trace_share, value.parse().ok().filter(|share| SHARES.contains(share)))
+                }
                 _ => add(&mut self.http_port, value.parse().ok()),
             };
             added.extend(is_added.then_some((setting, variable)));
@@ -155,7 +163,7 @@ impl Place {
 
 fn read_file(path: &Path) -> anyhow::Result<Layer> {
     let place = path.display();
-    let text = std::fs::read_to_string(path)
+    let text = read_small_text(path, FILE_BYTES_MAX)
         .with_context(|| format!("cannot read the configuration file {place}"))?;
     let file = toml::Deserializer::parse(&text)
         .with_context(|| format!("the configuration file {place} is not valid TOML"))?;

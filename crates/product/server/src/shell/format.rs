@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 use serde_json::{Map, Value, json};
 
 use crate::connection::Reply;
-use crate::output::{self, visible};
+use crate::output::{self, harmless, visible};
 
 /// A format of replies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -23,7 +23,7 @@ impl Format {
         let mut text = match self {
             Self::Human => human(reply, "").into_bytes(),
             Self::Raw => raw(reply),
-            Self::Json => escaped(&json(reply).to_string()).into_bytes(),
+            Self::Json => harmless(&json(reply).to_string()).into_bytes(),
         };
         text.push(b'\n');
         output::is_written(&text)
@@ -118,19 +118,6 @@ fn json(reply: &Reply) -> Value {
     }
 }
 
-/// JSON text in which all control characters are escaped. JSON allows some of them, but they could control the terminal.
-fn escaped(json: &str) -> String {
-    let mut text = String::with_capacity(json.len());
-    for letter in json.chars() {
-        if letter.is_control() {
-            let _ = write!(text, "\\u{:04x}", u32::from(letter));
-        } else {
-            text.push(letter);
-        }
-    }
-    text
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -167,7 +154,7 @@ mod tests {
         let bytes = "it's \"\u{1b}[2J\u{9b}\"\\\n";
         assert_eq!(human(&text(bytes), ""), r#""it's \"\x1b[2J\xc2\x9b\"\\\n""#);
         assert_eq!(human(&Reply::Error(b"ERR \x1b[2J".to_vec()), ""), r"(error) ERR \u{1b}[2J");
-        let json = escaped(&json(&text(bytes)).to_string());
+        let json = harmless(&json(&text(bytes)).to_string());
         assert!(!json.chars().any(char::is_control), "{json}");
         assert_eq!(serde_json::from_str::<String>(&json).expect("JSON"), bytes);
     }

@@ -151,12 +151,12 @@ impl Nodes {
 
     /// The first node and the number of the bucket, for the prompt.
     pub(super) fn place(&self) -> String {
-        let address = if self.is_random { "random node" } else { self.address() };
+        let address = visible(if self.is_random { "random node" } else { self.address() });
         match self.setup.get("SELECT").and_then(|select| select.get(1)) {
             Some(number) if number != "0" => {
                 format!("{address}[{}]", visible(&String::from_utf8_lossy(number)))
             }
-            _ => address.to_owned(),
+            _ => address,
         }
     }
 

@@ -1,0 +1,28 @@
+//! Reads a file that an operator names, with a limit of its size.
+
+use std::fs::File;
+use std::io::{self, Read as _};
+use std::path::Path;
+
+/// The content of a file, which may also be a pipe.
+///
+/// # Errors
+/// The file cannot be read, or has more than `bytes_max` bytes.
+pub fn read_small(path: &Path, bytes_max: usize) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    File::open(path)?.take(bytes_max as u64 + 1).read_to_end(&mut bytes)?;
+    if bytes.len() > bytes_max {
+        let message = format!("it has more than {bytes_max} bytes; check that it is the right file");
+        return Err(io::Error::new(io::ErrorKind::FileTooLarge, message));
+    }
+    Ok(bytes)
+}
+
+/// As [`read_small`], for text.
+///
+/// # Errors
+/// Those of [`read_small`]; the content is not UTF-8.
+pub fn read_small_text(path: &Path, bytes_max: usize) -> io::Result<String> {
+    String::from_utf8(read_small(path, bytes_max)?)
+        .map_err(|_| io::Error::new(io::ErrorKind::InvalidData, "it is not text in UTF-8"))
+}

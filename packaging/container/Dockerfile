@@ -25,6 +25,6 @@ VOLUME /data
 EXPOSE 6379 6479 7379 7946/tcp 7946/udp
 USER 65532:65532
 # Some supervisors restart an unhealthy container. A restart helps only a process that does not respond.
-HEALTHCHECK --interval=10s --timeout=5s --start-period=5m CMD ["slipring", "health", "--live"]
+HEALTHCHECK --interval=10s --timeout=5s --start-period=5m CMD ["slipring", "health", "--live", "--local"]
 ENTRYPOINT ["slipring"]
 CMD ["start"]

@@ -170,39 +170,38 @@ spec:
         - name: slipring
           image: "slipring:latest"
           imagePullPolicy: IfNotPresent
-          args: [start, --token-file, /run/secrets/slipring/token]
+          args: ["start","--token-file","/run/secrets/slipring/token"]
           env:
             - name: POD_NAMESPACE
               valueFrom: { fieldRef: { fieldPath: metadata.namespace } }
-            - name: SLIPRING_NAME
+            - name: POD_NAME
               valueFrom: { fieldRef: { fieldPath: metadata.name } }
-            - name: SLIPRING_ADVERTISE
-              value: "$(SLIPRING_NAME).slipring-peers.$(POD_NAMESPACE).svc:7946"
             - name: SLIPRING_EXPECT
               valueFrom: { configMapKeyRef: { name: slipring, key: expect } }
-            - name: SLIPRING_JOIN
-              value: "dns://slipring-peers:7946"
-            - name: SLIPRING_DATA
-              value: /data
+            - name: SLIPRING_NAME
+              value: "$(POD_NAME)"
+            - name: SLIPRING_ADVERTISE
+              value: "$(POD_NAME).slipring-peers.$(POD_NAMESPACE).svc:7946"
             - name: SLIPRING_BIND
               value: "0.0.0.0"
-            # Clients use the names of the service. The node refuses unknown names, because web pages can invent them.
+            - name: SLIPRING_CA
+              value: "/data/client-authority.pem"
+            - name: SLIPRING_DATA
+              value: "/data"
             - name: SLIPRING_HTTP_HOST
               value: "slipring,slipring.$(POD_NAMESPACE),slipring.$(POD_NAMESPACE).svc,slipring.$(POD_NAMESPACE).svc.cluster.local"
             - name: SLIPRING_INITIAL_PASSWORD_FILE
-              value: /run/secrets/slipring/password
-            # The login of client commands in this container.
-            - name: SLIPRING_USER
-              value: default
-            - name: SLIPRING_PASSWORD_FILE
-              value: /run/secrets/slipring/password
-            - name: SLIPRING_TLS
-              value: auto
-            # For client commands in this container.
-            - name: SLIPRING_CA
-              value: /data/client-authority.pem
+              value: "/run/secrets/slipring/password"
+            - name: SLIPRING_JOIN
+              value: "dns://slipring-peers:7946"
             - name: SLIPRING_NODE
-              value: https://127.0.0.1:7379
+              value: "https://127.0.0.1:7379"
+            - name: SLIPRING_PASSWORD_FILE
+              value: "/run/secrets/slipring/password"
+            - name: SLIPRING_TLS
+              value: "auto"
+            - name: SLIPRING_USER
+              value: "default"
           ports:
             - { name: redis, containerPort: 6379 }
             - { name: redis-cluster, containerPort: 6479 }
@@ -237,13 +236,13 @@ spec:
             readOnlyRootFilesystem: true
             capabilities: { drop: [ALL] }
           volumeMounts:
-            - { name: data, mountPath: /data }
+            - { name: data, mountPath: "/data" }
             - { name: secret, mountPath: /run/secrets/slipring, readOnly: true }
       volumes:
         - name: secret
-          secret: { secretName: slipring, defaultMode: 0440 }
+          secret: { secretName: "slipring", defaultMode: 0440 }
   volumeClaimTemplates:
     - metadata: { name: data }
       spec:
         accessModes: [ReadWriteOnce]
-        resources: { requests: { storage: 10Gi } }
+        resources: { requests: { storage: "10Gi" } }

@@ -4,6 +4,7 @@ replicas: 3
 # Build the image with packaging/container/Dockerfile, and push it to a registry that your cluster reaches.
 image:
   repository: slipring
+  # Write a tag such as "1.10" in quotes, or YAML reads it as the number 1.1.
   tag: latest
   pullPolicy: IfNotPresent
   # Names of secrets, each as `name: NAME`.
@@ -24,7 +25,14 @@ insecure: false
 discovery: dns
 
 # Further settings of the nodes, by their names in `slipring config`, such as `log_format: json`.
+# A setting replaces that of the chart, but `join` and `http_host` add to it. Services and probes follow the ports.
 settings: {}
+
+# For settings that name files, such as `limits` and `disk_key_file`: volumes and their mounts, as in a pod.
+extraVolumes: []
+extraVolumeMounts: []
+# Further variables, as in a container, such as OTEL_EXPORTER_OTLP_HEADERS from a secret.
+extraEnv: []
 
 # Copies of a key are placed in different zones. Kubernetes 1.35 and later tell a pod its zone.
 zoneFromKubernetes: false

@@ -13,14 +13,10 @@ app.kubernetes.io/managed-by: {{ .Release.Service }}
 {{- define "slipring.join" -}}
 {{- $peers := printf "%s-peers" .Release.Name -}}
 {{- if eq .Values.discovery "dns" -}}
-dns://{{ $peers }}:7946
+dns://{{ $peers }}:{{ (include "slipring.node" . | fromJson).peer_port }}
 {{- else if eq .Values.discovery "kubernetes" -}}
 kubernetes://$(POD_NAMESPACE)/?selector=kubernetes.io/service-name={{ $peers }}
 {{- else -}}
 {{- fail "discovery must be dns or kubernetes" -}}
 {{- end -}}
-{{- end }}
-
-{{- define "slipring.scheme" -}}
-{{ if or .Values.tls.secret (not .Values.insecure) }}HTTPS{{ else }}HTTP{{ end }}
 {{- end }}

@@ -1,3 +1,4 @@
+{{- $node := include "slipring.node" . | fromJson -}}
 # For clients: any ready node.
 apiVersion: v1
 kind: Service
@@ -5,15 +6,15 @@ metadata:
   name: {{ .Release.Name }}
   labels: {{- include "slipring.labels" . | nindent 4 }}
   {{- with .Values.service.annotations }}
-  annotations: {{- toYaml . | nindent 4 }}
+  annotations: {{- include "slipring.texts" . | nindent 4 }}
   {{- end }}
 spec:
   type: {{ .Values.service.type }}
   selector: {{- include "slipring.selector" . | nindent 4 }}
   ports:
-    - { name: redis, port: 6379, targetPort: redis }
-    - { name: redis-cluster, port: 6479, targetPort: redis-cluster }
-    - { name: http, port: 7379, targetPort: http }
+    - { name: redis, port: {{ $node.redis_port }}, targetPort: redis }
+    - { name: redis-cluster, port: {{ $node.redis_cluster_port }}, targetPort: redis-cluster }
+    - { name: http, port: {{ $node.http_port }}, targetPort: http }
 ---
 # For the nodes: a name for each, also before it is ready.
 apiVersion: v1
@@ -26,5 +27,5 @@ spec:
   publishNotReadyAddresses: true
   selector: {{- include "slipring.selector" . | nindent 4 }}
   ports:
-    - { name: peer, port: 7946, targetPort: peer }
-    - { name: gossip, port: 7946, targetPort: gossip, protocol: UDP }
+    - { name: peer, port: {{ $node.peer_port }}, targetPort: peer }
+    - { name: gossip, port: {{ $node.peer_port }}, targetPort: gossip, protocol: UDP }

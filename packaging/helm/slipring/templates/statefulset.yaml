@@ -1,3 +1,4 @@
+{{- $node := include "slipring.node" . | fromJson -}}
 # Nodes read this only at their first start. It is not in the pod template, so a new number restarts no node.
 apiVersion: v1
 kind: ConfigMap
@@ -23,7 +24,7 @@ spec:
     metadata:
       labels: {{- include "slipring.labels" . | nindent 8 }}
       {{- with .Values.podAnnotations }}
-      annotations: {{- toYaml . | nindent 8 }}
+      annotations: {{- include "slipring.texts" . | nindent 8 }}
       {{- end }}
     spec:
       {{- if eq .Values.discovery "kubernetes" }}
@@ -45,7 +46,7 @@ spec:
       imagePullSecrets: {{- toYaml . | nindent 8 }}
       {{- end }}
       {{- with .Values.nodeSelector }}
-      nodeSelector: {{- toYaml . | nindent 8 }}
+      nodeSelector: {{- include "slipring.texts" . | nindent 8 }}
       {{- end }}
       {{- with .Values.tolerations }}
       tolerations: {{- toYaml . | nindent 8 }}
@@ -60,118 +61,65 @@ spec:
         {{- end }}
       containers:
         - name: slipring
-          image: "{{ .Values.image.repository }}:{{ .Values.image.tag }}"
+          image: "{{ .Values.image.repository }}:{{ include "slipring.text" .Values.image.tag }}"
           imagePullPolicy: {{ .Values.image.pullPolicy }}
-          args: [start, --token-file, /run/secrets/slipring/token]
-          env:
-            - name: POD_NAMESPACE
-              valueFrom: { fieldRef: { fieldPath: metadata.namespace } }
-            - name: SLIPRING_NAME
-              valueFrom: { fieldRef: { fieldPath: metadata.name } }
-            - name: SLIPRING_ADVERTISE
-              value: "$(SLIPRING_NAME).{{ .Release.Name }}-peers.$(POD_NAMESPACE).svc:7946"
-            - name: SLIPRING_EXPECT
-              valueFrom: { configMapKeyRef: { name: {{ .Release.Name }}, key: expect } }
-            - name: SLIPRING_JOIN
-              value: {{ include "slipring.join" . | quote }}
-            - name: SLIPRING_DATA
-              value: /data
-            - name: SLIPRING_BIND
-              value: {{ .Values.settings.bind | default "0.0.0.0" | quote }}
-            # Clients use the names of the service. The node refuses unknown names, because web pages can invent them.
-            - name: SLIPRING_HTTP_HOST
-              value: "{{ .Release.Name }},{{ .Release.Name }}.$(POD_NAMESPACE),{{ .Release.Name }}.$(POD_NAMESPACE).svc,{{ .Release.Name }}.$(POD_NAMESPACE).svc.cluster.local"
-            {{- if .Values.insecure }}
-            - name: SLIPRING_INSECURE
-              value: "true"
-            {{- else }}
-            - name: SLIPRING_INITIAL_PASSWORD_FILE
-              value: /run/secrets/slipring/password
-            # The login of client commands in this container.
-            - name: SLIPRING_USER
-              value: default
-            - name: SLIPRING_PASSWORD_FILE
-              value: /run/secrets/slipring/password
-            {{- end }}
-            {{- if .Values.tls.secret }}
-            - name: SLIPRING_TLS_CERT
-              value: /run/secrets/tls/tls.crt
-            - name: SLIPRING_TLS_KEY
-              value: /run/secrets/tls/tls.key
-            # For client commands in this container.
-            - name: SLIPRING_CA
-              value: /run/secrets/tls/ca.crt
-            - name: SLIPRING_NODE
-              value: "https://$(SLIPRING_NAME).{{ .Release.Name }}-peers.$(POD_NAMESPACE).svc:7379"
-            {{- else if not .Values.insecure }}
-            {{- if .Values.settings.tls }}
-            {{- fail "settings.tls needs a certificate; set tls.secret" }}
-            {{- end }}
-            - name: SLIPRING_TLS
-              value: auto
-            # For client commands in this container.
-            - name: SLIPRING_CA
-              value: /data/client-authority.pem
-            - name: SLIPRING_NODE
-              value: https://127.0.0.1:7379
-            {{- end }}
-            {{- if .Values.zoneFromKubernetes }}
-            - name: SLIPRING_ZONE
-              valueFrom: { fieldRef: { fieldPath: "metadata.labels['topology.kubernetes.io/zone']" } }
-            {{- end }}
-            {{- range $name, $value := omit .Values.settings "bind" }}
-            - name: SLIPRING_{{ upper $name }}
-              value: {{ $value | toString | quote }}
-            {{- end }}
+          args: {{ include "slipring.arguments" . }}
+          env: {{- include "slipring.variables" . | nindent 12 }}
           ports:
-            - { name: redis, containerPort: 6379 }
-            - { name: redis-cluster, containerPort: 6479 }
-            - { name: http, containerPort: 7379 }
-            - { name: peer, containerPort: 7946 }
-            - { name: gossip, containerPort: 7946, protocol: UDP }
+            - { name: redis, containerPort: {{ $node.redis_port }} }
+            - { name: redis-cluster, containerPort: {{ $node.redis_cluster_port }} }
+            - { name: http, containerPort: {{ $node.http_port }} }
+            - { name: peer, containerPort: {{ $node.peer_port }} }
+            - { name: gossip, containerPort: {{ $node.peer_port }}, protocol: UDP }
           # The first start waits for the other nodes, however long their images and volumes take.
           startupProbe:
-            httpGet: { path: /healthz, port: http, scheme: {{ include "slipring.scheme" . }} }
+            {{- include "slipring.probe" (dict "node" $node "path" "/healthz") | nindent 12 }}
             periodSeconds: 2
             failureThreshold: 1800
           livenessProbe:
-            httpGet: { path: /healthz, port: http, scheme: {{ include "slipring.scheme" . }} }
+            {{- include "slipring.probe" (dict "node" $node "path" "/healthz") | nindent 12 }}
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 6
           readinessProbe:
-            httpGet: { path: /readyz, port: http, scheme: {{ include "slipring.scheme" . }} }
+            {{- include "slipring.probe" (dict "node" $node "path" "/readyz") | nindent 12 }}
             periodSeconds: 5
             timeoutSeconds: 5
           # Before a node stops, no partition may lack a copy. So a rolling update waits for the repair after each node.
           lifecycle:
-            preStop: { exec: { command: [slipring, health, --whole, --within, "240"] } }
+            preStop: { exec: { command: [slipring, health, {{ if $node.tls_client_ca }}--local, {{ end }}--whole, --within, "240"] } }
           resources: {{- toYaml .Values.resources | nindent 12 }}
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
             capabilities: { drop: [ALL] }
           volumeMounts:
-            - { name: data, mountPath: /data }
+            - { name: data, mountPath: {{ quote $node.data }} }
             - { name: secret, mountPath: /run/secrets/slipring, readOnly: true }
             {{- if .Values.tls.secret }}
             - { name: tls, mountPath: /run/secrets/tls, readOnly: true }
             {{- end }}
+            {{- with .Values.extraVolumeMounts }}
+            {{- toYaml . | nindent 12 }}
+            {{- end }}
       volumes:
         - name: secret
-          secret: { secretName: {{ .Values.secret }}, defaultMode: 0440 }
+          secret: { secretName: {{ include "slipring.text" .Values.secret | quote }}, defaultMode: 0440 }
         {{- if .Values.tls.secret }}
         - name: tls
-          secret: { secretName: {{ .Values.tls.secret }}, defaultMode: 0440 }
+          secret: { secretName: {{ include "slipring.text" .Values.tls.secret | quote }}, defaultMode: 0440 }
+        {{- end }}
+        {{- with .Values.extraVolumes }}
+        {{- toYaml . | nindent 8 }}
         {{- end }}
   volumeClaimTemplates:
     - metadata: { name: data }
       spec:
         accessModes: [ReadWriteOnce]
         {{- with .Values.storage.class }}
-        storageClassName: {{ . }}
+        storageClassName: {{ include "slipring.text" . | quote }}
         {{- end }}
-        resources: { requests: { storage: {{ .Values.storage.size }} } }
+        resources: { requests: { storage: {{ include "slipring.text" .Values.storage.size | quote }} } }
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget

@@ -1,0 +1,110 @@
+"""Each setting of a node reaches it through the chart, and the rest of the chart follows."""
+
+import json
+import subprocess
+
+import pytest
+import yaml
+
+from conftest import BINARY, slipring
+from packagers import CHART, tool
+from test_containers import variables_of_pod
+from test_packaging import validate
+
+# Values for the settings without a usable default, and for those that the chart sets too.
+CHOSEN = {
+    "advertise": "a.example:7000",
+    "advertise_http": "a.example",
+    "advertise_redis": "a.example",
+    "advertise_redis_cluster": "a.example",
+    "announce": ["registry://a.example:1/a", "registry://b.example:1/b"],
+    "bind": "::",
+    "clients_memory": 1_000_000_000,
+    "cluster_key_file": "/files/cluster",
+    "data": "/other",
+    "disk_key_file": "/files/disk",
+    "expect": 5,
+    "follow": "ab" * 32,
+    "http_host": ["a.example", "b.example"],
+    "http_origin": ["https://a.example", "https://b.example"],
+    "http_port": 8000,
+    "initial_password_file": "/files/password",
+    "insecure": True,
+    "join": ["a.example:1", "dns://b.example:2"],
+    "limits": ["/files/a.yaml", "/files/b c.yaml"],
+    "name": "chosen",
+    "otlp": "https://a.example",
+    "peer_port": 7000,
+    "redis_cluster_port": 6001,
+    "redis_port": 6000,
+    "replace_after_ms": 1_800_000,
+    "tls": "optional",
+    "tls_cert": "/files/tls.crt",
+    "tls_client_ca": "/files/ca.crt",
+    "tls_key": "/files/tls.key",
+    "token_file": "/files/token",
+    "trace_share": 0.000_000_1,
+    "zone": "1",
+}
+
+
+def render(values, check=True):
+    """Unlike those of --set, the numbers of a file become floats."""
+    return tool("helm", "template", "slipring", CHART, "--values", "-", input=json.dumps(values), check=check)
+
+
+def install(values):
+    """The objects by their kinds, the container, and the settings that its node gets."""
+    text = render(values).stdout
+    validate(text)
+    objects = {one["kind"]: one for one in yaml.safe_load_all(text) if one}
+    [container] = objects["StatefulSet"]["spec"]["template"]["spec"]["containers"]
+    variables = variables_of_pod(container["env"], "slipring-0", objects["ConfigMap"]["data"])
+    assert len(variables) == len(container["env"]), "no variable is there twice"
+    command = [BINARY, "config", "--json", *container["args"][1:]]
+    done = subprocess.run(command, env=variables, capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stderr
+    return objects, container, {one["name"]: one for one in json.loads(done.stdout)}
+
+
+def test_every_setting_reaches_the_node():
+    given = {one["name"]: one["value"] for one in json.loads(slipring("config", "--json").stdout)} | CHOSEN
+    del given["token"]
+    _, container, found = install({"settings": given, "zoneFromKubernetes": True})
+    assert [name for name in given if found[name]["source"] == "default"] == []
+    expected = given | {
+        "clients_memory": "1000000000",
+        "join": ["dns://slipring-peers:7000 a.example:1 dns://b.example:2"],
+        "announce": [" ".join(CHOSEN["announce"])],
+        "http_host": [f"slipring{end}" for end in ("", ".blue", ".blue.svc", ".blue.svc.cluster.local")]
+        + CHOSEN["http_host"],
+    }
+    assert {name: found[name]["value"] for name in given} == expected
+    assert container["volumeMounts"][0] == {"name": "data", "mountPath": "/other"}
+    assert container["livenessProbe"]["exec"]["command"] == ["slipring", "health", "--local", "--live"]
+
+
+def test_ports_services_and_commands_follow_the_settings():
+    settings = {"http-port": 8000, "redis_port": 6000, "peer_port": 7000, "token": "a", "tls": "auto", "zone": None}
+    objects, container, found = install({"settings": settings, "insecure": True, "image": {"tag": 20_260_101}})
+    assert [port["containerPort"] for port in container["ports"]] == [6000, 6100, 8000, 7000, 7000]
+    assert [port["port"] for port in objects["Service"]["spec"]["ports"]] == [7000, 7000]
+    assert found["advertise"]["value"] == "slipring-0.slipring-peers.blue.svc:7000"
+    assert {"name": "SLIPRING_NODE", "value": "https://127.0.0.1:8000"} in container["env"]
+    assert container["readinessProbe"]["httpGet"] == {"path": "/readyz", "port": "http", "scheme": "HTTPS"}
+    assert (container["image"], container["args"]) == ("slipring:20260101", ["start"])
+
+
+def test_further_files_and_variables_reach_the_pod():
+    volume, mount = {"name": "rules", "configMap": {"name": "rules"}}, {"name": "rules", "mountPath": "/rules"}
+    variable = {"name": "OTEL_SERVICE_NAME", "value": "store"}
+    values = {"extraVolumes": [volume], "extraVolumeMounts": [mount], "extraEnv": [variable]}
+    objects, container, _ = install(values | {"podAnnotations": {"prometheus.io/port": 7379}})
+    assert volume in objects["StatefulSet"]["spec"]["template"]["spec"]["volumes"]
+    assert mount in container["volumeMounts"] and variable in container["env"]
+
+
+@pytest.mark.parametrize("settings", [{"http_port": 0}, {"zone": ["a", "b"]}, {"log": {"a": "b"}}])
+def test_impossible_setting_is_refused_by_name(settings):
+    refused = render({"settings": settings}, check=False)
+    assert refused.returncode != 0 and f"settings.{next(iter(settings))} must be" in refused.stderr

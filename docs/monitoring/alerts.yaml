@@ -24,7 +24,11 @@ groups:
           summary: "{{ $labels.instance }} accepts only deletions, because its disk is nearly full"
           description: "Delete data or enlarge the disk. No restart is needed."
       - alert: SlipringMemoryFull
-        expr: slipring_memory_room > 0
+        # Large values are refused while the memory is still a little below its limit.
+        expr: >-
+          slipring_memory_room > 0 or (
+          slipring_memory_used_bytes > slipring_memory_limit_bytes / 2
+          and increase(slipring_writes_without_room_total[5m]) > 0 unless slipring_disk_room > 0)
         for: 10m
         labels: {severity: warning}
         annotations:
@@ -67,8 +71,31 @@ groups:
           summary: "{{ $labels.instance }} had damaged records"
           description: "They were replaced from other replicas. Check the disk, and replace it if this happens again."
       - alert: SlipringTaskPanicked
-        expr: increase(slipring_task_panics_total[1h]) > 0
+        expr: slipring_last_panic_seconds > 0 and time() - slipring_last_panic_seconds < 3600
         labels: {severity: critical}
         annotations:
-          summary: "a background task of {{ $labels.instance }} has failed, and the node stopped"
-          description: "Its log names the task. Please report it."
+          summary: "a task of {{ $labels.instance }} has panicked, which may have stopped the node"
+          description: "Its log has the message. Please report it."
+      - alert: SlipringFileBroken
+        expr: slipring_file_broken > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} cannot use a changed file ({{ $labels.file }})"
+          description: "It keeps the last good content, but its next start may fail. Its log has the reason."
+      - alert: SlipringCertificateExpiresSoon
+        # The last fifth of its life, and at most 14 days.
+        expr: >-
+          (slipring_certificate_valid_until_seconds - time() >= 0)
+          < clamp_max((slipring_certificate_valid_until_seconds - slipring_certificate_valid_from_seconds) / 5, 14 * 86400)
+        labels: {severity: warning}
+        annotations:
+          summary: "the certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
+          description: "Replace the files in --tls-cert and --tls-key. No restart is needed."
+      - alert: SlipringCertificateExpired
+        # Prometheus itself refuses an expired certificate, so the rule uses the last value that it has read.
+        expr: (last_over_time(slipring_certificate_valid_until_seconds[1d]) > 0) < time()
+        labels: {severity: critical}
+        annotations:
+          summary: "the certificate of {{ $labels.instance }} has expired, so clients refuse it"
+          description: "Replace the files in --tls-cert and --tls-key. No restart is needed."

@@ -1,4 +1,4 @@
-# Cases for `promtool test rules`: each alert fires on a cluster with every fault, and none on a healthy one.
+# Cases for `promtool test rules`: alerts fire on a cluster with their faults, and none on a healthy one.
 rule_files: [../../docs/monitoring/alerts.yaml]
 evaluation_interval: 1m
 tests:
@@ -13,7 +13,7 @@ tests:
       - {series: 'slipring_hints_waiting{instance="b"}', values: "3x120"}
       - {series: 'slipring_clock_offset_seconds{instance="b", peer="c"}', values: "-0.7x120"}
       - {series: 'slipring_healed_records_total{instance="b"}', values: "0+1x120"}
-      - {series: 'slipring_task_panics_total{instance="b"}', values: "0+1x120"}
+      - {series: 'slipring_last_panic_seconds{instance="b"}', values: "0x100 6000x19"}
       - {series: 'slipring_request_duration_seconds_bucket{instance="b", operation="read", le="1.048576"}', values: "0+90x120"}
       - {series: 'slipring_request_duration_seconds_bucket{instance="b", operation="read", le="2.097152"}', values: "0+100x120"}
       - {series: 'slipring_request_duration_seconds_bucket{instance="b", operation="read", le="+Inf"}', values: "0+100x120"}
@@ -44,7 +44,7 @@ tests:
       - {series: 'slipring_clock_offset_seconds{instance="a", peer="c"}', values: "0.001x120"}
       - {series: 'slipring_clocks_agree{instance="a"}', values: "1x120"}
       - {series: 'slipring_healed_records_total{instance="a"}', values: "4x120"}
-      - {series: 'slipring_task_panics_total{instance="a"}', values: "0x120"}
+      - {series: 'slipring_last_panic_seconds{instance="a"}', values: "0x120"}
       - {series: 'slipring_request_duration_seconds_bucket{instance="a", operation="read", le="0.001024"}', values: "0+100x120"}
       - {series: 'slipring_request_duration_seconds_bucket{instance="a", operation="read", le="+Inf"}', values: "0+100x120"}
     promql_expr_test:

@@ -78,7 +78,7 @@ def test_alert_rules_are_evaluated(prometheus):
         return [rule for group in prometheus.ask("rules")["groups"] for rule in group["rules"]]
 
     wait_until("all rules are evaluated", lambda: rules() and all(rule["health"] != "unknown" for rule in rules()))
-    assert len(rules()) == 10 and {rule["health"] for rule in rules()} == {"ok"}
+    assert len(rules()) == (FOLDER / "alerts.yaml").read_text().count("- alert:") and {rule["health"] for rule in rules()} == {"ok"}
 
 
 def test_alerts_fire_for_their_faults():

@@ -12,7 +12,7 @@ use crate::e2e;
 /// The files that no linter checks, one in each line.
 const EXEMPT: &str = "tests/unlinted.txt";
 /// The endings of source files in languages for which no linter is set up here.
-const WITHOUT_LINTER: [&str; 11] = ["c", "cc", "cjs", "cpp", "go", "h", "java", "js", "jsx", "mjs", "ts"];
+const WITHOUT_LINTER: [&str; 10] = ["cc", "cjs", "cpp", "go", "h", "java", "js", "jsx", "mjs", "ts"];
 /// Workspaces of their own. They need libraries that nothing else compiles.
 const OTHER_WORKSPACES: [&str; 2] = ["fuzz/Cargo.toml", "tests/clients/redis-rs/Cargo.toml"];
 
@@ -34,7 +34,7 @@ fn clippy(packages: &str, targets: &str) -> Result<()> {
     run_with("cargo", &line, &[NO_FLAGS])
 }
 
-/// Checks Python and shell scripts. Fails on a file in a language without a linter.
+/// Checks Python, C and shell scripts. Fails on a file in a language without a linter.
 pub(crate) fn other_languages() -> Result<()> {
     let exempt = std::fs::read_to_string(root().join(EXEMPT))?;
     let files = output("git", &["ls-files", "--cached", "--others", "--exclude-standard"])?;
@@ -51,6 +51,9 @@ pub(crate) fn other_languages() -> Result<()> {
         );
     }
     run_with(&tools::SHELLCHECK.install()?, &[&[".ci/run"], &of(&["sh"])[..]].concat(), &[])?;
+    for file in of(&["c"]) {
+        run_with("cc", &["-fsyntax-only", "-Wall", "-Wextra", "-Wpedantic", "-Werror", file], &[])?;
+    }
     python(&of(&["py"]))
 }
 

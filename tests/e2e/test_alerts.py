@@ -1,0 +1,222 @@
+"""Each alert fires when real nodes have its fault, and not before.
+
+The tests read the metrics of the nodes, and promtool runs the unchanged rules on them. Each reading counts as one minute.
+"""
+
+import json
+import re
+import signal
+import subprocess
+import time
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import pytest
+import redis
+import yaml
+
+from conftest import ROOT, Cluster, free_port, slipring, wait_until
+from operated import certify, hang_up, metric, metrics, running, wait_for_line
+from test_clocks import WrongCluster
+
+FOLDER = ROOT / "docs" / "monitoring"
+RULES = FOLDER / "alerts.yaml"
+USED = set(re.findall(r"\bslipring_\w+", RULES.read_text()))
+# The metrics with a Unix time. The time of promtool begins at 0.
+TIMES = re.compile(r"slipring_(last_panic|certificate_valid_\w+)_seconds")
+
+
+class History:
+    """The readings of some nodes."""
+
+    def __init__(self, *nodes):
+        self.nodes, self.minutes = nodes, []
+        self.read(20)
+        self.check()
+
+    def read(self, minutes, work=lambda: None):
+        for _ in range(minutes):
+            work()
+            self.minutes.append({series: value for node in self.nodes for series, value in self.of(node)})
+
+    @staticmethod
+    def of(node):
+        is_up = node.process.poll() is None
+        for series, value in {"up": int(is_up), **(metrics(node) if is_up else {})}.items():
+            name, _, labels = series.rstrip("}").partition("{")
+            if name in USED | {"up"}:
+                yield f'{name}{{job="slipring",instance="{node.index}",{labels}}}', value
+
+    def check(self, *alerts):
+        """Exactly these alerts fire in the last minute."""
+        last = len(self.minutes) - 1
+        shift = time.time() - last * 60
+
+        def values(series):
+            found = (minute.get(series) for minute in self.minutes)
+            found = (value - shift if value and TIMES.match(series) else value for value in found)
+            return " ".join("_" if value is None else f"{value:f}" for value in found)
+
+        firing = [{"labels": f'{{alertname="Slipring{alert}"}}', "value": 1} for alert in alerts]
+        query = 'group by (alertname) (ALERTS{alertstate="firing"})'
+        test = {
+            "interval": "1m",
+            "input_series": [{"series": one, "values": values(one)} for one in set().union(*self.minutes)],
+            "promql_expr_test": [{"expr": query, "eval_time": f"{last}m", "exp_samples": firing}],
+        }
+        file = self.nodes[0].folder / "alerts.json"
+        file.write_text(json.dumps({"rule_files": [str(RULES)], "tests": [test]}))
+        done = subprocess.run(["promtool", "test", "rules", file], capture_output=True, text=True, check=False)
+        assert done.returncode == 0, done.stdout + done.stderr
+
+
+def attempt(node, *command, bucket=0):
+    """The reply, or the error."""
+    try:
+        return redis.Redis(port=node.redis_port, db=bucket).execute_command(*command)
+    except redis.ResponseError as error:
+        return error
+
+
+def test_dead_node_fires_its_alerts():
+    cluster = Cluster(3, ("--membership", "local"))
+    try:
+        node, history = cluster.nodes[0], History(*cluster.nodes)
+        cluster.nodes[2].kill()
+        wait_until("a hint waits", lambda: attempt(node, "SET", time.time(), 1) and metric(node, "hints_waiting"))
+        wait_until("the member is gone", lambda: metric(node, "gossip_members", state="gone"))
+        history.read(75)
+        history.check("NodeDown", "MemberGone", "HintsRemain")
+    finally:
+        cluster.close()
+
+
+def test_paused_replica_fires_the_alerts_of_requests():
+    cluster = Cluster(2, ("--request-timeout-ms", "1200"))
+    try:
+        node, paused = cluster.nodes
+        history = History(node)
+
+        def write_during_a_pause():
+            cluster.wait_until_whole()
+            paused.process.send_signal(signal.SIGSTOP)
+            with ThreadPoolExecutor(80) as pool:
+                list(pool.map(lambda key: attempt(node, "SET", key, 1), range(80)))
+            paused.process.send_signal(signal.SIGCONT)
+
+        for _ in range(4):
+            history.read(1, write_during_a_pause)
+            history.read(2)
+        history.check("OutcomesUnknown", "RequestsSlow")
+    finally:
+        cluster.close()
+
+
+def test_lack_of_room_fires_its_alerts(tmp_path):
+    config = tmp_path / "config.toml"
+    config.write_text('memory_limit = "1MiB"\n')
+    with running(tmp_path, "--config", config) as node:
+        history = History(node)
+        made = slipring("bucket", "create", "held", "--preset=cache", "--set=on_full=refuse", "--json", node=node)
+
+        def is_refused():
+            return attempt(node, "SET", time.time(), "x" * 50_000, bucket=json.loads(made.stdout)["number"]) is not True
+
+        wait_until("the memory is full", is_refused)
+        history.read(13, is_refused)
+        history.check("MemoryFull")
+        config.write_text('disk_reserve = "1000000GiB"\n')
+        hang_up(node)
+        history.read(3, is_refused)
+        history.check("DiskScarce")
+
+
+def test_wrong_clock_fires_its_alert():
+    cluster = WrongCluster("+0", "+0", "+0")
+    try:
+        history = History(*cluster.nodes)
+        cluster.jump(2, "+5s", 5_000)
+        history.read(12)
+        history.check("ClocksDiffer")
+    finally:
+        cluster.close()
+
+
+def test_panic_fires_its_alert_after_a_restart(tmp_path):
+    library, trigger = tmp_path / "failing_clock.so", tmp_path / "fail"
+    subprocess.run(["cc", "-shared", "-fPIC", "-o", library, Path(__file__).with_name("failing_clock.c")], check=True)
+    with running(tmp_path, LD_PRELOAD=str(library), FAILING_CLOCK=str(trigger)) as node:
+        history = History(node)
+        trigger.touch()
+        wait_for_line(node, "panicked")
+        wait_until("the panic is recorded", lambda: (node.data / "last-panic").read_text())
+        node.kill()
+        node.start()
+        history.read(1)
+        history.check("TaskPanicked")
+
+
+def test_certificate_fires_its_alerts(tmp_path):
+    certificate, key = certify(tmp_path, "node", -3_600)
+    with running(tmp_path, "--tls-cert", certificate, "--tls-key", key) as node:
+        history = History(node)
+        key.write_text("broken")
+        hang_up(node)
+        history.read(7)
+        history.check("FileBroken")
+        certify(tmp_path, "node", -36_000, 3_600)
+        wait_for_line(node, "certificate for clients expires soon")
+        history.read(1)
+        history.check("CertificateExpiresSoon")
+        certify(tmp_path, "node", -36_000, 3)
+        hang_up(node)
+        history.read(1)
+        wait_for_line(node, "certificate for clients has expired")
+        # Prometheus reads nothing more from a node with an expired certificate.
+        node.kill()
+        history.read(10)
+        history.check("CertificateExpired", "NodeDown")
+
+
+def test_every_alert_has_a_case():
+    alerts = set(re.findall(r"alert: Slipring(\w+)", RULES.read_text()))
+    checks = " ".join(re.findall(r"history\.check\((.*)\)", Path(__file__).read_text()))
+    assert alerts - set(re.findall(r'"(\w+)"', checks)) <= {"DataDamaged"}
+
+
+@pytest.mark.feature_21
+def test_example_reads_a_node_with_tls_and_users(tmp_path):
+    (tmp_path / "admin").write_text("first password\n")
+    (tmp_path / "password").write_text("second password\n")
+    with running(tmp_path, "--tls", "auto", "--initial-password-file", tmp_path / "admin") as node:
+        authority = node.data / "client-authority.pem"
+        wait_until("the file for clients is there", authority.exists)
+        login = (
+            f"--node=https://{node.http}",
+            f"--ca={authority}",
+            "--user=default",
+            f"--password-file={tmp_path}/admin",
+        )
+        slipring(*login, "user", "add", "prometheus", f"--new-password-file={tmp_path}/password")
+        slipring(*login, "user", "allow", "prometheus", "nocommands", "resetkeys", "+info")
+        (tmp_path / "authority.pem").write_text(slipring(*login, "ca", "show", "--pem").stdout)
+        (tmp_path / "alerts.yaml").write_text(RULES.read_text())
+        config = yaml.safe_load((FOLDER / "prometheus.yaml").read_text()) | {"global": {"scrape_interval": "1s"}}
+        config["scrape_configs"][0]["static_configs"] = [{"targets": [node.http]}]
+        (tmp_path / "prometheus.yaml").write_text(json.dumps(config))
+        address = f"127.0.0.1:{free_port()}"
+        command = [
+            "prometheus",
+            "--config.file=prometheus.yaml",
+            "--storage.tsdb.path=db",
+            f"--web.listen-address={address}",
+        ]
+        server = subprocess.Popen(command, cwd=tmp_path)
+        try:
+            query = ["promtool", "query", "instant", f"http://{address}", "slipring_layout_epoch"]
+            wait_until(
+                "it has metrics", lambda: b"=>" in subprocess.run(query, capture_output=True, check=False).stdout, 60
+            )
+        finally:
+            server.kill()
+            server.wait()

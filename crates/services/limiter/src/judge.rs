@@ -4,13 +4,13 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::ledger::{Ledger, MS, milliseconds};
+use crate::ledger::{Ledger, MS, converted, milliseconds};
 use crate::rule::{Algorithm, Rule};
 
 /// The answer of the limiter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Verdict {
-    /// Whether the rule allows the requests. Only then were they counted.
+    /// Whether the rule allows the requests. Only then were they counted, unless they are a charge.
     pub is_allowed: bool,
     /// The most requests at once.
     pub limit: u64,
@@ -32,10 +32,28 @@ pub(crate) fn take(rule: &Rule, count: i64, ledger: &mut Ledger) -> Option<Verdi
     }
 }
 
+/// Counts a cost, even if the rule does not allow it. The verdict says whether it does.
+///
+/// `None` if the key has too many windows of other lengths.
+pub(crate) fn charge(rule: &Rule, cost: u64, ledger: &mut Ledger) -> Option<Verdict> {
+    let count = i64::try_from(cost).unwrap_or(i64::MAX);
+    let verdict = take(rule, count, ledger)?;
+    if verdict.is_allowed {
+        return Some(verdict);
+    }
+    match rule.algorithm {
+        Algorithm::Bucket { .. } => ledger.add_work(ledger.interval().saturating_mul(count.into())),
+        Algorithm::Window => ledger.add_excess(rule.period_ms.max(1), cost),
+    }
+    Some(Verdict { is_allowed: false, retry_after_ms: None, ..take(rule, 0, ledger)? })
+}
+
 fn take_tokens(rule: &Rule, burst: u64, count: i64, ledger: &mut Ledger) -> Verdict {
     let period = i128::from(rule.period_ms.max(1)) * MS;
     // The time in which the bucket gains one token.
     let interval = (period / i128::from(rule.count.max(1))).max(1);
+    let before = ledger.interval();
+    ledger.set_interval(interval);
     let capacity = interval.saturating_mul(burst.into());
     let work = interval.saturating_mul(count.into());
     let excess = ledger.busy().saturating_add(work).saturating_sub(capacity);
@@ -43,13 +61,18 @@ fn take_tokens(rule: &Rule, burst: u64, count: i64, ledger: &mut Ledger) -> Verd
     if is_allowed {
         ledger.add_work(work);
     }
-    let busy = ledger.busy();
+    let remaining = u64::try_from((capacity - ledger.busy()).max(0) / interval).unwrap_or(u64::MAX);
+    // Until a slower rule has room, tokens return at the earlier rate. Otherwise it could shut a busy key for weeks.
+    if (1..interval).contains(&before) && (!is_allowed || ledger.busy() > capacity) {
+        ledger.set_interval(before);
+    }
+    let wait = converted(excess, interval, ledger.interval());
     Verdict {
         is_allowed,
         limit: burst,
-        remaining: u64::try_from((capacity - busy).max(0) / interval).unwrap_or(u64::MAX),
-        retry_after_ms: (!is_allowed && work <= capacity).then(|| milliseconds(excess)),
-        reset_after_ms: milliseconds(busy),
+        remaining,
+        retry_after_ms: (!is_allowed && work <= capacity).then(|| milliseconds(wait)),
+        reset_after_ms: milliseconds(ledger.busy()),
     }
 }
 

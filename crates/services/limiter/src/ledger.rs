@@ -5,7 +5,7 @@
 //!
 //! The tallies of a token bucket contain work: each request takes the time in which the bucket gains a token. The bucket is full
 //! again when its idle time and all work have passed. Of two concurrent idle times the shorter one counts, because neither
-//! coordinator knew the work of the other.
+//! coordinator knew the work of the other. If the rule changes, the work is converted, so that it stands for as many tokens.
 //!
 //! Invariant: a ledger never contains less work, or fewer requests in a window, than any coordinator has counted alone.
 
@@ -28,6 +28,10 @@ pub(crate) struct Ledger {
     /// The nanoseconds since the Unix epoch in which the token bucket was full.
     idle: i128,
     tallies: BTreeMap<Owner, Tally>,
+    /// The nanoseconds of work for one token, or 0 if they are unknown. This is stored after the other fields, where nodes of
+    /// earlier releases do not read it.
+    #[serde(skip)]
+    interval: i128,
     #[serde(skip)]
     now_ms: u64,
     /// The tally of the coordinator that runs this request.
@@ -75,6 +79,12 @@ impl Slot {
         Self { window_ms, number: now_ms / Self::length(window_ms) }
     }
 
+    /// The slot that stops counting when the current period of the calendar ends, such as the current hour.
+    fn ending_with_period(window_ms: u64, now_ms: u64) -> Self {
+        let start_ms = now_ms - now_ms % window_ms.max(1);
+        Self { window_ms, number: start_ms.div_ceil(Self::length(window_ms)).saturating_sub(1) }
+    }
+
     fn length(window_ms: u64) -> u64 {
         (window_ms / SLOTS).max(1)
     }
@@ -91,7 +101,7 @@ impl Slot {
 impl Ledger {
     /// The requests in all concurrent values of a key that still count at `now_ms`.
     pub(crate) fn open(cells: &Cells<'_>, now_ms: u64) -> Self {
-        let values = cells.siblings().filter_map(|value| postcard::from_bytes::<Self>(value).ok());
+        let values = cells.siblings().filter_map(Self::read);
         let ledgers = values.map(|ledger| Self { now_ms, ..ledger }.settled());
         let merged = match Mutant::CountOneSide.is_planted() {
             true => ledgers.last(),
@@ -102,7 +112,15 @@ impl Ledger {
         ledger
     }
 
-    fn merge(mut self, other: Self) -> Self {
+    fn read(value: &[u8]) -> Option<Self> {
+        let (ledger, rest) = postcard::take_from_bytes::<Self>(value).ok()?;
+        Some(Self { interval: postcard::from_bytes::<i128>(rest).unwrap_or(0).max(0), ..ledger })
+    }
+
+    fn merge(mut self, mut other: Self) -> Self {
+        let interval = self.interval.max(other.interval);
+        self.set_interval(interval);
+        other.set_interval(interval);
         self.idle = self.idle.min(other.idle);
         for (owner, tally) in other.tallies {
             let known = self.tallies.entry(owner).or_default();
@@ -156,7 +174,7 @@ impl Ledger {
         let slots =
             self.tallies.values().filter_map(|tally| tally.slots.keys().map(|slot| slot.end_ms()).max());
         let full_ms = self.now_ms.saturating_add(milliseconds(self.busy()));
-        let value = postcard::to_stdvec(self).expect("a ledger is plain data");
+        let value = postcard::to_stdvec(&(self, self.interval)).expect("a ledger is plain data");
         cells.put(value, Some(slots.max().unwrap_or(0).max(full_ms)));
     }
 
@@ -167,6 +185,22 @@ impl Ledger {
     /// The nanoseconds until the token bucket is full again.
     pub(crate) fn busy(&self) -> i128 {
         self.idle.saturating_add(self.work()).saturating_sub(i128::from(self.now_ms) * MS)
+    }
+
+    /// The nanoseconds of work for one token, or 0 if they are unknown.
+    pub(crate) fn interval(&self) -> i128 {
+        self.interval
+    }
+
+    /// Converts the work, so that the bucket lacks as many tokens with another interval.
+    pub(crate) fn set_interval(&mut self, interval: i128) {
+        let before = std::mem::replace(&mut self.interval, interval);
+        if before == 0 || before == interval {
+            return;
+        }
+        let busy = converted(self.busy().max(0), before, interval);
+        self.tallies.values_mut().for_each(|tally| tally.work = converted(tally.work, before, interval));
+        self.idle = (i128::from(self.now_ms) * MS).saturating_sub(self.work().saturating_sub(busy));
     }
 
     /// Adds work to the token bucket, or takes it back if it is negative.
@@ -197,7 +231,17 @@ impl Ledger {
 
     /// Counts requests in the current slot of a window.
     pub(crate) fn add_requests(&mut self, window_ms: u64, requests: u64) {
-        let slot = Slot::at(window_ms, self.now_ms);
+        self.add_to(Slot::at(window_ms, self.now_ms), requests);
+    }
+
+    /// Counts requests beyond the limit of a window, until the current period of the calendar ends.
+    ///
+    /// If they counted for a whole window, a client that always sends too many would never pass again.
+    pub(crate) fn add_excess(&mut self, window_ms: u64, requests: u64) {
+        self.add_to(Slot::ending_with_period(window_ms, self.now_ms), requests);
+    }
+
+    fn add_to(&mut self, slot: Slot, requests: u64) {
         let count = self.own().slots.entry(slot).or_default();
         count.taken = count.taken.saturating_add(requests);
     }
@@ -212,6 +256,13 @@ impl Ledger {
     pub(crate) fn wait_ms(&self, slot: Slot) -> u64 {
         slot.end_ms().saturating_sub(self.now_ms)
     }
+}
+
+/// The work for as many tokens with the interval `to` as `work` is with the interval `from`.
+pub(crate) fn converted(work: i128, from: i128, to: i128) -> i128 {
+    let (tokens, rest) = (work / from, work % from);
+    // With intervals of centuries the product is too large. The part of a token is lost then.
+    tokens.saturating_mul(to).saturating_add(rest.checked_mul(to).map_or(0, |product| product / from))
 }
 
 /// Rounds up, so that a client that waits this long does not come too early.

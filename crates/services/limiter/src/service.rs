@@ -32,6 +32,15 @@ pub enum Request {
     },
     /// Forgets all requests of the key. Response: `Reset`.
     Reset,
+    /// Counts a cost, even if the rule does not allow it. Response: `Judged`, `TooManyWindows`.
+    ///
+    /// In a window, a cost that does not fit counts until the current period of the calendar ends, such as the current hour.
+    Charge {
+        /// The rule.
+        rule: Rule,
+        /// The cost, as a number of requests.
+        cost: u64,
+    },
 }
 
 /// A response. Peers exchange it, so new variants must come at the end, and fields must not change.
@@ -55,19 +64,27 @@ impl Service for Limiter {
 
     fn access(&self, request: &Request) -> Access {
         match request {
-            Request::Take { count: 0, .. } => Access::Read,
-            Request::Take { .. } | Request::Reset => Access::ReadModifyWrite,
+            Request::Take { count: 0, .. } | Request::Charge { cost: 0, .. } => Access::Read,
+            Request::Take { .. } | Request::Charge { .. } | Request::Reset => Access::ReadModifyWrite,
         }
     }
 
     fn execute(&self, context: &Context, request: Request, cells: &mut Cells<'_>) -> Response {
-        let Request::Take { rule, count } = request else {
-            cells.remove();
-            return Response::Reset;
-        };
         let mut ledger = Ledger::open(cells, context.now_ms);
-        let Some(verdict) = judge::take(&rule, count, &mut ledger) else { return Response::TooManyWindows };
-        if verdict.is_allowed && count != 0 {
+        let interval = ledger.interval();
+        let verdict = match request {
+            Request::Take { rule, count } => judge::take(&rule, count, &mut ledger),
+            Request::Charge { rule, cost } => judge::charge(&rule, cost, &mut ledger),
+            Request::Reset => {
+                cells.remove();
+                return Response::Reset;
+            }
+        };
+        let Some(verdict) = verdict else { return Response::TooManyWindows };
+        // A refusal stores a faster rate too, or tokens would still return at the earlier one.
+        let has_changed =
+            verdict.is_allowed || matches!(request, Request::Charge { .. }) || ledger.interval() < interval;
+        if has_changed && self.access(&request) != Access::Read {
             ledger.store(cells);
         }
         Response::Judged(verdict)

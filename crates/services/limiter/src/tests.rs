@@ -47,6 +47,13 @@ impl Replica {
         }
     }
 
+    fn charge(&mut self, now_ms: u64, rule: Rule, cost: u64) -> Verdict {
+        match self.ask(now_ms, Request::Charge { rule, cost }) {
+            Response::Judged(verdict) => verdict,
+            other => panic!("{other:?}"),
+        }
+    }
+
     fn receive(&mut self, other: &Self) {
         let mut merged = Vec::new();
         self.cell().merge(other.cell()).encode(&mut merged);
@@ -181,6 +188,8 @@ fn extreme_numbers_have_an_answer() {
                 let mut key = Replica::new(1);
                 let verdicts =
                     [1, i64::MAX, i64::MAX, i64::MIN, 0].map(|count| key.take(now_ms, rule, count));
+                assert_eq!(key.charge(now_ms, rule, u64::MAX).limit, rule.limit());
+                assert!(key.take(now_ms, BUCKET, 1).remaining <= 5, "after {rule:?}");
                 assert_eq!(verdicts[0].is_allowed, rule.limit() > 0, "{rule:?}");
                 assert!(
                     verdicts.iter().all(|verdict| verdict.remaining <= rule.limit()),
@@ -204,4 +213,71 @@ fn value_of_a_busy_key_stays_small() {
     }
     let another = Request::Take { rule: Rule { period_ms: 7, ..rule }, count: 1 };
     assert_eq!(key.ask(NOW, another), Response::TooManyWindows);
+}
+
+fn bucket(count: u64, period_ms: u64) -> Rule {
+    Rule { count, period_ms, algorithm: Algorithm::Bucket { burst: count } }
+}
+
+#[test]
+fn count_stays_through_any_changes_of_the_rule() {
+    let rates = [(10, 3_600), (1_000, 60), (7, 1), (10_000, 86_400), (100, 86_400), (333, 7)];
+    let rules = rates.map(|(count, seconds)| bucket(count, seconds * SECOND));
+    for seed in 0..200 {
+        let (mut rng, mut key, mut used) = (fastrand::Rng::with_seed(seed), Replica::new(1), 0_u64);
+        for _ in 0..30 {
+            let (rule, count) = (rng.choice(rules).expect("a rule"), rng.i64(-3..9));
+            let after = used.saturating_add_signed(count);
+            let is_allowed = after <= rule.count || count < 0;
+            used = if is_allowed { after } else { used };
+            let verdict = key.take(NOW, rule, count);
+            let expected = (is_allowed, rule.count.saturating_sub(used));
+            assert_eq!((verdict.is_allowed, verdict.remaining), expected, "seed {seed}");
+        }
+    }
+}
+
+#[test]
+fn changed_rule_opens_when_its_refusal_says() {
+    let (slow, fast) = (bucket(10, 3_600 * SECOND), bucket(5, 5 * SECOND));
+    let busy = bucket(10_000, 10 * SECOND);
+    for (before, after, wait_ms) in [(slow, fast, 6 * SECOND), (busy, slow, 9_991)] {
+        let mut key = Replica::new(1);
+        key.take(NOW, before, before.count.cast_signed());
+        assert_eq!(key.take(NOW, after, 1).retry_after_ms, Some(wait_ms));
+        assert!(!key.take(NOW + wait_ms - 1, after, 1).is_allowed);
+        assert!(key.take(NOW + wait_ms, after, 1).is_allowed);
+    }
+}
+
+#[test]
+fn sides_of_a_cut_with_different_rules_add_up() {
+    let (hourly, daily) = (bucket(100, 3_600 * SECOND), bucket(50, 86_400 * SECOND));
+    let (mut one, mut other) = (Replica::new(1), Replica::new(2));
+    one.take(NOW, hourly, 5);
+    other.receive(&one);
+    one.take(NOW, hourly, 10);
+    other.take(NOW, daily, 20);
+    one.receive(&other);
+    assert_eq!([one.take(NOW, hourly, 0).remaining, one.take(NOW, daily, 0).remaining], [65, 15]);
+}
+
+#[test]
+fn charge_counts_beyond_the_limit() {
+    for rule in [BUCKET, WINDOW] {
+        let mut key = Replica::new(1);
+        let verdicts = [3, 3, 4].map(|cost| key.charge(NOW, rule, cost));
+        let seen = verdicts.map(|verdict| (verdict.is_allowed, verdict.remaining));
+        assert_eq!(seen, [(true, 2), (false, 0), (false, 0)]);
+        assert_eq!(key.take(NOW, rule, -7).remaining, 2, "3 + 3 + 4 - 7 of 5");
+    }
+}
+
+#[test]
+fn endless_charges_do_not_shut_a_window_for_good() {
+    let mut key = Replica::new(1);
+    let times = (0..160).map(|second| NOW + second * SECOND);
+    let passed: Vec<u64> = times.filter(|now_ms| key.charge(*now_ms, WINDOW, 2).is_allowed).collect();
+    assert!(passed.len() >= 10, "{passed:?}");
+    assert!(passed.windows(3).all(|three| three[2] - three[0] >= WINDOW.period_ms), "{passed:?}");
 }

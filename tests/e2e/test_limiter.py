@@ -116,9 +116,9 @@ def test_grpc_and_envoy_have_limits(cluster):
     ok, over = 1, 2
     address = [("address", "10.0.0.1")]
     assert [ask(client, address) for client in (one, other, one)] == [(ok, [(ok, left)]) for left in (2, 1, 0)]
-    assert ask(other, [("address", "10.0.0.2")], address) == (over, [(ok, 2), (over, 0)])
+    assert ask(other, [("address", "10.0.0.2")], address) == (over, [(ok, 3), (over, 0)])
     assert ask(one, [("address", "10.0.0.9")]) == (over, [(over, 0)])
-    assert ask(one, [("address", "10.0.0.3")], hits_addend=4) == (over, [(over, 3)])
+    assert ask(one, [("address", "10.0.0.3")], hits_addend=4) == (over, [(over, 0)])
     user = [("plan", "free"), ("user", "ada")]
     assert [ask(one, user) for _ in range(2)] == [(ok, [(ok, 0)])] * 2, "in shadow mode"
     assert ask(one, [("plan", "free")], [("other", "x")]) == (ok, [(ok, 0)] * 2), "without a limit"

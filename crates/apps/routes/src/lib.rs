@@ -20,7 +20,7 @@ pub fn install(builder: Builder) -> Builder {
 
 /// The routes of all built-in applications, for the HTTP port of `node`. `domains` are the limits for Envoy.
 #[must_use]
-pub fn routes(node: &Node, domains: Vec<envoy::Domain>) -> Vec<Routes> {
+pub fn routes(node: &Node, domains: impl Into<envoy::Domains>) -> Vec<Routes> {
     vec![kv::routes(node), limiter::routes(node), envoy::routes(node, domains), compatibility::routes()]
 }
 

@@ -4,6 +4,7 @@ mod decision;
 mod grpc;
 mod http;
 
+pub(crate) use decision::verdict;
 pub use decision::{DecidedBy, Decision, Question, decide};
 use slipring_http::Routes;
 pub use slipring_limiter::*;

@@ -3,6 +3,7 @@
 //! Reading order: `start` creates a node, and `running` contains its parts. `inbox` passes each message to the part
 //! that answers it. `adopt` applies new layouts. The other modules are for operators.
 
+mod added_metrics;
 mod administrator;
 mod adopt;
 mod builder;

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
+use prometheus_client::registry::Metric;
 use slipring_accounts::{Accounts, KeyUse, Right, check, sees};
 use slipring_channels::Channels;
 use slipring_clients::{ClientLimits, ClientMemory, Quotas};
@@ -515,6 +516,15 @@ impl Node {
     /// Counts a transaction that a gateway runs as commands in order, without isolation from others.
     pub fn count_transaction(&self) {
         self.running.requests.clients.transactions.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// A metric of a gateway or an application. The first call adds it to [`Self::metrics`], as `slipring_NAME`.
+    ///
+    /// # Panics
+    /// If an earlier call has given the name another type.
+    #[must_use]
+    pub fn metric<M: Metric + Clone + Default>(&self, name: &'static str, help: &str) -> M {
+        self.running.added_metrics.get(name, help)
     }
 
     /// The node's counters, in Prometheus' text format.

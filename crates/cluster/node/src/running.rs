@@ -15,6 +15,7 @@ use slipring_model::Space;
 use slipring_repair::{HeldPartitions, Repair};
 use slipring_requests::{Copies, LocalNode, Ranges, Requests};
 
+use crate::added_metrics::AddedMetrics;
 use crate::service_table::ServiceTable;
 use crate::settings::Settings;
 
@@ -31,6 +32,7 @@ pub(crate) struct Running {
     pub(crate) held: Arc<HeldPartitions>,
     pub(crate) bootstrap: Arc<Bootstrap>,
     pub(crate) accounts: Accounts,
+    pub(crate) added_metrics: AddedMetrics,
     pub(crate) metrics: NodeMetrics,
 }
 
@@ -120,6 +122,7 @@ impl Running {
         self.metrics.is_ready.set(self.check_ready().is_ok().into());
         self.metrics.is_disk_hung.set(peering.stalls.is_disk_hung().into());
         let mut text = String::new();
+        self.added_metrics.write(&mut text);
         encode(&mut text, &self.metrics.registry.lock()).expect("writing to a string does not fail");
         text
     }

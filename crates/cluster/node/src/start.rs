@@ -26,6 +26,7 @@ use slipring_tasks::Tasks;
 use slipring_traces::Traces;
 use slipring_transport::{Identity as TransportIdentity, Inbox};
 
+use crate::added_metrics::AddedMetrics;
 use crate::administrator::Administrator;
 use crate::adopt::{check_own_start, prepare, raise_fences};
 use crate::builder::{Builder, Entry, Storage};
@@ -203,6 +204,7 @@ fn run(
         services,
         bootstrap: Arc::clone(&starting.bootstrap),
         accounts: Accounts::default(),
+        added_metrics: AddedMetrics::default(),
         metrics: NodeMetrics::new(registry),
         settings,
         local,

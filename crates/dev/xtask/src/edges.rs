@@ -119,7 +119,7 @@ const EDGES: &[(&str, &[&str])] = &[
     ),
     ("slipring-redis", &["model", "ring", "service", "resp", "tasks", "transport", "node"]),
     ("slipring-http", &["model", "ring", "service", "tasks", "transport", "discovery", "node"]),
-    ("slipring-apps", &["model", "service", "kv", "limiter", "node", "http"]),
+    ("slipring-apps", &["model", "service", "kv", "limiter", "tasks", "node", "http"]),
     ("slipring-telemetry", &["tasks", "node"]),
     (
         "slipring-server",

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use clap::Args;
-use slipring_apps::envoy::Domain;
+use slipring_apps::envoy::Domains;
 use slipring_discovery::{Discovery, Sources};
 use slipring_http::Hosts;
 use slipring_node::security::ClientListener;
@@ -96,7 +96,7 @@ async fn serve(
 ) -> anyhow::Result<()> {
     let secret = settings.cluster_secret()?;
     let password = initial_password::read(&settings.initial_password_file)?;
-    let domains = limit_files::read(&settings.limits)?;
+    let limits = limit_files::read(&settings.limits)?;
     let connections = connections(settings)?;
     let directory = crate::data_dir::claim(settings)?;
     let ports = bind(settings).await?;
@@ -139,7 +139,9 @@ async fn serve(
     let exporter = export(&node, settings, origins)?;
     let (stopping, is_stopping) = watch::channel(false);
     let listeners = [ports.redis, ports.redis_cluster, ports.http];
-    let ports = serve_clients(&node, listeners, (settings, domains, tls), changes, &is_stopping)?;
+    let ports =
+        serve_clients(&node, listeners, (settings, limits.domains.clone(), tls), changes, &is_stopping)?;
+    helpers.push(tokio::spawn(limits.watch(node.clone())));
     helpers.extend(help(settings, &node));
     for sources in [seeds.as_ref(), &boards] {
         sources.announce(&node.addresses().peer);
@@ -242,7 +244,7 @@ async fn remind(node: Node, lacks_tls: bool) {
 fn serve_clients(
     node: &Node,
     [redis, redis_cluster, http]: [TcpListener; 3],
-    (settings, domains, tls): (&Settings, Vec<Domain>, PortTls),
+    (settings, domains, tls): (&Settings, Domains, PortTls),
     changes: slipring_redis::Changes,
     stopping: &watch::Receiver<bool>,
 ) -> anyhow::Result<[JoinHandle<()>; 3]> {

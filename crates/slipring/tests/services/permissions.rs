@@ -88,7 +88,10 @@ impl Client<'_> {
         let endpoint = Endpoint::from_shared(address).expect("an address").timeout(PATIENCE);
         let mut grpc = Grpc::new(endpoint.connect().await.expect("it listens"));
         grpc.ready().await.expect("it is connected");
-        let mut request = tonic::Request::new(Limits { descriptors: names.map(descriptor).into() });
+        let mut request = tonic::Request::new(Limits {
+            domain: "web".to_owned(),
+            descriptors: names.map(descriptor).into(),
+        });
         let login = format!("Bearer {}", self.token).parse().expect("a token is ASCII");
         request.metadata_mut().insert("authorization", login);
         let method = "/envoy.service.ratelimit.v3.RateLimitService/ShouldRateLimit".parse().expect("a path");
@@ -116,6 +119,8 @@ impl Client<'_> {
 /// A request to Envoy's rate limit service.
 #[derive(prost::Message)]
 struct Limits {
+    #[prost(string, tag = "1")]
+    domain: String,
     #[prost(bytes = "vec", repeated, tag = "2")]
     descriptors: Vec<Vec<u8>>,
 }

@@ -5,8 +5,11 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use prometheus_client::metrics::counter::Counter;
+use prometheus_client::metrics::family::Family;
 use slipring_model::{BucketId, Error, ErrorKind, limits};
 use slipring_node::{CallOptions, Node};
+use slipring_tasks::warn_limited;
 
 use super::{LIMITER, Request, Response, Rule, Verdict};
 
@@ -85,7 +88,32 @@ pub async fn decide(node: &Node, question: Question) -> Result<Decision, Error> 
             }
         }
     };
-    Ok(Decision { verdict, decided_by, over_admission_max })
+    let decision = Decision { verdict, decided_by, over_admission_max };
+    if count > 0 {
+        report(node, &rule, &decision);
+    }
+    Ok(decision)
+}
+
+/// Counts a decision on requests. The log does not show the key, which often names a person.
+fn report(node: &Node, rule: &Rule, decision: &Decision) {
+    let Rule { count, period_ms, .. } = *rule;
+    let result = if decision.decided_by == DecidedBy::NoReplica {
+        warn_limited!(
+            count,
+            period_ms,
+            "requests pass a limit uncounted, because no replica answers in time"
+        );
+        "uncounted"
+    } else if decision.verdict.is_allowed {
+        "within"
+    } else {
+        warn_limited!(count, period_ms, "requests are over their limit");
+        "over"
+    };
+    let help = "Decisions of the rate limiter on requests with their own rule, over HTTP and gRPC";
+    let decisions: Family<[(&str, &str); 1], Counter> = node.metric("limit_decisions", help);
+    decisions.get_or_create(&[("result", result)]).inc();
 }
 
 /// Whether too few replicas have answered. A node with too many requests is no such case, or a flood would lift all limits.
@@ -93,7 +121,7 @@ fn passes(error: &Error) -> bool {
     matches!(error.kind, ErrorKind::Unavailable | ErrorKind::OutcomeUnknown)
 }
 
-fn verdict(response: Response) -> Result<Verdict, Error> {
+pub(crate) fn verdict(response: Response) -> Result<Verdict, Error> {
     match response {
         Response::Judged(verdict) => Ok(verdict),
         Response::TooManyWindows => {

@@ -1,0 +1,38 @@
+//! The metrics that gateways and applications add to a running node.
+
+use std::any::Any;
+use std::collections::BTreeMap;
+
+use parking_lot::Mutex;
+use prometheus_client::encoding::text::encode_registry;
+use prometheus_client::registry::{Metric, Registry};
+
+/// The added metrics of one node.
+pub(crate) struct AddedMetrics {
+    registry: Mutex<Registry>,
+    by_name: Mutex<BTreeMap<&'static str, Box<dyn Any + Send>>>,
+}
+
+impl Default for AddedMetrics {
+    fn default() -> Self {
+        Self { registry: Mutex::new(Registry::with_prefix("slipring")), by_name: Mutex::default() }
+    }
+}
+
+impl AddedMetrics {
+    /// The metric with this name. The first call registers it.
+    pub(crate) fn get<M: Metric + Clone + Default>(&self, name: &'static str, help: &str) -> M {
+        let mut by_name = self.by_name.lock();
+        let known = by_name.entry(name).or_insert_with(|| {
+            let metric = M::default();
+            self.registry.lock().register(name, help, metric.clone());
+            Box::new(metric)
+        });
+        known.downcast_ref::<M>().expect("each name of a metric has one type").clone()
+    }
+
+    /// Appends the metrics in Prometheus' text format, without the mark of its end.
+    pub(crate) fn write(&self, text: &mut String) {
+        encode_registry(text, &self.registry.lock()).expect("writing to a string does not fail");
+    }
+}

@@ -344,7 +344,7 @@ def test_failing_logins_cost_little(secured):
             told = [replies.readline() for _ in range(100)]
             assert all(line.startswith(b"-WRONGPASS") for line in told)
     assert processor_seconds(node) - before < 10, "a test of each password would take minutes"
-    assert b"try again" in told[-1] and client(node).ping(), "a known login still works"
+    assert client(node).ping(), "a known login still works"
     metrics = curl(node, ADMIN, "GET", "/metrics")[1].decode()
     assert int(metrics.split("slipring_failed_logins_total ")[1].split()[0]) >= 10_000
 

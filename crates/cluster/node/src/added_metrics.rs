@@ -2,9 +2,11 @@
 
 use std::any::Any;
 use std::collections::BTreeMap;
+use std::sync::atomic::Ordering::Relaxed;
 
 use parking_lot::Mutex;
 use prometheus_client::encoding::text::encode_registry;
+use prometheus_client::metrics::counter::Counter;
 use prometheus_client::registry::{Metric, Registry};
 
 /// The added metrics of one node.
@@ -29,6 +31,11 @@ impl AddedMetrics {
             Box::new(metric)
         });
         known.downcast_ref::<M>().expect("each name of a metric has one type").clone()
+    }
+
+    /// Shows a number that its part counts by itself.
+    pub(crate) fn set_counter(&self, name: &'static str, help: &str, count: u64) {
+        self.get::<Counter>(name, help).inner().store(count, Relaxed);
     }
 
     /// Appends the metrics in Prometheus' text format, without the mark of its end.

@@ -106,6 +106,12 @@ impl NodeMetrics {
 }
 
 impl Running {
+    /// Updates the counters of logins, quotas and channels.
+    fn count_clients(&self) {
+        let set = |name, help, count| self.added_metrics.set_counter(name, help, count);
+        set("busy_logins", "Logins refused because too many others waited", self.accounts.busy_logins());
+    }
+
     /// All metrics in Prometheus' text format.
     pub(crate) fn metrics_text(&self) -> String {
         let peering = &self.local.peering;
@@ -122,6 +128,7 @@ impl Running {
         self.metrics.is_ready.set(self.check_ready().is_ok().into());
         self.metrics.is_disk_hung.set(peering.stalls.is_disk_hung().into());
         let mut text = String::new();
+        self.count_clients();
         self.added_metrics.write(&mut text);
         encode(&mut text, &self.metrics.registry.lock()).expect("writing to a string does not fail");
         text

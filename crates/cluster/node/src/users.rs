@@ -1,20 +1,32 @@
 //! Changes of the users of the client ports. The layout has the users, so every node agrees on them.
+//!
+//! Invariant: a change succeeds only when every member works with it, apart from those that are lost or have said that they stop.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::join_all;
 use slipring_accounts::{
     DEFAULT_USER, LastAdministrator, Right, TokenLimits, User, check, is_redis_command, is_user_name, keeper,
 };
-use slipring_model::{Error, ErrorKind};
-use slipring_ring::{Command, Keeper, Record};
+use slipring_model::{Error, ErrorKind, NodeId};
+use slipring_peering::MemberState;
+use slipring_ring::{Command, Keeper, NodeState, Record};
+use slipring_tasks::warn_limited;
+use slipring_wire::WhichMembers;
+use tokio::time::Instant;
 
 use crate::node::Node;
 
 /// The number of attempts while other clients change the same user, and the rest before the next one.
 const ATTEMPTS_MAX: usize = 10;
 const REST: Duration = Duration::from_millis(50);
+
+/// The time that a member has to confirm a change, the time if it is not connected, and the rest between two questions.
+const PATIENCE: Duration = Duration::from_secs(5);
+const ABSENT_PATIENCE: Duration = Duration::from_secs(1);
+const QUESTION_REST: Duration = Duration::from_millis(5);
 
 /// The reason to refuse a change after which no client could undo it.
 const LAST_ADMINISTRATOR: &str = "no user could log in and change users afterwards; first create another administrator with \
@@ -54,6 +66,7 @@ impl Users<'_> {
     ///
     /// # Errors
     /// - `Invalid`: a rule or the name is wrong.
+    /// - `OutcomeUnknown`: a member has not confirmed the change.
     /// - The errors of [`Node::propose`].
     pub async fn set(&self, name: &str, rules: Vec<String>) -> Result<(), Error> {
         if !is_user_name(name) {
@@ -65,13 +78,15 @@ impl Users<'_> {
             let knows = |word: &str| is_redis_command(word) || own.contains(word);
             user.apply(rules.iter().map(String::as_str), &knows).map_err(|error| error.to_string())
         };
-        self.change(name, true, apply).await
+        self.change(name, true, apply).await?;
+        self.confirm().await
     }
 
     /// Deletes a user and its tokens. Returns whether it existed.
     ///
     /// # Errors
     /// - `Invalid`: the user `default` cannot be deleted.
+    /// - `OutcomeUnknown`: a member has not confirmed that the user is gone.
     /// - The errors of [`Node::propose`].
     pub async fn delete(&self, name: &str) -> Result<bool, Error> {
         check(Right::Govern, None, &[], &[])?;
@@ -82,10 +97,11 @@ impl Users<'_> {
         loop {
             let users = self.0.layout().users().clone();
             if !users.contains_key(name) {
-                return Ok(false);
+                // This may repeat a deletion that a member has not confirmed.
+                return self.confirm().await.map(|()| false);
             }
             if self.commit(&users, name, None, &mut attempts).await? {
-                return Ok(true);
+                return self.confirm().await.map(|()| true);
             }
         }
     }
@@ -101,20 +117,64 @@ impl Users<'_> {
         }
         let now_ms = self.0.wall_ms();
         let create = move |user: &mut User| Ok(user.create_token(limits.clone(), now_ms)?);
-        self.change(name, false, create).await
+        let text = self.change(name, false, create).await?;
+        // An error would lose the only copy of the text. A member that lacks the token only refuses it.
+        let _logged = self.confirm().await;
+        Ok(text)
     }
 
     /// Ends a token at once. Returns whether it existed.
     ///
     /// # Errors
-    /// The errors of [`Node::propose`].
+    /// - `OutcomeUnknown`: a member has not confirmed that the token is gone.
+    /// - The errors of [`Node::propose`].
     pub async fn revoke_token(&self, id: &str) -> Result<bool, Error> {
         check(Right::Govern, None, &[], &[])?;
         let users = self.0.accounts().users();
         let owner = users.iter().find(|(_, user)| user.tokens().iter().any(|token| token.id == id));
-        let Some((name, _)) = owner else { return Ok(false) };
+        let Some((name, _)) = owner else { return self.confirm().await.map(|()| false) };
         let id = id.to_owned();
-        self.change(name, false, move |user| Ok(user.revoke_token(&id))).await
+        let has_existed = self.change(name, false, move |user| Ok(user.revoke_token(&id))).await?;
+        self.confirm().await.map(|()| has_existed)
+    }
+
+    /// Waits until every member works with the users that this node has.
+    async fn confirm(&self) -> Result<(), Error> {
+        let layout = self.0.layout();
+        let members = layout.nodes().iter().filter(|(_, entry)| entry.role.state != NodeState::Lost);
+        let peers: Vec<NodeId> = members.map(|(node, _)| *node).filter(|node| *node != self.0.id()).collect();
+        let answers = join_all(peers.iter().map(|peer| self.reaches(*peer, layout.epoch()))).await;
+        let Some((late, _)) = peers.iter().zip(answers).find(|(_, has_reached)| !has_reached) else {
+            return Ok(());
+        };
+        let late = late.short();
+        warn_limited!(node = %late, "a member has not confirmed a change of users");
+        let message = format!(
+            "the change is stored, but node {late} has not confirmed it, and may use the earlier users until it reaches the \
+             cluster again; see `slipring status`"
+        );
+        Err(Error::new(ErrorKind::OutcomeUnknown, message))
+    }
+
+    /// Waits until a peer works with the layout of an epoch. Returns `false` if it does not say so in time.
+    async fn reaches(&self, peer: NodeId, epoch: u64) -> bool {
+        let (peering, began) = (&self.0.running.local.peering, Instant::now());
+        loop {
+            let is_absent = !peering.is_reachable(peer);
+            // A node that has stopped asks the layout group when it starts again.
+            if is_absent && self.0.member(peer).is_some_and(|member| member.state == MemberState::Left) {
+                return true;
+            }
+            let left = if is_absent { ABSENT_PATIENCE } else { PATIENCE }.saturating_sub(began.elapsed());
+            if left.is_zero() {
+                return false;
+            }
+            // A node adopts the users of a layout before it names its epoch here.
+            if peering.ask(peer, WhichMembers, left).await.is_ok_and(|members| members.epoch >= epoch) {
+                return true;
+            }
+            tokio::time::sleep(QUESTION_REST).await;
+        }
     }
 
     /// Changes a user, even if other clients change it at the same time.

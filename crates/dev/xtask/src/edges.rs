@@ -22,7 +22,7 @@ const EDGES: &[(&str, &[&str])] = &[
     ("slipring-kv", &["model", "service"]),
     ("slipring-limiter", &["model", "service"]),
     ("slipring-clients", &["model"]),
-    ("slipring-accounts", &["model"]),
+    ("slipring-accounts", &["model", "tasks"]),
     ("slipring-resp", &["model"]),
     ("slipring-tasks", &[]),
     ("slipring-security", &["model", "tasks"]),

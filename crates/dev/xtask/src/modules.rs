@@ -80,7 +80,7 @@ const MODULES: &[(&str, &str)] = &[
         "byte_size give_back limit_files machine_memory open_files output audit_log table owner panics local_health threads credentials initial_password tls certificate http connection announced+settings log reload join_token disk_key data_dir client demo shell top recover start cli",
     ),
     ("slipring", "bucket node+builder"),
-    ("accounts", "vocabulary glob rights passwords selector tokens users logins caller accounts"),
+    ("accounts", "vocabulary glob rights passwords selector tokens users gates logins caller accounts"),
     (
         "security",
         "small_file pem_files validity secret authority tls client_authority certificate token credentials issued local client_tls",

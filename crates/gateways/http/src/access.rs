@@ -52,6 +52,11 @@ pub(super) async fn identify(State(node): State<Node>, mut request: Request, nex
         Ok(None) => {
             return refusal(is_grpc, "this node needs a user: send its name and password, or a token");
         }
+        Err(error @ LoginError::Busy) if is_grpc => return grpc::overloaded(&error.to_string()),
+        Err(error @ LoginError::Busy) => {
+            return Failure::new(StatusCode::SERVICE_UNAVAILABLE, "overloaded", error.to_string())
+                .into_response();
+        }
         Err(error) => return refusal(is_grpc, &error.to_string()),
     };
     let seat = match if is_open { Ok(None) } else { admit(&node, &caller, &mut request) } {

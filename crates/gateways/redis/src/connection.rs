@@ -48,6 +48,9 @@ pub(super) async fn serve(
     while !session.is_closing && !input.has_ended {
         let missing = parser.missing(&input.buffer);
         stranger_since = login::is_missing(&mut session).then(|| stranger_since.unwrap_or_else(Instant::now));
+        if session.is_closing {
+            break;
+        }
         if input.buffer.len() + missing > STRANGER_BYTES_MAX
             && let Err(error) = admit_large(&mut session)
         {
@@ -83,7 +86,7 @@ pub(super) async fn serve(
             Ok(0) => return Ok(()),
             Ok(read) => read,
             Err(line) => {
-                session.writer.out.extend_from_slice(&line);
+                session.push_line(&line);
                 push(&mut parser, &mut input, &mut session, &mut stream).await?;
                 continue;
             }

@@ -22,8 +22,6 @@ use super::session::{Session, View};
 
 /// The interval of the checks whether tokens have ended.
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(1);
-/// The time for the reply to a change of users.
-const REPLY_TIME: Duration = Duration::from_millis(100);
 
 const FULL: &str = "-ERR max number of clients reached\r\n";
 const NO_TLS: &str = "-ERR this port needs TLS: use rediss://, or redis-cli --tls\r\n";
@@ -101,13 +99,13 @@ async fn accept(listener: ClientListener, port: Port) {
             biased;
             _ = stopping.wait_for(|is_stopping| *is_stopping) => return port.server.pause.end(),
             Ok(()) = revisions.changed() => {
-                tokio::spawn(end_after_reply(port.clone()));
+                end_revoked(&port.server, &port.node);
                 continue;
             }
             _ = ticks.tick() => {
                 let (accounts, now_ms) = (port.node.accounts(), port.node.wall_ms());
                 if accounts.has_ended_token(checked_ms, now_ms) {
-                    end_revoked(&port.server, accounts, now_ms);
+                    end_revoked(&port.server, &port.node);
                 }
                 checked_ms = now_ms;
                 continue;
@@ -134,12 +132,6 @@ async fn accept(listener: ClientListener, port: Port) {
             }
         }
     }
-}
-
-/// Ends the connections that a change of users concerns. First, the client that has made the change gets its reply.
-async fn end_after_reply(port: Port) {
-    tokio::time::sleep(REPLY_TIME).await;
-    end_revoked(&port.server, port.node.accounts(), port.node.wall_ms());
 }
 
 /// Opens a connection after its handshake, which other clients do not wait for.

@@ -9,7 +9,7 @@ use slipring_model::BucketId;
 use tokio::sync::watch;
 
 use crate::caller::Caller;
-use crate::logins::{LoginError, Logins};
+use crate::logins::{LoginError, Logins, NO_USER};
 use crate::rights::Right;
 use crate::tokens::Token;
 use crate::users::User;
@@ -125,6 +125,12 @@ impl Accounts {
         self.logins.failed()
     }
 
+    /// The number of logins that this node has refused, because it was busy with others.
+    #[must_use]
+    pub fn busy_logins(&self) -> u64 {
+        self.logins.busy()
+    }
+
     /// Whether clients without a password may change data, the cluster or its users.
     #[must_use]
     pub fn are_open(&self) -> bool {
@@ -152,19 +158,36 @@ impl Accounts {
     /// # Errors
     /// [`LoginError`].
     pub async fn log_in(&self, name: &str, password: &[u8], address: &str) -> Result<Caller, LoginError> {
-        let user = self.users.load().get(name).filter(|user| user.is_on).cloned();
-        match user {
-            Some(user) if user.is_open => Ok(Caller::new((name, &user), None, address)),
-            // There is no password to guess.
-            None if self.users.load().len() == 1 && self.are_open() => Err(LoginError::Wrong),
-            found => {
-                let passwords = found.as_ref().map(|user| user.passwords());
-                self.logins.test((name, passwords), password, address).await?;
-                let caller = found.map(|user| Caller::new((name, &user), None, address));
-                // The user may have changed during the test.
-                caller.and_then(|caller| self.renew(&caller, 0)).ok_or(LoginError::Wrong)
+        loop {
+            let tested = self.enabled(name);
+            match &tested {
+                Some(user) if user.is_open => return Ok(Caller::new((name, user), None, address)),
+                // There is no password to guess.
+                None if self.users.load().len() == 1 && self.are_open() => {
+                    self.logins.count_failure(address, NO_USER);
+                    return Err(LoginError::Wrong);
+                }
+                _ => {}
+            }
+            let passwords = tested.as_deref().map(User::passwords);
+            self.logins.test((name, passwords), password, address).await?;
+            // If the password was removed while the test waited, the result does not count.
+            if let Some(user) = self.enabled(name).filter(|user| Some(user.passwords()) == passwords) {
+                return Ok(Caller::new((name, &user), None, address));
             }
         }
+    }
+
+    fn enabled(&self, name: &str) -> Option<Arc<User>> {
+        self.users.load().get(name).filter(|user| user.is_on).cloned()
+    }
+
+    /// Whether a text names a token of some user. A password may look like a token, too.
+    #[must_use]
+    pub fn names_token(&self, text: &str) -> bool {
+        Token::id_in(text).is_some_and(|id| {
+            self.users.load().values().flat_map(|user| user.tokens()).any(|token| token.id == id)
+        })
     }
 
     /// Logs a client in by the text of a token.
@@ -181,7 +204,7 @@ impl Accounts {
             caller.is_valid(now_ms) && caller.token().is_some_and(|token| token.is_of(text))
         };
         found.filter(is_valid).ok_or_else(|| {
-            self.logins.count_failure();
+            self.logins.count_failure(address, "the token is wrong, revoked or expired");
             LoginError::Wrong
         })
     }

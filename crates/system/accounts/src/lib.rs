@@ -6,6 +6,7 @@
 
 mod accounts;
 mod caller;
+mod gates;
 mod glob;
 mod logins;
 mod passwords;
@@ -21,5 +22,5 @@ pub use logins::LoginError;
 pub use rights::{Command, Demand, Denied, KeyUse, Right};
 pub use selector::Selector;
 pub use tokens::{Limits as TokenLimits, Token, is_token};
-pub use users::{RuleError, User};
+pub use users::{RuleError, User, rule_as_text};
 pub use vocabulary::is_redis_command;

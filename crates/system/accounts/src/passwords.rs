@@ -1,4 +1,7 @@
 //! Stored passwords: hashes of Argon2id, or of SHA-256 as Redis has them.
+//!
+//! Redis removes a password by its SHA-256 hash, which would be cheap to attack if it was stored. So the second half of a salt is
+//! the Argon2id hash of that SHA-256 hash, with the first half as its salt.
 
 use std::fmt;
 use std::sync::LazyLock;
@@ -13,6 +16,8 @@ use aws_lc_rs::digest::{SHA256, digest};
 const MEMORY_MAX: u32 = 64 * 1024;
 const PASSES_MAX: u32 = 8;
 const SHA256_DIGITS: usize = 64;
+/// The bytes of each half of a salt.
+const HALF_BYTES: usize = 16;
 
 /// The hash of a password.
 #[derive(Clone, PartialEq, Eq)]
@@ -49,8 +54,13 @@ pub(crate) fn is_equal(one: &str, other: &str) -> bool {
 impl Password {
     /// Hashes a password. Takes long.
     pub(crate) fn hash(password: &str) -> Result<Self, &'static str> {
-        let hash = Argon2::default().hash_password(password.as_bytes());
-        hash.map(|hash| Self::Argon2(hash.to_string())).map_err(|_| "The password cannot be hashed")
+        let hash = || {
+            let mut first = [0; HALF_BYTES];
+            aws_lc_rs::rand::fill(&mut first).ok()?;
+            let salt = [first, second_half(&sha256(password.as_bytes()), &first)?].concat();
+            Argon2::default().hash_password_with_salt(password.as_bytes(), &salt).ok()
+        };
+        hash().map(|hash| Self::Argon2(hash.to_string())).ok_or("The password cannot be hashed")
     }
 
     /// Reads a hash.
@@ -96,12 +106,27 @@ impl Password {
         }
     }
 
+    /// Whether this is the given hash, or belongs to the password with that SHA-256 hash. May take long.
+    pub(crate) fn is_named_by(&self, hash: &str) -> bool {
+        let by_salt = || {
+            let salt = PasswordHash::new(self.text()).ok()?.salt?;
+            let (first, second) = salt.split_at_checked(HALF_BYTES)?;
+            Some(second_half(hash, first)? == second)
+        };
+        self.text() == hash || hash.len() == SHA256_DIGITS && by_salt() == Some(true)
+    }
+
     /// Takes as long as a test, so that the time does not tell whether a user exists.
     pub(crate) fn pretend(password: &[u8]) {
         if let Some(hash) = &*DECOY {
             hash.is_of(password);
         }
     }
+}
+
+fn second_half(sha256: &str, first: &[u8]) -> Option<[u8; HALF_BYTES]> {
+    let mut second = [0; HALF_BYTES];
+    Argon2::default().hash_password_into(sha256.as_bytes(), first, &mut second).ok().map(|()| second)
 }
 
 impl fmt::Debug for Password {

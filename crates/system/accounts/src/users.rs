@@ -6,7 +6,7 @@ use std::fmt;
 
 use slipring_model::{BucketId, Mutant};
 
-use crate::passwords::{Password, random};
+use crate::passwords::{Password, random, sha256};
 use crate::rights::{Demand, Denied};
 use crate::selector::{SYNTAX, Selector};
 use crate::tokens::{Limits, Token};
@@ -137,7 +137,7 @@ impl User {
             Some(b'>') => self.add_password(Password::hash(rest)?),
             Some(b'#') => self.add_password(Password::read(rest)?),
             Some(b'<') => self.remove_password(|known| known.is_of(rest.as_bytes())),
-            Some(b'!') => self.remove_password(|known| known.text() == rest),
+            Some(b'!') => self.remove_password(|known| known.is_named_by(rest)),
             Some(b'(') => {
                 let mut selector = Selector::default();
                 let inside = rest.strip_suffix(')').ok_or(SYNTAX)?;
@@ -177,10 +177,15 @@ impl User {
     }
 
     fn remove_password(&mut self, is_meant: impl Fn(&Password) -> bool) -> Result<(), &'static str> {
-        let at = self.passwords.iter().position(is_meant);
-        let at = at.ok_or("The password you are trying to remove from the user does not exist")?;
-        self.passwords.remove(at);
-        Ok(())
+        // One password may be there with both kinds of hash.
+        let before = self.passwords.len();
+        self.passwords.retain(|known| !is_meant(known));
+        let is_found = self.passwords.len() < before;
+        if is_found {
+            Ok(())
+        } else {
+            Err("The password you are trying to remove from the user does not exist")
+        }
     }
 
     fn add_token(&mut self, token: Token) -> Result<(), &'static str> {
@@ -293,6 +298,17 @@ impl fmt::Display for User {
     }
 }
 
+/// A rule as text. A password that is not UTF-8 becomes its SHA-256 hash. `None` for other rules that are no text.
+#[must_use]
+pub fn rule_as_text(rule: &[u8]) -> Option<String> {
+    match (std::str::from_utf8(rule), rule.split_first()) {
+        (Ok(text), _) => Some(text.to_owned()),
+        (_, Some((b'>', password))) => Some(format!("#{}", sha256(password))),
+        (_, Some((b'<', password))) => Some(format!("!{}", sha256(password))),
+        _ => None,
+    }
+}
+
 /// A rule in an error message. Passwords and hashes are left out.
 fn shown(rule: &str) -> &str {
     match rule.bytes().next() {
@@ -343,6 +359,17 @@ mod tests {
         assert_eq!(changed(&with, "<pw").as_deref(), Ok("on resetchannels -@all"));
         assert_eq!(changed(&with, &SHA.replace('#', "!")).as_deref(), Ok("on resetchannels -@all"));
         assert!(changed("", ">secret").expect("valid").contains(" #$argon2id$"));
+    }
+
+    #[test]
+    fn password_is_removed_in_any_form() {
+        let other = changed("", ">other").expect("valid");
+        for added in [">pw".to_owned(), format!(">pw {SHA}"), format!("{SHA} >pw")] {
+            let with = changed(&other, &added).expect("valid");
+            for removal in ["<pw", &SHA.replace('#', "!")] {
+                assert_eq!(changed(&with, removal).as_ref(), Ok(&other), "{added} {removal}");
+            }
+        }
     }
 
     #[test]

@@ -3,9 +3,8 @@
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
-use slipring_model::Error;
-use slipring_model::Parts;
-use slipring_node::accounts::{Caller, DEFAULT_USER, Denied, Selector, User, with_caller};
+use slipring_model::{Error, ErrorKind, Parts};
+use slipring_node::accounts::{Caller, DEFAULT_USER, Denied, Selector, User, rule_as_text, with_caller};
 use slipring_resp::{Command, decimal};
 
 use super::row::{Row, family, row};
@@ -106,24 +105,36 @@ async fn authored<R>(
 
 fn set<'s>(session: &'s mut Session, command: &'s Command) -> BoxFuture<'s, ()> {
     Box::pin(async move {
-        let texts = command.iter().skip(2).map(|text| String::from_utf8(text.to_vec()));
-        let Ok(texts) = texts.collect::<Result<Vec<_>, _>>() else {
-            return session.writer.error("ERR Users and their rules must be UTF-8 text");
-        };
-        let Some((name, rules)) = texts.split_first() else { return };
-        let caller = session.choices.login.caller().cloned();
-        let changes_itself = caller.as_ref().is_some_and(|caller| caller.name() == name);
-        match authored(caller.clone(), session.node.users().set(name, rules.to_vec())).await {
-            Ok(()) => session.writer.ok(),
-            Err(error) => return session.writer.error(error_text(&error)),
-        }
-        // A client that sets its own password needs no new login.
-        let caller = caller.filter(|_| changes_itself);
-        let node = &session.node;
-        if let Some(caller) = caller.and_then(|caller| node.accounts().confirm(&caller, node.wall_ms())) {
-            login::accept(session, caller);
+        let rules: Option<Vec<_>> = command.iter().skip(3).map(|rule| rule_as_text(rule)).collect();
+        match (String::from_utf8(argument(command, 2).to_vec()), rules) {
+            (Ok(name), Some(rules)) => set_user(session, &name, rules).await,
+            _ => session.writer.error("ERR Users and their rules must be UTF-8 text"),
         }
     })
+}
+
+/// Gives the user `default` this one password, or none if it is empty, for `CONFIG SET requirepass`.
+pub(super) async fn require_password(session: &mut Session, password: &[u8]) {
+    let rule = rule_as_text(&[b">", password].concat()).filter(|_| !password.is_empty());
+    let rules = vec!["resetpass".to_owned(), rule.unwrap_or_else(|| "nopass".to_owned())];
+    set_user(session, DEFAULT_USER, rules).await;
+}
+
+async fn set_user(session: &mut Session, name: &str, rules: Vec<String>) {
+    let caller = session.choices.login.caller().cloned();
+    login::begin_change(session);
+    let result = authored(caller.clone(), session.node.users().set(name, rules)).await;
+    // A client that sets its own password needs no new login.
+    let may_be_stored = result.as_ref().err().is_none_or(|error| error.kind == ErrorKind::OutcomeUnknown);
+    let (caller, node) = (caller.filter(|caller| may_be_stored && caller.name() == name), &session.node);
+    if let Some(caller) = caller.and_then(|caller| node.accounts().confirm(&caller, node.wall_ms())) {
+        login::accept(session, caller);
+    }
+    login::end_change(session);
+    match result {
+        Ok(()) => session.writer.ok(),
+        Err(error) => session.writer.error(error_text(&error)),
+    }
 }
 
 fn delete<'s>(session: &'s mut Session, command: &'s Command) -> BoxFuture<'s, ()> {
@@ -132,6 +143,7 @@ fn delete<'s>(session: &'s mut Session, command: &'s Command) -> BoxFuture<'s, (
         // The default user cannot be deleted. That refusal must come before any deletion.
         names.sort_by_key(|name| name != DEFAULT_USER);
         let (mut count, mut parts) = (0, Parts::default());
+        login::begin_change(session);
         for name in names {
             let caller = session.choices.login.caller().cloned();
             match authored(caller, session.node.users().delete(&name)).await {
@@ -141,11 +153,16 @@ fn delete<'s>(session: &'s mut Session, command: &'s Command) -> BoxFuture<'s, (
                     parts.note_done();
                 }
                 Err(error) => {
+                    // A member that confirms nothing must not keep the other users alive.
+                    let goes_on = error.kind == ErrorKind::OutcomeUnknown;
                     parts.note_error(error);
-                    break;
+                    if !goes_on {
+                        break;
+                    }
                 }
             }
         }
+        login::end_change(session);
         match parts.outcome("users") {
             Ok(()) => session.writer.integer(count),
             Err(error) => session.writer.error(error_text(&error)),

@@ -11,7 +11,7 @@ use slipring_ring::Command::SelectKeyEvents;
 
 use super::info::memory_policy;
 use super::row::{Row, family, row};
-use super::{SYNTAX, help_row, shown};
+use super::{SYNTAX, acl, argument, help_row, shown, word};
 use crate::reply::error_text;
 use crate::server::Server;
 use crate::session::Handler::{Now, Wait};
@@ -161,6 +161,9 @@ fn get<'s>(session: &'s mut Session, command: &'s Command) -> BoxFuture<'s, ()> 
 /// Changes all given settings, or none.
 fn set<'s>(session: &'s mut Session, command: &'s Command) -> BoxFuture<'s, ()> {
     Box::pin(async move {
+        if command.len() == 4 && word(command, 2) == "requirepass" {
+            return acl::require_password(session, &argument(command, 3)).await;
+        }
         let changes = match read_changes(session, command.get(2..).unwrap_or_default()) {
             Ok(changes) => changes,
             Err(error) => return session.writer.error(error),

@@ -85,6 +85,8 @@ pub(crate) struct Activity {
     pub(crate) unsent_bytes: AtomicUsize,
     pub(crate) output_bytes: AtomicUsize,
     pub(crate) is_monitor: AtomicBool,
+    /// Whether a command changes users now.
+    pub(crate) is_changing_users: AtomicBool,
     pub(crate) tracking: Tracked,
     /// The number of subscriptions: to channels, patterns and sharded channels.
     pub(crate) subscriptions: [AtomicUsize; 3],
@@ -222,7 +224,7 @@ impl Client {
     }
 
     /// Pushes a line that another client has caused. Returns `false` if this connection does not receive it.
-    pub(super) fn push(&self, line: &Bytes, memory: &ClientMemory) -> bool {
+    pub(crate) fn push(&self, line: &Bytes, memory: &ClientMemory) -> bool {
         let lines = self.lines.lock().clone();
         lines.is_some_and(|lines| lines.send(self, line, memory))
     }

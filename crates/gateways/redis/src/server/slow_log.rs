@@ -45,7 +45,7 @@ impl Entry {
             number: 0,
             at,
             took,
-            arguments: if spec.has(SECRET) { hidden(command) } else { shortened(command) },
+            arguments: if has_secret(spec, command) { hidden(command) } else { shortened(command) },
             address: client.ends.peer.clone(),
             client_name: client.label().name,
         }
@@ -97,6 +97,11 @@ impl SlowLog {
     pub(crate) fn clear(&self) {
         self.0.lock().entries.clear();
     }
+}
+
+fn has_secret(spec: &Spec, command: &Command) -> bool {
+    let sets_password = || command.iter().any(|word| word.eq_ignore_ascii_case(b"requirepass"));
+    spec.has(SECRET) || spec.name == "config|set" && sets_password()
 }
 
 #[cfg(test)]

@@ -1,16 +1,18 @@
 //! The user of a connection, and the check of each command against its permissions.
 //!
-//! A changed user counts from the next command on. A connection of a deleted user needs a new login.
+//! A changed user counts from the next command on. A connection closes if its user is gone, or may not receive the lines that
+//! the node pushes to it.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 
+use bytes::Bytes;
 use slipring_model::{BucketId, Mutant};
-use slipring_node::accounts::{
-    Accounts, Caller, Command as Named, DEFAULT_USER, Demand, Denied, LoginError, is_token,
-};
+use slipring_node::accounts::{Accounts, Caller, Command as Named, DEFAULT_USER, Demand, Denied, LoginError};
+use slipring_node::{Node, TopicKind};
 use slipring_resp::Command;
 
-use super::{Session, quota};
+use super::{Session, quota, topics};
 use crate::server::denials::{Denial, Reason};
 use crate::spec::Spec;
 use crate::spec::flags::{ADMIN, NO_AUTH, READONLY, WRITE};
@@ -81,10 +83,37 @@ fn read_again(session: &mut Session) {
     let (node, client) = (&session.node, &session.registration.client);
     let login = &mut session.choices.login;
     let is_first = login.revision == 0 && !login.has_logged_in;
+    let before = login.caller.clone().filter(|_| client.receives_pushes());
     login.renew(node.accounts(), &client.ends.peer, || node.wall_ms());
     if let Some(caller) = login.caller.as_ref().filter(|_| is_first) {
         client.relabel(|label| label.caller = Some(Arc::clone(caller)));
     }
+    let Some(before) = before else { return };
+    let now = login.caller.clone();
+    if !now.is_some_and(|now| now.may_as(&before) || may_receive(session, &now)) {
+        session.end_pushes();
+        session.is_closing = true;
+    }
+}
+
+/// Whether a user may receive all lines that the node pushes to the session.
+fn may_receive(session: &Session, caller: &Caller) -> bool {
+    let may =
+        |command: Command| check(session, caller, session.server.catalogue.find(&command), &command).is_ok();
+    let may_subscribe = |(kind, word): (TopicKind, &'static str)| {
+        let names = topics(session, kind);
+        names.is_empty() || may(std::iter::once(word.into()).chain(names).collect())
+    };
+    let kinds = [
+        (TopicKind::Channel, "subscribe"),
+        (TopicKind::Pattern, "psubscribe"),
+        (TopicKind::Sharded, "ssubscribe"),
+    ];
+    let client = &session.registration.client;
+    let prefixes = session.server.tracking.prefixes(client.id);
+    kinds.into_iter().all(may_subscribe)
+        && (!client.activity.is_monitor.load(Relaxed) || may(std::iter::once("monitor".into()).collect()))
+        && prefixes.iter().all(|(bucket, prefix)| caller.sees_all(*bucket, prefix))
 }
 
 /// Whether the client must log in before it can run commands.
@@ -193,25 +222,26 @@ fn note(session: &Session, user: &str, reason: Reason, object: Vec<u8>) {
 pub(crate) async fn log_in(session: &mut Session, name: &[u8], password: &[u8]) -> Result<(), String> {
     let address = host(&session.registration.client.ends.peer).to_owned();
     let accounts = session.node.accounts();
-    let texts = std::str::from_utf8(name).ok().zip(std::str::from_utf8(password).ok());
-    let logged_in = match texts {
-        Some((name, token)) if is_token(token) => {
+    let (name, token) = (String::from_utf8_lossy(name), std::str::from_utf8(password).ok());
+    let logged_in = match token.filter(|token| accounts.names_token(token)) {
+        Some(token) => {
             let caller = accounts.accept_token(token, session.node.wall_ms(), &address);
             caller.and_then(|caller| {
-                let is_own = [DEFAULT_USER, caller.name()].contains(&name);
+                let is_own = [DEFAULT_USER, caller.name()].contains(&&*name);
                 if is_own { Ok(caller) } else { Err(LoginError::Wrong) }
             })
         }
-        Some((name, _)) => accounts.log_in(name, password, &address).await,
-        None => Err(LoginError::Wrong),
+        None => accounts.log_in(&name, password, &address).await,
     };
     match logged_in {
         Ok(caller) => {
             accept(session, caller);
             quota::take_seat(session)
         }
+        // Clients give up after WRONGPASS.
+        Err(error @ LoginError::Busy) => Err(format!("OVERLOADED {error}")),
         Err(error) => {
-            note(session, &String::from_utf8_lossy(name), Reason::Login, b"AUTH".to_vec());
+            note(session, &name, Reason::Login, b"AUTH".to_vec());
             Err(format!("WRONGPASS {error}"))
         }
     }
@@ -225,23 +255,31 @@ pub(crate) fn accept(session: &mut Session, caller: Caller) {
     session.choices.login = Login { revision: 0, has_logged_in: true, caller: Some(caller), is_free };
 }
 
-/// Ends connections that a change of users concerns: those of deleted and disabled users, and those that would receive
-/// more messages than their users may.
-pub(crate) fn end_revoked(server: &crate::server::Server, accounts: &Accounts, now_ms: u64) {
+/// Keeps the connection open while it changes users, so that it gets the reply even if it removes its own user.
+pub(crate) fn begin_change(session: &Session) {
+    session.registration.client.activity.is_changing_users.store(true, Relaxed);
+}
+
+/// Closes the connection after the reply, if its user is gone.
+pub(crate) fn end_change(session: &mut Session) {
+    if session.choices.login.has_logged_in && is_missing(session) {
+        session.is_closing = true;
+    } else {
+        session.registration.client.activity.is_changing_users.store(false, Relaxed);
+    }
+}
+
+/// Ends the connections of deleted and disabled users. Those that receive pushed lines check their permissions again.
+pub(crate) fn end_revoked(server: &crate::server::Server, node: &Node) {
+    let now_ms = node.wall_ms();
     for client in server.clients.open() {
-        let before = client.label().caller;
-        let now = match &before {
-            Some(caller) => accounts.renew(caller, now_ms),
-            None => accounts.anonymous(host(&client.ends.peer)),
-        };
-        let is_same = match (&before, &now) {
-            (Some(before), Some(now)) => now.may_as(before),
-            (None, Some(now)) => now.is_free(),
-            (_, None) => false,
-        };
-        let is_revoked = before.is_some_and(|caller| !caller.is_anonymous()) && now.is_none();
-        if is_revoked || !is_same && client.receives_pushes() {
+        let caller = client.label().caller.filter(|caller| !caller.is_anonymous());
+        let is_revoked = caller.is_some_and(|caller| node.accounts().renew(&caller, now_ms).is_none());
+        if is_revoked && !client.activity.is_changing_users.load(Relaxed) {
             client.end();
+        } else if client.receives_pushes() {
+            // An empty line wakes the connection, and sends nothing.
+            client.push(&Bytes::new(), node.client_memory());
         }
     }
 }

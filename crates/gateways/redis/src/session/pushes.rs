@@ -7,8 +7,8 @@ use bytes::Bytes;
 use slipring_model::limits;
 use slipring_resp::Command;
 
-use super::Session;
 use super::subscriptions::Subscribed;
+use super::{Session, login};
 use crate::server::listeners::{Listener, Listening};
 use crate::spec::flags::READONLY;
 use crate::spec::{Spec, keys};
@@ -97,13 +97,21 @@ impl Session {
         self.push_up_to(limits::REPLY_BYTES_MAX);
     }
 
+    /// Adds a line to the replies, unless the user may not receive it any more.
+    pub(crate) fn push_line(&mut self, line: &Bytes) {
+        login::renew(self);
+        if self.pushes.listening.is_some() {
+            self.writer.out.extend_from_slice(line);
+            self.pushes.pushed_to = self.writer.out.len();
+        }
+    }
+
     fn push_up_to(&mut self, bytes: usize) {
         while self.writer.out.len() < bytes
             && let Some(listening) = &mut self.pushes.listening
             && let Some(line) = listening.try_next()
         {
-            self.writer.out.extend_from_slice(&line);
-            self.pushes.pushed_to = self.writer.out.len();
+            self.push_line(&line);
         }
         self.recount();
     }

@@ -336,8 +336,7 @@ def test_tracking_follows_its_options(cluster):
     ask("GET", "unasked"), ask("CLIENT", "CACHING", "YES"), ask("GET", "asked"), ask("GET", "unasked")
     ask("CLIENT", "CACHING", "YES"), ask("GET", "own"), ask("SET", "own", "1")
     writing.mset({"unasked": "1"}), writing.mset({"asked": "1"})
-    # Replicas may hear of the two in another order. A node cannot tell that one was made by the client itself.
-    assert sorted([tracking.changed(), tracking.changed()]) == [["asked"], ["own"]]
+    assert tracking.changed() == ["asked"]
     ask("CLIENT", "CACHING", "YES"), ask("MULTI"), ask("PTTL", "asked"), ask("GET", "unasked"), ask("EXEC"), ask("GET", "other")
     writing.mset({"other": "1"}), writing.mset({"unasked": "2"})
     assert tracking.changed() == ["unasked"], "the choice is for a whole transaction, and ends with it"

@@ -84,6 +84,12 @@ impl Channels {
         sums
     }
 
+    /// As [`Self::subscribed`], but only with the subscribers of this node.
+    #[must_use]
+    pub fn subscribed_on_node(&self, kind: TopicKind, names: Vec<Bytes>) -> BTreeMap<Bytes, u64> {
+        self.hub.list(&Subscribed { kind, names }).into_iter().collect()
+    }
+
     /// Passes a message from another node to the subscribers of this one. Returns their number.
     #[must_use]
     pub fn receive(&self, publish: &Publish) -> u64 {

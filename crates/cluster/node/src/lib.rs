@@ -20,6 +20,7 @@ mod start;
 mod status;
 mod tokens;
 mod users;
+mod write_observers;
 
 pub use administrator::restore_administrator;
 pub use builder::{Builder, TransportFactory};

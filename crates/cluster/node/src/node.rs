@@ -19,7 +19,7 @@ use slipring_peering::{MemberStatus, Presence};
 use slipring_replica::View;
 use slipring_requests::{Call, CallOptions, Counted, Durations, Region, ScanPage, Transaction};
 use slipring_ring::{Addresses, Applied, Changes, Command, Layout, Spread, objection, objection_to_force};
-use slipring_service::Service;
+use slipring_service::{Access, Service};
 use slipring_tasks::block_in_place;
 use slipring_traces::Traces;
 use slipring_wire::Request;
@@ -133,7 +133,17 @@ impl Node {
         request: S::Request,
         options: CallOptions,
     ) -> Result<S::Response, Error> {
-        slipring_requests::call_shared(&self.running.requests, service, (bucket, key), request, options).await
+        let written = (service.access(&request) != Access::Read).then(|| key.clone());
+        let result =
+            slipring_requests::call_shared(&self.running.requests, service, (bucket, key), request, options)
+                .await;
+        written.iter().for_each(|key| self.running.write_observers.report(bucket, key));
+        result
+    }
+
+    /// Calls `observer` with the key of each write of [`Self::call_shared`], when the write has ended. It must return quickly.
+    pub fn observe_writes(&self, observer: impl Fn(BucketId, &[u8]) + Send + Sync + 'static) {
+        self.running.write_observers.add(Box::new(observer));
     }
 
     /// Begins a transaction on keys of a bucket with one hash tag.

@@ -18,6 +18,7 @@ use slipring_requests::{Copies, LocalNode, Ranges, Requests};
 use crate::added_metrics::AddedMetrics;
 use crate::service_table::ServiceTable;
 use crate::settings::Settings;
+use crate::write_observers::WriteObservers;
 
 /// A node that belongs to its cluster: one field for each part.
 pub(crate) struct Running {
@@ -33,6 +34,7 @@ pub(crate) struct Running {
     pub(crate) bootstrap: Arc<Bootstrap>,
     pub(crate) accounts: Accounts,
     pub(crate) added_metrics: AddedMetrics,
+    pub(crate) write_observers: WriteObservers,
     pub(crate) metrics: NodeMetrics,
 }
 

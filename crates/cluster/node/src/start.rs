@@ -35,6 +35,7 @@ use crate::node::Node;
 use crate::running::{NodeMetrics, Running};
 use crate::service_table::ServiceTable;
 use crate::settings::Settings;
+use crate::write_observers::WriteObservers;
 
 /// The first incarnation of a data directory.
 const FIRST_START: u64 = 1;
@@ -205,6 +206,7 @@ fn run(
         bootstrap: Arc::clone(&starting.bootstrap),
         accounts: Accounts::default(),
         added_metrics: AddedMetrics::default(),
+        write_observers: WriteObservers::default(),
         metrics: NodeMetrics::new(registry),
         settings,
         local,

@@ -209,10 +209,16 @@ async fn run_all(
                     run_queue(commands, session, input, stream).await?;
                     session.transaction.end();
                 }
+                session.show_exec();
                 session.end_choice(found.spec);
             }
             Ok(None) => {
                 let waiting = input.buffer.len();
+                if session.pushes.tracking.is_some() {
+                    // The client must not use its cache between the reply to its write and the message about it.
+                    finish_replies(session, input, stream).await?;
+                    session.push_waiting();
+                }
                 session.yield_before_sending().await;
                 settle(session, input, stream).await?;
                 // The bytes received during the flush may contain whole commands.

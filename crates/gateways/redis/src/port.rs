@@ -53,6 +53,8 @@ impl Port {
     /// Allows client-side caching on this port. `changes` must report every change of the node's records.
     #[must_use]
     pub fn with_changes(self, changes: Changes) -> Self {
+        let tracking = changes.clone();
+        self.node.observe_writes(move |bucket, key| tracking.report_write(bucket, key));
         let of = (self.node.client_limits(), self.node.durations());
         let server = Arc::new(Server::new(of, self.server.catalogue, Some(changes)));
         Self { server, ..self }

@@ -64,6 +64,11 @@ impl Changes {
             self.0.changed(bucket, &record_name::key_of(name));
         }
     }
+
+    /// Reports that another port of this node has written a key.
+    pub(crate) fn report_write(&self, bucket: BucketId, key: &[u8]) {
+        self.0.written(bucket, key);
+    }
 }
 
 /// The interval of the checks whether the node receives all changes, while clients rely on them.

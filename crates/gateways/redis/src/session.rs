@@ -236,12 +236,29 @@ impl Session {
     }
 
     /// Shows the command to clients in MONITOR, unless it manages the server or may contain a password.
-    fn tell_monitors(&self, spec: &Spec, command: &Command) {
-        if !self.server.monitors.is_empty() && !spec.has(ADMIN | SECRET) {
-            let place = (self.bucket.0, self.registration.client.ends.peer.as_str());
-            let line = monitors::line(self.node.wall_ms(), place, command);
-            self.server.monitors.send(&line, self.node.client_memory());
+    fn tell_monitors(&mut self, spec: &Spec, command: &Command) {
+        if self.server.monitors.is_empty() || spec.has(ADMIN | SECRET) {
+            return;
         }
+        if spec.name == "exec" {
+            self.pushes.exec = Some(Box::new(command.clone()));
+        } else {
+            self.send_to_monitors(command);
+        }
+    }
+
+    /// Shows EXEC to clients in MONITOR, if it was the last command. As in Redis, it follows the commands that it has run.
+    #[inline]
+    pub(crate) fn show_exec(&mut self) {
+        if let Some(exec) = self.pushes.exec.take() {
+            self.send_to_monitors(&exec);
+        }
+    }
+
+    fn send_to_monitors(&self, command: &Command) {
+        let place = (self.bucket.0, self.registration.client.ends.peer.as_str());
+        let line = monitors::line(self.node.wall_ms(), place, command);
+        self.server.monitors.send(&line, self.node.client_memory());
     }
 
     /// Replaces the reply to the last command by an error, because there is no memory for the reply.

@@ -1,8 +1,10 @@
 //! Publish/subscribe.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use slipring_model::{Pattern, limits};
+use slipring_model::{Pattern, Slot, limits};
 use slipring_node::{Receivers, Topic, TopicKind};
 use slipring_resp::Command;
 
@@ -10,7 +12,7 @@ use super::row::{Row, family, row};
 use super::{argument, help_row, too_many};
 use crate::reply::error_text;
 use crate::session::Handler::{Now, Wait};
-use crate::session::{self, Session};
+use crate::session::{self, Session, View};
 use crate::spec::flags::{ANY_TIME, FAST, NOSCRIPT, NOT_KEY, PUBLISHES, PUBSUB, WHILE_SUBSCRIBED};
 
 pub(super) const ROWS: &[Row] = &[
@@ -159,8 +161,7 @@ fn list<'s>(session: &'s mut Session, command: &'s Command, kind: TopicKind) -> 
             Ok(pattern) => pattern,
             Err(error) => return session.writer.error(format!("ERR {error}")),
         };
-        let mut names: Vec<Bytes> =
-            session.node.channels().subscribed(kind, Vec::new()).await.into_keys().collect();
+        let mut names: Vec<Bytes> = subscribed(session, kind, Vec::new()).await.into_keys().collect();
         names.retain(|name| pattern.as_mut().is_none_or(|pattern| pattern.matches(name)));
         session.writer.bulks(&names);
     })
@@ -174,7 +175,7 @@ fn count<'s>(session: &'s mut Session, command: &'s Command, kind: TopicKind) ->
         }
         session.writer.array(names.len() * 2);
         for names in names.chunks(NAMES_MAX) {
-            let counts = session.node.channels().subscribed(kind, names.to_vec()).await;
+            let counts = subscribed(session, kind, names.to_vec()).await;
             for name in names {
                 session.writer.bulk(name);
                 session.writer.integer(counts.get(name).copied().unwrap_or_default() as i64);
@@ -185,7 +186,21 @@ fn count<'s>(session: &'s mut Session, command: &'s Command, kind: TopicKind) ->
 
 fn patterns<'s>(session: &'s mut Session, _command: &'s Command) -> BoxFuture<'s, ()> {
     Box::pin(async move {
-        let patterns = session.node.channels().subscribed(TopicKind::Pattern, Vec::new()).await;
+        let patterns = subscribed(session, TopicKind::Pattern, Vec::new()).await;
         session.writer.integer(patterns.len() as i64);
     })
+}
+
+/// The number of subscribers of each topic. Clients of a Redis Cluster add up the numbers of all masters.
+async fn subscribed(session: &mut Session, kind: TopicKind, names: Vec<Bytes>) -> BTreeMap<Bytes, u64> {
+    match (session.view, kind) {
+        (View::Plain, _) => session.node.channels().subscribed(kind, names).await,
+        // Some clients ask only the master of the slot. Its subscribers may be on any node.
+        (View::Cluster, TopicKind::Sharded) => {
+            let (region, mut all) = (session.region(), session.node.channels().subscribed(kind, names).await);
+            all.retain(|name, _| region.contains(Slot::of(name).start()));
+            all
+        }
+        (View::Cluster, _) => session.node.channels().subscribed_on_node(kind, names),
+    }
 }

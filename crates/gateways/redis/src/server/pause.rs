@@ -48,6 +48,11 @@ impl Pause {
         self.is_set.load(Relaxed)
     }
 
+    /// The number of clients that wait.
+    pub(crate) fn waiting(&self) -> usize {
+        self.span.receiver_count()
+    }
+
     /// Whether a command must wait now.
     pub(crate) fn holds(&self, spec: &Spec) -> bool {
         self.is_set() && self.held_until(spec).is_some()

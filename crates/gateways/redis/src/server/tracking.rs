@@ -2,8 +2,8 @@
 //!
 //! The node sees every change of the copies that it holds. If it holds a copy of a key, it also coordinates reads of
 //! that key for its clients, so a client receives a message for every change after its read. The node does not see
-//! changes of other keys, so it invalidates them after one or two seconds. It invalidates all keys if the layout
-//! changes, or while a member is unreachable.
+//! changes of other keys, so it invalidates them after one or two seconds, or at once if they are written through it. It
+//! invalidates all keys if the layout changes, or while a member is unreachable.
 //!
 //! Invariant: a client that misses an invalidation message is disconnected. If another client receives its messages, it
 //! learns instead that the redirection is broken.
@@ -56,6 +56,16 @@ struct Table {
 struct Readers {
     clients: BTreeSet<u64>,
     expires_at: Option<u64>,
+    /// Whether other nodes have copies, so that a write may end before this node sees a change.
+    has_other_copies: bool,
+}
+
+/// The nodes with a copy of a key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Copies {
+    OnlyHere,
+    AlsoHere,
+    Elsewhere,
 }
 
 /// The channel on which subscribers with RESP2 receive the messages of other clients.
@@ -68,6 +78,8 @@ struct Tracker {
     memory: ClientMemory,
     /// A client with prefixes gets a message for every matching key in the same bucket, read or not.
     prefixes: Vec<Key>,
+    /// The keys that a client with NOLOOP writes now, and whether a message was withheld. The first change counts as its own.
+    own_writes: BTreeMap<Key, bool>,
 }
 
 impl Tracking {
@@ -90,7 +102,8 @@ impl Tracking {
         redirect: Option<Weak<Client>>,
     ) -> bool {
         let mut table = self.table.lock();
-        let tracker = Tracker { memory: memory.clone(), prefixes, redirect, listener };
+        let tracker =
+            Tracker { memory: memory.clone(), prefixes, redirect, listener, own_writes: BTreeMap::new() };
         table.held.get_or_insert_with(|| memory.held());
         table.clients.insert(tracker.listener.client.id, tracker);
         self.count.store(table.clients.len(), Relaxed);
@@ -119,9 +132,46 @@ impl Tracking {
         table.clients.get(&client).map(|tracker| tracker.prefixes.clone()).unwrap_or_default()
     }
 
-    /// Notes that a client is about to read a key. `is_local` tells whether this node holds a copy.
-    pub(crate) fn read(&self, client: u64, key: Key, is_local: bool) {
-        self.table.lock().read(client, key, is_local);
+    /// Notes that a client is about to read a key.
+    pub(crate) fn read(&self, client: u64, key: Key, copies: Copies) {
+        self.table.lock().read(client, key, copies);
+    }
+
+    /// Withholds the next message about a key from a client that is about to change it.
+    pub(crate) fn begin_own_write(&self, client: u64, key: Key) {
+        if let Some(tracker) = self.table.lock().clients.get_mut(&client) {
+            tracker.own_writes.insert(key, false);
+        }
+    }
+
+    /// Ends a write of [`Self::begin_own_write`]. If it has failed, a withheld message was about another change.
+    pub(crate) fn end_own_write(&self, client: u64, key: &Key, has_failed: bool) {
+        if let Some(tracker) = self.table.lock().clients.get_mut(&client)
+            && tracker.own_writes.remove(key) == Some(true)
+            && has_failed
+        {
+            tracker.invalidate(&Lines::new(Some(&key.1)));
+        }
+    }
+
+    /// Sends messages for a key after a write through this node, whichever nodes have stored it.
+    pub(crate) fn written(&self, bucket: BucketId, key: &[u8]) {
+        if self.is_empty() {
+            return;
+        }
+        let (mut table, key) = (self.table.lock(), (bucket, Bytes::copy_from_slice(key)));
+        if table.keys.get(&key).is_some_and(|readers| readers.has_other_copies) {
+            // A client with prefixes gets its message when the copy on this node changes.
+            table.invalidate(&key, false);
+        }
+    }
+
+    /// Sends messages after this node has cleared a bucket, if it may not see the changes.
+    pub(crate) fn cleared(&self) {
+        let mut table = self.table.lock();
+        if table.keys.values().any(|readers| readers.has_other_copies) {
+            table.invalidate_all(false);
+        }
     }
 
     /// Notes the expiry of a value that a client has read.
@@ -174,7 +224,11 @@ impl Tracking {
 }
 
 impl Table {
-    fn read(&mut self, client: u64, key: Key, is_local: bool) {
+    fn read(&mut self, client: u64, key: Key, copies: Copies) {
+        // In a transaction, the client reads after its write, and still before the change.
+        if let Some(tracker) = self.clients.get_mut(&client) {
+            tracker.own_writes.remove(&key);
+        }
         if !self.keys.contains_key(&key) {
             let bytes = self.bytes + KEY_BYTES + key.1.len();
             let has_room = self.held.as_mut().is_some_and(|held| held.try_set(bytes));
@@ -183,14 +237,21 @@ impl Table {
             }
             self.bytes += KEY_BYTES + key.1.len();
         }
-        if !is_local {
+        if copies == Copies::Elsewhere {
             let [recent, _] = &mut self.remote;
             recent.insert(key.clone());
         }
-        self.keys.entry(key).or_default().clients.insert(client);
+        let readers = self.keys.entry(key).or_default();
+        readers.clients.insert(client);
+        readers.has_other_copies = copies != Copies::OnlyHere;
     }
 
     fn changed(&mut self, key: &Key) {
+        self.invalidate(key, true);
+    }
+
+    /// Sends a message to the readers of a key. `with_prefixes` adds the clients with a matching prefix.
+    fn invalidate(&mut self, key: &Key, with_prefixes: bool) {
         let readers = self.keys.remove(key);
         if let Some(readers) = &readers {
             if let Some(at) = readers.expires_at {
@@ -204,17 +265,24 @@ impl Table {
         let readers = readers.unwrap_or_default().clients;
         let wants = |id: &u64, tracker: &Tracker| {
             readers.contains(id)
-                || tracker
-                    .prefixes
-                    .iter()
-                    .any(|(bucket, prefix)| *bucket == key.0 && key.1.starts_with(prefix))
+                || with_prefixes
+                    && tracker
+                        .prefixes
+                        .iter()
+                        .any(|(bucket, prefix)| *bucket == key.0 && key.1.starts_with(prefix))
         };
         if readers.is_empty() && self.clients.values().all(|tracker| tracker.prefixes.is_empty()) {
             return;
         }
         let lines = Lines::new(Some(&key.1));
-        let listening = self.clients.iter().filter(|(id, tracker)| wants(id, tracker));
-        listening.for_each(|(_, tracker)| tracker.invalidate(&lines));
+        for (_, tracker) in self.clients.iter_mut().filter(|(id, tracker)| wants(id, tracker)) {
+            if let Some(is_withheld @ false) = tracker.own_writes.get_mut(key) {
+                *is_withheld = true;
+            } else {
+                tracker.own_writes.remove(key);
+                tracker.invalidate(&lines);
+            }
+        }
     }
 
     /// Invalidates all keys that clients have read. If `has_missed_changes`, it also notifies clients with prefixes.
@@ -361,7 +429,7 @@ mod tests {
         let fixture = Fixture::new();
         let tracking = &fixture.server.tracking;
         let ((one, mut first), (_, mut second)) = (fixture.client(&[]), fixture.client(&[]));
-        tracking.read(one, key("a"), true);
+        tracking.read(one, key("a"), Copies::OnlyHere);
         tracking.changed(BUCKET, b"b");
         tracking.changed(BucketId(1), b"a");
         tracking.changed(BUCKET, b"a");
@@ -375,9 +443,9 @@ mod tests {
         let fixture = Fixture::new();
         let tracking = &fixture.server.tracking;
         let (id, mut client) = fixture.client(&[]);
-        tracking.read(id, key("held"), true);
-        tracking.read(id, key("elsewhere"), false);
-        tracking.read(id, key("brief"), true);
+        tracking.read(id, key("held"), Copies::OnlyHere);
+        tracking.read(id, key("elsewhere"), Copies::Elsewhere);
+        tracking.read(id, key("brief"), Copies::OnlyHere);
         tracking.expires(key("brief"), 500);
         assert!(tracking.sweep(499, true) && received(&mut client).is_empty());
         assert!(tracking.sweep(500, true));
@@ -403,12 +471,37 @@ mod tests {
     }
 
     #[test]
+    fn noloop_withholds_only_the_own_change() {
+        // `w` is the client's write, `c` a change, `r` a read, and `.` and `!` are the success and the failure of the write.
+        for (steps, prefixes, messages) in [
+            ("rwc.", &[][..], 0),
+            ("rwc!", &[], 1),
+            ("rw!c", &[], 1),
+            ("wrc.", &[], 1),
+            ("wc.", &["a"], 0),
+            ("wcc.", &["a"], 1),
+        ] {
+            let fixture = Fixture::new();
+            let (tracking, (id, mut client)) = (&fixture.server.tracking, fixture.client(prefixes));
+            for step in steps.chars() {
+                match step {
+                    'r' => tracking.read(id, key("a"), Copies::OnlyHere),
+                    'w' => tracking.begin_own_write(id, key("a")),
+                    'c' => tracking.changed(BUCKET, b"a"),
+                    end => tracking.end_own_write(id, &key("a"), end == '!'),
+                }
+            }
+            assert_eq!(received(&mut client).len(), messages, "{steps}");
+        }
+    }
+
+    #[test]
     fn repeated_reads_of_a_key_use_no_more_memory() {
         let fixture = Fixture::new();
         let tracking = &fixture.server.tracking;
         let (id, _client) = fixture.client(&[]);
         for at_ms in 1..100 {
-            tracking.read(id, key("a"), false);
+            tracking.read(id, key("a"), Copies::Elsewhere);
             tracking.expires(key("a"), at_ms);
             if at_ms % 2 == 0 {
                 tracking.changed(BUCKET, b"a");
@@ -423,7 +516,7 @@ mod tests {
         let fixture = Fixture::new();
         let tracking = &fixture.server.tracking;
         let (id, client) = fixture.client(&[]);
-        tracking.read(id, key("a"), true);
+        tracking.read(id, key("a"), Copies::OnlyHere);
         drop(client);
         assert!(tracking.is_empty() && fixture.memory.bytes() == 0);
         assert!(!tracking.sweep(0, true), "no client tracks keys");
@@ -434,7 +527,7 @@ mod tests {
         let fixture = Fixture { memory: ClientMemory::new(3 * KEY_BYTES), ..Fixture::new() };
         let (id, mut client) = fixture.client(&[]);
         for name in ["a", "b", "c"] {
-            fixture.server.tracking.read(id, key(name), true);
+            fixture.server.tracking.read(id, key(name), Copies::OnlyHere);
         }
         assert_eq!(received(&mut client), ["*"]);
         fixture.server.tracking.changed(BUCKET, b"c");

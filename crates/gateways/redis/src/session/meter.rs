@@ -84,6 +84,7 @@ impl Session {
 
     pub(super) fn note(&mut self, (spec, command): (&Spec, &Command), took: Duration, has_failed: bool) {
         self.track_end(spec, command);
+        self.track_write(spec, command, has_failed);
         self.meter.tally.add(&self.server.stats, spec.id, (1, took));
         if has_failed {
             self.server.stats.fail(spec.id);

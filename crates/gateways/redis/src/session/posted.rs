@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use slipring_model::limits;
 use slipring_node::Ticket;
-use slipring_resp::UsualCommand;
+use slipring_resp::{Command, UsualCommand};
 use tokio::time::Instant;
 
 use super::{Session, meter};
@@ -41,12 +41,21 @@ impl Posted {
                 break;
             }
         }
-        let ((bytes, start), took) = (&self.commands, self.began.elapsed());
-        let mut end = *start;
+        let (count, took) = (self.written - before, self.began.elapsed());
+        if self.spec.has(WRITE) && !session.server.tracking.is_empty() {
+            self.commands(before)
+                .take(count)
+                .for_each(|command| session.track_write(self.spec, &command, false));
+        }
+        meter::note_many(session, self.spec, (count, self.commands(before)), (took, took));
+        count
+    }
+
+    /// The commands, without the first `skipped` ones.
+    fn commands(&self, skipped: usize) -> impl Iterator<Item = Command> {
+        let (bytes, mut end) = (&self.commands.0, self.commands.1);
         let commands =
-            std::iter::from_fn(|| UsualCommand::at(bytes, end).inspect(|command| end = command.end()));
-        let commands = commands.skip(before).map(|command| command.command(bytes));
-        meter::note_many(session, self.spec, (self.written - before, commands), (took, took));
-        self.written - before
+            std::iter::from_fn(move || UsualCommand::at(bytes, end).inspect(|command| end = command.end()));
+        commands.skip(skipped).map(|command| command.command(bytes))
     }
 }

@@ -10,8 +10,29 @@ use slipring_resp::Command;
 use super::subscriptions::Subscribed;
 use super::{Session, login};
 use crate::server::listeners::{Listener, Listening};
-use crate::spec::flags::READONLY;
+use crate::server::tracking::Copies;
+use crate::spec::flags::{READONLY, WRITE};
 use crate::spec::{Spec, keys};
+
+/// The commands that change their keys whenever they succeed, or leave them absent.
+const SURE_WRITES: [&str; 14] = [
+    "append",
+    "decr",
+    "decrby",
+    "del",
+    "getdel",
+    "getset",
+    "incr",
+    "incrby",
+    "incrbyfloat",
+    "mset",
+    "psetex",
+    "set",
+    "setex",
+    "unlink",
+];
+/// The options with which SET may change nothing.
+const CONDITIONS: [&[u8]; 3] = [b"nx", b"xx", b"ifeq"];
 
 #[derive(Default)]
 pub(crate) struct Pushes {
@@ -20,6 +41,8 @@ pub(crate) struct Pushes {
     pub(super) subscribed: Subscribed,
     /// The end of the pushed lines among the replies to the current command.
     pub(super) pushed_to: usize,
+    /// The EXEC that runs. Monitors get it after its commands.
+    pub(super) exec: Option<Box<Command>>,
 }
 
 /// The options of CLIENT TRACKING, which select the keys that the node tracks.
@@ -31,8 +54,7 @@ pub(crate) struct TrackingMode {
     pub(crate) opts_in: bool,
     /// All keys that the client reads, except directly after `CLIENT CACHING NO`.
     pub(crate) opts_out: bool,
-    /// Whether the client asks for no messages about its own changes. The node does not know which client has made a
-    /// change, so this has no effect.
+    /// Whether the client asks for no messages about its own changes.
     pub(crate) has_noloop: bool,
     /// The choice of `CLIENT CACHING` for the next command.
     pub(crate) next: Option<bool>,
@@ -116,8 +138,13 @@ impl Session {
         self.recount();
     }
 
-    /// Tracks the keys that a command is about to read.
+    /// Tracks the keys that a command is about to read, or to write with NOLOOP.
     pub(super) fn track(&mut self, spec: &Spec, command: &Command) {
+        // The node does not know the author of a change. If the command may change nothing, the next change may be foreign.
+        if self.pushes.tracking.is_some_and(|mode| mode.has_noloop) && is_sure_write(spec, command) {
+            let written = keys(spec, command).map(|key| (self.bucket, Bytes::copy_from_slice(key)));
+            written.for_each(|key| self.server.tracking.begin_own_write(self.registration.client.id, key));
+        }
         let Some(mode) = self.pushes.tracking.filter(|mode| !mode.is_broadcast) else { return };
         if !spec.has(READONLY) || !mode.next.unwrap_or(!mode.opts_in) {
             return;
@@ -125,8 +152,13 @@ impl Session {
         let (client, tracking) = (self.registration.client.id, &self.server.tracking);
         for key in keys(spec, command) {
             let at = (self.bucket, Bytes::copy_from_slice(key));
-            let is_local = self.node.preference_list(self.bucket, key).contains(&self.node.id());
-            tracking.read(client, at, is_local);
+            let nodes = self.node.preference_list(self.bucket, key);
+            let copies = match (nodes.contains(&self.node.id()), nodes.len()) {
+                (false, _) => Copies::Elsewhere,
+                (true, 1) => Copies::OnlyHere,
+                (true, _) => Copies::AlsoHere,
+            };
+            tracking.read(client, at, copies);
         }
     }
 
@@ -138,6 +170,24 @@ impl Session {
         }
     }
 
+    /// Invalidates the keys of a write that has its reply. Even a write that has failed may have had an effect.
+    #[inline]
+    pub(super) fn track_write(&self, spec: &Spec, command: &Command, has_failed: bool) {
+        let tracking = &self.server.tracking;
+        if !spec.has(WRITE) || tracking.is_empty() {
+            return;
+        }
+        if spec.name.starts_with("flush") {
+            tracking.cleared();
+        }
+        for key in keys(spec, command) {
+            tracking.written(self.bucket, key);
+            if self.pushes.tracking.is_some_and(|mode| mode.has_noloop) {
+                tracking.end_own_write(self.registration.client.id, &(self.bucket, key.clone()), has_failed);
+            }
+        }
+    }
+
     /// Notes the expiry of the value that a command has read.
     pub(super) fn track_end(&mut self, spec: &Spec, command: &Command) {
         let Some(at_ms) = self.writer.counts.expires_at.take() else { return };
@@ -146,4 +196,10 @@ impl Session {
             ends.for_each(|key| self.server.tracking.expires(key, at_ms));
         }
     }
+}
+
+fn is_sure_write(spec: &Spec, command: &Command) -> bool {
+    let is_condition = |word: &Bytes| CONDITIONS.iter().any(|condition| word.eq_ignore_ascii_case(condition));
+    SURE_WRITES.contains(&spec.name.as_str())
+        && !(spec.name == "set" && command.iter().skip(3).any(is_condition))
 }

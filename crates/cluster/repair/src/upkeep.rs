@@ -20,6 +20,8 @@ const COUNT_INTERVAL: Duration = Duration::from_millis(200);
 /// After so many events the node pauses, because it disconnects subscribers with too many waiting messages.
 const EVENTS_AT_ONCE: usize = 100;
 const EVENTS_PAUSE: Duration = Duration::from_millis(3);
+/// The age of an expiry before its event, in milliseconds. A write that set it may still be under way until then.
+const EVENT_DELAY_MS: u64 = 2_000;
 
 /// Scrubs all records on disk, one partition after the other, so that damage is found while there are other copies.
 pub(crate) async fn scrub(local: LocalNode, interval: Duration) {
@@ -73,6 +75,9 @@ pub(crate) async fn drop_expired(in_step: Arc<InStep>, interval: Duration, dropp
             if let Err(error) = drop_expired_of(&in_step, &view, bucket, &dropped).await {
                 warn_limited!(bucket = %bucket.bucket.name, %error, "expired values could not be dropped");
             }
+            if let Err(error) = announce_expired(local, &view, bucket).await {
+                tracing::warn!(bucket = %bucket.bucket.name, %error, "expired values could not be reported");
+            }
         }
     }
 }
@@ -109,6 +114,25 @@ async fn drop_expired_of(
         };
         let expired = expired.into_iter().filter(saw_end).map(|(name, _)| name).collect();
         publish(local, view, bucket, expired, (EventClass::Expired, "expired")).await;
+    }
+    Ok(())
+}
+
+/// Publishes `expired` while a single node removes nothing, because it doubts its clock after a restart. Reads already
+/// treat these values as expired.
+async fn announce_expired(local: &LocalNode, view: &View, bucket: &BucketView) -> Result<(), Error> {
+    let time = &local.peering.time;
+    let is_due = view.layout.nodes().len() == 1 && time.drop_ms().is_none() && bucket.bucket.is_counted();
+    if !is_due || !view.layout.key_events().has(EventClass::Expired) {
+        return Ok(());
+    }
+    let until_ms = time.agreed_ms().saturating_sub(EVENT_DELAY_MS);
+    let mut next = Some(PartitionId(0));
+    while let Some(from) = next {
+        let names;
+        (names, next) =
+            local.stores.budget.run(Class::Upkeep, || bucket.bucket.announce_some(from, until_ms)).await?;
+        publish(local, view, bucket, names, (EventClass::Expired, "expired")).await;
     }
     Ok(())
 }

@@ -9,6 +9,7 @@
 //! read yet while `reading` is set or while it counts the partition.
 
 use std::collections::BTreeSet;
+use std::ops::Bound;
 
 use slipring_model::Position;
 
@@ -24,6 +25,8 @@ pub(super) struct Ends {
     reading: Option<Position>,
     /// The number of entries that this partition remembers at most.
     max: usize,
+    /// The last entry that was reported before its removal.
+    announced: (u64, u64),
 }
 
 impl Default for Ends {
@@ -35,7 +38,13 @@ impl Default for Ends {
 impl Ends {
     /// Creates an empty set for a partition that is one of `1 << bits`.
     pub(super) fn new(bits: u8) -> Self {
-        Self { soonest: BTreeSet::new(), known_before: u64::MAX, reading: None, max: ENDS_MAX >> bits }
+        Self {
+            soonest: BTreeSet::new(),
+            known_before: u64::MAX,
+            reading: None,
+            max: ENDS_MAX >> bits,
+            announced: (0, 0),
+        }
     }
 
     /// Notes that the expiry time of the record at a position changed from `before` to `after`.
@@ -82,6 +91,22 @@ impl Ends {
         taken
     }
 
+    /// Returns up to `limit` entries that have passed at `now_ms`, each only once. They stay in the set.
+    pub(super) fn announce(&mut self, limit: usize, now_ms: u64) -> Vec<(u64, u64)> {
+        // An entry that is not read yet would count as announced.
+        let known_before = if self.reading.is_some() { 0 } else { self.known_before };
+        let later = self.soonest.range((Bound::Excluded(self.announced), Bound::Unbounded));
+        let passed: Vec<_> =
+            later.take_while(|(end, _)| *end <= now_ms && *end < known_before).take(limit).copied().collect();
+        self.announced = passed.last().copied().unwrap_or(self.announced);
+        passed
+    }
+
+    /// Whether [`Self::announce`] has returned this entry.
+    pub(super) fn is_announced(&self, end: u64, at: Position) -> bool {
+        (end, at.0) <= self.announced
+    }
+
     /// Whether there is work to do at `now_ms`.
     pub(super) fn is_due(&self, now_ms: u64) -> bool {
         self.reading.is_some()
@@ -116,7 +141,7 @@ impl Ends {
     /// The expiry times of a part of this partition, one of `1 << bits`.
     pub(super) fn within(&self, from: Position, to: Position, bits: u8) -> Self {
         let known_before = if self.reading.is_some() { 0 } else { self.known_before };
-        let mut part = Self { known_before, ..Self::new(bits) };
+        let mut part = Self { known_before, announced: self.announced, ..Self::new(bits) };
         let inside = self.soonest.iter().filter(|(_, at)| (from.0..=to.0).contains(at));
         inside.for_each(|(end, at)| part.add(*end, Position(*at)));
         part
@@ -139,6 +164,16 @@ mod tests {
         let mut found = Ends::new(BITS);
         ends.for_each(|end| found.add(end, Position(end)));
         found
+    }
+
+    #[test]
+    fn announced_entries_stay_until_they_are_taken() {
+        let mut ends = filled([10, 20, 30].into_iter());
+        let pieces = [(1, 25), (9, 25), (9, 25)].map(|(limit, now_ms)| ends.announce(limit, now_ms));
+        assert_eq!(pieces, [vec![(10, 10)], vec![(20, 20)], vec![]]);
+        assert_eq!([20, 30].map(|end| ends.is_announced(end, Position(end))), [true, false]);
+        ends.doubt();
+        assert_eq!((ends.announce(9, 99).len(), ends.take_passed(9, 99).len()), (0, 3));
     }
 
     #[test]

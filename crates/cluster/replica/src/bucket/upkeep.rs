@@ -2,6 +2,7 @@
 //!
 //! The work goes page by page. Each page takes its time from the background budget.
 
+use bytes::Bytes;
 use slipring_model::{Error, Mutant, PartitionId, Position, record_name};
 use slipring_replication::root_of;
 use slipring_tasks::lock;
@@ -113,6 +114,39 @@ impl Bucket {
         Ok(piece)
     }
 
+    /// Returns the names of some keys that have expired at `until_ms`, and the partition of the next piece if there may be more.
+    /// Removes nothing. Each key is returned once, and [`Self::drop_some`] does not report it again.
+    ///
+    /// # Errors
+    /// The engine cannot be read.
+    pub fn announce_some(
+        &self,
+        from: PartitionId,
+        until_ms: u64,
+    ) -> Result<(Vec<Bytes>, Option<PartitionId>), Error> {
+        let (mut names, mut room) = (Vec::new(), PIECE_RECORDS);
+        for partition in (from.0..1 << self.bits).map(PartitionId) {
+            let mut guard = self.partition(partition.start(self.bits));
+            for (end, at) in guard.ends.announce(room, until_ms) {
+                let visit = &mut |position, name: &[u8], found: Option<&[u8]>| {
+                    let has_ended = self
+                        .decode(position, name, found)
+                        .is_some_and(|cell| Counts::of(&cell).end == Some(end));
+                    names.extend(
+                        (has_ended && !record_name::is_cell(name)).then(|| Bytes::copy_from_slice(name)),
+                    );
+                    true
+                };
+                self.engine.scan(self.id, Position(at)..=Position(at), None, visit).map_err(stored)?;
+                room -= 1;
+            }
+            if room == 0 {
+                return Ok((names, Some(partition)));
+            }
+        }
+        Ok((names, None))
+    }
+
     /// The number of expired values in the partitions that this node holds, and if there are any, the number of their keys.
     pub fn backlog(&self, drop_ms: u64, is_mine: impl Fn(PartitionId) -> bool) -> Backlog {
         let mine = || (0..1 << self.bits).map(PartitionId).filter(|partition| is_mine(*partition));
@@ -163,6 +197,9 @@ impl Bucket {
         let expired = batch.records().map(|(_, name, _)| name).zip(batch.effects());
         expired
             .filter(|(name, _)| !record_name::is_cell(name))
+            .filter(|(name, effect)| {
+                effect.was.end.is_none_or(|end| !partition.ends.is_announced(end, Position::of(name)))
+            })
             .for_each(|(name, effect)| note(name, effect.was.end.unwrap_or_default()));
         lasting.into_iter().for_each(|(end, position)| partition.ends.add(end, position));
         partition.has_dead_cells |= have_cells_died;

@@ -270,6 +270,7 @@ fn questions() -> Vec<Request> {
         Request::Members,
         Request::Clock,
         Request::Room(StoreRooms { disk: Room::Ample, memory: Room::Ample }),
+        Request::SkipEvents(slipring_wire::SkipEvents { for_ms: 9 }),
         Request::Publish(Publish { topic: topic.clone(), message: topic.name.clone() }),
         Request::Subscribed(Subscribed { kind: topic.kind, names: vec![topic.name] }),
     ]

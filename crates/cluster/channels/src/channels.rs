@@ -7,18 +7,20 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::FutureExt;
-use futures::future::join_all;
 use slipring_accounts::Right;
 use slipring_model::{Error, ErrorKind, Mutant, NodeId, limits};
 use slipring_peering::Peering;
-use slipring_wire::{Publish, Question, Subscribed, Topic, TopicKind};
+use slipring_wire::{Publish, SkipEvents, Subscribed, Topic, TopicKind};
 
+use crate::demand::{self, Demand};
 use crate::hub::{Hub, Subscriber, Subscriptions, check};
+use crate::peers;
 
 /// The channels of a cluster, through one node.
 pub struct Channels {
     pub(crate) hub: Arc<Hub>,
     pub(crate) peering: Arc<Peering>,
+    pub(crate) demand: Arc<Demand>,
     /// The time that a peer has to answer.
     patience: Duration,
 }
@@ -45,7 +47,31 @@ impl Channels {
     /// The channels of the cluster of `peering`, which has `patience` for other nodes.
     #[must_use]
     pub fn new(peering: Arc<Peering>, patience: Duration) -> Self {
-        Self { hub: Arc::default(), peering, patience }
+        let demand = Arc::new(Demand::new(Arc::clone(&peering)));
+        Self { hub: Arc::new(Hub::new(Arc::clone(&demand))), peering, demand, patience }
+    }
+
+    /// Tells the peers whenever this node needs no events of keys, until it stops.
+    pub async fn run(self: Arc<Self>) {
+        loop {
+            tokio::time::sleep(demand::INTERVAL).await;
+            self.demand.renew();
+        }
+    }
+
+    /// Notes that a peer needs no events of keys for a while.
+    pub fn skip_events(&self, peer: NodeId, skip: SkipEvents) {
+        self.demand.note(peer, skip);
+    }
+
+    /// Notes a new connection. The peer may have got subscribers while it could not say so.
+    pub fn peer_connected(&self, peer: NodeId) {
+        self.demand.note(peer, SkipEvents { for_ms: 0 });
+    }
+
+    /// The name, the description and the value of each counter, for the metrics.
+    pub fn counters(&self) -> impl Iterator<Item = (&'static str, &'static str, u64)> + use<> {
+        self.hub.counts.all().into_iter()
     }
 
     /// Subscriptions of a new subscriber, without topics.
@@ -58,18 +84,28 @@ impl Channels {
     /// # Errors
     /// `Invalid`: the name or the message is too long. `Forbidden`: the client may not publish there. Nothing was sent.
     pub fn publish(&self, topic: Topic, message: Bytes) -> Result<Receivers, Error> {
-        check(&topic)?;
-        slipring_accounts::check(Right::Publish, None, &[], &[(&topic.name, false)])?;
-        if message.len() > limits::VALUE_BYTES_MAX {
-            let text = format!("a message has at most {} bytes; nothing was sent", limits::VALUE_BYTES_MAX);
-            return Err(Error::new(ErrorKind::Invalid, text));
-        }
         let publish = Publish { topic, message };
-        let here = self.hub.publish(&publish, true);
-        let answers = self.ask_all(&publish);
-        let mut total = Box::pin(async move { here + answers.await.into_iter().sum::<u64>() });
+        check_message(&publish).inspect_err(|error| self.hub.counts.refuse(error))?;
+        Ok(self.send(&publish, peers::reachable_and_away(&self.peering)))
+    }
+
+    /// Sends a message to the subscribers of this node and of the `reachable` peers. Those that are `away` miss it.
+    pub(crate) fn send(&self, publish: &Publish, (reachable, away): (Vec<NodeId>, Vec<NodeId>)) -> Receivers {
+        let (here, counts) = (self.hub.publish(publish, true), Arc::clone(&self.hub.counts));
+        away.into_iter().for_each(|peer| counts.lose(peer, "it cannot be reached"));
+        let answers = peers::ask(&self.peering, reachable, publish, self.patience);
+        let mut total = Box::pin(async move {
+            let mut total = here;
+            for (peer, answer) in answers.await {
+                match answer {
+                    Some(count) => total += count,
+                    None => counts.lose(peer, "it refuses the message, or does not answer in time"),
+                }
+            }
+            total
+        });
         let first = if Mutant::PublishLater.is_planted() { None } else { total.as_mut().now_or_never() };
-        Ok(first.map_or(Receivers::Pending(total), Receivers::Counted))
+        first.map_or(Receivers::Pending(total), Receivers::Counted)
     }
 
     /// The topics of a kind with subscribers in the cluster, and the number of subscribers of each. With `names`, only
@@ -77,8 +113,11 @@ impl Channels {
     pub async fn subscribed(&self, kind: TopicKind, names: Vec<Bytes>) -> BTreeMap<Bytes, u64> {
         let which = Subscribed { kind, names };
         let mut sums = BTreeMap::new();
-        let answers = self.ask_all(&which).await;
-        for (name, count) in answers.into_iter().chain([self.hub.list(&which)]).flatten() {
+        let (reachable, _) = peers::reachable_and_away(&self.peering);
+        let answers = peers::ask(&self.peering, reachable, &which, self.patience).await;
+        for (name, count) in
+            answers.into_iter().filter_map(|(_, answer)| answer).chain([self.hub.list(&which)]).flatten()
+        {
             *sums.entry(name).or_default() += count;
         }
         sums
@@ -101,34 +140,14 @@ impl Channels {
     pub fn subscribed_here(&self, which: &Subscribed) -> Vec<(Bytes, u64)> {
         self.hub.list(which)
     }
+}
 
-    /// Asks all other members that can be reached. The question is on its way to all of them when this returns.
-    fn ask_all<Q>(&self, question: &Q) -> impl Future<Output = Vec<Q::Answer>> + Send + Sync + use<Q>
-    where
-        Q: Question + Clone + Sync + 'static,
-        Q::Answer: Sync,
-    {
-        let layout = self.peering.layout();
-        let members = layout.iter().flat_map(|layout| layout.nodes());
-        let members = members
-            .filter(|(_, entry)| entry.incarnation == 1 || !Mutant::SkipRestarted.is_planted())
-            .map(|(node, _)| *node);
-        let is_peer = |node: &NodeId| *node != self.peering.own.id && self.peering.is_reachable(*node);
-        let asking = members.filter(is_peer).map(|peer| {
-            let (peering, question, patience) = (Arc::clone(&self.peering), question.clone(), self.patience);
-            let mut answer = Box::pin(async move {
-                if Mutant::RepeatMessage.is_planted()
-                    && let Ok(answer) = peering.ask(peer, question.clone(), patience / 20).await
-                {
-                    return Some(answer);
-                }
-                peering.ask(peer, question, patience).await.ok()
-            });
-            // The first poll sends the question.
-            let first = if Mutant::PublishLater.is_planted() { None } else { answer.as_mut().now_or_never() };
-            async move { if let Some(answer) = first { answer } else { answer.await } }
-        });
-        let asking: Vec<_> = asking.collect();
-        join_all(asking).map(|answers| answers.into_iter().flatten().collect())
+fn check_message(Publish { topic, message }: &Publish) -> Result<(), Error> {
+    check(topic)?;
+    slipring_accounts::check(Right::Publish, None, &[], &[(&topic.name, false)])?;
+    if message.len() > limits::VALUE_BYTES_MAX {
+        let text = format!("a message has at most {} bytes; nothing was sent", limits::VALUE_BYTES_MAX);
+        return Err(Error::new(ErrorKind::Invalid, text));
     }
+    Ok(())
 }

@@ -11,6 +11,9 @@ use slipring_model::{Error, ErrorKind, Mutant, Pattern, limits};
 use slipring_tasks::{lock, run_for};
 use slipring_wire::{Publish, Subscribed, Topic, TopicKind};
 
+use crate::counts::Counts;
+use crate::demand::{Demand, may_get_events};
+
 /// The most bytes of names in one list of topics. Longer lists are cut off.
 const LIST_BYTES_MAX: usize = 8 * 1024 * 1024;
 
@@ -41,6 +44,11 @@ pub struct Delivery<'m> {
 pub trait Subscriber: Send + Sync {
     /// Takes a message, without waiting. Returns `false` if the subscriber does not take it, has ended or is too slow.
     fn receive(&self, delivery: Delivery<'_>) -> bool;
+
+    /// Whether the subscriber takes events of keys from other nodes. The answer must not change.
+    fn takes_remote_events(&self) -> bool {
+        true
+    }
 }
 
 /// All subscribers by topic.
@@ -48,6 +56,9 @@ pub trait Subscriber: Send + Sync {
 pub(crate) struct Hub {
     topics: Mutex<Topics>,
     last_id: AtomicU64,
+    /// `None` for a hub without a cluster.
+    demand: Option<Arc<Demand>>,
+    pub(crate) counts: Arc<Counts>,
 }
 
 #[derive(Default)]
@@ -66,6 +77,10 @@ pub struct Subscriptions {
 }
 
 impl Hub {
+    pub(crate) fn new(demand: Arc<Demand>) -> Self {
+        Self { demand: Some(demand), ..Self::default() }
+    }
+
     /// Passes a message to all subscribers of its channel. Returns the number of those that took it.
     ///
     /// `is_local` tells whether the publisher is on this node.
@@ -135,7 +150,7 @@ impl Subscriptions {
     /// # Errors
     /// `Invalid`: the name is too long.
     pub fn add(&mut self, topic: &Topic) -> Result<bool, Error> {
-        check(topic)?;
+        check(topic).inspect_err(|error| self.hub.counts.refuse(error))?;
         if self.topics.contains(topic) {
             return Ok(false);
         }
@@ -150,8 +165,25 @@ impl Subscriptions {
         topics.patterns.extend(pattern.map(|pattern| (topic.clone(), pattern)));
         let subscribers = topics.subscribers.entry(topic.clone()).or_default();
         subscribers.insert(self.id, Arc::clone(&self.subscriber));
+        drop(topics);
         self.topics.insert(topic.clone());
+        self.demand_of(topic).into_iter().for_each(Demand::add);
         Ok(true)
+    }
+
+    /// Waits until the other nodes send the messages of a new subscription. Only events of keys need this, for up to a second.
+    pub fn settled(&self, topic: &Topic) -> impl Future<Output = ()> + Send + use<> {
+        let answers = self.demand_of(topic).and_then(Demand::withdrawal);
+        async move {
+            if let Some(answers) = answers {
+                answers.await;
+            }
+        }
+    }
+
+    /// The demand in which a topic counts.
+    fn demand_of(&self, topic: &Topic) -> Option<&Demand> {
+        self.hub.demand.as_deref().filter(|_| self.subscriber.takes_remote_events() && may_get_events(topic))
     }
 
     /// Ends the subscription to a topic, if there is one.
@@ -159,9 +191,14 @@ impl Subscriptions {
         let is_subscribed = self.topics.remove(topic);
         if is_subscribed && !Mutant::KeepSubscription.is_planted() {
             self.bytes -= bytes_of(topic);
-            lock(&self.hub.topics).remove(topic, self.id);
+            self.end(topic);
         }
         is_subscribed
+    }
+
+    fn end(&self, topic: &Topic) {
+        lock(&self.hub.topics).remove(topic, self.id);
+        self.demand_of(topic).into_iter().for_each(Demand::remove);
     }
 }
 
@@ -198,7 +235,7 @@ impl Topics {
 impl Drop for Subscriptions {
     fn drop(&mut self) {
         // Others may publish between two topics.
-        let end_all = || self.topics.iter().for_each(|topic| lock(&self.hub.topics).remove(topic, self.id));
+        let end_all = || self.topics.iter().for_each(|topic| self.end(topic));
         run_for(self.bytes, end_all);
     }
 }

@@ -12,6 +12,7 @@ use slipring_wire::{Topic, TopicKind};
 use tokio::sync::Notify;
 
 use crate::channels::Channels;
+use crate::counts::Counts;
 use crate::hub::{Delivery, Subscriber, Subscriptions};
 
 /// The most bytes of waiting messages, apart from a single larger one.
@@ -40,6 +41,7 @@ pub struct Inbox {
 struct Queue {
     waiting: Mutex<Waiting>,
     arrived: Notify,
+    counts: Arc<Counts>,
 }
 
 struct Waiting {
@@ -79,7 +81,12 @@ impl Subscriber for Queue {
     fn receive(&self, Delivery { channel, message, .. }: Delivery<'_>) -> bool {
         // Copies, so that a short message does not keep a large buffer in memory.
         let [channel, message] = [channel, message].map(|bytes| Bytes::copy_from_slice(bytes));
-        let is_taken = self.waiting.lock().add(Received { channel, message });
+        let mut waiting = self.waiting.lock();
+        let (was_over, is_taken) = (waiting.is_over, waiting.add(Received { channel, message }));
+        drop(waiting);
+        if !is_taken && !was_over {
+            self.counts.end_slow();
+        }
         self.arrived.notify_one();
         is_taken
     }
@@ -109,22 +116,27 @@ impl Channels {
     /// - `Forbidden`: the client may not receive these messages.
     /// - `Overloaded`: there is no memory for them.
     pub fn subscribe(&self, topics: &[Topic], memory: &ClientMemory) -> Result<Inbox, Error> {
-        if topics.len() > TOPICS_MAX {
-            let message = format!("a subscription has at most {TOPICS_MAX} channels and patterns");
-            return Err(Error::new(ErrorKind::Invalid, message));
-        }
-        let names: Vec<_> =
-            topics.iter().map(|topic| (topic.name.as_ref(), topic.kind == TopicKind::Pattern)).collect();
-        slipring_accounts::check(Right::Subscribe, None, &[], &names)?;
+        let counts = Arc::clone(&self.hub.counts);
+        check_topics(topics).inspect_err(|error| counts.refuse(error))?;
         let waiting = Waiting { messages: VecDeque::new(), held: memory.held(), is_over: false };
-        let queue = Arc::new(Queue { waiting: Mutex::new(waiting), arrived: Notify::new() });
+        let queue = Arc::new(Queue { waiting: Mutex::new(waiting), arrived: Notify::new(), counts });
         let mut subscriptions = self.subscriptions(Arc::clone(&queue) as Arc<dyn Subscriber>);
         for topic in topics {
             subscriptions.add(topic)?;
         }
-        let held = memory.hold(subscriptions.bytes())?;
+        let held = memory.hold(subscriptions.bytes()).inspect_err(|error| queue.counts.refuse(error))?;
         Ok(Inbox { queue, _subscriptions: subscriptions, _held: held })
     }
+}
+
+fn check_topics(topics: &[Topic]) -> Result<(), Error> {
+    if topics.len() > TOPICS_MAX {
+        let message = format!("a subscription has at most {TOPICS_MAX} channels and patterns");
+        return Err(Error::new(ErrorKind::Invalid, message));
+    }
+    let names: Vec<_> =
+        topics.iter().map(|topic| (topic.name.as_ref(), topic.kind == TopicKind::Pattern)).collect();
+    slipring_accounts::check(Right::Subscribe, None, &[], &names)
 }
 
 #[cfg(test)]

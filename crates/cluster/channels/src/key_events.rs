@@ -4,9 +4,10 @@ use bytes::Bytes;
 use slipring_model::{BucketId, KeyEvents};
 use slipring_requests::EventSink;
 use slipring_service::KeyEvent;
-use slipring_wire::{Topic, TopicKind};
+use slipring_wire::{Publish, Topic, TopicKind};
 
 use crate::channels::{Channels, Receivers};
+use crate::peers;
 
 impl EventSink for Channels {
     fn happened(
@@ -23,15 +24,16 @@ impl EventSink for Channels {
         for (_, form, channel, message) in forms.into_iter().filter(|(is_selected, ..)| *is_selected) {
             let channel = [format!("__key{form}@{bucket}__:").as_bytes(), channel].concat();
             let topic = Topic { kind: TopicKind::Channel, name: channel.into() };
-            match self.publish(topic, message.clone()) {
-                Ok(Receivers::Counted(_)) => {}
+            let (mut reachable, away) = peers::reachable_and_away(&self.peering);
+            self.demand.keep_wanting(&mut reachable);
+            self.hub.counts.send_events(reachable.len());
+            // The node is the publisher, so the client that has made the change needs no permission for the channel.
+            let publish = Publish { topic, message: message.clone() };
+            if let Receivers::Pending(count) = self.send(&publish, (reachable, away)) {
                 // No client needs the answers of the peers. But without this task, they would count as late.
-                Ok(Receivers::Pending(count)) => {
-                    self.peering.tasks.spawn("event of a key", async move {
-                        let _receivers = count.await;
-                    });
-                }
-                Err(error) => tracing::debug!(%error, "an event of a key was not published"),
+                self.peering.tasks.spawn("event of a key", async move {
+                    let _receivers = count.await;
+                });
             }
         }
     }

@@ -4,9 +4,12 @@
 //! most once, and the messages of one publisher to one channel arrive in their order.
 
 mod channels;
+mod counts;
+mod demand;
 mod hub;
 mod inbox;
 mod key_events;
+mod peers;
 
 pub use channels::{Channels, Receivers};
 pub use hub::{Delivery, Subscriber, Subscriptions};

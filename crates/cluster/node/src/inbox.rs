@@ -108,6 +108,7 @@ impl Inbox for Receiver {
             && is_known
         {
             node.repair.peer_connected(peer.node);
+            node.channels.peer_connected(peer.node);
         }
     }
 
@@ -293,6 +294,10 @@ impl Running {
             MemberRequest::Members => peering.members().map_or_else(|| not_joined().into(), Reply::Members),
             MemberRequest::Room(rooms) => return self.record_room(from, rooms),
             MemberRequest::Publish(message) => Reply::Count(self.channels.receive(&message)),
+            MemberRequest::SkipEvents(skip) => {
+                self.channels.skip_events(from, skip);
+                Reply::Done
+            }
             MemberRequest::Subscribed(which) => Reply::Subscribed(self.channels.subscribed_here(&which)),
         };
         peering.answer(from, id, reply);

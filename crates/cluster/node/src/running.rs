@@ -112,6 +112,9 @@ impl Running {
     fn count_clients(&self) {
         let set = |name, help, count| self.added_metrics.set_counter(name, help, count);
         set("busy_logins", "Logins refused because too many others waited", self.accounts.busy_logins());
+        for (name, help, count) in self.channels.counters() {
+            set(name, help, count);
+        }
     }
 
     /// All metrics in Prometheus' text format.

@@ -224,6 +224,7 @@ fn start_workers(running: &Arc<Running>, sources: Arc<dyn Discovery>, protection
     let (peering, tasks) = (|| Arc::clone(&local.peering), &local.peering.tasks);
     running.requests.start(Duration::from_millis(settings.sync_interval_ms));
     tasks.run("layout", Arc::clone(running).run_follower());
+    tasks.run("demand for events", Arc::clone(&running.channels).run());
     tasks.run("clocks", run_clocks(peering()));
     tasks.run("layout group watch", Arc::clone(running).run_group_watch());
     tasks.run("greetings", Arc::clone(running).run_greetings());

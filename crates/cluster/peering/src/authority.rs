@@ -95,6 +95,7 @@ pub fn may_ask(standing: Standing, request: &Request) -> bool {
         | Request::Clock
         | Request::Room(_)
         | Request::Publish(_)
+        | Request::SkipEvents(_)
         | Request::Subscribed(_) => matches!(standing, Member | Newer),
     }
 }

@@ -30,7 +30,7 @@ const MODULES: &[(&str, &str)] = &[
     ),
     ("limiter", "rule ledger judge redis+service tests"),
     ("traces", "sampler traces"),
-    ("channels", "hub channels inbox key_events"),
+    ("channels", "counts peers demand hub channels inbox key_events"),
     ("consensus", "machine members group propose recover"),
     (
         "discovery",

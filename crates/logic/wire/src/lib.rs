@@ -17,7 +17,7 @@ pub use batch::{Ack, DigestMany, ExecuteMany, Packed, Packer, StoreMany};
 pub use frame::{DecodeError, Frame, PROTOCOL_VERSION, PROTOCOL_VERSIONS};
 pub use greeting::{Greeting, Hello};
 pub use message::Message;
-pub use publish::{Publish, Subscribed, Topic, TopicKind};
+pub use publish::{Publish, SkipEvents, Subscribed, Topic, TopicKind};
 pub use question::{Question, Unanswered, WhichMembers};
 pub use reply::{Cleared, Differences, Keys, Members, Page, Places, Reply};
 pub use request::{

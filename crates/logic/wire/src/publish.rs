@@ -40,3 +40,10 @@ pub struct Subscribed {
     /// Only these names. If empty, all names.
     pub names: Vec<Bytes>,
 }
+
+/// Says that no subscriber of the sender wants events of keys, so that the receiver sends none for a while.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SkipEvents {
+    /// The milliseconds for which this holds. With 0, the receiver sends events again at once.
+    pub for_ms: u32,
+}

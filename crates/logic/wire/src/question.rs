@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use slipring_model::{Error, ErrorKind};
 
-use crate::publish::{Publish, Subscribed};
+use crate::publish::{Publish, SkipEvents, Subscribed};
 use crate::reply::{Cleared, Differences, Keys, Members, Page, Places, Reply};
 use crate::request::{
     Clear, Count, Digests, Fetch, First, Invalidate, MergeCleared, Pull, Request, Roots, Scan, Store,
@@ -119,6 +119,24 @@ impl Question for Store {
 
     fn answer(reply: Reply) -> Result<(), Reply> {
         if reply == Reply::Stored { Ok(()) } else { Err(reply) }
+    }
+}
+
+impl From<SkipEvents> for Request {
+    fn from(skip: SkipEvents) -> Self {
+        Self::SkipEvents(skip)
+    }
+}
+
+impl Question for SkipEvents {
+    type Answer = ();
+
+    fn reply((): ()) -> Reply {
+        Reply::Done
+    }
+
+    fn answer(reply: Reply) -> Result<(), Reply> {
+        if reply == Reply::Done { Ok(()) } else { Err(reply) }
     }
 }
 

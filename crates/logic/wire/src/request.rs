@@ -11,7 +11,7 @@ use slipring_model::{BucketId, Moment, Position, Room, Signature, StorageId};
 use slipring_service::{Scope, Search};
 
 use crate::batch::{DigestMany, ExecuteMany, StoreMany};
-use crate::publish::{Publish, Subscribed};
+use crate::publish::{Publish, SkipEvents, Subscribed};
 
 /// A request, as it travels.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -74,6 +74,8 @@ pub enum Request {
     ExecuteMany(ExecuteMany),
     /// Remove keys from a cache.
     Invalidate(Invalidate),
+    /// The sender needs no events of keys for a while.
+    SkipEvents(SkipEvents),
 }
 
 /// A request by the part of a node that answers it.
@@ -170,6 +172,8 @@ pub enum MemberRequest {
     Publish(Publish),
     /// See [`Request::Subscribed`].
     Subscribed(Subscribed),
+    /// See [`Request::SkipEvents`].
+    SkipEvents(SkipEvents),
 }
 
 /// Requests of nodes that are no peers yet.
@@ -213,6 +217,7 @@ impl Request {
             Self::Room(rooms) => Sorted::Member(MemberRequest::Room(rooms)),
             Self::Publish(message) => Sorted::Member(MemberRequest::Publish(message)),
             Self::Subscribed(which) => Sorted::Member(MemberRequest::Subscribed(which)),
+            Self::SkipEvents(skip) => Sorted::Member(MemberRequest::SkipEvents(skip)),
             Self::Join(descriptor) => Sorted::Newcomer(NewcomerRequest::Join(descriptor)),
             Self::Introduce(introduction) => Sorted::Newcomer(NewcomerRequest::Introduce(introduction)),
         }
@@ -266,6 +271,7 @@ impl Request {
             }
             Self::Scan(_)
             | Self::Clear(_)
+            | Self::SkipEvents(_)
             | Self::Status
             | Self::Goodbye
             | Self::Moves

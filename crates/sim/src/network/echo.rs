@@ -24,5 +24,6 @@ fn may_be_repeated(message: &Message) -> bool {
             | Request::Join(_)
             | Request::Goodbye
             | Request::Publish(_)
+            | Request::SkipEvents(_)
     )
 }

@@ -119,7 +119,7 @@ async fn subscribe(session: &mut Session, command: &Command, kind: TopicKind) {
     let word = argument(command, 0).to_ascii_lowercase();
     for name in command.iter().skip(1) {
         // A copy, so that the name does not keep a large input buffer in memory.
-        session::subscribe(session, &word, &Topic { kind, name: Bytes::copy_from_slice(name) });
+        session::subscribe(session, &word, &Topic { kind, name: Bytes::copy_from_slice(name) }).await;
         session.time_slice.step().await;
     }
 }

@@ -34,13 +34,17 @@ impl Subscriber for Connection {
     fn receive(&self, delivery: Delivery<'_>) -> bool {
         // A client of a Redis Cluster subscribes to the events of keys on each node, and each node sends only its own.
         let is_event = || EVENTS.iter().any(|start| delivery.channel.starts_with(start));
-        if self.view == View::Cluster && !delivery.is_local && is_event() {
+        if !self.takes_remote_events() && !delivery.is_local && is_event() {
             return false;
         }
         let is_resp3 = self.listener.client.is_resp3();
         let [resp2, resp3] = delivery.encoded;
         let line = if is_resp3 { resp3 } else { resp2 }.get_or_init(|| line(delivery, is_resp3));
         self.listener.send(line, &self.memory)
+    }
+
+    fn takes_remote_events(&self) -> bool {
+        self.view == View::Plain
     }
 }
 
@@ -81,7 +85,7 @@ impl Subscribed {
 }
 
 /// Subscribes to a topic, and confirms it as `word`.
-pub(crate) fn subscribe(session: &mut Session, word: &[u8], topic: &Topic) {
+pub(crate) async fn subscribe(session: &mut Session, word: &[u8], topic: &Topic) {
     if session.pushes.subscribed.subscriptions.is_none() {
         let (view, memory) = (session.view, session.node.client_memory().clone());
         let connection = Connection { view, listener: session.listener(), memory };
@@ -93,6 +97,7 @@ pub(crate) fn subscribe(session: &mut Session, word: &[u8], topic: &Topic) {
         Ok(is_new) => is_new,
         Err(error) => return session.writer.error(error_text(&error)),
     };
+    subscriptions.settled(topic).await;
     *session.pushes.subscribed.count_mut(topic.kind) += usize::from(is_new);
     if is_new && !session.has_room() {
         end_subscription(session, topic);

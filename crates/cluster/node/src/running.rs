@@ -11,6 +11,7 @@ use prometheus_client::registry::Registry;
 use slipring_accounts::Accounts;
 use slipring_bootstrap::Bootstrap;
 use slipring_channels::Channels;
+use slipring_clients::Quotas;
 use slipring_model::Space;
 use slipring_repair::{HeldPartitions, Repair};
 use slipring_requests::{Copies, LocalNode, Ranges, Requests};
@@ -112,6 +113,13 @@ impl Running {
     fn count_clients(&self) {
         let set = |name, help, count| self.added_metrics.set_counter(name, help, count);
         set("busy_logins", "Logins refused because too many others waited", self.accounts.busy_logins());
+        let (seats, requests) = self.requests.quotas.as_ref().map(Quotas::refusals).unwrap_or_default();
+        set(
+            "user_connections_refused",
+            "Connections and requests refused because of user_connections",
+            seats,
+        );
+        set("user_requests_refused", "Requests refused because of user_rate", requests);
         for (name, help, count) in self.channels.counters() {
             set(name, help, count);
         }

@@ -21,7 +21,7 @@ const EDGES: &[(&str, &[&str])] = &[
     ("slipring-wire", &["model", "ring", "service", "replication"]),
     ("slipring-kv", &["model", "service"]),
     ("slipring-limiter", &["model", "service"]),
-    ("slipring-clients", &["model"]),
+    ("slipring-clients", &["model", "tasks"]),
     ("slipring-accounts", &["model", "tasks"]),
     ("slipring-resp", &["model"]),
     ("slipring-tasks", &[]),

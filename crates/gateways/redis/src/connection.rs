@@ -14,6 +14,7 @@ use tokio::time::Instant;
 use super::commands::{self, Found};
 use super::input::{Input, READ_BYTES, STRANGER_BYTES_MAX, Transfer, send_now};
 use super::reply::error_text;
+use super::server::reports::Closing;
 use super::session::{SMALL_BYTES, Series, Session, login, quota};
 
 /// The time limit for the next byte in or out of a connection that holds memory.
@@ -59,6 +60,7 @@ pub(super) async fn serve(
         }
         input.make_room(missing, room);
         if !session.count_input(input.buffer.capacity()) {
+            session.registration.client.report(Closing::Memory, "");
             let refusal = error_text(&session.no_room(false));
             let error = format!("{refusal}; the node closes this connection");
             refuse(&error, &mut session, &mut input, &mut stream).await?;
@@ -75,7 +77,9 @@ pub(super) async fn serve(
             read = stream.read_buf(&mut input.buffer) => Ok(read?),
             _ = &mut stopped => return Ok(()),
             line = session.pushes.next() => Err(line),
-            () = stalled(silence) => return Err(ErrorKind::TimedOut.into()),
+            () = stalled(silence) => {
+                return Err(timed_out(&session, if silence == login_time { Closing::NoLogin } else { Closing::Silent }, ""));
+            }
         };
         // A stall that an idle connection has slept through delays none of its commands. One that it has worked through may
         // have delayed those in the socket.
@@ -105,6 +109,7 @@ pub(super) async fn serve(
 /// Checks that a client may send a large command. Its bytes count for its user, even if it is the first command.
 fn admit_large(session: &mut Session) -> Result<(), String> {
     if login::is_missing(session) {
+        session.registration.client.report(Closing::NoLogin, "");
         Err(TOO_LARGE_BEFORE_LOGIN.to_owned())
     } else {
         quota::take_seat(session)
@@ -150,6 +155,12 @@ async fn refuse(
 fn patience(session: &Session) -> Option<Duration> {
     let stall = session.holds_memory().then_some(STALL_TIME);
     [stall, session.server.settings.timeout()].into_iter().flatten().min()
+}
+
+/// Reports why a time limit ends the connection.
+fn timed_out(session: &Session, closing: Closing, detail: &str) -> std::io::Error {
+    session.registration.client.report(closing, detail);
+    ErrorKind::TimedOut.into()
 }
 
 /// Waits until a time limit ends. Without a limit it never returns.
@@ -229,7 +240,7 @@ async fn run_all(
             Err(ProtocolError(message)) => {
                 settle(session, input, stream).await?;
                 session.writer.error(format!("ERR {message}"));
-                session.is_closing = true;
+                session.close(Closing::Protocol, &message);
             }
         }
     }
@@ -369,10 +380,9 @@ async fn flush(
             biased;
             transfer = input.exchange(stream, rest, reads) => transfer?,
             () = stalled(is_full.then_some(FULL_TIME)) => {
-                input.log_full(session);
-                return Err(ErrorKind::TimedOut.into());
+                return Err(timed_out(session, Closing::Unread, &input.describe_full(session)));
             }
-            () = stalled(patience) => return Err(ErrorKind::TimedOut.into()),
+            () = stalled(patience) => return Err(timed_out(session, Closing::Unread, "")),
         };
         if let Transfer::Sent(bytes) = transfer {
             sent += bytes;

@@ -162,16 +162,11 @@ impl Input {
         read.await
     }
 
-    /// Logs why the connection closes.
-    pub(super) fn log_full(&self, session: &Session) {
-        tracing::warn!(
-            client = session.registration.client.ends.peer,
-            waiting_bytes = self.buffer.len(),
-            waiting_bytes_max = self.bytes_max,
-            clients_memory = session.node.client_memory().bytes_max(),
-            "closed a Redis connection: its client fills the input buffer and reads no replies; raise clients_memory, \
-             or send fewer commands before reading"
-        );
+    /// Describes a full buffer, for the log.
+    pub(super) fn describe_full(&self, session: &Session) -> String {
+        let (bytes, most, memory) =
+            (self.buffer.len(), self.bytes_max, session.node.client_memory().bytes_max());
+        format!("the client fills the input buffer with {bytes} of {most} bytes; clients_memory is {memory}")
     }
 }
 

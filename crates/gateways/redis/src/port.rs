@@ -16,6 +16,7 @@ use slipring_transport::keep_alive;
 use super::commands::{self, InvalidCommand};
 use super::connection;
 use super::server::clients::Ends;
+use super::server::reports::{Closing, Reports};
 use super::server::{Changes, Server};
 use super::session::login::end_revoked;
 use super::session::{Session, View};
@@ -46,7 +47,11 @@ impl Port {
     /// A Redis command of the node's services cannot be offered.
     pub fn new(node: Node, stopping: watch::Receiver<bool>) -> Result<Self, InvalidCommand> {
         let catalogue = commands::catalogue(node.redis_commands())?;
-        let server = Arc::new(Server::new((node.client_limits(), node.durations()), catalogue, None));
+        let server = Arc::new(Server::new(
+            (node.client_limits(), node.durations(), Reports::of(&node)),
+            catalogue,
+            None,
+        ));
         Ok(Self { node, server, view: View::Plain, stopping })
     }
 
@@ -55,7 +60,7 @@ impl Port {
     pub fn with_changes(self, changes: Changes) -> Self {
         let tracking = changes.clone();
         self.node.observe_writes(move |bucket, key| tracking.report_write(bucket, key));
-        let of = (self.node.client_limits(), self.node.durations());
+        let of = (self.node.client_limits(), self.node.durations(), Reports::of(&self.node));
         let server = Arc::new(Server::new(of, self.server.catalogue, Some(changes)));
         Self { server, ..self }
     }
@@ -129,7 +134,7 @@ async fn accept(listener: ClientListener, port: Port) {
             Err(error) => {
                 // For instance, the process has no free file descriptor. The connection waits in the queue of the
                 // system.
-                tracing::warn!(%error, "a connection could not be accepted");
+                port.server.clients.reports().close(Closing::NotAccepted, "", &error.to_string());
                 tokio::time::sleep(ACCEPT_PAUSE).await;
             }
         }
@@ -138,6 +143,7 @@ async fn accept(listener: ClientListener, port: Port) {
 
 /// Opens a connection after its handshake, which other clients do not wait for.
 async fn open_with_tls((tls, stream): (Arc<ClientTls>, TcpStream), ends: Ends, port: Port) {
+    let client = ends.peer.clone();
     match tls.accept(stream, NO_TLS).await.map(|stream| port.open(stream, ends)) {
         Ok(Ok(())) => {}
         Ok(Err(mut stream)) => {
@@ -145,7 +151,7 @@ async fn open_with_tls((tls, stream): (Arc<ClientTls>, TcpStream), ends: Ends, p
                 tracing::debug!(%error, "a rejected client did not receive the reason");
             }
         }
-        Err(error) => tracing::debug!(%error, "a connection has not begun"),
+        Err(error) => port.server.clients.reports().close(Closing::Tls, &client, &error.to_string()),
     }
 }
 
@@ -166,7 +172,8 @@ fn reject(stream: TcpStream) {
 }
 
 async fn run(stream: impl AsyncRead + AsyncWrite + Unpin, session: Session, stopping: watch::Receiver<bool>) {
+    let client = Arc::clone(&session.registration.client);
     if let Err(error) = connection::serve(stream, session, stopping).await {
-        tracing::debug!(%error, "a Redis connection ended");
+        client.report(Closing::Broken, &error.to_string());
     }
 }

@@ -7,6 +7,7 @@ pub(crate) mod latency;
 pub(crate) mod listeners;
 pub(crate) mod monitors;
 pub(crate) mod pause;
+pub(crate) mod reports;
 pub(crate) mod settings;
 pub(crate) mod slow_log;
 pub(crate) mod stats;
@@ -30,6 +31,7 @@ use denials::Denials;
 use latency::Events;
 use monitors::Monitors;
 use pause::Pause;
+use reports::Reports;
 use settings::Settings;
 use slow_log::SlowLog;
 use stats::Stats;
@@ -78,14 +80,14 @@ impl Server {
     /// A server with these commands, that adds to `durations`. `changes` is present if it reports all changes of the
     /// node's records.
     pub(crate) fn new(
-        (limits, durations): (&ClientLimits, &Durations),
+        (limits, durations, reports): (&ClientLimits, &Durations, Reports),
         catalogue: &'static Catalogue,
         changes: Option<Changes>,
     ) -> Self {
         Self {
             catalogue,
             since: Instant::now(),
-            clients: Clients::new(limits.redis_connections),
+            clients: Clients::new(limits.redis_connections, reports),
             settings: Settings::new(limits),
             stats: Stats::new(catalogue.groups().into_iter(), durations.clone()),
             slow_log: SlowLog::default(),

@@ -30,6 +30,7 @@ use super::reply::error_text;
 use super::server::Server;
 use super::server::clients::Registration;
 use super::server::monitors;
+use super::server::reports::Closing;
 use super::spec::flags::{ADMIN, PUBLISHES, PUBSUB, SECRET, WHILE_SUBSCRIBED, WRITE};
 use super::spec::{Spec, keys};
 use super::time_slice::TimeSlice;
@@ -142,6 +143,12 @@ impl Session {
     /// The buckets that the client sees.
     pub(crate) fn buckets(&self) -> Vec<BucketId> {
         self.view.buckets(&self.node, self.bucket)
+    }
+
+    /// Closes the connection after its replies, and reports why.
+    pub(crate) fn close(&mut self, closing: Closing, detail: &str) {
+        self.registration.client.report(closing, detail);
+        self.is_closing = true;
     }
 
     /// Begins a batch of commands that were read together.
@@ -270,8 +277,9 @@ impl Session {
             self.writer.out.shrink_to_fit();
             self.writer.error(error_text(&error));
         } else {
-            let mut writer = Writer::default();
-            writer.error(error_text(&error));
+            let (mut writer, text) = (Writer::default(), error_text(&error));
+            self.writer.counts.add_error(text.as_bytes());
+            writer.error(text);
             self.waiting.replace_last(writer.out);
         }
         self.recount();

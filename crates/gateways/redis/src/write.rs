@@ -5,6 +5,19 @@ use std::collections::BTreeMap;
 /// The most bytes of framing around a string.
 const FRAMING_BYTES: usize = 32;
 
+/// The first words of the errors that the log shows. Other errors are mistakes in commands, and may quote their arguments.
+pub(crate) const REFUSALS: [&str; 9] = [
+    "CONFLICT",
+    "CORRUPT",
+    "INTERNAL",
+    "NOAUTH",
+    "NOPERM",
+    "NOREPLICAS",
+    "OVERLOADED",
+    "UNKNOWN",
+    "WRONGPASS",
+];
+
 /// A connection's reply buffer.
 #[derive(Debug, Default)]
 pub(crate) struct Writer {
@@ -27,6 +40,8 @@ pub(crate) struct Counts {
     /// The number of errors by their first word.
     pub(crate) errors: BTreeMap<String, u64>,
     pub(crate) error_count: u64,
+    /// The first error of each kind in [`REFUSALS`], with the index of that kind.
+    pub(crate) refusals: Vec<(usize, String)>,
     /// Received and sent bytes.
     pub(crate) input_bytes: u64,
     pub(crate) output_bytes: u64,
@@ -149,12 +164,16 @@ impl Writer {
 }
 
 impl Counts {
-    fn add_error(&mut self, text: &[u8]) {
+    pub(crate) fn add_error(&mut self, text: &[u8]) {
         self.error_count += 1;
         let word = text.split(|byte| *byte == b' ').next().unwrap_or_default();
         match self.errors.get_mut(&*String::from_utf8_lossy(word)) {
             Some(count) => *count += 1,
-            None => drop(self.errors.insert(String::from_utf8_lossy(word).into_owned(), 1)),
+            None => {
+                self.errors.insert(String::from_utf8_lossy(word).into_owned(), 1);
+                let kind = REFUSALS.iter().position(|refusal| refusal.as_bytes() == word);
+                self.refusals.extend(kind.map(|kind| (kind, String::from_utf8_lossy(text).into_owned())));
+            }
         }
     }
 }

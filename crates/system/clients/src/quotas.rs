@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use parking_lot::Mutex;
 use slipring_model::{Error, ErrorKind};
+use slipring_tasks::warn_limited;
 use tokio::time::Instant;
 
 use crate::clients::{ClientMemory, UserLimits};
@@ -20,12 +21,21 @@ pub struct Quotas {
     memory: ClientMemory,
     /// Each seat has a reference, so the number of references counts them.
     users: Mutex<BTreeMap<String, Arc<Quota>>>,
+    refusals: Arc<Refusals>,
+}
+
+/// The refusals of all users.
+#[derive(Default)]
+struct Refusals {
+    seats: AtomicU64,
+    requests: AtomicU64,
 }
 
 struct Quota {
     user: String,
     memory: ClientMemory,
     rate: Option<Rate>,
+    refusals: Arc<Refusals>,
 }
 
 /// A limit of requests a second.
@@ -49,6 +59,7 @@ impl Quotas {
             limits,
             memory: memory.clone(),
             users: Mutex::default(),
+            refusals: Arc::default(),
         })
     }
 
@@ -69,9 +80,21 @@ impl Quotas {
         match self.limits.connections.filter(|max| Arc::strong_count(quota) > *max) {
             None => Ok(Seat(Arc::clone(quota))),
             Some(max) => {
+                self.refusals.seats.fetch_add(1, Relaxed);
+                warn_limited!(
+                    user,
+                    max,
+                    "a connection is refused, because its user has reached user_connections"
+                );
                 Err(refusal(user, &format!("{max} connections"), "close one, or raise user_connections"))
             }
         }
+    }
+
+    /// The number of refused connections, and that of refused requests.
+    #[must_use]
+    pub fn refusals(&self) -> (u64, u64) {
+        (self.refusals.seats.load(Relaxed), self.refusals.requests.load(Relaxed))
     }
 
     fn quota_of(&self, user: &str) -> Arc<Quota> {
@@ -82,6 +105,7 @@ impl Quotas {
                 .memory_bytes
                 .map_or_else(|| self.memory.clone(), |bytes| self.memory.part(bytes)),
             rate: self.limits.per_second.map(Rate::new),
+            refusals: Arc::clone(&self.refusals),
         })
     }
 }
@@ -101,6 +125,10 @@ impl ConnectionRate {
         if self.0.admits(self.0.now_ns()) {
             return Ok(());
         }
+        warn_limited!(
+            max = self.0.per_second,
+            "a request is refused, because its connection has reached connection_rate"
+        );
         let message = format!(
             "this connection has reached its limit of {} requests a second; nothing was done: back off, or raise \
              connection_rate",
@@ -153,6 +181,11 @@ impl Seat {
     pub fn count_request(&self) -> Result<(), Error> {
         match &self.0.rate {
             Some(rate) if !rate.admits(rate.now_ns()) => {
+                self.0.refusals.requests.fetch_add(1, Relaxed);
+                warn_limited!(
+                    user = self.user(),
+                    "a request is refused, because its user has reached user_rate"
+                );
                 let limit = format!("{} requests a second", rate.per_second);
                 Err(refusal(self.user(), &limit, "back off, or raise user_rate"))
             }

@@ -10,6 +10,7 @@ use super::row::{Row, family, row};
 use super::{SYNTAX, argument, help_row, number, shown, too_many, tracking, word};
 use crate::server::clients::Client;
 use crate::server::pause::Span;
+use crate::server::reports::Closing;
 use crate::session::Handler::Now;
 use crate::session::{ReplyMode, Session};
 use crate::spec::flags::{DIFFERS, MANAGES, PLAIN, VARYING};
@@ -282,11 +283,11 @@ fn kill(session: &mut Session, command: &Command) {
     for client in session.server.clients.open().iter().filter(|client| filter.takes(client)) {
         match client.id == own {
             true if filter.takes_own => {
-                session.is_closing = true;
+                session.close(Closing::Killed, "");
                 count += 1;
             }
             true => {}
-            false => count += i64::from(client.end()),
+            false => count += i64::from(client.end(Closing::Killed)),
         }
     }
     match (is_old_form, count) {

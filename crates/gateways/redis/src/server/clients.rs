@@ -13,6 +13,7 @@ use tokio::task::AbortHandle;
 use tokio::time::Instant;
 
 use super::listeners::Lines;
+use super::reports::{Closing, Reports};
 
 /// The list of open connections. Clones share it.
 #[derive(Clone)]
@@ -25,6 +26,7 @@ struct Shared {
     accepted: AtomicU64,
     rejected: AtomicU64,
     open: Mutex<BTreeMap<u64, Arc<Client>>>,
+    reports: Arc<Reports>,
 }
 
 /// The two ends of a connection.
@@ -55,6 +57,9 @@ pub(crate) struct Client {
     task: OnceLock<AbortHandle>,
     /// The queue for pushed lines, once the connection has one.
     lines: Mutex<Option<Lines>>,
+    pub(super) reports: Arc<Reports>,
+    /// Whether the end of the connection is reported.
+    is_reported: AtomicBool,
 }
 
 /// The names and settings of a client.
@@ -119,27 +124,35 @@ pub(crate) struct Registration {
 }
 
 impl Clients {
-    pub(crate) fn new(limit: usize) -> Self {
+    pub(crate) fn new(limit: usize, reports: Reports) -> Self {
         Self(Arc::new(Shared {
             limit: limit.into(),
             limit_max: limit,
             accepted: 0.into(),
             rejected: 0.into(),
             open: Mutex::default(),
+            reports: Arc::new(reports),
         }))
+    }
+
+    pub(crate) fn reports(&self) -> &Reports {
+        &self.0.reports
     }
 
     /// Adds a connection to the list. Returns `None` if the limit is reached.
     pub(crate) fn register(&self, ends: Ends) -> Option<Registration> {
         let mut open = self.0.open.lock();
         if open.len() >= self.limit() {
+            drop(open);
             self.0.rejected.fetch_add(1, Relaxed);
+            self.0.reports.close(Closing::Full, &ends.peer, "");
             return None;
         }
         let id = self.0.accepted.fetch_add(1, Relaxed) + 1;
         let (label, task, lines) = (Mutex::default(), OnceLock::new(), Mutex::default());
         let activity = Activity { queued: (-1).into(), ..Activity::default() };
-        let client = Arc::new(Client { id, ends, since: Instant::now(), label, activity, task, lines });
+        let (since, reports, is_reported) = (Instant::now(), Arc::clone(&self.0.reports), false.into());
+        let client = Arc::new(Client { id, ends, since, label, activity, task, lines, reports, is_reported });
         open.insert(id, Arc::clone(&client));
         Some(Registration { clients: self.clone(), client })
     }
@@ -235,8 +248,18 @@ impl Client {
     }
 
     /// Closes the connection at once. Returns `false` if its task has not started.
-    pub(crate) fn end(&self) -> bool {
-        self.task.get().inspect(|task| task.abort()).is_some()
+    pub(crate) fn end(&self, closing: Closing) -> bool {
+        let Some(task) = self.task.get() else { return false };
+        self.report(closing, "");
+        task.abort();
+        true
+    }
+
+    /// Counts and logs why the connection ends. Only the first reason counts.
+    pub(crate) fn report(&self, closing: Closing, detail: &str) {
+        if !self.is_reported.swap(true, Relaxed) {
+            self.reports.close(closing, &self.ends.peer, detail);
+        }
     }
 
     /// Notes the client's last command.
@@ -314,7 +337,7 @@ mod tests {
 
     #[test]
     fn connection_is_listed_until_it_closes() {
-        let clients = Clients::new(10);
+        let clients = Clients::new(10, Reports::default());
         let (first, second) = (clients.register(from("a:1")), clients.register(from("b:2")));
         let lines: Vec<_> = clients.open().iter().map(|client| client.line(|_| "get")).collect();
         let starts = ["id=1 addr=a:1 laddr=c:3 fd=7 name= ", "id=2 addr=b:2 laddr=c:3 fd=7 name= "];
@@ -327,7 +350,8 @@ mod tests {
 
     #[test]
     fn only_clients_that_wait_for_lines_may_be_silent() {
-        let registration = Clients::new(1).register(from("a:1")).expect("below the limit");
+        let registration =
+            Clients::new(1, Reports::default()).register(from("a:1")).expect("below the limit");
         let (client, activity) = (&registration.client, &registration.client.activity);
         client.relabel(|label| label.is_resp3 = true);
         assert!(!client.may_be_silent());
@@ -343,7 +367,7 @@ mod tests {
 
     #[test]
     fn connection_above_the_limit_is_rejected() {
-        let clients = Clients::new(3);
+        let clients = Clients::new(3, Reports::default());
         let mut open: Vec<_> = (0..3).map(|_| clients.register(from("a:1"))).collect();
         assert!(open.iter().all(Option::is_some));
         assert!(clients.register(from("a:1")).is_none());

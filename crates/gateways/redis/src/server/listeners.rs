@@ -10,6 +10,7 @@ use tokio::sync::mpsc::error::TrySendError;
 
 use super::Server;
 use super::clients::Client;
+use super::reports::Closing;
 
 /// The most waiting lines of one client.
 const LINES_MAX: usize = 10_000;
@@ -59,7 +60,7 @@ impl Lines {
             Some(Ok(())) => return true,
             Some(Err(TrySendError::Closed(_))) => {}
             Some(Err(TrySendError::Full(_))) | None => {
-                client.end();
+                client.end(Closing::Slow);
             }
         }
         false

@@ -20,6 +20,7 @@ use slipring_node::{ClientMemory, Held};
 
 use super::clients::Client;
 use super::listeners::Listener;
+use super::reports::Closing;
 use crate::write::Writer;
 
 /// The most tracked keys.
@@ -218,7 +219,7 @@ impl Tracking {
             .values()
             .filter(|tracker| tracker.prefixes.iter().any(|(bucket, _)| !holds_all(*bucket)));
         broadcasting.for_each(|tracker| {
-            tracker.listener.client.end();
+            tracker.listener.client.end(Closing::Broadcast);
         });
     }
 }
@@ -326,6 +327,7 @@ impl Tracker {
     /// Tells the client that the other one does not receive its messages any more.
     fn tell_broken(&self) {
         let client = &self.listener.client;
+        client.reports.lose_invalidation(&client.ends.peer);
         let tracked = &client.activity.tracking;
         tracked.is_broken.store(true, Relaxed);
         if client.is_resp3() {
@@ -396,8 +398,11 @@ mod tests {
         fn new() -> Self {
             let limits = slipring_node::ClientLimits::default();
             let catalogue = crate::commands::catalogue(&[]).expect("the built-in commands");
-            let server =
-                Arc::new(Server::new((&limits, &Default::default()), catalogue, Some(Default::default())));
+            let server = Arc::new(Server::new(
+                (&limits, &Default::default(), Default::default()),
+                catalogue,
+                Some(Default::default()),
+            ));
             Self { server, memory: ClientMemory::new(1_000_000) }
         }
 

@@ -14,6 +14,7 @@ use slipring_resp::Command;
 
 use super::{Session, quota, topics};
 use crate::server::denials::{Denial, Reason};
+use crate::server::reports::Closing;
 use crate::spec::Spec;
 use crate::spec::flags::{ADMIN, NO_AUTH, READONLY, WRITE};
 
@@ -92,7 +93,7 @@ fn read_again(session: &mut Session) {
     let now = login.caller.clone();
     if !now.is_some_and(|now| now.may_as(&before) || may_receive(session, &now)) {
         session.end_pushes();
-        session.is_closing = true;
+        session.close(Closing::Revoked, "");
     }
 }
 
@@ -263,7 +264,7 @@ pub(crate) fn begin_change(session: &Session) {
 /// Closes the connection after the reply, if its user is gone.
 pub(crate) fn end_change(session: &mut Session) {
     if session.choices.login.has_logged_in && is_missing(session) {
-        session.is_closing = true;
+        session.close(Closing::Revoked, "");
     } else {
         session.registration.client.activity.is_changing_users.store(false, Relaxed);
     }
@@ -276,7 +277,7 @@ pub(crate) fn end_revoked(server: &crate::server::Server, node: &Node) {
         let caller = client.label().caller.filter(|caller| !caller.is_anonymous());
         let is_revoked = caller.is_some_and(|caller| node.accounts().renew(&caller, now_ms).is_none());
         if is_revoked && !client.activity.is_changing_users.load(Relaxed) {
-            client.end();
+            client.end(Closing::Revoked);
         } else if client.receives_pushes() {
             // An empty line wakes the connection, and sends nothing.
             client.push(&Bytes::new(), node.client_memory());

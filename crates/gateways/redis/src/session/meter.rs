@@ -96,6 +96,7 @@ impl Session {
     /// Adds all counts to the statistics of the server, and updates CLIENT LIST.
     pub(crate) fn account(&mut self, last: &Spec) {
         self.meter.tally.settle(&self.server.stats);
+        self.server.clients.reports().reply(&self.writer.counts, &self.registration.client.ends.peer);
         self.server.stats.add(std::mem::take(&mut self.writer.counts));
         self.show(last);
     }

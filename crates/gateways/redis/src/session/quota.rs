@@ -7,6 +7,7 @@ use slipring_model::{Error, ErrorKind};
 
 use super::{Memory, Session};
 use crate::reply::error_text;
+use crate::server::reports::Closing;
 use crate::spec::Spec;
 use crate::spec::flags::{NO_AUTH, PUBLISHES, READONLY, WRITE};
 
@@ -44,8 +45,9 @@ pub(crate) fn take_seat(session: &mut Session) -> Result<(), String> {
     if session.memory.seat.as_ref().is_some_and(|seat| seat.user() == caller.name()) {
         return Ok(());
     }
-    let seat = quotas.seat(caller.name()).map_err(|error| {
-        session.is_closing = true;
+    let seat = quotas.seat(caller.name());
+    let seat = seat.map_err(|error| {
+        session.close(Closing::Quota, "");
         error_text(&error)
     })?;
     session.memory.held = seat.memory().held();

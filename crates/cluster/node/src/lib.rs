@@ -7,6 +7,7 @@ mod added_metrics;
 mod administrator;
 mod adopt;
 mod builder;
+mod gateways;
 mod history;
 mod host;
 mod inbox;

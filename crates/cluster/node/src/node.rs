@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use prometheus_client::registry::Metric;
 use slipring_accounts::{Accounts, KeyUse, Right, check, sees};
 use slipring_channels::Channels;
 use slipring_clients::{ClientLimits, ClientMemory, Quotas};
@@ -19,7 +18,7 @@ use slipring_peering::{MemberStatus, Presence};
 use slipring_replica::View;
 use slipring_requests::{Call, CallOptions, Counted, Durations, Region, ScanPage, Transaction};
 use slipring_ring::{Addresses, Applied, Changes, Command, Layout, Spread, objection, objection_to_force};
-use slipring_service::{Access, Service};
+use slipring_service::Service;
 use slipring_tasks::block_in_place;
 use slipring_traces::Traces;
 use slipring_wire::Request;
@@ -118,32 +117,6 @@ impl Node {
         options: CallOptions,
     ) -> Call<S::Response> {
         slipring_requests::call(&self.running.requests, service, (bucket, key), request, options)
-    }
-
-    /// As [`Self::call`], but the request shares messages and writes to the disk with those of other tasks that are ready now.
-    /// It starts only when it is awaited.
-    ///
-    /// # Errors
-    /// Those of [`Self::call`].
-    pub async fn call_shared<S: Service>(
-        &self,
-        service: &'static S,
-        bucket: BucketId,
-        key: Bytes,
-        request: S::Request,
-        options: CallOptions,
-    ) -> Result<S::Response, Error> {
-        let written = (service.access(&request) != Access::Read).then(|| key.clone());
-        let result =
-            slipring_requests::call_shared(&self.running.requests, service, (bucket, key), request, options)
-                .await;
-        written.iter().for_each(|key| self.running.write_observers.report(bucket, key));
-        result
-    }
-
-    /// Calls `observer` with the key of each write of [`Self::call_shared`], when the write has ended. It must return quickly.
-    pub fn observe_writes(&self, observer: impl Fn(BucketId, &[u8]) + Send + Sync + 'static) {
-        self.running.write_observers.add(Box::new(observer));
     }
 
     /// Begins a transaction on keys of a bucket with one hash tag.
@@ -526,15 +499,6 @@ impl Node {
     /// Counts a transaction that a gateway runs as commands in order, without isolation from others.
     pub fn count_transaction(&self) {
         self.running.requests.clients.transactions.fetch_add(1, Ordering::Relaxed);
-    }
-
-    /// A metric of a gateway or an application. The first call adds it to [`Self::metrics`], as `slipring_NAME`.
-    ///
-    /// # Panics
-    /// If an earlier call has given the name another type.
-    #[must_use]
-    pub fn metric<M: Metric + Clone + Default>(&self, name: &'static str, help: &str) -> M {
-        self.running.added_metrics.get(name, help)
     }
 
     /// The node's counters, in Prometheus' text format.

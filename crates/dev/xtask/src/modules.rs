@@ -54,7 +54,7 @@ const MODULES: &[(&str, &str)] = &[
     ),
     (
         "node",
-        "added_metrics write_observers history plan settings service_table running adopt status+wholeness inbox node host tokens own_bucket users administrator builder+start",
+        "added_metrics write_observers history plan settings service_table running adopt status+wholeness inbox node gateways host tokens own_bucket users administrator builder+start",
     ),
     (
         "peering",

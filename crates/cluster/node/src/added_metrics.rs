@@ -22,6 +22,11 @@ impl Default for AddedMetrics {
 }
 
 impl AddedMetrics {
+    /// Lets a part register metrics that it keeps itself.
+    pub(crate) fn add(&self, add: impl FnOnce(&mut Registry)) {
+        add(&mut self.registry.lock());
+    }
+
     /// The metric with this name. The first call registers it.
     pub(crate) fn get<M: Metric + Clone + Default>(&self, name: &'static str, help: &str) -> M {
         let mut by_name = self.by_name.lock();

@@ -8,7 +8,7 @@ use crate::node::Node;
 impl Node {
     /// Adds the metrics of a part outside of the node to [`Node::metrics`]. Each name may be added only once.
     pub fn add_metrics(&self, add: impl FnOnce(&mut Registry)) {
-        add(&mut self.running.metrics.registry.lock());
+        self.running.added_metrics.add(add);
     }
 
     /// Seals gossip with another secret. Only for a node that has started with one. Returns `false` if gossip is too busy.

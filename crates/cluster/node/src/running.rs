@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-use parking_lot::Mutex;
 use prometheus_client::encoding::text::encode;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::Gauge;
@@ -41,7 +40,7 @@ pub(crate) struct Running {
 
 /// The registry of all metrics, and the gauges of the node itself.
 pub(crate) struct NodeMetrics {
-    pub(crate) registry: Mutex<Registry>,
+    registry: Registry,
     pub(crate) epoch: Gauge,
     pub(crate) partitions: Gauge,
     failed_logins: Counter,
@@ -84,7 +83,7 @@ impl NodeMetrics {
         slipring_transport::PeerIncident::register(&mut registry);
         slipring_discovery::SourceIncident::register(&mut registry);
         Self {
-            registry: Mutex::new(registry),
+            registry,
             epoch,
             partitions,
             failed_logins,
@@ -143,7 +142,7 @@ impl Running {
         let mut text = String::new();
         self.count_clients();
         self.added_metrics.write(&mut text);
-        encode(&mut text, &self.metrics.registry.lock()).expect("writing to a string does not fail");
+        encode(&mut text, &self.metrics.registry).expect("writing to a string does not fail");
         text
     }
 }

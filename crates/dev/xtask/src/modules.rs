@@ -58,13 +58,16 @@ const MODULES: &[(&str, &str)] = &[
     ),
     (
         "peering",
-        "authority clock disputes gossip health moved_members newer_members peer_rooms questions starts trust this_node clocks metrics peering clock_rounds gossip_workers presence serving start_proof members",
+        "authority clock disputes gossip health moved_members newer_members peer_rooms questions starts trust this_node clocks metrics stalls peering+deadlines clock_rounds gossip_workers presence serving start_proof members",
     ),
     (
         "raft",
         "courier encoding error machine types status store lineage state messages recover peers group+members propose sample",
     ),
-    ("repair", "heal metrics replacement wholeness exchange in_step upkeep sweep moves hints room repair"),
+    (
+        "repair",
+        "heal metrics replacement wholeness exchange in_step upkeep sweep moves hints room rebuild watchdog repair",
+    ),
     ("redis", "slots spec time_slice write reply server commands+session reference input connection port"),
     ("replica", "budget failure syncer bucket stores view"),
     ("replication", "exchange hint quorums read write"),
@@ -88,7 +91,7 @@ const MODULES: &[(&str, &str)] = &[
     ("service", "cell order bundle codec redis key_event contract cells"),
     (
         "sim",
-        "bin history journal plan violation check guest network pure report workload host ledger shrink world operator supervisor faults recovery run time forming pairs kit fields limits channels hunt",
+        "bin history journal plan violation check guest network pure report workload host ledger shrink world operator supervisor faults recovery run time forming drills pairs kit fields limits channels hunt",
     ),
     (
         "storage",

@@ -10,7 +10,10 @@ use crate::steps::Tally;
 
 /// The root of the workspace.
 pub fn root() -> PathBuf {
-    let here = Path::new(env!("CARGO_MANIFEST_DIR"));
+    // Cargo does not build this program again in a copy of the checkout, but it sets the variable at each run.
+    let here =
+        std::env::var_os("CARGO_MANIFEST_DIR").filter(|here| Path::new(here).ends_with("crates/dev/xtask"));
+    let here = PathBuf::from(here.unwrap_or_else(|| env!("CARGO_MANIFEST_DIR").into()));
     here.ancestors().nth(3).expect("the crate is three folders below the root").to_owned()
 }
 

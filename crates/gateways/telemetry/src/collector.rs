@@ -27,22 +27,17 @@ pub struct InvalidUrl(String);
 impl FromStr for Collector {
     type Err = InvalidUrl;
 
-    /// Reads the setting `otlp`, in which `http://` has the usual port of collectors by default.
+    /// Without a port, `http://` has the usual port of collectors, and not 80.
     fn from_str(text: &str) -> Result<Self, InvalidUrl> {
-        Self::read(text, PORT).ok_or_else(|| InvalidUrl(text.to_owned()))
+        Self::read(text).ok_or_else(|| InvalidUrl(text.to_owned()))
     }
 }
 
 impl Collector {
-    /// Reads a variable of OpenTelemetry, in which `http://` has port 80 by default.
-    pub(crate) fn of_variable(text: &str) -> Option<Self> {
-        Self::read(text, 80)
-    }
-
-    fn read(text: &str, plain_port: u16) -> Option<Self> {
+    pub(crate) fn read(text: &str) -> Option<Self> {
         let url: Uri = text.parse().ok()?;
         let (is_secure, usual_port) = match url.scheme_str()? {
-            "http" => (false, plain_port),
+            "http" => (false, PORT),
             "https" => (true, 443),
             _ => return None,
         };

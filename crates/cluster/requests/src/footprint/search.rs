@@ -20,6 +20,7 @@ use tokio::sync::oneshot;
 use crate::call::{Call, CallOptions, Pending};
 use crate::execution::Target;
 use crate::failure::{too_few, unreachable};
+use crate::in_flight::Terms;
 use crate::operation::{answer_of, hold};
 use crate::requests::{Requests, unknown_bucket};
 use crate::transaction::{Transaction, name_of};
@@ -37,9 +38,10 @@ pub(crate) fn call<S: Service>(
 ) -> Call<S::Response> {
     let (client, answer) = oneshot::channel();
     let requests = Arc::clone(requests);
+    let terms = requests.terms(bucket, service.access(&request), &options, requests.local.now());
     requests.local.peering.tasks.clone().spawn("search", async move {
-        let is_read = service.access(&request) == Access::Read;
-        let result = run(&requests, service, (bucket, key), (request, search), options).await;
+        let is_read = terms.access == Access::Read;
+        let result = run(&requests, service, (terms, key), (request, search), options).await;
         let memory = &requests.clients.memory;
         let answer = result
             .and_then(|response| hold(service, &response, is_read, memory).map(|held| (response, held)));
@@ -52,9 +54,9 @@ pub(crate) fn call<S: Service>(
 async fn run<S: Service>(
     requests: &Arc<Requests>,
     service: &'static S,
-    (bucket, key): (BucketId, Bytes),
+    (Terms { bucket, access, deadline, .. }, key): (Terms, Bytes),
     (request, search): (S::Request, Search),
-    options: CallOptions,
+    mut options: CallOptions,
 ) -> Result<S::Response, Error> {
     if search.limit > limits::SEARCH_CELLS_MAX {
         let message = format!("a search finds at most {} cells; nothing was done", limits::SEARCH_CELLS_MAX);
@@ -64,6 +66,10 @@ async fn run<S: Service>(
     loop {
         let deeper = Search { limit: search.limit + more, ..search.clone() };
         let found = find(requests, (bucket, &name), &deeper, options.read_acks).await?;
+        // The time of the search counts for a write, or it could begin long after its client has given up.
+        if access != Access::Read {
+            options.deadline = Some(deadline.since(requests.local.now()));
+        }
         let mut transaction = Transaction::new(Arc::clone(requests), bucket).with(options);
         let call = transaction.add_found(service, key.clone(), request.clone(), Some(found));
         transaction.run();

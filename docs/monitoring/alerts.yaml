@@ -65,11 +65,17 @@ groups:
           summary: "{{ $labels.instance }} sees a clock that is wrong"
           description: "Check the time synchronization of all nodes. `slipring status` shows each offset."
       - alert: SlipringDataDamaged
-        expr: increase(slipring_healed_records_total[1h]) > 0
+        expr: slipring_damage_unrepaired > 0 or increase(slipring_healed_records_total[1h]) > 0 or increase(slipring_rebuilt_tables_total[1h]) > 0
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} had damaged records"
-          description: "They were replaced from other replicas. Check the disk, and replace it if this happens again."
+          summary: "{{ $labels.instance }} has or had damaged records"
+          description: "Other replicas repair them, and `slipring status` says if that is not done. Check the disk, and replace it if this happens again."
+      - alert: SlipringDiskHung
+        expr: slipring_disk_hung == 1
+        labels: {severity: critical}
+        annotations:
+          summary: "the disk of {{ $labels.instance }} hangs"
+          description: "The node serves no copy until the disk answers. Check the disk, or replace the node."
       - alert: SlipringTaskPanicked
         expr: slipring_last_panic_seconds > 0 and time() - slipring_last_panic_seconds < 3600
         labels: {severity: critical}

@@ -18,6 +18,8 @@ import yaml
 from conftest import ROOT, Cluster, free_port, slipring, wait_until
 from operated import certify, hang_up, metric, metrics, running, wait_for_line
 from test_clocks import WrongCluster
+from test_extremes import slow_disk
+from test_half_alive import each, flip_bit_in_table, random_values
 
 FOLDER = ROOT / "docs" / "monitoring"
 RULES = FOLDER / "alerts.yaml"
@@ -178,10 +180,37 @@ def test_certificate_fires_its_alerts(tmp_path):
         history.check("CertificateExpired", "NodeDown")
 
 
+def test_hung_disk_fires_its_alert(tmp_path):
+    environment, setting = slow_disk(tmp_path)
+    # The log is a file too, and must not hang with the data.
+    (tmp_path / "log-0").symlink_to("/dev/null")
+    with running(tmp_path, **environment) as node, ThreadPoolExecutor(1) as pool:
+        history = History(node)
+        setting.write_text("60000")
+        pool.submit(attempt, node, "SET", "key", 1)
+        wait_until("the disk hangs", lambda: metric(node, "disk_hung"))
+        history.read(1)
+        setting.unlink()
+        history.check("DiskHung")
+
+
+def test_damage_that_cannot_heal_fires_its_alert():
+    cluster = Cluster(1)
+    try:
+        (node,), values = cluster.nodes, random_values()
+        history = History(node)
+        flip_bit_in_table(cluster, node, values)
+        each(redis.Redis(port=node.start().redis_port), "STRLEN", keys=values)
+        history.read(1)
+        history.check("DataDamaged")
+    finally:
+        cluster.close()
+
+
 def test_every_alert_has_a_case():
     alerts = set(re.findall(r"alert: Slipring(\w+)", RULES.read_text()))
     checks = " ".join(re.findall(r"history\.check\((.*)\)", Path(__file__).read_text()))
-    assert alerts - set(re.findall(r'"(\w+)"', checks)) <= {"DataDamaged"}
+    assert alerts <= set(re.findall(r'"(\w+)"', checks))
 
 
 @pytest.mark.feature_21

@@ -140,9 +140,9 @@ def test_change_is_unknown_while_a_member_is_silent():
         wait_until("the member confirms it", lambda: admin.execute_command("ACL", "SETUSER", "ada", "on"))
         assert Line(last.redis_port)("AUTH ada x") == "+OK"
         cluster.wait_until_whole()
-        last.terminate()
+        last.kill()
         wait_until(
-            "a stopped member needs to confirm nothing", lambda: admin.execute_command("ACL", "SETUSER", "ada", "off")
+            "a dead member needs to confirm nothing", lambda: admin.execute_command("ACL", "SETUSER", "ada", "off"), 60
         )
     finally:
         cluster.close()

@@ -1,6 +1,6 @@
 //! Changes of the users of the client ports. The layout has the users, so every node agrees on them.
 //!
-//! Invariant: a change succeeds only when every member works with it, apart from those that are lost or have said that they stop.
+//! Invariant: a change succeeds only when every member works with it, apart from those that are lost, down or stopped.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -161,8 +161,9 @@ impl Users<'_> {
         let (peering, began) = (&self.0.running.local.peering, Instant::now());
         loop {
             let is_absent = !peering.is_reachable(peer);
-            // A node that has stopped asks the layout group when it starts again.
-            if is_absent && self.0.member(peer).is_some_and(|member| member.state == MemberState::Left) {
+            // A node asks the layout group when it starts again. One dead node must not keep an operator from locking a user out.
+            let state = self.0.member(peer).map(|member| member.state);
+            if is_absent && matches!(state, Some(MemberState::Left | MemberState::Down)) {
                 return true;
             }
             let left = if is_absent { ABSENT_PATIENCE } else { PATIENCE }.saturating_sub(began.elapsed());

@@ -146,7 +146,7 @@ async fn connections_in_memory_share_a_node_and_see_one_another() {
     let (mut one, mut two) = (connect(&port, 7), connect(&port, 1024));
     exchange(&mut one, "SET k v\r\nINCR n\r\n", "+OK\r\n:1\r\n").await;
     exchange(&mut two, "GET k\r\nINCR n\r\nCLIENT ID\r\n", "$1\r\nv\r\n:2\r\n:2\r\n").await;
-    tokio::time::advance(Duration::from_secs(90)).await;
+    tokio::time::sleep(Duration::from_secs(90)).await;
     two.write_all(b"CLIENT LIST ID 1\r\nCLIENT KILL ID 1\r\nQUIT\r\n").await.expect("the other end reads");
     let told = rest(&mut two).await;
     assert!(told.contains("id=1 addr=memory:1") && told.contains("age=90"), "{told}");

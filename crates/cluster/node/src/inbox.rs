@@ -12,6 +12,7 @@ use slipring_model::{Error, NodeId, TraceContext};
 use slipring_peering::{Peering, Standing, is_question, may_ask, outdates};
 use slipring_replica::Stores;
 use slipring_requests::{PeerTurn, first_here};
+use slipring_tasks::warn_limited;
 use slipring_transport::Inbox;
 use slipring_wire::{
     BulkRequest, Hello, MemberRequest, Message, NewcomerRequest, Reply, Request, Sorted, StartProof,
@@ -70,7 +71,10 @@ impl Present {
 fn check_start(peering: &Peering, stores: &Stores, proof: &StartProof) -> Reply {
     match outdates(proof, &peering.own) {
         true => peering.tasks.fail(mark_as_older_copy(stores)),
-        false => drop(peering.metrics.refusals.starts.inc()),
+        false => {
+            peering.metrics.refusals.starts.inc();
+            warn_limited!("a peer claims a later start of this node, and has no proof of it");
+        }
     }
     Reply::Done
 }
@@ -135,7 +139,7 @@ impl Inbox for Receiver {
                     _ => deny(&node, (from, standing), id, request),
                 },
                 Message::Reply { .. } if standing == Standing::Outdated => {
-                    node.peering().metrics.refusals.replies.inc();
+                    node.peering().metrics.note_unasked(from);
                 }
                 Message::Reply { id, reply } if is_question(id) => node.peering().replied(from, id, reply),
                 Message::Reply { id, reply } => {

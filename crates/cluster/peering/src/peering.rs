@@ -7,7 +7,7 @@ use std::time::Duration;
 use prometheus_client::registry::Registry;
 use slipring_model::{Moment, NodeId};
 use slipring_ring::Layout;
-use slipring_tasks::Tasks;
+use slipring_tasks::{Tasks, warn_limited};
 use slipring_transport::{SendError, Transport};
 use slipring_wire::{Message, Question, Reply, Request, StoreRooms, Unanswered};
 use tokio::sync::watch;
@@ -116,8 +116,12 @@ impl Peering {
 
     /// Answers a request of a peer.
     pub fn answer(&self, to: NodeId, id: u64, reply: Reply) {
+        if let Reply::Failed { message, .. } = &reply {
+            self.metrics.note_refused(to, message);
+        }
         if !self.send(to, Message::Reply { id, reply }) {
             self.metrics.replies_dropped.inc();
+            warn_limited!(peer = %to.short(), "a reply is dropped, because the peer is gone or its queue is full");
         }
     }
 
@@ -165,7 +169,7 @@ impl Peering {
             }
             Ok(()) => {}
             Err(Unexpected::Late) => drop(self.metrics.replies_late.inc()),
-            Err(Unexpected::Unasked) => drop(self.metrics.refusals.replies.inc()),
+            Err(Unexpected::Unasked) => self.metrics.note_unasked(from),
         }
     }
 

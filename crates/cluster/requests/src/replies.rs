@@ -57,7 +57,7 @@ impl Requests {
         let metrics = &self.local.peering.metrics;
         match waiting {
             None => drop(metrics.replies_late.inc()),
-            Some((None, _)) => drop(metrics.refusals.replies.inc()),
+            Some((None, _)) => metrics.note_unasked(from),
             Some((Some((Waiting::Read, from)), entry)) => self.read_replied(id, from, reply, entry),
             Some((Some((Waiting::Write, from)), _)) => self.write_replied(id, from, reply),
             Some((Some((Waiting::Forward, _)), entry)) => {
@@ -72,7 +72,7 @@ impl Requests {
         let metrics = &self.local.peering.metrics;
         match (self.batch_waiting_for(from, id), reply) {
             (None, _) => drop(metrics.replies_late.inc()),
-            (Some(None), _) => drop(metrics.refusals.replies.inc()),
+            (Some(None), _) => metrics.note_unasked(from),
             (Some(Some(Waiting::Read)), Reply::DigestMany(digests)) => read::digested(self, id, &digests),
             (Some(Some(Waiting::Read)), _) => read::split(self, id),
             (Some(Some(_)), reply) => write::replied(self, id, from, reply),
@@ -129,7 +129,7 @@ impl Requests {
             Some((Some(work), _)) => {
                 self.finish_forward(work, &Nodes::from_slice(&[from]), Ok(response));
             }
-            Some((None, _)) => drop(self.local.peering.metrics.refusals.replies.inc()),
+            Some((None, _)) => self.local.peering.metrics.note_unasked(from),
             None => drop(self.local.peering.metrics.replies_late.inc()),
         }
     }

@@ -52,7 +52,7 @@ def test_refused_requests_are_counted_and_logged(tmp_path):
         assert ask(node, "POST", "/v1/join-tokens", '{"uses": "hidden"}')[0] == 400
         assert call(node, RATE_LIMIT, b"")[0] == "INVALID_ARGUMENT"
         assert metric(node, "http_refusals_total", reason="invalid") == 3
-        wait_for_line(node, "invalid", "127.0.0.1", "1 to 64 descriptors")
+        wait_for_line(node, "invalid", "127.0.0.1", "the domain is empty")
         for _ in range(100):
             assert ask(node, "GET", "/v1/cluster", headers={"Host": "a.example"})[0] == 403
         assert metric(node, "http_refusals_total", reason="forbidden") == 100

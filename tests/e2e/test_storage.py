@@ -209,12 +209,15 @@ def test_a_node_answers_while_its_disk_hangs(start, disk, tmp_path, workers):
             assert ask("PUT", "/v1/kv/cache/key", b"%d" % number)[0] < 300
             assert ask("GET", "/v1/kv/cache/key") == (200, b"%d" % number)
             assert ask("GET", "/healthz")[0] == 200
-        assert not answers, "the disk does not hang"
+        wait_until("the node knows that its disk hangs", lambda: ask("GET", "/readyz")[0] == 503)
+        assert ask("PUT", "/v1/kv/cache/key", b"later")[0] < 300
+        assert set(answers) <= {503}, "the disk does not hang"
     finally:
         hangs.unlink()
     for user in users:
         user.join()
-    assert all(status < 300 for status in answers), answers
+    # Writes that have waited for their whole time limit are refused.
+    assert {200, 204} <= set(answers) <= {200, 204, 503}, answers
     node.kill()
 
 

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use slipring_model::bucket::Durability;
+use slipring_model::bucket::{Durability, EngineKind};
 use slipring_model::{
     BucketId, BucketPolicy, Error, ErrorKind, Moment, Mutant, NodeId, Position, limits, record_name,
 };
@@ -149,9 +149,11 @@ impl Requests {
     /// Whether a request needs neither another node nor the disk.
     #[inline(always)]
     pub(crate) fn can_answer_now(&self, target: Target<'_>, access: Access) -> bool {
-        let waits_for_disk =
-            access != Access::Read && target.bucket.bucket.policy.durability == Durability::Fsync;
-        target.place.alone().is_some() && !waits_for_disk && self.local.peering.may_serve()
+        let (peering, policy) = (&self.local.peering, &target.bucket.bucket.policy);
+        let waits_for_disk = access != Access::Read && policy.durability == Durability::Fsync;
+        // The only copy in memory is as good as ever while the disk hangs.
+        let may_serve = || peering.may_serve() || policy.engine == EngineKind::Memory && peering.is_agreed();
+        target.place.alone().is_some() && !waits_for_disk && may_serve()
     }
 
     /// Runs a request if this node alone can answer it now. Only then it stores the response.

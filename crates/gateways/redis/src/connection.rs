@@ -184,9 +184,7 @@ async fn run_all(
             && let Err(error) = session.node.check_not_stalled(session.stalls)
         {
             // All further commands of the pipeline have waited too.
-            settle(session, input, stream).await?;
-            session.writer.error(format!("{}; the node closes this connection", error_text(&error)));
-            session.is_closing = true;
+            end_with(&error_text(&error), Closing::Stalled, session, input, stream).await?;
             break;
         }
         if series.is_over() && parser.is_idle() && !input.buffer.is_empty() {
@@ -238,9 +236,7 @@ async fn run_all(
                 }
             }
             Err(ProtocolError(message)) => {
-                settle(session, input, stream).await?;
-                session.writer.error(format!("ERR {message}"));
-                session.close(Closing::Protocol, &message);
+                end_with(&format!("ERR {message}"), Closing::Protocol, session, input, stream).await?;
             }
         }
     }
@@ -252,6 +248,20 @@ async fn run_all(
         session.account(last.spec);
         input.shrink();
     }
+    Ok(())
+}
+
+/// Ends a connection with an error, after the replies to its earlier commands.
+async fn end_with(
+    error: &str,
+    closing: Closing,
+    session: &mut Session,
+    input: &mut Input,
+    stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
+) -> std::io::Result<()> {
+    settle(session, input, stream).await?;
+    session.writer.error(error);
+    session.close(closing, error);
     Ok(())
 }
 

@@ -17,7 +17,7 @@ use slipring_storage::{DataDir, Engine, MemoryEngine, MetaStore, Observer, Recor
 use slipring_telemetry::Exporter;
 use slipring_transport::TcpTransport;
 use tokio::net::{TcpListener, UdpSocket};
-use tokio::signal::unix::{SignalKind, signal};
+use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
 
@@ -80,6 +80,25 @@ impl Ports {
     }
 }
 
+/// The signals that stop a node.
+struct StopSignals {
+    terminate: Signal,
+    interrupt: Signal,
+}
+
+impl StopSignals {
+    fn new() -> std::io::Result<Self> {
+        Ok(Self { terminate: signal(SignalKind::terminate())?, interrupt: signal(SignalKind::interrupt())? })
+    }
+
+    async fn next(&mut self) {
+        tokio::select! {
+            _ = self.terminate.recv() => {}
+            _ = self.interrupt.recv() => {}
+        }
+    }
+}
+
 /// Runs a node until it stops.
 pub(crate) fn run(configuration: Configuration, supervision: &Supervision) -> anyhow::Result<()> {
     let (settings, origins) = (configuration.settings.clone(), configuration.origins.clone());
@@ -107,8 +126,7 @@ async fn serve(
     let Stores { disk, memory, meta, changes, resize } = Stores::open(settings, &directory)?;
     let is_member = Node::cluster_in(&meta)?.is_some();
     note_join(settings, &seeds, &meta)?;
-    let mut stop = signal(SignalKind::terminate())?;
-    let mut interrupt = signal(SignalKind::interrupt())?;
+    let mut stop = StopSignals::new()?;
     let listens = ports.peer.local_addr()?;
     let transport = transport(ports.peer, connections.peers);
     let builder = Node::builder(settings.node()?, meta, disk, addresses, transport)
@@ -121,8 +139,7 @@ async fn serve(
     let starting = join_and_wait(slipring_apps::install(builder), settings, &seeds, password);
     let started = tokio::select! {
         started = starting => started.map(Some),
-        _ = stop.recv() => Ok(None),
-        _ = interrupt.recv() => Ok(None),
+        () = stop.next() => Ok(None),
     };
     let Ok(Some(node)) = started else {
         // With --expect, a node is registered before it serves.
@@ -150,16 +167,14 @@ async fn serve(
     report_started(&node, settings, supervision, listens)?;
     let mut failed = node.stopped();
     let reason = tokio::select! {
-        _ = stop.recv() => None,
-        _ = interrupt.recv() => None,
+        () = stop.next() => None,
         () = stdin_closed(), if supervision.exit_with_stdin => None,
         reason = failed.wait_for(Option::is_some) => reason.ok().and_then(|reason| reason.clone()),
     };
     note!("slipring: stopping; send a second signal to stop at once");
     stopping.send_replace(true);
     tokio::select! {
-        _ = stop.recv() => anyhow::bail!("stopped by a second signal, before all requests were finished"),
-        _ = interrupt.recv() => anyhow::bail!("stopped by a second signal, before all requests were finished"),
+        () = stop.next() => anyhow::bail!("stopped by a second signal, before all requests were finished"),
         ended = async { tokio::join!(seeds.withdraw(), boards.withdraw()); node.shutdown().await } => ended?,
     }
     exporter.finish().await;

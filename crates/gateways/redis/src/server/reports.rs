@@ -26,10 +26,11 @@ pub(crate) enum Closing {
     Broadcast,
     Killed,
     Broken,
+    Stalled,
 }
 
 /// The label and the explanation of each reason, in the order of [`Closing`].
-const CLOSINGS: [(&str, &str); 14] = [
+const CLOSINGS: [(&str, &str); 15] = [
     ("full", "the port has its most connections; raise `connections`"),
     ("not_accepted", "the system cannot accept it"),
     ("tls", "its TLS handshake has failed"),
@@ -44,6 +45,7 @@ const CLOSINGS: [(&str, &str); 14] = [
     ("broadcast", "it tracks keys with BCAST, and this node no longer holds every key"),
     ("killed", "a client has sent CLIENT KILL"),
     ("broken", "the network has failed, or its client has reset it"),
+    ("stalled", "its commands may have waited through a pause of this node, or for a hung disk"),
 ];
 
 type ByLabel = Family<[(&'static str, &'static str); 1], Counter>;

@@ -85,7 +85,8 @@ impl Health {
         self.check_merging()?;
         self.change(|| match merge() {
             Err(damage @ Error::Damaged { .. }) if self.has_damage() => {
-                Ok(self.unmerged.store(Some(Arc::new(damage))))
+                self.unmerged.store(Some(Arc::new(damage)));
+                Ok(())
             }
             result => result,
         })?;

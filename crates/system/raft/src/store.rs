@@ -114,7 +114,9 @@ impl Store {
         change: impl FnOnce(&mut Entries<'_>, &mut Records<'_>) -> Result<(), redb::Error>,
     ) -> io::Result<()> {
         let write = || -> Result<(), redb::Error> {
-            let transaction = self.database.begin_write()?;
+            let mut transaction = self.database.begin_write()?;
+            // With one phase, a damaged commit looks unfinished, and the next start would forget a vote.
+            transaction.set_two_phase_commit(true);
             {
                 let mut entries = transaction.open_table(self.entries_table())?;
                 let mut records = transaction.open_table(self.records_table())?;

@@ -5,6 +5,7 @@
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write as _};
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 /// Some hundred times the size of one write of the meta store.
@@ -34,7 +35,7 @@ impl Ballast {
     }
 
     fn make(&self) -> io::Result<()> {
-        let mut file = OpenOptions::new().write(true).create_new(true).open(&self.0)?;
+        let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&self.0)?;
         // Random bytes, so that no file system can compress them.
         let mut state = 0x9e37_79b9_7f4a_7c15_u64;
         let mut piece = Vec::with_capacity(PIECE_BYTES);

@@ -8,6 +8,7 @@
 
 use std::fs::{File, OpenOptions, TryLockError};
 use std::io::{self, Read as _};
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -17,7 +18,8 @@ use slipring_security::Secret;
 
 use crate::ballast::Ballast;
 use crate::files::{DATA, FIRST_START, META, OWNER, make_directory, sync_entries, write};
-use crate::seal::Seal;
+use crate::private::restrict;
+use crate::seal::{self, Seal};
 use crate::{DiskEngine, Error, MetaStore, Migrated, format, migration};
 
 /// The first bytes of a meta store in clear.
@@ -70,7 +72,7 @@ impl DataDir {
         make_directory(path)?;
         let lock_path = path.join("lock");
         [path, &lock_path, &path.join(META), &path.join(DATA)].into_iter().try_for_each(check_writable)?;
-        let lock = OpenOptions::new().write(true).create(true).truncate(false).open(&lock_path);
+        let lock = OpenOptions::new().write(true).create(true).truncate(false).mode(0o600).open(&lock_path);
         let lock = lock.map_err(|error| Error::io(&lock_path, &error))?;
         match lock.try_lock() {
             Ok(()) => {
@@ -92,7 +94,7 @@ impl DataDir {
     fn unlock(&self, disk_key: Option<&Secret>) -> Result<Option<Seal>, Error> {
         let path = self.path.join(SEAL);
         let place = path.display().to_string();
-        let file = match std::fs::read(&path) {
+        let file = match read_short(&path, seal::FILE_BYTES) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
             file => Some(file.map_err(|error| Error::io(&path, &error))?),
         };
@@ -104,7 +106,13 @@ impl DataDir {
             }
             (None, None) => Ok(None),
             (Some(_), None) => Err(Error::Sealed { place }),
-            (Some(file), Some(key)) => Seal::open(&file, key).map(Some).ok_or(Error::WrongKey { place }),
+            (Some(file), Some(key)) => match Seal::open(&file, key) {
+                None if Seal::is_damaged(&file, key) => {
+                    let detail = "it has changed, and the data needs it: restore this file if you can";
+                    Err(Error::Damaged { place, detail: detail.to_owned() })
+                }
+                seal => seal.map(Some).ok_or(Error::WrongKey { place }),
+            },
             (None, Some(key)) => {
                 let is_used = match self.trace()?.as_deref() {
                     None => false,
@@ -191,11 +199,16 @@ impl DataDir {
     pub fn settle(&self, identity: &[u8]) -> Result<(), Error> {
         let (mark, owner) = (self.path.join(FIRST_START), self.path.join(DATA).join(OWNER));
         if !self.is_new()? {
-            return match std::fs::read(&owner) {
+            return match read_short(&owner, identity.len()) {
                 Ok(known) if known == identity => {
                     // Format 1 is also known without its file, so a full disk must not prevent this start.
                     let _ = format::check(&self.path)? || format::note(&self.path).is_ok();
                     Ok(())
+                }
+                // Identities are random, so two of them differ in most bytes.
+                Ok(known) if known.iter().zip(identity).filter(|(one, other)| one != other).count() <= 1 => {
+                    let detail = "it does not name this node".to_owned();
+                    Err(Error::Damaged { place: owner.display().to_string(), detail })
                 }
                 Err(error) if error.kind() != io::ErrorKind::NotFound => Err(Error::io(&owner, &error)),
                 _ => Err(Error::ForeignRecords { place: self.path.display().to_string() }),
@@ -220,6 +233,8 @@ impl DataDir {
             let detail = "its records are gone, and other nodes count on them".to_owned();
             return Err(Error::Damaged { place: data.display().to_string(), detail });
         }
+        // Only now is it certain that the directory belongs to a node.
+        restrict(&self.path);
         DiskEngine::open_beside(&data, Some(Ballast::of(&self.path)), self.seal.clone())
     }
 
@@ -252,6 +267,13 @@ impl DataDir {
         names.sort_by_key(|name| (name != DATA, name != META, name.clone()));
         Ok(names.into_iter().next())
     }
+}
+
+/// Reads a file that should have `bytes` bytes. Of a longer one, it reads one more byte.
+fn read_short(path: &Path, bytes: usize) -> io::Result<Vec<u8>> {
+    let mut content = Vec::new();
+    File::open(path)?.take(bytes as u64 + 1).read_to_end(&mut content)?;
+    Ok(content)
 }
 
 /// Checks that this process may change a file or a folder, if it exists.

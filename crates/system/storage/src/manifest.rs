@@ -8,7 +8,7 @@
 //! A table that no manifest names was unfinished when the process died. The store removes it.
 
 use std::fs::File;
-use std::io;
+use std::io::{self, Read as _};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
@@ -22,6 +22,8 @@ const TAIL_MAGIC: [u8; 6] = *b"SFA!\x01\x00";
 const CONTENTS_MAGIC: [u8; 4] = *b"TOC!";
 /// A table of contents has only a few entries.
 const CONTENTS_BYTES_MAX: u64 = 64 * 1024;
+/// A manifest of this length names two million tables. A longer one is damage.
+const MANIFEST_BYTES_MAX: u64 = 64 * 1024 * 1024;
 
 /// The tree in which the store keeps its own names.
 const NAMES_TREE: &str = "0";
@@ -46,7 +48,7 @@ pub(crate) fn inspect(store: &Path, was_used: bool) -> Result<(), Error> {
     }
     for tree in found {
         let current = tree.join("current");
-        match std::fs::read(&current) {
+        match read(&current) {
             // A tree without this file was unfinished when the process died, and the store removes it. All
             // trees are complete before the first write.
             Err(error) if error.kind() == io::ErrorKind::NotFound && was_used => {
@@ -58,6 +60,12 @@ pub(crate) fn inspect(store: &Path, was_used: bool) -> Result<(), Error> {
         }
     }
     Ok(())
+}
+
+fn read(path: &Path) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    File::open(path)?.take(MANIFEST_BYTES_MAX).read_to_end(&mut bytes)?;
+    Ok(bytes)
 }
 
 fn folders(trees: &Path) -> io::Result<Vec<PathBuf>> {
@@ -76,7 +84,7 @@ fn inspect_tree(tree: &Path, current: &Path, bytes: &[u8]) -> Result<(), Error> 
     let named = fields.u64().zip(fields.u128()).filter(|_| fields.0 == [0]);
     let (version, sum) = named.ok_or_else(|| damaged(current, "it does not name a manifest"))?;
     let path = tree.join(format!("v{version}"));
-    let manifest = std::fs::read(&path).map_err(|error| match error.kind() {
+    let manifest = read(&path).map_err(|error| match error.kind() {
         io::ErrorKind::NotFound => damaged(&path, "it is gone"),
         _ => Error::io(&path, &error),
     })?;

@@ -1,6 +1,7 @@
 //! The meta store: identity, votes, the layout and its log. Every change is on disk before the call returns.
 //!
-//! A transactional, checksummed copy-on-write tree. After a torn or lost write it has its previous state.
+//! A transactional, checksummed copy-on-write tree. After a torn or lost write it has its previous state. Each
+//! opening verifies the checksums (`meta_check.rs`), which relies on commits of two phases.
 
 use std::fs::File;
 use std::io;
@@ -9,12 +10,14 @@ use std::sync::Arc;
 
 use redb::{Database, ReadableDatabase, StorageBackend, TableDefinition, TableError};
 
-use crate::Error;
 use crate::meta_file::MetaFile;
 use crate::seal::Seal;
 use crate::sealed_file::SealedFile;
+use crate::{Error, meta_check};
 
 const NAMES: TableDefinition<'_, &str, &[u8]> = TableDefinition::new("names");
+/// The most memory for copies of pages.
+const CACHE_BYTES: usize = 4 * 1024 * 1024;
 
 /// A small store of named values. The layout group keeps its own tables in the same database.
 #[derive(Clone)]
@@ -48,13 +51,11 @@ impl MetaStore {
     /// [`Error::Damaged`] if it is unreadable.
     pub fn with_backend(backend: impl StorageBackend) -> Result<Self, Error> {
         let place = "the meta store".to_owned();
-        let database = Database::builder()
-            .create_with_backend(backend)
-            .map_err(|error| failure(&place, error.into()))?;
+        let database = open_checked(backend).map_err(|error| failure(&place, error))?;
         Ok(Self { place, database: Arc::new(database) })
     }
 
-    /// The database, for the layout group's tables.
+    /// The database, for the layout group's tables. Commit in two phases, or damage of the last commit silently undoes it.
     #[must_use]
     pub fn database(&self) -> Arc<Database> {
         Arc::clone(&self.database)
@@ -92,7 +93,8 @@ impl MetaStore {
     /// Any disk error; no value is set then.
     pub fn put(&self, values: &[(&str, &[u8])]) -> Result<(), Error> {
         let write = || -> Result<(), redb::Error> {
-            let transaction = self.database.begin_write()?;
+            let mut transaction = self.database.begin_write()?;
+            transaction.set_two_phase_commit(true);
             {
                 let mut table = transaction.open_table(NAMES)?;
                 for (name, value) in values {
@@ -120,15 +122,20 @@ fn make(path: &Path, seal: Option<&Seal>) -> Result<(), Error> {
 }
 
 fn open_file(path: &Path, seal: Option<&Seal>) -> Result<Database, Error> {
-    let (file, builder) = (MetaFile::open(path)?, Database::builder());
+    let file = MetaFile::open(path)?;
     let opened = match seal {
-        None => builder.create_with_backend(file),
+        None => open_checked(file),
         Some(seal) => {
             let (data, places) = (seal.derive("meta store"), seal.derive("places in the meta store"));
-            builder.create_with_backend(SealedFile::new(file, &data, &places))
+            open_checked(SealedFile::new(file, &data, &places))
         }
     };
-    opened.map_err(|error| failure(&path.display().to_string(), error.into()))
+    opened.map_err(|error| failure(&path.display().to_string(), error))
+}
+
+fn open_checked(file: impl StorageBackend) -> Result<Database, redb::Error> {
+    let file = meta_check::inspect(file)?;
+    Ok(Database::builder().set_cache_size(CACHE_BYTES).create_with_backend(file)?)
 }
 
 fn failure(place: &str, error: redb::Error) -> Error {

@@ -1,7 +1,10 @@
 //! The meta store's file. If a write finds the disk full, it frees the ballast and tries again.
+//!
+//! Invariant: a failed sync is never repeated. The system may have dropped the bytes, and would report success the next time.
 
 use std::fs::{File, OpenOptions, TryLockError};
 use std::io;
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use std::time::Duration;
 
@@ -17,25 +20,31 @@ const LOCK_REST: Duration = Duration::from_millis(10);
 
 /// A file locked by this process.
 #[derive(Debug)]
-pub(crate) struct MetaFile {
-    file: FileBackend,
+pub(crate) struct MetaFile<F = FileBackend> {
+    file: F,
     ballast: Ballast,
 }
 
 impl MetaFile {
     /// Opens the file, and creates it if there is none.
     pub(crate) fn open(path: &Path) -> Result<Self, Error> {
-        let file = OpenOptions::new().read(true).write(true).create(true).truncate(false).open(path);
+        let file =
+            OpenOptions::new().read(true).write(true).create(true).truncate(false).mode(0o600).open(path);
         let file = file.map_err(|error| Error::io(path, &error))?;
         lock(&file).map_err(|error| match error {
             TryLockError::WouldBlock => Error::InUse { place: path.display().to_string() },
             TryLockError::Error(error) => Error::io(path, &error),
         })?;
+        // After a failed sync, the system may keep bytes that the disk lacks. This drops them, so that reads ask the disk.
+        #[cfg(target_os = "linux")]
+        let _ = rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed);
         let file = FileBackend::new(file)
             .map_err(|error| Error::Io { place: path.display().to_string(), detail: error.to_string() })?;
         Ok(Self { file, ballast: Ballast::of(path.parent().unwrap_or(Path::new("."))) })
     }
+}
 
+impl<F> MetaFile<F> {
     fn on_ballast(&self, write: impl Fn() -> io::Result<()>) -> io::Result<()> {
         match write() {
             Err(error) if error.kind() == io::ErrorKind::StorageFull && self.ballast.release() => write(),
@@ -56,7 +65,7 @@ fn lock(file: &File) -> Result<(), TryLockError> {
     file.try_lock()
 }
 
-impl StorageBackend for MetaFile {
+impl<F: StorageBackend> StorageBackend for MetaFile<F> {
     fn len(&self) -> io::Result<u64> {
         self.file.len()
     }
@@ -70,7 +79,12 @@ impl StorageBackend for MetaFile {
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        self.on_ballast(|| self.file.sync_data())
+        self.file.sync_data().inspect_err(|error| {
+            // The store refuses all further writes. The next start needs the room.
+            if error.kind() == io::ErrorKind::StorageFull {
+                self.ballast.release();
+            }
+        })
     }
 
     fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
@@ -79,5 +93,60 @@ impl StorageBackend for MetaFile {
 
     fn close(&self) -> io::Result<()> {
         self.file.close()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+    use std::sync::atomic::{AtomicBool, Ordering};
+
+    use redb::backends::InMemoryBackend;
+
+    use super::*;
+    use crate::MetaStore;
+
+    /// A file whose next sync finds the disk full, once the flag is set.
+    #[derive(Debug)]
+    struct FailsOnce(InMemoryBackend, Arc<AtomicBool>);
+
+    impl StorageBackend for FailsOnce {
+        fn len(&self) -> io::Result<u64> {
+            self.0.len()
+        }
+
+        fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+            self.0.read(offset, out)
+        }
+
+        fn set_len(&self, len: u64) -> io::Result<()> {
+            self.0.set_len(len)
+        }
+
+        fn sync_data(&self) -> io::Result<()> {
+            if self.1.swap(false, Ordering::Relaxed) {
+                Err(io::ErrorKind::StorageFull.into())
+            } else {
+                Ok(())
+            }
+        }
+
+        fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+            self.0.write(offset, data)
+        }
+    }
+
+    #[test]
+    fn failed_sync_fails_its_commit_and_all_later_ones() {
+        let (folder, fails) = (tempfile::tempdir().expect("a folder"), Arc::new(AtomicBool::new(false)));
+        let ballast = Ballast::of(folder.path());
+        ballast.keep();
+        let file = FailsOnce(InMemoryBackend::new(), Arc::clone(&fails));
+        let store = MetaStore::with_backend(MetaFile { file, ballast: ballast.clone() }).expect("opened");
+        store.put(&[("vote", b"1")]).expect("committed");
+        fails.store(true, Ordering::Relaxed);
+        assert!(matches!(store.put(&[("vote", b"2")]), Err(Error::Full { .. })));
+        assert!(store.put(&[("vote", b"3")]).is_err());
+        assert!(!ballast.release(), "the next start has its room");
     }
 }

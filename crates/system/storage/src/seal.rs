@@ -8,6 +8,9 @@ use std::fmt;
 use aws_lc_rs::aead::{AES_256_GCM_SIV, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use slipring_security::Secret;
 
+/// The length of the small file: a nonce, the data key and a tag.
+pub(crate) const FILE_BYTES: usize = NONCE_LEN + 32 + 16;
+
 /// The keys of one directory.
 pub(crate) struct Seal {
     data_key: Secret,
@@ -34,6 +37,17 @@ impl Seal {
     /// The keys from the content of the small file; `None` if another disk key has sealed it, or if it is damaged.
     pub(crate) fn open(file: &[u8], disk_key: &Secret) -> Option<Self> {
         Some(Self::of(Secret(disk_key.open(file)?.try_into().ok()?)))
+    }
+
+    /// Whether the disk key would open the content of the small file with one bit changed. The file has no checksum, so
+    /// wider damage looks like another key.
+    pub(crate) fn is_damaged(file: &[u8], disk_key: &Secret) -> bool {
+        let opens_with = |bit: usize| {
+            let mut changed = file.to_vec();
+            changed.iter_mut().skip(bit / 8).take(1).for_each(|byte| *byte ^= 1 << (bit % 8));
+            disk_key.open(&changed).is_some()
+        };
+        file.len() != FILE_BYTES || (0..FILE_BYTES * 8).any(opens_with)
     }
 
     fn of(data_key: Secret) -> Self {

@@ -19,6 +19,7 @@ use super::tables::{TABLE_BYTES, piece_of};
 use crate::files::sync_folders;
 use crate::mark::Mark;
 use crate::open_files::tables_of_process;
+use crate::private::restrict;
 use crate::seal::Seal;
 use crate::{Error, MemoryEngine, RecordKey, journal, manifest};
 
@@ -70,6 +71,7 @@ impl Store {
             .open()
             .map_err(failed)?;
         let records = database.keyspace("records", KeyspaceCreateOptions::default).map_err(failed)?;
+        restrict(dir);
         // The store does not sync the names of its own folders.
         sync_folders(dir)?;
         let stored = records.get(COUNT_KEY).map_err(failed)?;

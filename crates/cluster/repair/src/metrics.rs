@@ -18,6 +18,7 @@ pub(crate) struct RepairMetrics {
     pub(crate) exchanged: Counter,
     pub(crate) expired: Counter,
     pub(crate) evicted: Counter,
+    pub(crate) eviction_events_lost: Counter,
     pub(crate) partitions_taken_over: Counter,
     pub(crate) moved_cells: Counter,
     pub(crate) moved_bytes: Counter,
@@ -53,6 +54,10 @@ impl RepairMetrics {
             exchanged: counter("exchanged_keys", "Keys that exchanges found to differ"),
             expired: counter("expired_keys", "Values dropped because they had expired"),
             evicted: counter("evicted_keys", "Keys removed from caches for lack of memory"),
+            eviction_events_lost: counter(
+                "eviction_events_lost",
+                "Evicted keys without an event, because too many waited",
+            ),
             partitions_taken_over: counter(
                 "partitions_taken_over",
                 "Partitions that this node has taken over",

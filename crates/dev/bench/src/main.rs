@@ -9,6 +9,7 @@ mod comparison;
 mod document;
 mod goals;
 mod grpc;
+mod hit_rates;
 mod instructions;
 mod load;
 mod moving;
@@ -38,6 +39,8 @@ enum Task {
     /// Compare Slipring with Redis, Valkey, memcached and etcd: throughput, latency, processor time, memory and disk space.
     /// Installs missing servers.
     Bench(compare::Options),
+    /// Compare the share of reads that a full cache answers with that of Redis, on recent and on frequent keys.
+    BenchCache(hit_rates::Options),
     /// Count the server's instructions per request, and compare them with docs/instructions.md. Other work on the machine
     /// matters little. Installs valgrind if it is missing.
     BenchInstructions(instructions::Options),
@@ -65,6 +68,7 @@ enum Task {
 fn main() -> Result<()> {
     match Task::parse() {
         Task::Bench(options) => compare::run(&options),
+        Task::BenchCache(options) => hit_rates::run(&options),
         Task::BenchInstructions(options) => instructions::run(&options),
         Task::BenchMoving(options) => moving::run(&options),
         Task::BenchScaling { nodes } => scaling::run(nodes),

@@ -105,6 +105,8 @@ enum Task {
     Processes(processes::Options),
     /// Compare Slipring with Redis, Valkey, memcached and etcd.
     Bench(Passed),
+    /// Compare the share of reads that a full cache answers with that of Redis.
+    BenchCache(Passed),
     /// Count the server's instructions per request, and compare them with docs/instructions.md.
     BenchInstructions(Passed),
     /// Add a fourth node to three that hold many keys. Measures the move and its effect on clients.
@@ -139,6 +141,7 @@ fn main() -> ExitCode {
         Task::Mutants { packages } => mutants::run(&packages),
         Task::Processes(options) => build::release().and_then(|binary| processes::run(&options, &binary)),
         Task::Bench(passed) => bench("bench", &passed),
+        Task::BenchCache(passed) => bench("bench-cache", &passed),
         Task::BenchInstructions(passed) => bench("bench-instructions", &passed),
         Task::BenchMoving(passed) => bench("bench-moving", &passed),
         Task::BenchScaling(passed) => bench("bench-scaling", &passed),

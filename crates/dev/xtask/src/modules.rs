@@ -19,7 +19,7 @@ const MODULES: &[(&str, &str)] = &[
     ),
     (
         "bench",
-        "binary cluster document processes grpc+protocol load sample client nodes peer scale comparison goals speed space security overload applications parts plot+report compare instructions moving scaling training",
+        "binary cluster document processes grpc+protocol load sample client nodes peer scale comparison goals speed space security overload applications parts plot+report compare hit_rates instructions moving scaling training",
     ),
     ("clients", "clients load quotas"),
     ("features", ""),

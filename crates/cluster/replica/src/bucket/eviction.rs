@@ -4,26 +4,25 @@
 //! limit, it gives up some keys. The next requests remove their records.
 //!
 //! Eviction is local: other replicas keep their copies.
-//! Source: S3-FIFO (SOSP 2023), in the library `quick_cache`.
+
+mod index;
 
 use std::collections::VecDeque;
 use std::num::NonZeroU64;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use bytes::Bytes;
-use foldhash::quality::RandomState;
-use parking_lot::Mutex;
-use quick_cache::sync::Cache;
-use quick_cache::{Lifecycle, OptionsBuilder, Weighter};
+use parking_lot::{Mutex, RwLock};
 use slipring_model::bucket::OnFull;
 use slipring_model::{BucketPolicy, Error, Position, Room, record_name};
 use slipring_storage::{Engine, Write};
+use slipring_tasks::warn_limited;
 
 use super::batch::Batch;
 use super::live::Counts;
 use super::{Bucket, Partition};
 use crate::failure::stored;
+use index::Index;
 
 /// The memory of a record and its entry in the index, besides key and value.
 const RECORD_BYTES: u64 = 120;
@@ -31,10 +30,6 @@ const RECORD_BYTES: u64 = 120;
 const ROUNDING_SHARE: u64 = 8;
 /// The share of the node's memory for a cache without a limit of its own. The rest lets another cache begin.
 const SHARE: (u64, u64) = (7, 8);
-/// The share for keys that were used again. New keys have the rest until then.
-const HOT_SHARE: f64 = 0.9;
-/// The expected average size of a record.
-const USUAL_BYTES: u64 = 256;
 /// Each part of the index has at least this size, so that it has room for the largest value.
 const PART_BYTES: u64 = 64 * 1024 * 1024;
 const PARTS_MAX: u64 = 64;
@@ -51,8 +46,10 @@ const NAMES_MAX: usize = 10_000;
 
 /// The sizes of the keys of one cache, in the order of their use.
 pub(super) struct Evictor {
-    sizes: Cache<Position, u64, Sizes, RandomState, Chosen>,
-    chosen: Chosen,
+    /// The parts of the index. Each has an equal share of the limit.
+    parts: Box<[RwLock<Index>]>,
+    /// The positions that the index has given up.
+    chosen: Mutex<VecDeque<Position>>,
     /// The highest limit. The present one is lower if other buckets use the node's memory.
     bytes_max: u64,
     limit: AtomicU64,
@@ -64,37 +61,8 @@ pub(super) struct Evictor {
     notes_names: AtomicBool,
     /// The names of the headers of removed keys, while clients receive events of them.
     names: Mutex<Vec<Bytes>>,
-}
-
-#[derive(Clone)]
-struct Sizes;
-
-impl Weighter<Position, u64> for Sizes {
-    fn weight(&self, _position: &Position, bytes: &u64) -> u64 {
-        *bytes
-    }
-}
-
-/// The positions that the index has given up.
-#[derive(Clone, Default)]
-struct Chosen(Arc<Mutex<VecDeque<Position>>>);
-
-impl Lifecycle<Position, u64> for Chosen {
-    type RequestState = Vec<Position>;
-
-    fn begin_request(&self) -> Vec<Position> {
-        Vec::new()
-    }
-
-    fn on_evict(&self, positions: &mut Vec<Position>, position: Position, _bytes: u64) {
-        positions.push(position);
-    }
-
-    fn end_request(&self, positions: Vec<Position>) {
-        if !positions.is_empty() {
-            self.0.lock().extend(positions);
-        }
-    }
+    /// The number of names without room there that the metrics do not have yet.
+    names_lost: AtomicU64,
 }
 
 impl Evictor {
@@ -106,30 +74,27 @@ impl Evictor {
         let share = |limit: u64| limit / SHARE.1 * SHARE.0;
         let limit_of_node = Some(engine.space().limit).filter(|limit| *limit > 0).map(share);
         let bytes_max = policy.max_bytes.map(NonZeroU64::get).or(limit_of_node).unwrap_or(u64::MAX / 2);
-        let options = OptionsBuilder::new()
-            .shards((bytes_max / PART_BYTES).clamp(1, PARTS_MAX) as usize)
-            .estimated_items_capacity((bytes_max / USUAL_BYTES).min(u64::from(u32::MAX)) as usize)
-            .weight_capacity(bytes_max)
-            .hot_allocation(HOT_SHARE)
-            .build()
-            .expect("all options are set");
-        let chosen = Chosen::default();
-        let sizes = Cache::with_options(options, Sizes, RandomState::default(), chosen.clone());
+        let parts = (bytes_max / PART_BYTES).clamp(1, PARTS_MAX);
         Some(Self {
-            sizes,
-            chosen,
+            parts: (0..parts).map(|_| RwLock::new(Index::new(bytes_max / parts))).collect(),
+            chosen: Mutex::default(),
             bytes_max,
             limit: AtomicU64::new(bytes_max),
             evicted: AtomicU64::new(0),
             counted: AtomicU64::new(0),
             notes_names: AtomicBool::new(false),
             names: Mutex::default(),
+            names_lost: AtomicU64::new(0),
         })
     }
 
-    /// Notes that a client has read a key.
+    /// Notes that a client has asked for a key.
     pub(super) fn note_use(&self, position: Position) {
-        self.sizes.get(&group(position));
+        let group = group(position);
+        let part = self.part(group);
+        if part.read().heeds_use(group) {
+            part.write().note_use(group);
+        }
     }
 
     /// Makes room for a record of `bytes` that grows by `growth`, given the room that the node's memory has. Returns `false` if
@@ -143,54 +108,68 @@ impl Evictor {
             Room::Ample if limit == self.bytes_max => {}
             Room::Ample => {
                 // Each part of the index has its own share of the limit, and some parts are fuller than others.
-                let parts = self.sizes.num_shards() as u64;
+                let parts = self.parts.len() as u64;
                 let spare = parts * SPARE_RECORDS * bytes.max(STEP_BYTES);
-                let wanted = 2 * (self.sizes.weight() + growth) + spare;
+                let wanted = 2 * (self.bytes() + growth) + spare;
                 if limit < wanted {
                     self.set_limit(wanted.min(self.bytes_max));
                 }
             }
             // The records that were given up still take memory.
             _ if self.has_chosen() => {}
-            _ => self.set_limit(self.sizes.weight().saturating_sub(growth.max(STEP_BYTES))),
+            _ => self.set_limit(self.bytes().saturating_sub(growth.max(STEP_BYTES))),
         }
         bytes <= self.largest(self.limit.load(Ordering::Relaxed))
     }
 
     /// The largest record for which the index has room with this limit.
     fn largest(&self, limit: u64) -> u64 {
-        limit / self.sizes.num_shards() as u64 / 32 * 28
+        limit / self.parts.len() as u64 / 32 * 28
     }
 
     fn has_chosen(&self) -> bool {
-        !self.chosen.0.lock().is_empty()
+        !self.chosen.lock().is_empty()
     }
 
     fn set_limit(&self, bytes: u64) {
         self.limit.store(bytes, Ordering::Relaxed);
-        self.sizes.set_capacity(bytes);
+        let mut given_up = Vec::new();
+        self.parts
+            .iter()
+            .for_each(|part| part.write().set_limit(bytes / self.parts.len() as u64, &mut given_up));
+        self.chosen.lock().extend(given_up);
+    }
+
+    /// The sum of the sizes of all keys.
+    fn bytes(&self) -> u64 {
+        self.parts.iter().map(|part| part.read().bytes()).sum()
+    }
+
+    fn part(&self, group: Position) -> &RwLock<Index> {
+        // A node holds only some ranges of positions, so all bits choose the part.
+        let mixed = (group.0.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 48) as usize;
+        self.parts.get(mixed % self.parts.len()).expect("the remainder is less than the length")
     }
 
     /// Notes that the records of a position have changed their size.
     fn resize(&self, position: Position, before: u64, after: u64) {
-        let group = group(position);
-        let known = self.sizes.peek(&group).unwrap_or(0);
-        match known.saturating_sub(before) + after {
-            bytes if bytes == known => {}
-            // Unlike `remove`, this keeps the memory of keys that were evicted, which makes them more valuable if they return.
-            0 => drop(self.sizes.remove_if(&group, |_| true)),
-            bytes => {
-                // The library also reports the size that was replaced.
-                let mut given_up = self.sizes.insert_with_lifecycle(group, bytes);
-                given_up.retain(|at| *at != group || !self.sizes.contains_key(at));
-                self.chosen.end_request(given_up);
-            }
+        let (group, mut given_up) = (group(position), Vec::new());
+        let mut part = self.part(group).write();
+        let known = part.size(group).unwrap_or(0);
+        let bytes = known.saturating_sub(before) + after;
+        // The removal of a key that was given up changes nothing here, so the index keeps its ghost.
+        if bytes != known {
+            part.set(group, bytes, &mut given_up);
+        }
+        drop(part);
+        if !given_up.is_empty() {
+            self.chosen.lock().extend(given_up);
         }
     }
 
     /// Takes some positions that were given up. Their keys may have been written again since.
     fn take_chosen(&self) -> Vec<Position> {
-        let mut chosen = self.chosen.0.lock();
+        let mut chosen = self.chosen.lock();
         let count = chosen.len().min(KEYS_AT_ONCE.max(chosen.len() / 4));
         chosen.drain(..count).collect()
     }
@@ -236,13 +215,23 @@ impl Evictor {
         let mut names = self.names.lock();
         if names.len() < NAMES_MAX {
             names.push(Bytes::copy_from_slice(name));
+        } else {
+            self.names_lost.fetch_add(1, Ordering::Relaxed);
+            warn_limited!(
+                "an evicted key has no event, because {NAMES_MAX} events wait; give the cache more memory"
+            );
         }
+    }
+
+    /// The number of removed keys without an event since the last call.
+    pub(super) fn take_names_lost(&self) -> u64 {
+        self.names_lost.swap(0, Ordering::Relaxed)
     }
 
     /// Gives up a part of the cache, because other buckets need the memory.
     pub(super) fn shrink(&self) {
         if !self.has_chosen() {
-            let bytes = self.sizes.weight();
+            let bytes = self.bytes();
             self.set_limit(bytes.saturating_sub((bytes / 16).clamp(STEP_BYTES, SHRUNK_BYTES_MAX)));
         }
     }
@@ -267,8 +256,8 @@ impl Evictor {
             let mut partition = bucket.partition(position);
             if partition.is_over {
                 // The same bucket with finer partitions removes it.
-                self.chosen.0.lock().push_back(position);
-            } else if self.sizes.contains_key(&position) {
+                self.chosen.lock().push_back(position);
+            } else if self.part(position).read().size(position).is_some() {
                 self.measure(bucket, position)?;
             } else {
                 self.evict(bucket, &mut partition, position)?;
@@ -312,6 +301,8 @@ impl Evictor {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
     use slipring_model::{Actor, BucketId, PartitionId};
     use slipring_service::{Cells, Context, Scope};
     use slipring_storage::MemoryEngine;
@@ -440,31 +431,22 @@ mod tests {
     }
 
     #[test]
-    fn hit_ratio_is_that_of_the_library_alone() {
-        let engine = Arc::new(MemoryEngine::new());
-        let bucket = cache(Some(1 << 20), &engine);
-        let alone = Evictor::of(&bucket.policy, engine.as_ref()).expect("a cache");
-        let (mut hits, mut hits_alone, mut state) = (0_i32, 0_i32, 1_u64);
-        let bytes = {
-            put(&bucket, 0);
-            bucket.evictor.as_ref().expect("a cache").sizes.weight()
-        };
-        for _ in 0..100_000 {
-            state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
-            // The logarithm of the rank is uniform, as in Zipf's law.
-            let number = (100_000_f64.powf((state >> 11) as f64 / (1_u64 << 53) as f64)) as u64;
-            match has(&bucket, number) {
-                true => hits += 1,
-                false => put(&bucket, number),
-            }
-            match alone.sizes.get(&Position(number)) {
-                Some(_) => hits_alone += 1,
-                None => alone.sizes.insert(Position(number), bytes),
-            }
+    fn evictions_without_an_event_are_counted() {
+        let bucket = cache(Some(1 << 20), &Arc::new(MemoryEngine::new()));
+        bucket.take_evicted_names(true);
+        (0..20_000).for_each(|number| put(&bucket, number));
+        assert_eq!(bucket.take_evicted_names(true).len(), NAMES_MAX);
+        assert_eq!(bucket.take_eviction_events_lost(), bucket.evicted() - NAMES_MAX as u64);
+    }
+
+    #[test]
+    fn old_unread_keys_go_before_new_ones() {
+        let bucket = cache(Some(1 << 20), &Arc::new(MemoryEngine::new()));
+        (0..10_000).for_each(|number| put(&bucket, number));
+        for number in 10_000..30_000 {
+            put(&bucket, number);
+            assert!(has(&bucket, number - 1_500), "key {} is recent", number - 1_500);
         }
-        assert!(
-            hits_alone > 50_000 && (hits - hits_alone).abs() < 2_000,
-            "{hits} and {hits_alone} of 100,000"
-        );
+        assert!(!(0..10_000).any(|number| has(&bucket, number)));
     }
 }

@@ -6,6 +6,7 @@
 use bytes::Bytes;
 use slipring_model::bucket::EngineKind;
 use slipring_model::{Error, ErrorKind, Room};
+use slipring_tasks::warn_limited;
 
 use super::Bucket;
 use super::eviction::size;
@@ -29,6 +30,11 @@ impl Bucket {
     /// The names of the headers of the keys that were evicted since the last call, if `notes_more` was set then.
     pub fn take_evicted_names(&self, notes_more: bool) -> Vec<Bytes> {
         self.evictor.as_ref().map(|evictor| evictor.take_names(notes_more)).unwrap_or_default()
+    }
+
+    /// The number of evicted keys since the last call that got no event, because too many events waited.
+    pub fn take_eviction_events_lost(&self) -> u64 {
+        self.evictor.as_ref().map_or(0, |evictor| evictor.take_names_lost())
     }
 
     /// Begins to remove a part of a cache, because other buckets need the memory.
@@ -89,6 +95,7 @@ impl Bucket {
 }
 
 fn no_room(message: &'static str) -> Error {
+    warn_limited!("refused a write: {message}");
     Error::new(ErrorKind::Overloaded, format!("{message}; nothing was done"))
 }
 

@@ -1,37 +1,41 @@
-//! The memory that this process may use: the limit of its control group, or the memory of the machine.
+//! The parts of the memory that this process may use. The disk engine takes its own part in the same way.
 
-use std::path::Path;
+use anyhow::bail;
+use slipring_model::limits;
+pub(crate) use slipring_storage::memory_of_process as bytes;
 
-/// The root directory and the file name of control group limits, for versions 2 and 1.
-const GROUP_LIMITS: [(&str, &str); 2] =
-    [("/sys/fs/cgroup", "memory.max"), ("/sys/fs/cgroup/memory", "memory.limit_in_bytes")];
+/// With less memory, the smallest buffers together could exceed it.
+const BYTES_MIN: u64 = 192 << 20;
+/// The memory for the process itself and for the buffers of the disk engine, before buckets in memory get their part.
+const BUFFERS_BYTES: u64 = 256 << 20;
 
-/// The bytes that this process may use, or `None` if unknown.
-pub(crate) fn bytes() -> Option<u64> {
-    let machine = std::fs::read_to_string("/proc/meminfo").ok().and_then(|text| total(&text));
-    let groups = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
-    let limits = GROUP_LIMITS.iter().flat_map(|(root, file)| group_limits(Path::new(root), file, &groups));
-    limits.chain(machine).min()
-}
-
-/// The total memory of the machine in `/proc/meminfo`.
-fn total(meminfo: &str) -> Option<u64> {
-    let kilobytes = meminfo.lines().find_map(|line| line.strip_prefix("MemTotal:")?.strip_suffix("kB"));
-    kilobytes?.trim().parse::<u64>().ok()?.checked_mul(1024)
-}
-
-/// The limits of the process's control groups and of their parents. Inside a container, the visible root is the
-/// process's own group.
-fn group_limits(root: &Path, file: &str, groups: &str) -> Vec<u64> {
-    let mut limits = Vec::new();
-    for group in groups.lines().filter_map(|line| line.splitn(3, ':').nth(2)).chain(["/"]) {
-        for folder in Path::new(group.trim_start_matches('/')).ancestors() {
-            let text = std::fs::read_to_string(root.join(folder).join(file)).unwrap_or_default();
-            // The text "max" means no limit.
-            limits.extend(text.trim().parse::<u64>().ok().filter(|limit| *limit > 0));
-        }
+/// Refuses a start with too little memory. Otherwise the system would kill the node under load, and again after each start.
+pub(crate) fn check(memory: Option<u64>) -> anyhow::Result<()> {
+    if let Some(memory) = memory.filter(|memory| *memory < BYTES_MIN) {
+        bail!(
+            "this process may use {} MiB of memory, and a node needs at least {} MiB; raise the memory limit of its \
+             container or service",
+            memory >> 20,
+            BYTES_MIN >> 20
+        );
     }
-    limits
+    Ok(())
+}
+
+/// The default limit of buckets in memory.
+pub(crate) fn bucket_share(memory: u64) -> u64 {
+    (memory.saturating_sub(BUFFERS_BYTES) / 5 * 2).max(memory / 8)
+}
+
+/// The default for copies of hot records on disk.
+pub(crate) fn disk_cache_share(memory: u64) -> u64 {
+    memory / 16
+}
+
+/// The bytes that may wait for one peer.
+pub(crate) fn peer_queue_bytes() -> usize {
+    let share = bytes().and_then(|memory| usize::try_from(memory / 16).ok());
+    share.unwrap_or(usize::MAX).min(limits::PEER_QUEUE_BYTES_MAX)
 }
 
 #[cfg(test)]
@@ -39,28 +43,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn machine_total_is_read_from_meminfo() {
-        assert_eq!(total("MemFree: 1 kB\nMemTotal:       24689764 kB\n"), Some(24_689_764 * 1024));
-        for text in ["", "MemTotal: many kB", "MemTotal: 99999999999999999999 kB"] {
-            assert_eq!(total(text), None);
-        }
-    }
-
-    #[test]
-    fn lowest_limit_of_a_group_and_its_parents_applies() {
-        let root = tempfile::tempdir().expect("a directory");
-        let group = root.path().join("a/b");
-        std::fs::create_dir_all(&group).expect("made");
-        let limits = || {
-            let mut limits = group_limits(root.path(), "memory.max", "1:cpu:/other\n0::/a/b\n");
-            limits.sort_unstable();
-            limits
-        };
-        assert!(limits().is_empty());
-        std::fs::write(group.join("memory.max"), "max\n").expect("written");
-        std::fs::write(root.path().join("a/memory.max"), "500\n").expect("written");
-        assert_eq!(limits(), [500]);
-        std::fs::write(root.path().join("memory.max"), "400\n").expect("written");
-        assert_eq!(limits().first(), Some(&400));
+    fn start_needs_the_least_memory_if_that_is_known() {
+        assert!(check(None).is_ok() && check(Some(BYTES_MIN)).is_ok());
+        let refusal = check(Some(100 << 20)).expect_err("too little").to_string();
+        assert!(refusal.contains("100 MiB") && refusal.contains("at least 192 MiB"), "{refusal}");
     }
 }

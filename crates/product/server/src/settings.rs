@@ -42,8 +42,6 @@ const CLUSTER_PORT_OFFSET: u16 = 100;
 /// The longest TCP keepalive time of the system, and the longest idle timeout (one year).
 const KEEPALIVE_SECONDS_MAX: u64 = 32_767;
 const TIMEOUT_SECONDS_MAX: u64 = 365 * 24 * 3_600;
-/// The memory for disk caches and buffers.
-const CACHES_BYTES: u64 = 256 << 20;
 
 macro_rules! settings {
     ($($(#[doc = $doc:literal])+ $(#[arg($($arg:tt)+)])? $name:ident : $type:ty = $default:expr, $env:literal;)+) => {
@@ -203,7 +201,7 @@ settings! {
     /// of the memory of the machine, or of the control group, after a deduction of 256MiB, but at least one eighth.
     memory_limit: ByteSize = ByteSize::default(), "SLIPRING_MEMORY_LIMIT";
     /// The memory for copies of hot records of buckets on disk. At least 1MiB. 0 means a sixteenth of the memory of the
-    /// machine, or of the control group, but at least 64MiB.
+    /// machine, or of the control group.
     disk_cache: ByteSize = ByteSize::default(), "SLIPRING_DISK_CACHE";
     /// The disk space to keep free. With less free space the node accepts only deletions, and with less than half of it
     /// no writes. At least 1MiB. 0 means 5% of the disk, from 16MiB to 2GiB, but at most a quarter of the disk.
@@ -265,11 +263,6 @@ settings! {
 
 fn bytes_of(bytes: u64) -> usize {
     usize::try_from(bytes).unwrap_or(usize::MAX)
-}
-
-/// The default memory limit of buckets in memory. The rest is for disk caches and for clients.
-fn bucket_share(memory: u64) -> u64 {
-    (memory.saturating_sub(CACHES_BYTES) / 5 * 2).max(memory / 8)
 }
 
 /// A token. It is never printed.
@@ -386,7 +379,7 @@ impl Settings {
     /// The memory limit of buckets in memory. 0 means no limit, if the memory of the machine is unknown.
     pub(crate) fn bucket_memory_bytes(&self) -> u64 {
         match self.memory_limit.0 {
-            0 => machine_memory::bytes().map_or(0, bucket_share),
+            0 => machine_memory::bytes().map_or(0, machine_memory::bucket_share),
             set => set,
         }
     }
@@ -406,7 +399,7 @@ impl Settings {
     /// The memory for copies of hot records on disk.
     pub(crate) fn disk_cache_bytes(&self) -> u64 {
         match self.disk_cache.0 {
-            0 => (machine_memory::bytes().unwrap_or(0) / 16).max(64 << 20),
+            0 => machine_memory::bytes().map_or(64 << 20, machine_memory::disk_cache_share),
             set => set,
         }
     }

@@ -101,6 +101,7 @@ impl StopSignals {
 
 /// Runs a node until it stops.
 pub(crate) fn run(configuration: Configuration, supervision: &Supervision) -> anyhow::Result<()> {
+    crate::machine_memory::check(crate::machine_memory::bytes())?;
     let (settings, origins) = (configuration.settings.clone(), configuration.origins.clone());
     let _owner = Owner::of(&settings.data);
     let serving = async { serve(&settings, &origins, supervision, Reload::new(configuration)?).await };
@@ -335,7 +336,9 @@ impl Stores {
 /// The transport on the port for peers.
 fn transport(port: TcpListener, connections_max: usize) -> TransportFactory {
     Box::new(move |identity, inbox| {
-        let settings = slipring_transport::Settings { connections_max, ..Default::default() };
+        let queue_bytes_max = crate::machine_memory::peer_queue_bytes();
+        let settings =
+            slipring_transport::Settings { connections_max, queue_bytes_max, ..Default::default() };
         Ok(Arc::new(TcpTransport::start(settings, port, identity, inbox)))
     })
 }

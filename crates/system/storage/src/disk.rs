@@ -13,16 +13,21 @@ mod cache;
 mod flusher;
 mod format_0;
 mod health;
+mod levels;
 mod log;
+mod merges;
+mod purge;
 mod record;
 mod records;
 mod reopen;
 mod salvage;
 mod scan;
 mod sealed;
+mod sizes;
 mod snapshot;
 mod store;
 mod tables;
+mod upkeep;
 
 use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
@@ -37,6 +42,7 @@ use slipring_tasks::{access_disk, block_in_place, is_crowded};
 
 use crate::ballast::Ballast;
 use crate::files::make_directory;
+use crate::machine_memory::memory_of_process;
 use crate::mark::Mark;
 use crate::seal::Seal;
 use crate::{Engine, Error, RecordKey, Unreadable, Write};
@@ -46,12 +52,11 @@ pub(crate) use format_0::Format0;
 use health::Health;
 use records::{Records, SEALED_LOG};
 use reopen::Retry;
+use sizes::Sizes;
 use store::Store;
 
 /// Batches between marks if nothing is synced.
 const BATCHES_PER_MARK: u64 = 1000;
-/// The default memory for copies of hot records.
-const CACHE_BYTES: u64 = 64 * 1024 * 1024;
 /// The rest of a writer while the store is behind.
 const BEHIND_REST: Duration = Duration::from_millis(5);
 
@@ -84,10 +89,14 @@ impl Open {
         shared: (&Arc<Health>, &Arc<Cache>),
         seal: Option<&Arc<Seal>>,
     ) -> Result<Self, Error> {
-        let records = Arc::new(Records::open(dir, mark, shared, seal)?);
+        let records = Arc::new(Records::open(dir, mark, shared, seal, sizes_of(shared.0))?);
         let flusher = Flusher::start(Arc::clone(&records))?;
         Ok(Self { records, flusher })
     }
+}
+
+fn sizes_of(health: &Health) -> Sizes {
+    Sizes::of(memory_of_process(), health.space.default_reserve())
 }
 
 impl DiskEngine {
@@ -124,7 +133,7 @@ impl DiskEngine {
             Err(Error::Damaged { .. }) if !has_store => Mark::create(&mark_path)?,
             mark => mark?,
         };
-        let cache = Arc::new(Cache::new(CACHE_BYTES));
+        let cache = Arc::new(Cache::new(sizes_of(&health).cache));
         let open = Open::new(dir, &mut mark, (&health, &cache), seal.as_ref())?;
         let engine = Self {
             dir: dir.to_owned(),
@@ -151,7 +160,7 @@ impl DiskEngine {
         self.cache.set_limit(bytes);
     }
 
-    /// Moves the newest records from the log to the store now. Otherwise this happens once they take 64 MiB of memory.
+    /// Moves the newest records from the log to the store now. Otherwise this happens once they fill a table in memory.
     ///
     /// # Errors
     /// Any disk error. After it, the engine refuses writes.

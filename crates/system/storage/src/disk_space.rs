@@ -1,7 +1,8 @@
 //! The free space of the disk: measured at intervals, and adjusted by the bytes written since.
 //!
 //! With less free space than the reserve, writes that grow the data are refused. With less than half of it,
-//! all writes are. The store's own flushes and compactions use the reserve.
+//! all writes are. The store's own flushes and merges borrow from the reserve, which refuses no write. If the store
+//! needs more than the reserve for them, writes that grow the data are refused earlier.
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -28,6 +29,10 @@ pub(crate) struct DiskSpace {
     since: AtomicU64,
     /// The operator's setting; 0 for the default.
     set: AtomicU64,
+    /// The bytes that the store needs to go on with its merges.
+    needed: AtomicU64,
+    /// The most bytes that the store is writing now, and removes or replaces at the end.
+    lent: AtomicU64,
     /// Whether writes are refused. This ends at slightly more free space than it began.
     is_scarce: AtomicBool,
     /// Whether free space fell below the reserve since the last call of `take_was_scarce`.
@@ -43,6 +48,8 @@ impl DiskSpace {
             free: AtomicU64::new(u64::MAX),
             since: AtomicU64::new(0),
             set: AtomicU64::new(0),
+            needed: AtomicU64::new(0),
+            lent: AtomicU64::new(0),
             is_scarce: AtomicBool::new(false),
             was_scarce: AtomicBool::new(false),
         };
@@ -56,12 +63,35 @@ impl DiskSpace {
         self.measure();
     }
 
+    /// The reserve without a setting; `None` if the system reports no size.
+    pub(crate) fn default_reserve(&self) -> Option<u64> {
+        Some(self.total.load(Ordering::Relaxed)).filter(|total| *total > 0).map(share_of)
+    }
+
+    /// Keeps so many bytes free for the store, even if the reserve is smaller.
+    pub(crate) fn set_needed(&self, bytes: u64) {
+        self.needed.store(bytes, Ordering::Relaxed);
+    }
+
+    /// Counts up to so many bytes that the disk loses as free, until [`Self::take_back`].
+    pub(crate) fn lend(&self, bytes: u64) {
+        self.lent.store(bytes, Ordering::Relaxed);
+    }
+
+    /// Ends a loan.
+    pub(crate) fn take_back(&self) {
+        self.lend(0);
+        self.measure();
+    }
+
     /// Measures the free space. If the system reports none, the disk counts as empty until a write fails.
     pub(crate) fn measure(&self) {
+        let (expected, lent) = (self.free(), self.lent.load(Ordering::Relaxed));
         self.since.store(0, Ordering::Relaxed);
         if let Ok(told) = statvfs(&self.directory) {
             self.total.store(told.f_blocks.saturating_mul(told.f_frsize), Ordering::Relaxed);
-            self.free.store(told.f_bavail.saturating_mul(told.f_frsize), Ordering::Relaxed);
+            let free = told.f_bavail.saturating_mul(told.f_frsize);
+            self.free.store(expected.clamp(free, free.saturating_add(lent)), Ordering::Relaxed);
         }
         if self.room(0) != Room::Ample {
             self.note_scarce();
@@ -81,7 +111,7 @@ impl DiskSpace {
     }
 
     fn is_near_reserve(&self) -> bool {
-        self.free() < with_margin(self.reserve())
+        self.free() < with_margin(self.kept(0))
     }
 
     fn note_scarce(&self) {
@@ -98,15 +128,27 @@ impl DiskSpace {
 
     /// Which writes are accepted if they add so many bytes.
     pub(crate) fn room(&self, growth: u64) -> Room {
-        let reserve = self.reserve();
-        let enough = if self.is_scarce.load(Ordering::Relaxed) { with_margin(reserve) } else { reserve };
-        judge(self.free().saturating_sub(growth), enough, reserve / 2)
+        let kept = self.kept(growth);
+        let enough = if self.is_scarce.load(Ordering::Relaxed) { with_margin(kept) } else { kept };
+        judge(self.free().saturating_sub(growth), enough, self.reserve() / 2)
     }
 
-    /// The same for a copy of another replica's data, which may use a quarter of the reserve.
+    /// Whether all writes are accepted if they add so many bytes.
+    pub(crate) fn has_room(&self, growth: u64) -> bool {
+        self.room(growth) == Room::Ample
+    }
+
+    /// As [`DiskSpace::room`], for a copy of another replica's data, which may use a quarter of the reserve.
     pub(crate) fn room_for_copy(&self, growth: u64) -> Room {
-        let reserve = self.reserve();
-        judge(self.free().saturating_sub(growth), reserve / 4 * 3, reserve / 2)
+        judge(self.free().saturating_sub(growth), self.kept(growth) / 4 * 3, self.reserve() / 2)
+    }
+
+    /// The bytes that must stay free after a write. The store copies the write twice: into a table, and in a merge.
+    fn kept(&self, growth: u64) -> u64 {
+        match self.needed.load(Ordering::Relaxed) {
+            0 => self.reserve(),
+            needed => self.reserve().max(needed.saturating_add(growth.saturating_mul(2))),
+        }
     }
 
     /// Whether free space was below the reserve since the last call.
@@ -117,10 +159,10 @@ impl DiskSpace {
     pub(crate) fn space(&self) -> Space {
         let (total, free) = (self.total.load(Ordering::Relaxed), self.free());
         let used = total.saturating_sub(free);
-        Space { room: self.room(0), used, free, limit: total, reserve: self.reserve() }
+        Space { room: self.room(0), used, free, limit: total, reserve: self.kept(0) }
     }
 
-    fn free(&self) -> u64 {
+    pub(crate) fn free(&self) -> u64 {
         self.free.load(Ordering::Relaxed).saturating_sub(self.since.load(Ordering::Relaxed))
     }
 
@@ -190,6 +232,17 @@ mod tests {
         assert_eq!(write(810, 11), (Room::Scarce, Room::Scarce));
         assert_eq!(write(900, 0), (Room::Ample, Room::Ample));
         assert_eq!(write(810, 10), (Room::Ample, Room::Ample));
+    }
+
+    #[test]
+    fn need_of_the_store_refuses_growth_and_no_deletion() {
+        let space = DiskSpace::of(Path::new(""));
+        space.set_reserve(800);
+        space.set_needed(2_000);
+        space.free.store(2_300, Ordering::Relaxed);
+        assert_eq!([100, 101].map(|growth| space.room(growth)), [Room::Ample, Room::Scarce]);
+        space.free.store(400, Ordering::Relaxed);
+        assert_eq!((space.room(0), space.space().reserve), (Room::Scarce, 2_000));
     }
 
     #[test]

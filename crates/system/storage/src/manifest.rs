@@ -9,6 +9,7 @@
 
 use std::fs::File;
 use std::io::{self, Read as _};
+use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
@@ -62,6 +63,18 @@ pub(crate) fn inspect(store: &Path, was_used: bool) -> Result<(), Error> {
     Ok(())
 }
 
+/// Removes the tables of a tree with these numbers that its manifest does not name. If that cannot be read, the next opening
+/// removes them.
+pub(crate) fn remove_unnamed(tree: &Path, numbers: Range<u64>) {
+    let current = tree.join("current");
+    let Some(named) = read(&current).ok().and_then(|bytes| named_tables(tree, &current, &bytes).ok()) else {
+        return;
+    };
+    for number in numbers.filter(|number| !named.contains(number)) {
+        let _ = std::fs::remove_file(tree.join("tables").join(number.to_string()));
+    }
+}
+
 fn read(path: &Path) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     File::open(path)?.take(MANIFEST_BYTES_MAX).read_to_end(&mut bytes)?;
@@ -80,6 +93,14 @@ fn folders(trees: &Path) -> io::Result<Vec<PathBuf>> {
 }
 
 fn inspect_tree(tree: &Path, current: &Path, bytes: &[u8]) -> Result<(), Error> {
+    for table in named_tables(tree, current, bytes)? {
+        inspect_table(&tree.join("tables").join(table.to_string()))?;
+    }
+    Ok(())
+}
+
+/// The tables of the manifest that the file `current` with these bytes names.
+fn named_tables(tree: &Path, current: &Path, bytes: &[u8]) -> Result<Vec<u64>, Error> {
     let mut fields = Fields(bytes);
     let named = fields.u64().zip(fields.u128()).filter(|_| fields.0 == [0]);
     let (version, sum) = named.ok_or_else(|| damaged(current, "it does not name a manifest"))?;
@@ -91,10 +112,7 @@ fn inspect_tree(tree: &Path, current: &Path, bytes: &[u8]) -> Result<(), Error> 
     if xxh3_128(&manifest) != sum {
         return Err(damaged(&path, "its checksum is wrong"));
     }
-    for table in tables(&path, &manifest)? {
-        inspect_table(&tree.join("tables").join(table.to_string()))?;
-    }
-    Ok(())
+    tables(&path, &manifest)
 }
 
 /// The tables that a manifest names. The checksum of the manifest matches, so an unexpected format belongs to

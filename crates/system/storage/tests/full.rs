@@ -119,7 +119,7 @@ fn store_reads_while_full_and_writes_again_once_there_is_room() {
 
 #[test]
 fn unflushable_store_reads_and_resumes_writes_with_room() {
-    // The store takes over the records at 64 MiB, and the log has taken the same space already.
+    // The last records are in the log, and the disk has no room for their copy in the store.
     let disk = Disk::new(160);
     let engine = DiskEngine::open(&disk.path().join("data")).expect("opened");
     engine.set_reserve(8 * MIB);
@@ -147,6 +147,36 @@ fn unflushable_store_reads_and_resumes_writes_with_room() {
     until_writes_go_on(&engine);
     assert!((0..50).all(|number| has(&engine, number, MIB as usize)));
     put(&engine, 1_000, 10).and_then(|()| engine.sync()).expect("it writes again");
+}
+
+#[test]
+fn store_that_fills_its_disk_deletes_and_writes_again() {
+    for (mib, bytes) in [(48, 2_000), (96, 64_000), (96, 2_000_000)] {
+        let disk = Disk::new(mib);
+        let engine = DiskEngine::open(&disk.path().join("data")).expect("opened");
+        let place = |number: u64| Position(number.wrapping_mul(0x9e37_79b9_7f4a_7c15));
+        let write = |number, record: Option<&[u8]>| {
+            let at = RecordKey { bucket: BucketId(1), position: place(number), key: b"key" };
+            engine.apply(&[Write { at, record }]).expect("the disk has room for every admitted write");
+        };
+        let (mut count, mut record) = (0, noise(1, bytes));
+        while engine.room(bytes as u64) == Room::Ample {
+            fastrand::fill(&mut record);
+            write(count, Some(&record));
+            count += 1;
+        }
+        assert!(count * bytes as u64 > mib * MIB / 2, "only {count} records of {bytes} bytes fit");
+        for number in (0..count).step_by(3) {
+            assert_ne!(engine.room(0), Room::Spent);
+            write(number, None);
+        }
+        let (began, freed) = (Instant::now(), count * bytes as u64 / 5);
+        let used = || engine.check_room().map(|_| engine.space().used).expect("looked at");
+        while used() + freed > count * bytes as u64 + 8 * MIB || engine.room(bytes as u64) != Room::Ample {
+            assert!(began.elapsed() < PATIENCE, "records of {bytes} bytes: {:?}", engine.space());
+            std::thread::sleep(Duration::from_millis(20));
+        }
+    }
 }
 
 #[test]

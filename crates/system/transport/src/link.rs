@@ -39,6 +39,7 @@ pub(crate) struct Link {
 struct Queue {
     messages: VecDeque<Message>,
     bytes: usize,
+    bytes_max: usize,
     outstanding: u32,
 }
 
@@ -50,17 +51,17 @@ pub(crate) struct Outgoing {
 
 impl Queue {
     fn is_full(&self) -> bool {
-        self.messages.len() >= limits::PEER_QUEUE_MESSAGES_MAX || self.bytes >= limits::PEER_QUEUE_BYTES_MAX
+        self.messages.len() >= limits::PEER_QUEUE_MESSAGES_MAX || self.bytes >= self.bytes_max
     }
 }
 
 impl Link {
-    pub(crate) fn new(peer: Hello, is_ours: bool, version: u8) -> Self {
+    pub(crate) fn new(peer: Hello, is_ours: bool, version: u8, bytes_max: usize) -> Self {
         Self {
             peer,
             is_ours,
             version,
-            queue: Mutex::default(),
+            queue: Mutex::new(Queue { bytes_max, ..Queue::default() }),
             handled: AtomicU32::new(0),
             is_closed: AtomicBool::new(false),
             must_speak: AtomicBool::new(false),
@@ -213,7 +214,7 @@ mod tests {
             is_question: false,
             redis_cluster_address: String::new(),
         };
-        Link::new(peer, true, PROTOCOL_VERSION)
+        Link::new(peer, true, PROTOCOL_VERSION, limits::PEER_QUEUE_BYTES_MAX)
     }
 
     fn message(id: u64) -> Message {

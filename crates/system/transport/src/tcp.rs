@@ -48,6 +48,8 @@ pub struct Settings {
     pub redial: (Duration, Duration),
     /// The most connections to the peer port. At most half of them may come from nodes that are not members.
     pub connections_max: usize,
+    /// With so many bytes in the queue to a peer, further messages are refused.
+    pub queue_bytes_max: usize,
 }
 
 impl Default for Settings {
@@ -58,6 +60,7 @@ impl Default for Settings {
             connect: Duration::from_secs(2),
             redial: (Duration::from_millis(50), Duration::from_secs(2)),
             connections_max: limits::PEER_CONNECTIONS_MAX,
+            queue_bytes_max: limits::PEER_QUEUE_BYTES_MAX,
         }
     }
 }

@@ -12,8 +12,11 @@ use std::collections::BTreeSet;
 use std::ops::Bound;
 
 use slipring_model::Position;
+use slipring_storage::memory_of_process;
 
-/// The number of expiry times that a bucket remembers.
+/// A bucket remembers one expiry time for so many bytes of the process's memory.
+const BYTES_PER_END: u64 = 2048;
+/// The most expiry times that a bucket remembers.
 const ENDS_MAX: usize = 1 << 20;
 
 /// The expiry times of one partition.
@@ -38,11 +41,13 @@ impl Default for Ends {
 impl Ends {
     /// Creates an empty set for a partition that is one of `1 << bits`.
     pub(super) fn new(bits: u8) -> Self {
+        let share = memory_of_process().and_then(|bytes| usize::try_from(bytes / BYTES_PER_END).ok());
+        let most = share.unwrap_or(ENDS_MAX).min(ENDS_MAX);
         Self {
             soonest: BTreeSet::new(),
             known_before: u64::MAX,
             reading: None,
-            max: ENDS_MAX >> bits,
+            max: most >> bits,
             announced: (0, 0),
         }
     }

@@ -18,6 +18,8 @@ use crate::failure::stored;
 /// The most keys, and the most cells, that a bucket keeps in order.
 const KEYS_MAX: usize = 1024;
 const CELLS_MAX: usize = 2_000_000;
+/// With little memory, a bucket keeps one cell for so many bytes of it.
+const BYTES_PER_CELL: u64 = 512;
 /// The most bytes of places in one answer. The last place may exceed it.
 const ANSWER_BYTES_MAX: usize = 8 * 1024 * 1024;
 
@@ -71,7 +73,7 @@ impl Orders {
         };
         let after = order.places.len();
         table.cells = table.cells + after - before;
-        if !is_valid || table.cells > CELLS_MAX {
+        if !is_valid || table.cells > cells_max() {
             table.remove(header);
         }
         self.count.store(table.by_key.len(), Ordering::Relaxed);
@@ -168,16 +170,22 @@ pub fn first_of(
     read_some(bucket, header, order)?;
     let (after, found) = (order.places.len(), order.is_whole.then(|| order.first(search)));
     table.cells = table.cells + after - before;
-    while table.cells > CELLS_MAX {
+    while table.cells > cells_max() {
         if !table.evict(header) {
             table.remove(header);
             bucket.orders.count.store(table.by_key.len(), Ordering::Relaxed);
-            let message = format!("a key with more than {CELLS_MAX} cells cannot be searched; divide it");
+            let message = format!("a key with more than {} cells cannot be searched; divide it", cells_max());
             return Err(Error::new(ErrorKind::Invalid, message));
         }
     }
     bucket.orders.count.store(table.by_key.len(), Ordering::Relaxed);
     Ok(found)
+}
+
+fn cells_max() -> usize {
+    let share =
+        slipring_storage::memory_of_process().and_then(|bytes| usize::try_from(bytes / BYTES_PER_CELL).ok());
+    share.unwrap_or(CELLS_MAX).min(CELLS_MAX)
 }
 
 /// Reads the next cells of a key into its order.

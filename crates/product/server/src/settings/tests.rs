@@ -131,7 +131,7 @@ fn room_settings_have_a_least_value_below_at_and_above() {
     }
     let set = resolve(&["x", "--memory-limit", "64MiB"]).expect("settings").0.bucket_memory_bytes();
     assert_eq!(set, 64 << 20);
-    let shares = [0, 256 << 20, 500 << 20, 1256 << 20].map(bucket_share);
+    let shares = [0, 256 << 20, 500 << 20, 1256 << 20].map(machine_memory::bucket_share);
     assert_eq!(shares, [0, 32 << 20, (244 << 20) / 5 * 2, 400 << 20]);
 }
 

@@ -1,4 +1,4 @@
-//! The thread that moves full tables to the store, and compacts the store when writes pause.
+//! The thread that moves full tables to the store, and merges the tables of the store.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -7,12 +7,11 @@ use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use super::records::Records;
+use super::upkeep::Upkeep;
 use crate::Error;
 
-/// The time between two snapshots of the store, which merges tables in a thread of its own.
-const SNAPSHOT_INTERVAL: Duration = Duration::from_secs(1);
-/// The time without a write after which the store may be compacted.
-const PAUSE: Duration = Duration::from_secs(10);
+/// The rest of the thread while it has no work.
+const REST: Duration = Duration::from_secs(1);
 
 /// The thread. It ends when this is dropped.
 pub(super) struct Flusher {
@@ -46,23 +45,13 @@ impl Drop for Flusher {
 }
 
 fn run(records: &Records, is_over: &AtomicBool) {
-    let contain = |work: &dyn Fn() -> Result<(), Error>| {
-        catch_unwind(AssertUnwindSafe(work)).unwrap_or_else(|_| Err(panicked()))
-    };
-    let flush = || contain(&|| records.flush(is_over));
-    let (mut changed, mut since) = (0, Instant::now());
+    let mut upkeep = Upkeep::new(Instant::now());
     while !is_over.load(Ordering::Relaxed) {
-        let now_changed = records.changed.load(Ordering::Relaxed);
-        if now_changed != changed {
-            (changed, since) = (now_changed, Instant::now());
-        } else if since.elapsed() >= PAUSE {
-            // The engine keeps a failure, and reports it to the next writer.
-            let _ = records.health.merge(|| contain(&|| records.compact(is_over)));
-        }
-        // The tables stay as they are after a failure. The records are opened again once its cause is over.
-        if !records.is_full() || records.health.merge(flush).is_err() {
-            thread::park_timeout(SNAPSHOT_INTERVAL);
-            let released = contain(&|| {
+        // The engine keeps a failure, and reports it to the next writer. The tables stay as they are then, and the records are
+        // opened again once its cause is over.
+        if records.health.merge(|| contain(|| upkeep.step(records, Instant::now(), is_over))) != Ok(true) {
+            thread::park_timeout(REST);
+            let released = contain(|| {
                 records.release_merged();
                 Ok(())
             });
@@ -71,6 +60,10 @@ fn run(records: &Records, is_over: &AtomicBool) {
             }
         }
     }
+}
+
+fn contain<R>(work: impl FnOnce() -> Result<R, Error>) -> Result<R, Error> {
+    catch_unwind(AssertUnwindSafe(work)).unwrap_or_else(|_| Err(panicked()))
 }
 
 fn panicked() -> Error {

@@ -11,6 +11,9 @@ use super::store::{COUNT_KEY, RECORDS, Store, failure};
 use crate::mark::Mark;
 use crate::{Error, RecordKey, journal};
 
+/// The migration reads each block once.
+const CACHE_BYTES: u64 = 4 * 1024 * 1024;
+
 /// The open store of a directory in format 0.
 pub(crate) struct Format0 {
     dir: PathBuf,
@@ -29,7 +32,7 @@ impl Format0 {
     /// Opens the store, and checks that it has lost no write.
     pub(crate) fn open(dir: &Path) -> Result<Self, Error> {
         let mark = Mark::open(&dir.join("mark"))?;
-        let (store, batches) = Store::open(dir, &mark, None)?;
+        let (store, batches) = Store::open(dir, &mark, None, CACHE_BYTES)?;
         if batches < mark.floor() {
             let detail = format!("it has lost its last writes, {} batches or more", mark.floor() - batches);
             return Err(Error::Damaged { place: dir.display().to_string(), detail });

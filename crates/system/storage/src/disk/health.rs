@@ -81,16 +81,15 @@ impl Health {
     }
 
     /// Moves records between tables, as [`Health::change`] does. Damage stops only further merges.
-    pub(super) fn merge(&self, merge: impl FnOnce() -> Result<(), Error>) -> Result<(), Error> {
+    pub(super) fn merge<R>(&self, merge: impl FnOnce() -> Result<R, Error>) -> Result<R, Error> {
         self.check_merging()?;
         self.change(|| match merge() {
             Err(damage @ Error::Damaged { .. }) if self.has_damage() => {
-                self.unmerged.store(Some(Arc::new(damage)));
-                Ok(())
+                self.unmerged.store(Some(Arc::new(damage.clone())));
+                Ok(Err(damage))
             }
-            result => result,
-        })?;
-        self.check_merging()
+            result => result.map(Ok),
+        })?
     }
 
     /// # Errors

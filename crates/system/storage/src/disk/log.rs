@@ -176,9 +176,13 @@ impl Log {
         (self.length == 0).then_some(self.newest)
     }
 
-    /// Removes all files before the file `first`.
+    /// Removes all files before the newest one, which has the number `first`. The store has synced their batches.
     pub(super) fn remove_before(log: &Mutex<Self>, first: u64) -> Result<(), Error> {
-        let folder = log.lock().folder.clone();
+        // An open file would keep its space.
+        let (folder, _closed) = {
+            let mut log = log.lock();
+            (log.folder.clone(), std::mem::take(&mut log.unsynced))
+        };
         let old = numbers(&folder)?.into_iter().take_while(|number| *number < first);
         old.into_iter().try_for_each(|number| remove(&folder, number))
     }

@@ -2,24 +2,26 @@
 //!
 //! A write goes to the log and to the active table. A read looks into the tables, the cache and the store, in this order.
 
-use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use parking_lot::{Mutex, RwLock};
-use slipring_model::{BucketId, Mutant, Position, Room};
+use slipring_model::{BucketId, Mutant, Position};
 use slipring_tasks::{lock, lock_shared, lock_unless_crowded};
 
 use super::batch::Batch;
 use super::cache::Cache;
 use super::health::Health;
 use super::log::{Known, Log};
+use super::merges::Merges;
 use super::record::{store_key, unseal};
+use super::sizes::Sizes;
 use super::snapshot::Snapshot;
 use super::store::Store;
-use super::tables::{self, TABLE_BYTES, Tables};
+use super::tables::{self, Tables};
 use crate::mark::Mark;
 use crate::open_files::patiently;
 use crate::seal::Seal;
@@ -28,14 +30,8 @@ use crate::{Engine, Error, MemoryEngine, RecordKey, Write};
 pub(super) const LOG: &str = "log";
 /// The log of a sealed directory.
 pub(super) const SEALED_LOG: &str = "sealed-log";
-/// The store takes over a table with so many bytes in the log, even if most were overwritten. This limits the replay at a
-/// start.
-pub(super) const LOG_BYTES: u64 = 128 * 1024 * 1024;
-/// The bytes of log and store at which a full compaction is worth its time. It cannot be interrupted, so a larger store has
-/// only the compactions that writes cause.
-const COMPACTED_BYTES: Range<u64> = 16 * 1024 * 1024..1024 * 1024 * 1024;
-/// A full compaction needs as many writes since the last one as the store has records, divided by this.
-const CHANGED_SHARE: u64 = 4;
+/// After a change of the store, the thread waits so often, and so long each time, for readers of the earlier tables.
+const READER_RESTS: (u32, Duration) = (20, Duration::from_millis(1));
 
 /// The open files, and the records in memory.
 pub(super) struct Records {
@@ -44,13 +40,14 @@ pub(super) struct Records {
     pub(super) tables: ArcSwap<Tables>,
     pub(super) store: Store,
     pub(super) cache: Arc<Cache>,
+    pub(super) sizes: Sizes,
     /// The bytes in the log that are also in the active table.
     pub(super) logged: AtomicU64,
-    /// The records that were written since the start or the last full compaction.
+    /// The records that were written since the start.
     pub(super) changed: AtomicU64,
     /// Writers share it. A table begins together with a file of the log, while no writer holds this.
     turn: RwLock<()>,
-    /// Held by the thread that moves a table to the store. Contains the snapshot before the present one. Otherwise its last
+    /// Held by the thread that changes the store. Contains the snapshot before the present one. Otherwise its last
     /// reader would remove the files of merged tables, which takes long.
     pub(super) flushing: Mutex<Arc<Snapshot>>,
     /// Held by the thread that syncs the log.
@@ -69,17 +66,27 @@ impl Records {
         mark: &mut Mark,
         (health, cache): (&Arc<Health>, &Arc<Cache>),
         seal: Option<&Arc<Seal>>,
+        sizes: Sizes,
     ) -> Result<Self, Error> {
         cache.clear();
-        let (store, stored) = Store::open(dir, mark, seal)?;
-        let active = Arc::new(MemoryEngine::new());
-        let (mut logged, mut is_foreign) = (0, false);
+        let (store, stored) = Store::open(dir, mark, seal, sizes.blocks)?;
+        let mut active = Arc::new(MemoryEngine::new());
+        let (mut last, mut logged, mut is_foreign, mut has_room) = (stored, 0, false, true);
         let take = &mut |writes: &[u8]| {
-            logged += writes.len() as u64;
+            (last, logged) = (last + 1, logged + writes.len() as u64);
             match seal.map(|seal| seal.batches.open_random(writes)) {
                 None => tables::store(&active, writes),
                 Some(Some(writes)) => tables::store(&active, &writes),
                 Some(None) => is_foreign = true,
+            }
+            // A process with more memory may have written this log. On a full disk, its records stay in memory.
+            if active.used() >= 2 * sizes.table && has_room && !is_foreign {
+                has_room = store
+                    .change(|| store.take(&active, last, &AtomicBool::new(false), &mut |_, _| ()))
+                    .is_ok();
+                if has_room {
+                    active = Arc::new(MemoryEngine::new());
+                }
             }
         };
         let known = Known {
@@ -100,6 +107,7 @@ impl Records {
         if let Err(error) = mark.reached(log.last()) {
             log.fail(error);
         }
+        Merges { tree: &store.records.tree, space: &health.space, sizes }.keep_room();
         let stored = store.snapshot();
         Ok(Self {
             health: Arc::clone(health),
@@ -107,6 +115,7 @@ impl Records {
             tables: ArcSwap::from_pointee(Tables { active, frozen: None, stored: Arc::clone(&stored) }),
             store,
             cache: Arc::clone(cache),
+            sizes,
             logged: AtomicU64::new(logged),
             changed: AtomicU64::new(0),
             turn: RwLock::default(),
@@ -202,8 +211,8 @@ impl Records {
 
     /// Whether the active table or its part of the log has so many times its usual size.
     fn has_grown_to(&self, times: u64) -> bool {
-        self.tables.load().active.used() >= times * TABLE_BYTES
-            || self.logged.load(Ordering::Relaxed) >= times * LOG_BYTES
+        self.tables.load().active.used() >= times * self.sizes.table
+            || self.logged.load(Ordering::Relaxed) >= times * self.sizes.log()
     }
 
     /// Begins a table and a file of the log. Returns the number of the last batch before them, the table before, and the number
@@ -239,38 +248,89 @@ impl Records {
         let _ = self.store.forget_merged();
     }
 
-    /// Gives back the space of overwritten and removed records, if there may be many, and if the disk has room for a copy.
-    pub(super) fn compact(&self, is_over: &AtomicBool) -> Result<(), Error> {
+    /// The bytes of log and store, and the number of records in the store with overwritten and removed ones.
+    pub(super) fn size(&self) -> (u64, u64) {
         let (stored, records) = self.store.size();
-        let bytes = stored + self.logged.load(Ordering::Relaxed);
-        let has_changed = self.changed.load(Ordering::Relaxed) > records / CHANGED_SHARE;
-        if !has_changed || !COMPACTED_BYTES.contains(&bytes) || self.health.space.room(bytes) != Room::Ample {
-            return Ok(());
-        }
-        self.changed.store(0, Ordering::Relaxed);
-        self.flush(is_over)?;
+        (stored + self.logged.load(Ordering::Relaxed), records)
+    }
+
+    /// Gives back the space of all overwritten and removed records, if the disk has room for a copy of the others.
+    pub(super) fn compact(&self, is_over: &AtomicBool) -> Result<(), Error> {
+        self.flush_if_room(is_over)?;
         if is_over.load(Ordering::Relaxed) {
             return Ok(());
         }
-        self.store.compact_all().map_err(|error| self.health.failure(error))
+        self.merge(|merges| merges.all())
     }
 
-    /// Moves all records of the active table to the store, and removes their files of the log. Stops early if `is_over`.
+    /// Changes the tables of the store, and removes the files of merged ones.
+    pub(super) fn merge<R>(
+        &self,
+        merge: impl FnOnce(&Merges<'_>) -> lsm_tree::Result<R>,
+    ) -> Result<R, Error> {
+        let mut before = self.flushing.lock();
+        let merged = self.store.change(|| Ok(merge(&self.merges())?));
+        let frozen = self.tables.load().frozen.clone();
+        self.publish(&mut before, frozen);
+        self.health.space.take_back();
+        merged.map_err(|error| self.health.failure(error))
+    }
+
+    /// As [`Self::flush`], unless the log is empty, or the disk has no room for the table.
+    pub(super) fn flush_if_room(&self, is_over: &AtomicBool) -> Result<(), Error> {
+        let fits = self.tables.load().active.used() <= self.merges().room();
+        if fits && self.logged.load(Ordering::Relaxed) > 0 { self.flush(is_over) } else { Ok(()) }
+    }
+
+    /// Moves all records of the active table to the store, and runs the merges that cannot wait. Stops early if `is_over`.
     pub(super) fn flush(&self, is_over: &AtomicBool) -> Result<(), Error> {
+        let goes_on = || !is_over.load(Ordering::Relaxed);
+        while goes_on() && self.merge(|merges| Ok(merges.is_behind() && merges.next()?))? {}
+        self.move_table(is_over)?;
+        if goes_on() {
+            self.merge(|merges| merges.next())?;
+        }
+        Ok(())
+    }
+
+    /// Moves all records of the active table to the store, and removes their files of the log.
+    pub(super) fn move_table(&self, is_over: &AtomicBool) -> Result<(), Error> {
         let mut before = self.flushing.lock();
         if self.tables.load().frozen.is_some() {
             return Err(Error::Stopped("an earlier table could not be moved to the store".to_owned()));
         }
         let (last, frozen, first) = self.begin_table()?;
-        let taken = self.store.take(&frozen, last, is_over, &mut |at, record| {
+        self.health.space.lend(frozen.used());
+        let seen = &mut |at: RecordKey<'_>, record: Option<&[u8]>| {
             if !Mutant::ServeReplaced.is_planted() {
                 self.cache.set(at, record);
             }
-        });
-        if taken.map_err(|error| self.health.failure(error))? {
-            *before = self.refresh(None);
-            Log::remove_before(&self.log, first)?;
+        };
+        let taken = self.store.change(|| self.store.take(&frozen, last, is_over, seen));
+        let mut removed = Ok(());
+        if matches!(taken, Ok(true)) {
+            self.publish(&mut before, None);
+            removed = Log::remove_before(&self.log, first);
         }
-        Ok(())
+        self.health.space.take_back();
+        taken.map_err(|error| self.health.failure(error)).and(removed)
+    }
+
+    /// Lets readers see the present tables of the store. Removes the files of merged ones, unless a reader needs them for long.
+    fn publish(&self, before: &mut Arc<Snapshot>, frozen: Option<Arc<MemoryEngine>>) {
+        *before = self.refresh(frozen);
+        let _ = self.store.forget_merged();
+        for _ in 0..READER_RESTS.0 {
+            if Arc::strong_count(before) == 1 {
+                *before = Arc::clone(&self.tables.load().stored);
+                break;
+            }
+            std::thread::sleep(READER_RESTS.1);
+        }
+        self.merges().keep_room();
+    }
+
+    fn merges(&self) -> Merges<'_> {
+        Merges { tree: &self.store.records.tree, space: &self.health.space, sizes: self.sizes }
     }
 }

@@ -8,6 +8,7 @@
 use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::AtomicBool;
 
 use fjall::{AbstractTree, Slice};
 use lsm_tree::table::Writer;
@@ -180,7 +181,7 @@ impl DiskEngine {
         if part.places.start() <= &(BucketId(0), Position(0))
             && open.records.store.records.get(COUNT_KEY).is_err()
         {
-            open.records.flush(&std::sync::atomic::AtomicBool::new(false))?;
+            open.records.move_table(&AtomicBool::new(false))?;
         }
         self.sync()?;
         // Only an attempt that was interrupted leaves this file.

@@ -5,33 +5,21 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
 
-use fjall::{AbstractTree, Database, Keyspace, KeyspaceCreateOptions, PersistMode};
+use fjall::{AbstractTree, Database, Keyspace, KeyspaceCreateOptions};
 use lsm_tree::SeqNo;
-use lsm_tree::compaction::Leveled;
 use slipring_model::Position;
 
 use super::record::{record_key, unseal};
 use super::sealed::Intake;
 use super::snapshot::Snapshot;
-use super::tables::{TABLE_BYTES, piece_of};
+use super::tables::piece_of;
 use crate::files::sync_folders;
 use crate::mark::Mark;
 use crate::open_files::tables_of_process;
 use crate::private::restrict;
 use crate::seal::Seal;
 use crate::{Error, MemoryEngine, RecordKey, journal, manifest};
-
-/// The size of the cache of blocks. Another cache has the hot records.
-const CACHE_BYTES: u64 = 32 * 1024 * 1024;
-/// With so many tables in its first level, the store gets no further one.
-const UNMERGED_MAX: usize = 12;
-/// A smaller store merges its first level at two tables, not at four. Otherwise these tables could be larger than all others.
-const SMALL_BYTES: u64 = 8 * TABLE_BYTES;
-const MERGE_INTERVAL: Duration = Duration::from_millis(10);
-/// With more than one, a waiting thread of the store takes a whole processor.
-const THREADS: usize = 1;
 
 pub(super) const RECORDS: &str = "records";
 /// The key of the number of the last batch. Shorter than any record's key, so it comes first.
@@ -42,7 +30,7 @@ const VERSION_BYTES: u64 = 4;
 
 /// The handles of the store. The store closes when the last clones are dropped.
 pub(super) struct Store {
-    pub(super) database: Database,
+    _database: Database,
     pub(super) records: Keyspace,
     seal: Option<Arc<Seal>>,
 }
@@ -54,8 +42,14 @@ impl Store {
         store.try_exists().map_err(|error| Error::io(&store, &error))
     }
 
-    /// Opens the store in `dir`, and creates it if there is none. Also returns the number of the last batch in it.
-    pub(super) fn open(dir: &Path, mark: &Mark, seal: Option<&Arc<Seal>>) -> Result<(Self, u64), Error> {
+    /// Opens the store in `dir` with a cache of blocks, and creates it if there is none. Also returns the number of the last
+    /// batch in it.
+    pub(super) fn open(
+        dir: &Path,
+        mark: &Mark,
+        seal: Option<&Arc<Seal>>,
+        cache_bytes: u64,
+    ) -> Result<(Self, u64), Error> {
         let path = dir.join(RECORDS);
         if path.try_exists().map_err(|error| Error::io(&path, &error))? {
             // The store treats the files that it finds as durable, and removes those that they replace. After
@@ -65,8 +59,9 @@ impl Store {
         }
         let failed = |error: fjall::Error| failure(dir, error);
         let database = Database::builder(&path)
-            .worker_threads(THREADS)
-            .cache_size(CACHE_BYTES)
+            // A thread of the store would merge tables without a look at the free space.
+            .worker_threads_unchecked(0)
+            .cache_size(cache_bytes)
             .max_cached_files(Some(tables_of_process()))
             .open()
             .map_err(failed)?;
@@ -76,7 +71,7 @@ impl Store {
         sync_folders(dir)?;
         let stored = records.get(COUNT_KEY).map_err(failed)?;
         let stored = stored.and_then(|bytes| Some(u64::from_be_bytes(bytes.as_ref().try_into().ok()?)));
-        Ok((Self { database, records, seal: seal.cloned() }, stored.unwrap_or(0)))
+        Ok((Self { _database: database, records, seal: seal.cloned() }, stored.unwrap_or(0)))
     }
 
     /// The present content. May wait for the disk.
@@ -93,12 +88,11 @@ impl Store {
         is_over: &AtomicBool,
         seen: &mut dyn FnMut(RecordKey<'_>, Option<&[u8]>),
     ) -> Result<bool, fjall::Error> {
-        self.catch_up(is_over)?;
-        let mut ingestion = self.records.start_ingestion()?;
+        let mut ingestion = self.records.tree.ingestion()?;
         ingestion.write(COUNT_KEY, last.to_be_bytes())?;
         let mut write = |key: &[u8], record: &[u8]| match record.is_empty() {
-            true => ingestion.write_tombstone(key),
-            false => ingestion.write(key, record),
+            true => Ok(ingestion.write_tombstone(key)?),
+            false => Ok(ingestion.write(key, record)?),
         };
         let mut intake = Intake::new(self.seal.as_deref());
         let mut buckets = table.buckets();
@@ -121,11 +115,22 @@ impl Store {
         }
         intake.finish(&mut write)?;
         ingestion.finish()?;
-        // The store's own thread runs one step for each table. Lower levels need another one.
-        if !is_over.load(Ordering::Relaxed) {
-            self.compact()?;
-        }
         Ok(true)
+    }
+
+    /// Runs a change of the tables. If it fails, removes the files that it has begun, because they may fill the disk.
+    pub(super) fn change<R>(
+        &self,
+        change: impl FnOnce() -> Result<R, fjall::Error>,
+    ) -> Result<R, fjall::Error> {
+        let tree = &self.records.tree;
+        let (folder, first, version) =
+            (&tree.tree_config().path, tree.next_table_id(), tree.current_version().id());
+        let changed = change().inspect_err(|_| manifest::remove_unnamed(folder, first..tree.next_table_id()));
+        if tree.current_version().id() != version {
+            restrict(folder);
+        }
+        changed
     }
 
     /// Drops the store's earlier lists of tables. Otherwise they keep the files of merged tables until the next two flushes.
@@ -138,47 +143,6 @@ impl Store {
     /// The bytes of all tables, and the number of their records with overwritten and removed ones.
     pub(super) fn size(&self) -> (u64, u64) {
         (self.records.tree.disk_space(), self.records.tree.approximate_len() as u64)
-    }
-
-    /// Merges all tables, so that only the newest record of each key is left.
-    pub(super) fn compact_all(&self) -> Result<(), fjall::Error> {
-        Ok(self.records.tree.major_compact(TABLE_BYTES, SeqNo::MAX)?)
-    }
-
-    /// Merges tables until few are left that every read must look into, unless `is_over`. Fails if the store's own thread has
-    /// failed.
-    fn catch_up(&self, is_over: &AtomicBool) -> Result<(), fjall::Error> {
-        self.check()?;
-        while self.records.l0_table_count() >= UNMERGED_MAX && !is_over.load(Ordering::Relaxed) {
-            self.compact()?;
-            // The store's own thread may be merging these tables.
-            std::thread::sleep(MERGE_INTERVAL);
-            self.check()?;
-        }
-        Ok(())
-    }
-
-    /// Fails if the store's own thread has failed.
-    fn check(&self) -> Result<(), fjall::Error> {
-        let state = self.database.persist(PersistMode::Buffer);
-        if matches!(state, Err(fjall::Error::Poisoned)) {
-            // The store does not report why its thread has failed. The same step fails here for the same reason.
-            self.compact()?;
-        }
-        state
-    }
-
-    /// Runs one step of compaction.
-    fn compact(&self) -> Result<(), fjall::Error> {
-        let oldest_read = self.database.supervisor.snapshot_tracker.get_seqno_safe_to_gc();
-        let strategy = match self.records.tree.disk_space() {
-            // The product of both numbers is the size of the next level, which stays as it is.
-            ..SMALL_BYTES => {
-                Arc::new(Leveled::default().with_l0_threshold(2).with_table_target_size(2 * TABLE_BYTES))
-            }
-            _ => Arc::clone(&self.records.config.compaction_strategy),
-        };
-        Ok(self.records.tree.compact(strategy, oldest_read)?)
     }
 }
 

@@ -14,8 +14,6 @@ use super::record::{SUM_BYTES, record_key, store_key};
 use super::snapshot::Snapshot;
 use crate::{Engine, MemoryEngine, RecordKey, Write};
 
-/// A table of this size is frozen.
-pub(super) const TABLE_BYTES: u64 = 64 * 1024 * 1024;
 /// The records, and their bytes, that are copied from a table at once.
 const PIECE: (usize, usize) = (64, 256 * 1024);
 

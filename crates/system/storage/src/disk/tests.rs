@@ -13,7 +13,8 @@ use slipring_tasks::BLOCKED_MAX;
 use super::DiskEngine;
 use super::cache::Cache;
 use super::health::Health;
-use super::records::{LOG_BYTES, Records};
+use super::records::Records;
+use super::sizes::Sizes;
 use crate::mark::Mark;
 use crate::{Engine, Error, RecordKey, Write};
 
@@ -22,7 +23,7 @@ const AT: RecordKey<'_> = RecordKey { bucket: BucketId(0), position: Position(0)
 fn open(folder: &Path) -> Records {
     let mut mark = Mark::create(&folder.join("mark")).expect("created");
     let shared = (Arc::new(Health::of(folder)), Arc::new(Cache::new(1 << 20)));
-    Records::open(folder, &mut mark, (&shared.0, &shared.1), None).expect("opened")
+    Records::open(folder, &mut mark, (&shared.0, &shared.1), None, Sizes::of(None, None)).expect("opened")
 }
 
 fn read(records: &Records, at: RecordKey<'_>) -> Vec<u8> {
@@ -83,7 +84,7 @@ fn hanging_store_leaves_threads_for_other_requests() {
     let records = Arc::clone(&engine.opened().expect("it is open").records);
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).build().expect("a runtime");
     let hanging = records.flushing.lock();
-    records.logged.store(2 * LOG_BYTES, Ordering::Relaxed);
+    records.logged.store(2 * records.sizes.log(), Ordering::Relaxed);
     let (refuse, refusals) = channel();
     for _ in 0..2 * BLOCKED_MAX {
         let (engine, refuse) = (Arc::clone(&engine), refuse.clone());

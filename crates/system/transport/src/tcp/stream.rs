@@ -36,7 +36,7 @@ pub(super) async fn run(
     mut incoming: Incoming,
     mut outgoing: Outgoing,
 ) {
-    let link = &Arc::new(Link::new(proven.hello, is_ours, proven.version));
+    let link = &Arc::new(Link::new(proven.hello, is_ours, proven.version, shared.settings.queue_bytes_max));
     if !shared.establish(link) {
         return;
     }

@@ -33,9 +33,9 @@ fn damaged(folder: &Path, percents: &[u64]) -> DiskEngine {
     let engine = DiskEngine::open(folder).expect("opened");
     write(&engine, 0..KEYS, 1);
     engine.flush().expect("flushed");
-    engine.opened().expect("open").records.store.compact_all().expect("compacted");
+    engine.opened().expect("open").records.merge(|merges| merges.all()).expect("compacted");
     write(&engine, (0..KEYS).filter(|number| number % 3 != 1), 2);
-    engine.flush().expect("flushed");
+    engine.opened().expect("open").records.move_table(&AtomicBool::new(false)).expect("flushed");
     let tables = engine.opened().expect("open").records.store.tables();
     assert_eq!(tables.len(), 2);
     let (path, bytes) = (tables[0].path.to_path_buf(), *tables[0].regions.tli.offset());
@@ -76,7 +76,7 @@ fn rewritten_table_loses_only_its_unreadable_part() {
         };
         check(&engine);
         engine.flush().expect("flushed");
-        engine.opened().expect("open").records.store.compact_all().expect("merged");
+        engine.opened().expect("open").records.merge(|merges| merges.all()).expect("merged");
         drop(engine);
         check(&DiskEngine::open(folder.path()).expect("opened again"));
     }
@@ -87,7 +87,7 @@ fn failed_merge_leaves_room_for_the_repair() {
     let folder = tempfile::tempdir().expect("a folder");
     let engine = damaged(folder.path(), &[50]);
     let open = engine.opened().expect("open");
-    let merge = || open.records.store.compact_all().map_err(|error| engine.health.failure(error));
+    let merge = || open.records.merge(|merges| merges.all());
     assert!(engine.health.merge(merge).is_err() && engine.has_damaged_table());
     drop(open);
     write(&engine, 0..KEYS, 2);

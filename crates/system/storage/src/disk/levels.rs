@@ -1,0 +1,135 @@
+//! The tables of the store by level, and the strategies that choose their next merge.
+//!
+//! The first level has the tables as they came from memory. Each other level is one sorted run, and the last one has most
+//! records. Only the levels next to the last one are in use; the highest of them is the top.
+//!
+//! The library takes no strategy but its own. So each strategy here is its leveled one, with numbers that force a choice.
+//! Source: dynamic sizes of levels (Dong et al., CIDR 2017).
+
+use fjall::{AbstractTree, AnyTree};
+use lsm_tree::compaction::Leveled;
+use lsm_tree::{CompressionType, Table};
+
+use super::sizes::Sizes;
+
+pub(super) const LAST: u8 = 6;
+/// A level is about so many times as large as the one above it.
+const GROWTH: u64 = 10;
+/// A level with this growth is never too large.
+const ANY_GROWTH: f32 = 1e9;
+/// The first level is merged at so many tables, and the top has room for so many files.
+const FIRST_TABLES: u8 = 4;
+/// A store of fewer files merges its first level at two tables. Otherwise these tables could be larger than all others.
+const SMALL_FILES: u64 = 8;
+/// With little memory, files grow with the store once it has so many.
+const FILES: u64 = 1024;
+/// The library overlooks all tables behind one that is fifty times as large as the files that it writes.
+const LARGEST_SHARE: u64 = 40;
+
+/// Tables with ascending keys.
+pub(super) type Run = Vec<Table>;
+
+/// The tables at one moment. Their files stay while this exists.
+pub(super) struct Levels {
+    /// The runs of each level, the newest first.
+    runs: Vec<Vec<Run>>,
+    sizes: Sizes,
+}
+
+impl Levels {
+    pub(super) fn of(tree: &AnyTree, sizes: Sizes) -> Self {
+        let version = tree.current_version();
+        let runs =
+            version.iter_levels().map(|level| level.iter().map(|run| run.to_vec()).collect()).collect();
+        Self { runs, sizes }
+    }
+
+    /// The runs of one level.
+    pub(super) fn level(&self, level: u8) -> &[Run] {
+        self.runs.get(usize::from(level)).map_or(&[], Vec::as_slice)
+    }
+
+    /// The runs of all levels before `end`, the newest first.
+    pub(super) fn above(&self, end: u8) -> impl Iterator<Item = &Run> {
+        self.runs.iter().take(end.into()).flatten()
+    }
+
+    pub(super) fn bytes(&self, level: u8) -> u64 {
+        self.level(level).iter().flatten().map(|table| table.metadata.file_size).sum()
+    }
+
+    fn top(&self) -> u8 {
+        (1..LAST).find(|level| !self.level(*level).is_empty()).unwrap_or(LAST)
+    }
+
+    /// The bytes that a merge of the first level may write.
+    pub(super) fn first_merge_bytes(&self) -> u64 {
+        let is_joined = self.top() < LAST || self.bytes(LAST) <= self.top_bytes_max();
+        self.bytes(0) + if is_joined { self.bytes(self.top()) } else { 0 }
+    }
+
+    /// Whether the first level has enough tables for a merge.
+    pub(super) fn is_first_due(&self) -> bool {
+        self.level(0).len() >= FIRST_TABLES.into()
+    }
+
+    /// A whole level that should move down, and its new place: it closes a gap, or it begins a new top.
+    pub(super) fn due_move(&self) -> Option<(u8, u8)> {
+        let top = self.top();
+        if let Some(gap) = (top + 1..=LAST).find(|level| self.level(*level).is_empty()) {
+            return Some((gap - 1, gap));
+        }
+        let above_last_max = match LAST - top {
+            0 => u64::MAX,
+            1 => 2 * self.top_bytes_max(),
+            levels => self.top_bytes_max() * GROWTH.pow(u32::from(levels) - 1),
+        };
+        // A merge into the top does not compress, so it could multiply the size of compressed tables.
+        let is_outgrown =
+            self.bytes(LAST) / GROWTH > above_last_max || self.level(top).iter().flatten().any(is_compressed);
+        // One level stays free for `purge.rs`. Several runs must never move together: they would count as one.
+        (is_outgrown && top > 2 && self.level(0).len() == 1).then(|| (0, top - 1))
+    }
+
+    /// Merges tables of the level that exceeds its size most. The level above the last one has a tenth of its size.
+    pub(super) fn usual(&self) -> Leveled {
+        let steps = (LAST - self.top()).saturating_sub(1);
+        let span = (self.bytes(LAST) / GROWTH) as f32 / self.top_bytes_max() as f32;
+        let mut growths = vec![span.max(1.0).powf(1.0 / f32::from(steps.max(1))); steps.into()];
+        growths.push(ANY_GROWTH);
+        let is_small =
+            (0..=LAST).map(|level| self.bytes(level)).sum::<u64>() < SMALL_FILES * self.file_bytes();
+        let tables = if is_small { 2 } else { FIRST_TABLES };
+        leveled(tables, self.top_bytes_max() / u64::from(tables)).with_level_ratio_policy(growths)
+    }
+
+    /// Merges the first level, whatever its size.
+    pub(super) fn first(&self) -> Leveled {
+        // With files of this size, the top exceeds its size less than the first level does.
+        let top = if self.top() < LAST { self.bytes(self.top()) } else { 0 };
+        let least = top / self.level(0).len().max(1) as u64;
+        leveled(1, self.file_bytes().max(least + least / 16)).with_level_ratio_policy(vec![ANY_GROWTH])
+    }
+
+    /// Merges a few tables of the lowest level above the last one. Every level is too large, and the lowest one wins the tie.
+    pub(super) fn lowest(&self) -> Leveled {
+        leveled(0, self.file_bytes())
+    }
+
+    fn top_bytes_max(&self) -> u64 {
+        u64::from(FIRST_TABLES) * self.file_bytes()
+    }
+
+    fn file_bytes(&self) -> u64 {
+        let largest = self.above(LAST + 1).flatten().map(|table| table.metadata.file_size).max().unwrap_or(0);
+        (self.bytes(LAST) / FILES).clamp(self.sizes.table, self.sizes.file_max).max(largest / LARGEST_SHARE)
+    }
+}
+
+pub(super) fn is_compressed(table: &Table) -> bool {
+    table.metadata.data_block_compression != CompressionType::None
+}
+
+fn leveled(first_tables: u8, file_bytes: u64) -> Leveled {
+    Leveled::default().with_l0_threshold(first_tables).with_table_target_size(file_bytes)
+}

@@ -22,6 +22,7 @@ use slipring_transport::{Identity, Inbox, Transport};
 use slipring_wire::Frame;
 use tokio::runtime::{Builder, Runtime};
 
+use crate::check::no_late_write::REQUEST_TIMEOUT_MS;
 use crate::guest::Guest;
 use crate::journal::{HostClock, Journal};
 use crate::network::{Delivery, Network};
@@ -29,8 +30,6 @@ use disks::Disks;
 
 /// How many bits name a partition when a cluster is founded.
 pub(crate) const PARTITION_BITS: u8 = 4;
-/// The time limit of requests.
-pub(crate) const REQUEST_TIMEOUT_MS: u64 = 1_000;
 
 /// A host.
 pub(crate) struct Host {

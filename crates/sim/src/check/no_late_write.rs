@@ -5,9 +5,10 @@
 use super::Terms;
 use super::no_lost_write::check_with;
 use crate::history::{Operation, Outcome};
-use crate::host::REQUEST_TIMEOUT_MS;
 use crate::violation::Violation;
 
+/// The time limit of requests in simulated nodes.
+pub(crate) const REQUEST_TIMEOUT_MS: u64 = 1_000;
 /// Each page of a clearing has so many request timeouts.
 const CLEARING_TIMEOUTS: u64 = 4;
 

@@ -89,7 +89,7 @@ fn start(folder: &Path, key: Option<&Secret>) -> Result<bool, Error> {
 fn bits_of(path: &Path, share: usize) -> Vec<usize> {
     let flips = std::env::var("SLIPRING_TEST_FLIPS").map_or(FLIPS, |asked| asked.parse().expect("a number"));
     let bytes = std::fs::read(path).expect("read");
-    let is_near_content = |at: &usize| *at < 64 || bytes[at - 4..=*at].iter().any(|byte| *byte != 0);
+    let is_near_content = |at: &usize| *at < 64 || bytes.get(at - 4..=*at) != Some(&[0; 5]);
     let used: Vec<usize> = (0..bytes.len()).filter(is_near_content).collect();
     let mut rng = fastrand::Rng::with_seed(bytes.len() as u64);
     rng.choose_multiple(used.iter().flat_map(|at| at * 8..at * 8 + 8), flips / share)

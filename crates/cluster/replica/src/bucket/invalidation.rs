@@ -19,7 +19,7 @@ impl Bucket {
         self.has_forgotten.load(Ordering::Acquire)
     }
 
-    /// Must come before the removal, so that whoever misses the record also sees this.
+    /// Must come before the removal, so that a task that misses the record also sees this.
     pub(super) fn note_forgetting(&self) {
         self.has_forgotten.store(true, Ordering::Release);
     }

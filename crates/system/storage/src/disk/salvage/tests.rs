@@ -1,3 +1,5 @@
+//! Tests of the repair of tables, on real files with flipped bits.
+
 use std::os::unix::fs::FileExt;
 
 use super::*;

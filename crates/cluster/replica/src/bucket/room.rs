@@ -186,6 +186,15 @@ mod tests {
     }
 
     #[test]
+    fn refused_write_leaves_no_buffer() {
+        let disk = FaultyEngine::new();
+        let bucket = open(Arc::new(disk.clone()), BucketPolicy::durable());
+        disk.set_room(Room::Scarce);
+        assert_eq!(run(&bucket, b"a", Room::Ample, |cells| cells.put(vec![0; 100_000], None)), FULL);
+        assert_eq!(bucket.partition(Position(0)).scratch.capacity(), 0);
+    }
+
+    #[test]
     fn full_memory_accepts_values_that_do_not_grow() {
         let engine = Arc::new(MemoryEngine::new());
         let bucket = open(engine.clone(), BucketPolicy { on_full: OnFull::Refuse, ..BucketPolicy::cache() });

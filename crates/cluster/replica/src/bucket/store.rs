@@ -48,7 +48,8 @@ impl Bucket {
         if room.is_err() && Mutant::AckWithoutRoom.is_planted() {
             return Ok(());
         }
-        room?;
+        // The caller returns at once after an error, so a large record would stay in each partition.
+        room.inspect_err(|_| partition.tidy())?;
         if let Some(batch) = batch {
             batch.add_record(at.position, at.key, difference, partition.record(difference));
             return Ok(());
@@ -58,7 +59,7 @@ impl Bucket {
         let effect = Effect { was: difference.was, is: difference.is, keeps_sum: false };
         let result = self.store(partition, &[write], &[effect]);
         partition.scratch = scratch;
-        result
+        result.inspect_err(|_| partition.tidy())
     }
 
     /// Stores all changes of a batch. The caller has checked the room for them.
@@ -103,7 +104,7 @@ impl Bucket {
         merged: Result<Merged, Error>,
     ) -> Result<(), Error> {
         let Some(difference) = self.noting(position, key, merged)?.difference else { return Ok(()) };
-        self.check_room(key, partition.scratch.len(), &difference, None)?;
+        self.check_room(key, partition.scratch.len(), &difference, None).inspect_err(|_| partition.tidy())?;
         batch.add_record(position, key, &difference, partition.record(&difference));
         partition.tidy();
         Ok(())

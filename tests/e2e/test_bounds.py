@@ -8,6 +8,7 @@ import subprocess
 
 import pytest
 import redis
+
 from conftest import BINARY, Node, wait_until
 
 MIB = 1024 * 1024
@@ -132,7 +133,7 @@ def test_node_in_256_mib_serves_2_gb(node, confine):
 def test_node_refuses_too_little_memory(node, confine):
     confine(128)
     assert node.launch().process.wait(timeout=30) == 1
-    assert "may use 128 MiB of memory, and a node needs at least 192 MiB" in node.tail()
+    assert "may use 128 MiB of memory, and a node needs at least 240 MiB" in node.tail()
     assert not node.data.exists()
 
 

@@ -22,7 +22,7 @@ const SECTION: Section = Section {
 /// The memory of Slipring's cache, for about 12,000 keys.
 const CACHE_BYTES: usize = 16_000_000;
 const VALUE_BYTES: usize = 1_000;
-/// The keys that nobody reads, which fill the caches first.
+/// The keys that are never read. They fill the caches first.
 const UNREAD_KEYS: u64 = 30_000;
 /// The requests of a load. The first half does not count.
 const REQUESTS: u64 = 400_000;

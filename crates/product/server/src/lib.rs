@@ -43,5 +43,6 @@ use std::process::ExitCode;
 
 /// Runs the command line of this process, and returns its exit code.
 pub fn main() -> ExitCode {
+    machine_memory::spare_memory();
     cli::main()
 }

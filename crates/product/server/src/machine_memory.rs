@@ -1,13 +1,40 @@
 //! The parts of the memory that this process may use. The disk engine takes its own part in the same way.
 
+use std::os::unix::process::CommandExt;
+use std::process::Command;
+
 use anyhow::bail;
 use slipring_model::limits;
 pub(crate) use slipring_storage::memory_of_process as bytes;
+use slipring_tasks::BLOCKED_MAX;
 
-/// With less memory, the smallest buffers together could exceed it.
-const BYTES_MIN: u64 = 192 << 20;
+/// With less memory, a node is killed under a heavy load. A limit of 256 MB is just above it.
+const BYTES_MIN: u64 = 240 << 20;
+/// With less memory, the allocator uses no huge pages and returns freed memory at once. That is slower, and saves 60 MiB or more.
+const BYTES_TO_SPARE: u64 = 1 << 30;
+const SPARING: [(&str, &str); 3] =
+    [("MIMALLOC_PAGE_FULL_RETAIN", "0"), ("MIMALLOC_ALLOW_THP", "0"), ("MIMALLOC_PURGE_DELAY", "0")];
+/// A node in little memory takes so much under load, besides its clients and its waiting threads.
+const LOADED_BYTES: u64 = 192 << 20;
+/// One thread may wait for the disk for so many further bytes. The allocator keeps pages for each thread.
+const THREAD_BYTES: u64 = 3 << 20;
 /// The memory for the process itself and for the buffers of the disk engine, before buckets in memory get their part.
 const BUFFERS_BYTES: u64 = 256 << 20;
+
+/// With little memory, makes the allocator spare it. Call this before anything is read.
+///
+/// The allocator reads its options only when a program begins, so this runs the same program again in this process.
+pub(crate) fn spare_memory() {
+    let Some(memory) = bytes() else { return };
+    let unset: Vec<_> = SPARING.into_iter().filter(|(name, _)| std::env::var_os(name).is_none()).collect();
+    if memory < BYTES_TO_SPARE
+        && !unset.is_empty()
+        && let Ok(program) = std::env::current_exe()
+    {
+        // This returns only if it fails. The usual options then do.
+        let _ = Command::new(program).args(std::env::args_os().skip(1)).envs(unset).exec();
+    }
+}
 
 /// Refuses a start with too little memory. Otherwise the system would kill the node under load, and again after each start.
 pub(crate) fn check(memory: Option<u64>) -> anyhow::Result<()> {
@@ -27,6 +54,18 @@ pub(crate) fn bucket_share(memory: u64) -> u64 {
     (memory.saturating_sub(BUFFERS_BYTES) / 5 * 2).max(memory / 8)
 }
 
+/// The number of threads that may wait for the disk before the node refuses writes.
+pub(crate) fn blocked_threads() -> usize {
+    let share = |memory: u64| usize::try_from((memory.max(BYTES_MIN) - LOADED_BYTES) / THREAD_BYTES).ok();
+    bytes().and_then(share).unwrap_or(BLOCKED_MAX).min(BLOCKED_MAX)
+}
+
+/// The default limit of clients. A write is copied on its way, so it takes about three times the memory that counts.
+pub(crate) fn clients_share(memory: u64) -> u64 {
+    let memory = memory.max(BYTES_MIN);
+    (memory / 4).min((memory - LOADED_BYTES) / 3)
+}
+
 /// The default for copies of hot records on disk.
 pub(crate) fn disk_cache_share(memory: u64) -> u64 {
     memory / 16
@@ -43,9 +82,15 @@ mod tests {
     use super::*;
 
     #[test]
+    fn clients_get_a_quarter_unless_memory_is_small() {
+        let shares = [0, 240, 384, 768, 4096].map(|mib| clients_share(mib << 20) >> 20);
+        assert_eq!(shares, [16, 16, 64, 192, 1024]);
+    }
+
+    #[test]
     fn start_needs_the_least_memory_if_that_is_known() {
         assert!(check(None).is_ok() && check(Some(BYTES_MIN)).is_ok());
         let refusal = check(Some(100 << 20)).expect_err("too little").to_string();
-        assert!(refusal.contains("100 MiB") && refusal.contains("at least 192 MiB"), "{refusal}");
+        assert!(refusal.contains("100 MiB") && refusal.contains("at least 240 MiB"), "{refusal}");
     }
 }

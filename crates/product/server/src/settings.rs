@@ -31,8 +31,6 @@ const KEY_VARIABLE: &str = "SLIPRING_CLUSTER_KEY";
 /// The largest file with cluster keys.
 const KEY_FILE_BYTES_MAX: usize = 16 * 1024;
 
-/// By default, clients may use this fraction (one quarter) of the memory.
-const CLIENTS_MEMORY_PART: u64 = 4;
 /// The lowest memory limit and disk reserve.
 const ROOM_BYTES_MIN: u64 = 1 << 20;
 /// The longest name of a node. A whole id is longer.
@@ -187,7 +185,7 @@ settings! {
     /// The idle timeout of Redis connections in seconds. At most 31,536,000; 0 disables it.
     redis_timeout_s: u64 = 0, "SLIPRING_REDIS_TIMEOUT_S";
     /// The memory for clients: their input, requests and replies on all ports together. At least 64MiB. 0 means a
-    /// quarter of the memory of the machine, or of the control group.
+    /// quarter of the memory of the machine, or of the control group, and less below 768MiB.
     clients_memory: ByteSize = ByteSize::default(), "SLIPRING_CLIENTS_MEMORY";
     /// The most requests a second of each Redis, HTTP or gRPC connection. 0 means no limit.
     connection_rate: u32 = 0, "SLIPRING_CONNECTION_RATE";
@@ -355,10 +353,9 @@ impl Settings {
 
     /// The limits for clients, with `connections` on the ports.
     pub(crate) fn clients(&self, connections: Connections) -> ClientLimits {
-        let share = || machine_memory::bytes().map(|bytes| bytes / CLIENTS_MEMORY_PART);
-        let least = limits::CLIENT_MEMORY_BYTES_MIN;
+        let share = || machine_memory::bytes().map(machine_memory::clients_share);
         let memory_bytes = match self.clients_memory.0 {
-            0 => share().map_or(limits::CLIENT_MEMORY_BYTES_DEFAULT, |bytes| bytes_of(bytes).max(least)),
+            0 => share().map_or(limits::CLIENT_MEMORY_BYTES_DEFAULT, bytes_of),
             bytes => bytes_of(bytes),
         };
         ClientLimits {

@@ -56,7 +56,11 @@ impl Threads {
         let workers = if workers > 0 { workers } else { (processors - 1).max(1) };
         let spare = Arc::new(Spare::default());
         let (of_hook, of_watch) = (Arc::clone(&spare), Arc::clone(&spare));
+        let blocked = crate::machine_memory::blocked_threads();
+        slipring_tasks::limit_blocked(blocked);
         let runtime = Builder::new_multi_thread()
+            // The threads beyond the limit serve the requests that need no disk.
+            .max_blocking_threads(blocked + blocked / 3)
             .worker_threads(workers.saturating_add(1))
             .on_thread_park(move || of_hook.idle())
             .enable_all()

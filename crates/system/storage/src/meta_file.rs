@@ -106,7 +106,7 @@ mod tests {
     use super::*;
     use crate::MetaStore;
 
-    /// A file whose next sync finds the disk full, once the flag is set.
+    /// A file. If the flag is set, its next sync finds the disk full.
     #[derive(Debug)]
     struct FailsOnce(InMemoryBackend, Arc<AtomicBool>);
 

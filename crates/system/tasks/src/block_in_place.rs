@@ -12,6 +12,9 @@ pub const LARGE_BYTES: usize = 4 * 1024 * 1024;
 /// without a free one it runs no task at all.
 pub const BLOCKED_MAX: usize = 384;
 
+/// The limit in force, which is lower with little memory.
+static BLOCKED_LIMIT: AtomicUsize = AtomicUsize::new(BLOCKED_MAX);
+
 /// The number of blocked threads. Other threads run their tasks.
 static BLOCKED: AtomicUsize = AtomicUsize::new(0);
 
@@ -149,10 +152,15 @@ impl Drop for AtDisk {
     }
 }
 
-/// Whether [`BLOCKED_MAX`] threads are blocked, for example because a disk hangs.
+/// Lowers the limit of blocked threads, because each thread takes memory.
+pub fn limit_blocked(threads: usize) {
+    BLOCKED_LIMIT.fetch_min(threads, Ordering::Relaxed);
+}
+
+/// Whether the limit of blocked threads is reached, for example because a disk hangs.
 #[must_use]
 pub fn is_crowded() -> bool {
-    BLOCKED.load(Ordering::Relaxed) >= BLOCKED_MAX
+    BLOCKED.load(Ordering::Relaxed) >= BLOCKED_LIMIT.load(Ordering::Relaxed)
 }
 
 /// Counts one thread less when its work ends, also after a panic.

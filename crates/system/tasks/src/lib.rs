@@ -8,7 +8,9 @@ mod lock;
 mod log_limit;
 mod tasks;
 
-pub use block_in_place::{BLOCKED_MAX, LARGE_BYTES, access_disk, block_in_place, is_crowded, run_for};
+pub use block_in_place::{
+    BLOCKED_MAX, LARGE_BYTES, access_disk, block_in_place, is_crowded, limit_blocked, run_for,
+};
 pub use company::Company;
 pub use incidents::{IncidentCounts, Registry};
 pub use let_others_run::let_others_run;

@@ -103,7 +103,7 @@ impl Levels {
         leveled(tables, self.top_bytes_max() / u64::from(tables)).with_level_ratio_policy(growths)
     }
 
-    /// Merges the first level, whatever its size.
+    /// Merges the first level at any size.
     pub(super) fn first(&self) -> Leveled {
         // With files of this size, the top exceeds its size less than the first level does.
         let top = if self.top() < LAST { self.bytes(self.top()) } else { 0 };

@@ -2,7 +2,7 @@
 //!
 //! Removals are small, so the usual merges hardly move them down. And one table of removals covers so many tables that its merge
 //! may need as much room as the store has. So the purge copies only the removals for one table into a new table, puts that
-//! directly above the last level, and merges the two. This needs the room of one table, whatever the size of the store.
+//! directly above the last level, and merges the two. This needs the room of one table, at any size of the store.
 //! A record that replaces a much longer one counts as a removal: the tombstones of a cluster are such records.
 //!
 //! Invariant: the new table has only copies of the newest records. So it changes no key in any level, also after a crash.

@@ -353,7 +353,7 @@ fn full_disk_is_reported_and_keeps_acknowledged_writes() {
 #[test]
 fn writes_are_refused_after_a_failed_sync() {
     seed_draws();
-    for syncs in [60, 61, 62, 63, 64, 200] {
+    for syncs in [70, 71, 72, 73, 74, 200] {
         let disk = Disk::new();
         let (promised, why) = until_it_stops(&disk, &[("SLIPRING_POWER_SYNCS", &syncs.to_string())]);
         assert!(why.contains("error") || why.contains("stopped"), "{why}");

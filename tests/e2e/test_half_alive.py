@@ -96,9 +96,11 @@ def hanging(tmp_path):
 def test_hung_disk_is_reported_and_runs_no_write_late(hanging):
     cluster, setting, read_log = hanging
     hung, healthy = cluster.nodes[2], client(cluster.nodes[0])
+    # A node forwards no write before it knows the clock of the coordinator.
+    set_all(healthy, "first")
     setting.write_text("600000")
     replies = each(healthy, "SET", "older")
-    assert any(str(reply).startswith("UNKNOWN") for reply in replies), "the hung node coordinates some keys"
+    assert any(str(reply).startswith("UNKNOWN") for reply in replies), set(map(str, replies))
     set_all(healthy, "newer")
 
     wait_until("the node is not ready", lambda: b"disk of this node hangs" in http(hung, "GET", "/readyz")[1])

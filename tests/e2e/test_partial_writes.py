@@ -79,10 +79,14 @@ def test_envoy_request_that_has_counted_is_not_refused(survivor):
     client, limit = Client(survivor), {"requests_per_unit": 100, "unit": "HOUR"}
 
     def outcome(keys, **changes):
-        descriptors = [{"entries": [{"key": key, "value": "v"}], "limit": limit, "hits_addend": {"value": 1}} for key in keys]
+        descriptors = [
+            {"entries": [{"key": key, "value": "v"}], "limit": limit, "hits_addend": {"value": 1}} for key in keys
+        ]
         descriptors[-1].update(changes)
         try:
-            reply = client("envoy.service.ratelimit.v3.RateLimitService/ShouldRateLimit", domain="web", descriptors=descriptors)
+            reply = client(
+                "envoy.service.ratelimit.v3.RateLimitService/ShouldRateLimit", domain="web", descriptors=descriptors
+            )
         except grpc.RpcError as error:
             return error.code()
         return reply.statuses[0].limit_remaining

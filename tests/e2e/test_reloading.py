@@ -20,9 +20,9 @@ def test_changed_settings_apply_or_are_named(tmp_path):
     config = tmp_path / "config.toml"
     config.write_text('memory_limit = "8MiB"\n')
     with running(tmp_path, "--config", config) as node:
-        config.write_text('memory_limit = "9MiB"\ndisk_reserve = "3MiB"\nhedge_ms = 7\nlog = "debug"\n')
+        config.write_text('memory_limit = "9MiB"\ndisk_reserve = "300MiB"\nhedge_ms = 7\nlog = "debug"\n')
         hang_up(node)
-        assert (metric(node, "memory_limit_bytes"), metric(node, "disk_reserve_bytes")) == (9 * MIB, 3 * MIB)
+        assert (metric(node, "memory_limit_bytes"), metric(node, "disk_reserve_bytes")) == (9 * MIB, 300 * MIB)
         assert wait_for_line(node, "only after a restart").endswith('settings="hedge_ms"')
         assert metric(node, "settings_need_restart") == 1
         wait_for_line(node, "DEBUG")

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result};
 use tempfile::TempDir;
 use xtask::build::{NO_FLAGS, plain_target};
-use xtask::shell::{output, root, run_in};
+use xtask::shell::{cargo, output, root, run_in};
 
 const PREFIX: &str = "target/installed";
 /// The line of the README that a program needs, with `URL` for the address of the repository.
@@ -15,6 +15,8 @@ const DEPENDENCY: &str = "slipring = { git = \"URL\"";
 pub(crate) fn from_git() -> Result<()> {
     let (repository, prefix) = (repository()?, root().join(PREFIX));
     let (url, place) = (url(&repository), format!("--root={}", prefix.display()));
+    // Cargo believes that the sources from a repository never change, so it would install the crates of an earlier run.
+    cargo(&["clean", "--workspace", "--release", &plain_target()])?;
     let line = ["install", "--locked", "--force", "--git", &url, "slipring", &place, &plain_target()];
     run_in(tempfile::tempdir()?.path(), "cargo", &line, &[NO_FLAGS])?;
     demonstrate(&installed())

@@ -364,3 +364,12 @@ fn peers_learn_of_room_that_returned_during_a_cut() {
         assert_eq!(report.verdict, Ok(()), "{report}");
     }
 }
+
+#[test]
+fn table_is_rebuilt_after_the_other_replicas_return() {
+    // In both seeds, the first attempts fail because a replica is down, and the damage outlasts the storm.
+    for seed in [1478, 1891] {
+        let report = run(seed, &Options::default());
+        assert_eq!(report.verdict, Ok(()), "{report}");
+    }
+}

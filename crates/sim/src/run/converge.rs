@@ -57,7 +57,8 @@ pub(super) fn agree(world: &mut World) -> Result<(), Violation> {
     let end_ms = world.journal.now_ms() + HEALING_MS;
     loop {
         let now_ms = world.journal.now_ms();
-        match converged(&read_copies(world)?, EPOCH_MS + now_ms) {
+        // A damaged table cannot be read until its node has rebuilt it.
+        match read_copies(world).and_then(|copies| converged(&copies, EPOCH_MS + now_ms)) {
             Err(violation) if now_ms >= end_ms => return Err(violation),
             Err(_) => world.run_for(COMPARE_EVERY_MS)?,
             Ok(()) => return Ok(()),

@@ -19,6 +19,8 @@ use super::merges::{Merges, bytes_of};
 const FREED_SHARES: (u64, u64) = (8, 128);
 /// Positions are hashes, so the first records of a table are a sample: so many, or its size divided by the second number.
 const SAMPLE: (usize, u64) = (128, 8);
+/// A sample of fewer records, however large they are, would often miss the removed ones in every pass.
+const SAMPLE_RECORDS_MIN: usize = 24;
 
 /// One pass over the last level.
 #[derive(Default)]
@@ -86,14 +88,14 @@ impl Purge {
 /// Reads the first records of a table, up to a number of records and of bytes.
 fn survey(levels: &Levels, table: &Table, records_max: usize, bytes_max: u64) -> Result<Survey> {
     let mut survey = Survey::default();
-    for record in table.scan()?.take(records_max) {
+    for (count, record) in (1..).zip(table.scan()?.take(records_max)) {
         let record = record?;
         survey.all += bytes_of(&record);
         if let Some(removal) = removal_of(levels, &record)? {
             survey.removed += bytes_of(&record);
             survey.removals += bytes_of(&removal);
         }
-        if survey.all >= bytes_max {
+        if survey.all >= bytes_max && count >= SAMPLE_RECORDS_MIN {
             break;
         }
     }

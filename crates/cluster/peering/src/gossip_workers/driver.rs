@@ -25,6 +25,8 @@ struct Driver {
     datagrams: Arc<dyn Datagrams>,
     timers: BTreeSet<(Moment, Timer)>,
     keeper: Keeper,
+    /// Whether a warning about datagrams under another key was logged.
+    has_warned: bool,
     leaving: Option<oneshot::Sender<()>>,
     layout_epoch_heard: u64,
 }
@@ -81,6 +83,7 @@ impl Driver {
             datagrams,
             timers: BTreeSet::new(),
             keeper,
+            has_warned: false,
             leaving: None,
             layout_epoch_heard: 0,
         })
@@ -120,8 +123,9 @@ impl Driver {
     fn receive(&mut self, from: SocketAddr, bytes: Vec<u8>) {
         let before = self.machine.counters().dropped_forged;
         self.feed(Input::Datagram { from, bytes });
-        if self.machine.counters().dropped_forged > before {
-            slipring_tasks::warn_limited!(
+        if self.machine.counters().dropped_forged > before && !self.has_warned {
+            self.has_warned = true;
+            tracing::warn!(
                 %from,
                 "datagrams arrive under another cluster key or for another cluster; they are \
                  dropped, and counted in slipring_gossip_dropped_total"

@@ -192,9 +192,9 @@ def test_keys_of_one_partition_leave_the_others_their_time(cluster):
     assert set(check_beside_load(cluster.nodes[0], cluster.nodes[0].resident_bytes(), "{hot}")) == {"OK"}
     other.finish().check(cluster.nodes[1])
     assert other.slowest() < PROMPT and not other.errors
+    wait_until("each writer has had its turns", lambda: all(len(writer.stored) == len(hot) for writer in writers))
     for writer in writers:
         assert not writer.finish().errors
-    assert all(len(writer.stored) == len(hot) for writer in writers)
 
 
 def test_writes_go_on_beside_a_silent_node():

@@ -114,7 +114,8 @@ def test_keys_that_one_replica_lacks_go_as_well(fresh):
             answered(lambda: wait_until("it is acknowledged", lambda: client(second).set(f"new-{number}", "v")))
     finally:
         os.kill(first.process.pid, signal.SIGCONT)
-    answered(lambda: client(first).flushdb())
+    # Right after its pause, the node closes connections that have sent a command.
+    wait_until("the bucket is cleared", lambda: client(first).flushdb())
     wait_until("no key is shown", lambda: left(fresh.nodes) == [])
     fresh.wait_until_repaired()
     assert left(fresh.nodes) == [], "hints and exchanges bring nothing back"

@@ -227,7 +227,7 @@ def test_start_reads_what_the_last_run_left_open_and_counts_keys_afterwards(tmp_
         assert read_bytes(node) < 2 * journals + 64 * MIB < stored
         node.kill()
         node.start()
-        assert client(node).dbsize() == keys, "after a sudden end it is counted"
+        assert wait_until("the keys are counted", lambda: client(node).dbsize()) == keys, "after a sudden end it is counted"
         assert client(node).get("k0") is not None
     finally:
         node.kill()

@@ -29,6 +29,12 @@ fn describe(command: &Command) -> String {
         Command::DeleteBucket { name } => format!("delete bucket {name}"),
         Command::Change { changes, .. } => describe_changes(&changes.clone().into()),
         Command::Reshape { changes, .. } => describe_changes(changes),
+        Command::ResizeCache { bucket, max_bytes: None, .. } => {
+            format!("memory of bucket {}: no limit", bucket.0)
+        }
+        Command::ResizeCache { bucket, max_bytes: Some(bytes), .. } => {
+            format!("memory of bucket {}: {bytes}", bucket.0)
+        }
         Command::Revert => "revert the current moves".to_owned(),
         Command::Split { bits, .. } => format!("split the ring into {} partitions", 1_u32 << bits),
         Command::SetUser { name, rules: None, .. } => format!("delete user {name}"),

@@ -50,17 +50,21 @@ pub(crate) async fn run(local: LocalNode, in_step: Arc<InStep>) {
     }
 }
 
-/// Removes a part of each cache while other buckets have nearly filled the memory, until the node stops.
+/// Removes a part of each cache while other buckets have nearly filled the memory, or after its limit was lowered. Runs
+/// until the node stops.
 pub(crate) async fn shrink_caches(local: LocalNode) {
     loop {
         let memory = local.stores.memory.space();
-        if memory.free >= memory.limit / NEEDED_SHARE {
+        let is_needed = memory.free < memory.limit / NEEDED_SHARE;
+        if !is_needed && !local.view().buckets().any(|bucket| bucket.bucket.is_resizing()) {
             tokio::time::sleep(INTERVAL).await;
             continue;
         }
         // A split replaces the buckets, so each round asks for them again.
         for bucket in local.view().buckets() {
-            bucket.bucket.shrink();
+            if is_needed {
+                bucket.bucket.shrink();
+            }
             if let Err(error) = local.stores.budget.run(Class::Upkeep, || bucket.bucket.evict_some()).await {
                 tracing::warn!(bucket = %bucket.bucket.name, %error, "a cache could not give memory to other buckets");
             }

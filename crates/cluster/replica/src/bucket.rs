@@ -66,7 +66,7 @@ pub struct Bucket {
     pub id: BucketId,
     /// Its name.
     pub name: BucketName,
-    /// The policy at the time when the bucket was opened. The layout has the current number of copies.
+    /// The policy at the time when the bucket was opened. The layout has the current number of copies and memory.
     pub policy: BucketPolicy,
     /// The engine that stores its records.
     pub engine: Arc<dyn Engine>,

@@ -106,7 +106,7 @@ pub enum OnFull {
     Evict,
 }
 
-/// The promises of a bucket. Only the number of copies changes during the life of a bucket.
+/// The promises of a bucket. Only the number of copies and `max_bytes` change during the life of a bucket.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct BucketPolicy {

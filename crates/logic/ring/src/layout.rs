@@ -6,6 +6,7 @@
 //! Invariant: each change raises the epoch by one. An assignment id is the index of the command that made the
 //! assignment; neither it nor a bucket's number is ever reused.
 
+mod buckets;
 mod change;
 mod command;
 mod history;

@@ -51,7 +51,11 @@ pub(super) struct Evictor {
     /// The positions that the index has given up.
     chosen: Mutex<VecDeque<Position>>,
     /// The highest limit. The present one is lower if other buckets use the node's memory.
-    bytes_max: u64,
+    bytes_max: AtomicU64,
+    /// The highest limit if the policy has none.
+    bytes_of_node: u64,
+    /// Whether an operator has lowered the limit, and keys may still wait for their removal.
+    is_resized: AtomicBool,
     limit: AtomicU64,
     /// The number of keys that were removed.
     evicted: AtomicU64,
@@ -73,12 +77,15 @@ impl Evictor {
         }
         let share = |limit: u64| limit / SHARE.1 * SHARE.0;
         let limit_of_node = Some(engine.space().limit).filter(|limit| *limit > 0).map(share);
-        let bytes_max = policy.max_bytes.map(NonZeroU64::get).or(limit_of_node).unwrap_or(u64::MAX / 2);
+        let bytes_of_node = limit_of_node.unwrap_or(u64::MAX / 2);
+        let bytes_max = policy.max_bytes.map_or(bytes_of_node, NonZeroU64::get);
         let parts = (bytes_max / PART_BYTES).clamp(1, PARTS_MAX);
         Some(Self {
             parts: (0..parts).map(|_| RwLock::new(Index::new(bytes_max / parts))).collect(),
             chosen: Mutex::default(),
-            bytes_max,
+            bytes_max: AtomicU64::new(bytes_max),
+            bytes_of_node,
+            is_resized: AtomicBool::new(false),
             limit: AtomicU64::new(bytes_max),
             evicted: AtomicU64::new(0),
             counted: AtomicU64::new(0),
@@ -100,19 +107,21 @@ impl Evictor {
     /// Makes room for a record of `bytes` that grows by `growth`, given the room that the node's memory has. Returns `false` if
     /// the record is too large for this cache.
     pub(super) fn make_room(&self, bytes: u64, growth: u64, room: Room) -> bool {
-        if bytes > self.largest(self.bytes_max) {
+        let bytes_max = self.bytes_max.load(Ordering::Relaxed);
+        if bytes > self.largest(bytes_max) {
             return false;
         }
         let limit = self.limit.load(Ordering::Relaxed);
         match room {
-            Room::Ample if limit == self.bytes_max => {}
+            Room::Ample if limit == bytes_max => {}
             Room::Ample => {
                 // Each part of the index has its own share of the limit, and some parts are fuller than others.
                 let parts = self.parts.len() as u64;
                 let spare = parts * SPARE_RECORDS * bytes.max(STEP_BYTES);
                 let wanted = 2 * (self.bytes() + growth) + spare;
-                if limit < wanted {
-                    self.set_limit(wanted.min(self.bytes_max));
+                // The limit is too high if a write has raised it while an operator lowered the highest one.
+                if limit < wanted || limit > bytes_max {
+                    self.set_limit(wanted.min(bytes_max));
                 }
             }
             // The records that were given up still take memory.
@@ -226,6 +235,23 @@ impl Evictor {
     /// The number of removed keys without an event since the last call.
     pub(super) fn take_names_lost(&self) -> u64 {
         self.names_lost.swap(0, Ordering::Relaxed)
+    }
+
+    /// Uses the limit of a changed policy. The index keeps its number of parts.
+    pub(super) fn set_bytes_max(&self, max_bytes: Option<NonZeroU64>) {
+        let bytes_max = max_bytes.map_or(self.bytes_of_node, NonZeroU64::get);
+        let is_changed = self.bytes_max.swap(bytes_max, Ordering::Relaxed) != bytes_max;
+        if is_changed && self.limit.load(Ordering::Relaxed) > bytes_max {
+            self.set_limit(bytes_max);
+            self.is_resized.store(true, Ordering::Relaxed);
+        }
+    }
+
+    /// Whether keys wait for their removal after an operator has lowered the limit.
+    pub(super) fn is_resizing(&self) -> bool {
+        let is_resizing = self.is_resized.swap(false, Ordering::Relaxed) && self.has_chosen();
+        self.is_resized.fetch_or(is_resizing, Ordering::Relaxed);
+        is_resizing
     }
 
     /// Gives up a part of the cache, because other buckets need the memory.

@@ -42,6 +42,16 @@ impl Bucket {
         self.evictor.iter().for_each(|evictor| evictor.shrink());
     }
 
+    /// Gives a cache the memory of a changed policy.
+    pub fn resize(&self, max_bytes: Option<std::num::NonZeroU64>) {
+        self.evictor.iter().for_each(|evictor| evictor.set_bytes_max(max_bytes));
+    }
+
+    /// Whether a cache still has more keys than its changed policy allows.
+    pub fn is_resizing(&self) -> bool {
+        self.evictor.as_ref().is_some_and(|evictor| evictor.is_resizing())
+    }
+
     /// Evicts some keys that a cache has given up.
     #[inline]
     pub fn evict_some(&self) -> Result<(), Error> {

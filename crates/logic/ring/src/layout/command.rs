@@ -1,6 +1,6 @@
 //! Commands that change the layout, and their results.
 
-use std::collections::BTreeSet;
+use std::num::NonZeroU64;
 
 use serde::{Deserialize, Serialize};
 use slipring_model::{
@@ -10,12 +10,14 @@ use slipring_model::{
 use thiserror::Error;
 
 use super::{
-    Addresses, Author, BucketEntry, Change, Changes, Layout, MoveId, NodeEntry, NodeState, Spread, StandIns,
-    TRUST_LEVEL, TableId, Trust, TrustChange, history,
+    Addresses, Author, Change, Changes, Layout, MoveId, NodeEntry, NodeState, Spread, StandIns, TRUST_LEVEL,
+    Trust, TrustChange, history,
 };
 
 /// The first protocol version with users.
 const USERS_LEVEL: u8 = 11;
+/// The first protocol version in which the memory of a cache can change.
+const RESIZE_LEVEL: u8 = 12;
 /// The most users, and the most bytes of the rules of one.
 const USERS_MAX: usize = 1_000;
 const RULES_BYTES_MAX: usize = 64 * 1024;
@@ -126,6 +128,15 @@ pub enum Command {
     },
     /// Changes the trust between members.
     Trust(TrustChange),
+    /// Changes the memory of a cache. Supported since version 12.
+    ResizeCache {
+        /// The bucket.
+        bucket: BucketId,
+        /// As in its policy.
+        max_bytes: Option<NonZeroU64>,
+        /// If set, the command applies at this epoch alone.
+        expected_epoch: Option<u64>,
+    },
 }
 
 /// A user with its rules. `None` if the layout does not contain it.
@@ -257,6 +268,7 @@ impl Command {
             Self::Change { .. } | Self::Split { .. } | Self::Reshape { .. } => 4,
             Self::SelectKeyEvents { .. } => KEY_EVENTS_LEVEL,
             Self::SetUser { .. } => USERS_LEVEL,
+            Self::ResizeCache { .. } => RESIZE_LEVEL,
             Self::By { command, .. } => command.level().max(USERS_LEVEL),
             Self::Admit { .. } | Self::Trust(_) => TRUST_LEVEL,
         }
@@ -318,6 +330,9 @@ impl Layout {
             }
             Command::CreateBucket { name, policy } => self.create_bucket(index, name, policy),
             Command::DeleteBucket { name } => self.delete_bucket(index, name),
+            Command::ResizeCache { bucket, max_bytes, expected_epoch } => {
+                self.resize_cache(*bucket, *max_bytes, *expected_epoch)
+            }
             Command::Change { changes, expected_epoch } => {
                 self.apply_change(index, &changes.clone().into(), *expected_epoch)
             }
@@ -510,56 +525,5 @@ impl Layout {
             self.epoch += 1;
         }
         Ok(Applied::Done)
-    }
-
-    fn create_bucket(
-        &mut self,
-        index: u64,
-        name: &BucketName,
-        policy: &BucketPolicy,
-    ) -> Result<Applied, Refused> {
-        policy.validate().map_err(Refused::Impossible)?;
-        if let Some((id, entry)) = self.buckets.iter().find(|(_, entry)| entry.name == *name) {
-            return if entry.policy == *policy {
-                Ok(Applied::Bucket(*id))
-            } else {
-                Err(Refused::NameTaken { name: name.clone() })
-            };
-        }
-        if self.buckets.len() >= limits::BUCKETS_MAX {
-            return Err(Refused::Impossible(format!(
-                "a cluster has at most {} buckets",
-                limits::BUCKETS_MAX
-            )));
-        }
-        let id = BucketId(self.next_bucket);
-        self.next_bucket += 1;
-        self.buckets.insert(id, BucketEntry::new(name.clone(), policy.clone()));
-        self.refit(index)?;
-        self.epoch += 1;
-        Ok(Applied::Bucket(id))
-    }
-
-    fn delete_bucket(&mut self, index: u64, name: &BucketName) -> Result<Applied, Refused> {
-        let found = self.buckets.iter().find(|(_, entry)| entry.name == *name).map(|(id, _)| *id);
-        let id = found.ok_or_else(|| Refused::NoSuchBucket { name: name.clone() })?;
-        if id == BucketId(0) {
-            return Err(Refused::DefaultBucket);
-        }
-        self.buckets.remove(&id);
-        self.copies_before.remove(&id);
-        self.refit(index)?;
-        self.epoch += 1;
-        Ok(Applied::Done)
-    }
-
-    /// Creates the tables that buckets need, and removes unused ones.
-    fn refit(&mut self, index: u64) -> Result<(), Refused> {
-        let used: BTreeSet<TableId> = self.copies_by_table().into_keys().collect();
-        self.tables.retain(|id, _| used.contains(id));
-        let placed = self.place(index, self.epoch + 1, &StandIns::new());
-        placed.map_err(|error| Refused::Impossible(error.to_string()))?;
-        self.settle();
-        Ok(())
     }
 }

@@ -1,0 +1,80 @@
+//! The commands that create, resize and delete buckets.
+
+use std::collections::BTreeSet;
+use std::num::NonZeroU64;
+
+use slipring_model::{BucketId, BucketName, BucketPolicy, limits};
+
+use super::{Applied, BucketEntry, Layout, Refused, StandIns, TableId};
+
+impl Layout {
+    pub(super) fn create_bucket(
+        &mut self,
+        index: u64,
+        name: &BucketName,
+        policy: &BucketPolicy,
+    ) -> Result<Applied, Refused> {
+        policy.validate().map_err(Refused::Impossible)?;
+        if let Some((id, entry)) = self.buckets.iter().find(|(_, entry)| entry.name == *name) {
+            return if entry.policy == *policy {
+                Ok(Applied::Bucket(*id))
+            } else {
+                Err(Refused::NameTaken { name: name.clone() })
+            };
+        }
+        if self.buckets.len() >= limits::BUCKETS_MAX {
+            return Err(Refused::Impossible(format!(
+                "a cluster has at most {} buckets",
+                limits::BUCKETS_MAX
+            )));
+        }
+        let id = BucketId(self.next_bucket);
+        self.next_bucket += 1;
+        self.buckets.insert(id, BucketEntry::new(name.clone(), policy.clone()));
+        self.refit(index)?;
+        self.epoch += 1;
+        Ok(Applied::Bucket(id))
+    }
+
+    pub(super) fn resize_cache(
+        &mut self,
+        bucket: BucketId,
+        max_bytes: Option<NonZeroU64>,
+        expected_epoch: Option<u64>,
+    ) -> Result<Applied, Refused> {
+        let deleted = || Refused::Impossible("the bucket was deleted".to_owned());
+        let policy = &mut self.buckets.get_mut(&bucket).ok_or_else(deleted)?.policy;
+        if policy.max_bytes != max_bytes {
+            if expected_epoch.is_some_and(|expected| expected != self.epoch) {
+                return Err(Refused::Moved { epoch: self.epoch });
+            }
+            policy.max_bytes = max_bytes;
+            policy.validate().map_err(Refused::Impossible)?;
+            self.epoch += 1;
+        }
+        Ok(Applied::Changed { epoch: self.epoch })
+    }
+
+    pub(super) fn delete_bucket(&mut self, index: u64, name: &BucketName) -> Result<Applied, Refused> {
+        let found = self.buckets.iter().find(|(_, entry)| entry.name == *name).map(|(id, _)| *id);
+        let id = found.ok_or_else(|| Refused::NoSuchBucket { name: name.clone() })?;
+        if id == BucketId(0) {
+            return Err(Refused::DefaultBucket);
+        }
+        self.buckets.remove(&id);
+        self.copies_before.remove(&id);
+        self.refit(index)?;
+        self.epoch += 1;
+        Ok(Applied::Done)
+    }
+
+    /// Creates the tables that buckets need, and removes unused ones.
+    pub(super) fn refit(&mut self, index: u64) -> Result<(), Refused> {
+        let used: BTreeSet<TableId> = self.copies_by_table().into_keys().collect();
+        self.tables.retain(|id, _| used.contains(id));
+        let placed = self.place(index, self.epoch + 1, &StandIns::new());
+        placed.map_err(|error| Refused::Impossible(error.to_string()))?;
+        self.settle();
+        Ok(())
+    }
+}

@@ -131,7 +131,7 @@ fn outcome(action: &Action, answer: Result<Value, RedisError>) -> Outcome {
 fn failure(error: &RedisError) -> Outcome {
     let text = error.to_string();
     match (error.code(), error.kind()) {
-        (Some("NOREPLICAS" | "OVERLOADED"), _) => Outcome::Refused(text),
+        (Some("NOREPLICAS" | "OVERLOADED" | "LOADING"), _) => Outcome::Refused(text),
         (Some("UNKNOWN"), _) | (None, ErrorKind::Io) => Outcome::Unknown(text),
         _ => Outcome::Broken(text),
     }

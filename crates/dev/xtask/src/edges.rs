@@ -13,6 +13,7 @@ use crate::crates;
 
 /// Every crate and its allowed dependencies. Arrows point up this table only.
 const EDGES: &[(&str, &[&str])] = &[
+    ("slipring-input", &[]),
     ("slipring-model", &[]),
     ("slipring-ring", &["model"]),
     ("slipring-membership", &["model"]),
@@ -20,17 +21,17 @@ const EDGES: &[(&str, &[&str])] = &[
     ("slipring-replication", &["model", "ring", "service"]),
     ("slipring-wire", &["model", "ring", "service", "replication"]),
     ("slipring-kv", &["model", "service"]),
-    ("slipring-limiter", &["model", "service"]),
+    ("slipring-limiter", &["input", "model", "service"]),
     ("slipring-clients", &["model", "tasks"]),
     ("slipring-accounts", &["model", "tasks"]),
     ("slipring-resp", &["model"]),
     ("slipring-tasks", &[]),
-    ("slipring-security", &["model", "tasks"]),
+    ("slipring-security", &["input", "model", "tasks"]),
     ("slipring-storage", &["model", "tasks", "security"]),
     ("slipring-transport", &["model", "wire", "tasks", "security"]),
     ("slipring-raft", &["model", "tasks"]),
     ("slipring-consensus", &["model", "ring", "raft"]),
-    ("slipring-discovery", &["model", "tasks"]),
+    ("slipring-discovery", &["input", "model", "tasks"]),
     ("slipring-replica", &["model", "ring", "service", "replication", "storage", "tasks"]),
     ("slipring-samples", &["model", "ring", "storage", "replica"]),
     (
@@ -118,12 +119,13 @@ const EDGES: &[(&str, &[&str])] = &[
         ],
     ),
     ("slipring-redis", &["model", "ring", "service", "resp", "tasks", "transport", "node"]),
-    ("slipring-http", &["model", "ring", "service", "tasks", "transport", "discovery", "node"]),
-    ("slipring-apps", &["model", "service", "kv", "limiter", "tasks", "node", "http"]),
+    ("slipring-http", &["input", "model", "ring", "service", "tasks", "transport", "discovery", "node"]),
+    ("slipring-apps", &["input", "model", "service", "kv", "limiter", "tasks", "node", "http"]),
     ("slipring-telemetry", &["tasks", "node"]),
     (
         "slipring-server",
         &[
+            "input",
             "model",
             "ring",
             "service",

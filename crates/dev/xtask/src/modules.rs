@@ -23,6 +23,7 @@ const MODULES: &[(&str, &str)] = &[
     ),
     ("clients", "clients load quotas"),
     ("features", ""),
+    ("input", "address boolean number duration rate size text field"),
     ("interfaces", "proto library commands node record"),
     (
         "kv",
@@ -38,7 +39,7 @@ const MODULES: &[(&str, &str)] = &[
     ),
     (
         "http",
-        "base64 body disconnection connections failure decoded cors hosts openapi bodies explorer grpc+measured access json memory parameters call_options stream error_format refusal guard registry routes status users layout+buckets tokens key_path channels services router port",
+        "base64 body disconnection connections failure decoded cors hosts openapi bodies explorer grpc+measured access json memory parameters call_options stream error_format refusal guard registry routes status users policy layout+buckets tokens key_path channels services router port",
     ),
     (
         "harness",
@@ -80,13 +81,13 @@ const MODULES: &[(&str, &str)] = &[
     ("samples", "layouts"),
     (
         "server",
-        "byte_size give_back limit_files machine_memory open_files output audit_log table owner panics local_health threads credentials initial_password tls certificate http connection announced+settings log reload join_token disk_key data_dir client demo shell top recover start cli",
+        "byte_size grammar give_back limit_files machine_memory open_files output audit_log table owner panics local threads credentials initial_password tls certificate http connection announced+settings log reload join_token disk_key data_dir inputs ports loading reachable client demo shell top recover start cli",
     ),
     ("slipring", "bucket node+builder"),
     ("accounts", "vocabulary glob rights passwords selector tokens users gates logins caller accounts"),
     (
         "security",
-        "small_file pem_files validity secret authority tls client_authority certificate token credentials issued local client_tls",
+        "small_file validity pem_files pinned secret authority tls client_authority certificate token credentials issued local client_tls",
     ),
     ("service", "cell order bundle codec redis key_event contract cells"),
     (

@@ -17,6 +17,7 @@ const TOOLS: &[(&[&str], &str)] = &[
     (&["redis-benchmark", "--version"], "redis-tools"),
     (&["dnsmasq", "--version"], "dnsmasq-base"),
     (&["curl", "--version"], "curl"),
+    (&["ip", "-Version"], "iproute2"),
     (&["faketime", "--version"], "faketime"),
     (&["promtool", "--version"], "prometheus"),
     (&["cc", "--version"], "gcc"),

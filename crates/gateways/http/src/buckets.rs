@@ -5,13 +5,14 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse, Json};
 use serde::Deserialize;
 use serde_json::{Value, json};
-use slipring_model::{BucketId, BucketName, BucketPolicy, copies};
+use slipring_model::{BucketId, BucketName, BucketPolicy};
 use slipring_node::{Force, Node};
 use slipring_ring::{Changes, Command, Spread};
 
 use super::failure::Failure;
 use super::json::JsonBody;
 use super::layout::progress;
+use super::policy;
 
 /// The request for a new bucket: a preset, and the fields of the policy that differ from it.
 #[derive(Deserialize)]
@@ -26,17 +27,16 @@ struct Creation {
 
 /// The request for a change of a bucket.
 #[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
 struct Modification {
-    /// The number of copies of each key.
-    #[serde(with = "copies")]
-    replicas: u8,
     /// The epoch of the layout that this was planned for.
     #[serde(default)]
     epoch: Option<u64>,
     /// Whether to make the change despite an objection.
     #[serde(default)]
     force: bool,
+    /// The new fields of the policy.
+    #[serde(flatten)]
+    policy: serde_json::Map<String, Value>,
 }
 
 pub(super) async fn list(State(node): State<Node>) -> impl IntoResponse {
@@ -67,13 +67,7 @@ pub(super) async fn create(
     let base = BucketPolicy::preset(preset).ok_or_else(|| {
         Failure::invalid(format!("there is no preset \"{preset}\": choose durable, cache or everywhere"))
     })?;
-    let mut fields = serde_json::to_value(&base).expect("a policy is plain data");
-    if let Some(object) = fields.as_object_mut() {
-        object.extend(creation.policy);
-    }
-    let policy: BucketPolicy =
-        serde_json::from_value(fields).map_err(|error| Failure::invalid(format!("policy: {error}")))?;
-    policy.validate().map_err(Failure::invalid)?;
+    let policy = policy::changed(&base, creation.policy)?;
     node.propose(Command::CreateBucket { name: name.clone(), policy: policy.clone() }).await?;
     let number = node.bucket_named(&creation.name).map(|id| id.0);
     Ok((StatusCode::CREATED, Json(json!({ "name": name, "number": number, "policy": policy }))))
@@ -89,11 +83,28 @@ pub(super) async fn change(
     })?;
     let layout = node.layout();
     let (bucket, entry) = layout.bucket_named(&name).ok_or_else(|| no_such(&name))?;
-    let policy = BucketPolicy { replicas: modification.replicas, ..entry.policy.clone() };
-    policy.validate().map_err(Failure::invalid)?;
-    let spreads = vec![Spread { bucket, replicas: policy.replicas }];
-    node.change(Changes { nodes: Vec::new(), spreads }, modification.epoch, force(modification.force))
-        .await?;
+    let Modification { epoch, force: is_forced, policy: fields } = modification;
+    let (has_copies, is_empty) = (fields.contains_key("replicas"), fields.is_empty());
+    let policy = policy::changed(&entry.policy, fields)?;
+    let BucketPolicy { replicas, max_bytes, .. } = policy;
+    if is_empty || policy != (BucketPolicy { replicas, max_bytes, ..entry.policy.clone() }) {
+        return Err(Failure::invalid(
+            "only replicas and max_bytes can change; for another policy, create another bucket; nothing was changed",
+        ));
+    }
+    if max_bytes == entry.policy.max_bytes {
+        if has_copies {
+            let spreads = vec![Spread { bucket, replicas }];
+            node.change(Changes { nodes: Vec::new(), spreads }, epoch, force(is_forced)).await?;
+        }
+    } else if replicas == entry.policy.replicas {
+        node.propose(Command::ResizeCache { bucket, max_bytes, expected_epoch: epoch }).await?;
+    } else {
+        // Otherwise one change could be refused after the other one has taken effect.
+        return Err(Failure::invalid(
+            "change replicas and max_bytes one after the other; nothing was changed",
+        ));
+    }
     let layout = node.layout();
     let (id, entry) = layout.bucket_named(&name).ok_or_else(|| no_such(&name))?;
     let mut description = describe(id.0, &name, &entry.policy);

@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use axum::extract::FromRequestParts;
-use axum::http::HeaderMap;
 use axum::http::request::Parts;
+use axum::http::{HeaderMap, HeaderValue};
 use serde::Deserialize;
+use slipring_input::{duration, field};
 use slipring_node::CallOptions;
 
 use super::failure::Failure;
@@ -18,6 +19,7 @@ pub struct Options(pub CallOptions);
 struct Given {
     read_acks: Option<u8>,
     write_acks: Option<u8>,
+    #[serde(default, deserialize_with = "field::milliseconds")]
     timeout_ms: Option<u64>,
 }
 
@@ -27,7 +29,7 @@ impl<S: Sync> FromRequestParts<S> for Options {
     async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, Failure> {
         let Parameters(given): Parameters<Given> = Parameters::from_request_parts(parts, state).await?;
         let headers = &parts.headers;
-        let timeout_ms = number(headers, "slipring-timeout-ms")?.or(given.timeout_ms);
+        let timeout_ms = milliseconds(headers, "slipring-timeout-ms")?.or(given.timeout_ms);
         Ok(Self(CallOptions {
             read_acks: number(headers, "slipring-read-acks")?.or(given.read_acks),
             write_acks: number(headers, "slipring-write-acks")?.or(given.write_acks),
@@ -35,6 +37,19 @@ impl<S: Sync> FromRequestParts<S> for Options {
             stays_here: false,
         }))
     }
+}
+
+/// The milliseconds in a header, if the request has the header.
+///
+/// # Errors
+/// If it is neither a number nor a duration.
+pub fn milliseconds(headers: &HeaderMap, name: &str) -> Result<Option<u64>, Failure> {
+    let read = |value: &HeaderValue| duration::milliseconds(value.to_str().unwrap_or_default());
+    headers
+        .get(name)
+        .map(read)
+        .transpose()
+        .map_err(|problem| Failure::invalid(format!("the header {name} {problem}")))
 }
 
 /// The number in a header, if the request has the header.

@@ -37,7 +37,7 @@ enum Publication {
 #[derive(Deserialize)]
 pub(super) struct Subscription {
     /// Whether the name in the path is a pattern.
-    #[serde(default)]
+    #[serde(default, deserialize_with = "slipring_input::field::boolean")]
     pattern: bool,
 }
 

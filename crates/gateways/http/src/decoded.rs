@@ -41,7 +41,8 @@ pub(crate) fn hold(memory: &ClientMemory, bytes: usize) -> Result<Held, Error> {
 pub(crate) fn json_bytes(text: &[u8]) -> usize {
     run_for(text.len(), || {
         let (mut bytes, mut is_quoted, mut is_escaped) = (0_usize, false, false);
-        for byte in text {
+        // In UTF-16, a byte of a letter may look like a quote.
+        for byte in slipring_input::text::to_utf8(text).unwrap_or_default().iter() {
             match byte {
                 _ if is_escaped => is_escaped = false,
                 b'"' => is_quoted = !is_quoted,

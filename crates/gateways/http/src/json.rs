@@ -3,16 +3,19 @@
 //! A browser lets any page send the content types of HTML forms to any host, and names the page in `Origin`. For
 //! `application/json` it first asks the node with a preflight request.
 
+use std::borrow::Cow;
+
 use axum::body::Bytes;
 use axum::extract::{FromRequest, Request};
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use serde::Deserialize;
+use slipring_input::text;
 use slipring_tasks::run_for;
 
 use super::failure::Failure;
 
-/// The bytes of a body that should be JSON. They may still be invalid.
+/// The bytes of a body that should be JSON, in UTF-8 without a byte order mark. They may still be invalid.
 pub struct JsonBody(pub Bytes);
 
 /// Parses JSON. A large text delays no other request.
@@ -31,7 +34,16 @@ impl<S: Send + Sync> FromRequest<S> for JsonBody {
             let message = "a request of a web page needs the header Content-Type: application/json; nothing was changed";
             return Err(Failure::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, "invalid", message).into_response());
         }
-        Bytes::from_request(request, state).await.map(Self).map_err(IntoResponse::into_response)
+        let body = Bytes::from_request(request, state).await.map_err(IntoResponse::into_response)?;
+        match if text::is_utf16(&body) {
+            run_for(body.len(), || text::to_utf8(&body))
+        } else {
+            text::to_utf8(&body)
+        } {
+            Ok(Cow::Borrowed(rest)) => Ok(Self(body.slice_ref(rest))),
+            Ok(Cow::Owned(converted)) => Ok(Self(converted.into())),
+            Err(problem) => Err(Failure::invalid(format!("the body {problem}")).into_response()),
+        }
     }
 }
 

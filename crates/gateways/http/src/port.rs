@@ -1,6 +1,6 @@
 //! The port for HTTP/1 and HTTP/2: accepting, the limits of each connection, stopping.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,8 +14,8 @@ use slipring_model::limits;
 use slipring_node::security::{ClientListener, ClientStream, ClientTls};
 use slipring_node::{ClientLimits, ConnectionRate, Node};
 use slipring_transport::keep_alive;
-use tokio::net::TcpStream;
-use tokio::sync::watch;
+use tokio::net::{TcpStream, UnixStream};
+use tokio::sync::{mpsc, watch};
 
 use super::connections::Connections;
 use super::disconnection::{Disconnection, note_broken};
@@ -36,6 +36,11 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(20);
 /// The response to clients that do not use TLS, if the port needs it.
 const NO_TLS: &str = "HTTP/1.1 400 Bad Request\r\nContent-Type: text/plain\r\nContent-Length: 35\r\nConnection: close\r\n\r\n\
                       this port needs TLS: use https://\r\n";
+
+const LOOPBACK: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
+
+/// A connection before its handshake, the address of its client, and the address at which it has arrived.
+type Accepted = (ClientStream, IpAddr, IpAddr);
 
 /// The parts that all connections of the port share.
 struct Port {
@@ -59,44 +64,57 @@ pub fn serve(
     hosts: Hosts,
     stopping: watch::Receiver<bool>,
 ) -> BoxFuture<'static, ()> {
-    // Not generic and not inlined, so the code of connections is compiled once, with the settings of this crate.
-    #[inline(never)]
-    fn boxed(
-        listener: ClientListener,
-        port: Port,
-        stopping: watch::Receiver<bool>,
-    ) -> BoxFuture<'static, ()> {
-        Box::pin(accept(listener, port, stopping))
-    }
+    serve_with_local(listener.into(), mpsc::channel(1).1, node, added, hosts, stopping)
+}
+
+/// As [`serve`], and also serves the connections of `local`: processes of the same machine, without TLS. They need a login as
+/// any client does.
+// Not generic and not inlined, so the code of connections is compiled once, with the settings of this crate.
+#[inline(never)]
+pub fn serve_with_local(
+    listener: ClientListener,
+    local: mpsc::Receiver<UnixStream>,
+    node: Node,
+    added: Vec<Routes>,
+    hosts: Hosts,
+    stopping: watch::Receiver<bool>,
+) -> BoxFuture<'static, ()> {
     node.add_metrics(|registry| {
         Refusal::register(registry);
         Disconnection::register(registry);
     });
     let router = router(&node, added, stopping.clone());
     let port = Port::new(router, hosts, node.client_limits(), stopping.clone());
-    boxed(listener.into(), port, stopping)
+    Box::pin(accept(listener, local, port, stopping))
 }
 
-async fn accept(listener: ClientListener, port: Port, mut stopping: watch::Receiver<bool>) {
+async fn accept(
+    listener: ClientListener,
+    mut local: mpsc::Receiver<UnixStream>,
+    port: Port,
+    mut stopping: watch::Receiver<bool>,
+) {
     let graceful = GracefulShutdown::new();
     loop {
         let accepted = tokio::select! {
             biased;
             // A dropped sender means the same as `true`.
             _ = stopping.wait_for(|is_stopping| *is_stopping) => break,
+            Some(stream) = local.recv() => {
+                port.open((ClientStream::Local(stream), LOOPBACK, LOOPBACK), None, graceful.watcher());
+                continue;
+            }
             accepted = listener.tcp.accept() => accepted,
         };
-        match accepted {
-            Ok((stream, client)) => {
-                port.open((stream, client.ip()), listener.tls.clone(), graceful.watcher())
-            }
+        match accepted.and_then(|(stream, client)| port.prepare(stream, client.ip())) {
+            Ok(connection) => port.open(connection, listener.tls.clone(), graceful.watcher()),
             Err(error) => {
                 Disconnection::NotAccepted.note(error);
                 tokio::time::sleep(ACCEPT_PAUSE).await;
             }
         }
     }
-    drop(listener);
+    drop((listener, local));
     graceful.shutdown().await;
 }
 
@@ -112,20 +130,24 @@ impl Port {
         }
     }
 
-    /// Serves one connection in its own task.
-    fn open(&self, (stream, client): (TcpStream, IpAddr), tls: Option<Arc<ClientTls>>, watcher: Watcher) {
+    fn prepare(&self, stream: TcpStream, client: IpAddr) -> std::io::Result<Accepted> {
         if let Err(error) = stream.set_nodelay(true) {
             tracing::debug!(%error, "TCP_NODELAY cannot be set: small responses may be delayed");
         }
         keep_alive(&stream, self.keepalive);
-        let Ok(local) = stream.local_addr() else { return };
+        let arrived = stream.local_addr()?.ip();
+        Ok((ClientStream::Plain(stream), client, arrived))
+    }
+
+    /// Serves one connection in its own task.
+    fn open(&self, (stream, client, arrived): Accepted, tls: Option<Arc<ClientTls>>, watcher: Watcher) {
         let open = self.connections.register();
         let guard = Guard {
             router: self.router.clone(),
             hosts: Arc::clone(&self.hosts),
             connection: Arc::clone(&open.connection),
             rate: self.connection_rate.map(ConnectionRate::new).map(Arc::new),
-            arrived: local.ip(),
+            arrived,
             client,
             stopping: self.stopping.clone(),
         };
@@ -155,10 +177,10 @@ impl Port {
 }
 
 /// Begins a connection, with TLS if the port has it.
-async fn begin(stream: TcpStream, tls: Option<Arc<ClientTls>>) -> std::io::Result<ClientStream> {
-    match tls {
-        Some(tls) => tls.accept(stream, NO_TLS).await,
-        None => Ok(ClientStream::Plain(stream)),
+async fn begin(stream: ClientStream, tls: Option<Arc<ClientTls>>) -> std::io::Result<ClientStream> {
+    match (stream, tls) {
+        (ClientStream::Plain(stream), Some(tls)) => tls.accept(stream, NO_TLS).await,
+        (stream, _) => Ok(stream),
     }
 }
 
@@ -239,6 +261,7 @@ mod tests {
         let limits = ClientLimits { http_connections: CONNECTIONS_MAX, ..ClientLimits::default() };
         let serving = tokio::spawn(accept(
             listener.into(),
+            mpsc::channel(1).1,
             Port::new(router, hosts, &limits, is_stopping.clone()),
             is_stopping,
         ));

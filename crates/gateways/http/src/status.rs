@@ -29,7 +29,7 @@ pub(super) async fn ok_to_stop(State(node): State<Node>) -> impl IntoResponse {
 #[derive(Deserialize)]
 pub(super) struct Probe {
     /// Whether every partition must have all its copies, too.
-    #[serde(default)]
+    #[serde(default, deserialize_with = "slipring_input::field::boolean")]
     whole: bool,
 }
 

@@ -14,6 +14,7 @@ use super::json::JsonBody;
 
 /// The longest life of a token: a year.
 const LIFE_S_MAX: u64 = 365 * 24 * 3_600;
+const LIFE_S_DEFAULT: u64 = 3_600;
 
 /// The request for a new token.
 #[derive(Deserialize)]
@@ -23,8 +24,8 @@ struct Creation {
     #[serde(default = "once")]
     uses: u32,
     /// The seconds until it expires.
-    #[serde(default = "an_hour")]
-    expires_in_s: u64,
+    #[serde(default, deserialize_with = "slipring_input::field::seconds")]
+    expires_in_s: Option<u64>,
     /// Whether the nodes join as spares.
     #[serde(default)]
     is_spare: bool,
@@ -32,10 +33,6 @@ struct Creation {
 
 fn once() -> u32 {
     1
-}
-
-fn an_hour() -> u64 {
-    3_600
 }
 
 pub(super) async fn list(State(node): State<Node>) -> impl IntoResponse {
@@ -48,6 +45,7 @@ pub(super) async fn create(
 ) -> Result<impl IntoResponse, Failure> {
     let Creation { uses, expires_in_s, is_spare } = serde_json::from_slice(&body)
         .map_err(|error| Failure::invalid(format!("the body must describe a token: {error}")))?;
+    let expires_in_s = expires_in_s.unwrap_or(LIFE_S_DEFAULT);
     if uses == 0 || !(1..=LIFE_S_MAX).contains(&expires_in_s) {
         let message = format!("uses must be at least 1, and expires_in_s must lie in 1..={LIFE_S_MAX}");
         return Err(Failure::invalid(message));

@@ -22,7 +22,7 @@ struct Rules {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Wanted {
-    #[serde(default)]
+    #[serde(default, deserialize_with = "slipring_input::field::milliseconds")]
     ttl_ms: Option<u64>,
     #[serde(default)]
     bucket: Option<String>,

@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use slipring_node::Node;
-use slipring_node::security::{ClientListener, ClientTls};
+use slipring_node::security::{ClientListener, ClientStream, ClientTls};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
-use tokio::net::TcpStream;
+use tokio::net::{TcpStream, UnixStream};
 use tokio::sync::watch;
 
 use slipring_transport::keep_alive;
@@ -84,6 +84,16 @@ impl Port {
         let session = Session::new(self.node.clone(), Arc::clone(&self.server), registration, self.view);
         client.served_by(tokio::spawn(run(stream, session, self.stopping.clone())).abort_handle());
         Ok(())
+    }
+
+    /// Serves a process of the same machine, without TLS. It needs a login as any client does.
+    pub fn open_local(&self, stream: UnixStream) {
+        if let Err(ClientStream::Local(stream)) =
+            self.open(ClientStream::Local(stream), "127.0.0.1:0".to_owned())
+            && let Err(error) = stream.try_write(FULL.as_bytes())
+        {
+            tracing::debug!(%error, "a rejected client did not receive the reason");
+        }
     }
 }
 

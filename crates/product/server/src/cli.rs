@@ -1,10 +1,14 @@
 //! The command line: parses the arguments of `slipring`, and runs the command.
 
+mod arguments;
+mod help;
+
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::Context;
+use clap::parser::ValueSource;
 use clap::{ArgMatches, CommandFactory, FromArgMatches, Parser, Subcommand};
 use clap_complete::Shell;
 
@@ -18,33 +22,35 @@ use crate::client::{
 use crate::credentials;
 use crate::demo;
 use crate::disk_key::KeyCommand;
+use crate::grammar::{FILE, MILLISECONDS, seconds_in};
 use crate::output::{self, note, say};
 use crate::recover;
 use crate::reload::Configuration;
-use crate::settings::{Place, Sources};
-use crate::{http, shell, start, tls, top};
+use crate::settings::{Origin, Place, Sources};
+use crate::{http, inputs, shell, start, tls, top};
 
 /// A peer-to-peer data store: replicated keys without a master, for Redis, HTTP and gRPC clients.
 #[derive(Parser)]
-#[command(name = "slipring", version, max_term_width = 110)]
+#[command(name = "slipring", version, max_term_width = 110, after_help = help::GENERAL)]
 struct Cli {
-    /// The HTTP address of the node that client commands use.
+    /// The HTTP address of the node that client commands use. Without it, the owner of a node on this machine needs no other
+    /// option, with any address, TLS and users.
     #[arg(
         long,
         global = true,
         env = "SLIPRING_NODE",
-        default_value = "http://127.0.0.1:7379",
+        default_value = http::DEFAULT_URL,
         value_name = "URL"
     )]
     node: String,
-    /// The time limit in seconds for each response of the node. 1 to 3,600. --wait has its own limit, --timeout.
+    /// The time limit for each response of the node. 1 to 3,600 seconds. --wait has its own limit, --timeout.
     #[arg(
         long,
         global = true,
         env = "SLIPRING_ANSWER_WITHIN",
         default_value_t = 30,
-        value_name = "SECONDS",
-        value_parser = clap::value_parser!(u64).range(1..=3_600)
+        value_name = "TIME",
+        value_parser = seconds_in::<1, 3_600>
     )]
     answer_within: u64,
     /// Print JSON instead of tables.
@@ -60,7 +66,10 @@ struct Cli {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Start a node. It founds a cluster, joins one with --join, or returns to the cluster of its data directory.
+    /// Start a node.
+    ///
+    /// It founds a cluster, joins one with --join, or returns to the cluster of its data directory.
+    #[command(after_help = help::USUAL_SETTINGS, after_long_help = help::EXAMPLES)]
     Start {
         #[command(flatten)]
         sources: Sources,
@@ -68,8 +77,9 @@ enum Command {
         supervision: start::Supervision,
     },
     /// Start a node that joins a cluster: the same as `start --join ADDR`.
+    #[command(after_help = help::USUAL_SETTINGS, after_long_help = help::EXAMPLES)]
     Join {
-        /// The peer address of a member, as host:port, or a source of addresses such as dns://name:port.
+        /// The peer address of a member, as host or host:port, or a source of addresses such as dns://name:port.
         #[arg(value_name = "ADDR")]
         address: String,
         #[command(flatten)]
@@ -86,7 +96,7 @@ enum Command {
     Status,
     /// Show the load of each node, and refresh it every second. The key q ends the command.
     Top(top::Options),
-    /// Print a value.
+    /// Print a value, or all its siblings.
     Get {
         #[command(flatten)]
         key: Key,
@@ -95,9 +105,10 @@ enum Command {
     Put {
         #[command(flatten)]
         key: Key,
+        /// The value, or - to read it from the input.
         value: String,
-        /// The time to live in milliseconds.
-        #[arg(long)]
+        /// The time to live, in milliseconds or with units.
+        #[arg(long, alias = "ttl", value_name = "TIME", value_parser = MILLISECONDS)]
         ttl_ms: Option<u64>,
         #[command(flatten)]
         change: Change,
@@ -197,7 +208,7 @@ enum Command {
         #[arg(long, value_name = "USER", conflicts_with = "lost")]
         admin: Option<String>,
         /// A file with the new password of --admin.
-        #[arg(long, value_name = "FILE", requires = "admin")]
+        #[arg(long, value_name = "FILE", value_parser = FILE, requires = "admin")]
         new_password_file: Option<PathBuf>,
         #[command(flatten)]
         place: Place,
@@ -205,7 +216,8 @@ enum Command {
     /// Replace the key that encrypts the data directory of a stopped node.
     #[command(subcommand)]
     Key(KeyCommand),
-    /// Show every setting, its value and the source of the value.
+    /// Show every setting, its value and its source, and check them as a start does.
+    #[command(after_help = help::USUAL_SETTINGS, after_long_help = help::EXAMPLES)]
     Config {
         #[command(flatten)]
         sources: Sources,
@@ -231,12 +243,15 @@ enum BucketCommand {
     },
     /// List the buckets.
     List,
-    /// Change the number of copies of a bucket. Data begins to move.
+    /// Change the number of copies of a bucket, so that data begins to move, or the memory of a cache.
     Set {
         name: String,
         /// The copies of each key, 1 to 7, or all for a copy on each node. A smaller cluster holds one copy per node.
-        #[arg(long, value_name = "COPIES", value_parser = copies::parse)]
-        replicas: u8,
+        #[arg(long, value_name = "COPIES", value_parser = copies::parse, required_unless_present = "policy")]
+        replicas: Option<u8>,
+        /// A new value for max_bytes or replicas, as FIELD=VALUE. max_bytes=null lifts the limit.
+        #[arg(long = "set", value_name = "FIELD=VALUE")]
+        policy: Vec<String>,
         #[command(flatten)]
         force: Override,
         #[command(flatten)]
@@ -300,7 +315,7 @@ enum LayoutCommand {
 
 /// Runs the command. Exit codes: 0 for success, 1 for a failure or if nothing was found, 2 for invalid arguments.
 pub(crate) fn main() -> ExitCode {
-    let matches = Cli::command().get_matches();
+    let matches = arguments::parse(&command());
     let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     match run(cli, &matches) {
         Ok(true) => ExitCode::SUCCESS,
@@ -315,35 +330,25 @@ pub(crate) fn main() -> ExitCode {
 
 fn run(cli: Cli, matches: &ArgMatches) -> anyhow::Result<bool> {
     let limit = Duration::from_secs(cli.answer_within);
-    if !matches!(cli.command, Command::Start { .. } | Command::Join { .. } | Command::Config { .. }) {
-        cli.login.apply()?;
-        if http::is_secure(&cli.node) {
-            cli.tls.apply()?;
-        }
-    }
-    let client = Client::new(&cli.node, cli.json, limit);
     let own = matches.subcommand().map_or(matches, |(_, own)| own);
+    cli.prepare(own)?;
+    let node = (matches.value_source("node") != Some(ValueSource::DefaultValue)).then_some(cli.node.as_str());
+    let client = Client::new(node, cli.json, limit);
     match cli.command {
         Command::Start { sources, supervision } => start_node(sources, &supervision, own)?,
         Command::Join { address, sources, supervision } => {
             start_node(sources.joining(address, own), &supervision, own)?;
         }
         Command::Demo(options) => return demo::run(&options),
-        Command::Cli(options) => return shell::run(options, &client, limit, cli.json),
+        Command::Cli(options) if options.target.asks_for_help() => print_help("cli")?,
+        Command::Cli(options) => return shell::run(options, (&client, &cli.tls), limit, cli.json),
         Command::Status => client.status()?,
-        Command::Top(options) => top::run(&options, &cli.node, cli.json)?,
+        Command::Top(options) => top::run(&options, node, cli.json)?,
         Command::Get { key } => return client.get(&key),
         Command::Put { key, value, ttl_ms, change } => return client.put(&key, &value, ttl_ms, &change),
         Command::Del { key, change } => return client.delete(&key, &change),
         Command::Limit(limit) => return client.limit(&limit),
-        Command::Bucket(BucketCommand::Create { name, preset, policy }) => {
-            client.create_bucket(&name, &preset, &policy)?;
-        }
-        Command::Bucket(BucketCommand::Set { name, replicas, force, waiting }) => {
-            client.set_copies(&name, replicas, &force, &waiting)?;
-        }
-        Command::Bucket(BucketCommand::List) => client.buckets()?,
-        Command::Bucket(BucketCommand::Delete { name }) => client.delete_bucket(&name)?,
+        Command::Bucket(command) => command.run(&client)?,
         Command::User(command) => Users(&client).run(&command)?,
         Command::Audit => Users(&client).audit()?,
         Command::Token(TokenCommand::Create(options)) => Admission(&client).create_token(&options)?,
@@ -383,9 +388,46 @@ fn run(cli: Cli, matches: &ArgMatches) -> anyhow::Result<bool> {
     Ok(true)
 }
 
+impl Cli {
+    /// Applies the options that all commands have. `matches` are those of the command.
+    fn prepare(&self, matches: &ArgMatches) -> anyhow::Result<()> {
+        if matches!(self.command, Command::Start { .. } | Command::Join { .. } | Command::Config { .. }) {
+            arguments::note_unknown_variables(&Self::command());
+            return arguments::check_for_node(matches);
+        }
+        self.login.apply()?;
+        if http::is_secure(&self.node) { self.tls.apply() } else { Ok(()) }
+    }
+}
+
+impl BucketCommand {
+    fn run(self, client: &Client) -> anyhow::Result<()> {
+        match self {
+            Self::Create { name, preset, policy } => client.create_bucket(&name, &preset, &policy),
+            Self::Set { name, replicas, policy, force, waiting } => {
+                client.change_bucket(&name, (replicas, &policy), &force, &waiting)
+            }
+            Self::List => client.buckets(),
+            Self::Delete { name } => client.delete_bucket(&name),
+        }
+    }
+}
+
+fn command() -> clap::Command {
+    arguments::prepared(Cli::command())
+}
+
+fn print_help(name: &str) -> anyhow::Result<()> {
+    let mut command = command();
+    command.build();
+    output::bytes(
+        command.find_subcommand_mut(name).context("no such command")?.render_help().to_string().as_bytes(),
+    )
+}
+
 fn write_completions(shell: Shell) -> anyhow::Result<()> {
     let mut script = Vec::new();
-    clap_complete::generate(shell, &mut Cli::command(), "slipring", &mut script);
+    clap_complete::generate(shell, &mut command(), "slipring", &mut script);
     output::bytes(&script)
 }
 
@@ -400,19 +442,34 @@ fn start_node(
 fn write_manual(folder: &Path) -> anyhow::Result<()> {
     let place = || format!("cannot write manual pages to {}", folder.display());
     std::fs::create_dir_all(folder).with_context(place)?;
-    clap_mangen::generate_to(Cli::command(), folder).with_context(place)
+    clap_mangen::generate_to(command(), folder).with_context(place)
 }
 
 fn show_config(sources: Sources, matches: &ArgMatches, is_json: bool) -> anyhow::Result<()> {
-    let (_, origins) = sources.settings(matches)?;
-    if is_json {
-        say!("{}", serde_json::to_string(&origins)?);
-        return Ok(());
-    }
-    let mut table = client::table(&["setting", "value", "from", "meaning"]);
-    for origin in origins {
+    let (settings, origins) = sources.settings(matches)?;
+    let mut table = client::table(&["setting", "value", "from", "meaning"]).optional(&["meaning"]);
+    for origin in &origins {
         table.add_row([origin.name, &origin.value.to_string(), origin.source, origin.help]);
     }
-    say!("{table}");
-    Ok(())
+    match is_json {
+        true => say!("{}", serde_json::to_string(&origins)?),
+        false => say!("{table}"),
+    }
+    inputs::check(&settings).map_err(|error| Origin::blame(&origins, error))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn help_names_only_flags_that_exist() {
+        let command = command();
+        command.clone().debug_assert();
+        let start = command.find_subcommand("start").expect("a command");
+        let words = [help::USUAL_SETTINGS, help::EXAMPLES].into_iter().flat_map(str::split_whitespace);
+        for flag in words.filter_map(|word| word.strip_prefix("--")) {
+            assert!(start.get_arguments().any(|own| own.get_long() == Some(flag)), "{flag}");
+        }
+    }
 }

@@ -20,7 +20,8 @@ use slipring_node::{NodeStatus, Status};
 use slipring_ring::NodeState;
 
 use crate::http::HttpPort;
-use crate::output::say;
+use crate::local::LocalNode;
+use crate::output::{explain, say};
 use crate::table::Table;
 
 pub(crate) use crate::table::table;
@@ -51,8 +52,14 @@ struct Answer {
 }
 
 impl Client {
-    pub(crate) fn new(url: &str, is_json: bool, timeout: Duration) -> Self {
+    /// A client of the node at `url`, or else of the node on this machine.
+    pub(crate) fn new(url: Option<&str>, is_json: bool, timeout: Duration) -> Self {
         Self { port: HttpPort::new(url, timeout), is_json }
+    }
+
+    /// The user's node on this machine, if requests go to its local socket.
+    pub(crate) fn local(&self) -> Option<LocalNode> {
+        self.port.local()
     }
 
     fn ask(&self, method: &str, path: &str, body: Option<&[u8]>) -> anyhow::Result<Answer> {
@@ -94,7 +101,9 @@ impl Client {
             "on conflict",
             "ttl ms",
             "when full",
-        ]);
+            "max bytes",
+        ])
+        .optional(&["on conflict", "durability", "when full"]);
         for bucket in at(&answer, "/buckets").as_array().into_iter().flatten() {
             let cells = [
                 at(bucket, "/number"),
@@ -105,6 +114,7 @@ impl Client {
                 at(bucket, "/policy/on_conflict"),
                 at(bucket, "/policy/ttl_ms"),
                 at(bucket, "/policy/on_full"),
+                at(bucket, "/policy/max_bytes"),
             ];
             table.add_row(cells.map(plain));
         }
@@ -112,14 +122,7 @@ impl Client {
     }
 
     pub(crate) fn create_bucket(&self, name: &str, preset: &str, policy: &[String]) -> anyhow::Result<()> {
-        let mut fields = serde_json::Map::new();
-        for setting in policy {
-            let (field, value) =
-                setting.split_once('=').with_context(|| format!("\"{setting}\" must be FIELD=VALUE"))?;
-            let value = serde_json::from_str(value).unwrap_or_else(|_| Value::String(value.to_owned()));
-            fields.insert(field.to_owned(), value);
-        }
-        let request = json!({ "name": name, "preset": preset, "policy": fields });
+        let request = json!({ "name": name, "preset": preset, "policy": fields(policy)? });
         let made = self.ask_json("POST", "/v1/buckets", Some(request.to_string().as_bytes()))?;
         if self.is_json {
             say!("{made}");
@@ -155,6 +158,17 @@ impl Client {
             "primaries",
             "keys",
             "hints",
+        ])
+        .optional(&[
+            "redis cluster",
+            "start",
+            "primaries",
+            "clock",
+            "http",
+            "zone",
+            "hints",
+            "layout group",
+            "redis",
         ]);
         for node in &status.nodes {
             let own = |value: fn(&slipring_node::OwnStatus) -> u64| {
@@ -186,7 +200,8 @@ impl Client {
         let answer = self.ask_json("GET", "/v1/layout", None)?;
         let layout: slipring_ring::Layout = serde_json::from_value(answer.clone())
             .context("cannot read the response of the node; use the slipring binary of the node's version")?;
-        let mut table = table(&["node", "peers", "zone", "weight", "state", "copies", "primaries"]);
+        let mut table = table(&["node", "peers", "zone", "weight", "state", "copies", "primaries"])
+            .optional(&["primaries", "weight"]);
         let load = layout.load();
         for (id, entry) in layout.nodes() {
             let load = load.get(id).copied().unwrap_or_default();
@@ -251,6 +266,19 @@ impl Answer {
     }
 }
 
+/// The fields of a policy in `FIELD=VALUE`. The node reads the values.
+fn fields(policy: &[String]) -> anyhow::Result<serde_json::Map<String, Value>> {
+    let field = |setting: &String| {
+        let (field, value) =
+            setting.split_once('=').with_context(|| format!("--set {setting} must be FIELD=VALUE"))?;
+        Ok((
+            field.trim().to_owned(),
+            serde_json::from_str(value).unwrap_or_else(|_| Value::from(value.trim())),
+        ))
+    };
+    policy.iter().map(field).collect()
+}
+
 /// The role of a member in the layout group. Learners receive the log, but do not vote.
 fn place_in_group(status: &Status, node: &NodeStatus) -> &'static str {
     let place = node.own.as_ref().and_then(|own| own.group.as_ref());
@@ -269,7 +297,9 @@ fn tell_full_memory(status: &Status) -> anyhow::Result<()> {
         if memory.room != Room::Ample {
             let (used, limit) = (memory.used >> 20, memory.limit >> 20);
             let name = node.id.short();
-            say!("node {name} accepts only deletions in memory: its buckets there use {used} of {limit} MiB");
+            explain!(
+                "node {name} accepts only deletions in memory: its buckets there use {used} of {limit} MiB"
+            );
         }
     }
     Ok(())
@@ -281,7 +311,7 @@ fn tell(status: &Status) -> anyhow::Result<()> {
         .layout_group
         .layout_leader
         .map_or_else(|| "no known leader".to_owned(), |leader| leader.short());
-    say!(
+    explain!(
         "cluster {}, layout {}, {} partitions, protocol {}, layout group of {} voters, leader {leader}",
         status.cluster.short(),
         status.epoch,
@@ -290,7 +320,7 @@ fn tell(status: &Status) -> anyhow::Result<()> {
         status.layout_group.layout_voters.len()
     );
     for node in status.nodes.iter().filter(|node| node.versions.newest > status.level) {
-        say!(
+        explain!(
             "node {} already supports protocol {}; upgrade the other nodes",
             node.id.short(),
             node.versions.newest
@@ -298,14 +328,14 @@ fn tell(status: &Status) -> anyhow::Result<()> {
     }
     tell_unheard(status)?;
     if let Some(rival) = &status.rival {
-        say!("this node answers no client: {rival}");
+        explain!("this node answers no client: {rival}");
     }
     let own = status.nodes.iter().find(|node| node.id == status.node);
     if status.is_open && own.is_some_and(|node| !is_local(&node.addresses.http)) {
-        say!("clients of other machines need no password; create users with `slipring user add`");
+        explain!("clients of other machines need no password; create users with `slipring user add`");
     }
     for node in status.nodes.iter().filter(|node| node.own.as_ref().is_some_and(|own| own.lacks_tls)) {
-        say!("node {} serves other machines without TLS; start it with `--tls auto`", node.id.short());
+        explain!("node {} serves other machines without TLS; start it with `--tls auto`", node.id.short());
     }
     clocks::tell(status)?;
     safety::tell(&status.wholeness)?;
@@ -319,7 +349,7 @@ fn tell(status: &Status) -> anyhow::Result<()> {
         if usize::from(bucket.copies) >= wanted {
             continue;
         }
-        say!(
+        explain!(
             "bucket \"{}\" has {} of {} copies: {}",
             bucket.name,
             bucket.copies,
@@ -341,7 +371,7 @@ fn tell_unheard(status: &Status) -> anyhow::Result<()> {
     let unheard: Vec<String> =
         status.nodes.iter().filter(|node| is_unheard(node)).map(|node| node.id.short()).collect();
     if !unheard.is_empty() {
-        say!(
+        explain!(
             "no gossip from {} since this node started; they are down, have another cluster key, or UDP is blocked",
             few(&unheard)
         );

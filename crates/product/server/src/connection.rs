@@ -3,14 +3,20 @@
 mod reply;
 
 use std::io::{self, BufReader, Read, Write};
+use std::mem::MaybeUninit;
 use std::net::{Shutdown, TcpStream, ToSocketAddrs};
+use std::os::unix::net::UnixStream;
 use std::time::Duration;
 
 pub(crate) use reply::Reply;
 use rustls::{ClientConnection, StreamOwned};
-use socket2::{SockRef, TcpKeepalive};
+use socket2::{SockRef, Socket, TcpKeepalive};
 
-use crate::tls;
+use crate::local::{LocalNode, Question};
+use crate::{credentials, tls};
+
+/// In place of an address: the user's node on this machine.
+pub(crate) const LOCAL: &str = "this machine";
 
 /// The time limit for opening a connection to one address.
 const OPEN_TIME: Duration = Duration::from_secs(5);
@@ -26,11 +32,12 @@ pub(crate) struct Connection {
 /// The bytes of a connection, with or without TLS.
 enum Stream {
     Plain(TcpStream),
+    Local(UnixStream),
     Tls(Box<StreamOwned<ClientConnection, TcpStream>>),
 }
 
 /// Closes a connection from another thread.
-pub(crate) struct Closer(TcpStream);
+pub(crate) struct Closer(Socket);
 
 impl Connection {
     /// Connects to an address, which is `host:port`. `limit` is the time limit for each reply.
@@ -38,6 +45,9 @@ impl Connection {
     /// # Errors
     /// The error of the last address, if the host has several.
     pub(crate) fn open(address: &str, limit: Duration) -> io::Result<Self> {
+        if address == LOCAL {
+            return Self::open_local(limit);
+        }
         let mut failure = io::Error::new(io::ErrorKind::NotFound, "the host has no address");
         let name = address;
         for address in address.to_socket_addrs()? {
@@ -59,6 +69,20 @@ impl Connection {
             }
         }
         Err(failure)
+    }
+
+    fn open_local(limit: Duration) -> io::Result<Self> {
+        let has_login = credentials::has_login();
+        let node = LocalNode::find(has_login).ok_or_else(|| io::Error::other("no node of this user runs"))?;
+        let (stream, token) = node.connect(Question::Redis)?;
+        let mut connection = Self { stream: BufReader::new(Stream::Local(stream)) };
+        connection.set_limit(Some(limit))?;
+        if let Some(token) = token.filter(|_| !has_login) {
+            connection.send(&[["AUTH", "default", &token]])?;
+            // If the login is refused, the next reply asks for one.
+            connection.receive()?;
+        }
+        Ok(connection)
     }
 
     /// Sets the time limit for each reply.
@@ -93,7 +117,7 @@ impl Connection {
     /// Whether the node has closed the connection.
     pub(crate) fn is_closed(&self) -> bool {
         let stream = self.stream.get_ref().socket();
-        let peeked = stream.set_nonblocking(true).and_then(|()| stream.peek(&mut [0]));
+        let peeked = stream.set_nonblocking(true).and_then(|()| stream.peek(&mut [MaybeUninit::uninit()]));
         let is_open = match peeked {
             Ok(received) => received > 0,
             Err(error) => error.kind() == io::ErrorKind::WouldBlock,
@@ -107,10 +131,11 @@ impl Connection {
 }
 
 impl Stream {
-    fn socket(&self) -> &TcpStream {
+    fn socket(&self) -> SockRef<'_> {
         match self {
-            Self::Plain(stream) => stream,
-            Self::Tls(stream) => &stream.sock,
+            Self::Plain(stream) => stream.into(),
+            Self::Local(stream) => stream.into(),
+            Self::Tls(stream) => (&stream.sock).into(),
         }
     }
 }
@@ -119,6 +144,7 @@ impl Read for Stream {
     fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
         match self {
             Self::Plain(stream) => stream.read(into),
+            Self::Local(stream) => stream.read(into),
             Self::Tls(stream) => stream.read(into),
         }
     }
@@ -128,6 +154,7 @@ impl Write for Stream {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         match self {
             Self::Plain(stream) => stream.write(bytes),
+            Self::Local(stream) => stream.write(bytes),
             Self::Tls(stream) => stream.write(bytes),
         }
     }
@@ -135,6 +162,7 @@ impl Write for Stream {
     fn flush(&mut self) -> io::Result<()> {
         match self {
             Self::Plain(stream) => stream.flush(),
+            Self::Local(stream) => stream.flush(),
             Self::Tls(stream) => stream.flush(),
         }
     }

@@ -7,8 +7,11 @@ use std::sync::OnceLock;
 use anyhow::{Context, bail};
 use base64::Engine;
 use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
+use slipring_input::text;
+use slipring_node::accounts::DEFAULT_USER;
 use slipring_security::read_small_text;
 
+use crate::grammar::FILE;
 use crate::output::note;
 
 /// The largest file with a password or a token.
@@ -20,11 +23,11 @@ pub(crate) struct Options {
     /// The user for client commands. The password comes from --password-file, from SLIPRING_PASSWORD, or from a prompt.
     #[arg(long, global = true, env = "SLIPRING_USER", value_name = "NAME")]
     user: Option<String>,
-    /// A file with the password of --user.
-    #[arg(long, global = true, env = "SLIPRING_PASSWORD_FILE", value_name = "FILE")]
+    /// A file with the password of --user, or else of the user default.
+    #[arg(long, global = true, env = "SLIPRING_PASSWORD_FILE", value_name = "FILE", value_parser = FILE)]
     password_file: Option<PathBuf>,
     /// A file with a token of a user (`slipring user token`). Used if there is no --user.
-    #[arg(long, global = true, env = "SLIPRING_USER_TOKEN_FILE", value_name = "FILE")]
+    #[arg(long, global = true, env = "SLIPRING_USER_TOKEN_FILE", value_name = "FILE", value_parser = FILE)]
     user_token_file: Option<PathBuf>,
 }
 
@@ -42,7 +45,16 @@ impl Options {
     pub(crate) fn apply(&self) -> anyhow::Result<()> {
         let credentials = match (&self.user, &self.user_token_file) {
             (Some(name), _) => Credentials::Password { name: name.clone(), password: self.password(name)? },
-            (None, Some(path)) => Credentials::Token(read_secret(path)?),
+            (None, Some(path)) => Credentials::Token(read_secret(path)?.trim().to_owned()),
+            (None, None)
+                if self.password_file.is_some()
+                    || variable_password().is_some_and(|text| !text.is_empty()) =>
+            {
+                Credentials::Password {
+                    name: DEFAULT_USER.to_owned(),
+                    password: self.password(DEFAULT_USER)?,
+                }
+            }
             (None, None) => return Ok(()),
         };
         // Only the first call has an effect, and there is no other.
@@ -54,12 +66,21 @@ impl Options {
         if let Some(path) = &self.password_file {
             return read_secret(path);
         }
-        match std::env::var("SLIPRING_PASSWORD") {
-            Ok(password) => Ok(password),
-            Err(_) if io::stdin().is_terminal() => prompt(&format!("Password of {name}: ")),
-            Err(_) => bail!("the password of {name} is missing; use --password-file or SLIPRING_PASSWORD"),
+        match variable_password() {
+            Some(password) => Ok(password),
+            None if io::stdin().is_terminal() => prompt(&format!("Password of {name}: ")),
+            None => bail!("the password of {name} is missing; use --password-file or SLIPRING_PASSWORD"),
         }
     }
+}
+
+fn variable_password() -> Option<String> {
+    std::env::var("SLIPRING_PASSWORD").ok()
+}
+
+/// Whether the command line has a login.
+pub(crate) fn has_login() -> bool {
+    OWN.get().is_some()
 }
 
 /// The value of the header `Authorization`, if the process has a login.
@@ -82,7 +103,7 @@ pub(crate) fn auth_command() -> Option<[String; 3]> {
     Some(["AUTH".to_owned(), name.to_owned(), password.clone()])
 }
 
-/// Reads the first line of a file.
+/// Reads the first line of a file that is not blank.
 pub(crate) fn read_secret(path: &Path) -> anyhow::Result<String> {
     let place = path.display();
     let text = read_small_text(path, SECRET_BYTES_MAX).with_context(|| format!("cannot read {place}"))?;
@@ -90,7 +111,7 @@ pub(crate) fn read_secret(path: &Path) -> anyhow::Result<String> {
 }
 
 fn first_line(text: &str) -> Option<String> {
-    text.lines().next().map(str::to_owned).filter(|line| !line.is_empty())
+    text::first_line(text).map(str::to_owned)
 }
 
 /// The password for a new login: from a file, from a prompt, or from the first line of the input.
@@ -99,8 +120,13 @@ pub(crate) fn new_password(name: &str, path: Option<&Path>) -> anyhow::Result<St
         return read_secret(path);
     }
     if !io::stdin().is_terminal() {
-        let mut line = String::new();
-        io::stdin().lock().take(SECRET_BYTES_MAX as u64).read_line(&mut line)?;
+        let (mut input, mut bytes) = (io::stdin().lock().take(SECRET_BYTES_MAX as u64), Vec::new());
+        // The writer of a line may keep the pipe open. In UTF-16, one byte does not tell the end of a line.
+        match text::is_utf16(input.fill_buf()?) {
+            true => input.read_to_end(&mut bytes)?,
+            false => input.read_until(b'\n', &mut bytes)?,
+        };
+        let line = text::read(&bytes).map_err(|problem| anyhow::anyhow!("the input {problem}"))?;
         return first_line(&line).context("the first line of the input must be the new password");
     }
     let password = prompt(&format!("New password of {name}: "))?;

@@ -15,9 +15,6 @@ const LINE_INTERVAL: Duration = Duration::from_secs(5);
 /// Locks the data directory, and migrates it if it has an earlier format.
 pub(crate) fn claim(settings: &Settings) -> anyhow::Result<DataDir> {
     let path = &settings.data;
-    if path.is_file() {
-        anyhow::bail!("the data directory {} is a file; set a directory with --data", path.display());
-    }
     let style =
         ProgressStyle::with_template("{bar:30} {human_pos} of at most {human_len} records, {eta} left")?;
     let mut shown: Option<(ProgressBar, Instant)> = None;

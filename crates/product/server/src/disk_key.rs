@@ -9,6 +9,7 @@ use clap::{ArgMatches, Subcommand};
 use slipring_security::{Secret, read_small};
 use slipring_storage::DataDir;
 
+use crate::grammar::FILE;
 use crate::output::say;
 use crate::owner::Owner;
 use crate::settings::{Place, Settings};
@@ -21,7 +22,7 @@ pub(crate) enum KeyCommand {
     /// Replace the disk key of a stopped node. Rewrites no data, so it takes no time.
     Rotate {
         /// The file with the new key: 32 bytes, or their base64 or hexadecimal form.
-        #[arg(long, value_name = "FILE")]
+        #[arg(long, value_name = "FILE", value_parser = FILE)]
         new_key_file: PathBuf,
         #[command(flatten)]
         place: Place,
@@ -69,7 +70,8 @@ fn parse(bytes: &[u8]) -> Option<Secret> {
     if let Ok(key) = bytes.try_into() {
         return Some(Secret(key));
     }
-    let text = std::str::from_utf8(bytes).ok()?.trim();
+    let text = slipring_input::text::read(bytes).ok()?;
+    let text = text.trim();
     let digits = |pair: &[u8]| u8::from_str_radix(std::str::from_utf8(pair).ok()?, 16).ok();
     let key = match text.len() {
         64 => text.as_bytes().chunks(2).map(digits).collect::<Option<Vec<u8>>>()?,

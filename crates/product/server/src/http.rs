@@ -4,37 +4,57 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail};
-use http::{Request, Response, Uri};
+use bytes::Bytes;
+use http::{Request, Response};
 use rustls::ClientConfig;
-use slipring_discovery::http::{Limits, NoResponse, send, send_over};
-use tokio::net::TcpStream;
+use slipring_discovery::http::{Limits, NoResponse, send_over};
+use slipring_input::address::{self, HTTP_PORT, Url};
+use tokio::net::{TcpStream, UnixStream};
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
+use crate::local::{LocalNode, Question};
 use crate::{credentials, tls};
 
+/// The address of a node with the default settings.
+pub(crate) const DEFAULT_URL: &str = "http://127.0.0.1:7379";
 /// The time limit for a connection.
 const CONNECT_TIME: Duration = Duration::from_secs(5);
 const RESPONSE_BYTES_MAX: usize = 64 * 1024 * 1024;
 
 /// Whether a URL asks for TLS.
 pub(crate) fn is_secure(url: &str) -> bool {
-    url.split_once("://").is_some_and(|(scheme, _)| scheme.eq_ignore_ascii_case("https"))
+    url.trim().split_once("://").is_some_and(|(scheme, _)| scheme.eq_ignore_ascii_case("https"))
 }
 
 /// The HTTP port of one node.
 pub(crate) struct HttpPort {
     url: String,
+    /// Whether no address was given, so that the user's node on this machine counts.
+    is_default: bool,
     /// The time limit for a response.
     timeout: Duration,
 }
 
+/// A request without its destination.
+struct Asking<'a> {
+    method: &'a str,
+    path: &'a str,
+    kind: &'a str,
+    body: &'a [u8],
+}
+
 impl HttpPort {
-    /// The port with this URL. `http://` may be missing.
-    pub(crate) fn new(url: &str, timeout: Duration) -> Self {
-        let scheme = if url.contains("://") { "" } else { "http://" };
-        Self { url: format!("{scheme}{}", url.trim_end_matches('/')), timeout }
+    /// The port with this URL, whose scheme and port may be missing. `None` is the node on this machine.
+    pub(crate) fn new(url: Option<&str>, timeout: Duration) -> Self {
+        let (is_default, url) = (url.is_none(), url.unwrap_or(DEFAULT_URL));
+        Self { url: url.trim().trim_end_matches('/').to_owned(), is_default, timeout }
+    }
+
+    /// The user's node on this machine, if requests go to its local socket.
+    pub(crate) fn local(&self) -> Option<LocalNode> {
+        self.is_default.then(|| LocalNode::find(credentials::has_login())).flatten()
     }
 
     /// Sends a request and waits for the response.
@@ -50,54 +70,88 @@ impl HttpPort {
         (method, path): (&str, &str),
         body: &[u8],
     ) -> anyhow::Result<Response<Vec<u8>>> {
-        let url: Uri = format!("{}{path}", self.url).parse().with_context(|| self.not_found())?;
-        let (Some("http" | "https"), Some(host)) = (url.scheme_str(), url.host()) else {
-            bail!("{}: its URL must begin with http:// or https://", self.not_found())
-        };
-        let usual_port = if url.scheme_str() == Some("https") { 443 } else { 80 };
-        let host = format!("{host}:{}", url.port_u16().unwrap_or(usual_port));
-        let path = url.path_and_query().map_or("/", |path| path.as_str());
-        let request = Request::builder().method(method).uri(path).header("content-type", kind);
-        let request = match credentials::authorization() {
-            Some(secret) => request.header("authorization", secret),
-            None => request,
-        };
-        let request = request.body(body.to_vec())?;
+        let asking = Asking { method, path, kind, body };
         let limits = Limits {
             connect: CONNECT_TIME.min(self.timeout),
             response: self.timeout,
             response_bytes: RESPONSE_BYTES_MAX,
         };
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        let response = match (is_secure(&self.url), tls::of_clients()) {
+        // Each request looks for the node again, because a command may wait for its start.
+        let response = match self.local().and_then(|node| node.connect(Question::Http).ok()) {
+            Some((stream, token)) => {
+                let login = credentials::authorization().or(token.map(|token| format!("Bearer {token}")));
+                let request = asking.request("", login)?;
+                stream.set_nonblocking(true)?;
+                runtime.block_on(async {
+                    anyhow::Ok(send_over(UnixStream::from_std(stream)?, "127.0.0.1", request, &limits).await)
+                })?
+            }
+            None => runtime.block_on(self.send(&asking, &limits))?,
+        };
+        let response = response.map_err(|error| self.failed(method, error))?.map(|body| body.to_vec());
+        if response.status() == 400 && response.body().starts_with(b"this port needs TLS") {
+            bail!(
+                "the node at {} needs TLS; use https:// in --node, and name its authority with --ca",
+                self.url
+            );
+        }
+        Ok(response)
+    }
+
+    async fn send(
+        &self,
+        asking: &Asking<'_>,
+        limits: &Limits,
+    ) -> anyhow::Result<Result<Response<Bytes>, NoResponse>> {
+        let invalid = |problem| anyhow!("--node {problem}");
+        let Url { scheme, address, path, .. } = address::url(&self.url).map_err(invalid)?;
+        // Without a port, the address may be that of a node or that of a proxy before it.
+        let [first, second] = match scheme.as_str() {
+            "" => [HTTP_PORT, 80],
+            "http" => [80, HTTP_PORT],
+            "https" => [443, HTTP_PORT],
+            _ => return Err(invalid("must begin with http:// or https://")),
+        }
+        .map(|port| address.with_port(port));
+        let (host, stream) = match connect(&first, limits.connect).await {
+            Err(error) if first != second => (&second, connect(&second, limits.connect).await.or(Err(error))),
+            stream => (&first, stream),
+        };
+        let (stream, request) =
+            (stream.with_context(|| self.not_found())?, asking.request(path, credentials::authorization())?);
+        Ok(match (scheme == "https", tls::of_clients()) {
             (true, Some(config)) => {
-                let stream = runtime.block_on(self.connect_with_tls(config, &host, limits.connect))?;
-                runtime.block_on(send_over(stream, &host, request, &limits))
+                send_over(
+                    self.shake_hands(config, (host, stream), limits.connect).await?,
+                    host,
+                    request,
+                    limits,
+                )
+                .await
             }
             // Without TLS, the request would show the password.
             (true, None) => bail!("{}: TLS is not set up", self.not_found()),
-            (false, _) => runtime.block_on(send(&host, request, &limits)),
-        };
-        Ok(response.map_err(|error| self.failed(method, error))?.map(|body| body.to_vec()))
+            (false, _) => send_over(stream, host, request, limits).await,
+        })
     }
 
-    async fn connect_with_tls(
+    async fn shake_hands(
         &self,
         config: Arc<ClientConfig>,
-        host: &str,
+        (host, stream): (&str, TcpStream),
         limit: Duration,
     ) -> anyhow::Result<TlsStream<TcpStream>> {
         let name = tls::name_in(host).map_err(anyhow::Error::msg).with_context(|| self.not_found())?;
-        let connect =
-            async { TlsConnector::from(config).connect(name, TcpStream::connect(host).await?).await };
         let late = |_| anyhow!("no connection within {limit:?}").context(self.not_found());
-        timeout(limit, connect).await.map_err(late)?.map_err(|error| {
+        let url = &self.url;
+        timeout(limit, TlsConnector::from(config).connect(name, stream)).await.map_err(late)?.map_err(|error| {
             match error.get_ref().and_then(|cause| cause.downcast_ref()) {
                 Some(rustls::Error::InvalidCertificate(_)) => anyhow!(
-                    "cannot trust the node at {}: {error}; name its authority with --ca, use a host name of its \
-                     certificate in --node, or give the node a new certificate",
-                    self.url
+                    "cannot trust the node at {url}: {error}; name its authority with --ca, use a host name of its \
+                     certificate in --node, or give the node a new certificate"
                 ),
+                Some(rustls::Error::InvalidMessage(_)) => anyhow!("the node at {url} has no TLS; use http:// in --node"),
                 _ => anyhow::Error::new(error).context(self.not_found()),
             }
         })
@@ -131,20 +185,31 @@ impl HttpPort {
     }
 }
 
+impl Asking<'_> {
+    fn request(&self, prefix: &str, login: Option<String>) -> anyhow::Result<Request<Vec<u8>>> {
+        let request = Request::builder().method(self.method).uri(format!("{prefix}{}", self.path));
+        let request =
+            login.into_iter().fold(request, |request, login| request.header("authorization", login));
+        Ok(request.header("content-type", self.kind).body(self.body.to_vec())?)
+    }
+}
+
+async fn connect(host: &str, limit: Duration) -> anyhow::Result<TcpStream> {
+    Ok(timeout(limit, TcpStream::connect(host))
+        .await
+        .map_err(|_| anyhow!("no connection within {limit:?}"))??)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn scheme_of_an_address_is_optional_and_only_http_is_known() {
-        let port = |url: &str| HttpPort::new(url, CONNECT_TIME);
-        for url in ["127.0.0.1:7379", "127.0.0.1:7379/", "http://127.0.0.1:7379"] {
-            assert_eq!(port(url).url, "http://127.0.0.1:7379");
-        }
+    fn invalid_address_names_its_flag() {
         assert!(is_secure("HTTPS://a.example") && !is_secure("http://a.example/?u=https://b"));
-        for url in ["https://a.example/", "HTTPS://a.example/", "ftp://a.example", "http://", "a b"] {
-            let error = port(url).ask("GET", "/", &[]).expect_err("no node");
-            assert!(format!("{error:#}").contains("--node"), "{url}: {error:#}");
+        for url in ["ftp://a.example", "http://", "a b", "7379"] {
+            let error = HttpPort::new(Some(url), CONNECT_TIME).ask("GET", "/", &[]).expect_err("no node");
+            assert!(error.to_string().starts_with("--node "), "{url}: {error:#}");
         }
     }
 }

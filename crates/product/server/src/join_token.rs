@@ -12,7 +12,9 @@ const FILE_BYTES_MAX: usize = 4 * 1024;
 /// The token with which the node joins or founds a cluster. `None` if it listens on another address than loopback and the
 /// settings contain none. A member needs none, so it starts even if the token cannot be read.
 pub(crate) fn of(settings: &Settings, is_member: bool) -> anyhow::Result<Option<Token>> {
-    match read(settings) {
+    match given(settings)
+        .and_then(|token| token.map_or_else(|| of_this_user(settings), |token| Ok(Some(token))))
+    {
         Err(error) if is_member => {
             note!("slipring: {error:#}; this node is a member already, so it starts without a token");
             Ok(None)
@@ -21,7 +23,8 @@ pub(crate) fn of(settings: &Settings, is_member: bool) -> anyhow::Result<Option<
     }
 }
 
-fn read(settings: &Settings) -> anyhow::Result<Option<Token>> {
+/// The token in the settings.
+pub(crate) fn given(settings: &Settings) -> anyhow::Result<Option<Token>> {
     let (text, file) = (&settings.token.0, &settings.token_file);
     let parse = |text: &str, place: &str| text.parse().map(Some).with_context(|| place.to_owned());
     match (text.is_empty(), file.as_os_str().is_empty()) {
@@ -33,13 +36,12 @@ fn read(settings: &Settings) -> anyhow::Result<Option<Token>> {
                 .with_context(|| format!("cannot read the token file {place}"))?;
             parse(&text, &place)
         }
-        (true, true) => of_this_user(settings),
+        (true, true) => Ok(None),
     }
 }
 
 fn of_this_user(settings: &Settings) -> anyhow::Result<Option<Token>> {
-    let is_loopback = settings.bind.parse().is_ok_and(|address: std::net::IpAddr| address.is_loopback());
-    let Some(folder) = local_folder().filter(|_| is_loopback) else { return Ok(None) };
+    let Some(folder) = local_folder().filter(|_| settings.bind.is_loopback()) else { return Ok(None) };
     let failed = || {
         let place = folder.display();
         format!(

@@ -4,16 +4,15 @@
 
 mod yaml;
 
-use std::fs::File;
-use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use anyhow::{Context, anyhow, bail, ensure};
+use anyhow::{Context, anyhow, bail};
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::Gauge;
 use slipring_apps::envoy::{Domain, Domains};
 use slipring_node::Node;
+use slipring_security::read_small_text;
 
 /// The most bytes of one file.
 const FILE_BYTES_MAX: usize = 1024 * 1024;
@@ -95,13 +94,8 @@ impl LimitFiles {
 }
 
 fn content(path: &Path) -> Content {
-    let read = || {
-        let mut bytes = Vec::new();
-        File::open(path)?.take(FILE_BYTES_MAX as u64 + 1).read_to_end(&mut bytes)?;
-        ensure!(bytes.len() <= FILE_BYTES_MAX, "the file has more than {FILE_BYTES_MAX} bytes");
-        String::from_utf8(bytes).map_err(|_| anyhow!("the file is not in UTF-8; save it in that encoding"))
-    };
-    read().map_err(|error| format!("cannot read the limits in {}: {error}", path.display()))
+    let text = read_small_text(path, FILE_BYTES_MAX);
+    text.map_err(|error| format!("cannot read the limits in {}: {error}", path.display()))
 }
 
 fn parse(paths: &[PathBuf], contents: &[Content]) -> anyhow::Result<Vec<Domain>> {

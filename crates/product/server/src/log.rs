@@ -8,8 +8,12 @@ use tracing_subscriber::prelude::*;
 use tracing_subscriber::{Registry, fmt, reload};
 
 use crate::audit_log::AuditLog;
-use crate::output::visible;
+use crate::output::{note, visible};
 use crate::settings::Settings;
+
+/// The beginnings of the names of all modules that log.
+const MODULES: [&str; 10] =
+    ["slipring", "openraft", "h2", "hyper", "tonic", "tower", "hickory", "kube", "libp2p", "zookeeper"];
 
 /// The log of this process.
 pub(crate) struct Log(reload::Handle<Targets, Registry>);
@@ -44,7 +48,20 @@ impl Log {
     }
 }
 
-fn filter(settings: &Settings) -> anyhow::Result<Targets> {
+/// The filter in the settings.
+pub(crate) fn filter(settings: &Settings) -> anyhow::Result<Targets> {
     let log = &settings.log;
-    log.parse().map_err(|error| anyhow::anyhow!("log = \"{log}\" is not a valid filter: {error}"))
+    let is_level = |part: &str| part.contains('=') || part.parse::<LevelFilter>().is_ok();
+    let is_module = |part: &str| MODULES.iter().any(|module| part.starts_with(module));
+    let parts: Vec<&str> = log.split(',').map(str::trim).collect();
+    // Any other word would be the name of a module that does not exist, and so turn the whole log off.
+    if !parts.iter().any(|part| is_level(part) || is_module(part)) {
+        note!(
+            "slipring: log = \"{log}\" names no level, so info counts; the levels are error, warn, info, debug and trace"
+        );
+        return Ok(Targets::new()
+            .with_default(LevelFilter::INFO)
+            .with_target("openraft", LevelFilter::ERROR));
+    }
+    parts.join(",").parse().map_err(|error| anyhow::anyhow!("log = \"{log}\" is not a valid filter: {error}"))
 }

@@ -15,12 +15,40 @@ macro_rules! say {
     ($($text:tt)*) => { $crate::output::line(format_args!($($text)*))? };
 }
 
+/// As [`say`], for a sentence: it is wrapped between words in a narrow terminal.
+macro_rules! explain {
+    ($($text:tt)*) => { $crate::output::say!("{}", $crate::output::wrapped(&format!($($text)*))) };
+}
+
 /// Writes a line to standard error.
 macro_rules! note {
     ($($text:tt)*) => { $crate::output::message(format_args!($($text)*)) };
 }
 
-pub(crate) use {note, say};
+pub(crate) use {explain, note, say};
+
+/// The columns of the terminal: those of the variable `COLUMNS`, or those of standard output. `None` for a pipe or a file.
+pub(crate) fn width() -> Option<u16> {
+    let set = std::env::var("COLUMNS").ok().and_then(|columns| columns.parse().ok());
+    set.or_else(|| rustix::termios::tcgetwinsize(io::stdout()).ok().map(|size| size.ws_col))
+        .filter(|width| *width > 0)
+}
+
+/// A sentence in lines that fit the terminal. Further lines are indented.
+pub(crate) fn wrapped(text: &str) -> String {
+    let Some(width) = width() else { return text.to_owned() };
+    let (mut lines, mut column) = (String::new(), 0);
+    for word in text.split_inclusive(' ') {
+        if column > 0 && column + word.trim_end().chars().count() > width.into() {
+            lines.truncate(lines.trim_end().len());
+            lines.push_str("\n  ");
+            column = 2;
+        }
+        lines.push_str(word);
+        column += word.chars().count();
+    }
+    lines
+}
 
 /// Writes a line to standard output.
 ///

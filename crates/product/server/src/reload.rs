@@ -165,9 +165,7 @@ impl Reload {
             self.problems.remove(file);
             return;
         };
-        // The parser of TOML quotes lines of the file behind a bar, and they may have a token.
-        let text = format!("{error:#}");
-        let problem = text.lines().filter(|line| !line.contains(" |")).collect::<Vec<_>>().join(": ");
+        let problem = format!("{error:#}");
         if self.problems.insert(file, problem.clone()).as_ref() != Some(&problem) {
             tracing::error!(
                 file,

@@ -4,20 +4,22 @@ mod docs;
 mod format;
 mod nodes;
 mod prompt;
+mod target;
 
 use std::ffi::OsString;
-use std::io::{self, BufRead, IsTerminal};
+use std::io::{self, BufRead, IsTerminal, Read};
 use std::os::unix::ffi::OsStringExt;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
 use bytes::Bytes;
+use slipring_input::text;
 use slipring_resp::{Command, words};
 
 use crate::client::Client;
 use crate::connection::Reply;
-use crate::credentials;
 use crate::output::note;
+use crate::{credentials, tls};
 use format::Format;
 use nodes::{Nodes, is_queued, name_of};
 
@@ -26,19 +28,26 @@ pub(crate) const EXAMPLES: &str = "\
 Examples:
   slipring cli                        open a prompt with history and completion
   slipring cli SET greeting hello
+  slipring cli -p 6380 GET greeting   ask the node with this Redis port
   slipring cli --json MGET greeting other
   slipring cli SUBSCRIBE news         print messages until Ctrl-C
   slipring cli < commands.txt         run one command per line
 
 The exit code is 1 if a node replied with an error, or if no node replied.";
 
+/// The most bytes of an input in UTF-16, which is converted at once.
+const UTF16_BYTES_MAX: u64 = 256 << 20;
+
 /// The options of the shell.
 #[derive(clap::Args)]
+#[group(id = "shell")]
+#[command(disable_help_flag = true)]
 pub(crate) struct Options {
-    /// The address of a node for Redis clients, as host:port. May be repeated. By default, the node at --node tells the
-    /// addresses of all nodes.
-    #[arg(long, value_name = "ADDR")]
-    redis: Vec<String>,
+    /// Print help
+    #[arg(long, action = clap::ArgAction::HelpLong)]
+    help: Option<bool>,
+    #[command(flatten)]
+    pub(crate) target: target::Options,
     /// Send each command to a random node. A transaction stays on one node.
     #[arg(long)]
     random: bool,
@@ -63,14 +72,23 @@ struct Shell {
 }
 
 /// Runs one command, or those of the input. Returns `false` if a node replied with an error.
-pub(crate) fn run(options: Options, client: &Client, limit: Duration, is_json: bool) -> anyhow::Result<bool> {
-    let addresses = nodes::addresses(options.redis, client)?;
-    let mut nodes = Nodes::new(addresses, options.random, limit)?;
-    if let Some(command) = credentials::auth_command() {
+pub(crate) fn run(
+    options: Options,
+    (client, tls): (&Client, &tls::Options),
+    limit: Duration,
+    is_json: bool,
+) -> anyhow::Result<bool> {
+    let target = options.target.read()?;
+    if target.uses_tls && tls::of_clients().is_none() {
+        tls.apply()?;
+    }
+    let mut nodes = Nodes::new(nodes::addresses(target.addresses, client)?, options.random, limit)?;
+    let login = target.login.map(|(name, password)| ["AUTH".to_owned(), name, password]);
+    if let Some(command) = login.or_else(credentials::auth_command) {
         nodes.prepare(command);
     }
-    if options.bucket > 0 {
-        nodes.prepare(["SELECT".to_owned(), options.bucket.to_string()]);
+    if let Some(bucket) = Some(options.bucket).filter(|bucket| *bucket > 0).or(target.bucket) {
+        nodes.prepare(["SELECT".to_owned(), bucket.to_string()]);
     }
     if is_json {
         // Only version 3 of the protocol distinguishes maps from lists.
@@ -89,7 +107,15 @@ pub(crate) fn run(options: Options, client: &Client, limit: Duration, is_json: b
     if is_on_terminal && io::stdin().is_terminal() {
         return prompt::run(&mut shell).map(|()| true);
     }
-    shell.run_lines(io::stdin().lock())
+    let mut input = io::stdin().lock();
+    if !text::is_utf16(input.fill_buf().context("cannot read the input")?) {
+        return shell.run_lines(input);
+    }
+    let mut bytes = Vec::new();
+    if input.take(UTF16_BYTES_MAX + 1).read_to_end(&mut bytes)? as u64 > UTF16_BYTES_MAX {
+        bail!("the input is in UTF-16, and has more than {UTF16_BYTES_MAX} bytes; save it as UTF-8");
+    }
+    shell.run_lines(text::read(&bytes).map_err(|problem| anyhow::anyhow!("the input {problem}"))?.as_bytes())
 }
 
 impl Shell {
@@ -98,6 +124,9 @@ impl Shell {
         let name = name_of(command);
         if name == "CLIENT" && command.get(1).is_some_and(|word| word.eq_ignore_ascii_case(b"REPLY")) {
             bail!("CLIENT REPLY is not available here, because the shell waits for every reply");
+        }
+        if let Some(is_successful) = self.run_as_crustyring(command)? {
+            return Ok(is_successful);
         }
         loop {
             let mut reply = self.nodes.send(command)?;
@@ -123,6 +152,32 @@ impl Shell {
         }
     }
 
+    /// Runs `Set KEY VALUE` and `Delete KEY`, which tell the previous value in the shell of crustyring. `None` for others.
+    fn run_as_crustyring(&mut self, command: &Command) -> anyhow::Result<Option<bool>> {
+        let word = |word: &'static str| Bytes::from(word);
+        let translated: Command = match command.as_slice() {
+            [name, key] if name.eq_ignore_ascii_case(b"delete") => {
+                [word("GETDEL"), key.clone()].into_iter().collect()
+            }
+            [name, key, value] if name == "Set" && !self.nodes.is_in_transaction() => {
+                let reply = self
+                    .nodes
+                    .send(&[word("SET"), key.clone(), value.clone(), word("GET")].into_iter().collect())?;
+                // Programs read `OK` from the output, in any spelling of the command.
+                match reply {
+                    Reply::Text(previous) => note!("previous value: {}", String::from_utf8_lossy(&previous)),
+                    // The user may only write.
+                    Reply::Error(error) if error.starts_with(b"NOPERM") => return Ok(None),
+                    Reply::Error(_) => return self.format.print(&reply).map(|_| Some(false)),
+                    _ => {}
+                }
+                return self.format.print(&Reply::Status(b"OK".to_vec())).map(|_| Some(true));
+            }
+            _ => return Ok(None),
+        };
+        self.run(&translated).map(Some)
+    }
+
     /// Runs one command per line. Returns `false` if a reply was an error.
     fn run_lines(&mut self, input: impl BufRead) -> anyhow::Result<bool> {
         let mut is_successful = true;
@@ -140,9 +195,14 @@ impl Shell {
     }
 }
 
-/// Splits a line into the words of a command.
+/// Splits a line into the words of a command. A comment has none.
 fn read(line: impl Into<Bytes>) -> anyhow::Result<Command> {
-    words(&line.into()).context("a quote is not closed, or text follows it without a space")
+    let line: Bytes = line.into();
+    let line = line.slice_ref(line.strip_prefix(text::MARK).unwrap_or(&line));
+    if line.trim_ascii_start().starts_with(b"#") {
+        return Ok(Command::default());
+    }
+    words(&line).context("a quote is not closed, or text follows it without a space")
 }
 
 fn is_end(command: &Command) -> bool {

@@ -16,22 +16,25 @@ use slipring_ring::Addresses;
 use slipring_storage::{DataDir, Engine, MemoryEngine, MetaStore, Observer, RecordKey, WatchedEngine};
 use slipring_telemetry::Exporter;
 use slipring_transport::TcpTransport;
-use tokio::net::{TcpListener, UdpSocket};
+use tokio::net::TcpListener;
 use tokio::signal::unix::{Signal, SignalKind, signal};
-use tokio::sync::{oneshot, watch};
+use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
 
-use crate::announced::{self, Listens};
+use crate::announced;
 use crate::client::titled;
 use crate::give_back;
 use crate::initial_password;
+use crate::inputs::{self, Inputs};
 use crate::join_token;
-use crate::limit_files;
-use crate::local_health;
+use crate::loading::Loading;
+use crate::local::{self, Description, Gateways};
 use crate::open_files::{self, Connections};
 use crate::output::{note, say};
 use crate::owner::Owner;
 use crate::panics;
+use crate::ports;
+use crate::reachable::{self, GuardedSources};
 use crate::reload::{Configuration, Reload, Resize};
 use crate::settings::{Origin, Settings};
 use crate::threads::Threads;
@@ -45,39 +48,15 @@ const REMINDER_INTERVAL: Duration = Duration::from_secs(3_600);
 /// The longest time that a new node waits for its share before it serves.
 const SHARE_PATIENCE: Duration = Duration::from_secs(5);
 
-/// The number of attempts to find a port that is free for both TCP and UDP.
-const FREE_PORT_TRIES: u32 = 16;
-
 /// Options for a process that starts and supervises the node.
 #[derive(Args, Clone, Debug, Default)]
 pub(crate) struct Supervision {
     /// Write the node's addresses to this JSON file when the node is ready.
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", help_heading = "Supervision", hide_short_help = true)]
     ready_file: Option<PathBuf>,
     /// Stop when standard input closes, which means that the parent process has ended.
-    #[arg(long)]
+    #[arg(long, help_heading = "Supervision", hide_short_help = true)]
     exit_with_stdin: bool,
-}
-
-/// The ports, which are bound first.
-struct Ports {
-    redis: TcpListener,
-    redis_cluster: TcpListener,
-    http: TcpListener,
-    peer: TcpListener,
-    /// UDP, with the same number as `peer`.
-    gossip: UdpSocket,
-}
-
-impl Ports {
-    fn listens(&self) -> std::io::Result<Listens> {
-        Ok(Listens {
-            peer: self.peer.local_addr()?,
-            redis: self.redis.local_addr()?,
-            http: self.http.local_addr()?,
-            redis_cluster: self.redis_cluster.local_addr()?,
-        })
-    }
 }
 
 /// The signals that stop a node.
@@ -105,7 +84,7 @@ pub(crate) fn run(configuration: Configuration, supervision: &Supervision) -> an
     let (settings, origins) = (configuration.settings.clone(), configuration.origins.clone());
     let _owner = Owner::of(&settings.data);
     let serving = async { serve(&settings, &origins, supervision, Reload::new(configuration)?).await };
-    Threads::start(settings.workers)?.block_on(serving)
+    Threads::start(settings.workers)?.block_on(serving).map_err(|error| Origin::blame(&origins, error))
 }
 
 async fn serve(
@@ -114,38 +93,37 @@ async fn serve(
     supervision: &Supervision,
     reload: Reload,
 ) -> anyhow::Result<()> {
-    let secret = settings.cluster_secret()?;
-    let password = initial_password::read(&settings.initial_password_file)?;
-    let limits = limit_files::read(&settings.limits)?;
+    let inputs = Inputs::read(settings)?;
     let connections = connections(settings)?;
     let directory = crate::data_dir::claim(settings)?;
-    let ports = bind(settings).await?;
-    let addresses = announced::addresses(settings, &ports.listens()?)?;
-    let keys = Some(directory.path());
-    let seeds = Arc::new(Sources::read(&settings.join, keys).context("join")?);
-    let boards = Sources::read_for_announcing(&settings.announce, keys).context("announce")?;
+    let ports = ports::bind(settings).await?;
+    let (addresses, listens) = (announced::addresses(settings, &ports.listens()?)?, ports.peer.local_addr()?);
+    let loading = Loading::begin([ports.redis, ports.redis_cluster, ports.http], reload.tls());
+    let (seeds, boards) = inputs::sources(settings, Some(directory.path()))?;
     let Stores { disk, memory, meta, changes, resize } = Stores::open(settings, &directory)?;
     let is_member = Node::cluster_in(&meta)?.is_some();
+    reachable::check_member(settings, &meta).await?;
     note_join(settings, &seeds, &meta)?;
-    let mut stop = StopSignals::new()?;
-    let listens = ports.peer.local_addr()?;
-    let transport = transport(ports.peer, connections.peers);
-    let builder = Node::builder(settings.node()?, meta, disk, addresses, transport)
-        .memory(memory)
-        .datagrams(Arc::new(UdpDatagrams::new(ports.gossip)?))
-        .clients(settings.clients(connections))
-        .protect(join_token::of(settings, is_member)?)
-        .need_users(settings.is_reachable() && !settings.insecure && password.is_none())
-        .secret(secret);
-    let starting = join_and_wait(slipring_apps::install(builder), settings, &seeds, password);
+    let (seeds, mut stop) = (GuardedSources::new(seeds, settings, is_member), StopSignals::new()?);
+    let builder =
+        Node::builder(settings.node()?, meta, disk, addresses, transport(ports.peer, connections.peers))
+            .memory(memory)
+            .datagrams(Arc::new(UdpDatagrams::new(ports.gossip)?))
+            .clients(settings.clients(connections))
+            .protect(join_token::of(settings, is_member)?)
+            .need_users(inputs.needs_users(settings))
+            .secret(inputs.secret);
     let started = tokio::select! {
-        started = starting => started.map(Some),
+        started = join_and_wait(slipring_apps::install(builder), settings, &seeds, inputs.password) => {
+            started.map(Some).map_err(Into::into)
+        }
+        error = seeds.refused() => Err(error),
         () = stop.next() => Ok(None),
     };
     let Ok(Some(node)) = started else {
         // With --expect, a node is registered before it serves.
         seeds.withdraw().await;
-        return started.map(drop).map_err(Into::into);
+        return started.map(drop);
     };
     if let Err(error) = check_users(settings, &node) {
         seeds.withdraw().await;
@@ -156,14 +134,12 @@ async fn serve(
     let tls = if settings.is_tls_automatic() { of_cluster(&node, settings, &mut helpers)? } else { tls };
     let exporter = export(&node, settings, origins)?;
     let (stopping, is_stopping) = watch::channel(false);
-    let listeners = [ports.redis, ports.redis_cluster, ports.http];
-    let ports =
-        serve_clients(&node, listeners, (settings, limits.domains.clone(), tls), changes, &is_stopping)?;
-    helpers.push(tokio::spawn(limits.watch(node.clone())));
+    let domains = inputs.limits.domains.clone();
+    let ports = serve_clients(&node, loading.end().await?, (settings, domains, tls), changes, &is_stopping)?;
+    helpers.push(tokio::spawn(inputs.limits.watch(node.clone())));
     helpers.extend(help(settings, &node));
-    for sources in [seeds.as_ref(), &boards] {
-        sources.announce(&node.addresses().peer);
-    }
+    seeds.announce(&node.addresses().peer);
+    boards.announce(&node.addresses().peer);
     note_ignored_role(settings, origins, &node);
     report_started(&node, settings, supervision, listens)?;
     let mut failed = node.stopped();
@@ -187,11 +163,12 @@ async fn serve(
 async fn join_and_wait(
     builder: Builder,
     settings: &Settings,
-    seeds: &Arc<Sources>,
+    seeds: &Arc<GuardedSources>,
     password: Option<String>,
 ) -> Result<Node, StartError> {
     let builder = builder.join(Arc::clone(seeds) as Arc<dyn Discovery>).expect(settings.expect.0);
     let node = builder.found(settings.found).start().await?;
+    seeds.joined();
     await_agreement(&node).await;
     if let Some(password) = password {
         initial_password::set(&node, &password).await;
@@ -234,11 +211,7 @@ fn help(settings: &Settings, node: &Node) -> impl Iterator<Item = JoinHandle<()>
         node.report_missing_tls();
     }
     let reminding = settings.is_reachable().then(|| tokio::spawn(remind(node.clone(), lacks_tls)));
-    let workers = [
-        tokio::spawn(give_back::run(node.client_memory().clone())),
-        tokio::spawn(local_health::serve(node.clone(), settings.data.clone())),
-    ];
-    workers.into_iter().chain(reminding)
+    [tokio::spawn(give_back::run(node.client_memory().clone()))].into_iter().chain(reminding)
 }
 
 /// Repeats a warning as long as clients of other machines need no login, or have no TLS.
@@ -256,14 +229,14 @@ async fn remind(node: Node, lacks_tls: bool) {
     }
 }
 
-/// Serves clients on the two Redis ports and on the HTTP port, until `stopping` holds `true`. Returns the tasks.
+/// Serves clients on the two Redis ports, on the HTTP port and on the local sockets, until `stopping` holds `true`. Returns the tasks.
 fn serve_clients(
     node: &Node,
     [redis, redis_cluster, http]: [TcpListener; 3],
     (settings, domains, tls): (&Settings, Domains, PortTls),
     changes: slipring_redis::Changes,
     stopping: &watch::Receiver<bool>,
-) -> anyhow::Result<[JoinHandle<()>; 3]> {
+) -> anyhow::Result<[JoinHandle<()>; 4]> {
     let plain = slipring_redis::Port::new(node.clone(), stopping.clone())?.with_changes(changes);
     let cluster = plain.with_view(slipring_redis::View::Cluster);
     let announced = [node.addresses().peer.as_str(), &node.addresses().http];
@@ -271,11 +244,21 @@ fn serve_clients(
         .allowing(settings.http_origins()?);
     let routes = slipring_apps::routes(node, domains);
     let listen = |tcp, tls: &Option<_>| ClientListener { tcp, tls: tls.clone() };
-    let http = listen(http, &tls.http);
+    let (data, needs_tls) = (settings.data.canonicalize()?, settings.requires_tls()?);
+    let about = Description { data, http: http.local_addr()?, needs_tls, needs_login: true };
+    let (http, (to_http, local)) = (listen(http, &tls.http), mpsc::channel(1));
     Ok([
+        tokio::spawn(local::serve(node.clone(), about, Gateways { http: to_http, redis: plain.clone() })),
         tokio::spawn(slipring_redis::serve(listen(redis, &tls.redis), plain)),
         tokio::spawn(slipring_redis::serve(listen(redis_cluster, &tls.redis), cluster)),
-        tokio::spawn(slipring_http::serve(http, node.clone(), routes, hosts, stopping.clone())),
+        tokio::spawn(slipring_http::serve_with_local(
+            http,
+            local,
+            node.clone(),
+            routes,
+            hosts,
+            stopping.clone(),
+        )),
     ])
 }
 
@@ -438,36 +421,6 @@ async fn await_share(node: &Node) {
             "the share of this node is still arriving; `slipring layout watch` shows the progress"
         );
     }
-}
-
-async fn bind(settings: &Settings) -> anyhow::Result<Ports> {
-    let listen = |users: &'static str, flag: &'static str, port: u16| async move {
-        let address: SocketAddr = SocketAddr::new(settings.bind.parse()?, port);
-        TcpListener::bind(address).await.with_context(|| {
-            format!("cannot listen on {address} for {users}; if another process uses the port, set another one with --{flag}, or 0 for any free port")
-        })
-    };
-    let address = SocketAddr::new(settings.bind.parse()?, settings.peer_port);
-    let mut peer = listen("peers", "peer-port", settings.peer_port).await?;
-    let mut gossip = UdpSocket::bind(peer.local_addr()?).await;
-    for _ in 0..FREE_PORT_TRIES {
-        if gossip.is_ok() || settings.peer_port != 0 {
-            break;
-        }
-        peer = TcpListener::bind(address).await?;
-        gossip = UdpSocket::bind(peer.local_addr()?).await;
-    }
-    let gossip = gossip.with_context(|| {
-        format!("cannot listen on {address} for UDP; if another process uses the port, set another one with --peer-port")
-    })?;
-    Ok(Ports {
-        redis: listen("Redis clients", "redis-port", settings.redis_port).await?,
-        redis_cluster: listen("Redis Cluster clients", "redis-cluster-port", settings.redis_cluster_port()?)
-            .await?,
-        http: listen("HTTP clients", "http-port", settings.http_port).await?,
-        peer,
-        gossip,
-    })
 }
 
 fn report_started(

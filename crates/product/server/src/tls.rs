@@ -8,10 +8,12 @@ use anyhow::Context;
 use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, ClientConnection};
 use slipring_node::security::{
-    ClientTls, IssuedCertificate, TlsContent, authorities, connecting, system_authorities,
+    ClientTls, IssuedCertificate, TlsContent, authorities, system_authorities, trusting,
 };
 use slipring_tasks::warn_limited;
 use tokio::time::sleep;
+
+use crate::grammar::FILE;
 
 /// The file in the data directory with which clients check a certificate that the cluster has issued.
 pub(crate) const AUTHORITY_FILE: &str = "client-authority.pem";
@@ -72,26 +74,28 @@ static OWN: OnceLock<Arc<ClientConfig>> = OnceLock::new();
 #[derive(clap::Args, Clone, Debug)]
 #[group(id = "tls")]
 pub(crate) struct Options {
-    /// A file with certificates of authorities (PEM), one of which has issued the certificate of the node. By default,
-    /// those that the system trusts. Used if --node begins with https://.
-    #[arg(long, global = true, env = "SLIPRING_CA", value_name = "FILE")]
+    /// A file with certificates of authorities (PEM), one of which has issued the certificate of the node, or that
+    /// certificate itself. By default, those that the system trusts. Used if --node begins with https://.
+    #[arg(long, global = true, alias = "cacert", env = "SLIPRING_CA", value_name = "FILE", value_parser = FILE)]
     ca: Option<PathBuf>,
     /// A file with the certificate of this client (PEM), for nodes with --tls-client-ca. Needs --key.
-    #[arg(long = "cert", global = true, env = "SLIPRING_CERT", value_name = "FILE")]
+    #[arg(long = "cert", global = true, env = "SLIPRING_CERT", value_name = "FILE", value_parser = FILE)]
     client_certificate: Option<PathBuf>,
     /// A file with the private key of --cert.
-    #[arg(long = "key", global = true, env = "SLIPRING_KEY", value_name = "FILE")]
+    #[arg(long = "key", global = true, env = "SLIPRING_KEY", value_name = "FILE", value_parser = FILE)]
     client_key: Option<PathBuf>,
 }
 
 impl Options {
     /// Uses TLS for all later connections of the process.
     pub(crate) fn apply(&self) -> anyhow::Result<()> {
-        let roots = authorities(&self.ca.clone().unwrap_or_else(system_authorities))
-            .context("name the authority of the node with --ca")?;
+        let file = self.ca.clone().unwrap_or_else(system_authorities);
+        if self.ca.is_none() {
+            authorities(&file).context("name the authority of the node with --ca")?;
+        }
         let (certificate, key) = (self.client_certificate.as_deref(), self.client_key.as_deref());
         anyhow::ensure!(certificate.is_some() == key.is_some(), "--cert and --key need each other");
-        let config = connecting(roots, certificate.zip(key))?;
+        let config = trusting(&file, certificate.zip(key))?;
         // Only the first call has an effect, and there is no other.
         let _ = OWN.set(Arc::new(config));
         Ok(())

@@ -14,7 +14,8 @@ use slipring_model::NodeId;
 use slipring_node::{NodeStatus, Status};
 
 use crate::client::{Client, table};
-use crate::output::{say, visible};
+use crate::output::{say, visible, wrapped};
+use crate::tls;
 use durations::Durations;
 use screen::Screen;
 
@@ -57,8 +58,8 @@ struct Load {
 }
 
 /// Shows the load until a key ends it. Prints one table if the output is not a terminal.
-pub(crate) fn run(options: &Options, url: &str, is_json: bool) -> anyhow::Result<()> {
-    let mut ports = VecDeque::from([url.to_owned()]);
+pub(crate) fn run(options: &Options, url: Option<&str>, is_json: bool) -> anyhow::Result<()> {
+    let mut ports = VecDeque::from([url.map(str::to_owned)]);
     let mut before = sample(&mut ports)?;
     if options.once || is_json || !io::stdin().is_terminal() || !io::stdout().is_terminal() {
         std::thread::sleep(INTERVAL);
@@ -89,17 +90,19 @@ pub(crate) fn run(options: &Options, url: &str, is_json: bool) -> anyhow::Result
 }
 
 /// Asks the first node for the state of the cluster, or the next ones if it does not answer.
-fn sample(ports: &mut VecDeque<String>) -> anyhow::Result<Sample> {
+fn sample(ports: &mut VecDeque<Option<String>>) -> anyhow::Result<Sample> {
     let mut failure = None;
     // The next refresh goes on with the next nodes, so the keys never wait long.
     for _ in 0..ports.len().min(2) {
-        let port = ports.front().context("there is a port")?;
-        match Client::new(port, false, STATUS_TIME).cluster() {
+        let port = ports.front().context("there is a port")?.clone();
+        match Client::new(port.as_deref(), false, STATUS_TIME).cluster() {
             Ok(status) => {
                 ports.truncate(1);
                 let others = status.nodes.iter().map(|node| &node.addresses.http);
-                ports.extend(others.filter(|address| !address.is_empty()).cloned());
-                return Ok(Sample::of(status));
+                ports.extend(
+                    others.filter(|address| !address.is_empty()).map(|address| Some(url_of(address))),
+                );
+                return Ok(Sample::of(status, port.as_deref()));
             }
             Err(error) => failure = Some(error),
         }
@@ -108,11 +111,20 @@ fn sample(ports: &mut VecDeque<String>) -> anyhow::Result<Sample> {
     Err(failure.context("there is a port")?)
 }
 
+/// The URL of another node, which has TLS if the first one has it.
+fn url_of(address: &str) -> String {
+    format!("{}://{address}", if tls::of_clients().is_some() { "https" } else { "http" })
+}
+
 impl Sample {
-    fn of(status: Status) -> Self {
+    /// `asked` is the URL that has told the status.
+    fn of(status: Status, asked: Option<&str>) -> Self {
         let durations = std::thread::scope(|scope| {
             let nodes = status.nodes.iter().filter(|node| node.is_connected);
-            let ask = |node: &NodeStatus| Durations::ask(&node.addresses.http, STATISTICS_TIME);
+            let ask = |node: &NodeStatus| {
+                let url = url_of(&node.addresses.http);
+                Durations::ask(if node.id == status.node { asked } else { Some(&url) }, STATISTICS_TIME)
+            };
             let asked = nodes.map(|node| (node.id, scope.spawn(move || ask(node))));
             let asked: Vec<_> = asked.collect();
             asked.into_iter().filter_map(|(id, told)| Some((id, told.join().ok()??))).collect()
@@ -169,7 +181,8 @@ impl Sample {
             "hints",
             "memory",
             "disk free",
-        ]);
+        ])
+        .optional(&["in flight", "hints", "p50 µs", "memory", "disk free", "name"]);
         let number = |number: Option<u64>| number.map_or_else(|| "-".to_owned(), |number| number.to_string());
         let bytes =
             |bytes: Option<u64>| bytes.map_or_else(|| "-".to_owned(), |bytes| HumanBytes(bytes).to_string());
@@ -190,9 +203,10 @@ impl Sample {
         }
         let Status { cluster, moving, under_replicated, epoch, .. } = &self.status;
         let requests: u64 = loads.iter().filter_map(|load| load.requests_per_second).sum();
-        format!(
-            "cluster {}, layout {epoch}, {requests} requests/s, {moving} partitions moving, {under_replicated} with too few copies\n{nodes}",
+        let summary = format!(
+            "cluster {}, layout {epoch}, {requests} requests/s, {moving} partitions moving, {under_replicated} with too few copies",
             cluster.short()
-        )
+        );
+        format!("{}\n{nodes}", wrapped(&summary))
     }
 }

@@ -1,8 +1,8 @@
 //! All users of the layout, and the logins of clients on this node.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use arc_swap::ArcSwap;
 use slipring_model::BucketId;
@@ -11,11 +11,13 @@ use tokio::sync::watch;
 use crate::caller::Caller;
 use crate::logins::{LoginError, Logins, NO_USER};
 use crate::rights::Right;
-use crate::tokens::Token;
+use crate::tokens::{Limits, Token};
 use crate::users::User;
 
 /// The user of clients that do not log in.
 pub const DEFAULT_USER: &str = "default";
+/// The caller that owns the data directory of this node. No user can have this name.
+const OWNER: &str = "(owner)";
 /// The longest name of a user.
 const NAME_BYTES_MAX: usize = 128;
 
@@ -26,6 +28,8 @@ pub struct Accounts {
     revision: AtomicU64,
     revisions: watch::Sender<u64>,
     logins: Logins,
+    /// The token of the owner. Only this node knows it, and only until it stops.
+    owner: OnceLock<Token>,
 }
 
 /// Whether a user can have this name.
@@ -73,7 +77,13 @@ impl Default for Accounts {
     fn default() -> Self {
         let default = (DEFAULT_USER.to_owned(), Arc::new(User::unrestricted()));
         let users = ArcSwap::from_pointee(BTreeMap::from([default]));
-        Self { users, revision: 1.into(), revisions: watch::Sender::new(1), logins: Logins::new() }
+        Self {
+            users,
+            revision: 1.into(),
+            revisions: watch::Sender::new(1),
+            logins: Logins::new(),
+            owner: OnceLock::new(),
+        }
     }
 }
 
@@ -182,11 +192,24 @@ impl Accounts {
         self.users.load().get(name).filter(|user| user.is_on).cloned()
     }
 
+    /// Creates the token with which the owner of the data directory has all permissions on this node. The keys in that
+    /// directory give its owner the same power. `None` at a second call, or if the system returns no random bytes.
+    #[must_use]
+    pub fn create_owner_token(&self) -> Option<String> {
+        let (token, text) = Token::create(Limits::default()).ok()?;
+        self.owner.set(token).ok().map(|()| text)
+    }
+
     /// Whether a text names a token of some user. A password may look like a token, too.
     #[must_use]
     pub fn names_token(&self, text: &str) -> bool {
         Token::id_in(text).is_some_and(|id| {
-            self.users.load().values().flat_map(|user| user.tokens()).any(|token| token.id == id)
+            self.users
+                .load()
+                .values()
+                .flat_map(|user| user.tokens())
+                .chain(self.owner.get())
+                .any(|token| token.id == id)
         })
     }
 
@@ -195,6 +218,9 @@ impl Accounts {
     /// # Errors
     /// [`LoginError::Wrong`].
     pub fn accept_token(&self, text: &str, now_ms: u64, address: &str) -> Result<Caller, LoginError> {
+        if self.owner.get().is_some_and(|token| Token::id_in(text) == Some(&token.id) && token.is_of(text)) {
+            return Ok(Caller::new((OWNER, &Arc::new(User::unrestricted())), None, address));
+        }
         let found = Token::id_in(text).and_then(|id| {
             let users = self.users.load();
             let has = |user: &Arc<User>| user.tokens().iter().find(|token| token.id == id).cloned();
@@ -215,6 +241,9 @@ impl Accounts {
         if caller.is_anonymous() {
             return self.anonymous(caller.address());
         }
+        if caller.name() == OWNER {
+            return Some(caller.clone());
+        }
         let users = self.users.load();
         let user = users.get(caller.name()).filter(|user| user.is_later(caller.user()))?;
         let token = match caller.token() {
@@ -228,7 +257,7 @@ impl Accounts {
     /// The caller after a change of its own user. It needs no new login, unless it has disabled itself.
     #[must_use]
     pub fn confirm(&self, caller: &Caller, now_ms: u64) -> Option<Caller> {
-        if caller.token().is_some() {
+        if caller.token().is_some() || caller.name() == OWNER {
             return self.renew(caller, now_ms);
         }
         let users = self.users.load();
@@ -251,7 +280,6 @@ impl Accounts {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::tokens::Limits;
 
     fn accounts(users: &[(&str, &str)]) -> Accounts {
         let accounts = Accounts::default();
@@ -262,6 +290,21 @@ mod tests {
     fn adopt(accounts: &Accounts, users: &[(&str, &str)]) {
         let users = users.iter().map(|(name, rules)| ((*name).to_owned(), (*rules).to_owned())).collect();
         accounts.adopt(&users, &|_| None);
+    }
+
+    #[test]
+    fn owner_needs_the_token_of_this_node_and_no_user() {
+        let (accounts, other) = (accounts(&[("default", "off")]), Accounts::default());
+        let (text, foreign) =
+            (accounts.create_owner_token().expect("one"), other.create_owner_token().expect("one"));
+        let owner = accounts.accept_token(&text, 0, "a").expect("accepted");
+        assert!(
+            accounts.names_token(&text) && accounts.renew(&owner, 0).is_some_and(|owner| owner.is_free())
+        );
+        assert!(
+            [foreign, format!("{text}0")].iter().all(|wrong| accounts.accept_token(wrong, 0, "a").is_err())
+        );
+        assert!(!is_user_name(owner.name()) && accounts.create_owner_token().is_none());
     }
 
     #[tokio::test]

@@ -2,14 +2,13 @@
 
 use std::collections::BTreeSet;
 
+use slipring_input::address;
 use thiserror::Error;
 
 use crate::incident::SourceIncident;
 
 /// The most addresses accepted from one source. If it returns more, a random selection is used each time.
 pub(crate) const PER_SOURCE_MAX: usize = 128;
-/// The longest address, in bytes: a host name of 253, a colon and a port.
-const BYTES_MAX: usize = 259;
 
 /// The text is not `host:port`.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
@@ -18,22 +17,13 @@ pub struct InvalidAddress(pub(crate) String);
 
 /// Whether a text has the form `host:port`, with IPv6 addresses in brackets and without port 0.
 pub(crate) fn is_address(text: &str) -> bool {
-    let is_plain = text.len() <= BYTES_MAX && text.bytes().all(|byte| byte.is_ascii_graphic());
-    is_plain
-        && text.rsplit_once(':').is_some_and(|(host, port)| {
-            let is_digits = port.bytes().all(|byte| byte.is_ascii_digit());
-            is_host(host) && is_digits && port.parse::<u16>().is_ok_and(|port| port != 0)
-        })
+    let is_plain = text.bytes().all(|byte| byte.is_ascii_graphic());
+    is_plain && address::parse(text).is_ok_and(|address| address.port.is_some())
 }
 
-fn is_host(host: &str) -> bool {
-    match host.strip_prefix('[') {
-        Some(rest) => rest.strip_suffix(']').is_some_and(|v6| v6.parse::<std::net::Ipv6Addr>().is_ok()),
-        None => {
-            let is_letter = |byte: u8| byte.is_ascii_alphanumeric() || b"-._".contains(&byte);
-            !host.is_empty() && host.bytes().all(is_letter)
-        }
-    }
+/// An operator's address, with the default port for peers if it has none. An invalid one stays as it is.
+pub(crate) fn completed(text: &str) -> String {
+    address::parse(text).map_or_else(|_| text.to_owned(), |address| address.with_port(address::PEER_PORT))
 }
 
 /// The valid addresses in a source's answer, without duplicates and at most [`PER_SOURCE_MAX`]. Invalid ones

@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use thiserror::Error;
 
 use crate::Discovery;
-use crate::address::InvalidAddress;
+use crate::address::{InvalidAddress, completed};
 use crate::announcement::Announcement;
 use crate::dns::Dns;
 use crate::follower::Follower;
@@ -103,7 +103,7 @@ impl Sources {
                 let follower = Follower::new(word, Arc::clone(&source));
                 remote.push(Remote { name: word.to_owned(), source, follower });
             } else {
-                addresses.extend(word.split(',').filter(|address| !address.is_empty()).map(str::to_owned));
+                addresses.extend(word.split(',').filter(|address| !address.is_empty()).map(completed));
             }
         }
         if remote.len() > SOURCES_MAX {
@@ -221,8 +221,8 @@ mod tests {
 
     #[tokio::test]
     async fn addresses_come_in_any_number_of_texts() {
-        let sources = Sources::read(&["a:1,b:2", "", " c:3  d:4, "], None).expect("sources");
-        assert_eq!(sources.candidates().await, ["a:1", "b:2", "c:3", "d:4"]);
+        let sources = Sources::read(&["a:1,b:2", "", " c:3  d, "], None).expect("sources");
+        assert_eq!(sources.candidates().await, ["a:1", "b:2", "c:3", "d:7946"]);
         assert!(!sources.is_empty());
         assert!(Sources::read(&["", " , "], None).expect("nothing").is_empty());
     }
@@ -235,7 +235,7 @@ mod tests {
     #[test]
     fn errors_of_invalid_sources_show_the_correct_form() {
         assert!(error("gopher://a:1").contains("dns+srv://"));
-        assert!(error("a").contains("host:port"));
+        assert!(error("a/b").contains("host:port"));
         assert!(error("dns://a").contains("dns://name:port"));
         assert!(error("dns://a:1,b:2").contains("separate sources by spaces"));
         assert!(error("registry://a:1").contains("/name"));

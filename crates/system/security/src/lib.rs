@@ -8,7 +8,7 @@
 //! - `local`: the token of nodes on loopback.
 //! - `credentials`: the certificate of this node, and the nodes that it trusts.
 //! - `tls`: the settings of connections between nodes.
-//! - `small_file`, `pem_files`, `validity`: the files of operators, and the certificates in them.
+//! - `small_file`, `pem_files`, `validity`: the files of operators, and the certificates in them. `pinned` trusts them.
 //! - `client_tls`: TLS of the client ports. `issued` is a certificate for them from the authority of the cluster.
 
 mod authority;
@@ -19,6 +19,7 @@ mod credentials;
 mod issued;
 mod local;
 mod pem_files;
+mod pinned;
 mod secret;
 mod small_file;
 mod tls;
@@ -32,6 +33,7 @@ pub use credentials::{Credentials, Examined, Rules};
 pub use issued::IssuedCertificate;
 pub use local::{local_folder, local_token};
 pub use pem_files::{TlsError, authorities, connecting, system_authorities};
+pub use pinned::trusting;
 pub use secret::Secret;
 pub use small_file::{read_small, read_small_text};
 pub use tls::PeerTls;

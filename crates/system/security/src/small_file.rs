@@ -18,11 +18,11 @@ pub fn read_small(path: &Path, bytes_max: usize) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// As [`read_small`], for text.
+/// As [`read_small`], for text in any usual encoding. Its lines end in `\n`.
 ///
 /// # Errors
-/// Those of [`read_small`]; the content is not UTF-8.
+/// Those of [`read_small`]; the content is no text.
 pub fn read_small_text(path: &Path, bytes_max: usize) -> io::Result<String> {
-    String::from_utf8(read_small(path, bytes_max)?)
-        .map_err(|_| io::Error::new(io::ErrorKind::InvalidData, "it is not text in UTF-8"))
+    slipring_input::text::read(&read_small(path, bytes_max)?)
+        .map_err(|problem| io::Error::new(io::ErrorKind::InvalidData, format!("it {problem}")))
 }

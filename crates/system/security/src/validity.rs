@@ -44,6 +44,13 @@ impl Validity {
     }
 }
 
+/// Whether a certificate has version 1, which has no extensions. `None` if it is malformed.
+pub(crate) fn is_version_1(der: &[u8]) -> Option<bool> {
+    Validity::of(der)?;
+    let (_, mut certificate) = next(&mut &*der)?;
+    Some(next(&mut certificate)?.1.first() != Some(&VERSION))
+}
+
 /// Takes one element: its tag and its content.
 fn next<'d>(der: &mut &'d [u8]) -> Option<(u8, &'d [u8])> {
     let (&[tag, first], rest) = der.split_first_chunk()?;

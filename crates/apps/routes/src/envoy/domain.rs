@@ -208,11 +208,7 @@ impl TryFrom<Value> for Flag {
     type Error = &'static str;
 
     fn try_from(value: Value) -> Result<Self, Self::Error> {
-        match text_of(value).to_ascii_lowercase().as_str() {
-            "true" | "yes" | "y" | "on" => Ok(Self(true)),
-            "false" | "no" | "n" | "off" => Ok(Self(false)),
-            _ => Err("this must be true or false"),
-        }
+        slipring_input::boolean::parse(&text_of(value)).map(Self).map_err(|_| "this must be true or false")
     }
 }
 

@@ -12,7 +12,7 @@ use axum::response::{IntoResponse, Json, Response};
 use axum::routing::get;
 use serde::Deserialize;
 use serde_json::json;
-use slipring_http::{Failure, KeyEncoding, KeyPath, Options, Parameters, base64, bucket_of, number};
+use slipring_http::{Failure, KeyEncoding, KeyPath, Options, Parameters, base64, bucket_of, milliseconds};
 use slipring_model::{Cursor, limits};
 use slipring_node::Node;
 
@@ -42,8 +42,9 @@ struct Paging {
 /// The query parameters of a write or a deletion.
 #[derive(Deserialize)]
 struct Writing {
+    #[serde(default, deserialize_with = "slipring_input::field::milliseconds")]
     ttl_ms: Option<u64>,
-    #[serde(default)]
+    #[serde(default, deserialize_with = "slipring_input::field::boolean")]
     return_previous: bool,
 }
 
@@ -122,7 +123,7 @@ async fn write(
     headers: HeaderMap,
     value: Bytes,
 ) -> Result<Response, Failure> {
-    let ttl = match number::<u64>(&headers, "slipring-ttl-ms")?.or(writing.ttl_ms) {
+    let ttl = match milliseconds(&headers, "slipring-ttl-ms")?.or(writing.ttl_ms) {
         Some(0) => return Err(Failure::invalid("a time to live must be above 0")),
         ttl => ttl,
     };

@@ -43,6 +43,7 @@ struct Body {
     /// Whether a refusal has the status 429 instead of 200.
     #[serde(default)]
     use_status: bool,
+    #[serde(default, deserialize_with = "slipring_input::field::milliseconds")]
     timeout_ms: Option<u64>,
 }
 

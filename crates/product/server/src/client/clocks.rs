@@ -3,7 +3,7 @@
 use anyhow::Result;
 use slipring_node::{NodeStatus, Status};
 
-use crate::output::say;
+use crate::output::explain;
 
 /// The tolerated deviation of a clock from the agreed time, in milliseconds.
 const OFF_MS: u64 = 500;
@@ -21,7 +21,7 @@ pub(super) fn ahead(node: &NodeStatus) -> String {
 pub(super) fn tell(status: &Status) -> Result<()> {
     for node in &status.nodes {
         if let Some(by_ms) = node.clock_ahead_ms.filter(|by_ms| is_off(*by_ms)) {
-            say!(
+            explain!(
                 "the clock of node {} deviates by {} from the agreed time; check its time service (NTP)",
                 node.id.short(),
                 seconds(by_ms)
@@ -29,7 +29,7 @@ pub(super) fn tell(status: &Status) -> Result<()> {
         }
     }
     if !status.clocks_agree {
-        say!(
+        explain!(
             "no majority of the clocks agrees, so the nodes refuse writes with a time to live; check their time services (NTP)"
         );
     }

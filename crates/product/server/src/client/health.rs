@@ -6,7 +6,8 @@ use std::time::{Duration, Instant};
 use serde_json::json;
 use slipring_storage::DataDir;
 
-use crate::local_health::{self, Check};
+use crate::grammar::{FOLDER, seconds_in};
+use crate::local::{self, Question};
 use crate::output::say;
 
 use super::Client;
@@ -28,14 +29,14 @@ pub(crate) struct Health {
     #[arg(long)]
     local: bool,
     /// The node's data directory, for --local.
-    #[arg(long, env = "SLIPRING_DATA", default_value = "slipring-data")]
+    #[arg(long, env = "SLIPRING_DATA", default_value = "slipring-data", value_parser = FOLDER)]
     data: PathBuf,
     /// Repeat a failed check for this time. At most 86,400 seconds.
     #[arg(
         long,
-        value_name = "SECONDS",
+        value_name = "TIME",
         default_value_t = 0,
-        value_parser = clap::value_parser!(u64).range(..=86_400)
+        value_parser = seconds_in::<0, 86_400>
     )]
     within: u64,
 }
@@ -44,12 +45,12 @@ impl Health {
     /// Whether the node is healthy, and its sentence.
     fn ask(&self, client: &Client) -> anyhow::Result<(bool, String)> {
         let (check, path) = match (self.live, self.whole) {
-            (true, _) => (Check::Live, "/healthz"),
-            (false, true) => (Check::Whole, "/readyz?whole=true"),
-            (false, false) => (Check::Ready, "/readyz"),
+            (true, _) => (Question::Live, "/healthz"),
+            (false, true) => (Question::Whole, "/readyz?whole=true"),
+            (false, false) => (Question::Ready, "/readyz"),
         };
         if self.local && DataDir::is_used(&self.data) {
-            return local_health::ask(&self.data, check);
+            return local::ask_health(&self.data, check);
         }
         let answer = client.ask("GET", path, None)?;
         Ok((answer.status == 200, String::from_utf8_lossy(&answer.body).into_owned()))

@@ -11,7 +11,7 @@ use super::{Client, at, escape};
 pub(crate) struct Limit {
     /// The key, such as login/ada.
     key: String,
-    /// The requests in each period, such as 100/1m. The units are ms, s, m, h and d.
+    /// The requests in each period, such as 100/min or 5/10s.
     #[arg(long, required_unless_present = "reset")]
     rate: Option<String>,
     /// The most requests at once. By default, those of one period.

@@ -233,16 +233,18 @@ impl Client {
         self.change(("POST", "/v1/layout/changes"), body, overrides, waiting)
     }
 
-    /// Changes the number of copies of a bucket.
-    pub(crate) fn set_copies(
+    /// Changes the policy of a bucket.
+    pub(crate) fn change_bucket(
         &self,
         bucket: &str,
-        replicas: u8,
+        (replicas, policy): (Option<u8>, &[String]),
         overrides: &Override,
         waiting: &Waiting,
     ) -> anyhow::Result<()> {
         let path = format!("/v1/buckets/{}", escape(bucket));
-        self.change(("PATCH", &path), json!({ "replicas": replicas }), overrides, waiting)
+        let mut fields = super::fields(policy)?;
+        fields.extend(replicas.map(|replicas| ("replicas".to_owned(), replicas.into())));
+        self.change(("PATCH", &path), fields.into(), overrides, waiting)
     }
 
     pub(crate) fn revert(&self) -> anyhow::Result<()> {

@@ -5,7 +5,8 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, bail};
 use slipring_node::Wholeness;
 
-use crate::output::{note, say};
+use crate::grammar::SECONDS;
+use crate::output::{explain, note, say};
 
 use super::Client;
 
@@ -22,8 +23,8 @@ pub(crate) struct Waiting {
     /// Wait until no data moves, and no partition lacks a copy that it could have.
     #[arg(long)]
     pub(super) wait: bool,
-    /// The time limit of --wait in seconds.
-    #[arg(long, value_name = "SECONDS", default_value_t = 600)]
+    /// The time limit of --wait, in seconds or with units.
+    #[arg(long, value_name = "TIME", default_value_t = 600, value_parser = SECONDS)]
     pub(super) timeout: u64,
 }
 
@@ -42,7 +43,7 @@ pub(super) fn tell(wholeness: &Wholeness) -> anyhow::Result<()> {
     }
     say!("no node should be stopped now:");
     for reason in &wholeness.reasons {
-        say!("  {reason}");
+        explain!("  {reason}");
     }
     Ok(())
 }

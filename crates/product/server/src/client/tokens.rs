@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 use slipring_security::{Secret, Token};
 
 use super::{Client, at, plain, table};
+use crate::grammar::LIFE;
 use crate::output::say;
 
 /// The time limit for the replacement of the authority, and the interval of checks.
@@ -30,7 +31,7 @@ pub(crate) struct NewToken {
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..))]
     uses: u32,
     /// The time until it expires, such as 30m, 1h or 7d.
-    #[arg(long, default_value = "1h", value_parser = seconds)]
+    #[arg(long, default_value = "1h", value_name = "TIME", value_parser = LIFE)]
     expires: u64,
     /// The role of the new nodes.
     #[arg(long, value_enum, default_value = "member")]
@@ -39,15 +40,6 @@ pub(crate) struct NewToken {
     /// revoked.
     #[arg(long, conflicts_with_all = ["uses", "expires", "role"])]
     founding: bool,
-}
-
-/// Reads a time with a unit.
-fn seconds(text: &str) -> Result<u64, String> {
-    let units = [("s", 1), ("m", 60), ("h", 3_600), ("d", 24 * 3_600)];
-    let read =
-        |(unit, seconds): &(&str, u64)| text.strip_suffix(unit)?.parse::<u64>().ok()?.checked_mul(*seconds);
-    let found = units.iter().find_map(read).filter(|seconds| *seconds > 0);
-    found.ok_or_else(|| "a time is a number and one of the units s, m, h and d, such as 1h".to_owned())
 }
 
 /// The requests about tokens to join, and about the authority of certificates.
@@ -64,7 +56,7 @@ impl Admission<'_> {
             return Ok(());
         }
         let is_spare = options.role == Role::Spare;
-        let body = json!({ "uses": options.uses, "expires_in_s": options.expires, "is_spare": is_spare });
+        let body = json!({ "uses": options.uses, "expires_in_s": options.expires.div_ceil(1_000), "is_spare": is_spare });
         let made = self.0.ask_json("POST", "/v1/join-tokens", Some(body.to_string().as_bytes()))?;
         match self.0.is_json {
             true => say!("{made}"),
@@ -126,21 +118,5 @@ impl Admission<'_> {
             std::thread::sleep(CHECK_INTERVAL);
         }
         self.authority(false)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn times_have_a_unit() {
-        assert_eq!(
-            [seconds("90s"), seconds("30m"), seconds("1h"), seconds("7d")],
-            [Ok(90), Ok(1_800), Ok(3_600), Ok(604_800)]
-        );
-        for wrong in ["", "1", "h", "0h", "-1h", "1w", "99999999999999999999d"] {
-            assert!(seconds(wrong).is_err(), "{wrong}");
-        }
     }
 }

@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 
 use super::{Client, at, escape, plain, table};
 use crate::credentials::new_password;
+use crate::grammar::{FILE, LIFE};
 use crate::output::say;
 
 #[derive(Subcommand)]
@@ -87,7 +88,7 @@ pub(crate) struct Permissions {
 #[derive(Args)]
 pub(crate) struct NewPassword {
     /// A file with the new password.
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", value_parser = FILE)]
     new_password_file: Option<PathBuf>,
 }
 
@@ -95,7 +96,7 @@ pub(crate) struct NewPassword {
 #[derive(Args)]
 pub(crate) struct Limits {
     /// The time until the token ends, such as 12h or 30d.
-    #[arg(long, value_name = "TIME", value_parser = milliseconds)]
+    #[arg(long, value_name = "TIME", value_parser = LIFE)]
     expires: Option<u64>,
     /// Allow only this bucket.
     #[arg(long)]
@@ -106,21 +107,6 @@ pub(crate) struct Limits {
     /// Allow only reads.
     #[arg(long)]
     read_only: bool,
-}
-
-/// The milliseconds of a time with a unit.
-fn milliseconds(text: &str) -> Result<u64, String> {
-    let wrong = || format!("\"{text}\" must be a number with the unit s, m, h or d, such as 30d");
-    let (number, unit) = text.split_at(text.len().saturating_sub(1));
-    let seconds = match unit {
-        "s" => 1,
-        "m" => 60,
-        "h" => 3_600,
-        "d" => 86_400,
-        _ => return Err(wrong()),
-    };
-    let number: u64 = number.parse().map_err(|_| wrong())?;
-    number.checked_mul(seconds * 1_000).filter(|time| *time > 0).ok_or_else(wrong)
 }
 
 impl Permissions {
@@ -288,14 +274,6 @@ impl Users<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn times_need_a_unit() {
-        assert_eq!((milliseconds("30d"), milliseconds("2h")), (Ok(2_592_000_000), Ok(7_200_000)));
-        for wrong in ["", "30", "d", "0s", "-1d", "99999999999999999999d", "1 d"] {
-            assert!(milliseconds(wrong).is_err(), "{wrong}");
-        }
-    }
 
     #[test]
     fn prefix_is_no_pattern() {

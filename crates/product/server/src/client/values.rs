@@ -1,13 +1,14 @@
 //! Commands for values: read, write, delete.
 
-use std::io::IsTerminal;
+use std::io::{IsTerminal, Read};
 
-use anyhow::bail;
+use anyhow::{Context, bail};
 use serde_json::json;
+use slipring_model::limits::VALUE_BYTES_MAX;
 
 use crate::output::{self, note, say};
 
-use super::{Client, escape};
+use super::{Client, at, escape};
 
 /// A key of a bucket.
 #[derive(clap::Args)]
@@ -54,6 +55,7 @@ impl Client {
         let answer = self.ask("GET", &key.path(&[]), None)?;
         match answer.status {
             200 => self.print("value", &answer.body)?,
+            300 => self.print_siblings(&answer.body)?,
             404 if answer.error_kind() == "not_found" => {
                 note!("{}", answer.error());
                 return Ok(false);
@@ -71,7 +73,19 @@ impl Client {
         change: &Change,
     ) -> anyhow::Result<bool> {
         let path = key.path(&[("ttl_ms", ttl_ms), change.write_acks()]);
-        self.change_value("PUT", &path, value.as_bytes(), change)
+        let mut bytes = value.as_bytes().to_vec();
+        if value == "-" {
+            bytes.clear();
+            std::io::stdin()
+                .take(VALUE_BYTES_MAX as u64 + 1)
+                .read_to_end(&mut bytes)
+                .context("cannot read the input")?;
+            anyhow::ensure!(
+                bytes.len() <= VALUE_BYTES_MAX,
+                "the input has more than {VALUE_BYTES_MAX} bytes; nothing was written"
+            );
+        }
+        self.change_value("PUT", &path, &bytes, change)
     }
 
     pub(crate) fn delete(&self, key: &Key, change: &Change) -> anyhow::Result<bool> {
@@ -93,6 +107,22 @@ impl Client {
             _ => self.done(&answer)?,
         }
         Ok(true)
+    }
+
+    fn print_siblings(&self, body: &[u8]) -> anyhow::Result<()> {
+        let body = serde_json::from_slice(body).context("the node is of another version")?;
+        let byte = |pair: &[u8]| u8::from_str_radix(std::str::from_utf8(pair).ok()?, 16).ok();
+        let texts = at(&body, "/siblings_hex").as_array().into_iter().flatten();
+        let values: Option<Vec<Vec<u8>>> =
+            texts.map(|text| text.as_str()?.as_bytes().chunks(2).map(byte).collect()).collect();
+        let values = values.context("the node is of another version")?;
+        if self.is_json {
+            let texts: Vec<_> = values.iter().map(|value| String::from_utf8_lossy(value)).collect();
+            say!("{}", json!({ "siblings": texts }));
+            return Ok(());
+        }
+        note!("slipring: the key has {} values from concurrent writes (siblings)", values.len());
+        values.iter().try_for_each(|value| self.print("value", value))
     }
 
     fn print(&self, name: &str, value: &[u8]) -> anyhow::Result<()> {

@@ -110,7 +110,7 @@ impl Cluster {
     }
 
     fn status(&self, node: usize) -> anyhow::Result<Status> {
-        let port = HttpPort::new(&self.http_address(node), START_TIMEOUT);
+        let port = HttpPort::new(Some(&self.http_address(node)), START_TIMEOUT);
         Ok(serde_json::from_slice(port.ask("GET", "/v1/cluster", &[])?.body())?)
     }
 

@@ -1,5 +1,7 @@
 //! Settings from flags, the environment and the file, and their bounds.
 
+use std::num::NonZeroU32;
+
 use clap::{CommandFactory, FromArgMatches, Parser};
 use slipring_ring::Addresses;
 
@@ -77,7 +79,9 @@ fn sources_may_be_repeated_as_flags_and_are_a_list_in_the_file() {
 fn a_wrong_key_or_value_is_named() {
     let file = tempfile::NamedTempFile::new().expect("a file");
     let path = file.path().display().to_string();
-    for (text, expected) in [("redis_prt = 1", "redis_prt"), ("redis_port = \"x\"", "redis_port")] {
+    for (text, expected) in
+        [("redis_prt = 1", "did you mean redis_port?"), ("\nredis_port = \"x\"", "line 2: redis_port must")]
+    {
         std::fs::write(file.path(), text).expect("written");
         let error = resolve(&["x", "--config", &path]).expect_err("refused").to_string();
         assert!(error.contains(expected), "{error}");
@@ -136,15 +140,18 @@ fn room_settings_have_a_least_value_below_at_and_above() {
 }
 
 #[test]
-fn an_advertised_address_names_a_host_and_a_port() {
-    assert!(resolve(&["x", "--advertise", "a.example:7946"]).is_ok());
-    for wrong in ["a.example", "a.example:", ":7946", "a.example:70000", "0.0.0.0:7946"] {
+fn advertised_address_is_a_host_with_an_optional_port() {
+    assert!(
+        resolve(&["x", "--advertise", "a.example:7946"]).is_ok()
+            && resolve(&["x", "--advertise", "a"]).is_ok()
+    );
+    for wrong in ["a.example:", ":7946", "a.example:70000", "0.0.0.0:7946"] {
         let error = resolve(&["x", "--advertise", wrong]).expect_err("refused").to_string();
         assert!(error.contains("advertise"), "{error}");
     }
     for flag in ["--advertise-redis", "--advertise-redis-cluster", "--advertise-http"] {
         assert!(resolve(&["x", flag, "a.example"]).is_ok() && resolve(&["x", flag, "a.example:1"]).is_ok());
-        for wrong in ["a.example:", "::1", "[::]:6379"] {
+        for wrong in ["a.example:", "::1:6379", "[::]:6379"] {
             let error = resolve(&["x", flag, wrong]).expect_err("refused").to_string();
             assert!(error.contains(&flag.replace("--", "").replace('-', "_")), "{error}");
         }

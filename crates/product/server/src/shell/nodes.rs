@@ -15,7 +15,7 @@ use slipring_resp::Command;
 use slipring_ring::Addresses;
 
 use crate::client::Client;
-use crate::connection::{Closer, Connection, Reply};
+use crate::connection::{Closer, Connection, LOCAL, Reply};
 use crate::output::visible;
 
 /// The most nodes that one error names.
@@ -50,6 +50,10 @@ pub(super) type Running = Arc<Mutex<Option<Closer>>>;
 /// The addresses of all nodes, beginning with `given`. The cluster at --node adds its other nodes, if it has one of
 /// `given`.
 pub(super) fn addresses(given: Vec<String>, client: &Client) -> anyhow::Result<Vec<String>> {
+    // The owner's token is valid on its own node alone.
+    if given.is_empty() && client.local().is_some() {
+        return Ok(vec![LOCAL.to_owned()]);
+    }
     let status = match client.cluster() {
         Err(_) if !given.is_empty() => return Ok(given),
         asked => asked?,
@@ -158,6 +162,10 @@ impl Nodes {
             }
             _ => address,
         }
+    }
+
+    pub(super) fn is_in_transaction(&self) -> bool {
+        self.is_in_transaction
     }
 
     pub(super) fn running(&self) -> Running {

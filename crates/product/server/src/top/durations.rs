@@ -15,8 +15,8 @@ pub(super) struct Durations(BTreeMap<u64, u64>);
 
 impl Durations {
     /// Asks an HTTP port.
-    pub(super) fn ask(address: &str, timeout: Duration) -> Option<Self> {
-        Client::new(address, false, timeout).metrics().ok().map(|text| Self::read(&text))
+    pub(super) fn ask(url: Option<&str>, timeout: Duration) -> Option<Self> {
+        Client::new(url, false, timeout).metrics().ok().map(|text| Self::read(&text))
     }
 
     fn read(text: &str) -> Self {

@@ -1,0 +1,71 @@
+//! The ports of a node.
+
+use std::net::SocketAddr;
+
+use anyhow::Context;
+use tokio::net::{TcpListener, UdpSocket};
+
+use crate::announced::Listens;
+use crate::settings::Settings;
+
+/// The number of attempts to find a port that is free for both TCP and UDP.
+const FREE_PORT_TRIES: u32 = 16;
+
+/// The ports, which are bound first.
+pub(crate) struct Ports {
+    pub(crate) redis: TcpListener,
+    pub(crate) redis_cluster: TcpListener,
+    pub(crate) http: TcpListener,
+    pub(crate) peer: TcpListener,
+    /// UDP, with the same number as `peer`.
+    pub(crate) gossip: UdpSocket,
+}
+
+impl Ports {
+    pub(crate) fn listens(&self) -> std::io::Result<Listens> {
+        Ok(Listens {
+            peer: self.peer.local_addr()?,
+            redis: self.redis.local_addr()?,
+            http: self.http.local_addr()?,
+            redis_cluster: self.redis_cluster.local_addr()?,
+        })
+    }
+}
+
+/// Binds all ports.
+pub(crate) async fn bind(settings: &Settings) -> anyhow::Result<Ports> {
+    let listen = |users: &'static str, flag: &'static str, port: u16| async move {
+        let address = SocketAddr::new(settings.bind, port);
+        let listener = TcpListener::bind(address).await;
+        if listener.as_ref().is_err_and(|error| error.kind() == std::io::ErrorKind::AddrNotAvailable) {
+            anyhow::bail!(
+                "bind = {} is no address of this machine; behind NAT, set the outer one with --advertise",
+                address.ip()
+            );
+        }
+        listener.with_context(|| {
+            format!("cannot listen on {address} for {users}; if another process uses the port, set another one with --{flag}, or 0 for any free port")
+        })
+    };
+    let address = SocketAddr::new(settings.bind, settings.peer_port);
+    let mut peer = listen("peers", "peer-port", settings.peer_port).await?;
+    let mut gossip = UdpSocket::bind(peer.local_addr()?).await;
+    for _ in 0..FREE_PORT_TRIES {
+        if gossip.is_ok() || settings.peer_port != 0 {
+            break;
+        }
+        peer = TcpListener::bind(address).await?;
+        gossip = UdpSocket::bind(peer.local_addr()?).await;
+    }
+    let gossip = gossip.with_context(|| {
+        format!("cannot listen on {address} for UDP; if another process uses the port, set another one with --peer-port")
+    })?;
+    Ok(Ports {
+        redis: listen("Redis clients", "redis-port", settings.redis_port).await?,
+        redis_cluster: listen("Redis Cluster clients", "redis-cluster-port", settings.redis_cluster_port()?)
+            .await?,
+        http: listen("HTTP clients", "http-port", settings.http_port).await?,
+        peer,
+        gossip,
+    })
+}

@@ -1,0 +1,61 @@
+//! The configuration file. Its values have the grammars of the flags.
+//!
+//! Invariant: an error quotes no line of the file, because a line may have a token.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use anyhow::{Context, anyhow, bail};
+use slipring_security::read_small_text;
+use toml::{Spanned, Value};
+
+use super::list::{Layer, NAMES};
+use super::variables::{counts_if_empty, suggestion};
+
+/// The largest configuration file. The parser refuses more than 80 levels.
+const BYTES_MAX: usize = 256 * 1024;
+
+/// The settings in a file, and the line of each, for errors.
+pub(super) fn read(path: &Path) -> anyhow::Result<(Layer, BTreeMap<String, String>)> {
+    let file = path.display();
+    let text = read_small_text(path, BYTES_MAX)
+        .with_context(|| format!("cannot read the configuration file {file}"))?;
+    let line = |offset| text.bytes().take(offset).filter(|byte| *byte == b'\n').count() + 1;
+    let entries: BTreeMap<Spanned<String>, Value> = toml::from_str(&text).map_err(|error| {
+        let line = line(error.span().map_or(0, |span| span.start));
+        anyhow!("the configuration file {file} is not valid TOML in line {line}: {}", error.message().trim())
+    })?;
+    let (mut layer, mut places) = (Layer::default(), BTreeMap::new());
+    for (key, value) in entries {
+        let place = format!("{file}, line {}", line(key.span().start));
+        let name = key.get_ref().to_lowercase().replace('-', "_");
+        if places.insert(name.clone(), place.clone()).is_some() {
+            bail!("{place}: {name} is set twice; remove one of them");
+        }
+        set(&mut layer, &name, value).map_err(|problem| anyhow!("{place}: {} {problem}", key.get_ref()))?;
+    }
+    Ok((layer, places))
+}
+
+fn set(layer: &mut Layer, name: &str, value: Value) -> Result<(), String> {
+    let texts = match value {
+        Value::Table(_) => return Err("is a section, but the file has none; remove that line".to_owned()),
+        _ if !NAMES.contains(&name) => return Err(format!("is no setting; {}", suggestion(name, NAMES))),
+        Value::Array(elements) => elements.into_iter().map(text_of).collect::<Result<_, _>>()?,
+        value => vec![text_of(value)?],
+    };
+    if texts == [""] && !counts_if_empty(name) {
+        return Ok(());
+    }
+    Ok(layer.set(name, &texts)?)
+}
+
+fn text_of(value: Value) -> Result<String, &'static str> {
+    match value {
+        Value::String(text) => Ok(text),
+        Value::Integer(number) => Ok(number.to_string()),
+        Value::Float(number) => Ok(number.to_string()),
+        Value::Boolean(value) => Ok(value.to_string()),
+        _ => Err("must be a text, a number, true or false"),
+    }
+}

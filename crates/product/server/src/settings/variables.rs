@@ -1,0 +1,77 @@
+//! Environment variables besides those of the flags: those of other tools, empty ones and misspelled ones.
+
+use std::borrow::Borrow;
+
+use slipring_telemetry::{Collector, INTERVALS_MS, SHARES};
+
+use super::is_name;
+use super::list::Layer;
+
+/// The settings for which an empty value means "none", so that it replaces the value of the next source.
+const EMPTY_MEANS_NONE: [&str; 10] = [
+    "name",
+    "join",
+    "announce",
+    "token",
+    "follow",
+    "otlp",
+    "advertise",
+    "advertise_redis",
+    "advertise_redis_cluster",
+    "advertise_http",
+];
+/// The most wrong letters of a name that gets a suggestion.
+const TYPING_ERRORS_MAX: usize = 3;
+
+/// Whether an empty value is a value. Otherwise it counts as missing.
+pub(crate) fn counts_if_empty(setting: &str) -> bool {
+    EMPTY_MEANS_NONE.contains(&setting)
+}
+
+/// The next step for a name that does not exist.
+pub(crate) fn suggestion(wrong: &str, known: &[impl Borrow<str>]) -> String {
+    let distances =
+        known.iter().map(|name| (strsim::damerau_levenshtein(wrong, name.borrow()), name.borrow()));
+    match distances.min().filter(|(distance, _)| *distance <= TYPING_ERRORS_MAX) {
+        Some((_, name)) => format!("did you mean {name}?"),
+        None => "`slipring start --help` lists all".to_owned(),
+    }
+}
+
+/// Adds the variables of other tools to `file`, for settings that no layer has. Returns these settings and their variables.
+pub(super) fn add_others(own: &Layer, file: &mut Layer) -> Vec<(&'static str, &'static str)> {
+    let is_port = |text: &str| text.parse::<u16>().is_ok();
+    let is_there = |variable| std::env::var(variable).is_ok_and(|value| is_port(&value));
+    // Platforms set PORT alone, for clients. Disperse sets both, and means the port for peers.
+    let is_for_peers =
+        is_there("PORT") && is_there("HTTP_PORT") && !own.has("peer_port") && !file.has("peer_port");
+    // Other programs use these names too, so a value of another form is ignored. Without PEER, the node would found a cluster.
+    let others: [(&str, &str, &dyn Fn(&str) -> bool); 7] = [
+        ("name", "NODE_NAME", &is_name),
+        ("join", "PEER", &|_| true),
+        (if is_for_peers { "peer_port" } else { "redis_port" }, "PORT", &is_port),
+        ("http_port", "HTTP_PORT", &is_port),
+        ("otlp", "OTEL_EXPORTER_OTLP_ENDPOINT", &|url| url.parse::<Collector>().is_ok()),
+        ("otlp_interval_ms", "OTEL_METRIC_EXPORT_INTERVAL", &|ms| {
+            ms.parse().is_ok_and(|ms| INTERVALS_MS.contains(&ms))
+        }),
+        ("trace_share", "OTEL_TRACES_SAMPLER_ARG", &|share| {
+            share.parse().is_ok_and(|share| SHARES.contains(&share))
+        }),
+    ];
+    let mut added = Vec::new();
+    for (setting, variable, has_form) in others {
+        let value = std::env::var(variable).ok().filter(|value| !value.is_empty() && has_form(value));
+        if value.is_some_and(|value| !file.has(setting) && file.set(setting, &[value]).is_ok()) {
+            added.push((setting, variable));
+        }
+    }
+    if is_for_peers {
+        // No variable of Disperse has this port, and several nodes may share the machine.
+        file.redis_port.get_or_insert_with(|| {
+            added.push(("redis_port", "HTTP_PORT and PORT"));
+            0
+        });
+    }
+    added
+}

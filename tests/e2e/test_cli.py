@@ -158,5 +158,5 @@ def test_nodes_have_names(tmp_path):
 def test_short_variables_are_settings():
     values = {"PORT": "7000", "HTTP_PORT": "7001", "NODE_NAME": "anna", "PEER": "127.0.0.1:7002"}
     done = subprocess.run([BINARY, "config", "--json"], env={**os.environ, **values}, capture_output=True, timeout=COMMAND_TIMEOUT)
-    settings = {setting["source"]: setting["value"] for setting in json.loads(done.stdout)}
-    assert [settings[name] for name in values] == [7000, 7001, "anna", ["127.0.0.1:7002"]]
+    settings = {setting["source"]: (setting["name"], setting["value"]) for setting in json.loads(done.stdout)}
+    assert dict(settings[name] for name in values) == {"peer_port": 7000, "http_port": 7001, "name": "anna", "join": ["127.0.0.1:7002"]}

@@ -1,0 +1,89 @@
+"""The commands of the first pages run as they are written, on machines with the default ports."""
+
+import re
+
+import pytest
+
+from machines import blocks, needs_root, run
+
+pytestmark = needs_root
+
+FOUNDER = """# on 10.0.0.1
+echo secret > password
+slipring start --name one --bind 10.0.0.1 --tls auto --initial-password-file password > /dev/null &
+slipring health --within 1m
+slipring token create > token
+scp token 10.0.0.2:
+"""
+
+
+def test_readme_runs_in_its_order(tmp_path):
+    shown = run(tmp_path, "".join(blocks("README.md")))
+    assert "OK\nhello" in shown and "layout group of" in shown
+
+
+def test_quick_start_runs_in_its_order(tmp_path):
+    shown = run(tmp_path, "".join(blocks("docs/start/quick-start.md")))
+    assert "allowed: 4 of 5 remain" in shown and "\nhello again\n" in shown
+    last = shown[shown.rindex("┌") :]
+    assert sorted(re.findall(r"^│ [0-9a-f]{8}\*? (\w) ", last, re.MULTILINE)) == ["a", "c", "d"]
+
+
+def test_three_machines_form_a_secure_cluster(tmp_path):
+    stranger = """# on 10.0.0.4
+    redis-cli -h 10.0.0.2 --tls --cacert authority.pem get greeting
+    redis-cli -h 10.0.0.2 get greeting || true
+    slipring status --node 10.0.0.3 2>&1 || true
+    """
+    shown = run(tmp_path, *blocks("docs/start/three-machines.md"), stranger)
+    assert all(f"10.0.0.{n}:6379" in shown.partition("┌")[2] for n in (1, 2, 3))
+    assert "one node may be stopped" in shown and "OK\nhellohello\n" in shown
+    assert "NOAUTH" in shown and "this port needs TLS" in shown and "use https://" in shown
+
+
+def test_node_on_loopback_stays_out_of_a_remote_cluster(tmp_path):
+    second = """# on 10.0.0.2
+    slipring start --join 10.0.0.1:7946 --token-file token 2>&1 && exit 1
+    slipring start --join 10.0.0.1 --token-file token --bind 10.0.0.2 --tls auto &
+    slipring health --within 1m
+    kill $! && wait $!
+    slipring start 2>&1 && exit 1
+    true
+    """
+    shown = run(tmp_path, FOUNDER, second, "slipring layout show")
+    assert shown.count("cannot reach it; start it with --bind 10.0.0.2 --tls auto") == 2
+    assert "127.0.0.1" not in shown.partition("┌")[2] and "10.0.0.2:7946" in shown.partition("┌")[2]
+
+
+def test_only_the_owner_needs_no_login(tmp_path):
+    commands = """
+    slipring put greeting hello
+    slipring cli get greeting
+    slipring user add ada --read-only < password
+    slipring audit
+    slipring top --once
+    slipring --user ada --password-file password put greeting x 2>&1 && exit 1
+    slipring --password-file password cli acl whoami
+    stat -c 'mode %a' slipring-data/owner-token
+    cp $(command -v slipring) /run/slipring
+    setpriv --reuid 65534 /run/slipring status 2>&1 && exit 1
+    # A process with the same user and network, and without the data directory.
+    unshare --mount sh -c 'mount -t tmpfs none slipring-data; slipring status 2>&1' && exit 1
+    true
+    """
+    shown = run(tmp_path, FOUNDER, commands)
+    assert "ok\nhello\n" in shown and "(owner)" in shown and "requests/s" in shown
+    assert "ada" in shown.rpartition("┘")[2] and "\ndefault\nmode 600\n" in shown
+    assert "cannot connect to a node" in shown and "this node needs a user" in shown
+
+
+@pytest.mark.feature_63
+def test_variables_of_disperse_form_a_cluster(tmp_path):
+    commands = """
+    PORT=7946 HTTP_PORT=8000 NODE_NAME=alpha slipring start --data a &
+    PORT=7947 HTTP_PORT=8001 NODE_NAME=beta PEER=127.0.0.1:7946 slipring start --data b &
+    slipring health --node localhost:8001 --within 1m
+    SLIPRING_DATA=a slipring layout show
+    """
+    shown = run(tmp_path, commands)
+    assert re.search(r"alpha +127.0.0.1:7946", shown) and re.search(r"beta +127.0.0.1:7947", shown)

@@ -20,6 +20,8 @@ ROOT = pathlib.Path(__file__).resolve().parents[2]
 BINARY = pathlib.Path(os.environ.get("SLIPRING_BINARY", ROOT / "target" / "debug" / "slipring"))
 # The tests that only the full run has.
 SLOW = ROOT / "tests" / "e2e" / "slow.txt"
+# The numbered features, each of which needs a test.
+FEATURES = ROOT / "tests" / "e2e" / "features.txt"
 # The logs of nodes, in a folder for each module with a failed test.
 LOGS = ROOT / "target" / "e2e-logs"
 # The number of failed tests at the begin of each module.
@@ -39,14 +41,14 @@ FREE_PORTS = [port for port in random.sample(range(10_000, 32_768), 22_768) if p
 
 
 def features():
-    """The numbers of the features in docs/features.md."""
-    return [int(number) for number in re.findall(r"^\| (\d+) \|", (ROOT / "docs" / "features.md").read_text(), re.MULTILINE)]
+    """The numbers of the features in features.txt."""
+    return [int(number) for number in re.findall(r"^(\d+) ", FEATURES.read_text(), re.MULTILINE)]
 
 
 def pytest_configure(config):
     """Each feature is a marker, so that `-m feature_12` selects its tests."""
     for number in features():
-        config.addinivalue_line("markers", f"feature_{number}: a feature of docs/features.md")
+        config.addinivalue_line("markers", f"feature_{number}: a feature of features.txt")
 
 
 def pytest_addoption(parser):

@@ -1,4 +1,4 @@
-"""The features in docs/features.md, each with the tests that carry its number."""
+"""The features in features.txt, each with the tests that carry its number."""
 
 import re
 

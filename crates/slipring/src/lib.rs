@@ -25,7 +25,7 @@ mod bucket;
 mod builder;
 /// Compiles the program in the guide for authors.
 #[cfg(doctest)]
-#[doc = include_str!("../../../docs/services.md")]
+#[doc = include_str!("../../../docs/use/library.md")]
 mod guide {}
 
 mod node;

@@ -3,7 +3,7 @@
 FROM rust:1-bookworm AS build
 WORKDIR /source
 COPY . .
-# Sources of addresses that need a feature; see docs/discovery.md.
+# Sources of addresses that need a feature; see docs/operate/discovery.md.
 ARG FEATURES=kubernetes
 RUN --mount=type=cache,target=/usr/local/cargo/registry \
     --mount=type=cache,target=/source/target \

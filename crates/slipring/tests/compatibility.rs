@@ -1,11 +1,11 @@
-//! The page docs/compatibility.md has the current list of Redis commands. `cargo xtask fix` writes it.
+//! The page docs/reference/redis-commands.md has the current list of Redis commands. `cargo xtask fix` writes it.
 
 use std::path::Path;
 
 use slipring_apps::{KV, LIMITER};
 use slipring_node::ServiceCommand;
 
-const PAGE: &str = "../../docs/compatibility.md";
+const PAGE: &str = "../../docs/reference/redis-commands.md";
 /// The marks around the list.
 const MARKS: [&str; 2] =
     ["<!-- The next lines are made by `cargo xtask fix`. -->\n", "<!-- The list ends here. -->\n"];
@@ -25,5 +25,5 @@ fn page_has_every_command_of_the_table() {
     if std::env::var_os(WRITES).is_some() {
         return std::fs::write(path, [before, begin, &list, end, after].concat()).expect("it is written");
     }
-    assert!(found == list, "docs/compatibility.md is out of date: run `cargo xtask fix`");
+    assert!(found == list, "docs/reference/redis-commands.md is out of date: run `cargo xtask fix`");
 }

@@ -1,6 +1,6 @@
 //! HTTP routes that clients of older systems use, over the buckets `default` and `cache`.
 //!
-//! `docs/http-compatibility.md` compares them with the originals.
+//! `docs/use/other-systems.md` compares them with the originals.
 
 mod cache;
 mod kv;

@@ -43,7 +43,7 @@ pub(crate) struct Options {
     /// Also measure this binary from `cargo xtask package`, in the parts that have goals.
     #[arg(long, value_name = "FILE", conflicts_with = "quick")]
     package: Option<PathBuf>,
-    /// Write the results and the plots to docs/benchmarks.md and docs/benchmarks. Takes about 30 minutes.
+    /// Write the results and the plots to docs/reference. Takes about 30 minutes.
     #[arg(long, conflicts_with_all = ["quick", "only"])]
     write: bool,
 }

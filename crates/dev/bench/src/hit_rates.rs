@@ -16,7 +16,7 @@ use crate::peer::{Peer, Redis, Setup};
 use crate::processes::Processes;
 
 const SECTION: Section = Section {
-    document: "docs/benchmarks.md",
+    document: "docs/reference/benchmarks.md",
     begin: "<!-- written by cargo xtask bench-cache --write -->\n",
 };
 /// The memory of Slipring's cache, for about 12,000 keys.
@@ -36,7 +36,7 @@ pub(crate) struct Options {
     /// Measure this binary, and build none.
     #[arg(long, value_name = "FILE")]
     binary: Option<PathBuf>,
-    /// Replace the table in docs/benchmarks.md.
+    /// Replace the table in docs/reference/benchmarks.md.
     #[arg(long)]
     write: bool,
 }

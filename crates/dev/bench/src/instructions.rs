@@ -22,7 +22,7 @@ use xtask::tools;
 
 /// The place of the kept counts.
 const SECTION: Section = Section {
-    document: "docs/instructions.md",
+    document: "docs/develop/instructions.md",
     begin: "<!-- written by cargo xtask bench-instructions --write -->\n",
 };
 const HEAD: &str = "| | instructions per request | allocations per request |\n|---|--:|--:|\n";
@@ -58,7 +58,7 @@ pub(crate) struct Options {
     /// Measure this binary of Slipring, and build none.
     #[arg(long, value_name = "FILE")]
     binary: Option<PathBuf>,
-    /// Replace the kept counts in docs/instructions.md.
+    /// Replace the kept counts in docs/develop/instructions.md.
     #[arg(long)]
     write: bool,
 }

@@ -41,7 +41,7 @@ enum Task {
     Bench(compare::Options),
     /// Compare the share of reads that a full cache answers with that of Redis, on recent and on frequent keys.
     BenchCache(hit_rates::Options),
-    /// Count the server's instructions per request, and compare them with docs/instructions.md. Other work on the machine
+    /// Count the server's instructions per request, and compare them with docs/develop/instructions.md. Other work on the machine
     /// matters little. Installs valgrind if it is missing.
     BenchInstructions(instructions::Options),
     /// Add a fourth node to three that hold many keys. Measures the move and its effect on clients.

@@ -1,4 +1,4 @@
-//! The results as text: one table for each part, and the generated section of `docs/benchmarks.md`.
+//! The results as text: one table for each part, and the generated sections of the manual.
 
 use anyhow::Result;
 
@@ -8,10 +8,11 @@ use crate::plot;
 use crate::sample::Spread;
 use xtask::shell::root;
 
-/// The place of the results, and the folder of the plots.
-const SECTION: Section =
-    Section { document: "docs/benchmarks.md", begin: "<!-- written by cargo xtask bench --write -->\n" };
-const PLOTS: &str = "docs/benchmarks";
+/// The places of the summary and of the parts, and the folder of the plots.
+const SUMMARY: Section = Section { document: "docs/reference/benchmarks.md", begin: BEGIN };
+const PARTS: Section = Section { document: "docs/reference/comparison.md", begin: BEGIN };
+const PLOTS: &str = "docs/reference/benchmarks";
+const BEGIN: &str = "<!-- written by cargo xtask bench --write -->\n";
 
 const HEAD: &str = "\
 | | | op/s | us/op | ratio | p50 us | p99 us | p99.9 us |
@@ -117,12 +118,12 @@ impl Row<'_> {
     }
 }
 
-/// Replaces the generated section of the document, and the plots.
+/// Replaces the generated sections of the manual, and the plots.
 pub(crate) fn write(head: &str, results: &[Results]) -> Result<()> {
-    let mut section = format!("{head}\n");
+    let mut section = String::new();
     std::fs::create_dir_all(root().join(PLOTS))?;
     for part in results {
-        section += &part.markdown();
+        section += &format!("\n## {}\n{}", part.name, part.markdown());
         let rows = part.rows();
         if !rows.is_empty() {
             let file = format!("{}.svg", part.name);
@@ -130,7 +131,8 @@ pub(crate) fn write(head: &str, results: &[Results]) -> Result<()> {
             section += &format!("\n![Processor time per operation: {}](benchmarks/{file})\n", part.name);
         }
     }
-    SECTION.write(&section)
+    SUMMARY.write(&format!("{head}\n"))?;
+    PARTS.write(&section)
 }
 
 #[cfg(test)]

@@ -1,6 +1,6 @@
 //! The list of all commands of Redis 7, with the state of each in this server, as text in Markdown.
 //!
-//! It is the middle of docs/compatibility.md. A test writes it there, and fails if the page differs.
+//! It is the middle of docs/reference/redis-commands.md. A test writes it there, and fails if the page differs.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;

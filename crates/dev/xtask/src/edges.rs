@@ -222,7 +222,7 @@ pub(crate) fn check() -> Result<()> {
     if wrong.is_empty() {
         Ok(())
     } else {
-        bail!("the crates are not as ARCHITECTURE.md draws them:\n  {}", wrong.join("\n  "))
+        bail!("the crates are not as docs/develop/architecture.md draws them:\n  {}", wrong.join("\n  "))
     }
 }
 

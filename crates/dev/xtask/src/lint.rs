@@ -73,5 +73,5 @@ fn python(files: &[&str]) -> Result<()> {
 /// Checks the licences of all libraries, and that none is there twice without a reason in `deny.toml`.
 pub(crate) fn libraries() -> Result<()> {
     let line = ["--workspace", "--all-features", "check", "--hide-inclusion-graph", "licenses", "bans"];
-    run_with(&tools::cargo_deny()?.to_string_lossy(), &line, &[])
+    run_with(&tools::CARGO_DENY.install()?, &line, &[])
 }

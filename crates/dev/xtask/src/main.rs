@@ -1,5 +1,6 @@
 //! The single entry point for developers. `cargo xtask --help` lists its tasks.
 
+mod book;
 mod circles;
 mod clients;
 mod crates;
@@ -30,7 +31,7 @@ use xtask::build::{self, NO_FLAGS, SAME_FEATURES, plain_target};
 use xtask::shell::{cargo, run_with};
 use xtask::steps::{Steps, Tally};
 
-/// The test that writes the list of Redis commands in docs/compatibility.md, if a variable is set.
+/// The test that writes the list of Redis commands in docs/reference/redis-commands.md, if a variable is set.
 const PAGES: [&str; 5] = ["test", SAME_FEATURES, "--package=slipring", "--test", "compatibility"];
 
 /// Builds, checks and measures Slipring.
@@ -71,10 +72,12 @@ enum Task {
     E2e(Passed),
     /// Run simulated clusters; see `cargo xtask sim --help`.
     Sim(Passed),
-    /// Check everything that needs no test: format, lints, licences, and all of `tidy`.
+    /// Check everything that needs no test: format, lints, licences, the manual, and all of `tidy`.
     Check,
     /// Check the source files without a build: dependencies of crates and modules, circles of files, wording, sizes.
     Tidy,
+    /// Build the manual in target/book, and check all links and anchors. Installs missing tools.
+    Book,
     /// Generate code and lists, add new entries to the record of offered interfaces, format, and apply fixes of lints.
     Fix,
     /// Test Redis clients of several languages, also while a node is killed. Arguments go to pytest.
@@ -107,7 +110,7 @@ enum Task {
     Bench(Passed),
     /// Compare the share of reads that a full cache answers with that of Redis.
     BenchCache(Passed),
-    /// Count the server's instructions per request, and compare them with docs/instructions.md.
+    /// Count the server's instructions per request, and compare them with docs/develop/instructions.md.
     BenchInstructions(Passed),
     /// Add a fourth node to three that hold many keys. Measures the move and its effect on clients.
     BenchMoving(Passed),
@@ -133,6 +136,7 @@ fn main() -> ExitCode {
         Task::Unit { name, arguments } => unit(&name, &arguments),
         Task::E2e(passed) => end_to_end(&passed.arguments),
         Task::Sim(passed) => suite::program("slipring-sim", &words(&passed.arguments)),
+        Task::Book => book::run(),
         Task::Fix => fix(),
         Task::Clients(passed) => with_test_binary(|binary| clients::run(binary, &passed.arguments)),
         Task::Sources => sources::run().and_then(Tally::verdict),

@@ -103,7 +103,7 @@ const MODULES: &[(&str, &str)] = &[
     ("wire", "frame greeting batch publish reply request message question status"),
     (
         "xtask",
-        "steps shell tools build crates edges flaky fuzz processes tidy circles clients+e2e kube sources mutants sbom package wording modules lint install upgrade suite",
+        "steps shell tools build crates edges flaky fuzz processes tidy circles clients+e2e kube sources mutants sbom package book wording modules lint install upgrade suite",
     ),
 ];
 

@@ -12,7 +12,7 @@ use xtask::tools;
 
 use crate::e2e::{self, Selection};
 use crate::{
-    circles, clients, edges, fuzz, install, lint, modules, package, processes, sources, tidy, upgrade,
+    book, circles, clients, edges, fuzz, install, lint, modules, package, processes, sources, tidy, upgrade,
     wording,
 };
 
@@ -48,6 +48,7 @@ fn check_with_tools(steps: &mut Steps) -> &mut Steps {
         .run("format", || cargo(&["fmt", "--all", "--", "--check"]))
         .run("lints of other languages", lint::other_languages)
         .run("licences and duplicates", lint::libraries)
+        .run("book", book::run)
 }
 
 /// The usual run.

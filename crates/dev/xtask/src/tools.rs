@@ -59,8 +59,6 @@ const COMPONENTS: &[(&str, &str)] = &[("fmt", "rustfmt"), ("clippy", "clippy")];
 /// The installed version of cargo-mutants. Other versions find other mutants.
 const MUTANTS_VERSION: &str = "27.1.0";
 
-const DENY_VERSION: &str = "0.19.0";
-
 /// A gRPC client for the command line, as Go and conda-forge name it.
 const GRPCURL: &str = "github.com/fullstorydev/grpcurl/cmd/grpcurl@v1.9.3";
 const GRPCURL_FORGE: &str = "grpcurl=1.9.3";
@@ -178,17 +176,33 @@ pub fn packagers() -> Result<()> {
     forge(&folder, &PACKAGERS.map(|(_, package)| package))
 }
 
-/// Installs cargo-deny if it is missing. Returns its path.
-pub fn cargo_deny() -> Result<PathBuf> {
-    let folder = root().join("target/tools/cargo-deny");
-    let program = folder.join("bin/cargo-deny");
-    if !program.exists() && has_forge() {
-        forge(&folder, &[&format!("cargo-deny={DENY_VERSION}")])?;
-    } else if !program.exists() {
-        let place = format!("--root={}", folder.display());
-        run_with("cargo", &["install", "cargo-deny", "--locked", "--version", DENY_VERSION, &place], &[])?;
+/// A program in Rust that has the same name in conda-forge and in Cargo's registry.
+pub struct RustProgram {
+    name: &'static str,
+    version: &'static str,
+}
+
+/// Checks licences and duplicates of libraries.
+pub const CARGO_DENY: RustProgram = RustProgram { name: "cargo-deny", version: "0.19.0" };
+/// Builds the manual.
+pub const MDBOOK: RustProgram = RustProgram { name: "mdbook", version: "0.5.2" };
+/// Checks links.
+pub const LYCHEE: RustProgram = RustProgram { name: "lychee", version: "0.23.0" };
+
+impl RustProgram {
+    /// Installs the program if it is missing, and returns its path. Without micromamba, Cargo compiles it.
+    pub fn install(&self) -> Result<String> {
+        let Self { name, version } = *self;
+        let folder = root().join("target/tools").join(name);
+        let program = folder.join("bin").join(name);
+        if !program.exists() && has_forge() {
+            forge(&folder, &[&format!("{name}={version}")])?;
+        } else if !program.exists() {
+            let place = format!("--root={}", folder.display());
+            run_with("cargo", &["install", name, "--locked", "--version", version, &place], &[])?;
+        }
+        Ok(program.to_str().context("the path of the workspace is not text")?.to_owned())
     }
-    Ok(program)
 }
 
 /// Installs cargo-mutants if it is missing.

@@ -7,11 +7,12 @@ use std::path::Path;
 
 use anyhow::{Result, bail};
 
+use crate::book;
 use crate::crates::{self, Crate};
 use crate::tidy::{collect, production};
 use xtask::shell::root;
 
-/// Words and phrases to write differently; see also `docs/glossary.md`.
+/// Words and phrases to write differently; see also `docs/reference/glossary.md`.
 #[rustfmt::skip]
 const WORDS: &[&[&str]] = &[
     &["who"], &["whom"], &["whose"], &["whoever"], &["whomever"], &["what"], &["whatever"],
@@ -31,7 +32,7 @@ struct Counts {
     long_names: usize,
 }
 
-/// `WORDS` in Markdown files, except for the decisions.
+/// `WORDS` in Markdown files.
 const MARKDOWN: usize = 0;
 const CRATES: &[(&str, Counts)] = &[
     ("harness", Counts { shown: 0, inner: 1, long_names: 0 }),
@@ -85,16 +86,7 @@ fn count_crate(folder: &Path) -> Result<Counts> {
 }
 
 fn count_markdown() -> Result<usize> {
-    let mut count = 0;
-    for folder in [root(), root().join("docs")] {
-        for entry in std::fs::read_dir(folder)? {
-            let path = entry?.path();
-            if path.extension().is_some_and(|extension| extension == "md") {
-                count += count_words(&std::fs::read_to_string(path)?);
-            }
-        }
-    }
-    Ok(count)
+    book::pages()?.iter().map(|page| Ok(count_words(&std::fs::read_to_string(root().join(page))?))).sum()
 }
 
 fn count_file(text: &str, is_test: bool) -> Counts {

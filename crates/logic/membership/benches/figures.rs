@@ -1,4 +1,4 @@
-//! The figures of docs/reference/scaling.md, measured on simulated time and printed as Markdown.
+//! The figures of docs/develop/internals.md, measured on simulated time and printed as Markdown.
 //!
 //! `cargo bench -p slipring-membership` prints all of them. Words after `--` select among `detection`,
 //! `traffic`, `starved` and the sizes `10`, `100`, `1000`. One build always prints the same numbers.

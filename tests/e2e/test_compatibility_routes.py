@@ -1,11 +1,12 @@
 """The HTTP routes of older systems: /kv, /cache, /peers, /clusters and /health."""
 
 import json
+import subprocess
 
 import pytest
 import redis
 
-from conftest import http, wait_until
+from conftest import COMMAND_TIMEOUT, http, wait_until
 
 
 def told(node, path):
@@ -19,12 +20,12 @@ def told(node, path):
 def test_json_values_return_as_they_were_written(cluster):
     a, b, c = cluster.nodes
     for value in (b'{"b": [1, 2.50],  "a": null}', b"null", b'"text"', b"123456789012345678901234567890"):
-        for method in ("PUT", "POST"):
-            assert http(a, method, "/kv/some/key", data=value)[:2] == (200, b"")
+        for method, reply in (("PUT", b""), ("POST", b"OK")):
+            assert http(a, method, "/kv/some/key", data=value)[:2] == (200, reply)
             status, body, headers = http(b, "GET", "/kv/some/key")
             assert (status, body, headers["content-type"]) == (200, value, "application/json")
         assert http(c, "POST", "/kv", data=b'{"key": "made", "value": ' + value + b"}")[:2] == (201, b"{}")
-        assert http(a, "GET", "/kv/made")[1] == value
+        assert http(a, "GET", "/kv/made", "-H", "Accept: text/html, Application/JSON;q=0.9")[1] == value
     plain = redis.Redis(port=b.redis_port)
     assert plain.get("made") == value and plain.set("raw", b"\xff<b>")
     assert http(a, "GET", "/kv/raw")[2]["content-type"] == "application/octet-stream"
@@ -32,12 +33,40 @@ def test_json_values_return_as_they_were_written(cluster):
 
 
 @pytest.mark.feature_12
-def test_copies_are_as_requested_or_the_request_is_refused(cluster):
+@pytest.mark.parametrize("query", ["", "?replicationFactor=1", "?replicationFactor=3&quorumCount=2", "?replicationFactor=30&quorumCount=30"])
+def test_clients_of_peer_ring_read_strings_as_text(cluster, query):
+    a, b, c = cluster.nodes
+    for value in ("123", 'a "b"\t', "", {"a": "1"}, [1, 2], None):
+        status, body, headers = http(a, "POST", "/kv" + query, data=json.dumps({"key": "123", "value": value}).encode())
+        assert (status, body, headers["slipring-copies"]) == (201, b"{}", "3")
+        status, body, headers = http(b, "GET", "/kv/123" + query)
+        expected = (value, "text/plain; charset=utf-8") if isinstance(value, str) else (json.dumps(value), "application/json")
+        assert (status, body.decode(), headers["content-type"]) == (200, *expected)
+        assert json.loads(redis.Redis(port=c.redis_port).get("123")) == value, "other clients read JSON"
+        assert http(c, "DELETE", "/kv/123" + query)[:2] == (200, b"")
+
+
+@pytest.mark.feature_53
+def test_clients_of_dnd_need_no_content_type(cluster):
+    node = cluster.nodes[0]
+    command = ["curl", "-s", "-X", "POST", f"{node.http}/kv/user1", "-d", '{"name": "Jack"}']
+    assert subprocess.run(command, capture_output=True, timeout=COMMAND_TIMEOUT, check=True).stdout == b"OK"
+    for origin, status in ((f"http://{node.http}", 415), ("http://page.example", 403), ("null", 403)):
+        form = ("-H", f"Origin: {origin}", "-H", "Content-Type: application/x-www-form-urlencoded")
+        assert http(node, "POST", "/kv/user1", *form, data=b"1")[0] == status, "the same request of a web page"
+    assert http(cluster.nodes[1], "GET", "/kv/user1")[:2] == (200, b'{"name": "Jack"}')
+
+
+@pytest.mark.feature_4
+@pytest.mark.feature_12
+def test_quorum_is_as_requested_or_the_request_is_refused(cluster):
     node, entry = cluster.nodes[0], {"key": "counted", "value": 1}
     for query, fields, expected in (
         ("?replicationFactor=3&quorumCount=3", {}, b""), ("", {"replicationFactor": 3, "quorumCount": 1}, b""),
-        ("?replicationFactor=2", {}, b"has 3 copies"), ("", {"replicationFactor": 30}, b"has 3 copies"),
+        ("?replicationFactor=2", {}, b""), ("", {"replicationFactor": 300, "quorumCount": 300}, b""),
+        ("?replicationFactor=0", {}, b"above 0"), ("?replicationFactor=4&quorumCount=5", {}, b"must be 1 to 3"),
         ("?quorumCount=4", {}, b"must be 1 to 3"), ("", {"quorumCount": 0}, b"must be 1 to 3"), ("?quorumCount=-1", {}, b"invalid"),
+        ("?quorumCount=300", {}, b"must be 1 to 3"),
     ):
         status, body, _ = http(node, "POST", "/kv" + query, data=json.dumps(entry | fields).encode())
         assert status == (400 if expected else 201) and expected in body, (query, fields, body)
@@ -58,23 +87,24 @@ def test_cached_values_expire(cluster):
         assert 8_000_000 < left_ms <= 9_000_000, duration
     wait_until("each node has it", lambda: http(b, "GET", "/cache/John10")[:2] == (200, b"test"))
     wait_until("each node has it", lambda: redis.Redis(port=c.redis_port, db=1).get("John10") == b"test")
-    assert http(c, "PUT", "/cache/brief", data=body({"a": [1]}, "1ms"))[0] == 200
+    for duration in (1_000_000, "60ns", "1ms"):
+        assert http(c, "PUT", "/cache/brief", data=body({"a": [1]}, duration))[0] == 200
     wait_until("the value has expired", lambda: http(a, "GET", "/cache/brief")[0] == 404)
     assert http(b, "DELETE", "/cache/John10")[0] == 200
     wait_until("the deletion arrives", lambda: http(c, "GET", "/cache/John10")[0] == 404)
 
 
 @pytest.mark.feature_60
-def test_request_can_use_the_copy_of_one_node_only(cluster):
-    own, body = ("-H", "X-Is-Sync: true"), b'{"value": "here", "duration": "1h"}'
-    written = [node for node in cluster.nodes if http(node, "PUT", "/cache/local", *own, data=body)[0] == 200]
-    assert len(written) == 2, "the bucket has two copies"
-    [other] = [node for node in cluster.nodes if node not in written]
-    status, refusal, _ = http(other, "GET", "/cache/local", *own)
-    assert status == 404 and b"no copy" in refusal and http(other, "GET", "/cache/local")[:2] == (200, b"here")
-    for node in written:
-        assert http(node, "GET", "/cache/local", *own)[:2] == (200, b"here")
-    assert http(written[0], "DELETE", "/cache/local", *own)[0] == 200
+def test_request_for_one_node_works_on_every_node(cluster):
+    own = ("-H", "X-Is-Sync: true")
+    # The bucket has two copies, so one of the three nodes has none.
+    for node in cluster.nodes:
+        for key in range(3):
+            path, body = f"/cache/local-{key}", b'{"value": "here", "duration": "1h"}'
+            assert http(node, "PUT", path, *own, data=body)[:2] == (200, b"")
+            assert http(node, "GET", path, *own)[:2] == (200, b"here")
+            assert http(node, "DELETE", path, *own)[0] == 200
+            assert http(node, "GET", path, *own)[0] == 404
 
 
 @pytest.mark.feature_31
@@ -99,6 +129,8 @@ def test_members_are_listed(cluster):
     ("PUT", "/kv/" + "k" * 5120, b"1", 414, "1 to 4096 bytes, not 5120"), ("GET", "/cache/" + "k" * 5120, None, 414, "not 5120"),
     ("PUT", "/cache/k", b'{"value": "v", "duration": -1}', 400, "duration must be above 0"),
     ("PUT", "/cache/k", b'{"value": "v", "duration": "soon"}', 400, "duration must be above 0"),
+    ("PUT", "/cache/k", b'{"value": "v", "duration": 60}', 400, 'means 60 nanoseconds, and the value would expire at once'),
+    ("PUT", "/cache/k", b'{"value": "v", "duration": "999999"}', 400, 'such as "999999s"'),
     ("PUT", "/cache/k", b'{"value": "v"}', 400, "missing field `duration`"), ("PUT", "/cache/k", b"[", 400, "the body must be"),
     ("POST", "/cache/k", b"{}", 405, "does not support POST"), ("GET", "/kv", None, 405, "does not support GET"),
     ("PATCH", "/kv/k", b"1", 405, "does not support PATCH"), ("DELETE", "/peers", None, 405, "does not support DELETE"),

@@ -41,15 +41,11 @@ struct Target<'n> {
 }
 
 impl Target<'_> {
-    /// The value. Its type is JSON if it is JSON.
-    async fn read(self) -> Result<Response, Failure> {
+    async fn read(self) -> Result<Bytes, Failure> {
         let Outcome::Value(found) = self.call(Request::Get).await? else {
             return Err(Failure::wrong_response());
         };
-        let value = found.ok_or_else(|| Failure::not_found("there is no such key"))?.value;
-        let is_json = parse_json::<&RawValue>(&value).is_ok();
-        let kind = if is_json { "application/json" } else { "application/octet-stream" };
-        Ok(([(CONTENT_TYPE, kind)], value).into_response())
+        Ok(found.ok_or_else(|| Failure::not_found("there is no such key"))?.value)
     }
 
     async fn write(self, value: Bytes, expiry: Expiry) -> Result<(), Failure> {
@@ -73,4 +69,11 @@ impl Target<'_> {
         let bucket = bucket_of(self.node, self.bucket)?;
         Ok(self.node.call_shared(&KV, bucket, self.key, request, self.options).await?)
     }
+}
+
+/// The response with a value. Its type is JSON if the value is JSON.
+fn typed(value: Bytes) -> Response {
+    let is_json = parse_json::<&RawValue>(&value).is_ok();
+    let kind = if is_json { "application/json" } else { "application/octet-stream" };
+    ([(CONTENT_TYPE, kind)], value).into_response()
 }

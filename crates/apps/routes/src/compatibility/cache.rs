@@ -9,10 +9,12 @@ use serde_json::value::RawValue;
 use slipring_http::{Failure, JsonBody, KeyPath, bucket_of, parse_json};
 use slipring_node::{CallOptions, Node};
 
-use super::Target;
+use super::{Target, typed};
 use crate::kv::Expiry;
 
 const BUCKET: &str = "cache";
+/// The nanoseconds of a millisecond, which is the shortest time that a value can live.
+const MILLISECOND: u64 = 1_000_000;
 
 /// The body of a write.
 #[derive(Deserialize)]
@@ -29,7 +31,7 @@ pub(super) async fn read(
     KeyPath { key, .. }: KeyPath,
     headers: HeaderMap,
 ) -> Result<Response, Failure> {
-    target(&node, key, &headers)?.read().await
+    target(&node, key, &headers)?.read().await.map(typed)
 }
 
 pub(super) async fn write(
@@ -43,6 +45,7 @@ pub(super) async fn write(
             "the body must be {{\"value\": JSON, \"duration\": \"30s\"}}: {error}; nothing was changed"
         ))
     })?;
+    check_unit(entry.duration.get())?;
     let ttl_ms = milliseconds(entry.duration.get()).ok_or_else(|| {
         Failure::invalid(
             "duration must be above 0: a number of nanoseconds, or a number with a unit such as \"30s\"; nothing was \
@@ -66,20 +69,28 @@ pub(super) async fn delete(
     Ok(StatusCode::OK)
 }
 
-/// The target of a request. With `X-Is-Sync: true`, it is this node's own copy.
+/// The target of a request. With `X-Is-Sync: true`, it is this node's own copy. A node without a copy forwards the
+/// request as usual, so a client reads its own writes on every node.
 fn target<'n>(node: &'n Node, key: Bytes, headers: &HeaderMap) -> Result<Target<'n>, Failure> {
     let is_local =
-        headers.get("x-is-sync").is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(b"true"));
-    if !is_local {
-        return Ok(Target { node, bucket: BUCKET, key, options: CallOptions::default() });
-    }
-    if !node.preference_list(bucket_of(node, BUCKET)?, &key).contains(&node.id()) {
-        let message =
-            "this node has no copy of the key; nothing was done: send the request without X-Is-Sync";
-        return Err(Failure::not_found(message));
-    }
-    let options = CallOptions { read_acks: Some(1), write_acks: Some(1), deadline: None, stays_here: true };
+        headers.get("x-is-sync").is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(b"true"))
+            && node.preference_list(bucket_of(node, BUCKET)?, &key).contains(&node.id());
+    let options = match is_local {
+        true => CallOptions { read_acks: Some(1), write_acks: Some(1), deadline: None, stays_here: true },
+        false => CallOptions::default(),
+    };
     Ok(Target { node, bucket: BUCKET, key, options })
+}
+
+/// Refuses a number without a unit that is too small to mean nanoseconds: the value would expire before any read.
+fn check_unit(duration: &str) -> Result<(), Failure> {
+    match duration.trim_matches('"').parse::<u64>() {
+        Ok(number @ 1..MILLISECOND) => Err(Failure::invalid(format!(
+            "duration {number} has no unit, so it means {number} nanoseconds, and the value would expire at once; \
+             nothing was changed: add a unit, such as \"{number}s\" or \"{number}ms\""
+        ))),
+        _ => Ok(()),
+    }
 }
 
 /// The milliseconds of a duration in JSON, rounded up. A number without a unit means nanoseconds.
@@ -90,14 +101,14 @@ fn milliseconds(duration: &str) -> Option<u64> {
     let nanoseconds = match unit {
         "" | "ns" => 1,
         "us" | "µs" => 1_000,
-        "ms" => 1_000_000,
+        "ms" => MILLISECOND,
         "s" => 1_000_000_000,
         "m" => 60 * 1_000_000_000,
         "h" => 3_600 * 1_000_000_000,
         _ => return None,
     };
     let nanoseconds = number.parse::<u64>().ok()?.checked_mul(nanoseconds)?;
-    (nanoseconds > 0).then(|| nanoseconds.div_ceil(1_000_000))
+    (nanoseconds > 0).then(|| nanoseconds.div_ceil(MILLISECOND))
 }
 
 #[cfg(test)]

@@ -62,6 +62,11 @@ def test_missing_commands_name_the_next_step(raw, cluster):
             redis.Redis(port=cluster.nodes[0].redis_port).execute_command(name)
 
 
+def test_sentinel_names_the_clients_to_use(cluster):
+    with pytest.raises(redis.ResponseError, match=r"SENTINEL is not supported: .* any node .* Redis Cluster client"):
+        redis.Redis(port=cluster.nodes[0].redis_port).execute_command("SENTINEL", "get-master-addr-by-name", "x")
+
+
 def tokens(arguments):
     """All words that a command's arguments are written with."""
     for argument in arguments or ():
@@ -113,7 +118,7 @@ COMMAND GETKEYS get a b|COMMAND GETKEYS nosuch a|COMMAND GETKEYS ping x|COMMAND 
 COMMAND GETKEYS OBJECT HELP|COMMAND GETKEYSANDFLAGS MEMORY USAGE k|COMMAND GETKEYSANDFLAGS set a b|COMMAND GETKEYSANDFLAGS set a b GET
 COMMAND GETKEYSANDFLAGS mset a b c d|COMMAND GETKEYS mset a b c|COMMAND NOSUCH|OBJECT FREQ k|OBJECT IDLETIME k|OBJECT HELP x|OBJECT NOSUCH k
 OBJECT ENCODING|SET k v|OBJECT FREQ k|OBJECT IDLETIME k|OBJECT REFCOUNT k|DEL k|TIME x|ROLE|ROLE x|LASTSAVE x|INFO nosuch|INFO a b|SHUTDOWN x
-SHUTDOWN NOSAVE SAVE|MODULE|MODULE LIST|MODULE LIST x|MODULE NOSUCH|SENTINEL MASTERS|CLUSTER NOSUCH|CLUSTER KEYSLOT|CLUSTER INFO x|MONITOR x|AUTH
+SHUTDOWN NOSAVE SAVE|MODULE|MODULE LIST|MODULE LIST x|MODULE NOSUCH|CLUSTER NOSUCH|CLUSTER KEYSLOT|CLUSTER INFO x|MONITOR x|AUTH
 AUTH a|AUTH a b|AUTH a b c|AUTH default x|HELLO 1|HELLO x|HELLO 2 AUTH|HELLO 2 NOSUCH|HELLO 2 SETNAME a\x20b|PING a b|RESET x|MSET a b c|MSETNX a b c
 SCAN 0 COUNT|SCAN 18446744073709551616|SCAN 0 TYPE nosuch|LOLWUT VERSION x|MULTI|CLIENT NOSUCH|EXEC|MULTI|MSET a b c|PING|EXEC|MULTI|CLIENT ID x|EXEC
 MULTI|EXEC x|EXEC|MULTI|ACL WHOAMI|OBJECT ENCODING k|SHUTDOWN|EXEC|MULTI|SLOWLOG LEN x|DISCARD

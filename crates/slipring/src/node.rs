@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use slipring_model::{BucketName, BucketPolicy, Error, ErrorKind};
 use slipring_ring::Command;
+use slipring_service::Service;
 use slipring_storage::DataDir;
 use tokio::sync::watch;
 
@@ -49,10 +50,19 @@ impl Node {
     /// `Invalid`: there is no such bucket.
     pub fn bucket(&self, name: &str) -> Result<Bucket, Error> {
         let id = self.bucket_named(name).ok_or_else(|| {
-            let message = format!("there is no bucket \"{name}\"; create it with create_bucket");
+            let message = format!("there is no bucket \"{name}\"; create it with create_bucket, or use bucket_of if it is a service's own");
             Error::new(ErrorKind::Invalid, message)
         })?;
         Ok(Bucket::new(self.0.node.clone(), id))
+    }
+
+    /// The own bucket of a service, which [`Service::BUCKET`] names. Creates it if it is missing.
+    ///
+    /// # Errors
+    /// - `Invalid`: the service has no bucket of its own, or this node does not run the service.
+    /// - `Unavailable`: the bucket is missing, and the layout group has no majority.
+    pub async fn bucket_of<S: Service>(&self, _service: &S) -> Result<Bucket, Error> {
+        Ok(Bucket::new(self.0.node.clone(), self.own_bucket::<S>().await?))
     }
 
     /// Creates a bucket for the service that `policy` names.

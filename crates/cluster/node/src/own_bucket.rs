@@ -1,6 +1,6 @@
 //! The buckets of services for clients that name none, such as Redis clients that have selected another bucket.
 //!
-//! The first request of such a client creates the bucket.
+//! The first request for such a bucket creates it, through any gateway, and also if the client names the bucket.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -34,6 +34,26 @@ impl Node {
             )
         })?;
         self.own_bucket_named(name, S::NAME).await
+    }
+
+    /// The name of the own bucket of the service with this name, if this node runs it and it has one.
+    #[must_use]
+    pub fn own_bucket_name(&self, service: &str) -> Option<&'static str> {
+        self.running.services.own_bucket(service)
+    }
+
+    /// The bucket with this name, for a request of a service. Creates it if it is the service's own and is missing.
+    /// Returns `None` if another bucket is missing.
+    ///
+    /// # Errors
+    /// Those of [`Node::propose`].
+    pub async fn bucket_for(&self, service: &str, name: &str) -> Result<Option<BucketId>, Error> {
+        match self.bucket_named(name) {
+            None if self.own_bucket_name(service) == Some(name) => {
+                self.own_bucket_named(name, service).await.map(Some)
+            }
+            found => Ok(found),
+        }
     }
 
     async fn own_bucket_named(&self, name: &str, service: &str) -> Result<BucketId, Error> {

@@ -26,6 +26,8 @@ pub(crate) struct ServiceTable {
     of_peers: Services,
     json: BTreeMap<&'static str, Arc<JsonCall>>,
     commands: Vec<ServiceCommand>,
+    /// The names of the services' own buckets, by service.
+    own_buckets: BTreeMap<&'static str, &'static str>,
     /// A name that two services share.
     duplicate: Option<&'static str>,
 }
@@ -108,6 +110,7 @@ impl ServiceTable {
         if self.json.insert(S::NAME, json).is_some() {
             self.duplicate = Some(S::NAME);
         }
+        self.own_buckets.extend(S::BUCKET.map(|bucket| (S::NAME, bucket)));
         self.commands.extend(ServiceCommand::all_of(service));
     }
 
@@ -119,6 +122,10 @@ impl ServiceTable {
     /// The services for requests that peers forward.
     pub(crate) fn of_peers(&self) -> Services {
         self.of_peers.clone()
+    }
+
+    pub(crate) fn own_bucket(&self, service: &str) -> Option<&'static str> {
+        self.own_buckets.get(service).copied()
     }
 
     pub(crate) fn commands(&self) -> &[ServiceCommand] {

@@ -17,6 +17,7 @@ pub(super) async fn call(
     Options(options): Options,
     JsonBody(request): JsonBody,
 ) -> Result<Response, Failure> {
+    node.bucket_for(&path.service, &path.bucket).await?;
     let at = (bucket_of(&node, &path.bucket)?, path.key);
     let response = node.call_json(&path.service, at, &request, options).await?;
     Ok(([("content-type", "application/json")], response).into_response())

@@ -95,7 +95,8 @@ pub trait Service: Send + Sync + 'static {
     /// The consistency that the service needs. A bucket with less is refused when it is created.
     const NEEDS: Consistency = Consistency::Eventual;
 
-    /// The bucket for clients that name none. The first request creates it, with three copies on disk.
+    /// The bucket for clients that name none. The first request for it, through any gateway, creates it with three
+    /// copies on disk.
     ///
     /// Redis clients use it while they have selected a bucket of another service.
     const BUCKET: Option<&'static str> = None;

@@ -5,6 +5,7 @@ mod generated;
 use slipring_http::grpc::{Call, Deadline, Services, bucket_of, failed, invalid};
 use slipring_model::BucketId;
 use slipring_node::Node;
+use slipring_service::Service;
 use tonic::{Request, Response, Status};
 
 use super::{DecidedBy, Decision, LIMITER, Limiter, Question, Rate, Request as LimiterRequest, Rule, decide};
@@ -67,9 +68,8 @@ impl v1::limits_server::Limits for Limits {
 
 impl Limits {
     async fn bucket(&self, name: &str) -> Result<BucketId, Status> {
-        match name {
-            "" => self.0.own_bucket::<Limiter>().await.map_err(failed),
-            name => bucket_of(&self.0, name),
-        }
+        let name = if name.is_empty() { Limiter::OWN_BUCKET } else { name };
+        self.0.bucket_for(Limiter::NAME, name).await.map_err(failed)?;
+        bucket_of(&self.0, name)
     }
 }

@@ -12,6 +12,7 @@ use serde_json::json;
 use slipring_http::{Failure, JsonBody, KeyPath, Parameters, bucket_of};
 use slipring_model::BucketId;
 use slipring_node::{CallOptions, Node};
+use slipring_service::Service;
 
 use super::{DecidedBy, Decision, LIMITER, Limiter, Question, Rate, Request, Rule, decide};
 
@@ -91,10 +92,9 @@ async fn reset(
 }
 
 async fn bucket(node: &Node, Place { bucket }: Place) -> Result<BucketId, Failure> {
-    match bucket {
-        Some(name) => bucket_of(node, &name),
-        None => Ok(node.own_bucket::<Limiter>().await?),
-    }
+    let name = bucket.as_deref().unwrap_or(Limiter::OWN_BUCKET);
+    node.bucket_for(Limiter::NAME, name).await?;
+    bucket_of(node, name)
 }
 
 fn response(decision: Decision, uses_status: bool) -> Response {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use slipring_model::{Slot, limits};
+use slipring_model::{BucketId, Error, Slot, limits};
 use slipring_node::{RedisAnswer, RedisTarget, RedisTurn, ServiceCommand};
 use slipring_resp::Command;
 use slipring_tasks::run_for;
@@ -38,7 +38,10 @@ pub(super) fn call_service<'s>(
             // The request of that key would fail only after those of other keys have run.
             session.writer.error("ERR the key is longer than 4096 bytes");
         } else if spec.has(ALL_OR_NONE) {
-            call_together(session, (spec, service), requests);
+            if let Some(name) = session.node.bucket_instead(service, session.bucket) {
+                return Some(Box::pin(call_together_in(session, name, (spec, service), requests)));
+            }
+            call_together(session, session.bucket, (spec, service), requests);
         } else {
             return Some(Box::pin(call_each(session, (spec, service), requests)));
         }
@@ -135,9 +138,31 @@ async fn call_each(
     session.queue_since(before);
 }
 
+/// As [`call_together`], in the service's own bucket, which may have to be created first.
+async fn call_together_in<'c>(
+    session: &mut Session,
+    name: &str,
+    (spec, service): (&Spec, &ServiceCommand),
+    requests: impl Iterator<Item = &'c [Bytes]>,
+) {
+    // Earlier commands must not wait for the creation.
+    session.waiting.turn.run();
+    let node = session.node.clone();
+    let bucket = node.bucket_for(service.service, name).await.and_then(|bucket| {
+        bucket.ok_or_else(|| Error::unavailable("the bucket of the service is missing; nothing was done"))
+    });
+    let before = session.mark();
+    match bucket {
+        Ok(bucket) => call_together(session, bucket, (spec, service), requests),
+        Err(error) => session.write(Err(error), false),
+    }
+    session.queue_since(before);
+}
+
 /// Sends one request for each key, and changes all keys or none.
 fn call_together<'c>(
     session: &mut Session,
+    bucket: BucketId,
     (spec, service): (&Spec, &ServiceCommand),
     requests: impl Iterator<Item = &'c [Bytes]>,
 ) {
@@ -148,7 +173,7 @@ fn call_together<'c>(
     if !share_slot(last.keys().copied()) {
         return session.writer.error(CROSS_SLOT);
     }
-    let (bucket, options) = (session.bucket, session.choices.options);
+    let options = session.choices.options;
     let mut transaction = session.node.transaction(bucket).with(options).all_or_none();
     let mut calls = Calls::with_room_for(last.len(), spec);
     let is_last = |arguments: &[Bytes], at| arguments.first().and_then(|key| last.get(key)) == Some(&at);

@@ -162,7 +162,7 @@ def test_key_may_have_slashes_and_any_bytes(cluster):
 
 
 @pytest.mark.parametrize("method, path, status", [
-    ("GET", "/", 404), ("GET", "/v1/nosuch", 404), ("GET", "/v1/kv/default/nosuch", 404), ("GET", "/v1/kv/nosuch/k", 404),
+    ("POST", "/", 405), ("GET", "/v1/nosuch", 404), ("GET", "/v1/kv/default/nosuch", 404), ("GET", "/v1/kv/nosuch/k", 404),
     ("GET", "/v1/kv/default/", 404), ("GET", "/v1/buckets/nosuch", 404), ("GET", "/v1/buckets/%ff", 400),
     ("POST", KEY + "k", 405), ("PUT", "/v1/cluster", 405), ("DELETE", "/healthz", 405), ("GET", "/v1/layout/plan", 405),
     ("POST", "/v1/buckets", 400), ("POST", "/v1/layout/plan", 400), ("PUT", "/v1/registry/a", 400),
@@ -174,6 +174,16 @@ def test_every_error_has_one_form(cluster, method, path, status):
     error = json.loads(body)["error"]
     assert error["kind"] in ("invalid", "not_found") and len(error["message"]) >= 20, error
     assert ("allow" in headers) == (status == 405)
+
+
+def test_first_page_links_to_routes_that_exist(cluster):
+    node = cluster.nodes[0]
+    status, page, headers = http(node, "GET", "/")
+    assert (status, headers["content-type"]) == (200, "text/html; charset=utf-8")
+    assert page == http(cluster.nodes[1], "GET", "/")[1], "it needs no login, so it tells nothing about the node"
+    links = {part.partition('"')[0] for part in page.decode().split('<a href="')[1:]}
+    assert links >= {"explorer", "v1/cluster", "metrics"}
+    assert {http(node, "GET", f"/{link}")[0] for link in links} == {200}
 
 
 def test_large_bodies_and_wrong_types_have_that_form_too(cluster):

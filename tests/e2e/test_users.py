@@ -19,7 +19,7 @@ from conftest import BINARY, COMMAND_TIMEOUT, Cluster, Node, http, wait_until
 
 ADMIN = ("admin", "a secret")
 # Paths that tell nothing about data or members.
-OPEN_PATHS = {"/explorer", "/health", "/healthz", "/openapi.json", "/readyz"}
+OPEN_PATHS = {"/", "/explorer", "/health", "/healthz", "/openapi.json", "/readyz"}
 
 
 @pytest.fixture(scope="module")

@@ -38,7 +38,7 @@ const MODULES: &[(&str, &str)] = &[
     ),
     (
         "http",
-        "base64 body disconnection connections failure decoded cors hosts openapi bodies explorer grpc+measured access json memory parameters call_options stream error_format refusal guard registry routes status users layout+buckets tokens key_path channels services router port",
+        "base64 body disconnection connections failure decoded cors hosts openapi bodies explorer home grpc+measured access json memory parameters call_options stream error_format refusal guard registry routes status users layout+buckets tokens key_path channels services router port",
     ),
     (
         "harness",

@@ -27,7 +27,7 @@ use super::failure::Failure;
 use crate::{base64, grpc};
 
 /// The paths that need no login: they tell nothing about data or members.
-const OPEN: [&str; 5] = ["/explorer", "/health", "/healthz", "/openapi.json", "/readyz"];
+const OPEN: [&str; 6] = ["/", "/explorer", "/health", "/healthz", "/openapi.json", "/readyz"];
 /// The begin of the paths of gRPC services that need no login: health and reflection.
 const OPEN_SERVICES: &str = "/grpc.";
 

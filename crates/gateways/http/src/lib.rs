@@ -18,6 +18,7 @@ mod explorer;
 mod failure;
 pub mod grpc;
 mod guard;
+mod home;
 mod hosts;
 mod json;
 mod key_path;

@@ -21,7 +21,7 @@ const READING_METHODS: [&str; 3] = ["Get", "List", "Scan"];
 pub(super) async fn measure_http(State(node): State<Node>, request: Request, next: Next) -> Response {
     let path = request.uri().path();
     let group = match *request.method() {
-        _ if OTHER_PATHS.iter().any(|start| path.starts_with(start)) => RequestGroup::Other,
+        _ if path == "/" || OTHER_PATHS.iter().any(|start| path.starts_with(start)) => RequestGroup::Other,
         Method::GET | Method::HEAD => RequestGroup::Read,
         _ => RequestGroup::Write,
     };

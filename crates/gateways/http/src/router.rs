@@ -14,8 +14,8 @@ use super::measured::measure_http;
 use super::openapi::Description;
 use super::routes::Routes;
 use super::{
-    access, buckets, channels, decoded, error_format, explorer, grpc, layout, memory, parameters, registry,
-    services, status, tokens, users,
+    access, buckets, channels, decoded, error_format, explorer, grpc, home, layout, memory, parameters,
+    registry, services, status, tokens, users,
 };
 
 /// The description of the routes of this crate, in OpenAPI 3.1.
@@ -62,6 +62,7 @@ fn http_router(node: Node, added: Vec<Router<Node>>, description: Description) -
         .route_layer(from_fn(access::check_cluster));
     // The functions that these routes use check the caller.
     let own = Router::new()
+        .route("/", get(home::show))
         .route("/explorer", get(explorer::show))
         .route("/v1/audit", get(users::history))
         .route("/v1/channels/{*key}", get(channels::subscribe).post(channels::publish))

@@ -30,7 +30,7 @@ const EDGES: &[(&str, &[&str])] = &[
     ("slipring-transport", &["model", "wire", "tasks", "security"]),
     ("slipring-raft", &["model", "tasks"]),
     ("slipring-consensus", &["model", "ring", "raft"]),
-    ("slipring-discovery", &["model", "tasks"]),
+    ("slipring-discovery", &["model", "tasks", "security"]),
     ("slipring-replica", &["model", "ring", "service", "replication", "storage", "tasks"]),
     ("slipring-samples", &["model", "ring", "storage", "replica"]),
     (

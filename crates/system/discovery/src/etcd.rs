@@ -1,9 +1,12 @@
 //! etcd: one key per address under a prefix. Each key has a lease that its node renews.
 //!
 //! The source reads the list once and then watches it from the next revision on. If the watch ends for any
-//! reason (a restarted server, a compacted revision), it reads the list again.
+//! reason (a restarted server, a compacted revision), it reads the list again. Each new connection logs in again,
+//! which also replaces an expired token.
 
+mod login;
 mod messages;
+mod tls;
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -12,16 +15,20 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use futures::stream::{self, StreamExt};
-use http::uri::PathAndQuery;
+use http::uri::{Authority, PathAndQuery};
+use slipring_tasks::block_in_place;
 use tonic::client::Grpc;
+use tonic::metadata::AsciiMetadataValue;
 use tonic::transport::{Channel, Endpoint};
 use tonic_prost::ProstCodec;
 
+use self::login::Login;
 use self::messages::{
-    DELETE, Event, LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse,
-    LeaseRevokeRequest, LeaseRevokeResponse, PutRequest, PutResponse, RangeRequest, RangeResponse,
-    WatchCreateRequest, WatchRequest, WatchResponse,
+    AuthenticateResponse, DELETE, Event, LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest,
+    LeaseKeepAliveResponse, LeaseRevokeRequest, LeaseRevokeResponse, PutRequest, PutResponse, RangeRequest,
+    RangeResponse, WatchCreateRequest, WatchRequest, WatchResponse,
 };
+use self::tls::Tls;
 use crate::location::{InvalidLocation, Location};
 use crate::source::{Failure, Found, Kept, Source, Withdrawn, keep_up};
 
@@ -34,6 +41,8 @@ const LIFE_SECONDS: i64 = 10;
 const RENEWAL: Duration = Duration::from_secs(3);
 /// The most keys that are read and stored.
 const KEYS_MAX: usize = 4096;
+/// The words with which a server refuses a login that it does not need. Its own clients compare the words too.
+const NEEDS_NO_LOGIN: &str = "authentication is not enabled";
 
 /// A key prefix in an etcd cluster.
 pub(crate) struct Etcd {
@@ -42,15 +51,21 @@ pub(crate) struct Etcd {
     turn: AtomicUsize,
     /// Ends with a slash.
     prefix: String,
+    tls: Option<Tls>,
+    login: Option<Login>,
 }
 
 /// A connection to one of the servers.
-struct Client(Grpc<Channel>);
+struct Client {
+    calls: Grpc<Channel>,
+    /// The proof of a login.
+    token: Option<AsciiMetadataValue>,
+}
 
 impl Etcd {
-    /// `etcd://host:port[,host:port]/prefix`.
+    /// `etcd://host:port[,host:port]/prefix`, with the options of [`Tls`] and [`Login`].
     pub(crate) fn new(location: &Location) -> Result<Self, InvalidLocation> {
-        location.expect_options(&[])?;
+        location.expect_options(&["ca", "cert", "key", "user", "password-file", "password-env"])?;
         if location.path.is_empty() {
             return Err(location.invalid("write etcd://host:port/prefix"));
         }
@@ -65,7 +80,8 @@ impl Etcd {
                 .keep_alive_while_idle(true))
         };
         let endpoints = location.endpoints()?.iter().map(endpoint).collect::<Result<_, _>>()?;
-        Ok(Self { endpoints, turn: AtomicUsize::new(0), prefix: format!("{}/", location.path) })
+        let (tls, login) = (Tls::of(location)?, Login::of(location)?);
+        Ok(Self { endpoints, turn: AtomicUsize::new(0), prefix: format!("{}/", location.path), tls, login })
     }
 
     /// Connects to the next server in turn.
@@ -73,9 +89,16 @@ impl Etcd {
         let turn = self.turn.fetch_add(1, Ordering::Relaxed);
         let endpoint = self.endpoints.iter().cycle().nth(turn % self.endpoints.len());
         let endpoint = endpoint.expect("a location has at least one host");
-        let server = endpoint.uri().to_string();
-        let channel = endpoint.connect().await.map_err(|error| Failure::new(&server, &error))?;
-        Ok(Client(Grpc::new(channel)))
+        let server = endpoint.uri().authority().map_or("", Authority::as_str);
+        let channel = match &self.tls {
+            Some(tls) => tls.connect(endpoint, server).await?,
+            None => endpoint.connect().await.map_err(|error| Failure::new(server, &error))?,
+        };
+        let mut client = Client { calls: Grpc::new(channel), token: None };
+        if let Some(login) = &self.login {
+            client.token = client.log_in(login).await?;
+        }
+        Ok(client)
     }
 
     /// The key range of the prefix: from the prefix to the first key after it.
@@ -130,9 +153,32 @@ impl Etcd {
 }
 
 impl Client {
+    /// Returns a token, or `None` if the server needs no login. So nodes can get their password before etcd demands it.
+    async fn log_in(&self, login: &Login) -> Result<Option<AsciiMetadataValue>, Failure> {
+        let request = block_in_place(|| login.request()).map_err(Failure::say)?;
+        let token = match self.ask("/etcdserverpb.Auth/Authenticate", request).await {
+            Ok(AuthenticateResponse { token }) => token,
+            Err(failure) if failure.to_string().contains(NEEDS_NO_LOGIN) => return Ok(None),
+            Err(failure) => return Err(failure),
+        };
+        let mut token: AsciiMetadataValue =
+            token.parse().map_err(|_| Failure::say("the server returned an invalid token"))?;
+        token.set_sensitive(true);
+        Ok(Some(token))
+    }
+
+    /// A request with the token.
+    fn request<M>(&self, message: M) -> tonic::Request<M> {
+        let mut request = tonic::Request::new(message);
+        if let Some(token) = &self.token {
+            request.metadata_mut().insert("token", token.clone());
+        }
+        request
+    }
+
     /// The connection, ready for one more call.
     async fn ready(&self) -> Result<Grpc<Channel>, Failure> {
-        let mut calls = self.0.clone();
+        let mut calls = self.calls.clone();
         calls.ready().await.map_err(|error| Failure::new("not connected any more", &error))?;
         Ok(calls)
     }
@@ -146,7 +192,7 @@ impl Client {
         let asked = async {
             let mut calls = self.ready().await?;
             let codec = ProstCodec::<Q, A>::default();
-            let request = tonic::Request::new(question);
+            let request = self.request(question);
             let answer = calls.unary(request, PathAndQuery::from_static(method), codec).await;
             answer.map(tonic::Response::into_inner).map_err(|error| Failure::new(method, &error))
         };
@@ -159,7 +205,7 @@ impl Client {
         let renewed = async {
             let mut calls = self.ready().await?;
             let codec = ProstCodec::<LeaseKeepAliveRequest, LeaseKeepAliveResponse>::default();
-            let questions = tonic::Request::new(stream::iter([LeaseKeepAliveRequest { id }]));
+            let questions = self.request(stream::iter([LeaseKeepAliveRequest { id }]));
             let answers = calls.streaming(questions, PathAndQuery::from_static(method), codec).await;
             let mut answers = answers.map_err(|error| Failure::new(method, &error))?.into_inner();
             let answer = answers.message().await.map_err(|error| Failure::new(method, &error))?;
@@ -189,7 +235,7 @@ impl Client {
             let mut calls = self.ready().await?;
             let codec = ProstCodec::<WatchRequest, WatchResponse>::default();
             // The request stream must stay open as long as the watch.
-            let questions = tonic::Request::new(stream::iter([create]).chain(stream::pending()));
+            let questions = self.request(stream::iter([create]).chain(stream::pending()));
             let answers = calls.streaming(questions, PathAndQuery::from_static(method), codec).await;
             answers.map(tonic::Response::into_inner).map_err(|error| Failure::new(method, &error))
         };

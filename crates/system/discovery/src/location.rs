@@ -1,6 +1,7 @@
 //! The location of a source: `scheme://host:port[,host:port]/path?name=value&name=value`.
 //!
-//! There is no escaping.
+//! There is no escaping. A location has no secrets, because logs and messages show it. If an operator writes a password
+//! into a location, the location is refused, and the error hides the password.
 
 use std::collections::BTreeMap;
 
@@ -20,7 +21,7 @@ pub struct InvalidLocation {
 /// The parts of a source's location. Their meaning depends on the scheme.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Location {
-    /// The original text.
+    /// The original text, for errors.
     pub(crate) text: String,
     pub(crate) scheme: String,
     /// The comma-separated parts of the authority; empty if there is none.
@@ -33,7 +34,8 @@ pub(crate) struct Location {
 impl Location {
     /// Parses a text.
     pub(crate) fn parse(text: &str) -> Result<Self, InvalidLocation> {
-        let invalid = |reason: &str| InvalidLocation { text: text.to_owned(), reason: reason.to_owned() };
+        let invalid =
+            |reason: &str| InvalidLocation { text: without_password(text), reason: reason.to_owned() };
         if text.len() > BYTES_MAX {
             return Err(InvalidLocation {
                 text: "a very long text".to_owned(),
@@ -50,8 +52,16 @@ impl Location {
                 return Err(invalid("an option comes twice"));
             }
         }
+        if options.contains_key("password")
+            || authority.split_once('@').is_some_and(|(user, _)| user.contains(':'))
+        {
+            return Err(invalid(
+                "logs would show its password; for etcd, write ?user=NAME&password-file=PATH, or \
+                 ?user=NAME&password-env=VARIABLE",
+            ));
+        }
         Ok(Self {
-            text: text.to_owned(),
+            text: without_password(text),
             scheme: scheme.to_owned(),
             hosts: authority.split(',').filter(|host| !host.is_empty()).map(str::to_owned).collect(),
             path: path.trim_matches('/').to_owned(),
@@ -97,9 +107,35 @@ impl Location {
     }
 }
 
+/// The text without the parts that may be a password. A password may contain any separator, so this hides generously.
+fn without_password(text: &str) -> String {
+    let text =
+        text.split_once("password=").map_or(text.to_owned(), |(start, _)| format!("{start}password=***"));
+    let hidden = text.split_once("://").and_then(|(scheme, rest)| {
+        let (login, place) = rest.rsplit_once('@')?;
+        Some(format!("{scheme}://{}:***@{place}", login.split_once(':')?.0))
+    });
+    hidden.unwrap_or(text)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn password_is_refused_and_never_shown() {
+        for text in
+            ["etcd://root:hush@a:1/p", "etcd://root:a@hush@a:1/p", "etcd://a:1/p?user=root&password=hush"]
+        {
+            let error = Location::parse(text).expect_err("refused").to_string();
+            assert!(error.contains("password-file=") && !error.contains("hush"), "{error}");
+        }
+        for text in ["etcd://root:a/hush@a:1/p", "etcd://root:a?hush@a:1/p", "etcd://a:1/p?password=a&hush"] {
+            let error = Location::parse(text).and_then(|location| location.endpoints().map(drop));
+            assert!(!error.expect_err("refused").to_string().contains("hush"), "{text}");
+        }
+        assert_eq!(Location::parse("etcd://a:1/team@home").expect("a location").path, "team@home");
+    }
 
     #[test]
     fn location_is_parsed_into_its_parts() {

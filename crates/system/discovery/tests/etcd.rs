@@ -6,10 +6,14 @@ mod announced;
 mod etcd;
 #[path = "servers/expect.rs"]
 mod expect;
+#[path = "servers/log.rs"]
+mod log;
 #[path = "servers/port.rs"]
 mod port;
 #[path = "servers/process.rs"]
 mod process;
+#[path = "etcd/secured.rs"]
+mod secured;
 
 use std::process::Command;
 use std::time::{Duration, Instant};

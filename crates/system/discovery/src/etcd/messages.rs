@@ -123,3 +123,21 @@ pub(super) struct Event {
     #[prost(message, optional, tag = "2")]
     pub(super) pair: Option<KeyValue>,
 }
+
+/// Has no `Debug` that shows the password.
+#[derive(Clone, PartialEq, prost::Message)]
+#[prost(skip_debug)]
+pub(super) struct AuthenticateRequest {
+    #[prost(string, tag = "1")]
+    pub(super) name: String,
+    #[prost(string, tag = "2")]
+    pub(super) password: String,
+}
+
+/// Has no `Debug` that shows the token.
+#[derive(Clone, PartialEq, prost::Message)]
+#[prost(skip_debug)]
+pub(super) struct AuthenticateResponse {
+    #[prost(string, tag = "2")]
+    pub(super) token: String,
+}

@@ -4,7 +4,7 @@ FROM rust:1-bookworm AS build
 WORKDIR /source
 COPY . .
 # Sources of addresses that need a feature; see docs/discovery.md.
-ARG FEATURES=kubernetes
+ARG FEATURES=etcd,kubernetes,libp2p,zookeeper
 RUN --mount=type=cache,target=/usr/local/cargo/registry \
     --mount=type=cache,target=/source/target \
     cargo build --locked --profile dist --package slipring --features "$FEATURES" \

@@ -117,7 +117,7 @@ enum Task {
     Cluster(Passed),
     /// Package a release: an archive with the binary, its manual and its service, a list of libraries, and checksums.
     Package {
-        /// Package this binary, and build none.
+        /// Package this binary, and build none. It must have every source of addresses.
         #[arg(long, value_name = "FILE")]
         binary: Option<PathBuf>,
     },

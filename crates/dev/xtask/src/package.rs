@@ -11,9 +11,8 @@ use xtask::shell::{output, root, run_in, run_with};
 use xtask::{build, tools};
 
 use crate::sbom;
+use crate::sources::{self, SOURCES};
 
-/// The features of released binaries. The container file has the same.
-const FEATURES: &str = "kubernetes";
 const BINARY: &str = "bin/slipring";
 const MANUAL: &str = "share/man/man1";
 
@@ -35,9 +34,10 @@ const SHELLS: [(&str, &str); 3] = [
     ("zsh", "share/zsh/site-functions/_slipring"),
 ];
 
-/// Packages this binary, or builds one. Returns the path of the archive.
+/// Packages this binary, or builds one. It must have every source of addresses. Returns the path of the archive.
 pub(crate) fn run(binary: Option<PathBuf>) -> Result<PathBuf> {
     let binary = binary.map_or_else(build_with_profile, |path| Ok(std::path::absolute(path)?))?;
+    sources::check_binary(&binary)?;
     let release = output(text(&binary)?, &["--version"])?.trim().replace(' ', "-");
     let target = of_compiler("host")?;
     let name = format!("{release}-{target}");
@@ -47,7 +47,7 @@ pub(crate) fn run(binary: Option<PathBuf>) -> Result<PathBuf> {
     }
     fill(&folder.join(&name), &binary)?;
     pack(&folder, &name)?;
-    std::fs::write(folder.join(format!("{name}.cdx.json")), sbom::of(FEATURES, &target)?)?;
+    std::fs::write(folder.join(format!("{name}.cdx.json")), sbom::of(&SOURCES.join(","), &target)?)?;
     run_in(&folder, "sh", &["-c", "sha256sum slipring-* > SHA256SUMS"], &[])?;
     println!("the release is in {}", folder.display());
     Ok(folder.join(format!("{name}.tar.gz")))
@@ -72,7 +72,8 @@ fn build_with_profile() -> Result<PathBuf> {
 fn compile(option: &str, path: &Path) -> Result<PathBuf> {
     let flags = format!("-C{option}={}", text(path)?);
     let target = of_compiler("host")?;
-    let package = ["--package", "slipring", "--features", FEATURES, "--target", &target];
+    let features = SOURCES.join(",");
+    let package = ["--package", "slipring", "--features", &features, "--target", &target];
     let line = [&["build", "--locked", "--profile", "dist", "--target-dir=target"], &package[..]].concat();
     run_with("cargo", &line, &[("CARGO_ENCODED_RUSTFLAGS", &flags)])?;
     Ok(root().join("target").join(target).join("dist/slipring"))

@@ -1,19 +1,22 @@
 //! The sources of addresses that need a feature, against real servers.
 
-use anyhow::Result;
+use std::path::Path;
+use std::process::Command;
+
+use anyhow::{Context, Result, ensure};
 use xtask::shell::tests;
 use xtask::steps::Tally;
 use xtask::tools;
 
 use crate::kube::{self, ApiServer};
 
-/// The features of `slipring` that are sources of addresses; each has a test of that name.
-const SOURCES: [&str; 4] = ["etcd", "kubernetes", "libp2p", "zookeeper"];
+/// The features of `slipring` that are sources of addresses; each has a test of that name. Packages have them all.
+pub(crate) const SOURCES: [&str; 4] = ["etcd", "kubernetes", "libp2p", "zookeeper"];
 /// The feature with the tests that need a real kube-apiserver.
 const KUBE_APISERVER_TEST: &str = "slipring-discovery/kube-apiserver-test";
 
 /// Tests the discovery sources that the default build leaves out, and real nodes that find each other with
-/// them.
+/// them. Afterwards, the binary for tests has every source.
 pub(crate) fn run() -> Result<Tally> {
     tools::servers()?;
     let apiserver = kube::apiserver()?;
@@ -35,4 +38,61 @@ pub(crate) fn run() -> Result<Tally> {
         println!("NOT run: the tests against a real kube-apiserver, for none can be had: {why}");
     }
     Ok(tally)
+}
+
+/// Fails if a binary lacks a source.
+pub(crate) fn check_binary(binary: &Path) -> Result<()> {
+    for source in SOURCES {
+        // Only a source that is built in knows its options. The node refuses this one, and so contacts nothing.
+        let (folder, location) = (tempfile::tempdir()?, format!("{source}://?probe=1"));
+        let mut start = Command::new(binary);
+        start.args([
+            "start",
+            "--redis-port=0",
+            "--http-port=0",
+            "--peer-port=0",
+            "--join",
+            &location,
+            "--data",
+        ]);
+        let done = start.arg(folder.path().join("data")).output();
+        let done = done.with_context(|| format!("cannot run {}", binary.display()))?;
+        let refusal = String::from_utf8_lossy(&done.stderr);
+        ensure!(
+            refusal.contains("no option \"probe\""),
+            "{} lacks the source {source}: {refusal}",
+            binary.display()
+        );
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use xtask::shell::root;
+
+    use super::SOURCES;
+
+    fn read(file: &str) -> String {
+        std::fs::read_to_string(root().join(file)).expect("a file of the repository")
+    }
+
+    /// The sorted names of the features in a manifest whose first entry begins with `start`.
+    fn features(manifest: &str, start: &str) -> Vec<String> {
+        let text = read(manifest);
+        let entries = text.lines().filter_map(|line| line.split_once(" = [\""));
+        let mut names: Vec<_> =
+            entries.filter(|(_, list)| list.starts_with(start)).map(|(name, _)| name.to_owned()).collect();
+        names.sort();
+        names
+    }
+
+    #[test]
+    fn packages_have_every_source() {
+        assert_eq!(features("crates/system/discovery/Cargo.toml", "dep:"), SOURCES);
+        assert_eq!(features("crates/slipring/Cargo.toml", "slipring-discovery/"), SOURCES);
+        let container = read("packaging/container/Dockerfile");
+        assert!(container.contains(&format!("\nARG FEATURES={}\n", SOURCES.join(","))));
+        assert!(container.contains("--features \"$FEATURES\""));
+    }
 }

@@ -102,16 +102,17 @@ pub(crate) fn full(steps: &mut Steps) -> &mut Steps {
     };
     steps.beside(background, |steps| {
         steps
-            .run("package, installed from its archive", || {
-                install::from_archive(&package::run(Some(binary.clone()))?)
-            })
             .count("slow end-to-end tests", || e2e::run(&binary, Selection::Slow, &[], &mut flaky))
             .count("rolling upgrade", || upgrade::run(upgrade::LAST_RELEASE, &binary))
             .run("process storms", || processes::storms(&binary))
             .count("all clients", || clients::run(&binary, &[]))
             .count("slow tests of crates", slow_tests)
             .count("examples in the docs of all crates", || unit(&["--workspace", "--doc"]))
-            .count("sources", sources::run);
+            .count("sources", sources::run)
+            // The step before has built a binary with every source. A release build of one would take minutes.
+            .run("package, installed from its archive", || {
+                install::from_archive(&package::run(Some(build::path_for_tests("slipring")))?)
+            });
     });
     steps.count("fuzzing", || fuzz::run(fuzz::SECONDS, FUZZ_SEED)).note(flaky)
 }

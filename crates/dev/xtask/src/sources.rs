@@ -77,7 +77,7 @@ mod tests {
         std::fs::read_to_string(root().join(file)).expect("a file of the repository")
     }
 
-    /// The sorted names of the features in a manifest whose first entry begins with `start`.
+    /// The sorted names of the features in a manifest that have `start` first in their lists.
     fn features(manifest: &str, start: &str) -> Vec<String> {
         let text = read(manifest);
         let entries = text.lines().filter_map(|line| line.split_once(" = [\""));

@@ -1,4 +1,4 @@
-//! The page at `/`: it tells a person what this port is, and where to go next.
+//! The page at `/`: a description of this port for people, with links.
 //!
 //! The page needs no login, so it is the same on every node and tells nothing about the cluster.
 

@@ -47,7 +47,7 @@ impl Tls {
         Ok(Some(tls))
     }
 
-    /// Connects to a server whose certificate has the host of `endpoint`.
+    /// Connects to a server. Its certificate must have the host of `endpoint`.
     pub(super) async fn connect(&self, endpoint: &Endpoint, server: &str) -> Result<Channel, Failure> {
         let connector = block_in_place(|| self.connector()).map_err(Failure::say)?;
         let open = tower::service_fn(move |uri| handshake(connector.clone(), uri));

@@ -31,7 +31,7 @@ const EDGES: &[(&str, &[&str])] = &[
     ("slipring-transport", &["model", "wire", "tasks", "security"]),
     ("slipring-raft", &["model", "tasks"]),
     ("slipring-consensus", &["model", "ring", "raft"]),
-    ("slipring-discovery", &["input", "model", "tasks"]),
+    ("slipring-discovery", &["input", "model", "tasks", "security"]),
     ("slipring-replica", &["model", "ring", "service", "replication", "storage", "tasks"]),
     ("slipring-samples", &["model", "ring", "storage", "replica"]),
     (

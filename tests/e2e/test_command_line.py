@@ -34,8 +34,9 @@ def test_put_reads_its_input_and_get_shows_siblings(cluster):
     run("put", "piped", "-", "--node", node.http, data=b"\x00\xff\n")
     assert redis.Redis(port=node.redis_port).get("piped") == b"\x00\xff\n"
     slipring("bucket", "create", "carts", "--set", "on_conflict=siblings", node=node)
+    tag = http(node, "PUT", "/v1/kv/carts/ada", data=b"")[2]["etag"]
     for value in (b"milk", b"tea"):
-        assert http(node, "PUT", "/v1/kv/carts/ada", data=value)[0] == 204
+        assert http(node, "PUT", "/v1/kv/carts/ada", "-H", f"If-Match: {tag}", data=value)[0] == 204
     shown = slipring("get", "ada", "--bucket", "carts", node=node)
     assert sorted(shown.stdout.split()) == ["milk", "tea"] and "2 values" in shown.stderr
     shown = slipring("get", "ada", "--bucket", "carts", "--json", node=node)

@@ -96,6 +96,7 @@ def test_no_output_shows_a_secret(tmp_path):
     secrets = dict.fromkeys(("SLIPRING_TOKEN", "SLIPRING_PASSWORD", "SLIPRING_CLUSTER_KEY"), "hunter2")
     shown = run("start", "--help", **secrets) + run("config", code=1, **secrets)
     shown += run("config", "--config", file, code=1) + run("cli", "-u", "redis://:hunter2@a:x", "ping", code=1)
+    shown += run("config", "--join", "etcd://root:hunter2@a:1/p", code=1)
     run("man", tmp_path, **secrets)
     assert "hunter2" not in "".join(shown) + (tmp_path / "slipring-start.1").read_text()
 

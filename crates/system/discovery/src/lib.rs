@@ -30,7 +30,7 @@ mod zookeeper;
 pub use address::InvalidAddress;
 pub use discovery::Discovery;
 pub use incident::SourceIncident;
-pub use location::InvalidLocation;
+pub use location::{InvalidLocation, without_password};
 pub use registry::book::{ADDRESSES_MAX, Book, Refusal, TTL};
 pub use seeds::StaticSeeds;
 pub use sources::{InvalidSource, Sources};

@@ -108,7 +108,8 @@ impl Location {
 }
 
 /// The text without the parts that may be a password. A password may contain any separator, so this hides generously.
-fn without_password(text: &str) -> String {
+#[must_use]
+pub fn without_password(text: &str) -> String {
     let text =
         text.split_once("password=").map_or(text.to_owned(), |(start, _)| format!("{start}password=***"));
     let hidden = text.split_once("://").and_then(|(scheme, rest)| {

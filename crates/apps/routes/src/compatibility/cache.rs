@@ -96,18 +96,8 @@ fn check_unit(duration: &str) -> Result<(), Failure> {
 /// The milliseconds of a duration in JSON, rounded up. A number without a unit means nanoseconds.
 fn milliseconds(duration: &str) -> Option<u64> {
     let text = duration.trim_matches('"');
-    let (number, unit) =
-        text.split_at(text.find(|letter: char| !letter.is_ascii_digit()).unwrap_or(text.len()));
-    let nanoseconds = match unit {
-        "" | "ns" => 1,
-        "us" | "µs" => 1_000,
-        "ms" => MILLISECOND,
-        "s" => 1_000_000_000,
-        "m" => 60 * 1_000_000_000,
-        "h" => 3_600 * 1_000_000_000,
-        _ => return None,
-    };
-    let nanoseconds = number.parse::<u64>().ok()?.checked_mul(nanoseconds)?;
+    let with_units = || slipring_input::duration::parse(text).ok()?.as_nanos().try_into().ok();
+    let nanoseconds: u64 = text.parse().ok().or_else(with_units)?;
     (nanoseconds > 0).then(|| nanoseconds.div_ceil(MILLISECOND))
 }
 
@@ -131,7 +121,7 @@ mod tests {
             ("1e9", None),
             ("\"\"", None),
             ("\"s\"", None),
-            ("\"1 s\"", None),
+            ("\"1h 1 s\"", Some(3_601_000)),
             ("\"30x\"", None),
             ("null", None),
             ("[1]", None),

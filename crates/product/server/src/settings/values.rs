@@ -65,7 +65,7 @@ impl Origin {
             Some(_) => ("flag", format!("--{}", name.replace('_', "-"))),
             None => (if is_in_file { "file" } else { "default" }, String::new()),
         };
-        let value = serde_json::to_value(value).expect("settings are plain data");
+        let value = without_passwords(serde_json::to_value(value).expect("settings are plain data"));
         Self { name, value, source, help: help.trim(), group, variable, place }
     }
 
@@ -77,6 +77,15 @@ impl Origin {
             Some(origin) => anyhow::anyhow!("{text} (set by {})", origin.place),
             None => error,
         }
+    }
+}
+
+/// A start refuses a URL with a password, but `slipring config` shows the settings in any case.
+fn without_passwords(value: Value) -> Value {
+    match value {
+        Value::String(text) => slipring_discovery::without_password(&text).into(),
+        Value::Array(elements) => elements.into_iter().map(without_passwords).collect(),
+        other => other,
     }
 }
 

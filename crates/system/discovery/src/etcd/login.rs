@@ -58,9 +58,11 @@ impl Login {
             ),
         };
         let text = text.map_err(|reason| format!("cannot read the password from {place}: {reason}"))?;
-        match text.trim_start_matches('\u{feff}').trim_matches(['\r', '\n']) {
-            "" => Err(format!("{place} has no password")),
-            password => Ok(AuthenticateRequest { name: self.user.clone(), password: password.to_owned() }),
+        match slipring_input::text::first_line(&text) {
+            None => Err(format!("{place} has no password")),
+            Some(password) => {
+                Ok(AuthenticateRequest { name: self.user.clone(), password: password.to_owned() })
+            }
         }
     }
 }

@@ -198,6 +198,8 @@ spec:
               value: "https://127.0.0.1:7379"
             - name: SLIPRING_PASSWORD_FILE
               value: "/run/secrets/slipring/password"
+            - name: SLIPRING_REPLACE_SELF
+              value: "true"
             - name: SLIPRING_TLS
               value: "auto"
             - name: SLIPRING_USER

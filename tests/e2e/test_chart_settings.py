@@ -95,6 +95,12 @@ def test_ports_services_and_commands_follow_the_settings():
     assert (container["image"], container["args"]) == ("slipring:20260101", ["start"])
 
 
+@pytest.mark.parametrize("values, is_on", [
+    ({}, True), ({"replaceSelf": False}, False), ({"settings": {"replace_self": False}}, False)])
+def test_pods_replace_themselves_unless_a_value_forbids_it(values, is_on):
+    assert install(values)[2]["replace_self"]["value"] is is_on
+
+
 def test_further_files_and_variables_reach_the_pod():
     volume, mount = {"name": "rules", "configMap": {"name": "rules"}}, {"name": "rules", "mountPath": "/rules"}
     variable = {"name": "OTEL_SERVICE_NAME", "value": "store"}

@@ -6,6 +6,7 @@ Only places differ: each container gets a folder and free ports, and reaches the
 import json
 import re
 import secrets
+import shutil
 import subprocess
 
 import pytest
@@ -134,6 +135,26 @@ def test_pods_need_tls_and_the_password(start):
     for service in ("slipring", "slipring.blue.svc"):
         tool("curl", "-fsS", "--noproxy", "*", "--cacert", authority, "--resolve", f"{service}:{port}:127.0.0.1",
              "-u", f"default:{PASSWORD}", f"https://{service}:{port}/v1/kv/default/key")
+
+
+def test_pods_replace_themselves_after_the_loss_of_a_volume(start):
+    pods = start_pods(start, {"token": founding_token(), "password": PASSWORD})
+    check_protection(pods)
+
+    def members(pod):
+        return {node["id"] for node in json.loads(pod.execute("slipring", "status", "--json").stdout)["nodes"]}
+
+    # One of them has founded the cluster, and each of them votes.
+    for pod, other in zip(pods, pods[1:] + pods[:1]):
+        before = members(other)
+        pod.process.kill()
+        pod.process.wait()
+        shutil.rmtree(pod.variables["SLIPRING_DATA"])
+        pod.start()
+        wait_until("a new node has the place", lambda: len(now := members(other)) == 3 and len(now - before) == 1)
+        pod.wait_for("slipring", "health", "--whole")
+        assert members(pod) == members(other)
+    assert [pod.client(PASSWORD).get("key") for pod in pods] == [b"value"] * 3
 
 
 @pytest.mark.feature_44

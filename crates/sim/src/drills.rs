@@ -7,6 +7,8 @@ pub(crate) mod damaged_table;
 pub(crate) mod hints;
 pub(crate) mod hung_disk;
 pub(crate) mod late_write;
+#[cfg(test)]
+mod lost_volume;
 
 use bytes::Bytes;
 use slipring_model::{Mutant, Position};
@@ -135,6 +137,13 @@ mod tests {
             for report in (0..4).map(|seed| run(drill, seed, None)) {
                 assert!(report.verdict.is_ok(), "{report}");
             }
+        }
+    }
+
+    #[test]
+    fn host_without_its_disks_replaces_its_former_node() {
+        for report in (0..6).map(|seed| run(lost_volume::run, seed, None)) {
+            assert!(report.verdict.is_ok(), "{report}");
         }
     }
 }

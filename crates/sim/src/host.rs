@@ -44,6 +44,8 @@ pub(crate) struct Host {
     pub(crate) follows: Option<NodeId>,
     /// Whether a new node of this host joins as a spare.
     pub(crate) is_spare: bool,
+    /// Whether a new node of this host takes the place of the former one by itself.
+    pub(crate) replaces_itself: bool,
     /// The token of its node. Without one, the cluster has no certificates.
     pub(crate) token: Option<Token>,
     pub(crate) process: Option<Process>,
@@ -75,6 +77,7 @@ impl Host {
             lives: 0,
             follows: None,
             is_spare: false,
+            replaces_itself: false,
             token: None,
             process: None,
             is_paused: false,
@@ -134,12 +137,12 @@ impl Host {
         // The operator gives up the former node of this host only later.
         let settings = Settings {
             spare: self.is_spare,
-            as_new: self.disks.times_replaced() > 0,
+            as_new: self.disks.times_replaced() > 0 && !self.replaces_itself,
             follow: self.follows,
             ..settings()
         };
         let (sync_delay_ms, guest) = (Arc::clone(&self.sync_delay_ms), self.guest.clone());
-        let token = self.token.clone();
+        let (token, replaces_itself) = (self.token.clone(), self.replaces_itself);
         async move {
             let meta = MetaStore::with_backend(file).map_err(|error| error.to_string())?;
             let port = |port: u16| format!("host-{index}:{port}");
@@ -159,6 +162,7 @@ impl Host {
                 .service(&slipring_limiter::LIMITER)
                 .join(seeds)
                 .expect(expected)
+                .replace_self(replaces_itself)
                 .clock(clock)
                 .entropy(Entropy::seeded(seed))
                 .disk_waits(DiskWaits::Inline { delay_ms: sync_delay_ms })

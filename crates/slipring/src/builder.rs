@@ -137,6 +137,15 @@ impl Builder {
         self.step(|builder| builder.join(discovery))
     }
 
+    /// Takes the place of the member with the address of [`Self::listen`], if the folder is empty because its data was lost.
+    ///
+    /// The node joins as a spare. When that member is down and its loss costs no data, the node gets its zone, weight and
+    /// partitions.
+    #[must_use]
+    pub fn replace_self(self, replace_self: bool) -> Self {
+        self.step(move |builder| builder.replace_self(replace_self))
+    }
+
     /// Runs `service` on the buckets that name it in their policy.
     #[must_use]
     pub fn service<S: Service>(self, service: &'static S) -> Self {

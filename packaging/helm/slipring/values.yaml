@@ -24,6 +24,10 @@ insecure: false
 # The source with which nodes find each other: dns, or kubernetes (its API; the chart then adds the permissions).
 discovery: dns
 
+# A pod that has lost its volume takes the place of its former node, unless that could cost data. It joins with the token
+# in the secret, so put a new token there after `slipring ca rotate`.
+replaceSelf: true
+
 # Further settings of the nodes, by their names in `slipring config`, such as `log_format: json`.
 # A setting replaces that of the chart, but `join` and `http_host` add to it. Services and probes follow the ports.
 settings: {}

@@ -28,6 +28,9 @@ pub(crate) struct Descriptor {
     pub(crate) spare: bool,
     /// Whether it joins although another member has the same address.
     pub(crate) as_new: bool,
+    /// Whether it takes the place of a member with its address. A member of the last release ignores this, and refuses it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) replace_self: bool,
     pub(crate) versions: Versions,
     /// The node's signature of its start.
     pub(crate) signature: Option<Signature>,
@@ -98,6 +101,9 @@ impl Bootstrap {
             .peering
             .layout()
             .ok_or_else(|| Error::unavailable("this node has not joined its cluster yet"))?;
+        if descriptor.replace_self {
+            self.check_vacant(&layout, descriptor.node, &descriptor.addresses.peer)?;
+        }
         if let Some(entry) = layout.nodes().get(&descriptor.node) {
             if entry.storage != descriptor.storage {
                 let message = "a member has this key but another data directory; that directory was lost or copied, so \
@@ -110,8 +116,12 @@ impl Bootstrap {
             }
             return Ok(self.admission(entry.raft_id, &layout));
         }
-        check_place(&layout, descriptor)?;
-        let (node, entry) = (descriptor.node, descriptor.entry(0));
+        let (node, mut entry) = (descriptor.node, descriptor.entry(0));
+        if self.may_succeed(&layout, descriptor)? {
+            entry = self.entry_of_successor(group, &layout, (node, entry)).await?;
+        } else {
+            check_place(&layout, descriptor)?;
+        }
         let command = match layout.trust() {
             None if self.wanted.protection == Protection::Open => Command::AddNode { node, entry },
             None => {
@@ -127,6 +137,19 @@ impl Bootstrap {
         let layout = layout_with(group, descriptor.node).await?;
         let raft_id = layout.nodes().get(&descriptor.node).map_or(0, |entry| entry.raft_id);
         Ok(self.admission(raft_id, &layout))
+    }
+
+    /// Whether a node asks for the place of a member, and may take it. A token for spares gives no share.
+    ///
+    /// # Errors
+    /// Its token admits no node. The layout group checks that again, but an earlier successor is given up before.
+    fn may_succeed(&self, layout: &Layout, joining: &Descriptor) -> Result<bool, Error> {
+        let Some(trust) = layout.trust().filter(|_| joining.replace_self) else {
+            return Ok(joining.replace_self && self.wanted.protection == Protection::Open);
+        };
+        let Some(token) = trust.tokens.get(&token_of(trust, joining)?) else { return Ok(false) };
+        token.check(self.peering.time.wall_ms() / 1_000)?;
+        Ok(!token.is_spare)
     }
 
     fn admission(&self, raft_id: u64, layout: &Layout) -> Admission {
@@ -174,7 +197,8 @@ fn check_place(layout: &Layout, joining: &Descriptor) -> Result<(), Error> {
             let message = format!(
                 "{address} is the address of member {node}; if the data directory of {node} was lost, start this node \
                  with --spare and then run `slipring replace {node} --by NEW_ID`, or first run `slipring remove --lost \
-                 {node}`; to join as an additional member, start this node with --as-new"
+                 {node}`; with --replace-self and a token for members, the node does this itself; to join as an \
+                 additional member, start this node with --as-new"
             );
             Err(Error::new(ErrorKind::Conflict, message))
         }
@@ -202,11 +226,19 @@ mod tests {
             weight,
             spare,
             as_new,
+            replace_self: false,
             versions,
             signature: None,
             token: None,
             needs_users: false,
         }
+    }
+
+    #[test]
+    fn request_of_the_last_release_replaces_no_member() {
+        let json = serde_json::to_string(&descriptor("b:2")).expect("plain data");
+        assert!(!json.contains("replace_self"), "{json}");
+        assert!(!serde_json::from_str::<Descriptor>(&json).expect("it is read").replace_self);
     }
 
     #[test]

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use slipring_consensus::LayoutGroup;
-use slipring_discovery::Discovery;
+use slipring_discovery::{Discovery, StaticSeeds};
 use slipring_membership::{ClusterKey, Keyring};
 use slipring_model::{BucketId, ClusterId, Error, NodeId, Position, limits};
 use slipring_peering::{ClusterSecret, Peering};
@@ -24,6 +24,8 @@ use crate::identity::{Membership, SharedKeys};
 use crate::introduction::{Introductions, Phase};
 use crate::rival::Rivals;
 
+/// The zone of a node whose settings name none.
+pub const DEFAULT_ZONE: &str = "default";
 /// The founder's number in the layout group.
 const FOUNDER: u64 = 1;
 /// The time for which a founder listens for a cluster that lists its address. A member waits less than this before it
@@ -71,6 +73,8 @@ pub struct Wanted {
     pub spare: bool,
     /// Whether it joins although another member has its address.
     pub as_new: bool,
+    /// Whether it takes the place of a member with its address. Never together with `spare` or `as_new`.
+    pub replace_self: bool,
     /// How the cluster recognizes its nodes.
     pub protection: Protection,
     /// Whether the node enters a cluster only if its clients need a login. A new cluster has no such users.
@@ -137,6 +141,9 @@ impl Bootstrap {
         trust.set_seal(Membership::seal(&self.meta, self.secret.as_ref())?);
         trust.follow(&known);
         self.introductions.enter(Phase::Member(membership.cluster));
+        if self.wanted.replace_self {
+            self.report_rival();
+        }
         self.peering.transport().set_cluster(membership.cluster);
         let group = self.start_group(membership, &known, group).await?;
         let agreed = group.layout().borrow().clone();
@@ -206,6 +213,7 @@ impl Bootstrap {
     }
 
     /// Founds a cluster. It does not if a node to join is a member, or if another cluster lists this node's address.
+    /// With `replace_self`, it joins that cluster.
     async fn found_alone(
         &self,
         seeds: &dyn Discovery,
@@ -215,12 +223,19 @@ impl Bootstrap {
         let (survey, rival) =
             tokio::join!(self.introductions.survey(seeds.candidates().await), self.rivals.first(RIVALS_CALL));
         survey.check_not_refused()?;
+        let may_return = self.wanted.replace_self && self.wanted.protection != Protection::WithoutToken;
         if let Some(member) = survey.members()?.first() {
+            if may_return {
+                return self.join(seeds).await;
+            }
             let cluster = member.standing.cluster.unwrap_or_default().short();
             return Err(StartError::ClusterThere { address: member.address.clone(), cluster });
         }
         match rival {
-            Some(rival) => Err(StartError::AddressTaken(rival)),
+            Some(rival) => match StaticSeeds::new([rival.address.clone()]) {
+                Ok(member) if may_return => self.join(&member).await,
+                _ => Err(StartError::AddressTaken(rival)),
+            },
             None => self.found(founding),
         }
     }
@@ -231,6 +246,19 @@ impl Bootstrap {
     /// `Invalid`: the introduction cannot be read, or it describes another node.
     pub fn meet(&self, from: NodeId, introduction: &Bytes) -> Result<Reply, Error> {
         self.introductions.meet(from, introduction)
+    }
+
+    /// Stops the service to clients if a rival is confirmed.
+    ///
+    /// A node with `replace_self` may still join the rival. So it decides when it has a cluster. Both the confirmation
+    /// and the entry into a cluster call this afterwards, so the later one sees both.
+    pub(crate) fn report_rival(&self) {
+        let own = self.introductions.cluster();
+        let is_open = own.is_none() && self.wanted.replace_self;
+        if let Some(rival) = self.rivals.confirmed().filter(|rival| !is_open && own != Some(rival.cluster)) {
+            tracing::error!("this node answers no client: {rival}");
+            self.peering.disputes.note_rival(rival.to_string());
+        }
     }
 
     pub(crate) fn found(&self, founding: &Founding) -> Result<Membership, StartError> {

@@ -35,11 +35,8 @@ impl Bootstrap {
             let is_rival = bootstrap.is_member_there(&address, node, cluster).await;
             let own_address = bootstrap.peering.own.addresses.peer.clone();
             let rival = is_rival.then_some(Rival { own_address, address, cluster });
-            if let Some(rival) = &rival {
-                tracing::error!("this node answers no client: {rival}");
-                bootstrap.peering.disputes.note_rival(rival.to_string());
-            }
             bootstrap.rivals.end(rival);
+            bootstrap.report_rival();
         });
     }
 

@@ -41,6 +41,7 @@ impl Bootstrap {
             weight: wanted.weight,
             spare: wanted.spare,
             as_new: wanted.as_new,
+            replace_self: wanted.replace_self,
             versions: own.versions,
             signature: own.sign_start(),
             token: own.trust.credentials.token().map(|token| token.secret.0),
@@ -72,6 +73,7 @@ impl Bootstrap {
                 Said::Welcome(admission) => {
                     let membership = Membership { cluster: admission.cluster, raft_id: admission.raft_id };
                     let (gossip, seal) = (admission.cluster_key.map(ClusterKey), admission.seal.map(Secret));
+                    self.keep_succession(&admission.layout)?;
                     return self.keep(membership, &admission.layout, &SharedKeys { gossip, seal }).map(Some);
                 }
                 Said::Later(reason) => {
@@ -92,13 +94,34 @@ impl Bootstrap {
 
     /// Asks for the layout of which this node is a member. Without a token, a node that was removed is not admitted again.
     pub(crate) async fn ask_to_return(&self, address: &str) -> Said {
-        self.ask(address, &Descriptor { token: None, needs_users: false, ..self.descriptor() }).await
+        self.ask(address, &self.returning(false)).await
+    }
+
+    /// Asks each reachable member whether it has a connection to a predecessor of this node. The request is the one with
+    /// which this node joined, so a member of the last release answers it, too.
+    pub(crate) async fn confirm_vacancy(&self) -> Result<(), String> {
+        let (peering, descriptor) = (&self.peering, self.returning(true));
+        for (node, address) in peering.members().into_iter().flat_map(|members| members.nodes) {
+            if node != peering.own.id
+                && peering.is_reachable(node)
+                && let Said::Later(why) | Said::Never(why) = self.ask(&address, &descriptor).await
+            {
+                return Err(format!("member {} says: {why}", node.short()));
+            }
+        }
+        Ok(())
+    }
+
+    /// The description of this node when it is a member already.
+    fn returning(&self, replace_self: bool) -> Descriptor {
+        Descriptor { token: None, needs_users: false, replace_self, ..self.descriptor() }
     }
 
     async fn ask(&self, address: &str, descriptor: &Descriptor) -> Said {
+        // An admission takes at most two steps, and one more for a successor.
+        let steps = 2 + u32::from(descriptor.replace_self);
+        let patience = PROPOSAL_PATIENCE * steps + Duration::from_secs(1);
         let descriptor = serde_json::to_vec(descriptor).expect("a descriptor is plain data");
-        // An admission takes at most two steps.
-        let patience = PROPOSAL_PATIENCE * 2 + Duration::from_secs(1);
         match self
             .peering
             .transport()

@@ -5,6 +5,7 @@
 //! - `introduction` asks other nodes for their clusters.
 //! - `starting` elects a founder among nodes that start at the same time.
 //! - `admission` admits other nodes.
+//! - `succeeding` lets a node without its data take the place of the member with its address.
 //! - `searching` finds members that have moved.
 //! - `authority` keeps certificates valid.
 //! - `recovery` restores a layout group that has lost its majority.
@@ -23,13 +24,15 @@ mod registration;
 mod rival;
 mod searching;
 mod starting;
+mod succeeding;
 mod waiting;
 
 pub use authority::{new_authority, run as run_authority};
-pub use bootstrap::{Bootstrap, Founding, Joined, Protection, Wanted};
+pub use bootstrap::{Bootstrap, DEFAULT_ZONE, Founding, Joined, Protection, Wanted};
 pub use error::StartError;
 pub use identity::{Identity, Membership, SharedKeys, retire};
 pub use recovery::{Losses, RecoverError, Remains, recover};
 pub use registration::register;
 pub use rival::Rival;
 pub use searching::run as run_search;
+pub use succeeding::run as run_succession;

@@ -66,7 +66,7 @@ impl Rivals {
         self.confirmed()
     }
 
-    fn confirmed(&self) -> Option<Rival> {
+    pub(crate) fn confirmed(&self) -> Option<Rival> {
         self.known.borrow().confirmed.clone()
     }
 

@@ -50,6 +50,7 @@ pub(crate) struct Entry {
     pub(crate) is_founder: bool,
     pub(crate) protection: Protection,
     pub(crate) needs_users: bool,
+    pub(crate) replace_self: bool,
     pub(crate) token: Option<Token>,
 }
 
@@ -105,6 +106,7 @@ impl Node {
                 is_founder: false,
                 protection: Protection::default(),
                 needs_users: false,
+                replace_self: false,
                 token: None,
             },
             services: ServiceTable::default(),
@@ -187,6 +189,16 @@ impl Builder {
     #[must_use]
     pub fn found(mut self, is_founder: bool) -> Self {
         self.entry.is_founder = is_founder;
+        self
+    }
+
+    /// Takes the place of the member with this node's peer address, if this node has an empty data directory.
+    ///
+    /// The node joins as a spare. When that member is down and its loss costs no data, the node gets its zone, weight and
+    /// partitions. The setting has no effect with `spare` or `as_new`, or once the node has joined.
+    #[must_use]
+    pub fn replace_self(mut self, replace_self: bool) -> Self {
+        self.entry.replace_self = replace_self;
         self
     }
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use slipring_bootstrap::{Protection, Wanted};
+use slipring_bootstrap::{DEFAULT_ZONE, Protection, Wanted};
 use slipring_membership::Settings as MembershipSettings;
 use slipring_model::{NodeId, limits};
 use slipring_repair::Intervals;
@@ -75,7 +75,7 @@ impl Default for Settings {
             background_share: 1,
             replace_after_ms: 0,
             partition_bits: 8,
-            zone: "default".to_owned(),
+            zone: DEFAULT_ZONE.to_owned(),
             weight: 100,
             spare: false,
             as_new: false,
@@ -130,13 +130,14 @@ impl Settings {
     }
 
     /// The role that the node asks for when it joins or founds.
-    pub(crate) fn wanted(&self, protection: Protection, needs_users: bool) -> Wanted {
+    pub(crate) fn wanted(&self, protection: Protection, needs_users: bool, replace_self: bool) -> Wanted {
         Wanted {
             partition_bits: self.partition_bits,
             zone: self.zone.clone(),
             weight: self.weight,
             spare: self.spare,
             as_new: self.as_new,
+            replace_self: replace_self && !self.spare && !self.as_new,
             protection,
             needs_users,
         }

@@ -7,6 +7,7 @@ use prometheus_client::registry::Registry;
 use slipring_accounts::Accounts;
 use slipring_bootstrap::{
     Bootstrap, Founding, Identity, Joined, Protection, StartError, register, run_authority, run_search,
+    run_succession,
 };
 use slipring_channels::Channels;
 use slipring_clients::ClientLimits;
@@ -81,7 +82,7 @@ pub(crate) async fn start(builder: Builder) -> Result<Node, StartError> {
     let identity = Identity::begin(&storage.meta, &entropy)?;
     let held = Arc::new(HeldPartitions::open(&storage.meta)?);
     let draws = Draws::new(&entropy);
-    let Entry { seeds, expected, is_founder, protection, needs_users, token } = builder.entry;
+    let Entry { seeds, expected, is_founder, protection, needs_users, replace_self, token } = builder.entry;
     let own_token = || Token { secret: draws.token.clone(), cluster: None };
     let token = token.or_else(|| (protection != Protection::Open).then(own_token));
     let trust = Arc::new(identity.trust(&storage.meta, token, builder.secret.as_ref())?);
@@ -107,7 +108,7 @@ pub(crate) async fn start(builder: Builder) -> Result<Node, StartError> {
     let peering = Arc::new(Peering::new((own, time), transport, tasks, settings.follow, &mut registry));
     let Storage { meta, disk, memory, waits } = storage;
     let way = (meta.clone(), identity.membership);
-    let wanted = settings.wanted(protection, needs_users);
+    let wanted = settings.wanted(protection, needs_users, replace_self);
     let starting = Arc::new(Starting {
         bootstrap: Arc::new(Bootstrap::new(Arc::clone(&peering), way, wanted, builder.secret)),
         stores: Arc::new(Stores::new((disk, memory), meta, waits, settings.background_share)),
@@ -242,5 +243,6 @@ fn start_workers(running: &Arc<Running>, sources: Arc<dyn Discovery>, protection
         ),
     }
     running.repair.start(&running.requests, settings.intervals());
+    tasks.run("succession", run_succession(Arc::clone(&running.bootstrap), local.routing.group().clone()));
     tasks.run("search", run_search(Arc::clone(&running.bootstrap), sources));
 }

@@ -77,6 +77,7 @@ const EDGES: &[(&str, &[&str])] = &[
         "slipring-bootstrap",
         &[
             "model",
+            "tasks",
             "ring",
             "membership",
             "wire",

@@ -15,7 +15,7 @@ const MODULES: &[(&str, &str)] = &[
     ("routes", "kv limiter envoy compatibility"),
     (
         "bootstrap",
-        "courier registration rival error identity introduction bootstrap recovery waiting admission joining authority dialled searching starting",
+        "courier registration rival error identity introduction bootstrap recovery waiting admission succeeding joining authority dialled searching starting",
     ),
     (
         "bench",
@@ -76,7 +76,7 @@ const MODULES: &[(&str, &str)] = &[
         "failure metrics operation+batching/list local_node call batching/mailbox in_flight+batching/members batching/batch batching/forming batching/prefetch batching/shared acks execution+requests copies batching/replica read write batching/write batching/read batching/forward batching/start durability ranges replies permission transaction footprint batching clearing",
     ),
     ("resp", "parse"),
-    ("ring", "placement layout objections"),
+    ("ring", "placement layout objections succession"),
     ("samples", "layouts"),
     (
         "server",

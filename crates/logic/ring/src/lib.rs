@@ -5,6 +5,7 @@
 mod layout;
 mod objections;
 mod placement;
+mod succession;
 
 pub use layout::{
     Addresses, Applied, Author, BucketEntry, Change, Changes, Command, Exposure, Holders, Keeper, Layout,
@@ -14,3 +15,4 @@ pub use layout::{
 };
 pub use objections::{may_cost_writes, objection, objection_to_force};
 pub use placement::{Infeasible, Placement, Request, solve};
+pub use succession::{Succession, giving_up_failed_successors, objection_to_succession, predecessors};

@@ -56,12 +56,8 @@ fn is_given_up_unnamed(
     named: &[NodeId],
     is_up: impl Fn(NodeId) -> bool,
 ) -> Option<String> {
-    let given_up = changes.iter().filter_map(|change| match change.change {
-        NodeChange::State(NodeState::Lost) => Some(change.node),
-        NodeChange::Replaces(dead) => Some(dead),
-        _ => None,
-    });
-    let node = given_up.into_iter().find(|node| is_up(*node) && !named.contains(node))?.short();
+    let mut given_up = changes.iter().filter_map(Change::given_up);
+    let node = given_up.find(|node| is_up(*node) && !named.contains(node))?.short();
     Some(format!(
         "node {node} answers, and its data would be given up: name it by its whole id, which `slipring status --json` shows"
     ))

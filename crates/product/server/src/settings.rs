@@ -102,6 +102,11 @@ settings! {
     /// machine before it lost its data directory.
     #[arg(num_args = 0..=1, default_missing_value = "true")]
     as_new: bool = false, "SLIPRING_AS_NEW";
+    /// With an empty data directory, take the place of the member with this node's peer address: its zone, weight and
+    /// partitions. The node waits as a spare while that member answers, or while its loss could cost data. Has no effect
+    /// with --spare or --as-new.
+    #[arg(num_args = 0..=1, default_missing_value = "true")]
+    replace_self: bool = false, "SLIPRING_REPLACE_SELF";
     /// The full id of the node on which slipring recover was run. Needed only if that node joined while this one was
     /// stopped: this node then accepts the layout from it. Needed for one start only.
     follow: String = String::new(), "SLIPRING_FOLLOW";

@@ -136,6 +136,7 @@ async fn serve(
         .clients(settings.clients(connections))
         .protect(join_token::of(settings, is_member)?)
         .need_users(settings.is_reachable() && !settings.insecure && password.is_none())
+        .replace_self(settings.replace_self)
         .secret(secret);
     let starting = join_and_wait(slipring_apps::install(builder), settings, &seeds, password);
     let started = tokio::select! {

@@ -56,6 +56,7 @@
 {{- $release := .Release.Name -}}
 {{- $host := printf "$(POD_NAME).%s-peers.$(POD_NAMESPACE).svc" $release -}}
 {{- $all := dict "name" "$(POD_NAME)" "advertise" (printf "%s:%s" $host $node.peer_port) "data" $node.data "bind" "0.0.0.0" -}}
+{{- if eq (toString .Values.replaceSelf) "true" }}{{ $_ := set $all "replace_self" "true" }}{{ end -}}
 {{- /* `user`, `password_file`, `ca` and `node` are for client commands in the container. */ -}}
 {{- if $node.isInsecure -}}
   {{- $_ := set $all "insecure" "true" -}}

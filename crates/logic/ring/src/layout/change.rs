@@ -80,6 +80,16 @@ impl Changes {
 }
 
 impl Change {
+    /// The node whose data this change gives up, if any.
+    #[must_use]
+    pub fn given_up(&self) -> Option<NodeId> {
+        match self.change {
+            NodeChange::State(NodeState::Lost) => Some(self.node),
+            NodeChange::Replaces(dead) => Some(dead),
+            NodeChange::State(_) | NodeChange::Weight(_) | NodeChange::Zone(_) => None,
+        }
+    }
+
     /// Whether one node takes the place of another.
     pub(super) fn is_replacement(&self) -> bool {
         matches!(self.change, NodeChange::Replaces(_))

@@ -102,14 +102,14 @@ def test_second_of_two_nodes_replaces_itself(start):
 def test_replacement_survives_kills_and_further_losses(start):
     cluster = start(3)
     victim = cluster.nodes[1]
+    # This bucket is an objection, so each of these nodes stays a spare until it is lost, too.
+    slipring("bucket", "create", "single", "--set", "replicas=1", node=cluster.nodes[0])
     former = wipe(victim)
-    # The zone is an objection, so each of these nodes stays a spare until it is lost, too.
-    victim.extra = (*SETTINGS, "--zone", "elsewhere")
     for _ in range(3):
         victim.start()
         assert sorted(states(cluster).values()) == ["active", "active", "active", "drained"]
         wipe(victim)
-    victim.extra = SETTINGS
+    slipring("bucket", "delete", "single", node=cluster.nodes[0])
     known = set(states(cluster))
     victim.launch()
     wait_until("it is admitted", lambda: set(states(cluster)) - known)
@@ -145,6 +145,18 @@ def test_member_that_answers_is_not_replaced(start):
     cluster.started.append(twin.launch())
     wait_for_log(twin, "which still answers")
     assert states(cluster) == before
+
+
+def test_node_in_another_zone_waits_outside(start):
+    cluster = start(3)
+    victim, before = cluster.nodes[1], states(cluster)
+    former = wipe(victim)
+    victim.extra = (*SETTINGS, "--zone", "elsewhere")
+    wait_for_log(victim.launch(), "the node is in zone elsewhere")
+    assert states(cluster) == before
+    slipring("remove", "--lost", former, "--force", node=cluster.nodes[0])
+    victim.wait()
+    assert_whole(cluster, former)
 
 
 def test_token_for_spares_replaces_no_member(start):

@@ -13,7 +13,7 @@ use slipring_consensus::{LayoutGroup, PROPOSAL_PATIENCE};
 use slipring_model::{Error, NodeId};
 use slipring_peering::MemberState;
 use slipring_ring::{
-    Change, Changes, Layout, NodeEntry, NodeState, Succession, giving_up_failed_successors,
+    Change, Changes, Layout, NodeEntry, NodeState, Role, Succession, giving_up_failed_successors,
     objection_to_succession, predecessors,
 };
 use slipring_tasks::block_in_place;
@@ -37,19 +37,27 @@ enum Delay {
 }
 
 impl Bootstrap {
-    /// The entry with which a member admits a successor: a spare, with the weight of its predecessor.
+    /// The entry with which a member admits a successor: a spare, with the zone and weight of its predecessor.
     ///
     /// # Errors
-    /// `Unavailable`: an earlier successor at this address may be alive, or could not be given up.
+    /// `Unavailable`: it names another zone, or an earlier successor at this address is not given up yet.
     pub(crate) async fn entry_of_successor(
         &self,
         group: &LayoutGroup,
         layout: &Layout,
         (node, mut entry): (NodeId, NodeEntry),
     ) -> Result<NodeEntry, Error> {
-        let Some((_, former)) = predecessors(layout, node, &entry.addresses.peer).into_iter().next() else {
+        let Some((id, former)) = predecessors(layout, node, &entry.addresses.peer).into_iter().next() else {
             return Ok(entry);
         };
+        // This objection comes before the admission: a spare in another zone could take the vote of a living member.
+        if ![DEFAULT_ZONE, &former.role.zone].contains(&entry.role.zone.as_str()) {
+            let (id, own, former) = (id.short(), &entry.role.zone, &former.role.zone);
+            return Err(Error::unavailable(format!(
+                "the node is in zone {own}, and member {id} with its address is in zone {former}; start the node in that \
+                 zone, or run `slipring remove --lost {id}`, so that the node joins as a new member"
+            )));
+        }
         let failed = giving_up_failed_successors(layout, node, &entry.addresses.peer);
         if !failed.is_empty() {
             failed.iter().try_for_each(|change| self.check_gone(change.node)).map_err(Error::unavailable)?;
@@ -57,11 +65,7 @@ impl Bootstrap {
             let proposed = group.propose(command, PROPOSAL_PATIENCE).await;
             proposed.map_err(|error| Error::unavailable(error.to_string()))?;
         }
-        // A node that names its zone keeps it. If that is another zone, the replacement has an objection.
-        if entry.role.zone == DEFAULT_ZONE {
-            entry.role.zone.clone_from(&former.role.zone);
-        }
-        (entry.role.weight, entry.role.state) = (former.role.weight, NodeState::Drained);
+        entry.role = Role { state: NodeState::Drained, ..former.role.clone() };
         Ok(entry)
     }
 

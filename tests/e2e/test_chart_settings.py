@@ -95,8 +95,9 @@ def test_ports_services_and_commands_follow_the_settings():
     assert (container["image"], container["args"]) == ("slipring:20260101", ["start"])
 
 
-@pytest.mark.parametrize("values, is_on", [
-    ({}, True), ({"replaceSelf": False}, False), ({"settings": {"replace_self": False}}, False)])
+@pytest.mark.parametrize(
+    "values, is_on", [({}, True), ({"replaceSelf": False}, False), ({"settings": {"replace_self": False}}, False)]
+)
 def test_pods_replace_themselves_unless_a_value_forbids_it(values, is_on):
     assert install(values)[2]["replace_self"]["value"] is is_on
 

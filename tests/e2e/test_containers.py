@@ -144,8 +144,7 @@ def test_pods_replace_themselves_after_the_loss_of_a_volume(start):
     def members(pod):
         return {node["id"] for node in json.loads(pod.execute("slipring", "status", "--json").stdout)["nodes"]}
 
-    # One of them has founded the cluster, and each of them votes.
-    for pod, other in zip(pods, pods[1:] + pods[:1]):
+    def lose_volume(pod, other):
         before = members(other)
         pod.process.kill()
         pod.process.wait()
@@ -154,6 +153,10 @@ def test_pods_replace_themselves_after_the_loss_of_a_volume(start):
         wait_until("a new node has the place", lambda: len(now := members(other)) == 3 and len(now - before) == 1)
         pod.wait_for("slipring", "health", "--whole")
         assert members(pod) == members(other)
+
+    # One of them has founded the cluster, and each of them votes.
+    for index, pod in enumerate(pods):
+        lose_volume(pod, pods[index - 1])
     assert [pod.client(PASSWORD).get("key") for pod in pods] == [b"value"] * 3
 
 

@@ -4,11 +4,11 @@ import json
 import shutil
 
 import pytest
-
-from conftest import Cluster, Node, slipring, wait_until
 from test_membership import identity
 from test_moving import assert_filled, fill, layout, placed
 from test_replacing import LOCAL, assert_replaced
+
+from conftest import Cluster, Node, slipring, wait_until
 
 KEYS = 1_000
 SETTINGS = (*LOCAL, "--replace-self")
@@ -156,6 +156,17 @@ def test_node_in_another_zone_waits_outside(start):
     assert states(cluster) == before
     slipring("remove", "--lost", former, "--force", node=cluster.nodes[0])
     victim.wait()
+    assert_whole(cluster, former)
+
+
+def test_new_token_admits_after_a_rotation(start):
+    cluster = start(3)
+    victim, asked = cluster.nodes[1], cluster.nodes[0]
+    slipring("ca", "rotate", node=asked)
+    token = slipring("token", "create", "--uses", "1000", "--expires", "365d", node=asked).stdout.strip()
+    former = wipe(victim)
+    victim.extra = (*SETTINGS, "--expect", "3", "--token", token)
+    victim.start()
     assert_whole(cluster, former)
 
 

@@ -24,7 +24,7 @@ use crate::identity::{Membership, SharedKeys};
 use crate::introduction::{Introductions, Phase};
 use crate::rival::Rivals;
 
-/// The zone of a node whose settings name none.
+/// The zone of a node if its settings name none.
 pub const DEFAULT_ZONE: &str = "default";
 /// The founder's number in the layout group.
 const FOUNDER: u64 = 1;

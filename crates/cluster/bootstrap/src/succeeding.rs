@@ -72,7 +72,7 @@ impl Bootstrap {
     /// Checks that this member has no connection to a predecessor of a node.
     ///
     /// # Errors
-    /// `Unavailable`: it has one. The connection may outlast a predecessor whose machine has vanished.
+    /// `Unavailable`: it has one. The connection may outlast the machine of a predecessor.
     pub(crate) fn check_vacant(
         &self,
         layout: &Layout,

@@ -80,7 +80,7 @@ impl Changes {
 }
 
 impl Change {
-    /// The node whose data this change gives up, if any.
+    /// The node that this change gives up, if any.
     #[must_use]
     pub fn given_up(&self) -> Option<NodeId> {
         match self.change {

@@ -39,9 +39,14 @@ pub(crate) fn offered(binary: &Path) -> Result<BTreeSet<String>> {
     Ok(lines)
 }
 
+/// The description of each setting, in an environment with at most this variable.
+pub(crate) fn config(binary: &Path, variable: Option<(&str, &str)>) -> Result<Vec<Value>> {
+    Ok(serde_json::from_str(&run(binary, &["config", "--json"], variable)?)?)
+}
+
 /// Each key of the configuration file, and its value.
 fn settings(binary: &Path, variable: Option<(&str, &str)>) -> Result<Vec<(String, Value)>> {
-    let all: Vec<Value> = serde_json::from_str(&run(binary, &["config", "--json"], variable)?)?;
+    let all = config(binary, variable)?;
     let read =
         |setting: &Value| Some((setting.get("name")?.as_str()?.to_owned(), setting.get("value")?.clone()));
     Ok(all.iter().filter_map(read).collect())

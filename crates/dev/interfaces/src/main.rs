@@ -1,10 +1,13 @@
 //! The interfaces that a release offers: generates their gRPC code, and compares them with their record in `tests/offered`.
 //!
 //! `library` and `proto` read source files. `commands` and `node` ask a binary, so they have the view of users.
+//! `pages` writes the reference of settings, metrics and limits.
 
 mod commands;
 mod library;
+mod markdown;
 mod node;
+mod pages;
 mod proto;
 mod record;
 
@@ -14,15 +17,17 @@ use anyhow::Result;
 use clap::Parser;
 use xtask::shell::root;
 
+use node::Node;
+use pages::Page;
 use record::Record;
 
 #[derive(Parser)]
 enum Task {
     /// Write the code that is generated from the protos.
     Generate,
-    /// Fail if generated code is out of date, or if the offer differs from the record.
+    /// Fail if generated code or a generated page is out of date, or if the offer differs from the record.
     Check { binary: PathBuf },
-    /// Add new entries to the record. No entry is ever removed.
+    /// Add new entries to the record. No entry is ever removed. For this checkout, also write the generated pages.
     Add {
         binary: PathBuf,
         /// The source of the binary, if it is not this checkout.
@@ -35,16 +40,20 @@ fn main() -> Result<()> {
         Task::Generate => proto::write(),
         Task::Check { binary } => {
             proto::check()?;
-            record::check(&offered(&binary, &root())?)
+            let node = Node::start(&binary)?;
+            record::check(&offered(&binary, &node, &root())?)?;
+            pages::check(&pages::generate(&binary, &node)?)
         }
         Task::Add { binary, checkout } => {
-            offered(&binary, &checkout.unwrap_or_else(root))?.iter().try_for_each(Record::add)
+            let (node, is_own) = (Node::start(&binary)?, checkout.is_none());
+            offered(&binary, &node, &checkout.unwrap_or_else(root))?.iter().try_for_each(Record::add)?;
+            let pages = if is_own { pages::generate(&binary, &node)? } else { Vec::new() };
+            pages.iter().try_for_each(Page::write)
         }
     }
 }
 
-fn offered(binary: &Path, checkout: &Path) -> Result<Vec<Record>> {
-    let node = node::Node::start(binary)?;
+fn offered(binary: &Path, node: &Node, checkout: &Path) -> Result<Vec<Record>> {
     Ok(vec![
         Record { name: "library", entries: library::offered(checkout)? },
         Record { name: "grpc", entries: proto::offered(checkout)? },

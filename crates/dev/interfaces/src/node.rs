@@ -89,14 +89,16 @@ impl Node {
     /// Each metric with its type, and the names of its labels.
     pub(crate) fn metrics(&self) -> Result<BTreeSet<String>> {
         let mut lines = BTreeSet::new();
-        for line in self.get("/metrics")?.lines() {
+        for line in self.metrics_text()?.lines() {
             lines.extend(line.strip_prefix("# TYPE ").map(str::to_owned));
-            if let Some((name, labels)) = line.split_once('{').filter(|_| !line.starts_with('#')) {
-                let labels = labels.split("\",").filter_map(|label| label.split_once('='));
-                lines.extend(labels.map(|(label, _)| format!("{name} label {label}")));
-            }
+            lines.extend(labels_of(line).map(|(name, label)| format!("{name} label {label}")));
         }
         Ok(lines)
+    }
+
+    /// The response to `/metrics`.
+    pub(crate) fn metrics_text(&self) -> Result<String> {
+        self.get("/metrics")
     }
 
     fn ask<T: redis::FromRedisValue>(&self, words: &[&str]) -> Result<T> {
@@ -120,6 +122,14 @@ impl Drop for Node {
         // The process may have ended already.
         let _ = self.process.kill().and_then(|()| self.process.wait());
     }
+}
+
+/// The name of each label in a line of metrics, with the name of the series.
+pub(crate) fn labels_of(line: &str) -> impl Iterator<Item = (&str, &str)> {
+    let sample = line.split_once('{').filter(|_| !line.starts_with('#'));
+    sample.into_iter().flat_map(|(name, labels)| {
+        labels.split("\",").filter_map(move |label| Some((name, label.split_once('=')?.0)))
+    })
 }
 
 /// Adds a line for each leaf of a part of the OpenAPI document. Parameters are known by their names, not by their places.

@@ -23,7 +23,7 @@ const MODULES: &[(&str, &str)] = &[
     ),
     ("clients", "clients load quotas"),
     ("features", ""),
-    ("interfaces", "proto library commands node record"),
+    ("interfaces", "proto library commands node record markdown pages"),
     (
         "kv",
         "bits bitwise common_runs decimal lzf payload request forwarded execute+precondition events redis+service tests",

@@ -78,6 +78,7 @@ const EDGES: &[(&str, &[&str])] = &[
         "slipring-bootstrap",
         &[
             "model",
+            "tasks",
             "ring",
             "membership",
             "wire",

@@ -112,6 +112,7 @@ async fn serve(
             .clients(settings.clients(connections))
             .protect(join_token::of(settings, is_member)?)
             .need_users(inputs.needs_users(settings))
+            .replace_self(settings.replace_self)
             .secret(inputs.secret);
     let started = tokio::select! {
         started = join_and_wait(slipring_apps::install(builder), settings, &seeds, inputs.password) => {

@@ -47,6 +47,8 @@ def run(folder, *scripts):
     command = ["unshare", "--net", "--mount-proc", "--pid", "--fork", "--kill-child"]
     command += ["bash", "-e", "-c", "\n".join(lines)]
     variables = {"PATH": f"{folder / 'bin'}:{os.environ['PATH']}"}
-    done = subprocess.run(command, cwd=folder, env=variables, capture_output=True, text=True, timeout=COMMAND_TIMEOUT, check=False)
+    done = subprocess.run(
+        command, cwd=folder, env=variables, capture_output=True, text=True, timeout=COMMAND_TIMEOUT, check=False
+    )
     assert done.returncode == 0, done.stdout + done.stderr[-6000:]
     return done.stdout

@@ -24,7 +24,9 @@ def saved(text):
 def run(*arguments, code=0, data=None, **variables):
     environment = {"PATH": os.environ["PATH"], **variables}
     command = [BINARY, *arguments]
-    done = subprocess.run(command, input=data, env=environment, capture_output=True, timeout=COMMAND_TIMEOUT, check=False)
+    done = subprocess.run(
+        command, input=data, env=environment, capture_output=True, timeout=COMMAND_TIMEOUT, check=False
+    )
     assert done.returncode == code, done
     return done.stdout.decode(), done.stderr.decode()
 

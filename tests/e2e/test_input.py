@@ -79,6 +79,8 @@ def test_wrong_value_names_its_cause_and_its_source(tmp_path):
     assert "did you mean SLIPRING_REDIS_PORT?" in run("config", SLIPRING_REDISPORT="1")[1]
     assert run("config", SLIPRING_PORT="tcp://10.0.0.1:6379", SLIPRING_SERVICE_HOST="10.0.0.1")[1] == ""
     assert "names no level" in run("config", "--log", "verbose")[1]
+    file.write_text("secret \n")
+    assert "that space counts" in run("config", "--initial-password-file", file)[1]
     for command in (("token", "create"), ("user", "token", "ada")):
         assert "must be a duration" in run(*command, "--expires", "30д", code=2)[1]
     for text, words in [

@@ -76,7 +76,9 @@ enum Command {
         #[command(flatten)]
         supervision: start::Supervision,
     },
-    /// Start a node that joins a cluster: the same as `start --join ADDR`.
+    /// Start a node that joins a cluster.
+    ///
+    /// This is the same as `start --join ADDR`.
     #[command(after_help = help::USUAL_SETTINGS, after_long_help = help::EXAMPLES)]
     Join {
         /// The peer address of a member, as host or host:port, or a source of addresses such as dns://name:port.
@@ -87,14 +89,16 @@ enum Command {
         #[command(flatten)]
         supervision: start::Supervision,
     },
-    /// Start three nodes on this machine, and show how the cluster survives the crash of one.
+    /// Show how three nodes survive the crash of one.
     Demo(demo::Options),
-    /// Send Redis commands to the cluster: one command, or those of a prompt or a pipe.
+    /// Send Redis commands: one, or those of a prompt or a pipe.
     #[command(after_help = shell::EXAMPLES)]
     Cli(shell::Options),
     /// Show the cluster: its nodes, their connections and their data.
     Status,
-    /// Show the load of each node, and refresh it every second. The key q ends the command.
+    /// Show the load of each node, and refresh it every second.
+    ///
+    /// The key q ends the command.
     Top(top::Options),
     /// Print a value, or all its siblings.
     Get {
@@ -120,26 +124,30 @@ enum Command {
         #[command(flatten)]
         change: Change,
     },
-    /// Count requests for a key if they are within a rate. The exit code is 1 if they are not.
+    /// Count requests for a key if they are within a rate.
+    ///
+    /// The exit code is 1 if they are not.
     Limit(Limit),
     /// Create, list, change and delete buckets.
     #[command(subcommand)]
     Bucket(BucketCommand),
-    /// Create, list, change and delete users, their permissions and their tokens.
+    /// Manage users, their permissions and their tokens.
     #[command(subcommand)]
     User(UserCommand),
-    /// Show the latest changes of the cluster, each with its user and address.
+    /// Show the latest changes of the cluster, and their authors.
     Audit,
     /// Create, list and revoke the tokens with which new nodes join.
     #[command(subcommand)]
     Token(TokenCommand),
-    /// Show or replace the authority that signs the certificates of the nodes.
+    /// Show or replace the authority of the nodes' certificates.
     #[command(subcommand)]
     Ca(AuthorityCommand),
     /// Show the layout, and plan, commit or revert changes of it.
     #[command(subcommand)]
     Layout(LayoutCommand),
-    /// Move all data away from a node. It remains a member, and gets its share again after `restore`.
+    /// Move all data away from a node.
+    ///
+    /// It remains a member, and gets its share again after `restore`.
     Drain {
         /// The node's name, the beginning of its id, or one of its addresses.
         name: String,
@@ -170,9 +178,9 @@ enum Command {
         #[command(flatten)]
         waiting: Waiting,
     },
-    /// Replace a dead node by another one, which gets its zone, its weight and its partitions.
+    /// Replace a dead node by another one.
     ///
-    /// The new node rebuilds the copies from other replicas. If it was started with --spare, no other data moves. The
+    /// The new node gets its zone, its weight and its partitions, and rebuilds the copies from other replicas. If it was started with --spare, no other data moves. The
     /// data of the dead node is given up.
     Replace {
         /// The dead node: its name, the beginning of its id, or one of its addresses. For a live node with --force: its whole id.
@@ -186,16 +194,20 @@ enum Command {
         #[command(flatten)]
         waiting: Waiting,
     },
-    /// Check whether any one node may be stopped now: no partition lacks a copy that it could have. The exit code is 1
-    /// if not.
+    /// Check whether any one node may be stopped now.
+    ///
+    /// That is so if no partition lacks a copy that it could have. The exit code is 1 if not.
     OkToStop {
         #[command(flatten)]
         waiting: Waiting,
     },
-    /// Check whether a node is ready for clients. The exit code is 1 if not.
+    /// Check whether a node is ready for clients.
+    ///
+    /// The exit code is 1 if not.
     Health(Health),
-    /// Recover the cluster on a stopped node, after a permanent loss of most voters of the layout group, or of the passwords
-    /// of all administrators.
+    /// Recover the cluster on a stopped node.
+    ///
+    /// This helps after a permanent loss of most voters of the layout group, or of the passwords of all administrators.
     ///
     /// Without --lost, the command shows the state in the data directory, and changes nothing. With --lost, the node
     /// becomes the only voter, and the named nodes are given up. Layout changes that only those nodes know are lost.
@@ -213,10 +225,10 @@ enum Command {
         #[command(flatten)]
         place: Place,
     },
-    /// Replace the key that encrypts the data directory of a stopped node.
+    /// Replace the disk key of a stopped node.
     #[command(subcommand)]
     Key(KeyCommand),
-    /// Show every setting, its value and its source, and check them as a start does.
+    /// Show all settings and their sources, and check them.
     #[command(after_help = help::USUAL_SETTINGS, after_long_help = help::EXAMPLES)]
     Config {
         #[command(flatten)]

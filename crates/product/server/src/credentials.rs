@@ -107,7 +107,12 @@ pub(crate) fn auth_command() -> Option<[String; 3]> {
 pub(crate) fn read_secret(path: &Path) -> anyhow::Result<String> {
     let place = path.display();
     let text = read_small_text(path, SECRET_BYTES_MAX).with_context(|| format!("cannot read {place}"))?;
-    first_line(&text).with_context(|| format!("{place} is empty"))
+    let secret = first_line(&text).with_context(|| format!("{place} is empty"))?;
+    // On Windows, `echo secret > FILE` writes such a space.
+    if secret.trim() != secret {
+        note!("slipring: the line in {place} begins or ends with a space; in a password, that space counts");
+    }
+    Ok(secret)
 }
 
 fn first_line(text: &str) -> Option<String> {

@@ -46,7 +46,7 @@ struct Asking<'a> {
 }
 
 impl HttpPort {
-    /// The port with this URL, whose scheme and port may be missing. `None` is the node on this machine.
+    /// The port with this URL. Its scheme and port may be missing. `None` is the node on this machine.
     pub(crate) fn new(url: Option<&str>, timeout: Duration) -> Self {
         let (is_default, url) = (url.is_none(), url.unwrap_or(DEFAULT_URL));
         Self { url: url.trim().trim_end_matches('/').to_owned(), is_default, timeout }

@@ -1,4 +1,4 @@
-//! A TLS client that also trusts a server whose own certificate is in the file of authorities.
+//! A TLS client that also trusts a server with its own certificate in the file of authorities.
 //!
 //! `openssl req -x509` marks a self-signed certificate as an authority, which the rules of the web refuse for a server. Such
 //! a certificate needs no host name, because only the holder of its key can complete the handshake.

@@ -68,7 +68,7 @@ pub(super) fn note_unknown_variables(command: &Command) {
     }
 }
 
-/// Kubernetes sets variables for each service whose name begins with `slipring`.
+/// Kubernetes sets variables for each service with a name like `slipring`.
 fn is_of_kubernetes(name: &str) -> bool {
     let is_link =
         || std::env::var(name).is_ok_and(|value| value.starts_with("tcp://") || value.starts_with("udp://"));

@@ -1161,7 +1161,7 @@ pub struct CallRequest {
     /// The name of the service.
     #[prost(string, tag = "1")]
     pub service: ::prost::alloc::string::String,
-    /// The bucket's name. Empty means `default`.
+    /// The bucket's name. Empty means the service's own bucket, which the first call creates, or else `default`.
     #[prost(string, tag = "2")]
     pub bucket: ::prost::alloc::string::String,
     /// 1 to 4096 bytes.

@@ -86,7 +86,8 @@ def test_every_setting_reaches_the_node():
 
 
 def test_ports_services_and_commands_follow_the_settings():
-    settings = {"http-port": 8000, "redis_port": 6000, "peer_port": 7000, "token": "a", "tls": "auto", "zone": None}
+    token = slipring("token", "create", "--founding").stdout.strip()
+    settings = {"http-port": 8000, "redis_port": 6000, "peer_port": 7000, "token": token, "tls": "auto", "zone": None}
     objects, container, found = install({"settings": settings, "insecure": True, "image": {"tag": 20_260_101}})
     assert [port["containerPort"] for port in container["ports"]] == [6000, 6100, 8000, 7000, 7000]
     assert [port["port"] for port in objects["Service"]["spec"]["ports"]] == [7000, 7000]

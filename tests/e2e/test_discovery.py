@@ -238,7 +238,7 @@ def test_what_is_no_source_is_refused_with_the_way_out(tmp_path):
         assert done.returncode == 1
         return done.stderr
 
-    assert "host:port" in refusal("--join", "nowhere")
+    assert "host:port" in refusal("--join", "no/where")
     assert "dns+srv://" in refusal("--join", "gopher://a:1")
     assert "accepts no announcements" in refusal("--announce", "dns://a:1")
     for feature in ("etcd", "zookeeper", "kubernetes", "libp2p"):

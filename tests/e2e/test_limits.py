@@ -305,7 +305,7 @@ def test_many_values_from_replicas_share_the_limit():
         cluster.close()
 
 
-@pytest.mark.parametrize("memory, starts", [("67108863", False), ("67108864", True), ("64MiB", True), ("1.5GB", False)])
+@pytest.mark.parametrize("memory, starts", [("67108863", False), ("67108864", True), ("64MiB", True), ("1,5GB", False)])
 def test_clients_memory_has_a_least_value(memory, starts):
     import conftest
     done = conftest.slipring("config", "--clients-memory", memory, check=False)

@@ -22,7 +22,7 @@ impl Inputs {
     /// Reads the files that a node needs before it touches its data directory.
     pub(crate) fn read(settings: &Settings) -> anyhow::Result<Self> {
         if settings.data.is_file() {
-            bail!("data: {} is a file; set a directory with --data", settings.data.display());
+            bail!("the data directory {} is a file; set a directory with --data", settings.data.display());
         }
         // An invalid source must not leave a new data directory behind.
         sources(settings, None)?;

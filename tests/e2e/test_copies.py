@@ -101,7 +101,7 @@ def test_copies_and_drains_are_planned_and_taken_back_together(five):
     for body, status, word in [
         (b'{"replicas": 8}', 400, "1..=7"),
         (b'{"replicas": 3, "epoch": 1}', 409, "read it again"),
-        (b'{"copies": 3}', 400, "must describe a change of the bucket"),
+        (b'{"copies": 3}', 400, "unknown field `copies`, expected one of"),
     ]:
         answer = http(five.nodes[3], "PATCH", "/v1/buckets/kept", data=body)
         assert answer[0] == status and word in answer[1].decode(), answer

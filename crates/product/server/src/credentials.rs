@@ -46,15 +46,10 @@ impl Options {
         let credentials = match (&self.user, &self.user_token_file) {
             (Some(name), _) => Credentials::Password { name: name.clone(), password: self.password(name)? },
             (None, Some(path)) => Credentials::Token(read_secret(path)?.trim().to_owned()),
-            (None, None)
-                if self.password_file.is_some()
-                    || variable_password().is_some_and(|text| !text.is_empty()) =>
-            {
-                Credentials::Password {
-                    name: DEFAULT_USER.to_owned(),
-                    password: self.password(DEFAULT_USER)?,
-                }
-            }
+            (None, None) if self.password_file.is_some() => Credentials::Password {
+                name: DEFAULT_USER.to_owned(),
+                password: self.password(DEFAULT_USER)?,
+            },
             (None, None) => return Ok(()),
         };
         // Only the first call has an effect, and there is no other.
@@ -66,16 +61,12 @@ impl Options {
         if let Some(path) = &self.password_file {
             return read_secret(path);
         }
-        match variable_password() {
-            Some(password) => Ok(password),
-            None if io::stdin().is_terminal() => prompt(&format!("Password of {name}: ")),
-            None => bail!("the password of {name} is missing; use --password-file or SLIPRING_PASSWORD"),
+        match std::env::var("SLIPRING_PASSWORD") {
+            Ok(password) => Ok(password),
+            Err(_) if io::stdin().is_terminal() => prompt(&format!("Password of {name}: ")),
+            Err(_) => bail!("the password of {name} is missing; use --password-file or SLIPRING_PASSWORD"),
         }
     }
-}
-
-fn variable_password() -> Option<String> {
-    std::env::var("SLIPRING_PASSWORD").ok()
 }
 
 /// Whether the command line has a login.

@@ -101,6 +101,9 @@ def test_no_output_shows_a_secret(tmp_path):
     shown = run("start", "--help", **secrets) + run("config", code=1, **secrets)
     shown += run("config", "--config", file, code=1) + run("cli", "-u", "redis://:hunter2@a:x", "ping", code=1)
     shown += run("config", "--join", "etcd://root:hunter2@a:1/p", code=1)
+    shown += run("status", "--node", "http://ada:hunter2@127.0.0.1:1", code=1)
+    for flag in ("--otlp", "--http-origin"):
+        shown += run("config", flag, "ftp://ada:hunter2@a", code=1)
     run("man", tmp_path, **secrets)
     assert "hunter2" not in "".join(shown) + (tmp_path / "slipring-start.1").read_text()
 

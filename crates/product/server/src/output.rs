@@ -9,6 +9,7 @@ use std::fmt::{self, Write as _};
 use std::io::{self, Write};
 
 use anyhow::Context;
+use slipring_discovery::without_password;
 
 /// Writes a line to standard output. Returns from the function if that fails.
 macro_rules! say {
@@ -108,7 +109,10 @@ fn is_control(letter: char) -> bool {
 
 /// Writes a line to standard error. Ignores errors, as there is no other place to report them.
 pub(crate) fn message(text: fmt::Arguments<'_>) {
-    let _ = writeln!(io::stderr().lock(), "{}", harmless(&text.to_string()));
+    // An error repeats the URL that has caused it, and a URL may have a password.
+    let hidden = |word: &str| if word.contains("://") { without_password(word) } else { word.to_owned() };
+    let words: Vec<String> = text.to_string().split(' ').map(hidden).collect();
+    let _ = writeln!(io::stderr().lock(), "{}", harmless(&words.join(" ")));
 }
 
 fn is_open(written: io::Result<()>) -> anyhow::Result<bool> {

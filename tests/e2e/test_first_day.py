@@ -69,12 +69,15 @@ def test_only_the_owner_needs_no_login(tmp_path):
     setpriv --reuid 65534 /run/slipring status 2>&1 && exit 1
     # A process with the same user and network, and without the data directory.
     unshare --mount sh -c 'mount -t tmpfs none slipring-data; slipring status 2>&1' && exit 1
+    # The listener gets no token from a file of another user.
+    chown 65534 slipring-data/owner-token
+    slipring status 2>&1 && exit 1
     true
     """
     shown = run(tmp_path, FOUNDER, commands)
     assert "ok\nhello\n" in shown and "(owner)" in shown and "requests/s" in shown
     assert "ada" in shown.rpartition("┘")[2] and "\ndefault\nmode 600\n" in shown
-    assert "cannot connect to a node" in shown and "this node needs a user" in shown
+    assert "cannot connect to a node" in shown and shown.count("this node needs a user") == 2
 
 
 @pytest.mark.feature_63

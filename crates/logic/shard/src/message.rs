@@ -1,0 +1,79 @@
+//! The messages between the replicas of a shard. New variants must come at the end, and fields must not change.
+
+use serde::{Deserialize, Serialize};
+
+use crate::log::{Base, Entry, EntryId};
+
+/// A message with the state of its sender.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Envelope {
+    /// The sender's term.
+    pub term: u64,
+    /// The sender's life.
+    pub life: u64,
+    /// The message.
+    pub message: Message,
+}
+
+/// A message. Any of them may be lost, late or repeated.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Message {
+    /// Asks for a vote.
+    Vote {
+        /// The candidate's last entry.
+        last: EntryId,
+        /// Whether the candidate only asks if it would get the vote. So a node that was cut off ends no term.
+        is_trial: bool,
+    },
+    /// The answer to `Vote`.
+    Voted {
+        /// Whether the candidate has the vote.
+        is_granted: bool,
+        /// As in the question.
+        is_trial: bool,
+    },
+    /// Entries of the leader, or a heartbeat.
+    Append {
+        /// The entry before them.
+        previous: EntryId,
+        /// The entries.
+        entries: Vec<Entry>,
+        /// The leader's last committed index.
+        commit: u64,
+        /// The leader's latest question whether it still leads.
+        round: u64,
+    },
+    /// The answer to `Append` and `Restart`.
+    Appended {
+        /// Whether the follower had the previous entry.
+        is_accepted: bool,
+        /// If it had, its log equals the leader's up to here. If not, the leader should try the entries after this one.
+        index: u64,
+        /// Its log equals the leader's and is on disk up to here.
+        synced: u64,
+        /// The latest round that it has heard of.
+        round: u64,
+        /// Its health.
+        health: Health,
+    },
+    /// The leader no longer has the entries that the follower lacks. The follower begins its log here, and fetches the records.
+    Restart(Base),
+    /// The follower has all entries, and should begin an election at once.
+    TakeOver,
+}
+
+/// The fitness of a replica.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Health {
+    /// Whether it has all records. If not, its log counts for no write, and it leads only to pass the lead on.
+    pub is_whole: bool,
+    /// Whether it can store entries.
+    pub has_room: bool,
+    /// Whether it would be a good leader.
+    pub wants_lead: bool,
+}
+
+impl Health {
+    /// That of a replica without any trouble.
+    pub const GOOD: Self = Self { is_whole: true, has_room: true, wants_lead: true };
+}

@@ -1,0 +1,392 @@
+//! One replica of a group: its term, its log and its role.
+//!
+//! The owner passes inputs to [`Raft::handle`], and calls [`Raft::flush`] after the last one. It stores effects in their order,
+//! syncs when [`Raft::begin_sync`] says so, and applies committed entries.
+//!
+//! Invariant: a vote or an entry counts only once it is on disk. No decision depends on a clock: ticks only begin elections.
+
+mod election;
+mod follower;
+mod leader;
+mod steering;
+
+use std::collections::BTreeSet;
+use std::ops::RangeInclusive;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use slipring_model::{Mutant, NodeId};
+
+use crate::log::{Base, Body, Entry, EntryId, Log, Totals};
+use crate::message::{Envelope, Health, Message};
+use crate::voters::{Absent, Member, Voters};
+use follower::Following;
+use leader::Leading;
+
+/// A follower begins an election after so many ticks without its leader, plus up to half as many. A leader steps down after as
+/// many ticks without a quorum.
+const SILENT_TICKS: u32 = 10;
+/// Revisions continue at the time times this number if entries may be lost. No shard makes as many changes in a millisecond, so
+/// no fencing token is given twice.
+const REVISIONS_PER_MS: u64 = 1000;
+
+/// The term of a replica, and its vote in it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Vote {
+    /// The term.
+    pub term: u64,
+    /// The candidate that has the vote.
+    pub candidate: Option<Member>,
+}
+
+/// The wishes of the layout for a group.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Aim {
+    /// The nodes that should vote. The first one should lead.
+    pub target: Vec<NodeId>,
+    /// The epoch since which this is so.
+    pub epoch: u64,
+    /// Whether the layout waits for voters with this epoch.
+    pub is_moving: bool,
+    /// The nodes that the operator has given up.
+    pub lost: BTreeSet<NodeId>,
+}
+
+/// An event for the machine.
+#[derive(Clone, Debug)]
+pub enum Input {
+    /// The interval of heartbeats has passed.
+    Ticked {
+        /// The Unix time in milliseconds.
+        time_ms: u64,
+    },
+    /// A message has arrived.
+    Received(NodeId, Envelope),
+    /// The connection to a node has ended.
+    Disconnected(NodeId),
+    /// The sync that [`Raft::begin_sync`] has asked for is complete.
+    Synced,
+    /// The layout has changed.
+    Aimed(Aim),
+    /// The health of this replica has changed.
+    Examined(Health),
+    /// This node may not take part for now.
+    Suspended,
+}
+
+/// A task for the owner.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Effect {
+    /// Send a message. If there are indices, first add their entries to it.
+    Send {
+        /// The receiver.
+        to: NodeId,
+        /// The message.
+        envelope: Envelope,
+        /// The entries of an `Append`.
+        entries: Option<RangeInclusive<u64>>,
+    },
+    /// Store [`Raft::vote`].
+    SaveVote,
+    /// Store an entry.
+    Save(Entry),
+    /// Remove entries.
+    Remove(RangeInclusive<u64>),
+    /// The log begins again after the entry that now counts as applied. The records do not fit it.
+    Restart {
+        /// Remove all entries up to this index.
+        last: u64,
+    },
+}
+
+enum Role {
+    Follower(Following),
+    Candidate { is_trial: bool, granted: Vec<Member> },
+    Leader(Leading),
+}
+
+/// The part of the state that is on disk.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct Durable {
+    vote: Option<Vote>,
+    index: u64,
+}
+
+/// The machine of one replica.
+pub struct Raft {
+    me: Member,
+    vote: Vote,
+    log: Log,
+    commit: u64,
+    applied: u64,
+    role: Role,
+    synced: Durable,
+    /// The state that the sync under way covers.
+    syncing: Option<Durable>,
+    /// The ticks until the next election.
+    timer: u32,
+    aim: Aim,
+    absent: Absent,
+    health: Health,
+    time_ms: u64,
+    random: u64,
+}
+
+impl Raft {
+    /// A replica with its stored state. None of it counts as synced, because only the process may have ended.
+    #[must_use]
+    pub fn new(me: Member, (vote, log, applied): (Vote, Log, u64), seed: u64) -> Self {
+        let mut raft = Self {
+            me,
+            vote,
+            log,
+            commit: applied,
+            applied,
+            role: Role::Follower(Following::default()),
+            synced: Durable { vote: None, index: 0 },
+            syncing: None,
+            timer: 0,
+            aim: Aim::default(),
+            absent: Absent::default(),
+            health: Health::default(),
+            time_ms: 0,
+            random: seed,
+        };
+        raft.absent.lives.insert(me.node, me.life);
+        // A trial disturbs no leader, so the first one need not wait long.
+        let is_first = raft.log.voters().members.first() == Some(&me);
+        raft.timer = if is_first { 0 } else { raft.draw(3, 4) };
+        raft
+    }
+
+    /// Applies one input. Never blocks, never fails, never reads a clock.
+    pub fn handle(&mut self, input: Input, effects: &mut Vec<Effect>) {
+        match input {
+            Input::Ticked { time_ms } => {
+                self.time_ms = time_ms;
+                self.ticked(effects);
+            }
+            Input::Received(from, envelope) => self.received(from, envelope, effects),
+            Input::Disconnected(node) => self.disconnected(node),
+            Input::Synced => self.synced = self.syncing.take().unwrap_or(self.synced),
+            Input::Aimed(aim) => {
+                self.absent.lost.clone_from(&aim.lost);
+                self.aim = aim;
+                self.track_peers();
+            }
+            Input::Examined(health) => self.health = health,
+            Input::Suspended => self.step_down(),
+        }
+    }
+
+    /// Draws the conclusions from all inputs so far, and sends the messages that are due.
+    pub fn flush(&mut self, effects: &mut Vec<Effect>) {
+        self.count_votes(effects);
+        self.answer_leader(effects);
+        self.count_answers();
+        self.steer(effects);
+        self.replicate(effects);
+        self.ask_successor(effects);
+    }
+
+    /// Whether the owner must begin a sync now. It must have stored all effects.
+    pub fn begin_sync(&mut self) -> bool {
+        let now = Durable { vote: Some(self.vote), index: self.log.last().index };
+        let is_due = self.syncing.is_none() && self.synced != now;
+        self.syncing = self.syncing.or(is_due.then_some(now));
+        is_due
+    }
+
+    /// Appends changes to the log of a leader. Returns the id of their entry.
+    ///
+    /// # Panics
+    /// This replica does not lead.
+    pub fn propose(
+        &mut self,
+        totals: Totals,
+        (changes, receipts): (Bytes, Bytes),
+        effects: &mut Vec<Effect>,
+    ) -> EntryId {
+        assert!(matches!(self.role, Role::Leader(_)), "only a leader proposes");
+        self.append_own(totals, Body::Changes { changes, receipts }, effects)
+    }
+
+    /// Notes that the owner has applied the next committed entry.
+    pub fn note_applied(&mut self) {
+        assert!(self.applied < self.commit, "only committed entries are applied");
+        self.applied += 1;
+    }
+
+    /// Forgets the entries up to an index, as far as they are applied.
+    pub fn compact(&mut self, index: u64) {
+        self.log.compact(index.min(self.applied));
+    }
+
+    /// Whether its voters have no majority left. Only a look at all replicas can tell whether that is true of the group.
+    #[must_use]
+    pub fn is_stranded(&self) -> bool {
+        self.log.voters().are_stranded(&self.absent)
+    }
+
+    /// Counts the whole log as committed, as the first step of [`Raft::take_over_alone`].
+    pub fn commit_alone(&mut self) {
+        self.step_down();
+        self.commit = self.log.last().index;
+    }
+
+    /// Makes this replica the only voter of a stranded group. Its log begins after `beyond`, so all others begin theirs again.
+    pub fn take_over_alone(&mut self, beyond: EntryId, revision: u64, effects: &mut Vec<Effect>) {
+        let id = EntryId {
+            term: beyond.term.max(self.vote.term) + 1,
+            index: beyond.index.max(self.log.last().index) + 1,
+        };
+        let totals = self.log.totals();
+        let revision = (totals.revision.max(revision) + 1).max(self.time_ms.saturating_mul(REVISIONS_PER_MS));
+        self.enter_term(id.term, effects);
+        let voters = Voters { members: vec![self.me], epoch: self.aim.epoch };
+        self.restart(Base { id, totals: Totals { revision, ..totals }, voters }, effects);
+        self.timer = 0;
+    }
+
+    /// The id of this replica.
+    #[must_use]
+    pub fn me(&self) -> Member {
+        self.me
+    }
+
+    /// Its term and vote.
+    #[must_use]
+    pub fn vote(&self) -> Vote {
+        self.vote
+    }
+
+    /// The index of its log.
+    #[must_use]
+    pub fn log(&self) -> &Log {
+        &self.log
+    }
+
+    /// The last index that it knows to be committed.
+    #[must_use]
+    pub fn commit(&self) -> u64 {
+        self.commit
+    }
+
+    /// The last applied entry, and the totals after it.
+    #[must_use]
+    pub fn applied(&self) -> (EntryId, Totals) {
+        self.log.at(self.applied).expect("the base is applied")
+    }
+
+    /// The leader that it follows, or its own node.
+    #[must_use]
+    pub fn leader(&self) -> Option<NodeId> {
+        match &self.role {
+            Role::Follower(following) => following.leader,
+            Role::Candidate { .. } => None,
+            Role::Leader(_) => Some(self.me.node),
+        }
+    }
+
+    /// Whether it votes.
+    #[must_use]
+    pub fn is_voter(&self) -> bool {
+        self.log.voters().members.contains(&self.me)
+    }
+
+    fn received(
+        &mut self,
+        from: NodeId,
+        Envelope { term, life, message }: Envelope,
+        effects: &mut Vec<Effect>,
+    ) {
+        let known = self.absent.lives.entry(from).or_insert(life);
+        if life < *known || from == self.me.node || self.absent.lost.contains(&from) {
+            return;
+        }
+        *known = life;
+        if term > self.vote.term {
+            self.enter_term(term, effects);
+        }
+        let sender = Member { node: from, life };
+        match message {
+            // Any answer tells the sender the newer term.
+            Message::Vote { .. } | Message::Append { .. } | Message::Restart(_) if term < self.vote.term => {
+                self.send(from, Message::Voted { is_granted: false, is_trial: true }, effects);
+            }
+            _ if term < self.vote.term => {}
+            Message::Vote { last, is_trial } => self.asked_for_vote(sender, last, is_trial, effects),
+            Message::Voted { is_granted, is_trial } => self.voted(sender, is_granted, is_trial),
+            Message::Append { previous, entries, commit, round } => {
+                self.appended(from, (previous, entries), (commit, round), effects);
+            }
+            Message::Appended { is_accepted, index, synced, round, health } => {
+                self.answered(sender, (is_accepted, index), (synced, round), health, effects);
+            }
+            Message::Restart(base) => self.told_to_restart(from, base, effects),
+            Message::TakeOver if self.is_voter() && self.leader() == Some(from) => {
+                self.campaign(false, effects)
+            }
+            Message::TakeOver => {}
+        }
+    }
+
+    fn enter_term(&mut self, term: u64, effects: &mut Vec<Effect>) {
+        self.vote = Vote { term, candidate: None };
+        effects.push(Effect::SaveVote);
+        self.step_down();
+    }
+
+    /// The timer goes on, so that a candidate that cannot win delays no other one.
+    fn step_down(&mut self) {
+        if let Role::Leader(_) = self.role {
+            self.timer = self.patience();
+        }
+        self.role = Role::Follower(Following::default());
+    }
+
+    fn append_own(&mut self, totals: Totals, body: Body, effects: &mut Vec<Effect>) -> EntryId {
+        let id = EntryId { term: self.vote.term, index: self.log.last().index + 1 };
+        let entry = Entry { id, totals, body };
+        self.log.push(&entry);
+        effects.push(Effect::Save(entry));
+        id
+    }
+
+    fn restart(&mut self, base: Base, effects: &mut Vec<Effect>) {
+        effects.push(Effect::Restart { last: self.log.last().index });
+        (self.commit, self.applied) = (base.id.index, base.id.index);
+        self.log = Log::new(base);
+        self.forget_synced(0);
+    }
+
+    /// Notes that the entries after an index were replaced, so no earlier sync covers them.
+    fn forget_synced(&mut self, after: u64) {
+        for durable in std::iter::once(&mut self.synced).chain(&mut self.syncing) {
+            durable.index = durable.index.min(after);
+        }
+    }
+
+    fn synced_index(&self) -> u64 {
+        if Mutant::AckEntryBeforeSync.is_planted() { self.log.last().index } else { self.synced.index }
+    }
+
+    fn envelope(&self, message: Message) -> Envelope {
+        Envelope { term: self.vote.term, life: self.me.life, message }
+    }
+
+    fn send(&self, to: NodeId, message: Message, effects: &mut Vec<Effect>) {
+        effects.push(Effect::Send { to, envelope: self.envelope(message), entries: None });
+    }
+
+    /// One of `count` numbers from `least` on, by SplitMix64.
+    fn draw(&mut self, least: u32, count: u32) -> u32 {
+        self.random = self.random.wrapping_add(0x9e37_79b9_7f4a_7c15);
+        let mixed = (self.random ^ self.random >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+        let mixed = (mixed ^ mixed >> 27).wrapping_mul(0x94d0_49bb_1331_11eb);
+        least + (mixed >> 32) as u32 % count
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,262 @@
+//! A leader: it sends its log to the others, commits entries, and confirms that it still leads.
+//!
+//! A heartbeat is a round, and so is the question before a read. A round is confirmed once a quorum has answered it. No other
+//! leader can have committed an entry before the round began.
+//!
+//! Source: Ongaro (2014), 3.5, 6.2 and 6.4.
+
+use std::collections::BTreeMap;
+
+use slipring_model::{Mutant, NodeId};
+
+use super::{Effect, Raft, Role, SILENT_TICKS};
+use crate::log::{Base, Body};
+use crate::message::{Health, Message};
+use crate::voters::Member;
+
+/// The most bytes of entries in one message, unless it has only one.
+const MESSAGE_BYTES: u64 = 1024 * 1024;
+/// A follower gets no more entries while it has not synced so many bytes.
+const WINDOW_BYTES: u64 = 4 * 1024 * 1024;
+
+/// The state of a leader within its term.
+pub(super) struct Leading {
+    /// The index of the term's first entry.
+    pub(super) first: u64,
+    pub(super) peers: BTreeMap<NodeId, Progress>,
+    round: u64,
+    confirmed: u64,
+    /// The ticks since the last confirmed round.
+    silent_ticks: u32,
+    /// The ticks since the election.
+    pub(super) ticks: u32,
+    /// The follower that should take over, and the tick at which this began.
+    pub(super) successor: Option<(NodeId, u32)>,
+    /// Whether the successor was asked since the last tick.
+    pub(super) has_asked_successor: bool,
+}
+
+/// The leader's knowledge of one follower.
+#[derive(Default)]
+pub(super) struct Progress {
+    /// `None` until it has answered.
+    pub(super) life: Option<u64>,
+    /// The next index to send.
+    next: u64,
+    /// Whether its log is known to end before `next`. Until then it gets no entries.
+    is_streaming: bool,
+    /// Whether it needs a message even without news.
+    must_probe: bool,
+    pub(super) synced: u64,
+    round: u64,
+    /// The round and the committed index in the last message.
+    told: (u64, u64),
+    pub(super) health: Health,
+    pub(super) silent_ticks: u32,
+    /// The ticks for which it has answered in good health.
+    pub(super) fit_ticks: u32,
+}
+
+impl Raft {
+    /// The index of the first entry of its term, if this replica leads and has applied all earlier entries.
+    #[must_use]
+    pub fn leads_since(&self) -> Option<u64> {
+        let Role::Leader(leading) = &self.role else { return None };
+        let has_applied = self.applied >= leading.first || Mutant::RunBeforeApplied.is_planted();
+        (has_applied && self.health.is_whole).then_some(leading.first)
+    }
+
+    /// Whether the leader may compute an entry now: its state has all entries, and it does not hand over.
+    #[must_use]
+    pub fn accepts_changes(&self) -> bool {
+        let Role::Leader(leading) = &self.role else { return false };
+        let last = self.log.last().index;
+        let has_applied =
+            self.applied == last || Mutant::RunBeforeApplied.is_planted() && last == leading.first;
+        has_applied && self.health.is_whole && leading.successor.is_none()
+    }
+
+    /// Begins a round, and returns its number.
+    pub fn begin_round(&mut self) -> u64 {
+        let Role::Leader(leading) = &mut self.role else { return u64::MAX };
+        leading.round += 1;
+        leading.round
+    }
+
+    /// The last round of this term that a quorum has answered.
+    #[must_use]
+    pub fn confirmed(&self) -> u64 {
+        match &self.role {
+            Role::Leader(leading) if Mutant::ReadWithoutQuorum.is_planted() => leading.round,
+            Role::Leader(leading) => leading.confirmed,
+            _ => 0,
+        }
+    }
+
+    /// The nodes that get the leader's entries.
+    pub fn followers(&self) -> impl Iterator<Item = NodeId> {
+        let peers = if let Role::Leader(leading) = &self.role { Some(&leading.peers) } else { None };
+        peers.into_iter().flat_map(BTreeMap::keys).copied()
+    }
+
+    /// The lowest index that a follower has synced, among those that answer.
+    #[must_use]
+    pub fn slowest_follower(&self) -> Option<u64> {
+        let Role::Leader(leading) = &self.role else { return None };
+        let answers = |peer: &&Progress| {
+            peer.life.is_some() && peer.silent_ticks < SILENT_TICKS && peer.health.has_room
+        };
+        leading.peers.values().filter(answers).map(|peer| peer.synced).min()
+    }
+
+    pub(super) fn begin_to_lead(&mut self, effects: &mut Vec<Effect>) {
+        self.role = Role::Leader(Leading {
+            first: self.log.last().index + 1,
+            peers: BTreeMap::new(),
+            round: 1,
+            confirmed: 0,
+            silent_ticks: 0,
+            ticks: 0,
+            successor: None,
+            has_asked_successor: false,
+        });
+        self.track_peers();
+        self.append_own(self.log.totals(), Body::Empty, effects);
+    }
+
+    /// Sends entries to the voters and to the target. A node of the target that does not vote yet is a learner.
+    pub(super) fn track_peers(&mut self) {
+        let Role::Leader(leading) = &mut self.role else { return };
+        let voters = self.log.voters().members.iter().map(|member| member.node);
+        let mut nodes: Vec<NodeId> = voters.chain(self.aim.target.iter().copied()).collect();
+        nodes.retain(|node| *node != self.me.node && !self.absent.lost.contains(node));
+        leading.peers.retain(|node, _| nodes.contains(node));
+        for node in nodes {
+            let next = self.log.last().index + 1;
+            leading.peers.entry(node).or_insert_with(|| Progress { next, ..Progress::default() });
+        }
+    }
+
+    pub(super) fn tick_leader(&mut self) {
+        let Role::Leader(leading) = &mut self.role else { return };
+        leading.round += 1;
+        leading.ticks = leading.ticks.saturating_add(1);
+        leading.silent_ticks += 1;
+        leading.has_asked_successor = false;
+        for peer in leading.peers.values_mut() {
+            peer.silent_ticks = peer.silent_ticks.saturating_add(1);
+            peer.fit_ticks = if peer.is_fit() { peer.fit_ticks.saturating_add(1) } else { 0 };
+        }
+        // A leader without all records serves no request. If it finds no successor, another election may find one.
+        if leading.silent_ticks > SILENT_TICKS || !self.health.is_whole && leading.ticks > 3 * SILENT_TICKS {
+            self.step_down();
+        }
+    }
+
+    pub(super) fn answered(
+        &mut self,
+        from: Member,
+        (is_accepted, index): (bool, u64),
+        (synced, round): (u64, u64),
+        health: Health,
+        effects: &mut Vec<Effect>,
+    ) {
+        let (last, base) = (self.log.last().index, self.log.base().index);
+        let Role::Leader(leading) = &mut self.role else { return };
+        let Some(peer) = leading.peers.get_mut(&from.node) else { return };
+        if peer.life.replace(from.life).is_some_and(|life| life != from.life) {
+            *peer = Progress { life: Some(from.life), next: last + 1, ..Progress::default() };
+        }
+        (peer.health, peer.silent_ticks) = (health, 0);
+        peer.round = peer.round.max(round.min(leading.round));
+        peer.synced = peer.synced.max(synced.min(last));
+        if !is_accepted || !peer.is_streaming {
+            peer.next = index.min(last) + 1;
+        }
+        (peer.is_streaming, peer.must_probe) = (is_accepted, !is_accepted && index >= base);
+        // A restart costs the follower its records, so only a leader that has them all may ask for it.
+        if peer.next <= base && self.health.is_whole && health.has_room {
+            (peer.next, peer.is_streaming) = (self.applied + 1, false);
+            let ((id, totals), voters) = (self.applied(), self.log.voters_at(self.applied).clone());
+            self.send(from.node, Message::Restart(Base { id, totals, voters }), effects);
+        }
+    }
+
+    /// Commits entries and confirms rounds. After this, the owner can add the next entry to the messages of the same flush.
+    pub fn count_answers(&mut self) {
+        let Role::Leader(leading) = &self.role else { return };
+        // The log of a replica without all records is no copy of a write. It only helps to begin the term.
+        let counted =
+            |peer: &Progress| if peer.health.is_whole { peer.synced } else { peer.synced.min(leading.first) };
+        let commit = self.agreed(leading, self.synced_index(), counted);
+        let confirmed = self.agreed(leading, leading.round, |peer| peer.round);
+        // An entry of an earlier term can still be replaced, even if a quorum has it.
+        if commit >= leading.first {
+            self.commit = self.commit.max(commit);
+        }
+        if let Role::Leader(leading) = &mut self.role
+            && confirmed > leading.confirmed
+        {
+            (leading.confirmed, leading.silent_ticks) = (confirmed, 0);
+        }
+    }
+
+    /// The highest number that a quorum has reached.
+    fn agreed(&self, leading: &Leading, own: u64, of: impl Fn(&Progress) -> u64) -> u64 {
+        let voters = self.log.voters();
+        let number = |member: &Member| match *member == self.me {
+            true => own,
+            false => leading.peer(member).map_or(0, &of),
+        };
+        let is_reached = |wanted: &u64| voters.is_quorum(|member| number(member) >= *wanted);
+        voters.members.iter().map(number).filter(is_reached).max().unwrap_or(0)
+    }
+
+    pub(super) fn replicate(&mut self, effects: &mut Vec<Effect>) {
+        let Self { role: Role::Leader(leading), log, commit, .. } = self else { return };
+        let (news, (term, life)) = ((leading.round, *commit), (self.vote.term, self.me.life));
+        for (node, peer) in &mut leading.peers {
+            if peer.next <= log.base().index {
+                (peer.next, peer.is_streaming) = (log.base().index + 1, false);
+            }
+            while let Some((previous, _)) = log.at(peer.next - 1) {
+                let is_open = peer.is_streaming && peer.health.has_room && peer.next <= log.last().index;
+                let is_open = is_open && log.bytes_between(peer.synced, previous.index) < WINDOW_BYTES;
+                if !is_open && peer.told == news && !peer.must_probe {
+                    break;
+                }
+                let entries = is_open.then(|| peer.next..=log.run_end(peer.next, MESSAGE_BYTES));
+                peer.next = entries.as_ref().map_or(peer.next, |entries| entries.end() + 1);
+                (peer.told, peer.must_probe) = (news, false);
+                let message =
+                    Message::Append { previous, entries: Vec::new(), commit: news.1, round: news.0 };
+                effects.push(Effect::Send {
+                    to: *node,
+                    envelope: crate::Envelope { term, life, message },
+                    entries,
+                });
+            }
+        }
+    }
+}
+
+impl Leading {
+    /// The progress of a member, if this life of its node has answered.
+    pub(super) fn peer(&self, member: &Member) -> Option<&Progress> {
+        self.peers.get(&member.node).filter(|peer| peer.life == Some(member.life))
+    }
+}
+
+impl Progress {
+    /// Whether it has answered in the last ticks, and has all records.
+    pub(super) fn is_useful(&self) -> bool {
+        self.life.is_some()
+            && self.silent_ticks < SILENT_TICKS / 2
+            && self.health.is_whole
+            && self.health.has_room
+    }
+
+    pub(super) fn is_fit(&self) -> bool {
+        self.is_useful() && self.health.wants_lead
+    }
+}

@@ -1,0 +1,126 @@
+//! A leader steers its group to the target: it changes one voter at a time, and hands the lead to a better replica.
+//!
+//! Invariant: the voters change only after the last change and an entry of this term are committed. So the quorums of any two
+//! leaders meet. A leader never removes itself: it hands over first.
+//! Source: Ongaro (2014), 3.10 and 4.1, and his correction of 2015 for single changes.
+
+use slipring_model::NodeId;
+
+use super::leader::Leading;
+use super::{Effect, Raft, Role, SILENT_TICKS};
+use crate::log::Body;
+use crate::message::Message;
+use crate::voters::{Member, Voters};
+
+/// A replica may vote or lead once it lacks fewer bytes of the log.
+const CAUGHT_UP_BYTES: u64 = 256 * 1024;
+/// The preferred replica gets the lead after it was fit for so many ticks.
+const STEADY_TICKS: u32 = 2 * SILENT_TICKS;
+
+impl Raft {
+    /// Whether this replica leads, and another one could lead in its place.
+    #[must_use]
+    pub fn can_hand_over(&self) -> bool {
+        let Role::Leader(leading) = &self.role else { return false };
+        self.log.voters().members.iter().filter_map(|member| leading.peer(member)).any(|peer| peer.is_fit())
+    }
+
+    pub(super) fn steer(&mut self, effects: &mut Vec<Effect>) {
+        let Role::Leader(leading) = &self.role else { return };
+        if leading.successor.is_some() {
+            return;
+        }
+        let is_settled = self.commit >= leading.first.max(self.log.voters_index());
+        let may_change = is_settled && self.health.is_whole && self.aim.epoch >= self.log.voters().epoch;
+        if let Some(members) = may_change.then(|| self.next_voters(leading)).flatten() {
+            self.append_own(
+                self.log.totals(),
+                Body::Voters(Voters { members, epoch: self.aim.epoch }),
+                effects,
+            );
+            return self.track_peers();
+        }
+        let successor = self.successor(leading);
+        if let Role::Leader(leading) = &mut self.role {
+            leading.successor = successor.map(|node| (node, leading.ticks));
+        }
+    }
+
+    fn next_voters(&self, leading: &Leading) -> Option<Vec<Member>> {
+        let (voters, target) = (self.log.voters(), &self.aim.target);
+        let without = |gone: &Member| {
+            voters.members.iter().filter(|member| *member != gone).copied().collect::<Vec<_>>()
+        };
+        let others = || voters.members.iter().filter(|member| **member != self.me);
+        if let Some(absent) = others().find(|member| self.absent.has(member)) {
+            return Some(without(absent));
+        }
+        let learner = |node: &NodeId| {
+            let peer =
+                leading.peers.get(node).filter(|peer| peer.is_useful() && self.has_caught_up(peer.synced))?;
+            Some(Member { node: *node, life: peer.life? })
+        };
+        if let Some(member) = target.iter().filter(|node| !voters.has_node(**node)).find_map(learner) {
+            return Some(voters.members.iter().copied().chain([member]).collect());
+        }
+        if !self.has_target() {
+            return None;
+        }
+        let answers =
+            |member: &Member| *member == self.me || leading.peer(member).is_some_and(|peer| peer.is_useful());
+        let keeps_quorum = |members: &Vec<Member>| {
+            2 * members.iter().filter(|member| answers(member)).count() > members.len()
+        };
+        let smaller =
+            others().filter(|member| !target.contains(&member.node)).map(without).find(keeps_quorum);
+        smaller
+            .or_else(|| (self.aim.is_moving && voters.epoch < self.aim.epoch).then(|| voters.members.clone()))
+    }
+
+    fn successor(&self, leading: &Leading) -> Option<NodeId> {
+        let (voters, target) = (self.log.voters(), &self.aim.target);
+        let is_leaving =
+            !target.contains(&self.me.node) && self.has_target() && self.aim.epoch >= voters.epoch;
+        let must_go = !self.health.is_whole || is_leaving;
+        let peers = voters.members.iter().filter_map(|member| Some((member.node, leading.peer(member)?)));
+        let mut peers = peers.filter(|(_, peer)| peer.is_useful() && self.has_caught_up(peer.synced));
+        if !must_go && self.health.wants_lead {
+            let preferred =
+                peers.find(|(node, peer)| target.first() == Some(node) && peer.fit_ticks >= STEADY_TICKS);
+            return preferred.map(|(node, _)| node);
+        }
+        // A successor outside of the target would have to hand over again.
+        let may_follow = |node: &NodeId| target.contains(node) || !is_leaving || !self.health.wants_lead;
+        let peers = peers
+            .filter(|(node, peer)| peer.is_fit() && may_follow(node) || must_go && target.contains(node));
+        let best = peers
+            .max_by_key(|(node, peer)| (peer.is_fit(), target.contains(node), target.first() == Some(node)));
+        best.map(|(node, _)| node)
+    }
+
+    pub(super) fn ask_successor(&mut self, effects: &mut Vec<Effect>) {
+        let last = self.log.last().index;
+        let Role::Leader(leading) = &mut self.role else { return };
+        let Some((node, since)) = leading.successor else { return };
+        let peer = leading.peers.get_mut(&node);
+        if leading.ticks - since > SILENT_TICKS / 2 {
+            // The next attempt waits for its next answer, so requests run in between.
+            peer.into_iter().for_each(|peer| (peer.fit_ticks, peer.silent_ticks) = (0, SILENT_TICKS));
+            leading.successor = None;
+        } else if peer.is_some_and(|peer| peer.synced == last)
+            && self.applied == self.commit
+            && !leading.has_asked_successor
+        {
+            leading.has_asked_successor = true;
+            self.send(node, Message::TakeOver, effects);
+        }
+    }
+
+    fn has_target(&self) -> bool {
+        !self.aim.target.is_empty() && self.aim.target.iter().all(|node| self.log.voters().has_node(*node))
+    }
+
+    fn has_caught_up(&self, synced: u64) -> bool {
+        synced >= self.log.base().index && self.log.bytes_between(synced, self.commit) < CAUGHT_UP_BYTES
+    }
+}

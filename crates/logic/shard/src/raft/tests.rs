@@ -1,0 +1,126 @@
+//! Groups of machines on a network that loses, repeats and reorders messages, with disks that lose unsynced writes.
+
+mod group;
+
+use super::*;
+use group::{Group, node};
+
+const SEEDS: u64 = 300;
+
+#[test]
+fn groups_stay_safe_under_faults_and_reach_their_target() {
+    let (mut committed, mut terms, mut restarts) = (0, 0, 0);
+    for seed in 0..SEEDS {
+        let mut group = Group::found(seed, &[0, 1, 2]);
+        (0..3000).for_each(|_| group.disturb());
+        group.heal();
+        let leader =
+            group.leader().unwrap_or_else(|| panic!("seed {seed} has no leader:\n{}", group.describe()));
+        let target = group.aim.target.clone();
+        assert_eq!(Some(&node(leader)), target.first(), "seed {seed}");
+        let voters = group.raft(leader).log().voters();
+        assert!(
+            voters.members.len() == target.len() && target.iter().all(|node| voters.has_node(*node)),
+            "seed {seed}"
+        );
+        let id = group.propose(leader).expect("the leader accepts changes");
+        group.run(3);
+        assert_eq!(group.committed.get(&id.index), Some(&id), "seed {seed}");
+        (committed, terms, restarts) = (committed + id.index, terms + id.term, restarts + group.restarts);
+    }
+    assert!(
+        committed > 20 * SEEDS && terms > 3 * SEEDS && restarts > SEEDS / 4,
+        "{committed} {terms} {restarts}"
+    );
+}
+
+#[test]
+fn leader_that_is_cut_off_confirms_no_round() {
+    let mut group = Group::found(1, &[0, 1, 2]);
+    group.run(5);
+    assert_eq!(group.leader(), Some(0));
+    group.cut.insert(0);
+    let round = group.raft(0).begin_round();
+    group.run(3);
+    assert!(group.raft(0).leads_since().is_some() && group.raft(0).confirmed() < round);
+    group.run(20);
+    assert_eq!(group.raft(0).leader(), None);
+    assert!(group.leader().is_some());
+}
+
+#[test]
+fn follower_that_was_cut_off_ends_no_term() {
+    let mut group = Group::found(2, &[0, 1, 2]);
+    group.run(5);
+    let term = group.raft(0).vote().term;
+    group.cut.insert(2);
+    group.run(100);
+    group.cut.clear();
+    group.run(5);
+    assert_eq!((group.leader(), group.raft(2).vote().term), (Some(0), term));
+}
+
+#[test]
+fn broken_connection_shortens_the_election() {
+    let mut group = Group::found(3, &[0, 1, 2]);
+    group.run(5);
+    group.cut.insert(0);
+    [1, 2].into_iter().for_each(|at| group.input(at, Input::Disconnected(node(0))));
+    group.run(4);
+    assert!([1, 2].into_iter().any(|at| group.raft(at).leads_since().is_some()));
+}
+
+#[test]
+fn majority_of_lost_logs_elects_no_leader() {
+    let mut group = Group::found(4, &[0, 1, 2]);
+    group.run(5);
+    [0, 1].into_iter().for_each(|at| group.lose_log(at));
+    group.run(100);
+    assert_eq!(group.leader(), None);
+    assert!(!group.raft(2).is_stranded(), "only the operator may give up committed entries");
+}
+
+#[test]
+fn survivor_goes_on_once_the_others_are_given_up() {
+    let mut group = Group::found(5, &[0, 1, 2]);
+    group.run(5);
+    group.cut.extend([0, 1]);
+    group.run(50);
+    assert_eq!(group.leader(), None);
+    group.aim_at(Aim {
+        target: vec![node(2), node(3)],
+        epoch: 2,
+        is_moving: true,
+        lost: [node(0), node(1)].into(),
+    });
+    group.run(50);
+    assert!(group.leader().is_none() && group.raft(2).is_stranded());
+    group.take_over_alone(2);
+    group.run(50);
+    assert_eq!(group.leader(), Some(2));
+    assert_eq!(group.raft(2).log().voters().members.len(), 2);
+    assert!(
+        group.raft(2).applied().1.revision >= group::TIME_MS * REVISIONS_PER_MS,
+        "tokens must not repeat"
+    );
+}
+
+#[test]
+fn entry_of_an_earlier_term_needs_one_of_this_term() {
+    let (me, voters) = (Member { node: node(0), life: 0 }, Voters::founding(&[0, 1, 2].map(node)));
+    let mut log = Log::new(Base { voters, ..Base::default() });
+    log.push(&Entry { id: EntryId { term: 1, index: 1 }, totals: Totals::default(), body: Body::Empty });
+    let (mut raft, effects) =
+        (Raft::new(me, (Vote { term: 3, candidate: Some(me) }, log, 0), 0), &mut Vec::new());
+    raft.handle(Input::Examined(Health::GOOD), effects);
+    raft.begin_to_lead(effects);
+    assert!(raft.begin_sync());
+    raft.handle(Input::Synced, effects);
+    for (synced, commit) in [(1, 0), (2, 2)] {
+        let message =
+            Message::Appended { is_accepted: true, index: 2, synced, round: 1, health: Health::GOOD };
+        raft.handle(Input::Received(node(1), Envelope { term: 3, life: 0, message }), effects);
+        raft.flush(effects);
+        assert_eq!(raft.commit(), commit);
+    }
+}

@@ -1,0 +1,292 @@
+//! A model of five nodes around one group. It checks the promises of Raft after each step.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::super::*;
+
+const NODES: usize = 5;
+pub(super) const TIME_MS: u64 = 1_800_000_000_000;
+
+pub(super) fn node(at: usize) -> NodeId {
+    NodeId([at as u8; 32])
+}
+
+#[derive(Clone)]
+struct Disk {
+    vote: Vote,
+    base: Base,
+    entries: BTreeMap<u64, Entry>,
+}
+
+struct Host {
+    raft: Raft,
+    written: Disk,
+    syncing: Option<Disk>,
+    synced: Disk,
+}
+
+pub(super) struct Group {
+    hosts: Vec<Host>,
+    founders: Voters,
+    network: Vec<(usize, usize, Envelope)>,
+    pub(super) cut: BTreeSet<usize>,
+    pub(super) aim: Aim,
+    pub(super) committed: BTreeMap<u64, EntryId>,
+    leaders: BTreeMap<u64, Member>,
+    /// The rounds that wait, each with its node, its term, and the last index that was committed before it.
+    reads: Vec<(usize, u64, u64, u64)>,
+    pub(super) restarts: u64,
+    random: u64,
+}
+
+impl Group {
+    pub(super) fn found(seed: u64, founders: &[usize]) -> Self {
+        let target: Vec<NodeId> = founders.iter().copied().map(node).collect();
+        let mut group = Self {
+            hosts: Vec::new(),
+            founders: Voters::founding(&target),
+            network: Vec::new(),
+            cut: BTreeSet::new(),
+            aim: Aim { target, epoch: 1, ..Aim::default() },
+            committed: BTreeMap::new(),
+            leaders: BTreeMap::new(),
+            reads: Vec::new(),
+            restarts: 0,
+            random: seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1,
+        };
+        for at in 0..NODES {
+            let host = group
+                .open(Member { node: node(at), life: u64::from(!founders.contains(&at)) }, group.empty());
+            group.hosts.push(host);
+        }
+        group
+    }
+
+    pub(super) fn raft(&mut self, at: usize) -> &mut Raft {
+        &mut self.hosts[at].raft
+    }
+
+    pub(super) fn leader(&self) -> Option<usize> {
+        self.hosts.iter().position(|host| host.raft.leads_since().is_some())
+    }
+
+    pub(super) fn describe(&self) -> String {
+        let describe = |Host { raft, .. }: &Host| {
+            let voters: Vec<_> =
+                raft.log().voters().members.iter().map(|one| (one.node.0[0], one.life)).collect();
+            format!(
+                "life {}, term {}, {:?}, voters {voters:?}\n",
+                raft.me().life,
+                raft.vote().term,
+                raft.log().last()
+            )
+        };
+        self.hosts.iter().map(describe).collect()
+    }
+
+    pub(super) fn propose(&mut self, at: usize) -> Option<EntryId> {
+        let (raft, mut effects) = (self.raft(at), Vec::new());
+        let totals = Totals { revision: raft.log().totals().revision + 1, ..Totals::default() };
+        let id = raft.accepts_changes().then(|| raft.propose(totals, Default::default(), &mut effects));
+        self.finish(at, effects);
+        id
+    }
+
+    pub(super) fn input(&mut self, at: usize, input: Input) {
+        let mut effects = Vec::new();
+        self.raft(at).handle(input, &mut effects);
+        self.finish(at, effects);
+    }
+
+    pub(super) fn aim_at(&mut self, aim: Aim) {
+        (0..NODES).for_each(|at| self.input(at, Input::Aimed(aim.clone())));
+        self.aim = aim;
+    }
+
+    pub(super) fn lose_log(&mut self, at: usize) {
+        let me = self.hosts[at].raft.me();
+        self.hosts[at] = self.open(Member { life: me.life + 1, ..me }, self.empty());
+    }
+
+    pub(super) fn take_over_alone(&mut self, at: usize) {
+        self.raft(at).commit_alone();
+        self.finish(at, Vec::new());
+        let highest = |of: fn(&Raft) -> u64| self.hosts.iter().map(|host| of(&host.raft)).max().unwrap();
+        let beyond = EntryId {
+            term: highest(|raft| raft.vote().term),
+            index: highest(|raft| raft.log().last().index),
+        };
+        let mut effects = Vec::new();
+        self.raft(at).take_over_alone(beyond, 0, &mut effects);
+        self.finish(at, effects);
+    }
+
+    /// Runs some ticks without faults, apart from the nodes that are cut off.
+    pub(super) fn run(&mut self, ticks: usize) {
+        for at in (0..NODES).cycle().take(ticks * NODES) {
+            self.input(at, Input::Ticked { time_ms: TIME_MS });
+            for step in 0.. {
+                assert!(step < 10_000, "the messages never end");
+                match self.hosts.iter().position(|host| host.syncing.is_some()) {
+                    Some(at) => self.sync(at),
+                    None if self.network.is_empty() => break,
+                    None => self.deliver(0),
+                }
+            }
+        }
+    }
+
+    pub(super) fn heal(&mut self) {
+        self.cut.clear();
+        self.aim_at(self.aim.clone());
+        self.run(120);
+        // One of two voters may have lost its log.
+        let heir = (0..NODES)
+            .max_by_key(|at| (self.hosts[*at].raft.log().last(), self.hosts[*at].raft.is_voter()))
+            .unwrap();
+        if self.leader().is_none() && self.raft(heir).is_stranded() {
+            self.take_over_alone(heir);
+            self.run(120);
+        }
+    }
+
+    /// One random event or fault.
+    pub(super) fn disturb(&mut self) {
+        let (at, oldest) = (self.draw(NODES), self.draw(self.network.len().clamp(1, 4)));
+        match self.draw(1000) {
+            ..500 if self.network.is_empty() => self.sync(at),
+            ..480 => self.deliver(oldest),
+            480..490 => drop(self.network.remove(oldest)),
+            490..500 => self.network.push(self.network[oldest].clone()),
+            500..700 => self.sync(at),
+            700..830 => self.input(at, Input::Ticked { time_ms: TIME_MS }),
+            830..920 => _ = self.propose(at),
+            920..950 => self.read(at),
+            950..960 => self.compact(at),
+            960..975 => self.input(at, Input::Aimed(self.aim.clone())),
+            975..980 => {
+                self.leader().into_iter().for_each(|leader| self.input(at, Input::Disconnected(node(leader))))
+            }
+            980..984 => _ = self.cut.insert(at),
+            984..992 => _ = self.cut.pop_first(),
+            992..996 => self.hosts[at] = self.open(self.hosts[at].raft.me(), self.hosts[at].synced.clone()),
+            // More lost logs could stop the group for good.
+            996 if at == 2 && self.hosts.iter().all(|host| host.raft.log().voters().members.len() > 2) => {
+                self.lose_log(at);
+            }
+            _ => {
+                let count = if self.draw(4) == 0 { 1 + self.draw(2) } else { 3 + self.draw(3) };
+                let target = (at..at + count).map(|at| node(at % NODES)).collect();
+                self.aim = Aim { target, epoch: self.aim.epoch + 1, is_moving: true, lost: BTreeSet::new() };
+            }
+        }
+    }
+
+    fn empty(&self) -> Disk {
+        let base = Base { voters: self.founders.clone(), ..Base::default() };
+        Disk { vote: Vote::default(), base, entries: BTreeMap::new() }
+    }
+
+    fn open(&mut self, me: Member, disk: Disk) -> Host {
+        let mut log = Log::new(disk.base.clone());
+        disk.entries.values().for_each(|entry| log.push(entry));
+        let mut raft = Raft::new(me, (disk.vote, log, disk.base.id.index), self.draw(1 << 30) as u64);
+        raft.handle(Input::Aimed(self.aim.clone()), &mut Vec::new());
+        raft.handle(Input::Examined(Health::GOOD), &mut Vec::new());
+        Host { raft, written: disk.clone(), syncing: None, synced: disk }
+    }
+
+    fn draw(&mut self, count: usize) -> usize {
+        self.random ^= self.random << 13;
+        self.random ^= self.random >> 7;
+        self.random ^= self.random << 17;
+        (self.random >> 16) as usize % count
+    }
+
+    fn deliver(&mut self, nth: usize) {
+        let (from, to, envelope) = self.network.remove(nth);
+        if !self.cut.contains(&from) && !self.cut.contains(&to) {
+            self.input(to, Input::Received(node(from), envelope));
+        }
+    }
+
+    fn sync(&mut self, at: usize) {
+        if let Some(disk) = self.hosts[at].syncing.take() {
+            self.hosts[at].synced = disk;
+            self.input(at, Input::Synced);
+        }
+    }
+
+    fn read(&mut self, at: usize) {
+        let known = self.committed.last_key_value().map_or(0, |(index, _)| *index);
+        let raft = self.raft(at);
+        if raft.leads_since().is_some() {
+            // The state is read now, so it must be complete now if the round is ever confirmed.
+            let read =
+                (at, raft.vote().term, raft.begin_round(), known.saturating_sub(raft.applied().0.index));
+            self.reads.push(read);
+            self.finish(at, Vec::new());
+        }
+    }
+
+    fn compact(&mut self, at: usize) {
+        let Host { raft, written, .. } = &mut self.hosts[at];
+        raft.compact(u64::MAX);
+        written.base = base_of(raft);
+        written.entries.retain(|index, _| *index > written.base.id.index);
+    }
+
+    fn finish(&mut self, at: usize, mut effects: Vec<Effect>) {
+        let Host { raft, written, syncing, .. } = &mut self.hosts[at];
+        raft.flush(&mut effects);
+        for effect in effects {
+            match effect {
+                Effect::Send { to, mut envelope, entries: indices } => {
+                    if let (Message::Append { entries, .. }, Some(indices)) = (&mut envelope.message, indices)
+                    {
+                        *entries = indices.map(|index| written.entries[&index].clone()).collect();
+                    }
+                    self.network.push((at, usize::from(to.0[0]), envelope));
+                }
+                Effect::SaveVote => written.vote = raft.vote(),
+                Effect::Save(entry) => drop(written.entries.insert(entry.id.index, entry)),
+                Effect::Remove(indices) => written.entries.retain(|index, _| !indices.contains(index)),
+                Effect::Restart { .. } => {
+                    (written.base, written.entries) = (base_of(raft), BTreeMap::new());
+                    self.restarts += 1;
+                }
+            }
+        }
+        while raft.applied().0.index < raft.commit() {
+            raft.note_applied();
+            let id = raft.applied().0;
+            assert_eq!(
+                *self.committed.entry(id.index).or_insert(id),
+                id,
+                "two entries are committed at one index"
+            );
+        }
+        if raft.begin_sync() {
+            *syncing = Some(written.clone());
+        }
+        self.check(at);
+    }
+
+    fn check(&mut self, at: usize) {
+        let raft = &self.hosts[at].raft;
+        let term = raft.vote().term;
+        if raft.leader() != Some(node(at)) {
+            return;
+        }
+        assert_eq!(*self.leaders.entry(term).or_insert(raft.me()), raft.me(), "a term has two leaders");
+        let confirmed =
+            self.reads.extract_if(.., |read| (read.0, read.1) == (at, term) && read.2 <= raft.confirmed());
+        confirmed
+            .for_each(|(.., missed)| assert_eq!(missed, 0, "a confirmed read has missed committed entries"));
+    }
+}
+
+fn base_of(raft: &Raft) -> Base {
+    let (id, totals) = raft.applied();
+    Base { id, totals, voters: raft.log().voters_at(id.index).clone() }
+}

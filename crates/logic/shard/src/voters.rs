@@ -1,0 +1,80 @@
+//! The voters of a group, and the sets of them that may decide.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+use slipring_model::NodeId;
+
+/// The id of a replica. A node that loses its log begins its next life, so a promise is never forgotten under the same id.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Member {
+    /// The node.
+    pub node: NodeId,
+    /// 0 for the first log of a founder, and higher for each later one.
+    pub life: u64,
+}
+
+/// The voters of a group. They change one at a time.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Voters {
+    /// At most one for each node.
+    pub members: Vec<Member>,
+    /// The epoch of the target at which this change was aimed. A leader with an older target changes nothing.
+    pub epoch: u64,
+}
+
+/// The members that will never answer again.
+#[derive(Debug, Default)]
+pub(crate) struct Absent {
+    /// The nodes that the operator has given up.
+    pub(crate) lost: BTreeSet<NodeId>,
+    /// The latest life that was heard of each node.
+    pub(crate) lives: BTreeMap<NodeId, u64>,
+}
+
+impl Absent {
+    pub(crate) fn has(&self, member: &Member) -> bool {
+        self.lost.contains(&member.node) || self.has_ended(member)
+    }
+
+    fn has_ended(&self, member: &Member) -> bool {
+        self.lives.get(&member.node).is_some_and(|life| *life > member.life)
+    }
+}
+
+impl Voters {
+    /// The first voters of a group.
+    #[must_use]
+    pub fn founding(nodes: &[NodeId]) -> Self {
+        Self { members: nodes.iter().map(|node| Member { node: *node, life: 0 }).collect(), epoch: 0 }
+    }
+
+    /// Whether a replica of this node votes.
+    #[must_use]
+    pub fn has_node(&self, node: NodeId) -> bool {
+        self.members.iter().any(|member| member.node == node)
+    }
+
+    /// Whether the voters that agree are a majority.
+    ///
+    /// Absent voters still count against it. The others alone would meet every majority of these voters, but not one of later
+    /// voters that this replica has missed.
+    pub(crate) fn is_quorum(&self, agrees: impl Fn(&Member) -> bool) -> bool {
+        self.count(agrees) >= self.majority()
+    }
+
+    /// Whether no majority will ever answer again, and lost logs alone do not hide committed entries.
+    pub(crate) fn are_stranded(&self, absent: &Absent) -> bool {
+        let has_only_ended =
+            |member: &Member| absent.has_ended(member) && !absent.lost.contains(&member.node);
+        !self.is_quorum(|member| !absent.has(member)) && !self.is_quorum(has_only_ended)
+    }
+
+    fn majority(&self) -> usize {
+        self.members.len() / 2 + 1
+    }
+
+    fn count(&self, is_counted: impl Fn(&Member) -> bool) -> usize {
+        self.members.iter().filter(|member| is_counted(member)).count()
+    }
+}

@@ -1,5 +1,7 @@
 //! A named key space and the promises of its copies.
 
+mod fields;
+
 use std::fmt;
 use std::num::NonZeroU64;
 use std::str::FromStr;
@@ -8,6 +10,14 @@ use serde::{Deserialize, Serialize};
 
 use crate::copies::{self, ON_ALL_NODES};
 use crate::{InvalidQuorum, Quorum, Versions, limits};
+use fields::Fields;
+
+/// The first protocol version with strong buckets.
+const STRONG_LEVEL: u8 = 12;
+/// A strong policy has `read_acks` of zero, which no quorum has, and its shards with this bit as `write_acks`. A new field or
+/// variant would break programs that write a policy out, or match on it.
+const SHARDS_MARK: u8 = 0x80;
+const ACKS_RANGE: &str = "read_acks and write_acks must lie in 1..=replicas";
 
 /// A bucket's number, given once and never used again. `SELECT n` on the Redis port means bucket `n`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -108,17 +118,16 @@ pub enum OnFull {
 
 /// The promises of a bucket. Only the number of copies and `max_bytes` change during the life of a bucket.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
+#[serde(try_from = "Fields", into = "Fields")]
 pub struct BucketPolicy {
     /// The service that runs on this bucket.
     pub service: String,
     /// Copies of each key, `1..=7`; a smaller cluster holds as many as it has nodes. [`copies::ON_ALL_NODES`] is one on each
     /// node.
-    #[serde(with = "copies")]
     pub replicas: u8,
-    /// Answers a read waits for; a majority when absent.
+    /// Answers a read waits for; a majority when absent. A strong bucket keeps a mark here: see [`Self::acks`].
     pub read_acks: Option<u8>,
-    /// Acknowledgements a write waits for; a majority when absent.
+    /// Acknowledgements a write waits for; a majority when absent. A strong bucket keeps a mark here too.
     pub write_acks: Option<u8>,
     /// How concurrent writes are settled.
     pub on_conflict: OnConflict,
@@ -129,10 +138,8 @@ pub struct BucketPolicy {
     /// Milliseconds until a value expires if its write sets no expiry.
     pub ttl_ms: Option<NonZeroU64>,
     /// The behaviour when the memory is full.
-    #[serde(default, skip_serializing_if = "BucketPolicy::is_refused")]
     pub on_full: OnFull,
     /// The memory for this bucket on each node in bytes, if it evicts. Absent: all memory for buckets of the node.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_bytes: Option<NonZeroU64>,
 }
 
@@ -169,15 +176,12 @@ impl BucketPolicy {
         }
     }
 
-    /// A policy from format 0 lacks the setting, and refuses writes.
-    #[allow(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
-    fn is_refused(on_full: &OnFull) -> bool {
-        *on_full == OnFull::Refuse
-    }
-
     /// The first protocol version with these settings.
     #[must_use]
     pub fn level(&self) -> u8 {
+        if self.is_strong() {
+            return STRONG_LEVEL;
+        }
         let is_new = self.on_full == OnFull::Evict || self.replicas == ON_ALL_NODES;
         if is_new { copies::LEVEL } else { Versions::UNANNOUNCED.newest }
     }
@@ -188,13 +192,62 @@ impl BucketPolicy {
         Self { replicas: ON_ALL_NODES, read_acks: Some(1), write_acks: Some(1), ..Self::durable() }
     }
 
-    /// The preset with this name: `durable`, `cache` or `everywhere`.
+    /// Three copies that agree on each write and force it to disk. Requests are linearizable, and a transaction may use any keys.
+    #[must_use]
+    pub fn strong() -> Self {
+        Self { durability: Durability::Fsync, ..Self::durable() }.with_shards(1)
+    }
+
+    /// The same policy for a strong bucket with so many shards. Each has a leader of its own, and a transaction stays in one.
+    #[must_use]
+    pub fn with_shards(self, shards: u8) -> Self {
+        Self { read_acks: Some(0), write_acks: Some(SHARDS_MARK | shards.min(!SHARDS_MARK)), ..self }
+    }
+
+    /// Completes a policy whose acknowledgements a user has written. With shards it becomes strong.
+    ///
+    /// # Errors
+    /// The acknowledgements do not fit the kind of bucket.
+    pub fn with_consistency(self, shards: Option<u8>) -> Result<Self, &'static str> {
+        match shards {
+            None if self.is_strong() => Err(ACKS_RANGE),
+            None => Ok(self),
+            Some(_) if self.read_acks.or(self.write_acks).is_some() => {
+                Err("a strong bucket always uses a majority: remove read_acks and write_acks")
+            }
+            Some(shards) => Ok(self.with_shards(shards)),
+        }
+    }
+
+    /// The acknowledgements of reads and of writes as a user would write them. A strong bucket has none, for majorities.
+    #[must_use]
+    #[inline]
+    pub fn acks(&self) -> (Option<u8>, Option<u8>) {
+        if self.is_strong() { (None, None) } else { (self.read_acks, self.write_acks) }
+    }
+
+    /// The number of shards of a strong bucket. `None` for a quorum bucket.
+    #[must_use]
+    #[inline]
+    pub fn shards(&self) -> Option<u8> {
+        self.write_acks.filter(|_| self.read_acks == Some(0))?.checked_sub(SHARDS_MARK)
+    }
+
+    /// Whether requests are linearizable.
+    #[must_use]
+    #[inline]
+    pub fn is_strong(&self) -> bool {
+        self.shards().is_some()
+    }
+
+    /// The preset with this name: `durable`, `cache`, `everywhere` or `strong`.
     #[must_use]
     pub fn preset(name: &str) -> Option<Self> {
         match name {
             "durable" => Some(Self::durable()),
             "cache" => Some(Self::cache()),
             "everywhere" => Some(Self::everywhere()),
+            "strong" => Some(Self::strong()),
             _ => None,
         }
     }
@@ -205,7 +258,8 @@ impl BucketPolicy {
     #[must_use]
     pub fn quorum(&self, n: u8) -> Quorum {
         let acks = |asked: Option<u8>| asked.unwrap_or(Quorum::majority(n)).clamp(1, n.max(1));
-        Quorum { n, r: acks(self.read_acks), w: acks(self.write_acks) }
+        let (read_acks, write_acks) = self.acks();
+        Quorum { n, r: acks(read_acks), w: acks(write_acks) }
     }
 
     /// Checks every field against its range and against the others.
@@ -213,6 +267,7 @@ impl BucketPolicy {
     /// # Errors
     /// A sentence that names the field and its range.
     pub fn validate(&self) -> Result<(), String> {
+        self.shards().map_or(Ok(()), |shards| self.validate_strong(shards))?;
         if !(1..=limits::REPLICAS_MAX).contains(&self.replicas) && self.replicas != ON_ALL_NODES {
             return Err(format!("replicas must lie in 1..={}, or be all", limits::REPLICAS_MAX));
         }
@@ -222,8 +277,8 @@ impl BucketPolicy {
             );
         }
         let acks = |asked: Option<u8>| asked.unwrap_or(Quorum::majority(self.replicas));
-        Quorum::new(self.replicas, acks(self.read_acks), acks(self.write_acks))
-            .map_err(|InvalidQuorum| "read_acks and write_acks must lie in 1..=replicas".to_owned())?;
+        let (read_acks, write_acks) = self.acks();
+        Quorum::new(self.replicas, acks(read_acks), acks(write_acks)).map_err(|InvalidQuorum| ACKS_RANGE)?;
         if self.on_full == OnFull::Evict && self.engine == EngineKind::Disk {
             return Err("only a memory bucket can evict keys: use engine = memory".to_owned());
         }
@@ -246,6 +301,21 @@ impl BucketPolicy {
             _ => Ok(()),
         }
     }
+
+    fn validate_strong(&self, shards: u8) -> Result<(), String> {
+        let problem = if !shards.is_power_of_two() || shards > limits::BUCKET_SHARDS_MAX {
+            "shards must be 1, 2, 4, 8, 16, 32 or 64"
+        } else if (self.engine, self.durability) != (EngineKind::Disk, Durability::Fsync) {
+            "a strong bucket needs engine = disk and durability = fsync: begin with the preset strong"
+        } else if self.on_conflict == OnConflict::Siblings {
+            "a strong bucket has no concurrent values: remove on_conflict"
+        } else if self.replicas == ON_ALL_NODES {
+            "a strong bucket needs a number of replicas, such as 3 or 5"
+        } else {
+            return Ok(());
+        };
+        Err(problem.to_owned())
+    }
 }
 
 #[cfg(test)]
@@ -254,7 +324,7 @@ mod tests {
 
     #[test]
     fn presets_are_valid() {
-        for name in ["durable", "cache", "everywhere"] {
+        for name in ["durable", "cache", "everywhere", "strong"] {
             assert_eq!(BucketPolicy::preset(name).map(|policy| policy.validate()), Some(Ok(())));
         }
     }
@@ -299,6 +369,30 @@ mod tests {
         let most =
             BucketPolicy { replicas: limits::REPLICAS_MAX, durability: Durability::Fsync, ..durable() };
         assert_eq!(most.validate(), Ok(()));
+    }
+
+    #[test]
+    fn mark_of_a_strong_policy_stays_inside() {
+        let strong = BucketPolicy::strong().with_shards(8);
+        assert_eq!((strong.shards(), strong.quorum(3)), (Some(8), Quorum { n: 3, r: 2, w: 2 }));
+        let mut shown = serde_json::to_value(&strong).expect("plain data");
+        assert!(
+            shown["read_acks"].is_null() && shown["write_acks"].is_null() && shown["shards"] == 8,
+            "{shown}"
+        );
+        assert_eq!(serde_json::from_value(shown.clone()).ok(), Some(strong.clone()));
+
+        let changed = [
+            BucketPolicy { read_acks: Some(1), ..strong.clone() },
+            BucketPolicy { write_acks: Some(2), ..strong.clone() },
+            BucketPolicy { write_acks: None, ..strong.clone() },
+            strong.clone().with_shards(129),
+        ];
+        assert!(changed.iter().all(|policy| policy.validate().is_err()));
+
+        (shown["consistency"], shown["shards"]) = ("quorum".into(), serde_json::Value::Null);
+        (shown["read_acks"], shown["write_acks"]) = (strong.read_acks.into(), strong.write_acks.into());
+        assert!(serde_json::from_value::<BucketPolicy>(shown).is_err());
     }
 
     #[test]

@@ -20,6 +20,11 @@ pub struct Actor {
     pub incarnation: u64,
 }
 
+impl Actor {
+    /// The actor of all writes in strong buckets. Its counter is the revision of the shard. No replica has these numbers.
+    pub const OF_SHARDS: Self = Self { assignment: 0, incarnation: 0 };
+}
+
 /// One write: its actor and the actor's counter, which starts at 1.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Dot {

@@ -97,3 +97,11 @@ pub const ZONE_BYTES_MAX: usize = 64;
 
 /// The least memory of a bucket that evicts keys.
 pub const CACHE_BYTES_MIN: u64 = 1024 * 1024;
+/// The most shards of one strong bucket.
+pub const BUCKET_SHARDS_MAX: u8 = 64;
+/// The most shards of all strong buckets of a cluster together.
+pub const SHARDS_MAX: usize = 512;
+/// The bytes of past changes that a strong bucket keeps for watchers and returning replicas. Its shards divide them.
+pub const SHARD_LOG_BYTES: u64 = 64 * 1024 * 1024;
+/// The most entries with such changes. One entry has all writes that arrived together.
+pub const SHARD_LOG_ENTRIES: u64 = 100_000;

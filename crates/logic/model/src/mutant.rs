@@ -173,6 +173,18 @@ pub enum Mutant {
     SkipRebuild,
     /// A node serves its copies although its disk hangs.
     IgnoreHungDisk,
+    /// The leader of a shard answers a read without asking whether it still leads.
+    ReadWithoutQuorum,
+    /// A replica of a shard acknowledges an entry before its sync.
+    AckEntryBeforeSync,
+    /// A request that is repeated after an election runs a second time.
+    RunRepeatAgain,
+    /// A new leader runs requests on a state that lacks earlier entries.
+    RunBeforeApplied,
+    /// A read of a strong bucket says "expired" by the leader's own clock, and the log does not have it.
+    ExpireWithoutEntry,
+    /// A replica that has lost its log votes under its old id.
+    ReuseRaftId,
 }
 
 impl Mutant {
@@ -260,6 +272,16 @@ impl Mutant {
         Self::KeepReplaced,
         Self::SkipRebuild,
         Self::IgnoreHungDisk,
+    ];
+
+    /// The mutants in strong buckets.
+    pub const OF_SHARDS: [Self; 6] = [
+        Self::ReadWithoutQuorum,
+        Self::AckEntryBeforeSync,
+        Self::RunRepeatAgain,
+        Self::RunBeforeApplied,
+        Self::ExpireWithoutEntry,
+        Self::ReuseRaftId,
     ];
 
     /// The mutants in the permissions of clients. The simulator has no users, so a test of real ports plants them.

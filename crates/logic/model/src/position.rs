@@ -21,6 +21,12 @@ const CELL_BITS: u64 = 0xffff_ffff;
 pub struct Slot(pub u16);
 
 impl Slot {
+    /// Whether all keys that begin with these bytes have the slot of these bytes, because they contain a whole hash tag.
+    #[must_use]
+    pub fn is_fixed_by(prefix: &[u8]) -> bool {
+        hash_tag(prefix).is_some()
+    }
+
     /// The slot of a key: CRC16/XMODEM of its hash tag, or of the whole key, modulo 16384.
     #[must_use]
     #[inline]
@@ -71,6 +77,21 @@ impl Position {
     #[must_use]
     pub fn of_cells(self) -> RangeInclusive<Self> {
         Self(self.0 & !CELL_BITS)..=Self(self.0 | CELL_BITS)
+    }
+
+    /// The shard of a strong bucket that has this position. `shards` is a power of two.
+    #[must_use]
+    #[inline]
+    pub fn shard(self, shards: u8) -> u8 {
+        (((self.0 >> 56) * u64::from(shards)) >> 8) as u8
+    }
+
+    /// All positions of a shard. `shards` is a power of two.
+    #[must_use]
+    pub fn of_shard(shard: u8, shards: u8) -> RangeInclusive<Self> {
+        let bits = shards.trailing_zeros();
+        let start = u64::from(shard).unbounded_shl(64 - bits);
+        Self(start)..=Self(start | u64::MAX >> bits)
     }
 
     /// The slot this position lies in.

@@ -14,6 +14,7 @@ mod losses;
 mod node;
 mod packed;
 mod replacement;
+mod shards;
 mod split;
 mod spread;
 mod table;
@@ -116,6 +117,9 @@ pub struct Layout {
     /// `None` if the cluster was founded in format 0, until it gets an authority.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     trust: Option<Trust>,
+    /// The first voters of each shard of each strong bucket.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    founders: BTreeMap<BucketId, Vec<Vec<NodeId>>>,
 }
 
 impl Layout {
@@ -146,6 +150,7 @@ impl Layout {
             users: BTreeMap::new(),
             history: Vec::new(),
             trust: None,
+            founders: BTreeMap::new(),
         };
         layout.place(1, 1, &StandIns::new()).expect("one node can hold everything");
         layout
@@ -167,7 +172,13 @@ impl Layout {
     /// The same layout as clients may see it: without the trust between its members, the users and the history.
     #[must_use]
     pub fn for_clients(&self) -> Self {
-        Self { trust: None, users: BTreeMap::new(), history: Vec::new(), ..self.clone() }
+        Self {
+            trust: None,
+            users: BTreeMap::new(),
+            history: Vec::new(),
+            founders: BTreeMap::new(),
+            ..self.clone()
+        }
     }
 
     /// The version; each change raises it by one.
@@ -272,10 +283,21 @@ impl Layout {
         self.holders(bucket, partition).map_or(&[], |holders| holders.replicas.as_slice())
     }
 
-    /// The holders of a bucket's partition, and its move if there is one.
+    /// The holders of a bucket's partition, and its move if there is one. In a strong bucket, they are those of its shard.
     #[must_use]
     pub fn holders(&self, bucket: BucketId, partition: PartitionId) -> Option<&Holders> {
-        self.tables.get(&self.table_of(bucket)?)?.get(partition.index())
+        let entry = self.buckets.get(&bucket)?;
+        let partition = entry
+            .policy
+            .shards()
+            .map_or(partition, |shards| self.home(bucket, partition.start(self.bits).shard(shards), shards));
+        self.holders_in(entry.table(bucket), partition)
+    }
+
+    /// The holders of a partition in a table.
+    #[must_use]
+    pub fn holders_in(&self, table: TableId, partition: PartitionId) -> Option<&Holders> {
+        self.tables.get(&table)?.get(partition.index())
     }
 
     /// The partitions that move, by table.

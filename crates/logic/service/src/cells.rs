@@ -6,7 +6,7 @@ mod platform;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use slipring_model::{Dot, VersionVector};
+use slipring_model::{Actor, Dot, VersionVector};
 
 use crate::cell::{Cell, Value, ValueKind};
 use crate::order::{Rules, value_of};
@@ -135,6 +135,26 @@ impl<'c> Cells<'c> {
     #[must_use]
     pub fn context(&self) -> &'c VersionVector {
         &self.cell.context
+    }
+
+    /// Whether the request runs in a strong bucket.
+    #[must_use]
+    pub fn is_strong(&self) -> bool {
+        self.next.is_some_and(|dot| dot.actor == Actor::OF_SHARDS)
+    }
+
+    /// In a strong bucket, the revision of the key's last write; 0 if it has no value.
+    #[must_use]
+    pub fn revision(&self) -> u64 {
+        let last = || self.cell.context.iter().map(|dot| dot.counter).max();
+        self.value().and_then(|_| last()).unwrap_or(0)
+    }
+
+    /// In a strong bucket, the revision of the request's first change. It is higher than all earlier ones of the shard, so it
+    /// serves as a fencing token.
+    #[must_use]
+    pub fn next_revision(&self) -> u64 {
+        self.next.map_or(0, |dot| dot.counter)
     }
 
     /// All writes that this cell will have seen after the change.

@@ -37,7 +37,7 @@ pub enum Footprint {
     /// The first ones in the order of [`Service::sort_key`]. The request finds them with [`Cells::found`], and may also change
     /// them. The replicas may need some more cells, and all of them together have at most 20 MiB.
     First(Search),
-    /// The values of these keys, which need the hash tag of the request's key. The request uses them with [`Cells::other`]. If
+    /// The values of these keys, which need the hash tag of the request's key, or its shard in a strong bucket. The request uses them with [`Cells::other`]. If
     /// the request's own key is among them, it is there to be read.
     Keys(Vec<Bytes>),
 }
@@ -50,7 +50,7 @@ pub enum Consistency {
     Eventual,
     /// A read sees every write that was acknowledged before it.
     Quorum,
-    /// Requests on a key run one after the other, as if there was one copy. No bucket has this yet.
+    /// Requests on a key run one after the other, as if there was one copy. Strong buckets have this.
     Linearizable,
 }
 
@@ -59,7 +59,9 @@ impl Consistency {
     #[must_use]
     pub fn of(policy: &BucketPolicy) -> Self {
         let quorum = policy.quorum(policy.replicas);
-        if u16::from(quorum.r) + u16::from(quorum.w) > quorum.n.into() {
+        if policy.is_strong() {
+            Self::Linearizable
+        } else if u16::from(quorum.r) + u16::from(quorum.w) > quorum.n.into() {
             Self::Quorum
         } else {
             Self::Eventual
@@ -96,10 +98,13 @@ pub trait Service: Send + Sync + 'static {
     const NEEDS: Consistency = Consistency::Eventual;
 
     /// The bucket for clients that name none. The first request for it, through any gateway, creates it with three
-    /// copies on disk.
+    /// copies on disk. It is strong if the service needs that.
     ///
     /// Redis clients use it while they have selected a bucket of another service.
     const BUCKET: Option<&'static str> = None;
+
+    /// Another service, such as `kv`. This service also runs in the strong buckets of that one, on the same keys.
+    const SHARES: Option<&'static str> = None;
 
     /// How a request uses its cell.
     fn access(&self, request: &Self::Request) -> Access;

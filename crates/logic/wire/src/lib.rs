@@ -25,4 +25,4 @@ pub use request::{
     MemberRequest, MergeCleared, NewcomerRequest, Pull, RangeRequest, Request, Roots, Scan, Sorted,
     StartProof, Store, StoreRooms,
 };
-pub use status::{GroupPlace, OwnStatus};
+pub use status::{GroupPlace, OwnShard, OwnStatus};

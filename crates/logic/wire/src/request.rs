@@ -76,6 +76,8 @@ pub enum Request {
     Invalidate(Invalidate),
     /// The sender needs no events of keys for a while.
     SkipEvents(SkipEvents),
+    /// A message about a shard of a strong bucket, opaque here. Since version 12. If it has an answer, that is `Executed`.
+    Shard(Bytes),
 }
 
 /// A request by the part of a node that answers it.
@@ -93,6 +95,8 @@ pub enum Sorted {
     Range(RangeRequest),
     /// Reads or writes many records; answered by a task of its own.
     Bulk(BulkRequest),
+    /// See [`Request::Shard`].
+    Shard(Bytes),
     /// To the node as a member.
     Member(MemberRequest),
     /// Proves itself: any node may send it.
@@ -208,6 +212,7 @@ impl Request {
             Self::First(first) => Sorted::Bulk(BulkRequest::First(first)),
             Self::Invalidate(keys) => Sorted::Bulk(BulkRequest::Invalidate(keys)),
             Self::Layout(message) => Sorted::Member(MemberRequest::Layout(message)),
+            Self::Shard(message) => Sorted::Shard(message),
             Self::Status => Sorted::Member(MemberRequest::Status),
             Self::Goodbye => Sorted::Member(MemberRequest::Goodbye),
             Self::Moves => Sorted::Member(MemberRequest::Moves),
@@ -256,7 +261,9 @@ impl Request {
             Self::StoreMany(StoreMany { cells, .. }) => cells.weight(),
             Self::ExecuteMany(ExecuteMany { requests, .. }) => requests.weight(),
             Self::Execute(Execute { key, request, .. }) => key.len() + request.len(),
-            Self::Layout(bytes) | Self::Join(bytes) | Self::Introduce(bytes) => bytes.len(),
+            Self::Layout(bytes) | Self::Shard(bytes) | Self::Join(bytes) | Self::Introduce(bytes) => {
+                bytes.len()
+            }
             Self::Digests(Digests { entries, .. }) | Self::Pull(Pull { entries, .. }) => {
                 entries.iter().map(|(key, _)| key.len() + 12).sum()
             }

@@ -39,6 +39,40 @@ pub struct OwnStatus {
     /// The fault of its disk, as a sentence for people: the disk hangs, or damaged data is not repaired yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub disk_fault: Option<String>,
+    /// Its replicas of the shards of strong buckets.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub shards: Vec<OwnShard>,
+}
+
+/// One replica of a shard of a strong bucket.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OwnShard {
+    /// The number of the bucket.
+    pub bucket: u32,
+    /// The number of the shard.
+    pub shard: u8,
+    /// Counts the logs that the node has had for this shard. With the node's id, it is the replica's id in Raft.
+    pub life: u64,
+    /// Its current term.
+    pub term: u64,
+    /// The leader that it follows, which may be the node itself.
+    pub leader: Option<NodeId>,
+    /// Whether it votes.
+    pub is_voter: bool,
+    /// Whether it has all records. If not, it fetches them from the leader.
+    pub is_whole: bool,
+    /// The index of the last entry of its log.
+    pub last: u64,
+    /// The last index that it knows to be committed.
+    pub commit: u64,
+    /// The last index that it has applied.
+    pub applied: u64,
+    /// The term of that entry.
+    pub applied_term: u64,
+    /// The revision of the last change that it has applied.
+    pub revision: u64,
+    /// The bytes of the shard's keys and records.
+    pub bytes: u64,
 }
 
 /// The participation of one node in the layout group.

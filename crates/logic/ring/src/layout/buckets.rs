@@ -28,10 +28,12 @@ impl Layout {
                 limits::BUCKETS_MAX
             )));
         }
+        self.check_shards(policy)?;
         let id = BucketId(self.next_bucket);
         self.next_bucket += 1;
         self.buckets.insert(id, BucketEntry::new(name.clone(), policy.clone()));
         self.refit(index)?;
+        self.note_founders(id);
         self.epoch += 1;
         Ok(Applied::Bucket(id))
     }
@@ -63,6 +65,7 @@ impl Layout {
         }
         self.buckets.remove(&id);
         self.copies_before.remove(&id);
+        self.founders.remove(&id);
         self.refit(index)?;
         self.epoch += 1;
         Ok(Applied::Done)

@@ -363,7 +363,10 @@ impl Layout {
 
     /// Removes leaving nodes that hold nothing. Once nothing moves, no change can be reverted.
     pub(super) fn settle(&mut self) {
-        let gone = |node: &NodeId, role: &Role| !role.state.stays() && !self.holds_any(*node);
+        // The former target of a move may still vote in a shard.
+        let may_vote = |role: &Role| role.state == NodeState::Leaving && !self.moving_homes().is_empty();
+        let gone =
+            |node: &NodeId, role: &Role| !role.state.stays() && !self.holds_any(*node) && !may_vote(role);
         let entries = self.nodes.iter();
         let gone: Vec<NodeId> =
             entries.filter(|(node, entry)| gone(node, &entry.role)).map(|(node, _)| *node).collect();
@@ -386,7 +389,7 @@ impl Layout {
             }
         }
         self.spread_back();
-        self.turn_back(self.epoch + 1);
+        self.turn_back(index, self.epoch + 1);
         self.replace_all(index, now, &StandIns::new())?;
         // A second revert changes nothing.
         self.roles_before = None;

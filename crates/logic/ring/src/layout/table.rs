@@ -146,7 +146,9 @@ impl Layout {
             }
             tables.insert(id, table);
         }
+        let homes = self.moving_homes();
         self.tables = tables;
+        self.move_back(&homes, index);
         Ok(())
     }
 
@@ -168,10 +170,12 @@ impl Layout {
     }
 
     /// Cancels every current move.
-    pub(super) fn turn_back(&mut self, since: u64) {
+    pub(super) fn turn_back(&mut self, index: u64, since: u64) {
+        let homes = self.moving_homes();
         for holders in self.tables.values_mut().flatten().filter(|holders| holders.next.is_some()) {
             (holders.next, holders.since) = (None, since);
         }
+        self.move_back(&homes, index);
     }
 
     /// Whether a node holds any partition, or receives one.

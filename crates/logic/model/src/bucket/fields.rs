@@ -1,0 +1,91 @@
+//! The fields of a policy as they are stored and shown.
+//!
+//! Invariant: a field with the value that an older release implies is left out, because that release refuses unknown fields.
+
+use std::num::NonZeroU64;
+
+use serde::{Deserialize, Serialize};
+
+use super::{BucketPolicy, Durability, EngineKind, OnConflict, OnFull};
+use crate::copies;
+
+#[derive(Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+enum Consistency {
+    #[default]
+    Quorum,
+    Strong,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Fields {
+    service: String,
+    #[serde(with = "copies")]
+    replicas: u8,
+    read_acks: Option<u8>,
+    write_acks: Option<u8>,
+    on_conflict: OnConflict,
+    engine: EngineKind,
+    durability: Durability,
+    ttl_ms: Option<NonZeroU64>,
+    #[serde(default, skip_serializing_if = "is_default")]
+    on_full: OnFull,
+    #[serde(default, skip_serializing_if = "is_default")]
+    max_bytes: Option<NonZeroU64>,
+    #[serde(default, skip_serializing_if = "is_default")]
+    consistency: Consistency,
+    #[serde(default, skip_serializing_if = "is_default")]
+    shards: Option<u8>,
+}
+
+fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
+}
+
+impl From<BucketPolicy> for Fields {
+    fn from(policy: BucketPolicy) -> Self {
+        let (shards, (read_acks, write_acks)) = (policy.shards(), policy.acks());
+        Self {
+            service: policy.service,
+            replicas: policy.replicas,
+            read_acks,
+            write_acks,
+            on_conflict: policy.on_conflict,
+            engine: policy.engine,
+            durability: policy.durability,
+            ttl_ms: policy.ttl_ms,
+            on_full: policy.on_full,
+            max_bytes: policy.max_bytes,
+            consistency: shards.map_or(Consistency::Quorum, |_| Consistency::Strong),
+            shards,
+        }
+    }
+}
+
+impl TryFrom<Fields> for BucketPolicy {
+    type Error = &'static str;
+
+    fn try_from(fields: Fields) -> Result<Self, &'static str> {
+        let shards = match (fields.consistency, fields.shards) {
+            (Consistency::Quorum, None) => None,
+            (Consistency::Quorum, Some(_)) => {
+                return Err("only a strong bucket has shards: use the preset strong");
+            }
+            (Consistency::Strong, shards) => shards.or(Some(1)),
+        };
+        let policy = Self {
+            service: fields.service,
+            replicas: fields.replicas,
+            read_acks: fields.read_acks,
+            write_acks: fields.write_acks,
+            on_conflict: fields.on_conflict,
+            engine: fields.engine,
+            durability: fields.durability,
+            ttl_ms: fields.ttl_ms,
+            on_full: fields.on_full,
+            max_bytes: fields.max_bytes,
+        };
+        policy.with_consistency(shards)
+    }
+}

@@ -80,8 +80,9 @@ impl<M: Machine> Stopped<M> {
     ) -> Result<M, Error> {
         let lineage = Lineage::read(&self.store).map_err(Error::of)?.next(me.0, self.last);
         let voted = self.store.vote().map_err(Error::of)?.map_or(0, |vote| vote.leader_id.term);
-        let vote = Vote::new(voted.max(self.last.map_or(0, |id| id.leader_id.term)) + 1, me.1);
         let left_out = if Mutant::ReuseNumbers.is_planted() { 0 } else { PLACES_LEFT_OUT };
+        // As many terms are left out, because the lost majority may also have elected leaders that this member has missed.
+        let vote = Vote::new(voted.max(self.last.map_or(0, |id| id.leader_id.term)) + left_out + 1, me.1);
         let before = LogId::new(vote.leader_id, self.last.map_or(0, |id| id.index) + left_out);
         let command = prepare(&mut self.state.machine, left_out)?;
         let command = command.map(|command| EntryPayload::Normal(Proposal::Change(Box::new(command))));

@@ -65,6 +65,8 @@ pub enum Protection {
 pub struct Wanted {
     /// The number of bits of a position that name its partition, if this node founds a cluster.
     pub partition_bits: u8,
+    /// The policy of the bucket `default`, if this node founds a cluster and it is not the usual one.
+    pub default_policy: Option<slipring_model::BucketPolicy>,
     /// Its zone.
     pub zone: String,
     /// Its share of the data, relative to the others.
@@ -267,7 +269,12 @@ impl Bootstrap {
         }
         let membership = Membership { cluster: founding.cluster, raft_id: FOUNDER };
         let founder = (self.peering.own.id, self.descriptor().entry(FOUNDER));
-        let layout = Layout::found(founding.cluster, self.wanted.partition_bits, founder);
+        let mut layout = Layout::found(founding.cluster, self.wanted.partition_bits, founder);
+        if let Some(policy) = &self.wanted.default_policy {
+            let refused =
+                |refused| StartError::Settings(format!("the policy of the bucket default: {refused}"));
+            layout = layout.with_default(policy).map_err(refused)?;
+        }
         let gossip = Some(&founding.key).filter(|_| self.secret.is_none()).cloned();
         let (layout, seal) = match self.first_trust(founding)? {
             Some(trust) => (layout.trusting(trust), Some(founding.seal.clone())),

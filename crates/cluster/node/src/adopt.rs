@@ -134,6 +134,7 @@ impl Running {
         let view = prepare(&local.stores, &self.held, local.me, Some(&before), layout)?;
         // A change of a user has ended once requests use the new view.
         self.adopt_users(layout);
+        self.shards.adopt(&view);
         local.routing.replace(Arc::clone(&view));
         raise_fences(&view);
         drop(turn);

@@ -7,7 +7,7 @@ use futures::future::BoxFuture;
 use slipring_bootstrap::{Identity, Membership, Protection, StartError};
 use slipring_clients::ClientLimits;
 use slipring_discovery::{Discovery, StaticSeeds};
-use slipring_model::{ClusterId, StorageId, Versions};
+use slipring_model::{BucketPolicy, ClusterId, StorageId, Versions, limits};
 use slipring_peering::{Clock, ClusterSecret, Datagrams, Entropy, SystemClock};
 use slipring_replica::DiskWaits;
 use slipring_ring::Addresses;
@@ -26,6 +26,8 @@ use crate::start::start;
 pub type TransportFactory =
     Box<dyn FnOnce(TransportIdentity, Arc<dyn Inbox>) -> Result<Arc<dyn Transport>, StartError> + Send>;
 
+type AddService = Box<dyn FnOnce(&mut ServiceTable) + Send>;
+
 /// The configuration of a node before its start.
 pub struct Builder {
     pub(crate) settings: Settings,
@@ -36,11 +38,15 @@ pub struct Builder {
     pub(crate) entropy: Entropy,
     pub(crate) entry: Entry,
     pub(crate) services: ServiceTable,
+    /// They are added after all others.
+    pub(crate) built_in: Vec<AddService>,
     pub(crate) group: slipring_consensus::Settings,
     pub(crate) datagrams: Option<Arc<dyn Datagrams>>,
     pub(crate) secret: Option<ClusterSecret>,
     pub(crate) clients: ClientLimits,
     pub(crate) versions: Versions,
+    pub(crate) default_policy: Option<BucketPolicy>,
+    pub(crate) shard_log_entries: u64,
 }
 
 /// How a node enters a cluster.
@@ -110,11 +116,14 @@ impl Node {
                 token: None,
             },
             services: ServiceTable::default(),
+            built_in: Vec::new(),
             group: slipring_consensus::Settings::default(),
             datagrams: None,
             secret: None,
             clients: ClientLimits::default(),
             versions: PROTOCOL_VERSIONS,
+            default_policy: None,
+            shard_log_entries: limits::SHARD_LOG_ENTRIES,
         }
     }
 }
@@ -124,6 +133,27 @@ impl Builder {
     #[must_use]
     pub fn service<S: Service>(mut self, service: &'static S) -> Self {
         self.services.add(service);
+        self
+    }
+
+    /// As [`Builder::service`], unless the program has a service of its own with that name.
+    #[must_use]
+    pub fn built_in<S: Service>(mut self, service: &'static S) -> Self {
+        self.built_in.push(Box::new(|services| services.add_unless_named(service)));
+        self
+    }
+
+    /// The policy of the bucket `default`, if this node founds the cluster.
+    #[must_use]
+    pub fn default_policy(mut self, policy: BucketPolicy) -> Self {
+        self.default_policy = Some(policy);
+        self
+    }
+
+    /// The past entries that the logs of a strong bucket keep on this node, for watchers and for replicas that return.
+    #[must_use]
+    pub fn shard_log_entries(mut self, entries: u64) -> Self {
+        self.shard_log_entries = entries;
         self
     }
 
@@ -256,7 +286,8 @@ impl Builder {
     ///
     /// # Errors
     /// [`StartError`]. While no seed can be reached, joining is retried. It fails when all nodes that answer refuse.
-    pub fn start(self) -> BoxFuture<'static, Result<Node, StartError>> {
+    pub fn start(mut self) -> BoxFuture<'static, Result<Node, StartError>> {
+        self.built_in.drain(..).for_each(|add| add(&mut self.services));
         Box::pin(start(self))
     }
 }

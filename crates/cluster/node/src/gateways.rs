@@ -4,7 +4,7 @@ use bytes::Bytes;
 use prometheus_client::registry::Metric;
 use slipring_model::{BucketId, Error};
 use slipring_requests::CallOptions;
-use slipring_service::{Access, Service};
+use slipring_service::{Access, Footprint, Service};
 
 use crate::node::Node;
 
@@ -22,17 +22,21 @@ impl Node {
         request: S::Request,
         options: CallOptions,
     ) -> Result<S::Response, Error> {
-        let written = (service.access(&request) != Access::Read).then(|| key.clone());
+        let written =
+            (service.access(&request) != Access::Read).then(|| (key.clone(), service.footprint(&request)));
         let result =
             slipring_requests::call_shared(&self.running.requests, service, (bucket, key), request, options)
                 .await;
-        if let Some(key) = written {
-            self.running.write_observers.report(bucket, &key);
+        if let Some((key, footprint)) = written {
+            let others = if let Footprint::Keys(others) = &footprint { others.as_slice() } else { &[] };
+            std::iter::once(&key)
+                .chain(others)
+                .for_each(|key| self.running.write_observers.report(bucket, key));
         }
         result
     }
 
-    /// Calls `observer` with the key of each write of [`Self::call_shared`], when the write has ended. It must return quickly.
+    /// Calls `observer` with the keys of each write of [`Self::call_shared`], when the write has ended. It must return quickly.
     pub fn observe_writes(&self, observer: impl Fn(BucketId, &[u8]) + Send + Sync + 'static) {
         self.running.write_observers.add(Box::new(observer));
     }

@@ -122,6 +122,7 @@ impl Inbox for Receiver {
         node.peering().peer_lost(peer);
         if let Present::Running(node) = node {
             node.requests.peer_lost(peer, &unsent);
+            node.shards.peer_lost(peer);
         }
     }
 
@@ -173,6 +174,7 @@ impl Inbox for Receiver {
                     | Sorted::Batch(_)
                     | Sorted::Range(_)
                     | Sorted::Bulk(_)
+                    | Sorted::Shard(_)
                     | Sorted::Member(_)
                     | Sorted::LaterStart(_),
                 ) => {
@@ -245,6 +247,7 @@ impl Running {
                     node.local.peering.answer(from, id, reply);
                 });
             }
+            Sorted::Shard(message) => return self.shards.receive(from, id, &message),
             Sorted::Member(request) => return self.serve_member(from, id, request),
             Sorted::LaterStart(proof) => check_start(&self.local.peering, &self.local.stores, &proof),
             // These requests never arrive on a connection between members.

@@ -11,12 +11,14 @@ mod gateways;
 mod history;
 mod host;
 mod inbox;
+mod keys;
 mod node;
 mod own_bucket;
 mod plan;
 mod running;
 mod service_table;
 mod settings;
+mod shard_status;
 mod start;
 mod status;
 mod tokens;
@@ -29,6 +31,7 @@ pub use node::{Force, Node};
 pub use plan::Proposal;
 pub use service_table::{RedisAnswer, RedisOutcome, RedisTarget, RedisTurn, ServiceCommand};
 pub use settings::Settings;
+pub use shard_status::{ReplicaStatus, ShardStatus};
 pub use slipring_accounts as accounts;
 pub use slipring_bootstrap::{Losses, RecoverError, Remains, Rival, StartError, recover};
 pub use slipring_channels::{
@@ -47,8 +50,9 @@ pub use slipring_requests::{
     ScanPage, Ticket, Transaction, Turn, duration_bucket,
 };
 pub use slipring_security as security;
+pub use slipring_shards::{Changed, Watch, Watched};
 pub use slipring_traces::{Callers, OpenSpan, Sampler, Span, Traces};
-pub use slipring_wire::{GroupPlace, OwnStatus};
+pub use slipring_wire::{GroupPlace, OwnShard, OwnStatus};
 pub use status::{BucketStatus, LayoutGroupStatus, NodeStatus, Status};
 pub use tokens::{AuthorityStatus, TokenStatus};
 pub use users::Users;

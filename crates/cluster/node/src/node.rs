@@ -6,17 +6,16 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use slipring_accounts::{Accounts, KeyUse, Right, check, sees};
+use slipring_accounts::{Accounts, Right, check};
 use slipring_channels::Channels;
 use slipring_clients::{ClientLimits, ClientMemory, Quotas};
 use slipring_consensus::{GroupStatus, PROPOSAL_PATIENCE};
 use slipring_model::{
-    BucketId, BucketPolicy, ClusterId, Cursor, Error, ErrorKind, Mutant, NodeId, Position, Space, limits,
-    record_name,
+    BucketId, BucketPolicy, ClusterId, Error, ErrorKind, NodeId, Position, Space, limits, record_name,
 };
 use slipring_peering::{MemberStatus, Presence};
 use slipring_replica::View;
-use slipring_requests::{Call, CallOptions, Counted, Durations, Region, ScanPage, Transaction};
+use slipring_requests::{Call, CallOptions, Durations, Transaction};
 use slipring_ring::{Addresses, Applied, Changes, Command, Layout, Spread, objection, objection_to_force};
 use slipring_service::Service;
 use slipring_tasks::block_in_place;
@@ -119,7 +118,7 @@ impl Node {
         slipring_requests::call(&self.running.requests, service, (bucket, key), request, options)
     }
 
-    /// Begins a transaction on keys of a bucket with one hash tag.
+    /// Begins a transaction on keys of a bucket with one hash tag, or on keys of one shard of a strong bucket.
     pub fn transaction(&self, bucket: BucketId) -> Transaction {
         Transaction::new(Arc::clone(&self.running.requests), bucket)
     }
@@ -273,69 +272,6 @@ impl Node {
         // A refused command must not enter the log, because older releases could not read it.
         plan::plan_split(&layout, bits)?;
         self.propose(Command::Split { bits, expected_epoch }).await
-    }
-
-    /// Returns about `count` keys from `cursor` on. A full scan returns each key that exists throughout at least once.
-    ///
-    /// # Errors
-    /// `Unavailable`: no replica of a partition answers. Continue with the same cursor.
-    pub async fn scan(&self, bucket: BucketId, cursor: Cursor, count: usize) -> Result<ScanPage, Error> {
-        self.scan_region(bucket, &Region::whole(), cursor, count).await
-    }
-
-    /// Like [`Node::scan`], but only in one region.
-    ///
-    /// # Errors
-    /// Those of [`Node::scan`].
-    pub async fn scan_region(
-        &self,
-        bucket: BucketId,
-        region: &Region,
-        cursor: Cursor,
-        count: usize,
-    ) -> Result<ScanPage, Error> {
-        check(Right::List, Some(bucket), &[], &[])?;
-        let mut page = self.running.ranges.scan(bucket, region, cursor, count).await?;
-        page.keys.retain(|key| sees(bucket, key) || Mutant::UncheckedHttpScan.is_planted());
-        Ok(page)
-    }
-
-    /// The number of keys of a bucket in a region, over all nodes, without expired ones. A region contains whole
-    /// partitions.
-    ///
-    /// # Errors
-    /// `Unavailable`: no replica of a partition answers.
-    pub async fn count(&self, bucket: BucketId, region: &Region) -> Result<u64, Error> {
-        check(Right::List, Some(bucket), &[], &[])?;
-        self.running.ranges.count(bucket, region, Counted::Keys).await
-    }
-
-    /// The number of keys as in [`Node::count`] that will expire.
-    ///
-    /// # Errors
-    /// `Unavailable`: no replica of a partition answers.
-    pub async fn count_ending(&self, bucket: BucketId, region: &Region) -> Result<u64, Error> {
-        self.running.ranges.count(bucket, region, Counted::Ending).await
-    }
-
-    /// Deletes every key of a bucket that was acknowledged before the call. Returns the number of these keys.
-    ///
-    /// Keys that are written at the same time may stay.
-    ///
-    /// # Errors
-    /// - `Unavailable`: too few replicas of a partition can be reached. Nothing was done.
-    /// - `OutcomeUnknown`: replicas became unreachable during the request. Some keys may be deleted.
-    pub async fn clear(&self, bucket: BucketId) -> Result<u64, Error> {
-        self.clear_region(bucket, &Region::whole()).await
-    }
-
-    /// Like [`Node::clear`], but only in one region.
-    ///
-    /// # Errors
-    /// Those of [`Node::clear`].
-    pub async fn clear_region(&self, bucket: BucketId, region: &Region) -> Result<u64, Error> {
-        check(Right::Clear, Some(bucket), &[(b"*", KeyUse::WRITES)], &[])?;
-        self.running.ranges.clear(bucket, region).await
     }
 
     /// The nodes that hold a key, in the order in which they are asked.
@@ -527,6 +463,12 @@ impl Node {
         self.running.local.peering.tasks.ended()
     }
 
+    /// A channel that holds `true` once [`Node::shutdown`] has begun. Requests that wait for an event must end then.
+    #[must_use]
+    pub fn stopping(&self) -> watch::Receiver<bool> {
+        self.running.stopping.subscribe()
+    }
+
     /// Whether the node stops because it has left the cluster, as its operator asked.
     #[must_use]
     pub fn has_left(&self) -> bool {
@@ -539,18 +481,20 @@ impl Node {
         self.running.local.peering.disputes.first()
     }
 
-    /// Finishes requests in flight, flushes, notifies the peers and stops. The node stays a member.
+    /// Hands the lead of shards over, finishes requests in flight, flushes, notifies the peers and stops. The node stays a member.
     ///
     /// # Errors
     /// `Unavailable`: the last flush failed, and not for lack of space. Writes that were acknowledged as forced to disk
     /// are safe.
     pub async fn shutdown(&self) -> Result<(), Error> {
-        let Running { local, requests, .. } = &*self.running;
+        let Running { local, shards, .. } = &*self.running;
         let peering = &local.peering;
+        self.running.stopping.send_replace(true);
+        shards.hand_over().await;
         let deadline = local.now().after(local.timeouts.request);
         let leaving = peering.gossip.leave();
         let finished = async || {
-            while requests.in_flight() > 0 && local.now() < deadline {
+            while self.running.in_flight() > 0 && local.now() < deadline {
                 tokio::time::sleep(Duration::from_millis(5)).await;
             }
         };
@@ -564,6 +508,7 @@ impl Node {
         leaving.await;
         local.routing.group().shutdown().await;
         peering.tasks.stop();
+        shards.stop();
         peering.transport().shutdown();
         view.buckets().for_each(|bucket| local.stores.keep_count(&bucket.bucket));
         match local.stores.disk.sync() {

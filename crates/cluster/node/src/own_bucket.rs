@@ -8,7 +8,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::FutureExt;
 use slipring_accounts::{Right, check};
-use slipring_model::{BucketId, BucketPolicy, Error, ErrorKind};
+use slipring_consensus::PROPOSAL_PATIENCE;
+use slipring_model::{BucketId, Error, ErrorKind};
 use slipring_requests::{CallOptions, Mailbox, Turn};
 use slipring_ring::Command;
 use slipring_service::Service;
@@ -62,7 +63,13 @@ impl Node {
         }
         // No rule for buckets contains one that does not exist yet.
         check(Right::Write, Some(BucketId(u32::MAX)), &[], &[])?;
-        let policy = BucketPolicy { service: service.to_owned(), ..BucketPolicy::durable() };
+        // Workers often start together, and a proposal of each would keep the layout group busy beyond their patience. The wait
+        // has a limit, or requests would fail one after the other while the group has no majority.
+        let _turn = tokio::time::timeout(PROPOSAL_PATIENCE, self.running.creating.lock()).await;
+        if let Some(bucket) = self.bucket_named(name) {
+            return Ok(bucket);
+        }
+        let policy = self.running.services.own_policy(service);
         let invalid = |error| Error::new(ErrorKind::Invalid, format!("the bucket \"{name}\": {error}"));
         self.commit(Command::CreateBucket { name: name.parse().map_err(invalid)?, policy }).await?;
         // A member that does not know the bucket yet would refuse the request.
@@ -83,8 +90,10 @@ impl Node {
     pub fn bucket_instead(&self, command: &ServiceCommand, selected: BucketId) -> Option<&'static str> {
         let own = command.own_bucket?;
         let view = self.running.local.routing.load();
-        let is_of_service =
-            |bucket: &slipring_replica::BucketView| bucket.bucket.policy.service == command.service;
+        let is_of_service = |bucket: &slipring_replica::BucketView| {
+            let policy = &bucket.bucket.policy;
+            policy.service == command.service || policy.is_strong() && command.shares == Some(&policy.service)
+        };
         (!view.bucket(selected).is_some_and(is_of_service)).then_some(own)
     }
 

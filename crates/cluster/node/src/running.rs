@@ -14,6 +14,7 @@ use slipring_clients::Quotas;
 use slipring_model::Space;
 use slipring_repair::{HeldPartitions, Repair};
 use slipring_requests::{Copies, LocalNode, Ranges, Requests};
+use slipring_shards::Shards;
 
 use crate::added_metrics::AddedMetrics;
 use crate::service_table::ServiceTable;
@@ -29,6 +30,7 @@ pub(crate) struct Running {
     pub(crate) copies: Arc<Copies>,
     pub(crate) ranges: Arc<Ranges>,
     pub(crate) repair: Arc<Repair>,
+    pub(crate) shards: Arc<Shards>,
     pub(crate) channels: Arc<Channels>,
     pub(crate) held: Arc<HeldPartitions>,
     pub(crate) bootstrap: Arc<Bootstrap>,
@@ -36,6 +38,10 @@ pub(crate) struct Running {
     pub(crate) added_metrics: AddedMetrics,
     pub(crate) write_observers: WriteObservers,
     pub(crate) metrics: NodeMetrics,
+    /// Held while a request creates the own bucket of a service.
+    pub(crate) creating: tokio::sync::Mutex<()>,
+    /// Whether the shutdown has begun.
+    pub(crate) stopping: tokio::sync::watch::Sender<bool>,
 }
 
 /// The registry of all metrics, and the gauges of the node itself.
@@ -108,6 +114,11 @@ impl NodeMetrics {
 }
 
 impl Running {
+    /// The number of requests that have no answer yet.
+    pub(crate) fn in_flight(&self) -> usize {
+        self.requests.in_flight() + self.shards.in_flight()
+    }
+
     /// Updates the counters of logins, quotas and channels.
     fn count_clients(&self) {
         let set = |name, help, count| self.added_metrics.set_counter(name, help, count);
@@ -131,7 +142,8 @@ impl Running {
         let peers = view.layout.nodes().keys().filter(|node| **node != self.local.me);
         let connected = peers.filter(|node| peering.is_reachable(**node)).count();
         peering.metrics.refresh(connected, &peering.gossip, &peering.time.judgement());
-        self.requests.metrics.refresh(self.requests.in_flight(), &self.requests.clients);
+        self.shards.refresh_metrics();
+        self.requests.metrics.refresh(self.in_flight(), &self.requests.clients);
         self.repair.refresh_metrics();
         let (disk, memory) = self.local.stores.spaces();
         self.metrics.set_spaces(&disk, &memory);

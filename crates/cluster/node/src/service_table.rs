@@ -8,10 +8,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::future::{BoxFuture, ready};
-use slipring_model::{BucketId, Error, ErrorKind, Position};
+use slipring_model::{BucketId, BucketPolicy, Error, ErrorKind, Position};
 use slipring_requests::{Address, Arrival, CallOptions, Delivery, Requests, Services, Transaction, Turn};
 use slipring_service::{
-    Footprint, Lookup, RedisCall, RedisCommand, RedisReply, RedisRequest, Service, redis_flags,
+    Consistency, Footprint, Lookup, RedisCall, RedisCommand, RedisReply, RedisRequest, Service, redis_flags,
 };
 use slipring_tasks::{LARGE_BYTES, run_for};
 
@@ -26,8 +26,8 @@ pub(crate) struct ServiceTable {
     of_peers: Services,
     json: BTreeMap<&'static str, Arc<JsonCall>>,
     commands: Vec<ServiceCommand>,
-    /// The names of the services' own buckets, by service.
-    own_buckets: BTreeMap<&'static str, &'static str>,
+    /// The names of the services' own buckets, by service, with the consistency that they need.
+    own_buckets: BTreeMap<&'static str, (&'static str, Consistency)>,
     /// A name that two services share.
     duplicate: Option<&'static str>,
 }
@@ -49,6 +49,8 @@ pub struct ServiceCommand {
     pub service: &'static str,
     /// The bucket of the service for clients that name none.
     pub own_bucket: Option<&'static str>,
+    /// The service with which it shares strong buckets.
+    pub(crate) shares: Option<&'static str>,
     /// The places of the command and its service in memory, which tell it from all others of the process.
     pub id: (usize, usize),
     runner: Arc<dyn Runner>,
@@ -110,8 +112,14 @@ impl ServiceTable {
         if self.json.insert(S::NAME, json).is_some() {
             self.duplicate = Some(S::NAME);
         }
-        self.own_buckets.extend(S::BUCKET.map(|bucket| (S::NAME, bucket)));
+        self.own_buckets.extend(S::BUCKET.map(|bucket| (S::NAME, (bucket, S::NEEDS))));
         self.commands.extend(ServiceCommand::all_of(service));
+    }
+
+    pub(crate) fn add_unless_named<S: Service>(&mut self, service: &'static S) {
+        if !self.json.contains_key(S::NAME) {
+            self.add(service);
+        }
     }
 
     /// Fails if two services have the same name.
@@ -125,7 +133,15 @@ impl ServiceTable {
     }
 
     pub(crate) fn own_bucket(&self, service: &str) -> Option<&'static str> {
-        self.own_buckets.get(service).copied()
+        self.own_buckets.get(service).map(|(name, _)| *name)
+    }
+
+    /// The policy for the own bucket of a service.
+    pub(crate) fn own_policy(&self, service: &str) -> BucketPolicy {
+        let needs_strong =
+            self.own_buckets.get(service).is_some_and(|(_, needs)| *needs == Consistency::Linearizable);
+        let preset = if needs_strong { BucketPolicy::strong() } else { BucketPolicy::durable() };
+        BucketPolicy { service: service.to_owned(), ..preset }
     }
 
     pub(crate) fn commands(&self) -> &[ServiceCommand] {
@@ -161,7 +177,18 @@ impl ServiceCommand {
         let id = (std::ptr::from_ref(command).addr(), std::ptr::from_ref(service).addr());
         let runner = Arc::new(Bound { service, command });
         let own_bucket = S::BUCKET;
-        Self { name, arguments, summary, since, flags, service: S::NAME, own_bucket, id, runner }
+        Self {
+            name,
+            arguments,
+            summary,
+            since,
+            flags,
+            service: S::NAME,
+            own_bucket,
+            shares: S::SHARES,
+            id,
+            runner,
+        }
     }
 
     /// Whether a call of the command searches for the first cells of its key. No transaction can contain one.

@@ -5,7 +5,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use slipring_bootstrap::{DEFAULT_ZONE, Protection, Wanted};
 use slipring_membership::Settings as MembershipSettings;
-use slipring_model::{NodeId, limits};
+use slipring_model::{BucketPolicy, NodeId, limits};
 use slipring_repair::Intervals;
 use slipring_requests::Timeouts;
 
@@ -130,9 +130,16 @@ impl Settings {
     }
 
     /// The role that the node asks for when it joins or founds.
-    pub(crate) fn wanted(&self, protection: Protection, needs_users: bool, replace_self: bool) -> Wanted {
+    pub(crate) fn wanted(
+        &self,
+        protection: Protection,
+        needs_users: bool,
+        replace_self: bool,
+        default_policy: Option<BucketPolicy>,
+    ) -> Wanted {
         Wanted {
             partition_bits: self.partition_bits,
+            default_policy,
             zone: self.zone.clone(),
             weight: self.weight,
             spare: self.spare,

@@ -23,6 +23,7 @@ use slipring_replica::Stores;
 use slipring_requests::{Copies, EventSink, LocalNode, Ranges, RequestMetrics, Requests, Routing};
 use slipring_ring::Layout;
 use slipring_security::{Secret, Token};
+use slipring_shards::Shards;
 use slipring_tasks::Tasks;
 use slipring_traces::Traces;
 use slipring_transport::{Identity as TransportIdentity, Inbox};
@@ -108,7 +109,7 @@ pub(crate) async fn start(builder: Builder) -> Result<Node, StartError> {
     let peering = Arc::new(Peering::new((own, time), transport, tasks, settings.follow, &mut registry));
     let Storage { meta, disk, memory, waits } = storage;
     let way = (meta.clone(), identity.membership);
-    let wanted = settings.wanted(protection, needs_users, replace_self);
+    let wanted = settings.wanted(protection, needs_users, replace_self, builder.default_policy);
     let starting = Arc::new(Starting {
         bootstrap: Arc::new(Bootstrap::new(Arc::clone(&peering), way, wanted, builder.secret)),
         stores: Arc::new(Stores::new((disk, memory), meta, waits, settings.background_share)),
@@ -127,8 +128,8 @@ pub(crate) async fn start(builder: Builder) -> Result<Node, StartError> {
     let disk = starting.stores.disk.as_ref();
     let joined = starting.bootstrap.enter(disk, seeds.as_ref(), founding, group).await;
     let Joined { group, layout, keys } = joined.inspect_err(|_| starting.peering.transport().shutdown())?;
-    let requests = (builder.services, builder.clients);
-    let parts = Parts { settings, held, requests, registry, receiver: &receiver };
+    let (requests, log_entries) = ((builder.services, builder.clients), builder.shard_log_entries);
+    let parts = Parts { settings, held, requests, log_entries, registry, receiver: &receiver };
     match run(&starting, parts, (group.clone(), layout)) {
         Ok(running) => {
             start_workers(&running, seeds, protection);
@@ -169,6 +170,7 @@ struct Parts<'r> {
     settings: Settings,
     held: Arc<HeldPartitions>,
     requests: (ServiceTable, ClientLimits),
+    log_entries: u64,
     registry: Registry,
     receiver: &'r Receiver,
 }
@@ -179,7 +181,7 @@ fn run(
     parts: Parts<'_>,
     (group, layout): (LayoutGroup, Arc<Layout>),
 ) -> Result<Arc<Running>, StartError> {
-    let Parts { settings, held, requests, mut registry, receiver } = parts;
+    let Parts { settings, held, requests, log_entries, mut registry, receiver } = parts;
     let (peering, stores) = (Arc::clone(&starting.peering), Arc::clone(&starting.stores));
     let me = peering.own.id;
     let entry = layout.nodes().get(&me).ok_or(StartError::Removed)?;
@@ -192,7 +194,8 @@ fn run(
     let events = Arc::clone(&channels) as Arc<dyn EventSink>;
     let traces = Traces::new(Arc::clone(&peering), &mut registry);
     let local = LocalNode { me, peering, stores, routing, timeouts, events, traces };
-    let repair = Arc::new(Repair::new(&local, Arc::clone(&held), &mut registry)?);
+    let shards = Shards::new(&local, log_entries, &mut registry)?;
+    let repair = Arc::new(Repair::new(&local, Arc::clone(&shards), Arc::clone(&held), &mut registry)?);
     let metrics = RequestMetrics::register(&mut registry);
     let (services, limits) = requests;
     let requests = (services.of_peers(), limits);
@@ -200,8 +203,9 @@ fn run(
         requests: Arc::new(Requests::new(local.clone(), requests, repair.hint_sink(), metrics)),
         copies: Arc::new(Copies::new(local.clone())),
         channels,
-        ranges: Arc::new(Ranges::new(local.clone(), repair.hint_sink())),
+        ranges: Arc::new(Ranges::new(local.clone(), repair.hint_sink(), Arc::clone(&shards) as _)),
         repair,
+        shards,
         held,
         services,
         bootstrap: Arc::clone(&starting.bootstrap),
@@ -209,6 +213,8 @@ fn run(
         added_metrics: AddedMetrics::default(),
         write_observers: WriteObservers::default(),
         metrics: NodeMetrics::new(registry),
+        creating: tokio::sync::Mutex::new(()),
+        stopping: tokio::sync::watch::Sender::new(false),
         settings,
         local,
     });
@@ -224,6 +230,7 @@ fn start_workers(running: &Arc<Running>, sources: Arc<dyn Discovery>, protection
     let (local, settings) = (&running.local, &running.settings);
     let (peering, tasks) = (|| Arc::clone(&local.peering), &local.peering.tasks);
     running.requests.start(Duration::from_millis(settings.sync_interval_ms));
+    running.shards.start(&running.requests);
     tasks.run("layout", Arc::clone(running).run_follower());
     tasks.run("demand for events", Arc::clone(&running.channels).run());
     tasks.run("clocks", run_clocks(peering()));

@@ -11,6 +11,7 @@ use slipring_ring::{Addresses, NodeState};
 use slipring_wire::{GroupPlace, OwnStatus, Reply, Request};
 
 use crate::running::Running;
+use crate::shard_status::{self, ShardStatus};
 
 /// The time that a peer has to report its status.
 const STATUS_TIMEOUT: Duration = Duration::from_millis(500);
@@ -109,6 +110,9 @@ pub struct BucketStatus {
     /// The number of copies that every key has now. It is lower than in the policy while the cluster is small or new
     /// copies are being made.
     pub copies: u8,
+    /// The shards of a strong bucket.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub shards: Vec<ShardStatus>,
 }
 
 impl Running {
@@ -121,6 +125,7 @@ impl Running {
         let group = local.routing.group().status();
         let told = view.layout.nodes().keys().copied().zip(&own).collect();
         let wholeness = Wholeness::of(&view.layout, &told, &group);
+        let mut shards = shard_status::of_all(&view.layout, &told);
         let (now, clocks) = (local.now(), peering.time.judgement());
         let nodes = view.layout.nodes().iter().zip(own).map(|((id, entry), own)| NodeStatus {
             id: *id,
@@ -141,6 +146,7 @@ impl Running {
                 name: bucket.bucket.name.to_string(),
                 policy: entry.policy.clone(),
                 copies: bucket.places.iter().map(|place| place.quorum.n).min().unwrap_or(0),
+                shards: shards.remove(&bucket.bucket.id).unwrap_or_default(),
             });
         Status {
             cluster: view.layout.cluster(),
@@ -175,7 +181,7 @@ impl Running {
         let local = &self.local;
         let view = local.view();
         let places = || view.buckets().flat_map(|bucket| bucket.places.iter());
-        let held = places().filter(|place| place.mine.is_some()).count();
+        let held = places().filter(|place| place.members().any(|node| node == local.me)).count();
         let primaries = places().filter(|place| place.replicas.first() == Some(&local.me)).count();
         let now_ms = local.peering.time.agreed_ms();
         let keys = view.buckets().map(|bucket| {
@@ -195,12 +201,13 @@ impl Running {
             primaries: primaries as u64,
             keys: keys.sum(),
             hints: self.repair.hints(),
-            in_flight: self.requests.in_flight() as u64,
+            in_flight: self.in_flight() as u64,
             requests: self.requests.metrics.count(),
             is_agreed: Some(local.peering.is_agreed()),
             disk_fault: self.repair.disk_fault(),
             out_of_step: self.repair.out_of_step(),
             group: Some(GroupPlace { leader: group.deciding(), term: group.ballot.term, applied }),
+            shards: self.shards.own(),
             disk,
             memory,
             lacks_tls: self.metrics.lacks_tls.get() != 0,

@@ -91,6 +91,7 @@ pub fn may_ask(standing: Standing, request: &Request) -> bool {
         | Request::Roots(_)
         | Request::Digests(_)
         | Request::Pull(_)
+        | Request::Shard(_)
         | Request::Moves
         | Request::Clock
         | Request::Room(_)

@@ -64,7 +64,7 @@ impl Exchange {
             for peer in peers {
                 // The copies of a full cache always differ, because each node removes the keys that it uses least. So they are
                 // compared only after each new connection (`in_step.rs`).
-                for bucket in view.buckets().filter(|bucket| !bucket.bucket.has_forgotten()) {
+                for bucket in view.quorum_buckets().filter(|bucket| !bucket.bucket.has_forgotten()) {
                     // A peer that does not hold the partition yet takes it over page by page. An exchange would do the
                     // same work again.
                     let is_shared = |place: &Place| place.is_held_by_both(self.local.me, *peer);

@@ -33,7 +33,7 @@ pub(crate) async fn run(local: LocalNode, healed: Counter) {
             continue;
         }
         let view = local.view();
-        for bucket in view.buckets() {
+        for bucket in view.quorum_buckets() {
             let last = tried.entry(bucket.bucket.id).or_default();
             let keys = bucket.bucket.damaged(last, KEYS_PER_TURN);
             *last = keys.last().cloned().unwrap_or_default();

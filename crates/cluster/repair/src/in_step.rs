@@ -203,7 +203,7 @@ impl InStep {
 
     /// Compares all data shared with a peer. Returns `false` if some of it could not be compared.
     async fn compare_with_peer(&self, view: &View, peer: NodeId) -> bool {
-        for bucket in view.buckets() {
+        for bucket in view.quorum_buckets() {
             let is_shared = |place: &Place| place.is_held_by_both(self.local.me, peer);
             match self.exchange.exchange(view, (peer, Class::Recovery), bucket, is_shared).await {
                 Ok(true) => {}
@@ -242,7 +242,7 @@ impl InStep {
         if behind.is_empty() {
             return behind;
         }
-        let places = || view.buckets().flat_map(|bucket| &bucket.places);
+        let places = || view.quorum_buckets().flat_map(|bucket| &bucket.places);
         behind.retain(|node| places().any(|place| place.is_held_by_both(self.local.me, *node)));
         behind
     }

@@ -16,6 +16,7 @@ mod wipe;
 use std::sync::Arc;
 
 use slipring_requests::LocalNode;
+use slipring_shards::Shards;
 
 pub use held::HeldPartitions;
 
@@ -24,13 +25,19 @@ use crate::metrics::RepairMetrics;
 /// The moves to and from one node.
 pub(crate) struct Moves {
     local: LocalNode,
+    shards: Arc<Shards>,
     metrics: RepairMetrics,
     pub(crate) held: Arc<HeldPartitions>,
 }
 
 impl Moves {
-    pub(crate) fn new(local: LocalNode, held: Arc<HeldPartitions>, metrics: RepairMetrics) -> Self {
-        Self { local, metrics, held }
+    pub(crate) fn new(
+        local: LocalNode,
+        shards: Arc<Shards>,
+        held: Arc<HeldPartitions>,
+        metrics: RepairMetrics,
+    ) -> Self {
+        Self { local, shards, metrics, held }
     }
 
     /// Starts the workers.

@@ -19,6 +19,7 @@ use slipring_model::bucket::EngineKind;
 use slipring_model::{Error, Mutant, PartitionId, Position};
 use slipring_replica::{BucketView, Class, Place, View, stored};
 use slipring_requests::LocalNode;
+use slipring_shards::Shards;
 use slipring_storage::Unreadable;
 use slipring_tasks::warn_limited;
 use slipring_wire::{Page, Pull};
@@ -32,14 +33,14 @@ use crate::room::doubt_disk;
 const RESTS: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(8));
 
 /// Rebuilds damaged tables until the node stops.
-pub(crate) async fn run(in_step: Arc<InStep>, hints: Arc<Hints>, rebuilt: Counter) {
+pub(crate) async fn run(in_step: Arc<InStep>, hints: Arc<Hints>, shards: Arc<Shards>, rebuilt: Counter) {
     let (local, mut rest) = (&in_step.local, RESTS.0);
     loop {
         tokio::time::sleep(rest).await;
         if !local.stores.disk.has_damaged_table() || !local.peering.may_serve() {
             continue;
         }
-        match rebuild(local).await {
+        match rebuild(local, &shards).await {
             Ok(false) => rest = RESTS.0,
             Ok(true) => {
                 rest = RESTS.0;
@@ -61,7 +62,7 @@ pub(crate) async fn run(in_step: Arc<InStep>, hints: Arc<Hints>, rebuilt: Counte
 }
 
 /// Rebuilds one table. Returns `false` if none is damaged.
-async fn rebuild(local: &LocalNode) -> Result<bool, Error> {
+async fn rebuild(local: &LocalNode, shards: &Shards) -> Result<bool, Error> {
     let (syncer, disk) = (&local.stores.syncer, || Arc::clone(&local.stores.disk));
     let engine = disk();
     let Some(unreadable) = syncer.on_disk(move || engine.find_unreadable()).await.map_err(stored)? else {
@@ -69,10 +70,11 @@ async fn rebuild(local: &LocalNode) -> Result<bool, Error> {
     };
     let view = local.view();
     if !Mutant::SkipRebuild.is_planted() {
-        for bucket in view.buckets().filter(|bucket| bucket.bucket.policy.engine == EngineKind::Disk) {
+        for bucket in view.quorum_buckets().filter(|bucket| bucket.bucket.policy.engine == EngineKind::Disk) {
             fetch_bucket(local, &view, bucket, &unreadable).await?;
         }
     }
+    shards.give_up(&unreadable)?;
     // A partition that has come to this node since then was not fetched.
     if local.view().epoch() != view.epoch() {
         return Err(Error::unavailable("the layout has changed"));

@@ -7,6 +7,7 @@ use prometheus_client::registry::Registry;
 use slipring_model::{Error, NodeId};
 use slipring_replica::{Class, View};
 use slipring_requests::{HintSink, LocalNode, Requests};
+use slipring_shards::Shards;
 use slipring_wire::{Digests, Invalidate, Pull, Reply, Roots};
 
 use crate::exchange::Exchange;
@@ -35,6 +36,7 @@ pub struct Intervals {
 /// The workers that keep replicas equal and move data between nodes.
 pub struct Repair {
     local: LocalNode,
+    shards: Arc<Shards>,
     exchange: Arc<Exchange>,
     in_step: Arc<InStep>,
     hints: Arc<Hints>,
@@ -47,7 +49,12 @@ impl Repair {
     ///
     /// # Errors
     /// The hints on disk cannot be read.
-    pub fn new(local: &LocalNode, held: Arc<HeldPartitions>, registry: &mut Registry) -> Result<Self, Error> {
+    pub fn new(
+        local: &LocalNode,
+        shards: Arc<Shards>,
+        held: Arc<HeldPartitions>,
+        registry: &mut Registry,
+    ) -> Result<Self, Error> {
         let metrics = RepairMetrics::register(registry);
         let exchange = Arc::new(Exchange::new(local.clone(), metrics.clone()));
         let in_step = Arc::new(InStep::new(local.clone(), Arc::clone(&exchange)));
@@ -57,8 +64,8 @@ impl Repair {
             Arc::clone(&exchange),
             metrics.clone(),
         )?);
-        let moves = Arc::new(Moves::new(local.clone(), held, metrics.clone()));
-        Ok(Self { local: local.clone(), exchange, in_step, hints, moves, metrics })
+        let moves = Arc::new(Moves::new(local.clone(), Arc::clone(&shards), held, metrics.clone()));
+        Ok(Self { local: local.clone(), shards, exchange, in_step, hints, moves, metrics })
     }
 
     /// Starts the workers.
@@ -69,10 +76,13 @@ impl Repair {
         tasks.run("recovery", Arc::clone(&self.in_step).run());
         tasks.run("healing", heal::run(local(), self.metrics.healed.clone()));
         let (in_step, hints) = (Arc::clone(&self.in_step), Arc::clone(&self.hints));
-        tasks.run("rebuilding", rebuild::run(in_step, hints, self.metrics.rebuilt_tables.clone()));
+        tasks.run(
+            "rebuilding",
+            rebuild::run(in_step, hints, Arc::clone(&self.shards), self.metrics.rebuilt_tables.clone()),
+        );
         tasks.run("watch of pauses", watchdog::pauses(local()));
         tasks.run("watch of the disk", watchdog::disk(local()));
-        tasks.run("watch of services", watchdog::services(local()));
+        tasks.run("watch of services", watchdog::services(local(), Arc::clone(&self.shards)));
         tasks.run("scrub", upkeep::scrub(local(), intervals.scrub));
         let (in_step, expired) = (Arc::clone(&self.in_step), self.metrics.expired.clone());
         tasks.run("expiry", upkeep::drop_expired(in_step, intervals.expiry, expired));

@@ -18,7 +18,7 @@ pub(crate) async fn run(local: LocalNode, requests: Arc<Requests>) {
     loop {
         tokio::time::sleep(local.timeouts.request * 4).await;
         let view = local.view();
-        for bucket in view.buckets() {
+        for bucket in view.quorum_buckets() {
             if let Err(error) = sweep(&local, &view, bucket, &requests).await {
                 tracing::warn!(bucket = %bucket.bucket.name, %error, "cells of deleted keys could not be removed");
             }

@@ -69,7 +69,7 @@ pub(crate) async fn drop_expired(in_step: Arc<InStep>, interval: Duration, dropp
     loop {
         tokio::time::sleep(interval).await;
         let view = local.view();
-        for bucket in view.buckets() {
+        for bucket in view.quorum_buckets() {
             let evicted = bucket.bucket.take_evicted_names(view.layout.key_events().has(EventClass::Evicted));
             publish(local, &view, bucket, evicted, (EventClass::Evicted, "evicted")).await;
             if let Err(error) = drop_expired_of(&in_step, &view, bucket, &dropped).await {

@@ -9,6 +9,7 @@ use std::time::Duration;
 use slipring_model::Mutant;
 use slipring_peering::STALL_TICK;
 use slipring_requests::LocalNode;
+use slipring_shards::Shards;
 use tokio::time::sleep;
 
 /// A shorter stall is none, even if requests have a shorter time limit.
@@ -54,15 +55,25 @@ pub(crate) async fn disk(local: LocalNode) {
 }
 
 /// Ends the node if a service does not return. A thread cannot be stopped, and it holds the lock of a partition.
-pub(crate) async fn services(local: LocalNode) {
+pub(crate) async fn services(local: LocalNode, shards: Arc<Shards>) {
     let (stalls, patience) = (&local.peering.stalls, stall(&local) * STUCK_STALLS);
     loop {
         sleep(stall(&local)).await;
         let view = local.view();
-        for bucket in view.buckets().map(|bucket| &bucket.bucket).filter(|bucket| bucket.is_busy()) {
+        for bucket in view
+            .buckets()
+            .map(|bucket| &bucket.bucket)
+            .filter(|bucket| bucket.is_busy() || shards.is_busy(bucket.id))
+        {
             let (before, own) = (stalls.count(), Arc::clone(bucket));
+            let shards = Arc::clone(&shards);
             let is_stuck = !stalls.is_disk_hung()
-                && local.stores.syncer.on_disk(move || Ok(own.is_stuck(patience))).await == Ok(true);
+                && local
+                    .stores
+                    .syncer
+                    .on_disk(move || Ok(own.is_stuck(patience) || shards.is_stuck(own.id, patience)))
+                    .await
+                    == Ok(true);
             // After a pause, the other watcher needs a moment to count it.
             if is_stuck {
                 sleep(2 * STALL_TICK).await;

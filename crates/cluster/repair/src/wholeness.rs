@@ -15,8 +15,10 @@ use serde::{Deserialize, Serialize};
 use slipring_consensus::GroupStatus;
 use slipring_model::{NodeId, PartitionId, Room};
 use slipring_ring::{Layout, Replica};
-use slipring_wire::OwnStatus;
+use slipring_wire::{OwnShard, OwnStatus};
 
+/// The entries by which a replica of a shard may be behind its leader. The reports of two nodes are from different moments.
+const SHARD_LAG_MAX: u64 = 1000;
 /// The number of reasons that are listed one by one.
 const REASONS_MAX: usize = 8;
 
@@ -44,6 +46,7 @@ impl Wholeness {
         let short = short(layout, &members);
         let mut reasons = members.reasons_of_group(layout, group);
         reasons.extend(members.reasons(layout));
+        reasons.extend(members.reasons_of_shards(layout));
         if moving > 0 {
             reasons.push(format!("{moving} partitions move"));
         }
@@ -114,6 +117,38 @@ impl Members<'_> {
         reasons
     }
 
+    /// A copy of a shard counts if it votes, has all records, and follows a leader closely.
+    fn reasons_of_shards(&self, layout: &Layout) -> Vec<String> {
+        let mut reasons = Vec::new();
+        for (bucket, shard, _) in layout.shards() {
+            let name = layout.buckets().get(&bucket).map(|entry| entry.name.to_string()).unwrap_or_default();
+            let of =
+                |node| self.own(node)?.shards.iter().find(|own| (own.bucket, own.shard) == (bucket.0, shard));
+            let Some(leader) =
+                self.0.keys().find_map(|node| of(*node).filter(|own| own.leader == Some(*node)))
+            else {
+                reasons.push(format!("shard {shard} of the bucket {name} has no leader"));
+                continue;
+            };
+            let counts = |own: &OwnShard| {
+                own.is_voter
+                    && own.is_whole
+                    && own.leader == leader.leader
+                    && own.applied + SHARD_LAG_MAX >= leader.commit
+            };
+            let nodes = layout.shard_holders(bucket, shard).into_iter().flat_map(|holders| &holders.replicas);
+            let behind = nodes
+                .filter(|replica| self.takes_part(replica.node) && !of(replica.node).is_some_and(counts));
+            reasons.extend(behind.map(|replica| {
+                format!(
+                    "node {} has not caught up with shard {shard} of the bucket {name} yet",
+                    replica.node.short()
+                )
+            }));
+        }
+        reasons
+    }
+
     fn reasons(&self, layout: &Layout) -> Vec<String> {
         let newest = layout
             .epoch()
@@ -174,6 +209,7 @@ mod tests {
         Some(OwnStatus {
             lacks_tls: false,
             disk_fault: None,
+            shards: Vec::new(),
             disk: slipring_model::Space::default(),
             memory: slipring_model::Space::default(),
             epoch: layout.epoch(),

@@ -3,9 +3,11 @@
 //! Requests on one partition run one at a time under a short lock. No task holds this lock while it waits.
 
 mod batch;
+pub mod changes;
 mod clear;
 mod count;
 pub mod dead_cells;
+mod draft;
 mod ends;
 mod eviction;
 mod execution;
@@ -17,6 +19,7 @@ mod orders;
 mod partition;
 mod restore;
 mod room;
+mod shard;
 mod split;
 mod store;
 pub mod transaction;
@@ -44,6 +47,7 @@ use crate::failure::{damaged, is_damage, stored, too_late};
 use batch::Batch;
 pub use clear::{Clearing, Page};
 use dead_cells::Found;
+pub use draft::{Draft, Drafted};
 use ends::Ends;
 use eviction::Evictor;
 use execution::is_overwrite;
@@ -54,6 +58,7 @@ pub use moves::{Refusal, Wiped};
 use orders::Orders;
 pub use orders::first_of;
 use partition::{Merged, Partition, decode, not_a_cell};
+pub use shard::ShardPage;
 pub use upkeep::{DropTimes, Dropped};
 pub use writer::Writer;
 

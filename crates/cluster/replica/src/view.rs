@@ -41,7 +41,7 @@ pub struct Place {
     pub replicas: SmallVec<[NodeId; 3]>,
     /// Partitions of a bucket have the same number here if they have the same current replicas, in any order.
     pub replica_set: usize,
-    /// This node's assignment, if it is a current or a next replica.
+    /// This node's assignment, if it is a current or a next replica. A strong bucket has none: only its log changes a copy.
     pub mine: Option<u64>,
     /// The quorums of the current replicas.
     pub quorum: Quorum,
@@ -102,6 +102,11 @@ impl View {
     /// All buckets, in the order of their numbers.
     pub fn buckets(&self) -> impl Iterator<Item = &BucketView> {
         self.buckets.iter().flatten()
+    }
+
+    /// The buckets that are not strong. Only their copies are merged, compared and moved partition by partition.
+    pub fn quorum_buckets(&self) -> impl Iterator<Item = &BucketView> {
+        self.buckets().filter(|bucket| !bucket.bucket.policy.is_strong())
     }
 
     /// The bucket with this number, and the place of a position in it.
@@ -195,7 +200,7 @@ fn places(layout: &Layout, me: NodeId, bucket: &Bucket) -> Vec<Place> {
             Box::new(NextPlace { quorum: bucket.policy.quorum(count(&replicas)), replicas })
         });
         Place {
-            mine: holders.of(me).map(|replica| replica.assignment),
+            mine: holders.of(me).filter(|_| !bucket.policy.is_strong()).map(|replica| replica.assignment),
             quorum: bucket.policy.quorum(count(&replicas)),
             replicas,
             replica_set,

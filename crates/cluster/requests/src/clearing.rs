@@ -8,9 +8,9 @@ use slipring_service::{Access, Cells, Context, Service};
 use tokio::sync::oneshot;
 
 use crate::call::{Call, CallOptions, Pending};
-use crate::execution::Target;
 use crate::operation::{Client, Typed};
 use crate::requests::Requests;
+use crate::target::Target;
 
 /// Clears a key if it has no value. It runs on buckets of every service, but never on another node.
 struct Clearing;

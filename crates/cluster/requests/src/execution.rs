@@ -3,16 +3,16 @@
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use bytes::Bytes;
-use slipring_model::{BucketId, Error, ErrorKind, EventClass, Moment, Position};
-use slipring_replica::{
-    BucketView, CellAddress, Executed, Place, Refusal, StampClock, View, Writer, damaged, transaction,
-};
+use slipring_model::{BucketId, Error, ErrorKind, EventClass, Moment};
+use slipring_replica::{CellAddress, Executed, Refusal, StampClock, View, Writer, damaged, transaction};
 use slipring_service::{Access, Cell, Cells, Context};
 
+use crate::failure::with_service;
 use crate::local_node::LocalNode;
 use crate::local_node::arrival::Arrival;
 use crate::operation::Operation;
 use crate::requests::Requests;
+use crate::target::Target;
 
 const TOO_SHORT: &str = "the first cells of the key are too many or too large, or the replicas differ too much; nothing was done: search for fewer";
 
@@ -20,42 +20,6 @@ const TOO_SHORT: &str = "the first cells of the key are too many or too large, o
 /// `Conflict`, so the search knows it by its kind, also from another node.
 fn too_short() -> Error {
     Error::new(ErrorKind::Conflict, TOO_SHORT)
-}
-
-/// The key that a request runs on, with its place in one view.
-#[derive(Clone, Copy)]
-pub(crate) struct Target<'v> {
-    pub(crate) view: &'v View,
-    pub(crate) bucket: &'v BucketView,
-    pub(crate) place: &'v Place,
-    pub(crate) position: Position,
-}
-
-impl<'v> Target<'v> {
-    /// Looks up the place of a key.
-    ///
-    /// # Errors
-    /// `Invalid`: there is no such bucket.
-    #[inline]
-    pub(crate) fn of(view: &'v View, bucket: BucketId, position: Position) -> Result<Self, Error> {
-        let (bucket, place) = view
-            .place(bucket, position)
-            .ok_or_else(|| Error::new(ErrorKind::Invalid, "there is no such bucket; create it first"))?;
-        Ok(Self { view, bucket, place, position })
-    }
-
-    /// The target of a key in a bucket of `view`.
-    #[inline]
-    pub(crate) fn within(view: &'v View, bucket: &'v BucketView, position: Position) -> Self {
-        let place = bucket.places.get(position.partition(view.bits).index());
-        Self { view, bucket, place: place.expect("a bucket has a place for every position"), position }
-    }
-
-    /// The target of another key of the same bucket.
-    #[inline]
-    pub(crate) fn at(self, position: Position) -> Self {
-        Self::within(self.view, self.bucket, position)
-    }
 }
 
 /// The demands of a request on its change.
@@ -96,7 +60,7 @@ impl Requests {
     }
 
     /// Runs an operation, and notes its events if clients receive them.
-    fn run(
+    pub(crate) fn run(
         target: (&View, BucketId),
         operation: &mut dyn Operation,
         context: &Context,
@@ -250,7 +214,7 @@ impl Requests {
 
     /// Runs a service. After an error it changes nothing.
     #[inline(always)]
-    fn guard<R>(
+    pub(crate) fn guard<R>(
         &self,
         service: &str,
         cells: &mut Cells<'_>,
@@ -298,16 +262,6 @@ impl Requests {
         let service = &bucket.bucket.policy.service;
         let at = (view, bucket.bucket.id);
         contain(service, || Self::run(at, operation, context, &mut Cells::new(cell, context.now_ms)))
-    }
-}
-
-/// An error about a request, with the name of the service that has to change.
-fn with_service(error: Error, service: &str) -> Error {
-    match error.kind {
-        ErrorKind::Invalid | ErrorKind::Internal => {
-            Error::new(error.kind, format!("{} (service \"{service}\")", error.message))
-        }
-        _ => error,
     }
 }
 

@@ -64,6 +64,16 @@ pub(crate) fn not_sent_in_time() -> Error {
     Error::new(ErrorKind::Overloaded, message)
 }
 
+/// An error about a request, with the name of the service that has to change.
+pub(crate) fn with_service(error: Error, service: &str) -> Error {
+    match error.kind {
+        ErrorKind::Invalid | ErrorKind::Internal => {
+            Error::new(error.kind, format!("{} (service \"{service}\")", error.message))
+        }
+        _ => error,
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use slipring_replication::Side;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use slipring_model::BucketId;
-use slipring_service::{Footprint, Service};
+use slipring_service::{Footprint, Found, Service};
 
 use crate::call::{Call, CallOptions};
 use crate::permission::check_caller;
@@ -26,15 +26,23 @@ pub fn call<S: Service>(
     if let Err(error) = check_caller(service, (bucket, &key), &request) {
         return Call::Ready(Err(error));
     }
+    let mut found = None;
     match service.footprint(&request) {
         Footprint::Header => return requests.call(service, (bucket, name_of(key)), request, options),
-        Footprint::First(search) => {
+        Footprint::First(search) if !requests.is_strong(bucket) => {
             return search::call(requests, service, (bucket, key), (request, search), options);
+        }
+        Footprint::First(search) => {
+            if let Err(error) = search::check_limit(&search) {
+                return Call::Ready(Err(error));
+            }
+            // The leader of the shard finds the cells.
+            found = Some(Found::default());
         }
         Footprint::Subkeys(_) | Footprint::All | Footprint::Keys(_) => {}
     }
     let mut transaction = Transaction::new(Arc::clone(requests), bucket).with(options);
-    let call = transaction.add(service, key, request);
+    let call = transaction.add_found(service, key, request, found);
     transaction.run();
     call
 }

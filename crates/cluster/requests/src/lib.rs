@@ -4,7 +4,7 @@
 //! `write` drive the quorum machines, and `replies` passes the answers of peers to them. `copies` and `ranges` are the
 //! replica's side. `local_node` has the layout that all of them use.
 //!
-//! `batching` lets requests that arrive together share their messages.
+//! `batching` lets requests that arrive together share their messages. Requests for strong buckets leave through `requests::strong`.
 
 mod acks;
 mod batching;
@@ -24,6 +24,7 @@ mod ranges;
 mod read;
 mod replies;
 mod requests;
+mod target;
 mod transaction;
 mod write;
 
@@ -44,6 +45,7 @@ pub use metrics::RequestMetrics;
 pub use metrics::durations::{DURATION_BUCKETS, Durations, Gateway, RequestGroup, duration_bucket};
 pub use operation::events::EventSink;
 pub use operation::services::Services;
-pub use ranges::{Counted, Ranges, Region, ScanPage};
+pub use ranges::{Counted, Ranges, Region, ScanPage, ShardLeaders};
+pub use requests::strong::{Progress, ShardRequest, ShardRouter, needs_strong};
 pub use requests::{HintSink, Requests};
 pub use transaction::Transaction;

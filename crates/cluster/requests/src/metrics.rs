@@ -17,7 +17,8 @@ pub struct RequestMetrics {
     pub durations: Durations,
     pub(crate) answered_alone: Counter,
     pub(crate) coordinated: Counter,
-    pub(crate) forwarded: Counter,
+    /// Requests that this node has sent to their coordinator or leader.
+    pub forwarded: Counter,
     pub(crate) restarted: Counter,
     pub(crate) read_repairs: Counter,
     pub(crate) writes_repeated: Counter,

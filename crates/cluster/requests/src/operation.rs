@@ -11,7 +11,7 @@ use bytes::Bytes;
 use slipring_model::record_name::{of_cell, of_key};
 use slipring_model::{BucketId, Error, ErrorKind};
 use slipring_peering::Peering;
-use slipring_service::{Access, Cells, Context, Footprint, Found, Scope, Service};
+use slipring_service::{Access, Cells, Context, Footprint, Found, Rules, Scope, Search, Service};
 use tokio::sync::oneshot;
 
 use events::{Events, events_of};
@@ -49,8 +49,26 @@ impl<R: Send + 'static> Recipient<R> for Channel<R> {
     }
 }
 
+/// The leader of a shard encodes the response to a forwarded request itself.
+impl<R> Recipient<R> for () {
+    fn receive(self, _: Answer<R>) {}
+}
+
 /// One request, or a transaction of several.
 pub(crate) trait Operation: Send + Sync {
+    /// The name of its service. A transaction has none of its own.
+    fn service(&self) -> &'static str {
+        ""
+    }
+
+    /// Its search, with the rules of its service.
+    fn search(&self) -> Option<(Search, &'static dyn Rules)> {
+        None
+    }
+
+    /// Notes the cells that its search has found.
+    fn set_found(&mut self, _found: Found) {}
+
     fn key(&self) -> &Bytes;
 
     /// The records that it uses besides the header of its key.
@@ -185,6 +203,19 @@ pub(crate) fn answer_of<R>(answer: Result<(R, Option<Held>), Error>) -> Answer<R
 }
 
 impl<S: Service, C: Recipient<S::Response>> Operation for Typed<S, C> {
+    fn service(&self) -> &'static str {
+        S::NAME
+    }
+
+    fn search(&self) -> Option<(Search, &'static dyn Rules)> {
+        let Footprint::First(search) = self.service.footprint(&self.request) else { return None };
+        Some((search, self.service))
+    }
+
+    fn set_found(&mut self, found: Found) {
+        self.found = Some(Box::new(found));
+    }
+
     fn key(&self) -> &Bytes {
         &self.key
     }

@@ -23,10 +23,17 @@ pub use count::Counted;
 pub use region::Region;
 pub use scan::ScanPage;
 
+/// Knows the leaders of the shards of strong buckets.
+pub trait ShardLeaders: Send + Sync {
+    /// The leader of the shard with a position, as far as this node knows.
+    fn leader(&self, bucket: BucketId, position: Position) -> Option<NodeId>;
+}
+
 /// The keys of whole ranges, for clients of this node and for peers that read its copies.
 pub struct Ranges {
     local: LocalNode,
     hints: Arc<dyn HintSink>,
+    shards: Arc<dyn ShardLeaders>,
     /// Until then, a clearing waits for no replica beyond the quorum.
     hurries_until: Mutex<Moment>,
 }
@@ -34,8 +41,8 @@ pub struct Ranges {
 impl Ranges {
     /// Creates the ranges of a node.
     #[must_use]
-    pub fn new(local: LocalNode, hints: Arc<dyn HintSink>) -> Self {
-        Self { local, hints, hurries_until: Mutex::default() }
+    pub fn new(local: LocalNode, hints: Arc<dyn HintSink>, shards: Arc<dyn ShardLeaders>) -> Self {
+        Self { local, hints, shards, hurries_until: Mutex::default() }
     }
 
     /// Answers a peer that reads a range of this node's copies.
@@ -50,13 +57,28 @@ impl Ranges {
         }
     }
 
-    fn first_healthy(&self, place: &Place) -> Result<NodeId, Error> {
-        let LocalNode { me, peering, .. } = &self.local;
+    /// The node that answers for a position: the first healthy replica, or the leader of a shard.
+    fn source(&self, view: &View, bucket: BucketId, at: Position) -> Result<NodeId, Error> {
+        let (LocalNode { me, peering, .. }, (known, place)) = (&self.local, place_of(view, bucket, at)?);
+        if known.bucket.policy.is_strong() {
+            return self
+                .shards
+                .leader(bucket, at)
+                .ok_or_else(|| Error::unavailable("a shard has no leader; try again"));
+        }
         if place.is_held_by(*me) && peering.may_serve() {
             return Ok(*me);
         }
         let healthy = place.replicas.iter().copied().find(|node| node != me && peering.is_reachable(*node));
         healthy.ok_or_else(|| Error::unavailable("no replica of a partition can be reached; try again"))
+    }
+
+    /// Whether this node has all records at a position.
+    fn is_whole(&self, view: &View, bucket: BucketId, at: Position) -> bool {
+        view.place(bucket, at).is_some_and(|(known, place)| match known.bucket.policy.is_strong() {
+            true => self.shards.leader(bucket, at) == Some(self.local.me),
+            false => place.is_held_by(self.local.me),
+        })
     }
 }
 

@@ -10,10 +10,10 @@ use slipring_service::{Access, digest_of};
 use slipring_transport::SendError;
 use slipring_wire::{Digest, Fetch, Message, Request, Store};
 
-use crate::execution::Target;
 use crate::failure::{overloaded, too_few, unreachable};
 use crate::in_flight::{Entry, Nodes, Work, note_asked};
 use crate::requests::Requests;
+use crate::target::Target;
 use slipring_clients::counted;
 
 impl Requests {

@@ -3,7 +3,9 @@
 //! A read runs on this node if it is a replica. A change runs on the first healthy replica of its key. So, without
 //! failures, all changes of a key run on one node, and each sees the previous ones.
 
-use std::sync::Arc;
+pub(crate) mod strong;
+
+use std::sync::{Arc, OnceLock, Weak};
 
 use bytes::Bytes;
 use slipring_model::bucket::{Durability, EngineKind};
@@ -11,7 +13,7 @@ use slipring_model::{
     BucketId, BucketPolicy, Error, ErrorKind, Moment, Mutant, NodeId, Position, limits, record_name,
 };
 use slipring_replica::{BucketView, Place, Refusal, too_late};
-use slipring_service::{Access, Cells, Context, Service};
+use slipring_service::{Access, Cells, Consistency, Context, Service};
 use slipring_wire::{Execute, Message, Request};
 use smallvec::SmallVec;
 use tokio::sync::oneshot;
@@ -21,7 +23,7 @@ use crate::batching::batch::Batch;
 use crate::batching::members::Members;
 use crate::batching::shared::SharedTurns;
 use crate::call::{Call, CallOptions, Pending};
-use crate::execution::{Demands, Target};
+use crate::execution::Demands;
 use crate::failure::unsent;
 use crate::in_flight::table::Table;
 use crate::in_flight::{Entry, Forward, Forwarded, InFlight, Nodes, Terms, Work};
@@ -31,10 +33,12 @@ use crate::metrics::RequestMetrics;
 use crate::operation::events::{Events, events_of};
 use crate::operation::services::Services;
 use crate::operation::{Client, Operation, Typed, encoded};
+use crate::target::Target;
 use slipring_clients::Quotas;
 use slipring_clients::{ClientLimits, Clients};
 use slipring_clients::{Load, Waiting};
 use slipring_traces::Trace;
+use strong::{ShardRequest, ShardRouter, needs_strong};
 
 /// A response of this size counts in the memory of clients as soon as it exists.
 const LARGE_RESPONSE_BYTES: usize = 64 * 1024;
@@ -57,6 +61,7 @@ pub struct Requests {
     pub metrics: RequestMetrics,
     pub(crate) services: Services,
     pub(crate) hints: Arc<dyn HintSink>,
+    pub(crate) shards: OnceLock<Weak<dyn ShardRouter>>,
     pub(crate) in_flight: InFlight,
     pub(crate) batches: Table<Batch>,
     pub(crate) shared_turns: SharedTurns,
@@ -81,6 +86,7 @@ impl Requests {
             metrics,
             services,
             hints,
+            shards: OnceLock::new(),
             in_flight: Table::new(0, incarnation),
             batches: Table::new(1, incarnation),
             shared_turns: SharedTurns::default(),
@@ -112,7 +118,12 @@ impl Requests {
         let waiting = self.accept(self.can_answer_now(target, service.access(&request)));
         let (client, answer) = oneshot::channel();
         let operation = Box::new(Typed::new(service, (key, request), Client::Here(client), Some(waiting)));
-        self.begin(target, self.work(target, operation, options, arrival.now), Nodes::new(), None);
+        match target.bucket.bucket.policy.is_strong() {
+            true => self.submit_strong(target, ShardRequest::of(operation), &options, arrival.now),
+            false => {
+                self.begin(target, self.work(target, operation, options, arrival.now), Nodes::new(), None)
+            }
+        }
         Call::Pending(Pending::new(answer))
     }
 
@@ -135,7 +146,10 @@ impl Requests {
         if key.len() > limits::KEY_BYTES_MAX {
             check_key(&record_name::key_of(key))?;
         }
-        if policy.service != S::NAME {
+        if S::NEEDS == Consistency::Linearizable && !policy.is_strong() {
+            return Err(needs_strong(&target.bucket.bucket.name, &format!("the service \"{}\"", S::NAME)));
+        }
+        if policy.service != S::NAME && !(policy.is_strong() && S::SHARES == Some(&policy.service)) {
             return Err(other_service(&policy.service, S::NAME));
         }
         // Most requests set no acknowledgements, so they skip this look at the policy.
@@ -211,7 +225,7 @@ impl Requests {
         Ok(())
     }
 
-    fn publish(&self, events: &Events) {
+    pub(crate) fn publish(&self, events: &Events) {
         if events.is_empty() {
             return;
         }

@@ -8,6 +8,7 @@ use std::borrow::Cow;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use slipring_accounts::{KeyUse, Right, check};
 use slipring_model::limits::SUBKEY_BYTES_MAX;
 use slipring_model::{BucketId, Error, ErrorKind, Position, limits, record_name};
 use slipring_replica::Refusal;
@@ -16,12 +17,14 @@ use slipring_service::{Access, Footprint, Found, Service};
 use tokio::sync::oneshot;
 
 use crate::call::{Call, CallOptions, Pending};
-use crate::execution::{Demands, Target};
+use crate::execution::Demands;
 use crate::in_flight::Nodes;
 use crate::operation::together::Together;
-use crate::operation::{Client, Operation, Typed};
+use crate::operation::{Channel, Client, Operation, Typed};
 use crate::permission::check_caller;
+use crate::requests::strong::{Conditions, ShardRequest, needs_strong};
 use crate::requests::{Requests, check_key};
+use crate::target::Target;
 
 /// The name of the header of a key.
 #[inline]
@@ -34,7 +37,7 @@ pub(crate) fn name_of(key: Bytes) -> Bytes {
 
 /// Requests that will run together. Nothing happens before [`Transaction::run`].
 ///
-/// All keys need the same hash tag, such as `{user}`.
+/// All keys need the same hash tag, such as `{user}`. In a strong bucket they need the same shard.
 #[must_use = "a transaction does nothing before it is run"]
 pub struct Transaction {
     requests: Arc<Requests>,
@@ -44,13 +47,22 @@ pub struct Transaction {
     options: CallOptions,
     /// The first request that was refused.
     refusal: Option<Error>,
+    conditions: Conditions,
 }
 
 impl Transaction {
     /// Begins a transaction on a bucket.
     pub fn new(requests: Arc<Requests>, bucket: BucketId) -> Self {
         let options = CallOptions::default();
-        Self { requests, bucket, steps: Vec::new(), is_all_or_none: false, options, refusal: None }
+        Self {
+            requests,
+            bucket,
+            steps: Vec::new(),
+            is_all_or_none: false,
+            options,
+            refusal: None,
+            conditions: Conditions::default(),
+        }
     }
 
     /// Uses these options for all requests. Call it before the first [`Transaction::add`].
@@ -61,6 +73,32 @@ impl Transaction {
     /// Changes nothing if one of the requests changes nothing.
     pub fn all_or_none(self) -> Self {
         Self { is_all_or_none: true, ..self }
+    }
+
+    /// Fails all requests with `Conflict` if a key has changed after a revision of its shard. Only strong buckets can do this.
+    ///
+    /// If the key has no value, a change of the leader or the deletion of another key can also cause the conflict.
+    pub fn unless_changed(&mut self, key: Bytes, revision: u64) {
+        let allowed = check(Right::Read, Some(self.bucket), &[(&key, KeyUse::READS)], &[]);
+        self.refusal = self.refusal.take().or(allowed.and_then(|()| check_key(&key)).err());
+        self.conditions.unchanged.push((name_of(key), revision));
+    }
+
+    /// Drops the changes of the last `count` requests if one of them changes nothing. Only strong buckets can do this.
+    pub fn group_last(&mut self, count: usize) {
+        self.conditions.groups.push(self.steps.len().saturating_sub(count)..self.steps.len());
+    }
+
+    /// Removes the last `count` requests, as if they were never added.
+    #[doc(hidden)]
+    pub fn remove_last(&mut self, count: usize) {
+        self.steps.truncate(self.steps.len().saturating_sub(count));
+    }
+
+    /// Counts a request that its gateway has refused, like one that [`Transaction::add`] refuses.
+    #[doc(hidden)]
+    pub fn refuse(&mut self, error: Error) {
+        self.refusal.get_or_insert(error);
     }
 
     /// Adds a request. It sees the changes of the requests before it. The answer comes after [`Transaction::run`].
@@ -103,7 +141,7 @@ impl Transaction {
                 }
                 Footprint::Keys(others) => others.iter().try_for_each(|other| {
                     check_key(other)?;
-                    check_slots([position, Position::of(&name_of(other.clone()))])
+                    check_places(target, [position, Position::of(&name_of(other.clone()))])
                 }),
                 _ => Ok(()),
             }
@@ -120,11 +158,55 @@ impl Transaction {
 
     /// Runs all requests. Each answers its own call. If the transaction fails, all of them get the same error.
     pub fn run(self) {
-        let Self { requests, bucket, steps, is_all_or_none, options, refusal } = self;
-        let Some(position) = steps.first().map(|step| Position::of(step.key())) else { return };
-        let checked = refusal.filter(|_| is_all_or_none).map_or(Ok(()), Err).and_then(|()| check(&steps));
+        match self.requests.is_strong(self.bucket) {
+            true => self.run_strong(None),
+            false => self.run_on_quorum(),
+        }
+    }
+
+    /// As [`Transaction::run`], with one more call for the outcome of the whole. Only strong buckets can do this.
+    pub fn commit(self) -> Call<()> {
+        let (client, answer) = oneshot::channel();
+        self.run_strong(Some(client));
+        Call::Pending(Pending::new(answer))
+    }
+
+    /// A request that was refused fails the others too, because a strong bucket runs all or nothing.
+    fn run_strong(self, client: Option<Channel<()>>) {
+        let Self { requests, bucket, steps, is_all_or_none, options, refusal, mut conditions } = self;
+        if is_all_or_none {
+            conditions.groups = std::iter::once(0..steps.len()).collect();
+        }
+        let keys =
+            steps.iter().map(|step| step.key()).chain(conditions.unchanged.iter().map(|(name, _)| name));
+        let positions: Vec<Position> = keys.map(|name| Position::of(name)).collect();
         let view = requests.local.routing.load();
-        let target = checked.and_then(|()| Target::of(&view, bucket, position));
+        let target =
+            Target::of(&view, bucket, positions.first().copied().unwrap_or_default()).and_then(|target| {
+                check_strong(target)?;
+                refusal.map_or_else(|| check_count(positions.len(), limits::COMMAND_ARGUMENTS_MAX), Err)?;
+                check_places(target, positions.iter().copied()).map(|()| target)
+            });
+        let request = ShardRequest::together(steps, conditions, (client, requests.accept(false)));
+        match target {
+            Ok(_) if positions.is_empty() => request.answer(&requests, Ok(())),
+            Ok(target) => requests.submit_strong(target, request, &options, requests.local.now()),
+            Err(error) => request.answer(&requests, Err(error)),
+        }
+    }
+
+    fn run_on_quorum(self) {
+        let Self { requests, bucket, steps, is_all_or_none, options, refusal, conditions } = self;
+        let Some(position) = steps.first().map(|step| Position::of(step.key())) else { return };
+        let view = requests.local.routing.load();
+        let checked = refusal.filter(|_| is_all_or_none).map_or(Ok(()), Err);
+        let target = checked.and_then(|()| Target::of(&view, bucket, position)).and_then(|target| {
+            if !conditions.is_empty() {
+                check_strong(target)?;
+            }
+            check_places(target, steps.iter().map(|step| Position::of(step.key())))?;
+            check_count(steps.len(), limits::TRANSACTION_REQUESTS_MAX).map(|()| target)
+        });
         let mut operation = Box::new(Together::new(steps, is_all_or_none, None));
         let target = match target {
             Ok(target) => target,
@@ -148,25 +230,33 @@ impl Transaction {
     }
 }
 
-fn check_slots(positions: impl IntoIterator<Item = Position>) -> Result<(), Error> {
-    let mut slots = positions.into_iter().map(Position::slot);
-    let first = slots.next();
-    if slots.any(|slot| Some(slot) != first) {
-        let message =
-            "the keys of a transaction must have the same hash tag, such as {user}; nothing was done";
-        return Err(Error::new(ErrorKind::Invalid, message));
-    }
-    Ok(())
+fn check_strong(target: Target<'_>) -> Result<(), Error> {
+    let bucket = &target.bucket.bucket;
+    if bucket.policy.is_strong() { Ok(()) } else { Err(needs_strong(&bucket.name, "this transaction")) }
 }
 
-/// Checks the number of requests, and that their keys are in one slot.
-fn check(steps: &[Box<dyn Operation>]) -> Result<(), Error> {
-    check_slots(steps.iter().map(|step| Position::of(step.key())))?;
-    if steps.len() > limits::TRANSACTION_REQUESTS_MAX {
-        let message = format!(
-            "a transaction has at most {} requests; nothing was done",
-            limits::TRANSACTION_REQUESTS_MAX
-        );
+/// Checks that keys are in one slot, or in one shard of a strong bucket.
+fn check_places(target: Target<'_>, positions: impl IntoIterator<Item = Position>) -> Result<(), Error> {
+    let shards = target.bucket.bucket.policy.shards();
+    let place = |position: Position| shards.map_or(position.slot().0, |shards| position.shard(shards).into());
+    let mut places = positions.into_iter().map(place);
+    let first = places.next();
+    if places.all(|place| Some(place) == first) {
+        return Ok(());
+    }
+    let message = match shards {
+        None => "the keys of a transaction must have the same hash tag, such as {user}; nothing was done",
+        Some(_) => {
+            "the keys of the transaction are in different shards; nothing was done: give them the same hash tag, such \
+             as {user}, or use a bucket with one shard"
+        }
+    };
+    Err(Error::new(ErrorKind::Invalid, message))
+}
+
+fn check_count(requests: usize, most: usize) -> Result<(), Error> {
+    if requests > most {
+        let message = format!("a transaction has at most {most} requests; nothing was done");
         return Err(Error::new(ErrorKind::Invalid, message));
     }
     Ok(())

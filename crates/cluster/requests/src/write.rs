@@ -11,10 +11,11 @@ use slipring_replication::{Quorums, WriteCoordinator, WriteEffect, WriteInput, W
 use slipring_service::{Access, Bundle};
 use slipring_wire::{Message, Request, Store};
 
-use crate::execution::{Demands, Target};
+use crate::execution::Demands;
 use crate::failure::unacknowledged;
 use crate::in_flight::{Entry, Nodes, Overwrite, Work, WriteEntry, note_asked};
 use crate::requests::Requests;
+use crate::target::Target;
 
 impl Requests {
     pub(crate) fn write(self: &Arc<Self>, target: Target<'_>, mut work: Work) {

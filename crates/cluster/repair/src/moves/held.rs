@@ -249,7 +249,7 @@ fn assignments(view: &View) -> Held {
             .filter_map(move |(partition, place)| Some(((table, partition as u16), place.mine?)))
             .collect::<Vec<_>>()
     };
-    view.buckets().flat_map(of_bucket).collect()
+    view.quorum_buckets().flat_map(of_bucket).collect()
 }
 
 #[cfg(test)]

@@ -71,6 +71,9 @@ impl Moves {
     }
 
     async fn take_over(&self, view: &Arc<View>, id: MoveId, holders: &Holders) -> Result<(), Error> {
+        if !self.shards.has_arrived(view, id) {
+            return Err(Error::unavailable("a shard has not changed its voters yet"));
+        }
         let class = class_of(view, holders);
         let is_current = || is_under_way(&self.local.routing.load(), view, id);
         for bucket in of_table(view, id.table) {
@@ -200,8 +203,7 @@ fn moving_to(view: &View, me: NodeId) -> impl Iterator<Item = (MoveId, &Holders)
 /// Whether a move in `view` is still under way in `now`.
 fn is_under_way(now: &View, view: &View, id: MoveId) -> bool {
     let session = |view: &View| {
-        let bucket = of_table(view, id.table).next()?;
-        let holders = view.layout.holders(bucket.bucket.id, PartitionId(id.partition))?;
+        let holders = view.layout.holders_in(id.table, PartitionId(id.partition))?;
         holders.next.as_ref().map(|next| next.session)
     };
     session(now) == Some(id.session) && session(view) == Some(id.session)

@@ -93,9 +93,9 @@ pub(super) fn close(view: &View, left: &[Leftover]) {
     }
 }
 
-/// The buckets that use a table.
+/// The quorum buckets that use a table.
 pub(super) fn of_table(view: &View, table: TableId) -> impl Iterator<Item = &BucketView> {
-    view.buckets().filter(move |bucket| bucket.table == table)
+    view.quorum_buckets().filter(move |bucket| bucket.table == table)
 }
 
 #[cfg(test)]

@@ -4,6 +4,7 @@
 //! under its lock. A change updates the count only at positions that are counted already. A clean shutdown stores the
 //! count for the next start, which then reads no records.
 
+use std::ops::RangeInclusive;
 use std::sync::atomic::Ordering;
 
 use slipring_model::{Error, PartitionId, Position, record_name};
@@ -107,10 +108,14 @@ impl Bucket {
 
     /// Drops the count and starts again from the first position.
     pub(super) fn recount(&self) {
+        self.recount_within(&(Position(0)..=Position(u64::MAX)));
+    }
+
+    /// Counts the partitions of a range again.
+    pub fn recount_within(&self, range: &RangeInclusive<Position>) {
         self.is_counted.store(false, Ordering::Release);
-        for (index, part) in self.partitions.iter().enumerate() {
-            let partition = PartitionId(index as u16);
-            let mut guard = lock(part);
+        for partition in self.partitions_of(range) {
+            let mut guard = self.partition(partition.start(self.bits));
             self.live.clear(partition, self.bits);
             guard.uncounted = Some(partition.start(self.bits));
             guard.ends.clear();

@@ -27,7 +27,7 @@ pub struct Swept {
 /// A record that a scan has found.
 pub(super) struct Found {
     position: Position,
-    name: Bytes,
+    pub(super) name: Bytes,
     counts: Counts,
     /// The surviving writes of a cell.
     writes: Vec<Dot>,
@@ -110,7 +110,7 @@ pub fn sweep_some(bucket: &Bucket, from: Position, is_alone: impl Fn() -> bool) 
 }
 
 /// The dead ones of some cells in record order, and the headers of keys that have other cells but no value.
-fn dead_among(bucket: &Bucket, cells: Vec<Found>) -> Result<(Vec<Found>, Vec<Bytes>), Error> {
+pub(super) fn dead_among(bucket: &Bucket, cells: Vec<Found>) -> Result<(Vec<Found>, Vec<Bytes>), Error> {
     let (mut dead, mut ended, mut header) = (Vec::new(), Vec::new(), None::<(Bytes, Option<Bytes>)>);
     for cell in cells {
         let (of, _) = record_name::split(&cell.name);
@@ -135,7 +135,7 @@ fn dead_among(bucket: &Bucket, cells: Vec<Found>) -> Result<(Vec<Found>, Vec<Byt
 }
 
 /// Whether there are any cells of the key with this header.
-fn has_cells(bucket: &Bucket, header: &Found) -> Result<bool, Error> {
+pub(super) fn has_cells(bucket: &Bucket, header: &Found) -> Result<bool, Error> {
     let mut has_cells = false;
     let visit = &mut |_, name: &[u8], _: Option<&[u8]>| {
         let (of, subkey) = record_name::split(name);

@@ -57,7 +57,7 @@ struct Order {
 impl Orders {
     /// Notes the new record of a name.
     pub(super) fn note(&self, at: Position, name: &[u8], record: Option<&[u8]>) {
-        if self.count.load(Ordering::Relaxed) == 0 || Mutant::ForgetOrder.is_planted() {
+        if self.is_empty() || Mutant::ForgetOrder.is_planted() {
             return;
         }
         let (header, subkey) = record_name::split(name);
@@ -77,6 +77,16 @@ impl Orders {
             table.remove(header);
         }
         self.count.store(table.by_key.len(), Ordering::Relaxed);
+    }
+
+    #[inline]
+    pub(super) fn is_empty(&self) -> bool {
+        self.count.load(Ordering::Relaxed) == 0
+    }
+
+    /// Whether all cells of a key are in an order.
+    pub(super) fn is_whole(&self, header: &Bytes) -> bool {
+        self.table.lock().by_key.get(header).is_some_and(|order| order.is_whole)
     }
 
     /// Forgets the orders of keys at some positions, because their records have changed in another way.

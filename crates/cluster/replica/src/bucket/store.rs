@@ -34,6 +34,16 @@ impl Held for Vec<(PartitionId, MutexGuard<'_, Partition>)> {
     }
 }
 
+/// Partitions in the order of their ids.
+pub(super) struct Sorted<'b>(pub(super) Vec<(PartitionId, MutexGuard<'b, Partition>)>);
+
+impl Held for Sorted<'_> {
+    fn partition(&mut self, id: PartitionId) -> &mut Partition {
+        let at = self.0.partition_point(|(locked, _)| *locked < id);
+        &mut self.0.get_mut(at).expect("the partition of each change is locked").1
+    }
+}
+
 impl Bucket {
     /// Stores the record in `partition.scratch` if there is room for it, or adds it to the batch.
     #[inline]
@@ -71,9 +81,16 @@ impl Bucket {
         self.store(held, &batch.records().map(write).collect::<Vec<_>>(), batch.effects())
     }
 
-    /// Stores records, each with its effect. If this fails, the engine may have stored all of them, or none.
+    /// Stores records, each with its effect. Writes beyond the effects belong to no bucket, and only share the batch.
+    ///
+    /// If this fails, the engine may have stored all of them, or none.
     #[inline(always)]
-    fn store(&self, held: &mut impl Held, writes: &[Write<'_>], effects: &[Effect]) -> Result<(), Error> {
+    pub(super) fn store(
+        &self,
+        held: &mut impl Held,
+        writes: &[Write<'_>],
+        effects: &[Effect],
+    ) -> Result<(), Error> {
         let size = |write: &Write<'_>| write.record.map_or(0, <[u8]>::len);
         let result = run_for(writes.iter().map(size).sum(), || match &self.evictor {
             Some(evictor) => evictor.write(self.engine.as_ref(), writes),

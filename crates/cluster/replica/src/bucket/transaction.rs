@@ -5,7 +5,7 @@
 //! All changes of a transaction share one timestamp. So if two transactions change the same records at the same time on
 //! different replicas, the same one wins for every record.
 
-mod records;
+pub(super) mod records;
 
 use bytes::Bytes;
 use slipring_model::{Dot, Error, ErrorKind, Mutant, Position, Timestamp, limits, record_name};
@@ -129,7 +129,7 @@ impl Partition {
 
     /// Runs one request. Returns its new records: those of the cells, and then that of the header.
     #[expect(clippy::type_complexity, reason = "used once")]
-    fn run_step(
+    pub(super) fn run_step(
         &mut self,
         records: &Records,
         step: &mut Step<'_>,

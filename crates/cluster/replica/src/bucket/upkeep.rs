@@ -208,7 +208,12 @@ impl Bucket {
 
     /// Reads on for expiry times that the bucket has forgotten, if one of them may have passed. Returns whether more
     /// records are left.
-    fn read_ends(&self, partition: &mut Partition, id: PartitionId, now_ms: u64) -> Result<bool, Error> {
+    pub(super) fn read_ends(
+        &self,
+        partition: &mut Partition,
+        id: PartitionId,
+        now_ms: u64,
+    ) -> Result<bool, Error> {
         let (start, end) = (id.start(self.bits), id.end(self.bits));
         let Some(from) = partition.ends.read_on(now_ms, start) else { return Ok(false) };
         let (mut visited, mut last, mut next) = (0, None, None);

@@ -8,9 +8,9 @@ use slipring_model::{Mutant, NodeId, limits};
 use slipring_wire::{ExecuteMany, Packed, Packer, Request};
 
 use crate::batching::members::Members;
-use crate::execution::Target;
 use crate::in_flight::{Forward, Forwarded, Nodes};
 use crate::requests::Requests;
+use crate::target::Target;
 
 /// Forwards requests to the coordinator `to`, in order.
 pub(super) fn start(requests: &Arc<Requests>, target: Target<'_>, mut members: Members, to: NodeId) {

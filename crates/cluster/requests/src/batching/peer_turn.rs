@@ -16,10 +16,10 @@ use crate::batching::forming::Forming;
 use crate::batching::list::{Kind, List, Lists};
 use crate::batching::start::{self, can_share};
 use crate::call::CallOptions;
-use crate::execution::Target;
 use crate::in_flight::{Nodes, Work};
 use crate::operation::forwarder::Forwarder;
 use crate::requests::{Requests, unknown_bucket};
+use crate::target::Target;
 use slipring_traces::Trace;
 
 /// Forwarded requests that start together. The owner must call [`PeerTurn::run`] after the last one.

@@ -14,11 +14,11 @@ use slipring_wire::{DigestMany, Message, Packer, Request};
 use super::write;
 use crate::batching::batch::{Batch, Reads};
 use crate::batching::members::Members;
-use crate::execution::Target;
 use crate::failure::too_few;
 use crate::in_flight::Nodes;
 use crate::operation::Operation;
 use crate::requests::Requests;
+use crate::target::Target;
 use slipring_clients::counted;
 
 /// The largest quorum of the reads that can form a batch.

@@ -9,9 +9,9 @@ use super::{forward, read, write};
 use crate::batching::forming::{Candidate, Formed, Forming};
 use crate::batching::list::{Kind, List};
 use crate::batching::shared::SharedTurn;
-use crate::execution::Target;
 use crate::in_flight::Terms;
 use crate::requests::Requests;
+use crate::target::Target;
 
 /// Whether requests with this access to a key can form a batch.
 #[inline]
@@ -19,6 +19,7 @@ pub(crate) fn can_share(Target { bucket, place, .. }: Target<'_>, access: Access
     // The only copy has no message that could bring the cell to the next replicas while the write waits for its sync.
     let waits_alone = || bucket.bucket.policy.durability == Durability::Fsync && place.alone().is_some();
     place.next.is_none()
+        && !bucket.bucket.policy.is_strong()
         && (access == Access::BlindWrite || place.quorum.r <= read::QUORUM_MAX)
         && (access == Access::Read || !waits_alone())
 }

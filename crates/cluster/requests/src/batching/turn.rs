@@ -20,12 +20,13 @@ use crate::batching::mailbox::{Delivery, Letter, Mailbox};
 use crate::batching::shared::{Duty, SharedTurn};
 use crate::batching::start::{self, can_share};
 use crate::call::CallOptions;
-use crate::execution::Target;
 use crate::footprint;
 use crate::local_node::arrival::Arrival;
 use crate::operation::{Client, Typed};
 use crate::permission::check_caller;
 use crate::requests::Requests;
+use crate::requests::strong::ShardRequest;
+use crate::target::Target;
 use crate::transaction::name_of;
 
 /// A request with a shorter time limit runs alone, because a batch may end it some milliseconds early.
@@ -156,6 +157,13 @@ impl<T: Send + 'static> Turn<T> {
             return Delivery::Posted(ticket);
         }
         self.run();
+        if target.bucket.bucket.policy.is_strong() {
+            let ((letter, ticket), waiting) = (self.mailbox.expect(convert), self.requests.accept(false));
+            let operation =
+                Typed::new(service, (name.clone(), request.clone()), Client::Here(letter), Some(waiting));
+            self.requests.submit_strong(target, ShardRequest::of(Box::new(operation)), options, arrival.now);
+            return Delivery::Posted(ticket);
+        }
         self.follows_write = access == Access::BlindWrite;
         let mut response = None;
         match self.requests.try_alone((target, arrival), service, (name, request), &mut response) {

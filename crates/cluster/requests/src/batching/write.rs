@@ -16,10 +16,10 @@ use slipring_wire::{Ack, Message, Packed, Packer, Reply, Request, StoreMany};
 
 use crate::batching::batch::{Batch, Row, Writes};
 use crate::batching::members::Members;
-use crate::execution::Target;
 use crate::in_flight::{Entry, Overwrite, WriteEntry};
 use crate::local_node::arrival::Arrival;
 use crate::requests::Requests;
+use crate::target::Target;
 use crate::write::{is_ordered, settled};
 
 /// The result of a write on this node's copy. `None` if the request has left the batch before.

@@ -18,11 +18,11 @@ use slipring_wire::{First, Places};
 use tokio::sync::oneshot;
 
 use crate::call::{Call, CallOptions, Pending};
-use crate::execution::Target;
 use crate::failure::{too_few, unreachable};
 use crate::in_flight::Terms;
 use crate::operation::{answer_of, hold};
 use crate::requests::{Requests, unknown_bucket};
+use crate::target::Target;
 use crate::transaction::{Transaction, name_of};
 
 /// How many more cells the first search names than the request needs. Each further search names more.
@@ -58,10 +58,7 @@ async fn run<S: Service>(
     (request, search): (S::Request, Search),
     mut options: CallOptions,
 ) -> Result<S::Response, Error> {
-    if search.limit > limits::SEARCH_CELLS_MAX {
-        let message = format!("a search finds at most {} cells; nothing was done", limits::SEARCH_CELLS_MAX);
-        return Err(Error::new(ErrorKind::Invalid, message));
-    }
+    check_limit(&search)?;
     let (name, mut more) = (name_of(key.clone()), MORE);
     loop {
         let deeper = Search { limit: search.limit + more, ..search.clone() };
@@ -79,6 +76,14 @@ async fn run<S: Service>(
             result => return result,
         }
     }
+}
+
+pub(crate) fn check_limit(search: &Search) -> Result<(), Error> {
+    if search.limit > limits::SEARCH_CELLS_MAX {
+        let message = format!("a search finds at most {} cells; nothing was done", limits::SEARCH_CELLS_MAX);
+        return Err(Error::new(ErrorKind::Invalid, message));
+    }
+    Ok(())
 }
 
 /// Asks a quorum of replicas for the first cells of a key.

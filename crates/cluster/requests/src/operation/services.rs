@@ -27,6 +27,9 @@ pub(crate) trait Reader: Send + Sync {
         client: Forwarder,
     ) -> Result<Box<dyn Operation>, Error>;
 
+    /// Decodes a request that has no client.
+    fn read_step(&self, key: Bytes, request: Bytes) -> Result<Box<dyn Operation>, Error>;
+
     fn rules(&self) -> &'static dyn Rules;
 
     fn needs(&self) -> Consistency;
@@ -74,6 +77,10 @@ impl<S: Service> Reader for Of<S> {
     ) -> Result<Box<dyn Operation>, Error> {
         let request = self.0.decode_request(request)?;
         Ok(Box::new(Typed::<S>::new(self.0, (key, request), Client::Peer(client), None).with(found)))
+    }
+
+    fn read_step(&self, key: Bytes, request: Bytes) -> Result<Box<dyn Operation>, Error> {
+        Ok(Box::new(Typed::new(self.0, (key, self.0.decode_request(request)?), Client::Here(()), None)))
     }
 
     fn rules(&self) -> &'static dyn Rules {
@@ -126,7 +133,7 @@ impl Services {
         };
         let missing = match reader.needs() {
             needed if needed <= Consistency::of(policy) => return Ok(()),
-            Consistency::Linearizable => "a linearizable bucket, and this version has none",
+            Consistency::Linearizable => "a linearizable bucket: create it with the preset strong",
             Consistency::Quorum | Consistency::Eventual => {
                 "a bucket in which reads see all acknowledged writes: read_acks and write_acks together must be more than \
                  replicas"

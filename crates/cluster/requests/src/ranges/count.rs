@@ -48,13 +48,14 @@ impl Ranges {
         counted: Counted,
     ) -> Result<BTreeMap<NodeId, Count>, Error> {
         let view = self.local.view();
-        let places = &view.bucket(bucket).ok_or_else(unknown_bucket)?.places;
+        view.bucket(bucket).ok_or_else(unknown_bucket)?;
         let is_ending = counted == Counted::Ending;
         let nothing = || Count { bucket, bits: view.bits, partitions: Vec::new(), is_ending };
         let mut counts = BTreeMap::new();
-        for (partition, place) in (0..).map(PartitionId).zip(places.iter()) {
+        for partition in (0..view.layout.partition_count()).map(PartitionId) {
             if region.contains(partition.start(view.bits)) {
-                counts.entry(self.first_healthy(place)?).or_insert_with(nothing).partitions.push(partition.0);
+                let source = self.source(&view, bucket, partition.start(view.bits))?;
+                counts.entry(source).or_insert_with(nothing).partitions.push(partition.0);
             }
         }
         Ok(counts)

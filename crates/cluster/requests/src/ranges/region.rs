@@ -39,6 +39,18 @@ impl Region {
         self.from(position).is_some_and(|rest| *rest.start() == position)
     }
 
+    /// The parts of the region within a range.
+    pub fn within(
+        &self,
+        range: &RangeInclusive<Position>,
+    ) -> impl Iterator<Item = RangeInclusive<Position>> + use<'_> {
+        let (first, last) = (*range.start(), *range.end());
+        self.ranges
+            .iter()
+            .map(move |own| first.max(*own.start())..=last.min(*own.end()))
+            .filter(|part| !part.is_empty())
+    }
+
     /// Returns the range that contains a position, from that position on, or else the next range. Returns `None` after
     /// the last range.
     pub(super) fn from(&self, position: Position) -> Option<RangeInclusive<Position>> {

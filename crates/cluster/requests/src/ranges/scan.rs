@@ -110,7 +110,7 @@ impl Ranges {
     ) -> Result<Piece, Error> {
         let (from, end) = range.into_inner();
         let (id, local) = (bucket.bucket.id, &self.local);
-        let node = self.first_healthy(place_of(view, id, from)?.1)?;
+        let node = self.source(view, id, from)?;
         if node == local.me {
             let now_ms = local.peering.time.agreed_ms();
             let (keys, next) = bucket.bucket.keys(from..=end, limit, now_ms)?;
@@ -120,7 +120,7 @@ impl Ranges {
                     "the partition was just split; continue with the same cursor",
                 ));
             }
-            if !now.place(id, from).is_some_and(|(_, place)| place.is_held_by(local.me)) {
+            if !self.is_whole(&now, id, from) {
                 return Err(Error::unavailable(
                     "a partition has just moved away; continue with the same cursor",
                 ));
@@ -138,8 +138,8 @@ impl Ranges {
     /// Returns a page of this node's keys to a peer.
     pub(super) fn scan_here(&self, scan: &Scan) -> Result<Keys, Error> {
         let view = self.local.view();
-        let (bucket, place) = place_of(&view, scan.bucket, scan.from)?;
-        if !place.is_held_by(self.local.me) {
+        let (bucket, _) = place_of(&view, scan.bucket, scan.from)?;
+        if !self.is_whole(&view, scan.bucket, scan.from) {
             let message = "this node does not hold the whole partition; ask another replica";
             return Err(Error::unavailable(message));
         }

@@ -20,9 +20,10 @@ use slipring_replica::{Refusal, damaged};
 use slipring_replication::{WriteCoordinator, WriteInput};
 use slipring_service::Cell;
 
-use crate::execution::{Demands, Target};
+use crate::execution::Demands;
 use crate::in_flight::{Entry, Nodes, Overwrite, WriteEntry};
 use crate::requests::Requests;
+use crate::target::Target;
 
 impl Requests {
     /// Merges a value that a replica holds and that wins over a write of this node.

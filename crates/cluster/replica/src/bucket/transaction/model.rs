@@ -10,7 +10,7 @@ use slipring_model::{Actor, BucketId, BucketPolicy, Room};
 use slipring_service::Value;
 use slipring_storage::MemoryEngine;
 
-use super::super::{DropTimes, dead_cells};
+use super::super::{Draft, DropTimes, dead_cells};
 use super::*;
 
 const KEY: &[u8] = b"key";
@@ -184,6 +184,66 @@ fn check(count: usize, requests: &[Request]) {
     }
 }
 
+/// Runs the requests on a strong bucket. The first replica of a request says whether it begins a new entry.
+fn check_drafts(requests: &[Request]) {
+    let (Replicas(buckets), all) = (Replicas::new(1), Position(0)..=Position(u64::MAX));
+    let (bucket, mut key, mut revision, mut bytes) = (&buckets[0], None, 0, 0);
+    let read = Request { calls: Vec::new(), footprint: Footprint::Whole, at: 0, tidies: true };
+    let removal = Request { calls: vec![Call::Remove], ..read.clone() };
+    let requests = [requests, &[removal, read.clone(), read.clone(), read]].concat();
+    for (turn, now_ms) in requests.chunk_by(|_, next| next.at == 1).zip((1..).map(|number| number * STEP_MS))
+    {
+        let context = Context { now_ms, random: 0, default_ttl_ms: None, keeps_siblings: false };
+        let mut draft = Draft::new(bucket, revision, context).writing(Room::Ample);
+        for Request { calls, footprint, tidies, .. } in turn {
+            let step = |scope, run| Step { key: Bytes::from_static(KEY), scope, run };
+            let change = || -> Run<'_> {
+                Box::new(|_, cells| {
+                    on_cells(cells, calls, now_ms);
+                    Ok(())
+                })
+            };
+            if *tidies {
+                draft.sweep(all.clone()).expect("it sweeps");
+                // The second step changes nothing, so the changes of the first are dropped.
+                let steps = vec![
+                    step(scope(*footprint, calls), change()),
+                    step(Scope::default(), Box::new(|_, _| Ok(()))),
+                ];
+                assert_eq!(draft.run_all(steps, std::slice::from_ref(&(0..2))).expect("it runs").len(), 1);
+            }
+            match scope(*footprint, calls) {
+                none if none.is_empty() => {
+                    draft.run_one((Position::of(KEY), &Bytes::from_static(KEY)), change())
+                }
+                scope => draft.run_all(vec![step(scope, change())], &[]).map(drop),
+            }
+            .expect("it runs");
+            key = on_map(&at_time(key, now_ms), calls, now_ms);
+            let expected = key.clone();
+            let look = step(
+                scope(Footprint::Whole, &[]),
+                Box::new(move |_, cells| {
+                    assert_eq!(seen(cells), expected, "after {calls:?}");
+                    Ok(())
+                }),
+            );
+            draft.run_all(vec![look], &[]).expect("it reads");
+        }
+        let drafted = draft.finish();
+        assert_eq!(drafted.revision - revision, super::super::changes::each(&drafted.changes).count() as u64);
+        bucket.apply(&drafted.changes, &[]).expect("it is stored");
+        (revision, bytes) = (drafted.revision, bytes + drafted.growth);
+        let records = bucket.shard_page(all.clone()).expect("a page").records;
+        assert_eq!(
+            records.iter().map(|(name, record)| (name.len() + record.len()) as i64).sum::<i64>(),
+            bytes
+        );
+        assert_eq!(bucket.keys_roughly(), u64::from(key.is_some()));
+    }
+    assert_eq!(bytes, 0, "a deleted key leaves no record");
+}
+
 fn request() -> impl Strategy<Value = Request> {
     let (subkey, life) = (|| prop::sample::select(&SUBKEYS[..]), || prop::option::weighted(0.3, 1..4_u64));
     let call = prop_oneof![
@@ -204,6 +264,11 @@ proptest! {
     #[test]
     fn calls_equal_a_plain_map(count in 1..3_usize, requests in prop::collection::vec(request(), 1..10)) {
         check(count, &requests);
+    }
+
+    #[test]
+    fn drafts_equal_a_plain_map(requests in prop::collection::vec(request(), 1..12)) {
+        check_drafts(&requests);
     }
 }
 

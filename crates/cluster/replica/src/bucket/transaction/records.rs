@@ -12,15 +12,15 @@ use super::super::{Bucket, decode};
 use crate::failure::stored;
 
 /// The records that a transaction uses, by name.
-pub(super) type Records = BTreeMap<Bytes, Touched>;
+pub(in crate::bucket) type Records = BTreeMap<Bytes, Touched>;
 
 /// A record that a transaction uses.
 #[derive(Default)]
-pub(super) struct Touched {
+pub(in crate::bucket) struct Touched {
     /// The current record. The transaction's own changes are part of it.
-    pub(super) record: Option<Vec<u8>>,
+    pub(in crate::bucket) record: Option<Vec<u8>>,
     /// The difference from the stored record, if the transaction has changed it.
-    pub(super) difference: Option<Difference>,
+    pub(in crate::bucket) difference: Option<Difference>,
 }
 
 /// Reads the records of a key that a request uses. `at` is in the partition that must have them.
@@ -60,7 +60,7 @@ pub(super) fn record_beside(bucket: &Bucket, at: Position, name: &Bytes) -> Resu
 }
 
 /// Reads all living cells of a key. Adds their size to `bytes`.
-pub(super) fn cells_of(
+pub(in crate::bucket) fn cells_of(
     bucket: &Bucket,
     header: &Bytes,
     bytes: &mut usize,

@@ -1,0 +1,110 @@
+//! Requests on many keys of a bucket: scans, counts, clearings, and the watches of strong buckets.
+
+use slipring_accounts::{KeyUse, Right, check, sees};
+use slipring_model::{BucketId, Cursor, Error, Mutant, Position, record_name};
+use slipring_requests::{Counted, Region, ScanPage};
+use slipring_shards::{Watch, Watched};
+use slipring_wire::OwnShard;
+
+use crate::node::Node;
+
+impl Node {
+    /// Returns about `count` keys from `cursor` on. A full scan returns each key that exists throughout at least once.
+    ///
+    /// # Errors
+    /// `Unavailable`: no replica of a partition answers. Continue with the same cursor.
+    pub async fn scan(&self, bucket: BucketId, cursor: Cursor, count: usize) -> Result<ScanPage, Error> {
+        self.scan_region(bucket, &Region::whole(), cursor, count).await
+    }
+
+    /// Like [`Node::scan`], but only in one region.
+    ///
+    /// # Errors
+    /// Those of [`Node::scan`].
+    pub async fn scan_region(
+        &self,
+        bucket: BucketId,
+        region: &Region,
+        cursor: Cursor,
+        count: usize,
+    ) -> Result<ScanPage, Error> {
+        check(Right::List, Some(bucket), &[], &[])?;
+        self.running.shards.confirm_leaders(bucket, region).await?;
+        let mut page = self.running.ranges.scan(bucket, region, cursor, count).await?;
+        page.keys.retain(|key| sees(bucket, key) || Mutant::UncheckedHttpScan.is_planted());
+        Ok(page)
+    }
+
+    /// The number of keys of a bucket in a region, over all nodes, without expired ones. A region contains whole
+    /// partitions.
+    ///
+    /// # Errors
+    /// `Unavailable`: no replica of a partition answers.
+    pub async fn count(&self, bucket: BucketId, region: &Region) -> Result<u64, Error> {
+        check(Right::List, Some(bucket), &[], &[])?;
+        self.running.shards.confirm_leaders(bucket, region).await?;
+        self.running.ranges.count(bucket, region, Counted::Keys).await
+    }
+
+    /// The number of keys as in [`Node::count`] that will expire.
+    ///
+    /// # Errors
+    /// `Unavailable`: no replica of a partition answers.
+    pub async fn count_ending(&self, bucket: BucketId, region: &Region) -> Result<u64, Error> {
+        self.running.shards.confirm_leaders(bucket, region).await?;
+        self.running.ranges.count(bucket, region, Counted::Ending).await
+    }
+
+    /// Deletes every key of a bucket that was acknowledged before the call. Returns the number of these keys.
+    ///
+    /// Keys that are written at the same time may stay.
+    ///
+    /// # Errors
+    /// - `Unavailable`: too few replicas of a partition can be reached. Nothing was done.
+    /// - `OutcomeUnknown`: replicas became unreachable during the request. Some keys may be deleted.
+    pub async fn clear(&self, bucket: BucketId) -> Result<u64, Error> {
+        self.clear_region(bucket, &Region::whole()).await
+    }
+
+    /// Like [`Node::clear`], but only in one region.
+    ///
+    /// # Errors
+    /// Those of [`Node::clear`].
+    pub async fn clear_region(&self, bucket: BucketId, region: &Region) -> Result<u64, Error> {
+        check(Right::Clear, Some(bucket), &[(b"*", KeyUse::WRITES)], &[])?;
+        match self.running.requests.is_strong(bucket) {
+            true => self.running.shards.clear(bucket, region).await,
+            false => self.running.ranges.clear(bucket, region).await,
+        }
+    }
+
+    /// The number of shards of a strong bucket. `None` for any other number.
+    #[must_use]
+    pub fn shard_count(&self, bucket: BucketId) -> Option<u8> {
+        self.running.local.routing.load().bucket(bucket)?.bucket.policy.shards()
+    }
+
+    /// The current revision of the shard of a key. Every later change has a higher one.
+    ///
+    /// # Errors
+    /// `Invalid`: the bucket is not strong. `Unavailable`: the shard has no leader.
+    pub async fn revision(&self, bucket: BucketId, key: &[u8]) -> Result<u64, Error> {
+        check(Right::Read, Some(bucket), &[], &[])?;
+        self.running.shards.revision(bucket, Position::of(&record_name::of_key(key))).await
+    }
+
+    /// Begins to watch a key or a prefix of a strong bucket. The watch shows only keys that the caller may read.
+    ///
+    /// # Errors
+    /// `Invalid`: the bucket is not strong, the keys are in several shards, or the revision does not exist yet. `Unavailable`: the
+    /// shard has no leader.
+    pub async fn watch(&self, bucket: BucketId, watched: Watched) -> Result<Watch, Error> {
+        self.running.shards.watch(bucket, watched).await
+    }
+
+    /// This node's replicas of shards.
+    #[must_use]
+    pub fn shards(&self) -> Vec<OwnShard> {
+        self.running.shards.own()
+    }
+}

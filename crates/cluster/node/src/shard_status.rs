@@ -1,0 +1,80 @@
+//! The status of the shards of strong buckets, from the reports of their replicas.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+use slipring_model::{BucketId, NodeId};
+use slipring_ring::Layout;
+use slipring_wire::{OwnShard, OwnStatus};
+
+/// One shard of a strong bucket.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct ShardStatus {
+    /// Its number.
+    pub shard: u8,
+    /// Its leader, if that node has answered.
+    pub leader: Option<NodeId>,
+    /// The highest term of its replicas.
+    pub term: u64,
+    /// The revision of its last change.
+    pub revision: u64,
+    /// The bytes of its keys and records.
+    pub bytes: u64,
+    /// The replicas that have answered.
+    pub replicas: Vec<ReplicaStatus>,
+}
+
+/// One replica of a shard.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct ReplicaStatus {
+    /// Its node.
+    pub node: NodeId,
+    /// Whether it votes.
+    pub is_voter: bool,
+    /// Whether it has all records. If not, it fetches them from the leader.
+    pub is_whole: bool,
+    /// The number of committed entries that it has not applied.
+    pub lag: u64,
+}
+
+/// The shards of each strong bucket.
+pub(crate) fn of_all(
+    layout: &Layout,
+    told: &BTreeMap<NodeId, &Option<OwnStatus>>,
+) -> BTreeMap<BucketId, Vec<ShardStatus>> {
+    let mut reports: BTreeMap<(u32, u8), Vec<(NodeId, &OwnShard)>> = BTreeMap::new();
+    for (node, own) in told
+        .iter()
+        .flat_map(|(node, own)| own.iter().flat_map(|own| &own.shards).map(move |own| (*node, own)))
+    {
+        reports.entry((own.bucket, own.shard)).or_default().push((node, own));
+    }
+    let mut all: BTreeMap<BucketId, Vec<ShardStatus>> = BTreeMap::new();
+    for (bucket, shard, _) in layout.shards() {
+        all.entry(bucket)
+            .or_default()
+            .push(of_one(shard, &reports.remove(&(bucket.0, shard)).unwrap_or_default()));
+    }
+    all
+}
+
+fn of_one(shard: u8, reports: &[(NodeId, &OwnShard)]) -> ShardStatus {
+    let highest = |of: fn(&OwnShard) -> u64| reports.iter().map(|(_, own)| of(own)).max().unwrap_or(0);
+    let (commit, latest) =
+        (highest(|own| own.commit), reports.iter().map(|(_, own)| own).max_by_key(|own| own.applied));
+    let leaders = reports.iter().filter(|(node, own)| own.leader == Some(*node));
+    let replica = |(node, own): &(NodeId, &OwnShard)| ReplicaStatus {
+        node: *node,
+        is_voter: own.is_voter,
+        is_whole: own.is_whole,
+        lag: commit.saturating_sub(own.applied),
+    };
+    ShardStatus {
+        shard,
+        leader: leaders.max_by_key(|(_, own)| own.term).map(|(node, _)| *node),
+        term: highest(|own| own.term),
+        revision: latest.map_or(0, |own| own.revision),
+        bytes: latest.map_or(0, |own| own.bytes),
+        replicas: reports.iter().map(replica).collect(),
+    }
+}

@@ -1,0 +1,98 @@
+//! The changed records in one entry of a shard's log. Each change has the next revision of the shard.
+//!
+//! A change is a byte of flags, the expiry times before and after it if there are any (8 bytes each), the length of the name (2),
+//! the name, and, unless the record is removed, its length (4) and its bytes. Numbers are little-endian. A change has all that
+//! the counts of a bucket need, so a follower stores it without a read.
+
+use super::live::Counts;
+
+const WAS_LIVE: u8 = 1;
+const HAD_END: u8 = 2;
+const IS_LIVE: u8 = 4;
+const HAS_END: u8 = 8;
+const HAS_RECORD: u8 = 16;
+
+/// One changed record.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Changed<'b> {
+    /// The name of the record.
+    pub name: &'b [u8],
+    /// Its new bytes; `None` if it is removed.
+    pub record: Option<&'b [u8]>,
+    pub(super) was: Counts,
+    pub(super) is: Counts,
+}
+
+impl<'b> Changed<'b> {
+    /// Whether the record had a value or has one. Other changes only give space back.
+    #[must_use]
+    pub fn is_visible(&self) -> bool {
+        self.was.is_live || self.is.is_live
+    }
+
+    pub(super) fn encode(&self, bytes: &mut Vec<u8>) {
+        let flags = [
+            (self.was.is_live, WAS_LIVE),
+            (self.was.end.is_some(), HAD_END),
+            (self.is.is_live, IS_LIVE),
+            (self.is.end.is_some(), HAS_END),
+            (self.record.is_some(), HAS_RECORD),
+        ];
+        bytes.push(flags.into_iter().filter(|(is_set, _)| *is_set).map(|(_, flag)| flag).sum());
+        for end in self.was.end.into_iter().chain(self.is.end) {
+            bytes.extend_from_slice(&end.to_le_bytes());
+        }
+        bytes.extend_from_slice(&u16::try_from(self.name.len()).expect("names are short").to_le_bytes());
+        bytes.extend_from_slice(self.name);
+        if let Some(record) = self.record {
+            bytes.extend_from_slice(&u32::try_from(record.len()).expect("records are small").to_le_bytes());
+            bytes.extend_from_slice(record);
+        }
+    }
+
+    /// Reads the change at the begin of `bytes`, and moves past it.
+    pub(super) fn take(bytes: &mut &'b [u8]) -> Option<Self> {
+        let [flags] = array(bytes)?;
+        let mut counts = |live, end| {
+            let end = if flags & end == 0 { None } else { Some(u64::from_le_bytes(array(bytes)?)) };
+            Some(Counts { is_live: flags & live != 0, end })
+        };
+        let (was, is) = (counts(WAS_LIVE, HAD_END)?, counts(IS_LIVE, HAS_END)?);
+        let length = u16::from_le_bytes(array(bytes)?);
+        let name = bytes.split_off(..usize::from(length))?;
+        let mut record = None;
+        if flags & HAS_RECORD != 0 {
+            let length = u32::from_le_bytes(array(bytes)?);
+            record = Some(bytes.split_off(..length as usize)?);
+        }
+        Some(Self { name, record, was, is })
+    }
+}
+
+/// The changes of an entry, in their order.
+pub fn each(mut bytes: &[u8]) -> impl Iterator<Item = Changed<'_>> {
+    std::iter::from_fn(move || Changed::take(&mut bytes))
+}
+
+fn array<const N: usize>(bytes: &mut &[u8]) -> Option<[u8; N]> {
+    bytes.split_off(..N)?.try_into().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn changes_keep_their_stored_form() {
+        let (absent, ending) = (Counts::default(), Counts { is_live: true, end: Some(258) });
+        let all = [
+            Changed { name: b"k", record: Some(b"cell"), was: absent, is: ending },
+            Changed { name: b"", record: None, was: ending, is: absent },
+        ];
+        let mut bytes = Vec::new();
+        all.iter().for_each(|change| change.encode(&mut bytes));
+        assert_eq!(bytes, b"\x1c\x02\x01\0\0\0\0\0\0\x01\0k\x04\0\0\0cell\x03\x02\x01\0\0\0\0\0\0\0\0");
+        assert_eq!(each(&bytes).collect::<Vec<_>>(), all);
+        assert_eq!(each(&bytes[..bytes.len() - 1]).count(), 1);
+    }
+}

@@ -1,0 +1,180 @@
+//! The records of a shard of a strong bucket: the entries that change them, and the pages in which replicas copy and compare them.
+//!
+//! The replica of the shard calls all of this under its own lock, so no other writer exists.
+
+use std::ops::RangeInclusive;
+
+use bytes::Bytes;
+use slipring_model::{Error, ErrorKind, PartitionId, Position, limits};
+use slipring_storage::Write;
+
+use super::batch::Effect;
+use super::changes;
+use super::live::Counts;
+use super::store::Sorted;
+use super::{Bucket, Refusal};
+use crate::failure::stored;
+
+/// A page ends once it has so many bytes.
+const PAGE_BYTES: usize = 512 * 1024;
+
+/// The first records of a range.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ShardPage {
+    /// Their names and bytes, in the order of their positions.
+    pub records: Vec<(Bytes, Bytes)>,
+    /// The position of the rest.
+    pub next: Option<Position>,
+}
+
+impl Bucket {
+    /// Stores the changes of an entry, and `also` in the same batch.
+    ///
+    /// # Errors
+    /// `Stale`: the bucket was split, so the next view has its successor. Otherwise, the batch may be stored or not.
+    pub fn apply(&self, changes: &[u8], also: &[Write<'_>]) -> Result<(), Refusal> {
+        let write =
+            |change: changes::Changed<'_>| Effect { was: change.was, is: change.is, keeps_sum: false };
+        let effects: Vec<Effect> = changes::each(changes).map(write).collect();
+        let mut writes = Vec::with_capacity(effects.len() + also.len());
+        writes.extend(changes::each(changes).map(|change| self.write(change.name, change.record)));
+        self.store_shard(writes, &effects, also)
+    }
+
+    /// The first records of a range. Records on one position stay on one page.
+    ///
+    /// # Errors
+    /// `Corrupt`: one of them is damaged.
+    pub fn shard_page(&self, range: RangeInclusive<Position>) -> Result<ShardPage, Error> {
+        let (mut page, mut bytes, mut last, mut is_damaged) = (ShardPage::default(), 0, None, false);
+        let visit = &mut |position, name: &[u8], record: Option<&[u8]>| {
+            let size = name.len() + record.map_or(0, <[u8]>::len);
+            let is_full = page.records.len() >= limits::PAGE_RECORDS_MAX || bytes + size > PAGE_BYTES;
+            if is_full && last.is_some_and(|last| last != position) {
+                page.next = Some(position);
+                return false;
+            }
+            (bytes, last) = (bytes + size, Some(position));
+            is_damaged |= self.decode(position, name, record).is_none();
+            page.records
+                .push((Bytes::copy_from_slice(name), Bytes::copy_from_slice(record.unwrap_or_default())));
+            true
+        };
+        self.engine.scan(self.id, range, None, visit).map_err(stored)?;
+        if is_damaged {
+            return Err(Error::new(ErrorKind::Corrupt, "a record of the shard is damaged on this node"));
+        }
+        Ok(page)
+    }
+
+    /// Replaces the first records of a range by those of `records`, which has all records of the range. Stores `also` in the same
+    /// batch. Returns the position of the rest. The caller must count the keys again.
+    ///
+    /// # Errors
+    /// As [`Bucket::apply`], or the range cannot be read.
+    pub fn replace_range(
+        &self,
+        range: RangeInclusive<Position>,
+        records: &[(Bytes, Bytes)],
+        also: &[Write<'_>],
+    ) -> Result<Option<Position>, Refusal> {
+        let (mut old, mut next, from) = (Vec::<(Position, Bytes)>::new(), None, *range.start());
+        let visit = &mut |position, name: &[u8], _: Option<&[u8]>| {
+            if old.len() >= 2 * limits::PAGE_RECORDS_MAX
+                && old.last().is_some_and(|(last, _)| *last != position)
+            {
+                next = Some(position);
+                return false;
+            }
+            old.push((position, Bytes::copy_from_slice(name)));
+            true
+        };
+        self.engine.scan(self.id, range.clone(), None, visit).map_err(stored)?;
+        let done = from..=next.map_or(*range.end(), |next| Position(next.0 - 1));
+        let new = records.iter().map(|(name, record)| self.write(name, Some(record)));
+        // Equal records are written too, because the engine may drop their damaged table.
+        let mut writes: Vec<Write<'_>> = new.filter(|write| done.contains(&write.at.position)).collect();
+        writes.sort_unstable_by_key(|write| write.at);
+        let removals =
+            old.iter().map(|(position, name)| Write { at: self.at(*position, name), record: None });
+        let is_gone =
+            |removal: &Write<'_>| writes.binary_search_by_key(&removal.at, |write| write.at).is_err();
+        let removals: Vec<Write<'_>> = removals.filter(is_gone).collect();
+        writes.extend(removals);
+        let effects =
+            vec![Effect { was: Counts::default(), is: Counts::default(), keeps_sum: false }; writes.len()];
+        self.store_shard(writes, &effects, also)?;
+        self.damaged.lock().retain(|(position, _)| !done.contains(position));
+        Ok(next)
+    }
+
+    /// The first position of a range with a record that is known to be damaged.
+    pub fn first_damage(&self, range: &RangeInclusive<Position>) -> Option<Position> {
+        let damaged = self.damaged.lock();
+        let (position, _) = damaged.range((*range.start(), Bytes::new())..).next()?;
+        range.contains(position).then_some(*position)
+    }
+
+    /// Forgets the orders of a range, because they have followed a draft that may never be applied.
+    pub fn forget_orders(&self, range: &RangeInclusive<Position>) {
+        self.orders.forget(|position| range.contains(&position));
+    }
+
+    /// The names of some records of a range that have expired at `now_ms`.
+    ///
+    /// # Errors
+    /// The engine cannot be read.
+    pub fn due(&self, range: &RangeInclusive<Position>, now_ms: u64) -> Result<Vec<Bytes>, Error> {
+        let mut names = Vec::new();
+        for partition in self.partitions_of(range) {
+            let mut guard = self.partition(partition.start(self.bits));
+            if guard.is_over || !guard.ends.is_due(now_ms) {
+                continue;
+            }
+            for at in guard.ends.take_passed(limits::PAGE_RECORDS_MAX.saturating_sub(names.len()), now_ms) {
+                let visit = &mut |position, name: &[u8], record: Option<&[u8]>| {
+                    // The time stays noted until the entry that removes the value is applied.
+                    if let Some(end) = self.decode(position, name, record).and_then(|cell| cell.first_end()) {
+                        guard.ends.add(end, position);
+                        names.extend((end <= now_ms).then(|| Bytes::copy_from_slice(name)));
+                    }
+                    true
+                };
+                let scanned = self.engine.scan(self.id, at..=at, None, visit);
+                scanned.map_err(stored).inspect_err(|_| guard.ends.doubt())?;
+            }
+            self.read_ends(&mut guard, partition, now_ms)?;
+        }
+        Ok(names)
+    }
+
+    pub(super) fn partitions_of(
+        &self,
+        range: &RangeInclusive<Position>,
+    ) -> impl Iterator<Item = PartitionId> + use<> {
+        (range.start().partition(self.bits).0..=range.end().partition(self.bits).0).map(PartitionId)
+    }
+
+    fn write<'w>(&self, name: &'w [u8], record: Option<&'w [u8]>) -> Write<'w> {
+        Write { at: self.at(Position::of(name), name), record }
+    }
+
+    fn store_shard<'w>(
+        &self,
+        mut writes: Vec<Write<'w>>,
+        effects: &[Effect],
+        also: &[Write<'w>],
+    ) -> Result<(), Refusal> {
+        let mut ids: Vec<PartitionId> =
+            writes.iter().map(|write| write.at.position.partition(self.bits)).collect();
+        ids.sort_unstable();
+        ids.dedup();
+        // Other users of a strong bucket lock one partition at a time, so no deadlock is possible.
+        let mut held = Sorted(ids.into_iter().map(|id| (id, self.partition(id.start(self.bits)))).collect());
+        if held.0.iter().any(|(_, partition)| partition.is_over) {
+            return Err(Refusal::Stale);
+        }
+        writes.extend_from_slice(also);
+        Ok(self.store(&mut held, &writes, effects)?)
+    }
+}

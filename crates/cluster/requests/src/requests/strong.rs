@@ -1,0 +1,333 @@
+//! Requests for strong buckets: the seam between this crate and the shards.
+//!
+//! This crate checks a request and knows its service. The shards bring it to its leader, and decide when it runs and when its
+//! client may hear of it.
+
+use std::ops::Range;
+use std::sync::Weak;
+
+use bytes::{Buf, Bytes};
+use serde::{Deserialize, Serialize};
+use slipring_clients::Waiting;
+use slipring_model::{BucketId, BucketName, Error, ErrorKind, Moment, Position, limits};
+use slipring_replica::transaction::Step;
+use slipring_replica::{Bucket, Draft, View};
+use slipring_service::{Access, Cells, Context};
+use slipring_traces::Trace;
+use smallvec::{SmallVec, smallvec};
+
+use crate::call::CallOptions;
+use crate::failure::with_service;
+use crate::operation::{Channel, Operation, Recipient, after_run};
+use crate::requests::Requests;
+use crate::target::Target;
+
+/// Brings requests to the leaders of shards.
+pub trait ShardRouter: Send + Sync {
+    /// Takes a request, and answers it by its deadline. With `is_local`, this node's own replica may answer a read.
+    fn submit(&self, at: (BucketId, Position), request: ShardRequest, deadline: Moment, is_local: bool);
+}
+
+/// One request or transaction for a shard.
+pub struct ShardRequest {
+    steps: SmallVec<[Box<dyn Operation>; 1]>,
+    /// Absent for a single request on the header of a key.
+    together: Option<Box<Together>>,
+    _trace: Option<Box<Trace>>,
+}
+
+struct Together {
+    conditions: Conditions,
+    /// Gets the outcome of the whole.
+    client: Option<Channel<()>>,
+    _waiting: Option<Waiting>,
+}
+
+/// The conditions of a transaction.
+#[derive(Default, Serialize, Deserialize)]
+pub(crate) struct Conditions {
+    /// Names of headers, each with the revision after which it must not have changed.
+    pub(crate) unchanged: Vec<(Bytes, u64)>,
+    /// Steps that change all their keys or none, in order.
+    pub(crate) groups: Vec<Range<usize>>,
+}
+
+/// The result of an attempt to run a request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Progress {
+    /// It has its response.
+    Done,
+    /// It has had no effect, and needs a later draft that takes changes.
+    Later,
+}
+
+impl Conditions {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.unchanged.is_empty() && self.groups.is_empty()
+    }
+}
+
+impl Requests {
+    /// Sends the requests for strong buckets to this router from now on. The router uses the requests itself, so it comes later.
+    pub fn route_with(&self, router: Weak<dyn ShardRouter>) {
+        self.shards.get_or_init(|| router);
+    }
+
+    /// Whether a bucket is strong.
+    #[must_use]
+    pub fn is_strong(&self, bucket: BucketId) -> bool {
+        self.local.routing.load().bucket(bucket).is_some_and(|known| known.bucket.policy.is_strong())
+    }
+
+    /// Whether this node runs a service.
+    #[must_use]
+    pub fn runs(&self, service: &str) -> bool {
+        self.services.reader(service).is_ok()
+    }
+
+    pub(crate) fn submit_strong(
+        &self,
+        target: Target<'_>,
+        mut request: ShardRequest,
+        options: &CallOptions,
+        began: Moment,
+    ) {
+        self.local.stores.budget.serves();
+        let bucket = target.bucket.bucket.id;
+        let deadline = self.terms(bucket, Access::Read, options, began).deadline;
+        request._trace = Trace::new(slipring_traces::current());
+        let is_guarded = request.together.as_ref().is_some_and(|all| !all.conditions.unchanged.is_empty());
+        let is_local = options.read_acks == Some(1) && request.is_read() && !is_guarded;
+        match self.shards.get().and_then(Weak::upgrade) {
+            Some(router) => router.submit((bucket, target.position), request, deadline, is_local),
+            None => request
+                .answer(self, Err(Error::unavailable("the node is starting or stopping; nothing was done"))),
+        }
+    }
+}
+
+impl ShardRequest {
+    pub(crate) fn of(operation: Box<dyn Operation>) -> Self {
+        Self { steps: smallvec![operation], together: None, _trace: None }
+    }
+
+    pub(crate) fn together(
+        steps: Vec<Box<dyn Operation>>,
+        conditions: Conditions,
+        (client, waiting): (Option<Channel<()>>, Waiting),
+    ) -> Self {
+        let together = Some(Box::new(Together { conditions, client, _waiting: Some(waiting) }));
+        Self { steps: steps.into(), together, _trace: None }
+    }
+
+    /// Decodes a request that a peer has forwarded.
+    ///
+    /// # Errors
+    /// The bytes are invalid, or this node does not run the service.
+    pub fn decode(requests: &Requests, mut bytes: Bytes) -> Result<Self, Error> {
+        let invalid = || Error::new(ErrorKind::Invalid, "a peer sent an invalid request; nothing was done");
+        let mut together = None;
+        if let conditions @ [_, ..] = &take_part(&mut bytes).ok_or_else(invalid)?[..] {
+            let conditions = postcard::from_bytes(conditions).map_err(|_| invalid())?;
+            together = Some(Box::new(Together { conditions, client: None, _waiting: None }));
+        }
+        let mut steps = SmallVec::new();
+        while !bytes.is_empty() {
+            let [service, key, request] = [(); 3].map(|()| take_part(&mut bytes).ok_or_else(invalid));
+            let service = service?;
+            let reader = requests.services.reader(str::from_utf8(&service).map_err(|_| invalid())?)?;
+            steps.push(reader.read_step(key?, request?)?);
+        }
+        if together.is_none() && steps.len() != 1 {
+            return Err(invalid());
+        }
+        Ok(Self { steps, together, _trace: None })
+    }
+
+    /// Encodes the request for its leader.
+    ///
+    /// # Errors
+    /// `Invalid`: it has no binary form, or is too large.
+    pub fn encode(&self) -> Result<Bytes, Error> {
+        let mut bytes = Vec::with_capacity(256);
+        put_part(&mut bytes, |bytes| {
+            if let Some(together) = &self.together {
+                postcard::to_io(&together.conditions, bytes).expect("conditions are plain data");
+            }
+            Ok(())
+        })?;
+        for step in &self.steps {
+            for part in [step.service().as_bytes(), step.key()] {
+                bytes.extend_from_slice(&(part.len() as u32).to_le_bytes());
+                bytes.extend_from_slice(part);
+            }
+            put_part(&mut bytes, |bytes| step.encode(bytes))?;
+            if bytes.len() > limits::TRANSACTION_BYTES_MAX {
+                return Err(Error::new(
+                    ErrorKind::Invalid,
+                    "the request has more than 20 MiB; nothing was done, split it",
+                ));
+            }
+        }
+        Ok(bytes.into())
+    }
+
+    /// Encodes the responses of a request that has run.
+    ///
+    /// # Errors
+    /// They have no binary form, or are too large.
+    pub fn encode_response(&self) -> Result<Bytes, Error> {
+        let mut bytes = Vec::with_capacity(16);
+        for step in &self.steps {
+            let encoded = put_part(&mut bytes, |bytes| step.encode_response(bytes));
+            encoded.map_err(|error| after_run(error, self.is_read()))?;
+            if bytes.len() > limits::TRANSACTION_BYTES_MAX {
+                let message = "its responses have more than 20 MiB: read less in one request";
+                return Err(after_run(Error::new(ErrorKind::Invalid, message), self.is_read()));
+            }
+        }
+        Ok(bytes.into())
+    }
+
+    /// Stores the responses that a leader has sent.
+    ///
+    /// # Errors
+    /// They are invalid.
+    pub fn take_response(&mut self, mut bytes: Bytes) -> Result<(), Error> {
+        let is_read = self.is_read();
+        let invalid = || Error::new(ErrorKind::Invalid, "its leader sent an invalid response");
+        let take =
+            |step: &mut Box<dyn Operation>| step.take_response(take_part(&mut bytes).ok_or_else(invalid)?);
+        self.steps.iter_mut().try_for_each(take).map_err(|error| after_run(error, is_read))
+    }
+
+    /// Whether it changes nothing.
+    #[must_use]
+    pub fn is_read(&self) -> bool {
+        self.steps.iter().all(|step| step.is_read())
+    }
+
+    /// Whether it searches the cells of a key.
+    #[must_use]
+    pub fn is_search(&self) -> bool {
+        self.together.is_some() && self.steps.iter().any(|step| step.search().is_some())
+    }
+
+    /// Runs the request on a draft. It may run again, and then the last run counts.
+    ///
+    /// `deleted_at` gives a revision that no deletion of a key at a position is later than.
+    ///
+    /// # Errors
+    /// The request has had no effect.
+    pub fn run(
+        &mut self,
+        (requests, view, bucket): (&Requests, &View, &Bucket),
+        draft: &mut Draft<'_>,
+        deleted_at: &dyn Fn(Position) -> u64,
+    ) -> Result<Progress, Error> {
+        let run = |step: &mut dyn Operation, context: &Context, cells: &mut Cells<'_>| {
+            requests
+                .guard(step.service(), cells, |cells| Requests::run((view, bucket.id), step, context, cells))
+        };
+        let (conditions, steps) = match (&self.together, self.steps.as_mut_slice()) {
+            (Some(together), steps) => (&together.conditions, steps),
+            (None, steps) => {
+                let step = steps.first_mut().expect("a single request has a step");
+                let (name, service) = (step.key().clone(), step.service());
+                draft.run_one((Position::of(&name), &name), |context, cells| {
+                    run(step.as_mut(), context, cells)?;
+                    // A service that changes a subkey outside of its footprint must fail here, and not stop the shard.
+                    requests.guard(service, cells, |cells| _ = cells.header_change())
+                })?;
+                return Ok(Progress::Done);
+            }
+        };
+        for (name, revision) in &conditions.unchanged {
+            if draft.last_change(name)?.unwrap_or_else(|| deleted_at(Position::of(name))) > *revision {
+                let message =
+                    "a key of the transaction has changed; nothing was done: read it again, and repeat";
+                return Err(Error::new(ErrorKind::Conflict, message));
+            }
+        }
+        for step in steps.iter_mut() {
+            if let Some((search, rules)) = step.search() {
+                let Some(found) = draft.search(step.key(), &search, rules)? else {
+                    return Ok(Progress::Later);
+                };
+                step.set_found(found);
+            }
+        }
+        let (revision, service) = (draft.revision(), steps.first().map_or("", |step| step.service()));
+        let is_named = std::cell::Cell::new(false);
+        let all = steps.iter_mut().map(|step| {
+            let (key, scope, is_named) = (step.key().clone(), step.scope(), &is_named);
+            let run = move |context: &Context, cells: &mut Cells<'_>| {
+                run(step.as_mut(), context, cells).inspect_err(|_| is_named.set(true))
+            };
+            Step { key, scope, run: Box::new(run) }
+        });
+        let dropped = draft.run_all(all.collect(), &conditions.groups);
+        for group in
+            dropped.map_err(|error| if is_named.get() { error } else { with_service(error, service) })?
+        {
+            steps.get_mut(group).into_iter().flatten().for_each(|step| drop(step.take_events()));
+        }
+        // A search is the only step of its request. It finds too few cells if some have just expired.
+        match steps.iter().any(|step| step.is_too_short()) {
+            false => Ok(Progress::Done),
+            true if draft.revision() > revision || draft.take_met_expired() => Ok(Progress::Later),
+            true => Err(Error::new(
+                ErrorKind::Invalid,
+                "the first cells of the key are too large; search for fewer",
+            )),
+        }
+    }
+
+    /// Publishes the events of a request that has succeeded, and answers its clients on this node.
+    pub fn answer(mut self, requests: &Requests, result: Result<(), Error>) {
+        result.as_ref().err().into_iter().for_each(|error| requests.metrics.count_error(error));
+        for step in &mut self.steps {
+            if result.is_ok() {
+                requests.publish(&step.take_events());
+            }
+            step.answer(result.clone(), &requests.local.peering, &requests.clients.memory);
+        }
+        if let Some(client) = self.together.and_then(|together| together.client) {
+            client.receive((result, None));
+        }
+    }
+
+    /// Publishes the events of a forwarded request that has succeeded.
+    pub fn publish(mut self, requests: &Requests) {
+        self.steps.iter_mut().for_each(|step| requests.publish(&step.take_events()));
+    }
+}
+
+/// The error for work that only a strong bucket can do.
+#[cold]
+#[must_use]
+pub fn needs_strong(bucket: &BucketName, work: &str) -> Error {
+    let message = format!(
+        "{work} needs a strong bucket, and \"{bucket}\" is a quorum bucket; nothing was done: create one with \
+         `slipring bucket create NAME --preset strong`, and name it in the request"
+    );
+    Error::new(ErrorKind::Invalid, message)
+}
+
+/// Appends the bytes of `encode` after their length.
+fn put_part(
+    bytes: &mut Vec<u8>,
+    encode: impl FnOnce(&mut Vec<u8>) -> Result<(), Error>,
+) -> Result<(), Error> {
+    let start = bytes.len();
+    bytes.extend_from_slice(&[0; 4]);
+    encode(bytes)?;
+    let length = (bytes.len() - start - 4) as u32;
+    bytes.iter_mut().skip(start).zip(length.to_le_bytes()).for_each(|(place, byte)| *place = byte);
+    Ok(())
+}
+
+fn take_part(bytes: &mut Bytes) -> Option<Bytes> {
+    let length = bytes.try_get_u32_le().ok()? as usize;
+    (length <= bytes.len()).then(|| bytes.split_to(length))
+}

@@ -1,0 +1,43 @@
+//! Requests on a whole shard: its revision, and the deletion of its keys.
+
+use std::ops::RangeInclusive;
+
+use slipring_model::{Error, ErrorKind, Position};
+use tokio::sync::oneshot;
+
+use crate::job::{Task, unknown};
+use crate::message::{Chore, Tally};
+use crate::shard::Shard;
+
+/// The current revision. The leader that answers has applied every acknowledged write.
+pub(crate) async fn revision(shard: &Shard) -> Result<u64, Error> {
+    Ok(run(shard, Chore::Revision).await?.revision)
+}
+
+/// Deletes the keys of a range of a shard, page by page. Adds their number to `deleted`.
+pub(crate) async fn clear(
+    shard: &Shard,
+    range: RangeInclusive<Position>,
+    deleted: &mut u64,
+) -> Result<(), Error> {
+    let mut next = Some(*range.start());
+    while let Some(from) = next {
+        let tally = run(shard, Chore::Clear { from, to: *range.end() }).await.map_err(|error| {
+            let message =
+                format!("{}; some keys may be gone and others left: clear the bucket again", error.message);
+            Error::new(ErrorKind::OutcomeUnknown, message)
+        })?;
+        *deleted += tally.deleted;
+        next = tally.next.filter(|next| *next > from);
+    }
+    Ok(())
+}
+
+async fn run(shard: &Shard, chore: Chore) -> Result<Tally, Error> {
+    let ((client, answer), local) = (oneshot::channel(), &shard.site.local);
+    shard.submit(
+        Task::Chore { chore, tally: Tally::default(), client: Some(client) },
+        local.now().after(local.timeouts.request),
+    );
+    answer.await.map_err(|_| unknown())?
+}

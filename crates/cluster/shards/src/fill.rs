@@ -1,0 +1,61 @@
+//! Fetches pages of records from the leader, one at a time. The leader's background budget sets the pace.
+
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+
+use slipring_model::{Error, Position};
+use slipring_replica::Class;
+
+use crate::message::{Body, Page};
+use crate::shard::Shard;
+
+/// The time limit for a page, in request timeouts.
+const PAGE_TIMEOUTS: u32 = 4;
+
+/// Fetches pages whenever the replica lacks records, until the shard ends.
+pub(crate) async fn run(shard: Arc<Shard>) {
+    while !shard.has_ended() {
+        shard.wake_filler.notified().await;
+        // After a failure, the next tick begins again.
+        while fetch(&shard).await == Ok(true) {}
+    }
+}
+
+/// Reads a page for another replica.
+pub(crate) async fn serve(
+    shard: Arc<Shard>,
+    range: RangeInclusive<Position>,
+    applied: u64,
+) -> Result<Page, Error> {
+    let local = &shard.site.local;
+    local.peering.check_may_serve()?;
+    let page = local
+        .stores
+        .budget
+        .run(Class::Asked, || shard.with(|replica, scene| replica.page(scene, range, applied)));
+    let late = |_| Error::unavailable("other background work came first; ask again");
+    tokio::time::timeout(local.timeouts.request * PAGE_TIMEOUTS, page).await.map_err(late)?
+}
+
+/// Returns whether a page was stored.
+async fn fetch(shard: &Shard) -> Result<bool, Error> {
+    let site = &shard.site;
+    let Some((leader, range, applied)) = shard.with(|replica, scene| Ok(replica.begin_page(scene)))? else {
+        return Ok(false);
+    };
+    let question = Body::Page { from: *range.start(), to: *range.end(), applied };
+    let page = site
+        .ask::<Page>((leader, shard.id), &question, site.local.timeouts.request * PAGE_TIMEOUTS)
+        .await
+        .ok();
+    let bytes: usize =
+        page.iter().flat_map(|page| &page.records).map(|(name, record)| name.len() + record.len()).sum();
+    let is_stored = shard.with(|replica, scene| Ok(replica.end_page(scene, &range, page)))?;
+    if is_stored {
+        site.metrics.pages.inc();
+        site.metrics.page_bytes.inc_by(bytes as u64);
+    }
+    // The replica applies the entries that have waited for the page.
+    tokio::task::yield_now().await;
+    Ok(is_stored)
+}

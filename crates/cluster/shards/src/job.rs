@@ -1,0 +1,181 @@
+//! A job: one request on its way through a shard, and the way of its answer back.
+//!
+//! Invariant: a write with an earlier attempt in doubt is never reported as refused.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use slipring_model::{Error, ErrorKind, Moment, NodeId};
+use slipring_requests::ShardRequest;
+use tokio::sync::oneshot;
+
+use crate::message::{Body, Chore, Doubt, EncodedTask, Outcome, ShardId, Tally, encode};
+use crate::site::Site;
+
+/// A message with outcomes or jobs ends once it has so many bytes.
+pub(crate) const MESSAGE_BYTES: usize = 1024 * 1024;
+
+pub(crate) struct Job {
+    pub(crate) task: Task,
+    /// Its number on the node of its client.
+    pub(crate) number: u64,
+    pub(crate) deadline: Moment,
+    pub(crate) doubt: Option<Doubt>,
+    /// Absent for a client of this node.
+    pub(crate) peer: Option<Peer>,
+}
+
+pub(crate) enum Task {
+    Request(ShardRequest),
+    Chore { chore: Chore, tally: Tally, client: Option<oneshot::Sender<Result<Tally, Error>>> },
+}
+
+/// The node that has forwarded a job.
+pub(crate) struct Peer {
+    pub(crate) node: NodeId,
+    /// Its number in the layout group.
+    pub(crate) origin: u64,
+    /// The only term in which the job may run.
+    pub(crate) term: u64,
+    /// The encoded response, once the job has run.
+    pub(crate) response: Option<Result<Bytes, Error>>,
+}
+
+/// Answers jobs. Outcomes for one peer share a message, which leaves when this is dropped.
+pub(crate) struct Answers<'s> {
+    site: &'s Site,
+    shard: ShardId,
+    /// A committed index, for the peers.
+    pub(crate) commit: u64,
+    outcomes: BTreeMap<(NodeId, u64), (Vec<(u64, Outcome)>, usize)>,
+}
+
+impl Task {
+    pub(crate) fn decode(site: &Site, task: EncodedTask) -> Result<Self, Error> {
+        match task {
+            EncodedTask::Request(bytes) => ShardRequest::decode(site.requests(), bytes).map(Self::Request),
+            EncodedTask::Chore(chore) => Ok(Self::Chore { chore, tally: Tally::default(), client: None }),
+        }
+    }
+
+    pub(crate) fn encode(&self) -> Result<EncodedTask, Error> {
+        match self {
+            Self::Request(request) => request.encode().map(EncodedTask::Request),
+            Self::Chore { chore, .. } => Ok(EncodedTask::Chore(*chore)),
+        }
+    }
+
+    pub(crate) fn is_read(&self) -> bool {
+        match self {
+            Self::Request(request) => request.is_read(),
+            Self::Chore { chore, .. } => matches!(chore, Chore::Revision),
+        }
+    }
+
+    pub(crate) fn encode_response(&self) -> Result<Bytes, Error> {
+        match self {
+            Self::Request(request) => request.encode_response(),
+            Self::Chore { tally, .. } => Ok(encode(tally)),
+        }
+    }
+
+    fn take_response(&mut self, response: Bytes) -> Result<(), Error> {
+        match self {
+            Self::Request(request) => request.take_response(response),
+            Self::Chore { tally, .. } => {
+                let invalid =
+                    |_| Error::new(ErrorKind::OutcomeUnknown, "the leader sent an invalid response");
+                postcard::from_bytes(&response).map(|sent| *tally = sent).map_err(invalid)
+            }
+        }
+    }
+}
+
+impl<'s> Answers<'s> {
+    pub(crate) fn new(site: &'s Site, shard: ShardId) -> Self {
+        Self { site, shard, commit: 0, outcomes: BTreeMap::new() }
+    }
+
+    /// Answers a job with the response of its last run, or with an error.
+    pub(crate) fn give(&mut self, job: Job, result: Result<(), Error>) {
+        let result = result.map_err(|error| match job.doubt {
+            Some(_) if error.kind != ErrorKind::OutcomeUnknown => unknown(),
+            _ => error,
+        });
+        match (job.peer, job.task) {
+            (Some(peer), task) => {
+                let (to, is_done) = ((peer.node, peer.term), result.is_ok());
+                let response = result.and_then(|()| peer.response.unwrap_or_else(|| task.encode_response()));
+                self.tell(to, job.number, response.map_or_else(Outcome::Failed, Outcome::Done));
+                if let (Task::Request(request), true) = (task, is_done) {
+                    request.publish(self.site.requests());
+                }
+            }
+            (None, Task::Request(request)) => request.answer(self.site.requests(), result),
+            // A client that is gone needs no answer.
+            (None, Task::Chore { tally, client, .. }) => {
+                drop(client.map(|client| client.send(result.map(|()| tally))))
+            }
+        }
+    }
+
+    /// Answers a job with a response that was made elsewhere.
+    pub(crate) fn give_response(&mut self, mut job: Job, response: Bytes) {
+        let taken = match &mut job.peer {
+            Some(peer) => {
+                peer.response = Some(Ok(response));
+                Ok(())
+            }
+            None => job.task.take_response(response),
+        };
+        self.give(job, taken);
+    }
+
+    /// Ends a job that may have run, and has no outcome.
+    pub(crate) fn give_up(&mut self, job: Job) {
+        let error = match job.task.is_read() {
+            true => {
+                Error::unavailable("a majority of the shard's replicas did not answer in time; try again")
+            }
+            false => unknown(),
+        };
+        self.give(job, Err(error));
+    }
+
+    /// Sends a job that has had no effect back to its peer. Returns a job of this node.
+    pub(crate) fn send_back(&mut self, job: Job) -> Option<Job> {
+        let Some(peer) = &job.peer else { return Some(job) };
+        self.tell((peer.node, peer.term), job.number, Outcome::NotRun);
+        None
+    }
+
+    /// Tells a peer the outcome of a job that it has sent in a term.
+    pub(crate) fn tell(&mut self, to: (NodeId, u64), number: u64, outcome: Outcome) {
+        let (outcomes, bytes) = self.outcomes.entry(to).or_default();
+        *bytes += if let Outcome::Done(response) = &outcome { 16 + response.len() } else { 256 };
+        outcomes.push((number, outcome));
+        if *bytes >= MESSAGE_BYTES {
+            self.send();
+        }
+    }
+
+    pub(crate) fn send(&mut self) {
+        for ((node, term), (outcomes, _)) in std::mem::take(&mut self.outcomes) {
+            if !self.site.send(node, self.shard, &Body::Ran { term, commit: self.commit, outcomes }) {
+                self.site.local.peering.metrics.replies_dropped.inc();
+            }
+        }
+    }
+}
+
+impl Drop for Answers<'_> {
+    fn drop(&mut self) {
+        self.send();
+    }
+}
+
+pub(crate) fn unknown() -> Error {
+    let message =
+        "the shard did not confirm the write in time; it may have happened: read the key before trying again";
+    Error::new(ErrorKind::OutcomeUnknown, message)
+}

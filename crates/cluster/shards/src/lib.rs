@@ -1,0 +1,26 @@
+//! The shards of strong buckets on one node: its replicas, and the way of each request to its leader.
+//!
+//! The leader alone runs a request, and its log carries the changed records. Reading order: `shards` has all shards of the node.
+//! In `queues`, a `job` waits for the leader; `forward` sends it to another node, and `replica` runs it here. `tend` begins and ends
+//! replicas, `fill` fetches the records that one lacks, and `watch` reads the log for clients.
+
+mod chores;
+mod fill;
+mod forward;
+mod heir;
+mod job;
+mod lives;
+mod message;
+mod metrics;
+mod queues;
+mod receive;
+mod replica;
+mod shard;
+mod shards;
+mod site;
+mod store;
+mod tend;
+mod watch;
+
+pub use shards::Shards;
+pub use watch::{Changed, Watch, Watched};

@@ -1,0 +1,76 @@
+//! The life of each replica that this node has had. The notes are in the meta store, apart from the logs that may be lost.
+//!
+//! Invariant: a replica takes part only while its note says so. Its first records are on disk before the note, so a noted life
+//! without records has lost them.
+
+use std::collections::BTreeMap;
+
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use slipring_model::Error;
+use slipring_replica::stored;
+use slipring_storage::MetaStore;
+use slipring_tasks::{block_in_place, lock};
+
+use crate::message::ShardId;
+
+const NAME: &str = "shards/lives";
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Note {
+    pub(crate) life: u64,
+    pub(crate) stage: Stage,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum Stage {
+    Living,
+    /// It takes no part any more, and may have left records.
+    Ended,
+    /// Its records are gone.
+    Removed,
+}
+
+pub(crate) struct Lives {
+    meta: MetaStore,
+    notes: Mutex<BTreeMap<ShardId, Note>>,
+    /// Held while the disk writes, so that readers of the notes need not wait.
+    writing: Mutex<()>,
+}
+
+impl Lives {
+    pub(crate) fn open(meta: MetaStore) -> Result<Self, slipring_storage::Error> {
+        let damaged = |error: serde_json::Error| slipring_storage::Error::Damaged {
+            place: "the notes on shards".to_owned(),
+            detail: error.to_string(),
+        };
+        let notes: Vec<(ShardId, Note)> = match meta.get(NAME)? {
+            Some(json) => serde_json::from_slice(&json).map_err(damaged)?,
+            None => Vec::new(),
+        };
+        Ok(Self { meta, notes: Mutex::new(notes.into_iter().collect()), writing: Mutex::default() })
+    }
+
+    pub(crate) fn shards(&self) -> Vec<ShardId> {
+        self.notes.lock().keys().copied().collect()
+    }
+
+    pub(crate) fn get(&self, shard: ShardId) -> Option<Note> {
+        self.notes.lock().get(&shard).copied()
+    }
+
+    /// Changes a note on disk. Only the note of a deleted bucket may be removed.
+    pub(crate) fn set(&self, shard: ShardId, note: Option<Note>) -> Result<(), Error> {
+        let _only = lock(&self.writing);
+        let mut notes = self.notes.lock().clone();
+        match note {
+            Some(note) => notes.insert(shard, note),
+            None => notes.remove(&shard),
+        };
+        let json = serde_json::to_vec(&notes.iter().collect::<Vec<_>>()).expect("notes are plain data");
+        block_in_place(|| self.meta.put(&[(NAME, &json)])).map_err(stored)?;
+        *self.notes.lock() = notes;
+        Ok(())
+    }
+}

@@ -1,0 +1,62 @@
+//! The metrics of shards.
+
+use prometheus_client::metrics::counter::Counter;
+use prometheus_client::metrics::gauge::Gauge;
+use prometheus_client::registry::Registry;
+
+#[derive(Default)]
+pub(crate) struct Metrics {
+    pub(crate) elections: Counter,
+    pub(crate) entries: Counter,
+    pub(crate) repeats: Counter,
+    pub(crate) repeats_found: Counter,
+    pub(crate) pages: Counter,
+    pub(crate) page_bytes: Counter,
+    pub(crate) comparisons: Counter,
+    pub(crate) differences: Counter,
+    pub(crate) lost_logs: Counter,
+    pub(crate) invalid_messages: Counter,
+    pub(crate) watches_gone: Counter,
+    pub(crate) replicas: Gauge,
+    pub(crate) led: Gauge,
+    pub(crate) leaderless: Gauge,
+    pub(crate) filling: Gauge,
+}
+
+impl Metrics {
+    pub(crate) fn register(registry: &mut Registry) -> Self {
+        let all = Self::default();
+        for (name, help, counter) in [
+            ("shard_elections", "Times that this node began to lead a shard", &all.elections),
+            ("shard_entries", "Entries with changes that this node made as a leader", &all.entries),
+            ("shard_repeats", "Writes that this node sent again after an election", &all.repeats),
+            (
+                "shard_repeats_found",
+                "Repeated writes that had run already, and got their first response",
+                &all.repeats_found,
+            ),
+            ("shard_pages_fetched", "Pages of records that replicas fetched from their leaders", &all.pages),
+            ("shard_fetched_bytes", "Bytes of these pages", &all.page_bytes),
+            ("shard_comparisons", "Ranges that replicas compared with their leaders", &all.comparisons),
+            ("shard_differences", "Compared ranges that differed, and are fetched again", &all.differences),
+            (
+                "shard_logs_lost",
+                "Replicas that lost their log, and began again under a new id",
+                &all.lost_logs,
+            ),
+            ("shard_messages_invalid", "Messages about shards that could not be read", &all.invalid_messages),
+            ("shard_watches_refused", "Watches of a revision that has left the log", &all.watches_gone),
+        ] {
+            registry.register(name, help, counter.clone());
+        }
+        for (name, help, gauge) in [
+            ("shard_replicas", "Replicas of shards on this node", &all.replicas),
+            ("shard_replicas_leading", "Those that lead", &all.led),
+            ("shard_replicas_leaderless", "Those that vote and know no leader", &all.leaderless),
+            ("shard_replicas_filling", "Those that still fetch records", &all.filling),
+        ] {
+            registry.register(name, help, gauge.clone());
+        }
+        all
+    }
+}

@@ -1,0 +1,164 @@
+//! The jobs of one shard on this node, from their arrival to their answer, and the leader that gets them.
+//!
+//! Jobs stay here while they wait, and not with the replica. So they end at their deadline, or go to a new leader, even if this
+//! node's disk hangs.
+//!
+//! Invariant: a write is sent again only in a later term, where the log shows whether it has run.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::mem::take;
+
+use slipring_model::{Error, Moment, NodeId};
+use slipring_shard::{EntryId, Envelope};
+
+use crate::job::{Answers, Job};
+use crate::message::{Doubt, Sum};
+
+/// A leader that has applied all earlier terms.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Leader {
+    pub(crate) node: NodeId,
+    pub(crate) term: u64,
+}
+
+/// An event for the replica.
+pub(crate) enum Event {
+    Tick,
+    Raft(NodeId, Envelope),
+    Sum(Sum),
+    Disconnected(NodeId),
+}
+
+/// A job at another node.
+pub(crate) struct Sent {
+    pub(crate) job: Job,
+    /// The term in which it was sent, and an index that was committed then.
+    pub(crate) attempt: Doubt,
+    pub(crate) at: Moment,
+}
+
+/// The condition under which jobs that have run get their answers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Proof {
+    /// This entry is applied.
+    Entry(EntryId),
+    /// They have changed nothing, and this round of the current term is confirmed.
+    Round { round: u64, is_of_reads: bool },
+}
+
+#[derive(Default)]
+pub(crate) struct Queues {
+    pub(crate) leader: Option<Leader>,
+    /// The highest term that had a leader, and the highest committed index, as far as this node knows.
+    pub(crate) term: u64,
+    pub(crate) commit: u64,
+    /// Jobs that have not run.
+    pub(crate) reads: VecDeque<Job>,
+    pub(crate) writes: VecDeque<Job>,
+    /// Jobs that wait for the next tick.
+    pub(crate) parked: Vec<Job>,
+    pub(crate) sent: BTreeMap<u64, Sent>,
+    /// Jobs that have run here.
+    pub(crate) ran: Vec<(Proof, Vec<Job>)>,
+    /// `None` while this node has no replica.
+    pub(crate) events: Option<Vec<Event>>,
+    /// The last question for the leader.
+    pub(crate) asked_at: Option<Moment>,
+    /// The error for all jobs once the shard has ended.
+    pub(crate) end: Option<Error>,
+}
+
+impl Queues {
+    pub(crate) fn len(&self) -> usize {
+        self.waiting() + self.sent.len() + self.ran.iter().map(|(_, jobs)| jobs.len()).sum::<usize>()
+    }
+
+    pub(crate) fn waiting(&self) -> usize {
+        self.reads.len() + self.writes.len() + self.parked.len()
+    }
+
+    pub(crate) fn is_led_by(&self, node: NodeId) -> bool {
+        self.leader.is_some_and(|leader| leader.node == node)
+    }
+
+    /// Adds a job. Returns whether it is the first of its kind.
+    pub(crate) fn push(&mut self, job: Job) -> bool {
+        let queue = if job.task.is_read() { &mut self.reads } else { &mut self.writes };
+        queue.push_back(job);
+        queue.len() == 1
+    }
+
+    /// Puts jobs back before all others, in their order.
+    pub(crate) fn put_back(&mut self, jobs: impl DoubleEndedIterator<Item = Job>) {
+        for job in jobs.rev() {
+            if job.task.is_read() { &mut self.reads } else { &mut self.writes }.push_front(job);
+        }
+    }
+
+    /// Notes a leader. Returns the number of writes that are repeated for it.
+    pub(crate) fn follow(&mut self, leader: Leader, commit: u64, answers: &mut Answers<'_>) -> u64 {
+        if leader.term < self.term {
+            return 0;
+        }
+        self.commit = self.commit.max(commit);
+        self.leader = Some(leader);
+        if std::mem::replace(&mut self.term, leader.term) == leader.term {
+            return 0;
+        }
+        self.send_peers_back(answers);
+        let repeat = |Sent { mut job, attempt, .. }: Sent| {
+            job.doubt = job.doubt.or((!job.task.is_read()).then_some(attempt));
+            job
+        };
+        let repeated: Vec<Job> = take(&mut self.sent).into_values().map(repeat).collect();
+        let writes = repeated.iter().filter(|job| job.doubt.is_some()).count();
+        self.put_back(repeated.into_iter());
+        writes as u64
+    }
+
+    /// Notes that a node does not lead any more, or cannot be reached. The writes that it has may still run.
+    pub(crate) fn lose(&mut self, node: NodeId, answers: &mut Answers<'_>) {
+        if self.leader.take_if(|leader| leader.node == node).is_some() {
+            self.send_peers_back(answers);
+            let reads: Vec<Job> = self
+                .sent
+                .extract_if(.., |_, sent| sent.job.task.is_read())
+                .map(|(_, sent)| sent.job)
+                .collect();
+            self.put_back(reads.into_iter());
+        }
+    }
+
+    /// Removes the jobs with a proof.
+    pub(crate) fn take_ran(&mut self, is_due: impl Fn(&Proof) -> bool) -> Vec<(Proof, Vec<Job>)> {
+        self.ran.extract_if(.., |(proof, _)| is_due(proof)).collect()
+    }
+
+    /// Removes the jobs with a deadline up to a moment: those that have had no effect, and those that may have had one.
+    pub(crate) fn take_late(&mut self, now: Moment) -> (Vec<Job>, Vec<Job>) {
+        let (mut unrun, mut unsure, is_late) = (Vec::new(), Vec::new(), |job: &Job| job.deadline <= now);
+        let parked = take(&mut self.parked);
+        self.put_back(parked.into_iter());
+        for queue in [&mut self.reads, &mut self.writes] {
+            if queue.iter().any(is_late) {
+                let (late, rest): (VecDeque<Job>, VecDeque<Job>) = take(queue).into_iter().partition(is_late);
+                *queue = rest;
+                unrun.extend(late);
+            }
+        }
+        unsure.extend(self.sent.extract_if(.., |_, sent| is_late(&sent.job)).map(|(_, sent)| sent.job));
+        for (proof, jobs) in &mut self.ran {
+            let late = jobs.extract_if(.., |job| is_late(job));
+            if matches!(proof, Proof::Entry(_)) { unsure.extend(late) } else { unrun.extend(late) }
+        }
+        self.ran.retain(|(_, jobs)| !jobs.is_empty());
+        (unrun, unsure)
+    }
+
+    fn send_peers_back(&mut self, answers: &mut Answers<'_>) {
+        for queue in [&mut self.reads, &mut self.writes] {
+            *queue = take(queue).into_iter().filter_map(|job| answers.send_back(job)).collect();
+        }
+        self.parked = take(&mut self.parked).into_iter().filter_map(|job| answers.send_back(job)).collect();
+    }
+}

@@ -1,0 +1,86 @@
+//! Passes the messages of other nodes to their shard.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use slipring_model::{Error, NodeId};
+use slipring_wire::Reply;
+
+use crate::job::{Job, Peer, Task};
+use crate::message::{Body, Forwarded, Outcome, encode};
+use crate::queues::{Event, Leader};
+use crate::shard::{Report, Shard, is_full, overloaded};
+use crate::{fill, forward, watch};
+
+/// Handles a message. `id` is its number, for the answer to a question.
+pub(crate) fn receive(shard: &Arc<Shard>, (from, id): (NodeId, u64), body: Body) {
+    let (site, own) = (&shard.site, || Arc::clone(shard));
+    match body {
+        Body::Raft(envelope) => shard.post(Event::Raft(from, envelope)),
+        Body::Sum(sum) => shard.post(Event::Sum(sum)),
+        Body::FindLeader => {
+            let queues = shard.queues.lock();
+            if let Some(Leader { term, .. }) = queues.leader.filter(|leader| leader.node == site.local.me) {
+                site.send(from, shard.id, &Body::Leads { term, commit: queues.commit });
+            }
+        }
+        Body::Leads { term, commit } => shard.follow(Leader { node: from, term }, commit),
+        Body::Run { term, origin, jobs } => accept(shard, (from, origin), term, jobs),
+        Body::Ran { term, commit, outcomes } => {
+            forward::ran(shard, Leader { node: from, term }, commit, outcomes)
+        }
+        Body::Page { from: first, to, applied } => {
+            answer(shard, (from, id), fill::serve(own(), first..=to, applied));
+        }
+        Body::Changes { after, filter } => answer(shard, (from, id), watch::serve(own(), after, filter)),
+        Body::Report { epoch } => {
+            let report = shard.report.lock().clone();
+            let is_known = site.local.view().epoch() >= epoch && !matches!(report, Report::Closed);
+            let report = if is_known {
+                Ok((shard.heard(), shard.candidate()))
+            } else {
+                Err(Error::unavailable("the replica is not open yet"))
+            };
+            answer(shard, (from, id), std::future::ready(report));
+        }
+    }
+}
+
+fn answer<A: serde::Serialize>(
+    shard: &Shard,
+    (to, id): (NodeId, u64),
+    work: impl Future<Output = Result<A, Error>> + Send + 'static,
+) {
+    let peering = Arc::clone(&shard.site.local.peering);
+    shard.site.local.peering.tasks.spawn("question about a shard", async move {
+        let answer: Result<Bytes, Error> = work.await.map(|answer| encode(&answer));
+        peering.answer(to, id, answer.map_or_else(Reply::from, Reply::Executed));
+    });
+}
+
+/// Queues the jobs of a peer, if this node leads in their term.
+fn accept(shard: &Shard, (node, origin): (NodeId, u64), term: u64, forwarded: Vec<Forwarded>) {
+    let (site, mut answers) = (&shard.site, shard.answers());
+    let (now, mut jobs) = (site.local.now(), Vec::with_capacity(forwarded.len()));
+    site.local.stores.budget.serves();
+    for one in forwarded {
+        let (number, deadline, doubt) = (one.number, one.deadline(now), one.doubt);
+        let peer = Some(Peer { node, origin, term, response: None });
+        match Task::decode(site, one.task) {
+            Ok(task) => jobs.push(Job { task, number, deadline, doubt, peer }),
+            Err(error) => answers.tell((node, term), number, Outcome::Failed(error)),
+        }
+    }
+    let mut queues = shard.queues.lock();
+    let (leads, mut must_wake) = (queues.leader == Some(Leader { node: site.local.me, term }), false);
+    for job in jobs {
+        match leads {
+            false => drop(answers.send_back(job)),
+            true if is_full(&queues) => answers.give(job, Err(overloaded())),
+            true => must_wake |= queues.push(job),
+        }
+    }
+    if must_wake {
+        shard.wake(&queues);
+    }
+}

@@ -1,0 +1,335 @@
+//! A replica of a shard: its Raft machine, its log on disk, and the records to which it applies entries.
+//!
+//! One step takes all events that have arrived, stores their effects, applies committed entries, lets a leader run the waiting jobs,
+//! and sends the messages. The step never waits for a sync.
+//!
+//! Invariant: no message leaves before its effects are stored. After a failed write the replica is closed, and opened again from
+//! the disk, as after a crash.
+
+mod apply;
+mod leading;
+mod open;
+mod pages;
+mod receipts;
+mod turn;
+
+use std::collections::VecDeque;
+use std::ops::RangeInclusive;
+use std::sync::atomic::Ordering;
+
+use slipring_model::{Error, NodeId, PartitionId, Position, Room};
+use slipring_replica::{Bucket, BucketView, View};
+use slipring_requests::LocalNode;
+use slipring_ring::NodeState;
+use slipring_shard::{Aim, Effect, Entry, Envelope, Health, Input, Message, Raft};
+use slipring_storage::Engine;
+use slipring_wire::OwnShard;
+
+use crate::job::Answers;
+use crate::message::{Body, Sum};
+use crate::queues::Event;
+use crate::shard::{Report, Shard};
+use crate::store::{Applied, Batch, State, Store};
+use leading::Leading;
+pub(crate) use pages::{no_other_copy, overlap};
+
+/// The shard of a replica, and the layout for one piece of its work.
+pub(crate) struct Scene<'s> {
+    pub(crate) shard: &'s Shard,
+    pub(crate) local: &'s LocalNode,
+    pub(crate) view: &'s View,
+    known: &'s BucketView,
+    pub(crate) bucket: &'s Bucket,
+}
+
+pub(crate) struct Replica {
+    pub(crate) raft: Raft,
+    store: Store,
+    effects: Vec<Effect>,
+    /// Messages that wait for the end of the step.
+    outbox: Vec<(NodeId, Envelope, Option<RangeInclusive<u64>>)>,
+    /// The last entries. All that are not applied are here, so damage on disk cannot stop a running replica.
+    tail: VecDeque<Entry>,
+    /// As in [`State`] and [`Applied`].
+    missing: Option<RangeInclusive<Position>>,
+    whole_at: u64,
+    kept_from: u64,
+    is_state_changed: bool,
+    /// A range that differs from the leader's.
+    differing: Option<RangeInclusive<Position>>,
+    /// The keys of this range must be counted again once the records are whole.
+    uncounted: Option<RangeInclusive<Position>>,
+    /// The leader's sum, until this replica has applied the same entry.
+    sum: Option<Sum>,
+    /// For so many ticks it applies no entries, so that the page on its way is not older than its records.
+    paused_ticks: u8,
+    /// The epoch of the layout that the machine aims at.
+    epoch: u64,
+    target: Vec<NodeId>,
+    leading: Option<Leading>,
+    /// The failure of a write outside of a step. The next step ends with it.
+    failure: Option<Error>,
+}
+
+/// The next duties of the task that runs a replica.
+pub(crate) struct Stepped {
+    pub(crate) must_sync: bool,
+    pub(crate) has_more: bool,
+}
+
+impl<'s> Scene<'s> {
+    /// Returns `None` if the view does not have the bucket.
+    pub(crate) fn of(shard: &'s Shard, view: &'s View) -> Option<Self> {
+        let known = view.bucket(shard.id.bucket)?;
+        Some(Self { shard, local: &shard.site.local, view, known, bucket: &known.bucket })
+    }
+
+    fn disk(&self) -> &dyn Engine {
+        self.local.stores.disk.as_ref()
+    }
+
+    fn range(&self) -> RangeInclusive<Position> {
+        self.shard.id.range()
+    }
+
+    /// The least room on the other replicas that a majority with this one needs.
+    fn room_of_others(&self) -> Room {
+        let first: PartitionId = self.range().start().partition(self.view.bits);
+        let place = self.known.places.get(first.index());
+        place.map_or(Room::Ample, |place| {
+            self.local.room_of_others(&self.bucket.policy, || place.write_quorums(None))
+        })
+    }
+}
+
+impl Replica {
+    /// Does all work that is due. `is_synced`: the sync that the last step has asked for is complete.
+    ///
+    /// # Errors
+    /// A write has failed, and the replica must be closed.
+    pub(crate) fn step(&mut self, scene: &Scene<'_>, is_synced: bool) -> Result<Stepped, Error> {
+        self.failure.take().map_or(Ok(()), Err)?;
+        if is_synced {
+            self.input(Input::Synced);
+        }
+        if self.epoch != scene.view.epoch() {
+            self.aim(scene);
+        }
+        let events = scene.shard.queues.lock().events.replace(Vec::new()).unwrap_or_default();
+        match scene.local.peering.may_serve() {
+            true => events.into_iter().for_each(|event| self.handle(scene, event)),
+            false => self.input(Input::Suspended),
+        }
+        self.raft.count_answers();
+        self.persist(scene)?;
+        let mut answers = scene.shard.answers();
+        answers.commit = self.raft.commit();
+        let mut has_more = self.apply(scene, &mut answers)?;
+        self.follow_role(scene, &mut answers);
+        self.answer_rounds(scene, &mut answers);
+        answers.send();
+        has_more |= self.run_jobs(scene, &mut answers);
+        self.raft.flush(&mut self.effects);
+        self.persist(scene)?;
+        self.send(scene);
+        self.follow_role(scene, &mut answers);
+        // The only voter confirms its own rounds at once.
+        has_more |= self.answer_rounds(scene, &mut answers);
+        Ok(Stepped { must_sync: self.raft.begin_sync(), has_more })
+    }
+
+    /// Ends the lead, before the replica is dropped.
+    pub(crate) fn close(mut self, shard: &Shard, view: &View) {
+        self.input(Input::Suspended);
+        Scene::of(shard, view)
+            .inspect(|scene| self.follow_role(scene, &mut Answers::new(&shard.site, shard.id)));
+    }
+
+    /// Whether the records are the state after the applied entry.
+    pub(crate) fn is_readable(&self) -> bool {
+        self.missing.is_none() && (self.raft.applied().0.index >= self.whole_at || self.leading.is_some())
+    }
+
+    /// Whether it leads, and has an entry that is not applied.
+    pub(crate) fn is_drafting(&self) -> bool {
+        self.leading.is_some() && self.raft.applied().0 != self.raft.log().last()
+    }
+
+    pub(crate) fn report(&self) -> Report {
+        let (raft, id) = (&self.raft, self.store.0);
+        let (applied, totals) = raft.applied();
+        let own = OwnShard {
+            bucket: id.bucket.0,
+            shard: id.number,
+            life: raft.me().life,
+            term: raft.vote().term,
+            leader: raft.leader(),
+            is_voter: raft.is_voter(),
+            is_whole: self.missing.is_none(),
+            last: raft.log().last().index,
+            commit: raft.commit(),
+            applied: applied.index,
+            applied_term: applied.term,
+            revision: totals.revision,
+            bytes: totals.bytes,
+        };
+        let voters = raft.log().voters_at(applied.index);
+        let is_target = voters.members.len() == self.target.len()
+            && self.target.iter().all(|node| voters.has_node(*node));
+        let has_arrived = is_target && voters.members.contains(&raft.me()) && self.missing.is_none();
+        Report::Open {
+            own,
+            arrived: has_arrived.then_some(voters.epoch),
+            can_hand_over: raft.can_hand_over(),
+            is_stranded: raft.is_stranded(),
+            last_term: raft.log().last().term,
+        }
+    }
+
+    fn input(&mut self, input: Input) {
+        self.raft.handle(input, &mut self.effects);
+    }
+
+    fn handle(&mut self, scene: &Scene<'_>, event: Event) {
+        match event {
+            Event::Raft(from, envelope) => self.input(Input::Received(from, envelope)),
+            Event::Disconnected(node) => self.input(Input::Disconnected(node)),
+            Event::Sum(sum) => self.sum = Some(sum),
+            Event::Tick => {
+                self.paused_ticks = self.paused_ticks.saturating_sub(1);
+                self.examine(scene);
+                self.input(Input::Ticked { time_ms: scene.local.peering.time.agreed_ms() });
+                self.tick_leader(scene);
+                if self.range_to_fetch(scene).is_some() {
+                    scene.shard.wake_filler.notify_one();
+                }
+            }
+        }
+    }
+
+    fn aim(&mut self, scene: &Scene<'_>) {
+        let (layout, id) = (&scene.view.layout, scene.shard.id);
+        let Some(holders) = layout.shard_holders(id.bucket, id.number) else { return };
+        self.epoch = layout.epoch();
+        self.target = holders.target().iter().map(|replica| replica.node).collect();
+        let voters = self.raft.log().voters();
+        // A voter that the layout does not know was removed, unless the voters are newer than the layout.
+        let is_removed = |node: &NodeId| !layout.nodes().contains_key(node) && voters.epoch <= layout.epoch();
+        let removed = voters.members.iter().map(|member| member.node).filter(is_removed);
+        let lost = layout.nodes().iter().filter(|(_, entry)| entry.role.state == NodeState::Lost);
+        let lost = lost.map(|(node, _)| *node).chain(removed).collect();
+        let aim = Aim {
+            target: self.target.clone(),
+            epoch: holders.since,
+            is_moving: holders.next.is_some(),
+            lost,
+        };
+        self.input(Input::Aimed(aim));
+        self.examine(scene);
+    }
+
+    /// Tells the machine the health of this replica.
+    fn examine(&mut self, scene: &Scene<'_>) {
+        let (site, policy) = (&scene.shard.site, &scene.bucket.policy);
+        let room = scene.disk().room_for_copy(0);
+        let with_room = self
+            .target
+            .iter()
+            .filter(|node| **node != scene.local.me && scene.local.peering.is_reachable(**node));
+        let others_suffice = || {
+            2 * with_room.clone().filter(|node| scene.local.has_room(**node, policy)).count()
+                > self.target.len()
+        };
+        let is_sound = self.missing.is_none()
+            && self.differing.is_none()
+            && !scene.disk().has_damaged_table()
+            && scene.bucket.first_damage(&scene.range()).is_none();
+        let wants_lead = is_sound
+            && scene.disk().room(0) == Room::Ample
+            && !site.is_stopping.load(Ordering::Relaxed)
+            && site.requests().runs(&policy.service);
+        // A log cannot skip entries. So a replica with little room keeps its reserve, unless deletions need it for a majority.
+        let has_room = room == Room::Ample || room == Room::Scarce && !others_suffice();
+        self.input(Input::Examined(Health { is_whole: self.missing.is_none(), has_room, wants_lead }));
+    }
+
+    fn state(&self) -> State {
+        let voters = self.raft.log().voters_at(self.raft.applied().0.index).clone();
+        State {
+            life: self.raft.me().life,
+            vote: self.raft.vote(),
+            voters,
+            missing: self.missing.clone(),
+            whole_at: self.whole_at,
+        }
+    }
+
+    fn applied(&self) -> Applied {
+        let (id, totals) = self.raft.applied();
+        Applied { id, totals, kept_from: self.kept_from }
+    }
+
+    /// Stores the effects of the machine in one batch, and keeps its messages for later.
+    fn persist(&mut self, scene: &Scene<'_>) -> Result<(), Error> {
+        self.take_effects(scene).apply(scene.disk())
+    }
+
+    /// Returns the writes for the effects of the machine. The caller must store them.
+    fn take_effects(&mut self, scene: &Scene<'_>) -> Batch {
+        let (mut batch, mut has_restarted) = (self.store.batch(), false);
+        for effect in self.effects.drain(..) {
+            match effect {
+                Effect::Send { to, envelope, entries } => self.outbox.push((to, envelope, entries)),
+                Effect::SaveVote => self.is_state_changed = true,
+                Effect::Save(entry) => {
+                    batch.entry(&entry);
+                    self.tail.push_back(entry);
+                }
+                Effect::Remove(indices) => {
+                    self.tail.retain(|entry| !indices.contains(&entry.id.index));
+                    batch.remove(indices);
+                }
+                Effect::Restart { last } => {
+                    batch.remove(self.kept_from..=last);
+                    self.tail.clear();
+                    (self.kept_from, has_restarted) = (last + 1, true);
+                }
+            }
+        }
+        if has_restarted {
+            tracing::info!(shard = %scene.shard.id, "the log of a replica begins again, so it fetches all records");
+            self.kept_from = self.raft.log().base().index;
+            self.lose(scene, scene.range());
+            batch.applied(&self.applied());
+        }
+        if std::mem::take(&mut self.is_state_changed) {
+            batch.state(&self.state());
+        }
+        batch
+    }
+
+    fn send(&mut self, scene: &Scene<'_>) {
+        for (to, mut envelope, indices) in std::mem::take(&mut self.outbox) {
+            if let (Message::Append { entries, .. }, Some(indices)) = (&mut envelope.message, indices) {
+                *entries = indices.map_while(|index| self.entry(scene, index)).collect();
+            }
+            scene.shard.site.send(to, scene.shard.id, &Body::Raft(envelope));
+        }
+    }
+
+    /// An entry of the log. If it is damaged, the log begins after it from now on.
+    pub(crate) fn entry(&mut self, scene: &Scene<'_>, index: u64) -> Option<Entry> {
+        let first = self.tail.front().map_or(u64::MAX, |entry| entry.id.index);
+        if let Some(at) = index.checked_sub(first) {
+            return self.tail.get(at as usize).cloned();
+        }
+        let found = self.store.entry(scene.disk(), index);
+        if found.as_ref().map_or_else(slipring_replica::is_damage, Option::is_none)
+            && index > self.raft.log().base().index
+        {
+            tracing::warn!(shard = %scene.shard.id, index, "an applied entry is damaged, so the log begins after it");
+            self.raft.compact(index);
+        }
+        found.ok().flatten()
+    }
+}

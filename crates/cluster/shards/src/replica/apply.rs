@@ -1,0 +1,118 @@
+//! Applies committed entries to the records, answers their jobs, and shortens the log.
+//!
+//! Invariant: the changes of an entry and the note that it is applied are one batch.
+
+use slipring_model::{Error, limits};
+use slipring_replica::Refusal;
+use slipring_shard::{Body, EntryId};
+
+use super::{Replica, Scene};
+use crate::job::{Answers, Job};
+use crate::queues::Proof;
+use crate::store::{Applied, State};
+
+/// One step applies about so many bytes, so that heartbeats go on.
+const STEP_BYTES: u64 = 4 * 1024 * 1024;
+/// The bytes of applied entries that stay in memory.
+const TAIL_BYTES: u64 = 128 * 1024;
+/// A log keeps at least so many bytes, also if its bucket has many shards.
+const LOG_BYTES_MIN: u64 = 4 * 1024 * 1024;
+/// A leader keeps up to so many bytes for a follower that is slow and still answers.
+const LOG_BYTES_MAX: u64 = 4 * limits::SHARD_LOG_BYTES;
+
+impl Replica {
+    /// Returns whether more entries wait.
+    pub(super) fn apply(&mut self, scene: &Scene<'_>, answers: &mut Answers<'_>) -> Result<bool, Error> {
+        let (began, is_paused) = (
+            self.raft.applied().0.index,
+            self.paused_ticks > 0 && self.raft.leader() != Some(scene.local.me),
+        );
+        loop {
+            self.compare(scene);
+            let applied = self.raft.applied().0.index;
+            if applied >= self.whole_at && self.missing.is_none() {
+                self.uncounted.take().inspect(|range| scene.bucket.recount_within(range));
+            }
+            let has_more = applied < self.raft.commit() && !is_paused;
+            if !has_more || self.raft.log().bytes_between(began, applied) >= STEP_BYTES {
+                return Ok(has_more);
+            }
+            match self.apply_next(scene) {
+                Ok(id) => self.answer_entry(scene, id, answers),
+                // The next view has the split bucket, and the next tick uses it.
+                Err(Refusal::Stale) => return Ok(false),
+                Err(Refusal::Failed(error)) => return Err(error),
+            }
+        }
+    }
+
+    fn apply_next(&mut self, scene: &Scene<'_>) -> Result<EntryId, Refusal> {
+        let index = self.raft.applied().0.index + 1;
+        let entry = self.entry(scene, index).expect("entries stay in memory until they are applied");
+        self.compact(scene);
+        let (mut batch, kept_from) = (self.store.batch(), self.raft.log().base().index);
+        batch.remove(self.kept_from..kept_from);
+        batch.applied(&Applied { id: entry.id, totals: entry.totals, kept_from });
+        let changes: &[u8] = match &entry.body {
+            Body::Empty => &[],
+            Body::Changes { changes, .. } => changes,
+            Body::Voters(voters) => {
+                batch.state(&State { voters: voters.clone(), ..self.state() });
+                // The new voters may include a node that the layout has removed since.
+                self.epoch = 0;
+                &[]
+            }
+        };
+        scene.bucket.apply(changes, &batch.writes())?;
+        scene.local.stores.syncer.mark_dirty();
+        self.kept_from = kept_from;
+        self.raft.note_applied();
+        let log = self.raft.log();
+        while self
+            .tail
+            .pop_front_if(|entry| log.bytes_between(entry.id.index - 1, index) > TAIL_BYTES)
+            .is_some()
+        {}
+        Ok(entry.id)
+    }
+
+    fn compact(&mut self, scene: &Scene<'_>) {
+        let (log, shards) = (self.raft.log(), u64::from(scene.shard.id.of));
+        let (entries, bytes) =
+            (scene.shard.site.log_entries / shards, (limits::SHARD_LOG_BYTES / shards).max(LOG_BYTES_MIN));
+        let (applied, slowest) =
+            (self.raft.applied().0.index, self.raft.slowest_follower().unwrap_or(u64::MAX));
+        let may_go = |index: &u64| {
+            let kept = log.bytes_between(*index, applied);
+            kept > LOG_BYTES_MAX || *index <= slowest && (kept > bytes || applied - index >= entries)
+        };
+        if let Some(base) = (log.base().index + 1..=applied).take_while(may_go).last() {
+            self.raft.compact(base);
+        }
+    }
+
+    /// Answers the jobs that waited for the entry at this index.
+    fn answer_entry(&mut self, scene: &Scene<'_>, applied: EntryId, answers: &mut Answers<'_>) {
+        let mut queues = scene.shard.queues.lock();
+        queues.commit = queues.commit.max(applied.index);
+        let due = queues.take_ran(|proof| matches!(proof, Proof::Entry(id) if id.index == applied.index));
+        drop(queues);
+        for (proof, jobs) in due {
+            if proof == Proof::Entry(applied) {
+                jobs.into_iter().for_each(|job| answers.give(job, Ok(())));
+            } else {
+                // Another leader's entry has this index, so these jobs have had no effect.
+                run_again(scene, jobs, answers);
+            }
+        }
+        self.leading.iter_mut().for_each(|leading| leading.publish_expired(scene));
+    }
+}
+
+/// Gives jobs that have had no effect to the next leader.
+pub(super) fn run_again(scene: &Scene<'_>, jobs: Vec<Job>, answers: &mut Answers<'_>) {
+    let own: Vec<Job> = jobs.into_iter().filter_map(|job| answers.send_back(job)).collect();
+    let mut queues = scene.shard.queues.lock();
+    queues.put_back(own.into_iter());
+    scene.shard.wake(&queues);
+}

@@ -1,0 +1,185 @@
+//! The state of a leader that serves requests, and its work besides them: expiry, dead cells, and sums for its followers.
+
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
+
+use bytes::Bytes;
+use slipring_model::{EventClass, Mutant, Position, record_name};
+use slipring_replica::{Draft, Drafted, changes};
+use slipring_service::{Cell, KeyEvent};
+use slipring_tasks::warn_limited;
+
+use super::apply::run_again;
+use super::pages::sum_of;
+use super::{Replica, Scene};
+use crate::job::Answers;
+use crate::message::{Body, Sum};
+use crate::queues::{Leader, Proof};
+
+/// Keys share so many notes of their last deletion.
+const DELETION_NOTES: usize = 4096;
+/// The most ranges that wait for a sweep. The scan for the sums finds the others.
+const SWEEPS_MAX: usize = 4096;
+/// The most ranges that one entry sweeps.
+const SWEEPS_AT_ONCE: usize = 16;
+/// A bucket compares one page in so many ticks.
+const TICKS_PER_SUM: u32 = 10;
+/// The lead of the agreed time over the time at which values may be dropped, in milliseconds.
+const DROP_MARGIN_MS: u64 = 2_000;
+
+pub(super) struct Leading {
+    pub(super) term: u64,
+    /// The revision at the begin of the term. Earlier deletions are unknown.
+    floor: u64,
+    /// The revision of the last deletion in this term, by position. Empty before the first one.
+    deletions: Vec<u64>,
+    /// Whether the next turn looks for expired values and dead cells.
+    pub(super) has_upkeep: bool,
+    /// Ranges that may have dead cells, each with the position to go on from, and whether the sweep has removed some.
+    sweeps: BTreeMap<(Position, Position), (Position, bool)>,
+    /// The keys that the entry under way removes because they have expired.
+    expired: Vec<Bytes>,
+    /// The position of the next sum.
+    compared: Position,
+    ticks: u32,
+}
+
+impl Replica {
+    /// Begins or ends the service of requests, as the machine's role says.
+    pub(super) fn follow_role(&mut self, scene: &Scene<'_>, answers: &mut Answers<'_>) {
+        let (shard, me) = (scene.shard, scene.local.me);
+        let term = self.raft.leads_since().map(|_| self.raft.vote().term);
+        if self.leading.take_if(|leading| Some(leading.term) != term).is_some() {
+            scene.bucket.forget_orders(&scene.range());
+            let mut queues = shard.queues.lock();
+            queues.lose(me, answers);
+            let unconfirmed = queues.take_ran(|proof| matches!(proof, Proof::Round { .. }));
+            drop(queues);
+            run_again(scene, unconfirmed.into_iter().flat_map(|(_, jobs)| jobs).collect(), answers);
+        }
+        let Some(term) = term.filter(|_| self.leading.is_none()) else { return };
+        tracing::info!(bucket = %scene.bucket.name, shard = shard.id.number, term, "this node leads a shard");
+        shard.site.metrics.elections.inc();
+        self.leading = Some(Leading {
+            term,
+            floor: self.raft.applied().1.revision,
+            deletions: Vec::new(),
+            has_upkeep: false,
+            sweeps: BTreeMap::new(),
+            expired: Vec::new(),
+            compared: *scene.range().start(),
+            ticks: 0,
+        });
+        let commit = self.raft.commit();
+        shard.follow(Leader { node: me, term }, commit);
+        for node in scene.view.layout.nodes().keys().filter(|node| **node != me) {
+            shard.site.send(*node, shard.id, &Body::Leads { term, commit });
+        }
+    }
+
+    /// Answers the jobs of confirmed rounds. Returns whether there were any.
+    pub(super) fn answer_rounds(&self, scene: &Scene<'_>, answers: &mut Answers<'_>) -> bool {
+        if self.leading.is_none() {
+            return false;
+        }
+        let confirmed = self.raft.confirmed();
+        let due = scene
+            .shard
+            .queues
+            .lock()
+            .take_ran(|proof| matches!(proof, Proof::Round { round, .. } if *round <= confirmed));
+        let has_any = !due.is_empty();
+        due.into_iter().flat_map(|(_, jobs)| jobs).for_each(|job| answers.give(job, Ok(())));
+        has_any
+    }
+
+    pub(super) fn tick_leader(&mut self, scene: &Scene<'_>) {
+        let Some(leading) = &mut self.leading else { return };
+        leading.has_upkeep = true;
+        leading.ticks = (leading.ticks + 1) % (TICKS_PER_SUM * u32::from(scene.shard.id.of));
+        if leading.ticks != 0 {
+            return;
+        }
+        let (from, range) = (leading.compared, scene.range());
+        // The bucket notes damage, and this replica repairs it once another one leads.
+        let Ok(page) = scene.bucket.shard_page(from..=*range.end()) else {
+            return leading.compared = *range.start();
+        };
+        leading.compared = page.next.unwrap_or(*range.start());
+        let to = page.next.map_or(*range.end(), |next| Position(next.0 - 1));
+        let is_bare = |record: &[u8]| Cell::decode(record).is_ok_and(|cell| cell.is_bare());
+        if page.records.iter().any(|(name, record)| record_name::is_cell(name) || is_bare(record)) {
+            leading.plan_sweep(from..=to);
+        }
+        let sum = Body::Sum(Sum { applied: self.raft.applied().0.index, from, to, sum: sum_of(&page) });
+        self.raft.followers().for_each(|node| _ = scene.shard.site.send(node, scene.shard.id, &sum));
+    }
+}
+
+impl Leading {
+    /// A revision that no deletion at this position is later than.
+    pub(super) fn deleted_at(&self, position: Position) -> u64 {
+        self.deletions.get(note_of(position)).map_or(self.floor, |revision| self.floor.max(*revision))
+    }
+
+    /// Adds the removal of expired values and dead cells to a draft.
+    pub(super) fn upkeep(&mut self, scene: &Scene<'_>, draft: &mut Draft<'_>, now_ms: u64) {
+        let before = draft.revision();
+        // A clock that only this node believes must not remove values that no client asks for.
+        let believed_ms =
+            scene.local.peering.time.drop_ms().filter(|_| !Mutant::ExpireWithoutEntry.is_planted());
+        let due =
+            scene.bucket.due(&scene.range(), now_ms.min(believed_ms.map_or(0, |at| at + DROP_MARGIN_MS)));
+        let mut result = due.and_then(|names| names.iter().try_for_each(|name| draft.expire(name)));
+        for _ in 0..SWEEPS_AT_ONCE {
+            let Some(((first, last), (from, had_any))) = self.sweeps.pop_first() else { break };
+            let revision = draft.revision();
+            let next = draft.sweep(from..=last).inspect_err(|error| result = Err(error.clone()));
+            let has_any = had_any || draft.revision() > revision;
+            match next {
+                Ok(Some(next)) => drop(self.sweeps.insert((first, last), (next, has_any))),
+                // A header goes only after its cells, in a later entry.
+                Ok(None) if has_any => {
+                    self.plan_sweep(first..=last);
+                    break;
+                }
+                Ok(None) | Err(_) => {}
+            }
+        }
+        if let Err(error) = result {
+            warn_limited!(bucket = %scene.bucket.name, %error, "expired values or dead cells could not be removed");
+        }
+        self.has_upkeep = draft.revision() > before;
+    }
+
+    /// Notes the changes of the next entry.
+    pub(super) fn note(&mut self, drafted: &mut Drafted) {
+        for change in changes::each(&drafted.changes).filter(|change| change.record.is_none()) {
+            self.deletions.resize(DELETION_NOTES, 0);
+            let note = self.deletions.get_mut(note_of(Position::of(change.name)));
+            note.into_iter().for_each(|revision| *revision = drafted.revision);
+        }
+        drafted.cleared.iter().for_each(|position| self.plan_sweep(position.of_cells()));
+        self.expired = std::mem::take(&mut drafted.expired);
+    }
+
+    /// Publishes the events of the keys that the applied entry has removed.
+    pub(super) fn publish_expired(&mut self, scene: &Scene<'_>) {
+        let selected = scene.view.layout.key_events();
+        for name in self.expired.drain(..).filter(|_| selected.has(EventClass::Expired)) {
+            let key = Bytes::copy_from_slice(&record_name::key_of(&name));
+            let event = KeyEvent { key, class: EventClass::Expired, name: "expired" };
+            scene.local.events.happened(selected, scene.bucket.id, &event);
+        }
+    }
+
+    fn plan_sweep(&mut self, range: RangeInclusive<Position>) {
+        if self.sweeps.len() < SWEEPS_MAX {
+            self.sweeps.entry((*range.start(), *range.end())).or_insert((*range.start(), false));
+        }
+    }
+}
+
+fn note_of(position: Position) -> usize {
+    position.0 as usize % DELETION_NOTES
+}

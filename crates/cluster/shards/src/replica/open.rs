@@ -1,0 +1,59 @@
+//! Opens a replica from its records on disk.
+
+use std::collections::VecDeque;
+
+use slipring_model::{Error, ErrorKind};
+use slipring_shard::{Base, Log, Member, Raft};
+
+use super::{Replica, Scene};
+use crate::store::Store;
+
+impl Replica {
+    /// # Errors
+    /// `Corrupt`: its vote is lost, or an entry that it has not applied. Otherwise, a later attempt may work.
+    pub(crate) fn open(scene: &Scene<'_>, life: u64) -> Result<Self, Error> {
+        let (store, disk) = (Store(scene.shard.id), scene.disk());
+        let (state, applied) = store.state(disk)?;
+        if state.life != life {
+            return Err(Error::new(ErrorKind::Corrupt, "the log belongs to another life of the replica"));
+        }
+        let mut log = Log::new(Base { id: applied.id, totals: applied.totals, voters: state.voters });
+        // Applied entries only serve watchers and slow followers, so damage merely shortens the log.
+        let older = (applied.kept_from..=applied.id.index).rev();
+        let mut older =
+            older.map_while(|index| store.entry(disk, index).ok().flatten().filter(|_| index > 0));
+        let mut size = older.next().map_or(0, |entry| entry.size());
+        for entry in older {
+            log.extend_back(&entry, std::mem::replace(&mut size, entry.size()));
+        }
+        let mut tail = VecDeque::new();
+        while let Some(entry) = store.entry(disk, log.last().index + 1)? {
+            if entry.id.index != log.last().index + 1 {
+                return Err(Error::new(ErrorKind::Corrupt, "an entry of the log is in the wrong place"));
+            }
+            log.push(&entry);
+            tail.push_back(entry);
+        }
+        let seed = u64::from_le_bytes(scene.local.peering.own.entropy.bytes());
+        let is_whole = state.missing.is_none() && applied.id.index >= state.whole_at;
+        Ok(Self {
+            raft: Raft::new(Member { node: scene.local.me, life }, (state.vote, log, applied.id.index), seed),
+            store,
+            effects: Vec::new(),
+            outbox: Vec::new(),
+            tail,
+            missing: state.missing,
+            whole_at: state.whole_at,
+            kept_from: applied.kept_from,
+            is_state_changed: false,
+            differing: None,
+            uncounted: (!is_whole).then(|| scene.range()),
+            sum: None,
+            paused_ticks: 0,
+            epoch: 0,
+            target: Vec::new(),
+            leading: None,
+            failure: None,
+        })
+    }
+}

@@ -1,0 +1,206 @@
+//! Pages of records: the one way in which a replica gets records that its log cannot give it.
+//!
+//! A new replica, one that has fallen out of the leader's log, a damaged record and a range that differs are all mended so. The
+//! replica goes on to follow the log while it fetches, and it continues after a restart or with another leader.
+//!
+//! Invariant: a page is stored only if it is not older than the replica's applied entry. Entries have whole records, so applying
+//! them again on a newer page ends in the same state.
+
+use std::ops::RangeInclusive;
+
+use slipring_model::{Error, NodeId, Position};
+use slipring_replica::{Refusal, ShardPage, is_damage};
+use slipring_shard::EntryId;
+use slipring_storage::Unreadable;
+use xxhash_rust::xxh3::Xxh3Default;
+
+use super::{Replica, Scene};
+use crate::message::{Page, Sum};
+use crate::store::State;
+
+/// A replica waits at most so many ticks for a page before it applies entries again.
+const PAUSE_TICKS: u8 = 5;
+
+impl Replica {
+    /// The leader to ask for a page, the range of the page, and the applied index.
+    pub(crate) fn begin_page(
+        &mut self,
+        scene: &Scene<'_>,
+    ) -> Option<(NodeId, RangeInclusive<Position>, u64)> {
+        let leader = self.raft.leader().filter(|leader| *leader != scene.local.me)?;
+        let range = self
+            .range_to_fetch(scene)
+            .filter(|_| scene.local.has_room(scene.local.me, &scene.bucket.policy))?;
+        self.paused_ticks = PAUSE_TICKS;
+        Some((leader, range, self.raft.applied().0.index))
+    }
+
+    /// Stores the page for a range, if one has come. Returns whether it has.
+    pub(crate) fn end_page(
+        &mut self,
+        scene: &Scene<'_>,
+        range: &RangeInclusive<Position>,
+        page: Option<Page>,
+    ) -> bool {
+        self.paused_ticks = 0;
+        scene.shard.wake_replica.notify_one();
+        let is_valid = |page: &Page| {
+            let goes_on = page.next.is_none_or(|next| range.contains(&next) && next > *range.start());
+            goes_on
+                && page.applied >= self.raft.applied().0.index
+                && self.raft.leader() != Some(scene.local.me)
+        };
+        let Some(page) = page.filter(is_valid).filter(|_| self.failure.is_none()) else { return false };
+        let (from, to) = (*range.start(), page.next.map_or(*range.end(), |next| Position(next.0 - 1)));
+        let (mut batch, whole_at) = (self.store.batch(), self.whole_at.max(page.applied));
+        batch.state(&State { whole_at, ..self.state() });
+        let next = match scene.bucket.replace_range(from..=to, &page.records, &batch.writes()) {
+            Ok(rest) => rest.or(page.next),
+            Err(Refusal::Failed(error)) if !is_damage(&error) => {
+                self.failure = Some(error);
+                return false;
+            }
+            Err(_) => return false,
+        };
+        scene.local.stores.syncer.mark_dirty();
+        (self.whole_at, self.is_state_changed) = (whole_at, true);
+        self.uncounted = Some(hull(self.uncounted.take(), from..=to));
+        for pending in [&mut self.missing, &mut self.differing]
+            .into_iter()
+            .filter(|pending| pending.as_ref() == Some(range))
+        {
+            *pending = next.map(|next| next..=*range.end());
+        }
+        self.examine(scene);
+        true
+    }
+
+    /// The first records of a range, for a replica that has applied this index.
+    pub(crate) fn page(
+        &self,
+        scene: &Scene<'_>,
+        range: RangeInclusive<Position>,
+        applied: u64,
+    ) -> Result<Page, Error> {
+        let (own, all) = (self.raft.applied().0.index, scene.range());
+        if !self.is_readable() || own < applied || !all.contains(range.start()) || !all.contains(range.end())
+        {
+            return Err(Error::unavailable(
+                "this replica does not have the records of that range; ask again",
+            ));
+        }
+        let ShardPage { records, next } = scene.bucket.shard_page(range)?;
+        Ok(Page { applied: own, records, next })
+    }
+
+    /// Prepares for the loss of a damaged table: writes the state again, and notes the records that it must fetch.
+    ///
+    /// # Errors
+    /// The table must stay for now, because no other replica is known to have its records.
+    pub(crate) fn give_up(&mut self, scene: &Scene<'_>, part: &Unreadable) -> Result<(), Error> {
+        self.failure.clone().map_or(Ok(()), Err)?;
+        if let Some(range) = overlap(part.within(scene.bucket.id), &scene.range()) {
+            if scene.shard.leader().is_none_or(|leader| leader.node == scene.local.me)
+                || self.raft.leader().is_none()
+            {
+                return Err(no_other_copy(scene));
+            }
+            self.lose(scene, range);
+        }
+        let ((log, positions), mut batch) = (self.store.places(), self.store.batch());
+        if overlap(part.within(log), &positions).is_some() {
+            self.raft.compact(u64::MAX);
+            self.tail.iter().for_each(|entry| batch.entry(entry));
+            batch.applied(&self.applied());
+        }
+        batch.state(&self.state());
+        batch.apply(scene.disk()).inspect_err(|error| self.failure = Some(error.clone()))
+    }
+
+    /// Makes this replica the only voter, with the records and the entries that it has.
+    pub(crate) fn take_over_alone(
+        &mut self,
+        scene: &Scene<'_>,
+        beyond: EntryId,
+        revision: u64,
+    ) -> Result<(), Error> {
+        self.raft.commit_alone();
+        self.paused_ticks = 0;
+        let stored = (|| {
+            while self.apply(scene, &mut scene.shard.answers())? {}
+            if self.raft.applied().0 != self.raft.log().last() {
+                return Err(Error::unavailable("the partitions were just split"));
+            }
+            self.raft.take_over_alone(beyond, revision, &mut self.effects);
+            let mut batch = self.take_effects(scene);
+            // In the same batch: after a crash, the only voter could never fetch the records that a new log lacks.
+            (self.missing, self.whole_at) = (None, 0);
+            batch.state(&self.state());
+            self.examine(scene);
+            batch.apply(scene.disk())
+        })();
+        stored.inspect_err(|error| self.failure = Some(error.clone()))
+    }
+
+    pub(super) fn range_to_fetch(&self, scene: &Scene<'_>) -> Option<RangeInclusive<Position>> {
+        let damaged = || scene.bucket.first_damage(&scene.range()).map(|position| position..=position);
+        self.missing.clone().or_else(|| self.differing.clone()).or_else(damaged)
+    }
+
+    /// Notes that the records of a range do not fit the log.
+    pub(super) fn lose(&mut self, scene: &Scene<'_>, range: RangeInclusive<Position>) {
+        self.missing = Some(hull(self.missing.take(), range));
+        self.is_state_changed = true;
+        self.examine(scene);
+    }
+
+    /// Compares the records with the leader's sum, if that belongs to the applied entry.
+    pub(super) fn compare(&mut self, scene: &Scene<'_>) {
+        let applied = self.raft.applied().0.index;
+        let Some(Sum { applied: at, from, to, sum }) = self.sum.take_if(|sum| sum.applied <= applied) else {
+            return;
+        };
+        let is_inside = [from, to].iter().all(|position| scene.range().contains(position)) && from <= to;
+        if at < applied || !is_inside || !self.is_readable() || self.differing.is_some() {
+            return;
+        }
+        // Damage is noted and mended on its own.
+        let Ok(page) = scene.bucket.shard_page(from..=to) else { return };
+        scene.shard.site.metrics.comparisons.inc();
+        if page.next.is_some() || sum_of(&page) != sum {
+            scene.shard.site.metrics.differences.inc();
+            let (bucket, shard) = (&scene.bucket.name, scene.shard.id.number);
+            tracing::error!(%bucket, shard, "some records differ from the leader's, and are fetched again; check the disks");
+            self.differing = Some(from..=to);
+        }
+    }
+}
+
+pub(super) fn sum_of(page: &ShardPage) -> u64 {
+    let mut sum = Xxh3Default::new();
+    for part in page.records.iter().flat_map(|(name, record)| [name, record]) {
+        sum.update(&(part.len() as u64).to_le_bytes());
+        sum.update(part);
+    }
+    sum.digest()
+}
+
+pub(crate) fn no_other_copy(scene: &Scene<'_>) -> Error {
+    Error::unavailable(format!(
+        "no other replica of the bucket {} is known to have these records",
+        scene.bucket.name
+    ))
+}
+
+/// The positions that two ranges share.
+pub(crate) fn overlap(
+    one: Option<RangeInclusive<Position>>,
+    other: &RangeInclusive<Position>,
+) -> Option<RangeInclusive<Position>> {
+    let one = one?;
+    Some(*one.start().max(other.start())..=*one.end().min(other.end())).filter(|shared| !shared.is_empty())
+}
+
+fn hull(one: Option<RangeInclusive<Position>>, other: RangeInclusive<Position>) -> RangeInclusive<Position> {
+    one.map_or(other.clone(), |one| *one.start().min(other.start())..=*one.end().max(other.end()))
+}

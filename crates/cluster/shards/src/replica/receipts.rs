@@ -1,0 +1,86 @@
+//! Receipts: an entry names the forwarded writes that it has, with their responses. So a write that is repeated after an election runs
+//! only once.
+//!
+//! A leader looks for receipts only in earlier terms. They are final, because its own first entry is committed.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use bytes::Bytes;
+use slipring_model::Mutant;
+use slipring_shard::Body;
+
+use super::{Replica, Scene};
+use crate::job::Job;
+use crate::message::Doubt;
+
+/// A larger response is left out. If its write is repeated, the client hears that the outcome is unknown.
+const RESPONSE_BYTES_MAX: usize = 4 * 1024;
+/// A leader reads at most so many bytes of its log for the repeated writes of a turn.
+const SEARCH_BYTES_MAX: u64 = 16 * 1024 * 1024;
+
+/// The number of a node in the layout group, and the number of a job on that node.
+type JobId = (u64, u64);
+
+/// The receipts in the last entries of earlier terms.
+#[derive(Default)]
+pub(super) struct Earlier {
+    responses: BTreeMap<JobId, Option<Bytes>>,
+    /// The term and the index of the last entry that was not read.
+    unread: (u64, u64),
+}
+
+pub(super) fn add(receipts: &mut Vec<u8>, id: JobId, response: Option<&Bytes>) {
+    let response = response.filter(|response| response.len() <= RESPONSE_BYTES_MAX);
+    postcard::to_io(&(id, response), receipts).expect("a receipt is plain data");
+}
+
+impl Replica {
+    /// Reads the entries in which earlier attempts of these jobs may be.
+    pub(super) fn earlier(&mut self, scene: &Scene<'_>, jobs: &VecDeque<Job>) -> Earlier {
+        let (mut earlier, first) = (Earlier::default(), self.raft.leads_since().unwrap_or(0));
+        let doubts = || jobs.iter().filter_map(|job| job.doubt);
+        let Some((term, after)) =
+            doubts().map(|doubt| doubt.term).min().zip(doubts().map(|doubt| doubt.after).min())
+        else {
+            return earlier;
+        };
+        let mut index = first.saturating_sub(1).max(self.raft.log().base().index);
+        loop {
+            let log = self.raft.log();
+            earlier.unread = (log.at(index).map_or(u64::MAX, |(id, _)| id.term), index);
+            let is_readable = index > log.base().index && log.bytes_between(index, first) < SEARCH_BYTES_MAX;
+            let wanted = is_readable && earlier.may_miss(Doubt { term, after });
+            let Some(entry) = wanted.then(|| self.entry(scene, index)).flatten() else { return earlier };
+            if let Body::Changes { receipts, .. } = &entry.body {
+                let mut rest = &receipts[..];
+                while let Ok(((id, response), more)) = postcard::take_from_bytes(rest) {
+                    earlier.responses.insert(id, response);
+                    rest = more;
+                }
+            }
+            index -= 1;
+        }
+    }
+}
+
+impl Earlier {
+    /// The response of an earlier attempt of a job, or `None` if no attempt has had an effect.
+    ///
+    /// # Errors
+    /// The log does not tell.
+    pub(super) fn of(&self, scene: &Scene<'_>, job: &Job) -> Result<Option<Bytes>, ()> {
+        let Some(doubt) = job.doubt.filter(|_| !Mutant::RunRepeatAgain.is_planted()) else { return Ok(None) };
+        let own = || scene.view.layout.nodes().get(&scene.local.me).map(|entry| entry.raft_id);
+        let origin = job.peer.as_ref().map(|peer| peer.origin).or_else(own).ok_or(())?;
+        match self.responses.get(&(origin, job.number)) {
+            Some(response) => response.clone().map(Some).ok_or(()),
+            None if self.may_miss(doubt) => Err(()),
+            None => Ok(None),
+        }
+    }
+
+    /// Whether an attempt may be in an entry that was not read.
+    fn may_miss(&self, doubt: Doubt) -> bool {
+        self.unread.0 >= doubt.term && self.unread.1 > doubt.after
+    }
+}

@@ -1,0 +1,231 @@
+//! One shard on one node, with or without a replica: the state that its tasks share.
+//!
+//! Lock order: `slot`, then `queues` or `report`. Only `slot` is held while the disk works.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use parking_lot::Mutex;
+use slipring_model::{Error, ErrorKind, Moment, Room, limits};
+use slipring_replica::{Draft, View};
+use slipring_requests::{Progress, ShardRequest};
+use slipring_shard::EntryId;
+use slipring_tasks::lock_unless_crowded;
+use slipring_wire::OwnShard;
+use tokio::sync::{Notify, watch};
+
+use crate::job::{Answers, Job, Task};
+use crate::message::ShardId;
+use crate::queues::{Event, Leader, Queues};
+use crate::replica::{Replica, Scene};
+use crate::site::Site;
+
+/// A replica that is so many events behind drops messages. Raft sends them again.
+const EVENTS_MAX: usize = 1024;
+
+pub(crate) struct Shard {
+    pub(crate) id: ShardId,
+    pub(crate) site: Arc<Site>,
+    pub(crate) queues: Mutex<Queues>,
+    pub(crate) slot: Mutex<Slot>,
+    pub(crate) report: Mutex<Report>,
+    pub(crate) wake_replica: Notify,
+    pub(crate) wake_forwarder: Notify,
+    pub(crate) wake_filler: Notify,
+    /// The revision that the replica has applied.
+    pub(crate) revision: watch::Sender<u64>,
+}
+
+/// The replica, and the worth of its records. They keep that worth if a failed write closes the replica.
+#[derive(Default)]
+pub(crate) struct Slot {
+    pub(crate) replica: Option<Replica>,
+    /// Whether the records are the state after some entry.
+    pub(crate) is_readable: bool,
+    /// Whether they have every acknowledged write, because no other replica votes.
+    pub(crate) is_only_copy: bool,
+}
+
+/// The state of the replica, for readers that must not wait for the disk.
+#[derive(Clone, Default)]
+pub(crate) enum Report {
+    /// This node should have a replica, and it is not open.
+    #[default]
+    Closed,
+    Absent,
+    Open {
+        own: OwnShard,
+        /// The epoch of the applied voters, if they are the target and the replica is one of them with all records.
+        arrived: Option<u64>,
+        can_hand_over: bool,
+        is_stranded: bool,
+        last_term: u64,
+    },
+}
+
+impl Shard {
+    pub(crate) fn new(site: Arc<Site>, id: ShardId) -> Self {
+        Self {
+            id,
+            site,
+            queues: Mutex::default(),
+            slot: Mutex::default(),
+            report: Mutex::default(),
+            wake_replica: Notify::new(),
+            wake_forwarder: Notify::new(),
+            wake_filler: Notify::new(),
+            revision: watch::Sender::new(0),
+        }
+    }
+
+    pub(crate) fn answers(&self) -> Answers<'_> {
+        Answers::new(&self.site, self.id)
+    }
+
+    pub(crate) fn leader(&self) -> Option<Leader> {
+        self.queues.lock().leader
+    }
+
+    pub(crate) fn own(&self) -> Option<OwnShard> {
+        if let Report::Open { own, .. } = &*self.report.lock() { Some(own.clone()) } else { None }
+    }
+
+    /// The highest term and index that this node has heard of. It would ignore a leader below them.
+    pub(crate) fn heard(&self) -> EntryId {
+        let queues = self.queues.lock();
+        EntryId { term: queues.term, index: queues.commit }
+    }
+
+    /// The replica for the search of an heir, with the term of its last entry.
+    pub(crate) fn candidate(&self) -> Option<(OwnShard, u64)> {
+        if let Report::Open { own, last_term, .. } = &*self.report.lock() {
+            Some((own.clone(), *last_term))
+        } else {
+            None
+        }
+    }
+
+    /// Takes a task of a client of this node.
+    pub(crate) fn submit(&self, task: Task, deadline: Moment) {
+        let number = self.site.next_job.fetch_add(1, Ordering::Relaxed);
+        let job = Job { task, number, deadline, doubt: None, peer: None };
+        let mut queues = self.queues.lock();
+        if let Some(error) = queues.end.clone().or_else(|| is_full(&queues).then(overloaded)) {
+            drop(queues);
+            return self.answers().give(job, Err(error));
+        }
+        if queues.push(job) {
+            self.wake(&queues);
+        }
+    }
+
+    /// Wakes the task that takes the waiting jobs.
+    pub(crate) fn wake(&self, queues: &Queues) {
+        if queues.is_led_by(self.site.local.me) { &self.wake_replica } else { &self.wake_forwarder }
+            .notify_one();
+    }
+
+    pub(crate) fn follow(&self, leader: Leader, commit: u64) {
+        let (mut answers, mut queues) = (self.answers(), self.queues.lock());
+        self.site.metrics.repeats.inc_by(queues.follow(leader, commit, &mut answers));
+        self.wake(&queues);
+    }
+
+    pub(crate) fn post(&self, event: Event) {
+        let mut queues = self.queues.lock();
+        let Some(events) = queues.events.as_mut().filter(|events| events.len() < EVENTS_MAX) else { return };
+        events.push(event);
+        drop(queues);
+        self.wake_replica.notify_one();
+    }
+
+    /// Ends the jobs with a deadline up to a moment.
+    pub(crate) fn end_late(&self, now: Moment) {
+        let mut queues = self.queues.lock();
+        if queues.len() == 0 {
+            return;
+        }
+        let ((unrun, unsure), has_leader) = (queues.take_late(now), queues.leader.is_some());
+        let error = queues.end.clone().unwrap_or_else(|| Error::unavailable(late(has_leader)));
+        self.wake(&queues);
+        drop(queues);
+        let mut answers = self.answers();
+        unrun.into_iter().for_each(|job| answers.give(job, Err(error.clone())));
+        unsure.into_iter().for_each(|job| answers.give_up(job));
+    }
+
+    /// Ends all jobs, and refuses later ones with this error.
+    pub(crate) fn end(&self, error: Error) {
+        self.queues.lock().end = Some(error);
+        self.end_late(Moment(u64::MAX));
+        [&self.wake_replica, &self.wake_forwarder, &self.wake_filler]
+            .into_iter()
+            .for_each(Notify::notify_one);
+    }
+
+    pub(crate) fn has_ended(&self) -> bool {
+        self.queues.lock().end.is_some()
+    }
+
+    /// Runs a read on this node's records, if its client allows that. A full disk can keep the only copy from leading, and its
+    /// records are as good as a leader's then. Returns `None` if the read needs the leader.
+    pub(crate) fn read_here(
+        &self,
+        request: &mut ShardRequest,
+        is_allowed: bool,
+    ) -> Option<Result<(), Error>> {
+        let local = &self.site.local;
+        let is_stuck =
+            || request.is_read() && self.leader().is_none() && local.stores.disk.room(0) != Room::Ample;
+        if !(is_allowed || is_stuck()) || !local.peering.may_serve() {
+            return None;
+        }
+        let slot = lock_unless_crowded(&self.slot)
+            .filter(|slot| slot.is_only_copy || is_allowed && slot.is_readable)?;
+        let view = local.view();
+        let bucket = &view.bucket(self.id.bucket)?.bucket;
+        // The orders of a leader follow changes that are not committed.
+        if slot.replica.as_ref().is_some_and(Replica::is_drafting) && request.is_search() {
+            return None;
+        }
+        let revision = *self.revision.borrow();
+        let mut draft = Draft::new(bucket, revision, local.context(&bucket.policy));
+        match request.run((self.site.requests(), &view, bucket), &mut draft, &|_| u64::MAX) {
+            Ok(Progress::Done) => Some(Ok(())),
+            Err(error) if slot.is_only_copy => Some(Err(error)),
+            Ok(Progress::Later) | Err(_) => None,
+        }
+    }
+
+    /// Calls `work` with the replica, if there is one.
+    ///
+    /// # Errors
+    /// `Unavailable`: there is none, or it waits for the disk.
+    pub(crate) fn with<R>(
+        &self,
+        work: impl FnOnce(&mut Replica, &Scene<'_>) -> Result<R, Error>,
+    ) -> Result<R, Error> {
+        let none = || Error::unavailable("this node cannot use its replica of the shard now; try again");
+        let mut slot = lock_unless_crowded(&self.slot).ok_or_else(none)?;
+        let view: Arc<View> = self.site.local.view();
+        work(slot.replica.as_mut().ok_or_else(none)?, &Scene::of(self, &view).ok_or_else(none)?)
+    }
+}
+
+pub(crate) fn is_full(queues: &Queues) -> bool {
+    queues.waiting() + queues.sent.len() >= limits::REQUESTS_IN_FLIGHT_MAX
+}
+
+pub(crate) fn overloaded() -> Error {
+    Error::new(ErrorKind::Overloaded, "too many requests wait for this shard; nothing was done: back off")
+}
+
+fn late(has_leader: bool) -> &'static str {
+    match has_leader {
+        true => "the leader of the shard did not get to the request in time; nothing was done: try again",
+        false => {
+            "the shard has no leader that this node reaches, and needs a majority of its replicas for one; nothing was \
+             done: try again, and see `slipring status` for the nodes that are away"
+        }
+    }
+}

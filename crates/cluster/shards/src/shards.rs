@@ -1,0 +1,360 @@
+//! All shards of strong buckets on one node, and their timer.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock, Weak};
+use std::time::Duration;
+
+use arc_swap::ArcSwap;
+use futures::future::{join_all, try_join_all};
+use prometheus_client::registry::Registry;
+use slipring_model::{BucketId, Error, ErrorKind, Moment, NodeId, PartitionId, Position};
+use slipring_replica::View;
+use slipring_requests::{LocalNode, Region, Requests, ShardLeaders, ShardRequest, ShardRouter};
+use slipring_ring::MoveId;
+use slipring_storage::Unreadable;
+use slipring_tasks::warn_limited;
+use slipring_wire::OwnShard;
+use tokio::sync::Notify;
+use tokio::time::sleep;
+
+use crate::job::Task;
+use crate::lives::Lives;
+use crate::message::{Body, ShardId};
+use crate::metrics::Metrics;
+use crate::queues::Event;
+use crate::replica::{Scene, no_other_copy, overlap};
+use crate::shard::{Report, Shard};
+use crate::site::Site;
+use crate::watch::{Watch, Watched};
+use crate::{chores, fill, forward, heir, receive, tend};
+
+/// The interval of heartbeats. One timer serves all shards, so that their messages share frames.
+const TICK: Duration = Duration::from_millis(100);
+/// The interval at which a node looks for shards that need an heir.
+const HEIR_INTERVAL: Duration = Duration::from_secs(1);
+/// A node that stops waits so long for its successors.
+const HAND_OVER_PATIENCE: Duration = Duration::from_secs(1);
+
+/// The shards of all strong buckets.
+pub struct Shards {
+    site: Arc<Site>,
+    buckets: ArcSwap<BTreeMap<BucketId, Vec<Arc<Shard>>>>,
+    /// Wakes the timers, which rest while there is no strong bucket.
+    has_any: Notify,
+}
+
+impl Shards {
+    /// Creates the shards of a node. The logs of one bucket keep `log_entries` entries.
+    ///
+    /// # Errors
+    /// The notes on earlier replicas cannot be read.
+    pub fn new(
+        local: &LocalNode,
+        log_entries: u64,
+        registry: &mut Registry,
+    ) -> Result<Arc<Self>, slipring_storage::Error> {
+        let local = local.clone();
+        let site = Arc::new(Site {
+            metrics: Metrics::register(registry),
+            lives: Lives::open(local.stores.meta.clone())?,
+            log_entries,
+            next_job: AtomicU64::new(local.peering.own.incarnation << 40),
+            is_stopping: AtomicBool::new(false),
+            requests: OnceLock::new(),
+            local,
+        });
+        Ok(Arc::new(Self { site, buckets: ArcSwap::default(), has_any: Notify::new() }))
+    }
+
+    /// Starts the workers, and takes the requests for strong buckets from now on.
+    pub fn start(self: &Arc<Self>, requests: &Arc<Requests>) {
+        self.site.requests.get_or_init(|| Arc::clone(requests));
+        let (local, view) = (&self.site.local, self.site.local.view());
+        for id in self.site.lives.shards().into_iter().filter(|id| view.layout.has_deleted(id.bucket)) {
+            local
+                .peering
+                .tasks
+                .run("removal of a shard", tend::run(Arc::new(Shard::new(Arc::clone(&self.site), id))));
+        }
+        self.adopt(&view);
+        requests.route_with(Arc::downgrade(self) as Weak<dyn ShardRouter>);
+        local.peering.tasks.run("timer of shards", Arc::clone(self).run_timer());
+    }
+
+    /// Adds the shards of a view before requests use it.
+    pub fn adopt(&self, view: &View) {
+        let (tasks, before) = (&self.site.local.peering.tasks, self.buckets.load());
+        let start = |id: ShardId| {
+            let shard = Arc::new(Shard::new(Arc::clone(&self.site), id));
+            tasks.run("shard", tend::run(Arc::clone(&shard)));
+            tasks.run("forwarding to a shard", forward::run(Arc::clone(&shard)));
+            tasks.run("filling of a shard", fill::run(Arc::clone(&shard)));
+            shard
+        };
+        let mut buckets = BTreeMap::new();
+        for (bucket, of) in
+            view.layout.buckets().iter().filter_map(|(id, entry)| Some((*id, entry.policy.shards()?)))
+        {
+            let new = || (0..of).map(|number| start(ShardId { bucket, number, of })).collect();
+            buckets.insert(bucket, before.get(&bucket).cloned().unwrap_or_else(new));
+            self.has_any.notify_one();
+        }
+        for shard in before.values().flatten() {
+            let lost = shard
+                .leader()
+                .filter(|leader| leader.node != self.site.local.me && heir::is_lost(view, leader.node));
+            lost.inspect(|leader| shard.queues.lock().lose(leader.node, &mut shard.answers()));
+        }
+        self.buckets.store(Arc::new(buckets));
+        for shard in
+            before.iter().filter(|(id, _)| view.bucket(**id).is_none()).flat_map(|(_, shards)| shards)
+        {
+            shard.end(no_bucket());
+            self.wake_after(Arc::clone(shard), view.epoch());
+        }
+    }
+
+    /// Handles a message of a member.
+    pub fn receive(&self, from: NodeId, id: u64, message: &[u8]) {
+        let Ok((shard, body)) = postcard::from_bytes::<(ShardId, Body)>(message) else {
+            self.site.metrics.invalid_messages.inc();
+            return warn_limited!(peer = %from.short(), "a message about a shard cannot be read; upgrade the older node");
+        };
+        let buckets = self.buckets.load();
+        match buckets.get(&shard.bucket).and_then(|all| all.get(usize::from(shard.number))) {
+            Some(shard) => receive::receive(shard, (from, id), body),
+            // This node has another layout. The sender repeats all messages that are no questions.
+            None if id != 0 => {
+                self.site.local.peering.answer(
+                    from,
+                    id,
+                    Error::unavailable("this node does not know that shard").into(),
+                );
+            }
+            None => {}
+        }
+    }
+
+    /// Notes that the connection to a peer has ended.
+    pub fn peer_lost(&self, peer: NodeId) {
+        for shard in self.buckets.load().values().flatten() {
+            shard.queues.lock().lose(peer, &mut shard.answers());
+            shard.post(Event::Disconnected(peer));
+        }
+    }
+
+    /// The current revision of the shard with a position.
+    ///
+    /// # Errors
+    /// `Invalid`: the bucket is not strong. `Unavailable`: the shard has no leader.
+    pub async fn revision(&self, bucket: BucketId, position: Position) -> Result<u64, Error> {
+        let all = self.of(bucket)?;
+        chores::revision(all.get(usize::from(position.shard(all.len() as u8))).ok_or_else(no_bucket)?).await
+    }
+
+    /// Returns once this node knows a leader with every acknowledged write, for each shard of a region. Does nothing for a quorum
+    /// bucket.
+    ///
+    /// # Errors
+    /// `Unavailable`: a shard has no leader.
+    pub async fn confirm_leaders(&self, bucket: BucketId, region: &Region) -> Result<(), Error> {
+        let all = self.of(bucket).unwrap_or_default();
+        let within = all.iter().filter(|shard| region.within(&shard.id.range()).next().is_some());
+        try_join_all(within.map(|shard| chores::revision(shard))).await.map(drop)
+    }
+
+    /// Deletes every key of a region that was acknowledged before the call. Returns their number.
+    ///
+    /// # Errors
+    /// `Unavailable`: nothing was done. `OutcomeUnknown`: some keys may be gone.
+    pub async fn clear(&self, bucket: BucketId, region: &Region) -> Result<u64, Error> {
+        self.confirm_leaders(bucket, region).await?;
+        let mut deleted = 0;
+        for shard in self.of(bucket)? {
+            for range in region.within(&shard.id.range()).collect::<Vec<_>>() {
+                chores::clear(&shard, range, &mut deleted).await?;
+            }
+        }
+        Ok(deleted)
+    }
+
+    /// Begins a watch.
+    ///
+    /// # Errors
+    /// `Invalid`: the bucket is not strong, or the keys are in several shards. `Forbidden`. `Unavailable`.
+    pub async fn watch(&self, bucket: BucketId, watched: Watched) -> Result<Watch, Error> {
+        let all = self.of(bucket)?;
+        let shard = all.get(usize::from(watched.shard(all.len() as u8)?)).ok_or_else(no_bucket)?;
+        Watch::begin(Arc::clone(shard), watched).await
+    }
+
+    /// The replicas on this node.
+    #[must_use]
+    pub fn own(&self) -> Vec<OwnShard> {
+        self.buckets.load().values().flatten().filter_map(|shard| shard.own()).collect()
+    }
+
+    /// Whether all shards that follow a moving partition have its target as their voters, with this node among them.
+    #[must_use]
+    pub fn has_arrived(&self, view: &View, id: MoveId) -> bool {
+        let (home, buckets) = ((id.table, PartitionId(id.partition)), self.buckets.load());
+        let since = view.layout.holders_in(home.0, home.1).map_or(u64::MAX, |holders| holders.since);
+        view.layout.shards().filter(|(.., of)| *of == home).all(|(bucket, number, _)| {
+            let shard = buckets.get(&bucket).and_then(|all| all.get(usize::from(number)));
+            shard.is_some_and(|shard| matches!(*shard.report.lock(), Report::Open { arrived: Some(epoch), .. } if epoch >= since))
+        })
+    }
+
+    /// Prepares all replicas for the loss of a damaged table.
+    ///
+    /// # Errors
+    /// The table must stay for now.
+    pub fn give_up(&self, part: &Unreadable) -> Result<(), Error> {
+        let (local, view) = (&self.site.local, self.site.local.view());
+        for shard in self.buckets.load_full().values().flatten() {
+            let (log, positions) = crate::store::Store(shard.id).places();
+            let has_records = overlap(part.within(shard.id.bucket), &shard.id.range()).is_some();
+            let note = self
+                .site
+                .lives
+                .get(shard.id)
+                .filter(|_| has_records || overlap(part.within(log), &positions).is_some());
+            let is_holder = view
+                .layout
+                .shard_holders(shard.id.bucket, shard.id.number)
+                .is_some_and(|all| all.of(local.me).is_some());
+            match (note.map(|note| note.stage), Scene::of(shard, &view)) {
+                (Some(crate::lives::Stage::Living), _) => {
+                    shard.with(|replica, scene| replica.give_up(scene, part))?
+                }
+                (Some(_), Some(scene)) if has_records && is_holder && shard.leader().is_none() => {
+                    forward::find_leader(shard);
+                    return Err(no_other_copy(&scene));
+                }
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether a replica of a bucket is in a step now.
+    #[must_use]
+    pub fn is_busy(&self, bucket: BucketId) -> bool {
+        self.of(bucket).is_ok_and(|all| all.iter().any(|shard| shard.slot.is_locked()))
+    }
+
+    /// Whether a replica of a bucket stays in one step for this long. Blocks the thread.
+    #[must_use]
+    pub fn is_stuck(&self, bucket: BucketId, patience: Duration) -> bool {
+        self.of(bucket).is_ok_and(|all| all.iter().any(|shard| shard.slot.try_lock_for(patience).is_none()))
+    }
+
+    /// The number of requests that have no answer yet.
+    #[must_use]
+    pub fn in_flight(&self) -> usize {
+        self.buckets.load().values().flatten().map(|shard| shard.queues.lock().len()).sum()
+    }
+
+    /// Updates the gauges before they are read.
+    pub fn refresh_metrics(&self) {
+        let (own, metrics, me) = (self.own(), &self.site.metrics, self.site.local.me);
+        let count =
+            |is_counted: &dyn Fn(&OwnShard) -> bool| own.iter().filter(|own| is_counted(own)).count() as i64;
+        metrics.replicas.set(own.len() as i64);
+        metrics.led.set(count(&|own| own.leader == Some(me)));
+        metrics.leaderless.set(count(&|own| own.is_voter && own.leader.is_none()));
+        metrics.filling.set(count(&|own| !own.is_whole));
+    }
+
+    /// Gives the lead of all shards to other replicas, because this node stops.
+    pub async fn hand_over(&self) {
+        self.site.is_stopping.store(true, Ordering::Relaxed);
+        let (buckets, me) = (self.buckets.load_full(), self.site.local.me);
+        let hand_over = async |shard: &Arc<Shard>| {
+            let can_hand_over = matches!(*shard.report.lock(), Report::Open { can_hand_over: true, .. });
+            shard.post(Event::Tick);
+            // The successor may need the vote of this node, and its first entry may need this disk.
+            while can_hand_over && shard.leader().is_none_or(|leader| leader.node == me) {
+                sleep(TICK / 50).await;
+            }
+        };
+        let _late =
+            tokio::time::timeout(HAND_OVER_PATIENCE, join_all(buckets.values().flatten().map(hand_over)))
+                .await;
+    }
+
+    /// Answers all requests that are left, and refuses later ones.
+    pub fn stop(&self) {
+        let stopped = Error::unavailable("the node has stopped; nothing was done: use another node");
+        self.buckets.load().values().flatten().for_each(|shard| shard.end(stopped.clone()));
+    }
+
+    fn of(&self, bucket: BucketId) -> Result<Vec<Arc<Shard>>, Error> {
+        self.buckets.load().get(&bucket).cloned().ok_or_else(|| match self.site.local.view().bucket(bucket) {
+            Some(known) => slipring_requests::needs_strong(&known.bucket.name, "a revision or a watch"),
+            None => no_bucket(),
+        })
+    }
+
+    /// Wakes the replica of a deleted bucket once it sees the deletion, because it gets no more ticks.
+    fn wake_after(&self, shard: Arc<Shard>, epoch: u64) {
+        self.site.local.peering.tasks.spawn("end of a shard", async move {
+            shard.site.local.routing.at_least(epoch, Duration::from_secs(3_600)).await;
+            shard.wake_replica.notify_one();
+        });
+    }
+
+    async fn run_timer(self: Arc<Self>) {
+        let local = &self.site.local;
+        for half_tick in (0..2 * HEIR_INTERVAL.as_millis() / TICK.as_millis()).rev().cycle() {
+            if self.buckets.load().is_empty() {
+                self.has_any.notified().await;
+            }
+            sleep(TICK / 2).await;
+            for shard in self.buckets.load().values().flatten() {
+                shard.end_late(local.now());
+                if half_tick % 2 == 0 {
+                    shard.post(Event::Tick);
+                }
+                if half_tick == 0 && shard.leader().is_none() {
+                    let look = heir::look(Arc::clone(shard));
+                    // The next interval tries again.
+                    local.peering.tasks.spawn("search for an heir", async { drop(look.await) });
+                }
+            }
+        }
+    }
+}
+
+impl ShardRouter for Shards {
+    fn submit(
+        &self,
+        (bucket, position): (BucketId, Position),
+        mut request: ShardRequest,
+        deadline: Moment,
+        is_local: bool,
+    ) {
+        let buckets = self.buckets.load();
+        let shard =
+            buckets.get(&bucket).and_then(|all| all.get(usize::from(position.shard(all.len() as u8))));
+        let checked = self.site.local.peering.check_undisputed().and_then(|()| shard.ok_or_else(no_bucket));
+        match checked.map(|shard| (shard, shard.read_here(&mut request, is_local))) {
+            Ok((shard, None)) => shard.submit(Task::Request(request), deadline),
+            Ok((_, Some(result))) => request.answer(self.site.requests(), result),
+            Err(error) => request.answer(self.site.requests(), Err(error)),
+        }
+    }
+}
+
+impl ShardLeaders for Shards {
+    fn leader(&self, bucket: BucketId, position: Position) -> Option<NodeId> {
+        let buckets = self.buckets.load();
+        let all = buckets.get(&bucket)?;
+        Some(all.get(usize::from(position.shard(all.len() as u8)))?.leader()?.node)
+    }
+}
+
+fn no_bucket() -> Error {
+    Error::new(ErrorKind::Invalid, "there is no such bucket; create it first")
+}

@@ -1,0 +1,54 @@
+//! The parts of a node that all its shards use.
+
+use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use serde::de::DeserializeOwned;
+use slipring_model::{Error, NodeId};
+use slipring_requests::{LocalNode, Requests};
+use slipring_wire::{Message, Reply, Request, Unanswered};
+
+use crate::lives::Lives;
+use crate::message::{Body, ShardId, encode};
+use crate::metrics::Metrics;
+
+pub(crate) struct Site {
+    pub(crate) local: LocalNode,
+    /// Set before the first shard exists. The requests are created after the repair, which needs the shards.
+    pub(crate) requests: OnceLock<Arc<Requests>>,
+    pub(crate) metrics: Metrics,
+    pub(crate) lives: Lives,
+    /// The entries that the logs of one bucket keep.
+    pub(crate) log_entries: u64,
+    /// The number of the next job.
+    pub(crate) next_job: AtomicU64,
+    pub(crate) is_stopping: AtomicBool,
+}
+
+impl Site {
+    pub(crate) fn requests(&self) -> &Requests {
+        self.requests.get().expect("shards exist only after their start")
+    }
+
+    /// Queues a message that has no answer. Returns `false` if it will never leave.
+    pub(crate) fn send(&self, to: NodeId, shard: ShardId, body: &Body) -> bool {
+        self.local.peering.send(to, Message::request(0, Request::Shard(encode(&(shard, body)))))
+    }
+
+    /// Asks another node.
+    pub(crate) async fn ask<A: DeserializeOwned>(
+        &self,
+        (to, shard): (NodeId, ShardId),
+        body: &Body,
+        patience: Duration,
+    ) -> Result<A, Error> {
+        const SILENT: &str = "a replica of the shard did not answer in time; try again";
+        match self.local.peering.request(to, Request::Shard(encode(&(shard, body))), patience).await {
+            Some(Reply::Executed(answer)) => {
+                postcard::from_bytes(&answer).map_err(|_| Error::unavailable(SILENT))
+            }
+            other => Err(other.map_or(Unanswered::Silent, Unanswered::of).or(SILENT)),
+        }
+    }
+}

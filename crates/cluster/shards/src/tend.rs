@@ -1,0 +1,231 @@
+//! The task of a shard on this node: it begins a replica when the layout asks for one, runs it, and removes it afterwards.
+
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::OptionFuture;
+use slipring_model::{BucketId, Error, Mutant, Position, Room};
+use slipring_replica::{Class, View, Waiter, is_damage};
+use slipring_shard::{Vote, Voters};
+use slipring_tasks::{block_in_place, let_others_run, lock, warn_limited};
+use tokio::sync::oneshot;
+
+use crate::lives::{Note, Stage};
+use crate::replica::{Replica, Scene, Stepped};
+use crate::shard::{Report, Shard, Slot};
+use crate::store::{Applied, State, Store, remove_some};
+
+/// The rest after a failure.
+const RETRY_AFTER: Duration = Duration::from_millis(250);
+
+/// Tends the shard until its bucket is deleted and its records are gone.
+pub(crate) async fn run(shard: Arc<Shard>) {
+    loop {
+        match tend(&shard).await {
+            Ok(true) => {}
+            Ok(false) => return,
+            Err(error) => {
+                warn_limited!(shard = %shard.id, %error, "a replica of a shard cannot work, and tries again");
+                tokio::time::sleep(RETRY_AFTER).await;
+            }
+        }
+    }
+}
+
+/// Does the next thing that is due. Returns `false` if nothing will ever be.
+async fn tend(shard: &Shard) -> Result<bool, Error> {
+    let (site, id) = (&shard.site, shard.id);
+    let mut epochs = site.local.routing.epochs();
+    let (view, note) = (site.local.view(), site.lives.get(id));
+    let is_wanted = is_wanted(shard, &view);
+    let is_living = note.is_some_and(|note| note.stage == Stage::Living);
+    *shard.report.lock() = if is_wanted || is_living { Report::Closed } else { Report::Absent };
+    match note {
+        _ if view.layout.has_deleted(id.bucket) => {
+            if note.is_some() {
+                remove_records(shard).await?;
+                site.lives.set(id, None)?;
+            }
+            return Ok(false);
+        }
+        Some(Note { life, .. }) if is_living && view.bucket(id.bucket).is_some() => live(shard, life).await?,
+        _ if is_wanted => begin(shard, &view, note).await?,
+        Some(Note { life, stage: Stage::Ended }) => {
+            if remove_records(shard).await? {
+                site.lives.set(id, Some(Note { life, stage: Stage::Removed }))?;
+            }
+        }
+        _ => return Ok(epochs.changed().await.is_ok()),
+    }
+    Ok(true)
+}
+
+/// Whether the layout gives this node a replica.
+fn is_wanted(shard: &Shard, view: &View) -> bool {
+    let holders = view.layout.shard_holders(shard.id.bucket, shard.id.number);
+    holders.is_some_and(|holders| holders.of(shard.site.local.me).is_some())
+}
+
+/// Begins the next life. Records of an earlier one stay until pages replace them.
+async fn begin(shard: &Shard, view: &View, last: Option<Note>) -> Result<(), Error> {
+    let (local, id, store) = (&shard.site.local, shard.id, Store(shard.id));
+    if !local.peering.may_serve() {
+        // The notes may be those of an older copy of the data directory.
+        tokio::time::sleep(RETRY_AFTER / 10).await;
+        return Ok(());
+    }
+    let founders = view.layout.founders(id.bucket, id.number);
+    let is_founding = last.is_none() && founders.contains(&local.me);
+    let life =
+        last.map_or(u64::from(!is_founding), |last| last.life + u64::from(!Mutant::ReuseRaftId.is_planted()));
+    if last.is_some() {
+        remove_range(shard, store.places(), || true).await?;
+    }
+    let missing = (!is_founding).then(|| id.range());
+    let mut batch = store.batch();
+    batch.state(&State {
+        life,
+        vote: Vote::default(),
+        voters: Voters::founding(founders),
+        missing,
+        whole_at: 0,
+    });
+    batch.applied(&Applied::default());
+    batch.apply(local.stores.disk.as_ref())?;
+    sync(shard).await.map_err(|_| not_synced())?;
+    shard.site.lives.set(id, Some(Note { life, stage: Stage::Living }))
+}
+
+/// Opens the replica, and runs it until it fails or the group does not need it any more.
+async fn live(shard: &Shard, life: u64) -> Result<(), Error> {
+    let (site, id) = (&shard.site, shard.id);
+    let end = || {
+        *lock(&shard.slot) = Slot::default();
+        site.lives.set(id, Some(Note { life, stage: Stage::Ended }))
+    };
+    // The write that has failed may still appear when the engine opens its files again.
+    let has_run = lock(&shard.slot).is_readable;
+    if has_run && site.local.stores.disk.room(0) == Room::Spent || site.local.stores.disk.batches().is_none()
+    {
+        return Err(Error::unavailable("the disk takes no writes"));
+    }
+    match block_in_place(|| open(shard, life)) {
+        Err(error) if is_damage(&error) => {
+            tracing::error!(shard = %id, %error, "a replica has lost its log, and joins its group under a new id; check the disk");
+            site.metrics.lost_logs.inc();
+            return end();
+        }
+        opened => opened?,
+    }
+    let served = serve(shard).await;
+    shard.queues.lock().events = None;
+    let replica = lock(&shard.slot).replica.take();
+    replica.into_iter().for_each(|replica| replica.close(shard, &site.local.view()));
+    served.and_then(|()| end())
+}
+
+fn open(shard: &Shard, life: u64) -> Result<(), Error> {
+    let (mut slot, view) = (shard.slot.lock(), shard.site.local.view());
+    let scene = Scene::of(shard, &view).ok_or_else(|| Error::unavailable("the bucket was deleted"))?;
+    slot.replica = Some(Replica::open(&scene, life)?);
+    publish(shard, &mut slot);
+    Ok(())
+}
+
+async fn serve(shard: &Shard) -> Result<(), Error> {
+    let (mut syncing, mut is_synced) = (None, false);
+    while let Some(Stepped { must_sync, has_more }) = step(shard, is_synced)? {
+        if must_sync {
+            syncing = Some(sync(shard));
+        }
+        if has_more {
+            shard.wake_replica.notify_one();
+            tokio::task::yield_now().await;
+        }
+        is_synced = tokio::select! {
+            biased;
+            Some(synced) = OptionFuture::from(syncing.as_mut()) => synced.map(|()| true).map_err(|_| not_synced())?,
+            () = shard.wake_replica.notified() => false,
+        };
+        if is_synced {
+            syncing = None;
+        } else {
+            // The connections that are ready now add their jobs to the same turn.
+            let_others_run().await;
+        }
+    }
+    Ok(())
+}
+
+/// Returns `None` if the replica must end.
+fn step(shard: &Shard, is_synced: bool) -> Result<Option<Stepped>, Error> {
+    let (mut slot, view) = (lock(&shard.slot), shard.site.local.view());
+    let (Some(replica), Some(scene)) = (&mut slot.replica, Scene::of(shard, &view)) else { return Ok(None) };
+    let Some(holders) = view.layout.shard_holders(shard.id.bucket, shard.id.number) else { return Ok(None) };
+    // A move ends only after the group has its target as voters. Voters that are newer than the layout show a later move.
+    let is_left = holders.next.is_none() && holders.of(scene.local.me).is_none();
+    if is_left && replica.raft.log().voters().epoch <= view.epoch() {
+        return Ok(None);
+    }
+    let stepped = replica.step(&scene, is_synced)?;
+    publish(shard, &mut slot);
+    Ok(Some(stepped))
+}
+
+fn publish(shard: &Shard, slot: &mut Slot) {
+    let Some(replica) = &slot.replica else { return };
+    let (raft, (applied, totals)) = (&replica.raft, replica.raft.applied());
+    slot.is_readable = replica.is_readable();
+    // An entry that is not applied was not acknowledged, unless it is from before the start.
+    let is_current = slot.is_only_copy || applied == raft.log().last();
+    slot.is_only_copy = slot.is_readable && is_current && raft.log().voters().members == [raft.me()];
+    *shard.report.lock() = replica.report();
+    shard
+        .revision
+        .send_if_modified(|revision| std::mem::replace(revision, totals.revision) != totals.revision);
+}
+
+fn sync(shard: &Shard) -> oneshot::Receiver<()> {
+    let (done, synced) = oneshot::channel();
+    shard.site.local.stores.syncer.wait(Waiter::Client(done));
+    synced
+}
+
+fn not_synced() -> Error {
+    Error::unavailable("the log could not be forced to disk")
+}
+
+/// Removes the log and the records of an ended replica. Returns `false` if the layout wants a new one first.
+async fn remove_records(shard: &Shard) -> Result<bool, Error> {
+    let (local, id) = (&shard.site.local, shard.id);
+    *lock(&shard.slot) = Slot::default();
+    let goes_on = || !is_wanted(shard, &local.view());
+    remove_range(shard, Store(id).places(), goes_on).await?;
+    remove_range(shard, (id.bucket, id.range()), goes_on).await?;
+    if !goes_on() {
+        return Ok(false);
+    }
+    if let Some(known) = local.view().bucket(id.bucket) {
+        // This drops the notes of damage.
+        known.bucket.replace_range(id.range(), &[], &[])?;
+        known.bucket.recount_within(&id.range());
+    }
+    local.stores.syncer.mark_dirty();
+    local.stores.next_sync().await.map(|()| true)
+}
+
+async fn remove_range(
+    shard: &Shard,
+    (bucket, range): (BucketId, RangeInclusive<Position>),
+    goes_on: impl Fn() -> bool,
+) -> Result<(), Error> {
+    let (stores, mut next) = (&shard.site.local.stores, Some(*range.start()));
+    while let Some(from) = next.filter(|_| goes_on()) {
+        next = stores
+            .budget
+            .run(Class::Upkeep, || remove_some(stores.disk.as_ref(), bucket, from..=*range.end()))
+            .await?;
+    }
+    Ok(())
+}

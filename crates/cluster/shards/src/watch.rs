@@ -1,0 +1,239 @@
+//! Watches: a client reads the changes of some keys from the log of their shard.
+//!
+//! A watch is only a revision on the client's node. It asks the current leader for the next page, so it survives any other node, and
+//! a client that does not read costs nothing.
+//!
+//! Invariant: only applied entries are read, and all replicas have the same ones.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use slipring_accounts::{Caller, KeyUse, Right, check, current_caller};
+use slipring_model::{Error, ErrorKind, Position, Slot, limits, record_name};
+use slipring_replica::changes;
+use slipring_service::Cell;
+use slipring_shard::{Body as EntryBody, Entry};
+use tokio::time::{Instant, sleep, timeout_at};
+
+use crate::forward::find_leader;
+use crate::message::{Body, Filter};
+use crate::shard::Shard;
+
+/// A question for changes waits so long for the first one.
+const WAIT: Duration = Duration::from_secs(1);
+/// One page covers so many bytes of the log, or one entry.
+const PAGE_BYTES: u64 = 1024 * 1024;
+/// The rest after entries without a match. So an idle watcher does not work for each entry of a busy shard.
+const REST: Duration = Duration::from_millis(2);
+/// The rest while the shard has no leader.
+const RETRY_AFTER: Duration = Duration::from_millis(25);
+
+/// The keys to watch, and the revision to begin after.
+#[derive(Clone, Debug)]
+pub struct Watched {
+    filter: Filter,
+    after: Option<u64>,
+    shard: Option<u8>,
+}
+
+/// One change of a key.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Changed {
+    /// The key.
+    pub key: Bytes,
+    /// Its new value; `None` if it was deleted or has expired.
+    pub value: Option<Bytes>,
+    /// The Unix time in milliseconds at which the value expires.
+    pub expires_at: Option<u64>,
+    /// The revision of the change. No other change of the shard has it.
+    pub revision: u64,
+}
+
+/// The changes of some keys, in their order, without a gap or a duplicate.
+pub struct Watch {
+    shard: Arc<Shard>,
+    filter: Filter,
+    revision: u64,
+    caller: Option<Caller>,
+}
+
+/// All changes with a match up to a revision.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Changes {
+    changes: Vec<Changed>,
+    revision: u64,
+}
+
+impl Watched {
+    /// One key, from now on.
+    #[must_use]
+    pub fn key(key: Bytes) -> Self {
+        Self { filter: Filter { key, is_prefix: false }, after: None, shard: None }
+    }
+
+    /// All keys that begin with these bytes, from now on.
+    #[must_use]
+    pub fn prefix(prefix: Bytes) -> Self {
+        Self { filter: Filter { key: prefix, is_prefix: true }, after: None, shard: None }
+    }
+
+    /// Begins with the first change after this revision.
+    #[must_use]
+    pub fn after(self, revision: u64) -> Self {
+        Self { after: Some(revision), ..self }
+    }
+
+    /// Watches this shard. A prefix needs it if the bucket has several shards, unless it contains a hash tag.
+    #[must_use]
+    pub fn in_shard(self, shard: u8) -> Self {
+        Self { shard: Some(shard), ..self }
+    }
+
+    /// The shard with the keys, in a bucket with so many shards.
+    pub(crate) fn shard(&self, shards: u8) -> Result<u8, Error> {
+        let Filter { key, is_prefix } = &self.filter;
+        let fixed = (!is_prefix || shards == 1 || Slot::is_fixed_by(key))
+            .then(|| Position::of(&record_name::of_key(key)).shard(shards));
+        let message = match (fixed, self.shard) {
+            _ if key.len() > limits::KEY_BYTES_MAX => "the key is longer than 4096 bytes".to_owned(),
+            (Some(fixed), asked) if asked.is_none_or(|asked| asked == fixed) => return Ok(fixed),
+            (None, Some(asked)) if asked < shards => return Ok(asked),
+            (Some(fixed), _) => format!("the keys are in shard {fixed}; leave the shard out"),
+            (None, _) => format!(
+                "each of the bucket's {shards} shards has revisions of its own; watch a prefix with a hash tag, or name a \
+                 shard from 0 to {}",
+                shards - 1
+            ),
+        };
+        Err(Error::new(ErrorKind::Invalid, message))
+    }
+}
+
+impl Watch {
+    pub(crate) async fn begin(shard: Arc<Shard>, watched: Watched) -> Result<Self, Error> {
+        let (bucket, Watched { filter, after, .. }) = (Some(shard.id.bucket), watched);
+        let keys: &[(&[u8], KeyUse)] = if filter.is_prefix { &[] } else { &[(&filter.key, KeyUse::READS)] };
+        check(Right::Read, bucket, keys, &[])?;
+        if filter.is_prefix {
+            check(Right::List, bucket, &[], &[])?;
+        }
+        let (caller, now) = (current_caller(), crate::chores::revision(&shard).await?);
+        if let Some(after) = after.filter(|after| *after > now) {
+            let message = format!(
+                "the shard is at revision {now}, and has no revision {after}; watch from an earlier one"
+            );
+            return Err(Error::new(ErrorKind::Invalid, message));
+        }
+        Ok(Self { shard, filter, revision: after.unwrap_or(now), caller })
+    }
+
+    /// All changes up to this revision were returned.
+    #[must_use]
+    pub fn revision(&self) -> u64 {
+        self.revision
+    }
+
+    /// Waits for the next changes. The list is empty if none has come for about a second. A cancelled call loses no change.
+    ///
+    /// # Errors
+    /// - `Conflict`: the next changes have left the log. Read the keys again, and watch from their revision.
+    /// - `Unavailable`: the shard has no leader. A later call goes on at the same revision.
+    /// - `Invalid`: the bucket was deleted.
+    pub async fn next(&mut self) -> Result<Vec<Changed>, Error> {
+        let deadline = Instant::now() + self.shard.site.local.timeouts.request;
+        let Changes { mut changes, revision } = loop {
+            self.shard.queues.lock().end.clone().map_or(Ok(()), Err)?;
+            match self.ask().await {
+                Err(error) if error.kind == ErrorKind::Unavailable && Instant::now() < deadline => {
+                    find_leader(&self.shard);
+                    sleep(RETRY_AFTER).await;
+                }
+                answer => break answer?,
+            }
+        };
+        self.revision = self.revision.max(revision);
+        changes.retain(|change| {
+            self.caller.as_ref().is_none_or(|caller| caller.sees(self.shard.id.bucket, &change.key))
+        });
+        Ok(changes)
+    }
+
+    async fn ask(&self) -> Result<Changes, Error> {
+        let (site, after, filter) = (&self.shard.site, self.revision, self.filter.clone());
+        match self.shard.leader().ok_or_else(no_leader)?.node {
+            node if node == site.local.me => serve(Arc::clone(&self.shard), after, filter).await,
+            node => site.ask((node, self.shard.id), &Body::Changes { after, filter }, 2 * WAIT).await,
+        }
+    }
+}
+
+/// Waits on the leader for changes after a revision.
+pub(crate) async fn serve(shard: Arc<Shard>, mut after: u64, filter: Filter) -> Result<Changes, Error> {
+    let (deadline, mut applied) = (Instant::now() + WAIT, shard.revision.subscribe());
+    loop {
+        if !shard.queues.lock().is_led_by(shard.site.local.me) {
+            return Err(no_leader());
+        }
+        let has_more = timeout_at(deadline, applied.wait_for(|revision| *revision > after))
+            .await
+            .is_ok_and(|seen| seen.is_ok());
+        let mut changes = Vec::new();
+        if has_more {
+            for entry in entries_after(&shard, after)? {
+                select(&entry, after, &filter, &mut changes);
+                after = after.max(entry.totals.revision);
+            }
+        }
+        if !changes.is_empty() || Instant::now() >= deadline {
+            return Ok(Changes { changes, revision: after });
+        }
+        sleep(REST).await;
+    }
+}
+
+fn entries_after(shard: &Shard, revision: u64) -> Result<Vec<Entry>, Error> {
+    shard.with(|replica, scene| {
+        let (log, applied) = (replica.raft.log(), replica.raft.applied().0.index);
+        let Some(last) = log.last_up_to(revision) else {
+            shard.site.metrics.watches_gone.inc();
+            let oldest = log.at(log.base().index).map_or(0, |(_, totals)| totals.revision);
+            let message = format!(
+                "the changes after revision {revision} have left the log, which begins after revision {oldest}; read the \
+                 keys again, and watch from the current revision"
+            );
+            return Err(Error::new(ErrorKind::Conflict, message));
+        };
+        let indices = last + 1..=log.run_end(last + 1, PAGE_BYTES).min(applied);
+        Ok(indices.map_while(|index| replica.entry(scene, index)).collect())
+    })
+}
+
+fn select(entry: &Entry, after: u64, filter: &Filter, found: &mut Vec<Changed>) {
+    let EntryBody::Changes { changes: bytes, .. } = &entry.body else { return };
+    let first = entry.totals.revision + 1 - changes::each(bytes).count() as u64;
+    for (change, revision) in changes::each(bytes).zip(first..).filter(|(_, revision)| *revision > after) {
+        let key = record_name::key_of(change.name);
+        let is_match = if filter.is_prefix { key.starts_with(&filter.key) } else { *key == *filter.key };
+        if !is_match || !change.is_visible() || record_name::is_cell(change.name) {
+            continue;
+        }
+        let cell = change.record.and_then(|record| Cell::decode(record).ok());
+        // A value that is written with a past expiry is removed by a later change.
+        let value = cell.as_ref().and_then(|cell| cell.value(0));
+        let (expires_at, key) =
+            (value.as_ref().and_then(|value| value.expires_at), Bytes::copy_from_slice(&key));
+        found.push(Changed {
+            key,
+            value: value.map(|value| value.bytes.into_owned().into()),
+            expires_at,
+            revision,
+        });
+    }
+}
+
+fn no_leader() -> Error {
+    Error::unavailable("the shard has no leader that this node reaches; try again, and see `slipring status`")
+}

@@ -117,11 +117,13 @@ fn fresh_expiry(context: &Context) -> Option<u64> {
 }
 
 /// Decodes the context that a client has seen, if the client may write. The context must cover all values, or the
-/// bucket must keep siblings and have room for another one.
+/// bucket must keep siblings and have room for another one. In a strong bucket it must be exact, because a later context may be
+/// that of another key, and a deletion leaves no tombstone.
 pub(crate) fn having_seen(context: &Context, seen: &[u8], cells: &Cells<'_>) -> Option<VersionVector> {
     let seen = Cell::decode_context(seen).ok()?;
     let has_room = context.keeps_siblings && cells.sibling_count() < limits::SIBLINGS_MAX;
-    (has_room || seen.descends(cells.context())).then_some(seen)
+    let covers = if cells.is_strong() { seen == *cells.context() } else { seen.descends(cells.context()) };
+    (has_room || covers).then_some(seen)
 }
 
 fn delete(context: &Context, seen: Option<Bytes>, cells: &mut Cells<'_>) -> Response {

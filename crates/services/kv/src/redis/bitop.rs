@@ -14,7 +14,10 @@ pub(super) const COMMANDS: &[RedisCommand<Kv>] = &[command(
     "operation destkey key...",
     DIFFERS | BITMAPS | OVERWRITES | DENYOOM | READS_OTHERS,
     combine,
-    ("2.6.0", "Writes the result of a bitwise operation. Returns its length. The keys need one hash tag."),
+    (
+        "2.6.0",
+        "Writes the result of a bitwise operation. Returns its length. The keys need one hash tag or shard.",
+    ),
 )];
 
 fn combine(call: &RedisCall<'_>) -> Made {

@@ -15,7 +15,7 @@ pub(super) const COMMANDS: &[RedisCommand<Kv>] = &[command(
     "key1 key2 [LEN] [IDX] [MINMATCHLEN length] [WITHMATCHLEN]",
     DIFFERS | STRINGS | READS | READS_OTHERS,
     compare,
-    ("7.0.0", "Returns the longest common subsequence of two values. The keys need one hash tag."),
+    ("7.0.0", "Returns the longest common subsequence of two values. The keys need one hash tag or shard."),
 )];
 
 #[derive(Default)]

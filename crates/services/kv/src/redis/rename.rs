@@ -15,21 +15,21 @@ pub(super) const COMMANDS: &[RedisCommand<Kv>] = &[
         "source destination [DB destination-db] [REPLACE]",
         DIFFERS | GENERIC | WRITE | RO | ACCESS | DENYOOM | REPLACES_OTHER,
         copy,
-        ("6.2.0", "Copies a value to another key with the same hash tag. Refuses DB."),
+        ("6.2.0", "Copies a value to another key with the same hash tag or shard. Refuses DB."),
     ),
     command(
         "rename",
         "key newkey",
         DIFFERS | MOVES | REPLACES_OTHER,
         |call| rename(call, Condition::Always, RedisReply::Ok, ok),
-        ("1.0.0", "Moves a value to another key. The keys need one hash tag."),
+        ("1.0.0", "Moves a value to another key. The keys need one hash tag or shard."),
     ),
     command(
         "renamenx",
         "key newkey",
         DIFFERS | MOVES | FAST | INSERTS_OTHER,
         |call| rename(call, Condition::IfAbsent, RedisReply::Integer(0), changed),
-        ("1.0.0", "Moves a value to another key if that has none. The keys need one hash tag."),
+        ("1.0.0", "Moves a value to another key if that has none. The keys need one hash tag or shard."),
     ),
 ];
 

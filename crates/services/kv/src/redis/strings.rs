@@ -95,7 +95,10 @@ pub(super) const COMMANDS: &[RedisCommand<Kv>] = &[
         "(key value)...",
         DIFFERS | STRINGS | INSERTS | DENYOOM | MULTI_SHARD | MINIMUM | ALL_OR_NONE,
         insert,
-        ("1.0.1", "Writes several values if none of their keys has one. The keys need one hash tag."),
+        (
+            "1.0.1",
+            "Writes several values if none of their keys has one. The keys need one hash tag or shard.",
+        ),
     ),
     command(
         "psetex",

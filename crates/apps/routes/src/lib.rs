@@ -1,35 +1,53 @@
 //! The built-in applications. They use only the interfaces that any author of a service has.
 
+mod body;
 mod compatibility;
 pub mod envoy;
 pub mod kv;
 pub mod limiter;
+pub mod lock;
+pub mod queue;
+mod target;
+pub mod txn;
+mod waiting;
 
 pub use kv::{KV, Kv};
 pub use limiter::{LIMITER, Limiter};
 use slipring_http::Routes;
 use slipring_node::{Builder, Node};
+pub use waiting::WAIT_MAX;
 
 /// Adds all built-in applications to a node.
 ///
 /// The compiler makes the code that runs them here, and so with the optimisations that their requests need.
 #[must_use]
 pub fn install(builder: Builder) -> Builder {
-    builder.service(&KV).service(&LIMITER)
+    builder.service(&KV).service(&LIMITER).built_in(&lock::LOCKS).built_in(&queue::QUEUES).built_in(&txn::TXN)
 }
 
 /// The routes of all built-in applications, for the HTTP port of `node`. `domains` are the limits for Envoy.
 #[must_use]
 pub fn routes(node: &Node, domains: impl Into<envoy::Domains>) -> Vec<Routes> {
-    vec![kv::routes(node), limiter::routes(node), envoy::routes(node, domains), compatibility::routes()]
+    vec![
+        kv::routes(node),
+        limiter::routes(node),
+        lock::routes(node),
+        queue::routes(node),
+        envoy::routes(node, domains),
+        compatibility::routes(),
+        txn::routes(node),
+    ]
 }
 
 #[cfg(test)]
 mod tests {
     /// The OpenAPI documents, and the sources with their routes.
-    const ROUTES: [(&str, &str); 3] = [
+    const ROUTES: [(&str, &str); 6] = [
         (include_str!("kv/http/openapi.json"), include_str!("kv/http.rs")),
+        (include_str!("txn/http/openapi.json"), include_str!("txn/http.rs")),
         (include_str!("limiter/http/openapi.json"), include_str!("limiter/http.rs")),
+        (include_str!("lock/http/openapi.json"), include_str!("lock/http.rs")),
+        (include_str!("queue/http/openapi.json"), include_str!("queue/http.rs")),
         (include_str!("compatibility/openapi.json"), include_str!("compatibility.rs")),
     ];
 

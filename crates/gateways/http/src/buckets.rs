@@ -65,7 +65,9 @@ pub(super) async fn create(
         creation.name.parse().map_err(|error| Failure::invalid(format!("name: {error}")))?;
     let preset = creation.preset.as_deref().unwrap_or("durable");
     let base = BucketPolicy::preset(preset).ok_or_else(|| {
-        Failure::invalid(format!("there is no preset \"{preset}\": choose durable, cache or everywhere"))
+        Failure::invalid(format!(
+            "there is no preset \"{preset}\": choose durable, cache, everywhere or strong"
+        ))
     })?;
     let policy = policy::changed(&base, creation.policy)?;
     node.propose(Command::CreateBucket { name: name.clone(), policy: policy.clone() }).await?;
@@ -85,6 +87,7 @@ pub(super) async fn change(
     let (bucket, entry) = layout.bucket_named(&name).ok_or_else(|| no_such(&name))?;
     let Modification { epoch, force: is_forced, policy: fields } = modification;
     let (has_copies, is_empty) = (fields.contains_key("replicas"), fields.is_empty());
+    check_consistency(&entry.policy, &fields)?;
     let policy = policy::changed(&entry.policy, fields)?;
     let BucketPolicy { replicas, max_bytes, .. } = policy;
     if is_empty || policy != (BucketPolicy { replicas, max_bytes, ..entry.policy.clone() }) {
@@ -134,6 +137,24 @@ pub fn bucket_of(node: &Node, name: &str) -> Result<BucketId, Failure> {
 
 pub(super) fn no_such(name: &str) -> Failure {
     Failure::not_found(format!("there is no bucket \"{name}\"; create it with POST /v1/buckets"))
+}
+
+/// Refuses another consistency or number of shards. The check of the whole policy would blame other fields for it.
+fn check_consistency(policy: &BucketPolicy, fields: &serde_json::Map<String, Value>) -> Result<(), Failure> {
+    let consistency = if policy.is_strong() { "strong" } else { "quorum" };
+    for (name, own) in
+        [("consistency", consistency.to_owned()), ("shards", json!(policy.shards()).to_string())]
+    {
+        let text = |value: &Value| {
+            value.as_str().map_or_else(|| value.to_string(), |text| text.trim().to_lowercase())
+        };
+        if fields.get(name).is_some_and(|value| text(value) != own) {
+            return Err(Failure::invalid(format!(
+                "{name} is fixed when a bucket is created; create another bucket and copy the keys; nothing was changed"
+            )));
+        }
+    }
+    Ok(())
 }
 
 /// Whether to make the change despite an objection. A change of a bucket removes no node, so none is named.

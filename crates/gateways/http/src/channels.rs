@@ -7,7 +7,6 @@ use std::convert::Infallible;
 use axum::extract::State;
 use axum::response::sse::{Event, KeepAlive, Sse};
 use axum::response::{IntoResponse, Json};
-use bytes::Bytes;
 use futures::Stream;
 use futures::stream::unfold;
 use serde::Deserialize;
@@ -15,6 +14,7 @@ use serde_json::{Value, json};
 use slipring_node::{Node, Received, Topic, TopicKind};
 
 use super::base64;
+use super::bytes_field::bytes_field;
 use super::disconnection::Disconnection;
 use super::failure::Failure;
 use super::json::JsonBody;
@@ -71,17 +71,9 @@ pub(super) async fn subscribe(
             Disconnection::Subscriber.note("HTTP");
             return None;
         };
-        let fields = [field("channel", &channel), field("message", &message)];
+        let fields = [bytes_field("channel", &channel), bytes_field("message", &message)];
         let data = Value::Object(fields.into_iter().collect());
         Some((Ok(Event::default().data(data.to_string())), inbox))
     });
     Ok(Sse::new(events).keep_alive(KeepAlive::default()))
-}
-
-/// A field of an event: text, or base64 if the bytes are not text.
-fn field(name: &str, bytes: &Bytes) -> (String, Value) {
-    match std::str::from_utf8(bytes) {
-        Ok(text) => (name.to_owned(), text.into()),
-        Err(_) => (format!("{name}_base64"), base64::encode(bytes).into()),
-    }
 }

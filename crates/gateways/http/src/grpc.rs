@@ -16,6 +16,7 @@ mod generated;
 mod health;
 mod services;
 mod shapes;
+mod watches;
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -33,6 +34,7 @@ use tonic_health::pb::health_server::HealthServer;
 use tower::Service;
 
 use crate::measured::measure_grpc;
+use crate::watch_pages::WatchPages;
 
 pub use body::response;
 pub use call::Call;
@@ -46,6 +48,7 @@ use generated::v1::buckets_server::BucketsServer;
 use generated::v1::channels_server::ChannelsServer;
 use generated::v1::cluster_server::ClusterServer;
 use generated::v1::services_server::ServicesServer;
+use generated::v1::watches_server::WatchesServer;
 
 /// The most bytes of a message beside its value: the key, the context, the bucket's name and framing.
 const BYTES_BESIDE_VALUE_MAX: usize = 64 * 1024;
@@ -86,7 +89,7 @@ impl Services {
 }
 
 /// The services of this crate.
-fn own(node: &Node) -> Services {
+fn own(node: &Node, stopping: watch::Receiver<bool>) -> Services {
     let services = ServicesServer::new(services::Services(node.clone()))
         .max_decoding_message_size(REQUEST_BYTES_MAX)
         .max_encoding_message_size(RESPONSE_BYTES_MAX);
@@ -96,12 +99,14 @@ fn own(node: &Node) -> Services {
         ClusterServer::new(cluster::Cluster(node.clone())).max_decoding_message_size(BYTES_BESIDE_VALUE_MAX);
     let channels =
         ChannelsServer::new(channels::Channels(node.clone())).max_decoding_message_size(REQUEST_BYTES_MAX);
-    Services::described(DESCRIPTORS).with(services).with(buckets).with(channels).with(cluster)
+    let watches = WatchesServer::new(watches::Watches(WatchPages { node: node.clone(), stopping }))
+        .max_decoding_message_size(BYTES_BESIDE_VALUE_MAX);
+    Services::described(DESCRIPTORS).with(services).with(buckets).with(channels).with(cluster).with(watches)
 }
 
 /// All gRPC routes. The health service reports `NOT_SERVING` once `stopping` holds `true`.
 pub(crate) fn router(node: &Node, mut services: Vec<Services>, stopping: watch::Receiver<bool>) -> Router {
-    services.push(own(node));
+    services.push(own(node, stopping.clone()));
     let names = services.iter().flat_map(|services| services.names.iter().copied()).collect();
     let health = HealthServer::new(health::Health::new(node.clone(), names, stopping))
         .max_decoding_message_size(BYTES_BESIDE_VALUE_MAX);

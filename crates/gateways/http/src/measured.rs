@@ -15,7 +15,13 @@ use crate::grpc;
 const OTHER_PATHS: [&str; 5] = ["/v1/cluster", "/v1/layout", "/v1/channels", "/explorer", "/openapi.json"];
 const OTHER_SERVICES: [&str; 2] = ["/slipring.v1.Cluster/", "/slipring.v1.Channels/"];
 /// The first words of gRPC methods that only read.
-const READING_METHODS: [&str; 3] = ["Get", "List", "Scan"];
+const READING_METHODS: [&str; 4] = ["Get", "List", "Scan", "Watch"];
+
+/// An extension of a response: whether its client has asked to wait for an event, such as a message.
+///
+/// The duration of such a request says nothing about the node, so it counts neither as a read nor as a write.
+#[derive(Clone, Copy, Debug)]
+pub struct MayWait(pub bool);
 
 /// Measures a request to an HTTP route.
 pub(super) async fn measure_http(State(node): State<Node>, request: Request, next: Next) -> Response {
@@ -62,7 +68,9 @@ async fn measure(node: &Node, of: (Gateway, RequestGroup), request: Request, nex
             response
         }
     };
-    node.durations().add(of, began.elapsed());
+    let group =
+        if matches!(response.extensions().get(), Some(MayWait(true))) { RequestGroup::Other } else { of.1 };
+    node.durations().add((of.0, group), began.elapsed());
     response
 }
 

@@ -32,7 +32,7 @@ fn read(name: &str, text: &str) -> Result<Value, Problem> {
         "service" => Ok(text.into()),
         "max_bytes" => size::parse(text).map(Value::from),
         "ttl_ms" => duration::milliseconds(text).map(Value::from),
-        "replicas" | "read_acks" | "write_acks" if word != "all" => {
+        "replicas" | "shards" | "read_acks" | "write_acks" if word != "all" => {
             number::parse::<u8>(text).map(Value::from)
         }
         _ => Ok(word.into()),

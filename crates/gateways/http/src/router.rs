@@ -8,30 +8,37 @@ use axum::middleware::{from_fn, from_fn_with_state};
 use axum::routing::{delete, get, post, put};
 use slipring_model::limits;
 use slipring_node::Node;
-use tokio::sync::watch;
+use tokio::sync::watch::Receiver;
 
 use super::measured::measure_http;
 use super::openapi::Description;
 use super::routes::Routes;
+use super::watch_pages::WatchPages;
 use super::{
     access, buckets, channels, decoded, error_format, explorer, grpc, home, layout, memory, parameters,
-    registry, services, status, tokens, users,
+    registry, services, status, tokens, users, watch,
 };
 
 /// The description of the routes of this crate, in OpenAPI 3.1.
 pub(super) const OPENAPI: &str = include_str!("openapi.json");
 
 /// The routes of HTTP and gRPC. `added` are those of applications.
-pub(super) fn router(node: &Node, added: Vec<Routes>, stopping: watch::Receiver<bool>) -> Router {
+pub(super) fn router(node: &Node, added: Vec<Routes>, stopping: Receiver<bool>) -> Router {
     let description = Description::of([OPENAPI].into_iter().chain(added.iter().map(|routes| routes.openapi)));
     let (http, services): (Vec<_>, _) = added.into_iter().map(|routes| (routes.http, routes.grpc)).unzip();
-    http_router(node.clone(), http, description)
+    http_router(node.clone(), http, description, stopping.clone())
         .merge(grpc::router(node, services, stopping))
         .layer(from_fn_with_state(node.clone(), access::identify))
         .layer(from_fn(error_format::unify))
 }
 
-fn http_router(node: Node, added: Vec<Router<Node>>, description: Description) -> Router {
+fn http_router(
+    node: Node,
+    added: Vec<Router<Node>>,
+    description: Description,
+    stopping: Receiver<bool>,
+) -> Router {
+    let pages = WatchPages { node: node.clone(), stopping };
     let description = Arc::new(description);
     let check = || from_fn_with_state(Arc::clone(&description), parameters::check);
     // These routes need no memory for clients, so a node reports its health even if that memory is full.
@@ -71,6 +78,8 @@ fn http_router(node: Node, added: Vec<Router<Node>>, description: Description) -
         .route("/v1/users", get(users::list))
         .route("/v1/users/{name}", put(users::set).delete(users::delete))
         .route("/v1/users/{name}/tokens", post(users::create_token))
+        .route("/v1/watch/{bucket}", get(watch::bucket).with_state(pages.clone()))
+        .route("/v1/watch/{bucket}/{*key}", get(watch::keys).with_state(pages))
         .route("/openapi.json", get(|| async { ([("content-type", "application/json")], openapi) }))
         .merge(cluster)
         .route_layer(from_fn_with_state(node.client_memory().clone(), decoded::hold_json));

@@ -292,7 +292,8 @@ async fn run_queue(
     stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
 ) -> std::io::Result<()> {
     let catalogue = session.server.catalogue;
-    if !session.can_run_together(&commands) {
+    let is_strong = session.is_transaction_strong();
+    if !is_strong && !session.can_run_together(&commands) {
         for mut queued in commands {
             run_one(commands::find(catalogue, &queued), &mut queued, session, input, stream).await?;
         }
@@ -306,7 +307,16 @@ async fn run_queue(
             session.begin();
         }
     }
-    session.run_together(commands).await;
+    if is_strong {
+        finish_replies(session, input, stream).await?;
+        for part in session.commit(commands).await {
+            if let Some(mut queued) = session.queue_part(part) {
+                run_one(commands::find(catalogue, &queued), &mut queued, session, input, stream).await?;
+            }
+        }
+    } else {
+        session.run_together(commands).await;
+    }
     // The next MULTI waits for these replies anyway, but it needs no system call to send them first.
     finish_replies(session, input, stream).await
 }

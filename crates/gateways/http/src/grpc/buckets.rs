@@ -31,7 +31,7 @@ impl v1::buckets_server::Buckets for Buckets {
         let name = name_of(&request.name)?;
         let preset = if request.preset.is_empty() { "durable" } else { &request.preset };
         let preset = BucketPolicy::preset(preset)
-            .ok_or_else(|| invalid("there is no such preset; choose durable, cache or everywhere"))?;
+            .ok_or_else(|| invalid("there is no such preset; choose durable, cache, everywhere or strong"))?;
         let policy = policy_of(preset, request.policy.unwrap_or_default())?;
         let command = Command::CreateBucket { name: name.clone(), policy: policy.clone() };
         let applied = deadline.within(self.0.propose(command), UNKNOWN, LATE).await?;
@@ -110,17 +110,21 @@ pub(super) fn described(id: BucketId, name: String, policy: &BucketPolicy) -> v1
         OnFull::Refuse => v1::OnFull::Refuse,
         OnFull::Evict => v1::OnFull::Evict,
     };
+    let consistency = if policy.is_strong() { v1::Consistency::Strong } else { v1::Consistency::Quorum };
+    let (read_acks, write_acks) = policy.acks();
     let policy = v1::BucketPolicy {
         service: Some(policy.service.clone()),
         replicas: Some(policy.replicas.into()),
-        read_acks: policy.read_acks.map(u32::from),
-        write_acks: policy.write_acks.map(u32::from),
+        read_acks: read_acks.map(u32::from),
+        write_acks: write_acks.map(u32::from),
         on_conflict: on_conflict.into(),
         engine: engine.into(),
         durability: durability.into(),
         ttl_ms: policy.ttl_ms.map(NonZeroU64::get),
         on_full: on_full.into(),
         max_bytes: policy.max_bytes.map(NonZeroU64::get),
+        consistency: consistency.into(),
+        shards: policy.shards().map(u32::from),
     };
     v1::Bucket { number: id.0, name, policy: Some(policy) }
 }
@@ -131,7 +135,6 @@ fn name_of(text: &str) -> Result<BucketName, Status> {
 
 /// The preset with the fields of a request applied. Checks the result.
 fn policy_of(preset: BucketPolicy, request: v1::BucketPolicy) -> Result<BucketPolicy, Status> {
-    let unknown = |field: &str| invalid(format!("{field} has a value that this node does not know"));
     let copies = |field: &str, request: Option<u32>| match request.map(u8::try_from) {
         None => Ok(None),
         Some(Ok(copies)) => Ok(Some(copies)),
@@ -143,6 +146,7 @@ fn policy_of(preset: BucketPolicy, request: v1::BucketPolicy) -> Result<BucketPo
             NonZeroU64::new(number).map(Some).ok_or_else(|| invalid(format!("{field} must be above 0")))
         }
     };
+    let (shards, (read_acks, write_acks)) = (shards_of(&preset, &request)?, preset.acks());
     let on_conflict = v1::OnConflict::try_from(request.on_conflict).map_err(|_| unknown("on_conflict"))?;
     let engine = v1::Engine::try_from(request.engine).map_err(|_| unknown("engine"))?;
     let durability = v1::Durability::try_from(request.durability).map_err(|_| unknown("durability"))?;
@@ -150,8 +154,8 @@ fn policy_of(preset: BucketPolicy, request: v1::BucketPolicy) -> Result<BucketPo
     let policy = BucketPolicy {
         service: request.service.unwrap_or(preset.service),
         replicas: copies("replicas", request.replicas)?.unwrap_or(preset.replicas),
-        read_acks: copies("read_acks", request.read_acks)?.or(preset.read_acks),
-        write_acks: copies("write_acks", request.write_acks)?.or(preset.write_acks),
+        read_acks: copies("read_acks", request.read_acks)?.or(read_acks),
+        write_acks: copies("write_acks", request.write_acks)?.or(write_acks),
         on_conflict: match on_conflict {
             v1::OnConflict::Unspecified => preset.on_conflict,
             v1::OnConflict::Latest => OnConflict::Latest,
@@ -176,8 +180,29 @@ fn policy_of(preset: BucketPolicy, request: v1::BucketPolicy) -> Result<BucketPo
         },
         max_bytes: positive("max_bytes", request.max_bytes, preset.max_bytes)?,
     };
+    let policy = policy.with_consistency(shards).map_err(invalid)?;
     policy.validate().map_err(invalid)?;
     Ok(policy)
+}
+
+/// The shards that a request asks for. `None` for a quorum bucket.
+fn shards_of(preset: &BucketPolicy, request: &v1::BucketPolicy) -> Result<Option<u8>, Status> {
+    let is_strong =
+        match v1::Consistency::try_from(request.consistency).map_err(|_| unknown("consistency"))? {
+            v1::Consistency::Unspecified => preset.is_strong(),
+            consistency => consistency == v1::Consistency::Strong,
+        };
+    // The check of the policy names the valid numbers.
+    let shards = request.shards.map(|shards| u8::try_from(shards).unwrap_or(u8::MAX));
+    match shards {
+        _ if is_strong => Ok(shards.or(preset.shards()).or(Some(1))),
+        Some(_) => Err(invalid("only a strong bucket has shards: use the preset strong")),
+        None => Ok(None),
+    }
+}
+
+fn unknown(field: &str) -> Status {
+    invalid(format!("{field} has a value that this node does not know"))
 }
 
 #[cfg(test)]
@@ -211,6 +236,16 @@ mod tests {
     }
 
     #[test]
+    fn consistency_and_shards_survive_a_round_trip() {
+        for policy in [BucketPolicy::strong().with_shards(8), BucketPolicy::durable()] {
+            let converted = described(BucketId(7), "x".to_owned(), &policy).policy.expect("a policy");
+            for preset in [BucketPolicy::durable(), BucketPolicy::strong()] {
+                assert_eq!(policy_of(preset, converted.clone()).expect("valid"), policy);
+            }
+        }
+    }
+
+    #[test]
     fn invalid_policy_is_refused() {
         let none = v1::BucketPolicy::default;
         for request in [
@@ -222,6 +257,8 @@ mod tests {
             v1::BucketPolicy { ttl_ms: Some(0), ..none() },
             v1::BucketPolicy { engine: 9, ..none() },
             v1::BucketPolicy { on_conflict: -1, ..none() },
+            v1::BucketPolicy { consistency: 3, ..none() },
+            v1::BucketPolicy { shards: Some(1), ..none() },
             v1::BucketPolicy { durability: 7, ..none() },
             v1::BucketPolicy { engine: v1::Engine::Memory.into(), ..none() },
         ] {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use slipring_model::{BucketId, NodeId, PartitionId, Room, Space};
-use slipring_node::{BucketStatus, Node, NodeStatus, OwnStatus};
+use slipring_node::{BucketStatus, Node, NodeStatus, OwnStatus, ReplicaStatus, ShardStatus};
 use slipring_ring::{Addresses, Layout, TableId};
 use tonic::{Request, Response, Status};
 
@@ -87,7 +87,25 @@ fn space(space: Space) -> v1::Space {
 
 fn bucket(bucket: BucketStatus) -> v1::BucketStatus {
     let described = described(BucketId(bucket.number), bucket.name, &bucket.policy);
-    v1::BucketStatus { bucket: Some(described), copies: bucket.copies.into() }
+    let shards = bucket.shards.into_iter().map(shard).collect();
+    v1::BucketStatus { bucket: Some(described), copies: bucket.copies.into(), shards }
+}
+
+fn shard(shard: ShardStatus) -> v1::ShardStatus {
+    let replica = |ReplicaStatus { node, is_voter, is_whole, lag, .. }| v1::ReplicaStatus {
+        node: node.to_string(),
+        is_voter,
+        is_whole,
+        lag,
+    };
+    v1::ShardStatus {
+        shard: shard.shard.into(),
+        leader: shard.leader.map(|leader| leader.to_string()),
+        term: shard.term,
+        revision: shard.revision,
+        bytes: shard.bytes,
+        replicas: shard.replicas.into_iter().map(replica).collect(),
+    }
 }
 
 fn addresses(addresses: &Addresses) -> v1::Addresses {

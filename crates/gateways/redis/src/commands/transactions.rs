@@ -3,8 +3,8 @@
 use slipring_resp::Command;
 
 use super::row::{Row, row};
-use crate::session::Handler::Now;
-use crate::session::{Session, Transaction};
+use crate::session::Handler::{Now, Wait};
+use crate::session::{Session, Transaction, watch};
 use crate::spec::flags::{ALLOW_BUSY, DIFFERS, FAST, LOOKS, NEVER_QUEUED, PLAIN, READONLY, SKIP_SLOWLOG};
 
 pub(super) const ROWS: &[Row] = &[
@@ -16,7 +16,7 @@ pub(super) const ROWS: &[Row] = &[
         Now(exec),
         (
             "1.2.0",
-            "Runs the queued commands in order. If their keys have one hash tag, no other client comes between.",
+            "Runs the queued commands in order. No other client comes between if their keys have one hash tag or shard.",
         ),
     ),
     row("multi", "", CONTROLS | NEVER_QUEUED, Now(multi), ("1.2.0", "Queues the next commands until EXEC.")),
@@ -25,14 +25,14 @@ pub(super) const ROWS: &[Row] = &[
         "",
         DIFFERS | CONTROLS,
         Now(unwatch),
-        ("2.2.0", "Allows transactions again after a refused WATCH."),
+        ("2.2.0", "Forgets the watched keys, or a refused WATCH."),
     ),
     row(
         "watch",
         "key...",
         CONTROLS | (LOOKS & !READONLY) | NEVER_QUEUED,
-        Now(watch),
-        ("2.2.0", "Is refused in a quorum bucket, together with the next transaction."),
+        Wait(|session, command| Box::pin(watch(session, command))),
+        ("2.2.0", "Makes EXEC fail if a key changes. A quorum bucket refuses it, and the next transaction."),
     ),
 ];
 
@@ -49,7 +49,10 @@ fn exec(session: &mut Session, _command: &Command) {
     match session.transaction.execute() {
         Ok(count) => {
             session.node.count_transaction();
-            session.writer.array(count);
+            // In a strong bucket, the reply depends on the outcome.
+            if !session.is_transaction_strong() {
+                session.writer.array(count);
+            }
         }
         Err(error) => session.writer.error(error),
     }
@@ -60,11 +63,6 @@ fn discard(session: &mut Session, _command: &Command) {
         open if open.is_open() => session.writer.ok(),
         _ => session.writer.error("ERR DISCARD without MULTI"),
     }
-}
-
-fn watch(session: &mut Session, _command: &Command) {
-    let refusal = session.transaction.refuse_watch();
-    session.writer.error(refusal);
 }
 
 fn unwatch(session: &mut Session, _command: &Command) {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use slipring_model::{BucketId, Error, Slot, limits};
+use slipring_model::{BucketId, Error, limits};
 use slipring_node::{RedisAnswer, RedisTarget, RedisTurn, ServiceCommand};
 use slipring_resp::Command;
 use slipring_tasks::run_for;
@@ -17,8 +17,6 @@ use crate::spec::{Spec, keys, one_request, requests};
 
 /// The most requests of one command that a busy node runs at the same time.
 const REQUESTS_AT_ONCE: usize = 32;
-const CROSS_SLOT: &str = "CROSSSLOT Keys in request don't hash to the same slot";
-
 /// Runs a command of a service.
 pub(super) fn call_service<'s>(
     session: &'s mut Session,
@@ -42,6 +40,12 @@ pub(super) fn call_service<'s>(
                 return Some(Box::pin(call_together_in(session, name, (spec, service), requests)));
             }
             call_together(session, session.bucket, (spec, service), requests);
+        } else if is_atomic(session, service, requests.len()) {
+            match session.check_together(session.bucket, keys(spec, command)) {
+                Ok(()) => return Some(Box::pin(call_atomically(session, (spec, service), requests))),
+                Err(refusal) if spec.has(WRITE) => session.writer.error(refusal),
+                Err(_) => return Some(Box::pin(call_each(session, (spec, service), requests))),
+            }
         } else {
             return Some(Box::pin(call_each(session, (spec, service), requests)));
         }
@@ -57,6 +61,7 @@ fn ask(session: &mut Session, service: &ServiceCommand, arguments: &[Bytes]) -> 
     if session.node.stalls() != session.stalls
         && let Err(error) = session.node.check_not_stalled(session.stalls)
     {
+        session.transaction.together.iter_mut().for_each(|transaction| transaction.refuse(error.clone()));
         return RedisAnswer::Ready(Err(error));
     }
     let (bucket, options) = (session.bucket, &session.choices.options);
@@ -85,17 +90,31 @@ fn call_one(session: &mut Session, (spec, service): (&Spec, &ServiceCommand), ar
 
 /// Sends one request that uses all keys of a command.
 fn call_with_all(session: &mut Session, (spec, service): (&Spec, &ServiceCommand), command: &Command) {
-    if !share_slot(keys(spec, command)) {
-        return session.writer.error(CROSS_SLOT);
+    if let Err(refusal) = session.check_together(session.bucket, keys(spec, command)) {
+        return session.writer.error(refusal);
     }
     keys(spec, command).for_each(|key| session.waiting.touch(std::slice::from_ref(key)));
     call_one(session, (spec, service), &one_request(spec, command));
 }
 
-fn share_slot<'k>(keys: impl IntoIterator<Item = &'k Bytes>) -> bool {
-    let mut slots = keys.into_iter().map(|key| Slot::of(key));
-    let first = slots.next();
-    slots.all(|slot| Some(slot) == first)
+/// Whether the requests of a command need a transaction of their own. In a strong bucket, no client sees a part of a command.
+fn is_atomic(session: &Session, service: &ServiceCommand, requests: usize) -> bool {
+    requests > 1
+        && session.transaction.together.is_none()
+        && session.node.shard_count(session.bucket).is_some()
+        && session.node.bucket_instead(service, session.bucket).is_none()
+}
+
+async fn call_atomically(
+    session: &mut Session,
+    command: (&Spec, &ServiceCommand),
+    requests: impl ExactSizeIterator<Item = &[Bytes]>,
+) {
+    session.transaction.together =
+        Some(session.node.transaction(session.bucket).with(session.choices.options));
+    call_each(session, command, requests).await;
+    let transaction = session.transaction.together.take();
+    transaction.into_iter().for_each(slipring_node::Transaction::run);
 }
 
 /// Sends one request for each key, in short time slices.
@@ -170,24 +189,39 @@ fn call_together<'c>(
     let requests: Vec<&[Bytes]> = requests.collect();
     let last: BTreeMap<&Bytes, usize> =
         requests.iter().zip(0..).filter_map(|(arguments, at)| Some((arguments.first()?, at))).collect();
-    if !share_slot(last.keys().copied()) {
-        return session.writer.error(CROSS_SLOT);
+    if let Err(refusal) = session.check_together(bucket, last.keys().copied()) {
+        return session.writer.error(refusal);
     }
     let options = session.choices.options;
-    let mut transaction = session.node.transaction(bucket).with(options).all_or_none();
+    // Only the EXEC of a strong bucket has such a command, and it becomes a part of that transaction.
+    let mut own = None;
+    let transaction = match &mut session.transaction.together {
+        Some(outer) => outer,
+        None => own.insert(session.node.transaction(bucket).with(options).all_or_none()),
+    };
     let mut calls = Calls::with_room_for(last.len(), spec);
     let is_last = |arguments: &[Bytes], at| arguments.first().and_then(|key| last.get(key)) == Some(&at);
     for (arguments, _) in requests.into_iter().zip(0..).filter(|(arguments, at)| is_last(arguments, *at)) {
         let target =
-            RedisTarget { bucket, options: &options, transaction: Some(&mut transaction), turn: None };
+            RedisTarget { bucket, options: &options, transaction: Some(&mut *transaction), turn: None };
         match session.node.call_redis(service, target, arguments) {
             // The arguments are wrong, so nothing runs.
-            RedisAnswer::Ready(refused) => return reply::write(refused, &mut session.writer),
+            RedisAnswer::Ready(refused) => {
+                transaction.remove_last(calls.answers.len());
+                return reply::write(refused, &mut session.writer);
+            }
             pending => calls.answers.push(pending),
         }
         session.waiting.touch(arguments);
     }
-    session.waiting.turn.run();
-    transaction.run();
+    match own {
+        Some(own) => {
+            session.waiting.turn.run();
+            own.run();
+        }
+        None => {
+            session.transaction.together.iter_mut().for_each(|outer| outer.group_last(calls.answers.len()))
+        }
+    }
     session.waiting.push(Content::Calls(calls));
 }

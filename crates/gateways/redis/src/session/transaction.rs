@@ -1,6 +1,7 @@
 //! Transactions: MULTI queues commands, and EXEC runs them in order.
 //!
-//! If all keys have one hash tag, the commands run together, isolated from other clients. Otherwise they run one by one.
+//! In a quorum bucket, commands with one hash tag run together, isolated from other clients. Others run one by one. For a strong
+//! bucket, see `strong.rs`.
 //!
 //! A queued command has no effect before EXEC, and none at all after an error in the queue. Queued commands are copies,
 //! so that a small one does not keep a large input buffer in memory.
@@ -13,17 +14,18 @@ use bytes::{Bytes, BytesMut};
 use slipring_model::{Slot, limits};
 use slipring_resp::Command;
 
+use super::strong::Watched;
 use super::{Handler, Session};
 use crate::commands::{self, Found};
 use crate::spec::flags::{ALL_OR_NONE, NEVER_QUEUED, NO_MULTI};
 use crate::spec::{Spec, keys, requests};
 
 /// The most memory that the queued commands of one connection take.
-const QUEUE_BYTES_MAX: usize = 64 * 1024 * 1024;
+pub(super) const QUEUE_BYTES_MAX: usize = 64 * 1024 * 1024;
 
 const ABORTED: &str = "EXECABORT Transaction discarded because of previous errors.";
 const WATCH_REFUSED: &str = "ERR WATCH needs a linearizable bucket, but this is a quorum bucket: the node watches no key, \
- and refuses the next transaction unless UNWATCH comes first";
+ and refuses the next transaction unless UNWATCH comes first; create a bucket with the preset strong";
 const MULTI_REFUSED: &str = "ERR the node refuses this transaction, because it refused a WATCH before; end it with EXEC or \
  DISCARD";
 const COMMAND_REFUSED: &str = "ERR the command was not run: the node refuses this transaction, because it refused a WATCH \
@@ -37,6 +39,7 @@ pub(crate) struct Transaction {
     is_running: bool,
     /// Collects the requests of EXEC while they run together.
     pub(super) together: Option<slipring_node::Transaction>,
+    pub(super) watched: Watched,
 }
 
 #[derive(Default)]
@@ -73,7 +76,7 @@ impl Transaction {
 
     /// The memory of the queued commands.
     pub(crate) fn bytes(&self) -> usize {
-        self.bytes
+        self.bytes + self.watched.bytes
     }
 
     /// The number of queued commands. `None` outside a transaction.
@@ -107,7 +110,10 @@ impl Transaction {
                 self.state = State::Due(commands);
                 Ok(count)
             }
-            State::Aborted | State::Refused => Err(ABORTED),
+            State::Aborted | State::Refused => {
+                self.watched = Watched::default();
+                Err(ABORTED)
+            }
             State::None | State::WatchRefused | State::Due(_) => Err("ERR EXEC without MULTI"),
         }
     }
@@ -150,7 +156,7 @@ impl Transaction {
 
     /// Ends EXEC, after all its commands have run.
     pub(crate) fn end(&mut self) {
-        (self.bytes, self.is_running) = (0, false);
+        (self.bytes, self.is_running, self.watched) = (0, false, Watched::default());
     }
 
     /// Queues a copy of a command. If the queue would exceed its limit, aborts the transaction and returns `false`.

@@ -48,6 +48,9 @@ struct Reply {
     is_hidden: bool,
 }
 
+/// Replies that have left the queue for a moment. Their bytes still count.
+pub(crate) struct Withheld(VecDeque<Reply>);
+
 /// A reply, from the requests that it waits for to its bytes.
 pub(super) enum Content {
     Written(Vec<u8>),
@@ -156,6 +159,16 @@ impl Waiting {
             self.reply_bytes = self.reply_bytes - bytes.len() + reply.len();
             *bytes = reply;
         }
+    }
+
+    /// Takes the replies from this index on.
+    pub(super) fn withhold(&mut self, at: usize) -> Withheld {
+        Withheld(self.replies.split_off(at.min(self.len())))
+    }
+
+    /// Queues replies again.
+    pub(super) fn release(&mut self, Withheld(replies): Withheld) {
+        self.replies.extend(replies);
     }
 
     /// Drops all replies from this index on.

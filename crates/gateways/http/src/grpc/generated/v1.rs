@@ -33,6 +33,11 @@ pub struct BucketPolicy {
     /// The memory for the bucket on each node in bytes, at least 1 MiB, if it evicts keys. All memory for buckets if absent.
     #[prost(uint64, optional, tag = "10")]
     pub max_bytes: ::core::option::Option<u64>,
+    #[prost(enumeration = "Consistency", tag = "11")]
+    pub consistency: i32,
+    /// The Raft groups of a strong bucket: a power of two up to 64, and 1 by default. It cannot change.
+    #[prost(uint32, optional, tag = "12")]
+    pub shards: ::core::option::Option<u32>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Bucket {
@@ -49,7 +54,7 @@ pub struct CreateBucketRequest {
     /// 1 to 64 characters from a-z, 0-9, '-' and '_'.
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
-    /// `durable`, `cache` or `everywhere`. Empty means `durable`.
+    /// `durable`, `cache`, `everywhere` or `strong`. Empty means `durable`.
     #[prost(string, tag = "2")]
     pub preset: ::prost::alloc::string::String,
     /// The fields that differ from the preset.
@@ -226,6 +231,38 @@ impl OnFull {
             "ON_FULL_UNSPECIFIED" => Some(Self::Unspecified),
             "ON_FULL_REFUSE" => Some(Self::Refuse),
             "ON_FULL_EVICT" => Some(Self::Evict),
+            _ => None,
+        }
+    }
+}
+/// The order of the requests on a bucket. It cannot change.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum Consistency {
+    Unspecified = 0,
+    /// Any replica coordinates a request, and concurrent writes merge.
+    Quorum = 1,
+    /// The leader of a shard orders all requests, so they are linearizable.
+    Strong = 2,
+}
+impl Consistency {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "CONSISTENCY_UNSPECIFIED",
+            Self::Quorum => "CONSISTENCY_QUORUM",
+            Self::Strong => "CONSISTENCY_STRONG",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "CONSISTENCY_UNSPECIFIED" => Some(Self::Unspecified),
+            "CONSISTENCY_QUORUM" => Some(Self::Quorum),
+            "CONSISTENCY_STRONG" => Some(Self::Strong),
             _ => None,
         }
     }
@@ -861,13 +898,52 @@ pub struct Space {
     #[prost(uint64, tag = "5")]
     pub reserve: u64,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct BucketStatus {
     #[prost(message, optional, tag = "1")]
     pub bucket: ::core::option::Option<Bucket>,
     /// The number of copies that every key has now. Lower than in the policy if the cluster has too few nodes.
     #[prost(uint32, tag = "2")]
     pub copies: u32,
+    /// The shards of a strong bucket. Empty for other buckets.
+    #[prost(message, repeated, tag = "3")]
+    pub shards: ::prost::alloc::vec::Vec<ShardStatus>,
+}
+/// One Raft group of a strong bucket.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ShardStatus {
+    /// The number of the shard, from 0.
+    #[prost(uint32, tag = "1")]
+    pub shard: u32,
+    /// The id of the leader, in hexadecimal. Absent if no leader is known.
+    #[prost(string, optional, tag = "2")]
+    pub leader: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(uint64, tag = "3")]
+    pub term: u64,
+    /// The revision of the last change.
+    #[prost(uint64, tag = "4")]
+    pub revision: u64,
+    /// The size of one copy of the shard's records.
+    #[prost(uint64, tag = "5")]
+    pub bytes: u64,
+    /// The replicas that answered.
+    #[prost(message, repeated, tag = "6")]
+    pub replicas: ::prost::alloc::vec::Vec<ReplicaStatus>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReplicaStatus {
+    /// The id of its node, in hexadecimal.
+    #[prost(string, tag = "1")]
+    pub node: ::prost::alloc::string::String,
+    /// Whether the replica votes. Otherwise it only receives the log.
+    #[prost(bool, tag = "2")]
+    pub is_voter: bool,
+    /// Whether the replica has all records. Otherwise it is fetching them.
+    #[prost(bool, tag = "3")]
+    pub is_whole: bool,
+    /// The number of log entries that the replica is behind.
+    #[prost(uint64, tag = "4")]
+    pub lag: u64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LayoutRequest {}
@@ -1145,7 +1221,8 @@ pub mod cluster_server {
 /// Options of one request.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Options {
-    /// The number of replicas that must answer a read, instead of the bucket's: 1 to the number of copies.
+    /// The number of replicas that must answer a read, instead of the bucket's: 1 to the number of copies. In a strong
+    /// bucket, 1 asks for a local read, which may be stale.
     #[prost(uint32, optional, tag = "1")]
     pub read_acks: ::core::option::Option<u32>,
     /// The number of replicas that must acknowledge a write, instead of the bucket's: 1 to the number of copies.
@@ -1325,6 +1402,202 @@ pub mod services_server {
     /// Generated gRPC service name
     pub const SERVICE_NAME: &str = "slipring.v1.Services";
     impl<T> tonic::server::NamedService for ServicesServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct WatchRequest {
+    /// The bucket's name. Empty means `default`.
+    #[prost(string, tag = "1")]
+    pub bucket: ::prost::alloc::string::String,
+    /// 1 to 4096 bytes. A prefix may be empty.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub key: ::prost::bytes::Bytes,
+    /// Whether to watch all keys that begin with `key`.
+    #[prost(bool, tag = "3")]
+    pub prefix: bool,
+    /// Send the changes after this revision. Absent means the current revision.
+    #[prost(uint64, optional, tag = "4")]
+    pub after: ::core::option::Option<u64>,
+    /// The shard to watch. Needed for a prefix without a hash tag, if the bucket has several shards.
+    #[prost(uint32, optional, tag = "5")]
+    pub shard: ::core::option::Option<u32>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct WatchResponse {
+    /// Empty in the first response, and about once a second while no watched key changes.
+    #[prost(message, repeated, tag = "1")]
+    pub changes: ::prost::alloc::vec::Vec<KeyChange>,
+    /// All changes up to this revision have been sent.
+    #[prost(uint64, tag = "2")]
+    pub revision: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct KeyChange {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub key: ::prost::bytes::Bytes,
+    /// The new value. Absent if the key was deleted or has expired.
+    #[prost(bytes = "bytes", optional, tag = "2")]
+    pub value: ::core::option::Option<::prost::bytes::Bytes>,
+    /// The time of expiry, in milliseconds since the Unix epoch. Absent if the value does not expire.
+    #[prost(uint64, optional, tag = "3")]
+    pub expires_at_ms: ::core::option::Option<u64>,
+    #[prost(uint64, tag = "4")]
+    pub revision: u64,
+}
+/// Generated server implementations.
+pub mod watches_server {
+    #![allow(unused_variables, dead_code, missing_docs, clippy::wildcard_imports, clippy::let_unit_value)]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with WatchesServer.
+    #[async_trait]
+    pub trait Watches: std::marker::Send + std::marker::Sync + 'static {
+        /// Server streaming response type for the Watch method.
+        type WatchStream: tonic::codegen::tokio_stream::Stream<
+                Item = std::result::Result<super::WatchResponse, tonic::Status>,
+            > + std::marker::Send
+            + 'static;
+        /// Sends each change of a key, or of the keys with a prefix, once and in the order of their revisions.
+        ///
+        /// ABORTED if the revision has left the log: read the keys again, and watch after the revision of that read.
+        /// UNAVAILABLE if the node stops or reaches no leader, RESOURCE_EXHAUSTED if it has no memory for the changes: call any
+        /// node again, with the revision of the last response as `after`.
+        async fn watch(
+            &self,
+            request: tonic::Request<super::WatchRequest>,
+        ) -> std::result::Result<tonic::Response<Self::WatchStream>, tonic::Status>;
+    }
+    /// Streams the changes of keys.
+    #[derive(Debug)]
+    pub struct WatchesServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> WatchesServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(inner: T, interceptor: F) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for WatchesServer<T>
+    where
+        T: Watches,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(&mut self, _cx: &mut Context<'_>) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            match req.uri().path() {
+                "/slipring.v1.Watches/Watch" => {
+                    #[allow(non_camel_case_types)]
+                    struct WatchSvc<T: Watches>(pub Arc<T>);
+                    impl<T: Watches> tonic::server::ServerStreamingService<super::WatchRequest> for WatchSvc<T> {
+                        type Response = super::WatchResponse;
+                        type ResponseStream = T::WatchStream;
+                        type Future = BoxFuture<tonic::Response<Self::ResponseStream>, tonic::Status>;
+                        fn call(&mut self, request: tonic::Request<super::WatchRequest>) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move { <T as Watches>::watch(&inner, request).await };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = WatchSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.server_streaming(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                _ => Box::pin(async move {
+                    let mut response = http::Response::new(tonic::body::Body::default());
+                    let headers = response.headers_mut();
+                    headers.insert(tonic::Status::GRPC_STATUS, (tonic::Code::Unimplemented as i32).into());
+                    headers.insert(http::header::CONTENT_TYPE, tonic::metadata::GRPC_CONTENT_TYPE);
+                    Ok(response)
+                }),
+            }
+        }
+    }
+    impl<T> Clone for WatchesServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "slipring.v1.Watches";
+    impl<T> tonic::server::NamedService for WatchesServer<T> {
         const NAME: &'static str = SERVICE_NAME;
     }
 }

@@ -40,8 +40,8 @@ pub struct PutRequest {
     /// The context of a read: replace only the values read.
     #[prost(bytes = "bytes", optional, tag = "4")]
     pub context: ::core::option::Option<::prost::bytes::Bytes>,
-    /// The coordinator checks the condition after a quorum read. The condition is not a lock: two concurrent writes
-    /// through different coordinators may both succeed.
+    /// The coordinator checks the condition after a quorum read. Two concurrent writes through different
+    /// coordinators may both succeed, unless the bucket is strong.
     #[prost(enumeration = "Condition", tag = "5")]
     pub condition: i32,
     /// The time to live in milliseconds, above 0. Absent means the bucket's time to live.

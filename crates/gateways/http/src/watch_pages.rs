@@ -1,0 +1,118 @@
+//! A watch as a stream of pages, for HTTP and gRPC.
+//!
+//! The node fetches a page only after the connection has taken the previous one. So a client that does not read occupies
+//! one page, and gets an error when the log has dropped its revision.
+//!
+//! Invariant: a client that continues after the revision of its last page misses no change, and gets none twice.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::stream::{Stream, StreamExt, once, try_unfold};
+use slipring_model::{BucketId, Error, ErrorKind, limits};
+use slipring_node::accounts::{Right, check};
+use slipring_node::{Changed, ClientMemory, Node, Watch, Watched};
+use tokio::sync::watch::Receiver;
+use tokio::time::{Instant, sleep};
+
+/// The time that a stream waits for a new leader. It covers the detection of a silent leader, and an election.
+const LEADER_PATIENCE: Duration = Duration::from_secs(5);
+const RETRY_PAUSE: Duration = Duration::from_millis(25);
+
+/// The request of a client.
+pub(crate) struct Asked {
+    pub(crate) bucket: BucketId,
+    pub(crate) key: Bytes,
+    pub(crate) is_prefix: bool,
+    pub(crate) after: Option<u64>,
+    pub(crate) shard: Option<u32>,
+    /// The memory of the client's user, if users have limits.
+    pub(crate) memory: Option<ClientMemory>,
+}
+
+/// Some changes, or only the progress of the watch.
+pub(crate) struct Page {
+    pub(crate) changes: Vec<Changed>,
+    /// All changes up to this revision are in this page or in earlier ones.
+    pub(crate) revision: u64,
+}
+
+/// Begins watches that end when the port stops.
+#[derive(Clone)]
+pub(crate) struct WatchPages {
+    pub(crate) node: Node,
+    pub(crate) stopping: Receiver<bool>,
+}
+
+impl Page {
+    /// The bytes of all keys and values.
+    pub(crate) fn bytes(&self) -> usize {
+        let bytes = |change: &Changed| change.key.len() + change.value.as_ref().map_or(0, Bytes::len);
+        self.changes.iter().map(bytes).sum()
+    }
+}
+
+impl WatchPages {
+    /// Begins a watch. Its first page is empty, and has the revision after which it begins. An error ends the stream.
+    pub(crate) async fn open(self, asked: Asked) -> Result<impl Stream<Item = Result<Page, Error>>, Error> {
+        // The node checks the keys. This check comes first, so that no error describes the bucket to a user without rights.
+        check(Right::Read, Some(asked.bucket), &[], &[])?;
+        let watch = self.node.watch(asked.bucket, watched(&asked)?).await?;
+        let memory = asked.memory.unwrap_or_else(|| self.node.client_memory().clone());
+        let first = Page { changes: Vec::new(), revision: watch.revision() };
+        let rest = try_unfold((watch, self.stopping, memory), |(mut watch, mut stopping, memory)| async {
+            let page = next(&mut watch, &mut stopping).await?;
+            // The port counts the page while it is sent, but cannot refuse it.
+            drop(memory.hold(page.bytes())?);
+            Ok(Some((page, (watch, stopping, memory))))
+        });
+        Ok(once(async { Ok(first) }).chain(rest))
+    }
+}
+
+fn watched(asked: &Asked) -> Result<Watched, Error> {
+    let invalid = |message: String| Error::new(ErrorKind::Invalid, message);
+    let key = asked.key.clone();
+    if key.len() > limits::KEY_BYTES_MAX || key.is_empty() && !asked.is_prefix {
+        return Err(invalid(format!(
+            "a key must have 1 to {} bytes, not {}",
+            limits::KEY_BYTES_MAX,
+            key.len()
+        )));
+    }
+    let mut watched = if asked.is_prefix { Watched::prefix(key) } else { Watched::key(key) };
+    if let Some(revision) = asked.after {
+        watched = watched.after(revision);
+    }
+    if let Some(shard) = asked.shard {
+        let missing = |_| invalid(format!("there is no shard {shard}; `slipring status` shows the shards"));
+        watched = watched.in_shard(u8::try_from(shard).map_err(missing)?);
+    }
+    Ok(watched)
+}
+
+async fn next(watch: &mut Watch, stopping: &mut Receiver<bool>) -> Result<Page, Error> {
+    tokio::select! {
+        biased;
+        // A dropped sender means the same as `true`.
+        _ = stopping.wait_for(|is_stopping| *is_stopping) => {
+            let message = "the node is stopping; continue the watch on another node, after the last revision";
+            Err(Error::new(ErrorKind::Unavailable, message))
+        }
+        changes = changes(watch) => changes,
+    }
+    .map(|changes| Page { changes, revision: watch.revision() })
+}
+
+/// A node that finds no leader for long may be cut off. The error then lets its client change to another node.
+async fn changes(watch: &mut Watch) -> Result<Vec<Changed>, Error> {
+    let deadline = Instant::now() + LEADER_PATIENCE;
+    loop {
+        match watch.next().await {
+            Err(error) if error.kind == ErrorKind::Unavailable && Instant::now() < deadline => {
+                sleep(RETRY_PAUSE).await;
+            }
+            changes => return changes,
+        }
+    }
+}

@@ -7,8 +7,9 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use slipring_apps::KV;
 use slipring_apps::kv::{Condition, Expiry, Request, Response};
+use slipring_apps::txn::{self, Outcome, TXN, Txn};
 use slipring_model::{BucketId, Error, ErrorKind, limits};
-use slipring_node::{CallOptions, Transaction};
+use slipring_node::{CallOptions, Transaction, Watch, Watched};
 use slipring_service::Service;
 
 /// A handle for one bucket. Clones refer to the same bucket.
@@ -17,8 +18,8 @@ use slipring_service::Service;
 /// reached, and with `OutcomeUnknown` if a write may have happened.
 #[derive(Clone)]
 pub struct Bucket {
-    node: slipring_node::Node,
-    id: BucketId,
+    pub(crate) node: slipring_node::Node,
+    pub(crate) id: BucketId,
     options: CallOptions,
 }
 
@@ -29,7 +30,8 @@ impl Bucket {
 
     /// The same bucket with other options for each call, such as the number of acknowledgements.
     ///
-    /// A call fails if its key has fewer copies. Nothing is done then.
+    /// A call fails if its key has fewer copies. Nothing is done then. In a strong bucket, `read_acks: Some(1)` asks for local
+    /// reads, which may be stale.
     ///
     /// ```
     /// # use slipring::prelude::*;
@@ -56,7 +58,8 @@ impl Bucket {
         self.node.call(service, self.id, key.into(), request, self.options).await
     }
 
-    /// Begins a transaction on keys with one hash tag, such as `{user:1}name` and `{user:1}mail`.
+    /// Begins a transaction on keys with one hash tag, such as `{user:1}name` and `{user:1}mail`. In a strong bucket,
+    /// the keys only need one shard.
     ///
     /// Its requests run together when [`Transaction::run`] is called: no other request comes between them, and each
     /// replica stores all their changes or none.
@@ -76,6 +79,52 @@ impl Bucket {
         self.node.transaction(self.id).with(self.options)
     }
 
+    /// Runs a transaction with conditions on keys of one shard of a strong bucket.
+    ///
+    /// ```
+    /// # use slipring::{Bucket, Error};
+    /// use slipring::txn::{Condition, Operation, Txn};
+    ///
+    /// async fn claim(names: &Bucket) -> Result<bool, Error> {
+    ///     let txn = Txn::new()
+    ///         .when(Condition::absent("name:ada"))
+    ///         .then(Operation::put("name:ada", "7"))
+    ///         .then(Operation::add("users", 1));
+    ///     Ok(names.txn(txn).await?.succeeded)
+    /// }
+    /// ```
+    ///
+    /// # Errors
+    /// `Invalid` if the bucket is not strong, if the keys are in several shards, and for each [`txn::Refusal`]. Nothing was
+    /// changed then. Also those of every method.
+    pub async fn txn(&self, txn: Txn) -> Result<Outcome, Error> {
+        let (key, request) = txn::Request::of(txn)?;
+        Ok(self.call(&TXN, key, request).await??)
+    }
+
+    /// Watches a key or a prefix in a strong bucket.
+    ///
+    /// ```
+    /// # use slipring::{Bucket, Error, Watched};
+    /// # use slipring::txn::{Operation, Txn};
+    /// async fn follow(config: &Bucket) -> Result<(), Error> {
+    ///     let read = config.txn(Txn::new().then(Operation::get("limit"))).await?;
+    ///     println!("{:?}", read.results);
+    ///     let mut watch = config.watch(Watched::key("limit".into()).after(read.revision)).await?;
+    ///     loop {
+    ///         for change in watch.next().await? {
+    ///             println!("{:?}", change.value);
+    ///         }
+    ///     }
+    /// }
+    /// ```
+    ///
+    /// # Errors
+    /// `Invalid` if the bucket is not strong, or if a prefix covers several shards. `Unavailable` if the shard has no leader.
+    pub async fn watch(&self, watched: Watched) -> Result<Watch, Error> {
+        self.node.watch(self.id, watched).await
+    }
+
     /// Returns the value of a key.
     ///
     /// # Errors
@@ -92,7 +141,7 @@ impl Bucket {
     /// # Errors
     /// `Invalid` if the value is too large, and those of every method.
     pub async fn set(&self, key: impl Into<Bytes>, value: impl Into<Bytes>) -> Result<(), Error> {
-        self.write(key.into(), value.into(), Expiry::Default).await
+        self.write(key.into(), value.into(), Expiry::Default, Condition::Always).await.map(drop)
     }
 
     /// Writes a value that expires after `ttl`.
@@ -107,7 +156,7 @@ impl Bucket {
     ) -> Result<(), Error> {
         let ttl_ms = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
         let expiry = Expiry::At(self.node.wall_ms().saturating_add(ttl_ms));
-        self.write(key.into(), value.into(), expiry).await
+        self.write(key.into(), value.into(), expiry, Condition::Always).await.map(drop)
     }
 
     /// Writes a value as [`Self::set`] does, and returns the previous one, as the coordinator saw it.
@@ -127,6 +176,31 @@ impl Bucket {
         }
     }
 
+    /// Writes a value as [`Self::set`] does, if the key has none. Returns whether it has written.
+    ///
+    /// Of several concurrent calls, exactly one writes if the bucket is strong. In other buckets, a failure may let several write.
+    ///
+    /// # Errors
+    /// Those of [`Self::set`].
+    pub async fn set_if_absent(&self, key: impl Into<Bytes>, value: impl Into<Bytes>) -> Result<bool, Error> {
+        self.write(key.into(), value.into(), Expiry::Default, Condition::IfAbsent).await
+    }
+
+    /// Writes a value as [`Self::set`] does, if the key has the value `expected`. Returns whether it has written.
+    ///
+    /// Concurrent calls behave as those of [`Self::set_if_absent`].
+    ///
+    /// # Errors
+    /// Those of [`Self::set`].
+    pub async fn compare_and_set(
+        &self,
+        key: impl Into<Bytes>,
+        expected: impl Into<Bytes>,
+        value: impl Into<Bytes>,
+    ) -> Result<bool, Error> {
+        self.write(key.into(), value.into(), Expiry::Default, Condition::IfEquals(expected.into())).await
+    }
+
     /// Deletes a value and returns it, as the coordinator saw it.
     ///
     /// # Errors
@@ -138,11 +212,16 @@ impl Bucket {
         }
     }
 
-    async fn write(&self, key: Bytes, value: Bytes, expiry: Expiry) -> Result<(), Error> {
-        let condition = Condition::Always;
+    async fn write(
+        &self,
+        key: Bytes,
+        value: Bytes,
+        expiry: Expiry,
+        condition: Condition,
+    ) -> Result<bool, Error> {
         let request = Request::Set { value, expiry, condition, returns_previous: false, seen: None };
         match self.call(&KV, key, request).await? {
-            Response::Written { .. } => Ok(()),
+            Response::Written { done, .. } => Ok(done),
             other => Err(refusal(&other)),
         }
     }

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use slipring_discovery::{Discovery, InvalidAddress, StaticSeeds};
 use slipring_http::Hosts;
+use slipring_model::BucketPolicy;
 use slipring_node::{Settings, UdpDatagrams};
 use slipring_redis::{InvalidCommand, Port};
 use slipring_ring::Addresses;
@@ -150,6 +151,14 @@ impl Builder {
     #[must_use]
     pub fn service<S: Service>(self, service: &'static S) -> Self {
         self.step(|builder| builder.service(service))
+    }
+
+    /// Sets the policy of the bucket `default`, such as [`BucketPolicy::strong`], if this node founds the cluster.
+    ///
+    /// It has no effect on a node that joins a cluster or returns to one.
+    #[must_use]
+    pub fn default_policy(self, policy: BucketPolicy) -> Self {
+        self.step(|builder| builder.default_policy(policy))
     }
 
     /// Replaces the settings of the node.

@@ -28,14 +28,19 @@ mod builder;
 #[doc = include_str!("../../../docs/use/library.md")]
 mod guide {}
 
+mod handles;
 mod node;
 
 pub use bucket::Bucket;
 pub use builder::{Builder, StartError};
 pub use node::Node;
+pub use slipring_apps::WAIT_MAX;
+pub use slipring_apps::lock::{Holding, Lock};
+pub use slipring_apps::queue::{Message, NewMessage, Queue, Receipt, Sent, Stats as QueueStats};
+pub use slipring_apps::txn;
 pub use slipring_discovery as discovery;
 pub use slipring_model::{BucketName, BucketPolicy, Error, ErrorKind, bucket as policy};
-pub use slipring_node::{CallOptions, Settings, Transaction};
+pub use slipring_node::{CallOptions, Changed, Settings, Transaction, Watch, Watched};
 pub use slipring_service as service;
 
 /// The names that most programs need.

@@ -71,9 +71,20 @@ fn policy() -> BucketPolicy {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn request_changes_many_cells_or_none() {
+    change_many_cells(policy()).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn strong_request_changes_many_cells_or_none() {
+    change_many_cells(BucketPolicy { service: "drawers".to_owned(), ..BucketPolicy::strong() }).await;
+}
+
+async fn change_many_cells(policy: BucketPolicy) {
     let folder = tempfile::tempdir().expect("a folder");
-    let node = Node::builder(folder.path()).service(&DRAWERS).start().await.expect("it starts");
-    let drawers = node.create_bucket("drawers", policy()).await.expect("a bucket");
+    let settings = Settings { request_timeout_ms: 60_000, ..Settings::default() };
+    let node =
+        Node::builder(folder.path()).settings(settings).service(&DRAWERS).start().await.expect("it starts");
+    let drawers = node.create_bucket("drawers", policy).await.expect("a bucket");
     let fill = |count, subkey_bytes, value_bytes| {
         drawers.call(&DRAWERS, "key", Request::Fill { count, subkey_bytes, value_bytes })
     };

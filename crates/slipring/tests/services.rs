@@ -209,7 +209,10 @@ async fn service_is_reachable_by_every_way() {
     let refused = ask(node.http_address(), &post(path, r#"{"Raise":{}}"#)).await;
     assert!(refused.starts_with("HTTP/1.1 400") && refused.contains("missing field `score`"), "{refused}");
     let unknown = ask(node.http_address(), &post("/v1/services/nope/scores/ada", "1")).await;
-    assert!(unknown.starts_with("HTTP/1.1 400") && unknown.contains("kv, limiter, scores"), "{unknown}");
+    assert!(
+        unknown.starts_with("HTTP/1.1 400") && unknown.contains("kv, limiter, lock, queue, scores"),
+        "{unknown}"
+    );
 
     let bucket = node.bucket_named("scores").expect("it exists").0;
     let commands = format!(

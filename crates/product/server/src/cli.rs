@@ -124,10 +124,23 @@ enum Command {
         #[command(flatten)]
         change: Change,
     },
+    /// Print each change of a key in a strong bucket.
+    ///
+    /// Each line has the revision, put or delete, the key and the value, with tabs between them. If the node fails, the command
+    /// continues on another member, without a gap or a duplicate. It ends if no member answers within --answer-within.
+    Watch(client::Watching),
     /// Count requests for a key if they are within a rate.
     ///
     /// The exit code is 1 if they are not.
     Limit(Limit),
+    /// Run a command while holding a lock.
+    ///
+    /// Waits for the lock, renews its lease while the command runs, and then releases it. The command gets the fencing token in
+    /// SLIPRING_LOCK_TOKEN. If the lease is lost, the command is stopped and the exit code is 1. Otherwise it is that of the command.
+    Lock(client::Locking),
+    /// Send and receive the messages of queues.
+    #[command(subcommand)]
+    Queue(client::QueueCommand),
     /// Create, list, change and delete buckets.
     #[command(subcommand)]
     Bucket(BucketCommand),
@@ -245,11 +258,12 @@ enum BucketCommand {
     /// Create a bucket.
     Create {
         name: String,
-        /// The preset for its policy: durable, cache, or everywhere (a copy on each node).
+        /// The preset for its policy: durable, cache, everywhere (a copy on each node), or strong (linearizable).
         #[arg(long, default_value = "durable")]
         preset: String,
         /// A field of the policy that differs from the preset, as FIELD=VALUE. May be repeated. Fields: replicas,
-        /// read_acks, write_acks, on_conflict, engine, durability, ttl_ms, on_full (refuse or evict), max_bytes.
+        /// read_acks, write_acks, on_conflict, engine, durability, ttl_ms, on_full (refuse or evict), max_bytes,
+        /// consistency (quorum or strong), shards.
         #[arg(long = "set", value_name = "FIELD=VALUE")]
         policy: Vec<String>,
     },
@@ -359,7 +373,10 @@ fn run(cli: Cli, matches: &ArgMatches) -> anyhow::Result<bool> {
         Command::Get { key } => return client.get(&key),
         Command::Put { key, value, ttl_ms, change } => return client.put(&key, &value, ttl_ms, &change),
         Command::Del { key, change } => return client.delete(&key, &change),
+        Command::Watch(watching) => watching.run(&client, limit)?,
         Command::Limit(limit) => return client.limit(&limit),
+        Command::Lock(locking) => std::process::exit(locking.run(&client)?),
+        Command::Queue(command) => return command.run(&client),
         Command::Bucket(command) => command.run(&client)?,
         Command::User(command) => Users(&client).run(&command)?,
         Command::Audit => Users(&client).audit()?,

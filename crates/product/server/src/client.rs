@@ -4,11 +4,16 @@ mod clocks;
 mod cluster;
 mod health;
 mod limits;
+mod locks;
+mod long_poll;
 mod moves;
+mod queues;
 mod safety;
+mod shards;
 mod tokens;
 mod users;
 mod values;
+mod watch;
 
 use std::time::Duration;
 
@@ -28,11 +33,14 @@ pub(crate) use crate::table::table;
 pub(crate) use cluster::titled;
 pub(crate) use health::Health;
 pub(crate) use limits::Limit;
+pub(crate) use locks::Locking;
 pub(crate) use moves::{Changes, Override};
+pub(crate) use queues::QueueCommand;
 pub(crate) use safety::Waiting;
 pub(crate) use tokens::{Admission, NewToken};
 pub(crate) use users::{UserCommand, Users};
 pub(crate) use values::{Change, Key};
+pub(crate) use watch::Watching;
 
 /// The time after the start until `status` names a node without gossip.
 const UNHEARD_MS: u64 = 30_000;
@@ -95,6 +103,8 @@ impl Client {
         let mut table = table(&[
             "number",
             "name",
+            "consistency",
+            "shards",
             "copies",
             "engine",
             "durability",
@@ -103,11 +113,14 @@ impl Client {
             "when full",
             "max bytes",
         ])
-        .optional(&["on conflict", "durability", "when full"]);
+        .optional(&["on conflict", "durability", "when full", "shards"]);
+        let quorum = Value::from("quorum");
         for bucket in at(&answer, "/buckets").as_array().into_iter().flatten() {
             let cells = [
                 at(bucket, "/number"),
                 at(bucket, "/name"),
+                bucket.pointer("/policy/consistency").unwrap_or(&quorum),
+                at(bucket, "/policy/shards"),
                 at(bucket, "/policy/replicas"),
                 at(bucket, "/policy/engine"),
                 at(bucket, "/policy/durability"),
@@ -326,6 +339,7 @@ fn tell(status: &Status) -> anyhow::Result<()> {
             node.versions.newest
         );
     }
+    shards::tell(status)?;
     tell_unheard(status)?;
     if let Some(rival) = &status.rival {
         explain!("this node answers no client: {rival}");

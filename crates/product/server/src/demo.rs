@@ -1,7 +1,9 @@
 //! The demonstration: three real nodes on this machine, one of which is killed during writes.
 
+mod bank;
 mod cluster;
 mod load;
+mod strong;
 
 use std::io::IsTerminal;
 use std::time::{Duration, Instant};
@@ -27,6 +29,12 @@ pub(crate) struct Options {
     /// The number of keys to write.
     #[arg(long, default_value_t = 100_000)]
     keys: usize,
+    /// Show a strong bucket instead: transfers between accounts keep their sum while the leader is killed.
+    #[arg(long, conflicts_with = "keys")]
+    strong: bool,
+    /// The number of transfers of --strong.
+    #[arg(long, default_value_t = 3_000, requires = "strong", value_parser = clap::value_parser!(u64).range(100..))]
+    transfers: u64,
     /// Stop the cluster at the end, instead of leaving it running.
     #[arg(long)]
     exit: bool,
@@ -35,6 +43,9 @@ pub(crate) struct Options {
 /// Runs the demonstration. Returns `false` if an acknowledged write was lost.
 pub(crate) fn run(options: &Options) -> anyhow::Result<bool> {
     let mut cluster = form(options)?;
+    if options.strong {
+        return strong::run(options, cluster).map(|()| true);
+    }
     let victim = usize::from(options.nodes) - 1;
     let outcomes = write_and_kill(options, &mut cluster, victim)?;
     let mut tally = Tally::of(&outcomes);

@@ -49,6 +49,14 @@ pub(crate) const LIFE: Grammar<u64> = Grammar {
             .ok_or("must be above 0")
     },
 };
+/// A time in milliseconds, for a flag without a unit in its name. A number alone counts seconds.
+pub(crate) const SPAN: Grammar<u64> = Grammar {
+    placeholder: "TIME",
+    read: |text| match slipring_input::number::parse::<u64>(text) {
+        Ok(seconds) => seconds.checked_mul(1_000).ok_or("is too long"),
+        Err(_) => duration::milliseconds(text),
+    },
+};
 
 /// A whole number.
 pub(crate) const fn number<N: TryFrom<u64>>() -> Grammar<N> {

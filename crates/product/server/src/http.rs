@@ -1,21 +1,26 @@
 //! Requests to the HTTP port of a node.
 
+mod events;
+
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail};
-use bytes::Bytes;
 use http::{Request, Response};
 use rustls::ClientConfig;
 use slipring_discovery::http::{Limits, NoResponse, send_over};
 use slipring_input::address::{self, HTTP_PORT, Url};
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpStream, UnixStream};
+use tokio::runtime::Runtime;
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
 use crate::local::{LocalNode, Question};
 use crate::{credentials, tls};
+
+pub(crate) use events::{Events, Subscribed};
 
 /// The address of a node with the default settings.
 pub(crate) const DEFAULT_URL: &str = "http://127.0.0.1:7379";
@@ -45,11 +50,33 @@ struct Asking<'a> {
     body: &'a [u8],
 }
 
+/// A connection: local, plain or with TLS.
+trait Duplex: AsyncRead + AsyncWrite + Send + Unpin {}
+
+impl<S: AsyncRead + AsyncWrite + Send + Unpin> Duplex for S {}
+
+/// A request with its connection.
+struct Opened {
+    stream: Box<dyn Duplex>,
+    host: String,
+    request: Request<Vec<u8>>,
+}
+
 impl HttpPort {
     /// The port with this URL. Its scheme and port may be missing. `None` is the node on this machine.
     pub(crate) fn new(url: Option<&str>, timeout: Duration) -> Self {
         let (is_default, url) = (url.is_none(), url.unwrap_or(DEFAULT_URL));
         Self { url: url.trim().trim_end_matches('/').to_owned(), is_default, timeout }
+    }
+
+    /// The URL of the port.
+    pub(crate) fn url(&self) -> &str {
+        &self.url
+    }
+
+    /// The same port, with a time limit that is computed from this one.
+    pub(crate) fn with_timeout(&self, timeout: impl FnOnce(Duration) -> Duration) -> Self {
+        Self { url: self.url.clone(), is_default: self.is_default, timeout: timeout(self.timeout) }
     }
 
     /// The user's node on this machine, if requests go to its local socket.
@@ -77,33 +104,37 @@ impl HttpPort {
             response_bytes: RESPONSE_BYTES_MAX,
         };
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        // Each request looks for the node again, because a command may wait for its start.
-        let response = match self.local().and_then(|node| node.connect(Question::Http).ok()) {
-            Some((stream, token)) => {
-                let login = credentials::authorization().or(token.map(|token| format!("Bearer {token}")));
-                let request = asking.request("", login)?;
-                stream.set_nonblocking(true)?;
-                runtime.block_on(async {
-                    anyhow::Ok(send_over(UnixStream::from_std(stream)?, "127.0.0.1", request, &limits).await)
-                })?
-            }
-            None => runtime.block_on(self.send(&asking, &limits))?,
-        };
+        let Opened { stream, host, request } = self.open(&runtime, &asking, limits.connect)?;
+        let response = runtime.block_on(send_over(stream, &host, request, &limits));
         let response = response.map_err(|error| self.failed(method, error))?.map(|body| body.to_vec());
-        if response.status() == 400 && response.body().starts_with(b"this port needs TLS") {
+        self.check_tls(response.status().as_u16(), response.body())?;
+        Ok(response)
+    }
+
+    /// Fails if a response says that the port needs TLS.
+    fn check_tls(&self, status: u16, body: &[u8]) -> anyhow::Result<()> {
+        if status == 400 && body.starts_with(b"this port needs TLS") {
             bail!(
                 "the node at {} needs TLS; use https:// in --node, and name its authority with --ca",
                 self.url
             );
         }
-        Ok(response)
+        Ok(())
     }
 
-    async fn send(
-        &self,
-        asking: &Asking<'_>,
-        limits: &Limits,
-    ) -> anyhow::Result<Result<Response<Bytes>, NoResponse>> {
+    /// Opens the connection for a request.
+    fn open(&self, runtime: &Runtime, asking: &Asking<'_>, limit: Duration) -> anyhow::Result<Opened> {
+        // Each request looks for the node again, because a command may wait for its start. That blocks, so it is in no task.
+        if let Some((stream, token)) = self.local().and_then(|node| node.connect(Question::Http).ok()) {
+            let login = credentials::authorization().or(token.map(|token| format!("Bearer {token}")));
+            stream.set_nonblocking(true)?;
+            let stream = Box::new(runtime.block_on(async { UnixStream::from_std(stream) })?);
+            return Ok(Opened { stream, host: "127.0.0.1".to_owned(), request: asking.request("", login)? });
+        }
+        runtime.block_on(self.open_url(asking, limit))
+    }
+
+    async fn open_url(&self, asking: &Asking<'_>, limit: Duration) -> anyhow::Result<Opened> {
         let invalid = |problem| anyhow!("--node {problem}");
         let Url { scheme, address, path, .. } = address::url(&self.url).map_err(invalid)?;
         // Without a port, the address may be that of a node or that of a proxy before it.
@@ -114,26 +145,19 @@ impl HttpPort {
             _ => return Err(invalid("must begin with http:// or https://")),
         }
         .map(|port| address.with_port(port));
-        let (host, stream) = match connect(&first, limits.connect).await {
-            Err(error) if first != second => (&second, connect(&second, limits.connect).await.or(Err(error))),
+        let (host, stream) = match connect(&first, limit).await {
+            Err(error) if first != second => (&second, connect(&second, limit).await.or(Err(error))),
             stream => (&first, stream),
         };
         let (stream, request) =
             (stream.with_context(|| self.not_found())?, asking.request(path, credentials::authorization())?);
-        Ok(match (scheme == "https", tls::of_clients()) {
-            (true, Some(config)) => {
-                send_over(
-                    self.shake_hands(config, (host, stream), limits.connect).await?,
-                    host,
-                    request,
-                    limits,
-                )
-                .await
-            }
+        let stream: Box<dyn Duplex> = match (scheme == "https", tls::of_clients()) {
+            (true, Some(config)) => Box::new(self.shake_hands(config, (host, stream), limit).await?),
             // Without TLS, the request would show the password.
             (true, None) => bail!("{}: TLS is not set up", self.not_found()),
-            (false, _) => send_over(stream, host, request, limits).await,
-        })
+            (false, _) => Box::new(stream),
+        };
+        Ok(Opened { stream, host: host.clone(), request })
     }
 
     async fn shake_hands(

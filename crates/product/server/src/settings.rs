@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use slipring_http::HostName;
-use slipring_model::{NodeId, limits};
+use slipring_model::{BucketPolicy, NodeId, limits};
 use slipring_node::security::{TlsFiles, read_small_text};
 use slipring_node::{ClientLimits, ClusterSecret, MembershipSettings, UserLimits};
 use slipring_storage::DataDir;
@@ -66,6 +66,15 @@ impl Settings {
             follow: self.follow()?,
             membership: self.membership()?,
         })
+    }
+
+    /// The policy of the bucket `default`, if this node founds the cluster.
+    pub(crate) fn default_policy(&self) -> anyhow::Result<BucketPolicy> {
+        match self.default_preset.as_str() {
+            "durable" => Ok(BucketPolicy::durable()),
+            "strong" => Ok(BucketPolicy::strong()),
+            other => bail!("default_preset = \"{other}\" must be durable or strong"),
+        }
     }
 
     fn follow(&self) -> anyhow::Result<Option<NodeId>> {
@@ -294,6 +303,7 @@ impl Settings {
             );
         }
         announced::check(self, address)?;
+        self.default_policy()?;
         self.tls_files()?;
         self.http_hosts()?;
         self.http_origins()?;

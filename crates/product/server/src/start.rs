@@ -112,6 +112,7 @@ async fn serve(
             .clients(settings.clients(connections))
             .protect(join_token::of(settings, is_member)?)
             .need_users(inputs.needs_users(settings))
+            .default_policy(settings.default_policy()?)
             .replace_self(settings.replace_self)
             .secret(inputs.secret);
     let started = tokio::select! {
@@ -142,6 +143,7 @@ async fn serve(
     seeds.announce(&node.addresses().peer);
     boards.announce(&node.addresses().peer);
     note_ignored_role(settings, origins, &node);
+    note_ignored_preset(settings, origins, &node);
     report_started(&node, settings, supervision, listens)?;
     let mut failed = node.stopped();
     let reason = tokio::select! {
@@ -389,6 +391,19 @@ fn note_ignored_role(settings: &Settings, origins: &[Origin], node: &Node) {
             "slipring: {name} = {set} has no effect, because this node is already a member with {name} = {own}; to change \
              it: slipring layout commit --{name} {}={set}",
             id.short()
+        );
+    }
+}
+
+/// Warns if the bucket `default` is not as the setting asks, because applications may rely on its consistency.
+fn note_ignored_preset(settings: &Settings, origins: &[Origin], node: &Node) {
+    let is_set = origins.iter().any(|origin| origin.name == "default_preset" && origin.source != "default");
+    let is_strong = node.layout().bucket_named("default").is_some_and(|(_, entry)| entry.policy.is_strong());
+    let (set, own) = (&settings.default_preset, if is_strong { "strong" } else { "not strong" });
+    if is_set && (set == "strong") != is_strong {
+        tracing::warn!(
+            "default_preset = {set} has no effect, because the cluster exists, and its bucket default is {own}; create \
+             another bucket: slipring bucket create NAME --preset {set}"
         );
     }
 }

@@ -109,7 +109,7 @@ impl Cluster {
         }
     }
 
-    fn status(&self, node: usize) -> anyhow::Result<Status> {
+    pub(super) fn status(&self, node: usize) -> anyhow::Result<Status> {
         let port = HttpPort::new(Some(&self.http_address(node)), START_TIMEOUT);
         Ok(serde_json::from_slice(port.ask("GET", "/v1/cluster", &[])?.body())?)
     }
@@ -142,9 +142,15 @@ impl Cluster {
             command.args(["--join", &first.peer]);
         }
         // The demonstration is a cluster of its own.
-        for variable in
-            ["SLIPRING_JOIN", "PEER", "SLIPRING_NAME", "NODE_NAME", "SLIPRING_TOKEN", "SLIPRING_TOKEN_FILE"]
-        {
+        for variable in [
+            "SLIPRING_JOIN",
+            "PEER",
+            "SLIPRING_NAME",
+            "NODE_NAME",
+            "SLIPRING_TOKEN",
+            "SLIPRING_TOKEN_FILE",
+            "SLIPRING_DEFAULT_PRESET",
+        ] {
             command.env_remove(variable);
         }
         command.stdin(Stdio::piped()).stdout(log.try_clone()?).stderr(log);

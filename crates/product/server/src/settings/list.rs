@@ -131,6 +131,9 @@ settings! {
         announce: Vec<String> = Vec::new(), ADDRESS, "SLIPRING_ANNOUNCE";
         /// The number of partitions of a new cluster, as a power of two: 8 means 256 partitions. 1 to 14.
         partition_bits: u8 = 8, number::<u8>(), "SLIPRING_PARTITION_BITS";
+        /// The preset of the bucket default in a new cluster: durable, or strong for linearizable requests. Counts only on the
+        /// node that founds the cluster.
+        default_preset: String = "durable".to_owned(), WORD, "SLIPRING_DEFAULT_PRESET";
         /// The time in milliseconds until a dead node counts as lost, and other nodes take over its share. 0 disables this.
         /// Must be the same on all nodes, at least 1,000, and longer than a restart.
         replace_after_ms: u64 = 0, MILLISECONDS, "SLIPRING_REPLACE_AFTER_MS";

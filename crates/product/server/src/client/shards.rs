@@ -1,0 +1,76 @@
+//! The shards of strong buckets in `status`: leader, lag and size.
+
+use std::collections::BTreeSet;
+
+use indicatif::BinaryBytes;
+use slipring_model::NodeId;
+use slipring_node::{BucketStatus, ShardStatus, Status};
+
+use super::{few, table, titled};
+use crate::output::{explain, say};
+
+/// The most shards that get a row each. Beyond it, the shards of each bucket share a row.
+const ROWS_MAX: usize = 16;
+
+/// Prints a table of the shards, if the cluster has some, and names those without a leader.
+pub(super) fn tell(status: &Status) -> anyhow::Result<()> {
+    let count: usize = status.buckets.iter().map(|bucket| bucket.shards.len()).sum();
+    if count == 0 {
+        return Ok(());
+    }
+    let mut table = table(&["strong bucket", "shard", "leader", "replicas", "lag", "revision", "size"])
+        .optional(&["revision", "replicas"]);
+    for bucket in &status.buckets {
+        let together = if count > ROWS_MAX { bucket.shards.len().max(1) } else { 1 };
+        bucket.shards.chunks(together).for_each(|shards| table.add_row(row(status, bucket, shards)));
+    }
+    say!("{table}");
+    if count > ROWS_MAX {
+        explain!(
+            "each row has the fewest replicas and the largest lag of its shards; --json shows each shard"
+        );
+    }
+    for bucket in &status.buckets {
+        let leaderless = bucket.shards.iter().filter(|shard| shard.leader.is_none());
+        let numbers: Vec<String> = leaderless.map(|shard| shard.shard.to_string()).collect();
+        if !numbers.is_empty() {
+            explain!(
+                "bucket \"{}\" has no leader in shard {}; if that lasts, start or reconnect a majority of the replicas",
+                bucket.name,
+                few(&numbers)
+            );
+        }
+    }
+    Ok(())
+}
+
+/// The row for one shard, or for all shards of a bucket.
+fn row(status: &Status, bucket: &BucketStatus, shards: &[ShardStatus]) -> [String; 7] {
+    let (numbers, revision) = match shards {
+        [shard] => (shard.shard.to_string(), shard.revision.to_string()),
+        _ => (format!("all {}", shards.len()), "-".to_owned()),
+    };
+    let whole = |shard: &ShardStatus| shard.replicas.iter().filter(|replica| replica.is_whole).count();
+    let lag = shards.iter().flat_map(|shard| &shard.replicas).map(|replica| replica.lag).max();
+    [
+        bucket.name.clone(),
+        numbers,
+        leaders(status, shards),
+        format!("{} of {}", shards.iter().map(whole).min().unwrap_or(0), bucket.copies),
+        lag.map_or_else(|| "?".to_owned(), |lag| lag.to_string()),
+        revision,
+        BinaryBytes(shards.iter().map(|shard| shard.bytes).sum()).to_string(),
+    ]
+}
+
+fn leaders(status: &Status, shards: &[ShardStatus]) -> String {
+    let leaders: BTreeSet<NodeId> = shards.iter().filter_map(|shard| shard.leader).collect();
+    match leaders.first() {
+        None => "NONE".to_owned(),
+        Some(leader) if leaders.len() == 1 => {
+            let node = status.nodes.iter().find(|node| node.id == *leader);
+            node.map_or_else(|| leader.short(), |node| titled(node.id, "", &node.addresses))
+        }
+        Some(_) => format!("on {} nodes", leaders.len()),
+    }
+}

@@ -1,0 +1,80 @@
+//! A strong bucket through the library: conditional writes, transactions and watches.
+
+use std::time::Duration;
+
+use slipring::prelude::*;
+use slipring::txn::{Condition, Found, Operation, Reply, Txn};
+use slipring::{Watch, Watched};
+
+async fn start(folder: &tempfile::TempDir) -> (Node, Bucket) {
+    let node = Node::builder(folder.path()).default_policy(BucketPolicy::strong()).start().await;
+    let node = node.expect("it starts");
+    let bucket = node.bucket("default").expect("every cluster has it");
+    (node, bucket)
+}
+
+/// The next changes, as keys with their values.
+async fn changes(watch: &mut Watch, count: usize) -> Vec<(Bytes, Option<Bytes>)> {
+    let mut changes = Vec::new();
+    while changes.len() < count {
+        let next = watch.next().await.expect("the log has the revision");
+        changes.extend(next.into_iter().map(|change| (change.key, change.value)));
+    }
+    changes
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn one_of_many_conditional_writes_succeeds() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let (node, bucket) = start(&folder).await;
+    let mut claims = tokio::task::JoinSet::new();
+    for number in 0..16 {
+        let bucket = bucket.clone();
+        claims.spawn(async move {
+            let created = bucket.set_if_absent("name", "free").await.expect("an answer");
+            (created, bucket.compare_and_set("name", "free", number.to_string()).await.expect("an answer"))
+        });
+    }
+    let (created, swapped): (Vec<bool>, Vec<bool>) = claims.join_all().await.into_iter().unzip();
+    assert_eq!([created, swapped].map(|all| all.into_iter().filter(|won| *won).count()), [1, 1]);
+    let local = bucket.with(CallOptions { read_acks: Some(1), ..CallOptions::default() });
+    assert_eq!(local.get("name").await, bucket.get("name").await);
+    node.shutdown().await.expect("it stops");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn watch_after_a_transaction_has_only_later_changes() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let (node, bucket) = start(&folder).await;
+    bucket.set("app/a", "1").await.expect("written");
+    let read = bucket.txn(Txn::new().then(Operation::get("app/a"))).await.expect("an outcome");
+    let found = Found { value: "1".into(), expires_at: None, revision: Some(read.revision) };
+    assert_eq!(read.results, [Reply::Value(Some(found))]);
+    let moving = Txn::new()
+        .when(Condition::revision("app/a", read.revision))
+        .then(Operation::delete("app/a"))
+        .then(Operation::add("other", 2));
+    let moved = bucket.txn(moving.clone()).await.expect("an outcome");
+    assert_eq!((moved.succeeded, moved.revision), (true, read.revision + 2));
+    assert!(!bucket.txn(moving).await.expect("an outcome").succeeded);
+    bucket.set_for("app/b", "2", Duration::from_millis(200)).await.expect("written");
+    let all = [("app/a".into(), None), ("app/b".into(), Some("2".into())), ("app/b".into(), None)];
+    for (after, expected) in [(read.revision, &all[..]), (moved.revision, &all[1..])] {
+        let mut watch = bucket.watch(Watched::prefix("app/".into()).after(after)).await.expect("a watch");
+        let seen = tokio::time::timeout(Duration::from_secs(60), changes(&mut watch, expected.len())).await;
+        assert_eq!(seen.expect("the value expires"), expected);
+    }
+    node.shutdown().await.expect("it stops");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn transaction_above_20_mib_changes_nothing() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let (node, bucket) = start(&folder).await;
+    let half = Bytes::from(vec![0; 11 << 20]);
+    let txn = Txn::new().then(Operation::put("a", half.clone())).then(Operation::put("b", half));
+    let error = bucket.txn(txn).await.expect_err("it is refused");
+    assert!(error.kind == ErrorKind::Invalid && error.message.contains("split it"), "{error}");
+    assert_eq!(bucket.get("a").await, Ok(None));
+    node.shutdown().await.expect("it stops");
+}

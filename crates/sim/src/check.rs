@@ -14,6 +14,7 @@ pub mod no_resurrection;
 pub mod observation;
 pub mod raft;
 pub mod sessions;
+pub(crate) mod shards;
 pub mod spans;
 mod versions;
 

@@ -2,6 +2,7 @@
 
 mod clocks;
 mod disks;
+mod leaders;
 mod majority;
 mod movers;
 mod processes;
@@ -36,6 +37,7 @@ pub(crate) fn carry_out(world: &mut World, now_ms: u64) {
             Event::FillUp { host } => disks::fill_up(world, host),
             Event::Flip(flapping) => ways::flip(world, flapping),
             Event::Rotate(rotation) => rotations::advance(world, rotation),
+            Event::Harm { shard, harm, for_ms } => leaders::harm(world, shard, harm, for_ms),
             Event::Aim(aim) => movers::aim(world, aim),
             Event::KillMover { host, aim } => movers::kill(world, host, aim),
         }
@@ -49,6 +51,9 @@ pub(crate) fn end_all(world: &mut World) {
     world.network.heal();
     for index in 0..world.hosts.len() {
         world.resume(index);
+        if world.host(index).is_stopping {
+            world.kill(index, false);
+        }
         disks::release(world, index);
         let host = world.host(index);
         host.clock.set_skew(0);
@@ -88,6 +93,8 @@ fn begin(world: &mut World, fault: Fault) {
         Fault::SlowDisk { host, by_ms, .. } => disks::slow(world, host, by_ms),
         Fault::HangDisk { host, for_ms } => disks::hang(world, host, for_ms),
         Fault::DamageTable { host } => disks::damage_table(world, host),
+        Fault::DamageLog { host } => disks::damage_log(world, host),
+        Fault::OnLeader { shard, harm, for_ms } => leaders::harm(world, shard, harm, for_ms),
         Fault::FlipBits { host, bits } => disks::flip_bits(world, host, bits),
         Fault::LoseDirectory { host, down_ms } => disks::lose_directory(world, host, down_ms),
         Fault::RollBack { host, down_ms } => disks::roll_back(world, host, down_ms),

@@ -263,6 +263,8 @@ fn end_ms(change: &Exchange<FieldService>) -> u64 {
 
 #[cfg(test)]
 mod tests {
+    use slipring_model::BucketPolicy;
+
     use super::*;
     use crate::plan::{Fault, Plan};
     use crate::run::{Options, find_failure_with};
@@ -311,6 +313,11 @@ mod tests {
     }
 
     #[test]
+    fn fields_survive_faults_on_a_strong_bucket() {
+        Simulation::of(Fields { are_large: false }).bucket(BucketPolicy::strong()).seeds(0..3).run();
+    }
+
+    #[test]
     fn large_keys_move_and_split_whole() {
         let faults = [
             (1_500, Fault::Drain { host: 0, for_ms: 2_500 }),
@@ -319,10 +326,10 @@ mod tests {
             (5_000, Fault::Cut { from: 2, to: 3, for_ms: 800 }),
             (6_000, Fault::Drain { host: 4, for_ms: 1_000 }),
         ];
-        Simulation::of(Fields { are_large: true })
-            .hosts(5)
-            .faults(Plan { faults: faults.into() })
-            .seeds(0..2)
-            .run();
+        let large =
+            Simulation::of(Fields { are_large: true }).hosts(5).faults(Plan { faults: faults.into() });
+        let large = large.seeds(0..2);
+        large.run();
+        large.bucket(BucketPolicy::strong().with_shards(2)).seeds(0..1).run();
     }
 }

@@ -9,9 +9,12 @@ use slipring_node::{Builder, Node};
 
 use crate::journal::Journal;
 use crate::violation::Violation;
+use crate::workload::Workload;
 
 /// The number of a guest's bucket: the first after those that every cluster has.
 pub(crate) const BUCKET: BucketId = BucketId(2);
+/// The part of a disk with the logs and votes of that bucket, if it is strong.
+pub(crate) const LOG_BUCKET: BucketId = BucketId(0x8000_0000 | BUCKET.0);
 /// The name of a guest's bucket.
 pub(crate) const BUCKET_NAME: &str = "guest";
 
@@ -21,11 +24,13 @@ pub(crate) struct GuestClient {
     pub(crate) name: String,
     pub(crate) rng: Rng,
     pub(crate) journal: Arc<Journal>,
+    /// The history of the run, for a guest that also uses the built-in clients.
+    pub(crate) workload: Arc<Workload>,
 }
 
 impl GuestClient {
-    pub(crate) fn new(node: Node, name: String, seed: u64, journal: Arc<Journal>) -> Self {
-        Self { node, name, rng: Rng::with_seed(seed), journal }
+    pub(crate) fn new(node: Node, name: String, seed: u64, workload: Arc<Workload>) -> Self {
+        Self { node, name, rng: Rng::with_seed(seed), journal: Arc::clone(&workload.journal), workload }
     }
 }
 

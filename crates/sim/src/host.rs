@@ -50,6 +50,8 @@ pub(crate) struct Host {
     pub(crate) token: Option<Token>,
     pub(crate) process: Option<Process>,
     pub(crate) is_paused: bool,
+    /// Whether its node was told to shut down.
+    pub(crate) is_stopping: bool,
     /// Time that has passed while it was paused.
     missed: Duration,
     /// How much longer a sync takes, in milliseconds.
@@ -81,6 +83,7 @@ impl Host {
             token: None,
             process: None,
             is_paused: false,
+            is_stopping: false,
             missed: Duration::ZERO,
             sync_delay_ms: Arc::default(),
             guest,
@@ -190,7 +193,7 @@ impl Host {
         };
         network.detach(self.index, !loses_power);
         drop(process);
-        self.is_paused = false;
+        (self.is_paused, self.is_stopping) = (false, false);
         self.missed = Duration::ZERO;
         if !loses_power {
             return 0;

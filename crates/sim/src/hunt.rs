@@ -7,6 +7,7 @@ use crate::guest::GuestFactory;
 use crate::limits::periods;
 use crate::report::Report;
 use crate::run::{Options, find_failure_with};
+use crate::strong::run_strong;
 use crate::{channels, fields, limits, pairs};
 
 /// A mutant, and the seeds that must catch it.
@@ -24,10 +25,12 @@ pub struct Hunt {
     guests: Option<fn() -> GuestFactory>,
     /// A fixed course in place of a plan.
     drill: Option<Drill>,
+    /// Whether the runs are strong ones.
+    is_strong: bool,
 }
 
 /// Every mutant in code that the simulator runs.
-pub const HUNTS: [Hunt; 75] = [
+pub const HUNTS: [Hunt; 81] = [
     hunt(Mutant::AckBeforeStored, 10, None),
     hunt(Mutant::AckBeforeSync, 10, Some(include_str!("../plans/blackout.json"))),
     hunt(Mutant::CountHintAsAck, 20, Some(include_str!("../plans/isolations.json"))),
@@ -104,10 +107,21 @@ pub const HUNTS: [Hunt; 75] = [
     hunt(Mutant::KeepReplaced, 3, None).during(drills::cache::run),
     hunt(Mutant::SkipRebuild, 3, None).during(drills::damaged_table::run),
     hunt(Mutant::IgnoreHungDisk, 3, None).during(drills::hung_disk::run),
+    hunt(Mutant::ReadWithoutQuorum, 10, Some(include_str!("../plans/frozen_leaders.json"))).strong().from(3),
+    hunt(Mutant::AckEntryBeforeSync, 10, Some(include_str!("../plans/blackout_with_slow_disks.json")))
+        .strong()
+        .from(4),
+    hunt(Mutant::RunRepeatAgain, 10, Some(include_str!("../plans/leaders_die_with_slow_disks.json")))
+        .strong(),
+    hunt(Mutant::RunBeforeApplied, 10, Some(include_str!("../plans/leaders_die_with_slow_disks.json")))
+        .strong()
+        .from(1),
+    hunt(Mutant::ExpireWithoutEntry, 10, None).strong(),
+    hunt(Mutant::ReuseRaftId, 10, Some(include_str!("../plans/lost_log.json"))).strong(),
 ];
 
 const fn hunt(mutant: Mutant, seeds: u64, plan: Option<&'static str>) -> Hunt {
-    Hunt { mutant, seeds, first: 0, plan, guests: None, drill: None }
+    Hunt { mutant, seeds, first: 0, plan, guests: None, drill: None, is_strong: false }
 }
 
 impl Hunt {
@@ -123,6 +137,10 @@ impl Hunt {
         Self { drill: Some(drill), ..self }
     }
 
+    const fn strong(self) -> Self {
+        Self { is_strong: true, ..self }
+    }
+
     /// The first run that catches the mutant; `None` when it survives.
     #[must_use]
     pub fn run(&self) -> Option<Report> {
@@ -134,6 +152,9 @@ impl Hunt {
             return seeds
                 .map(|seed| drills::run(drill, seed, options.mutant))
                 .find(|report| report.verdict.is_err());
+        }
+        if self.is_strong {
+            return seeds.map(|seed| run_strong(seed, &options)).find(|report| report.verdict.is_err());
         }
         find_failure_with(seeds, &options, self.guests.map(|guests| guests()).as_ref())
     }
@@ -150,6 +171,7 @@ mod tests {
         let is_elsewhere =
             |mutant: &Mutant| *mutant == Mutant::ShowSecretFirst || Mutant::OF_PERMISSIONS.contains(mutant);
         assert!(Mutant::ALL.iter().all(|mutant| is_hunted(mutant) != is_elsewhere(mutant)));
+        assert!(Mutant::OF_SHARDS.iter().all(is_hunted));
         for json in HUNTS.iter().filter_map(|hunt| hunt.plan) {
             serde_json::from_str::<crate::Plan>(json).expect("a plan");
         }

@@ -100,7 +100,8 @@ impl<S: Scenario> Simulation<S> {
         }
     }
 
-    /// Uses a bucket with this policy instead. Its service is set to the scenario's.
+    /// Uses a bucket with this policy instead. Its service is set to the scenario's. With [`BucketPolicy::strong`], every run
+    /// also checks the invariants of Raft for each shard.
     #[must_use]
     pub fn bucket(mut self, policy: BucketPolicy) -> Self {
         self.policy = policy;
@@ -192,6 +193,16 @@ mod tests {
         fn check(&self, _: &[Exchange<Kv>]) -> Result<(), String> {
             Ok(())
         }
+    }
+
+    #[test]
+    fn replicas_of_a_strong_bucket_are_checked_too() {
+        let mut simulation = Simulation::of(Blind).bucket(BucketPolicy::strong().with_shards(2)).seeds(0..2);
+        simulation.run();
+        let blackout = crate::Fault::KillAll { down_ms: 500, loses_power: true };
+        simulation = simulation.faults(Plan { faults: vec![(2_000, blackout)] });
+        simulation.options.mutant = Some(Mutant::SyncNothing);
+        assert!(simulation.first_failure().is_some(), "disks that lose committed entries");
     }
 
     #[test]

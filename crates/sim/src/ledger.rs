@@ -24,7 +24,7 @@ pub(crate) struct Ledger {
     damaged: BTreeSet<usize>,
     /// Nodes that never run again: they left, or their data directory is lost.
     retired: BTreeSet<NodeId>,
-    /// When the layout group first lost its majority.
+    /// When the layout group or a shard first lost its majority.
     majority_lost_ms: Option<u64>,
     /// Hosts that were lost with a majority.
     lost: BTreeSet<usize>,
@@ -124,7 +124,7 @@ impl Ledger {
         &self.lost
     }
 
-    /// When the layout group first lost its majority.
+    /// When the layout group or a shard first lost its majority.
     pub(crate) fn majority_lost_ms(&self) -> Option<u64> {
         self.majority_lost_ms
     }

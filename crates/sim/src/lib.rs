@@ -3,7 +3,8 @@
 //! A run is a seed: the same seed gives the same trace, byte for byte. Reading order: `run` is the way in and lists the
 //! phases; `plan` has the faults and their times, `faults` carries them out, `ledger` keeps their effects. `world` is the
 //! hosts and their network, `time` moves them. `workload` is the clients and `history` their operations; each rule in
-//! `check` has its own file. `pure` runs the machines of the data path without nodes, many times faster.
+//! `check` has its own file. `pure` runs the machines of the data path without nodes, many times faster. `strong` has the
+//! runs on a strong bucket.
 
 // Clippy runs without the flag, and so shows that no other crate needs it.
 #[cfg(not(any(tokio_unstable, clippy, doc)))]
@@ -36,6 +37,7 @@ mod recovery;
 mod report;
 mod run;
 mod shrink;
+mod strong;
 mod supervisor;
 mod time;
 mod violation;
@@ -46,9 +48,10 @@ pub use fastrand::Rng;
 pub use history::{Action, BucketKind, History, Operation, Outcome};
 pub use hunt::{HUNTS, Hunt};
 pub use kit::{Answer, Exchange, Scenario, Simulation};
-pub use plan::{Crash, Fault, Part, Plan, RotationStep, Victims};
+pub use plan::{Crash, Fault, Harm, Part, Plan, RotationStep, Victims};
 pub use report::Report;
 pub use run::{Options, find_failure, run, run_all};
 pub use shrink::shrink;
 pub use slipring_model::Mutant;
+pub use strong::{run_all_strong, run_strong};
 pub use violation::Violation;

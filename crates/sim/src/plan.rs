@@ -6,12 +6,13 @@ mod fault;
 mod majority;
 mod network;
 mod shape;
+mod shards;
 
 use serde::{Deserialize, Serialize};
 
 use draw::Draw;
 
-pub use fault::{Crash, Fault, Part, RotationStep, Victims};
+pub use fault::{Crash, Fault, Harm, Part, RotationStep, Victims};
 
 /// Copies with which a majority survives the loss of one.
 const COPIES_ENOUGH: u8 = 3;
@@ -52,6 +53,24 @@ impl Plan {
         clocks::jump(&mut plan, draw);
         network::relocate(&mut plan, draw);
         draw::sicken_disks(&mut plan, draw);
+        plan.sort();
+        plan
+    }
+
+    /// The plan of a strong run: the faults of every run, and more for the leaders and the replicas of shards.
+    pub(crate) fn draw_strong(seed: u64, hosts: usize, storm_ms: u64) -> Self {
+        let draw = Draw { seed, hosts, storm_ms };
+        let mut plan = Self::draw(seed, hosts, storm_ms);
+        shape::change_copies(&mut plan, draw);
+        majority::lose(&mut plan, draw);
+        shards::aim_copies(&mut plan);
+        shards::damage(&mut plan, draw);
+        shards::harm_leaders(&mut plan, draw);
+        shards::vary(&mut plan, draw);
+        shape::kill_movers(&mut plan, draw);
+        clocks::skew(&mut plan, draw);
+        clocks::jump(&mut plan, draw);
+        network::relocate(&mut plan, draw);
         plan.sort();
         plan
     }

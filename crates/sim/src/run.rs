@@ -11,6 +11,7 @@ mod heal;
 mod leaderless;
 mod membership;
 mod probe;
+mod shards;
 mod storm;
 mod trust;
 
@@ -30,6 +31,7 @@ use crate::violation::Violation;
 use crate::world::{Size, World};
 
 pub(crate) use build::form_cluster;
+pub(crate) use check::operations_before;
 pub(crate) use probe::probe;
 pub(crate) use storm::inject_faults;
 
@@ -61,8 +63,15 @@ impl Default for Options {
     }
 }
 
+impl Options {
+    /// How many hosts form the cluster of a seed.
+    pub(crate) fn founders(&self, seed: u64) -> usize {
+        self.hosts.unwrap_or(if seed % 5 == 4 { 5 } else { 3 })
+    }
+}
+
 /// The course of a run, from the first process to the last check.
-fn course(world: &mut World, plan: &Plan, storm_ms: u64) -> Result<(), Violation> {
+pub(crate) fn course(world: &mut World, plan: &Plan, storm_ms: u64) -> Result<(), Violation> {
     if plan.is_protected() {
         trust::protect(world);
     }
@@ -90,8 +99,10 @@ fn course(world: &mut World, plan: &Plan, storm_ms: u64) -> Result<(), Violation
 /// The last phases of a run with a guest, which has rules of its own.
 fn finish_guest(world: &mut World, guest: &Arc<dyn Guest>) -> Result<(), Violation> {
     guest::send_last_requests(world, guest)?;
-    converge::remove_leftovers(world)?;
-    converge::agree(world)?;
+    match world.shard_count() {
+        Some(count) => shards::converge(world, count)?,
+        None => converge::remove_leftovers(world).and_then(|()| converge::agree(world))?,
+    }
     crate::check::check_layouts(&world.observations)?;
     guest.check()
 }
@@ -104,7 +115,7 @@ pub fn run(seed: u64, options: &Options) -> Report {
 
 /// Runs one seed with a guest's service and clients instead of the built-in ones.
 pub(crate) fn run_with(seed: u64, options: &Options, guest: Option<&GuestFactory>) -> Report {
-    let founders = options.hosts.unwrap_or(if seed % 5 == 4 { 5 } else { 3 });
+    let founders = options.founders(seed);
     let plan = options.plan.clone().unwrap_or_else(|| match guest {
         Some(_) => Plan::draw(seed, founders, options.storm_ms),
         None => Plan::draw_all(seed, founders, options.storm_ms),
@@ -185,13 +196,23 @@ pub(crate) fn find_failure_with(
 
 /// Runs many seeds on this many threads. Calls `each` with every report, in no order.
 pub fn run_all(seeds: Range<u64>, threads: usize, options: &Options, each: impl FnMut(Report) + Send) {
+    run_each(seeds, threads, |seed| run(seed, options), each);
+}
+
+/// Calls `run` for many seeds on this many threads, and `each` with every report.
+pub(crate) fn run_each(
+    seeds: Range<u64>,
+    threads: usize,
+    run: impl Fn(u64) -> Report + Sync,
+    each: impl FnMut(Report) + Send,
+) {
     let (seeds, each) = (Mutex::new(seeds), Mutex::new(each));
     std::thread::scope(|scope| {
         for _ in 0..threads.max(1) {
             scope.spawn(|| {
                 loop {
                     let Some(seed) = seeds.lock().next() else { return };
-                    let report = run(seed, options);
+                    let report = run(seed);
                     (*each.lock())(report);
                 }
             });

@@ -71,8 +71,7 @@ fn start_clients(world: &mut World, host: usize) {
     }
     let Some(node) = world.node(host) else { return };
     let (workload, guest) = (Arc::clone(&world.workload), world.guest.clone());
-    let (seed, journal) = (world.seed, Arc::clone(&world.journal));
-    let life = world.host(host).lives();
+    let (seed, life) = (world.seed, world.host(host).lives());
     let Some(process) = &mut world.host(host).process else { return };
     process.has_clients = true;
     for number in 0..CLIENTS_PER_HOST {
@@ -86,7 +85,7 @@ fn start_clients(world: &mut World, host: usize) {
                 process.runtime.spawn(client.run());
             }
             Some(guest) => {
-                let client = GuestClient::new(node.clone(), name, seed, Arc::clone(&journal));
+                let client = GuestClient::new(node.clone(), name, seed, Arc::clone(&workload));
                 process.runtime.spawn(Arc::clone(guest).work(client));
             }
         }

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
+use crate::check::shards::View;
 use crate::violation::Violation;
 use crate::world::{TICK_MS, World};
 use crate::{faults, operator, recovery, supervisor};
@@ -24,7 +25,7 @@ impl World {
             let network = Arc::clone(&self.network);
             self.host(host).run(&network, Duration::from_millis(tick_ms));
             supervisor::look_after(self, host)?;
-            self.observe(host, now_ms);
+            self.observe(host, now_ms)?;
         }
         faults::watch_clocks(self, now_ms);
         operator::act(self);
@@ -33,16 +34,24 @@ impl World {
         Ok(())
     }
 
-    /// Notes the node and the layout of a member that is up.
-    fn observe(&mut self, host: usize, now_ms: u64) {
+    /// Notes the node, the layout and the shards of a member that is up.
+    fn observe(&mut self, host: usize, now_ms: u64) -> Result<(), Violation> {
         if self.ledger.is_excluded(host) {
-            return;
+            return Ok(());
         }
-        let Some(node) = self.node(host) else { return };
+        let Some(node) = self.node(host) else { return Ok(()) };
         let observed = self.host(host);
         observed.node_id = node.id();
         let (number, life) = (observed.number(), observed.lives());
         self.observations.observe(number, life, now_ms, &node);
+        // A shard that has lost its majority continues from an older state.
+        if self.shard_count().is_none() || self.ledger.majority_lost_ms().is_some() {
+            return Ok(());
+        }
+        let view = |shard| View::of(node.id(), &shard);
+        node.shards()
+            .into_iter()
+            .try_for_each(|shard| self.shard_views.note(number, view(shard), &self.journal))
     }
 
     /// Moves time on.

@@ -4,6 +4,7 @@
 
 mod kv;
 mod redis;
+mod strong;
 
 use std::any::Any;
 use std::collections::BTreeMap;
@@ -22,6 +23,8 @@ use slipring_node::{CallOptions, Node};
 use crate::history::{Action, BucketKind, History, Operation, Outcome};
 use crate::journal::Journal;
 use redis::Redis;
+
+pub(crate) use strong::STRONG;
 
 /// Registers that half of the operations use.
 const HOT_KEYS: usize = 3;
@@ -42,7 +45,7 @@ const TTL_MS: std::ops::Range<u64> = 50..2_000;
 /// The state that the clients of a run share.
 pub(crate) struct Workload {
     pub(crate) history: History,
-    journal: Arc<Journal>,
+    pub(crate) journal: Arc<Journal>,
     is_open: AtomicBool,
     is_resting: AtomicBool,
     /// Whether Redis clients send increments in transactions.
@@ -60,7 +63,7 @@ pub(crate) struct Client {
     name: String,
     rng: Rng,
     operations: u64,
-    /// The last known value of each register in the bucket of single copies.
+    /// The last known value of each register in the linearizable bucket.
     known: BTreeMap<String, Option<String>>,
     /// The connections to the Redis gateway, if this client uses it.
     redis: Option<Redis>,
@@ -183,7 +186,7 @@ impl Client {
                     let action = self.draw_action();
                     self.act(bucket, key, action).await;
                 }
-                BucketKind::Single => self.compare(key).await,
+                BucketKind::Single => self.compare(bucket, key).await,
                 BucketKind::Siblings => self.resolve(key).await,
             }
         }
@@ -216,6 +219,7 @@ impl Client {
             actions.insert(key, action);
         }
         if actions.len().is_multiple_of(3) {
+            self.keep_one_shard(bucket, &mut actions);
             return self.send_with_many_keys(bucket, actions).await;
         }
         let numbers: Vec<_> =
@@ -311,8 +315,8 @@ impl Client {
         self.act(bucket, key, action).await;
     }
 
-    /// Performs one operation on a register of the bucket of single copies, and remembers the value.
-    async fn compare(&mut self, key: String) {
+    /// Performs one operation on a register of a linearizable bucket, and remembers the value.
+    async fn compare(&mut self, bucket: BucketKind, key: String) {
         let action = match self.rng.u8(..10) {
             0..=2 => Action::Set { value: self.fresh_value(), expires_at: None },
             3..=5 => {
@@ -323,7 +327,7 @@ impl Client {
             _ => Action::Get,
         };
         let written = action.value().map(str::to_owned);
-        match self.act(BucketKind::Single, key.clone(), action).await {
+        match self.act(bucket, key.clone(), action).await {
             Outcome::Written => self.known.insert(key, written),
             Outcome::Found(value) => self.known.insert(key, value),
             Outcome::NothingThere => self.known.insert(key, None),

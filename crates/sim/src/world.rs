@@ -15,6 +15,7 @@ use slipring_node::Node;
 use slipring_ring::Layout;
 
 use crate::check::Observations;
+use crate::check::shards::ShardViews;
 use crate::guest::Guest;
 use crate::host::Host;
 use crate::journal::Journal;
@@ -29,6 +30,15 @@ pub(crate) use outage::Outage;
 /// How far a tick moves time, in milliseconds.
 pub(crate) const TICK_MS: u64 = 2;
 
+/// Counters of the nodes that show how faults have affected shards, and the name of each in a report.
+const SHARD_EVENTS: [(&str, &str); 5] = [
+    ("slipring_shard_repeats_total ", "writes repeated"),
+    ("slipring_shard_repeats_found_total ", "repeated writes that had run"),
+    ("slipring_shard_pages_fetched_total ", "pages fetched"),
+    ("slipring_shard_logs_lost_total ", "logs lost"),
+    ("slipring_shard_differences_total ", "ranges that differed"),
+];
+
 /// The state of a run.
 pub(crate) struct World {
     pub(crate) seed: u64,
@@ -42,12 +52,15 @@ pub(crate) struct World {
     pub(crate) workload: Arc<Workload>,
     /// The service and the clients that are at work instead of the built-in ones.
     pub(crate) guest: Option<Arc<dyn Guest>>,
+    shard_count: Option<u8>,
     pub(crate) agenda: Agenda,
     pub(crate) ledger: Ledger,
     pub(crate) orders: Orders,
     pub(crate) outage: Outage,
     /// The layouts that hosts worked with, and their views of the layout group.
     pub(crate) observations: Observations,
+    /// The states of the replicas of shards, as far as rules need them.
+    pub(crate) shard_views: ShardViews,
     /// How long clients rested because a host slept.
     pub(crate) rested_ms: u64,
 }
@@ -73,6 +86,7 @@ impl World {
             hosts: (0..hosts).map(host).collect(),
             network: Arc::new(Network::new(seed, hosts, Arc::clone(&journal))),
             workload: Arc::new(Workload::new(Arc::clone(&journal))),
+            shard_count: guest.as_ref().and_then(|guest| guest.policy().shards()),
             guest,
             journal,
             agenda: Agenda::default(),
@@ -80,6 +94,7 @@ impl World {
             orders: Orders::default(),
             outage: Outage::default(),
             observations: Observations::default(),
+            shard_views: ShardViews::default(),
             rested_ms: 0,
         }
     }
@@ -91,6 +106,21 @@ impl World {
 
     pub(crate) fn host(&mut self, index: usize) -> &mut Host {
         self.hosts.get_mut(index).expect("plans and loops stay within the hosts")
+    }
+
+    /// The number of shards, if the guest's bucket is strong.
+    pub(crate) fn shard_count(&self) -> Option<u8> {
+        self.shard_count
+    }
+
+    /// Adds a node's counters about shards to the journal. They end with its process.
+    pub(crate) fn count_shard_events(&self, host: usize) {
+        let Some(node) = self.node(host).filter(|_| self.shard_count.is_some()) else { return };
+        let metrics = node.metrics();
+        for (metric, name) in SHARD_EVENTS {
+            let values = metrics.lines().filter_map(|line| line.strip_prefix(metric));
+            self.journal.count(name, values.filter_map(|value| value.parse::<u64>().ok()).sum());
+        }
     }
 
     /// A host's node, when it is up.
@@ -149,6 +179,7 @@ impl World {
 
     /// Ends a host's process, if one is up. With `loses_power` the host loses its unsynced data.
     pub(crate) fn kill(&mut self, host: usize, loses_power: bool) {
+        self.count_shard_events(host);
         let network = Arc::clone(&self.network);
         let killed = self.host(host);
         if killed.process.is_none() {
@@ -161,6 +192,8 @@ impl World {
         if loses_power {
             self.journal.count("power losses", 1);
             self.ledger.lose_unsynced(host);
+            let number = self.host(host).number();
+            self.shard_views.lose_unsynced(number);
         }
     }
 

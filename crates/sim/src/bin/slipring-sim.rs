@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use clap::Parser;
 use indicatif::{ProgressBar, ProgressStyle};
-use slipring_sim::{HUNTS, Mutant, Options, Plan, Report, run, run_all, shrink};
+use slipring_sim::{HUNTS, Mutant, Options, Plan, Report, run, run_all, run_all_strong, run_strong, shrink};
 
 /// Runs that shrinking a failure may take.
 const SHRINK_TRIES: usize = 60;
@@ -30,6 +30,9 @@ struct Cli {
     /// Start with this seed.
     #[arg(long, default_value_t = 0)]
     from: u64,
+    /// Let the clients use a strong bucket. These runs have plans of their own.
+    #[arg(long)]
+    strong: bool,
     /// Read the faults from this file instead of drawing them. Failing runs write such files.
     #[arg(long)]
     plan: Option<PathBuf>,
@@ -58,6 +61,12 @@ struct Cli {
     /// Run this many simulations at a time.
     #[arg(long, default_value_t = 2)]
     threads: usize,
+}
+
+impl Cli {
+    fn run(&self, seed: u64, options: &Options) -> Report {
+        if self.strong { run_strong(seed, options) } else { run(seed, options) }
+    }
 }
 
 /// The sum of many runs.
@@ -94,7 +103,7 @@ fn start(cli: &Cli) -> Result<usize, String> {
     let mutant = cli.mutant.as_deref().map(mutant).transpose()?;
     let options = Options { hosts: cli.hosts, plan, mutant, ..Options::default() };
     let sum = match cli.seed {
-        Some(seed) => one(seed, &options, cli.trace),
+        Some(seed) => one(cli.run(seed, &options), cli.trace),
         None => many(cli, &options),
     };
     if let Some(path) = &cli.figures {
@@ -110,8 +119,7 @@ fn start(cli: &Cli) -> Result<usize, String> {
     Ok(sum.failures.len())
 }
 
-fn one(seed: u64, options: &Options, is_traced: bool) -> Sum {
-    let report = run(seed, options);
+fn one(report: Report, is_traced: bool) -> Sum {
     if is_traced {
         report.trace.iter().for_each(|line| println!("{line}"));
     }
@@ -124,11 +132,16 @@ fn many(cli: &Cli, options: &Options) -> Sum {
     let style = ProgressStyle::with_template("{bar:40} {pos}/{len} seeds, {per_sec}, {eta} left  {msg}");
     let bar = ProgressBar::new(cli.seeds).with_style(style.expect("the template is valid"));
     let (mut sum, began) = (Sum { threads: cli.threads, ..Sum::default() }, Instant::now());
-    run_all(cli.from..cli.from + cli.seeds, cli.threads, options, |report| {
+    let each = |report| {
         sum.add(report);
         bar.set_message(format!("{} failed", sum.failures.len()));
         bar.inc(1);
-    });
+    };
+    let seeds = cli.from..cli.from + cli.seeds;
+    match cli.strong {
+        true => run_all_strong(seeds, cli.threads, options, each),
+        false => run_all(seeds, cli.threads, options, each),
+    }
     bar.finish_and_clear();
     sum.took = began.elapsed();
     sum.rows().iter().for_each(|(name, figure)| println!("{figure:>12}  {name}"));
@@ -205,13 +218,14 @@ fn write_figures(path: &Path, sum: &Sum) -> Result<(), String> {
 /// Writes the story and the plan of a failing run, shrunk, and prints how to replay it.
 fn tell(report: &Report, options: &Options, cli: &Cli) -> Result<(), String> {
     let faults = report.plan.faults.len();
-    let again = |seed, plan| run(seed, &Options { plan: Some(plan), ..options.clone() });
+    let again = |seed, plan| cli.run(seed, &Options { plan: Some(plan), ..options.clone() });
     let tries = if cli.no_shrink { 0 } else { SHRINK_TRIES };
     let least = shrink(report.clone(), tries, again);
     let failed = |error: std::io::Error| format!("{}: {error}", cli.stories.display());
     fs::create_dir_all(&cli.stories).map_err(failed)?;
-    let story = cli.stories.join(format!("seed-{}.txt", least.seed));
-    let plan = cli.stories.join(format!("seed-{}.plan.json", least.seed));
+    let (name, flag) = if cli.strong { ("strong", " --strong") } else { ("seed", "") };
+    let story = cli.stories.join(format!("{name}-{}.txt", least.seed));
+    let plan = cli.stories.join(format!("{name}-{}.plan.json", least.seed));
     let json = serde_json::to_string_pretty(&least.plan).expect("a plan is plain data");
     fs::write(&plan, json).map_err(failed)?;
     fs::write(&story, least.story()).map_err(failed)?;
@@ -221,7 +235,7 @@ fn tell(report: &Report, options: &Options, cli: &Cli) -> Result<(), String> {
     println!("  {} of {faults} faults are enough for that:", least.plan.faults.len());
     least.plan.faults.iter().for_each(|(at, fault)| println!("    {at:>6} ms  {fault:?}"));
     println!("  story:  {}", story.display());
-    println!("  replay: cargo xtask sim --seed {} --plan {} --trace", least.seed, plan.display());
+    println!("  replay: cargo xtask sim{flag} --seed {} --plan {} --trace", least.seed, plan.display());
     Ok(())
 }
 

@@ -1,4 +1,4 @@
-//! Linearizability: a key of which there is one copy behaves as if every operation happened at one instant
+//! Linearizability: a key of a strong bucket, or with one copy, behaves as if every operation happened at one instant
 //! between its call and its answer.
 //!
 //! Keys are independent, so each is decided by itself. An operation with an unknown outcome may happen at any time after its
@@ -37,14 +37,25 @@ pub struct Decided {
 /// # Errors
 /// The first key that is not linearizable.
 pub fn check(operations: &[Operation], terms: &Terms) -> Result<Decided, Violation> {
-    let mut decided = Decided::default();
     if terms.fresh(BucketKind::Single) != Fresh::Always {
-        return Ok(decided);
+        return Ok(Decided::default());
     }
-    let single = operations.iter().filter(|operation| operation.bucket == BucketKind::Single);
-    let keys: BTreeMap<_, _> = by_key(single);
+    check_bucket(operations, BucketKind::Single, terms)
+}
+
+/// Checks every key of a bucket. A value that was seen expired never returns, however wrong the clocks are.
+pub(crate) fn check_bucket(
+    operations: &[Operation],
+    bucket: BucketKind,
+    terms: &Terms,
+) -> Result<Decided, Violation> {
+    let mut decided = Decided::default();
+    let keys: BTreeMap<_, _> = by_key(operations.iter().filter(|operation| operation.bucket == bucket));
     for ((_, key), operations) in keys {
-        match check_key(&operations, STEPS_MAX) {
+        let mut spans = spans(&operations);
+        let places = operations.iter().enumerate();
+        spans.extend(places.filter_map(|(place, operation)| model::expiry(place, operation, terms.skew_ms)));
+        match search(&spans, STEPS_MAX) {
             Verdict::Linearizable => decided.keys += 1,
             Verdict::Undecided => decided.undecided += 1,
             Verdict::Broken { stuck_at } => {
@@ -62,9 +73,11 @@ pub fn check(operations: &[Operation], terms: &Terms) -> Result<Decided, Violati
 /// Decides the operations of one key, trying at most `steps_max` times to place one of them.
 #[must_use]
 pub fn check_key(operations: &[&Operation], steps_max: u64) -> Verdict {
-    let operations = operations.iter().enumerate();
-    let spans: Vec<_> = operations.filter_map(|(place, operation)| model::span(place, operation)).collect();
-    search(&spans, steps_max)
+    search(&spans(operations), steps_max)
+}
+
+fn spans<'h>(operations: &[&'h Operation]) -> Vec<Span<'h>> {
+    operations.iter().enumerate().filter_map(|(place, operation)| model::span(place, operation)).collect()
 }
 
 #[cfg(test)]

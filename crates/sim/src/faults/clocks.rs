@@ -14,7 +14,8 @@ pub(super) fn skew(world: &mut World, host: usize, by_ms: i64) {
 
 pub(super) fn jump(world: &mut World, host: usize, by_ms: i64) {
     world.host(host).clock.set_jump(by_ms);
-    if by_ms < 0 {
+    // The time of a shard stands still while the clocks of its leader disagree, so any jump can delay an expiry there.
+    if by_ms < 0 || world.shard_count().is_some() {
         world.ledger.jump_clock_back();
     }
     world.journal.count("clock jumps and back", 1);

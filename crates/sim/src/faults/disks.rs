@@ -1,9 +1,10 @@
 //! Disks that fail, fill up, get slow, hang, flip bits, or return with old content or none.
 
 use slipring_model::{Position, Room};
-use slipring_ring::NodeState;
+use slipring_ring::{NodeState, Replica};
 use slipring_storage::Error;
 
+use crate::guest::{BUCKET, LOG_BUCKET};
 use crate::history::BucketKind;
 use crate::operator;
 use crate::world::{Event, World};
@@ -75,6 +76,11 @@ pub(super) fn damage_table(world: &mut World, host: usize) {
     world.journal.count("damaged tables", 1);
 }
 
+pub(super) fn damage_log(world: &mut World, host: usize) {
+    world.host(host).disks.cells.damage_table(LOG_BUCKET, &(Position(0)..=Position(u64::MAX)));
+    world.journal.count("damaged logs", 1);
+}
+
 pub(super) fn flip_bits(world: &mut World, host: usize, bits: u8) {
     world.ledger.damage_disk(host);
     let (seed, now_ms) = (world.seed, world.journal.now_ms());
@@ -89,6 +95,9 @@ pub(super) fn flip_bits(world: &mut World, host: usize, bits: u8) {
 /// Kills a host and empties its disks. It returns as a new node: in two of three seeds as a spare that replaces the
 /// old one, else with a share of its own while the old one is given up.
 pub(super) fn lose_directory(world: &mut World, host: usize, down_ms: u64) {
+    if world.shard_count().is_some() && ends_a_majority(world, host) {
+        world.ledger.lose_majority(world.journal.now_ms());
+    }
     world.kill(host, false);
     world.host(host).disks.replace();
     world.ledger.lose_unsynced(host);
@@ -101,6 +110,20 @@ pub(super) fn lose_directory(world: &mut World, host: usize, down_ms: u64) {
         false => operator::set_state(world, host, NodeState::Lost),
     }
     world.schedule(down_ms, Event::Start { host });
+}
+
+/// Whether most replicas of some shard are gone without this host, in any layout that is in use.
+fn ends_a_majority(world: &World, host: usize) -> bool {
+    let Some(node) = world.hosts.get(host).map(|host| host.node_id) else { return false };
+    let is_lost = |replica: &&Replica| replica.node == node || world.ledger.retired().contains(&replica.node);
+    let is_most = |replicas: &[Replica]| replicas.iter().filter(is_lost).count() > replicas.len() / 2;
+    let latest = world.observations.all().iter().max_by_key(|seen| seen.layout.epoch());
+    let mut layouts = world.layouts().map(|(_, layout)| layout).chain(latest.map(|seen| seen.layout.clone()));
+    layouts.any(|layout| {
+        let shards = 0..world.shard_count().unwrap_or(0);
+        let mut holders = shards.filter_map(|shard| layout.shard_holders(BUCKET, shard));
+        holders.any(|holders| is_most(&holders.replicas) || is_most(holders.target()))
+    })
 }
 
 /// Kills a host and starts it with the copy of its disks; the members must keep it out. If the cluster cannot tell the

@@ -7,6 +7,11 @@ use slipring_wire::{Frame, Message, Request};
 
 /// How much later than the first frame the second one arrives, in milliseconds.
 pub(super) const LATER_MS: std::ops::Range<u64> = 0..400;
+/// A message about a shard begins with the id of the shard, and then has the number of its kind. The first 128 buckets have
+/// ids of this length.
+const SHARD_ID_BYTES: usize = 3;
+/// The kind with requests to execute. Peers exchange this number, so it never changes.
+const REQUESTS_FOR_LEADER: u8 = 3;
 
 /// A frame with those messages that may be repeated; `None` if there are none.
 pub(super) fn echo(frame: &Bytes) -> Option<Bytes> {
@@ -17,6 +22,9 @@ pub(super) fn echo(frame: &Bytes) -> Option<Bytes> {
 
 fn may_be_repeated(message: &Message) -> bool {
     let Message::Request { request, .. } = message else { return true };
+    if let Request::Shard(bytes) = request {
+        return bytes.get(SHARD_ID_BYTES) != Some(&REQUESTS_FOR_LEADER);
+    }
     !matches!(
         request,
         Request::Execute(_)

@@ -268,6 +268,41 @@ pub enum Fault {
         /// The host.
         host: usize,
     },
+    /// The tables with a host's logs and votes of a strong bucket become unreadable.
+    DamageLog {
+        /// The host.
+        host: usize,
+    },
+    /// A fault strikes the leader of a shard of the strong bucket. If the shard has no leader, the fault waits for one.
+    OnLeader {
+        /// The shard, modulo the number of shards.
+        shard: u8,
+        /// The fault.
+        harm: Harm,
+        /// How long it lasts.
+        for_ms: u64,
+    },
+}
+
+/// The fault that strikes a leader.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Harm {
+    /// Its process dies.
+    Kill,
+    /// Its machine dies, and loses unsynced data.
+    PowerLoss,
+    /// Its node shuts down as for an upgrade.
+    Stop,
+    /// It stands still.
+    Pause,
+    /// It stands still, and hears nothing for a moment afterwards. So it believes that it leads while it has a successor.
+    Freeze,
+    /// No messages reach it or leave it.
+    Isolate,
+    /// No messages reach it, but its own arrive. So the others commit entries of which it hears nothing.
+    Deafen,
+    /// Its messages do not arrive, but those of the others do. So its log gets entries that no other replica has.
+    Mute,
 }
 
 /// The part of a node in moving a partition.

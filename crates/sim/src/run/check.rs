@@ -69,7 +69,7 @@ pub(super) fn apply_rules(world: &World, terms: &Terms) -> Result<(), Violation>
 }
 
 /// The operations that had begun by this time, with the answers until then.
-fn operations_before(operations: &[Operation], end_ms: u64) -> Vec<Operation> {
+pub(crate) fn operations_before(operations: &[Operation], end_ms: u64) -> Vec<Operation> {
     let begun = operations.iter().filter(|operation| operation.start_ms < end_ms);
     let as_known = |operation: &Operation| {
         let end = operation.end.clone().filter(|(ended_ms, _)| *ended_ms < end_ms);

@@ -107,7 +107,7 @@ fn range(layout: &Layout, partition: PartitionId) -> RangeInclusive<Position> {
     partition.start(layout.bits())..=partition.end(layout.bits())
 }
 
-fn records(
+pub(super) fn records(
     engine: &dyn Engine,
     bucket: BucketId,
     range: RangeInclusive<Position>,

@@ -30,7 +30,8 @@ pub(super) fn send_last_requests(world: &mut World, guest: &Arc<dyn Guest>) -> R
 /// Whether a host answers all last requests now; if not, some time has passed.
 fn answers(world: &mut World, host: usize, guest: &Arc<dyn Guest>) -> Result<bool, Violation> {
     if let Some(node) = world.node(host) {
-        let client = GuestClient::new(node, format!("reader-{host}"), world.seed, Arc::clone(&world.journal));
+        let client =
+            GuestClient::new(node, format!("reader-{host}"), world.seed, Arc::clone(&world.workload));
         if world.run_task(host, TASK_MS, Arc::clone(guest).finish(client))? == Some(true) {
             return Ok(true);
         }

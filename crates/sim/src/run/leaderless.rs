@@ -16,7 +16,7 @@ const SERVING_MS: u64 = 10_000;
 
 /// Holds the recovery back until every write has succeeded that needs no leader.
 pub(super) fn serve(world: &mut World) -> Result<(), Violation> {
-    if !recovery::is_majority_lost(world) {
+    if world.shard_count().is_some() || !recovery::is_majority_lost(world) {
         return Ok(());
     }
     world.outage.is_prolonged = true;

@@ -22,6 +22,8 @@ pub(crate) struct Redis {
     /// Kept as long as the port, which would stop without it.
     stopping: Option<watch::Sender<bool>>,
     name: String,
+    /// Whether the client's bucket is strong.
+    is_strong: bool,
     connections: BTreeMap<BucketKind, Connection>,
     workload: Arc<Workload>,
 }
@@ -46,8 +48,9 @@ enum Reply {
 impl Redis {
     pub(crate) fn new(node: Node, name: String, workload: Arc<Workload>) -> Self {
         let (stopping, is_stopping) = watch::channel(false);
+        let is_strong = node.layout().shards().next().is_some();
         let port = Port::new(node, is_stopping).expect("valid commands");
-        Self { port, stopping: Some(stopping), name, connections: BTreeMap::new(), workload }
+        Self { port, stopping: Some(stopping), name, is_strong, connections: BTreeMap::new(), workload }
     }
 
     /// Performs one action; `None` if Redis has no command for it.
@@ -59,8 +62,9 @@ impl Redis {
     ) -> Option<Outcome> {
         let command = command(key, action)?;
         let transacts = matches!(action, Action::Add(_)) && self.workload.transacts.load(Ordering::Relaxed);
+        let is_strong = self.is_strong;
         let reply = match self.connection(bucket).await {
-            Some(connection) if transacts => connection.transact(&command).await,
+            Some(connection) if transacts => connection.transact(&command, is_strong).await,
             Some(connection) => connection.ask(&command).await,
             None => None,
         };
@@ -155,7 +159,7 @@ impl Connection {
     }
 
     /// Sends a command in a transaction of its own, and returns its reply.
-    async fn transact(&mut self, command: &[u8]) -> Option<Reply> {
+    async fn transact(&mut self, command: &[u8], is_strong: bool) -> Option<Reply> {
         let whole = [&encode(&["MULTI"]), command, &encode(&["EXEC"])].concat();
         self.stream.write_all(&whole).await.ok()?;
         let first = self.reply().await?;
@@ -166,6 +170,8 @@ impl Connection {
         let begun = [first, self.reply().await?, self.reply().await?];
         let expected = [Reply::Simple("OK".to_owned()), Reply::Simple("QUEUED".to_owned()), Reply::Array(1)];
         match begun.into_iter().zip(expected).find(|(reply, expected)| reply != expected) {
+            // On a strong bucket, `EXEC` fails as a whole.
+            Some((error @ Reply::Error(_), Reply::Array(_))) if is_strong => Some(error),
             Some((other, _)) => Some(Reply::Error(format!("TRANSACTION {other:?}"))),
             None => self.reply().await,
         }

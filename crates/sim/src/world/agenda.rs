@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use slipring_model::AuthorityId;
 
-use crate::plan::{Crash, Fault, Part};
+use crate::plan::{Crash, Fault, Harm, Part};
 
 /// One event.
 #[derive(Clone, Copy)]
@@ -27,6 +27,8 @@ pub(crate) enum Event {
     Aim(Aim),
     /// A node dies that had a part in moving data a moment ago.
     KillMover { host: usize, aim: Aim },
+    /// A fault strikes the leader of a shard; if there is none, the search goes on.
+    Harm { shard: u8, harm: Harm, for_ms: u64 },
     /// The operator looks at a replacement of the authority.
     Rotate(Rotation),
 }

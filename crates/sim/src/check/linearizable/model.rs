@@ -46,6 +46,8 @@ pub enum Step<'h> {
     },
     /// Read this sum.
     Total(i64),
+    /// This value reached its time and was removed.
+    Expire(&'h str),
 }
 
 impl<'h> State<'h> {
@@ -68,6 +70,7 @@ impl<'h> State<'h> {
                 let sum = self.sum()?.checked_add(delta)?;
                 after.is_none_or(|after| after == sum).then_some(Self::Counter(sum))
             }
+            Step::Expire(value) => (self == Self::Register(value)).then_some(Self::Absent),
             Step::Total(seen) => (self.sum()? == seen).then_some(self),
         }
     }
@@ -115,4 +118,11 @@ pub(super) fn span(place: usize, operation: &Operation) -> Option<Span<'_>> {
         Some((at, _)) => Some(*at),
     };
     Some(Span { place, start_ms: operation.start_ms, end_ms, step })
+}
+
+/// The expiry of the value that the operation at `place` may have written: at any time from `early_ms` before its time.
+pub(super) fn expiry(place: usize, operation: &Operation, early_ms: u64) -> Option<Span<'_>> {
+    let Action::Set { value, expires_at: Some(at) } = &operation.action else { return None };
+    let start_ms = at.saturating_sub(early_ms).max(operation.start_ms);
+    operation.may_have_written().then_some(Span { place, start_ms, end_ms: None, step: Step::Expire(value) })
 }

@@ -102,3 +102,15 @@ fn rule_holds_for_single_copies_without_lost_power() {
     history[1].end = Some((30, Outcome::Found(Some("a".to_owned()))));
     assert_eq!(check(&history, &terms(0)), Ok(Decided { keys: 1, undecided: 0 }));
 }
+
+#[test]
+fn expired_value_never_returns_and_never_goes_early() {
+    let is_kept = |reads: &[Operation], skew_ms| {
+        let write = operation(Action::Set { value: "a".to_owned(), expires_at: Some(100) }, 0, acked(10));
+        let terms = Terms { skew_ms, ..Terms::default() };
+        check_bucket(&[&[write], reads].concat(), BucketKind::Fsync, &terms).is_ok()
+    };
+    assert!(is_kept(&[get(Some("a"), 20, 30), get(None, 100, 110)], 0));
+    assert!(!is_kept(&[get(None, 80, 90)], 0) && is_kept(&[get(None, 80, 90)], 10));
+    assert!(!is_kept(&[get(None, 100, 110), get(Some("a"), 120, 130)], 1_000));
+}

@@ -3,18 +3,20 @@
 //! The client never answers with a window update. It grants the largest window at the start, and one call at a time
 //! never fills the server's window.
 
-use std::io::Write;
+use std::io::{BufReader, Read, Write};
 use std::net::TcpStream;
 
-use anyhow::{Result, bail};
+use anyhow::{Context, Result, bail};
 
-use crate::protocol::{Dialect, Message, Operation, VALUE_BYTES, key_text};
+use crate::protocol::{Dialect, Message, Operation, VALUE_BYTES, key_text, random_value};
 
 /// The start of a connection: the largest window for each call, then for the connection.
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\
     \x00\x00\x06\x04\x00\x00\x00\x00\x00\x00\x04\x7f\xff\xff\xff\
     \x00\x00\x04\x08\x00\x00\x00\x00\x00\x7f\xff\x00\x00";
 const HEAD_BYTES: usize = 9;
+/// Before each message: the mark that it is not compressed, and its length.
+const PREFIX_BYTES: usize = 5;
 /// The types of frames.
 const DATA: u8 = 0;
 const HEADERS: u8 = 1;
@@ -51,6 +53,41 @@ impl Calls {
         Ok(Self { service, stream: 1, received: 0, wanted: 0 })
     }
 
+    /// Calls any method on a connection that blocks, and returns the response. The request must fit in a frame of 16 KiB.
+    pub(crate) fn call(
+        &mut self,
+        stream: &mut BufReader<TcpStream>,
+        path: &str,
+        request: &[u8],
+    ) -> Result<Vec<u8>> {
+        let (mut output, mut response) = (Vec::new(), Vec::new());
+        self.start(path, request, PREFIX_BYTES, &mut output);
+        loop {
+            stream.get_mut().write_all(&std::mem::take(&mut output))?;
+            let mut head = [0; HEAD_BYTES];
+            stream.read_exact(&mut head)?;
+            let [a, b, c, kind, ..] = head;
+            let mut payload = vec![0; u32::from_be_bytes([0, a, b, c]) as usize];
+            stream.read_exact(&mut payload)?;
+            let message =
+                self.read(&[&head[..], &payload].concat(), &mut output).with_context(|| path.to_owned())?;
+            if message.is_some_and(|message| message.is_answer) {
+                return Ok(response.split_off(PREFIX_BYTES));
+            }
+            if kind == DATA {
+                response.append(&mut payload);
+            }
+        }
+    }
+
+    /// Adds the frames of a call. It fails if its response has fewer bytes than `wanted`.
+    fn start(&mut self, path: &str, request: &[u8], wanted: usize, output: &mut Vec<u8>) {
+        frame(output, (HEADERS, END_HEADERS), self.stream, &self.headers(path));
+        let message = [&[0][..], &(request.len() as u32).to_be_bytes(), request].concat();
+        frame(output, (DATA, END), self.stream, &message);
+        (self.received, self.wanted, self.stream) = (0, wanted, self.stream + 2);
+    }
+
     /// The headers of a call. From the second call on, the server's table has all but the path.
     fn headers(&self, path: &str) -> Vec<u8> {
         // POST, http, and a path that is not put into the table.
@@ -71,25 +108,20 @@ impl Calls {
 impl Dialect for Calls {
     fn ask(&mut self, operation: Operation, key: u32, output: &mut Vec<u8>) {
         let mut fields: Vec<&[u8]> = self.service.bucket.iter().map(|bucket| bucket.as_bytes()).collect();
-        let (key, value) = (key_text(key), [b'v'; VALUE_BYTES]);
+        let (key, value) = (key_text(key), random_value());
         fields.push(&key);
         if operation == Operation::Set {
             fields.push(&value);
         }
-        // The mark of an uncompressed message, and its length.
-        let mut message = vec![0; 5];
+        let mut message = Vec::new();
         for (number, field) in (1..).zip(fields) {
             push(&mut message, number << 3 | 2, field);
         }
-        let length = (message.len() - 5) as u8;
-        message.iter_mut().skip(4).take(1).for_each(|byte| *byte = length);
         let (path, wanted) = match operation {
             Operation::Get => (self.service.get, VALUE_BYTES),
-            Operation::Set => (self.service.set, 5),
+            Operation::Set => (self.service.set, PREFIX_BYTES),
         };
-        frame(output, (HEADERS, END_HEADERS), self.stream, &self.headers(path));
-        frame(output, (DATA, END), self.stream, &message);
-        (self.received, self.wanted, self.stream) = (0, wanted, self.stream + 2);
+        self.start(path, &message, wanted, output);
     }
 
     fn read(&mut self, input: &[u8], output: &mut Vec<u8>) -> Result<Option<Message>> {
@@ -136,7 +168,7 @@ mod tests {
         let mut calls = Calls { service: &SERVICE, stream: 1, received: 0, wanted: 0 };
         let mut output = Vec::new();
         calls.ask(Operation::Set, 1, &mut output);
-        assert!(output.ends_with(&[b'v'; VALUE_BYTES]));
+        assert_eq!(output[output.len() - VALUE_BYTES - 2..][..2], [3 << 3 | 2, VALUE_BYTES as u8]);
         output.clear();
         let mut trailers = Vec::new();
         frame(&mut trailers, (HEADERS, END | END_HEADERS), 1, b"status");

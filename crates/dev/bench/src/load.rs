@@ -15,7 +15,7 @@ use crate::protocol::{Dialect, Operation, Protocol, key_text};
 /// The connections of most measurements.
 pub(crate) const CONNECTIONS: usize = 50;
 /// The time limit of an answer.
-const PATIENCE: Duration = Duration::from_secs(60);
+pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
 /// The input that a connection can hold. The answers to the largest batch fit.
 const INPUT_BYTES: usize = 64 * 1024;
 /// The hash slots of a Redis Cluster.

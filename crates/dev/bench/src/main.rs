@@ -13,12 +13,14 @@ mod hit_rates;
 mod instructions;
 mod load;
 mod moving;
+mod nats;
 mod nodes;
 mod overload;
 mod parts;
 mod peer;
 mod plot;
 mod processes;
+mod protobuf;
 mod protocol;
 mod report;
 mod sample;
@@ -27,6 +29,7 @@ mod scaling;
 mod security;
 mod space;
 mod speed;
+mod strong;
 mod training;
 
 use anyhow::Result;
@@ -52,6 +55,8 @@ enum Task {
         #[arg(default_values_t = [3, 10, 20])]
         nodes: Vec<usize>,
     },
+    /// Compare strong buckets with etcd, Redis and NATS JetStream, and measure idle shards and memory. Installs missing servers.
+    BenchStrong(strong::Options),
     /// Start nodes on this machine and leave them running until Ctrl-C.
     Cluster {
         /// The number of nodes.
@@ -72,6 +77,7 @@ fn main() -> Result<()> {
         Task::BenchInstructions(options) => instructions::run(&options),
         Task::BenchMoving(options) => moving::run(&options),
         Task::BenchScaling { nodes } => scaling::run(nodes),
+        Task::BenchStrong(options) => strong::run(&options),
         Task::Cluster { nodes } => cluster::run(nodes),
         Task::Train { binary } => training::run(&binary),
     }

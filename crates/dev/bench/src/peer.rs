@@ -2,6 +2,7 @@
 
 mod etcd;
 mod memcached;
+mod nats;
 mod protected;
 mod redis;
 mod slipring;
@@ -16,9 +17,10 @@ use tempfile::TempDir;
 
 pub(crate) use etcd::Etcd;
 pub(crate) use memcached::Memcached;
+pub(crate) use nats::Nats;
 pub(crate) use protected::{RedisWithTls, SealedSlipring, SlipringWithTls};
 pub(crate) use redis::Redis;
-pub(crate) use slipring::{Packaged, Slipring, Surface};
+pub(crate) use slipring::{Renamed, Slipring, Surface};
 
 use crate::load::{CONNECTIONS, Clients, Endpoint};
 use crate::processes::Processes;
@@ -45,6 +47,8 @@ pub(crate) enum Setup {
     Shards,
     /// Three processes with a copy each. Reads see every earlier write, and answered writes survive a loss of power.
     Synced,
+    /// The same with one order of all writes in each shard. Clients use every process that accepts writes.
+    Strong { shards: u8 },
 }
 
 /// A system that can be measured.

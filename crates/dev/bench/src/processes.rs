@@ -17,6 +17,9 @@ const WRITES_INTERVAL: Duration = Duration::from_millis(110);
 const QUIET_PATIENCE: Duration = Duration::from_secs(30);
 /// The unit of the times in `/proc/PID/stat`.
 const TICK_NS: u64 = 10_000_000;
+/// The places of `utime` and `cutime` in that file, after the name of the process.
+const OWN_TIME_FIELD: usize = 11;
+const ENDED_CHILDREN_TIME_FIELD: usize = 13;
 
 /// Processes that are killed when this is dropped.
 #[derive(Default)]
@@ -67,6 +70,17 @@ impl Processes {
             times.insert(Worker::ChildrenOf(id), time_of_children(id));
         }
         Ok(Times(times))
+    }
+
+    /// The seconds of each process and its children on processors so far, in steps of 10 ms.
+    ///
+    /// Long loads need this account, because it keeps the time of threads that have ended.
+    pub(crate) fn seconds(&self) -> Result<Vec<f64>> {
+        let seconds = |id: u32| {
+            let stat = std::fs::read_to_string(format!("/proc/{id}/stat"))?;
+            Ok((time_in(&stat, OWN_TIME_FIELD) + time_of_children(id)) as f64 / 1e9)
+        };
+        self.ids().map(seconds).collect()
     }
 
     /// Waits until the processes are almost idle, for a limited time.
@@ -133,12 +147,16 @@ fn threads_of(process: u32) -> Vec<(u32, u64)> {
     of_each_thread(process, "schedstat").filter_map(time).collect()
 }
 
+/// The sum of a user time in `/proc/PID/stat` and the system time after it, in nanoseconds.
+fn time_in(stat: &str, field: usize) -> u64 {
+    let times = stat.rsplit(')').next().unwrap_or_default().split_whitespace().skip(field).take(2);
+    times.flat_map(str::parse::<u64>).sum::<u64>() * TICK_NS
+}
+
 /// The time of all children of a process, also of those that have ended.
 fn time_of_children(process: u32) -> u64 {
     let stat = std::fs::read_to_string(format!("/proc/{process}/stat")).unwrap_or_default();
-    // The fields `cutime` and `cstime`.
-    let ended = stat.rsplit(')').next().unwrap_or_default().split_whitespace().skip(13).take(2);
-    let mut time = ended.flat_map(str::parse::<u64>).sum::<u64>() * TICK_NS;
+    let mut time = time_in(&stat, ENDED_CHILDREN_TIME_FIELD);
     for (_, children) in of_each_thread(process, "children") {
         let threads = children.split_whitespace().flat_map(str::parse).flat_map(threads_of);
         time += threads.map(|(_, time)| time).sum::<u64>();
@@ -157,6 +175,13 @@ fn resident_bytes(process: u32) -> Result<f64> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn times_are_read_after_the_name() {
+        let stat = "7 (a) b) S 1 7 7 0 -1 4194304 90 0 0 0 100 20 3 4 20 0 1";
+        assert_eq!(time_in(stat, OWN_TIME_FIELD), 1_200_000_000);
+        assert_eq!(time_in(stat, ENDED_CHILDREN_TIME_FIELD), 70_000_000);
+    }
 
     #[test]
     fn ended_threads_cost_no_negative_time() {

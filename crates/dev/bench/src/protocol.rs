@@ -37,6 +37,8 @@ pub(crate) enum Protocol {
     Http { bucket: &'static str },
     /// Unary calls.
     Grpc(&'static Service),
+    /// JetStream, which has a queue and no keys.
+    Nats,
 }
 
 /// One message from a server.
@@ -72,7 +74,7 @@ impl Protocol {
     pub(crate) fn pipeline_max(self) -> usize {
         match self {
             Self::Redis { .. } | Self::Memcached => 100,
-            Self::Http { .. } | Self::Grpc(_) => 1,
+            Self::Http { .. } | Self::Grpc(_) | Self::Nats => 1,
         }
     }
 
@@ -93,6 +95,7 @@ impl Protocol {
             Self::Memcached => Box::<Memcached>::default(),
             Self::Http { bucket } => Box::new(Http { bucket }),
             Self::Grpc(service) => Box::new(Calls::begin(service, stream)?),
+            Self::Nats => bail!("NATS has no keys"),
         })
     }
 }
@@ -105,6 +108,13 @@ pub(crate) fn key_text(mut key: u32) -> [u8; KEY_BYTES] {
         key /= 10;
     }
     text
+}
+
+/// A value. Values that compress well would hide the cost of the disk.
+pub(crate) fn random_value() -> [u8; VALUE_BYTES] {
+    let mut value = [0; VALUE_BYTES];
+    fastrand::fill(&mut value);
+    value
 }
 
 struct Redis {
@@ -120,11 +130,8 @@ impl Dialect for Redis {
         }
         output.extend_from_slice(&key_text(key));
         if operation == Operation::Set {
-            // Values that compress well would hide the cost of the disk.
-            let mut value = [0; VALUE_BYTES];
-            fastrand::fill(&mut value);
             output.extend_from_slice(b"\r\n$100\r\n");
-            output.extend_from_slice(&value);
+            output.extend_from_slice(&random_value());
         }
         output.extend_from_slice(b"\r\n");
     }
@@ -219,7 +226,7 @@ impl Dialect for Http {
         output.extend_from_slice(b" HTTP/1.1\r\nHost: 127.0.0.1\r\n");
         if operation == Operation::Set {
             output.extend_from_slice(b"Content-Length: 100\r\n\r\n");
-            output.extend_from_slice(&[b'v'; VALUE_BYTES]);
+            output.extend_from_slice(&random_value());
         } else {
             output.extend_from_slice(b"\r\n");
         }

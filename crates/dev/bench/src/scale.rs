@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::peer::{Packaged, Peer, Redis, Setup, Slipring, Surface};
+use crate::peer::{Peer, Redis, Renamed, Setup, Slipring, Surface};
 
 /// The most rounds and keys of a quick run.
 const QUICK_ROUNDS: u32 = 3;
@@ -34,11 +34,10 @@ impl Scale {
     pub(crate) fn with_package(&self, setup: Setup) -> Vec<Box<dyn Peer>> {
         let mut peers = self.with_redis(setup);
         if let Some(binary) = self.package.clone() {
-            peers.push(Box::new(Packaged(Slipring {
-                setup,
-                surface: Surface::Redis,
-                program: vec![binary],
-            })));
+            peers.push(Box::new(Renamed(
+                "Slipring (package)",
+                Slipring { setup, surface: Surface::Redis, program: vec![binary] },
+            )));
         }
         peers
     }

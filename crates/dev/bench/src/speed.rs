@@ -14,7 +14,7 @@ use crate::scale::Scale;
 /// Each load is sent in so many pieces, with those of the other systems between them.
 const PIECES: u32 = 5;
 /// A large store is compacted ten seconds after its last write. That work belongs to the filling, and not to the first reads.
-const COMPACTED_AFTER: Duration = Duration::from_secs(12);
+pub(crate) const COMPACTED_AFTER: Duration = Duration::from_secs(12);
 
 /// A comparison of reads and writes.
 pub(crate) struct Speed {

@@ -35,9 +35,11 @@ impl Redis {
         std::fs::create_dir_all(&folder)?;
         let mut command = Command::new(&self.program);
         command.args(["--port", &port.to_string(), "--bind", "127.0.0.1", "--save", "", "--dir"]).arg(folder);
-        let is_durable = matches!(self.setup, Setup::Disk | Setup::CopiesOnDisk | Setup::Shards);
+        let is_synced = matches!(self.setup, Setup::Strong { .. });
+        let is_durable = is_synced || matches!(self.setup, Setup::Disk | Setup::CopiesOnDisk | Setup::Shards);
         let durability = if is_durable { "yes" } else { "no" };
-        command.args(["--appendonly", durability, "--appendfsync", "everysec"]).args(options);
+        let sync = if is_synced { "always" } else { "everysec" };
+        command.args(["--appendonly", durability, "--appendfsync", sync]).args(options);
         command.stdout(Stdio::null()).spawn().with_context(|| format!("{} cannot be run", self.program))
     }
 }
@@ -63,8 +65,10 @@ impl Peer for Redis {
             *first = old;
         }
         let [first, ..] = ports;
-        let (is_copied, is_cluster) =
-            (matches!(self.setup, Setup::CopiesInMemory | Setup::CopiesOnDisk), self.setup == Setup::Shards);
+        let (is_copied, is_cluster) = (
+            matches!(self.setup, Setup::CopiesInMemory | Setup::CopiesOnDisk | Setup::Strong { .. }),
+            self.setup == Setup::Shards,
+        );
         let count = if is_copied || is_cluster { 3 } else { 1 };
         for port in ports.into_iter().take(count) {
             let text = |options: &[&str]| options.iter().map(|option| (*option).to_owned()).collect();

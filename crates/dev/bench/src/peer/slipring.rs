@@ -62,6 +62,11 @@ impl Slipring {
                 self.create(nodes, "durable", &["engine=memory", "durability=none"])
             }
             Setup::Synced => self.create(nodes, "durable", &["durability=fsync"]),
+            Setup::Strong { shards } => {
+                let number = self.create(nodes, "strong", &[&format!("shards={shards}")])?;
+                nodes.iter().try_for_each(|node| wait_until(|| has_all_voters(node, shards, nodes.len())))?;
+                Ok(number)
+            }
             Setup::Shards => {
                 self.run(
                     first(nodes)?,
@@ -75,6 +80,21 @@ impl Slipring {
 
 fn first(nodes: &[Node]) -> Result<&Node> {
     nodes.first().context("a cluster has a node")
+}
+
+/// Whether a node reports a leader and so many voters for each shard. A group with fewer voters would have less work.
+fn has_all_voters(node: &Node, shards: u8, voters: usize) -> Result<bool> {
+    fn list<'v>(value: &'v Value, name: &str) -> impl Iterator<Item = &'v Value> + use<'v> {
+        value.get(name).and_then(Value::as_array).into_iter().flatten()
+    }
+    let status: Value = serde_json::from_str(&nodes::http(node, "/v1/cluster")?)?;
+    let is_voter = |replica: &&Value| replica.get("is_voter") == Some(&Value::Bool(true));
+    let is_ready = |shard: &&Value| {
+        shard.get("leader").is_some_and(|leader| !leader.is_null())
+            && list(shard, "replicas").filter(is_voter).count() == voters
+    };
+    let own = list(&status, "buckets").filter(|bucket| bucket.get("name").is_some_and(|name| name == BUCKET));
+    Ok(own.flat_map(|bucket| list(bucket, "shards")).filter(is_ready).count() == usize::from(shards))
 }
 
 impl Peer for Slipring {
@@ -111,24 +131,28 @@ impl Peer for Slipring {
                 let protocol = Protocol::Redis { database, replicas: 0 };
                 Endpoint { protocol, ports, slots: Some(slots) }
             }
+            Surface::Redis if matches!(self.setup, Setup::Strong { .. } | Setup::Synced) => endpoint(
+                Protocol::Redis { database, replicas: 0 },
+                nodes.iter().map(|node| node.redis_port).collect(),
+            ),
             Surface::Redis => endpoint(Protocol::Redis { database, replicas: 0 }, vec![first.redis_port]),
         })
     }
 }
 
-/// The binary of a package, under a name of its own.
-pub(crate) struct Packaged(pub(crate) Slipring);
+/// Slipring under another name, for a table that has it more than once.
+pub(crate) struct Renamed(pub(crate) &'static str, pub(crate) Slipring);
 
-impl Peer for Packaged {
+impl Peer for Renamed {
     fn name(&self) -> &'static str {
-        "Slipring (package)"
+        self.0
     }
 
     fn install(&mut self) -> Result<String> {
-        self.0.install()
+        self.1.install()
     }
 
     fn start(&self, folder: &Path, processes: &mut Processes) -> Result<Endpoint> {
-        self.0.start(folder, processes)
+        self.1.start(folder, processes)
     }
 }

@@ -65,11 +65,24 @@ groups:
           summary: "{{ $labels.instance }} sees a clock that is wrong"
           description: "Check the time synchronization of all nodes. `slipring status` shows each offset."
       - alert: SlipringDataDamaged
-        expr: slipring_damage_unrepaired > 0 or increase(slipring_healed_records_total[1h]) > 0 or increase(slipring_rebuilt_tables_total[1h]) > 0
+        expr: slipring_damage_unrepaired > 0 or increase(slipring_healed_records_total[1h]) > 0 or increase(slipring_rebuilt_tables_total[1h]) > 0 or increase(slipring_shard_logs_lost_total[1h]) > 0
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} has or had damaged records"
           description: "Other replicas repair them, and `slipring status` says if that is not done. Check the disk, and replace it if this happens again."
+      - alert: SlipringShardWithoutLeader
+        expr: slipring_shard_replicas_leaderless > 0
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $value }} shards on {{ $labels.instance }} have no leader, so their strong buckets do not answer there"
+          description: "A shard needs a majority of its replicas. `slipring status` shows the nodes that are away."
+      - alert: SlipringReplicasDiffer
+        expr: increase(slipring_shard_differences_total[1h]) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "records of a strong bucket on {{ $labels.instance }} have differed from the leader's"
+          description: "The node has fetched them again. Check the disks and the memory of both nodes, and please report it."
       - alert: SlipringDiskHung
         expr: slipring_disk_hung == 1
         labels: {severity: critical}

@@ -13,6 +13,8 @@ tests:
       - {series: 'slipring_hints_waiting{instance="b"}', values: "3x120"}
       - {series: 'slipring_clock_offset_seconds{instance="b", peer="c"}', values: "-0.7x120"}
       - {series: 'slipring_healed_records_total{instance="b"}', values: "0+1x120"}
+      - {series: 'slipring_shard_replicas_leaderless{instance="b"}', values: "1x120"}
+      - {series: 'slipring_shard_differences_total{instance="b"}', values: "0x100 1x19"}
       - {series: 'slipring_last_panic_seconds{instance="b"}', values: "0x100 6000x19"}
       - {series: 'slipring_request_duration_seconds_bucket{instance="b", operation="read", le="1.048576"}', values: "0+90x120"}
       - {series: 'slipring_request_duration_seconds_bucket{instance="b", operation="read", le="2.097152"}', values: "0+100x120"}
@@ -31,6 +33,8 @@ tests:
           - {labels: '{alertname="SlipringClocksDiffer"}', value: 1}
           - {labels: '{alertname="SlipringDataDamaged"}', value: 1}
           - {labels: '{alertname="SlipringTaskPanicked"}', value: 1}
+          - {labels: '{alertname="SlipringShardWithoutLeader"}', value: 1}
+          - {labels: '{alertname="SlipringReplicasDiffer"}', value: 1}
   - name: a healthy cluster
     interval: 1m
     input_series:
@@ -44,6 +48,8 @@ tests:
       - {series: 'slipring_clock_offset_seconds{instance="a", peer="c"}', values: "0.001x120"}
       - {series: 'slipring_clocks_agree{instance="a"}', values: "1x120"}
       - {series: 'slipring_healed_records_total{instance="a"}', values: "4x120"}
+      - {series: 'slipring_shard_replicas_leaderless{instance="a"}', values: "0x119 1"}
+      - {series: 'slipring_shard_differences_total{instance="a"}', values: "1x120"}
       - {series: 'slipring_last_panic_seconds{instance="a"}', values: "0x120"}
       - {series: 'slipring_request_duration_seconds_bucket{instance="a", operation="read", le="0.001024"}', values: "0+100x120"}
       - {series: 'slipring_request_duration_seconds_bucket{instance="a", operation="read", le="+Inf"}', values: "0+100x120"}

@@ -66,6 +66,14 @@ def pytest_collection_modifyitems(config, items):
     items[:] = [item for item in items if (names[item] in slow) == (config.getoption("--slow") == "only")]
 
 
+def pytest_terminal_summary(terminalreporter):
+    """Prints each `record_property("figure", TEXT)`. The output of tests that pass is hidden."""
+    for report in terminalreporter.getreports("passed"):
+        for name, text in report.user_properties:
+            if name == "figure":
+                terminalreporter.write_line(text)
+
+
 def is_passing(error):
     """Whether an error is expected while a node is down or starting: no connection, an unknown outcome, or a refusal."""
     if isinstance(error, redis.ResponseError):

@@ -4,6 +4,7 @@ The tests read the metrics of the nodes, and promtool runs the unchanged rules o
 """
 
 import json
+import os
 import re
 import signal
 import subprocess
@@ -15,6 +16,7 @@ import pytest
 import redis
 import yaml
 
+import strong
 from conftest import ROOT, Cluster, free_port, slipring, wait_until
 from operated import certify, hang_up, metric, metrics, running, wait_for_line
 from test_clocks import WrongCluster
@@ -203,6 +205,56 @@ def test_damage_that_cannot_heal_fires_its_alert():
         each(redis.Redis(port=node.start().redis_port), "STRLEN", keys=values)
         history.read(1)
         history.check("DataDamaged")
+    finally:
+        cluster.close()
+
+
+def test_shard_without_a_majority_fires_its_alert():
+    cluster = Cluster(3)
+    try:
+        strong.create(cluster, "accounts")
+        node, history = cluster.nodes[0], History(cluster.nodes[0])
+        for other in cluster.nodes[1:]:
+            other.kill()
+        wait_until("the shard has no leader", lambda: metric(node, "shard_replicas_leaderless"))
+        history.read(4)
+        history.check("ShardWithoutLeader")
+    finally:
+        cluster.close()
+
+
+def change_memory(node, old, new):
+    """Replaces some bytes everywhere in the memory of a node, as a bad chip would."""
+    node.process.send_signal(signal.SIGSTOP)
+    process = Path(f"/proc/{node.process.pid}")
+    with (process / "mem").open("r+b", buffering=0) as memory:
+        for line in (process / "maps").read_text().splitlines():
+            addresses, access, _, _, inode, *_ = line.split()
+            start, end = (int(address, 16) for address in addresses.split("-"))
+            if access == "rw-p" and inode == "0":
+                for piece in range(start, end, 1 << 24):
+                    content = os.pread(memory.fileno(), min(end - piece, (1 << 24) + len(old)), piece)
+                    for found in re.finditer(re.escape(old), content):
+                        os.pwrite(memory.fileno(), new, piece + found.start())
+    node.process.send_signal(signal.SIGCONT)
+
+
+def test_replica_with_bad_memory_is_repaired_and_fires_its_alert():
+    cluster = Cluster(3)
+    try:
+        number, key = strong.create(cluster, "accounts"), os.urandom(32).hex().encode()
+        strong.client(cluster.nodes[0], number).set(key, "value")
+        leader = strong.leader(cluster, "accounts")
+        follower = next(node for node in cluster.nodes if node is not leader)
+        own, history = strong.client(follower, number, single_connection_client=True), History(follower)
+        own.execute_command("SLIPRING.ACKS", 1, 2)
+        wait_until("the follower has the value", lambda: own.get(key) == b"value")
+        # A changed value would fail its checksum, and count as damage. The engine stores the begin of a key apart.
+        change_memory(follower, key[32:], b"x" * 32)
+        wait_until("the difference is found", lambda: metric(follower, "shard_differences_total"))
+        wait_until("the follower is repaired", lambda: own.get(key) == b"value")
+        history.read(1)
+        history.check("ReplicasDiffer")
     finally:
         cluster.close()
 

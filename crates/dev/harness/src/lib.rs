@@ -3,7 +3,7 @@
 //! A run is not deterministic, but its plan is: a seed gives the same faults at the same times. Reading order: `run` is the way
 //! in and lists the phases; `plan` has the faults and `storm` carries them out. `process` is one node, `disk` its disk, `place`
 //! its address, and `cluster` all nodes. `proxy` and `link` are the ways between them. `client` and `workload` are the load;
-//! `copies` compares the disks.
+//! `copies` compares the disks. `recorded` checks the histories of other clients.
 
 mod binary;
 mod client;
@@ -15,6 +15,7 @@ mod place;
 mod plan;
 mod process;
 mod proxy;
+mod recorded;
 mod report;
 mod run;
 mod storm;
@@ -26,6 +27,7 @@ pub use binary::{Profile, build};
 pub use place::namespaces_missing;
 pub use plan::{Fault, KINDS, Plan};
 pub use proxy::Traffic;
+pub use recorded::verdicts;
 pub use report::{Finding, Report};
 pub use run::{Options, Watch, run};
 pub use wait::interrupt;

@@ -24,14 +24,17 @@ const HEADER: &str = "#![allow(missing_docs, unreachable_pub, reason = \"the gen
 const PACKAGE: &str = "slipring.v1";
 const PROTOS: &str = "proto/slipring/v1";
 /// The folders with generated code, with the package and the protos of each.
-const PARTS: [(&str, &str, &[&str]); 4] = [
+const PARTS: [(&str, &str, &[&str]); 7] = [
     (
         "crates/gateways/http/src/grpc/generated",
         PACKAGE,
-        &["buckets", "channels", "cluster", "options", "services"],
+        &["buckets", "channels", "cluster", "options", "services", "watch"],
     ),
     ("crates/apps/routes/src/kv/grpc/generated", PACKAGE, &["kv"]),
+    ("crates/apps/routes/src/txn/grpc/generated", PACKAGE, &["txn"]),
     ("crates/apps/routes/src/limiter/grpc/generated", PACKAGE, &["limits"]),
+    ("crates/apps/routes/src/lock/grpc/generated", PACKAGE, &["locks"]),
+    ("crates/apps/routes/src/queue/grpc/generated", PACKAGE, &["queues"]),
     ("crates/apps/routes/src/envoy/generated", "envoy.service.ratelimit.v3", &["rls"]),
 ];
 /// The message that all parts share, and its Rust type outside of the first part.

@@ -20,8 +20,12 @@ const EDGES: &[(&str, &[&str])] = &[
     ("slipring-service", &["model"]),
     ("slipring-replication", &["model", "ring", "service"]),
     ("slipring-wire", &["model", "ring", "service", "replication"]),
+    ("slipring-shard", &["model"]),
     ("slipring-kv", &["model", "service"]),
+    ("slipring-txn", &["model", "service"]),
     ("slipring-limiter", &["input", "model", "service"]),
+    ("slipring-lock", &["model", "service"]),
+    ("slipring-queue", &["model", "service"]),
     ("slipring-clients", &["model", "tasks"]),
     ("slipring-accounts", &["model", "tasks"]),
     ("slipring-resp", &["model"]),
@@ -59,8 +63,13 @@ const EDGES: &[(&str, &[&str])] = &[
         ],
     ),
     (
+        "slipring-shards",
+        &["model", "ring", "service", "shard", "wire", "tasks", "storage", "accounts", "replica", "requests"],
+    ),
+    (
         "slipring-repair",
         &[
+            "shards",
             "model",
             "ring",
             "service",
@@ -97,6 +106,7 @@ const EDGES: &[(&str, &[&str])] = &[
     (
         "slipring-node",
         &[
+            "shards",
             "clients",
             "traces",
             "model",
@@ -121,7 +131,10 @@ const EDGES: &[(&str, &[&str])] = &[
     ),
     ("slipring-redis", &["model", "ring", "service", "resp", "tasks", "transport", "node"]),
     ("slipring-http", &["input", "model", "ring", "service", "tasks", "transport", "discovery", "node"]),
-    ("slipring-apps", &["input", "model", "service", "kv", "limiter", "tasks", "node", "http"]),
+    (
+        "slipring-apps",
+        &["input", "model", "service", "kv", "txn", "limiter", "lock", "queue", "tasks", "node", "http"],
+    ),
     ("slipring-telemetry", &["tasks", "node"]),
     (
         "slipring-server",

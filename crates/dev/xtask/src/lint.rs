@@ -4,7 +4,7 @@ use std::path::Path;
 
 use anyhow::{Result, bail};
 use xtask::build::{NO_FLAGS, plain_target};
-use xtask::shell::{output, root, run_with};
+use xtask::shell::{output, root, run_in, run_with};
 use xtask::tools;
 
 use crate::e2e;
@@ -12,7 +12,7 @@ use crate::e2e;
 /// The files that no linter checks, one in each line.
 const EXEMPT: &str = "tests/unlinted.txt";
 /// The endings of source files in languages for which no linter is set up here.
-const WITHOUT_LINTER: [&str; 10] = ["cc", "cjs", "cpp", "go", "h", "java", "js", "jsx", "mjs", "ts"];
+const WITHOUT_LINTER: [&str; 9] = ["cc", "cjs", "cpp", "h", "java", "js", "jsx", "mjs", "ts"];
 /// Workspaces of their own. They need libraries that nothing else compiles.
 const OTHER_WORKSPACES: [&str; 2] = ["fuzz/Cargo.toml", "tests/clients/redis-rs/Cargo.toml"];
 
@@ -34,7 +34,7 @@ fn clippy(packages: &str, targets: &str) -> Result<()> {
     run_with("cargo", &line, &[NO_FLAGS])
 }
 
-/// Checks Python, C and shell scripts. Fails on a file in a language without a linter.
+/// Checks Python, C, Go and shell scripts. Fails on a file in a language without a linter.
 pub(crate) fn other_languages() -> Result<()> {
     let exempt = std::fs::read_to_string(root().join(EXEMPT))?;
     let files = output("git", &["ls-files", "--cached", "--others", "--exclude-standard"])?;
@@ -54,7 +54,21 @@ pub(crate) fn other_languages() -> Result<()> {
     for file in of(&["c"]) {
         run_with("cc", &["-fsyntax-only", "-Wall", "-Wextra", "-Wpedantic", "-Werror", file], &[])?;
     }
+    go(&of(&["go"]))?;
     python(&of(&["py"]))
+}
+
+/// Checks the format of each file, and vets its package.
+fn go(files: &[&str]) -> Result<()> {
+    tools::go()?;
+    for file in files {
+        // The program succeeds even if it lists a file.
+        if !output("gofmt", &["-l", file])?.is_empty() {
+            bail!("{file} is not formatted: run `gofmt -w {file}`");
+        }
+        run_in(&root().join(file).with_file_name(""), "go", &["vet", "."], &[])?;
+    }
+    Ok(())
 }
 
 /// Lints all files, and checks the types of those that are no tests.

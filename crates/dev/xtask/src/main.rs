@@ -8,6 +8,7 @@ mod e2e;
 mod edges;
 mod flaky;
 mod fuzz;
+mod histories;
 mod install;
 mod kube;
 mod lint;
@@ -106,6 +107,8 @@ enum Task {
     },
     /// Inject faults into real processes, their disks and their connections, and check every promise.
     Processes(processes::Options),
+    /// Record clients of a strong bucket under kills, pauses and cuts, and check their history twice. Arguments go to pytest.
+    Histories(Passed),
     /// Compare Slipring with Redis, Valkey, memcached and etcd.
     Bench(Passed),
     /// Compare the share of reads that a full cache answers with that of Redis.
@@ -116,6 +119,8 @@ enum Task {
     BenchMoving(Passed),
     /// Measure the cost of nodes without clients in clusters of several sizes.
     BenchScaling(Passed),
+    /// Compare strong buckets with etcd, Redis and NATS JetStream.
+    BenchStrong(Passed),
     /// Start nodes on this machine and leave them running until Ctrl-C.
     Cluster(Passed),
     /// Package a release: an archive with the binary, its manual and its service, a list of libraries, and checksums.
@@ -144,11 +149,13 @@ fn main() -> ExitCode {
         Task::Fuzz { seconds, seed } => fuzz::run(seconds, seed).and_then(Tally::verdict),
         Task::Mutants { packages } => mutants::run(&packages),
         Task::Processes(options) => build::release().and_then(|binary| processes::run(&options, &binary)),
+        Task::Histories(passed) => with_test_binary(|binary| histories::run(binary, &passed.arguments)),
         Task::Bench(passed) => bench("bench", &passed),
         Task::BenchCache(passed) => bench("bench-cache", &passed),
         Task::BenchInstructions(passed) => bench("bench-instructions", &passed),
         Task::BenchMoving(passed) => bench("bench-moving", &passed),
         Task::BenchScaling(passed) => bench("bench-scaling", &passed),
+        Task::BenchStrong(passed) => bench("bench-strong", &passed),
         Task::Cluster(passed) => bench("cluster", &passed),
         Task::Package { binary } => package::run(binary).map(drop),
     };

@@ -12,14 +12,14 @@ use crate::crates::{self, Crate};
 
 /// The modules of each crate, in their order.
 const MODULES: &[(&str, &str)] = &[
-    ("routes", "kv limiter envoy compatibility"),
+    ("routes", "kv txn limiter body target waiting lock queue envoy compatibility"),
     (
         "bootstrap",
         "courier registration rival error identity introduction bootstrap recovery waiting admission succeeding joining authority dialled searching starting",
     ),
     (
         "bench",
-        "binary cluster document processes grpc+protocol load sample client nodes peer scale comparison goals speed space security overload applications parts plot+report compare hit_rates instructions moving scaling training",
+        "binary cluster document processes protobuf grpc+protocol load sample client nats nodes peer scale comparison goals speed space security overload applications parts plot+report compare hit_rates instructions moving scaling strong training",
     ),
     ("clients", "clients load quotas"),
     ("features", ""),
@@ -30,6 +30,9 @@ const MODULES: &[(&str, &str)] = &[
         "bits bitwise common_runs decimal lzf payload request forwarded execute+precondition events redis+service tests",
     ),
     ("limiter", "rule ledger judge redis+service tests"),
+    ("txn", "txn outcome request draft events service tests"),
+    ("lock", "request value service tests"),
+    ("queue", "limits header receipt refusal record request queue service tests"),
     ("traces", "sampler traces"),
     ("channels", "counts peers demand hub channels inbox key_events"),
     ("consensus", "machine members group propose recover"),
@@ -39,11 +42,11 @@ const MODULES: &[(&str, &str)] = &[
     ),
     (
         "http",
-        "base64 body disconnection connections failure decoded cors hosts openapi bodies explorer home grpc+measured access json memory parameters call_options stream error_format refusal guard registry routes status users policy layout+buckets tokens key_path channels services router port",
+        "base64 bytes_field watch_pages body disconnection connections failure decoded cors hosts openapi bodies explorer home grpc+measured access json memory parameters call_options stream error_format refusal guard registry routes status users policy layout+buckets tokens key_path watch channels services router port",
     ),
     (
         "harness",
-        "binary copies disk link place plan story wait client process proxy cluster workload report storm run",
+        "binary copies disk link place plan recorded story wait client process proxy cluster workload report storm run bin",
     ),
     (
         "membership",
@@ -55,7 +58,7 @@ const MODULES: &[(&str, &str)] = &[
     ),
     (
         "node",
-        "added_metrics write_observers history plan settings service_table running adopt status+wholeness inbox node gateways host tokens own_bucket users administrator builder+start",
+        "added_metrics write_observers history plan settings service_table running adopt shard_status status+wholeness inbox node keys gateways host tokens own_bucket users administrator builder+start",
     ),
     (
         "peering",
@@ -74,7 +77,7 @@ const MODULES: &[(&str, &str)] = &[
     ("replication", "exchange hint quorums read write"),
     (
         "requests",
-        "failure metrics operation+batching/list local_node call batching/mailbox in_flight+batching/members batching/batch batching/forming batching/prefetch batching/shared acks execution+requests copies batching/replica read write batching/write batching/read batching/forward batching/start durability ranges replies permission transaction footprint batching clearing",
+        "failure target metrics operation+batching/list local_node call batching/mailbox in_flight+batching/members batching/batch batching/forming batching/prefetch batching/shared acks execution+requests+strong copies batching/replica read write batching/write batching/read batching/forward batching/start durability ranges replies permission transaction footprint batching clearing",
     ),
     ("resp", "parse"),
     ("ring", "placement layout objections succession"),
@@ -83,7 +86,12 @@ const MODULES: &[(&str, &str)] = &[
         "server",
         "byte_size grammar give_back limit_files machine_memory open_files output audit_log table owner panics local threads credentials initial_password tls certificate http connection announced+settings log reload join_token disk_key data_dir inputs ports loading reachable client demo shell top recover start cli",
     ),
-    ("slipring", "bucket node+builder"),
+    ("shard", "voters log message raft"),
+    (
+        "shards",
+        "message metrics lives site store job queues replica+shard chores forward fill watch heir receive tend shards",
+    ),
+    ("slipring", "bucket node+builder handles"),
     ("accounts", "vocabulary glob rights passwords selector tokens users gates logins caller accounts"),
     (
         "security",
@@ -92,7 +100,7 @@ const MODULES: &[(&str, &str)] = &[
     ("service", "cell order bundle codec redis key_event contract cells"),
     (
         "sim",
-        "bin history journal plan violation check guest network pure report workload host ledger shrink world operator supervisor faults recovery run time forming drills pairs kit fields limits channels hunt",
+        "bin history journal plan violation check network pure report workload guest host ledger shrink world operator supervisor faults recovery run time forming drills pairs kit fields limits channels strong hunt",
     ),
     (
         "storage",
@@ -104,7 +112,7 @@ const MODULES: &[(&str, &str)] = &[
     ("wire", "frame greeting batch publish reply request message question status"),
     (
         "xtask",
-        "steps shell tools build crates edges flaky fuzz processes tidy circles clients+e2e kube sources mutants sbom package book wording modules lint install upgrade suite",
+        "steps shell tools build crates edges flaky fuzz processes tidy circles clients+e2e histories kube sources mutants sbom package book wording modules lint install upgrade suite",
     ),
 ];
 

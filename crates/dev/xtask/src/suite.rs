@@ -12,13 +12,16 @@ use xtask::tools;
 
 use crate::e2e::{self, Selection};
 use crate::{
-    book, circles, clients, edges, fuzz, install, lint, modules, package, processes, sources, tidy, upgrade,
-    wording,
+    book, circles, clients, edges, fuzz, histories, install, lint, modules, package, processes, sources,
+    tidy, upgrade, wording,
 };
 
 /// The simulator's seeds in the usual run and in the full one.
 const SEEDS: u64 = 64;
 const SEEDS_FULL: u64 = 2000;
+/// The same for runs on a strong bucket.
+const STRONG_SEEDS: u64 = 24;
+const STRONG_SEEDS_FULL: u64 = 1000;
 /// The seed of the fuzz inputs. It is fixed, so that the same tree always gives the same result.
 const FUZZ_SEED: u32 = 1;
 /// The tests of this package have no time limit, because their clock is simulated.
@@ -69,7 +72,8 @@ fn build_and_test(steps: &mut Steps) {
         steps.run("build of tests", || cargo(&["test", "--workspace", "--tests", "--no-run"]));
         drop(built);
         check_with_tools(steps)
-            .run("simulation", || simulate(0..SEEDS))
+            .run("simulation", || simulate(0..SEEDS, &[]))
+            .run("simulation of strong buckets", || simulate(0..STRONG_SEEDS, &["--strong"]))
             .count("tests in the simulator", || unit(&[SAME_FEATURES, "--package", SIMULATED, "--tests"]));
     };
     steps.beside(background, |steps| {
@@ -90,7 +94,13 @@ pub(crate) fn full(steps: &mut Steps) -> &mut Steps {
     let (binary, mut flaky) = (install::installed(), Vec::new());
     usual(steps).note_time("the usual run");
     steps.beside(
-        |steps| _ = steps.run("simulation, further seeds", || simulate(SEEDS..SEEDS_FULL)),
+        |steps| {
+            steps
+                .run("simulation, further seeds", || simulate(SEEDS..SEEDS_FULL, &[]))
+                .run("simulation of strong buckets, further seeds", || {
+                    simulate(STRONG_SEEDS..STRONG_SEEDS_FULL, &["--strong"])
+                });
+        },
         |steps| _ = steps.run("release build, installed from git", install::from_git),
     );
     let background = |steps: &mut Steps| {
@@ -106,6 +116,7 @@ pub(crate) fn full(steps: &mut Steps) -> &mut Steps {
             .count("slow end-to-end tests", || e2e::run(&binary, Selection::Slow, &[], &mut flaky))
             .count("rolling upgrade", || upgrade::run(upgrade::LAST_RELEASE, &binary))
             .run("process storms", || processes::storms(&binary))
+            .count("histories of strong buckets", || histories::run(&binary, &[]))
             .count("all clients", || clients::run(&binary, &[]))
             .count("slow tests of crates", slow_tests)
             .count("examples in the docs of all crates", || unit(&["--workspace", "--doc"]))
@@ -152,11 +163,9 @@ pub(crate) fn program(name: &str, arguments: &[&str]) -> Result<()> {
     run_with(&build::for_tests(name)?.to_string_lossy(), arguments, &[])
 }
 
-fn simulate(seeds: std::ops::Range<u64>) -> Result<()> {
-    program(
-        SIMULATED,
-        &["--from", &seeds.start.to_string(), "--seeds", &(seeds.end - seeds.start).to_string()],
-    )
+fn simulate(seeds: std::ops::Range<u64>, flags: &[&str]) -> Result<()> {
+    let (first, count) = (seeds.start.to_string(), (seeds.end - seeds.start).to_string());
+    program(SIMULATED, &[&["--from", &first, "--seeds", &count], flags].concat())
 }
 
 fn docs() -> Result<()> {

@@ -52,6 +52,7 @@ const SERVICES: &[(&str, &str)] = &[
     ("etcd-server", "etcd"),
     ("prometheus", "prometheus"),
     ("memcached", "memcached"),
+    ("nats-server", "nats-server"),
 ];
 
 /// Parts of the Rust toolchain.
@@ -102,6 +103,8 @@ pub const VALKEY: Program =
 pub const MEMCACHED: Program = Program { name: "memcached", package: "memcached", forge: None };
 /// etcd.
 pub const ETCD: Program = Program { name: "etcd", package: "etcd-server", forge: None };
+/// NATS.
+pub const NATS: Program = Program { name: "nats-server", package: "nats-server", forge: None };
 /// Counts instructions.
 pub const VALGRIND: Program = Program { name: "valgrind", package: "valgrind", forge: None };
 /// The linter for shell scripts.

@@ -1,0 +1,26 @@
+//! Histories of real clients on a strong bucket: builds the two checkers, and runs the tests that need them.
+
+use std::path::Path;
+
+use anyhow::Result;
+use xtask::build::{self, SAME_FEATURES};
+use xtask::shell::{cargo, root, run_in};
+use xtask::steps::Tally;
+use xtask::tools;
+
+use crate::e2e;
+
+const TESTS: &str = "tests/e2e/linearizable.py";
+/// The program of the harness that runs the simulator's checker.
+const OWN_CHECKER: &str = "slipring-history";
+
+/// Runs the tests. `arguments` go to pytest.
+pub(crate) fn run(binary: &Path, arguments: &[String]) -> Result<Tally> {
+    cargo(&["build", SAME_FEATURES, "--package=slipring-harness", "--bin", OWN_CHECKER])?;
+    let own = build::path_for_tests(OWN_CHECKER).to_string_lossy().into_owned();
+    let porcupine = root().join("target/tools/bin/porcupine").to_string_lossy().into_owned();
+    tools::go()?;
+    run_in(&root().join("tests/porcupine"), "go", &["build", "-o", &porcupine, "."], &[])?;
+    let variables = [("SLIPRING_CHECKER", own.as_str()), ("SLIPRING_PORCUPINE", porcupine.as_str())];
+    e2e::run_with(binary, &[&[TESTS.to_owned()], arguments].concat(), &variables)
+}

@@ -1,0 +1,228 @@
+"""Histories of redis-py, HTTP and gRPC on a strong bucket, under kills, pauses and cuts, before two checkers.
+
+`cargo xtask histories` builds the checkers and runs this file. The last history stays in target/histories.
+"""
+
+import collections
+import concurrent.futures
+import functools
+import json
+import os
+import random
+import signal
+import subprocess
+import threading
+import time
+
+import pytest
+
+import strong
+from conftest import COMMAND_TIMEOUT, ROOT, wait_until
+from cutting import CuttableCluster
+from recording import PROTOCOLS, History, Key, now
+
+CHECKERS = {"simulator": os.environ["SLIPRING_CHECKER"], "porcupine": os.environ["SLIPRING_PORCUPINE"]}
+BUCKET = "strong"
+KEPT = ROOT / "target" / "histories" / "history.jsonl"
+# Each round has every fault once.
+ROUNDS = int(os.environ.get("SLIPRING_ROUNDS", "2"))
+# A fault lasts long enough for an election, and for writes under the next leader.
+FAULT_SECONDS = 4
+# Writers wait longer than a node does. Readers give up early, so a paused leader finds recent reads when it continues.
+WRITER_TIMEOUT, READER_TIMEOUT = 3, 0.7
+# The acknowledged writes between two faults.
+WRITES_BETWEEN = 50
+
+checkers = pytest.mark.parametrize("checker", CHECKERS)
+
+
+def kill(*nodes):
+    for node in nodes:
+        node.kill()
+    time.sleep(random.uniform(0, FAULT_SECONDS))
+    for node in nodes:
+        node.launch()
+    for node in nodes:
+        node.wait()
+
+
+def pause(node):
+    node.process.send_signal(signal.SIGSTOP)
+    time.sleep(FAULT_SECONDS)
+    node.process.send_signal(signal.SIGCONT)
+
+
+def cut(cluster, pairs):
+    with cluster.cut(pairs):
+        time.sleep(FAULT_SECONDS)
+
+
+# Each fault gets the cluster, the leader, and the two followers.
+FAULTS = {
+    "kill the leader": lambda cluster, leader, a, b: kill(leader),
+    "kill the leader and a follower": lambda cluster, leader, a, b: kill(leader, a),
+    "kill all": lambda cluster, leader, a, b: kill(leader, a, b),
+    "pause the leader": lambda cluster, leader, a, b: pause(leader),
+    "pause a follower": lambda cluster, leader, a, b: pause(a),
+    "isolate the leader": lambda cluster, leader, a, b: cut(
+        cluster, [(leader, a), (leader, b), (a, leader), (b, leader)]
+    ),
+    "cut the answers to the leader": lambda cluster, leader, a, b: cut(cluster, [(a, leader), (b, leader)]),
+    "cut the leader from a follower": lambda cluster, leader, a, b: cut(cluster, [(leader, a), (a, leader)]),
+}
+
+
+def is_acknowledged_write(operation):
+    return operation["call"] != "get" and "end" in operation and operation.get("done", True)
+
+
+def inject_faults(cluster, history, workers):
+    def wait_for_writes():
+        since = len(history.operations)
+
+        def are_enough():
+            for worker in workers:
+                if worker.done():
+                    worker.result()
+            return sum(map(is_acknowledged_write, history.operations[since:])) >= WRITES_BETWEEN
+
+        wait_until("writes succeed", are_enough)
+
+    wait_for_writes()
+    for _ in range(ROUNDS):
+        for name in random.sample(list(FAULTS), len(FAULTS)):
+            strong.wait_until_whole(cluster)
+            leader = strong.leader(cluster, BUCKET)
+            followers = random.sample([node for node in cluster.nodes if node is not leader], 2)
+            print(f"{now()}: {name}; node {leader.index} leads, and the first follower is {followers[0].index}")
+            FAULTS[name](cluster, leader, *followers)
+            wait_for_writes()
+
+
+def record(cluster, history):
+    """Each node has a writer and a reader of each protocol. A reader is never stuck in a write on an old leader."""
+    bucket, stop = {"name": BUCKET, "number": strong.create(cluster, BUCKET)}, threading.Event()
+    clients = {
+        (f"{protocol}-{role}-{node.index}", role == "reader"): connect(node, bucket, timeout)
+        for node in cluster.nodes
+        for protocol, connect in PROTOCOLS.items()
+        for role, timeout in (("writer", WRITER_TIMEOUT), ("reader", READER_TIMEOUT))
+    }
+    with concurrent.futures.ThreadPoolExecutor(len(clients)) as pool:
+        workers = [pool.submit(history.work, name, one, reads, stop) for (name, reads), one in clients.items()]
+        try:
+            inject_faults(cluster, history, workers)
+        finally:
+            stop.set()
+    for worker in workers:
+        worker.result()
+    # The last reads show the loss of a write to a key that was no longer in use.
+    for key in {operation["key"] for operation in history.operations}:
+        (name, _), client = random.choice(list(clients.items()))
+        wait_until(f"{key} is read", functools.partial(history.perform, name, client, Key(key), "get"))
+    for client in clients.values():
+        client.close()
+
+
+@pytest.fixture(scope="module")
+def operations():
+    cluster, history = CuttableCluster(3), History()
+    try:
+        record(cluster, history)
+        for node in cluster.nodes:
+            assert "panicked at" not in node.log.read_text(errors="replace"), node.tail()
+    finally:
+        cluster.close()
+        KEPT.parent.mkdir(parents=True, exist_ok=True)
+        write(KEPT, history.operations)
+    return sorted(history.operations, key=lambda operation: operation["start"])
+
+
+def write(path, operations):
+    path.write_text("".join(json.dumps(operation) + "\n" for operation in operations))
+
+
+def objections(checker, operations, folder):
+    """The verdicts of a checker on the keys that it does not accept."""
+    path = folder / "history.jsonl"
+    write(path, operations)
+    done = subprocess.run(
+        [CHECKERS[checker], path], stdout=subprocess.PIPE, text=True, timeout=COMMAND_TIMEOUT, check=True
+    )
+    verdicts = dict(line.split() for line in done.stdout.splitlines())
+    assert set(verdicts) == {operation["key"] for operation in operations}
+    return {key: verdict for key, verdict in verdicts.items() if verdict != "linearizable"}
+
+
+def test_history_has_every_answer_of_every_protocol(operations, record_property):
+    answered = [operation for operation in operations if "end" in operation]
+    kinds = collections.defaultdict(set)
+    for operation in answered:
+        kinds[operation["client"].split("-")[0]].add((operation["call"], operation.get("done")))
+    wanted = {(call, None) for call in ("get", "set", "add")}
+    wanted |= {(call, done) for call in ("delete", "cas") for done in (True, False)}
+    assert kinds == dict.fromkeys(PROTOCOLS, wanted)
+    unknown = sum(operation["call"] != "get" and "end" not in operation for operation in operations)
+    assert unknown > 0, "no fault has hit a write"
+    writes, faults = sum(map(is_acknowledged_write, operations)), ROUNDS * len(FAULTS)
+    record_property("figure", f"history: {faults} faults, {len(answered)} answers, {writes} writes, {unknown} open")
+
+
+@checkers
+def test_history_is_linearizable(operations, checker, tmp_path):
+    assert objections(checker, operations, tmp_path) == {}, f"the history is in {KEPT}"
+
+
+def in_sequence(operations, *conditions):
+    """Answered operations on one key that meet the conditions. Each has ended before the next one begins."""
+    found = collections.defaultdict(list)
+    for operation in operations[len(operations) // 2 :]:
+        chain = found[operation["key"]]
+        is_later = not chain or chain[-1]["end"] < operation["start"]
+        if "end" in operation and is_later and conditions[len(chain)](operation):
+            chain.append(operation)
+            if len(chain) == len(conditions):
+                return chain
+    raise AssertionError("the history has no such operations")
+
+
+def calls(call):
+    return lambda operation: operation["call"] == call
+
+
+def stale_read(operations):
+    old, _, read = in_sequence(operations, calls("set"), calls("set"), calls("get"))
+    return read, {"seen": old["value"]}
+
+
+def lost_increment(operations):
+    increment, read = in_sequence(operations, calls("add"), calls("get"))
+    return read, {"seen": str(int(increment["seen"]) - increment["delta"])}
+
+
+def two_winners(operations):
+    def replaces(operation):
+        return operation["call"] == "cas" and operation["done"] and operation["expected"]
+
+    first, second = in_sequence(operations, replaces, replaces)
+    return second, {"expected": first["expected"]}
+
+
+@checkers
+@pytest.mark.parametrize("plant", [stale_read, lost_increment, two_winners])
+def test_one_wrong_operation_is_rejected(operations, checker, plant, tmp_path):
+    victim, change = plant(operations)
+    wrong = [{**one, **change} if one is victim else one for one in operations if one["key"] == victim["key"]]
+    assert objections(checker, wrong, tmp_path) == {victim["key"]: "broken"}
+
+
+@checkers
+def test_open_write_takes_effect_once_or_never(checker, tmp_path):
+    reads = {"never": [None, None], "late": [None, "a"], "undone": ["a", None]}
+    history = [{"key": key, "call": "set", "value": "a", "start": 1} for key in reads]
+    reads |= {"counter-once": [None, "5"], "counter-twice": ["5", "10"]}
+    history += [{"key": key, "call": "add", "delta": 5, "start": 1} for key in reads if key.startswith("counter")]
+    for key, values in reads.items():
+        for start, seen in zip((10, 20), values, strict=True):
+            history.append({"key": key, "call": "get", "seen": seen, "start": start, "end": start + 1})
+    assert objections(checker, history, tmp_path) == {"undone": "broken", "counter-twice": "broken"}

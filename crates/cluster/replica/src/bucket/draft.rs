@@ -237,7 +237,12 @@ impl<'b> Draft<'b> {
             let (response, made) = self.partition.run_step(records, step, &address, stamp, &self.context)?;
             response?;
             is_whole &= !made.is_empty();
-            for (name, record, difference) in made {
+            for (name, record, mut difference) in made {
+                if !records.contains_key(&name) {
+                    // A request on all cells of a key does not load the dead ones, and this record may replace one.
+                    difference.before =
+                        self.current(Position::of(&name), &name)?.map_or(0, |dead| dead.len());
+                }
                 self.check_room(&name, record.as_deref(), &difference)?;
                 self.push(&name, record.as_deref(), &difference);
                 records.insert(name, Touched { record, difference: None });

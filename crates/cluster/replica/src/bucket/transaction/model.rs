@@ -273,6 +273,17 @@ proptest! {
 }
 
 #[test]
+fn shard_does_not_count_a_replaced_dead_cell() {
+    let calls = [Call::PutAt("a", 0, None), Call::Remove, Call::PutAt("a", 0, None)];
+    check_drafts(&calls.map(|call| Request {
+        calls: vec![call],
+        footprint: Footprint::Whole,
+        at: 0,
+        tidies: false,
+    }));
+}
+
+#[test]
 fn cells_stay_when_requests_stop_writing_the_header() {
     for header in [Call::Put(1, None), Call::Add(1)] {
         let calls = [

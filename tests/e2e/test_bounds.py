@@ -9,7 +9,9 @@ import subprocess
 import pytest
 import redis
 
-from conftest import BINARY, Node, wait_until
+from conftest import BINARY, Node, slipring, wait_until
+from operated import metric
+from strong import bucket
 
 MIB = 1024 * 1024
 VALUE_BYTES = 64 * 1024
@@ -100,6 +102,29 @@ def test_node_that_fills_its_disk_deletes_and_writes_again(node, small_disk):
     assert all(to.get(f"key{number}") == value(number, VALUE_BYTES) for number in range(1, count, 30))
     assert to.flushdb()
     wait_until("all space is back", lambda: bytes_in(small_disk) < 32 * MIB)
+
+
+def test_deleted_bucket_gives_its_memory_back(node):
+    slipring("bucket", "create", "gone", "--preset", "cache", node=node.start())
+    gone = client(node, bucket(node, "gone")["number"])
+    write(gone, range(2000), 1000)
+    client(node, 1).set("key", "kept")
+    assert metric(node, "memory_used_bytes") > 2_000_000
+    slipring("bucket", "delete", "gone", node=node)
+    wait_until("the memory is back", lambda: metric(node, "memory_used_bytes") < 1000)
+    assert client(node, 1).get("key") == b"kept"
+
+
+@pytest.mark.parametrize("preset", ["durable", "strong"])
+def test_deleted_bucket_gives_its_disk_back(node, preset):
+    slipring("bucket", "create", "gone", "--preset", preset, node=node.start())
+    write(client(node, bucket(node, "gone")["number"]), range(300 * MIB // VALUE_BYTES), VALUE_BYTES)
+    client(node).set("key", "kept")
+    slipring("bucket", "delete", "gone", node=node)
+    node.kill()
+    node.start()
+    wait_until("the space is back", lambda: bytes_in(node.data) < 64 * MIB, timeout=300)
+    assert client(node).get("key") == b"kept"
 
 
 def test_space_of_a_large_store_returns_after_a_restart(node):

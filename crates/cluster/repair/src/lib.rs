@@ -2,8 +2,9 @@
 //!
 //! Reading order: `repair` starts the workers. `exchange` compares partitions, and `in_step` records which peers are in
 //! step. `hints` delivers single keys, and `heal` replaces damaged records. `moves` takes partitions over and removes
-//! old ones. `upkeep` counts keys, scrubs records and drops expired values.
+//! old ones. `upkeep` counts keys, scrubs records and drops expired values. `deleted` removes deleted buckets.
 
+mod deleted;
 mod exchange;
 mod heal;
 mod hints;

@@ -15,7 +15,7 @@ use crate::hints::Hints;
 use crate::in_step::InStep;
 use crate::metrics::RepairMetrics;
 use crate::moves::{HeldPartitions, Moves};
-use crate::{heal, rebuild, replacement, room, sweep, upkeep, watchdog};
+use crate::{deleted, heal, rebuild, replacement, room, sweep, upkeep, watchdog};
 
 /// How long a piece of background work for a peer may wait for its turn, in request timeouts.
 const PATIENCE_TIMEOUTS: u32 = 4;
@@ -88,6 +88,7 @@ impl Repair {
         tasks.run("expiry", upkeep::drop_expired(in_step, intervals.expiry, expired));
         tasks.run("sweep", sweep::run(local(), Arc::clone(requests)));
         self.moves.start();
+        tasks.run("removal of deleted buckets", deleted::run(local()));
         tasks.run("room", room::run(local(), Arc::clone(&self.in_step)));
         tasks.run("caches", room::shrink_caches(local()));
         tasks.run("counting", upkeep::count_keys(local()));

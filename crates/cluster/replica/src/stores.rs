@@ -1,15 +1,16 @@
 //! The storage engines of one node, and the work that waits for them.
 
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use slipring_model::bucket::{Durability, EngineKind};
-use slipring_model::{BucketId, Error, Mutant, Room, Space};
+use slipring_model::{BucketId, Error, Mutant, Position, Room, Space, limits};
 use slipring_ring::BucketEntry;
-use slipring_storage::{Engine, MetaStore};
+use slipring_storage::{Engine, MetaStore, RecordKey, Write};
 use tokio::sync::{Notify, oneshot};
 
 use crate::bucket::Bucket;
-use crate::budget::Budget;
+use crate::budget::{Budget, Class};
 use crate::failure::stored;
 use crate::syncer::{DiskWaits, Syncer, Waiter};
 
@@ -116,6 +117,24 @@ impl Stores {
         is_done.await.map_err(|_| Error::unavailable("the writes could not be forced to disk"))
     }
 
+    /// Removes the records of a range that no request uses any more, in pieces, for as long as `goes_on` says so.
+    ///
+    /// # Errors
+    /// The engine has failed. Some records may be gone.
+    pub async fn remove_range(
+        &self,
+        kind: EngineKind,
+        (bucket, range): (BucketId, RangeInclusive<Position>),
+        goes_on: impl Fn() -> bool,
+    ) -> Result<(), Error> {
+        let mut next = Some(*range.start());
+        while let Some(from) = next.filter(|_| goes_on()) {
+            let piece = || remove_some(self.engine(kind).as_ref(), bucket, from..=*range.end());
+            next = self.budget.run(Class::Upkeep, piece).await?;
+        }
+        Ok(())
+    }
+
     /// Notes that a store has refused a write, so that the node soon checks its free space.
     pub fn note_refusal(&self) {
         self.refusal.notify_one();
@@ -145,6 +164,27 @@ impl Stores {
             Room::Spent => Some(format!("the disk is full, so this node accepts no writes: {left}")),
         }
     }
+}
+
+/// Removes the first records of a range. Returns the position at which more may follow.
+fn remove_some(
+    engine: &dyn Engine,
+    bucket: BucketId,
+    range: RangeInclusive<Position>,
+) -> Result<Option<Position>, Error> {
+    let mut found = Vec::new();
+    let visit = &mut |position, key: &[u8], _: Option<&[u8]>| {
+        found.push((position, key.to_vec()));
+        found.len() < limits::SCAN_PIECE_RECORDS
+    };
+    engine.scan(bucket, range, None, visit).map_err(stored)?;
+    let removals = found
+        .iter()
+        .map(|(position, key)| Write { at: RecordKey { bucket, position: *position, key }, record: None });
+    if !found.is_empty() {
+        engine.apply(&removals.collect::<Vec<_>>()).map_err(stored)?;
+    }
+    Ok(found.last().filter(|_| found.len() == limits::SCAN_PIECE_RECORDS).map(|(position, _)| *position))
 }
 
 /// The name under which the meta store keeps the number of a bucket's keys.

@@ -10,7 +10,7 @@ use std::ops::RangeInclusive;
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use slipring_model::{BucketId, Error, ErrorKind, Position, limits};
+use slipring_model::{BucketId, Error, ErrorKind, Position};
 use slipring_replica::stored;
 use slipring_shard::{Entry, EntryId, Totals, Vote, Voters};
 use slipring_storage::{Engine, RecordKey, Write};
@@ -128,25 +128,4 @@ impl Batch {
         postcard::to_io(value, &mut record).expect("a log has plain data");
         self.records.push((index, key, Some(record)));
     }
-}
-
-/// Removes the first records of a range. Returns the position at which more may follow.
-pub(crate) fn remove_some(
-    engine: &dyn Engine,
-    bucket: BucketId,
-    range: RangeInclusive<Position>,
-) -> Result<Option<Position>, Error> {
-    let mut found = Vec::new();
-    let visit = &mut |position, key: &[u8], _: Option<&[u8]>| {
-        found.push((position, key.to_vec()));
-        found.len() < limits::SCAN_PIECE_RECORDS
-    };
-    engine.scan(bucket, range, None, visit).map_err(stored)?;
-    let removals = found
-        .iter()
-        .map(|(position, key)| Write { at: RecordKey { bucket, position: *position, key }, record: None });
-    if !found.is_empty() {
-        engine.apply(&removals.collect::<Vec<_>>()).map_err(stored)?;
-    }
-    Ok(found.last().filter(|_| found.len() == limits::SCAN_PIECE_RECORDS).map(|(position, _)| *position))
 }

@@ -1,12 +1,12 @@
 //! The task of a shard on this node: it begins a replica when the layout asks for one, runs it, and removes it afterwards.
 
-use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::OptionFuture;
-use slipring_model::{BucketId, Error, Mutant, Position, Room};
-use slipring_replica::{Class, View, Waiter, is_damage};
+use slipring_model::bucket::EngineKind::Disk;
+use slipring_model::{Error, Mutant, Room};
+use slipring_replica::{View, Waiter, is_damage};
 use slipring_shard::{Vote, Voters};
 use slipring_tasks::{block_in_place, let_others_run, lock, warn_limited};
 use tokio::sync::oneshot;
@@ -14,7 +14,7 @@ use tokio::sync::oneshot;
 use crate::lives::{Note, Stage};
 use crate::replica::{Replica, Scene, Stepped};
 use crate::shard::{Report, Shard, Slot};
-use crate::store::{Applied, State, Store, remove_some};
+use crate::store::{Applied, State, Store};
 
 /// The rest after a failure.
 const RETRY_AFTER: Duration = Duration::from_millis(250);
@@ -80,7 +80,7 @@ async fn begin(shard: &Shard, view: &View, last: Option<Note>) -> Result<(), Err
     let life =
         last.map_or(u64::from(!is_founding), |last| last.life + u64::from(!Mutant::ReuseRaftId.is_planted()));
     if last.is_some() {
-        remove_range(shard, store.places(), || true).await?;
+        local.stores.remove_range(Disk, store.places(), || true).await?;
     }
     let missing = (!is_founding).then(|| id.range());
     let mut batch = store.batch();
@@ -201,8 +201,8 @@ async fn remove_records(shard: &Shard) -> Result<bool, Error> {
     let (local, id) = (&shard.site.local, shard.id);
     *lock(&shard.slot) = Slot::default();
     let goes_on = || !is_wanted(shard, &local.view());
-    remove_range(shard, Store(id).places(), goes_on).await?;
-    remove_range(shard, (id.bucket, id.range()), goes_on).await?;
+    local.stores.remove_range(Disk, Store(id).places(), goes_on).await?;
+    local.stores.remove_range(Disk, (id.bucket, id.range()), goes_on).await?;
     if !goes_on() {
         return Ok(false);
     }
@@ -213,19 +213,4 @@ async fn remove_records(shard: &Shard) -> Result<bool, Error> {
     }
     local.stores.syncer.mark_dirty();
     local.stores.next_sync().await.map(|()| true)
-}
-
-async fn remove_range(
-    shard: &Shard,
-    (bucket, range): (BucketId, RangeInclusive<Position>),
-    goes_on: impl Fn() -> bool,
-) -> Result<(), Error> {
-    let (stores, mut next) = (&shard.site.local.stores, Some(*range.start()));
-    while let Some(from) = next.filter(|_| goes_on()) {
-        next = stores
-            .budget
-            .run(Class::Upkeep, || remove_some(stores.disk.as_ref(), bucket, from..=*range.end()))
-            .await?;
-    }
-    Ok(())
 }

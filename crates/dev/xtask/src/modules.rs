@@ -70,7 +70,7 @@ const MODULES: &[(&str, &str)] = &[
     ),
     (
         "repair",
-        "heal metrics replacement wholeness exchange in_step upkeep sweep moves hints room rebuild watchdog repair",
+        "deleted heal metrics replacement wholeness exchange in_step upkeep sweep moves hints room rebuild watchdog repair",
     ),
     ("redis", "slots spec time_slice write reply server commands+session reference input connection port"),
     ("replica", "budget failure syncer bucket stores view"),

@@ -46,6 +46,11 @@ impl Layout {
         bucket.0 < self.next_bucket && !self.buckets.contains_key(&bucket)
     }
 
+    /// The numbers of all buckets that were deleted.
+    pub fn deleted_buckets(&self) -> impl Iterator<Item = BucketId> {
+        (0..self.next_bucket).map(BucketId).filter(|bucket| self.has_deleted(*bucket))
+    }
+
     /// Each shard of each strong bucket, with its home.
     pub fn shards(&self) -> impl Iterator<Item = (BucketId, u8, (TableId, PartitionId))> {
         self.buckets.iter().flat_map(move |(id, entry)| {

@@ -204,7 +204,7 @@ impl BucketPolicy {
         Self { read_acks: Some(0), write_acks: Some(SHARDS_MARK | shards.min(!SHARDS_MARK)), ..self }
     }
 
-    /// Completes a policy whose acknowledgements a user has written. With shards it becomes strong.
+    /// Completes a policy with the acknowledgements that a user has written. With shards it becomes strong.
     ///
     /// # Errors
     /// The acknowledgements do not fit the kind of bucket.

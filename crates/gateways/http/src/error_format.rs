@@ -3,7 +3,6 @@
 use axum::body::to_bytes;
 use axum::extract::Request;
 use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, header};
-use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 
 use super::failure::Failure;
@@ -13,9 +12,12 @@ use crate::grpc;
 const TEXT_BYTES_MAX: usize = 4 * 1024;
 
 /// Runs a request, and converts an error response to JSON. Errors of gRPC keep their own format.
-pub(super) async fn unify(request: Request, next: Next) -> Response {
+pub(super) async fn unify<F: Future<Output = Response>>(
+    request: Request,
+    next: impl FnOnce(Request) -> F,
+) -> Response {
     let (is_grpc, method) = (grpc::is_grpc(request.headers()), request.method().clone());
-    let response = next.run(request).await;
+    let response = next(request).await;
     let status = response.status();
     if is_grpc || !(status.is_client_error() || status.is_server_error()) || is_json(response.headers()) {
         return response;
@@ -77,7 +79,9 @@ mod tests {
             .route("/text", get(|| async { (StatusCode::BAD_REQUEST, "because") }))
             .route("/json", get(|| async { Failure::invalid("own").into_response() }))
             .route("/fine", get(|| async { "fine" }))
-            .layer(axum::middleware::from_fn(unify));
+            .layer(axum::middleware::from_fn(|request, next: axum::middleware::Next| {
+                unify(request, |request| next.run(request))
+            }));
         let request = Request::builder().method(method).uri(path).header("content-type", kind);
         let response =
             router.call(request.body(Body::empty()).expect("a request")).await.expect("infallible");

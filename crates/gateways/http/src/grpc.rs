@@ -22,9 +22,9 @@ use std::convert::Infallible;
 use std::sync::Arc;
 
 use axum::Router;
-use axum::extract::Request;
-use axum::middleware::{from_fn, from_fn_with_state};
-use axum::response::IntoResponse;
+use axum::extract::{Request, State};
+use axum::middleware::{Next, from_fn, from_fn_with_state};
+use axum::response::{IntoResponse, Response};
 use slipring_model::{BucketId, limits};
 use slipring_node::Node;
 use tokio::sync::watch;
@@ -116,11 +116,24 @@ pub(crate) fn router(node: &Node, mut services: Vec<Services>, stopping: watch::
     services
         .into_iter()
         .fold(router, |router, services| router.merge(services.router))
-        .route_layer(from_fn_with_state(node.clone(), measure_grpc))
-        .route_layer(from_fn_with_state((node.client_memory().clone(), shapes), body::receive_whole))
-        .merge(reflections)
-        .route_layer(from_fn(filter::pass))
+        .route_layer(from_fn_with_state((node.clone(), shapes), call))
+        .merge(
+            reflections.route_layer(from_fn(|request, next: Next| {
+                filter::pass(request, |request| next.run(request))
+            })),
+        )
         .fallback(filter::no_such_service)
+}
+
+/// The steps before a method. They are one layer, because each layer clones all layers below it for each request.
+async fn call(
+    State((node, shapes)): State<(Node, Arc<shapes::Shapes>)>,
+    request: Request,
+    next: Next,
+) -> Response {
+    let measured = |request| measure_grpc(&node, request, next);
+    filter::pass(request, |request| body::receive_whole((node.client_memory(), &shapes), request, measured))
+        .await
 }
 
 /// Reflection in both versions that clients use.

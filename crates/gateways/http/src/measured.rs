@@ -35,7 +35,7 @@ pub(super) async fn measure_http(State(node): State<Node>, request: Request, nex
 }
 
 /// Measures a call of a gRPC method.
-pub(super) async fn measure_grpc(State(node): State<Node>, request: Request, next: Next) -> Response {
+pub(super) async fn measure_grpc(node: &Node, request: Request, next: Next) -> Response {
     let path = request.uri().path();
     let method = path.rsplit('/').next().unwrap_or_default();
     let group = match READING_METHODS.iter().any(|word| method.starts_with(word)) {
@@ -43,7 +43,7 @@ pub(super) async fn measure_grpc(State(node): State<Node>, request: Request, nex
         true => RequestGroup::Read,
         false => RequestGroup::Write,
     };
-    measure(&node, (Gateway::Grpc, group), request, next).await
+    measure(node, (Gateway::Grpc, group), request, next).await
 }
 
 async fn measure(node: &Node, of: (Gateway, RequestGroup), request: Request, next: Next) -> Response {

@@ -3,8 +3,9 @@
 use std::sync::Arc;
 
 use axum::Router;
-use axum::extract::DefaultBodyLimit;
-use axum::middleware::{from_fn, from_fn_with_state};
+use axum::extract::{DefaultBodyLimit, Request, State};
+use axum::middleware::{Next, from_fn, from_fn_with_state};
+use axum::response::Response;
 use axum::routing::{delete, get, post, put};
 use slipring_model::limits;
 use slipring_node::Node;
@@ -28,8 +29,12 @@ pub(super) fn router(node: &Node, added: Vec<Routes>, stopping: Receiver<bool>) 
     let (http, services): (Vec<_>, _) = added.into_iter().map(|routes| (routes.http, routes.grpc)).unzip();
     http_router(node.clone(), http, description, stopping.clone())
         .merge(grpc::router(node, services, stopping))
-        .layer(from_fn_with_state(node.clone(), access::identify))
-        .layer(from_fn(error_format::unify))
+        .layer(from_fn_with_state(node.clone(), enter))
+}
+
+/// The steps of all requests. They are one layer, because each layer clones all layers below it for each request.
+async fn enter(node: State<Node>, request: Request, next: Next) -> Response {
+    error_format::unify(request, |request| access::identify(node, request, next)).await
 }
 
 fn http_router(

@@ -7,8 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::Body;
-use axum::extract::{Request, State};
-use axum::middleware::Next;
+use axum::extract::Request;
 use axum::response::Response;
 use bytes::Bytes;
 use futures::StreamExt;
@@ -36,12 +35,12 @@ tokio::task_local! {
 }
 
 /// Runs a call with its whole message.
-pub(super) async fn receive_whole(
-    State((memory, shapes)): State<(ClientMemory, Arc<Shapes>)>,
+pub(super) async fn receive_whole<F: Future<Output = Response>>(
+    (memory, shapes): (&ClientMemory, &Shapes),
     request: Request,
-    next: Next,
+    next: impl FnOnce(Request) -> F,
 ) -> Response {
-    let memory = request.extensions().get().cloned().unwrap_or(memory);
+    let memory = request.extensions().get().unwrap_or(memory).clone();
     let (mut head, body) = request.into_parts();
     let received = match tokio::time::timeout(ARRIVAL_TIME, receive(&memory, body)).await {
         Ok(received) => received,
@@ -59,7 +58,7 @@ pub(super) async fn receive_whole(
     });
     match measured {
         Ok((message, _held)) => {
-            let call = next.run(Request::from_parts(head, Body::from(message)));
+            let call = next(Request::from_parts(head, Body::from(message)));
             let mut response = MEMORY.scope(memory.clone(), call).await;
             let held = response.extensions_mut().remove::<Arc<Held>>();
             until_sent(response, &memory, held)

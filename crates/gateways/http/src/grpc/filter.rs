@@ -5,7 +5,6 @@
 
 use axum::extract::Request;
 use axum::http::{HeaderMap, HeaderValue, StatusCode, Version, header};
-use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use slipring_model::{Error, ErrorKind};
 use tonic::{Code, Status};
@@ -15,7 +14,10 @@ use super::failure::{KIND, OUTCOME, UNCHANGED, failed, refused};
 const CODE: &str = "grpc-status";
 
 /// Passes gRPC requests on.
-pub(super) async fn pass(request: Request, next: Next) -> Response {
+pub(super) async fn pass<F: Future<Output = Response>>(
+    request: Request,
+    next: impl FnOnce(Request) -> F,
+) -> Response {
     if !is_grpc(request.headers()) {
         let message = "this path serves gRPC: content-type must begin with application/grpc\n";
         return (StatusCode::UNSUPPORTED_MEDIA_TYPE, message).into_response();
@@ -23,7 +25,7 @@ pub(super) async fn pass(request: Request, next: Next) -> Response {
     if request.version() != Version::HTTP_2 {
         return (StatusCode::HTTP_VERSION_NOT_SUPPORTED, "gRPC needs HTTP/2\n").into_response();
     }
-    let mut response = next.run(request).await;
+    let mut response = next(request).await;
     complete(response.headers_mut());
     response
 }

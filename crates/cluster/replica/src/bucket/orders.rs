@@ -115,14 +115,18 @@ impl Table {
 
 impl Order {
     fn set(&mut self, subkey: &[u8], record: Option<&[u8]>) -> Result<(), Error> {
-        if let Some((subkey, before)) = self.sort_keys.remove_entry(subkey) {
-            self.places.remove(&(before, subkey));
-        }
         let cell = decode(record)?.after(&self.cleared);
         // A value counts until its expiry is stored.
         let value = value_of(&cell, 0, Some(self.rules));
-        if let Some(sort_key) = value.and_then(|value| self.rules.sort_key_of(subkey, &value.bytes)) {
-            let subkey = Bytes::copy_from_slice(subkey);
+        let sort_key = value.and_then(|value| self.rules.sort_key_of(subkey, &value.bytes));
+        // A leader notes each change twice: in its draft, and when it is stored.
+        if self.sort_keys.get(subkey) == sort_key.as_ref() {
+            return Ok(());
+        }
+        let before = self.sort_keys.remove_entry(subkey).map(|(subkey, before)| (before, subkey));
+        before.iter().for_each(|place| _ = self.places.remove(place));
+        if let Some(sort_key) = sort_key {
+            let subkey = before.map_or_else(|| Bytes::copy_from_slice(subkey), |(_, subkey)| subkey);
             self.sort_keys.insert(subkey.clone(), sort_key.clone());
             self.places.insert((sort_key, subkey));
         }

@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use slipring_model::{Moment, NodeId};
-use slipring_tasks::let_others_run;
 
 use crate::job::{Job, MESSAGE_BYTES};
 use crate::message::{Body, Doubt, EncodedTask, Forwarded, Outcome};
@@ -22,8 +21,8 @@ const ANSWER_SHARE: u32 = 10;
 pub(crate) async fn run(shard: Arc<Shard>) {
     while !shard.has_ended() {
         shard.wake_forwarder.notified().await;
-        // The connections that are ready now add their jobs to the same message.
-        let_others_run().await;
+        // All connections with input add their jobs to the same message. A message costs more than a look at the sockets.
+        tokio::task::yield_now().await;
         while forward_some(&shard) {}
         let now = shard.site.local.now();
         let queues = shard.queues.lock();

@@ -21,6 +21,7 @@ const EDGES: &[(&str, &[&str])] = &[
     ("slipring-replication", &["model", "ring", "service"]),
     ("slipring-wire", &["model", "ring", "service", "replication"]),
     ("slipring-shard", &["model"]),
+    ("slipring-names", &[]),
     ("slipring-kv", &["model", "service"]),
     ("slipring-txn", &["model", "service"]),
     ("slipring-limiter", &["input", "model", "service"]),

@@ -56,6 +56,7 @@ const MODULES: &[(&str, &str)] = &[
         "model",
         "causality cursor identity key_events limits copies mutant outcome parts pattern record_name position quorum room time trace versions bucket",
     ),
+    ("names", "mutant members message register proposer"),
     (
         "node",
         "added_metrics write_observers history plan settings service_table running adopt shard_status status+wholeness inbox node keys gateways host tokens own_bucket users administrator builder+start",

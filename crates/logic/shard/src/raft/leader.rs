@@ -147,6 +147,11 @@ impl Raft {
             peer.silent_ticks = peer.silent_ticks.saturating_add(1);
             peer.fit_ticks = if peer.is_fit() { peer.fit_ticks.saturating_add(1) } else { 0 };
         }
+        // After a wait for the disk, many ticks come before the next flush. The only voter needs no answer to their rounds.
+        if leading.silent_ticks > SILENT_TICKS {
+            self.count_answers();
+        }
+        let Role::Leader(leading) = &self.role else { return };
         // A leader without all records serves no request. If it finds no successor, another election may find one.
         if leading.silent_ticks > SILENT_TICKS || !self.health.is_whole && leading.ticks > 3 * SILENT_TICKS {
             self.step_down();

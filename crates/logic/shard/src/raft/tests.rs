@@ -49,6 +49,18 @@ fn leader_that_is_cut_off_confirms_no_round() {
 }
 
 #[test]
+fn late_ticks_end_only_a_lead_that_needs_answers() {
+    for (founders, leader) in [(&[0][..], Some(node(0))), (&[0, 1, 2], None)] {
+        let mut group = Group::found(1, founders);
+        group.run(5);
+        for _ in 0..=SILENT_TICKS {
+            group.raft(0).handle(Input::Ticked { time_ms: group::TIME_MS }, &mut Vec::new());
+        }
+        assert_eq!(group.raft(0).leader(), leader);
+    }
+}
+
+#[test]
 fn follower_that_was_cut_off_ends_no_term() {
     let mut group = Group::found(2, &[0, 1, 2]);
     group.run(5);

@@ -3,7 +3,7 @@
 #[path = "model/scene.rs"]
 mod scene;
 
-use scene::rivals;
+use scene::{Scene, rivals};
 
 #[test]
 fn rivals_with_two_rounds_agree() {
@@ -17,11 +17,11 @@ fn owner_stays_when_clusters_join() {
 }
 
 #[test]
-fn owner_stays_when_a_cluster_leaves() {
-    assert_eq!(rivals(&[0, 1, 2], Some(&[0, 1]), [(Some(2), 1), (Some(0), 1)]).search(), None);
-}
-
-#[test]
-fn owner_stays_when_a_cluster_is_replaced() {
-    assert_eq!(rivals(&[0, 1, 2], Some(&[0, 1, 3]), [(Some(2), 1), (Some(3), 1)]).search(), None);
+fn owner_stays_when_a_cluster_leaves_or_is_replaced() {
+    // Two rivals that are both free in their start and their kind of round have too many states.
+    for (next, home) in [(&[0, 1][..], 0), (&[0, 1, 3], 3)] {
+        let scene = |both| rivals(&[0, 1, 2], Some(next), both);
+        assert_eq!(scene([(Some(home), 1), (Some(2), 0)]).search(), None);
+        assert_eq!(Scene { has_latecomer: true, ..scene([(Some(home), 1), (None, 1)]) }.search(), None);
+    }
 }

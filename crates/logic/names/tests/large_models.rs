@@ -1,5 +1,6 @@
 //! Federations of up to four clusters have one owner for a name in every state, also while their members change.
 
+#[cfg(test)]
 #[path = "model/scene.rs"]
 mod scene;
 

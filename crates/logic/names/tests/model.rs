@@ -1,5 +1,6 @@
 //! Small federations have one owner for a name in every state, and each mutant gives them two.
 
+#[cfg(test)]
 #[path = "model/scene.rs"]
 mod scene;
 

@@ -1,3 +1,5 @@
+//! Single attempts on three clusters: their round trips, and their outcomes if clusters are away.
+
 use std::collections::BTreeMap;
 
 use super::*;

@@ -79,6 +79,14 @@ fn second_sync_waits_until_the_first_one_has_ended() {
 
 #[test]
 fn hanging_store_leaves_threads_for_other_requests() {
+    // The limit of blocked threads is that of the process, so tests beside this one would be refused too.
+    if !std::env::args().any(|argument| argument == "--exact") {
+        let mut alone = std::process::Command::new(std::env::current_exe().expect("this test"));
+        let output =
+            alone.args(["--exact", "disk::tests::hanging_store_leaves_threads_for_other_requests"]).output();
+        let report = String::from_utf8_lossy(&output.expect("it runs").stdout).into_owned();
+        return assert!(report.contains("ok. 1 passed"), "{report}");
+    }
     let folder = tempfile::tempdir().expect("a folder");
     let engine = Arc::new(DiskEngine::open(folder.path()).expect("opened"));
     let records = Arc::clone(&engine.opened().expect("it is open").records);

@@ -9,6 +9,7 @@
 mod client;
 mod failed;
 mod handshake;
+mod links;
 mod lobby;
 mod server;
 mod socket;
@@ -16,7 +17,7 @@ mod stream;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
@@ -25,12 +26,13 @@ use slipring_model::{ClusterId, NodeId, limits};
 use slipring_security::{Credentials, PeerTls};
 use slipring_wire::{Hello, Message, Reply, Request};
 use tokio::net::TcpListener;
-use tokio::sync::{Mutex as AsyncMutex, Notify, OwnedMutexGuard, watch};
+use tokio::sync::{Mutex as AsyncMutex, Notify, OwnedMutexGuard, Semaphore, watch};
 use tokio::task::JoinHandle;
 
 use failed::Failed;
 use lobby::Lobby;
 
+use crate::cluster_link::{ClusterLink, LinkListener};
 use crate::identity::Identity;
 use crate::link::Link;
 use crate::transport::{AskError, Inbox, SendError, Transport};
@@ -78,6 +80,9 @@ pub(crate) struct Shared {
     lobby: Arc<Lobby>,
     cluster: OnceLock<ClusterId>,
     inbox: Arc<dyn Inbox>,
+    link_listener: OnceLock<Weak<dyn LinkListener>>,
+    /// The room for trusted links from other clusters.
+    link_places: Semaphore,
     /// The local address for outgoing connections; the system chooses one if absent.
     dials_from: Option<IpAddr>,
     peers: Mutex<BTreeMap<NodeId, Peer>>,
@@ -115,6 +120,8 @@ impl TcpTransport {
         // The other connections are reserved for members.
         let guests_max = limits::UNPROVEN_CONNECTIONS_MAX.min(settings.connections_max / 2);
         let shared = Arc::new(Shared {
+            link_listener: OnceLock::new(),
+            link_places: Semaphore::new(settings.connections_max / 2),
             settings,
             hello,
             tls: credentials.tls(),
@@ -319,6 +326,15 @@ impl Transport for TcpTransport {
                 Err(_) => Err(AskError::TimedOut { address }),
             }
         })
+    }
+
+    fn open_link(&self, address: String) -> BoxFuture<'static, Result<Arc<dyn ClusterLink>, String>> {
+        let shared = Arc::clone(&self.0);
+        Box::pin(async move { client::open_link(&shared, &address).await.map_err(|failed| failed.reason()) })
+    }
+
+    fn accept_links(&self, listener: Weak<dyn LinkListener>) {
+        self.0.link_listener.get_or_init(|| listener);
     }
 
     fn shutdown(&self) {

@@ -1,12 +1,15 @@
 //! The interface between a node and its transport.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
 use slipring_model::{ClusterId, NodeId};
 use slipring_wire::{Hello, Message, Reply, Request};
 use thiserror::Error;
+
+use crate::cluster_link::{ClusterLink, LinkListener};
 
 /// Carries messages between nodes. Messages to one peer arrive in order or not at all.
 pub trait Transport: Send + Sync + 'static {
@@ -45,6 +48,16 @@ pub trait Transport: Send + Sync + 'static {
         request: Request,
         deadline: Duration,
     ) -> BoxFuture<'static, Result<(Hello, Reply), AskError>>;
+
+    /// Opens a link to a node of another cluster. The caller sets the time limit.
+    fn open_link(&self, _address: String) -> BoxFuture<'static, Result<Arc<dyn ClusterLink>, String>> {
+        Box::pin(std::future::ready(Err(
+            "the transport of this node has no links to other clusters".to_owned()
+        )))
+    }
+
+    /// Passes the links that other clusters open to `listener`. Only the first call has an effect.
+    fn accept_links(&self, _listener: Weak<dyn LinkListener>) {}
 
     /// Closes every connection and accepts no more.
     fn shutdown(&self);

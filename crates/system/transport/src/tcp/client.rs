@@ -1,4 +1,4 @@
-//! Outgoing connections: to peers, and for single questions.
+//! Outgoing connections: to peers, for single questions, and to other clusters.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -13,7 +13,8 @@ use tokio::time::{sleep, timeout};
 use super::failed::Failed;
 use super::handshake::{Proven, secure_dialled};
 use super::socket::{Incoming, Outgoing};
-use super::{Shared, stream};
+use super::{Shared, links, stream};
+use crate::cluster_link::ClusterLink;
 use crate::incident::PeerIncident;
 
 /// The most addresses of one name that are tried.
@@ -107,6 +108,11 @@ pub(super) async fn ask(shared: &Shared, address: &str, request: Request) -> Res
         Some(Message::Reply { id: 1, reply }) => Ok((opened.proven.hello, reply)),
         _ => Err("its answer was unexpected".to_owned().into()),
     }
+}
+
+/// Opens a link to a node of another cluster.
+pub(super) async fn open_link(shared: &Shared, address: &str) -> Result<Arc<dyn ClusterLink>, Failed> {
+    links::open(shared, secure_dialled(shared, connect(shared, address).await?).await?).await
 }
 
 async fn open(shared: &Shared, address: &str, purpose: Purpose) -> Result<Opened, Failed> {

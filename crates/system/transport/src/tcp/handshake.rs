@@ -82,6 +82,11 @@ impl Secured {
         Ok(Self { peer, incoming: Incoming::new(reader), outgoing })
     }
 
+    /// The proven id of the other side.
+    pub(super) fn node(&self) -> NodeId {
+        self.peer.node
+    }
+
     /// Greets as the dialler. Without an `expected` node, the connection is for one question.
     pub(super) async fn greet(
         &mut self,
@@ -106,7 +111,8 @@ impl Secured {
         let secret = token.map(|token| token.secret.0);
         let greeting = Greeting { hello: shared.hello(is_question), secret, to: expected };
         self.outgoing.send(greeting.encode()).await?;
-        let Greeting { hello, .. } = self.read().await?;
+        let answer = self.incoming.next().await?;
+        let Greeting { hello, .. } = self.decode(&answer)?;
         let version = shared.check(&hello, is_question)?;
         expected.map_or(Ok(()), |expected| check_expected(expected, node))?;
         match &self.peer.distrust {
@@ -115,9 +121,9 @@ impl Secured {
         }
     }
 
-    /// Waits for the greeting of the dialler, and answers if a connection is allowed.
-    pub(super) async fn answer(&mut self, shared: &Shared) -> Result<Proven, Failed> {
-        let Greeting { hello, secret, to } = self.read().await?;
+    /// Answers the greeting of the dialler, if a connection is allowed.
+    pub(super) async fn answer(&mut self, shared: &Shared, greeting: &[u8]) -> Result<Proven, Failed> {
+        let Greeting { hello, secret, to } = self.decode(greeting)?;
         if !hello.is_question {
             shared.inbox.dialled(&hello, self.peer.distrust.is_none());
         }
@@ -137,9 +143,8 @@ impl Secured {
         Ok(Proven { hello, version, choice })
     }
 
-    async fn read(&mut self) -> Result<Greeting, Failed> {
-        let greeting = Greeting::decode(&self.incoming.next().await?);
-        let greeting = greeting.map_err(|error| Failed::Refused(error.to_string()))?;
+    fn decode(&self, greeting: &[u8]) -> Result<Greeting, Failed> {
+        let greeting = Greeting::decode(greeting).map_err(|error| Failed::Refused(error.to_string()))?;
         if greeting.hello.node != self.peer.node {
             let node = greeting.hello.node.short();
             return Err(Failed::Refused(format!(

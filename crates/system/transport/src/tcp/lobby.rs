@@ -106,6 +106,13 @@ impl Lobby {
         });
     }
 
+    /// Lifts the limits of a guest.
+    pub(super) fn admit(&self, pass: Pass) {
+        if let Some(guest) = self.0.lock().present.remove(&pass.0) {
+            guest.seat.allowed.store(u64::MAX, Ordering::Release);
+        }
+    }
+
     fn leave(&self, pass: Pass) {
         self.0.lock().present.remove(&pass.0);
     }

@@ -1,4 +1,4 @@
-//! Incoming connections: from peers, and for single questions.
+//! Incoming connections: from peers, for single questions, and from other clusters.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use super::failed::Failed;
 use super::handshake::{Proven, Secured, secure_accepted};
 use super::lobby::{GUEST_STAYS, Visit};
 use super::socket::{Incoming, Outgoing};
-use super::{Shared, stream};
+use super::{Shared, links, stream};
 use crate::incident::PeerIncident;
 
 /// The interval between checks of the guests.
@@ -69,6 +69,12 @@ async fn greet(shared: Arc<Shared>, stream: TcpStream, source: IpAddr) {
         }
         Err(_) => return PeerIncident::Handshake.note(format_args!("{source}: it is too slow")),
     };
+    let Some(proven) = proven else {
+        if let Err(failed) = links::serve(&shared, pass, secured).await {
+            PeerIncident::Question.note(format_args!("{source}, of another cluster: {}", failed.reason()));
+        }
+        return;
+    };
     let Secured { mut incoming, outgoing, .. } = secured;
     let peer = (!proven.hello.is_question).then_some(proven.hello.node);
     shared.lobby.proven(pass, peer);
@@ -83,10 +89,15 @@ async fn greet(shared: Arc<Shared>, stream: TcpStream, source: IpAddr) {
     stream::run(&shared, proven, false, incoming, outgoing).await;
 }
 
-/// Waits until the other side has proven its id and has greeted.
-async fn meet(shared: &Shared, visit: Visit) -> Result<(Proven, Secured), Failed> {
+/// Waits until the other side has proven its id and has greeted. A link from another cluster has no greeting.
+async fn meet(shared: &Shared, visit: Visit) -> Result<(Option<Proven>, Secured), Failed> {
     let mut secured = secure_accepted(shared, visit).await?;
-    match secured.answer(shared).await {
+    let answered = match secured.incoming.next().await {
+        Ok(first) if first == links::OPENING => Ok(None),
+        Ok(first) => secured.answer(shared, &first).await.map(Some),
+        Err(failed) => Err(failed),
+    };
+    match answered {
         Ok(proven) => Ok((proven, secured)),
         Err(failed) => {
             secured.outgoing.refuse(&failed).await;

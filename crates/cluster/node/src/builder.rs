@@ -27,6 +27,7 @@ pub type TransportFactory =
     Box<dyn FnOnce(TransportIdentity, Arc<dyn Inbox>) -> Result<Arc<dyn Transport>, StartError> + Send>;
 
 type AddService = Box<dyn FnOnce(&mut ServiceTable) + Send>;
+type OnStart = Box<dyn FnOnce(&Node) + Send>;
 
 /// The configuration of a node before its start.
 pub struct Builder {
@@ -40,6 +41,7 @@ pub struct Builder {
     pub(crate) services: ServiceTable,
     /// They are added after all others.
     pub(crate) built_in: Vec<AddService>,
+    pub(crate) on_start: Vec<OnStart>,
     pub(crate) group: slipring_consensus::Settings,
     pub(crate) datagrams: Option<Arc<dyn Datagrams>>,
     pub(crate) secret: Option<ClusterSecret>,
@@ -117,6 +119,7 @@ impl Node {
             },
             services: ServiceTable::default(),
             built_in: Vec::new(),
+            on_start: Vec::new(),
             group: slipring_consensus::Settings::default(),
             datagrams: None,
             secret: None,
@@ -140,6 +143,13 @@ impl Builder {
     #[must_use]
     pub fn built_in<S: Service>(mut self, service: &'static S) -> Self {
         self.built_in.push(Box::new(|services| services.add_unless_named(service)));
+        self
+    }
+
+    /// Calls `start` with the running node, before [`Builder::start`] returns. An [`Application`](crate::Application) begins there.
+    #[must_use]
+    pub fn on_start(mut self, start: impl FnOnce(&Node) + Send + 'static) -> Self {
+        self.on_start.push(Box::new(start));
         self
     }
 

@@ -29,6 +29,7 @@ impl Node {
         count: usize,
     ) -> Result<ScanPage, Error> {
         check(Right::List, Some(bucket), &[], &[])?;
+        self.check_no_application(bucket)?;
         self.running.shards.confirm_leaders(bucket, region).await?;
         let mut page = self.running.ranges.scan(bucket, region, cursor, count).await?;
         page.keys.retain(|key| sees(bucket, key) || Mutant::UncheckedHttpScan.is_planted());
@@ -72,6 +73,7 @@ impl Node {
     /// Those of [`Node::clear`].
     pub async fn clear_region(&self, bucket: BucketId, region: &Region) -> Result<u64, Error> {
         check(Right::Clear, Some(bucket), &[(b"*", KeyUse::WRITES)], &[])?;
+        self.check_no_application(bucket)?;
         match self.running.requests.is_strong(bucket) {
             true => self.running.shards.clear(bucket, region).await,
             false => self.running.ranges.clear(bucket, region).await,
@@ -99,6 +101,7 @@ impl Node {
     /// `Invalid`: the bucket is not strong, the keys are in several shards, or the revision does not exist yet. `Unavailable`: the
     /// shard has no leader.
     pub async fn watch(&self, bucket: BucketId, watched: Watched) -> Result<Watch, Error> {
+        self.check_no_application(bucket)?;
         self.running.shards.watch(bucket, watched).await
     }
 

@@ -6,6 +6,8 @@
 mod added_metrics;
 mod administrator;
 mod adopt;
+mod application;
+mod applications;
 mod builder;
 mod gateways;
 mod history;
@@ -26,6 +28,8 @@ mod users;
 mod write_observers;
 
 pub use administrator::restore_administrator;
+pub use application::Application;
+pub use applications::AuthoritySignature;
 pub use builder::{Builder, TransportFactory};
 pub use node::{Force, Node};
 pub use plan::Proposal;
@@ -52,6 +56,7 @@ pub use slipring_requests::{
 pub use slipring_security as security;
 pub use slipring_shards::{Changed, Watch, Watched};
 pub use slipring_traces::{Callers, OpenSpan, Sampler, Span, Traces};
+pub use slipring_transport::{ClusterLink, LinkListener, LinkSession};
 pub use slipring_wire::{GroupPlace, OwnShard, OwnStatus};
 pub use status::{BucketStatus, LayoutGroupStatus, NodeStatus, Status};
 pub use tokens::{AuthorityStatus, TokenStatus};

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use futures::FutureExt;
 use slipring_accounts::{Right, check};
 use slipring_consensus::PROPOSAL_PATIENCE;
-use slipring_model::{BucketId, Error, ErrorKind};
+use slipring_model::{BucketId, BucketPolicy, Error, ErrorKind};
 use slipring_requests::{CallOptions, Mailbox, Turn};
 use slipring_ring::Command;
 use slipring_service::Service;
@@ -63,13 +63,17 @@ impl Node {
         }
         // No rule for buckets contains one that does not exist yet.
         check(Right::Write, Some(BucketId(u32::MAX)), &[], &[])?;
+        self.create_once(name, self.running.services.own_policy(service)).await
+    }
+
+    /// Creates a bucket, unless one has its name. Returns when all members know it.
+    pub(crate) async fn create_once(&self, name: &str, policy: BucketPolicy) -> Result<BucketId, Error> {
         // Workers often start together, and a proposal of each would keep the layout group busy beyond their patience. The wait
         // has a limit, or requests would fail one after the other while the group has no majority.
         let _turn = tokio::time::timeout(PROPOSAL_PATIENCE, self.running.creating.lock()).await;
         if let Some(bucket) = self.bucket_named(name) {
             return Ok(bucket);
         }
-        let policy = self.running.services.own_policy(service);
         let invalid = |error| Error::new(ErrorKind::Invalid, format!("the bucket \"{name}\": {error}"));
         self.commit(Command::CreateBucket { name: name.parse().map_err(invalid)?, policy }).await?;
         // A member that does not know the bucket yet would refuse the request.
@@ -113,8 +117,19 @@ impl Node {
         target: RedisTarget<'_>,
         arguments: &[Bytes],
     ) -> RedisAnswer {
-        match self.bucket_instead(command, target.bucket).filter(|_| target.transaction.is_none()) {
-            None => command.call(&self.running.requests, target, arguments),
+        let (bucket, is_alone) = (target.bucket, target.transaction.is_none());
+        match self.bucket_instead(command, bucket).filter(|_| is_alone) {
+            None => {
+                let mut answer = command.call(&self.running.requests, target, arguments);
+                // A service refuses the buckets of others at once, so commands that succeed pay nothing for this.
+                if is_alone
+                    && matches!(answer, RedisAnswer::Ready(Err(_)))
+                    && let Some(instead) = self.redis_of_application(bucket, command, arguments)
+                {
+                    answer = instead;
+                }
+                answer
+            }
             Some(name) => self.call_in_own_bucket(name, command, target, arguments),
         }
     }

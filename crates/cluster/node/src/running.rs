@@ -1,8 +1,9 @@
 //! The parts of a running node, and its own metrics.
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Weak};
 
+use parking_lot::RwLock;
 use prometheus_client::encoding::text::encode;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::Gauge;
@@ -17,6 +18,7 @@ use slipring_requests::{Copies, LocalNode, Ranges, Requests};
 use slipring_shards::Shards;
 
 use crate::added_metrics::AddedMetrics;
+use crate::application::Application;
 use crate::service_table::ServiceTable;
 use crate::settings::Settings;
 use crate::write_observers::WriteObservers;
@@ -37,6 +39,7 @@ pub(crate) struct Running {
     pub(crate) accounts: Accounts,
     pub(crate) added_metrics: AddedMetrics,
     pub(crate) write_observers: WriteObservers,
+    pub(crate) applications: RwLock<Vec<Weak<dyn Application>>>,
     pub(crate) metrics: NodeMetrics,
     /// Held while a request creates the own bucket of a service.
     pub(crate) creating: tokio::sync::Mutex<()>,

@@ -134,7 +134,9 @@ pub(crate) async fn start(builder: Builder) -> Result<Node, StartError> {
         Ok(running) => {
             start_workers(&running, seeds, protection);
             gossip(&running, builder.datagrams, keys, draws.gossip);
-            Ok(Node::new(running))
+            let node = Node::new(running);
+            builder.on_start.into_iter().for_each(|start| start(&node));
+            Ok(node)
         }
         Err(error) => {
             group.shutdown().await;
@@ -212,6 +214,7 @@ fn run(
         accounts: Accounts::default(),
         added_metrics: AddedMetrics::default(),
         write_observers: WriteObservers::default(),
+        applications: parking_lot::RwLock::default(),
         metrics: NodeMetrics::new(registry),
         creating: tokio::sync::Mutex::new(()),
         stopping: tokio::sync::watch::Sender::new(false),

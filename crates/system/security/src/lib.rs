@@ -34,7 +34,7 @@ pub use issued::IssuedCertificate;
 pub use local::{local_folder, local_token};
 pub use pem_files::{TlsError, authorities, connecting, system_authorities};
 pub use pinned::trusting;
-pub use secret::Secret;
+pub use secret::{Secret, hash as sha256};
 pub use small_file::{read_small, read_small_text};
 pub use tls::PeerTls;
 pub use token::{InvalidToken, Token};

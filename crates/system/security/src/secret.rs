@@ -87,7 +87,8 @@ impl Secret {
 }
 
 /// The SHA-256 of some bytes.
-pub(crate) fn hash(bytes: &[u8]) -> [u8; 32] {
+#[must_use]
+pub fn hash(bytes: &[u8]) -> [u8; 32] {
     digest(&SHA256, bytes).as_ref().try_into().expect("SHA-256 has 32 bytes")
 }
 

@@ -72,7 +72,8 @@ fn flush<'s>(session: &'s mut Session, command: &'s Command, takes_all: bool) ->
             return session.writer.error(SYNTAX);
         }
         let region = session.region();
-        let buckets = if takes_all { session.buckets() } else { vec![session.bucket] };
+        let mut buckets = if takes_all { session.buckets() } else { vec![session.bucket] };
+        buckets.retain(|bucket| !takes_all || !session.node.is_application_bucket(*bucket));
         let mut parts = Parts::default();
         for bucket in buckets {
             if let Err(error) = session.node.clear_region(bucket, &region).await {

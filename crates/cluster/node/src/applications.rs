@@ -1,0 +1,137 @@
+//! The applications of a node, and the parts of the node that they may use.
+
+use std::any::Any;
+use std::sync::{Arc, Weak};
+
+use bytes::Bytes;
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use slipring_model::{AuthorityId, BucketId, BucketPolicy, Error, ErrorKind, NodeId};
+use slipring_ring::SealedAuthority;
+use slipring_transport::{ClusterLink, LinkListener, NodeKey};
+
+use crate::application::Application;
+use crate::node::Node;
+use crate::service_table::{RedisAnswer, RedisOutcome, ServiceCommand};
+
+/// The beginning of each statement that an application signs. No certificate begins like it.
+const STATEMENT: &[u8] = b"slipring: statement of an application\0";
+
+/// A signature of a cluster's authority.
+#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub struct AuthoritySignature {
+    key: [u8; 32],
+    signature: Vec<u8>,
+}
+
+impl AuthoritySignature {
+    /// The authority that has signed this statement. `None` if the signature belongs to another statement.
+    #[must_use]
+    pub fn signer_of(&self, statement: &[u8]) -> Option<AuthorityId> {
+        let is_signed = slipring_transport::is_signed_by(
+            NodeId(self.key),
+            &[STATEMENT, statement].concat(),
+            &self.signature,
+        );
+        is_signed.then(|| AuthorityId(slipring_security::sha256(&self.key)))
+    }
+}
+
+impl Node {
+    /// Adds an application. The node does not keep it alive, so its workers must.
+    pub fn add_application<A: Application>(&self, application: &Arc<A>) {
+        self.running.applications.write().push(Arc::downgrade(application) as Weak<dyn Application>);
+    }
+
+    /// The application of this type. `None` if the node has none, or has stopped.
+    #[must_use]
+    pub fn application<A: Application>(&self) -> Option<Arc<A>> {
+        let all = self.running.applications.read();
+        all.iter()
+            .filter_map(Weak::upgrade)
+            .find_map(|one| (one as Arc<dyn Any + Send + Sync>).downcast().ok())
+    }
+
+    /// Whether a bucket belongs to an [`Application`].
+    #[must_use]
+    pub fn is_application_bucket(&self, bucket: BucketId) -> bool {
+        self.application_of(bucket).is_some()
+    }
+
+    /// Creates a bucket for an application, without a check of the caller's rights. Does nothing if a bucket has that name.
+    ///
+    /// # Errors
+    /// Those of [`Node::propose`].
+    pub async fn create_application_bucket(
+        &self,
+        name: &str,
+        policy: BucketPolicy,
+    ) -> Result<BucketId, Error> {
+        self.create_once(name, policy).await
+    }
+
+    /// Runs a worker until the node stops. If it panics, the node ends.
+    pub fn run_worker(&self, name: &'static str, worker: impl Future<Output = ()> + Send + 'static) {
+        self.running.local.peering.tasks.run(name, worker);
+    }
+
+    /// Runs a short task, without the caller of the current request. If it panics, the node ends.
+    pub fn spawn(&self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
+        self.running.local.peering.tasks.spawn(name, task);
+    }
+
+    /// Random bytes, good for secrets. In the simulator, they follow from the seed.
+    #[must_use]
+    pub fn random<const N: usize>(&self) -> [u8; N] {
+        self.running.local.peering.own.entropy.bytes()
+    }
+
+    /// Signs a statement as a present or former authority of the cluster. `None` if this node cannot open it.
+    #[must_use]
+    pub fn sign_as(&self, authority: &SealedAuthority, statement: &[u8]) -> Option<AuthoritySignature> {
+        let key = NodeKey::from_seed(&self.running.local.peering.own.trust.open(authority)?.0)?;
+        Some(AuthoritySignature { key: key.node().0, signature: key.sign(&[STATEMENT, statement].concat()) })
+    }
+
+    /// Opens a link to the peer port of a node of another cluster.
+    #[must_use]
+    pub fn open_link(&self, address: String) -> BoxFuture<'static, Result<Arc<dyn ClusterLink>, String>> {
+        self.running.local.peering.transport().open_link(address)
+    }
+
+    /// Passes the links that other clusters open to `listener`. Only the first call has an effect.
+    pub fn accept_links(&self, listener: Weak<dyn LinkListener>) {
+        self.running.local.peering.transport().accept_links(listener);
+    }
+
+    /// Refuses work on many keys of an application's bucket, because its keys are not those of clients.
+    pub(crate) fn check_no_application(&self, bucket: BucketId) -> Result<(), Error> {
+        let Some(application) = self.application_of(bucket) else { return Ok(()) };
+        let message = format!(
+            "the keys of this bucket belong to the service \"{}\", so they cannot be scanned, watched or cleared; nothing was \
+             done: use the commands of that service",
+            application.service()
+        );
+        Err(Error::new(ErrorKind::Invalid, message))
+    }
+
+    /// Passes a Redis command that its own service has refused to the application of the bucket, if there is one.
+    #[cold]
+    pub(crate) fn redis_of_application(
+        &self,
+        bucket: BucketId,
+        command: &ServiceCommand,
+        arguments: &[Bytes],
+    ) -> Option<RedisAnswer> {
+        let reply = self.application_of(bucket)?.redis(command.name, arguments);
+        // An answer must be `Sync`, which a shared future is.
+        let outcome = reply.shared().map(|reply| Ok(RedisOutcome { reply: reply?, lookup: None }));
+        Some(RedisAnswer::Pending(Box::pin(outcome)))
+    }
+
+    fn application_of(&self, bucket: BucketId) -> Option<Arc<dyn Application>> {
+        let view = self.running.local.routing.load();
+        let service = &view.bucket(bucket)?.bucket.policy.service;
+        self.running.applications.read().iter().filter_map(Weak::upgrade).find(|one| one.service() == service)
+    }
+}

@@ -83,6 +83,26 @@ groups:
         annotations:
           summary: "records of a strong bucket on {{ $labels.instance }} have differed from the leader's"
           description: "The node has fetched them again. Check the disks and the memory of both nodes, and please report it."
+      - alert: SlipringNamesDiffer
+        expr: increase(slipring_names_differences_total[1h]) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "unique names on {{ $labels.instance }} have differed from those of another cluster"
+          description: "They are repaired. Run slipring names list --lost on each cluster, and find the one that has lost data."
+      - alert: SlipringClusterAway
+        expr: slipring_federation_clusters_away > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has no link to {{ $value }} clusters of its federation"
+          description: "New names need a majority of the clusters. slipring federation status gives the reason."
+      - alert: SlipringClusterExcluded
+        expr: slipring_federation_excluded == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "the cluster of {{ $labels.instance }} was removed from its federation, or has lost votes"
+          description: "It takes no names. Let it join again with a new invitation."
       - alert: SlipringDiskHung
         expr: slipring_disk_hung == 1
         labels: {severity: critical}

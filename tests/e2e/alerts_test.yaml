@@ -15,6 +15,9 @@ tests:
       - {series: 'slipring_healed_records_total{instance="b"}', values: "0+1x120"}
       - {series: 'slipring_shard_replicas_leaderless{instance="b"}', values: "1x120"}
       - {series: 'slipring_shard_differences_total{instance="b"}', values: "0x100 1x19"}
+      - {series: 'slipring_names_differences_total{instance="b", kind="value"}', values: "0x100 1x19"}
+      - {series: 'slipring_federation_clusters_away{instance="b"}', values: "1x120"}
+      - {series: 'slipring_federation_excluded{instance="b"}', values: "1x120"}
       - {series: 'slipring_last_panic_seconds{instance="b"}', values: "0x100 6000x19"}
       - {series: 'slipring_request_duration_seconds_bucket{instance="b", operation="read", le="1.048576"}', values: "0+90x120"}
       - {series: 'slipring_request_duration_seconds_bucket{instance="b", operation="read", le="2.097152"}', values: "0+100x120"}
@@ -35,6 +38,9 @@ tests:
           - {labels: '{alertname="SlipringTaskPanicked"}', value: 1}
           - {labels: '{alertname="SlipringShardWithoutLeader"}', value: 1}
           - {labels: '{alertname="SlipringReplicasDiffer"}', value: 1}
+          - {labels: '{alertname="SlipringNamesDiffer"}', value: 1}
+          - {labels: '{alertname="SlipringClusterAway"}', value: 1}
+          - {labels: '{alertname="SlipringClusterExcluded"}', value: 1}
   - name: a healthy cluster
     interval: 1m
     input_series:

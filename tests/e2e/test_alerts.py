@@ -16,6 +16,7 @@ import pytest
 import redis
 import yaml
 
+import regions
 import strong
 from conftest import ROOT, Cluster, free_port, slipring, wait_until
 from operated import certify, hang_up, metric, metrics, running, wait_for_line
@@ -257,6 +258,41 @@ def test_replica_with_bad_memory_is_repaired_and_fires_its_alert():
         history.check("ReplicasDiffer")
     finally:
         cluster.close()
+
+
+def test_absent_and_removed_cluster_fire_their_alerts():
+    with regions.regions(1, 1, 1) as (a, _, c):
+        wait_until("no cluster is away", lambda: metric(a.node, "federation_clusters_away") == 0)
+        history = History(a.node)
+        c.kill()
+        wait_until("the cluster is away", lambda: metric(a.node, "federation_clusters_away"))
+        history.read(12)
+        history.check("ClusterAway")
+        slipring("federation", "remove", "r2", node=a.node)
+        c.start()
+        wait_until("the cluster learns of its removal", lambda: metric(c.node, "federation_excluded"))
+        history.nodes = [c.node]
+        history.read(7)
+        history.check("ClusterExcluded")
+
+
+@pytest.mark.feature_37
+def test_name_with_two_owners_fires_its_alert_and_is_repaired():
+    with regions.regions(1, 1, 1) as (a, b, c):
+        history = History(b.node)
+        # The only cluster that has seen the lost vote is away, so the restore goes unnoticed.
+        c.kill()
+        with a.rolled_back():
+            assert regions.take(b.node, "twice", "first")
+            b.kill()
+        c.start()
+        assert regions.take(c.node, "twice", "second")
+        wait_until("two clusters store it", lambda: regions.read(a.node, "twice", "local/stored"))
+        b.start()
+        wait_until("the value of the majority wins", lambda: regions.read(b.node, "twice") == "second")
+        assert slipring("names", "list", "--lost", node=b.node).stdout == "twice\n"
+        history.read(1)
+        history.check("NamesDiffer")
 
 
 def test_every_alert_has_a_case():

@@ -37,6 +37,7 @@ CHOSEN = {
     "peer_port": 7000,
     "redis_cluster_port": 6001,
     "redis_port": 6000,
+    "region": "eu-west",
     "replace_after_ms": 1_800_000,
     "tls": "optional",
     "tls_cert": "/files/tls.crt",

@@ -184,6 +184,7 @@ def test_no_http_route_forgets_the_check(secured):
         "/v1/buckets": {"name": "planted"}, "/v1/buckets/{bucket}": {"replicas": 1}, "/v1/layout/changes": {"partitions": 512}, "/kv": {"key": "k", "value": 1},
         "/v1/layout/plan": {"partitions": 512}, "/v1/channels/{key}": {"message": "x"}, "/v1/services/{service}/{bucket}/{key}": "Get",
         "/v1/txn/{bucket}": {"then": [{"op": "get", "key": "k"}]},
+        "/v1/federation/join": {"token": "x"}, "/v1/federation/remove": {"clusters": ["x"]},
         "/v1/limits/{key}": {"rate": "1/1s"}, "/cache/{key}": {"value": 1, "duration": "9s"}, "/v1/users/{name}": {"rules": ["on"]},
         "/v1/users/{name}/tokens": {}, "/v1/registry/{name}": {"address": "10.0.0.1:1", "ttl_ms": 9000},
     }
@@ -208,7 +209,7 @@ def test_no_grpc_method_forgets_the_check(secured):
     fields = {
         "Kv": {"bucket": "default", "key": b"k"}, "Services": {"service": "kv", "bucket": "default", "key": b"k", "request": '"Get"'},
         "Channels/Subscribe": {"channels": [b"c"]}, "Channels/Publish": {"channel": b"c"}, "Buckets/Create": {"name": "planted"},
-        "Transactions": {"then": [{"key": b"k", "get": {}}]}, "Watches": {"key": b"k"},
+        "Transactions": {"then": [{"key": b"k", "get": {}}]}, "Watches": {"key": b"k"}, "Names": {"name": b"k"},
         "Buckets/Delete": {"name": "cache"}, "Buckets/Change": {"name": "cache", "replicas": 1},
     }
     for service in base.get_services():

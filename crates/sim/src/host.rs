@@ -278,6 +278,7 @@ fn deliver(inbox: &Arc<dyn Inbox>, delivery: Delivery) {
             assert!(frame.unknown.is_empty(), "a node's own requests are known");
             inbox.messages(from, frame.messages);
         }
+        Delivery::Task(task) => drop(tokio::spawn(task)),
         Delivery::Question { asker, answerer, request, reply } => {
             let inbox = Arc::clone(inbox);
             tokio::spawn(async move {

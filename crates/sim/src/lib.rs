@@ -4,7 +4,7 @@
 //! phases; `plan` has the faults and their times, `faults` carries them out, `ledger` keeps their effects. `world` is the
 //! hosts and their network, `time` moves them. `workload` is the clients and `history` their operations; each rule in
 //! `check` has its own file. `pure` runs the machines of the data path without nodes, many times faster. `strong` has the
-//! runs on a strong bucket.
+//! runs on a strong bucket, and `federation` those with several clusters.
 
 // Clippy runs without the flag, and so shows that no other crate needs it.
 #[cfg(not(any(tokio_unstable, clippy, doc)))]
@@ -18,6 +18,7 @@ mod channels;
 pub mod check;
 mod drills;
 mod faults;
+pub mod federation;
 mod fields;
 pub mod forming;
 mod guest;

@@ -10,6 +10,7 @@
 mod certificates;
 mod datagrams;
 mod echo;
+mod links;
 mod pair;
 mod places;
 mod strangers;
@@ -21,6 +22,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use fastrand::Rng;
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use slipring_model::{ClusterId, NodeId};
 use slipring_security::{Credentials, Distrust};
@@ -30,6 +32,7 @@ use tokio::sync::oneshot;
 
 use crate::journal::Journal;
 use datagrams::{Mailbox, Post};
+use links::{Accepted, Packet};
 use pair::Pair;
 use places::Places;
 use strangers::Strangers;
@@ -61,6 +64,7 @@ pub(crate) enum Delivery {
     Disconnected(NodeId),
     Frame { from: NodeId, bytes: Bytes },
     Question { asker: Box<Hello>, answerer: Hello, request: Request, reply: oneshot::Sender<Answer> },
+    Task(BoxFuture<'static, ()>),
 }
 
 /// The network of a run.
@@ -78,6 +82,8 @@ struct State {
     pairs: BTreeMap<(usize, usize), Pair>,
     ways: Ways,
     questions: Vec<Question>,
+    packets: Vec<Packet>,
+    links_opened: u64,
     post: Post,
     strangers: Strangers,
 }
@@ -101,6 +107,7 @@ struct Life {
     is_uncertified: bool,
     inbox: Arc<dyn Inbox>,
     peers: BTreeMap<NodeId, String>,
+    links: Accepted,
 }
 
 struct Question {
@@ -125,6 +132,8 @@ impl Network {
             pairs: all.map(|pair| (pair, Pair::default())).collect(),
             ways: Ways::default(),
             questions: Vec::new(),
+            packets: Vec::new(),
+            links_opened: 0,
             post: Post::new(seed),
             strangers: Strangers::new(seed),
         };
@@ -151,8 +160,14 @@ impl Network {
         inbox: Arc<dyn Inbox>,
     ) -> SimTransport {
         let Identity { hello, credentials } = identity;
-        self.state.lock().port(host).life =
-            Some(Life { hello, credentials, is_uncertified: false, inbox, peers: BTreeMap::new() });
+        self.state.lock().port(host).life = Some(Life {
+            hello,
+            credentials,
+            is_uncertified: false,
+            inbox,
+            peers: BTreeMap::new(),
+            links: Accepted::default(),
+        });
         SimTransport::new(Arc::clone(self), host)
     }
 
@@ -210,6 +225,7 @@ impl Network {
         }
         state.hear_strangers(self.journal.now_ms(), &self.journal);
         state.ask(self.journal.now_ms());
+        state.deliver_packets(self.journal.now_ms());
         state.deliver_datagrams(self.journal.now_ms());
     }
 

@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use slipring_apps::federation::{Federation, check_region};
 use slipring_discovery::{Discovery, InvalidAddress, StaticSeeds};
 use slipring_http::Hosts;
 use slipring_model::BucketPolicy;
@@ -36,6 +37,7 @@ pub struct Builder {
     http: Option<SocketAddr>,
     seeds: Vec<String>,
     token: Option<String>,
+    region: Option<String>,
     steps: Vec<Step>,
 }
 
@@ -85,6 +87,7 @@ impl Builder {
             http: None,
             seeds: Vec::new(),
             token: None,
+            region: None,
             steps: Vec::new(),
         }
     }
@@ -120,6 +123,12 @@ impl Builder {
     #[must_use]
     pub fn token(self, token: impl Into<String>) -> Self {
         Self { token: Some(token.into()), ..self }
+    }
+
+    /// Names the region of the cluster, which the other clusters of a federation see. All its nodes should have the same.
+    #[must_use]
+    pub fn region(self, region: impl Into<String>) -> Self {
+        Self { region: Some(region.into()), ..self }
     }
 
     fn read_token(&self) -> Result<Option<Token>, StartError> {
@@ -181,6 +190,7 @@ impl Builder {
     /// [`StartError`].
     pub async fn start(self) -> Result<Node, StartError> {
         let token = self.read_token()?;
+        self.region.as_deref().map(check_region).transpose().map_err(slipring_node::StartError::Settings)?;
         let folder = DataDir::claim(&self.folder)?;
         // The order matters: a folder with a meta store but without records has lost its records.
         let (disk, meta) = (Arc::new(folder.disk()?), folder.meta()?);
@@ -207,6 +217,9 @@ impl Builder {
             .join(StaticSeeds::new(self.seeds)?);
         let builder = slipring_apps::install(builder);
         let node = self.steps.into_iter().fold(builder, |builder, step| step(builder)).start().await?;
+        if let Some((region, federation)) = self.region.zip(Federation::of(&node).ok()) {
+            federation.set_region(&region).expect("the region was checked");
+        }
         let (stopping, is_stopping) = watch::channel(false);
         let process = Process {
             stopping,

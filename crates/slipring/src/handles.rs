@@ -1,7 +1,11 @@
-//! The handles for locks and queues, in their own buckets or in a strong bucket of the program.
+//! The handles for locks and queues, in their own buckets or in a strong bucket of the program, and for unique names.
+
+use std::sync::Arc;
 
 use bytes::Bytes;
+use slipring_apps::federation::Federation;
 use slipring_apps::lock::{Lock, Locks};
+use slipring_apps::names::Names;
 use slipring_apps::queue::{Queue, Queues};
 use slipring_model::Error;
 
@@ -68,6 +72,49 @@ impl Node {
     /// `Unavailable`: the bucket is missing, and the layout group has no majority.
     pub async fn queue(&self, name: impl Into<Bytes>) -> Result<Queue, Error> {
         Ok(Queue::new(self, self.own_bucket::<Queues>().await?, name.into()))
+    }
+
+    /// The names that are unique over all clusters of this node's federation. They also work in a single cluster.
+    ///
+    /// ```
+    /// use slipring::names::{Nearest, Put, Reading};
+    /// use slipring::prelude::*;
+    ///
+    /// # async fn example(folder: &std::path::Path) -> Result<(), Box<dyn std::error::Error>> {
+    /// # let node = Node::builder(folder).region("eu-west").http("127.0.0.1:0".parse()?).start().await?;
+    /// let names = node.names()?;
+    /// assert_eq!(names.put("ada", "user 1").await?, Put::Won);
+    /// assert!(matches!(names.put("ada", "user 2").await?, Put::Stored(owner) if owner.value == "user 1"));
+    /// assert_eq!(names.get("grace", Reading::Verified).await?, None);
+    ///
+    /// // A program without a node gives the address of each region.
+    /// # let (here, away) = (node.http_address().unwrap().to_string(), std::net::TcpListener::bind("127.0.0.1:0")?);
+    /// # let silent = away.local_addr()?.to_string();
+    /// let client = Nearest::new([&silent, &here])?;
+    /// assert_eq!(client.put("grace", "user 3").await?, Put::Won);
+    /// assert!(matches!(client.put("ada", "user 4").await?, Put::Stored(owner) if owner.region == "eu-west"));
+    /// assert_eq!(client.get("grace", Reading::Local).await?.map(|owner| owner.value), Some("user 3".into()));
+    /// assert_eq!(client.get("edsger", Reading::Verified).await?, None);
+    /// assert_eq!(client.current(), Some(here.as_str()));
+    /// # node.shutdown().await?;
+    /// # Ok(())
+    /// # }
+    /// # let folder = tempfile::tempdir().unwrap();
+    /// # tokio::runtime::Runtime::new().unwrap().block_on(example(folder.path())).unwrap();
+    /// ```
+    ///
+    /// # Errors
+    /// `Unavailable`: the node has stopped.
+    pub fn names(&self) -> Result<Names, Error> {
+        Ok(self.federation()?.names())
+    }
+
+    /// The federation of this node's cluster: invite other clusters, join them, and see their state.
+    ///
+    /// # Errors
+    /// `Unavailable`: the node has stopped.
+    pub fn federation(&self) -> Result<Arc<Federation>, Error> {
+        Federation::of(self)
     }
 }
 

@@ -3,9 +3,11 @@
 mod body;
 mod compatibility;
 pub mod envoy;
+pub mod federation;
 pub mod kv;
 pub mod limiter;
 pub mod lock;
+pub mod names;
 pub mod queue;
 mod target;
 pub mod txn;
@@ -22,6 +24,7 @@ pub use waiting::WAIT_MAX;
 /// The compiler makes the code that runs them here, and so with the optimisations that their requests need.
 #[must_use]
 pub fn install(builder: Builder) -> Builder {
+    let builder = slipring_federation::install(builder);
     builder.service(&KV).service(&LIMITER).built_in(&lock::LOCKS).built_in(&queue::QUEUES).built_in(&txn::TXN)
 }
 
@@ -36,13 +39,17 @@ pub fn routes(node: &Node, domains: impl Into<envoy::Domains>) -> Vec<Routes> {
         envoy::routes(node, domains),
         compatibility::routes(),
         txn::routes(node),
+        names::routes(node),
+        federation::routes(),
     ]
 }
 
 #[cfg(test)]
 mod tests {
     /// The OpenAPI documents, and the sources with their routes.
-    const ROUTES: [(&str, &str); 6] = [
+    const ROUTES: [(&str, &str); 8] = [
+        (include_str!("names/http/openapi.json"), include_str!("names/http.rs")),
+        (include_str!("federation/openapi.json"), include_str!("federation.rs")),
         (include_str!("kv/http/openapi.json"), include_str!("kv/http.rs")),
         (include_str!("txn/http/openapi.json"), include_str!("txn/http.rs")),
         (include_str!("limiter/http/openapi.json"), include_str!("limiter/http.rs")),

@@ -12,7 +12,12 @@ use crate::crates::{self, Crate};
 
 /// The modules of each crate, in their order.
 const MODULES: &[(&str, &str)] = &[
-    ("routes", "kv txn limiter body target waiting lock queue envoy compatibility"),
+    ("routes", "kv txn limiter body target waiting lock queue names federation envoy compatibility"),
+    ("acceptor", "claim keys record gate request service tests"),
+    (
+        "federation",
+        "limits metrics roster passport invitation state store log message greeting remote lanes proposals federation names redis membership joining catch_up sweep session upkeep status install",
+    ),
     (
         "bootstrap",
         "courier registration rival error identity introduction bootstrap recovery waiting admission succeeding joining authority dialled searching starting",
@@ -59,7 +64,7 @@ const MODULES: &[(&str, &str)] = &[
     ("names", "mutant members message register proposer"),
     (
         "node",
-        "added_metrics write_observers history plan settings service_table running adopt shard_status status+wholeness inbox node keys gateways host tokens own_bucket users administrator builder+start",
+        "added_metrics write_observers history plan settings service_table application running adopt shard_status status+wholeness inbox node applications keys gateways host tokens own_bucket users administrator builder+start",
     ),
     (
         "peering",
@@ -101,7 +106,7 @@ const MODULES: &[(&str, &str)] = &[
     ("service", "cell order bundle codec redis key_event contract cells"),
     (
         "sim",
-        "bin history journal plan violation check network pure report workload guest host ledger shrink world operator supervisor faults recovery run time forming drills pairs kit fields limits channels strong hunt",
+        "bin history journal plan violation check network pure report workload guest host ledger shrink world operator supervisor faults recovery run time forming drills pairs kit fields limits channels strong federation hunt",
     ),
     (
         "storage",
@@ -109,7 +114,7 @@ const MODULES: &[(&str, &str)] = &[
     ),
     ("tasks", "block_in_place company let_others_run lock log_limit incidents tasks"),
     ("telemetry", "incident messages collector variables config connection delivery spans metrics export"),
-    ("transport", "identity incident keepalive link transport tcp"),
+    ("transport", "cluster_link identity incident keepalive link transport tcp"),
     ("wire", "frame greeting batch publish reply request message question status"),
     (
         "xtask",

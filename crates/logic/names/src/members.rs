@@ -32,6 +32,12 @@ impl Members {
         Self { epoch: 0, current, next: None }
     }
 
+    /// One cluster alone. If it keeps the votes of a federation, `epoch` must be later than theirs.
+    #[must_use]
+    pub fn alone(member: Member, epoch: u64) -> Self {
+        Self { epoch, current: BTreeSet::from([member]), next: None }
+    }
+
     /// The joint epoch that leads to other members. `None` if a change is under way, or if no member would be left.
     #[must_use]
     pub fn changing_to(&self, next: BTreeSet<Member>) -> Option<Self> {
@@ -53,6 +59,12 @@ impl Members {
         self.epoch
     }
 
+    /// Whether a change is under way.
+    #[must_use]
+    pub fn is_joint(&self) -> bool {
+        self.next.is_some()
+    }
+
     /// The members, without those that are still joining.
     #[must_use]
     pub fn current(&self) -> &BTreeSet<Member> {
@@ -71,7 +83,7 @@ impl Members {
     }
 
     /// Whether the members that agree may decide a classic round.
-    pub(crate) fn is_quorum(&self, agrees: impl Fn(&Member) -> bool) -> bool {
+    pub fn is_quorum(&self, agrees: impl Fn(&Member) -> bool) -> bool {
         is_majority(&self.current, &agrees) && is_majority(self.next(), &agrees)
     }
 

@@ -141,6 +141,15 @@ enum Command {
     /// Send and receive the messages of queues.
     #[command(subcommand)]
     Queue(client::QueueCommand),
+    /// Take and read names that are unique over all clusters of a federation.
+    ///
+    /// --node may have several addresses, with commas between them. The command uses the nearest that answers, and the next one if
+    /// that fails.
+    #[command(subcommand)]
+    Names(client::NamesCommand),
+    /// Link this cluster with others, so that names are unique over all of them.
+    #[command(subcommand)]
+    Federation(client::FederationCommand),
     /// Create, list, change and delete buckets.
     #[command(subcommand)]
     Bucket(BucketCommand),
@@ -377,6 +386,8 @@ fn run(cli: Cli, matches: &ArgMatches) -> anyhow::Result<bool> {
         Command::Limit(limit) => return client.limit(&limit),
         Command::Lock(locking) => std::process::exit(locking.run(&client)?),
         Command::Queue(command) => return command.run(&client),
+        Command::Names(command) => return command.run(&client),
+        Command::Federation(command) => command.run(&client)?,
         Command::Bucket(command) => command.run(&client)?,
         Command::User(command) => Users(&client).run(&command)?,
         Command::Audit => Users(&client).audit()?,
@@ -425,7 +436,7 @@ impl Cli {
             return arguments::check_for_node(matches);
         }
         self.login.apply()?;
-        if http::is_secure(&self.node) { self.tls.apply() } else { Ok(()) }
+        if self.node.split(',').any(http::is_secure) { self.tls.apply() } else { Ok(()) }
     }
 }
 

@@ -2,11 +2,13 @@
 
 mod clocks;
 mod cluster;
+mod federation;
 mod health;
 mod limits;
 mod locks;
 mod long_poll;
 mod moves;
+mod names;
 mod queues;
 mod safety;
 mod shards;
@@ -31,10 +33,12 @@ use crate::table::Table;
 
 pub(crate) use crate::table::table;
 pub(crate) use cluster::titled;
+pub(crate) use federation::FederationCommand;
 pub(crate) use health::Health;
 pub(crate) use limits::Limit;
 pub(crate) use locks::Locking;
 pub(crate) use moves::{Changes, Override};
+pub(crate) use names::NamesCommand;
 pub(crate) use queues::QueueCommand;
 pub(crate) use safety::Waiting;
 pub(crate) use tokens::{Admission, NewToken};

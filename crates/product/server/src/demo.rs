@@ -2,6 +2,7 @@
 
 mod bank;
 mod cluster;
+mod federation;
 mod load;
 mod strong;
 
@@ -35,6 +36,12 @@ pub(crate) struct Options {
     /// The number of transfers of --strong.
     #[arg(long, default_value_t = 3_000, requires = "strong", value_parser = clap::value_parser!(u64).range(100..))]
     transfers: u64,
+    /// Show a federation instead: three regions of one node each compete for names, while one region dies and returns.
+    #[arg(long, conflicts_with_all = ["keys", "strong", "nodes"])]
+    federation: bool,
+    /// The number of names of --federation.
+    #[arg(long, default_value_t = 1_000, requires = "federation", value_parser = clap::value_parser!(u32).range(30..=1_000_000))]
+    names: u32,
     /// Stop the cluster at the end, instead of leaving it running.
     #[arg(long)]
     exit: bool,
@@ -42,6 +49,9 @@ pub(crate) struct Options {
 
 /// Runs the demonstration. Returns `false` if an acknowledged write was lost.
 pub(crate) fn run(options: &Options) -> anyhow::Result<bool> {
+    if options.federation {
+        return federation::run(options).map(|()| true);
+    }
     let mut cluster = form(options)?;
     if options.strong {
         return strong::run(options, cluster).map(|()| true);

@@ -74,6 +74,12 @@ impl HttpPort {
         &self.url
     }
 
+    /// The ports of a URL that is a list with commas.
+    pub(crate) fn each(&self) -> Vec<Self> {
+        let urls = self.url.split(',').filter(|url| !url.trim().is_empty());
+        urls.map(|url| Self { is_default: self.is_default, ..Self::new(Some(url), self.timeout) }).collect()
+    }
+
     /// The same port, with a time limit that is computed from this one.
     pub(crate) fn with_timeout(&self, timeout: impl FnOnce(Duration) -> Duration) -> Self {
         Self { url: self.url.clone(), is_default: self.is_default, timeout: timeout(self.timeout) }

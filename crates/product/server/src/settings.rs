@@ -11,6 +11,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
+use slipring_apps::federation::check_region;
 use slipring_http::HostName;
 use slipring_model::{BucketPolicy, NodeId, limits};
 use slipring_node::security::{TlsFiles, read_small_text};
@@ -280,6 +281,10 @@ impl Settings {
             if (1..ROOM_BYTES_MIN).contains(&size.0) {
                 bail!("{name} = {size} must be at least {ROOM_BYTES_MIN} (1MiB), or 0");
             }
+        }
+        if !self.region.is_empty() {
+            check_region(&self.region)
+                .map_err(|rule| anyhow::anyhow!("region = {:?} is invalid: {rule}", self.region))?;
         }
         if !is_name(&self.name) {
             bail!(

@@ -8,6 +8,7 @@ use std::time::Duration;
 use anyhow::Context;
 use clap::Args;
 use slipring_apps::envoy::Domains;
+use slipring_apps::federation::Federation;
 use slipring_discovery::{Discovery, Sources};
 use slipring_http::Hosts;
 use slipring_node::security::ClientListener;
@@ -172,6 +173,10 @@ async fn join_and_wait(
     let builder = builder.join(Arc::clone(seeds) as Arc<dyn Discovery>).expect(settings.expect.0);
     let node = builder.found(settings.found).start().await?;
     seeds.joined();
+    if !settings.region.is_empty() {
+        let named = Federation::of(&node).and_then(|federation| federation.set_region(&settings.region));
+        named.map_err(|error| StartError::Settings(error.message.into_owned()))?;
+    }
     await_agreement(&node).await;
     if let Some(password) = password {
         initial_password::set(&node, &password).await;

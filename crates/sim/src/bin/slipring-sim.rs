@@ -33,6 +33,9 @@ struct Cli {
     /// Let the clients use a strong bucket. These runs have plans of their own.
     #[arg(long)]
     strong: bool,
+    /// Run several clusters that compete for unique names. These runs draw their faults as they go.
+    #[arg(long, conflicts_with_all = ["strong", "plan", "hosts", "mutant", "figures"])]
+    federation: bool,
     /// Read the faults from this file instead of drawing them. Failing runs write such files.
     #[arg(long)]
     plan: Option<PathBuf>,
@@ -65,7 +68,11 @@ struct Cli {
 
 impl Cli {
     fn run(&self, seed: u64, options: &Options) -> Report {
-        if self.strong { run_strong(seed, options) } else { run(seed, options) }
+        match (self.federation, self.strong) {
+            (true, _) => slipring_sim::federation::run(seed, None),
+            (_, true) => run_strong(seed, options),
+            _ => run(seed, options),
+        }
     }
 }
 
@@ -138,9 +145,10 @@ fn many(cli: &Cli, options: &Options) -> Sum {
         bar.inc(1);
     };
     let seeds = cli.from..cli.from + cli.seeds;
-    match cli.strong {
-        true => run_all_strong(seeds, cli.threads, options, each),
-        false => run_all(seeds, cli.threads, options, each),
+    match (cli.federation, cli.strong) {
+        (true, _) => slipring_sim::federation::run_all(seeds, cli.threads, each),
+        (_, true) => run_all_strong(seeds, cli.threads, options, each),
+        _ => run_all(seeds, cli.threads, options, each),
     }
     bar.finish_and_clear();
     sum.took = began.elapsed();
@@ -217,6 +225,10 @@ fn write_figures(path: &Path, sum: &Sum) -> Result<(), String> {
 
 /// Writes the story and the plan of a failing run, shrunk, and prints how to replay it.
 fn tell(report: &Report, options: &Options, cli: &Cli) -> Result<(), String> {
+    if cli.federation {
+        println!("\n{report}\n  replay: cargo xtask sim --federation --seed {} --trace", report.seed);
+        return Ok(());
+    }
     let faults = report.plan.faults.len();
     let again = |seed, plan| cli.run(seed, &Options { plan: Some(plan), ..options.clone() });
     let tries = if cli.no_shrink { 0 } else { SHRINK_TRIES };

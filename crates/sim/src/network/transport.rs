@@ -1,12 +1,12 @@
 //! A node's transport on the simulated network.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
 use slipring_model::{ClusterId, NodeId};
-use slipring_transport::{AskError, SendError, Transport};
+use slipring_transport::{AskError, ClusterLink, LinkListener, SendError, Transport};
 use slipring_wire::{Hello, Message, Reply, Request};
 use tokio::sync::oneshot;
 
@@ -82,6 +82,14 @@ impl Transport for SimTransport {
                 Err(_) => Err(AskError::TimedOut { address }),
             }
         })
+    }
+
+    fn open_link(&self, address: String) -> BoxFuture<'static, Result<Arc<dyn ClusterLink>, String>> {
+        Box::pin(Arc::clone(&self.network).open_link(self.host, address))
+    }
+
+    fn accept_links(&self, listener: Weak<dyn LinkListener>) {
+        self.network.accept_links(self.host, listener);
     }
 
     fn shutdown(&self) {

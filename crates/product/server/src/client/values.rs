@@ -125,7 +125,7 @@ impl Client {
         values.iter().try_for_each(|value| self.print("value", value))
     }
 
-    fn print(&self, name: &str, value: &[u8]) -> anyhow::Result<()> {
+    pub(super) fn print(&self, name: &str, value: &[u8]) -> anyhow::Result<()> {
         if self.is_json {
             say!("{}", json!({ name: String::from_utf8_lossy(value) }));
             return Ok(());

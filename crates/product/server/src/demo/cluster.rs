@@ -19,6 +19,7 @@ const START_TIMEOUT: Duration = Duration::from_secs(30);
 pub(super) struct Cluster {
     folder: TempDir,
     nodes: Vec<Node>,
+    region: &'static str,
 }
 
 struct Node {
@@ -30,7 +31,14 @@ struct Node {
 
 impl Cluster {
     pub(super) fn new() -> anyhow::Result<Self> {
-        Ok(Self { folder: TempDir::with_prefix("slipring-demo-")?, nodes: Vec::new() })
+        Ok(Self { folder: TempDir::with_prefix("slipring-demo-")?, nodes: Vec::new(), region: "" })
+    }
+
+    /// A cluster of one node in a region.
+    pub(super) fn in_region(region: &'static str) -> anyhow::Result<Self> {
+        let mut cluster = Self::new()?;
+        cluster.region = region;
+        cluster.start_node().map(|()| cluster)
     }
 
     pub(super) fn start_node(&mut self) -> anyhow::Result<()> {
@@ -138,7 +146,9 @@ impl Cluster {
             "local",
         ]);
         command.arg("--data").arg(self.path(index, "data")).arg("--ready-file").arg(&ready);
-        if let Some(first) = self.nodes.first() {
+        if !self.region.is_empty() {
+            command.args(["--region", self.region]);
+        } else if let Some(first) = self.nodes.first() {
             command.args(["--join", &first.peer]);
         }
         // The demonstration is a cluster of its own.
@@ -150,6 +160,7 @@ impl Cluster {
             "SLIPRING_TOKEN",
             "SLIPRING_TOKEN_FILE",
             "SLIPRING_DEFAULT_PRESET",
+            "SLIPRING_REGION",
         ] {
             command.env_remove(variable);
         }

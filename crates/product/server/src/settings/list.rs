@@ -88,6 +88,9 @@ settings! {
         /// The node's zone. The copies of a key are placed in different zones. Counts only when the node first joins. To
         /// change it later: slipring layout commit --zone NODE=ZONE.
         zone: String = "default".to_owned(), TEXT, "SLIPRING_ZONE";
+        /// The region of the cluster, such as eu-west. Other clusters of a federation and clients see it. Set the same on all
+        /// nodes of a cluster.
+        region: String = String::new(), TEXT, "SLIPRING_REGION";
         /// The node's share of the partitions, relative to other nodes. 1 to 1,000,000. Counts only when the node first
         /// joins. To change it later: slipring layout commit --weight NODE=WEIGHT.
         weight: u32 = 100, number::<u32>(), "SLIPRING_WEIGHT";

@@ -1,0 +1,70 @@
+//! The federation as one node sees it.
+
+use std::sync::Arc;
+
+use futures::FutureExt;
+use futures::future::{BoxFuture, ready};
+use slipring_model::{Error, ErrorKind};
+use slipring_node::Node;
+use tokio::sync::{Semaphore, oneshot};
+
+use crate::lanes::Lanes;
+use crate::limits::REQUESTS_MAX;
+use crate::metrics::Metrics;
+use crate::proposals::Proposals;
+use crate::remote::Remotes;
+use crate::roster::check_region;
+use crate::store::Store;
+
+/// The federation of a node's cluster. A cluster that has joined no other is a federation of one.
+pub struct Federation {
+    pub(crate) store: Arc<Store>,
+    pub(crate) proposals: Proposals,
+    places: Arc<Semaphore>,
+}
+
+impl Federation {
+    pub(crate) fn new(node: &Node) -> Arc<Self> {
+        let store = Arc::new(Store::new(node.clone()));
+        let remotes = Remotes::new(Arc::clone(&store));
+        let lanes = Lanes::new(Arc::clone(&store), Arc::clone(&remotes));
+        let proposals =
+            Proposals { store: Arc::clone(&store), remotes, lanes, metrics: Metrics::register(node) };
+        Arc::new(Self { store, proposals, places: Arc::new(Semaphore::new(REQUESTS_MAX)) })
+    }
+
+    /// Sets the region of this node. The cluster takes it over, so all its nodes should have the same.
+    ///
+    /// # Errors
+    /// `Invalid`: the name is empty or too long.
+    pub fn set_region(&self, region: &str) -> Result<(), Error> {
+        check_region(region).map_err(|rule| Error::new(ErrorKind::Invalid, rule))?;
+        region.clone_into(&mut self.store.region.lock());
+        Ok(())
+    }
+
+    pub(crate) fn node(&self) -> &Node {
+        &self.store.node
+    }
+
+    /// Starts the work for a client as the node's own. So it may use keys that the client may not, and it ends also if the client has
+    /// gone. The caller must have checked the client's rights.
+    pub(crate) fn detach<T: Send + 'static, F: Future<Output = Result<T, Error>> + Send + 'static>(
+        self: &Arc<Self>,
+        work: impl FnOnce(Arc<Self>) -> F,
+    ) -> BoxFuture<'static, Result<T, Error>> {
+        let Ok(place) = Arc::clone(&self.places).try_acquire_owned() else {
+            let message = "this node has too many requests for names; nothing was done: try again later";
+            return ready(Err(Error::new(ErrorKind::Overloaded, message))).boxed();
+        };
+        let ((reply, answer), work) = (oneshot::channel(), work(Arc::clone(self)));
+        self.node().spawn("request of the federation", async move {
+            // A client that is gone needs no answer.
+            drop(reply.send(work.await));
+            drop(place);
+        });
+        let stopped =
+            || Error::new(ErrorKind::OutcomeUnknown, "the node stopped before the request was answered");
+        answer.map(move |answer| answer.unwrap_or_else(|_| Err(stopped()))).boxed()
+    }
+}

@@ -1,0 +1,32 @@
+//! Adds the federation to a node.
+
+use std::sync::{Arc, Weak};
+
+use slipring_acceptor::ACCEPTOR;
+use slipring_model::Error;
+use slipring_node::{Builder, LinkListener, Node};
+
+use crate::federation::Federation;
+
+/// Adds the service for votes, the links and the background work to a node. They stay idle until the first name or invitation.
+#[must_use]
+pub fn install(builder: Builder) -> Builder {
+    builder.built_in(&ACCEPTOR).on_start(|node| {
+        let federation = Federation::new(node);
+        node.add_application(&federation);
+        node.accept_links(Arc::downgrade(&federation) as Weak<dyn LinkListener>);
+        node.run_worker("federation", federation.keep_up());
+    })
+}
+
+impl Federation {
+    /// The federation of a node.
+    ///
+    /// # Errors
+    /// `Unavailable`: the node has stopped, or was built without [`install`].
+    pub fn of(node: &Node) -> Result<Arc<Self>, Error> {
+        node.application().ok_or_else(|| {
+            Error::unavailable("this node has stopped, or has no federation; nothing was done")
+        })
+    }
+}

@@ -1,0 +1,41 @@
+//! A federation: independent clusters with links between them, and names that are unique over all of them.
+//!
+//! Reading order:
+//! - `roster` lists the clusters, and `state` is the document of one cluster. `store` keeps it beside the cluster's votes.
+//! - `passport` proves the cluster of a node, and `greeting` checks it. `remote` keeps a link to each other cluster.
+//! - `lanes` carry questions to clusters in batches, and `proposals` runs the machine that decides one name.
+//! - `names` and `membership` serve clients and operators. `session` answers other clusters.
+//! - `upkeep` has the background work, `catch_up` learns and compares names, and `sweep` ends a change of the members.
+
+mod catch_up;
+mod federation;
+mod greeting;
+mod install;
+mod invitation;
+mod joining;
+mod lanes;
+mod limits;
+mod log;
+mod membership;
+mod message;
+mod metrics;
+mod names;
+mod passport;
+mod proposals;
+mod redis;
+mod remote;
+mod roster;
+mod session;
+mod state;
+mod status;
+mod store;
+mod sweep;
+mod upkeep;
+
+pub use federation::Federation;
+pub use install::install;
+pub use limits::{CLUSTERS_MAX, LIST_NAMES_DEFAULT, LIST_NAMES_MAX, REGION_BYTES_MAX, VALUE_BYTES_MAX};
+pub use names::{Inspection, Listed, Listing, Names, Owner, Put, Reading};
+pub use roster::{RemoteNode, check_region};
+pub use status::{ClusterStatus, FederationStatus};
+pub use store::BUCKET;

@@ -1,0 +1,137 @@
+//! The federation for operators, and for clients that look for the nearest cluster.
+
+use std::sync::Arc;
+
+use serde::Serialize;
+use slipring_model::{ClusterId, Error};
+use slipring_names::Member;
+use slipring_node::accounts::{Right, check};
+
+use crate::federation::Federation;
+use crate::roster::{Profile, RemoteNode};
+use crate::state::{Standing, State};
+
+/// The federation as one node sees it.
+#[derive(Clone, Debug, PartialEq, Serialize)]
+#[non_exhaustive]
+pub struct FederationStatus {
+    /// The state of this cluster: `alone`, `joining`, `member`, `leaving`, `removed` or `lost_votes`.
+    pub state: &'static str,
+    /// Rises by two with each change of the members.
+    pub epoch: u64,
+    /// Whether a change of the members is under way.
+    pub is_changing: bool,
+    /// Whether this cluster still submits the names that it had before it joined.
+    pub is_submitting: bool,
+    /// The number of the bucket of names, which Redis clients select. `None` before the first name.
+    pub bucket: Option<u32>,
+    /// The number of names that this cluster knows. `None` if its bucket does not answer.
+    pub names: Option<u64>,
+    /// The number of names that this cluster had given to another owner than the federation.
+    pub lost_names: Option<u64>,
+    /// All clusters, with this one.
+    pub clusters: Vec<ClusterStatus>,
+}
+
+/// One cluster of the federation.
+#[derive(Clone, Debug, PartialEq, Serialize)]
+#[non_exhaustive]
+pub struct ClusterStatus {
+    /// Its id.
+    pub id: ClusterId,
+    /// Its region. Empty if it has none.
+    pub region: String,
+    /// Its number in the federation.
+    pub member: u32,
+    /// `member`, `joining` or `leaving`.
+    pub role: &'static str,
+    /// Whether the node that reports belongs to it.
+    pub is_own: bool,
+    /// Whether that node has a link to it, or belongs to it.
+    pub is_connected: bool,
+    /// The reason why there is no link.
+    pub problem: Option<String>,
+    /// The measured round trip from that node, in milliseconds.
+    pub round_trip_ms: Option<f64>,
+    /// Its nodes, at most 64.
+    pub nodes: Vec<RemoteNode>,
+}
+
+impl Federation {
+    /// The state of the federation. If the bucket of names does not answer, it is the last one that this node has read.
+    ///
+    /// # Errors
+    /// `Forbidden`: the caller may not see the cluster. `Unavailable`: this node has never read the bucket of names.
+    pub async fn status(self: &Arc<Self>) -> Result<FederationStatus, Error> {
+        check(Right::Observe, None, &[], &[])?;
+        let reading = self.detach(async |federation| {
+            let (state, progress) = match federation.store.load().await {
+                Ok(None) => (None, Some(Default::default())),
+                Ok(Some((state, progress))) => (Some(state), Some(progress)),
+                Err(error) => (Some(federation.store.copy().ok_or(error)?), None),
+            };
+            let (names, lost_names) = progress.map(|progress| (progress.stored, progress.lost)).unzip();
+            Ok(FederationStatus { names, lost_names, ..federation.describe(state) })
+        });
+        reading.await
+    }
+
+    /// The clusters as this node last read them. It asks no other node.
+    ///
+    /// # Errors
+    /// `Forbidden`: the caller may not see the cluster.
+    pub fn clusters(&self) -> Result<Vec<ClusterStatus>, Error> {
+        check(Right::Observe, None, &[], &[])?;
+        Ok(self.describe(self.store.copy()).clusters)
+    }
+
+    fn describe(&self, state: Option<Arc<State>>) -> FederationStatus {
+        let state = state
+            .unwrap_or_else(|| Arc::new(State { region: self.store.region.lock().clone(), ..State::new(0) }));
+        let profiles = state.shared_roster(self.node()).profiles;
+        FederationStatus {
+            state: match state.place.standing {
+                _ if state.joining.is_some() => "joining",
+                _ if state.place.is_leaving => "leaving",
+                Standing::Removed => "removed",
+                Standing::Forgot => "lost_votes",
+                Standing::Voting if profiles.len() == 1 => "alone",
+                Standing::Voting => "member",
+            },
+            epoch: state.epoch(),
+            is_changing: state.roster().members.is_joint() && state.place.standing == Standing::Voting,
+            is_submitting: state.submitted.is_some(),
+            bucket: self.store.bucket().map(|bucket| bucket.0),
+            names: None,
+            lost_names: None,
+            clusters: profiles
+                .into_iter()
+                .map(|(member, profile)| self.describe_cluster(&state, member, profile))
+                .collect(),
+        }
+    }
+
+    fn describe_cluster(&self, state: &State, member: Member, profile: Profile) -> ClusterStatus {
+        let (seat, members) = (state.seat(), &state.roster().members);
+        let is_own = member == seat.member;
+        let has_link = !is_own && state.is_linked(seat, member);
+        let contact =
+            if has_link { self.proposals.remotes.get(seat, member).contact() } else { Default::default() };
+        let round_trip = if is_own { Some(Default::default()) } else { contact.round_trip };
+        ClusterStatus {
+            id: profile.cluster,
+            region: profile.region,
+            member: member.0,
+            role: match (members.current().contains(&member), members.next().contains(&member)) {
+                (true, true) => "member",
+                (false, true) => "joining",
+                (_, false) => "leaving",
+            },
+            is_own,
+            is_connected: is_own || contact.is_linked(),
+            problem: contact.problem,
+            round_trip_ms: round_trip.map(|time| time.as_micros() as f64 / 1_000.0),
+            nodes: profile.nodes,
+        }
+    }
+}

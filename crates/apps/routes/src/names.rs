@@ -1,0 +1,18 @@
+//! Unique names for programs, and over HTTP and gRPC.
+
+mod grpc;
+mod http;
+mod nearest;
+
+pub use nearest::Nearest;
+pub use slipring_federation::{
+    Inspection, LIST_NAMES_MAX, Listed, Listing, Names, Owner, Put, Reading, VALUE_BYTES_MAX,
+};
+use slipring_http::Routes;
+use slipring_node::Node;
+
+/// The HTTP routes and the gRPC service for unique names.
+#[must_use]
+pub fn routes(node: &Node) -> Routes {
+    Routes { http: http::router(), openapi: http::OPENAPI, grpc: grpc::services(node) }
+}

@@ -1,0 +1,48 @@
+//! Runs with several clusters: they repeat exactly, their faults reach the federation, and a planted bug is caught.
+
+use std::collections::BTreeSet;
+
+use slipring_sim::Report;
+use slipring_sim::federation::{Mutant, run, run_dying_proposers};
+
+fn kept(report: Report) -> Report {
+    assert_eq!(report.verdict, Ok(()), "{}", report.story());
+    report
+}
+
+#[test]
+fn federation_seed_gives_the_same_trace_twice() {
+    let [first, second] = [(); 2].map(|()| kept(run(1, None)));
+    assert_eq!(first.trace, second.trace);
+    assert_eq!(first.fingerprint, second.fingerprint);
+}
+
+#[test]
+fn names_keep_one_owner_through_faults_and_changes() {
+    let counts = (2..10).flat_map(|seed| kept(run(seed, None)).counts);
+    let seen: BTreeSet<&str> = counts.filter(|(_, times)| *times > 0).map(|(name, _)| name).collect();
+    let faults = ["nodes killed", "clusters killed", "clusters cut off", "joins", "removals", "rotations"];
+    for name in faults.into_iter().chain([
+        "names won",
+        "names found stored",
+        "names found reserved",
+        "outcomes unknown",
+    ]) {
+        assert!(seen.contains(name), "no {name} in {seen:?}");
+    }
+}
+
+#[test]
+fn name_of_a_dead_proposer_ends_stored_or_free() {
+    let report = kept(run_dying_proposers(0));
+    for outcome in ["names that a dead proposer left free", "names stored for a dead proposer"] {
+        assert!(report.counts.contains_key(outcome), "{report}");
+    }
+}
+
+#[test]
+fn fast_round_won_by_a_majority_gives_two_owners() {
+    let verdicts = (0..12).filter_map(|seed| run(seed, Some(Mutant::FastMajority)).verdict.err());
+    let violation = verdicts.map(|violation| violation.to_string()).next().expect("a seed finds it");
+    assert!(violation.contains("one_owner"), "{violation}");
+}

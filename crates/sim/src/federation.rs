@@ -68,6 +68,35 @@ pub fn run_dying_proposers(seed: u64) -> Report {
     })
 }
 
+/// A proposer wins a name while a rival is cut off, and dies before its notice arrives. The rival must then find that decision.
+#[must_use]
+pub fn run_lost_notice(seed: u64, mutant: Option<Mutant>) -> Report {
+    Mutant::plant(mutant);
+    let report = run_with(seed, |clusters| {
+        let (winner, rival, clients) =
+            (clusters.host_of(2), clusters.host_of(1), Arc::clone(&clusters.clients));
+        let (network, around_rival) =
+            (Arc::clone(&clusters.world.network), clusters.ways(|from, to| (from == 1) != (to == 1)));
+        around_rival.iter().for_each(|(from, to)| network.block(*from, *to));
+        let late = clients.put(&clusters.federation(rival)?, "name", "rival", true);
+        clusters.world.spawn_on(rival, async { drop(late.await) });
+        let first = clients.put(&clusters.federation(winner)?, "name", "winner", true);
+        let has_won = clusters.run_task(winner, first)? == Ok(Put::Won);
+        clusters.world.journal.count("names won", has_won.into());
+        clusters.world.kill(winner, true);
+        clusters
+            .ways(|from, to| from == 2 && to != 2)
+            .into_iter()
+            .for_each(|(from, to)| network.block(from, to));
+        around_rival.iter().for_each(|(from, to)| network.unblock(*from, *to));
+        clusters.run_for(3_000)?;
+        clusters.heal()?;
+        check(clusters)
+    });
+    Mutant::plant(None);
+    report
+}
+
 fn run_with(seed: u64, course: impl FnOnce(&mut Clusters<'_>) -> Result<(), Violation>) -> Report {
     let sizes = if seed % 4 == 3 { [3, 3, 1, 1] } else { [3, 1, 1, 1] };
     let (hosts, clients) = (sizes.iter().sum(), Arc::new(Clients::default()));

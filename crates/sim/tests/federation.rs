@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use slipring_sim::Report;
-use slipring_sim::federation::{Mutant, run, run_dying_proposers};
+use slipring_sim::federation::{Mutant, run, run_dying_proposers, run_lost_notice};
 
 fn kept(report: Report) -> Report {
     assert_eq!(report.verdict, Ok(()), "{}", report.story());
@@ -42,7 +42,8 @@ fn name_of_a_dead_proposer_ends_stored_or_free() {
 
 #[test]
 fn fast_round_won_by_a_majority_gives_two_owners() {
-    let verdicts = (0..12).filter_map(|seed| run(seed, Some(Mutant::FastMajority)).verdict.err());
-    let violation = verdicts.map(|violation| violation.to_string()).next().expect("a seed finds it");
-    assert!(violation.contains("one_owner"), "{violation}");
+    assert_eq!(kept(run_lost_notice(0, None)).counts.get("names won"), Some(&1));
+    let mut verdicts =
+        (0..4).filter_map(|seed| run_lost_notice(seed, Some(Mutant::FastMajority)).verdict.err());
+    assert_eq!(verdicts.next().map(|violation| violation.checker), Some("one_owner"));
 }

@@ -94,7 +94,7 @@ def test_clusters_show_regions_and_round_trips(record_property):
 
 
 @pytest.mark.feature_26
-def test_links_survive_a_dead_representative_and_missed_rotations():
+def test_links_survive_dead_nodes_and_missed_rotations():
     with regions(3, 1) as (large, small):
         for number, node in enumerate(large.nodes):
             node.kill()
@@ -143,7 +143,7 @@ def test_two_clusters_need_each_other_until_one_is_forced_out():
         assert take(a.node, "late", "w") and read(a.node, "early") == "v"
 
 
-def test_removed_cluster_takes_no_names_and_one_that_leaves_keeps_them():
+def test_removed_cluster_refuses_and_leaver_keeps_names():
     with regions(1, 1, 1) as (a, b, c):
         assert take(c.node, "early", "of c")
         c.kill()

@@ -361,28 +361,26 @@ impl State {
         if !is_possible || !self.pair(low, high).0.is_free(now) {
             return;
         }
-        let greeting = |state: &mut Self, host: usize| {
-            let life = state.port(host).life.as_ref().expect("it listens");
-            (through_a_greeting(&life.hello), life.peers.clone())
-        };
-        let ((low_hello, low_peers), (high_hello, high_peers)) = (greeting(self, low), greeting(self, high));
+        let life =
+            |host: usize| self.ports.get(host).and_then(|port| port.life.as_ref()).expect("it listens");
         let (low_address, high_address) = (self.places.address(low), self.places.address(high));
-        let meets = |peers: &BTreeMap<NodeId, String>, node, address| peers.get(&node) == Some(address);
-        if !meets(&low_peers, high_hello.node, &high_address)
-            && !meets(&high_peers, low_hello.node, &low_address)
-        {
+        let dials = |from, address| life(from).peers.values().any(|at| at == address);
+        let meets = |from, to, address| life(from).peers.get(&life(to).hello.node) == Some(address);
+        let (low_dials, high_dials) = (dials(low, &high_address), dials(high, &low_address));
+        // Hosts of different clusters come here in each tick, and a greeting is costly.
+        let greeting = |state: &mut Self, host: usize| {
+            through_a_greeting(&state.port(host).life.as_ref().expect("it listens").hello)
+        };
+        if !meets(low, high, &high_address) && !meets(high, low, &low_address) {
             if self.pair(low, high).0.is_dial_due(now) {
-                let dials =
-                    |peers: &BTreeMap<NodeId, String>, address| peers.values().any(|at| at == address);
-                if dials(&low_peers, &high_address) {
-                    self.port(high).deliveries.push(Delivery::Dialled(low_hello));
-                }
-                if dials(&high_peers, &low_address) {
-                    self.port(low).deliveries.push(Delivery::Dialled(high_hello));
+                for (from, to, dials) in [(low, high, low_dials), (high, low, high_dials)] {
+                    let dialled = dials.then(|| Delivery::Dialled(greeting(self, from)));
+                    self.port(to).deliveries.extend(dialled);
                 }
             }
             return;
         }
+        let (low_hello, high_hello) = (greeting(self, low), greeting(self, high));
         if !self.trust_each_other(low, high) {
             journal.count("certificates refused", 1);
             journal.note(format_args!("host {low} and host {high} refuse each other"));

@@ -27,7 +27,8 @@ pub(crate) fn run(nodes: usize) -> Result<()> {
         "node", "redis", "redis cluster", "http", "peers"
     );
     for index in 1..=nodes {
-        let (child, addresses) = start(&program, &folder, index, seed.as_deref())?;
+        let join: Vec<&str> = seed.iter().flat_map(|seed| ["--join", seed]).collect();
+        let (child, addresses) = start(&program, &folder, index, &join)?;
         let text = |name| addresses.get(name).and_then(Value::as_str).unwrap_or_default();
         let process = child.id();
         let [redis, cluster, http, peer] = ["redis", "redis_cluster", "http", "peer"].map(text);
@@ -51,7 +52,7 @@ pub(crate) fn start(
     program: &[String],
     folder: &Path,
     index: usize,
-    seed: Option<&str>,
+    flags: &[&str],
 ) -> Result<(Child, Value)> {
     let ready = folder.join(format!("ready-{index}"));
     // An earlier start on the same data may have left its file.
@@ -62,9 +63,7 @@ pub(crate) fn start(
     command.args(arguments);
     command.args(["start", "--redis-port", "0", "--http-port", "0", "--peer-port", "0", "--exit-with-stdin"]);
     command.arg("--data").arg(folder.join(format!("data-{index}"))).arg("--ready-file").arg(&ready);
-    if let Some(seed) = seed {
-        command.args(["--join", seed]);
-    }
+    command.args(flags);
     let child = command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(log).spawn();
     let mut child = child.context("the node cannot be started")?;
     let deadline = Instant::now() + START_TIMEOUT;

@@ -125,7 +125,7 @@ mod tests {
 
         fn start(&self, _: &Path, _: &mut Processes) -> Result<Endpoint> {
             anyhow::ensure!(!self.1.is_empty(), "it is broken");
-            Ok(Endpoint { protocol: Protocol::Memcached, ports: Vec::new(), slots: None })
+            Ok(Endpoint { hosts: Vec::new(), protocol: Protocol::Memcached, ports: Vec::new(), slots: None })
         }
     }
 

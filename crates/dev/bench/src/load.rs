@@ -4,6 +4,7 @@
 //! is that of its batch.
 
 use std::io::{ErrorKind, Read, Write};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
@@ -25,6 +26,8 @@ pub(crate) const SLOTS: usize = 16_384;
 pub(crate) struct Endpoint {
     pub(crate) protocol: Protocol,
     pub(crate) ports: Vec<u16>,
+    /// The host of each port. Empty if all are on 127.0.0.1.
+    pub(crate) hosts: Vec<IpAddr>,
     /// For clients of a Redis Cluster: the port for each slot. Otherwise every port accepts every key.
     pub(crate) slots: Option<Vec<u16>>,
 }
@@ -92,7 +95,8 @@ impl Clients {
         let connections = connections
             .map(|(index, share)| {
                 let port = *endpoint.ports.get(share).context("a system has a port")?;
-                let mut connection = Connection::open(endpoint.protocol, port, share)?;
+                let host = endpoint.hosts.get(share).copied().unwrap_or(Ipv4Addr::LOCALHOST.into());
+                let mut connection = Connection::open(endpoint.protocol, (host, port).into(), share)?;
                 let interest = Interest::READABLE | Interest::WRITABLE;
                 poll.registry().register(&mut connection.stream, Token(index), interest)?;
                 Ok(connection)
@@ -203,9 +207,9 @@ impl Share {
 }
 
 impl Connection {
-    fn open(protocol: Protocol, port: u16, share: usize) -> Result<Self> {
-        let stream = std::net::TcpStream::connect(("127.0.0.1", port));
-        let mut stream = stream.with_context(|| format!("port {port} refuses a connection"))?;
+    fn open(protocol: Protocol, address: SocketAddr, share: usize) -> Result<Self> {
+        let stream = std::net::TcpStream::connect(address);
+        let mut stream = stream.with_context(|| format!("{address} refuses a connection"))?;
         stream.set_nodelay(true)?;
         let dialect = protocol.begin(&mut stream)?;
         stream.set_nonblocking(true)?;
@@ -306,7 +310,7 @@ mod tests {
         assert_eq!(slot(b"foo"), 12_182);
         let protocol = Protocol::Redis { database: 0, replicas: 0 };
         let slots = (0..SLOTS).map(|slot| if slot < 8_000 { 1 } else { 2 }).collect();
-        let cluster = Endpoint { protocol, ports: vec![1, 2], slots: Some(slots) };
+        let cluster = Endpoint { hosts: Vec::new(), protocol, ports: vec![1, 2], slots: Some(slots) };
         let shares = cluster.shares(1000);
         let is_low = |key: &u32| slot(&key_text(*key)) < 8_000;
         assert!(shares[0].keys.iter().all(is_low) && !shares[1].keys.iter().any(is_low));

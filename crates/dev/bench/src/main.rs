@@ -6,6 +6,7 @@ mod client;
 mod cluster;
 mod compare;
 mod comparison;
+mod distance;
 mod document;
 mod goals;
 mod grpc;
@@ -13,6 +14,7 @@ mod hit_rates;
 mod instructions;
 mod load;
 mod moving;
+mod names;
 mod nats;
 mod nodes;
 mod overload;
@@ -49,6 +51,8 @@ enum Task {
     BenchInstructions(instructions::Options),
     /// Add a fourth node to three that hold many keys. Measures the move and its effect on clients.
     BenchMoving(moving::Options),
+    /// Measure unique names over three clusters with 50 ms between them.
+    BenchNames(names::Options),
     /// Measure the cost of nodes without clients in clusters of several sizes.
     BenchScaling {
         /// The numbers of nodes.
@@ -76,6 +80,7 @@ fn main() -> Result<()> {
         Task::BenchCache(options) => hit_rates::run(&options),
         Task::BenchInstructions(options) => instructions::run(&options),
         Task::BenchMoving(options) => moving::run(&options),
+        Task::BenchNames(options) => names::run(&options),
         Task::BenchScaling { nodes } => scaling::run(nodes),
         Task::BenchStrong(options) => strong::run(&options),
         Task::Cluster { nodes } => cluster::run(nodes),

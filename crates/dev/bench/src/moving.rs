@@ -97,7 +97,11 @@ fn miss_writes(nodes: &[Node], processes: &Processes, port: u16, keys: u32) -> R
 }
 
 fn clients(port: u16, connections: usize, keys: u32) -> Result<Clients> {
-    Clients::open(&Endpoint { protocol: PROTOCOL, ports: vec![port], slots: None }, connections, keys)
+    Clients::open(
+        &Endpoint { hosts: Vec::new(), protocol: PROTOCOL, ports: vec![port], slots: None },
+        connections,
+        keys,
+    )
 }
 
 /// Writes each of so many keys.

@@ -20,6 +20,8 @@ pub(crate) struct Node {
     pub(crate) redis_cluster_port: u16,
     pub(crate) http: String,
     pub(crate) peer: String,
+    /// Differs from `peer` behind a proxy.
+    pub(crate) peer_listens: String,
 }
 
 /// Starts `count` nodes of one cluster, and waits until each has its data.
@@ -46,7 +48,18 @@ pub(crate) fn start(
     seed: Option<&Node>,
     processes: &mut Processes,
 ) -> Result<Node> {
-    let (child, addresses) = cluster::start(program, folder, index, seed.map(|node| node.peer.as_str()))?;
+    let join: Vec<&str> = seed.iter().flat_map(|seed| ["--join", &seed.peer]).collect();
+    start_with(program, folder, index, &join, processes)
+}
+
+pub(crate) fn start_with(
+    program: &[String],
+    folder: &Path,
+    index: usize,
+    flags: &[&str],
+    processes: &mut Processes,
+) -> Result<Node> {
+    let (child, addresses) = cluster::start(program, folder, index, flags)?;
     processes.add(child);
     let text =
         |name: &str| addresses.get(name).and_then(Value::as_str).map(str::to_owned).context("an address");
@@ -55,6 +68,7 @@ pub(crate) fn start(
         redis_cluster_port: port(&text("redis_cluster")?)?,
         http: text("http")?,
         peer: text("peer")?,
+        peer_listens: text("peer_listens").or_else(|_| text("peer"))?,
     })
 }
 
@@ -90,6 +104,21 @@ pub(crate) fn is_settled(nodes: &[Node]) -> Result<bool> {
         }
     }
     Ok(true)
+}
+
+/// Whether a node reports a leader and so many voters for each shard. A group with fewer voters would have less work.
+pub(crate) fn has_all_voters(node: &Node, name: &str, shards: u8, voters: usize) -> Result<bool> {
+    fn list<'v>(value: &'v Value, name: &str) -> impl Iterator<Item = &'v Value> + use<'v> {
+        value.get(name).and_then(Value::as_array).into_iter().flatten()
+    }
+    let status: Value = serde_json::from_str(&http(node, "/v1/cluster")?)?;
+    let is_voter = |replica: &&Value| replica.get("is_voter") == Some(&Value::Bool(true));
+    let is_ready = |shard: &&Value| {
+        shard.get("leader").is_some_and(|leader| !leader.is_null())
+            && list(shard, "replicas").filter(is_voter).count() == voters
+    };
+    let own = list(&status, "buckets").filter(|bucket| bucket.get("name").is_some_and(|own| own == name));
+    Ok(own.flat_map(|bucket| list(bucket, "shards")).filter(is_ready).count() == usize::from(shards))
 }
 
 pub(crate) fn http(node: &Node, path: &str) -> Result<String> {

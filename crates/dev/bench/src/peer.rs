@@ -22,8 +22,9 @@ pub(crate) use protected::{RedisWithTls, SealedSlipring, SlipringWithTls};
 pub(crate) use redis::Redis;
 pub(crate) use slipring::{Renamed, Slipring, Surface};
 
-use crate::load::{CONNECTIONS, Clients, Endpoint};
+use crate::load::{CONNECTIONS, Clients, Done, Endpoint};
 use crate::processes::Processes;
+use crate::sample::Sample;
 
 /// The time limit for a server's first answer.
 const START_TIMEOUT: Duration = Duration::from_secs(120);
@@ -95,6 +96,21 @@ impl<'p> Server<'p> {
     /// Waits until each other system of the round has had a turn. This one should be quiet.
     pub(crate) fn let_others_run(&mut self) {
         self.turn.iter_mut().for_each(MutexGuard::bump);
+    }
+
+    /// Sends a load in the next turn of this system. The work that the load leaves for the background counts too.
+    pub(crate) fn measure_in_turn<C>(
+        &mut self,
+        connect: impl FnOnce(&Endpoint) -> Result<C>,
+        load: impl FnOnce(&mut C) -> Result<Done>,
+    ) -> Result<Sample> {
+        self.let_others_run();
+        // A server may close connections that are silent during the turns of other systems.
+        let mut clients = connect(&self.endpoint)?;
+        let before: f64 = self.processes.seconds()?.iter().sum();
+        let done = load(&mut clients)?;
+        self.processes.wait_until_quiet()?;
+        Ok(Sample::of(&done, self.processes.seconds()?.iter().sum::<f64>() - before))
     }
 
     pub(crate) fn name(&self) -> &'static str {

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 
-/// Processes are quiet if they use less than this share of one processor during an interval.
+/// Up to three processes are quiet if they use less than this share of one processor during an interval.
 const QUIET_SHARE: f64 = 0.2;
 const QUIET_INTERVAL: Duration = Duration::from_millis(200);
 /// The interval after a load. It is short, because it counts as a part of that load.
@@ -96,11 +96,11 @@ impl Processes {
 
     /// Returns the times before the first quiet interval.
     fn wait_for_quiet(&self, interval: Duration) -> Result<Times> {
-        let began = Instant::now();
+        let (began, share) = (Instant::now(), QUIET_SHARE * self.0.len().div_ceil(3).max(1) as f64);
         while began.elapsed() < QUIET_PATIENCE {
             let before = self.times()?;
             std::thread::sleep(interval);
-            if self.times()?.since(&before) < QUIET_SHARE * interval.as_secs_f64() {
+            if self.times()?.since(&before) < share * interval.as_secs_f64() {
                 return Ok(before);
             }
         }

@@ -35,6 +35,8 @@ pub(crate) enum Protocol {
     Memcached,
     /// Slipring's own routes, in a bucket.
     Http { bucket: &'static str },
+    /// The routes for unique names. Each request takes a new one.
+    Names,
     /// Unary calls.
     Grpc(&'static Service),
     /// JetStream, which has a queue and no keys.
@@ -74,7 +76,7 @@ impl Protocol {
     pub(crate) fn pipeline_max(self) -> usize {
         match self {
             Self::Redis { .. } | Self::Memcached => 100,
-            Self::Http { .. } | Self::Grpc(_) | Self::Nats => 1,
+            Self::Http { .. } | Self::Names | Self::Grpc(_) | Self::Nats => 1,
         }
     }
 
@@ -93,7 +95,8 @@ impl Protocol {
                 Box::new(Redis { replicas, refused: 0 })
             }
             Self::Memcached => Box::<Memcached>::default(),
-            Self::Http { bucket } => Box::new(Http { bucket }),
+            Self::Http { bucket } => Box::new(Http::Bucket(bucket)),
+            Self::Names => Box::new(Http::Names),
             Self::Grpc(service) => Box::new(Calls::begin(service, stream)?),
             Self::Nats => bail!("NATS has no keys"),
         })
@@ -214,15 +217,22 @@ impl Dialect for Memcached {
     }
 }
 
-struct Http {
-    bucket: &'static str,
+enum Http {
+    Bucket(&'static str),
+    Names,
 }
 
 impl Dialect for Http {
     fn ask(&mut self, operation: Operation, key: u32, output: &mut Vec<u8>) {
         let method: &[u8] = if operation == Operation::Get { b"GET" } else { b"PUT" };
-        let path: [&[u8]; 5] = [method, b" /v1/kv/", self.bucket.as_bytes(), b"/", &key_text(key)];
-        path.iter().for_each(|part| output.extend_from_slice(part));
+        output.extend_from_slice(method);
+        match self {
+            Self::Bucket(bucket) => {
+                let path: [&[u8]; 4] = [b" /v1/kv/", bucket.as_bytes(), b"/", &key_text(key)];
+                path.iter().for_each(|part| output.extend_from_slice(part));
+            }
+            Self::Names => output.extend(format!(" /store/{:016x}", fastrand::u64(..)).bytes()),
+        }
         output.extend_from_slice(b" HTTP/1.1\r\nHost: 127.0.0.1\r\n");
         if operation == Operation::Set {
             output.extend_from_slice(b"Content-Length: 100\r\n\r\n");
@@ -287,7 +297,7 @@ mod tests {
         check(&mut Memcached { missing: 2 }, format!("VALUE key 0 100\r\n{value}\r\n").as_bytes());
         check(&mut Memcached::default(), b"END\r\n");
         let head = "HTTP/1.1 200 OK\r\nContent-Length: 100\r\n\r\n";
-        check(&mut Http { bucket: "default" }, format!("{head}{value}").as_bytes());
+        check(&mut Http::Bucket("default"), format!("{head}{value}").as_bytes());
     }
 
     #[test]
@@ -296,7 +306,7 @@ mod tests {
             assert!(read(&mut Redis { replicas: 1, refused: 0 }, answer.as_bytes()).is_err(), "{answer}");
         }
         assert!(read(&mut Memcached { missing: 1 }, b"END\r\n").is_err());
-        assert!(read(&mut Http { bucket: "default" }, b"HTTP/1.1 404 Not Found\r\n\r\n").is_err());
+        assert!(read(&mut Http::Bucket("default"), b"HTTP/1.1 404 Not Found\r\n\r\n").is_err());
     }
 
     #[test]

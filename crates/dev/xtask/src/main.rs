@@ -117,6 +117,8 @@ enum Task {
     BenchInstructions(Passed),
     /// Add a fourth node to three that hold many keys. Measures the move and its effect on clients.
     BenchMoving(Passed),
+    /// Measure unique names over three clusters with 50 ms between them.
+    BenchNames(Passed),
     /// Measure the cost of nodes without clients in clusters of several sizes.
     BenchScaling(Passed),
     /// Compare strong buckets with etcd, Redis and NATS JetStream.
@@ -154,6 +156,7 @@ fn main() -> ExitCode {
         Task::BenchCache(passed) => bench("bench-cache", &passed),
         Task::BenchInstructions(passed) => bench("bench-instructions", &passed),
         Task::BenchMoving(passed) => bench("bench-moving", &passed),
+        Task::BenchNames(passed) => bench("bench-names", &passed),
         Task::BenchScaling(passed) => bench("bench-scaling", &passed),
         Task::BenchStrong(passed) => bench("bench-strong", &passed),
         Task::Cluster(passed) => bench("cluster", &passed),

@@ -16,7 +16,7 @@ const MODULES: &[(&str, &str)] = &[
     ("acceptor", "claim keys record gate request service tests"),
     (
         "federation",
-        "limits metrics roster passport invitation state store log message greeting remote lanes proposals federation names redis membership joining catch_up sweep session upkeep status install",
+        "limits metrics roster passport invitation state store log message greeting remote lanes proposals federation names listing redis membership joining catch_up sweep session upkeep status install",
     ),
     (
         "bootstrap",
@@ -24,7 +24,7 @@ const MODULES: &[(&str, &str)] = &[
     ),
     (
         "bench",
-        "binary cluster document processes protobuf grpc+protocol load sample client nats nodes peer scale comparison goals speed space security overload applications parts plot+report compare hit_rates instructions moving scaling strong training",
+        "binary cluster document processes protobuf grpc+protocol load sample client nats nodes peer scale comparison goals speed space security overload applications parts plot+report compare hit_rates instructions moving scaling strong training distance names",
     ),
     ("clients", "clients load quotas"),
     ("features", ""),

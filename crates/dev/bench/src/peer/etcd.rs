@@ -57,6 +57,6 @@ impl Peer for Etcd {
             let health = format!("{}/health", url(client));
             wait_until(|| Ok(xtask::shell::output("curl", &["-s", &health])?.contains("true")))?;
         }
-        Ok(Endpoint { protocol: Protocol::Grpc(&KV), ports: vec![a, b, c], slots: None })
+        Ok(Endpoint { hosts: Vec::new(), protocol: Protocol::Grpc(&KV), ports: vec![a, b, c], slots: None })
     }
 }

@@ -37,6 +37,6 @@ impl Peer for Memcached {
         let child = Command::new(&self.program).args(line).stdout(Stdio::null()).spawn()?;
         processes.add(child);
         wait_until(|| Ok(std::net::TcpStream::connect(("127.0.0.1", port)).is_ok()))?;
-        Ok(Endpoint { protocol: Protocol::Memcached, ports: vec![port], slots: None })
+        Ok(Endpoint { hosts: Vec::new(), protocol: Protocol::Memcached, ports: vec![port], slots: None })
     }
 }

@@ -56,7 +56,7 @@ impl Peer for Nats {
             "config": { "durable_name": QUEUE, "ack_policy": "explicit", "max_ack_pending": -1 },
         });
         create(a, &format!("$JS.API.CONSUMER.DURABLE.CREATE.{QUEUE}.{QUEUE}"), &consumer)?;
-        Ok(Endpoint { protocol: Protocol::Nats, ports: vec![a, b, c], slots: None })
+        Ok(Endpoint { hosts: Vec::new(), protocol: Protocol::Nats, ports: vec![a, b, c], slots: None })
     }
 }
 

@@ -44,6 +44,7 @@ impl Peer for RedisWithTls {
         // With port 0, Redis has no port without TLS.
         processes.add(self.0.spawn(folder, 0, &[files, options].concat())?);
         add_user(Endpoint {
+            hosts: Vec::new(),
             protocol: Protocol::Redis { database: 0, replicas: 0 },
             ports: vec![port],
             slots: None,

@@ -89,7 +89,7 @@ impl Peer for Redis {
         let slots = if is_cluster { Some(form_cluster(&ports)?) } else { None };
         let ports = if is_cluster { ports.to_vec() } else { vec![first] };
         let protocol = Protocol::Redis { database: 0, replicas: u8::from(is_copied) };
-        Ok(Endpoint { protocol, ports, slots })
+        Ok(Endpoint { hosts: Vec::new(), protocol, ports, slots })
     }
 }
 

@@ -64,7 +64,9 @@ impl Slipring {
             Setup::Synced => self.create(nodes, "durable", &["durability=fsync"]),
             Setup::Strong { shards } => {
                 let number = self.create(nodes, "strong", &[&format!("shards={shards}")])?;
-                nodes.iter().try_for_each(|node| wait_until(|| has_all_voters(node, shards, nodes.len())))?;
+                nodes.iter().try_for_each(|node| {
+                    wait_until(|| nodes::has_all_voters(node, BUCKET, shards, nodes.len()))
+                })?;
                 Ok(number)
             }
             Setup::Shards => {
@@ -80,21 +82,6 @@ impl Slipring {
 
 fn first(nodes: &[Node]) -> Result<&Node> {
     nodes.first().context("a cluster has a node")
-}
-
-/// Whether a node reports a leader and so many voters for each shard. A group with fewer voters would have less work.
-fn has_all_voters(node: &Node, shards: u8, voters: usize) -> Result<bool> {
-    fn list<'v>(value: &'v Value, name: &str) -> impl Iterator<Item = &'v Value> + use<'v> {
-        value.get(name).and_then(Value::as_array).into_iter().flatten()
-    }
-    let status: Value = serde_json::from_str(&nodes::http(node, "/v1/cluster")?)?;
-    let is_voter = |replica: &&Value| replica.get("is_voter") == Some(&Value::Bool(true));
-    let is_ready = |shard: &&Value| {
-        shard.get("leader").is_some_and(|leader| !leader.is_null())
-            && list(shard, "replicas").filter(is_voter).count() == voters
-    };
-    let own = list(&status, "buckets").filter(|bucket| bucket.get("name").is_some_and(|name| name == BUCKET));
-    Ok(own.flat_map(|bucket| list(bucket, "shards")).filter(is_ready).count() == usize::from(shards))
 }
 
 impl Peer for Slipring {
@@ -117,7 +104,7 @@ impl Peer for Slipring {
         let nodes = nodes::start_cluster(&self.program, folder, count, processes)?;
         let (first, database) = (first(&nodes)?, self.prepare(&nodes)?);
         let http = || nodes.iter().map(|node| nodes::port(&node.http)).collect::<Result<_>>();
-        let endpoint = |protocol, ports| Endpoint { protocol, ports, slots: None };
+        let endpoint = |protocol, ports| Endpoint { hosts: Vec::new(), protocol, ports, slots: None };
         Ok(match self.surface {
             Surface::Http => endpoint(Protocol::Http { bucket: BUCKET }, http()?),
             Surface::Grpc => endpoint(Protocol::Grpc(&KV), http()?),
@@ -129,7 +116,7 @@ impl Peer for Slipring {
                     Ok(slots.iter().all(|port| *port != 0))
                 })?;
                 let protocol = Protocol::Redis { database, replicas: 0 };
-                Endpoint { protocol, ports, slots: Some(slots) }
+                Endpoint { hosts: Vec::new(), protocol, ports, slots: Some(slots) }
             }
             Surface::Redis if matches!(self.setup, Setup::Strong { .. } | Setup::Synced) => endpoint(
                 Protocol::Redis { database, replicas: 0 },

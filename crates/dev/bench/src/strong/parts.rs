@@ -6,10 +6,9 @@ use anyhow::Result;
 
 use super::queues;
 use crate::comparison::{Comparison, Round};
-use crate::load::{Clients, Done, Endpoint, Length, Load};
+use crate::load::{Clients, Length, Load};
 use crate::peer::{Etcd, Nats, Peer, Renamed, Server, Setup, Slipring, Surface};
 use crate::protocol::Operation;
-use crate::sample::Sample;
 use crate::scale::Scale;
 use crate::speed::{COMPACTED_AFTER, fill};
 
@@ -80,8 +79,7 @@ fn queues(scale: &Scale) -> Comparison {
         rounds: scale.rounds,
         work: Box::new(move |server| {
             let sample = |batch: &usize| {
-                in_turn(
-                    server,
+                server.measure_in_turn(
                     |endpoint| queues::Workers::open(endpoint, CLIENTS),
                     |workers| workers.run(*batch, time),
                 )
@@ -129,24 +127,10 @@ fn send(server: &mut Server<'_>, keys: u32, loads: &[Load]) -> Result<Round> {
     drop(clients);
     server.processes.wait_until_quiet()?;
     let sample = |load: &Load| {
-        in_turn(server, |endpoint| Clients::open(endpoint, CLIENTS, keys), |clients| clients.run(*load))
+        server
+            .measure_in_turn(|endpoint| Clients::open(endpoint, CLIENTS, keys), |clients| clients.run(*load))
     };
     Ok(Round { samples: loads.iter().map(sample).collect::<Result<_>>()?, figures: Vec::new() })
-}
-
-/// Sends a load in the next turn of a system. The work that the load leaves for the background counts too.
-fn in_turn<C>(
-    server: &mut Server<'_>,
-    connect: impl FnOnce(&Endpoint) -> Result<C>,
-    load: impl FnOnce(&mut C) -> Result<Done>,
-) -> Result<Sample> {
-    server.let_others_run();
-    // A server may close connections that are silent during the turns of other systems.
-    let mut clients = connect(&server.endpoint)?;
-    let before: f64 = server.processes.seconds()?.iter().sum();
-    let done = load(&mut clients)?;
-    server.processes.wait_until_quiet()?;
-    Ok(Sample::of(&done, server.processes.seconds()?.iter().sum::<f64>() - before))
 }
 
 /// Writes all keys, and waits until the work after that is over.

@@ -4,7 +4,7 @@
 //! - `roster` lists the clusters, and `state` is the document of one cluster. `store` keeps it beside the cluster's votes.
 //! - `passport` proves the cluster of a node, and `greeting` checks it. `remote` keeps a link to each other cluster.
 //! - `lanes` carry questions to clusters in batches, and `proposals` runs the machine that decides one name.
-//! - `names` and `membership` serve clients and operators. `session` answers other clusters.
+//! - `names`, `listing` and `membership` serve clients and operators. `session` answers other clusters.
 //! - `upkeep` has the background work, `catch_up` learns and compares names, and `sweep` ends a change of the members.
 
 mod catch_up;
@@ -15,6 +15,7 @@ mod invitation;
 mod joining;
 mod lanes;
 mod limits;
+mod listing;
 mod log;
 mod membership;
 mod message;
@@ -35,7 +36,8 @@ mod upkeep;
 pub use federation::Federation;
 pub use install::install;
 pub use limits::{CLUSTERS_MAX, LIST_NAMES_DEFAULT, LIST_NAMES_MAX, REGION_BYTES_MAX, VALUE_BYTES_MAX};
-pub use names::{Inspection, Listed, Listing, Names, Owner, Put, Reading};
+pub use listing::{Listed, Listing};
+pub use names::{Inspection, Names, Owner, Put, Reading};
 pub use roster::{RemoteNode, check_region};
 pub use status::{ClusterStatus, FederationStatus};
 pub use store::BUCKET;

@@ -1,4 +1,4 @@
-//! Unique names for clients: take, read, inspect and list them.
+//! Unique names for clients: take, read and inspect them.
 //!
 //! Invariant: a request that may have got a vote is refused only if another claim is decided. Otherwise its outcome is unknown.
 
@@ -10,22 +10,17 @@ use futures::future::{BoxFuture, ready};
 use slipring_acceptor::{Claim, RESERVED, Record};
 use slipring_model::{BucketId, ClusterId, Error, ErrorKind, NodeId, limits};
 use slipring_names::{Goal, Outcome};
-use slipring_node::accounts::{KeyUse, Right, check, sees};
+use slipring_node::accounts::{KeyUse, Right, check};
 use slipring_node::security::sha256;
 use tokio::time::Instant;
 
 use crate::federation::Federation;
-use crate::limits::{DECISION_TIME, LIST_NAMES_MAX, REQUEST_ID_BYTES_MAX, VALUE_BYTES_MAX};
-use crate::log;
+use crate::limits::{DECISION_TIME, REQUEST_ID_BYTES_MAX, VALUE_BYTES_MAX};
 use crate::state::State;
 use crate::store::without_effect;
 
 /// The proposer of a vote that is older than this has probably died.
 const ABANDONED_MS: u64 = 2_000;
-/// The most steps through the log for one page of a list.
-const LIST_STEPS_MAX: usize = 16;
-/// A cursor has the number of a page above these bits, and in them the number of its names that are done.
-const CURSOR_BITS: u32 = 20;
 
 /// A handle for the unique names of a federation. A name gets one value, and keeps it for good.
 ///
@@ -80,29 +75,6 @@ pub struct Inspection {
     pub reserved: Option<Owner>,
     /// The value that the name had here before the cluster joined, unless the federation has accepted it.
     pub former: Option<Owner>,
-}
-
-/// The names that a list shows.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum Listed {
-    /// Those with a decision.
-    #[default]
-    Stored,
-    /// Those with a vote and without a known decision.
-    Reserved,
-    /// Those that this cluster had given to another owner than the federation.
-    Lost,
-}
-
-/// One page of a list, in the order in which this cluster first heard of the names.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct Listing {
-    /// The names. A page may be empty although the list goes on.
-    pub names: Vec<Bytes>,
-    /// The cursor of the next page. `None` at the end.
-    pub cursor: Option<u64>,
 }
 
 impl Names {
@@ -170,21 +142,6 @@ impl Names {
         inspecting.await
     }
 
-    /// Returns up to `count` names that this cluster knows. The first cursor is 0.
-    ///
-    /// # Errors
-    /// `Invalid`: `count` is not 1 to [`LIST_NAMES_MAX`]. `Unavailable`: too few nodes answer.
-    pub async fn list(&self, listed: Listed, cursor: u64, count: usize) -> Result<Listing, Error> {
-        check(Right::List, Some(self.bucket()), &[], &[])?;
-        if !(1..=LIST_NAMES_MAX).contains(&count) {
-            return Err(invalid(&format!("a page has 1 to {LIST_NAMES_MAX} names")));
-        }
-        let listing = self.0.detach(async move |federation| federation.list(listed, cursor, count).await);
-        let (mut listing, bucket) = (listing.await.map_err(without_effect)?, self.bucket());
-        listing.names.retain(|name| sees(bucket, name));
-        Ok(listing)
-    }
-
     fn start_put(
         &self,
         id: &str,
@@ -222,7 +179,7 @@ impl Names {
     }
 
     /// The bucket for the rules of users. No rule contains one that does not exist yet.
-    fn bucket(&self) -> BucketId {
+    pub(crate) fn bucket(&self) -> BucketId {
         self.0.store.bucket().unwrap_or(BucketId(u32::MAX))
     }
 }
@@ -330,41 +287,8 @@ impl Federation {
         decided.map(Some).map_err(|error| Error::unavailable(error.message))
     }
 
-    async fn list(&self, listed: Listed, cursor: u64, count: usize) -> Result<Listing, Error> {
-        let mut listing = Listing::default();
-        if self.known_state().await?.is_none() {
-            return Ok(listing);
-        }
-        let (end, mut page) = (self.store.seal().await?.pages, cursor >> CURSOR_BITS);
-        let select = |page, record: &Record| {
-            let claim = match listed {
-                Listed::Stored => record.decided(),
-                Listed::Reserved => record.reserved(),
-                Listed::Lost => record.lost(),
-            };
-            // A name is on one page of each life.
-            Some(record.page == page && claim.is_some())
-        };
-        for _ in 0..LIST_STEPS_MAX {
-            let (entries, next) = log::read(&self.store, page..end, select).await?;
-            let mut at = page << CURSOR_BITS;
-            for entry in entries {
-                at = at.max(entry.page << CURSOR_BITS);
-                if at >= cursor && entry.detail && !entry.name.starts_with(RESERVED) {
-                    if listing.names.len() == count {
-                        return Ok(Listing { cursor: Some(at), ..listing });
-                    }
-                    listing.names.push(entry.name);
-                }
-                at += 1;
-            }
-            page = next;
-        }
-        Ok(Listing { cursor: (page < end).then_some(page << CURSOR_BITS), ..listing })
-    }
-
     /// The copy of the document, or else the document.
-    async fn known_state(&self) -> Result<Option<Arc<State>>, Error> {
+    pub(crate) async fn known_state(&self) -> Result<Option<Arc<State>>, Error> {
         match self.store.copy() {
             Some(state) => Ok(Some(state)),
             None => Ok(self.store.load().await?.map(|(state, _)| state)),
@@ -416,6 +340,6 @@ fn unknown(error: Error) -> Error {
     Error::new(ErrorKind::OutcomeUnknown, error.message)
 }
 
-fn invalid(rule: &str) -> Error {
+pub(crate) fn invalid(rule: &str) -> Error {
     Error::new(ErrorKind::Invalid, format!("{rule}; nothing was done"))
 }

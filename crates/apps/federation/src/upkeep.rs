@@ -17,6 +17,7 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::federation::Federation;
 use crate::limits::{BACKGROUND_NAMES_MAX, DECISION_TIME, INTERVAL};
 use crate::log;
+use crate::metrics::Incident;
 use crate::state::{Standing, State};
 use crate::store::outdated;
 use crate::sweep::Sweep;
@@ -72,9 +73,7 @@ impl Federation {
 
     /// Waits for the next turn of a chore, which comes at once if its last step has left work. Returns the document for it.
     async fn turn(&self, last: Result<bool, Error>) -> Arc<State> {
-        let mut has_work = last
-            .inspect_err(|error| tracing::debug!(%error, "a chore of the federation has failed"))
-            == Ok(true);
+        let mut has_work = noted(last) == Some(true);
         loop {
             if !std::mem::take(&mut has_work) {
                 sleep(INTERVAL).await;
@@ -208,7 +207,8 @@ impl Federation {
         loop {
             let state = self.voting_turn(last).await;
             let steps = self.linked(&state).into_iter().map(|member| self.follow_log(&state, member));
-            last = Ok(join_all(steps).await.contains(&Ok(true)));
+            let steps: Vec<bool> = join_all(steps).await.into_iter().filter_map(noted).collect();
+            last = Ok(steps.contains(&true));
         }
     }
 
@@ -231,7 +231,7 @@ impl Federation {
                 let (from, due) =
                     *cursors.entry(member).or_insert_with(|| (0, Instant::now() + COMPARISON_REST));
                 if due <= Instant::now()
-                    && let Ok((next, has_more)) = self.learn(&state, (member, from), true).await
+                    && let Some((next, has_more)) = noted(self.learn(&state, (member, from), true).await)
                 {
                     cursors.insert(
                         member,
@@ -245,4 +245,9 @@ impl Federation {
     fn linked(&self, state: &State) -> Vec<Member> {
         state.others().filter(|member| self.proposals.is_linked(state.seat(), *member)).collect()
     }
+}
+
+/// The result of a chore's step. A failure goes to the log and the metrics.
+fn noted<T>(step: Result<T, Error>) -> Option<T> {
+    step.inspect_err(|error| Incident::Chore.note(&error.message)).ok()
 }

@@ -1,6 +1,11 @@
 """Unique names in a single cluster, through each surface."""
 
+import base64
+import contextlib
+import http.server
 import json
+import threading
+import time
 
 import grpc
 import pytest
@@ -93,3 +98,40 @@ def test_command_line_passes_over_a_dead_address(cluster):
     assert slipring("names", "get", "free", *nodes, check=False).returncode == 1
     assert "mine" in slipring("names", "inspect", "of/cli", *nodes).stdout
     assert "of/cli" in slipring("names", "list", *nodes).stdout.splitlines()
+
+
+def test_command_line_keeps_an_unknown_outcome():
+    def port(delay, status):
+        class Handler(http.server.BaseHTTPRequestHandler):
+            def do_GET(self, status=200):
+                time.sleep(delay)
+                self.send_response(status)
+                self.send_header("Content-Length", "0")
+                self.end_headers()
+
+            def do_PUT(self):
+                self.do_GET(status)
+
+        server = stack.enter_context(http.server.HTTPServer(("127.0.0.1", 0), Handler))
+        threading.Thread(target=server.serve_forever, daemon=True).start()
+        stack.callback(server.shutdown)
+        return f"127.0.0.1:{server.server_port}"
+
+    with contextlib.ExitStack() as stack:
+        done = slipring("names", "put", "a", "", "--node", f"{port(1, 403)},{port(0, 504)}", check=False)
+    assert done.returncode == 1 and "to learn the outcome, add --request-id" in done.stderr.splitlines()[-1]
+
+
+def test_user_reaches_only_the_names_of_its_rules(cluster):
+    node = cluster.nodes[0]
+    assert take(node, "secret", "v")
+    redis.Redis(port=node.redis_port).execute_command(
+        "ACL", "SETUSER", "some", "on", ">pw", "~own-*", "+@all", "-@admin"
+    )
+    login = {"Authorization": f"Basic {base64.b64encode(b'some:pw').decode()}"}
+    status = lambda method, path: ask(node, method, path, "v" if method == "PUT" else None, login)[0]
+    assert [status("PUT", "/store/own-1"), status("GET", "/v1/names/own-1")] == [200, 200]
+    refused = [("PUT", "/store/other"), ("GET", "/store/secret"), ("GET", "/local/stored/secret")]
+    assert [status(*request) for request in [*refused, ("GET", "/v1/names/secret?inspect=true")]] == [403] * 4
+    assert json.loads(ask(node, "GET", "/v1/names", None, login)[1])["names"] == ["own-1"]
+    assert ask(node, "GET", "/store/other")[0] == 404

@@ -267,3 +267,53 @@ fn escaped(bytes: &[u8]) -> String {
 fn invalid(problem: &str) -> Error {
     Error::new(ErrorKind::Invalid, problem.to_owned())
 }
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicU16, Ordering::Relaxed};
+
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use tokio::net::TcpListener;
+
+    use super::*;
+
+    /// A cluster at a distance, which is always ready. Returns its address, and the status of its answers about names.
+    async fn cluster(distance: Duration, status: u16) -> (String, Arc<AtomicU16>) {
+        let (listener, status) =
+            (TcpListener::bind("127.0.0.1:0").await.unwrap(), Arc::new(AtomicU16::new(status)));
+        let (address, shared) = (listener.local_addr().unwrap().to_string(), Arc::clone(&status));
+        tokio::spawn(async move {
+            while let Ok((mut stream, _)) = listener.accept().await {
+                let mut request = [0; 1024];
+                drop(stream.read(&mut request).await);
+                let status = if request.starts_with(b"GET /readyz") { 200 } else { shared.load(Relaxed) };
+                tokio::time::sleep(distance).await;
+                drop(
+                    stream
+                        .write_all(format!("HTTP/1.1 {status} X\r\ncontent-length: 0\r\n\r\n").as_bytes())
+                        .await,
+                );
+            }
+        });
+        (address, status)
+    }
+
+    const FAR: Duration = Duration::from_millis(500);
+
+    #[tokio::test]
+    async fn nearer_cluster_is_used_until_it_fails() {
+        let ((far, _), (near, near_status)) = (cluster(FAR, 201).await, cluster(Duration::ZERO, 201).await);
+        let client = Nearest::new([&far, &near]).unwrap();
+        assert_eq!((client.put("a", "").await, client.current()), (Ok(Put::Won), Some(&*near)));
+        near_status.store(504, Relaxed);
+        assert_eq!((client.put("b", "").await, client.current()), (Ok(Put::Won), Some(&*far)));
+    }
+
+    #[tokio::test]
+    async fn later_refusal_does_not_hide_an_unknown_outcome() {
+        let ((far, _), (near, _)) = (cluster(FAR, 401).await, cluster(Duration::ZERO, 504).await);
+        let error = Nearest::new([&far, &near]).unwrap().put_as("first", "a", "").await.unwrap_err();
+        assert_eq!(error.kind, ErrorKind::OutcomeUnknown);
+        assert!(error.message.ends_with("with the id first"), "{error}");
+    }
+}

@@ -169,7 +169,11 @@ fn ask_nearest(client: &Client, method: &str, path: &str, body: &[u8]) -> anyhow
         }
         let node = Client { port, is_json: client.is_json };
         failure = Some(match node.ask(method, path, Some(body)) {
-            Ok(answer) if answer.status < 500 => return Ok((node, answer)),
+            Ok(answer) if matches!(answer.status, 201 | 409) => return Ok((node, answer)),
+            // An earlier node may have taken the name, so the refusal of this one is not the outcome.
+            Ok(answer) if answer.status < 500 && (method == "GET" || failure.is_none()) => {
+                return Ok((node, answer));
+            }
             Ok(answer) => anyhow::anyhow!(answer.error()),
             Err(error) => error,
         });

@@ -24,13 +24,13 @@ class DistantLinks(Links):
         self.delay = round_trip / 2
 
     def carry(self, link, source, sink):
-        delay = self.delay if link[0] // PER_CLUSTER != link[1] // PER_CLUSTER else 0
+        is_far = link[0] // PER_CLUSTER != link[1] // PER_CLUSTER
         pieces = queue.SimpleQueue()
 
         def receive():
             with contextlib.suppress(OSError):
                 while data := source.recv(65536):
-                    pieces.put((time.monotonic() + delay, data))
+                    pieces.put((time.monotonic() + self.delay * is_far, data))
             pieces.put(None)
 
         threading.Thread(target=receive, daemon=True).start()

@@ -173,5 +173,51 @@ def test_cluster_from_a_backup_stops_voting_and_joins_again():
         assert not take(c.node, "name-0", "again") and read(c.node, "name-4") == "of c"
 
 
+def test_former_authority_is_refused():
+    with regions(1, 1) as members:
+        a, b = members
+        with b.rolled_back():
+            slipring("ca", "rotate", node=b.node)
+            b.invite()
+            # After a restart, each link begins with a greeting.
+            b.kill()
+            b.start()
+            assert take(b.node, "rotated", "v")
+        problems = lambda: [cluster["problem"] or "" for cluster in b.federation()["clusters"]]
+        wait_until("r0 refuses r1", lambda: any("has not signed for it" in problem for problem in problems()))
+        assert ask(b.node, "PUT", "/store/rotated", "w")[0] == 503 and read(a.node, "rotated") == "v"
+        assert (
+            'slipring_federation_incidents_total{reason="refused"} 0' not in ask(a.node, "GET", "/metrics")[1].decode()
+        )
+
+
+def test_silent_links_leave_a_vote_that_is_decided_later():
+    with regions(1, 1, 1) as members, concurrent.futures.ThreadPoolExecutor() as pool:
+        a, *others = members
+        # The questions of r0 arrive, and no answer returns.
+        a.links.set_cuts((other.node.index, a.node.index) for other in others)
+        first = pool.submit(ask, a.node, "PUT", "/store/open", "first", {"Idempotency-Key": "first for open"})
+        wait_until("r0 has voted", lambda: read(a.node, "open", "local/proposed") == "first")
+        status, body = ask(a.node, "PUT", "/store/open", "second")
+        # On a slow machine, the first request may seem to be abandoned.
+        assert status in (503, 504) or (json.loads(body)["outcome"], json.loads(body)["owner"]["region"]) == (
+            "reserved",
+            "r0",
+        )
+        assert first.result()[0] == 504
+        a.links.set_cuts(())
+        assert take(a.node, "open", "first")
+        assert [read(member.node, "open") for member in members] == ["first"] * 3
+
+
+def test_slow_links_give_each_name_one_owner():
+    with regions(1, 1, 1) as members, concurrent.futures.ThreadPoolExecutor(30) as pool:
+        members[0].links.delay = 0.4
+        asked = [(member, f"slow-{number}") for number in range(10) for member in members]
+        won = pool.map(lambda pair: take(pair[0].node, pair[1], pair[0].name), asked)
+        winners = [(name, member.name) for (member, name), has_won in zip(asked, won, strict=True) if has_won]
+        assert winners == [(f"slow-{number}", read(members[0].node, f"slow-{number}")) for number in range(10)]
+
+
 def test_demo_shows_one_owner_for_each_name():
     assert "exactly one owner" in slipring("demo", "--federation", "--names", "60", "--exit").stdout

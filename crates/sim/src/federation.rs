@@ -5,6 +5,7 @@
 mod clients;
 mod clusters;
 mod storm;
+mod stranger;
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -95,6 +96,12 @@ pub fn run_lost_notice(seed: u64, mutant: Option<Mutant>) -> Report {
     });
     Mutant::plant(None);
     report
+}
+
+/// A cluster that is no member sends decisions to one that is.
+#[must_use]
+pub fn run_stranger(seed: u64) -> Report {
+    run_with(seed, stranger::intrude)
 }
 
 fn run_with(seed: u64, course: impl FnOnce(&mut Clusters<'_>) -> Result<(), Violation>) -> Report {

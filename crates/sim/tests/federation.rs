@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use slipring_sim::Report;
-use slipring_sim::federation::{Mutant, run, run_dying_proposers, run_lost_notice};
+use slipring_sim::federation::{Mutant, run, run_dying_proposers, run_lost_notice, run_stranger};
 
 fn kept(report: Report) -> Report {
     assert_eq!(report.verdict, Ok(()), "{}", report.story());
@@ -46,4 +46,9 @@ fn fast_round_won_by_a_majority_gives_two_owners() {
     let mut verdicts =
         (0..4).filter_map(|seed| run_lost_notice(seed, Some(Mutant::FastMajority)).verdict.err());
     assert_eq!(verdicts.next().map(|violation| violation.checker), Some("one_owner"));
+}
+
+#[test]
+fn decision_of_a_cluster_that_is_no_member_is_refused() {
+    assert_eq!(kept(run_stranger(0)).counts.get("messages of strangers refused"), Some(&200));
 }

@@ -474,7 +474,8 @@ def test_an_outcome_that_is_not_known_is_called_so_and_a_refusal_too(fresh):
             for time in ("1m", "200m")
             for method, body in (("Kv/Put", b"\x12\x01k\x1a\x01v"), ("Kv/Get", b"\x12\x01k"))
         ]
-        if time.monotonic() - began < 1.4:
+        # On a busy machine, the node may have given up on its peers before the first call.
+        if time.monotonic() - began < 1.4 and refusal.outcome != "unchanged":
             return refusal, called
         for node in (b, c):
             node.process.send_signal(signal.SIGCONT)

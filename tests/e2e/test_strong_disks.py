@@ -84,7 +84,8 @@ def test_large_shard_catches_up_with_bounded_memory(node, confine):  # noqa: F81
     size, patient = 8192, ("--request-timeout-ms", "30000")
     count = LARGE_MIB * MIB // size
     confine(256)
-    with contextlib.closing(Cluster(1, patient)) as cluster:
+    # The default cache follows the memory of the machine, and would grow with each page that the founder reads.
+    with contextlib.closing(Cluster(1, (*patient, "--disk-cache", "16MiB"))) as cluster:
         number, founder = create(cluster, "strong"), cluster.nodes[0]
         db = client(founder, number)
         for first in range(0, count, 128):

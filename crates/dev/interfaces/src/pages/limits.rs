@@ -42,6 +42,18 @@ const HTTP: &[Stated] = &[
     ("gateways/http/src/stream.rs", "STALL_TIME", "a client that reads nothing of its response"),
 ];
 
+#[rustfmt::skip]
+const FEDERATION: &[Stated] = &[
+    ("apps/federation/src/limits.rs", "CLUSTERS_MAX", "the clusters"),
+    ("apps/federation/src/limits.rs", "REGION_BYTES_MAX", "the name of a region"),
+    ("apps/federation/src/limits.rs", "LISTED_NODES_MAX", "the nodes of a cluster that the others know"),
+    ("apps/federation/src/limits.rs", "VALUE_BYTES_MAX", "the value of a name"),
+    ("apps/federation/src/limits.rs", "REQUEST_ID_BYTES_MAX", "the id of a request"),
+    ("apps/federation/src/limits.rs", "LIST_NAMES_MAX", "the names in one page of a list"),
+    ("apps/federation/src/limits.rs", "REQUESTS_MAX", "the requests for names that one node works on"),
+    ("apps/federation/src/limits.rs", "DECISION_TIME", "a request for a name"),
+];
+
 /// The page for the source in a checkout.
 pub(super) fn page(checkout: &Path) -> Result<String> {
     let model = Constants::read(checkout, MODEL)?;
@@ -58,10 +70,11 @@ pub(super) fn page(checkout: &Path) -> Result<String> {
         Ok(table(headings, limits.iter().map(row).collect::<Result<Vec<_>>>()?))
     };
     Ok(format!(
-        "{HEAD}\n## Data, requests and clusters\n\n{}\n## Files\n\n{}\n## The HTTP port\n\n{}",
+        "{HEAD}\n## Data, requests and clusters\n\n{}\n## Files\n\n{}\n## The HTTP port\n\n{}\n## Federations\n\n{}",
         table(["limit", "value", "constant"], rows),
         stated(["file", "largest size"], FILES)?,
-        stated(["limit for", "value"], HTTP)?
+        stated(["limit for", "value"], HTTP)?,
+        stated(["limit for", "value"], FEDERATION)?
     ))
 }
 

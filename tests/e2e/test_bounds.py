@@ -117,6 +117,8 @@ def test_deleted_bucket_gives_its_memory_back(node):
 
 @pytest.mark.parametrize("preset", ["durable", "strong"])
 def test_deleted_bucket_gives_its_disk_back(node, preset):
+    # A strong bucket syncs each pipeline, which may take seconds on a busy disk.
+    node.extra = ("--request-timeout-ms", "30000")
     slipring("bucket", "create", "gone", "--preset", preset, node=node.start())
     write(client(node, bucket(node, "gone")["number"]), range(300 * MIB // VALUE_BYTES), VALUE_BYTES)
     client(node).set("key", "kept")

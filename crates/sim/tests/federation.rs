@@ -33,6 +33,11 @@ fn names_keep_one_owner_through_faults_and_changes() {
 }
 
 #[test]
+fn newcomer_learns_its_seat_after_a_kill_and_a_rotation() {
+    kept(run(490, None));
+}
+
+#[test]
 fn name_of_a_dead_proposer_ends_stored_or_free() {
     let report = kept(run_dying_proposers(0));
     for outcome in ["names that a dead proposer left free", "names stored for a dead proposer"] {

@@ -52,6 +52,7 @@ impl Federation {
                 hash: sha256(&secret),
                 expires_ms: node.wall_ms() + life.as_millis() as u64,
                 used_by: None,
+                ended_ms: None,
             };
             let mut nodes = own_nodes(node);
             nodes.sort_by_key(|one| (one.id != node.id(), !node.is_connected(one.id)));
@@ -144,6 +145,7 @@ impl Federation {
         if let Some(member) = joined(state.roster(), profile).filter(is_seated) {
             return Ok(Answer::Joined { member, roster: state.shared_roster(self.node()) });
         }
+        self.check_settled(&state, hash, profile.join).await?;
         redeem(&mut State::clone(&state), hash, profile.join, now_ms)?;
         let is_proven = passport.check(profile.cluster, from, profile.authority) == Some(profile.authority);
         if !is_proven || !profile.is_valid() || profile.cluster == self.node().cluster() {
@@ -154,7 +156,12 @@ impl Federation {
         }
         check_room(state.roster(), profile)?;
         self.reach_back(profile, &state, hash).await?;
-        self.store.update(|state| redeem(state, hash, profile.join, now_ms)).await?;
+        // If a rotation has come between, the next request gets the answer.
+        let redeemed = |state: &mut State| match ended_ms(state, hash, profile.join) {
+            Some(_) => Err(unsettled()),
+            None => redeem(state, hash, profile.join, now_ms),
+        };
+        self.store.update(redeemed).await?;
         // A cluster that joins again has lost its votes, so its old number goes.
         let former = |roster: &Roster| {
             let is_former = |known: &Profile| known.cluster == profile.cluster && known.join != profile.join;
@@ -169,6 +176,15 @@ impl Federation {
         self.change(former, Some(profile)).await?;
         let roster = self.store.copy().ok_or_else(outdated)?.shared_roster(self.node());
         Ok(Answer::Joined { member: joined(&roster, profile).ok_or_else(outdated)?, roster })
+    }
+
+    /// Fails while an attempt may still get a seat, although a rotation has ended its invitation. After a refusal the newcomer would stop
+    /// asking, and never learn of that seat.
+    async fn check_settled(&self, state: &State, hash: [u8; 32], attempt: u64) -> Result<(), Error> {
+        let Some(ended_ms) = ended_ms(state, hash, attempt) else { return Ok(()) };
+        let may_propose = self.node().wall_ms() < ended_ms + JOIN_TIME.as_millis() as u64;
+        let next = self.store.record(&state.roster().next_name()).await?;
+        if may_propose || next.reserved().or(next.decided()).is_some() { Err(unsettled()) } else { Ok(()) }
     }
 
     /// A link to a node that has proven to be of the inviting cluster.
@@ -254,8 +270,9 @@ fn begin_life(state: &mut State, attempt: u64, member: Member, roster: &Roster) 
 fn redeem(state: &mut State, hash: [u8; 32], attempt: u64, now_ms: u64) -> Result<(), Error> {
     let can_invite = check_inviter(state);
     let issued = state.place.invitations.iter_mut().find(|issued| issued.hash == hash);
-    let issued =
-        issued.ok_or_else(|| forbidden("is not known here, or a rotation of the authority has ended it"))?;
+    let issued = issued
+        .filter(|issued| issued.ended_ms.is_none())
+        .ok_or_else(|| forbidden("is not known here, or a rotation of the authority has ended it"))?;
     can_invite.map_err(|_| forbidden("is from a cluster that is leaving its federation"))?;
     match issued.used_by {
         Some(user) if user != attempt => return Err(forbidden("was used already")),
@@ -263,6 +280,18 @@ fn redeem(state: &mut State, hash: [u8; 32], attempt: u64, now_ms: u64) -> Resul
         _ => issued.used_by = Some(attempt),
     }
     Ok(())
+}
+
+/// The time at which a rotation has ended an invitation that this attempt has used.
+fn ended_ms(state: &State, hash: [u8; 32], attempt: u64) -> Option<u64> {
+    let is_it = |issued: &&Issued| issued.hash == hash && issued.used_by == Some(attempt);
+    state.place.invitations.iter().find(is_it)?.ended_ms
+}
+
+fn unsettled() -> Error {
+    Error::unavailable(
+        "a rotation of the authority has ended the invitation, but an earlier request may still succeed",
+    )
 }
 
 fn check_inviter(state: &State) -> Result<(), Error> {

@@ -60,6 +60,8 @@ pub(crate) struct Issued {
     pub(crate) expires_ms: u64,
     /// The attempt to join that has used it.
     pub(crate) used_by: Option<u64>,
+    /// The time of the rotation that has ended it after its use.
+    pub(crate) ended_ms: Option<u64>,
 }
 
 impl State {
@@ -160,7 +162,10 @@ impl State {
     pub(crate) fn follow_authority(&mut self, node: &Node) {
         if let Some(issuer) = Issuer::after(self.issuer.as_ref(), node) {
             self.issuer = Some(issuer);
-            self.place.invitations.clear();
+            self.place.invitations.retain_mut(|issued| {
+                issued.ended_ms.get_or_insert(node.wall_ms());
+                issued.used_by.is_some()
+            });
         }
     }
 }

@@ -329,8 +329,21 @@ def fresh():
 @pytest.fixture(scope="module")
 def real_redis():
     """A redis-server to compare with."""
+    yield from serve_redis("redis-server")
+
+
+@pytest.fixture(scope="module")
+def redis_7_4():
+    """A redis-server of the version that a node reports."""
+    program = ROOT / "target" / "tools" / "redis-7.4" / "bin" / "redis-server"
+    if not program.exists():
+        pytest.skip("Redis 7.4 is not installed; `cargo xtask e2e` installs it with micromamba")
+    yield from serve_redis(program)
+
+
+def serve_redis(program):
     port, folder = free_port(), tempfile.mkdtemp(prefix="slipring-redis-")
-    command = ["redis-server", "--port", str(port), "--bind", "127.0.0.1", "--save", "", "--dir", folder]
+    command = [program, "--port", str(port), "--bind", "127.0.0.1", "--save", "", "--dir", folder]
     process = subprocess.Popen(command, stdout=subprocess.DEVNULL)
 
     def answers():

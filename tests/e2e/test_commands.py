@@ -12,6 +12,8 @@ from conftest import wait_until
 
 # Only here, or with arguments that redis-server 7.0 does not have.
 NEWER = {"cl.throttle", "client|capa", "client|no-touch", "client|setinfo", "cluster|myshardid", "slipring.acks"}
+# Commands of these groups follow Redis 7.4.
+TYPED = {"hash", "list", "set", "sorted-set", "stream", "geo", "hyperloglog", "scripting"}
 
 
 @pytest.fixture
@@ -36,6 +38,17 @@ def raw(cluster, real_redis):
         connection.disconnect()
 
 
+@pytest.fixture
+def typed(redis_7_4):
+    """The entries of COMMAND and COMMAND DOCS that Redis 7.4 has for collections and scripts."""
+    connection = redis.Redis(port=redis_7_4, protocol=3, decode_responses=True).connection_pool.get_connection("_")
+    connection.send_command("COMMAND", "DOCS")
+    docs = {name: doc for name, doc in connection.read_response().items() if doc["group"] in TYPED or name.startswith("sort")}
+    connection.send_command("COMMAND", "INFO", *docs)
+    yield connection.read_response(), docs
+    connection.disconnect()
+
+
 def described(entry):
     """The description of a command and its subcommands, by name."""
     name, arity, flags, first, last, step, categories, tips, specs, subcommands = entry
@@ -46,17 +59,20 @@ def described(entry):
     return facts
 
 
-def test_commands_are_described_as_redis_describes_them(raw):
+def test_commands_are_described_as_redis_describes_them(raw, typed):
     ours, theirs = raw(3, "COMMAND")
+    theirs += typed[0]
     ours, theirs = ({name: facts for entry in all for name, facts in described(entry).items()} for all in (ours, theirs))
     assert {name for name in ours if name not in theirs} == NEWER
-    assert {name: (ours[name], theirs[name]) for name in ours if name in theirs and ours[name] != theirs[name]} == {}
+    # Redis has an entry for the unknown keys that SORT reads, and none for the place of the key that it stores.
+    assert {name for name in ours if name in theirs and ours[name] != theirs[name]} == {"sort", "sort_ro"}
+    assert all(ours[name][0] == theirs[name][0] and ours[name][2:5] == theirs[name][2:5] for name in ("sort", "sort_ro"))
 
 
 def test_missing_commands_name_the_next_step(raw, cluster):
     ours, theirs = (set(names) for names in raw(2, "COMMAND", "LIST"))
     missing = {name for name in theirs - ours if "|" not in name}
-    assert {"hset", "lpush", "eval"} < missing
+    assert "migrate" in missing and len(missing) <= 15
     for name in missing:
         with pytest.raises(redis.ResponseError, match=f"{name.upper()} is not supported: "):
             redis.Redis(port=cluster.nodes[0].redis_port).execute_command(name)
@@ -82,8 +98,9 @@ def words(docs):
         yield from words(doc.get("subcommands", {}))
 
 
-def test_documentation_has_every_option_of_redis(raw):
+def test_documentation_has_every_option_of_redis(raw, typed):
     ours, theirs = (dict(words(docs)) for docs in raw(3, "COMMAND", "DOCS"))
+    theirs.update(words(typed[1]))
     added = {"set": {"IFEQ"}, "client|kill": {"MAXAGE", "NO", "YES"}}
     left_out = {"client|kill": {"SLAVE"}}
     differences = {}
@@ -157,10 +174,11 @@ def kind(reply):
 
 
 @pytest.mark.parametrize("seed", range(4))
-def test_careless_managing_commands_get_the_errors_of_redis(raw, seed):
+def test_careless_managing_commands_get_the_errors_of_redis(raw, typed, seed):
     chance = random.Random(seed)
     ours, theirs = raw(3, "COMMAND")
-    known = {name for entry in theirs for name in described(entry)}
+    # test_types.py and test_scripts.py compare the others in a strong bucket.
+    known = {name for entry in theirs if entry[0] not in typed[1] for name in described(entry)}
     names = sorted(name for entry in ours for name, facts in described(entry).items() if name in known - APART and facts[2][0] != 1)
     differences = []
     for _ in range(2000):

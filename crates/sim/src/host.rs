@@ -160,7 +160,7 @@ impl Host {
                 Ok(transport)
             };
             let node = Node::builder(settings, meta, disk, addresses, Box::new(transport));
-            let node = node
+            let node = slipring_redis::install(node)
                 .service(&slipring_kv::KV)
                 .service(&slipring_limiter::LIMITER)
                 .join(seeds)

@@ -279,6 +279,9 @@ fn refusal(response: &Response) -> Error {
         Response::TooLarge => format!("the value is larger than {} bytes", limits::VALUE_BYTES_MAX),
         Response::NotANumber => "the value is not a 64-bit integer".to_owned(),
         Response::Overflow => "the sum exceeds 64 bits".to_owned(),
+        other if *other == Response::OTHER_KIND => {
+            "the key is a hash, list, set, sorted set or stream".to_owned()
+        }
         other => format!("unexpected response {other:?}; please report this bug"),
     };
     Error::new(ErrorKind::Invalid, format!("{message}; nothing was changed"))

@@ -215,7 +215,7 @@ impl Builder {
             .datagrams(Arc::new(gossip))
             .protect(token)
             .join(StaticSeeds::new(self.seeds)?);
-        let builder = slipring_apps::install(builder);
+        let builder = slipring_redis::install(slipring_apps::install(builder));
         let node = self.steps.into_iter().fold(builder, |builder, step| step(builder)).start().await?;
         if let Some((region, federation)) = self.region.zip(Federation::of(&node).ok()) {
             federation.set_region(&region).expect("the region was checked");

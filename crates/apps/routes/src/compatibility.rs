@@ -67,7 +67,9 @@ impl Target<'_> {
 
     async fn call(self, request: Request) -> Result<Outcome, Failure> {
         let bucket = bucket_of(self.node, self.bucket)?;
-        Ok(self.node.call_shared(&KV, bucket, self.key, request, self.options).await?)
+        Ok(crate::kv::strings::of_string(
+            self.node.call_shared(&KV, bucket, self.key, request, self.options).await?,
+        )?)
     }
 }
 

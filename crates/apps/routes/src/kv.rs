@@ -2,6 +2,7 @@
 
 mod grpc;
 mod http;
+pub(crate) mod strings;
 
 use slipring_http::Routes;
 pub use slipring_kv::*;

@@ -146,6 +146,14 @@ impl Builder {
         self
     }
 
+    /// Runs a service that only gateways call. It has no JSON route, so its requests may say the permissions of their client.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn internal<S: Service>(mut self, service: &'static S) -> Self {
+        self.services.add_internal(service);
+        self
+    }
+
     /// Calls `start` with the running node, before [`Builder::start`] returns. An [`Application`](crate::Application) begins there.
     #[must_use]
     pub fn on_start(mut self, start: impl FnOnce(&Node) + Send + 'static) -> Self {

@@ -105,6 +105,21 @@ impl Node {
         self.running.shards.watch(bucket, watched).await
     }
 
+    /// Whether a bucket is strong, and belongs to the service with this name.
+    #[must_use]
+    pub fn is_strong_bucket_of(&self, bucket: BucketId, service: &str) -> bool {
+        let view = self.running.local.routing.load();
+        view.bucket(bucket)
+            .is_some_and(|known| known.bucket.policy.is_strong() && known.bucket.policy.service == service)
+    }
+
+    /// A new waiter, for a client that may wait for a change of keys in a strong bucket.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn waiter(&self) -> slipring_shards::WakeUp {
+        self.running.shards.waiter()
+    }
+
     /// This node's replicas of shards.
     #[must_use]
     pub fn shards(&self) -> Vec<OwnShard> {

@@ -54,7 +54,7 @@ pub use slipring_requests::{
     ScanPage, Ticket, Transaction, Turn, duration_bucket,
 };
 pub use slipring_security as security;
-pub use slipring_shards::{Changed, Watch, Watched};
+pub use slipring_shards::{Changed, WakeUp, Watch, Watched};
 pub use slipring_traces::{Callers, OpenSpan, Sampler, Span, Traces};
 pub use slipring_transport::{ClusterLink, LinkListener, LinkSession};
 pub use slipring_wire::{GroupPlace, OwnShard, OwnStatus};

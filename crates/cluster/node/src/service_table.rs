@@ -116,6 +116,11 @@ impl ServiceTable {
         self.commands.extend(ServiceCommand::all_of(service));
     }
 
+    /// Adds a service that only gateways call.
+    pub(crate) fn add_internal<S: Service>(&mut self, service: &'static S) {
+        self.of_peers.add(service);
+    }
+
     pub(crate) fn add_unless_named<S: Service>(&mut self, service: &'static S) {
         if !self.json.contains_key(S::NAME) {
             self.add(service);

@@ -267,7 +267,7 @@ impl Requests {
 
 /// Runs a service. If it panics, only its request fails.
 #[inline(always)]
-fn contain<R>(service: &str, run: impl FnOnce() -> R) -> Result<R, Error> {
+pub(crate) fn contain<R>(service: &str, run: impl FnOnce() -> R) -> Result<R, Error> {
     catch_unwind(AssertUnwindSafe(run)).map_err(|_| panicked(service))
 }
 

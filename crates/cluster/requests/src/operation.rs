@@ -11,6 +11,7 @@ use bytes::Bytes;
 use slipring_model::record_name::{of_cell, of_key};
 use slipring_model::{BucketId, Error, ErrorKind};
 use slipring_peering::Peering;
+use slipring_service::keyspace::Keyspace;
 use slipring_service::{Access, Cells, Context, Footprint, Found, Rules, Scope, Search, Service};
 use tokio::sync::oneshot;
 
@@ -99,6 +100,21 @@ pub(crate) trait Operation: Send + Sync {
 
     /// Runs the service on a cell and stores the response. It may run again, and then the last response counts.
     fn run(&mut self, context: &Context, cells: &mut Cells<'_>);
+
+    /// Whether it finds its keys while it runs.
+    fn is_on_demand(&self) -> bool {
+        false
+    }
+
+    /// As [`Operation::run`], for such a request. Returns the bytes of the response.
+    fn run_on_demand(&mut self, _keys: &Keyspace<'_>) -> Result<usize, Error> {
+        Ok(0)
+    }
+
+    /// Whether its service tells strings from collections.
+    fn knows_kinds(&self) -> bool {
+        false
+    }
 
     /// Notes the events of the last run. `cells` has its changes.
     fn note_events(&mut self, bucket: BucketId, cells: &mut Cells<'_>);
@@ -262,6 +278,19 @@ impl<S: Service, C: Recipient<S::Response>> Operation for Typed<S, C> {
             }
         }
         self.response = Some(self.service.execute(context, self.request.clone(), cells));
+    }
+
+    fn is_on_demand(&self) -> bool {
+        S::IS_ON_DEMAND
+    }
+
+    fn run_on_demand(&mut self, keys: &Keyspace<'_>) -> Result<usize, Error> {
+        let response = self.service.execute_on_demand(&self.request, keys)?;
+        Ok(self.service.response_bytes(self.response.insert(response)))
+    }
+
+    fn knows_kinds(&self) -> bool {
+        S::KNOWS_KINDS
     }
 
     fn note_events(&mut self, bucket: BucketId, cells: &mut Cells<'_>) {

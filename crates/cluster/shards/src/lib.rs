@@ -20,7 +20,10 @@ mod shards;
 mod site;
 mod store;
 mod tend;
+mod waiters;
+mod wake_ups;
 mod watch;
 
 pub use shards::Shards;
+pub use wake_ups::WakeUp;
 pub use watch::{Changed, Watch, Watched};

@@ -54,6 +54,15 @@ pub(crate) enum Body {
     Report {
         epoch: u64,
     },
+    /// The key with this name has changed, so a waiter of the receiver should ask again.
+    Wake {
+        number: u64,
+        name: Bytes,
+    },
+    /// That waiter is gone, so the leader should wake the next.
+    Unwoken {
+        name: Bytes,
+    },
 }
 
 #[derive(Debug, Serialize, Deserialize)]

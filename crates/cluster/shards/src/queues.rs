@@ -8,11 +8,12 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::mem::take;
 
+use bytes::Bytes;
 use slipring_model::{Error, Moment, NodeId};
 use slipring_shard::{EntryId, Envelope};
 
 use crate::job::{Answers, Job};
-use crate::message::{Doubt, Sum};
+use crate::message::{Body, Doubt, Sum};
 
 /// A leader that has applied all earlier terms.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -27,6 +28,8 @@ pub(crate) enum Event {
     Raft(NodeId, Envelope),
     Sum(Sum),
     Disconnected(NodeId),
+    /// The waiter that a change of this key has woken was gone.
+    Unwoken(Bytes),
 }
 
 /// A job at another node.
@@ -46,8 +49,16 @@ pub(crate) enum Proof {
     Round { round: u64, is_of_reads: bool },
 }
 
+/// A leader that runs a long request, and so handles no ticks.
+pub(crate) struct Busy {
+    pub(crate) heartbeat: Body,
+    pub(crate) followers: Vec<NodeId>,
+    pub(crate) until: Moment,
+}
+
 #[derive(Default)]
 pub(crate) struct Queues {
+    pub(crate) busy: Option<Box<Busy>>,
     pub(crate) leader: Option<Leader>,
     /// The highest term that had a leader, and the highest committed index, as far as this node knows.
     pub(crate) term: u64,

@@ -18,6 +18,12 @@ pub(crate) fn receive(shard: &Arc<Shard>, (from, id): (NodeId, u64), body: Body)
     match body {
         Body::Raft(envelope) => shard.post(Event::Raft(from, envelope)),
         Body::Sum(sum) => shard.post(Event::Sum(sum)),
+        Body::Wake { number, name } => {
+            if !site.wake_ups.wake(number) {
+                site.send(from, shard.id, &Body::Unwoken { name });
+            }
+        }
+        Body::Unwoken { name } => shard.post(Event::Unwoken(name)),
         Body::FindLeader => {
             let queues = shard.queues.lock();
             if let Some(Leader { term, .. }) = queues.leader.filter(|leader| leader.node == site.local.me) {

@@ -8,6 +8,7 @@
 
 mod apply;
 mod leading;
+mod long_run;
 mod open;
 mod pages;
 mod receipts;
@@ -31,6 +32,7 @@ use crate::queues::Event;
 use crate::shard::{Report, Shard};
 use crate::store::{Applied, Batch, State, Store};
 use leading::Leading;
+pub(crate) use long_run::check_moment;
 pub(crate) use pages::{no_other_copy, overlap};
 
 /// The shard of a replica, and the layout for one piece of its work.
@@ -195,6 +197,9 @@ impl Replica {
             Event::Raft(from, envelope) => self.input(Input::Received(from, envelope)),
             Event::Disconnected(node) => self.input(Input::Disconnected(node)),
             Event::Sum(sum) => self.sum = Some(sum),
+            Event::Unwoken(name) => {
+                self.leading.iter_mut().for_each(|leading| leading.wake(scene, &name, true))
+            }
             Event::Tick => {
                 self.paused_ticks = self.paused_ticks.saturating_sub(1);
                 self.examine(scene);

@@ -17,7 +17,7 @@ use tokio::sync::{Notify, watch};
 use crate::job::{Answers, Job, Task};
 use crate::message::ShardId;
 use crate::queues::{Event, Leader, Queues};
-use crate::replica::{Replica, Scene};
+use crate::replica::{Replica, Scene, check_moment};
 use crate::site::Site;
 
 /// A replica that is so many events behind drops messages. Raft sends them again.
@@ -139,6 +139,18 @@ impl Shard {
         self.wake_replica.notify_one();
     }
 
+    /// Passes a tick to the replica. A busy leader asks no follower, so the tick would count as their silence.
+    pub(crate) fn tick(&self) {
+        if let Some(busy) = self.queues.lock().busy.as_ref().filter(|busy| self.site.local.now() < busy.until)
+        {
+            return busy
+                .followers
+                .iter()
+                .for_each(|node| _ = self.site.send(*node, self.id, &busy.heartbeat));
+        }
+        self.post(Event::Tick);
+    }
+
     /// Ends the jobs with a deadline up to a moment.
     pub(crate) fn end_late(&self, now: Moment) {
         let mut queues = self.queues.lock();
@@ -190,9 +202,12 @@ impl Shard {
         }
         let revision = *self.revision.borrow();
         let mut draft = Draft::new(bucket, revision, local.context(&bucket.policy));
-        match request.run((self.site.requests(), &view, bucket), &mut draft, &|_| u64::MAX) {
+        let began = local.now();
+        match request.run((self.site.requests(), &view, bucket), &mut draft, &|_| u64::MAX, &|| {
+            check_moment(local, began)
+        }) {
             Ok(Progress::Done) => Some(Ok(())),
-            Err(error) if slot.is_only_copy => Some(Err(error)),
+            Err(error) if slot.is_only_copy && error.kind != ErrorKind::Unavailable => Some(Err(error)),
             Ok(Progress::Later) | Err(_) => None,
         }
     }

@@ -12,6 +12,7 @@ use slipring_model::{BucketId, Error, ErrorKind, Moment, NodeId, PartitionId, Po
 use slipring_replica::View;
 use slipring_requests::{LocalNode, Region, Requests, ShardLeaders, ShardRequest, ShardRouter};
 use slipring_ring::MoveId;
+use slipring_service::keyspace::Waiter;
 use slipring_storage::Unreadable;
 use slipring_tasks::warn_limited;
 use slipring_wire::OwnShard;
@@ -26,6 +27,7 @@ use crate::queues::Event;
 use crate::replica::{Scene, no_other_copy, overlap};
 use crate::shard::{Report, Shard};
 use crate::site::Site;
+use crate::wake_ups::{WakeUp, WakeUps};
 use crate::watch::{Watch, Watched};
 use crate::{chores, fill, forward, heir, receive, tend};
 
@@ -60,6 +62,7 @@ impl Shards {
             lives: Lives::open(local.stores.meta.clone())?,
             log_entries,
             next_job: AtomicU64::new(local.peering.own.incarnation << 40),
+            wake_ups: WakeUps::default(),
             is_stopping: AtomicBool::new(false),
             requests: OnceLock::new(),
             local,
@@ -189,6 +192,13 @@ impl Shards {
         Watch::begin(Arc::clone(shard), watched).await
     }
 
+    /// A new waiter, for a client that may wait for a change of keys.
+    #[must_use]
+    pub fn waiter(&self) -> WakeUp {
+        let (local, number) = (&self.site.local, self.site.next_job.fetch_add(1, Ordering::Relaxed));
+        self.site.wake_ups.add(Waiter { since_ms: local.peering.time.agreed_ms(), node: local.me, number })
+    }
+
     /// The replicas on this node.
     #[must_use]
     pub fn own(&self) -> Vec<OwnShard> {
@@ -315,7 +325,7 @@ impl Shards {
             for shard in self.buckets.load().values().flatten() {
                 shard.end_late(local.now());
                 if half_tick % 2 == 0 {
-                    shard.post(Event::Tick);
+                    shard.tick();
                 }
                 if half_tick == 0 && shard.leader().is_none() {
                     let look = heir::look(Arc::clone(shard));

@@ -12,6 +12,7 @@ use slipring_wire::{Message, Reply, Request, Unanswered};
 use crate::lives::Lives;
 use crate::message::{Body, ShardId, encode};
 use crate::metrics::Metrics;
+use crate::wake_ups::WakeUps;
 
 pub(crate) struct Site {
     pub(crate) local: LocalNode,
@@ -23,6 +24,7 @@ pub(crate) struct Site {
     pub(crate) log_entries: u64,
     /// The number of the next job.
     pub(crate) next_job: AtomicU64,
+    pub(crate) wake_ups: WakeUps,
     pub(crate) is_stopping: AtomicBool,
 }
 

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use slipring_accounts::{Caller, KeyUse, Right, check, current_caller};
 use slipring_model::{Error, ErrorKind, Position, Slot, limits, record_name};
 use slipring_replica::changes;
-use slipring_service::Cell;
+use slipring_service::{Cell, Kind};
 use slipring_shard::{Body as EntryBody, Entry};
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -44,7 +44,7 @@ pub struct Watched {
 pub struct Changed {
     /// The key.
     pub key: Bytes,
-    /// Its new value; `None` if it was deleted or has expired.
+    /// Its new value; `None` if it was deleted or has expired. That of a collection, such as a hash, is empty.
     pub value: Option<Bytes>,
     /// The Unix time in milliseconds at which the value expires.
     pub expires_at: Option<u64>,
@@ -221,13 +221,14 @@ fn select(entry: &Entry, after: u64, filter: &Filter, found: &mut Vec<Changed>) 
             continue;
         }
         let cell = change.record.and_then(|record| Cell::decode(record).ok());
+        let is_string = cell.as_ref().is_some_and(|cell| cell.kind() == Kind::String);
         // A value that is written with a past expiry is removed by a later change.
         let value = cell.as_ref().and_then(|cell| cell.value(0));
         let (expires_at, key) =
             (value.as_ref().and_then(|value| value.expires_at), Bytes::copy_from_slice(&key));
         found.push(Changed {
             key,
-            value: value.map(|value| value.bytes.into_owned().into()),
+            value: value.map(|value| if is_string { value.bytes.into_owned().into() } else { Bytes::new() }),
             expires_at,
             revision,
         });

@@ -70,14 +70,7 @@ fn rust() -> Result<()> {
 }
 
 fn node() -> Result<()> {
-    let lock = sources().join("node/package-lock.json");
-    let folder = PathBuf::from(built("node")?);
-    tools::install_once(&folder, &[&lock], || {
-        for file in ["package.json", "package-lock.json"] {
-            std::fs::copy(sources().join("node").join(file), folder.join(file)).context(file)?;
-        }
-        run_in(&folder, "npm", &["ci", "--silent"], &[])
-    })
+    tools::node_packages(&sources().join("node"), built("node")?.as_ref())
 }
 
 fn java() -> Result<()> {

@@ -33,6 +33,7 @@ pub(crate) fn prepare() -> Result<()> {
     if let Err(error) = tools::grpcurl() {
         println!("tests of grpcurl are skipped: {error:#}");
     }
+    tools::reported_redis()?;
     if let Err(error) = tools::packagers() {
         println!("some tests of packages are skipped: {error:#}");
     }

@@ -28,11 +28,20 @@ const MODULES: &[(&str, &str)] = &[
     ),
     ("clients", "clients load quotas"),
     ("features", ""),
+    ("formats", "double geo hyperloglog rdb"),
+    (
+        "scripts",
+        "limits host digest flags number header run native buffer catch compiler pattern strings bit random records msgpack json resp_reader resp_writer redis registration globals engine script library tests",
+    ),
+    (
+        "types",
+        "encoding fault reply pages tree table list set hash sorted_set stream call command commands tests",
+    ),
     ("input", "address boolean number duration rate size text field"),
     ("interfaces", "proto library commands node record markdown pages"),
     (
         "kv",
-        "bits bitwise common_runs decimal lzf payload request forwarded execute+precondition events redis+service tests",
+        "bits bitwise common_runs decimal payload request forwarded execute+precondition events redis+service tests",
     ),
     ("limiter", "rule ledger judge redis+service tests"),
     ("txn", "txn outcome request draft events service tests"),
@@ -78,7 +87,10 @@ const MODULES: &[(&str, &str)] = &[
         "repair",
         "deleted heal metrics replacement wholeness exchange in_step upkeep sweep moves hints room rebuild watchdog repair",
     ),
-    ("redis", "slots spec time_slice write reply server commands+session reference input connection port"),
+    (
+        "redis",
+        "slots spec time_slice write reply server executor commands+session reference input blocking connection port",
+    ),
     ("replica", "budget failure syncer bucket stores view"),
     ("replication", "exchange hint quorums read write"),
     (
@@ -95,7 +107,7 @@ const MODULES: &[(&str, &str)] = &[
     ("shard", "voters log message raft"),
     (
         "shards",
-        "message metrics lives site store job queues replica+shard chores forward fill watch heir receive tend shards",
+        "message metrics lives waiters wake_ups site store job queues replica+shard chores forward fill watch heir receive tend shards",
     ),
     ("slipring", "bucket node+builder handles"),
     ("accounts", "vocabulary glob rights passwords selector tokens users gates logins caller accounts"),
@@ -103,7 +115,7 @@ const MODULES: &[(&str, &str)] = &[
         "security",
         "small_file validity pem_files pinned secret authority tls client_authority certificate token credentials issued local client_tls",
     ),
-    ("service", "cell order bundle codec redis key_event contract cells"),
+    ("service", "cell order bundle codec redis key_event keyspace contract cells"),
     (
         "sim",
         "bin history journal plan violation check network pure report workload guest host ledger shrink world operator supervisor faults recovery run time forming drills pairs kit fields limits channels strong federation hunt",
@@ -118,7 +130,7 @@ const MODULES: &[(&str, &str)] = &[
     ("wire", "frame greeting batch publish reply request message question status"),
     (
         "xtask",
-        "steps shell tools build crates edges flaky fuzz processes tidy circles clients+e2e histories kube sources mutants sbom package book wording modules lint install upgrade suite",
+        "steps shell tools build crates edges flaky fuzz processes tidy circles clients+e2e histories kube sources mutants sbom package book wording modules lint apps install upgrade suite",
     ),
 ];
 

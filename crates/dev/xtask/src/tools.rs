@@ -8,7 +8,7 @@ use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, bail};
 
-use crate::shell::{output, root, run_with};
+use crate::shell::{output, root, run_in, run_with};
 
 /// A command that succeeds if the tool is installed, and the Debian package of the tool.
 const TOOLS: &[(&[&str], &str)] = &[
@@ -45,6 +45,9 @@ const NODE: &[(&[&str], &str)] = &[(&["node", "--version"], "nodejs"), (&["npm",
 /// Builds and runs programs in Java.
 const JAVA: &[(&[&str], &str)] =
     &[(&["javac", "-version"], "default-jdk-headless"), (&["mvn", "--version"], "maven")];
+
+/// Sidekiq, with the Ruby that runs it.
+const SIDEKIQ: &[(&[&str], &str)] = &[(&["sidekiq", "--version"], "ruby-sidekiq")];
 
 /// Packages with a service that the system may start, and its name.
 const SERVICES: &[(&str, &str)] = &[
@@ -83,6 +86,16 @@ pub fn grpcurl() -> Result<()> {
     }
     let folder = folder.to_str().context("the path of the workspace is not text")?;
     run_with("go", &["install", GRPCURL], &[("GOBIN", folder)])
+}
+
+/// Installs the version of Redis that a node reports into `target/tools/redis-7.4`. Without micromamba, comparisons with it are skipped.
+pub fn reported_redis() -> Result<()> {
+    let folder = root().join("target/tools/redis-7.4");
+    if folder.join("bin/redis-server").exists() || !has_forge() {
+        Ok(())
+    } else {
+        forge(&folder, &["redis-server=7.4"])
+    }
 }
 
 /// A program that only some tasks need.
@@ -240,6 +253,21 @@ pub fn go() -> Result<()> {
 /// Installs Go and Node.js if they are missing.
 pub fn clients() -> Result<()> {
     packages(&[GO, NODE].concat())
+}
+
+/// Installs Go, Node.js and Sidekiq if they are missing.
+pub fn apps() -> Result<()> {
+    packages(&[GO, NODE, SIDEKIQ].concat())
+}
+
+/// Installs the packages that the lock file in `sources` names into `folder`, if they are missing.
+pub fn node_packages(sources: &Path, folder: &Path) -> Result<()> {
+    install_once(folder, &[&sources.join("package-lock.json")], || {
+        for file in ["package.json", "package-lock.json"] {
+            std::fs::copy(sources.join(file), folder.join(file)).context(file)?;
+        }
+        run_in(folder, "npm", &["ci", "--silent"], &[])
+    })
 }
 
 /// Installs Java and Maven if they are missing.

@@ -37,6 +37,7 @@ const MARKDOWN: usize = 0;
 const CRATES: &[(&str, Counts)] = &[
     ("harness", Counts { shown: 0, inner: 1, long_names: 0 }),
     ("redis", Counts { shown: 0, inner: 2, long_names: 0 }),
+    ("scripts", Counts { shown: 0, inner: 1, long_names: 0 }),
     ("service", Counts { shown: 1, inner: 0, long_names: 0 }),
     ("storage", Counts { shown: 1, inner: 1, long_names: 0 }),
 ];

@@ -5,9 +5,11 @@ mod acl;
 mod channels;
 mod client;
 mod cluster;
+mod collections;
 mod config;
 mod connection;
 mod describe;
+mod functions;
 mod info;
 mod keys;
 mod keyspace;
@@ -15,6 +17,7 @@ mod latency;
 mod memory;
 pub(crate) mod missing;
 mod row;
+mod scripts;
 mod server;
 mod services;
 mod slow_log;
@@ -27,9 +30,10 @@ use std::sync::LazyLock;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use slipring_node::ServiceCommand;
+use slipring_node::{Builder, ServiceCommand};
 use slipring_resp::{Command, decimal};
 
+use super::executor::EXECUTOR;
 use super::session::{Handler, Session};
 use super::spec::catalogue::Catalogue;
 use super::spec::flags::ANY_TIME;
@@ -60,6 +64,8 @@ const FILES: &[(CommandGroup, &[Row])] = &[
     (CommandGroup::Server, slow_log::ROWS),
     (CommandGroup::Cluster, cluster::ROWS),
     (CommandGroup::Transactions, transactions::ROWS),
+    (CommandGroup::Scripting, scripts::ROWS),
+    (CommandGroup::Scripting, functions::ROWS),
 ];
 
 /// The handlers of the commands that every server has, by id.
@@ -77,6 +83,7 @@ fn read_rows(handlers: &mut Vec<Handler>) -> (Vec<Spec>, [Spec; 2]) {
     for (group, rows) in FILES {
         specs.extend(rows.iter().map(|row| row.read(*group, None, handlers)));
     }
+    collections::add(&mut specs, handlers);
     (
         specs,
         [&unknown::COMMAND, &unknown::SUBCOMMAND].map(|row| row.read(CommandGroup::Server, None, handlers)),
@@ -101,9 +108,19 @@ pub(crate) fn catalogue(services: &[ServiceCommand]) -> Result<&'static Catalogu
         services::add(&mut specs, Box::leak(Box::new(command.clone())), id)?;
     }
     services::check_names(&specs)?;
+    collections::extend_strings(&mut specs);
     let catalogue: &Catalogue = Box::leak(Box::new(Catalogue::new(specs, refusing)));
     catalogues.insert(ids, catalogue);
     Ok(catalogue)
+}
+
+/// Lets a node run the commands for collections and the scripts of its shards. Every node of a cluster needs this, also one without a
+/// Redis port.
+#[must_use]
+pub fn install(builder: Builder) -> Builder {
+    let strings: Vec<ServiceCommand> = ServiceCommand::all_of(&slipring_kv::KV).collect();
+    EXECUTOR.catalogue.get_or_init(|| catalogue(&strings).expect("the built-in commands are valid"));
+    builder.internal(&EXECUTOR)
 }
 
 /// A command and its handler.

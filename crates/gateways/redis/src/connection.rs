@@ -11,6 +11,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+use super::blocking::Wait;
 use super::commands::{self, Found};
 use super::input::{Input, READ_BYTES, STRANGER_BYTES_MAX, Transfer, send_now};
 use super::reply::error_text;
@@ -347,10 +348,28 @@ async fn run_one(
     session.run(found, command).await;
     // The arguments hold the input buffer, which is counted only up to here.
     command.clear();
+    if let Some(blocked) = session.blocked.take() {
+        Box::pin(wait(Wait::begin(session, blocked), session, input, stream)).await?;
+    }
     if session.writer.out.len() >= limits::REPLY_BYTES_MAX {
         settle(session, input, stream).await?;
     }
     Ok(())
+}
+
+/// Waits for the end of a blocking command. The replies before it leave first, and pushed lines as they come.
+async fn wait(
+    mut wait: Wait,
+    session: &mut Session,
+    input: &mut Input,
+    stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
+) -> std::io::Result<()> {
+    loop {
+        flush(session, input, stream).await?;
+        if !wait.step(session, input, stream).await? {
+            return Ok(());
+        }
+    }
 }
 
 /// Waits for all pending replies and sends them. Never buffers much more than one reply.

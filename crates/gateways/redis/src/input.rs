@@ -162,6 +162,22 @@ impl Input {
         read.await
     }
 
+    /// Waits for more bytes if `reads`. Returns `false` if the client has gone, or the node stops.
+    pub(super) async fn read_or_stop(
+        &mut self,
+        stream: &mut (impl AsyncRead + Unpin),
+        reads: bool,
+    ) -> std::io::Result<bool> {
+        if !self.has_ended {
+            self.has_ended = tokio::select! {
+                biased;
+                read = stream.read_buf(&mut self.buffer), if reads => read? == 0,
+                _ = self.stopping.wait_for(|is_stopping| *is_stopping) => true,
+            };
+        }
+        Ok(!self.has_ended)
+    }
+
     /// Describes a full buffer, for the log.
     pub(super) fn describe_full(&self, session: &Session) -> String {
         let (bytes, most, memory) =

@@ -3,8 +3,10 @@
 //! Each connection has one task. The task parses all complete commands in its buffer, runs them, and writes all replies
 //! at once. A command that this node can answer alone needs no task and no wait.
 
+mod blocking;
 mod commands;
 mod connection;
+mod executor;
 mod input;
 mod port;
 mod reference;
@@ -16,7 +18,7 @@ mod spec;
 mod time_slice;
 mod write;
 
-pub use commands::InvalidCommand;
+pub use commands::{InvalidCommand, install};
 pub use port::{Port, serve};
 pub use reference::command_reference;
 pub use server::Changes;

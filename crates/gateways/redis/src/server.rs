@@ -8,6 +8,7 @@ pub(crate) mod listeners;
 pub(crate) mod monitors;
 pub(crate) mod pause;
 pub(crate) mod reports;
+pub(crate) mod scripts;
 pub(crate) mod settings;
 pub(crate) mod slow_log;
 pub(crate) mod stats;
@@ -32,6 +33,7 @@ use latency::Events;
 use monitors::Monitors;
 use pause::Pause;
 use reports::Reports;
+use scripts::Scripts;
 use settings::Settings;
 use slow_log::SlowLog;
 use stats::Stats;
@@ -48,6 +50,7 @@ pub(crate) struct Server {
     pub(crate) monitors: Monitors,
     pub(crate) pause: Pause,
     pub(crate) denials: Denials,
+    pub(crate) scripts: Scripts,
     pub(crate) tracking: Arc<Tracking>,
     /// Whether `tracking` receives changes of records.
     pub(crate) has_changes: bool,
@@ -95,6 +98,7 @@ impl Server {
             monitors: Monitors::default(),
             pause: Pause::default(),
             denials: Denials::default(),
+            scripts: Scripts::default(),
             finished_batches: AtomicU64::new(0),
             has_changes: changes.is_some(),
             tracking: changes.unwrap_or_default().0,

@@ -4,6 +4,7 @@
 //! Then the session first waits for all pending replies. So each client sees the effects of its commands in order.
 
 mod calls;
+mod executing;
 mod handler;
 pub(crate) mod login;
 mod meter;
@@ -32,10 +33,11 @@ use super::server::Server;
 use super::server::clients::Registration;
 use super::server::monitors;
 use super::server::reports::Closing;
-use super::spec::flags::{ADMIN, PUBLISHES, PUBSUB, SECRET, WHILE_SUBSCRIBED, WRITE};
+use super::spec::flags::{ADMIN, BLOCKING, MAY_WRITE, PUBLISHES, PUBSUB, SECRET, WHILE_SUBSCRIBED, WRITE};
 use super::spec::{Spec, keys};
 use super::time_slice::TimeSlice;
 use super::write::Writer;
+pub(crate) use executing::Blocked;
 pub(crate) use handler::Handler;
 use handler::Rest;
 use login::Login;
@@ -69,6 +71,8 @@ pub(crate) struct Session {
     pub(crate) choices: Choices,
     pub(crate) pushes: Pushes,
     pub(crate) redirections: Redirections,
+    /// Present after a command that must wait for a change of its keys.
+    pub(crate) blocked: Option<Box<Blocked>>,
     waiting: Waiting,
     memory: Memory,
     /// The work since other connections on this thread last had their turn.
@@ -129,6 +133,7 @@ impl Session {
             bucket: BucketId(0),
             writer: Writer::default(),
             is_closing: false,
+            blocked: None,
             transaction: Transaction::default(),
             choices: Choices::default(),
             pushes: Pushes::default(),
@@ -206,7 +211,9 @@ impl Session {
         let before = self.mark();
         self.pushes.pushed_to = 0;
         self.choices.reply_mode.next();
-        let denial = login::denial(self, spec, command).or_else(|| quota::refusal(self, spec));
+        let denial = login::denial(self, spec, command)
+            .or_else(|| self.wrong_bucket(spec, command))
+            .or_else(|| quota::refusal(self, spec));
         let runs_now = denial.is_none() && spec.accepts(command.len()) && !self.transaction.queues(spec);
         if runs_now {
             self.tell_monitors(spec, command);
@@ -223,7 +230,8 @@ impl Session {
         // This must come before a pause, because the reply is not counted until then.
         let confirms = runs_now && spec.confirms();
         if !self.has_room() && !confirms {
-            self.take_back(before, spec.has(WRITE) && runs_now);
+            self.blocked = None;
+            self.take_back(before, spec.has(WRITE | MAY_WRITE) && runs_now);
         }
         if self.choices.reply_mode.is_silent() && !confirms {
             self.hide(before);
@@ -234,6 +242,12 @@ impl Session {
             self.meter.restart();
         }
         self.pause_if_due().await;
+    }
+
+    /// The error for a valid command that the selected bucket does not have.
+    fn wrong_bucket(&self, spec: &Spec, command: &Command) -> Option<String> {
+        (spec.needs_executor() && spec.accepts(command.len()) && !self.has_executor())
+            .then(|| self.needs_strong_bucket(&spec.name))
     }
 
     /// Lets other tasks run if the time slice was over at the end of the last command.
@@ -304,7 +318,7 @@ impl Session {
         }
     }
 
-    fn dispatch<'s>(&'s mut self, spec: &'s Spec, handler: Handler, command: &'s Command) -> Rest<'s> {
+    fn dispatch<'s>(&'s mut self, spec: &'static Spec, handler: Handler, command: &'s Command) -> Rest<'s> {
         if !spec.accepts(command.len()) {
             self.in_order(|session| session.refuse(spec, &wrong_arity(&spec.name)));
         } else if self.only_subscribes() && !spec.has(WHILE_SUBSCRIBED) {
@@ -325,7 +339,7 @@ impl Session {
     }
 
     /// Runs a command, and begins its trace if it is sampled. A transaction has one trace for all of its commands.
-    fn execute<'s>(&'s mut self, spec: &'s Spec, handler: Handler, command: &'s Command) -> Rest<'s> {
+    fn execute<'s>(&'s mut self, spec: &'static Spec, handler: Handler, command: &'s Command) -> Rest<'s> {
         let is_alone = self.transaction.together.is_none() && spec.name != "exec";
         let span = is_alone.then(|| self.node.traces().begin_request(None, || spec.name.clone())).flatten();
         let Some(span) = span else { return self.handle(spec, handler, command) };
@@ -335,7 +349,8 @@ impl Session {
         }))
     }
 
-    fn handle<'s>(&'s mut self, spec: &'s Spec, handler: Handler, command: &'s Command) -> Rest<'s> {
+    fn handle<'s>(&'s mut self, spec: &'static Spec, handler: Handler, command: &'s Command) -> Rest<'s> {
+        let handler = if self.prefers_executor(spec) { Handler::Executor } else { handler };
         if !matches!(handler, Handler::Service(_)) {
             self.waiting.turn.run();
         }
@@ -345,6 +360,7 @@ impl Session {
                 None
             }
             Handler::Service(service) => calls::call_service(self, (spec, service), command),
+            Handler::Executor => self.execute_command(spec, command),
             Handler::Wait(run) => Some(run(self, command)),
         }
     }
@@ -366,7 +382,7 @@ impl Session {
     }
 
     /// Runs `reply`, and queues its output if earlier replies are pending.
-    fn in_order(&mut self, reply: impl FnOnce(&mut Self)) {
+    pub(crate) fn in_order(&mut self, reply: impl FnOnce(&mut Self)) {
         let before = self.mark();
         reply(self);
         self.queue_since(before);
@@ -394,7 +410,8 @@ impl Session {
             && (self.waiting.is_full()
                 || self.node.is_load_high()
                 || spec.keys.first == 0
-                || spec.has(PUBSUB)
+                || spec.has(PUBSUB | BLOCKING)
+                || spec.has_hidden_keys()
                 || keys(spec, command).any(|key| self.waiting.touches(key)))
     }
 }

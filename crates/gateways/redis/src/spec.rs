@@ -9,8 +9,12 @@ use std::slice::ChunksExact;
 use bytes::Bytes;
 use slipring_node::{RequestGroup, ServiceCommand};
 use slipring_resp::Command;
+use slipring_types::{Find, Group, KeySpec};
 
-use flags::{Flags, INSERTS_OTHER, PUBSUB, READONLY, READS_OTHERS, REPLACES_OTHER, WHILE_SUBSCRIBED, WRITE};
+use flags::{
+    Flags, INSERTS_OTHER, MULTI_SHARD, PUBSUB, READONLY, READS_OTHERS, REPLACES_OTHER, WHILE_SUBSCRIBED,
+    WRITE,
+};
 use grammar::{Argument, Keys};
 
 /// The subject of a command, named as in the Redis manual.
@@ -24,6 +28,9 @@ pub(crate) enum CommandGroup {
     Cluster,
     Transactions,
     PubSub,
+    Scripting,
+    /// Commands for a collection.
+    Typed(Group),
     /// Commands of a service.
     Service,
 }
@@ -39,6 +46,15 @@ impl CommandGroup {
             Self::Cluster => "cluster",
             Self::Transactions => "transactions",
             Self::PubSub => "pubsub",
+            Self::Scripting => "scripting",
+            Self::Typed(Group::Generic) => "generic",
+            Self::Typed(Group::Hash) => "hash",
+            Self::Typed(Group::List) => "list",
+            Self::Typed(Group::Set) => "set",
+            Self::Typed(Group::SortedSet) => "sorted-set",
+            Self::Typed(Group::Stream) => "stream",
+            Self::Typed(Group::Geo) => "geo",
+            Self::Typed(Group::HyperLogLog) => "hyperloglog",
             Self::Service => "module",
         }
     }
@@ -62,6 +78,10 @@ pub(crate) struct Spec {
     pub(crate) subcommands: Vec<Spec>,
     /// The command of a service that this row describes.
     pub(crate) service: Option<&'static ServiceCommand>,
+    /// Its function in a strong bucket, if it can look into collections.
+    pub(crate) typed: Option<&'static slipring_types::Command>,
+    /// The keys, if they do not follow from the grammar.
+    pub(crate) key_specs: &'static [KeySpec],
 }
 
 impl Spec {
@@ -93,6 +113,48 @@ impl Spec {
         self.has(READS_OTHERS | REPLACES_OTHER | INSERTS_OTHER)
     }
 
+    /// Whether the key-value service has the command for strings, and the executor for keys of any kind.
+    pub(crate) fn is_of_any_kind(&self) -> bool {
+        self.service.is_some()
+            && (self.typed.is_some() || self.group == CommandGroup::Generic && !self.has(MULTI_SHARD))
+            && self.is_of_strings()
+    }
+
+    /// Whether the key-value service has the command.
+    pub(crate) fn is_of_strings(&self) -> bool {
+        self.service.is_some_and(|command| command.service == "kv")
+    }
+
+    /// Whether only the executor runs the command, so that it needs a strong bucket.
+    pub(crate) fn needs_executor(&self) -> bool {
+        self.service.is_none() && (self.typed.is_some() || !self.key_specs.is_empty())
+    }
+
+    /// Whether the command may use keys that it does not name.
+    pub(crate) fn has_hidden_keys(&self) -> bool {
+        self.group == CommandGroup::Scripting || self.group == CommandGroup::Typed(Group::Generic)
+    }
+
+    /// Whether the places of its keys depend on the arguments.
+    pub(crate) fn has_movable_keys(&self) -> bool {
+        self.key_specs.iter().any(|(find, _)| !matches!(find, Find::Range(..)))
+    }
+
+    /// Takes the keys from these specs.
+    pub(crate) fn with_keys(self, key_specs: &'static [KeySpec]) -> Self {
+        let mut ranges = key_specs.iter().filter_map(|(find, _)| {
+            if let Find::Range(first, last) = find { Some((*first as i64, *last)) } else { None }
+        });
+        let keys = match ranges.next() {
+            _ if key_specs.is_empty() => self.keys,
+            Some((first, last)) => {
+                Keys { first, last: ranges.next_back().map_or(last, |(_, last)| last), step: 1 }
+            }
+            None => Keys::default(),
+        };
+        Self { keys, key_specs, ..self }
+    }
+
     /// Whether the command changes subscriptions. Its replies are pushed lines, so that clients get them in any case.
     pub(crate) fn confirms(&self) -> bool {
         self.has(PUBSUB) && self.has(WHILE_SUBSCRIBED)
@@ -111,7 +173,21 @@ impl Spec {
 
 /// The keys that a command names.
 pub(crate) fn keys<'c>(spec: &Spec, command: &'c Command) -> impl Iterator<Item = &'c Bytes> {
-    keys_at(spec.keys, command)
+    let (fixed, movable) =
+        if spec.has_movable_keys() { (Keys::default(), spec.key_specs) } else { (spec.keys, &[][..]) };
+    keys_at(fixed, command)
+        .chain(movable.iter().flat_map(|(find, _)| find.indices(command)).filter_map(|at| command.get(at)))
+}
+
+/// The channels that a command names. `true` marks patterns.
+pub(crate) fn channels<'c>(spec: &Spec, command: &'c Command) -> Vec<(&'c [u8], bool)> {
+    let named = match spec.name.as_str() {
+        "publish" | "spublish" => 1..2,
+        "subscribe" | "ssubscribe" | "psubscribe" => 1..command.len(),
+        _ => 0..0,
+    };
+    let is_pattern = spec.name == "psubscribe";
+    command.get(named).unwrap_or_default().iter().map(|name| (name.as_ref(), is_pattern)).collect()
 }
 
 /// The keys at some positions of a command.

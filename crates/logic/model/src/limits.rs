@@ -20,6 +20,8 @@ pub const SIBLINGS_MAX: usize = 64;
 pub const FRAME_BYTES_MAX: usize = 24 * 1024 * 1024;
 /// The most bytes that a transaction may change. Its cells travel in one frame.
 pub const TRANSACTION_BYTES_MAX: usize = 20 * 1024 * 1024;
+/// The most bytes of replies to a command for collections, a script, or a transaction with them.
+pub const RESPONSE_BYTES_MAX: usize = 18 * 1024 * 1024;
 /// The most cells that a search of a key finds.
 pub const SEARCH_CELLS_MAX: usize = 10_000;
 /// The most requests in one transaction. It keeps other requests on its partition waiting.

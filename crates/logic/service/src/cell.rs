@@ -10,6 +10,7 @@
 //! Source: Preguiça et al., "Dotted Version Vectors" (2010); Shapiro et al., CRDT report (2011), PN-counter.
 
 mod codec;
+mod kind;
 mod plain;
 mod resolve;
 mod siblings;
@@ -20,6 +21,7 @@ use std::cmp::Reverse;
 use slipring_model::{Dot, Mutant, Timestamp, VersionVector};
 
 pub use codec::InvalidCell;
+pub use kind::Kind;
 pub use plain::{PlainCell, with_cell};
 pub use resolve::{Value, ValueKind, integer};
 pub use siblings::Siblings;
@@ -260,9 +262,10 @@ impl<'a> Cell<'a> {
         latest(own.chain(self.baselines()))
     }
 
-    /// Every baseline of this cell.
+    /// Every baseline of a sum.
     fn baselines(&self) -> impl Iterator<Item = (Dot, i64)> {
-        self.siblings.iter().flat_map(|sibling| sibling.baselines.iter().copied())
+        let all = self.siblings.iter().flat_map(|sibling| sibling.baselines.iter().copied());
+        all.filter(|(dot, _)| *dot != kind::KIND_DOT)
     }
 }
 

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use slipring_model::{Actor, Dot, VersionVector};
 
-use crate::cell::{Cell, Value, ValueKind};
+use crate::cell::{Cell, Kind, Value, ValueKind};
 use crate::order::{Rules, value_of};
 use others::Others;
 
@@ -98,6 +98,16 @@ impl<'c> Cells<'c> {
     #[inline]
     pub fn value(&self) -> Option<Value<'c>> {
         value_of(self.cell, self.now_ms, self.rules.map(|rules| rules as &dyn Rules))
+    }
+
+    /// The kind of the key. A key without a value counts as a string.
+    #[must_use]
+    #[inline]
+    pub fn kind(&self) -> Kind {
+        match self.cell.kind() {
+            kind if kind == Kind::String || self.value().is_some() => kind,
+            _ => Kind::String,
+        }
     }
 
     /// The value as an integer: `Ok(None)` if absent, `Err(())` if it is not a canonical 64-bit integer.
@@ -263,11 +273,12 @@ impl<'c> Cells<'c> {
         });
     }
 
-    /// Whether the key is gone and may have left cells. They must not return with a new header.
+    /// Whether the key is gone or is a collection, and may leave cells. They must not return with a new header.
     #[inline]
     fn has_old_cells(&self) -> bool {
+        let is_gone = || self.value().is_none() || self.cell.kind() != Kind::String;
         matches!(self.change, Some(Change::Clear { .. } | Change::End))
-            || self.cell.cleared().is_some() && self.value().is_none()
+            || self.cell.cleared().is_some() && is_gone()
     }
 
     /// Adds to the value, which must be absent or an integer. Keeps the time to live.

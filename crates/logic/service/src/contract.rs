@@ -8,8 +8,9 @@ use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use slipring_model::limits::SUBKEY_BYTES_MAX;
-use slipring_model::{BucketPolicy, Error};
+use slipring_model::{BucketPolicy, Error, ErrorKind};
 
+use crate::keyspace::Keyspace;
 use crate::order::{Rules, Search};
 use crate::{Cells, KeyEvent, Lookup, RedisCommand, codec};
 
@@ -106,6 +107,13 @@ pub trait Service: Send + Sync + 'static {
     /// Another service, such as `kv`. This service also runs in the strong buckets of that one, on the same keys.
     const SHARES: Option<&'static str> = None;
 
+    /// Whether the service tells strings from collections by [`Cells::kind`]. If not, its requests on a collection are refused.
+    const KNOWS_KINDS: bool = false;
+
+    /// Whether requests find their keys while they run. The node then calls `execute_on_demand` in place of `execute`.
+    #[doc(hidden)]
+    const IS_ON_DEMAND: bool = false;
+
     /// How a request uses its cell.
     fn access(&self, request: &Self::Request) -> Access;
 
@@ -120,6 +128,17 @@ pub trait Service: Send + Sync + 'static {
 
     /// Answers a request, changing the cell through `cells`.
     fn execute(&self, context: &Context, request: Self::Request, cells: &mut Cells<'_>) -> Self::Response;
+
+    /// Answers a request with any keys of its shard. After an error, nothing changes.
+    #[doc(hidden)]
+    fn execute_on_demand(
+        &self,
+        request: &Self::Request,
+        keys: &Keyspace<'_>,
+    ) -> Result<Self::Response, Error> {
+        let _ = (request, keys);
+        Err(Error::new(ErrorKind::Internal, "the service has no requests that find their own keys"))
+    }
 
     /// Merges two values that different replicas wrote to one cell at the same time. Without this rule, the latest is the
     /// value of the cell.

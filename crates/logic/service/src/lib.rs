@@ -12,12 +12,14 @@ mod cells;
 mod codec;
 mod contract;
 mod key_event;
+#[doc(hidden)]
+pub mod keyspace;
 mod order;
 mod redis;
 
 pub use bundle::{Bundle, Scope, digest_of, merge_copies};
 pub use cell::{
-    Cell, Content, InvalidCell, PlainCell, Sibling, Siblings, Value, ValueKind, integer, with_cell,
+    Cell, Content, InvalidCell, Kind, PlainCell, Sibling, Siblings, Value, ValueKind, integer, with_cell,
 };
 pub use cells::{Cells, Change, Subcells};
 pub use codec::decode as decode_message;

@@ -117,7 +117,7 @@ async fn serve(
             .replace_self(settings.replace_self)
             .secret(inputs.secret);
     let started = tokio::select! {
-        started = join_and_wait(slipring_apps::install(builder), settings, &seeds, inputs.password) => {
+        started = join_and_wait(slipring_redis::install(slipring_apps::install(builder)), settings, &seeds, inputs.password) => {
             started.map(Some).map_err(Into::into)
         }
         error = seeds.refused() => Err(error),

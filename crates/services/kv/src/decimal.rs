@@ -11,7 +11,7 @@ const FIXED_MAX: i128 = 10_i128.pow(37);
 
 /// The reason why there is no sum.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum NoSum {
+pub enum NoSum {
     /// One of the texts is not a number.
     NotANumber,
     /// The sum is infinite.
@@ -19,7 +19,7 @@ pub(crate) enum NoSum {
 }
 
 /// The sum of two numbers, without trailing zeros.
-pub(crate) fn sum(left: &[u8], right: &[u8]) -> Result<String, NoSum> {
+pub fn sum(left: &[u8], right: &[u8]) -> Result<String, NoSum> {
     if let (Some(left), Some(right)) = (fixed(left), fixed(right)) {
         return Ok(written(left + right));
     }

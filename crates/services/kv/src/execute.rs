@@ -13,6 +13,9 @@ use crate::request::{Condition, ExpireIf, Expiry, Found, Precondition, Request, 
 use crate::{payload, precondition};
 
 pub(crate) fn execute(context: &Context, request: Request, cells: &mut Cells<'_>) -> Response {
+    if cells.has_collection() && needs_string(&request, cells) {
+        return Response::OTHER_KIND;
+    }
     match request {
         Request::Get => Response::Value(found(cells)),
         Request::GetAll => all(context, cells),
@@ -72,6 +75,23 @@ pub(crate) fn execute(context: &Context, request: Request, cells: &mut Cells<'_>
         Request::Restore { payload, expiry, replaces } => {
             restore(context, (&payload, expiry), replaces, cells)
         }
+    }
+}
+
+/// Whether a request would take a collection for a string. The others replace or delete a key of any kind.
+#[cold]
+fn needs_string(request: &Request, cells: &mut Cells<'_>) -> bool {
+    match request {
+        Request::Set { condition, returns_previous, .. } => {
+            *returns_previous || matches!(condition, Condition::IfEquals(_))
+        }
+        Request::Combine { keys, .. } => keys.iter().any(|key| cells.other(key).has_collection()),
+        Request::Put { .. }
+        | Request::Delete { .. }
+        | Request::Remove { .. }
+        | Request::Age
+        | Request::Restore { .. } => false,
+        _ => true,
     }
 }
 

@@ -10,7 +10,6 @@ mod decimal;
 mod events;
 mod execute;
 mod forwarded;
-mod lzf;
 mod payload;
 mod precondition;
 mod redis;
@@ -21,6 +20,9 @@ mod tests;
 
 pub use bits::{BitField, BitOperation, Overflow};
 pub use bitwise::Bitwise;
+#[doc(hidden)]
+pub use decimal::{NoSum, sum as decimal_sum};
 pub use payload::InvalidPayload;
+pub use redis::WRONG_TYPE;
 pub use request::{Condition, ExpireIf, Expiry, Found, Precondition, Request, Response, Tags};
 pub use service::{KV, Kv};

@@ -1,34 +1,9 @@
-//! Payloads of DUMP and RESTORE, in the format of Redis.
-//!
-//! A payload has the type of the value, the value, the version of the format in two bytes, and a checksum of all these in
-//! eight bytes. A string has a length before it, or is a short integer, or is compressed.
-//!
-//! Source: `rdb.c` of Redis 7.0. Later versions have the same format for strings.
+//! Strings in the payloads of DUMP and RESTORE.
 
-use crc::{CRC_64_REDIS, Crc};
+use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+use slipring_formats::rdb::{self, Invalid, Value};
 use slipring_model::limits;
-
-use crate::lzf;
-
-const CHECKSUM: Crc<u64> = Crc::<u64>::new(&CRC_64_REDIS);
-/// The version of Redis 7.0, so that it and all later ones accept the payload.
-const VERSION: u16 = 10;
-/// The version of Redis 7.4.
-const VERSION_MAX: u16 = 12;
-
-/// The types of values. All others are no strings.
-const STRING: u8 = 0;
-
-/// The first byte of a string with a special form.
-const BYTE: u8 = 0xc0;
-const SHORT: u8 = 0xc1;
-const INTEGER: u8 = 0xc2;
-const COMPRESSED: u8 = 0xc3;
-
-/// The first byte of a long length.
-const LENGTH_32: u8 = 0x80;
-const LENGTH_64: u8 = 0x81;
 
 /// The reason why a payload has no value for this server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -43,88 +18,17 @@ pub enum InvalidPayload {
 
 /// The payload of a string.
 pub(crate) fn encode(value: &[u8]) -> Vec<u8> {
-    let mut payload = vec![STRING];
-    match slipring_service::integer(value).and_then(|number| i32::try_from(number).ok()) {
-        Some(number) => add_integer(&mut payload, number),
-        None => {
-            add_length(&mut payload, value.len());
-            payload.extend_from_slice(value);
-        }
-    }
-    payload.extend(VERSION.to_le_bytes());
-    payload.extend(CHECKSUM.checksum(&payload).to_le_bytes());
-    payload
-}
-
-fn add_integer(payload: &mut Vec<u8>, number: i32) {
-    if let Ok(number) = i8::try_from(number) {
-        payload.extend([BYTE, number as u8]);
-    } else if let Ok(number) = i16::try_from(number) {
-        payload.push(SHORT);
-        payload.extend(number.to_le_bytes());
-    } else {
-        payload.push(INTEGER);
-        payload.extend(number.to_le_bytes());
-    }
-}
-
-fn add_length(payload: &mut Vec<u8>, length: usize) {
-    match length {
-        ..0x40 => payload.push(length as u8),
-        0x40..0x4000 => payload.extend((0x4000 | length as u16).to_be_bytes()),
-        _ => {
-            payload.push(LENGTH_32);
-            payload.extend((length as u32).to_be_bytes());
-        }
-    }
+    rdb::dump(&Value::String(Bytes::copy_from_slice(value)))
 }
 
 /// The string in a payload.
 pub(crate) fn decode(payload: &[u8]) -> Result<Vec<u8>, InvalidPayload> {
-    let (checked, checksum) = payload.split_last_chunk().ok_or(InvalidPayload::Checksum)?;
-    let (content, version) = checked.split_last_chunk().ok_or(InvalidPayload::Checksum)?;
-    if u16::from_le_bytes(*version) > VERSION_MAX
-        || CHECKSUM.checksum(checked) != u64::from_le_bytes(*checksum)
-    {
-        return Err(InvalidPayload::Checksum);
+    match rdb::restore(payload, limits::VALUE_BYTES_MAX) {
+        Ok(Value::String(string)) => Ok(string.into()),
+        Ok(_) | Err(Invalid::Type) => Err(InvalidPayload::Type),
+        Err(Invalid::Checksum) => Err(InvalidPayload::Checksum),
+        Err(Invalid::Value | Invalid::TooLarge) => Err(InvalidPayload::Value),
     }
-    match content.split_first() {
-        Some((&STRING, string)) => string_of(string).ok_or(InvalidPayload::Value),
-        Some(_) => Err(InvalidPayload::Type),
-        None => Err(InvalidPayload::Value),
-    }
-}
-
-fn string_of(mut data: &[u8]) -> Option<Vec<u8>> {
-    let integer = match *data.first()? {
-        BYTE => i8::from_le_bytes(*data.get(1..)?.first_chunk()?).into(),
-        SHORT => i16::from_le_bytes(*data.get(1..)?.first_chunk()?).into(),
-        INTEGER => i32::from_le_bytes(*data.get(1..)?.first_chunk()?),
-        COMPRESSED => {
-            data = data.get(1..)?;
-            let (compressed, length) = (take_length(&mut data)?, take_length(&mut data)?);
-            return lzf::decompress(data.get(..compressed)?, length);
-        }
-        _ => {
-            let length = take_length(&mut data)?;
-            return data.get(..length).map(<[u8]>::to_vec);
-        }
-    };
-    Some(integer.to_string().into_bytes())
-}
-
-/// Reads a length, and removes it from the data. A value that is too long for this server has none.
-fn take_length(data: &mut &[u8]) -> Option<usize> {
-    let (&first, rest) = data.split_first()?;
-    let (length, bytes) = match first {
-        ..0x40 => (first.into(), 0),
-        0x40..0x80 => (u64::from(first & 0x3f) << 8 | u64::from(*rest.first()?), 1),
-        LENGTH_32 => (u32::from_be_bytes(*rest.first_chunk()?).into(), 4),
-        LENGTH_64 => (u64::from_be_bytes(*rest.first_chunk()?), 8),
-        _ => return None,
-    };
-    *data = rest.get(bytes..)?;
-    usize::try_from(length).ok().filter(|length| *length <= limits::VALUE_BYTES_MAX)
 }
 
 #[cfg(test)]
@@ -176,8 +80,9 @@ mod tests {
     #[test]
     fn invalid_value_is_refused() {
         let with_checksum = |content: &[u8]| {
-            let payload = [content, &VERSION.to_le_bytes()].concat();
-            [&payload[..], &CHECKSUM.checksum(&payload).to_le_bytes()].concat()
+            let payload = [content, &[10, 0]].concat();
+            [&payload[..], &crc::Crc::<u64>::new(&crc::CRC_64_REDIS).checksum(&payload).to_le_bytes()]
+                .concat()
         };
         for content in ["", "\0", "\0\x05abc", "\0\x40", "\0\x7f", "\0\x01"] {
             assert_eq!(decode(&with_checksum(content.as_bytes())), Err(InvalidPayload::Value), "{content:?}");
@@ -186,6 +91,6 @@ mod tests {
         {
             assert_eq!(decode(&with_checksum(content)), Err(InvalidPayload::Value), "{content:?}");
         }
-        assert_eq!(decode(&with_checksum(b"\x01\x00")), Err(InvalidPayload::Type));
+        assert_eq!(decode(&with_checksum(b"\x01\x01\x01a")), Err(InvalidPayload::Type));
     }
 }

@@ -21,6 +21,9 @@ use crate::request::{Found, Request, Response};
 /// A request with the function for its reply, or the reply to wrong arguments.
 type Made = Result<RedisRequest<Kv>, RedisReply>;
 
+/// The error of Redis for a command on a key of another kind.
+#[doc(hidden)]
+pub const WRONG_TYPE: &str = "WRONGTYPE Operation against a key holding the wrong kind of value";
 const SYNTAX: RedisReply = error("ERR syntax error");
 
 /// All commands.
@@ -111,6 +114,7 @@ fn refusal(response: &Response) -> RedisReply {
         Response::NotANumber => "ERR value is not an integer or out of range",
         Response::Overflow => "ERR increment or decrement would overflow",
         Response::TooLarge => "ERR string exceeds maximum allowed size (proto-max-bulk-len)",
+        other if *other == Response::OTHER_KIND => WRONG_TYPE,
         Response::Conflict => {
             "CONFLICT another client wrote the key after this client read it; read it again"
         }

@@ -257,7 +257,7 @@ pub enum Response {
     },
     /// The value of each key.
     Values(Vec<Option<Found>>),
-    /// The payload has no value for this server.
+    /// The payload has no value for this server. Also see [`Response::OTHER_KIND`].
     InvalidPayload(InvalidPayload),
     /// The value was written.
     Replaced {
@@ -266,4 +266,9 @@ pub enum Response {
         /// The causal context of the new value, as in `Stored`.
         context: Option<Bytes>,
     },
+}
+
+impl Response {
+    /// The response to a request for a string if the key is a collection, such as a hash. Nothing was changed.
+    pub const OTHER_KIND: Self = Self::InvalidPayload(InvalidPayload::Type);
 }

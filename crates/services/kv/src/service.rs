@@ -20,6 +20,7 @@ impl Service for Kv {
     type Response = Response;
 
     const NAME: &'static str = "kv";
+    const KNOWS_KINDS: bool = true;
 
     #[inline]
     fn access(&self, request: &Request) -> Access {

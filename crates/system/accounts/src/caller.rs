@@ -130,6 +130,37 @@ impl Caller {
         self.token().is_none_or(|token| token.limits.sees(bucket, begin)) && self.user.sees_all(bucket, begin)
     }
 
+    /// Whether one selector lets the user read every key of a bucket.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn reads_all(&self, bucket: BucketId) -> bool {
+        self.token().is_none_or(|token| token.limits.prefix.is_empty())
+            && self.user.selectors().any(|selector| selector.reads_all(bucket))
+    }
+
+    /// The permissions in one bucket as text, for a node that runs a script of this caller. It has no password.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn permissions(&self, bucket: BucketId) -> String {
+        match self.token() {
+            None => self.user.within(bucket).to_string(),
+            Some(token) if token.limits.sees(bucket, token.limits.prefix.as_bytes()) => {
+                format!("{} {token}", self.user.within(bucket))
+            }
+            Some(_) => String::new(),
+        }
+    }
+
+    /// A caller with these [`Caller::permissions`], in the bucket with the number 0. Invalid text allows nothing.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn with_permissions(text: &str) -> Self {
+        let mut user = User::read(text).unwrap_or_default();
+        user.find_buckets(&|_| Some(BucketId(0)));
+        let user = Arc::new(user);
+        Self::new(("", &user), user.tokens().first().cloned(), "")
+    }
+
     /// Notes in the audit log that the user must not do something.
     pub fn note_refusal(&self, change: &str) {
         let (user, address) = (self.name(), self.address());

@@ -174,6 +174,11 @@ impl Selector {
         }
     }
 
+    /// The same permissions for all buckets, if they count in this one.
+    pub(crate) fn within(&self, bucket: BucketId) -> Option<Self> {
+        self.has_bucket(bucket).then(|| Self { buckets: Buckets::All, ..self.clone() })
+    }
+
     /// Whether a request is allowed.
     pub(crate) fn check(&self, demand: &Demand<'_>) -> Result<(), Denied> {
         if !self.commands.allow(&demand.command) {
@@ -210,6 +215,10 @@ impl Selector {
     /// Whether [`Selector::sees`] returns `true` for all keys that begin like this.
     pub(crate) fn sees_all(&self, bucket: BucketId, begin: &[u8]) -> bool {
         self.has_bucket(bucket) && self.keys.iter().any(|rule| rule.glob.covers(begin))
+    }
+
+    pub(crate) fn reads_all(&self, bucket: BucketId) -> bool {
+        self.has_bucket(bucket) && self.keys.iter().any(|rule| rule.allows.reads && rule.glob.is_any())
     }
 
     fn has_bucket(&self, bucket: BucketId) -> bool {

@@ -274,6 +274,12 @@ impl User {
         self.selectors().any(|selector| selector.sees_all(bucket, begin))
     }
 
+    /// A user without secrets, with those permissions that count in a bucket. They count in every bucket then.
+    pub(crate) fn within(&self, bucket: BucketId) -> Self {
+        let selectors = self.selectors.iter().filter_map(|selector| selector.within(bucket)).collect();
+        Self { root: self.root.within(bucket).unwrap_or_default(), selectors, ..Self::default() }
+    }
+
     /// Looks up the buckets that the rules name.
     pub(crate) fn find_buckets(&mut self, find: &dyn Fn(&str) -> Option<BucketId>) {
         self.root.find_buckets(find);

@@ -119,7 +119,8 @@ impl Kv {
         options: Option<grpc::Options>,
         request: KvRequest,
     ) -> Result<KvResponse, Status> {
-        Call::new(&self.0, metadata, at, options)?.run(&self.0, &KV, request).await
+        let response = Call::new(&self.0, metadata, at, options)?.run(&self.0, &KV, request).await?;
+        super::strings::of_string(response).map_err(|error| invalid(error.message))
     }
 }
 

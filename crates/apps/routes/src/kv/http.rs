@@ -175,7 +175,9 @@ async fn call(
     Options(options): Options,
     request: Request,
 ) -> Result<Outcome, Failure> {
-    Ok(node.call_shared(&KV, bucket_of(node, &path.bucket)?, path.key, request, options).await?)
+    Ok(super::strings::of_string(
+        node.call_shared(&KV, bucket_of(node, &path.bucket)?, path.key, request, options).await?,
+    )?)
 }
 
 fn value_response(value: Bytes) -> Response {

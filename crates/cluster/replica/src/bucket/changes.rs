@@ -30,6 +30,12 @@ impl<'b> Changed<'b> {
         self.was.is_live || self.is.is_live
     }
 
+    /// Whether the record has a value after the change.
+    #[must_use]
+    pub fn has_value(&self) -> bool {
+        self.is.is_live
+    }
+
     pub(super) fn encode(&self, bytes: &mut Vec<u8>) {
         let flags = [
             (self.was.is_live, WAS_LIVE),

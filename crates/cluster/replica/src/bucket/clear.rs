@@ -218,7 +218,14 @@ impl Partition {
         let Clearing { actor, is_alone, wall_ms, .. } = *clearing;
         let wall_ms = wall_ms().ok_or_else(too_late)?;
         let change = if cell.cleared().is_some() { &CLEARING } else { &DELETION };
-        let edit = Edit { change, actor, stamp: self.next_stamp(wall_ms, cell), is_alone, has_cells: false };
+        let edit = Edit {
+            change,
+            actor,
+            stamp: self.next_stamp(wall_ms, cell),
+            is_alone,
+            has_cells: false,
+            kind: slipring_service::Kind::String,
+        };
         let difference = Difference { was, ..self.change(None, cell, &edit) };
         batch.add_record(position, key, &difference, self.record(&difference));
         Ok(())

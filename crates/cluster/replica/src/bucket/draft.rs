@@ -5,6 +5,7 @@
 //! Invariant: a request that fails leaves no change. An expired value is removed by a change of its own before a request misses it,
 //! so a later leader with a slower clock cannot bring it back.
 
+mod on_demand;
 mod upkeep;
 
 use std::collections::HashMap;
@@ -14,10 +15,12 @@ use std::ops::Range;
 use bytes::Bytes;
 use foldhash::fast::RandomState;
 use slipring_model::{Actor, Error, ErrorKind, Position, Room, Timestamp, limits, record_name};
+use slipring_service::keyspace::Wait;
 use slipring_service::{Cell, Cells, Change, Context, Found, Rules, Scope, Search, with_cell};
 
 use super::changes::{self, Changed};
 use super::live::Difference;
+use super::partition::Edit;
 use super::transaction::Step;
 use super::transaction::records::{Records, Touched, cells_of};
 use super::{Bucket, CellAddress, Partition, decode, first_of};
@@ -56,6 +59,8 @@ pub struct Drafted {
     pub expired: Vec<Bytes>,
     /// The positions of keys that may have left dead cells.
     pub cleared: Vec<Position>,
+    /// The clients that wait for a change.
+    pub waits: Vec<Wait>,
 }
 
 /// A state to which a draft can return.
@@ -333,17 +338,29 @@ impl<'b> Draft<'b> {
         cell: &Cell<'_>,
         change: &Change,
     ) -> Result<(), Error> {
-        let (mark, stamp) = (self.mark(), self.stamp());
-        let difference = self.partition.change(record, cell, &address().edit(change, stamp));
+        let mark = self.mark();
+        let edited = self.edit(name, record, cell, &address().edit(change, self.stamp()));
+        if edited.is_ok() {
+            self.keep(mark)
+        } else {
+            self.undo(mark)
+        }
+        edited
+    }
+
+    /// Adds one change. After an error, the caller must return to its mark.
+    fn edit(
+        &mut self,
+        name: &Bytes,
+        record: Option<&[u8]>,
+        cell: &Cell<'_>,
+        edit: &Edit<'_>,
+    ) -> Result<(), Error> {
+        let difference = self.partition.change(record, cell, edit);
         let scratch = std::mem::take(&mut self.partition.scratch);
         let record = difference.is_kept.then_some(scratch.as_slice());
-        let checked = self.check_room(name, record, &difference);
-        if checked.is_ok() {
-            self.push(name, record, &difference);
-            self.keep(mark);
-        } else {
-            self.undo(mark);
-        }
+        let checked =
+            self.check_room(name, record, &difference).map(|()| self.push(name, record, &difference));
         self.partition.scratch = scratch;
         checked
     }

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use slipring_model::{Actor, Dot, Position, Room, Timestamp};
-use slipring_service::Change;
+use slipring_service::{Change, Kind};
 
 use super::partition::Edit;
 
@@ -31,7 +31,14 @@ impl CellAddress<'_> {
     /// A change by this actor.
     #[inline]
     pub(super) fn edit<'e>(&self, change: &'e Change, stamp: Timestamp) -> Edit<'e> {
-        Edit { change, actor: self.actor, stamp, is_alone: self.is_alone, has_cells: false }
+        Edit {
+            change,
+            actor: self.actor,
+            stamp,
+            is_alone: self.is_alone,
+            has_cells: false,
+            kind: Kind::String,
+        }
     }
 }
 

@@ -1,7 +1,7 @@
 //! The state of one partition, and the changes of a cell under its lock.
 
 use slipring_model::{Actor, Dot, Error, ErrorKind, Mutant, Position, Timestamp};
-use slipring_service::{Cell, Change, PlainCell};
+use slipring_service::{Cell, Change, Kind, PlainCell};
 
 use super::ends::Ends;
 use super::live::{Counts, Difference};
@@ -44,6 +44,7 @@ pub(super) struct Edit<'e> {
     pub(super) is_alone: bool,
     /// Whether the cell is a header, and the request also changes cells of its key.
     pub(super) has_cells: bool,
+    pub(super) kind: Kind,
 }
 
 /// The result of merging a cell.
@@ -71,7 +72,7 @@ impl Partition {
     ///
     /// Leaves the new record in `scratch`, and returns how it differs from `record`, which has `cell`.
     pub(super) fn change(&mut self, record: Option<&[u8]>, cell: &Cell<'_>, edit: &Edit<'_>) -> Difference {
-        let Edit { change, actor, stamp, is_alone, has_cells } = *edit;
+        let Edit { change, actor, stamp, is_alone, has_cells, kind } = *edit;
         let (dot, was) = (self.next_dot(actor), Counts::of(cell));
         // The end of a key is as old as its last write, so that every concurrent write wins over it.
         let stamp = if matches!(change, Change::End) { cell.last_stamp() } else { stamp };
@@ -81,12 +82,13 @@ impl Partition {
         self.has_dead_cells |= is_clearing && !cell.context.is_empty();
         self.scratch.clear();
         if !has_cells
+            && kind == Kind::String
             && cell.encode_overwritten(change, (dot, stamp), &mut self.scratch)
             && let Change::Put { expires_at, .. } = change
         {
             return Difference::to_value(record, was, *expires_at);
         }
-        let changed = cell.clone().changed(change, dot, stamp);
+        let changed = cell.clone().changed(change, dot, stamp).with_kind(dot, kind);
         let changed = if has_cells { changed.with_cells(dot) } else { changed };
         changed.encode(&mut self.scratch);
         let is_last = is_alone || Mutant::DropTombstone.is_planted();

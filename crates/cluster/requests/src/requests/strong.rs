@@ -17,7 +17,9 @@ use slipring_traces::Trace;
 use smallvec::{SmallVec, smallvec};
 
 use crate::call::CallOptions;
+use crate::execution::contain;
 use crate::failure::with_service;
+use crate::operation::events::Events;
 use crate::operation::{Channel, Operation, Recipient, after_run};
 use crate::requests::Requests;
 use crate::target::Target;
@@ -33,6 +35,8 @@ pub struct ShardRequest {
     steps: SmallVec<[Box<dyn Operation>; 1]>,
     /// Absent for a single request on the header of a key.
     together: Option<Box<Together>>,
+    /// The events of requests that find their own keys.
+    events: Events,
     _trace: Option<Box<Trace>>,
 }
 
@@ -108,7 +112,7 @@ impl Requests {
 
 impl ShardRequest {
     pub(crate) fn of(operation: Box<dyn Operation>) -> Self {
-        Self { steps: smallvec![operation], together: None, _trace: None }
+        Self { steps: smallvec![operation], together: None, events: Events::new(), _trace: None }
     }
 
     pub(crate) fn together(
@@ -117,7 +121,7 @@ impl ShardRequest {
         (client, waiting): (Option<Channel<()>>, Waiting),
     ) -> Self {
         let together = Some(Box::new(Together { conditions, client, _waiting: Some(waiting) }));
-        Self { steps: steps.into(), together, _trace: None }
+        Self { steps: steps.into(), together, events: Events::new(), _trace: None }
     }
 
     /// Decodes a request that a peer has forwarded.
@@ -141,7 +145,7 @@ impl ShardRequest {
         if together.is_none() && steps.len() != 1 {
             return Err(invalid());
         }
-        Ok(Self { steps, together, _trace: None })
+        Ok(Self { steps, together, events: Events::new(), _trace: None })
     }
 
     /// Encodes the request for its leader.
@@ -195,6 +199,8 @@ impl ShardRequest {
     /// They are invalid.
     pub fn take_response(&mut self, mut bytes: Bytes) -> Result<(), Error> {
         let is_read = self.is_read();
+        // The leader has published the events.
+        self.events.clear();
         let invalid = || Error::new(ErrorKind::Invalid, "its leader sent an invalid response");
         let take =
             |step: &mut Box<dyn Operation>| step.take_response(take_part(&mut bytes).ok_or_else(invalid)?);
@@ -213,19 +219,86 @@ impl ShardRequest {
         self.together.is_some() && self.steps.iter().any(|step| step.search().is_some())
     }
 
+    /// Whether it finds its keys while it runs. Only such a request can run for long.
+    #[must_use]
+    pub fn is_on_demand(&self) -> bool {
+        self.steps.iter().any(|step| step.is_on_demand())
+    }
+
     /// Runs the request on a draft. It may run again, and then the last run counts.
     ///
-    /// `deleted_at` gives a revision that no deletion of a key at a position is later than.
+    /// `deleted_at` gives a revision that no deletion of a key at a position is later than. A request that runs for long calls
+    /// `check_time` often, and ends with its error.
     ///
     /// # Errors
     /// The request has had no effect.
     pub fn run(
         &mut self,
-        (requests, view, bucket): (&Requests, &View, &Bucket),
+        on: (&Requests, &View, &Bucket),
         draft: &mut Draft<'_>,
         deleted_at: &dyn Fn(Position) -> u64,
+        check_time: &dyn Fn() -> Result<(), Error>,
+    ) -> Result<Progress, Error> {
+        for (name, revision) in self.together.iter().flat_map(|together| &together.conditions.unchanged) {
+            if draft.last_change(name)?.unwrap_or_else(|| deleted_at(Position::of(name))) > *revision {
+                let message =
+                    "a key of the transaction has changed; nothing was done: read it again, and repeat";
+                return Err(Error::new(ErrorKind::Conflict, message));
+            }
+        }
+        if self.is_on_demand() {
+            self.run_on_demand(on, draft, check_time)
+        } else {
+            self.run_on_cells(on, draft)
+        }
+    }
+
+    fn run_on_demand(
+        &mut self,
+        (requests, view, bucket): (&Requests, &View, &Bucket),
+        draft: &mut Draft<'_>,
+        check_time: &dyn Fn() -> Result<(), Error>,
+    ) -> Result<Progress, Error> {
+        let refused =
+            |problem| Err(Error::new(ErrorKind::Invalid, format!("{problem}; nothing was done, split it")));
+        if !self.steps.iter().all(|step| step.is_on_demand()) {
+            return refused(
+                "the transaction has commands for collections or scripts, and those of another service",
+            );
+        }
+        let shards = bucket.policy.shards().unwrap_or(1);
+        let shard = self.steps.first().map_or(0, |step| Position::of(step.key()).shard(shards));
+        let (range, wants_events) = (Position::of_shard(shard, shards), view.layout.key_events().are_on());
+        let mut outcome = draft.run_on_demand(range, wants_events, check_time, |keys| {
+            let mut bytes = 0;
+            for step in &mut self.steps {
+                bytes += contain(step.service(), || step.run_on_demand(keys))??;
+                if bytes > limits::RESPONSE_BYTES_MAX {
+                    return refused("the replies of the transaction have more than 18 MiB").map(drop);
+                }
+            }
+            Ok(())
+        })?;
+        // If the clocks of the nodes disagree, none of them may decide when a value expires.
+        if outcome.sets_expiry {
+            requests.local.peering.time.check_agreed()?;
+        }
+        let is_taken = draft.take(&mut outcome)?;
+        self.events = outcome.events.into_iter().map(|event| (bucket.id, event)).collect();
+        Ok(if is_taken { Progress::Done } else { Progress::Later })
+    }
+
+    fn run_on_cells(
+        &mut self,
+        (requests, view, bucket): (&Requests, &View, &Bucket),
+        draft: &mut Draft<'_>,
     ) -> Result<Progress, Error> {
         let run = |step: &mut dyn Operation, context: &Context, cells: &mut Cells<'_>| {
+            if !step.knows_kinds() && cells.has_collection() {
+                let message =
+                    "the key is a hash, list, set, sorted set or stream; nothing was done: use another key";
+                return Err(Error::new(ErrorKind::Invalid, message));
+            }
             requests
                 .guard(step.service(), cells, |cells| Requests::run((view, bucket.id), step, context, cells))
         };
@@ -242,13 +315,6 @@ impl ShardRequest {
                 return Ok(Progress::Done);
             }
         };
-        for (name, revision) in &conditions.unchanged {
-            if draft.last_change(name)?.unwrap_or_else(|| deleted_at(Position::of(name))) > *revision {
-                let message =
-                    "a key of the transaction has changed; nothing was done: read it again, and repeat";
-                return Err(Error::new(ErrorKind::Conflict, message));
-            }
-        }
         for step in steps.iter_mut() {
             if let Some((search, rules)) = step.search() {
                 let Some(found) = draft.search(step.key(), &search, rules)? else {
@@ -286,10 +352,10 @@ impl ShardRequest {
     /// Publishes the events of a request that has succeeded, and answers its clients on this node.
     pub fn answer(mut self, requests: &Requests, result: Result<(), Error>) {
         result.as_ref().err().into_iter().for_each(|error| requests.metrics.count_error(error));
+        if result.is_ok() {
+            self.publish_events(requests);
+        }
         for step in &mut self.steps {
-            if result.is_ok() {
-                requests.publish(&step.take_events());
-            }
             step.answer(result.clone(), &requests.local.peering, &requests.clients.memory);
         }
         if let Some(client) = self.together.and_then(|together| together.client) {
@@ -299,6 +365,11 @@ impl ShardRequest {
 
     /// Publishes the events of a forwarded request that has succeeded.
     pub fn publish(mut self, requests: &Requests) {
+        self.publish_events(requests);
+    }
+
+    fn publish_events(&mut self, requests: &Requests) {
+        requests.publish(&self.events);
         self.steps.iter_mut().for_each(|step| requests.publish(&step.take_events()));
     }
 }

@@ -6,6 +6,7 @@ use std::ops::RangeInclusive;
 use bytes::Bytes;
 use slipring_model::{EventClass, Mutant, Position, record_name};
 use slipring_replica::{Draft, Drafted, changes};
+use slipring_service::keyspace::Waiter;
 use slipring_service::{Cell, KeyEvent};
 use slipring_tasks::warn_limited;
 
@@ -15,6 +16,7 @@ use super::{Replica, Scene};
 use crate::job::Answers;
 use crate::message::{Body, Sum};
 use crate::queues::{Leader, Proof};
+use crate::waiters::Waiters;
 
 /// Keys share so many notes of their last deletion.
 const DELETION_NOTES: usize = 4096;
@@ -41,6 +43,7 @@ pub(super) struct Leading {
     expired: Vec<Bytes>,
     /// The position of the next sum.
     compared: Position,
+    waiters: Waiters,
     ticks: u32,
 }
 
@@ -68,6 +71,7 @@ impl Replica {
             sweeps: BTreeMap::new(),
             expired: Vec::new(),
             compared: *scene.range().start(),
+            waiters: Waiters::default(),
             ticks: 0,
         });
         let commit = self.raft.commit();
@@ -96,6 +100,7 @@ impl Replica {
     pub(super) fn tick_leader(&mut self, scene: &Scene<'_>) {
         let Some(leading) = &mut self.leading else { return };
         leading.has_upkeep = true;
+        leading.waiters.tick();
         leading.ticks = (leading.ticks + 1) % (TICKS_PER_SUM * u32::from(scene.shard.id.of));
         if leading.ticks != 0 {
             return;
@@ -161,6 +166,34 @@ impl Leading {
         }
         drafted.cleared.iter().for_each(|position| self.plan_sweep(position.of_cells()));
         self.expired = std::mem::take(&mut drafted.expired);
+    }
+
+    /// Notes the waiters of a draft, and wakes those of its changed keys. Their next requests run after its entry, so they need not
+    /// wait for the commit.
+    pub(super) fn wake_for(&mut self, scene: &Scene<'_>, drafted: &mut Drafted) {
+        drafted.waits.drain(..).for_each(|wait| self.waiters.add(wait));
+        if self.waiters.is_empty() {
+            return;
+        }
+        for change in changes::each(&drafted.changes)
+            .filter(|change| change.is_visible() && !record_name::is_cell(change.name))
+        {
+            self.wake(scene, &Bytes::copy_from_slice(change.name), change.has_value());
+        }
+    }
+
+    pub(super) fn wake(&mut self, scene: &Scene<'_>, name: &Bytes, has_value: bool) {
+        let site = &scene.shard.site;
+        let reaches = |waiter: &Waiter| match waiter.node == scene.local.me {
+            true => site.wake_ups.wake(waiter.number),
+            false => site.send(
+                waiter.node,
+                scene.shard.id,
+                &Body::Wake { number: waiter.number, name: name.clone() },
+            ),
+        };
+        // If a waiter is gone, the next one takes its place.
+        while self.waiters.take_woken(name, has_value).iter().filter(|waiter| !reaches(waiter)).count() > 0 {}
     }
 
     /// Publishes the events of the keys that the applied entry has removed.

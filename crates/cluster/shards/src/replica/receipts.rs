@@ -14,7 +14,7 @@ use crate::job::Job;
 use crate::message::Doubt;
 
 /// A larger response is left out. If its write is repeated, the client hears that the outcome is unknown.
-const RESPONSE_BYTES_MAX: usize = 4 * 1024;
+const RESPONSE_BYTES_MAX: usize = 256 * 1024;
 /// A leader reads at most so many bytes of its log for the repeated writes of a turn.
 const SEARCH_BYTES_MAX: u64 = 16 * 1024 * 1024;
 

@@ -6,6 +6,7 @@
 //! Invariant: a job is answered after its entry is applied. If it has none, it is answered after a round that began after its run.
 
 use std::collections::VecDeque;
+use std::time::Duration;
 
 use slipring_model::{Error, Mutant};
 use slipring_replica::{Draft, is_damage, too_late};
@@ -23,6 +24,8 @@ use crate::queues::{Leader, Proof};
 const TURN_JOBS_MAX: usize = 1024;
 /// A turn ends once it has changed so many bytes, or has read so many.
 const TURN_BYTES: (usize, usize) = (1024 * 1024, 4 * 1024 * 1024);
+/// A turn with scripts or collections also ends after this time.
+const TURN_TIME: Duration = Duration::from_millis(10);
 /// The time of a shard waits for the agreed time if it is ahead by less than so many milliseconds. A larger lead was a wrong clock.
 const LEAD_MS_MAX: u64 = 10_000;
 
@@ -86,14 +89,20 @@ impl Replica {
             leading.into_iter().for_each(|leading| leading.upkeep(scene, &mut draft, context.now_ms));
         }
         let (earlier, mut sorted) = (self.earlier(scene, &jobs), Sorted::default());
+        let began = scene.local.now();
         while draft.sizes().0 + sorted.receipts.len() < TURN_BYTES.0
             && draft.sizes().1 < TURN_BYTES.1
             && let Some(job) = jobs.pop_front()
         {
             let Some(job) = self.admit(scene, job, &earlier, answers) else { continue };
+            let may_be_long = matches!(&job.task, Task::Request(request) if request.is_on_demand());
             self.run(scene, (job, is_of_reads), &mut draft, &mut sorted, answers);
+            if may_be_long && scene.local.now().since(began) > TURN_TIME {
+                break;
+            }
         }
         let mut drafted = draft.finish();
+        self.leading.iter_mut().for_each(|leading| leading.wake_for(scene, &mut drafted));
         let proof = if drafted.changes.is_empty() {
             (!sorted.done.is_empty()).then(|| Proof::Round { round: self.raft.begin_round(), is_of_reads })
         } else {
@@ -180,7 +189,13 @@ impl Replica {
             Task::Request(request) => {
                 let deleted_at =
                     |position| self.leading.as_ref().map_or(u64::MAX, |leading| leading.deleted_at(position));
-                request.run((scene.shard.site.requests(), scene.view, scene.bucket), draft, &deleted_at)
+                let on = (scene.shard.site.requests(), scene.view, scene.bucket);
+                match request.is_on_demand() {
+                    true => {
+                        self.run_long(scene, |check_time| request.run(on, draft, &deleted_at, check_time))
+                    }
+                    false => request.run(on, draft, &deleted_at, &|| Ok(())),
+                }
             }
             Task::Chore { chore, tally, .. } => {
                 let (deleted, next) = match *chore {

@@ -14,7 +14,7 @@ use crate::server::denials::Denial;
 use crate::session::Handler::{Now, Wait};
 use crate::session::{Session, login, wrong_arity};
 use crate::spec::Spec;
-use crate::spec::flags::{CATEGORIES, EMPTY_CATEGORIES, MANAGES, PLAIN, SECRET};
+use crate::spec::flags::{CATEGORIES, MANAGES, PLAIN, SECRET};
 use crate::write::Writer;
 
 pub(super) const ROWS: &[Row] = &[family("acl", ACL, ("6.0.0", "Shows users and their permissions."))];
@@ -72,7 +72,7 @@ fn categories(session: &mut Session, command: &Command) {
     let category = word(command, 2);
     match command.len() {
         2 => session.writer.bulks(&CATEGORIES),
-        3 if [&CATEGORIES[..], &EMPTY_CATEGORIES].concat().contains(&category.as_str()) => {
+        3 if CATEGORIES.contains(&category.as_str()) => {
             let specs = session.server.catalogue.all().iter().flat_map(Spec::with_subcommands);
             let found = specs.filter(|spec| spec.categories().contains(&category.as_str()));
             let names: Vec<_> = found.map(|spec| &spec.name).collect();

@@ -108,9 +108,9 @@ const CLIENT: &[Row] = &[
     row(
         "unblock",
         "client-id [TIMEOUT | ERROR]",
-        DIFFERS | MANAGES,
+        MANAGES,
         Now(unblock),
-        ("5.0.0", "Returns 0: no command blocks."),
+        ("5.0.0", "Ends the wait of a client in a blocking command."),
     ),
     row("unpause", "", MANAGES, Now(unpause), ("6.2.0", "Ends a pause.")),
 ];
@@ -351,7 +351,9 @@ fn unblock(session: &mut Session, command: &Command) {
     if command.len() == 4 && !matches!(word(command, 3).as_str(), "timeout" | "error") {
         return session.writer.error("ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR");
     }
-    if number(session, command, 2).is_some() {
-        session.writer.integer(0);
+    if let Some(id) = number(session, command, 2) {
+        let (client, is_error) = (session.server.clients.find(id as u64), word(command, 3) == "error");
+        let blocked = client.and_then(|client| client.activity.blocked.lock().take());
+        session.writer.integer(blocked.is_some_and(|blocked| blocked.send(is_error).is_ok()).into());
     }
 }

@@ -2,15 +2,16 @@
 
 use slipring_model::Pattern;
 use slipring_resp::Command;
+use slipring_types::Find;
 
 use super::row::{Row, row};
 use super::{SYNTAX, argument, help_row, word};
 use crate::session::Handler::Now;
 use crate::session::Session;
 use crate::spec::catalogue::Catalogue;
-use crate::spec::flags::{ANY_TIME, CONNECTION, VARYING_ORDER};
-use crate::spec::grammar::{Argument, Keys, Kind};
-use crate::spec::{Spec, keys, keys_at};
+use crate::spec::flags::{ANY_TIME, CONNECTION, NO_MANDATORY_KEYS, VARYING_ORDER};
+use crate::spec::grammar::{Argument, Kind};
+use crate::spec::{Spec, keys};
 use crate::write::Writer;
 
 pub(super) const ROWS: &[Row] = &[row(
@@ -126,25 +127,34 @@ fn simple_set<T: AsRef<str>>(items: &[T], writer: &mut Writer) {
 }
 
 /// The position of the first key, and the rule for the others.
-fn key_spec(keys: Keys, flags: &[&str], writer: &mut Writer) {
+fn key_spec((find, step): (Find, i64), flags: &[&str], writer: &mut Writer) {
+    let range = |last, limit| ("range", [("lastkey", last), ("keystep", step), ("limit", limit)]);
+    let (keyword, from, (kind, fields)) = match find {
+        // The index of the last key is relative to the first one, or to the end of the command if negative.
+        Find::Range(first, last) => {
+            (None, first, range(if last < 0 { last } else { last - first as i64 }, 0))
+        }
+        Find::Counted(at) => (None, at, ("keynum", [("keynumidx", 0), ("firstkey", 1), ("keystep", step)])),
+        Find::Streams(from) => (Some("STREAMS"), from, range(-1, 2)),
+        Find::After(keyword, from) => (Some(keyword), from, range(0, 0)),
+    };
+    let begin = |writer: &mut Writer, name: &str, kind: &str, fields: usize| {
+        writer.bulk(name.as_bytes());
+        writer.map(2);
+        ["type", kind, "spec"].iter().for_each(|word| writer.bulk(word.as_bytes()));
+        writer.map(fields);
+    };
     writer.map(3);
     writer.bulk(b"flags");
     simple_set(flags, writer);
-    // The index of the last key is relative to the first one, or to the end of the command if negative.
-    let last = if keys.last < 0 { keys.last } else { keys.last - keys.first };
-    let begin: &[_] = &[("index", keys.first)];
-    let range: &[_] = &[("lastkey", last), ("keystep", keys.step), ("limit", 0)];
-    for (name, kind, fields) in [("begin_search", "index", begin), ("find_keys", "range", range)] {
-        writer.bulk(name.as_bytes());
-        writer.map(2);
-        writer.bulk(b"type");
-        writer.bulk(kind.as_bytes());
-        writer.bulk(b"spec");
-        writer.map(fields.len());
-        for (field, number) in fields {
-            writer.bulk(field.as_bytes());
-            writer.integer(*number);
-        }
+    begin(writer, "begin_search", keyword.map_or("index", |_| "keyword"), 1 + usize::from(keyword.is_some()));
+    let words = keyword.map_or_else(|| vec!["index"], |keyword| vec!["keyword", keyword, "startfrom"]);
+    words.iter().for_each(|word| writer.bulk(word.as_bytes()));
+    writer.integer(from as i64);
+    begin(writer, "find_keys", kind, fields.len());
+    for (field, number) in fields {
+        writer.bulk(field.as_bytes());
+        writer.integer(number);
     }
 }
 
@@ -225,11 +235,14 @@ fn inner(catalogue: &'static Catalogue, command: &Command) -> Result<(Command, &
     if !catalogue.is_listed(spec) {
         return Err("ERR Invalid command specified".to_owned());
     }
-    if spec.keys.first == 0 {
+    if spec.keys.first == 0 && spec.key_specs.is_empty() {
         return Err("ERR The command has no key arguments".to_owned());
     }
     if !spec.accepts(inner.len()) {
         return Err("ERR Invalid number of arguments specified for command".to_owned());
+    }
+    if keys(spec, &inner).next().is_none() && !spec.has(NO_MANDATORY_KEYS) {
+        return Err("ERR Invalid arguments specified for command".to_owned());
     }
     Ok((inner, spec))
 }
@@ -249,13 +262,11 @@ fn get_keys_and_flags(session: &mut Session, command: &Command) {
         Ok(found) => found,
         Err(error) => return session.writer.error(error),
     };
-    session.writer.array(keys(spec, &inner).count());
-    for (at, flags) in spec.key_uses() {
-        let flags = spec.exact_use(&inner).unwrap_or(flags);
-        for key in keys_at(at, &inner) {
-            session.writer.array(2);
-            session.writer.bulk(key);
-            simple_set(&flags, &mut session.writer);
-        }
+    let uses = spec.named_uses(&inner);
+    session.writer.array(uses.len());
+    for (key, flags) in uses {
+        session.writer.array(2);
+        session.writer.bulk(key);
+        simple_set(&flags, &mut session.writer);
     }
 }

@@ -98,7 +98,7 @@ fn clients(session: &Session) -> Vec<(&'static str, String)> {
     vec![
         ("connected_clients", clients.count().to_string()),
         ("maxclients", clients.limit().to_string()),
-        ("blocked_clients", session.server.pause.waiting().to_string()),
+        ("blocked_clients", (session.server.pause.waiting() + session.server.clients.blocked()).to_string()),
         ("pubsub_clients", clients.open().iter().filter(|client| client.is_subscriber()).count().to_string()),
         ("tracking_clients", session.server.tracking.count().to_string()),
     ]

@@ -93,12 +93,13 @@ fn flush<'s>(session: &'s mut Session, command: &'s Command, takes_all: bool) ->
 struct Filter {
     pattern: Option<Pattern>,
     count: usize,
-    takes_strings: bool,
+    /// The name of a kind in lower case.
+    kind: Option<String>,
 }
 
 impl Filter {
     fn read(command: &Command) -> Result<Self, String> {
-        let mut filter = Self { pattern: None, count: 10, takes_strings: true };
+        let mut filter = Self { pattern: None, count: 10, kind: None };
         for at in (2..command.len()).step_by(2) {
             match (word(command, at).as_str(), command.get(at + 1)) {
                 ("match", Some(value)) => {
@@ -109,7 +110,7 @@ impl Filter {
                     Some(_) => return Err(SYNTAX.to_owned()),
                     None => return Err(NOT_INTEGER.to_owned()),
                 },
-                ("type", Some(value)) => filter.takes_strings = value.eq_ignore_ascii_case(b"string"),
+                ("type", Some(_)) => filter.kind = Some(word(command, at + 1)),
                 _ => return Err(SYNTAX.to_owned()),
             }
         }
@@ -131,8 +132,11 @@ fn scan<'s>(session: &'s mut Session, command: &'s Command) -> BoxFuture<'s, ()>
             Err(error) => session.writer.error(error_text(&error)),
             Ok(page) => {
                 let mut found = Vec::new();
-                if filter.takes_strings {
-                    select(session, page.keys, filter.pattern.as_mut(), &mut found).await;
+                select(session, page.keys, filter.pattern.as_mut(), &mut found).await;
+                if let Some(kind) = &filter.kind
+                    && let Err(error) = session.keep_kind(&mut found, kind).await
+                {
+                    return session.writer.error(error_text(&error));
                 }
                 session.writer.array(2);
                 session.writer.bulk(page.cursor.number().to_string().as_bytes());

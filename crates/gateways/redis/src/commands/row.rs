@@ -3,6 +3,8 @@
 //! The row contains the grammar of the arguments. The arity, the positions of keys and the text for COMMAND DOCS are
 //! derived from it when the table is first used.
 
+use slipring_types::KeySpec;
+
 use crate::session::Handler;
 use crate::spec::flags::Flags;
 use crate::spec::{CommandGroup, Spec, grammar};
@@ -15,6 +17,7 @@ pub(super) struct Row {
     since: &'static str,
     summary: &'static str,
     subcommands: &'static [Row],
+    key_specs: &'static [KeySpec],
 }
 
 /// The row of a command. See [`grammar`] for the notation of its arguments.
@@ -25,7 +28,7 @@ pub(super) const fn row(
     handler: Handler,
     doc: (&'static str, &'static str),
 ) -> Row {
-    Row { name, grammar, flags, handler, since: doc.0, summary: doc.1, subcommands: &[] }
+    Row { name, grammar, flags, handler, since: doc.0, summary: doc.1, subcommands: &[], key_specs: &[] }
 }
 
 /// The row of a command that only groups subcommands.
@@ -41,6 +44,10 @@ pub(super) const fn family(
 impl Row {
     pub(super) const fn with(self, subcommands: &'static [Self]) -> Self {
         Self { subcommands, ..self }
+    }
+
+    pub(super) const fn with_keys(self, key_specs: &'static [KeySpec]) -> Self {
+        Self { key_specs, ..self }
     }
 
     /// Parses a row and its subcommands. The id of each is the index of its handler.
@@ -74,6 +81,9 @@ impl Row {
                 .map(|sub| sub.read(group, Some(self.name), handlers))
                 .collect(),
             service: None,
+            typed: None,
+            key_specs: &[],
         }
+        .with_keys(self.key_specs)
     }
 }

@@ -4,7 +4,7 @@ use std::panic::catch_unwind;
 
 use slipring_node::ServiceCommand;
 
-use crate::spec::catalogue::pack;
+use crate::spec::catalogue::PACKED_LETTERS;
 use crate::spec::flags::{BITMAPS, GENERIC, READONLY, STRINGS, WRITE};
 use crate::spec::{CommandGroup, Spec, grammar};
 
@@ -27,8 +27,7 @@ pub(super) fn add(
 ) -> Result<(), InvalidCommand> {
     let wrong = |reason| InvalidCommand { name: command.name.to_owned(), reason };
     let is_letter = |letter: u8| matches!(letter, b'a'..=b'z' | b'0'..=b'9' | b'.' | b'-' | b'_');
-    let is_word =
-        |word: &str| !word.is_empty() && pack(word.as_bytes()).is_some() && word.bytes().all(is_letter);
+    let is_word = |word: &str| (1..=PACKED_LETTERS).contains(&word.len()) && word.bytes().all(is_letter);
     let family = command.name.split_once('|');
     if !family.map_or(is_word(command.name), |(family, sub)| is_word(family) && is_word(sub)) {
         return Err(wrong("its name must have 1 to 16 lower-case letters, digits, dots or hyphens"));
@@ -58,6 +57,8 @@ pub(super) fn add(
         arguments,
         subcommands: Vec::new(),
         service: Some(command),
+        typed: None,
+        key_specs: &[],
     };
     let keys_begin = if spec.is_one_request() { words..words + 2 } else { words..words + 1 };
     if !keys_begin.contains(&spec.keys.first) || spec.arguments.first().is_some_and(|first| first.is_optional)
@@ -65,6 +66,11 @@ pub(super) fn add(
         return Err(wrong("its first argument must be `key`"));
     }
     let Some((family, _)) = family else {
+        // Programs had commands such as `zadd` before the server had them, and they keep their meaning.
+        specs.retain(|known| {
+            known.name != spec.name
+                || !matches!(known.group, CommandGroup::Typed(_) | CommandGroup::Scripting)
+        });
         specs.push(spec);
         return Ok(());
     };

@@ -90,6 +90,8 @@ pub(crate) struct Activity {
     pub(crate) unsent_bytes: AtomicUsize,
     pub(crate) output_bytes: AtomicUsize,
     pub(crate) is_monitor: AtomicBool,
+    /// Present while it waits in a blocking command. `true` ends the wait with an error, `false` as a timeout does.
+    pub(crate) blocked: Mutex<Option<tokio::sync::oneshot::Sender<bool>>>,
     /// Whether a command changes users now.
     pub(crate) is_changing_users: AtomicBool,
     pub(crate) tracking: Tracked,
@@ -165,6 +167,11 @@ impl Clients {
     /// The open connection with this id.
     pub(crate) fn find(&self, id: u64) -> Option<Arc<Client>> {
         self.0.open.lock().get(&id).cloned()
+    }
+
+    /// The number of clients that wait in a blocking command.
+    pub(crate) fn blocked(&self) -> usize {
+        self.0.open.lock().values().filter(|client| client.activity.blocked.lock().is_some()).count()
     }
 
     pub(crate) fn count(&self) -> usize {
@@ -283,6 +290,7 @@ impl Client {
             (activity.is_monitor.load(Relaxed), "O"),
             (self.is_subscriber(), "P"),
             (queued >= 0, "x"),
+            (activity.blocked.lock().is_some(), "b"),
             (activity.tracking.is_on.load(Relaxed), "t"),
             (activity.tracking.is_broken.load(Relaxed), "R"),
             (activity.tracking.is_broadcast.load(Relaxed), "B"),

@@ -6,7 +6,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
 use crate::spec::Spec;
-use crate::spec::flags::WRITE;
+use crate::spec::flags::{MAY_WRITE, WRITE};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Span {
@@ -84,7 +84,7 @@ impl Pause {
             });
             return None;
         }
-        let is_held = (span.takes_all || spec.has(WRITE)) && !spec.name.starts_with("client");
+        let is_held = (span.takes_all || spec.has(WRITE | MAY_WRITE)) && !spec.name.starts_with("client");
         is_held.then_some(span.until)
     }
 }

@@ -7,7 +7,7 @@ use slipring_resp::Command;
 use super::Session;
 
 /// The part of a command that must wait. Most commands have none, so they need no future.
-pub(super) type Rest<'s> = Option<BoxFuture<'s, ()>>;
+pub(crate) type Rest<'s> = Option<BoxFuture<'s, ()>>;
 
 #[derive(Clone, Copy)]
 pub(crate) enum Handler {
@@ -15,6 +15,8 @@ pub(crate) enum Handler {
     Now(fn(&mut Session, &Command)),
     /// Calls a service for each key, and replies at once or when other nodes have answered.
     Service(&'static ServiceCommand),
+    /// Sends the command to the executor of its shard.
+    Executor,
     /// Waits for other nodes before it replies.
     Wait(for<'s> fn(&'s mut Session, &'s Command) -> BoxFuture<'s, ()>),
 }

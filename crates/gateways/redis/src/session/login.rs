@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
 use slipring_model::{BucketId, Mutant};
-use slipring_node::accounts::{Accounts, Caller, Command as Named, DEFAULT_USER, Demand, Denied, LoginError};
+use slipring_node::accounts::{Accounts, Caller, DEFAULT_USER, Denied, LoginError};
 use slipring_node::{Node, TopicKind};
 use slipring_resp::Command;
 
@@ -16,7 +16,7 @@ use super::{Session, quota, topics};
 use crate::server::denials::{Denial, Reason};
 use crate::server::reports::Closing;
 use crate::spec::Spec;
-use crate::spec::flags::{ADMIN, NO_AUTH, READONLY, WRITE};
+use crate::spec::flags::{ADMIN, MAY_WRITE, NO_AUTH, READONLY, WRITE};
 
 pub(crate) const NO_LOGIN: &str = "NOAUTH Authentication required.";
 
@@ -180,17 +180,14 @@ pub(crate) fn check(
     if spec.has(NO_AUTH) {
         return Ok(());
     }
-    let words = spec.name.split('|').count();
-    let categories = spec.categories();
-    let named =
-        Named { name: &spec.name, categories: &categories, first: command.get(words).map(AsRef::as_ref) };
-    let (keys, channels) = (spec.needs(command), channels(spec, command));
-    let demand = |bucket| Demand { command: named, bucket, keys: &keys, channels: &channels };
     if spec.name == "flushall" {
-        let mut buckets = session.buckets().into_iter();
-        return buckets.try_for_each(|bucket| caller.check(&demand(Some(bucket))));
+        return session
+            .buckets()
+            .into_iter()
+            .try_for_each(|bucket| spec.check(caller, Some(bucket), command));
     }
-    caller.check(&demand(spec.has(READONLY | WRITE).then(|| bucket_of(session, spec))))
+    let uses_bucket = spec.has(READONLY | WRITE | MAY_WRITE) || spec.name.starts_with("function|");
+    spec.check(caller, uses_bucket.then(|| bucket_of(session, spec)), command)
 }
 
 /// The bucket in which a command runs.
@@ -198,17 +195,6 @@ fn bucket_of(session: &Session, spec: &Spec) -> BucketId {
     let instead = spec.service.and_then(|service| session.node.bucket_instead(service, session.bucket));
     // A bucket that does not exist yet is in no rule.
     instead.map_or(session.bucket, |name| session.node.bucket_named(name).unwrap_or(BucketId(u32::MAX)))
-}
-
-/// The channels that a command names. `true` marks patterns.
-fn channels<'c>(spec: &Spec, command: &'c Command) -> Vec<(&'c [u8], bool)> {
-    let named = match spec.name.as_str() {
-        "publish" | "spublish" => 1..2,
-        "subscribe" | "ssubscribe" | "psubscribe" => 1..command.len(),
-        _ => 0..0,
-    };
-    let is_pattern = spec.name == "psubscribe";
-    command.get(named).unwrap_or_default().iter().map(|name| (name.as_ref(), is_pattern)).collect()
 }
 
 fn note(session: &Session, user: &str, reason: Reason, object: Vec<u8>) {

@@ -11,7 +11,7 @@ use super::subscriptions::Subscribed;
 use super::{Session, login};
 use crate::server::listeners::{Listener, Listening};
 use crate::server::tracking::Copies;
-use crate::spec::flags::{READONLY, WRITE};
+use crate::spec::flags::{MAY_WRITE, READONLY, WRITE};
 use crate::spec::{Spec, keys};
 
 /// The commands that change their keys whenever they succeed, or leave them absent.
@@ -174,7 +174,7 @@ impl Session {
     #[inline]
     pub(super) fn track_write(&self, spec: &Spec, command: &Command, has_failed: bool) {
         let tracking = &self.server.tracking;
-        if !spec.has(WRITE) || tracking.is_empty() {
+        if !spec.has(WRITE | MAY_WRITE) || tracking.is_empty() {
             return;
         }
         if spec.name.starts_with("flush") {

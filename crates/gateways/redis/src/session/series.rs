@@ -143,6 +143,9 @@ impl Series {
         let Some(Entry { spec, strings, .. }) = self.entries.get(self.done) else { return false };
         let (spec, service) = (*spec, spec.service.expect("the command fits"));
         let waiting = &session.waiting;
+        if session.prefers_executor(spec) {
+            return false;
+        }
         if waiting.len() > 0
             && (waiting.is_full()
                 || session.node.is_load_high()

@@ -15,7 +15,7 @@ use super::{Handler, Session};
 use crate::commands::{self, Found};
 use crate::reply::error_text;
 use crate::spec::flags::{READONLY, WRITE};
-use crate::spec::{keys, requests};
+use crate::spec::{Spec, keys, requests};
 
 /// The bytes that count for a watched key besides its own.
 const WATCHED_BYTES: usize = 96;
@@ -148,6 +148,9 @@ impl Session {
         let mut transaction = self.node.transaction(self.bucket).with(self.choices.options);
         watched.keys.into_iter().for_each(|((_, key), revision)| transaction.unless_changed(key, revision));
         self.transaction.together = Some(transaction);
+        let needs_executor = |spec: &Spec| spec.needs_executor() || spec.is_of_any_kind();
+        self.transaction.uses_executor = self.has_executor()
+            && commands.iter().any(|command| needs_executor(self.server.catalogue.find(command)));
         // Behind this entry, even a reply that is ready goes to the queue.
         self.waiting.push(Content::Written(Vec::new()));
         let mut parts = Vec::with_capacity(commands.len());
@@ -162,6 +165,7 @@ impl Session {
             });
         }
         drop(self.waiting.withhold(0));
+        self.transaction.uses_executor = false;
         let Some(transaction) = self.transaction.together.take() else {
             return (parts, Err(self.no_room(false)));
         };
@@ -173,7 +177,8 @@ impl Session {
     }
 
     fn is_in_bucket(&self, found: Found) -> bool {
-        matches!(found.handler, Handler::Service(service) if self.node.bucket_instead(service, self.bucket).is_none())
+        found.spec.needs_executor()
+            || matches!(found.handler, Handler::Service(service) if self.node.bucket_instead(service, self.bucket).is_none())
     }
 
     /// Refuses a transaction that could not be all or nothing.
@@ -187,13 +192,15 @@ impl Session {
         for command in commands {
             let found @ Found { spec, handler, .. } = commands::find(self.server.catalogue, command);
             match handler {
-                Handler::Service(service) if self.is_in_bucket(found) => {
+                _ if self.is_in_bucket(found) => {
                     if let Some(name) = outsider {
                         return abort(format!(
                             "'{name}' runs after the transaction; send it after all commands with keys"
                         ));
                     }
-                    if requests(spec, command).any(|arguments| service.is_search(arguments)) {
+                    if spec.service.is_some_and(|service| {
+                        requests(spec, command).any(|arguments| service.is_search(arguments))
+                    }) {
                         return abort(format!("'{}' searches a key; send it outside of MULTI", spec.name));
                     }
                     all_keys.extend(keys(spec, command));

@@ -40,6 +40,8 @@ pub(crate) struct Transaction {
     /// Collects the requests of EXEC while they run together.
     pub(super) together: Option<slipring_node::Transaction>,
     pub(super) watched: Watched,
+    /// Whether those requests all go to the executor, because some of them must.
+    pub(super) uses_executor: bool,
 }
 
 #[derive(Default)]
@@ -180,7 +182,7 @@ fn cost(command: &Command) -> usize {
 }
 
 /// A copy of a command in its own buffer.
-fn copy(command: &Command) -> Command {
+pub(super) fn copy(command: &Command) -> Command {
     let mut all = BytesMut::with_capacity(command.iter().map(Bytes::len).sum());
     command.iter().for_each(|argument| all.extend_from_slice(argument));
     let all = all.freeze();

@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use bytes::Bytes;
 use foldhash::fast::RandomState;
 use slipring_model::{Error, ErrorKind, Parts, limits};
-use slipring_node::{OpenSpan, RedisAnswer, RedisOutcome, Ticket, Turn};
+use slipring_node::{Call, OpenSpan, RedisAnswer, RedisOutcome, Ticket, Turn};
 use slipring_service::RedisReply;
 use slipring_tasks::{Company, let_others_run};
 use tokio::time::Instant;
@@ -16,6 +16,7 @@ use tokio::time::Instant;
 use super::meter::Run;
 use super::posted::Posted;
 use super::{SMALL_BYTES, Session, meter};
+use crate::executor::message::Response;
 use crate::reply::{self, error_text};
 use crate::spec::Spec;
 use crate::spec::flags::{ALL_OR_NONE, Combination, WRITE};
@@ -59,6 +60,10 @@ pub(super) enum Content {
         is_write: bool,
     },
     Calls(Calls),
+    Executed {
+        pending: Call<Response>,
+        is_write: bool,
+    },
     Posted(Posted),
     Count {
         count: Count,
@@ -179,7 +184,10 @@ impl Waiting {
     /// Whether the reply at this index waits for other nodes.
     pub(super) fn is_pending(&self, at: usize) -> bool {
         self.replies.get(at).is_some_and(|reply| {
-            matches!(reply.content, Content::Call { .. } | Content::Calls(_) | Content::Count { .. })
+            matches!(
+                reply.content,
+                Content::Call { .. } | Content::Calls(_) | Content::Executed { .. } | Content::Count { .. }
+            )
         })
     }
 
@@ -242,6 +250,10 @@ impl Session {
             Content::Call { pending, is_write } => {
                 let result = pending.wait(self.waiting.turn.mailbox()).await;
                 self.write(result, is_write);
+            }
+            Content::Executed { pending, is_write } => {
+                let result = pending.await;
+                self.write_response(result, is_write);
             }
             Content::Calls(calls) => self.settle_calls(calls).await,
             Content::Posted(mut posted) => {

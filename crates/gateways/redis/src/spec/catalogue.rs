@@ -5,6 +5,9 @@ use slipring_resp::Command;
 
 use super::Spec;
 
+/// The letters of a name that are compared as one number.
+pub(crate) const PACKED_LETTERS: usize = 16;
+
 /// The commands of one server, and the two rows that refuse unknown ones.
 pub(crate) struct Catalogue {
     /// The names of commands as numbers, sorted.
@@ -29,7 +32,7 @@ impl Catalogue {
             }
         }
         specs.sort_by(|one, other| one.name.cmp(&other.name));
-        let packed = specs.iter().filter_map(|spec| pack(spec.name.as_bytes())).collect();
+        let packed = specs.iter().map(|spec| pack_beginning(spec.name.as_bytes())).collect();
         Self { packed, specs, names, unknown, unknown_subcommand }
     }
 
@@ -47,8 +50,16 @@ impl Catalogue {
 
     /// The command with this name, in any case.
     pub(crate) fn command(&self, name: &[u8]) -> Option<&Spec> {
-        let at = self.packed.binary_search(&pack(name)?).ok()?;
-        self.specs.get(at).filter(|spec| spec.name.len() == name.len())
+        let packed = pack_beginning(name);
+        let at = self.packed.partition_point(|known| *known < packed);
+        // Only long names share their beginning.
+        let candidates =
+            self.packed.iter().zip(&self.specs).skip(at).take_while(|(known, _)| **known == packed);
+        let is_it = |spec: &&Spec| {
+            spec.name.len() == name.len()
+                && (name.len() <= PACKED_LETTERS || spec.name.as_bytes().eq_ignore_ascii_case(name))
+        };
+        candidates.map(|(_, spec)| spec).find(is_it)
     }
 
     /// The command or subcommand with this full name, such as `client|list`.
@@ -85,10 +96,10 @@ impl Catalogue {
     }
 }
 
-/// Packs a name of at most 16 letters into a number, in lower case. Numbers sort like names.
-pub(crate) fn pack(name: &[u8]) -> Option<u128> {
-    let mut letters = [0; 16];
-    letters.get_mut(..name.len())?.copy_from_slice(name);
+/// Packs the first letters of a name into a number, in lower case. Numbers sort like names.
+fn pack_beginning(name: &[u8]) -> u128 {
+    let (mut letters, length) = ([0; PACKED_LETTERS], name.len().min(PACKED_LETTERS));
+    letters.split_at_mut(length).0.copy_from_slice(name.split_at(length).0);
     letters.make_ascii_lowercase();
-    Some(u128::from_be_bytes(letters))
+    u128::from_be_bytes(letters)
 }

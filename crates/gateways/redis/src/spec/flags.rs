@@ -6,11 +6,16 @@
 
 pub(crate) use slipring_service::redis_flags::*;
 
-use slipring_node::accounts::KeyUse;
+use std::iter::repeat;
+
+use bytes::Bytes;
+use slipring_model::BucketId;
+use slipring_node::accounts::{Caller, Command as Named, Demand, Denied, KeyUse};
 use slipring_resp::Command;
+use slipring_types::{Find, Group, KeySpec};
 
 use super::grammar::Keys;
-use super::{CommandGroup, Spec, keys_at};
+use super::{CommandGroup, Spec, channels, keys_at};
 
 pub(crate) const ADMIN: Flags = 1 << 3;
 pub(crate) const NOSCRIPT: Flags = 1 << 4;
@@ -25,6 +30,12 @@ pub(crate) const SKIP_SLOWLOG: Flags = 1 << 11;
 pub(crate) const NO_ASYNC_LOADING: Flags = 1 << 12;
 
 pub(crate) const PUBSUB: Flags = 1 << 13;
+/// MONITOR would show the commands inside it.
+pub(crate) const SKIP_MONITOR: Flags = 1 << 15;
+/// It may name no key.
+pub(crate) const NO_MANDATORY_KEYS: Flags = 1 << 16;
+/// It does not say that it writes, but may.
+pub(crate) const MAY_WRITE: Flags = 1 << 17;
 /// The names of sharded channels have the place of keys, but are none.
 pub(crate) const NOT_KEY: Flags = 1 << 29;
 
@@ -33,11 +44,13 @@ pub(crate) const KEYSPACE: Flags = 1 << 32;
 pub(crate) const CONNECTION: Flags = 1 << 33;
 pub(crate) const ADMINISTRATION: Flags = 1 << 35;
 
-pub(crate) const VARYING_ORDER: Flags = 1 << 41;
 pub(crate) const ALL_NODES: Flags = 1 << 42;
 pub(crate) const ALL_SHARDS: Flags = 1 << 43;
 pub(crate) const SPECIAL_REQUEST: Flags = 1 << 45;
 pub(crate) const SPECIAL_RESPONSE: Flags = 1 << 49;
+
+pub(crate) const ALL_OF: Flags = 1 << 54;
+pub(crate) const ONE_SUCCEEDED: Flags = 1 << 55;
 
 /// Runs at once, even between MULTI and EXEC.
 pub(crate) const NEVER_QUEUED: Flags = 1 << 60;
@@ -65,8 +78,11 @@ const COMMAND_FLAGS: &Names = &[
     (ADMIN, "admin"),
     (PUBSUB, "pubsub"),
     (NOSCRIPT, "noscript"),
+    (BLOCKING, "blocking"),
     (LOADING, "loading"),
     (STALE, "stale"),
+    (SKIP_MONITOR, "skip_monitor"),
+    (NO_MANDATORY_KEYS, "no_mandatory_keys"),
     (FAST, "fast"),
     (NO_AUTH, "no_auth"),
     (ALLOW_BUSY, "allow_busy"),
@@ -96,30 +112,37 @@ const TIPS: &Names = &[
     (MULTI_SHARD, "request_policy:multi_shard"),
     (SPECIAL_REQUEST, "request_policy:special"),
     (ALL_SUCCEEDED, "response_policy:all_succeeded"),
+    (ONE_SUCCEEDED, "response_policy:one_succeeded"),
+    (ALL_OF, "response_policy:agg_logical_and"),
     (SUM, "response_policy:agg_sum"),
     (MINIMUM, "response_policy:agg_min"),
     (SPECIAL_RESPONSE, "response_policy:special"),
 ];
 
-/// The ACL categories with at least one command here.
-pub(crate) const CATEGORIES: [&str; 12] = [
+/// The ACL categories.
+pub(crate) const CATEGORIES: [&str; 21] = [
     "keyspace",
     "read",
     "write",
+    "set",
+    "sortedset",
+    "list",
+    "hash",
     "string",
     "bitmap",
+    "hyperloglog",
+    "geo",
+    "stream",
+    "pubsub",
     "admin",
     "fast",
     "slow",
+    "blocking",
     "dangerous",
     "connection",
     "transaction",
-    "pubsub",
+    "scripting",
 ];
-
-/// The ACL categories of Redis without a command here.
-pub(crate) const EMPTY_CATEGORIES: [&str; 9] =
-    ["blocking", "geo", "hash", "hyperloglog", "list", "scripting", "set", "sortedset", "stream"];
 
 fn named(names: &Names, flags: Flags) -> Vec<&'static str> {
     names.iter().filter(|(bit, _)| flags & bit != 0).map(|(_, name)| *name).collect()
@@ -146,11 +169,44 @@ impl Spec {
 
     pub(crate) fn flag_names(&self) -> Vec<&'static str> {
         named(COMMAND_FLAGS, self.flags)
+            .into_iter()
+            .chain(self.has_movable_keys().then_some("movablekeys"))
+            .collect()
     }
 
-    /// The keys and the names of their use, in one part or two: the first key can have another use than the others.
-    pub(crate) fn key_uses(&self) -> Vec<(Keys, Vec<&'static str>)> {
-        self.key_flags().into_iter().map(|(keys, flags)| (keys, named(KEY_FLAGS, flags))).collect()
+    /// The places of the keys with the steps between them, and the names of their use.
+    pub(crate) fn key_uses(&self) -> Vec<((Find, i64), Vec<&'static str>)> {
+        if !self.key_specs.is_empty() {
+            return self
+                .key_specs
+                .iter()
+                .map(|(find, flags)| ((*find, 1), named(KEY_FLAGS, *flags)))
+                .collect();
+        }
+        let of_part = |(keys, flags): (Keys, Flags)| {
+            ((Find::Range(keys.first as usize, keys.last), keys.step), named(KEY_FLAGS, flags))
+        };
+        self.key_flags().into_iter().map(of_part).collect()
+    }
+
+    /// The keys that a command names, each with its use.
+    fn used_keys<'c>(&self, command: &'c Command) -> Vec<(&'c Bytes, Flags)> {
+        if !self.key_specs.is_empty() {
+            let of_spec = |(find, flags): &KeySpec| {
+                find.indices(command).into_iter().filter_map(|at| command.get(at)).zip(repeat(*flags))
+            };
+            return self.key_specs.iter().flat_map(of_spec).collect();
+        }
+        let exact = self.exact_flags(command);
+        self.key_flags()
+            .into_iter()
+            .flat_map(|(keys, flags)| keys_at(keys, command).zip(repeat(exact.unwrap_or(flags))))
+            .collect()
+    }
+
+    /// The same, with the names of the uses.
+    pub(crate) fn named_uses<'c>(&self, command: &'c Command) -> Vec<(&'c Bytes, Vec<&'static str>)> {
+        self.used_keys(command).into_iter().map(|(key, flags)| (key, named(KEY_FLAGS, flags))).collect()
     }
 
     fn key_flags(&self) -> Vec<(Keys, Flags)> {
@@ -182,26 +238,33 @@ impl Spec {
         }
     }
 
-    /// The names of that use.
-    pub(crate) fn exact_use(&self, command: &Command) -> Option<Vec<&'static str>> {
-        self.exact_flags(command).map(|flags| named(KEY_FLAGS, flags))
-    }
-
     /// The keys that a command names, and the permission that each of them needs.
     pub(crate) fn needs<'c>(&self, command: &'c Command) -> Vec<(&'c [u8], KeyUse)> {
-        if self.has(NOT_KEY) {
-            return Vec::new();
-        }
-        let exact = self.exact_flags(command);
-        let of_part = |(keys, flags): (Keys, Flags)| {
-            let flags = exact.unwrap_or(flags);
+        let of_key = |(key, flags): (&'c Bytes, Flags)| {
             let used = KeyUse { reads: flags & ACCESS != 0, writes: flags & (UPDATE | INSERT | DELETE) != 0 };
             // A service may name no use.
             let is_unnamed = used == KeyUse::default() && flags & WRITE != 0;
-            let used = if is_unnamed { KeyUse::BOTH } else { used };
-            keys_at(keys, command).map(move |key| (key.as_ref(), used))
+            (key.as_ref(), if is_unnamed { KeyUse::BOTH } else { used })
         };
-        self.key_flags().into_iter().flat_map(of_part).collect()
+        if self.has(NOT_KEY) { Vec::new() } else { self.used_keys(command).into_iter().map(of_key).collect() }
+    }
+
+    /// Checks whether a user may run a command in a bucket.
+    pub(crate) fn check(
+        &self,
+        caller: &Caller,
+        bucket: Option<BucketId>,
+        command: &Command,
+    ) -> Result<(), Denied> {
+        let (categories, first) =
+            (self.categories(), command.get(self.name.split('|').count()).map(AsRef::as_ref));
+        let (keys, channels) = (self.needs(command), channels(self, command));
+        caller.check(&Demand {
+            command: Named { name: &self.name, categories: &categories, first },
+            bucket,
+            keys: &keys,
+            channels: &channels,
+        })
     }
 
     pub(crate) fn tips(&self) -> Vec<&'static str> {
@@ -220,19 +283,34 @@ impl Spec {
             CommandGroup::Generic => Some("keyspace"),
             CommandGroup::Connection => Some("connection"),
             CommandGroup::Transactions => Some("transaction"),
+            CommandGroup::Typed(Group::SortedSet) => Some("sortedset"),
+            CommandGroup::Typed(Group::Generic) => None,
+            CommandGroup::Typed(_) | CommandGroup::Scripting => Some(self.group.name()),
             CommandGroup::Server | CommandGroup::Cluster | CommandGroup::PubSub | CommandGroup::Service => {
                 None
             }
         };
         let from_flags = [
             (WRITE, "write"),
-            (READONLY, "read"),
+            // The commands inside a script need that right, and the script does not.
+            (if self.group == CommandGroup::Scripting { 0 } else { READONLY }, "read"),
+            (BLOCKING, "blocking"),
             (PUBSUB, "pubsub"),
             (ADMIN | ADMINISTRATION, "admin"),
             (ADMIN | ADMINISTRATION | DANGEROUS, "dangerous"),
         ];
         let speed = if self.has(FAST) { "fast" } else { "slow" };
-        subject.into_iter().chain(named(&from_flags, self.flags)).chain([speed]).collect()
+        let sorted: &[&str] = if self.group == CommandGroup::Typed(Group::Generic) {
+            &["set", "sortedset", "list"]
+        } else {
+            &[]
+        };
+        subject
+            .into_iter()
+            .chain(sorted.iter().copied())
+            .chain(named(&from_flags, self.flags))
+            .chain([speed])
+            .collect()
     }
 }
 

@@ -1,7 +1,7 @@
 //! The grammar for the arguments of a command. The arity and the positions of keys follow from it.
 //!
-//! A `lower-case` word is an argument. An `UPPER-CASE` word is a literal token, alone or before its argument. `[...]`
-//! is optional, `a | b` is a choice, `(...)` is a group, and `...` after an item means that it may repeat.
+//! A `lower-case` word is an argument. An `UPPER-CASE` word or one of `*$=~` is a literal token, alone or before its
+//! argument. `[...]` is optional, `a | b` is a choice, `(...)` is a group, and `...` after an item means that it may repeat.
 
 /// One argument, as COMMAND DOCS describes it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -44,7 +44,7 @@ impl Keys {
 const TYPES: [(&str, &[&str]); 5] = [
     ("key", &["key", "key1", "key2", "newkey", "source", "destination", "destkey"]),
     ("pattern", &["pattern"]),
-    ("double", &["decimal"]),
+    ("double", &["decimal", "height", "latitude", "longitude", "radius", "score", "weight", "width"]),
     ("unix-time", &["unix-time-seconds", "unix-time-milliseconds"]),
     (
         "integer",
@@ -63,6 +63,9 @@ const TYPES: [(&str, &[&str]); 5] = [
             "length",
             "maxage",
             "milliseconds",
+            "limit",
+            "numfields",
+            "numkeys",
             "numreplicas",
             "offset",
             "port",
@@ -71,6 +74,7 @@ const TYPES: [(&str, &[&str]); 5] = [
             "seconds",
             "slot",
             "start",
+            "stop",
             "timeout",
             "ttl",
             "version",
@@ -146,7 +150,9 @@ fn read_item(rest: &mut &[&str]) -> Argument {
             inner.is_optional |= *word == "[";
             inner
         }
-        token if token.starts_with(|letter: char| letter.is_ascii_uppercase()) => read_token(token, rest),
+        token if token.starts_with(|letter: char| letter.is_ascii_uppercase() || "*$=~".contains(letter)) => {
+            read_token(token, rest)
+        }
         name => {
             let kind =
                 TYPES.iter().find(|(_, names)| names.contains(&name)).map_or("string", |(kind, _)| *kind);

@@ -102,7 +102,7 @@ impl Cell<'_> {
     }
 
     /// The register or tombstone that wins among the siblings.
-    fn base(&self) -> Option<&Sibling<'_>> {
+    pub(super) fn base(&self) -> Option<&Sibling<'_>> {
         let is_base = |sibling: &&Sibling<'_>| !matches!(sibling.content, Content::Sum(_));
         let bases = self.siblings.iter().filter(is_base);
         bases.max_by_key(|sibling| (sibling.stamp, sibling.dot))

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use slipring_model::record_name;
 
 use super::{Cells, Change, Subcells};
+use crate::cell::Kind;
 
 /// The cells of other keys, by the names of their headers.
 pub(super) type Others<'c> = BTreeMap<Bytes, Cells<'c>>;
@@ -32,6 +33,15 @@ impl<'c> Cells<'c> {
         let other = other.expect("a request uses only keys in its footprint");
         other.rules = rules;
         other
+    }
+
+    /// Whether this key or another one in the footprint is a collection of Redis.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn has_collection(&self) -> bool {
+        let mut all =
+            std::iter::once(self).chain(self.beside.iter().flat_map(|beside| beside.others.values()));
+        all.any(|cells| cells.kind() != Kind::String)
     }
 
     /// Takes the changes of other keys, by the names of their headers.

@@ -14,6 +14,12 @@ pub const DENYOOM: Flags = 1 << 2;
 /// The command is quick, and takes no longer with a large value.
 pub const FAST: Flags = 1 << 7;
 
+/// The command may wait for a change of its keys.
+#[doc(hidden)]
+pub const BLOCKING: Flags = 1 << 14;
+/// Repeated calls may have the same elements in another order.
+pub const VARYING_ORDER: Flags = 1 << 41;
+
 /// The command reads the value of its keys.
 pub const RO: Flags = 1 << 20;
 /// The command changes a value.

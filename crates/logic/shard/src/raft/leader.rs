@@ -99,6 +99,13 @@ impl Raft {
         peers.into_iter().flat_map(BTreeMap::keys).copied()
     }
 
+    /// A message that only keeps followers from an election. The owner sends it while it is too busy for the machine.
+    #[must_use]
+    pub fn heartbeat(&self) -> crate::Envelope {
+        let (previous, _) = self.applied();
+        self.envelope(Message::Append { previous, entries: Vec::new(), commit: self.applied, round: 0 })
+    }
+
     /// The lowest index that a follower has synced, among those that answer.
     #[must_use]
     pub fn slowest_follower(&self) -> Option<u64> {

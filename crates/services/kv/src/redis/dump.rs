@@ -26,7 +26,7 @@ pub(super) const COMMANDS: &[RedisCommand<Kv>] = &[
         "key ttl serialized-value [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ frequency]",
         DIFFERS | GENERIC | OVERWRITES | DENYOOM | DANGEROUS,
         restore,
-        ("2.6.0", "Writes a value from DUMP, if it is a string."),
+        ("2.6.0", "Writes a value from DUMP. A quorum bucket takes only strings."),
     ),
 ];
 
@@ -82,7 +82,9 @@ fn restore(call: &RedisCall<'_>) -> Made {
         Response::InvalidPayload(invalid) => error(match invalid {
             InvalidPayload::Checksum => "ERR DUMP payload version or checksum are wrong",
             InvalidPayload::Value => "ERR Bad data format",
-            InvalidPayload::Type => "ERR the payload is no string, and this server has only strings",
+            InvalidPayload::Type => {
+                "ERR the payload is no string, and this bucket has only strings; use a strong bucket"
+            }
         }),
         other => ok(other),
     })

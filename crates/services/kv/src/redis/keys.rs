@@ -109,7 +109,7 @@ fn delete() -> Made {
 }
 
 fn exists() -> Made {
-    read(|found| Integer(found.is_some().into()))
+    ask(Request::Get, |response| Integer((response != Response::Value(None)).into()))
 }
 
 /// The name of the encoding that Redis would choose.

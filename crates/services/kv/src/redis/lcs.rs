@@ -75,8 +75,16 @@ impl Options {
 }
 
 fn compare(call: &RedisCall<'_>) -> Made {
-    let options = Options::read(call)?;
+    // Redis checks the kinds of the keys before the options.
+    let options = Options::read(call);
     ask(Request::GetWith { keys: vec![call.bytes(0)] }, move |response| {
+        if response == Response::OTHER_KIND {
+            return error("ERR The specified keys must contain string values");
+        }
+        let options = match options {
+            Ok(options) => options,
+            Err(invalid) => return invalid,
+        };
         let Response::Values(found) = response else { return refusal(&response) };
         let mut values =
             found.into_iter().map(|found| found.map_or_else(Bytes::new, |found: Found| found.value));

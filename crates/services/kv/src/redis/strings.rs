@@ -80,7 +80,11 @@ pub(super) const COMMANDS: &[RedisCommand<Kv>] = &[
         "mget",
         "key...",
         GETS | FAST | MULTI_SHARD,
-        |_| ask(Request::Get, value),
+        |_| {
+            ask(Request::Get, |response| {
+                if response == Response::OTHER_KIND { RedisReply::Null } else { value(response) }
+            })
+        },
         ("1.0.0", "Returns the values of several keys."),
     ),
     command(

@@ -4,9 +4,12 @@
 //! Otherwise the run repeats earlier output: the first three bits and perhaps another byte give its length, the other five
 //! bits and the last byte its distance.
 
+/// A run of three bytes repeats at most 264 bytes.
+const RATIO_MAX: usize = 88;
+
 /// Decompresses data that has `length` bytes when it is whole. Returns `None` if the data is invalid.
-pub(crate) fn decompress(mut data: &[u8], length: usize) -> Option<Vec<u8>> {
-    let mut output = Vec::new();
+pub(super) fn decompress(mut data: &[u8], length: usize) -> Option<Vec<u8>> {
+    let mut output = Vec::with_capacity(length.min(data.len().saturating_mul(RATIO_MAX)));
     while let Some((&first, rest)) = data.split_first() {
         data = if first < 32 {
             let (run, rest) = rest.split_at_checked(usize::from(first) + 1)?;

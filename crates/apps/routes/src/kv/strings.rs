@@ -1,0 +1,11 @@
+//! These routes serve only strings.
+
+use slipring_kv::Response;
+use slipring_model::{Error, ErrorKind};
+
+/// Turns the response for a collection into an error.
+pub(crate) fn of_string(response: Response) -> Result<Response, Error> {
+    let message =
+        "the key is a hash, list, set, sorted set or stream; nothing was done: use it on the Redis port";
+    if response == Response::OTHER_KIND { Err(Error::new(ErrorKind::Invalid, message)) } else { Ok(response) }
+}

@@ -1,0 +1,65 @@
+//! Requests that may run for long, such as scripts.
+//!
+//! Such a request first runs like any other. If it needs more than a moment, it begins again on a thread without other tasks, and the
+//! timer of the shard sends the heartbeats. The first attempt has had no effect, because changes join the draft only at the end.
+
+use std::cell::Cell;
+use std::time::Duration;
+
+use slipring_model::{Error, ErrorKind, Moment};
+use slipring_requests::LocalNode;
+use slipring_tasks::{block_in_place, warn_limited};
+
+use super::{Replica, Scene};
+use crate::message::Body;
+use crate::queues::Busy;
+
+/// The time of the first attempt.
+const MOMENT: Duration = Duration::from_millis(5);
+/// A request may notice its limit late. After so much more time, the disk may hang, and another replica should lead.
+const GRACE: Duration = Duration::from_secs(3);
+
+/// Fails once a moment has passed since `began`.
+pub(crate) fn check_moment(local: &LocalNode, began: Moment) -> Result<(), Error> {
+    match local.now().since(began) < MOMENT {
+        true => Ok(()),
+        false => {
+            Err(Error::unavailable("the request needs the leader of its shard; nothing was done: try again"))
+        }
+    }
+}
+
+impl Replica {
+    /// Calls `run` once or twice, with the check of its time.
+    pub(super) fn run_long<R>(
+        &self,
+        scene: &Scene<'_>,
+        mut run: impl FnMut(&dyn Fn() -> Result<(), Error>) -> Result<R, Error>,
+    ) -> Result<R, Error> {
+        let (local, queues) = (scene.local, &scene.shard.queues);
+        let (began, is_long) = (local.now(), Cell::new(false));
+        let first = run(&|| check_moment(local, began).inspect_err(|_| is_long.set(true)));
+        if !is_long.get() {
+            return first;
+        }
+        // The requests behind this one keep half of their time.
+        let limit = local.timeouts.request / 2;
+        let (heartbeat, followers) = (Body::Raft(self.raft.heartbeat()), self.raft.followers().collect());
+        queues.lock().busy = Some(Box::new(Busy { heartbeat, followers, until: began.after(limit + GRACE) }));
+        let check_time =
+            || if local.now().since(began) < limit { Ok(()) } else { Err(too_long(scene, limit)) };
+        let result = block_in_place(|| run(&check_time));
+        queues.lock().busy = None;
+        result
+    }
+}
+
+fn too_long(scene: &Scene<'_>, limit: Duration) -> Error {
+    scene.shard.site.metrics.long_runs_stopped.inc();
+    warn_limited!(bucket = %scene.bucket.name, "a script or command was stopped at its time limit");
+    let message = format!(
+        "the script or command was stopped after {} ms, half of the time limit of requests; nothing was done: let it do less at once",
+        limit.as_millis()
+    );
+    Error::new(ErrorKind::Invalid, message)
+}

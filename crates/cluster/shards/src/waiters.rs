@@ -1,0 +1,105 @@
+//! Clients that wait for a change of keys, as the leader of their shard knows them.
+//!
+//! Waiters stay out of the log. A woken waiter sends an ordinary request, and every waiter does so once a second. So a wake-up that is
+//! lost costs only time.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use slipring_service::keyspace::{Wait, Waiter};
+
+/// A waiter that has not asked again for so many ticks is gone.
+const LIFE_TICKS: u64 = 30;
+
+#[derive(Default)]
+pub(crate) struct Waiters {
+    /// By the name of a header, and by whether they are exclusive.
+    by_key: BTreeMap<(Bytes, bool), BTreeSet<Waiter>>,
+    /// Each with the tick of its request.
+    all: BTreeMap<Waiter, (Wait, u64)>,
+    ticks: u64,
+}
+
+impl Waiters {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.all.is_empty()
+    }
+
+    pub(crate) fn add(&mut self, wait: Wait) {
+        self.remove(&wait.waiter);
+        for name in &wait.names {
+            self.by_key.entry((name.clone(), wait.is_exclusive)).or_default().insert(wait.waiter);
+        }
+        self.all.insert(wait.waiter, (wait, self.ticks));
+    }
+
+    /// Removes the waiters that a change of a key wakes: all that only read, and the oldest of the others if it can take data. Its own
+    /// change then wakes the next.
+    pub(crate) fn take_woken(&mut self, name: &Bytes, has_value: bool) -> Vec<Waiter> {
+        let of = |is_exclusive| self.by_key.get(&(name.clone(), is_exclusive)).into_iter().flatten().copied();
+        let woken: Vec<Waiter> = of(false).chain(of(true).take(has_value.into())).collect();
+        woken.iter().for_each(|waiter| self.remove(waiter));
+        woken
+    }
+
+    pub(crate) fn tick(&mut self) {
+        self.ticks += 1;
+        if self.ticks.is_multiple_of(LIFE_TICKS / 3) {
+            let old = self.all.iter().filter(|(_, (_, tick))| tick + LIFE_TICKS < self.ticks);
+            old.map(|(waiter, _)| *waiter).collect::<Vec<_>>().iter().for_each(|waiter| self.remove(waiter));
+        }
+    }
+
+    fn remove(&mut self, waiter: &Waiter) {
+        let Some((wait, _)) = self.all.remove(waiter) else { return };
+        for key in wait.names.into_iter().map(|name| (name, wait.is_exclusive)) {
+            if self.by_key.get_mut(&key).is_some_and(|waiters| waiters.remove(waiter) && waiters.is_empty()) {
+                self.by_key.remove(&key);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use slipring_model::NodeId;
+
+    use super::*;
+
+    fn wait(since_ms: u64, names: &[&'static str], is_exclusive: bool) -> Wait {
+        let waiter = Waiter { since_ms, node: NodeId(Default::default()), number: 0 };
+        Wait { waiter, names: names.iter().map(|name| Bytes::from(*name)).collect(), is_exclusive }
+    }
+
+    fn woken(waiters: &mut Waiters, name: &'static str, has_value: bool) -> Vec<u64> {
+        waiters.take_woken(&name.into(), has_value).iter().map(|waiter| waiter.since_ms).collect()
+    }
+
+    #[test]
+    fn change_wakes_all_readers_and_the_oldest_taker() {
+        let mut waiters = Waiters::default();
+        let waits = [
+            wait(3, &["a"], true),
+            wait(2, &["a", "b"], true),
+            wait(4, &["a"], false),
+            wait(5, &["a"], false),
+        ];
+        waits.into_iter().for_each(|wait| waiters.add(wait));
+        assert_eq!(woken(&mut waiters, "a", true), [4, 5, 2]);
+        assert_eq!(woken(&mut waiters, "b", true), [0; 0], "a woken waiter leaves all its keys");
+        assert_eq!(woken(&mut waiters, "a", false), [0; 0]);
+        assert_eq!(woken(&mut waiters, "a", true), [3]);
+        assert!(waiters.is_empty() && waiters.by_key.is_empty());
+    }
+
+    #[test]
+    fn waiter_that_stops_asking_is_forgotten() {
+        let mut waiters = Waiters::default();
+        waiters.add(wait(1, &["a"], true));
+        for _ in 0..2 * LIFE_TICKS {
+            waiters.add(wait(2, &["a"], true));
+            waiters.tick();
+        }
+        assert_eq!(woken(&mut waiters, "a", true), [2]);
+    }
+}

@@ -1,0 +1,97 @@
+//! A client that waits in a blocking command.
+//!
+//! The connection reads on, so it sees a client that has gone before it takes data for it. A wake-up only makes the command run again.
+//!
+//! Invariant: the wait ends only between two attempts. So no client hears "timed out" while a pop of it may succeed.
+
+use std::time::Duration;
+
+use tokio::io::AsyncRead;
+use tokio::sync::oneshot;
+use tokio::time::{Instant, sleep_until};
+
+use crate::executor::message::Response;
+use crate::input::Input;
+use crate::session::{Blocked, Session, login};
+
+/// The interval of attempts without a wake-up, which an election or a lost message may have swallowed.
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+const UNBLOCKED: &str = "UNBLOCKED client unblocked via CLIENT UNBLOCK";
+
+/// The wait of one command.
+pub(crate) struct Wait {
+    blocked: Box<Blocked>,
+    deadline: Option<Instant>,
+    retry_at: Instant,
+    unblocked: oneshot::Receiver<bool>,
+}
+
+impl Wait {
+    pub(crate) fn begin(session: &Session, blocked: Box<Blocked>) -> Self {
+        let ((sender, unblocked), now) = (oneshot::channel(), Instant::now());
+        *session.registration.client.activity.blocked.lock() = Some(sender);
+        session.show(blocked.spec);
+        let deadline =
+            now.checked_add(Duration::from_millis(blocked.timeout_ms)).filter(|_| blocked.timeout_ms > 0);
+        Self { blocked, deadline, retry_at: now + RETRY_INTERVAL, unblocked }
+    }
+
+    /// Waits for the next event, and handles it. Returns `false` once the wait is over.
+    pub(crate) async fn step(
+        &mut self,
+        session: &mut Session,
+        input: &mut Input,
+        stream: &mut (impl AsyncRead + Unpin),
+    ) -> std::io::Result<bool> {
+        let reads = input.can_read_ahead(session);
+        let goes_on = tokio::select! {
+            biased;
+            is_open = input.read_or_stop(stream, reads) => {
+                session.is_closing |= !is_open?;
+                !session.is_closing
+            }
+            Ok(is_error) = &mut self.unblocked => self.end(session, is_error.then_some(UNBLOCKED)),
+            line = session.pushes.next() => {
+                session.push_line(&line);
+                !session.is_closing
+            }
+            () = sleep_until(self.deadline.map_or(self.retry_at, |deadline| deadline.min(self.retry_at))) => {
+                let is_over = self.deadline.is_some_and(|deadline| deadline <= Instant::now());
+                if is_over { self.end(session, None) } else { self.try_again(session).await }
+            }
+            () = self.blocked.wake_up.next() => self.try_again(session).await,
+        };
+        if !goes_on {
+            session.registration.client.activity.blocked.lock().take();
+        }
+        Ok(goes_on)
+    }
+
+    /// Ends the wait with an error, or as a timeout does.
+    fn end(&mut self, session: &mut Session, error: Option<&str>) -> bool {
+        let mut response = std::mem::take(&mut self.blocked.nothing);
+        error.inspect(|error| response.reply = format!("-{error}\r\n").into());
+        session.end_block(&self.blocked, Ok(response));
+        false
+    }
+
+    /// Returns whether the command has found nothing.
+    async fn try_again(&mut self, session: &mut Session) -> bool {
+        self.retry_at = Instant::now() + RETRY_INTERVAL;
+        if let Some(denial) = login::denial(session, self.blocked.spec, &self.blocked.command) {
+            return self.end(session, Some(&denial));
+        }
+        if session.server.pause.holds(self.blocked.spec) {
+            return true;
+        }
+        // A stall of the node has delayed no request of this command.
+        let stalls = std::mem::replace(&mut session.stalls, session.node.stalls());
+        let result = session.try_again(&self.blocked).await;
+        session.stalls = stalls;
+        if matches!(result, Ok(Response { blocked: Some(_), .. })) {
+            return true;
+        }
+        session.end_block(&self.blocked, result);
+        false
+    }
+}

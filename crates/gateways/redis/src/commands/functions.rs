@@ -1,0 +1,339 @@
+//! FUNCTION and FCALL: libraries of scripts that a strong bucket stores.
+//!
+//! One record of the bucket has all libraries and a version. Each command reads that version, so a node never uses an old library. A
+//! change is a compare-and-set.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use slipring_formats::rdb::{self, Invalid};
+use slipring_model::{Pattern, limits};
+use slipring_resp::Command;
+use slipring_scripts::{Function, Library};
+use slipring_service::keyspace::OWN_RECORD_KEY;
+use slipring_tasks::block_in_place;
+
+use super::row::{Row, family, row};
+use super::scripts::{self, KILLS, READ, RUNS, WRITTEN};
+use super::{argument, help_row, shown, too_many, word};
+use crate::executor::message::{Request, Response, Script, Task};
+use crate::reply::error_text;
+use crate::server::scripts::Functions;
+use crate::session::Handler::{self, Now, Wait};
+use crate::session::Session;
+use crate::spec::flags::*;
+use crate::write::Writer;
+
+pub(super) const ROWS: &[Row] = &[
+    row(
+        "fcall",
+        "function numkeys [key...] [arg...]",
+        RUNS | MAY_WRITE,
+        CALL,
+        ("7.0.0", "Calls a function."),
+    )
+    .with_keys(WRITTEN),
+    row(
+        "fcall_ro",
+        "function numkeys [key...] [arg...]",
+        RUNS | READONLY,
+        CALL,
+        ("7.0.0", "Calls a function that only reads."),
+    )
+    .with_keys(READ),
+    family("function", FUNCTION, ("7.0.0", "Manages the libraries of functions of a bucket.")),
+];
+
+const FUNCTION: &[Row] = &[
+    row("delete", "library-name", CHANGES, MANAGE, ("7.0.0", "Deletes a library.")),
+    row("dump", "", NOSCRIPT, MANAGE, ("7.0.0", "Returns all libraries in the format for FUNCTION RESTORE.")),
+    row("flush", "[ASYNC | SYNC]", CHANGES, MANAGE, ("7.0.0", "Deletes all libraries.")),
+    help_row(0, "7.0.0"),
+    row(
+        "kill",
+        "",
+        KILLS,
+        Now(scripts::kill),
+        ("7.0.0", "Replies NOTBUSY: a script is stopped at its time limit."),
+    ),
+    row(
+        "list",
+        "[LIBRARYNAME pattern] [WITHCODE]",
+        NOSCRIPT | VARYING_ORDER,
+        MANAGE,
+        ("7.0.0", "Describes the libraries."),
+    ),
+    row(
+        "load",
+        "[REPLACE] function-code",
+        CHANGES | DENYOOM | DIFFERS,
+        MANAGE,
+        ("7.0.0", "Stores a library in the selected bucket. Other buckets do not have it."),
+    ),
+    row(
+        "restore",
+        "serialized-value [FLUSH | APPEND | REPLACE]",
+        CHANGES | DENYOOM,
+        MANAGE,
+        ("7.0.0", "Stores the libraries from FUNCTION DUMP."),
+    ),
+    row(
+        "stats",
+        "",
+        NOSCRIPT | ALLOW_BUSY | VARYING | ALL_SHARDS | SPECIAL_RESPONSE,
+        MANAGE,
+        ("7.0.0", "Returns the numbers of libraries and functions."),
+    ),
+];
+
+const CHANGES: Flags = WRITE | NOSCRIPT | ALL_SHARDS | ALL_SUCCEEDED;
+const CALL: Handler = Wait(|session, command| Box::pin(call(session, command)));
+const MANAGE: Handler = Wait(|session, command| {
+    Box::pin(async move {
+        if let Err(error) = manage(session, command).await {
+            session.writer.error(error);
+        }
+    })
+});
+
+/// The most attempts of a change that other changes overtake.
+const ATTEMPTS_MAX: usize = 8;
+
+async fn call(session: &mut Session, command: &Command) {
+    let name = argument(command, 1);
+    let found = current(session).await.and_then(|all| {
+        let mut functions = all
+            .libraries
+            .iter()
+            .flat_map(|library| library.functions.iter().map(move |function| (library, function)));
+        let (library, function) = functions
+            .find(|(_, function)| function.name.as_bytes().eq_ignore_ascii_case(&name))
+            .ok_or("ERR Function not found")?;
+        let keys = scripts::count_keys(command, "ERR Bad number of keys provided")?;
+        let script = Script {
+            code: library.code.clone(),
+            name: function.name.clone().into(),
+            is_function: true,
+            keys,
+            permissions: None,
+        };
+        Ok((script, Some(function.flags)))
+    });
+    scripts::run(session, command, found).await;
+}
+
+async fn manage(session: &mut Session, command: &Command) -> Result<(), String> {
+    let (name, option) = (word(command, 1), word(command, 2));
+    if !session.has_executor() {
+        return Err(session.needs_strong_bucket("function"));
+    }
+    match (name.as_str(), command.len()) {
+        ("load", length) => return load(session, command, length).await,
+        ("restore", 3 | 4) => restore(session, command).await?,
+        ("flush", 3) if option != "sync" && option != "async" => {
+            return Err("ERR FUNCTION FLUSH only supports SYNC|ASYNC option".to_owned());
+        }
+        ("flush", 2 | 3) => change(session, |_| Ok(Vec::new())).await?,
+        ("delete", _) => {
+            let remove = |mut all: Vec<Library>| {
+                all.remove(
+                    all.iter()
+                        .position(|library| library.name == argument(command, 2))
+                        .ok_or("ERR Library not found")?,
+                );
+                Ok(all)
+            };
+            change(session, remove).await?;
+        }
+        ("dump" | "list" | "stats", _) => {
+            let (all, writer) = (current(session).await?, &mut session.writer);
+            match name.as_str() {
+                "dump" => writer.bulk(&payload_of(&all.libraries)),
+                "list" => list(&all.libraries, command, writer)?,
+                _ => stats(&all.libraries, writer),
+            }
+            return Ok(());
+        }
+        _ => {
+            too_many(session, command);
+            return Ok(());
+        }
+    }
+    session.writer.ok();
+    Ok(())
+}
+
+async fn load(session: &mut Session, command: &Command, length: usize) -> Result<(), String> {
+    if let Some(at) = (2..length - 1).find(|at| word(command, *at) != "replace") {
+        return Err(format!(
+            "ERR Unknown option given: {}",
+            String::from_utf8_lossy(shown(&argument(command, at)))
+        ));
+    }
+    let library = block_in_place(|| Library::load(Bytes::copy_from_slice(&argument(command, length - 1))))?;
+    change(session, |all| with(all, &library, length > 3)).await?;
+    session.writer.bulk(library.name.as_bytes());
+    Ok(())
+}
+
+async fn restore(session: &mut Session, command: &Command) -> Result<(), String> {
+    let policy = if command.len() == 4 { word(command, 3) } else { "append".to_owned() };
+    if !matches!(policy.as_str(), "flush" | "append" | "replace") {
+        return Err(
+            "ERR Wrong restore policy given, value should be either FLUSH, APPEND or REPLACE.".to_owned()
+        );
+    }
+    let libraries = libraries_in(&argument(command, 2))?;
+    let add = |mut all: Vec<Library>| {
+        all.retain(|_| policy != "flush");
+        libraries.iter().try_fold(all, |all, library| with(all, library, policy == "replace"))
+    };
+    change(session, add).await
+}
+
+/// The libraries with one more.
+fn with(mut all: Vec<Library>, new: &Library, replaces: bool) -> Result<Vec<Library>, String> {
+    if !replaces && all.iter().any(|library| library.name == new.name) {
+        return Err(format!("ERR Library '{}' already exists", new.name));
+    }
+    all.retain(|library| library.name != new.name);
+    let is_taken = |function: &&Function| {
+        all.iter()
+            .flat_map(|library| &library.functions)
+            .any(|known| known.name.eq_ignore_ascii_case(&function.name))
+    };
+    if let Some(function) = new.functions.iter().find(is_taken) {
+        return Err(format!("ERR Function {} already exists", function.name));
+    }
+    all.push(new.clone());
+    Ok(all)
+}
+
+fn payload_of(libraries: &[Library]) -> Vec<u8> {
+    rdb::dump_libraries(&libraries.iter().map(|library| library.code.clone()).collect::<Vec<_>>())
+}
+
+fn libraries_in(payload: &[u8]) -> Result<Vec<Library>, String> {
+    let codes =
+        rdb::restore_libraries(payload, 2 * limits::VALUE_BYTES_MAX).map_err(|invalid| match invalid {
+            Invalid::Checksum => "ERR DUMP payload version or checksum are wrong",
+            Invalid::Type => "ERR given type is not a function",
+            Invalid::Value | Invalid::TooLarge => "ERR Failed loading library payload",
+        })?;
+    block_in_place(|| codes.into_iter().map(Library::load).collect())
+}
+
+async fn ask(session: &mut Session, task: Task) -> Result<Response, String> {
+    let request = Request {
+        is_read: matches!(task, Task::ReadFunctions { .. }),
+        task,
+        words: Vec::new(),
+        is_resp3: false,
+    };
+    session.send(Bytes::from_static(OWN_RECORD_KEY), request).await.map_err(|error| error_text(&error))
+}
+
+/// The libraries of the selected bucket.
+async fn current(session: &mut Session) -> Result<Arc<Functions>, String> {
+    let known = session.server.scripts.functions.lock().get(&session.bucket).cloned().unwrap_or_default();
+    let Response { version, reply, .. } = ask(session, Task::ReadFunctions { unless: known.version }).await?;
+    if version == known.version {
+        return Ok(known);
+    }
+    let functions = Arc::new(Functions {
+        version,
+        libraries: if reply.is_empty() { Vec::new() } else { libraries_in(&reply)? },
+    });
+    let mut copies = session.server.scripts.functions.lock();
+    copies.retain(|bucket, _| session.node.has_bucket(*bucket));
+    copies.insert(session.bucket, Arc::clone(&functions));
+    Ok(functions)
+}
+
+async fn change(
+    session: &mut Session,
+    change: impl Fn(Vec<Library>) -> Result<Vec<Library>, String>,
+) -> Result<(), String> {
+    for _ in 0..ATTEMPTS_MAX {
+        let before = current(session).await?;
+        let payload = payload_of(&change(before.libraries.clone())?);
+        if payload.len() > limits::VALUE_BYTES_MAX {
+            return Err(
+                "ERR the libraries of a bucket have at most 16 MiB; nothing was changed: delete some"
+                    .to_owned(),
+            );
+        }
+        if ask(session, Task::WriteFunctions { instead_of: before.version, payload: payload.into() })
+            .await?
+            .version
+            == before.version
+        {
+            return Ok(());
+        }
+    }
+    Err("CONFLICT other clients keep changing the libraries; nothing was changed: try again".to_owned())
+}
+
+fn list(all: &[Library], command: &Command, writer: &mut Writer) -> Result<(), String> {
+    let (mut pattern, mut has_code, mut at) = (None, false, 2);
+    while at < command.len() {
+        match word(command, at).as_str() {
+            "withcode" if !has_code => has_code = true,
+            "libraryname" if pattern.is_none() => {
+                at += 1;
+                let text = command.get(at).ok_or("ERR library name argument was not given")?;
+                pattern =
+                    Some(Pattern::read(&text.to_ascii_lowercase()).map_err(|error| format!("ERR {error}"))?);
+            }
+            _ => {
+                return Err(format!(
+                    "ERR Unknown argument {}",
+                    String::from_utf8_lossy(shown(&argument(command, at)))
+                ));
+            }
+        }
+        at += 1;
+    }
+    let is_wanted = |library: &&Library| {
+        pattern.as_mut().is_none_or(|pattern| pattern.matches(library.name.to_ascii_lowercase().as_bytes()))
+    };
+    let libraries: Vec<&Library> = all.iter().filter(is_wanted).collect();
+    writer.array(libraries.len());
+    for library in libraries {
+        writer.map(3 + usize::from(has_code));
+        ["library_name", &library.name, "engine", "LUA", "functions"]
+            .iter()
+            .for_each(|text| writer.bulk(text.as_bytes()));
+        writer.array(library.functions.len());
+        for function in &library.functions {
+            writer.map(3);
+            ["name", &function.name, "description"].iter().for_each(|text| writer.bulk(text.as_bytes()));
+            writer.optional(function.description.as_deref());
+            writer.bulk(b"flags");
+            writer.set(function.flags.names().len());
+            function.flags.names().iter().for_each(|flag| writer.simple(flag));
+        }
+        if has_code {
+            writer.bulk(b"library_code");
+            writer.bulk(&library.code);
+        }
+    }
+    Ok(())
+}
+
+fn stats(all: &[Library], writer: &mut Writer) {
+    writer.map(2);
+    writer.bulk(b"running_script");
+    writer.null();
+    writer.bulk(b"engines");
+    writer.map(1);
+    writer.bulk(b"LUA");
+    writer.map(2);
+    for (name, count) in [
+        ("libraries_count", all.len()),
+        ("functions_count", all.iter().map(|library| library.functions.len()).sum()),
+    ] {
+        writer.bulk(name.as_bytes());
+        writer.integer(count as i64);
+    }
+}

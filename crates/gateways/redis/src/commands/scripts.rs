@@ -1,0 +1,173 @@
+//! Commands that run scripts, and that manage those of this node.
+
+use bytes::Bytes;
+use futures::future::OptionFuture;
+use slipring_resp::{Command, decimal};
+use slipring_scripts::Flags as ScriptFlags;
+use slipring_tasks::run_for;
+use slipring_types::{Find, KeySpec};
+
+use super::row::{Row, family, row};
+use super::{NOT_INTEGER, argument, help_row, word};
+use crate::executor::message::{Request, Script, Task};
+use crate::session::Handler::{self, Now, Wait};
+use crate::session::Session;
+use crate::spec::flags::*;
+
+pub(super) const ROWS: &[Row] = &[
+    row(
+        "eval",
+        "script numkeys [key...] [arg...]",
+        RUNS | MAY_WRITE | DIFFERS,
+        EVAL,
+        ("2.6.0", "Runs a script. One that exceeds a limit is stopped, and has no effect."),
+    )
+    .with_keys(WRITTEN),
+    row(
+        "eval_ro",
+        "script numkeys [key...] [arg...]",
+        RUNS | READONLY,
+        EVAL,
+        ("7.0.0", "Runs a script that only reads."),
+    )
+    .with_keys(READ),
+    row(
+        "evalsha",
+        "sha1 numkeys [key...] [arg...]",
+        RUNS | MAY_WRITE,
+        EVAL,
+        ("2.6.0", "Runs a script that this node knows."),
+    )
+    .with_keys(WRITTEN),
+    row(
+        "evalsha_ro",
+        "sha1 numkeys [key...] [arg...]",
+        RUNS | READONLY,
+        EVAL,
+        ("7.0.0", "Runs such a script that only reads."),
+    )
+    .with_keys(READ),
+    family("script", SCRIPT, ("2.6.0", "Manages the scripts of this node.")),
+];
+
+const SCRIPT: &[Row] = &[
+    row(
+        "debug",
+        "(YES | SYNC | NO)",
+        NOSCRIPT,
+        Now(debug),
+        ("3.2.0", "Is refused: a debugger would stop all clients of a shard; use redis.log."),
+    ),
+    row(
+        "exists",
+        "sha1...",
+        NOSCRIPT | ALL_SHARDS | ALL_OF,
+        Now(exists),
+        ("2.6.0", "Returns for each digest whether this node knows its script."),
+    ),
+    row("flush", "[ASYNC | SYNC]", EVERYWHERE, Now(flush), ("2.6.0", "Forgets all scripts of this node.")),
+    help_row(0, "5.0.0"),
+    row("kill", "", KILLS, Now(kill), ("2.6.0", "Replies NOTBUSY: a script is stopped at its time limit.")),
+    row(
+        "load",
+        "script",
+        EVERYWHERE | STALE,
+        Now(load),
+        ("2.6.0", "Gives a script to this node. Returns its digest."),
+    ),
+];
+
+const EVAL: Handler = Wait(|session, command| Box::pin(eval(session, command)));
+const EVERYWHERE: Flags = NOSCRIPT | ALL_NODES | ALL_SUCCEEDED;
+pub(super) const RUNS: Flags = NOSCRIPT | STALE | SKIP_MONITOR | NO_MANDATORY_KEYS;
+pub(super) const KILLS: Flags = DIFFERS | NOSCRIPT | ALLOW_BUSY | ALL_SHARDS | ONE_SUCCEEDED;
+pub(super) const WRITTEN: &[KeySpec] = &[(Find::Counted(2), RW | ACCESS | UPDATE)];
+pub(super) const READ: &[KeySpec] = &[(Find::Counted(2), RO | ACCESS)];
+
+/// The number of keys of a script or a function.
+pub(super) fn count_keys(command: &Command, not_integer: &'static str) -> Result<usize, &'static str> {
+    match usize::try_from(decimal(&argument(command, 2)).ok_or(not_integer)?) {
+        Ok(count) if count > command.len() - 3 => {
+            Err("ERR Number of keys can't be greater than number of args")
+        }
+        count => count.map_err(|_| "ERR Number of keys can't be negative"),
+    }
+}
+
+/// Runs a script or a function, or replies with the error that it was found with.
+pub(super) async fn run(
+    session: &mut Session,
+    command: &Command,
+    found: Result<(Script, Option<ScriptFlags>), String>,
+) {
+    let spec = session.server.catalogue.find(command);
+    let found = found.and_then(|(script, flags)| match flags {
+        Some(flags) if spec.has(READONLY) && !flags.no_writes => {
+            Err("ERR Can not execute a script with write flag using *_ro command.".to_owned())
+        }
+        _ => Ok((script, spec.has(READONLY) || flags.is_some_and(|flags| flags.no_writes))),
+    });
+    let (script, is_read) = match found {
+        Ok(found) => found,
+        Err(error) => return session.in_order(|session| session.writer.error(error)),
+    };
+    let permissions = session.choices.login.limited().map(|caller| caller.permissions(session.bucket));
+    let (words, is_resp3) = (command.iter().skip(3).cloned().collect(), session.writer.is_resp3);
+    let request = Request { task: Task::Script(Script { permissions, ..script }), words, is_resp3, is_read };
+    OptionFuture::from(session.submit(spec, command, request)).await;
+}
+
+pub(super) fn kill(session: &mut Session, _command: &Command) {
+    session.writer.error("NOTBUSY No scripts in execution right now.");
+}
+
+async fn eval(session: &mut Session, command: &Command) {
+    const UNKNOWN: &str = "NOSCRIPT No matching script. Please use EVAL.";
+    let (text, is_digest, scripts) =
+        (argument(command, 1), word(command, 0).starts_with("evalsha"), &session.server.scripts);
+    let keys = if is_digest && text.len() != 40 { Err(UNKNOWN) } else { count_keys(command, NOT_INTEGER) };
+    let found = keys.map_err(str::to_owned).and_then(|keys| {
+        let script = if is_digest {
+            scripts.get(&text).ok_or(UNKNOWN)?
+        } else {
+            run_for(text.len(), || scripts.add(&text, false))?
+        };
+        let name = Bytes::copy_from_slice(&script.sha);
+        Ok((Script { code: script.body, name, is_function: false, keys, permissions: None }, script.flags))
+    });
+    run(session, command, found).await;
+}
+
+fn load(session: &mut Session, command: &Command) {
+    let body = argument(command, 2);
+    match run_for(body.len(), || session.server.scripts.add(&body, true)) {
+        Ok(script) => session.writer.bulk(&script.sha),
+        Err(error) => session.writer.error(error),
+    }
+}
+
+fn exists(session: &mut Session, command: &Command) {
+    session.writer.array(command.len() - 2);
+    command
+        .iter()
+        .skip(2)
+        .for_each(|sha| session.writer.integer(session.server.scripts.get(sha).is_some().into()));
+}
+
+fn flush(session: &mut Session, command: &Command) {
+    if !matches!((command.len(), word(command, 2).as_str()), (2, _) | (3, "async" | "sync")) {
+        return session.writer.error("ERR SCRIPT FLUSH only support SYNC|ASYNC option");
+    }
+    session.server.scripts.clear();
+    session.writer.ok();
+}
+
+fn debug(session: &mut Session, command: &Command) {
+    match word(command, 2).as_str() {
+        "no" => session.writer.ok(),
+        "yes" | "sync" => session.writer.error(
+            "ERR SCRIPT DEBUG is not supported: a debugger would stop all clients of a shard; use redis.log",
+        ),
+        _ => session.writer.error("ERR Use SCRIPT DEBUG YES/SYNC/NO"),
+    }
+}

@@ -1,0 +1,103 @@
+//! The executor: the service that runs commands for collections, and scripts, on the leader of a shard.
+//!
+//! A request is a whole command, and its response is the encoded reply. The client's node has checked the command and its named keys.
+//! A request says the permissions of its client for all other keys, so no other gateway may reach this service.
+
+mod host;
+pub(crate) mod message;
+
+use std::sync::OnceLock;
+
+use bytes::{Buf, Bytes};
+use slipring_model::{Error, ErrorKind};
+use slipring_service::keyspace::Keyspace;
+use slipring_service::{Access, Cells, Consistency, Context, Service};
+use slipring_types::{Client, Effects};
+
+use crate::spec::catalogue::Catalogue;
+use message::{Request, Response, Task};
+
+pub(crate) static EXECUTOR: Executor = Executor { catalogue: OnceLock::new() };
+
+pub(crate) struct Executor {
+    /// The built-in commands. Set before a node has the service.
+    pub(crate) catalogue: OnceLock<&'static Catalogue>,
+}
+
+impl Service for Executor {
+    type Request = Request;
+    type Response = Response;
+
+    const NAME: &'static str = "redis commands";
+    const NEEDS: Consistency = Consistency::Linearizable;
+    const SHARES: Option<&'static str> = Some("kv");
+    const IS_ON_DEMAND: bool = true;
+
+    fn access(&self, request: &Request) -> Access {
+        if request.is_read { Access::Read } else { Access::ReadModifyWrite }
+    }
+
+    fn execute(&self, _: &Context, _: Request, _: &mut Cells<'_>) -> Response {
+        unreachable!("a service that finds its own keys gets no cells")
+    }
+
+    fn execute_on_demand(&self, request: &Request, keys: &Keyspace<'_>) -> Result<Response, Error> {
+        let catalogue = self.catalogue.get().expect("a node has the service only after that");
+        let (mut response, mut effects, mut reply) =
+            (Response::default(), Effects::default(), Vec::with_capacity(32));
+        match &request.task {
+            Task::Command { waiter, is_retry, is_limited } => {
+                let client = Client {
+                    is_resp3: request.is_resp3,
+                    waiter: *waiter,
+                    is_retry: *is_retry,
+                    is_limited: *is_limited,
+                };
+                let words = request.words.iter().cloned().collect();
+                if !host::run_on_keys(
+                    catalogue.find(&words),
+                    keys,
+                    (&words, client),
+                    &mut effects,
+                    &mut reply,
+                )? {
+                    return Err(Error::new(
+                        ErrorKind::Invalid,
+                        "the leader of the shard does not know the command; upgrade it",
+                    ));
+                }
+            }
+            Task::Script(script) => host::run_script(
+                catalogue,
+                keys,
+                (request, script),
+                (&mut response, &mut effects),
+                &mut reply,
+            )?,
+            Task::ReadFunctions { unless } => {
+                let record = keys.own_record()?;
+                response.version = record.clone().try_get_u64().unwrap_or(0);
+                reply.extend(
+                    record
+                        .get(size_of::<u64>()..)
+                        .filter(|_| response.version != *unless)
+                        .unwrap_or_default(),
+                );
+            }
+            Task::WriteFunctions { instead_of, payload } => {
+                response.version = keys.own_record()?.try_get_u64().unwrap_or(0);
+                if response.version == *instead_of {
+                    keys.put_own_record([&(instead_of + 1).to_be_bytes()[..], payload].concat().into());
+                }
+            }
+        }
+        let Effects { hits, misses, expires_at, blocked } = effects;
+        let blocked = blocked.map(|blocked| (blocked.timeout_ms, blocked.again));
+        Ok(Response { reply: Bytes::from(reply), hits, misses, expires_at, blocked, ..response })
+    }
+
+    fn response_bytes(&self, response: &Response) -> usize {
+        response.reply.len()
+            + response.messages.iter().map(|(topic, message)| topic.name.len() + message.len()).sum::<usize>()
+    }
+}

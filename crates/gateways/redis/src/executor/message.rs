@@ -1,0 +1,63 @@
+//! The requests and responses of the executor. Nodes exchange them, so new variants must come at the end, and fields must not change.
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use slipring_node::Topic;
+use slipring_service::keyspace::Waiter;
+
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct Request {
+    pub(crate) task: Task,
+    /// The command, or the keys and the arguments of a script.
+    pub(crate) words: Vec<Bytes>,
+    pub(crate) is_resp3: bool,
+    pub(crate) is_read: bool,
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) enum Task {
+    /// The fields are those of `slipring_types::Client`.
+    Command {
+        waiter: Option<Waiter>,
+        is_retry: bool,
+        is_limited: bool,
+    },
+    Script(Script),
+    /// The reply is the payload with all libraries of the bucket, unless they have this version.
+    ReadFunctions {
+        unless: u64,
+    },
+    /// Stores such a payload, if the libraries have this version.
+    WriteFunctions {
+        instead_of: u64,
+        payload: Bytes,
+    },
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct Script {
+    pub(crate) code: Bytes,
+    /// The digest of a script, or the name of a function in the code.
+    pub(crate) name: Bytes,
+    pub(crate) is_function: bool,
+    /// So many of the words are keys.
+    pub(crate) keys: usize,
+    /// Those of the client's user, unless it may do everything.
+    pub(crate) permissions: Option<String>,
+}
+
+#[derive(Default, Serialize, Deserialize)]
+pub(crate) struct Response {
+    pub(crate) reply: Bytes,
+    pub(crate) hits: u64,
+    pub(crate) misses: u64,
+    pub(crate) expires_at: Option<u64>,
+    /// If the command has found nothing: its time limit in milliseconds, and the command for its next attempts if that differs.
+    pub(crate) blocked: Option<(u64, Option<Vec<Bytes>>)>,
+    /// The messages that a script has published. They leave after the commit, from the client's node.
+    pub(crate) messages: Vec<(Topic, Bytes)>,
+    /// The first command of a script that its user may not run.
+    pub(crate) denied: Option<Vec<Bytes>>,
+    /// The version of the libraries before the request.
+    pub(crate) version: u64,
+}

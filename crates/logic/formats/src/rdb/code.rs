@@ -1,0 +1,48 @@
+//! The numbers of the format: types of values, and the first bytes of lengths and strings.
+
+pub(super) const STRING: u8 = 0;
+pub(super) const LIST: u8 = 1;
+pub(super) const SET: u8 = 2;
+pub(super) const SORTED_SET_TEXT: u8 = 3;
+pub(super) const HASH: u8 = 4;
+pub(super) const SORTED_SET: u8 = 5;
+pub(super) const HASH_ZIPMAP: u8 = 9;
+pub(super) const LIST_ZIPLIST: u8 = 10;
+pub(super) const SET_INTSET: u8 = 11;
+pub(super) const SORTED_SET_ZIPLIST: u8 = 12;
+pub(super) const HASH_ZIPLIST: u8 = 13;
+pub(super) const LIST_OF_ZIPLISTS: u8 = 14;
+pub(super) const STREAM_1: u8 = 15;
+pub(super) const HASH_LISTPACK: u8 = 16;
+pub(super) const SORTED_SET_LISTPACK: u8 = 17;
+pub(super) const LIST_OF_LISTPACKS: u8 = 18;
+/// Adds the counters behind the lag of a group.
+pub(super) const STREAM_2: u8 = 19;
+pub(super) const SET_LISTPACK: u8 = 20;
+/// Adds the time at which a consumer was active.
+pub(super) const STREAM_3: u8 = 21;
+/// Only the release candidates of Redis 7.4 write this type and the next.
+pub(super) const EXPIRING_HASH_DRAFT: u8 = 22;
+pub(super) const EXPIRING_HASH_LISTPACK_DRAFT: u8 = 23;
+pub(super) const EXPIRING_HASH: u8 = 24;
+pub(super) const EXPIRING_HASH_LISTPACK: u8 = 25;
+/// Adds the state of idempotent producers.
+pub(super) const STREAM_4: u8 = 26;
+/// Adds the entries that XNACK released.
+pub(super) const STREAM_5: u8 = 27;
+
+/// From this type on, Valkey has its own numbers.
+pub(super) const VALKEY_EXPIRING_HASH: u8 = 22;
+
+/// The first byte of a long length.
+pub(super) const LENGTH_32: u8 = 0x80;
+pub(super) const LENGTH_64: u8 = 0x81;
+
+/// The first byte of a string with a special form.
+pub(super) const INTEGER_8: u8 = 0xc0;
+pub(super) const INTEGER_16: u8 = 0xc1;
+pub(super) const INTEGER_32: u8 = 0xc2;
+pub(super) const COMPRESSED: u8 = 0xc3;
+
+/// The latest time at which Redis lets a field expire.
+pub(super) const EXPIRY_MS_MAX: u64 = (1 << 48) - 1;

@@ -1,0 +1,12 @@
+//! Compares the crate with recorded replies of real servers, and gives it random and damaged input.
+
+#![cfg(test)]
+
+mod table;
+
+mod double;
+mod geo;
+mod hyperloglog;
+mod rdb_damage;
+mod rdb_payloads;
+mod rdb_round_trip;

@@ -1,0 +1,71 @@
+//! The kind of a key: a string, or one of Redis' collections.
+//!
+//! A header that is no string says its kind in a baseline with the counter 0, which no write has. So the encoding of cells and their
+//! public fields stay as they are, and the kind travels and merges with its sibling.
+
+use slipring_model::{Actor, Dot};
+
+use super::{Cell, Content};
+
+pub(super) const KIND_DOT: Dot = Dot { actor: Actor::OF_SHARDS, counter: 0 };
+
+/// The kind of a key.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Kind {
+    /// A string, or the value of any other service.
+    #[default]
+    String = 0,
+    /// A list.
+    List = 1,
+    /// A set.
+    Set = 2,
+    /// A sorted set.
+    SortedSet = 3,
+    /// A hash.
+    Hash = 4,
+    /// A stream.
+    Stream = 5,
+}
+
+impl Kind {
+    const COLLECTIONS: [Self; 5] = [Self::List, Self::Set, Self::SortedSet, Self::Hash, Self::Stream];
+
+    /// The name that Redis gives it.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::String => "string",
+            Self::List => "list",
+            Self::Set => "set",
+            Self::SortedSet => "zset",
+            Self::Hash => "hash",
+            Self::Stream => "stream",
+        }
+    }
+}
+
+impl Cell<'_> {
+    /// The kind of the value that wins among the siblings.
+    #[must_use]
+    #[inline]
+    pub fn kind(&self) -> Kind {
+        if self.siblings.iter().all(|sibling| sibling.baselines.is_empty()) {
+            return Kind::String;
+        }
+        let base = self.base().filter(|base| matches!(base.content, Content::Register(_)));
+        let note = base.and_then(|base| base.baselines.iter().find(|(dot, _)| *dot == KIND_DOT));
+        let is_noted = |kind: &Kind| note.is_some_and(|(_, number)| *number == *kind as i64);
+        Kind::COLLECTIONS.into_iter().find(is_noted).unwrap_or_default()
+    }
+
+    /// The same header, in which the write `dot` has a kind.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn with_kind(mut self, dot: Dot, kind: Kind) -> Self {
+        for sibling in self.siblings.iter_mut().filter(|sibling| sibling.dot == dot && kind != Kind::String) {
+            sibling.baselines.push((KIND_DOT, kind as i64));
+        }
+        self
+    }
+}

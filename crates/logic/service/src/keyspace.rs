@@ -1,0 +1,329 @@
+//! The keys of a shard, for requests that cannot name them beforehand, such as scripts.
+//!
+//! A keyspace reads records on demand, and keeps all changes in memory. So requests see their own writes, each record is stored
+//! once however often it changes, and a request that fails needs no undoing.
+//!
+//! A key has a header and numbered pages. A page is a cell with its number as the subkey.
+//!
+//! Invariant: the header of a key changes whenever one of its pages does.
+
+mod changes;
+
+use std::cell::{Cell as Shared, RefCell};
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use slipring_model::{Error, ErrorKind, EventClass, NodeId, Position, limits, record_name};
+
+pub use changes::{KeyChange, Outcome};
+
+use crate::{Cell, Context, KeyEvent, Kind};
+
+/// Pages that were only read stay in memory up to so many bytes.
+const CACHE_BYTES_MAX: usize = 4 * 1024 * 1024;
+/// The memory of an entry besides its key and its value.
+const ENTRY_BYTES: usize = 64;
+/// The most memory of all headers that were used, and of all events.
+const HELD_BYTES_MAX: usize = 128 * 1024 * 1024;
+/// The time is checked once in so many steps.
+const STEPS_PER_CHECK: u64 = 32;
+
+/// A key in the shard that has the bucket's own record.
+pub const OWN_RECORD_KEY: &[u8] = &[0xff, 0, 1, 2];
+
+/// The stored records.
+pub trait Source {
+    /// The record with a name. An error ends the request.
+    fn read(&self, name: &Bytes) -> Result<Option<Bytes>, Error>;
+
+    /// Keys that may have a value, from a position on, and the position of the rest.
+    fn keys(&self, from: Position) -> Result<(Vec<Bytes>, Option<Position>), Error>;
+
+    /// Fails if the request has run for too long.
+    fn check_time(&self) -> Result<(), Error>;
+}
+
+/// The header of a key.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Header {
+    /// The kind.
+    pub kind: Kind,
+    /// A string, or the root of a collection.
+    pub value: Bytes,
+    /// The Unix time in milliseconds at which the key expires.
+    pub expires_at: Option<u64>,
+    /// The time of the last write.
+    pub written_at_ms: u64,
+}
+
+/// A client that waits for a change of keys. Older ones come first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Waiter {
+    /// The Unix time in milliseconds at which it began to wait.
+    pub since_ms: u64,
+    /// Its node.
+    pub node: NodeId,
+    /// Its number on that node.
+    pub number: u64,
+}
+
+/// The wish of a waiter to be woken.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Wait {
+    /// The waiter.
+    pub waiter: Waiter,
+    /// The names of the headers.
+    pub names: Vec<Bytes>,
+    /// Whether it takes the data away, so that a change wakes only the oldest such waiter.
+    pub is_exclusive: bool,
+}
+
+/// The keys of one transaction.
+pub struct Keyspace<'s> {
+    /// The time and the policy. The time stands still.
+    pub context: Context,
+    source: &'s dyn Source,
+    /// Whether clients receive events.
+    pub wants_events: bool,
+    state: RefCell<State>,
+    steps: Shared<u64>,
+    random: Shared<u64>,
+}
+
+#[derive(Default)]
+struct State {
+    keys: BTreeMap<Bytes, Entry>,
+    own_record: Option<Bytes>,
+    outcome: Outcome,
+    changed_bytes: usize,
+    cached_bytes: usize,
+    held_bytes: usize,
+}
+
+#[derive(Default)]
+struct Entry {
+    header: Option<Header>,
+    is_changed: bool,
+    /// Whether the stored pages are gone.
+    is_cleared: bool,
+    changed: BTreeMap<u64, Option<Bytes>>,
+    cached: BTreeMap<u64, Bytes>,
+}
+
+impl<'s> Keyspace<'s> {
+    /// A keyspace without changes.
+    #[must_use]
+    pub fn new(source: &'s dyn Source, context: Context, wants_events: bool) -> Self {
+        let (state, steps, random) = (RefCell::default(), Shared::new(0), Shared::new(context.random));
+        Self { context, source, wants_events, state, steps, random }
+    }
+
+    /// The header of a key that has a value.
+    pub fn get(&self, key: &Bytes) -> Result<Option<Header>, Error> {
+        self.with_entry(key, |entry| entry.header.clone())
+    }
+
+    /// Writes a header. The pages stay. A past expiry deletes the key.
+    pub fn put(&self, key: &Bytes, header: Header) -> Result<(), Error> {
+        if header.expires_at.is_some_and(|at| at <= self.context.now_ms) {
+            return self.remove(key).map(drop);
+        }
+        let (expires_at, written_at_ms) = (header.expires_at, self.context.now_ms);
+        let before = self.change(key, |entry| entry.header.replace(Header { written_at_ms, ..header }))?;
+        self.state.borrow_mut().outcome.sets_expiry |=
+            expires_at.is_some() && before.is_none_or(|before| before.expires_at != expires_at);
+        Ok(())
+    }
+
+    /// Deletes a key with its pages. Returns whether it had a value.
+    pub fn remove(&self, key: &Bytes) -> Result<bool, Error> {
+        if self.get(key)?.is_none() {
+            return Ok(false);
+        }
+        let pages = self
+            .change(key, |entry| std::mem::replace(entry, Entry { is_cleared: true, ..Entry::default() }))?;
+        self.state.borrow_mut().changed_bytes -=
+            pages.changed.values().map(|page| page_bytes(key, page)).sum::<usize>();
+        Ok(true)
+    }
+
+    /// A page that the header of the key refers to.
+    pub fn page(&self, key: &Bytes, number: u64) -> Result<Bytes, Error> {
+        let known = |entry: &mut Entry| match entry.changed.get(&number) {
+            Some(page) => Some(page.clone()),
+            None => entry.cached.get(&number).cloned().map(Some).or(entry.is_cleared.then_some(None)),
+        };
+        if let Some(page) = self.with_entry(key, known)? {
+            return page.ok_or_else(damaged);
+        }
+        let page = self.load(&page_name(&name_of(key), number))?.ok_or_else(damaged)?.value;
+        let state = &mut *self.state.borrow_mut();
+        if let Some(entry) = state.keys.get_mut(key).filter(|_| state.cached_bytes < CACHE_BYTES_MAX) {
+            state.cached_bytes += page.len() + ENTRY_BYTES;
+            entry.cached.insert(number, page.clone());
+        }
+        Ok(page)
+    }
+
+    /// Writes or removes a page. The caller must also write the header.
+    pub fn put_page(&self, key: &Bytes, number: u64, page: Option<Bytes>) -> Result<(), Error> {
+        let bytes = page_bytes(key, &page);
+        let before = self.with_entry(key, |entry| entry.changed.insert(number, page))?;
+        self.count_change(before.map_or(0, |before| page_bytes(key, &before)), bytes)
+    }
+
+    /// The keys with a value from a position on, and the position of the rest.
+    pub fn keys(&self, from: Position) -> Result<(Vec<Bytes>, Option<Position>), Error> {
+        self.check_time()?;
+        let (mut keys, next) = self.source.keys(from)?;
+        let state = self.state.borrow();
+        let is_within = |key: &Bytes| {
+            let position = Position::of(&record_name::of_key(key));
+            from <= position && next.is_none_or(|next| position < next)
+        };
+        keys.retain(|key| !state.keys.contains_key(key));
+        let known = state.keys.iter().filter(|(key, entry)| entry.header.is_some() && is_within(key));
+        keys.extend(known.map(|(key, _)| key.clone()));
+        Ok((keys, next))
+    }
+
+    /// A value of the bucket that belongs to no key, so that no list shows it and no clearing removes it.
+    pub fn own_record(&self) -> Result<Bytes, Error> {
+        let written = self.state.borrow().own_record.clone();
+        written.map_or_else(|| Ok(self.load(&own_record_name())?.unwrap_or_default().value), Ok)
+    }
+
+    /// Writes that value.
+    pub fn put_own_record(&self, value: Bytes) {
+        self.state.borrow_mut().own_record = Some(value);
+    }
+
+    /// Notes an event.
+    pub fn note(&self, key: &Bytes, class: EventClass, name: &'static str) {
+        if self.wants_events {
+            let state = &mut *self.state.borrow_mut();
+            state.held_bytes += key.len() + ENTRY_BYTES;
+            state.outcome.events.push(KeyEvent { key: key.clone(), class, name });
+        }
+    }
+
+    /// Notes that a part of a key gets an expiry. The request is refused if the clocks of the nodes disagree.
+    pub fn note_expiry(&self) {
+        self.state.borrow_mut().outcome.sets_expiry = true;
+    }
+
+    /// Asks for a wake-up when one of the keys changes. It may come without a change, or not at all.
+    pub fn wait(&self, waiter: Waiter, keys: &[Bytes], is_exclusive: bool) {
+        let names = keys.iter().map(|key| Bytes::copy_from_slice(&record_name::of_key(key))).collect();
+        self.state.borrow_mut().outcome.waits.push(Wait { waiter, names, is_exclusive });
+    }
+
+    /// A random number, by SplitMix64.
+    pub fn draw(&self) -> u64 {
+        self.random.set(self.random.get().wrapping_add(0x9e37_79b9_7f4a_7c15));
+        let mixed = (self.random.get() ^ self.random.get() >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+        let mixed = (mixed ^ mixed >> 27).wrapping_mul(0x94d0_49bb_1331_11eb);
+        mixed ^ mixed >> 31
+    }
+
+    /// Fails if the request has run for too long.
+    pub fn check_time(&self) -> Result<(), Error> {
+        self.source.check_time()
+    }
+
+    /// Counts a step of about a microsecond. Every loop that the arguments do not bound must call this.
+    pub fn step(&self) -> Result<(), Error> {
+        self.steps.set(self.steps.get() + 1);
+        if self.steps.get().is_multiple_of(STEPS_PER_CHECK) { self.check_time() } else { Ok(()) }
+    }
+
+    fn with_entry<R>(&self, key: &Bytes, visit: impl FnOnce(&mut Entry) -> R) -> Result<R, Error> {
+        self.step()?;
+        let state = &mut *self.state.borrow_mut();
+        if state.held_bytes > HELD_BYTES_MAX {
+            return Err(too_large("uses keys with more than 128 MiB"));
+        }
+        if let Some(entry) = state.keys.get_mut(key) {
+            return Ok(visit(entry));
+        }
+        if key.len() > limits::KEY_BYTES_MAX {
+            return Err(Error::new(ErrorKind::Invalid, "the key is longer than 4096 bytes"));
+        }
+        let header = self.load(&name_of(key))?;
+        state.held_bytes +=
+            key.len() + 4 * ENTRY_BYTES + header.as_ref().map_or(0, |header| header.value.len());
+        Ok(visit(state.keys.entry(key.clone()).or_insert(Entry { header, ..Entry::default() })))
+    }
+
+    /// Changes a header, and counts its bytes.
+    fn change<R>(&self, key: &Bytes, change: impl FnOnce(&mut Entry) -> R) -> Result<R, Error> {
+        let bytes = |entry: &Entry| {
+            key.len() + ENTRY_BYTES + entry.header.as_ref().map_or(0, |header| header.value.len())
+        };
+        let (before, result, after) = self.with_entry(key, |entry| {
+            let (before, result) = (if entry.is_changed { bytes(entry) } else { 0 }, change(entry));
+            entry.is_changed = true;
+            (before, result, bytes(entry))
+        })?;
+        self.count_change(before, after).map(|()| result)
+    }
+
+    fn count_change(&self, before: usize, after: usize) -> Result<(), Error> {
+        let state = &mut *self.state.borrow_mut();
+        state.changed_bytes = state.changed_bytes + after - before;
+        match state.changed_bytes > limits::TRANSACTION_BYTES_MAX {
+            true => Err(too_large("changes more than 20 MiB")),
+            false => Ok(()),
+        }
+    }
+
+    fn load(&self, name: &Bytes) -> Result<Option<Header>, Error> {
+        let Some(record) = self.source.read(name)? else { return Ok(None) };
+        let cell = Cell::decode(&record).map_err(|_| damaged())?;
+        Ok(cell.value(self.context.now_ms).map(|value| Header {
+            kind: cell.kind(),
+            value: match value.bytes {
+                std::borrow::Cow::Borrowed(bytes) => record.slice_ref(bytes),
+                std::borrow::Cow::Owned(bytes) => bytes.into(),
+            },
+            expires_at: value.expires_at,
+            written_at_ms: cell.last_stamp().unix_ms(),
+        }))
+    }
+}
+
+/// The error for a collection with a page that is missing or malformed.
+#[must_use]
+pub fn damaged() -> Error {
+    Error::new(
+        ErrorKind::Internal,
+        "a page of the key is missing or malformed; nothing was done: delete the key, and please report this bug",
+    )
+}
+
+fn too_large(problem: &str) -> Error {
+    Error::new(ErrorKind::Invalid, format!("the request {problem}; nothing was done, split it"))
+}
+
+fn page_bytes(key: &Bytes, page: &Option<Bytes>) -> usize {
+    key.len() + ENTRY_BYTES + page.as_ref().map_or(0, Bytes::len)
+}
+
+fn name_of(key: &Bytes) -> Bytes {
+    match record_name::of_key(key) {
+        std::borrow::Cow::Borrowed(_) => key.clone(),
+        std::borrow::Cow::Owned(name) => name.into(),
+    }
+}
+
+/// The name of a page's record. Its subkey is the number without leading zeros.
+fn page_name(header: &[u8], number: u64) -> Bytes {
+    let digits = number.to_be_bytes();
+    record_name::of_cell(header, digits.split_at(number.leading_zeros() as usize / 8).1).into()
+}
+
+/// The name of a cell without a key: `OWN_RECORD_KEY` would need an escape to be the name of a header.
+fn own_record_name() -> Bytes {
+    page_name(OWN_RECORD_KEY, 0)
+}

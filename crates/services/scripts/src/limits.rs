@@ -1,0 +1,23 @@
+//! The limits of the sandbox. A unit of work is about one instruction of Lua, or five nanoseconds.
+
+/// The memory of one run: the Lua state with its garbage, and the buffers of library functions.
+pub const MEMORY_BYTES_MAX: usize = 128 << 20;
+/// The length of a script, of a library, and of a chunk for `loadstring`.
+pub const SOURCE_BYTES_MAX: usize = 4 << 20;
+
+/// The words `elseif` and `break` in one source. The compiler's time grows with the square of their number.
+pub(crate) const JUMPS_MAX: usize = 10_000;
+/// The nesting of replies, JSON and MessagePack, and the recursion of a pattern.
+pub(crate) const DEPTH_MAX: usize = 1000;
+/// The results of one library function. Each needs one of the 8,000 slots of a Lua stack.
+pub(crate) const RESULTS_MAX: usize = 7900;
+/// The work between two ticks.
+pub(crate) const TICK_WORK: usize = 16_384;
+/// The work of the top level of a library.
+pub(crate) const LOAD_WORK_MAX: usize = 40_000_000;
+/// A state that is larger after a run is dropped.
+pub(crate) const IDLE_BYTES_MAX: usize = 16 << 20;
+/// The compiled chunks of one thread.
+pub(crate) const CACHE_CHUNKS_MAX: usize = 1000;
+/// The sources of the compiled chunks of one thread.
+pub(crate) const CACHE_BYTES_MAX: usize = 2 << 20;

@@ -1,0 +1,208 @@
+//! The state of the current run: its way to the host, its count of work and memory, and its stop.
+//!
+//! Library functions outlive a run, but the host is only borrowed. So they leave a request here, and call one scoped Lua
+//! function, the bridge, which owns the borrow.
+//!
+//! Invariant: after a stop, all work and all requests fail until the run ends.
+
+use std::cell::{Cell, RefCell};
+use std::rc::Rc;
+
+use bytes::Bytes;
+use mlua::{HookTriggers, Lua, Value, VmState};
+
+use crate::host::{Host, Interrupted, Stopped};
+use crate::limits::{MEMORY_BYTES_MAX, TICK_WORK};
+
+/// The instructions between two calls of the hook.
+const HOOK_STEPS: u32 = 64;
+/// If a script may have a value of this size, a single instruction can take milliseconds.
+const HUGE_BYTES: usize = 8 << 20;
+const HOOK_STEPS_HUGE: u32 = 4;
+/// The ticks in a row that may fail because the stack has no room for the bridge.
+const MISSED_TICKS_MAX: u32 = 64;
+
+/// Why a library function gives no result.
+pub(crate) enum Fault {
+    /// The run is stopped; `Run::stop` has the reason.
+    Stop,
+    /// An error that gets the position of the caller.
+    Message(String),
+    /// A bad argument, counted from 1.
+    Argument(usize, String),
+    /// An error that is raised as it is.
+    Value(Value),
+    Engine(Box<mlua::Error>),
+}
+
+pub(crate) type Outcome<T> = Result<T, Fault>;
+
+impl From<mlua::Error> for Fault {
+    fn from(error: mlua::Error) -> Self {
+        Self::Engine(Box::new(error))
+    }
+}
+
+impl From<&str> for Fault {
+    fn from(text: &str) -> Self {
+        Self::Message(text.to_owned())
+    }
+}
+
+pub(crate) enum Request {
+    Tick,
+    Call(Vec<Bytes>),
+    MayRun(Vec<Bytes>),
+    Log(u8, Vec<u8>),
+}
+
+#[derive(Default)]
+pub(crate) struct Run {
+    pub(crate) stop: Cell<Option<Stopped>>,
+    /// Whether the script has called `redis.setresp(3)`.
+    pub(crate) is_resp3: Cell<bool>,
+    pub(crate) random: Cell<u64>,
+    /// The value of the error that a library function is raising. `mlua` itself can only raise userdata.
+    pub(crate) raised: RefCell<Option<Value>>,
+    /// The source and line of an error that the script did not catch.
+    pub(crate) error_place: RefCell<Option<String>>,
+    /// The chunk name and the last line of the source.
+    pub(crate) source_end: Cell<(&'static str, usize)>,
+    /// The work that is left, if the run has such a limit.
+    pub(crate) fuel: Cell<Option<usize>>,
+    pub(crate) bridge: RefCell<Option<mlua::Function>>,
+    /// The answer to `Request::Call`.
+    pub(crate) reply: RefCell<Vec<u8>>,
+    /// The answer to `Request::MayRun`.
+    pub(crate) permission: Cell<Option<Result<bool, &'static str>>>,
+    request: Cell<Option<Request>>,
+    work: Cell<usize>,
+    missed_ticks: Cell<u32>,
+    held_bytes: Cell<usize>,
+    seen_bytes: Cell<usize>,
+    /// The largest step by which memory has grown: an estimate of the largest string or table.
+    value_bytes_max: Cell<usize>,
+}
+
+impl Run {
+    /// Makes the engine count its instructions. Coroutines inherit the hook.
+    pub(crate) fn watch(self: &Rc<Self>, lua: &Lua) -> mlua::Result<()> {
+        self.set_hook(lua, HOOK_STEPS)
+    }
+
+    /// Forgets the previous run. `value_bytes_max` is the longest string that the script starts with.
+    pub(crate) fn begin(&self, lua: &Lua, value_bytes_max: usize) {
+        self.is_resp3.set(false);
+        self.raised.take();
+        self.error_place.take();
+        self.work.set(0);
+        self.missed_ticks.set(0);
+        self.held_bytes.set(0);
+        self.seen_bytes.set(lua.used_memory());
+        self.value_bytes_max.set(value_bytes_max);
+    }
+
+    /// Whether the hook has become so frequent that the state should not serve another run.
+    pub(crate) fn has_huge_values(&self) -> bool {
+        self.value_bytes_max.get() >= HUGE_BYTES
+    }
+
+    pub(crate) fn halt(&self, reason: Stopped) -> Fault {
+        self.stop.set(self.stop.get().or(Some(reason)));
+        Fault::Stop
+    }
+
+    /// Counts work, and ticks when enough is done.
+    #[inline]
+    pub(crate) fn work(&self, units: usize) -> Outcome<()> {
+        self.work.set(self.work.get().saturating_add(units));
+        if self.work.get() < TICK_WORK && self.stop.get().is_none() { Ok(()) } else { self.tick() }
+    }
+
+    /// Counts instructions. Any of them may copy or compare the largest value, and the hook cannot see which did.
+    pub(crate) fn step(self: &Rc<Self>, lua: &Lua) -> Outcome<()> {
+        let used = lua.used_memory();
+        let growth = used.saturating_sub(self.seen_bytes.replace(used));
+        let largest = self.value_bytes_max.get().max(growth);
+        self.value_bytes_max.set(largest);
+        if self.has_huge_values() {
+            // Each coroutine has its own interval, so this is repeated.
+            self.set_hook(lua, HOOK_STEPS_HUGE)?;
+        }
+        // Without a host that measures time, the count must be nearer to the worst case.
+        let bytes_per_unit = if self.fuel.get().is_some() { 8 } else { 256 };
+        self.work(HOOK_STEPS as usize + largest / bytes_per_unit + used / TICK_WORK)
+    }
+
+    /// Counts memory outside the Lua state. The caller releases it also after a failure.
+    pub(crate) fn hold(&self, lua: &Lua, bytes: usize) -> Outcome<()> {
+        self.held_bytes.set(self.held_bytes.get().saturating_add(bytes));
+        if self.held_bytes.get().saturating_add(lua.used_memory()) > MEMORY_BYTES_MAX {
+            return Err(self.halt(Stopped::Memory));
+        }
+        Ok(())
+    }
+
+    pub(crate) fn release(&self, bytes: usize) {
+        self.held_bytes.set(self.held_bytes.get().saturating_sub(bytes));
+    }
+
+    /// Sends a request over the bridge.
+    pub(crate) fn ask(&self, request: Request) -> Outcome<()> {
+        let bridge = self.bridge.borrow();
+        let (Some(bridge), None) = (bridge.as_ref(), self.stop.get()) else { return Err(Fault::Stop) };
+        self.request.set(Some(request));
+        bridge.call::<()>(())?;
+        self.stop.get().map_or(Ok(()), |_| Err(Fault::Stop))
+    }
+
+    /// The far end of the bridge.
+    pub(crate) fn serve(&self, host: &mut dyn Host) {
+        let result = match self.request.take() {
+            Some(Request::Tick) => host.tick(),
+            Some(Request::Call(command)) => {
+                host.call(&command, self.is_resp3.get(), &mut self.reply.borrow_mut())
+            }
+            Some(Request::MayRun(command)) => {
+                self.permission.set(Some(host.may_run(&command)));
+                Ok(())
+            }
+            Some(Request::Log(level, text)) => {
+                host.log(level, &text);
+                Ok(())
+            }
+            None => Ok(()),
+        };
+        if result == Err(Interrupted) {
+            self.halt(Stopped::Interrupted);
+        }
+    }
+
+    #[cold]
+    fn tick(&self) -> Outcome<()> {
+        let work = self.work.take();
+        if let Some(fuel) = self.fuel.get() {
+            self.fuel.set(Some(fuel.checked_sub(work).ok_or_else(|| self.halt(Stopped::Interrupted))?));
+        }
+        match self.ask(Request::Tick) {
+            Ok(()) => self.missed_ticks.set(0),
+            Err(Fault::Stop) => return Err(Fault::Stop),
+            // A script that stays at the end of its stack must not escape the host.
+            Err(_) if self.missed_ticks.get() >= MISSED_TICKS_MAX => return Err(self.halt(Stopped::Memory)),
+            Err(_) => self.missed_ticks.set(self.missed_ticks.get() + 1),
+        }
+        Ok(())
+    }
+
+    fn set_hook(self: &Rc<Self>, lua: &Lua, steps: u32) -> mlua::Result<()> {
+        let run = Rc::clone(self);
+        lua.set_global_hook(HookTriggers::new().every_nth_instruction(steps), move |lua, _| {
+            // Lua runs the handler of `xpcall` without the hook if the hook has raised the error. So each error
+            // here must be a stop, for which no handler of the script runs.
+            run.step(lua).map(|()| VmState::Continue).map_err(|_| {
+                run.halt(Stopped::Memory);
+                mlua::Error::StackError
+            })
+        })
+    }
+}

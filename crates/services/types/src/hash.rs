@@ -1,0 +1,133 @@
+//! A hash: a table of fields, and a tree of the fields that expire, in the order of their times.
+//!
+//! A stored value begins with its expiry, or 0. Each command removes some expired fields and does not see the others. If all fields
+//! expire, the header expires with the last one, so the key goes without any command.
+//!
+//! Invariant: a command that misses an expired field also changes the key, so the log holds that time.
+
+use std::ops::Range;
+
+use bytes::Bytes;
+use slipring_model::Error;
+use slipring_service::Kind;
+use slipring_service::keyspace::Keyspace;
+
+use crate::encoding::{fields, join_number, record, split_number};
+use crate::fault::Done;
+use crate::pages::Pages;
+use crate::table::Table;
+use crate::tree::Tree;
+
+/// One command removes at most so many expired fields.
+const PURGE_FIELDS_MAX: usize = 256;
+
+pub(crate) struct Hash<'k> {
+    pub(crate) pages: Pages<'k>,
+    pub(crate) table: Table,
+    ends: Tree,
+    /// The expiry of the key itself.
+    pub(crate) expires_at: Option<u64>,
+}
+
+pub(crate) struct Field {
+    pub(crate) value: Bytes,
+    pub(crate) expires_at: Option<u64>,
+}
+
+impl<'k> Hash<'k> {
+    pub(crate) fn open(keys: &'k Keyspace<'k>, key: &Bytes) -> Done<Self> {
+        let (pages, mut header) = Pages::open(keys, key, Kind::Hash)?;
+        let (tree, ends) = (Tree::take(&mut header)?, Tree::take(&mut header)?);
+        let [is_large, expires_at] =
+            if pages.exists { fields(&header)?.0 } else { [0, pages.expires_at.unwrap_or(0)] };
+        let mut hash = Self {
+            pages,
+            table: Table { tree, is_large: is_large == 1 },
+            ends,
+            expires_at: time(expires_at),
+        };
+        let expired = hash.ends.entries(&hash.pages, 0..hash.expired()?.min(PURGE_FIELDS_MAX))?;
+        if !expired.is_empty() {
+            expired.iter().try_for_each(|(end, _)| hash.remove(split_number(end).1).map(drop))?;
+            hash.save("hexpired")?;
+        }
+        Ok(hash)
+    }
+
+    pub(crate) fn save(&mut self, event: &'static str) -> Result<(), Error> {
+        let is_mortal = self.ends.len() > 0 && self.ends.len() == self.table.len();
+        let last = if is_mortal { self.ends.at(&self.pages, self.ends.len() - 1)? } else { None };
+        self.pages.expires_at =
+            last.map(|(end, _)| split_number(&end).0).into_iter().chain(self.expires_at).min();
+        let numbers = [self.table.is_large.into(), self.expires_at.unwrap_or(0)];
+        let header = (self.len()? > 0).then(|| Tree::header(&[&self.table.tree, &self.ends], &numbers));
+        self.pages.save(header, event)
+    }
+
+    pub(crate) fn len(&self) -> Result<usize, Error> {
+        Ok(self.table.len() - self.expired()?)
+    }
+
+    pub(crate) fn has_expiring_fields(&self) -> bool {
+        self.ends.len() > 0
+    }
+
+    pub(crate) fn get(&self, name: &[u8]) -> Result<Option<Field>, Error> {
+        let Some(stored) = self.table.get(&self.pages, name)? else { return Ok(None) };
+        Ok(self
+            .living(&stored)?
+            .map(|(value, expires_at)| Field { value: stored.slice_ref(value), expires_at }))
+    }
+
+    /// Writes a field. Returns whether it is new.
+    pub(crate) fn put(&mut self, name: &[u8], value: &[u8], expires_at: Option<u64>) -> Result<bool, Error> {
+        let before = self.table.put(&mut self.pages, name, &record(&[expires_at.unwrap_or(0)], value))?;
+        let was_there = self.forget(name, before)?;
+        if let Some(at) = expires_at {
+            self.ends.put(&mut self.pages, &join_number(at, name), &[])?;
+        }
+        Ok(!was_there)
+    }
+
+    /// Returns whether the field was there.
+    pub(crate) fn remove(&mut self, name: &[u8]) -> Result<bool, Error> {
+        let before = self.table.remove(&mut self.pages, name)?;
+        self.forget(name, before)
+    }
+
+    /// Visits the fields of some ranks of the table that have not expired: the name, the value and the expiry.
+    pub(crate) fn each(
+        &self,
+        ranks: Range<usize>,
+        mut visit: impl FnMut(&[u8], &[u8], Option<u64>) -> Result<(), Error>,
+    ) -> Result<(), Error> {
+        self.table.each(&self.pages, ranks, &mut |name, stored| {
+            self.living(stored)?
+                .map_or(Ok(()), |(value, expires_at)| visit(name, value, expires_at))
+                .map(|()| true)
+        })
+    }
+
+    /// The number of fields that have expired and are still stored.
+    fn expired(&self) -> Result<usize, Error> {
+        self.ends.rank(&self.pages, &(self.pages.keys.context.now_ms + 1).to_be_bytes())
+    }
+
+    fn living<'s>(&self, stored: &'s [u8]) -> Result<Option<(&'s [u8], Option<u64>)>, Error> {
+        let ([at], value) = fields(stored)?;
+        Ok((at == 0 || at > self.pages.keys.context.now_ms).then_some((value, time(at))))
+    }
+
+    /// Removes the expiry of a value that was replaced. Returns whether there was such a value, and it had not expired.
+    fn forget(&mut self, name: &[u8], before: Option<Bytes>) -> Result<bool, Error> {
+        let Some(before) = before else { return Ok(false) };
+        if let ([at @ 1..=u64::MAX], _) = fields(&before)? {
+            self.ends.remove(&mut self.pages, &join_number(at, name))?;
+        }
+        Ok(self.living(&before)?.is_some())
+    }
+}
+
+fn time(stored: u64) -> Option<u64> {
+    (stored > 0).then_some(stored)
+}

@@ -1,0 +1,28 @@
+//! The collections of Redis and their commands: hashes, lists, sets, sorted sets and streams.
+//!
+//! A command is a function of a [`Keyspace`](slipring_service::keyspace::Keyspace) that writes a reply. Every collection is made of
+//! counted B-trees (`tree`). Their roots are in the header of the key, so a small collection is one record.
+//!
+//! Pure: no sockets, files, threads, clocks or randomness.
+
+mod call;
+mod command;
+mod commands;
+mod encoding;
+mod fault;
+mod hash;
+mod list;
+mod pages;
+mod reply;
+mod set;
+mod sorted_set;
+mod stream;
+mod table;
+#[cfg(test)]
+mod tests;
+mod tree;
+
+pub use call::{Blocked, Client, Effects};
+pub use command::{Command, Find, Group, KeySpec};
+pub use commands::{COMMANDS, list_keys, run, run_on_strings};
+pub use reply::Reply;

@@ -1,0 +1,153 @@
+//! A sorted set: a tree in the order of score and member, and a table of the scores. A small set needs no table.
+
+use std::ops::Range;
+
+use bytes::Bytes;
+use slipring_model::Error;
+use slipring_service::Kind;
+use slipring_service::keyspace::Keyspace;
+
+use crate::encoding::{join_number, split_number};
+use crate::fault::Done;
+use crate::pages::Pages;
+use crate::table::{SMALL_BYTES_MAX, SMALL_COUNT_MAX, Table};
+use crate::tree::Tree;
+
+/// A member and its score.
+pub(crate) type Scored = (Bytes, f64);
+
+pub(crate) struct SortedSet<'k> {
+    pub(crate) pages: Pages<'k>,
+    order: Tree,
+    pub(crate) scores: Table,
+}
+
+impl<'k> SortedSet<'k> {
+    pub(crate) fn open(keys: &'k Keyspace<'k>, key: &Bytes) -> Done<Self> {
+        let (pages, mut header) = Pages::open(keys, key, Kind::SortedSet)?;
+        let (order, tree) = (Tree::take(&mut header)?, Tree::take(&mut header)?);
+        Ok(Self { pages, order, scores: Table { is_large: tree.len() > 0, tree } })
+    }
+
+    pub(crate) fn save(&mut self, event: &'static str) -> Result<(), Error> {
+        self.pages.save((self.len() > 0).then(|| Tree::header(&[&self.order, &self.scores.tree], &[])), event)
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.order.len()
+    }
+
+    pub(crate) fn score(&self, member: &[u8]) -> Result<Option<f64>, Error> {
+        if self.scores.is_large {
+            return Ok(self.scores.get(&self.pages, member)?.map(|score| score_in(&score)));
+        }
+        let mut found = None;
+        self.each(0..self.len(), false, |stored, score| {
+            found = (stored == member).then_some(score);
+            Ok(found.is_none())
+        })?;
+        Ok(found)
+    }
+
+    /// Gives a member a score. `before` is its score so far.
+    pub(crate) fn put(&mut self, member: &[u8], score: f64, before: Option<f64>) -> Result<(), Error> {
+        if let Some(before) = before {
+            self.order.remove(&mut self.pages, &place(before, member))?;
+        }
+        self.order.put(&mut self.pages, &place(score, member), &[])?;
+        if self.scores.is_large {
+            self.scores.put(&mut self.pages, member, &place(score, &[]))?;
+        } else if self.len() > SMALL_COUNT_MAX || member.len() > SMALL_BYTES_MAX {
+            let all = self.order.entries(&self.pages, 0..self.len())?;
+            self.index(all.iter().map(|(place, _)| &place[..]))?;
+        }
+        Ok(())
+    }
+
+    /// Fills an empty set. The members must differ.
+    pub(crate) fn fill(&mut self, members: &[Scored]) -> Result<(), Error> {
+        let mut places: Vec<Vec<u8>> = members.iter().map(|(member, score)| place(*score, member)).collect();
+        places.sort_unstable();
+        self.pages.keys.check_time()?;
+        self.order.splice(
+            &mut self.pages,
+            0..0,
+            &places.iter().map(|place| (&place[..], &[][..])).collect::<Vec<_>>(),
+        )?;
+        let is_large = members.len() > SMALL_COUNT_MAX
+            || members.iter().any(|(member, _)| member.len() > SMALL_BYTES_MAX);
+        if is_large { self.index(places.iter().map(Vec::as_slice)) } else { Ok(()) }
+    }
+
+    /// Returns whether the member was there.
+    pub(crate) fn remove(&mut self, member: &[u8]) -> Result<bool, Error> {
+        let Some(score) = self.score(member)? else { return Ok(false) };
+        self.order.remove(&mut self.pages, &place(score, member))?;
+        self.scores.remove(&mut self.pages, member).map(|_| true)
+    }
+
+    pub(crate) fn remove_ranks(&mut self, ranks: Range<usize>) -> Result<(), Error> {
+        // A key that becomes empty is deleted whole, so none of its pages needs a change.
+        if ranks.len() == self.len() {
+            (self.order, self.scores) = Default::default();
+            return Ok(());
+        }
+        // In pieces, so that the copies take little memory.
+        for first in
+            ranks.clone().step_by(SMALL_COUNT_MAX).filter(|_| self.scores.is_large).collect::<Vec<_>>()
+        {
+            for (place, _) in
+                self.order.entries(&self.pages, first..ranks.end.min(first + SMALL_COUNT_MAX))?
+            {
+                self.scores.remove(&mut self.pages, split_number(&place).1)?;
+            }
+        }
+        self.order.splice(&mut self.pages, ranks, &[])
+    }
+
+    /// The number of members before a place, or up to it.
+    pub(crate) fn rank(&self, score: f64, member: &[u8], is_included: bool) -> Result<usize, Error> {
+        let (rank, found) = self.order.find(&self.pages, &place(score, member))?;
+        Ok(rank + usize::from(is_included && found.is_some()))
+    }
+
+    /// The number of members with a lower score, or with at most this one.
+    pub(crate) fn rank_of_score(&self, score: f64, is_included: bool) -> Result<usize, Error> {
+        self.order.rank(&self.pages, &(sortable(score) + u64::from(is_included)).to_be_bytes())
+    }
+
+    /// Visits members with their scores, until the visitor returns `false`.
+    pub(crate) fn each(
+        &self,
+        ranks: Range<usize>,
+        is_reversed: bool,
+        mut visit: impl FnMut(&[u8], f64) -> Result<bool, Error>,
+    ) -> Result<(), Error> {
+        self.order.each(&self.pages, ranks, is_reversed, &mut |place, _| {
+            visit(split_number(place).1, score_in(place))
+        })
+    }
+
+    fn index<'p>(&mut self, places: impl Iterator<Item = &'p [u8]>) -> Result<(), Error> {
+        let entries = places
+            .filter_map(|place| place.split_at_checked(size_of::<u64>()))
+            .map(|(score, member)| (member, score));
+        self.scores.fill(&mut self.pages, entries.collect(), true)
+    }
+}
+
+/// The score at the beginning of a place, or in the table.
+pub(crate) fn score_in(bytes: &[u8]) -> f64 {
+    let (number, _) = split_number(bytes);
+    f64::from_bits(if number >> 63 == 1 { number ^ 1 << 63 } else { !number })
+}
+
+/// A number in the order of the scores. Both zeros have the same one.
+fn sortable(score: f64) -> u64 {
+    let bits = (score + 0.0).to_bits();
+    if bits >> 63 == 0 { bits | 1 << 63 } else { !bits }
+}
+
+fn place(score: f64, member: &[u8]) -> Vec<u8> {
+    join_number(sortable(score), member)
+}

@@ -1,0 +1,103 @@
+//! A stream: a tree of entries by their ids, and a tree with all state of its consumer groups.
+
+pub(crate) mod groups;
+mod id;
+
+use std::ops::Range;
+
+use bytes::Bytes;
+use slipring_model::Error;
+use slipring_service::Kind;
+use slipring_service::keyspace::Keyspace;
+
+pub(crate) use id::Id;
+
+use crate::encoding::{fields, put_bytes, take_bytes};
+use crate::fault::Done;
+use crate::pages::Pages;
+use crate::tree::Tree;
+
+pub(crate) struct Stream<'k> {
+    pub(crate) pages: Pages<'k>,
+    pub(crate) entries: Tree,
+    groups: Tree,
+    pub(crate) last_id: Id,
+    pub(crate) max_deleted_id: Id,
+    pub(crate) entries_added: u64,
+    /// The number of the next group or consumer.
+    next_number: u64,
+}
+
+impl<'k> Stream<'k> {
+    pub(crate) fn open(keys: &'k Keyspace<'k>, key: &Bytes) -> Done<Self> {
+        let (pages, mut header) = Pages::open(keys, key, Kind::Stream)?;
+        let (entries, groups) = (Tree::take(&mut header)?, Tree::take(&mut header)?);
+        let [ms, sequence, deleted_ms, deleted_sequence, entries_added, next_number] =
+            if pages.exists { fields(&header)?.0 } else { [0; 6] };
+        let (last_id, max_deleted_id) = (Id(ms, sequence), Id(deleted_ms, deleted_sequence));
+        Ok(Self { pages, entries, groups, last_id, max_deleted_id, entries_added, next_number })
+    }
+
+    /// A stream stays even if it is empty.
+    pub(crate) fn save(&mut self, event: &'static str) -> Result<(), Error> {
+        let (last, deleted) = (self.last_id, self.max_deleted_id);
+        let numbers = [last.0, last.1, deleted.0, deleted.1, self.entries_added, self.next_number];
+        self.pages.save(Some(Tree::header(&[&self.entries, &self.groups], &numbers)), event)
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.entries.len()
+    }
+
+    /// Adds an entry after all others. `words` are its fields and values in turn.
+    pub(crate) fn add(&mut self, id: Id, words: &[Bytes]) -> Result<(), Error> {
+        let mut value = Vec::new();
+        words.iter().for_each(|word| put_bytes(&mut value, word));
+        (self.last_id, self.entries_added) = (id, self.entries_added + 1);
+        self.entries.splice(&mut self.pages, self.entries.len()..self.entries.len(), &[(&id.key(), &value)])
+    }
+
+    /// The ranks of the entries from one id to another, both included.
+    pub(crate) fn between(&self, first: Id, last: Id) -> Result<Range<usize>, Error> {
+        let start = self.entries.rank(&self.pages, &first.key())?;
+        let end =
+            if last == Id::MAX { self.len() } else { self.entries.rank_after(&self.pages, &last.key())? };
+        Ok(start..end.max(start))
+    }
+
+    /// The ranks of the entries after an id.
+    pub(crate) fn after(&self, id: Id) -> Result<Range<usize>, Error> {
+        Ok(self.entries.rank_after(&self.pages, &id.key())?..self.len())
+    }
+
+    /// The stored fields of an entry.
+    pub(crate) fn get(&self, id: Id) -> Result<Option<Bytes>, Error> {
+        Ok(self.entries.find(&self.pages, &id.key())?.1)
+    }
+
+    /// The id of the entry with a rank. Zero if there is none.
+    pub(crate) fn id_at(&self, rank: usize) -> Result<Id, Error> {
+        Ok(self.entries.at(&self.pages, rank)?.map_or(Id::MIN, |(key, _)| Id::of_key(&key)))
+    }
+
+    /// Whether an entry with this id or a later one may have been deleted.
+    pub(crate) fn has_gaps_from(&self, id: Id) -> bool {
+        self.len() > 0 && self.max_deleted_id != Id::MIN && id <= self.max_deleted_id
+    }
+
+    /// The number of entries that were ever added up to an id, if it can be known.
+    pub(crate) fn added_up_to(&self, id: Id) -> Result<Option<u64>, Error> {
+        if self.entries_added == 0 || id == self.last_id || self.len() == 0 && id <= self.last_id {
+            return Ok(Some(self.entries_added));
+        }
+        let first = self.id_at(0)?;
+        let is_whole = self.max_deleted_id == Id::MIN || self.max_deleted_id < first;
+        let trimmed = self.entries_added.saturating_sub(self.len() as u64);
+        Ok((id < self.last_id && is_whole && id <= first).then_some(trimmed + u64::from(id == first)))
+    }
+}
+
+/// The fields and values of a stored entry, in turn.
+pub(crate) fn words_of(mut stored: &[u8]) -> impl Iterator<Item = &[u8]> {
+    std::iter::from_fn(move || take_bytes(&mut stored))
+}

@@ -1,0 +1,135 @@
+//! A map from members to values: the fields of a hash, the members of a set, or the scores of a sorted set.
+//!
+//! A small table keeps the order of insertion, as in Redis. A large one is in the order of a hash, which is also the cursor of a scan.
+
+use std::ops::Range;
+
+use bytes::Bytes;
+use slipring_model::Error;
+
+use crate::pages::Pages;
+use crate::tree::{Entry, Tree, Visit};
+
+/// A small collection has at most so many members, each of so many bytes.
+pub(crate) const SMALL_COUNT_MAX: usize = 128;
+pub(crate) const SMALL_BYTES_MAX: usize = 64;
+const HASH_BYTES: usize = 4;
+
+#[derive(Clone, Default)]
+pub(crate) struct Table {
+    pub(crate) tree: Tree,
+    /// Whether each key begins with the hash of its member.
+    pub(crate) is_large: bool,
+}
+
+impl Table {
+    pub(crate) fn len(&self) -> usize {
+        self.tree.len()
+    }
+
+    pub(crate) fn get(&self, pages: &Pages<'_>, member: &[u8]) -> Result<Option<Bytes>, Error> {
+        Ok(self.find(pages, member)?.1)
+    }
+
+    /// Writes the value of a member. Returns the value before.
+    pub(crate) fn put(
+        &mut self,
+        pages: &mut Pages<'_>,
+        member: &[u8],
+        value: &[u8],
+    ) -> Result<Option<Bytes>, Error> {
+        let (rank, before) = self.find(pages, member)?;
+        if before.as_deref() != Some(value) {
+            let key = if self.is_large { hashed(member) } else { member.to_vec() };
+            self.tree.splice(pages, rank..rank + usize::from(before.is_some()), &[(&key, value)])?;
+        }
+        // The value of a field has its expiry before it.
+        if !self.is_large
+            && (self.len() > SMALL_COUNT_MAX
+                || member.len().max(value.len().saturating_sub(1)) > SMALL_BYTES_MAX)
+        {
+            let all = self.tree.entries(pages, 0..self.len())?;
+            self.fill(pages, all.iter().map(|(member, value)| (&member[..], &value[..])).collect(), true)?;
+        }
+        Ok(before)
+    }
+
+    /// Replaces all entries. Their members must differ.
+    pub(crate) fn fill(
+        &mut self,
+        pages: &mut Pages<'_>,
+        entries: Vec<Entry<'_>>,
+        is_large: bool,
+    ) -> Result<(), Error> {
+        let is_long =
+            |(member, value): &Entry<'_>| member.len().max(value.len().saturating_sub(1)) > SMALL_BYTES_MAX;
+        self.is_large = is_large || entries.len() > SMALL_COUNT_MAX || entries.iter().any(is_long);
+        if !self.is_large {
+            return self.tree.splice(pages, 0..self.len(), &entries);
+        }
+        let mut keyed: Vec<(Vec<u8>, &[u8])> =
+            entries.into_iter().map(|(member, value)| (hashed(member), value)).collect();
+        keyed.sort_unstable();
+        self.tree.splice(
+            pages,
+            0..self.len(),
+            &keyed.iter().map(|(key, value)| (&key[..], *value)).collect::<Vec<_>>(),
+        )
+    }
+
+    /// Removes a member. Returns its value.
+    pub(crate) fn remove(&mut self, pages: &mut Pages<'_>, member: &[u8]) -> Result<Option<Bytes>, Error> {
+        let (rank, before) = self.find(pages, member)?;
+        self.tree.splice(pages, rank..rank + usize::from(before.is_some()), &[]).map(|()| before)
+    }
+
+    /// Visits the members of some ranks with their values.
+    pub(crate) fn each(
+        &self,
+        pages: &Pages<'_>,
+        ranks: Range<usize>,
+        visit: &mut Visit<'_>,
+    ) -> Result<(), Error> {
+        let skipped = if self.is_large { HASH_BYTES } else { 0 };
+        self.tree
+            .each(pages, ranks, false, &mut |key, value| visit(key.get(skipped..).unwrap_or_default(), value))
+    }
+
+    /// The ranks of a page of a scan, and the next cursor. Members with one hash are on one page.
+    pub(crate) fn page(
+        &self,
+        pages: &Pages<'_>,
+        cursor: u64,
+        count: usize,
+    ) -> Result<(Range<usize>, u64), Error> {
+        if !self.is_large {
+            return Ok((0..self.len(), 0));
+        }
+        let rank_of = |hash: u64| {
+            u32::try_from(hash).map_or(Ok(self.len()), |hash| self.tree.rank(pages, &hash.to_be_bytes()))
+        };
+        let first = rank_of(cursor)?;
+        let last = self.tree.at(pages, first.saturating_add(count.max(1) - 1))?;
+        let next = last.and_then(|(key, _)| Some(u64::from(u32::from_be_bytes(*key.first_chunk()?)) + 1));
+        let end = next.map_or(Ok(self.len()), rank_of)?;
+        Ok((first..end, next.filter(|_| end < self.len()).unwrap_or(0)))
+    }
+
+    /// The rank of a member or of its place, and its value.
+    fn find(&self, pages: &Pages<'_>, member: &[u8]) -> Result<(usize, Option<Bytes>), Error> {
+        if self.is_large {
+            return self.tree.find(pages, &hashed(member));
+        }
+        let (mut rank, mut found) = (0, None);
+        self.each(pages, 0..self.len(), &mut |stored, value| {
+            found = (stored == member).then(|| Bytes::copy_from_slice(value));
+            rank += usize::from(found.is_none());
+            Ok(found.is_none())
+        })?;
+        Ok((rank, found))
+    }
+}
+
+fn hashed(member: &[u8]) -> Vec<u8> {
+    [&(xxhash_rust::xxh3::xxh3_64(member) as u32).to_be_bytes(), member].concat()
+}

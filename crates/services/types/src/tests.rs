@@ -1,0 +1,5 @@
+//! Each collection against a plain model, on records in memory.
+
+mod models;
+mod shard;
+mod trees;

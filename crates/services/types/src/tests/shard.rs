@@ -1,0 +1,103 @@
+//! A shard in memory, and a client for it.
+
+use std::cell::Cell as Counter;
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use slipring_model::{Actor, Dot, Error, Position, Timestamp, record_name};
+use slipring_service::keyspace::{Keyspace, Source};
+use slipring_service::{Cell, Change, Context, Kind};
+
+use crate::{COMMANDS, Client, Effects, run, run_on_strings};
+
+#[derive(Default)]
+pub(super) struct Shard {
+    pub(super) records: BTreeMap<Bytes, Bytes>,
+    pub(super) now_ms: u64,
+    pub(super) reads: Counter<usize>,
+    pub(super) written_bytes: usize,
+    revision: u64,
+}
+
+impl Source for Shard {
+    fn read(&self, name: &Bytes) -> Result<Option<Bytes>, Error> {
+        self.reads.set(self.reads.get() + 1);
+        Ok(self.records.get(name).cloned())
+    }
+
+    fn keys(&self, _: Position) -> Result<(Vec<Bytes>, Option<Position>), Error> {
+        Ok((self.records.keys().filter(|name| !record_name::is_cell(name)).cloned().collect(), None))
+    }
+
+    fn check_time(&self) -> Result<(), Error> {
+        Ok(())
+    }
+}
+
+impl Shard {
+    /// Runs one transaction, and stores its changes. Dead pages go at once.
+    pub(super) fn transact<R>(&mut self, work: impl FnOnce(&Keyspace<'_>) -> R) -> R {
+        let context = Context {
+            now_ms: self.now_ms,
+            random: self.revision,
+            default_ttl_ms: None,
+            keeps_siblings: false,
+        };
+        let keys = Keyspace::new(self, context, false);
+        let (result, outcome) = (work(&keys), keys.finish());
+        for key in outcome.changes {
+            let stored = self.records.get(&key.name).cloned();
+            let stored =
+                stored.as_deref().map(|record| Cell::decode(record).expect("a cell")).unwrap_or_default();
+            let change = key.of_header(&stored);
+            if matches!(change, Some(Change::Clear { .. })) {
+                self.records.retain(|name, _| record_name::split(name).0 != key.name);
+            }
+            key.pages.iter().for_each(|(name, page)| {
+                self.store(name, page.clone().map(|page| (page, None)), Kind::String)
+            });
+            let kind = key.header.as_ref().map_or(Kind::String, |header| header.kind);
+            self.store(&key.name, key.header.map(|header| (header.value, header.expires_at)), kind);
+        }
+        result
+    }
+
+    /// Runs a command. Returns the lines of its reply that are values: strings, numbers, errors, and `nil`.
+    pub(super) fn ask(&mut self, words: &[&str]) -> Vec<String> {
+        let (name, words) = (
+            words.first().expect("a name").to_lowercase(),
+            words.iter().map(|word| Bytes::from(word.to_string())).collect::<Vec<_>>(),
+        );
+        let command =
+            COMMANDS.iter().flat_map(|(_, commands)| *commands).find(|command| command.name == name);
+        let (asked, effects, mut reply) =
+            ((&words[..], Client::default()), &mut Effects::default(), Vec::new());
+        let ran = self.transact(|keys| match command {
+            Some(command) => run(command, keys, asked, effects, &mut reply),
+            None => run_on_strings(&name, keys, asked, effects, &mut reply),
+        });
+        ran.expect("no limit");
+        let value = |line: &str| match line {
+            "$-1" | "*-1" => Some("nil".to_owned()),
+            _ => (!line.starts_with(['*', '$'])).then(|| line.trim_start_matches([':', '+']).to_owned()),
+        };
+        String::from_utf8(reply).expect("text").lines().filter_map(value).collect()
+    }
+
+    fn store(&mut self, name: &Bytes, value: Option<(Bytes, Option<u64>)>, kind: Kind) {
+        let Some((value, expires_at)) = value else { return drop(self.records.remove(name)) };
+        self.revision += 1;
+        let (dot, change, mut record) = (
+            Dot { actor: Actor::OF_SHARDS, counter: self.revision },
+            Change::Put { value, expires_at, seen: None },
+            Vec::new(),
+        );
+        Cell::default()
+            .changed(&change, dot, Timestamp::default())
+            .with_kind(dot, kind)
+            .with_cells(dot)
+            .encode(&mut record);
+        self.written_bytes += record.len();
+        self.records.insert(name.clone(), record.into());
+    }
+}

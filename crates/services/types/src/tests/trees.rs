@@ -1,0 +1,90 @@
+//! The tree against a sorted vector, and its costs.
+
+use bytes::Bytes;
+use fastrand::Rng;
+use slipring_service::Kind;
+
+use super::shard::Shard;
+use crate::pages::Pages;
+use crate::tree::Tree;
+
+/// Many keys share more bytes than an inner node has of them.
+fn key(rng: &mut Rng) -> Bytes {
+    format!("{}{:04}", "k".repeat(*rng.choice(&[0, 37, 40, 90]).expect("one")), rng.u32(..3000)).into()
+}
+
+fn change(rng: &mut Rng, tree: &mut Tree, pages: &mut Pages<'_>, model: &mut Vec<(Bytes, Bytes)>) {
+    let (key, length) = (key(rng), if rng.u8(..50) == 0 { rng.usize(..5000) } else { rng.usize(..60) });
+    let found = model.binary_search_by(|(known, _)| known.cmp(&key));
+    let before = found.ok().and_then(|rank| model.get(rank)).map(|(_, value)| value.clone());
+    assert_eq!(tree.find(pages, &key), Ok((found.unwrap_or_else(|rank| rank), before.clone())));
+    match rng.u16(..1000) {
+        0 => {
+            let first = rng.usize(..=model.len());
+            let ranks = first..rng.usize(first..=model.len());
+            tree.splice(pages, ranks.clone(), &[]).expect("whole");
+            model.drain(ranks);
+        }
+        1..300 => {
+            assert_eq!(tree.remove(pages, &key), Ok(before));
+            drop(found.map(|rank| model.remove(rank)));
+        }
+        _ => {
+            let value = Bytes::from(vec![rng.u8(..); length]);
+            assert_eq!(tree.put(pages, &key, &value), Ok(before));
+            drop(model.splice(found.map_or_else(|rank| rank..rank, |rank| rank..rank + 1), [(key, value)]));
+        }
+    }
+}
+
+#[test]
+fn tree_equals_a_sorted_vector_and_leaks_no_page() {
+    for seed in 0..12 {
+        let (mut rng, mut shard, mut model) = (Rng::with_seed(seed), Shard::default(), Vec::new());
+        for _ in 0..100 {
+            let pages = shard.transact(|keys| {
+                let (mut pages, mut header) = Pages::open(keys, &"tree".into(), Kind::List).expect("opens");
+                let (mut tree, mut count) = (Tree::take(&mut header).expect("whole"), 0);
+                (0..rng.u8(..80)).for_each(|_| change(&mut rng, &mut tree, &mut pages, &mut model));
+                let first = rng.usize(..=model.len());
+                let ranks = first..rng.usize(first..=model.len());
+                assert_eq!(
+                    tree.entries(&pages, ranks.clone()).as_deref().ok(),
+                    model.get(ranks),
+                    "seed {seed}"
+                );
+                tree.each_page(&pages, &mut |_, _| {
+                    count += 1;
+                    Ok(())
+                })
+                .expect("whole");
+                pages.save(Some(Tree::header(&[&tree], &[])), "").map(|()| count).expect("fits")
+            });
+            assert_eq!(shard.records.len(), pages + 1, "seed {seed}");
+        }
+    }
+}
+
+#[test]
+fn one_member_of_a_large_key_costs_a_few_small_records() {
+    let mut shard = Shard::default();
+    for thousand in 0..100 {
+        let members: Vec<String> = (0..2000).map(|number| (thousand * 2000 + number).to_string()).collect();
+        for head in [["hset", "h"], ["sadd", "s"], ["zadd", "z"], ["rpush", "l"]] {
+            shard.ask(&head.into_iter().chain(members.iter().map(String::as_str)).collect::<Vec<_>>());
+        }
+    }
+    let commands = "hset h new 1, hget h 5000, hlen h, hdel h 6000, sadd s new, spop s, zadd z 5.5 new, zrank z 150001, \
+                    zrangebyscore z 70000 70020, zpopmin z, lpush l new, rpop l, lindex l 100000, del h s z l";
+    for command in commands.split(", ") {
+        (shard.reads, shard.written_bytes) = Default::default();
+        shard.ask(&command.split(' ').collect::<Vec<_>>());
+        assert!(
+            shard.reads.get() <= 12 && shard.written_bytes <= 8 * 1024,
+            "{command}: {:?}, {}",
+            shard.reads,
+            shard.written_bytes
+        );
+    }
+    assert!(shard.records.is_empty());
+}

@@ -1,0 +1,137 @@
+"""Blocking commands on three nodes: the order of waiters, clients that vanish, and a leader that dies."""
+
+import time
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+import strong
+from conftest import wait_until
+from wire import NO_ARRAY, OK, Wire, error_of
+
+
+@pytest.fixture(scope="module")
+def number(ring):
+    return strong.create(ring, "jobs")
+
+
+@pytest.fixture
+def connect(ring, number):
+    opened = []
+
+    def on(node, protocol=2):
+        opened.append(Wire(ring.nodes[node % 3].redis_port, number, protocol))
+        return opened[-1]
+
+    assert on(0).ask("FLUSHDB") == OK
+    yield on
+    for wire in opened:
+        wire.close()
+
+
+def blocked(wire):
+    return int(wire.ask("INFO", "clients").split(b"blocked_clients:")[1].split()[0])
+
+
+def block(connect, node, *words):
+    """A client that waits in a command."""
+    wire, observer = connect(node), connect(node)
+    name = wire.ask("CLIENT", "ID")
+    wire.send(*words)
+    wait_until("the client waits", lambda: b"flags=b" in observer.ask("CLIENT", "LIST", "ID", name))
+    return wire
+
+
+@pytest.mark.parametrize(
+    ("waiting", "waking", "reply"),
+    [
+        ("BLPOP other k 0", "RPUSH k a b", [b"k", b"a"]),
+        ("BRPOPLPUSH k target 0", "RPUSH k a b", b"b"),
+        ("BLMPOP 0 1 k RIGHT COUNT 5", "RPUSH k a b", [b"k", [b"b", b"a"]]),
+        ("BZPOPMAX k 0", "ZADD k 1 a 2 b", [b"k", b"b", b"2"]),
+        ("BZMPOP 0 1 k MIN", "ZADD k 1 a 2 b", [b"k", [[b"a", b"1"]]]),
+        ("XREAD BLOCK 0 STREAMS k $", "XADD k 5-1 f v", [[b"k", [[b"5-1", [b"f", b"v"]]]]]),
+    ],
+)
+def test_change_on_another_node_ends_the_wait(connect, waiting, waking, reply):
+    wire = block(connect, 1, *waiting.split())
+    wire.send("PING")
+    connect(2).ask(*waking.split())
+    assert [wire.read(), wire.read()] == [reply, ("+", "PONG")]
+
+
+def test_wake_ups_need_no_retry_on_any_node(connect):
+    def echo(wire):
+        for _ in range(100):
+            wire.ask("LPUSH", "pong", wire.ask("BRPOP", "ping", 0)[1])
+
+    with ThreadPoolExecutor() as pool:
+        for node in range(3):
+            done, wire = pool.submit(echo, connect(node)), connect(node + 1)
+            # With one attempt a second, these would take minutes.
+            deadline = time.monotonic() + 30
+            for turn in range(100):
+                wire.ask("LPUSH", "ping", turn)
+                assert wire.ask("BRPOP", "pong", 0) == [b"pong", b"%d" % turn] and time.monotonic() < deadline
+            done.result()
+
+
+def test_time_limit_and_unblock_end_the_wait(connect):
+    began = time.monotonic()
+    assert connect(0).ask("BLPOP", "k", 0.2) == NO_ARRAY and time.monotonic() - began >= 0.2
+    assert connect(1, 3).ask("BLMOVE", "k", "l", "LEFT", "LEFT", 0.003) == ("_", "")
+    wire, other = connect(2), connect(2)
+    name = wire.ask("CLIENT", "ID")
+    for reason, reply in [("TIMEOUT", NO_ARRAY), ("ERROR", ("-", "UNBLOCKED client unblocked via CLIENT UNBLOCK"))]:
+        wire.send("BLPOP", "k", 0)
+        wait_until("the wait ends", lambda reason=reason: other.ask("CLIENT", "UNBLOCK", name, reason) == 1)
+        assert wire.read() == reply
+
+
+def test_each_entry_of_a_group_goes_to_one_consumer(connect):
+    writer = connect(0)
+    writer.ask("XGROUP", "CREATE", "s", "g", "$", "MKSTREAM")
+    readers = [
+        block(connect, node, "XREADGROUP", "GROUP", "g", node, "COUNT", 1, "BLOCK", 0, "STREAMS", "s", ">")
+        for node in range(3)
+    ]
+    added = {writer.ask("XADD", "s", "*", "f", "v") for _ in readers}
+    assert {reader.read()[0][1][0][0] for reader in readers} == added
+    last = block(connect, 1, "XREADGROUP", "GROUP", "g", "c", "BLOCK", 0, "STREAMS", "s", ">")
+    writer.ask("DEL", "s")
+    assert error_of(last.read()).startswith("NOGROUP")
+
+
+def test_clients_that_vanish_take_no_element(connect):
+    observers, waiters = [connect(node) for node in range(3)], [connect(node) for node in range(300)]
+    for wire in waiters:
+        wire.send("BLPOP", "k", 0)
+    wait_until("all wait", lambda: sum(map(blocked, observers)) == 300)
+    for wire in waiters[::2]:
+        wire.close()
+    wait_until("half have gone", lambda: sum(map(blocked, observers)) == 150)
+    observers[0].ask("RPUSH", "k", *range(200))
+    assert sorted(int(wire.read()[1]) for wire in waiters[1::2]) == list(range(150))
+    assert observers[1].ask("LLEN", "k") == 50
+
+
+def test_no_acknowledged_job_is_lost_with_the_leader(fresh):
+    number = strong.create(fresh, "jobs")
+    leader = strong.leader(fresh, "jobs")
+    producer, consumer = (Wire(node.redis_port, number) for node in fresh.nodes if node is not leader)
+
+    def consume():
+        while consumer.ask("BLMOVE", "jobs", "done", "LEFT", "RIGHT", 0) != b"end":
+            pass
+
+    with ThreadPoolExecutor() as pool:
+        consumed, acknowledged = pool.submit(consume), []
+        for job in range(400):
+            if job == 200:
+                pool.submit(leader.kill)
+            if not error_of(producer.ask("RPUSH", "jobs", job)):
+                acknowledged.append(job)
+        wait_until("the end is sent", lambda: not error_of(producer.ask("RPUSH", "jobs", "end")))
+        consumed.result()
+    done = [int(job) for job in producer.ask("LRANGE", "done", 0, -1) if job != b"end"]
+    assert done == sorted(set(done)) and set(acknowledged) <= set(done) and len(acknowledged) > 390

@@ -1,0 +1,142 @@
+"""Scripts and functions in a strong bucket: beside Redis 7.4, under the rules of users, and at their limits."""
+
+import pytest
+
+import strong
+from conftest import http, wait_until
+from operated import metric
+from wire import NO_STRING, OK, Wire, error_of
+
+LIBRARY = """#!lua name=counters
+redis.register_function('add', function(keys, args) return redis.call('HINCRBY', keys[1], args[1], 1) end)
+"""
+READER = """#!lua name=readers
+redis.register_function{function_name='all', callback=function(keys) return redis.call('HGETALL', keys[1]) end, flags={'no-writes'}}
+"""
+SCRIPTS = r"""
+return {KEYS, ARGV, #KEYS, 3.9, true, false, 'after'}
+redis.call('RPUSH', 'undeclared', 1, 2.5, 7365756862357504) return redis.call('LRANGE', 'undeclared', 0, -1)
+redis.call('SET', KEYS[1], 'kept') redis.call('HGET', KEYS[1], 'f')
+return {redis.call('GET', KEYS[1]), redis.call('TYPE', 'undeclared'), redis.call('DBSIZE'), redis.call('KEYS', 'un*')}
+return {redis.call('SCAN', 0, 'COUNT', 100, 'TYPE', 'list'), #redis.call('TIME'), redis.call('PING'), redis.call('ECHO', 5)}
+redis.setresp(3) redis.call('ZADD', 'z', 1.5, 'm') return {redis.call('ZSCORE', 'z', 'm'), redis.call('HGETALL', 'none'), redis.call('GET', 'none')}
+return redis.pcall('NOSUCH')
+return redis.call('GET')
+return redis.call('MULTI')
+return redis.call('EVAL', 'return 1', 0)
+return {redis.call('BLPOP', 'none', 0), redis.call('BLMOVE', 'none', 'x', 'LEFT', 'LEFT', 0), redis.call('PUBLISH', 'c', 'm')}
+return redis.error_reply('MINE text')
+return cjson.encode(cmsgpack.unpack(cmsgpack.pack({1, {a = 'b'}, 2.5}))) .. bit.tohex(255) .. struct.pack('>I2', 16706)
+return cjson.decode(string.rep('[', 10000))
+local function f() return 1 + f() end return f()
+x = 1
+return nosuch
+return +
+return {redis.acl_check_cmd('get', 'k'), redis.sha1hex('')}
+""".strip().splitlines()
+
+
+@pytest.fixture(scope="module")
+def number(ring):
+    return strong.create(ring, "scripts")
+
+
+@pytest.fixture
+def wires(ring, number):
+    opened = [Wire(node.redis_port, number) for node in ring.nodes]
+    assert opened[0].ask("FLUSHDB") == OK
+    yield opened
+    for wire in opened:
+        wire.close()
+
+
+@pytest.mark.parametrize("protocol", [2, 3])
+def test_scripts_and_functions_reply_as_in_redis(ring, number, redis_7_4, protocol):
+    ours, theirs = Wire(ring.nodes[protocol - 1].redis_port, number, protocol), Wire(redis_7_4, 0, protocol)
+    digest = "e0e1f9fabfc9d4800c877a703b823ac0578ff8db"
+    lines = f"""FLUSHDB; SCRIPT FLUSH; FUNCTION FLUSH; EVALSHA {digest} 0; SCRIPT LOAD return\t1; EVAL return\t1 x; EVAL return\t1 -1
+        EVAL return\t1 2 k; SCRIPT EXISTS {digest} x; EVALSHA x 0; SCRIPT FLUSH x; SCRIPT KILL; SCRIPT DEBUG x; FUNCTION KILL"""
+    commands = [line.strip().split(" ") for line in lines.replace("\n", ";").split(";")]
+    commands += [["EVAL", script, 1, "key", "argument"] for script in SCRIPTS]
+    commands += [["SCRIPT", "LOAD", "return 1"], ["EVALSHA", digest.upper(), 0], ["EVALSHA_RO", digest, 0]]
+    for head in ("", "#!lua\n", "#!lua flags=no-writes\n", "#!lua flags=nosuch\n"):
+        commands += [[name, head + "return redis.call('DEL', 'none')", 0] for name in ("EVAL", "EVAL_RO")]
+    commands += [
+        ["FUNCTION", "LOAD", *words]
+        for words in ([LIBRARY], [LIBRARY], ["REPLACE", LIBRARY], ["X", LIBRARY], ["return 1"])
+    ]
+    commands += [
+        ["FUNCTION", "LIST", "WITHCODE"],
+        ["FUNCTION", "LOAD", LIBRARY.replace("counters", "other")],
+        ["FUNCTION", "LOAD", READER],
+    ]
+    lines = """FLUSHDB; FCALL add 1 h f; FCALL_RO add 1 h f; FCALL_RO all 1 h; FCALL nosuch 0; FCALL add x; FCALL add 3 h; FCALL add 0
+        FUNCTION LIST LIBRARYNAME read*; FUNCTION LIST x; FUNCTION STATS; FUNCTION DELETE nosuch; FUNCTION DELETE readers; FCALL all 1 h
+        FUNCTION RESTORE x; FUNCTION RESTORE x y; FUNCTION FLUSH x; MULTI; FCALL add 1 h f; GET h; PUBLISH c m; EVALSHA x 0; EXEC"""
+    commands += [line.split() for line in lines.replace("\n", ";").split(";")]
+    replies = [(words, ours.ask(*words), theirs.ask(*words)) for words in commands]
+    assert [one for one in replies if one[1] != one[2]] == []
+    for source, target in [(ours, theirs), (theirs, ours)]:
+        assert target.ask("FUNCTION", "RESTORE", source.ask("FUNCTION", "DUMP"), "FLUSH") == OK
+        assert target.ask("FCALL", "add", 1, "h", "f") == 3
+
+
+def test_function_of_one_node_runs_on_all(wires):
+    for step, wire in enumerate(wires):
+        assert wire.ask("FUNCTION", "LOAD", "REPLACE", LIBRARY.replace(", 1)", f", {step})")) == b"counters"
+        assert [other.ask("FCALL", "add", 1, "h", f"{step} {at}") for at, other in enumerate(wires)] == [step] * 3
+    assert wires[0].ask("KEYS", "*") == [b"h"]
+
+
+def test_message_of_a_script_follows_its_commit(ring, wires):
+    listener = Wire(ring.nodes[2].redis_port)
+    listener.ask("SUBSCRIBE", "news")
+    assert "was stopped" in error_of(wires[0].ask("EVAL", "redis.call('PUBLISH', 'news', 'lost') while true do end", 0))
+    wires[0].ask("EVAL", "redis.call('SET', 'k', 'v') redis.call('PUBLISH', 'news', 'set')", 0)
+    assert [listener.read(), wires[2].ask("GET", "k")] == [[b"message", b"news", b"set"], b"v"]
+
+
+def elections(ring):
+    return sum(metric(node, "shard_elections_total") for node in ring.nodes)
+
+
+def test_script_over_a_limit_has_no_effect_and_keeps_the_lead(ring, wires):
+    endless = [
+        ("while true do pcall(function() while true do end end) end", "stopped after"),
+        ("return string.find(string.rep('a', 200), string.rep('a*', 30) .. 'b')", "stopped after"),
+        ("local all = {} while true do all[#all + 1] = string.rep('x', 2^20) .. #all end", "the script"),
+        ("while true do redis.call('RPUSH', 'l', string.rep('x', 2^20)) end", "more than 20 MiB"),
+    ]
+    before = elections(ring)
+    for wire, (script, reason) in zip([*wires, wires[0]], endless, strict=True):
+        error = error_of(wire.ask("EVAL", "redis.call('SET', 'k', 'half') " + script, 0))
+        assert reason in error and "nothing was done" in error
+    assert error_of(wires[0].ask("EVAL", b"\x1bLuaQ\x00\x01\x04\x08\x04\x08\x00", 0)).startswith("ERR Error compiling")
+    assert [wires[1].ask("DBSIZE"), elections(ring)] == [0, before]
+
+
+def test_each_command_of_a_script_needs_its_permission(ring, number, wires):
+    rules = ["on", ">secret", "~app:*", "+@scripting", "+@read", "+set", "+sort", "+publish", "+select"]
+    assert wires[0].ask("ACL", "SETUSER", "app", *rules) == OK
+    wires[0].ask("MSET", "app:1", "own", "private", "secret")
+    for node in ring.nodes:
+        wire = Wire(node.redis_port, number)
+        wait_until("the node knows the user", lambda wire=wire: wire.ask("AUTH", "app", "secret") == OK)
+
+        def call(*words, wire=wire):
+            return wire.ask("EVAL", "return redis.call(unpack(ARGV))", 0, *words)
+
+        assert [call("GET", "app:1"), call("KEYS", "*"), call("GET", "app:2")] == [b"own", [b"app:1"], NO_STRING]
+        for words in (
+            ["GET", "private"],
+            ["DEL", "app:1"],
+            ["PUBLISH", "c", "m"],
+            ["ZUNION", 2, "app:z", "private"],
+            ["SORT", "app:l", "STORE", "private"],
+        ):
+            assert error_of(call(*words)).startswith("ERR ACL failure in script"), words
+        assert "insufficient ACL permissions" in error_of(wire.ask("SORT", "app:l", "GET", "priv*"))
+        assert error_of(wire.ask("XREAD", "STREAMS", "app:x", "private", 0, 0)).startswith("NOPERM")
+    assert b"private" in [entry[entry.index(b"object") + 1] for entry in wires[0].ask("ACL", "LOG")]
+    assert http(ring.nodes[0], "POST", "/v1/services/redis%20commands/scripts/k", data=b"{}")[0] in (400, 404)
+    assert wires[0].ask("ACL", "DELUSER", "app") == 1

@@ -9,6 +9,9 @@ use xtask::tools;
 
 use crate::e2e;
 
+/// The step for applications lints these folders, because their linters need its installations.
+const LINTED_WITH_APPS: [&str; 2] = ["tests/apps/go", "tests/apps/node"];
+
 /// The files that no linter checks, one in each line.
 const EXEMPT: &str = "tests/unlinted.txt";
 /// The endings of source files in languages for which no linter is set up here.
@@ -38,7 +41,10 @@ fn clippy(packages: &str, targets: &str) -> Result<()> {
 pub(crate) fn other_languages() -> Result<()> {
     let exempt = std::fs::read_to_string(root().join(EXEMPT))?;
     let files = output("git", &["ls-files", "--cached", "--others", "--exclude-standard"])?;
-    let is_checked = |file: &&str| !exempt.lines().any(|line| line == *file) && root().join(file).exists();
+    let is_of_apps = |file: &str| LINTED_WITH_APPS.iter().any(|folder| Path::new(file).starts_with(folder));
+    let is_checked = |file: &&str| {
+        !exempt.lines().any(|line| line == *file) && !is_of_apps(file) && root().join(file).exists()
+    };
     let of = |endings: &[&str]| -> Vec<&str> {
         let has_ending = |file: &&str| {
             Path::new(file).extension().is_some_and(|own| endings.iter().any(|one| own == *one))
@@ -62,11 +68,17 @@ pub(crate) fn other_languages() -> Result<()> {
 fn go(files: &[&str]) -> Result<()> {
     tools::go()?;
     for file in files {
-        // The program succeeds even if it lists a file.
-        if !output("gofmt", &["-l", file])?.is_empty() {
-            bail!("{file} is not formatted: run `gofmt -w {file}`");
-        }
+        go_format(file)?;
         run_in(&root().join(file).with_file_name(""), "go", &["vet", "."], &[])?;
+    }
+    Ok(())
+}
+
+/// Checks the format of a file in Go, or of all such files in a folder.
+pub(crate) fn go_format(path: &str) -> Result<()> {
+    // The program succeeds even if it lists a file.
+    if !output("gofmt", &["-l", path])?.is_empty() {
+        bail!("{path} is not formatted: run `gofmt -w {path}`");
     }
     Ok(())
 }

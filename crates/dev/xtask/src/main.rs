@@ -1,5 +1,6 @@
 //! The single entry point for developers. `cargo xtask --help` lists its tasks.
 
+mod apps;
 mod book;
 mod circles;
 mod clients;
@@ -83,6 +84,8 @@ enum Task {
     Fix,
     /// Test Redis clients of several languages, also while a node is killed. Arguments go to pytest.
     Clients(Passed),
+    /// Test job queues, caches and locks of other projects on a strong bucket. Arguments go to pytest.
+    Apps(Passed),
     /// Test the discovery sources that need a feature, against real servers. Installs missing tools.
     Sources,
     /// Upgrade nodes from a release to the current tree, one by one, under load. Builds both.
@@ -146,6 +149,7 @@ fn main() -> ExitCode {
         Task::Book => book::run(),
         Task::Fix => fix(),
         Task::Clients(passed) => with_test_binary(|binary| clients::run(binary, &passed.arguments)),
+        Task::Apps(passed) => with_test_binary(|binary| apps::run(binary, &passed.arguments)),
         Task::Sources => sources::run().and_then(Tally::verdict),
         Task::Upgrade { before } => with_test_binary(|binary| upgrade::run(&before, binary)),
         Task::Fuzz { seconds, seed } => fuzz::run(seconds, seed).and_then(Tally::verdict),

@@ -12,8 +12,8 @@ use xtask::tools;
 
 use crate::e2e::{self, Selection};
 use crate::{
-    book, circles, clients, edges, fuzz, histories, install, lint, modules, package, processes, sources,
-    tidy, upgrade, wording,
+    apps, book, circles, clients, edges, fuzz, histories, install, lint, modules, package, processes,
+    sources, tidy, upgrade, wording,
 };
 
 /// The simulator's seeds in the usual run and in the full one.
@@ -121,6 +121,7 @@ pub(crate) fn full(steps: &mut Steps) -> &mut Steps {
             .run("process storms", || processes::storms(&binary))
             .count("histories of strong buckets", || histories::run(&binary, &[]))
             .count("all clients", || clients::run(&binary, &[]))
+            .count("applications", || apps::run(&binary, &[]))
             .count("slow tests of crates", slow_tests)
             .count("examples in the docs of all crates", || unit(&["--workspace", "--doc"]))
             .count("sources", sources::run)

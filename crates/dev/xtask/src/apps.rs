@@ -1,0 +1,55 @@
+//! Job queues, caches, locks and other libraries on Redis: installs them, lints their programs, and tests all.
+//!
+//! The programs are in `tests/apps`, and the libraries in `target/apps`. Only the full run needs them.
+
+use std::path::Path;
+
+use anyhow::{Context, Result};
+use xtask::shell::{root, run_in, run_with};
+use xtask::steps::Tally;
+use xtask::tools;
+
+use crate::{e2e, lint};
+
+const GO: &str = "tests/apps/go";
+const NODE: &str = "tests/apps/node";
+const REQUIREMENTS: &str = "tests/apps/python/requirements.txt";
+const SIDEKIQ: &str = "tests/apps/ruby/sidekiq_app.rb";
+/// Pytest does not collect a file with this name by itself.
+const TESTS: &str = "tests/e2e/applications.py";
+
+/// Installs missing libraries, and runs the tests. `arguments` go to pytest.
+pub(crate) fn run(binary: &Path, arguments: &[String]) -> Result<Tally> {
+    tools::apps()?;
+    python()?;
+    node()?;
+    go()?;
+    run_with("ruby", &["-wc", SIDEKIQ], &[])?;
+    e2e::run_with(binary, &[&[TESTS.to_owned()], arguments].concat(), &[])
+}
+
+fn built(name: &str) -> Result<String> {
+    let path = root().join("target/apps").join(name);
+    path.into_os_string().into_string().ok().context("the path of the workspace is not text")
+}
+
+fn python() -> Result<()> {
+    let folder = built("python")?;
+    tools::install_once(folder.as_ref(), &[&root().join(REQUIREMENTS)], || {
+        run_with("python3", &["-m", "venv", &folder], &[])?;
+        run_with(&format!("{folder}/bin/python"), &["-m", "pip", "install", "-q", "-r", REQUIREMENTS], &[])
+    })
+}
+
+fn node() -> Result<()> {
+    let folder = built("node")?;
+    tools::node_packages(&root().join(NODE), folder.as_ref())?;
+    run_with(&format!("{folder}/node_modules/.bin/oxlint"), &["--deny-warnings", NODE], &[])
+}
+
+fn go() -> Result<()> {
+    lint::go_format(GO)?;
+    let sources = root().join(GO);
+    run_in(&sources, "go", &["vet", "."], &[])?;
+    run_in(&sources, "go", &["build", "-o", &built("go-apps")?, "."], &[])
+}

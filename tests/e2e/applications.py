@@ -1,0 +1,158 @@
+"""Job queues, caches, locks and other libraries on a strong default bucket. `cargo xtask apps` runs these tests.
+
+Each program in `tests/apps` connects to the port in `APP_PORT`, runs a workload, and fails if a result is wrong.
+
+If `APP_STOP_FILE` is set, the program of a queue instead enqueues jobs until that file exists. It prints the lines
+`acknowledged N` and `done N` for each job, and `stopped 0` after the last acknowledgement. Its workers keep running.
+"""
+
+import contextlib
+import os
+import re
+import signal
+import subprocess
+
+import pytest
+import redis
+
+import strong
+from conftest import PATIENCE, ROOT, wait_until
+from strong_clients import strong_cluster, wait_until_led
+
+SOURCES, BUILT = ROOT / "tests" / "apps", ROOT / "target" / "apps"
+# If this variable is set, the workloads run on redis-server. That separates a wrong workload from a wrong node.
+ON_REDIS = "SLIPRING_APPS_ON_REDIS" in os.environ
+KILLS = 2
+# The least number of jobs before a kill, while the node is down, and after its restart.
+JOBS_PER_PHASE = 30
+
+
+def python(name, *arguments):
+    return [BUILT / "python" / "bin" / "python", SOURCES / "python" / f"{name}_app.py", *arguments]
+
+
+def javascript(name, *arguments):
+    return ["node", SOURCES / "node" / f"{name}_app.js", *arguments]
+
+
+PROGRAMS = {
+    "celery": python("celery"),
+    "rq": python("rq"),
+    "dramatiq": python("dramatiq"),
+    "huey": python("huey"),
+    "bullmq": javascript("bullmq"),
+    "sidekiq": ["ruby", SOURCES / "ruby" / "sidekiq_app.rb"],
+    "asynq": [BUILT / "go-apps", "asynq"],
+    "channels": python("channels", "core"),
+    "channels-pubsub": python("channels", "pubsub"),
+    "django-cache": python("django", "builtin"),
+    "django-redis": python("django", "django-redis"),
+    "redis-py-lock": python("lock"),
+    "redsync": [BUILT / "go-apps", "redsync"],
+    "limits": python("limits"),
+    "rate-limiter-flexible": javascript("limiter"),
+    "socket.io-pubsub": javascript("socketio", "pubsub"),
+    "socket.io-streams": javascript("socketio", "streams"),
+    "connect-redis": javascript("sessions"),
+}
+
+
+class Program:
+    """A running program, in a process group with its workers."""
+
+    def __init__(self, name, port, folder, **variables):
+        self.log = folder / "log"
+        variables = {**os.environ, "APP_PORT": str(port), "NODE_PATH": BUILT / "node" / "node_modules", **variables}
+        with self.log.open("ab") as log:
+            self.process = subprocess.Popen(
+                PROGRAMS[name],
+                cwd=folder,
+                env=variables,
+                stdin=subprocess.PIPE,
+                stdout=log,
+                stderr=log,
+                start_new_session=True,
+            )
+
+    def __enter__(self):
+        return self
+
+    def __exit__(self, *_):
+        with contextlib.suppress(ProcessLookupError):
+            os.killpg(self.process.pid, signal.SIGKILL)
+        self.process.communicate()
+        # Pytest shows this output if the test fails.
+        print(re.sub(r"(?m)^((acknowledged|done) \d+)?\n", "", self.log.read_text(errors="replace"))[-20_000:])
+
+    def jobs(self, event):
+        assert self.process.poll() is None, "the program ended by itself"
+        return {int(number) for number in re.findall(rf"(?m)^{event} (\d+)\n", self.log.read_text(errors="replace"))}
+
+    def wait_for_progress(self):
+        """Waits until the workers have done some jobs that are acknowledged after this call."""
+        last = max(self.jobs("acknowledged"), default=0)
+        wait_until("new jobs are done", lambda: sum(job > last for job in self.jobs("done")) >= JOBS_PER_PHASE)
+
+
+@pytest.fixture
+def nodes():
+    with strong_cluster(3) as cluster:
+        yield cluster
+
+
+def follower(cluster):
+    leader = strong.leader(cluster, "default")
+    return next(node for node in cluster.nodes if node is not leader)
+
+
+@pytest.fixture
+def port(request):
+    """The port of an empty server."""
+    if not ON_REDIS:
+        return follower(request.getfixturevalue("nodes")).redis_port
+    port = request.getfixturevalue("real_redis")
+    redis.Redis("127.0.0.1", port).flushall()
+    return port
+
+
+@pytest.mark.parametrize("name", PROGRAMS)
+def test_library_runs_its_workload(name, port, tmp_path):
+    with Program(name, port, tmp_path) as program:
+        assert program.process.wait(PATIENCE) == 0
+
+
+def kill_leader_under_load(name, cluster, folder):
+    """Kills and restarts the leader while a queue works through a follower. Returns the number of jobs."""
+    entry, stop_file = follower(cluster), folder / "stop"
+    with Program(name, entry.redis_port, folder, APP_STOP_FILE=stop_file) as program:
+        program.wait_for_progress()
+        leader = strong.leader(cluster, "default")
+        assert leader is not entry, "the leader changed without a fault"
+        leader.kill()
+        program.wait_for_progress()
+        leader.start()
+        wait_until_led(cluster)
+        program.wait_for_progress()
+        stop_file.touch()
+        wait_until("the program enqueues no more jobs", lambda: program.jobs("stopped"))
+        acknowledged = program.jobs("acknowledged")
+        try:
+            wait_until("every acknowledged job is done", lambda: acknowledged <= program.jobs("done"))
+        except AssertionError as error:
+            raise AssertionError(f"missing jobs: {sorted(acknowledged - program.jobs('done'))}") from error
+        program.process.stdin.close()
+        program.process.stdin = None
+        assert program.process.wait(PATIENCE) == 0
+        return len(acknowledged)
+
+
+@pytest.mark.skipif(ON_REDIS, reason="a single redis-server has no leader")
+@pytest.mark.parametrize("name", ["celery", "bullmq", "sidekiq"])
+def test_queue_loses_no_job_when_the_leader_is_killed(name, nodes, tmp_path_factory, record_property):
+    jobs = 0
+    # The node of the clients may win the election. So each kill has new clients, on a current follower.
+    for _ in range(KILLS):
+        jobs += kill_leader_under_load(name, nodes, tmp_path_factory.mktemp(name))
+        # The numbers of jobs begin at 0 again, so a job that remains could hide the loss of a later job.
+        strong.client(follower(nodes), 0).flushdb()
+    record_property("figure", f"{name}: all {jobs} acknowledged jobs were done, with {KILLS} kills of the leader")

@@ -138,5 +138,7 @@ def test_each_command_of_a_script_needs_its_permission(ring, number, wires):
         assert "insufficient ACL permissions" in error_of(wire.ask("SORT", "app:l", "GET", "priv*"))
         assert error_of(wire.ask("XREAD", "STREAMS", "app:x", "private", 0, 0)).startswith("NOPERM")
     assert b"private" in [entry[entry.index(b"object") + 1] for entry in wires[0].ask("ACL", "LOG")]
-    assert http(ring.nodes[0], "POST", "/v1/services/redis%20commands/scripts/k", data=b"{}")[0] in (400, 404)
+    # A request to the executor names its own permissions, so no route may reach it.
+    status, body, _ = http(ring.nodes[0], "POST", "/v1/services/redis%20commands/scripts/k", data=b"{}")
+    assert status == 400 and b"runs no service of that name" in body
     assert wires[0].ask("ACL", "DELUSER", "app") == 1

@@ -13,8 +13,10 @@ def encoded(word: Word) -> bytes:
 class Wire:
     """A string is `bytes`, a number `int` and an array `list`. All other replies are pairs of their first byte and their content."""
 
-    def __init__(self, port: int, database: int = 0, protocol: int = 2, timeout: float = 60) -> None:
-        self.socket = socket.create_connection(("127.0.0.1", port), timeout=timeout)
+    def __init__(
+        self, port: int, database: int = 0, protocol: int = 2, timeout: float = 60, host: str = "127.0.0.1"
+    ) -> None:
+        self.socket = socket.create_connection((host, port), timeout=timeout)
         self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self.input = self.socket.makefile("rb")
         if protocol != 2:

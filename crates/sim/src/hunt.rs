@@ -8,7 +8,7 @@ use crate::limits::periods;
 use crate::report::Report;
 use crate::run::{Options, find_failure_with};
 use crate::strong::run_strong;
-use crate::{channels, fields, limits, pairs};
+use crate::{channels, collections, fields, limits, pairs};
 
 /// A mutant, and the seeds that must catch it.
 #[derive(Clone, Copy, Debug)]
@@ -30,7 +30,7 @@ pub struct Hunt {
 }
 
 /// Every mutant in code that the simulator runs.
-pub const HUNTS: [Hunt; 81] = [
+pub const HUNTS: [Hunt; 85] = [
     hunt(Mutant::AckBeforeStored, 10, None),
     hunt(Mutant::AckBeforeSync, 10, Some(include_str!("../plans/blackout.json"))),
     hunt(Mutant::CountHintAsAck, 20, Some(include_str!("../plans/isolations.json"))),
@@ -118,6 +118,11 @@ pub const HUNTS: [Hunt; 81] = [
         .from(1),
     hunt(Mutant::ExpireWithoutEntry, 10, None).strong(),
     hunt(Mutant::ReuseRaftId, 10, Some(include_str!("../plans/lost_log.json"))).strong(),
+    hunt(Mutant::RemovalWins, 20, Some(include_str!("../plans/two_coordinators.json")))
+        .with(collections::on_quorum),
+    hunt(Mutant::CountStaleCopy, 10, None).with(collections::on_quorum),
+    hunt(Mutant::NeverAskAgain, 20, None).with(collections::on_strong),
+    hunt(Mutant::HalfScript, 3, None).with(collections::on_strong),
 ];
 
 const fn hunt(mutant: Mutant, seeds: u64, plan: Option<&'static str>) -> Hunt {

@@ -16,6 +16,7 @@ compile_error!(
 
 mod channels;
 pub mod check;
+pub mod collections;
 mod drills;
 mod faults;
 pub mod federation;

@@ -3,7 +3,7 @@
 //! Every value names the operation that wrote it, so each value that is read leads to its write.
 
 mod kv;
-mod redis;
+pub(crate) mod redis;
 mod strong;
 
 use std::any::Any;

@@ -20,7 +20,7 @@ use slipring_service::Service;
 pub struct Bucket {
     pub(crate) node: slipring_node::Node,
     pub(crate) id: BucketId,
-    options: CallOptions,
+    pub(crate) options: CallOptions,
 }
 
 impl Bucket {

@@ -23,6 +23,7 @@
 
 mod bucket;
 mod builder;
+pub mod collections;
 /// Compiles the program in the guide for authors.
 #[cfg(doctest)]
 #[doc = include_str!("../../../docs/use/library.md")]

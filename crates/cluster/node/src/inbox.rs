@@ -11,7 +11,7 @@ use slipring_consensus::AnswerError;
 use slipring_model::{Error, NodeId, TraceContext};
 use slipring_peering::{Peering, Standing, is_question, may_ask, outdates};
 use slipring_replica::Stores;
-use slipring_requests::{PeerTurn, first_here};
+use slipring_requests::{PeerTurn, compare_here, first_here};
 use slipring_tasks::warn_limited;
 use slipring_transport::Inbox;
 use slipring_wire::{
@@ -267,6 +267,7 @@ impl Running {
             BulkRequest::Clear(clear) => self.ranges.clear_here(&clear).await.map(Reply::Cleared),
             BulkRequest::MergeCleared(request) => return self.ranges.merge_cleared(request).await,
             BulkRequest::Invalidate(keys) => self.repair.invalidate(keys).await,
+            BulkRequest::Compare(keys) => compare_here(&self.requests, &keys).await.map(Reply::Slices),
             BulkRequest::First(first) => first_here(&self.requests, &first).await.map(Reply::Places),
         };
         reply.unwrap_or_else(Reply::from)

@@ -1,10 +1,11 @@
 //! Requests on many keys of a bucket: scans, counts, clearings, and the watches of strong buckets.
 
 use slipring_accounts::{KeyUse, Right, check, sees};
+use slipring_model::bucket::OnConflict;
 use slipring_model::{BucketId, Cursor, Error, Mutant, Position, record_name};
 use slipring_requests::{Counted, Region, ScanPage};
 use slipring_shards::{Watch, Watched};
-use slipring_wire::OwnShard;
+use slipring_wire::{Compare, OwnShard};
 
 use crate::node::Node;
 
@@ -111,6 +112,26 @@ impl Node {
         let view = self.running.local.routing.load();
         view.bucket(bucket)
             .is_some_and(|known| known.bucket.policy.is_strong() && known.bucket.policy.service == service)
+    }
+
+    /// Checks that a bucket has Redis' collections and scripts.
+    ///
+    /// # Errors
+    /// The reason, and the next step.
+    #[doc(hidden)]
+    pub fn check_collections(&self, bucket: BucketId) -> Result<(), &'static str> {
+        let view = self.running.local.routing.load();
+        match view.bucket(bucket).map(|known| &known.bucket.policy) {
+            Some(policy) if policy.service == "kv" && policy.is_strong() => Ok(()),
+            Some(policy) if policy.service == "kv" && policy.on_conflict != OnConflict::Latest => {
+                Err("it keeps siblings; nothing was done: SELECT a bucket with on_conflict=latest")
+            }
+            Some(policy) if policy.service == "kv" && view.level < Compare::LEVEL => {
+                Err("some members of the cluster run an older release; nothing was done: upgrade them")
+            }
+            Some(policy) if policy.service == "kv" => Ok(()),
+            _ => Err("it is no bucket of the service kv; nothing was done: SELECT one"),
+        }
     }
 
     /// A new waiter, for a client that may wait for a change of keys in a strong bucket.

@@ -273,6 +273,7 @@ impl<S: Service> Runner for Bound<S> {
         let request = self.contain(|| (self.command.run)(call));
         let Ok(Ok(RedisRequest { request, .. })) = request else { return false };
         matches!(self.service.footprint(&request), Footprint::First(_))
+            || self.service.query(&request).is_some()
     }
 }
 

@@ -87,6 +87,7 @@ pub fn may_ask(standing: Standing, request: &Request) -> bool {
         | Request::Clear(_)
         | Request::MergeCleared(_)
         | Request::First(_)
+        | Request::Compare(_)
         | Request::Invalidate(_)
         | Request::Roots(_)
         | Request::Digests(_)

@@ -22,6 +22,7 @@ mod room;
 mod shard;
 mod split;
 mod store;
+mod summaries;
 pub mod transaction;
 mod upkeep;
 mod writer;
@@ -59,6 +60,7 @@ use orders::Orders;
 pub use orders::first_of;
 use partition::{Merged, Partition, decode, not_a_cell};
 pub use shard::ShardPage;
+pub use summaries::Compared;
 pub use upkeep::{DropTimes, Dropped};
 pub use writer::Writer;
 
@@ -84,6 +86,7 @@ pub struct Bucket {
     /// Keys with a damaged record.
     damaged: Arc<Mutex<BTreeSet<(Position, Bytes)>>>,
     orders: Orders,
+    summaries: summaries::Budget,
     large: Arc<LargeRecords>,
     /// Present if the bucket evicts keys.
     evictor: Option<Arc<Evictor>>,
@@ -123,6 +126,7 @@ impl Bucket {
             is_counted,
             damaged,
             orders,
+            summaries: summaries::Budget::default(),
             large,
             evictor,
             has_forgotten: Arc::default(),

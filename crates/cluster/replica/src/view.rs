@@ -20,6 +20,8 @@ pub struct View {
     pub layout: Arc<Layout>,
     /// The number of bits of a position that name its partition.
     pub bits: u8,
+    /// The newest version of the protocol that all members support.
+    pub level: u8,
     /// Whether the node is splitting the buckets for the next view.
     is_ending: AtomicBool,
     buckets: Vec<Option<BucketView>>,
@@ -69,7 +71,13 @@ impl View {
             buckets.resize_with(id.0 as usize, || None);
             buckets.push(Some(BucketView { bucket, table: entry.table(*id), places }));
         }
-        Self { bits: layout.bits(), is_ending: AtomicBool::new(false), layout, buckets }
+        Self {
+            bits: layout.bits(),
+            level: layout.level(),
+            is_ending: AtomicBool::new(false),
+            layout,
+            buckets,
+        }
     }
 
     /// The epoch of the layout.

@@ -5,7 +5,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use bytes::Bytes;
 use slipring_model::{BucketId, Error, ErrorKind, EventClass, Moment};
 use slipring_replica::{CellAddress, Executed, Refusal, StampClock, View, Writer, damaged, transaction};
-use slipring_service::{Access, Cell, Cells, Context};
+use slipring_service::{Access, Bundle, Cell, Cells, Context};
 
 use crate::failure::with_service;
 use crate::local_node::LocalNode;
@@ -164,23 +164,40 @@ impl Requests {
         let policy = &bucket.bucket.policy;
         let wall_ms = || self.is_in_time(demands.deadline).then(|| self.local.peering.time.wall_ms());
         let address = self.address(target, (key, &wall_ms), demands)?;
+        if let Some(executed) =
+            transaction.together().and_then(|all| all.execute_on_demand(self, target, &address))
+        {
+            self.note(&executed);
+            return executed;
+        }
         // An error of the service itself names the service. One of the replica does not.
         let is_named = std::cell::Cell::new(false);
         let named = |error| if is_named.get() { error } else { with_service(error, &policy.service) };
         let (steps, is_all_or_none) = transaction.steps();
-        let steps = steps.iter_mut().map(|step| {
-            let (key, scope) = (step.key().clone(), step.scope());
-            let run = |context: &Context, cells: &mut Cells<'_>| {
-                let at = (view, bucket.bucket.id);
-                self.guard(&policy.service, cells, |cells| Self::run(at, step.as_mut(), context, cells))
-                    .inspect_err(|_| is_named.set(true))?;
-                if step.is_too_short() { Err(too_short()) } else { Ok(()) }
-            };
-            transaction::Step { key, scope, run: Box::new(run) }
-        });
-        let steps = (steps.collect(), is_all_or_none);
-        let context = self.local.context(policy);
-        let executed = transaction::execute(&bucket.bucket, &address, context, view.epoch(), steps);
+        let run = |step: &mut dyn Operation, context: &Context, cells: &mut Cells<'_>| {
+            self.guard(&policy.service, cells, |cells| {
+                Self::run((view, bucket.bucket.id), step, context, cells)
+            })
+            .inspect_err(|_| is_named.set(true))?;
+            if step.is_too_short() { Err(too_short()) } else { Ok(()) }
+        };
+        let (context, epoch) = (self.local.context(policy), view.epoch());
+        let executed = match (steps.first().and_then(|step| step.query()), steps) {
+            (Some((query, rules)), [step]) => transaction::execute_query(
+                &bucket.bucket,
+                &address,
+                (context, epoch),
+                (&query, rules),
+                |queried| {
+                    step.set_queried(queried);
+                    step_of(step.as_mut(), &run)
+                },
+            ),
+            (_, steps) => {
+                let steps = steps.iter_mut().map(|step| step_of(step.as_mut(), &run)).collect();
+                transaction::execute(&bucket.bucket, &address, context, epoch, (steps, is_all_or_none))
+            }
+        };
         self.note(&executed);
         if is_all_or_none && executed.as_ref().is_ok_and(|executed| !executed.is_changed) {
             // One of the requests has changed nothing, so the changes of the others were dropped.
@@ -247,6 +264,8 @@ impl Requests {
         cell: Option<&[u8]>,
         operation: &mut dyn Operation,
     ) -> Result<(), Error> {
+        // Only a repair reads several records without a transaction, and it needs none of them.
+        let cell = cell.filter(|cell| !Bundle::is(cell));
         let cell = cell.map(Cell::decode).transpose().map_err(damaged)?.unwrap_or_default();
         self.execute_on_cell(target, &self.local.context(&target.bucket.bucket.policy), &cell, operation)
     }
@@ -262,6 +281,17 @@ impl Requests {
         let service = &bucket.bucket.policy.service;
         let at = (view, bucket.bucket.id);
         contain(service, || Self::run(at, operation, context, &mut Cells::new(cell, context.now_ms)))
+    }
+}
+
+fn step_of<'s>(
+    step: &'s mut dyn Operation,
+    run: &'s impl Fn(&mut dyn Operation, &Context, &mut Cells<'_>) -> Result<(), Error>,
+) -> transaction::Step<'s> {
+    transaction::Step {
+        key: step.key().clone(),
+        scope: step.scope(),
+        run: Box::new(move |context, cells| run(step, context, cells)),
     }
 }
 

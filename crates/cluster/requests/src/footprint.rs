@@ -5,8 +5,11 @@ pub(crate) mod search;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use slipring_model::BucketId;
-use slipring_service::{Footprint, Found, Service};
+use slipring_model::limits::SUBKEY_BYTES_MAX;
+use slipring_model::{BucketId, Error, ErrorKind};
+use slipring_replica::transaction::long_subkey;
+use slipring_service::{Footprint, Found, Query, Search, Service};
+use slipring_wire::Compare;
 
 use crate::call::{Call, CallOptions};
 use crate::permission::check_caller;
@@ -27,7 +30,15 @@ pub fn call<S: Service>(
         return Call::Ready(Err(error));
     }
     let mut found = None;
+    if let Some(query) = service.query(&request) {
+        if let Err(error) = check_query(requests, &query, &service.footprint(&request)) {
+            return Call::Ready(Err(error));
+        }
+        found = Some(Found::default());
+    }
     match service.footprint(&request) {
+        _ if found.is_some() => {}
+        Footprint::Header if S::IS_ON_DEMAND && !requests.is_strong(bucket) => {}
         Footprint::Header => return requests.call(service, (bucket, name_of(key)), request, options),
         Footprint::First(search) if !requests.is_strong(bucket) => {
             return search::call(requests, service, (bucket, key), (request, search), options);
@@ -45,4 +56,23 @@ pub fn call<S: Service>(
     let call = transaction.add_found(service, key, request, found);
     transaction.run();
     call
+}
+
+fn check_query(requests: &Requests, query: &Query, footprint: &Footprint) -> Result<(), Error> {
+    if requests.local.routing.load().level < Compare::LEVEL {
+        return Err(Error::new(
+            ErrorKind::Invalid,
+            "some members of the cluster run a release without queries; nothing was done: upgrade them",
+        ));
+    }
+    if matches!(footprint, Footprint::First(_)) {
+        return Err(Error::new(
+            ErrorKind::Invalid,
+            "a request cannot have both a search and a query; nothing was done",
+        ));
+    }
+    if query.ranked.as_ref().is_some_and(|subkey| subkey.len() > SUBKEY_BYTES_MAX) {
+        return Err(long_subkey());
+    }
+    search::check_limit(&Search { limit: query.limit, ..Search::default() })
 }

@@ -4,6 +4,7 @@
 
 pub(crate) mod events;
 pub(crate) mod forwarder;
+pub(crate) mod needs;
 pub(crate) mod services;
 pub(crate) mod together;
 
@@ -11,8 +12,10 @@ use bytes::Bytes;
 use slipring_model::record_name::{of_cell, of_key};
 use slipring_model::{BucketId, Error, ErrorKind};
 use slipring_peering::Peering;
-use slipring_service::keyspace::Keyspace;
-use slipring_service::{Access, Cells, Context, Footprint, Found, Rules, Scope, Search, Service};
+use slipring_service::keyspace::{Indexer, KeyUse, Keyspace};
+use slipring_service::{
+    Access, Cells, Context, Footprint, Found, Queried, Query, Rules, Scope, Search, Service,
+};
 use tokio::sync::oneshot;
 
 use events::{Events, events_of};
@@ -67,6 +70,14 @@ pub(crate) trait Operation: Send + Sync {
         None
     }
 
+    /// Its query, with the rules of its service.
+    fn query(&self) -> Option<(Query, &'static dyn Rules)> {
+        None
+    }
+
+    /// Notes the answers to that.
+    fn set_queried(&mut self, _queried: Queried) {}
+
     /// Notes the cells that its search has found.
     fn set_found(&mut self, _found: Found) {}
 
@@ -111,6 +122,21 @@ pub(crate) trait Operation: Send + Sync {
         Ok(0)
     }
 
+    /// The parts of its service with which such a request runs in a quorum bucket.
+    fn indexer(&self) -> Option<(Indexer, &'static dyn Rules)> {
+        None
+    }
+
+    /// The keys that it may use there.
+    fn key_uses(&self) -> Vec<KeyUse> {
+        Vec::new()
+    }
+
+    /// Itself, if it is a transaction.
+    fn together(&mut self) -> Option<&mut together::Together> {
+        None
+    }
+
     /// Whether its service tells strings from collections.
     fn knows_kinds(&self) -> bool {
         false
@@ -145,6 +171,7 @@ pub(crate) struct Typed<S: Service, C = Channel<<S as Service>::Response>> {
     /// Taken with the answer.
     client: Option<Client<C>>,
     found: Option<Box<Found>>,
+    queried: Option<Box<Queried>>,
     is_too_short: bool,
     /// Present for a single request of a client of this node.
     _waiting: Option<Waiting>,
@@ -167,6 +194,7 @@ impl<S: Service, C> Typed<S, C> {
             events,
             client,
             found: None,
+            queried: None,
             is_too_short: false,
             _waiting: waiting,
         }
@@ -228,6 +256,14 @@ impl<S: Service, C: Recipient<S::Response>> Operation for Typed<S, C> {
         Some((search, self.service))
     }
 
+    fn query(&self) -> Option<(Query, &'static dyn Rules)> {
+        Some((self.service.query(&self.request)?, self.service))
+    }
+
+    fn set_queried(&mut self, queried: Queried) {
+        self.queried = Some(Box::new(queried));
+    }
+
     fn set_found(&mut self, found: Found) {
         self.found = Some(Box::new(found));
     }
@@ -251,6 +287,10 @@ impl<S: Service, C: Recipient<S::Response>> Operation for Typed<S, C> {
             Footprint::Keys(keys) => {
                 scope.names = keys.iter().map(|key| of_key(key).into_owned().into()).collect();
             }
+        }
+        if let Some(query) = self.service.query(&self.request) {
+            let subkeys = self.queried.iter().flat_map(|queried| &queried.subkeys).chain(&query.ranked);
+            scope.names.extend(subkeys.map(|subkey| of_cell(header, subkey).into()));
         }
         scope
     }
@@ -277,6 +317,9 @@ impl<S: Service, C: Recipient<S::Response>> Operation for Typed<S, C> {
                 return;
             }
         }
+        if let Some(queried) = &self.queried {
+            cells.show(Queried::clone(queried));
+        }
         self.response = Some(self.service.execute(context, self.request.clone(), cells));
     }
 
@@ -287,6 +330,14 @@ impl<S: Service, C: Recipient<S::Response>> Operation for Typed<S, C> {
     fn run_on_demand(&mut self, keys: &Keyspace<'_>) -> Result<usize, Error> {
         let response = self.service.execute_on_demand(&self.request, keys)?;
         Ok(self.service.response_bytes(self.response.insert(response)))
+    }
+
+    fn indexer(&self) -> Option<(Indexer, &'static dyn Rules)> {
+        Some((S::INDEXER?, self.service))
+    }
+
+    fn key_uses(&self) -> Vec<KeyUse> {
+        self.service.key_uses(&self.request)
     }
 
     fn knows_kinds(&self) -> bool {

@@ -44,6 +44,14 @@ impl Requests {
             };
             return self.answer(work.operation, Err(error));
         }
+        if let Some(work) = self.compare_first(target, work) {
+            self.read_and_write(target, work);
+        }
+    }
+
+    /// Runs a request, after a read from a quorum if it needs one.
+    pub(crate) fn read_and_write(self: &Arc<Self>, target: Target<'_>, work: Work) {
+        let reads = target.place.read_quorums(work.read_acks);
         let is_enough_alone = reads.is_met(|node| node == self.local.me);
         if work.terms.access == Access::BlindWrite
             || is_enough_alone && work.terms.access == Access::ReadModifyWrite

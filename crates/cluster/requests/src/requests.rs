@@ -66,6 +66,8 @@ pub struct Requests {
     pub(crate) batches: Table<Batch>,
     pub(crate) shared_turns: SharedTurns,
     pub(crate) load: Load,
+    /// Large keys are read into their summaries by one task at a time, so that other tasks wait for one piece at most.
+    pub(crate) summarizing: tokio::sync::Mutex<()>,
 }
 
 impl Requests {
@@ -91,6 +93,7 @@ impl Requests {
             batches: Table::new(1, incarnation),
             shared_turns: SharedTurns::default(),
             load: Load::default(),
+            summarizing: tokio::sync::Mutex::default(),
         }
     }
 
@@ -146,10 +149,12 @@ impl Requests {
         if key.len() > limits::KEY_BYTES_MAX {
             check_key(&record_name::key_of(key))?;
         }
-        if S::NEEDS == Consistency::Linearizable && !policy.is_strong() {
+        if S::NEEDS == Consistency::Linearizable && !policy.is_strong() && S::INDEXER.is_none() {
             return Err(needs_strong(&target.bucket.bucket.name, &format!("the service \"{}\"", S::NAME)));
         }
-        if policy.service != S::NAME && !(policy.is_strong() && S::SHARES == Some(&policy.service)) {
+        if policy.service != S::NAME
+            && !((policy.is_strong() || S::INDEXER.is_some()) && S::SHARES == Some(&policy.service))
+        {
             return Err(other_service(&policy.service, S::NAME));
         }
         // Most requests set no acknowledgements, so they skip this look at the policy.
@@ -395,7 +400,8 @@ impl Requests {
 
     /// Handles a forwarded request without an answer: its peer was lost, or its deadline has passed.
     pub(crate) fn forward_failed(self: &Arc<Self>, work: Work, tried: Nodes, is_late: bool) {
-        match work.terms.access {
+        // A transaction runs where a write would, also if it only reads.
+        match if work.operation.is_read() { Access::Read } else { work.terms.access } {
             Access::Read if !is_late => self.submit(work, tried, None),
             Access::Read => {
                 self.answer(work.operation, Err(Error::unavailable("no replica answered in time")));

@@ -103,7 +103,7 @@ impl Transaction {
 
     /// Adds a request. It sees the changes of the requests before it. The answer comes after [`Transaction::run`].
     ///
-    /// Requests with the footprint [`Footprint::First`] are refused.
+    /// Requests with the footprint [`Footprint::First`] or with a query are refused.
     pub fn add<S: Service>(
         &mut self,
         service: &'static S,
@@ -135,7 +135,11 @@ impl Transaction {
                 Footprint::Subkeys(subkeys) if subkeys.iter().any(|key| key.len() > SUBKEY_BYTES_MAX) => {
                     Err(long_subkey())
                 }
-                Footprint::First(_) if found.is_none() => {
+                footprint
+                    if found.is_none()
+                        && (matches!(footprint, Footprint::First(_))
+                            || service.query(&request).is_some()) =>
+                {
                     let message = "a transaction cannot contain a search; nothing was done";
                     Err(Error::new(ErrorKind::Invalid, message))
                 }

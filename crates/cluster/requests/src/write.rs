@@ -33,7 +33,7 @@ impl Requests {
     pub(crate) fn replicate(
         self: &Arc<Self>,
         Target { view, bucket, place, position }: Target<'_>,
-        work: Work,
+        mut work: Work,
         executed: Result<Executed<Result<(), Error>>, Refusal>,
     ) {
         let (policy, key) = (&bucket.bucket.policy, work.operation.key().clone());
@@ -60,8 +60,14 @@ impl Requests {
         let overwrite = executed.overwrite.filter(|_| is_ordered(work.terms.access, policy, &quorums));
         // Without other replicas, no node needs the cell now. But the partition may begin to move before the disk has
         // the cell.
-        let copy =
-            || transaction::copy(&bucket.bucket, position, &key, &work.operation.scope()).ok().flatten();
+        let copy = || {
+            // The cells that a query has found are only in the scope of its request.
+            let scope = match work.operation.steps().0 {
+                [step] if step.query().is_some() => step.scope(),
+                _ => work.operation.scope(),
+            };
+            transaction::copy(&bucket.bucket, position, &key, &scope).ok().flatten()
+        };
         let cell = executed.cell.or_else(copy);
         let deadline = work.terms.deadline;
         let entry = WriteEntry {

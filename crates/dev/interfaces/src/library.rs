@@ -17,6 +17,8 @@ use tree::{Place, Tree};
 const OFFERED: [&str; 2] = ["slipring", "slipring_sim"];
 /// Parts of a node that some constructors take, and that no program can obtain.
 const INTERNAL: [&str; 4] = ["Engine", "Peering", "Requests", "TransportFactory"];
+/// A hidden module, which is public only because the built-in services are in other crates.
+const HIDDEN: &str = "slipring::service::keyspace";
 
 /// All entries of a checkout.
 pub(crate) fn offered(checkout: &Path) -> Result<BTreeSet<String>> {
@@ -26,9 +28,13 @@ pub(crate) fn offered(checkout: &Path) -> Result<BTreeSet<String>> {
 fn describe(tree: &Tree, crates: &[&str]) -> BTreeSet<String> {
     let mut paths: Vec<(String, Place)> =
         crates.iter().filter_map(|name| Some(((*name).to_owned(), tree.root(name)?))).collect();
-    let (mut lines, mut reached) = (BTreeSet::new(), Vec::new());
+    let (mut lines, mut reached, mut described) = (BTreeSet::new(), Vec::new(), BTreeSet::new());
     while let Some((path, place)) = paths.pop() {
         for (name, inner) in tree.exports(place) {
+            if let Some(module) = inner.filter(|_| format!("{path}::{name}") == HIDDEN) {
+                described.extend(tree.exports(module).into_iter().filter_map(|(_, item)| item));
+                continue;
+            }
             lines.insert(format!("{path}::{name}"));
             match inner {
                 Some(module @ Place::Module(_)) => paths.push((format!("{path}::{name}"), module)),
@@ -36,7 +42,6 @@ fn describe(tree: &Tree, crates: &[&str]) -> BTreeSet<String> {
             }
         }
     }
-    let mut described = BTreeSet::new();
     while let Some(place) = reached.pop() {
         if !described.insert(place) {
             continue;

@@ -35,7 +35,7 @@ const MODULES: &[(&str, &str)] = &[
     ),
     (
         "types",
-        "encoding fault reply pages tree table list set hash sorted_set stream call command commands tests",
+        "encoding fault reply members pages tree table list set hash sorted_set stream call command indexing commands tests",
     ),
     ("input", "address boolean number duration rate size text field"),
     ("interfaces", "proto library commands node record markdown pages"),
@@ -95,7 +95,7 @@ const MODULES: &[(&str, &str)] = &[
     ("replication", "exchange hint quorums read write"),
     (
         "requests",
-        "failure target metrics operation+batching/list local_node call batching/mailbox in_flight+batching/members batching/batch batching/forming batching/prefetch batching/shared acks execution+requests+strong copies batching/replica read write batching/write batching/read batching/forward batching/start durability ranges replies permission transaction footprint batching clearing",
+        "failure target metrics operation+batching/list local_node call batching/mailbox in_flight+batching/members batching/batch batching/forming batching/prefetch batching/shared acks execution+requests+strong+on_demand copies batching/replica read write batching/write batching/read batching/forward batching/start durability ranges replies permission transaction footprint batching clearing",
     ),
     ("resp", "parse"),
     ("ring", "placement layout objections succession"),
@@ -109,16 +109,16 @@ const MODULES: &[(&str, &str)] = &[
         "shards",
         "message metrics lives waiters wake_ups site store job queues replica+shard chores forward fill watch heir receive tend shards",
     ),
-    ("slipring", "bucket node+builder handles"),
+    ("slipring", "bucket node+builder handles collections"),
     ("accounts", "vocabulary glob rights passwords selector tokens users gates logins caller accounts"),
     (
         "security",
         "small_file validity pem_files pinned secret authority tls client_authority certificate token credentials issued local client_tls",
     ),
-    ("service", "cell order bundle codec redis key_event keyspace contract cells"),
+    ("service", "cell order query bundle codec redis key_event keyspace contract cells"),
     (
         "sim",
-        "bin history journal plan violation check network pure report workload guest host ledger shrink world operator supervisor faults recovery run time forming drills pairs kit fields limits channels strong federation hunt",
+        "bin history journal plan violation check network pure report workload guest host ledger shrink world operator supervisor faults recovery run time forming drills pairs kit fields limits channels strong collections federation hunt",
     ),
     (
         "storage",

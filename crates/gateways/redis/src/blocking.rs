@@ -6,16 +6,16 @@
 
 use std::time::Duration;
 
+use slipring_model::Mutant;
 use tokio::io::AsyncRead;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep_until};
 
+use crate::executor::RETRY_INTERVAL;
 use crate::executor::message::Response;
 use crate::input::Input;
 use crate::session::{Blocked, Session, login};
 
-/// The interval of attempts without a wake-up, which an election or a lost message may have swallowed.
-const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 const UNBLOCKED: &str = "UNBLOCKED client unblocked via CLIENT UNBLOCK";
 
 /// The wait of one command.
@@ -57,7 +57,8 @@ impl Wait {
             }
             () = sleep_until(self.deadline.map_or(self.retry_at, |deadline| deadline.min(self.retry_at))) => {
                 let is_over = self.deadline.is_some_and(|deadline| deadline <= Instant::now());
-                if is_over { self.end(session, None) } else { self.try_again(session).await }
+                self.retry_at = Instant::now() + RETRY_INTERVAL;
+                if is_over { self.end(session, None) } else { Mutant::NeverAskAgain.is_planted() || self.try_again(session).await }
             }
             () = self.blocked.wake_up.next() => self.try_again(session).await,
         };

@@ -1,21 +1,27 @@
-//! The executor: the service that runs commands for collections, and scripts, on the leader of a shard.
+//! The executor: the service that runs commands for collections, and scripts: on the leader of a shard, or on a key's coordinator.
 //!
 //! A request is a whole command, and its response is the encoded reply. The client's node has checked the command and its named keys.
 //! A request says the permissions of its client for all other keys, so no other gateway may reach this service.
 
 mod host;
+pub(crate) mod local;
 pub(crate) mod message;
 
 use std::sync::OnceLock;
+use std::time::Duration;
 
 use bytes::{Buf, Bytes};
 use slipring_model::{Error, ErrorKind};
-use slipring_service::keyspace::Keyspace;
+use slipring_service::keyspace::{Indexer, KeyUse, Keyspace, Members};
 use slipring_service::{Access, Cells, Consistency, Context, Service};
 use slipring_types::{Client, Effects};
 
 use crate::spec::catalogue::Catalogue;
+use crate::spec::keys;
 use message::{Request, Response, Task};
+
+/// The interval of the attempts of a blocked command without a wake-up, which an election or a lost message may have swallowed.
+pub(crate) const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(crate) static EXECUTOR: Executor = Executor { catalogue: OnceLock::new() };
 
@@ -32,6 +38,7 @@ impl Service for Executor {
     const NEEDS: Consistency = Consistency::Linearizable;
     const SHARES: Option<&'static str> = Some("kv");
     const IS_ON_DEMAND: bool = true;
+    const INDEXER: Option<Indexer> = Some(slipring_types::index);
 
     fn access(&self, request: &Request) -> Access {
         if request.is_read { Access::Read } else { Access::ReadModifyWrite }
@@ -94,6 +101,28 @@ impl Service for Executor {
         let Effects { hits, misses, expires_at, blocked } = effects;
         let blocked = blocked.map(|blocked| (blocked.timeout_ms, blocked.again));
         Ok(Response { reply: Bytes::from(reply), hits, misses, expires_at, blocked, ..response })
+    }
+
+    fn key_uses(&self, request: &Request) -> Vec<KeyUse> {
+        let catalogue = self.catalogue.get().expect("a node has the service only after that");
+        let using =
+            |members: Members| move |key: &Bytes| KeyUse { key: key.clone(), members: members.clone() };
+        match &request.task {
+            Task::Command { .. } => {
+                let words = request.words.iter().cloned().collect();
+                let spec = catalogue.find(&words);
+                match spec.typed {
+                    Some(typed) => slipring_types::key_uses(typed, &words),
+                    None => keys(spec, &words).map(using(Members::Named(Vec::new()))).collect(),
+                }
+            }
+            Task::Script(script) => request.words.iter().take(script.keys).map(using(Members::All)).collect(),
+            Task::ReadFunctions { .. } | Task::WriteFunctions { .. } => Vec::new(),
+        }
+    }
+
+    fn merge(&self, one: &[u8], other: &[u8]) -> Option<Vec<u8>> {
+        slipring_kv::KV.merge(one, other)
     }
 
     fn response_bytes(&self, response: &Response) -> usize {

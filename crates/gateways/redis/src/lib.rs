@@ -19,6 +19,7 @@ mod time_slice;
 mod write;
 
 pub use commands::{InvalidCommand, install};
+pub use executor::local::run_command;
 pub use port::{Port, serve};
 pub use reference::command_reference;
 pub use server::Changes;

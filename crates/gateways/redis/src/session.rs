@@ -246,8 +246,15 @@ impl Session {
 
     /// The error for a valid command that the selected bucket does not have.
     fn wrong_bucket(&self, spec: &Spec, command: &Command) -> Option<String> {
-        (spec.needs_executor() && spec.accepts(command.len()) && !self.has_executor())
-            .then(|| self.needs_strong_bucket(&spec.name))
+        if !spec.needs_executor() || !spec.accepts(command.len()) || self.is_strong() {
+            return None;
+        }
+        match self.node.check_collections(self.bucket) {
+            _ if spec.needs_order() => Some(self.needs_strong_bucket(&spec.name)),
+            checked => checked.err().map(|problem| {
+                format!("ERR {} cannot run in this bucket, because {problem}", spec.name.to_uppercase())
+            }),
+        }
     }
 
     /// Lets other tasks run if the time slice was over at the end of the last command.

@@ -12,8 +12,8 @@ use slipring_resp::Command;
 use slipring_types::{Find, Group, KeySpec};
 
 use flags::{
-    Flags, INSERTS_OTHER, MULTI_SHARD, PUBSUB, READONLY, READS_OTHERS, REPLACES_OTHER, WHILE_SUBSCRIBED,
-    WRITE,
+    BLOCKING, Flags, INSERTS_OTHER, MULTI_SHARD, PUBSUB, READONLY, READS_OTHERS, REPLACES_OTHER,
+    WHILE_SUBSCRIBED, WRITE,
 };
 use grammar::{Argument, Keys};
 
@@ -125,9 +125,19 @@ impl Spec {
         self.service.is_some_and(|command| command.service == "kv")
     }
 
-    /// Whether only the executor runs the command, so that it needs a strong bucket.
+    /// Whether only the executor runs the command.
     pub(crate) fn needs_executor(&self) -> bool {
         self.service.is_none() && (self.typed.is_some() || !self.key_specs.is_empty())
+    }
+
+    /// Whether it is a command for lists or streams.
+    pub(crate) fn is_of_lists(&self) -> bool {
+        matches!(self.group, CommandGroup::Typed(Group::List | Group::Stream))
+    }
+
+    /// Whether it is a command of the executor that needs one order of all writes.
+    pub(crate) fn needs_order(&self) -> bool {
+        self.is_of_lists() || self.has(BLOCKING) || self.name.starts_with("fcall")
     }
 
     /// Whether the command may use keys that it does not name.

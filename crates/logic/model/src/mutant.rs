@@ -185,6 +185,14 @@ pub enum Mutant {
     ExpireWithoutEntry,
     /// A replica that has lost its log votes under its old id.
     ReuseRaftId,
+    /// A write to a collection loses to a concurrent removal with a later timestamp.
+    RemovalWins,
+    /// A node counts the members of its own copy without a look at the other replicas.
+    CountStaleCopy,
+    /// A blocked client waits for its wake-up, even if an election has swallowed it.
+    NeverAskAgain,
+    /// The entry of a script lacks the changes of its last key.
+    HalfScript,
 }
 
 impl Mutant {

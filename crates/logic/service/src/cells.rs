@@ -10,6 +10,7 @@ use slipring_model::{Actor, Dot, VersionVector};
 
 use crate::cell::{Cell, Kind, Value, ValueKind};
 use crate::order::{Rules, value_of};
+use crate::query::{Cursor, Queried};
 use others::Others;
 
 /// An expired value is removed after about two seconds. One that expired longer ago has waited while its node was away.
@@ -69,6 +70,7 @@ struct Beside<'c> {
     cells: Option<&'c Subcells<'c>>,
     /// Those that the search of the request has found, in their order.
     first: Vec<&'c Bytes>,
+    queried: Option<Queried>,
     changes: BTreeMap<Bytes, Change>,
     /// Whether the request has written a cell since it last deleted the key. The key then exists.
     has_written: bool,
@@ -87,7 +89,30 @@ impl<'c> Cells<'c> {
         self.beside.as_ref().and_then(|beside| beside.cells)
     }
 
-    /// The cells that the search of the request has found, in their order.
+    fn queried(&self) -> Option<&Queried> {
+        self.value().and(self.beside.as_ref()?.queried.as_ref())
+    }
+
+    /// The number of cells with a sort key, if the request has a [`Query`](crate::Query); otherwise 0. An expired cell counts until the
+    /// node removes it, which takes some seconds.
+    #[must_use]
+    pub fn count(&self) -> usize {
+        self.queried().map_or(0, |queried| queried.count)
+    }
+
+    /// The number of cells before the one that the query ranks. `None` if that one is not in the order.
+    #[must_use]
+    pub fn rank(&self) -> Option<usize> {
+        self.queried()?.rank
+    }
+
+    /// The cursor for the next page of the query. `None` after the last page.
+    #[must_use]
+    pub fn cursor(&self) -> Option<Cursor> {
+        self.queried()?.cursor.clone()
+    }
+
+    /// The cells that the search or the query of the request has found, in their order.
     pub fn found(&self) -> impl Iterator<Item = (&'c Bytes, Value<'c>)> {
         let first = self.beside.iter().flat_map(|beside| &beside.first);
         first.filter_map(|subkey| Some((*subkey, self.at(subkey)?)))

@@ -10,9 +10,9 @@ use serde::de::DeserializeOwned;
 use slipring_model::limits::SUBKEY_BYTES_MAX;
 use slipring_model::{BucketPolicy, Error, ErrorKind};
 
-use crate::keyspace::Keyspace;
+use crate::keyspace::{Indexer, KeyUse, Keyspace};
 use crate::order::{Rules, Search};
-use crate::{Cells, KeyEvent, Lookup, RedisCommand, codec};
+use crate::{Cells, KeyEvent, Lookup, Query, RedisCommand, codec};
 
 /// How a request uses the cell of its key; it decides which messages the request costs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -114,6 +114,10 @@ pub trait Service: Send + Sync + 'static {
     #[doc(hidden)]
     const IS_ON_DEMAND: bool = false;
 
+    /// With this, such a service also runs in the quorum buckets of the service that it shares.
+    #[doc(hidden)]
+    const INDEXER: Option<Indexer> = None;
+
     /// How a request uses its cell.
     fn access(&self, request: &Self::Request) -> Access;
 
@@ -124,6 +128,15 @@ pub trait Service: Send + Sync + 'static {
     fn footprint(&self, request: &Self::Request) -> Footprint {
         let _ = request;
         Footprint::Header
+    }
+
+    /// The query of a request that counts, ranks or pages through the cells of its key, besides its footprint.
+    ///
+    /// The answers take about the same time for any number of cells, after a node has read them once. A transaction cannot contain such
+    /// a request.
+    fn query(&self, request: &Self::Request) -> Option<Query> {
+        let _ = request;
+        None
     }
 
     /// Answers a request, changing the cell through `cells`.
@@ -138,6 +151,13 @@ pub trait Service: Send + Sync + 'static {
     ) -> Result<Self::Response, Error> {
         let _ = (request, keys);
         Err(Error::new(ErrorKind::Internal, "the service has no requests that find their own keys"))
+    }
+
+    /// The keys that such a request may use in a quorum bucket.
+    #[doc(hidden)]
+    fn key_uses(&self, request: &Self::Request) -> Vec<KeyUse> {
+        let _ = request;
+        Vec::new()
     }
 
     /// Merges two values that different replicas wrote to one cell at the same time. Without this rule, the latest is the

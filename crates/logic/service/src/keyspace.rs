@@ -1,13 +1,17 @@
-//! The keys of a shard, for requests that cannot name them beforehand, such as scripts.
+//! The keys of a transaction, for commands on collections and for scripts.
 //!
 //! A keyspace reads records on demand, and keeps all changes in memory. So requests see their own writes, each record is stored
 //! once however often it changes, and a request that fails needs no undoing.
 //!
-//! A key has a header and numbered pages. A page is a cell with its number as the subkey.
+//! A key has a header and numbered pages. In a strong bucket, a page is a cell with its number as the subkey. Quorum buckets store
+//! members and not pages: see `members`.
 //!
 //! Invariant: the header of a key changes whenever one of its pages does.
 
 mod changes;
+mod index;
+mod members;
+mod summary;
 
 use std::cell::{Cell as Shared, RefCell};
 use std::collections::BTreeMap;
@@ -17,6 +21,9 @@ use serde::{Deserialize, Serialize};
 use slipring_model::{Error, ErrorKind, EventClass, NodeId, Position, limits, record_name};
 
 pub use changes::{KeyChange, Outcome};
+pub use index::{Index, Indexer, Member};
+pub use members::{KeyUse, MemberChange, Members, is_continued};
+pub use summary::{HEADER_SLICE, Slice, Summary, slice_name, slice_of_name};
 
 use crate::{Cell, Context, KeyEvent, Kind};
 
@@ -36,6 +43,31 @@ pub const OWN_RECORD_KEY: &[u8] = &[0xff, 0, 1, 2];
 pub trait Source {
     /// The record with a name. An error ends the request.
     fn read(&self, name: &Bytes) -> Result<Option<Bytes>, Error>;
+
+    /// The header with a name, if its key has a value.
+    fn header(&self, name: &Bytes, now_ms: u64) -> Result<Option<Header>, Error> {
+        let Some(record) = self.read(name)? else { return Ok(None) };
+        let cell = Cell::decode(&record).map_err(|_| damaged())?;
+        Ok(cell.value(now_ms).map(|value| Header {
+            kind: cell.kind(),
+            value: match value.bytes {
+                std::borrow::Cow::Borrowed(bytes) => record.slice_ref(bytes),
+                std::borrow::Cow::Owned(bytes) => bytes.into(),
+            },
+            expires_at: value.expires_at,
+            written_at_ms: cell.last_stamp().unix_ms(),
+        }))
+    }
+
+    /// A page of the key with this header.
+    fn page(&self, header: &Bytes, number: u64) -> Result<Option<Bytes>, Error> {
+        Ok(self.header(&page_name(header, number), 0)?.map(|page| page.value))
+    }
+
+    /// Whether other replicas change the keys at the same time, so that the changes must be those of members.
+    fn merges(&self) -> bool {
+        false
+    }
 
     /// Keys that may have a value, from a position on, and the position of the rest.
     fn keys(&self, from: Position) -> Result<(Vec<Bytes>, Option<Position>), Error>;
@@ -86,6 +118,8 @@ pub struct Keyspace<'s> {
     source: &'s dyn Source,
     /// Whether clients receive events.
     pub wants_events: bool,
+    /// See [`Source::merges`].
+    pub merges: bool,
     state: RefCell<State>,
     steps: Shared<u64>,
     random: Shared<u64>,
@@ -109,6 +143,9 @@ struct Entry {
     is_cleared: bool,
     changed: BTreeMap<u64, Option<Bytes>>,
     cached: BTreeMap<u64, Bytes>,
+    /// The sum of the increments, if a string has had no other change.
+    added: Option<i64>,
+    members: BTreeMap<Bytes, MemberChange>,
 }
 
 impl<'s> Keyspace<'s> {
@@ -116,7 +153,7 @@ impl<'s> Keyspace<'s> {
     #[must_use]
     pub fn new(source: &'s dyn Source, context: Context, wants_events: bool) -> Self {
         let (state, steps, random) = (RefCell::default(), Shared::new(0), Shared::new(context.random));
-        Self { context, source, wants_events, state, steps, random }
+        Self { context, source, wants_events, merges: source.merges(), state, steps, random }
     }
 
     /// The header of a key that has a value.
@@ -136,10 +173,32 @@ impl<'s> Keyspace<'s> {
         Ok(())
     }
 
+    /// Writes a string that is the result of an increment.
+    pub fn put_sum(&self, key: &Bytes, header: Header, delta: i64) -> Result<(), Error> {
+        let before = self.with_entry(key, |entry| if entry.is_changed { entry.added } else { Some(0) })?;
+        self.put(key, header)?;
+        self.with_entry(key, |entry| entry.added = before.map(|sum| sum.wrapping_add(delta)))
+    }
+
+    /// Notes the change of a member, if keys merge. The caller must also write the header.
+    pub fn put_member(&self, key: &Bytes, subkey: Bytes, change: MemberChange) -> Result<(), Error> {
+        let bytes = subkey.len() + change.value.as_ref().map_or(0, Bytes::len) + 2 * ENTRY_BYTES;
+        let replaced = self.with_entry(key, |entry| {
+            let change = change.after(entry.members.get(&subkey));
+            let length = subkey.len();
+            let before = entry.members.insert(subkey, change);
+            before.map_or(0, |before| length + before.value.map_or(0, |value| value.len()) + 2 * ENTRY_BYTES)
+        })?;
+        let state = &mut *self.state.borrow_mut();
+        state.held_bytes = state.held_bytes + bytes - replaced;
+        Ok(())
+    }
+
     /// Deletes a key with its pages. Returns whether it had a value.
     pub fn remove(&self, key: &Bytes) -> Result<bool, Error> {
         if self.get(key)?.is_none() {
-            return Ok(false);
+            // Another replica of a cache may still have the key.
+            return if self.merges { self.change(key, |_| false) } else { Ok(false) };
         }
         let pages = self
             .change(key, |entry| std::mem::replace(entry, Entry { is_cleared: true, ..Entry::default() }))?;
@@ -157,7 +216,7 @@ impl<'s> Keyspace<'s> {
         if let Some(page) = self.with_entry(key, known)? {
             return page.ok_or_else(damaged);
         }
-        let page = self.load(&page_name(&name_of(key), number))?.ok_or_else(damaged)?.value;
+        let page = self.source.page(&name_of(key), number)?.ok_or_else(damaged)?;
         let state = &mut *self.state.borrow_mut();
         if let Some(entry) = state.keys.get_mut(key).filter(|_| state.cached_bytes < CACHE_BYTES_MAX) {
             state.cached_bytes += page.len() + ENTRY_BYTES;
@@ -263,7 +322,7 @@ impl<'s> Keyspace<'s> {
         };
         let (before, result, after) = self.with_entry(key, |entry| {
             let (before, result) = (if entry.is_changed { bytes(entry) } else { 0 }, change(entry));
-            entry.is_changed = true;
+            (entry.is_changed, entry.added) = (true, None);
             (before, result, bytes(entry))
         })?;
         self.count_change(before, after).map(|()| result)
@@ -279,17 +338,7 @@ impl<'s> Keyspace<'s> {
     }
 
     fn load(&self, name: &Bytes) -> Result<Option<Header>, Error> {
-        let Some(record) = self.source.read(name)? else { return Ok(None) };
-        let cell = Cell::decode(&record).map_err(|_| damaged())?;
-        Ok(cell.value(self.context.now_ms).map(|value| Header {
-            kind: cell.kind(),
-            value: match value.bytes {
-                std::borrow::Cow::Borrowed(bytes) => record.slice_ref(bytes),
-                std::borrow::Cow::Owned(bytes) => bytes.into(),
-            },
-            expires_at: value.expires_at,
-            written_at_ms: cell.last_stamp().unix_ms(),
-        }))
+        self.source.header(name, self.context.now_ms)
     }
 }
 

@@ -15,6 +15,7 @@ mod key_event;
 #[doc(hidden)]
 pub mod keyspace;
 mod order;
+mod query;
 mod redis;
 
 pub use bundle::{Bundle, Scope, digest_of, merge_copies};
@@ -26,5 +27,6 @@ pub use codec::decode as decode_message;
 pub use contract::{Access, Consistency, Context, Footprint, Service};
 pub use key_event::KeyEvent;
 pub use order::{Found, Place, Rules, Search, value_of};
+pub use query::{Cursor, Queried, Query};
 pub use redis::{Lookup, RedisCall, RedisCommand, RedisReply, RedisRequest, flags as redis_flags};
 pub use slipring_model::EventClass;

@@ -19,10 +19,10 @@ pub use greeting::{Greeting, Hello};
 pub use message::Message;
 pub use publish::{Publish, SkipEvents, Subscribed, Topic, TopicKind};
 pub use question::{Question, Unanswered, WhichMembers};
-pub use reply::{Cleared, Differences, Keys, Members, Page, Places, Reply};
+pub use reply::{Cleared, Differences, Keys, Members, Page, Places, Reply, Slices};
 pub use request::{
-    BatchRequest, BulkRequest, Clear, CopyRequest, Count, Digest, Digests, Execute, Fetch, First, Invalidate,
-    MemberRequest, MergeCleared, NewcomerRequest, Pull, RangeRequest, Request, Roots, Scan, Sorted,
-    StartProof, Store, StoreRooms,
+    BatchRequest, BulkRequest, Clear, Compare, CopyRequest, Count, Digest, Digests, Execute, Fetch, First,
+    Invalidate, MemberRequest, MergeCleared, NewcomerRequest, Pull, RangeRequest, Request, Roots, Scan,
+    Sorted, StartProof, Store, StoreRooms,
 };
 pub use status::{GroupPlace, OwnShard, OwnStatus};

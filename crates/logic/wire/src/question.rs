@@ -4,9 +4,9 @@ use bytes::Bytes;
 use slipring_model::{Error, ErrorKind};
 
 use crate::publish::{Publish, SkipEvents, Subscribed};
-use crate::reply::{Cleared, Differences, Keys, Members, Page, Places, Reply};
+use crate::reply::{Cleared, Differences, Keys, Members, Page, Places, Reply, Slices};
 use crate::request::{
-    Clear, Count, Digests, Fetch, First, Invalidate, MergeCleared, Pull, Request, Roots, Scan, Store,
+    Clear, Compare, Count, Digests, Fetch, First, Invalidate, MergeCleared, Pull, Request, Roots, Scan, Store,
 };
 
 /// A request with one type of answer. Its handler cannot answer with another one.
@@ -99,6 +99,7 @@ questions! {
     Clear => Cleared, Request::Clear, Reply::Cleared;
     MergeCleared => Page, Request::MergeCleared, Reply::StillThere;
     First => Places, Request::First, Reply::Places;
+    Compare => Option<Slices>, Request::Compare, Reply::Slices;
     Invalidate => u64, Request::Invalidate, Reply::Count;
     Publish => u64, Request::Publish, Reply::Count;
     Subscribed => Vec<(Bytes, u64)>, Request::Subscribed, Reply::Subscribed;

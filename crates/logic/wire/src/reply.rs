@@ -1,9 +1,12 @@
 //! The replies between peers. The rules for new kinds are those of requests.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use slipring_model::{Error, ErrorKind, Moment, NodeId, Position};
 use slipring_service::Place;
+use slipring_service::keyspace::Slice;
 
 use crate::batch::Ack;
 
@@ -99,6 +102,8 @@ pub enum Reply {
         /// The reason, for people.
         message: String,
     },
+    /// The slices of the first compared key that differs.
+    Slices(Option<Slices>),
 }
 
 impl Reply {
@@ -124,6 +129,7 @@ impl Reply {
                 .map(|one| 6 + one.as_ref().map_or_else(|error| error.message.len(), Bytes::len))
                 .sum(),
             Self::TakenOver(moves) => moves.len() * 16,
+            Self::Slices(slices) => slices.as_ref().map_or(0, |slices| slices.slices.len() * 20),
             Self::Places(Places { places, .. }) => weight_of(places),
             Self::Subscribed(topics) => topics.iter().map(|(name, _)| name.len() + 12).sum(),
             Self::Members(Members { nodes, .. }) => nodes.iter().map(|(_, address)| address.len() + 68).sum(),
@@ -191,6 +197,15 @@ pub struct Places {
     pub places: Vec<Place>,
     /// Whether no other cells follow.
     pub is_whole: bool,
+}
+
+/// A replica's copy of a key that differs from another one. The keys before it are equal, and the later ones were not compared.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Slices {
+    /// The index of the key in the request.
+    pub index: u32,
+    /// The slices with cells, by their numbers.
+    pub slices: BTreeMap<u16, Slice>,
 }
 
 /// The members by one node's layout.

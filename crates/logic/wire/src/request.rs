@@ -78,6 +78,8 @@ pub enum Request {
     SkipEvents(SkipEvents),
     /// A message about a shard of a strong bucket, opaque here. Since version 12. If it has an answer, that is `Executed`.
     Shard(Bytes),
+    /// Compare whole keys. Since version 12.
+    Compare(Compare),
 }
 
 /// A request by the part of a node that answers it.
@@ -151,6 +153,8 @@ pub enum BulkRequest {
     MergeCleared(MergeCleared),
     /// See [`Request::First`].
     First(First),
+    /// See [`Request::Compare`].
+    Compare(Compare),
     /// See [`Request::Invalidate`].
     Invalidate(Invalidate),
 }
@@ -210,6 +214,7 @@ impl Request {
             Self::Clear(clear) => Sorted::Bulk(BulkRequest::Clear(clear)),
             Self::MergeCleared(cleared) => Sorted::Bulk(BulkRequest::MergeCleared(cleared)),
             Self::First(first) => Sorted::Bulk(BulkRequest::First(first)),
+            Self::Compare(keys) => Sorted::Bulk(BulkRequest::Compare(keys)),
             Self::Invalidate(keys) => Sorted::Bulk(BulkRequest::Invalidate(keys)),
             Self::Layout(message) => Sorted::Member(MemberRequest::Layout(message)),
             Self::Shard(message) => Sorted::Shard(message),
@@ -269,6 +274,7 @@ impl Request {
             }
             Self::Roots(Roots { roots, .. }) => roots.len() * 20,
             Self::First(First { key, search, .. }) => key.len() + search.from.len(),
+            Self::Compare(Compare { keys, .. }) => keys.iter().map(|(key, _)| key.len() + 14).sum(),
             Self::Publish(Publish { topic, message }) => topic.name.len() + message.len(),
             Self::Subscribed(Subscribed { names, .. }) => names.iter().map(|name| name.len() + 4).sum(),
             Self::Invalidate(Invalidate { keys, .. }) => keys.iter().map(|key| key.len() + 4).sum(),
@@ -467,6 +473,22 @@ pub struct First {
     pub key: Bytes,
     /// The cells to find.
     pub search: Search,
+}
+
+/// Asks in which slices of their cells some keys of one slot differ.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Compare {
+    /// Their bucket.
+    pub bucket: BucketId,
+    /// The sender's layout.
+    pub epoch: u64,
+    /// The names of their headers, and the digests of the sender's copies.
+    pub keys: Vec<(Bytes, u64)>,
+}
+
+impl Compare {
+    /// The version of the protocol from which on nodes store collections, and compare keys.
+    pub const LEVEL: u8 = 12;
 }
 
 /// A start of a node, with the node's own signature.

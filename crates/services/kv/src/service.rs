@@ -1,6 +1,7 @@
 //! The service: the access, the keys and the size of each request.
 
 use bytes::Bytes;
+use slipring_formats::hyperloglog::Registers;
 use slipring_model::Error;
 use slipring_service::{Access, Cells, Context, Footprint, KeyEvent, Lookup, RedisCommand, Service};
 
@@ -74,6 +75,15 @@ impl Service for Kv {
     #[inline]
     fn execute(&self, context: &Context, request: Request, cells: &mut Cells<'_>) -> Response {
         execute::execute(context, request, cells)
+    }
+
+    /// Concurrent HyperLogLogs merge by the larger register.
+    fn merge(&self, one: &[u8], other: &[u8]) -> Option<Vec<u8>> {
+        if !one.starts_with(b"HYLL") {
+            return None;
+        }
+        let mut registers = Registers::default();
+        registers.merge(one).and_then(|()| registers.merge(other)).ok().map(|()| registers.encode())
     }
 
     fn redis_commands(&self) -> &'static [RedisCommand<Self>] {

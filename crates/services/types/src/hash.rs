@@ -1,7 +1,8 @@
 //! A hash: a table of fields, and a tree of the fields that expire, in the order of their times.
 //!
 //! A stored value begins with its expiry, or 0. Each command removes some expired fields and does not see the others. If all fields
-//! expire, the header expires with the last one, so the key goes without any command.
+//! expire, the header expires with the last one, so the key goes without any command. In a quorum bucket, each field
+//! expires with its own cell instead.
 //!
 //! Invariant: a command that misses an expired field also changes the key, so the log holds that time.
 
@@ -14,6 +15,7 @@ use slipring_service::keyspace::Keyspace;
 
 use crate::encoding::{fields, join_number, record, split_number};
 use crate::fault::Done;
+use crate::members::is_short;
 use crate::pages::Pages;
 use crate::table::Table;
 use crate::tree::Tree;
@@ -38,14 +40,12 @@ impl<'k> Hash<'k> {
     pub(crate) fn open(keys: &'k Keyspace<'k>, key: &Bytes) -> Done<Self> {
         let (pages, mut header) = Pages::open(keys, key, Kind::Hash)?;
         let (tree, ends) = (Tree::take(&mut header)?, Tree::take(&mut header)?);
-        let [is_large, expires_at] =
-            if pages.exists { fields(&header)?.0 } else { [0, pages.expires_at.unwrap_or(0)] };
-        let mut hash = Self {
-            pages,
-            table: Table { tree, is_large: is_large == 1 },
-            ends,
-            expires_at: time(expires_at),
-        };
+        let [is_large, own_expiry] = if header.is_empty() { [0, 0] } else { fields(&header)?.0 };
+        let expires_at = if pages.exists && !keys.merges { time(own_expiry) } else { pages.expires_at };
+        let mut hash = Self { pages, table: Table { tree, is_large: is_large == 1 }, ends, expires_at };
+        if keys.merges {
+            return Ok(hash);
+        }
         let expired = hash.ends.entries(&hash.pages, 0..hash.expired()?.min(PURGE_FIELDS_MAX))?;
         if !expired.is_empty() {
             expired.iter().try_for_each(|(end, _)| hash.remove(split_number(end).1).map(drop))?;
@@ -55,7 +55,7 @@ impl<'k> Hash<'k> {
     }
 
     pub(crate) fn save(&mut self, event: &'static str) -> Result<(), Error> {
-        let is_mortal = self.ends.len() > 0 && self.ends.len() == self.table.len();
+        let is_mortal = !self.pages.keys.merges && self.ends.len() > 0 && self.ends.len() == self.table.len();
         let last = if is_mortal { self.ends.at(&self.pages, self.ends.len() - 1)? } else { None };
         self.pages.expires_at =
             last.map(|(end, _)| split_number(&end).0).into_iter().chain(self.expires_at).min();
@@ -83,14 +83,31 @@ impl<'k> Hash<'k> {
     pub(crate) fn put(&mut self, name: &[u8], value: &[u8], expires_at: Option<u64>) -> Result<bool, Error> {
         let before = self.table.put(&mut self.pages, name, &record(&[expires_at.unwrap_or(0)], value))?;
         let was_there = self.forget(name, before)?;
+        self.pages.note_member(name, Some(value), expires_at);
         if let Some(at) = expires_at {
             self.ends.put(&mut self.pages, &join_number(at, name), &[])?;
         }
         Ok(!was_there)
     }
 
+    /// Writes a field that is the result of an increment.
+    pub(crate) fn put_sum(
+        &mut self,
+        name: &[u8],
+        sum: i64,
+        delta: i64,
+        expires_at: Option<u64>,
+    ) -> Result<(), Error> {
+        self.put(name, sum.to_string().as_bytes(), expires_at)?;
+        if let Some((_, change)) = self.pages.members.last_mut().filter(|_| is_short(name)) {
+            change.added = Some(delta);
+        }
+        Ok(())
+    }
+
     /// Returns whether the field was there.
     pub(crate) fn remove(&mut self, name: &[u8]) -> Result<bool, Error> {
+        self.pages.note_member(name, None, None);
         let before = self.table.remove(&mut self.pages, name)?;
         self.forget(name, before)
     }

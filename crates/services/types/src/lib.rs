@@ -1,7 +1,8 @@
 //! The collections of Redis and their commands: hashes, lists, sets, sorted sets and streams.
 //!
 //! A command is a function of a [`Keyspace`](slipring_service::keyspace::Keyspace) that writes a reply. Every collection is made of
-//! counted B-trees (`tree`). Their roots are in the header of the key, so a small collection is one record.
+//! counted B-trees (`tree`). Their roots are in the header of the key, so a small collection is one record. A quorum
+//! bucket stores a cell for each member, and builds these trees in memory (`members`).
 //!
 //! Pure: no sockets, files, threads, clocks or randomness.
 
@@ -11,7 +12,9 @@ mod commands;
 mod encoding;
 mod fault;
 mod hash;
+mod indexing;
 mod list;
+mod members;
 mod pages;
 mod reply;
 mod set;
@@ -25,4 +28,6 @@ mod tree;
 pub use call::{Blocked, Client, Effects};
 pub use command::{Command, Find, Group, KeySpec};
 pub use commands::{COMMANDS, list_keys, run, run_on_strings};
+pub use indexing::{index, key_uses};
+pub use members::needs_order;
 pub use reply::Reply;

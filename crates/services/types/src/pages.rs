@@ -8,10 +8,11 @@ use bytes::Bytes;
 use slipring_kv::WRONG_TYPE;
 use slipring_model::{Error, EventClass};
 use slipring_service::Kind;
-use slipring_service::keyspace::{Header, Keyspace, damaged};
+use slipring_service::keyspace::{Header, Keyspace, MemberChange, damaged};
 
 use crate::encoding::{fields, record};
 use crate::fault::Done;
+use crate::members;
 
 /// The version of the format of collections. It is the first number of a header.
 const FORMAT: u64 = 1;
@@ -25,6 +26,8 @@ pub(crate) struct Pages<'k> {
     /// The number of the next page.
     next: u64,
     changed: BTreeMap<u64, Option<Bytes>>,
+    /// The changes of members by their subkeys, if keys merge.
+    pub(crate) members: Vec<(Bytes, MemberChange)>,
 }
 
 impl<'k> Pages<'k> {
@@ -38,13 +41,26 @@ impl<'k> Pages<'k> {
             expires_at: default_expiry(keys),
             next: 1,
             changed: BTreeMap::new(),
+            members: Vec::new(),
         };
         let Some(header) = keys.get(key)? else { return Ok((new, Bytes::new())) };
         if header.kind != kind {
             return Err(WRONG_TYPE.into());
         }
+        let existing = Self { exists: true, expires_at: header.expires_at, ..new };
+        // A quorum bucket shows only the members that the command names, and there may be none.
+        if keys.merges && header.value.is_empty() {
+            return Ok((existing, Bytes::new()));
+        }
         let ([FORMAT, next], rest) = fields(&header.value)? else { return Err(damaged().into()) };
-        Ok((Self { exists: true, expires_at: header.expires_at, next, ..new }, header.value.slice_ref(rest)))
+        Ok((Self { next, ..existing }, header.value.slice_ref(rest)))
+    }
+
+    /// Notes that a member is written, even with the same value, or removed.
+    pub(crate) fn note_member(&mut self, member: &[u8], value: Option<&[u8]>, expires_at: Option<u64>) {
+        if self.keys.merges {
+            self.members.push(members::cell(self.kind, member, value, expires_at));
+        }
     }
 
     pub(crate) fn get(&self, number: u64) -> Result<Bytes, Error> {
@@ -69,6 +85,7 @@ impl<'k> Pages<'k> {
     /// Stores the changes with the rest of the header, and notes the event of the command. `None` deletes the key.
     pub(crate) fn save(&mut self, rest: Option<Vec<u8>>, event: &'static str) -> Result<(), Error> {
         let (keys, key, changed) = (self.keys, &self.key, std::mem::take(&mut self.changed));
+        let members = std::mem::take(&mut self.members);
         let existed = std::mem::replace(&mut self.exists, rest.is_some());
         let Some(rest) = rest else {
             if keys.remove(key)? {
@@ -78,7 +95,11 @@ impl<'k> Pages<'k> {
             self.expires_at = default_expiry(keys);
             return Ok(());
         };
+        if keys.merges && matches!(self.kind, Kind::List | Kind::Stream) {
+            return Err(members::needs_order());
+        }
         changed.into_iter().try_for_each(|(number, page)| keys.put_page(key, number, page))?;
+        members.into_iter().try_for_each(|(subkey, change)| keys.put_member(key, subkey, change))?;
         let value = record(&[FORMAT, self.next], &rest).into();
         keys.put(key, Header { kind: self.kind, value, expires_at: self.expires_at, written_at_ms: 0 })?;
         if !existed {

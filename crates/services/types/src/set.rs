@@ -32,6 +32,15 @@ impl<'k> Set<'k> {
         self.pages.save((self.len() > 0).then(header), event)
     }
 
+    /// Saves the set if it has changed. If keys merge, a member that is added again is stored too, to win over a concurrent removal.
+    pub(crate) fn save_if(&mut self, is_changed: bool, event: &'static str) -> Result<(), Error> {
+        match is_changed {
+            true => self.save(event),
+            false if self.pages.members.is_empty() => Ok(()),
+            false => self.save(""),
+        }
+    }
+
     pub(crate) fn len(&self) -> usize {
         self.table.len()
     }
@@ -42,16 +51,22 @@ impl<'k> Set<'k> {
 
     /// Returns whether the member is new.
     pub(crate) fn add(&mut self, member: &[u8]) -> Result<bool, Error> {
+        self.pages.note_member(member, Some(&[]), None);
         Ok(self.table.put(&mut self.pages, member, &[])?.is_none())
     }
 
     /// Returns whether the member was there.
     pub(crate) fn remove(&mut self, member: &[u8]) -> Result<bool, Error> {
-        Ok(self.table.remove(&mut self.pages, member)?.is_some())
+        let was_there = self.table.remove(&mut self.pages, member)?.is_some();
+        if was_there {
+            self.pages.note_member(member, None, None);
+        }
+        Ok(was_there)
     }
 
-    /// Replaces all members. They must differ.
+    /// Fills an empty set. The members must differ.
     pub(crate) fn fill(&mut self, members: &[Bytes]) -> Result<(), Error> {
+        members.iter().for_each(|member| self.pages.note_member(member, Some(&[]), None));
         self.table.fill(&mut self.pages, members.iter().map(|member| (&member[..], &[][..])).collect(), false)
     }
 

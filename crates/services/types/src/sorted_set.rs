@@ -33,6 +33,12 @@ impl<'k> SortedSet<'k> {
         self.pages.save((self.len() > 0).then(|| Tree::header(&[&self.order, &self.scores.tree], &[])), event)
     }
 
+    /// As [`Set::save_if`](crate::set::Set::save_if).
+    pub(crate) fn save_if(&mut self, is_changed: bool, event: &'static str) -> Result<(), Error> {
+        let is_needed = is_changed || !self.pages.members.is_empty();
+        if is_needed { self.save(if is_changed { event } else { "" }) } else { Ok(()) }
+    }
+
     pub(crate) fn len(&self) -> usize {
         self.order.len()
     }
@@ -51,12 +57,16 @@ impl<'k> SortedSet<'k> {
 
     /// Gives a member a score. `before` is its score so far.
     pub(crate) fn put(&mut self, member: &[u8], score: f64, before: Option<f64>) -> Result<(), Error> {
+        self.pages.note_member(member, Some(&stored(score)), None);
+        if before == Some(score) {
+            return Ok(());
+        }
         if let Some(before) = before {
             self.order.remove(&mut self.pages, &place(before, member))?;
         }
         self.order.put(&mut self.pages, &place(score, member), &[])?;
         if self.scores.is_large {
-            self.scores.put(&mut self.pages, member, &place(score, &[]))?;
+            self.scores.put(&mut self.pages, member, &stored(score))?;
         } else if self.len() > SMALL_COUNT_MAX || member.len() > SMALL_BYTES_MAX {
             let all = self.order.entries(&self.pages, 0..self.len())?;
             self.index(all.iter().map(|(place, _)| &place[..]))?;
@@ -66,6 +76,9 @@ impl<'k> SortedSet<'k> {
 
     /// Fills an empty set. The members must differ.
     pub(crate) fn fill(&mut self, members: &[Scored]) -> Result<(), Error> {
+        members
+            .iter()
+            .for_each(|(member, score)| self.pages.note_member(member, Some(&stored(*score)), None));
         let mut places: Vec<Vec<u8>> = members.iter().map(|(member, score)| place(*score, member)).collect();
         places.sort_unstable();
         self.pages.keys.check_time()?;
@@ -82,6 +95,7 @@ impl<'k> SortedSet<'k> {
     /// Returns whether the member was there.
     pub(crate) fn remove(&mut self, member: &[u8]) -> Result<bool, Error> {
         let Some(score) = self.score(member)? else { return Ok(false) };
+        self.pages.note_member(member, None, None);
         self.order.remove(&mut self.pages, &place(score, member))?;
         self.scores.remove(&mut self.pages, member).map(|_| true)
     }
@@ -93,13 +107,14 @@ impl<'k> SortedSet<'k> {
             return Ok(());
         }
         // In pieces, so that the copies take little memory.
-        for first in
-            ranks.clone().step_by(SMALL_COUNT_MAX).filter(|_| self.scores.is_large).collect::<Vec<_>>()
-        {
+        let needs_members = self.scores.is_large || self.pages.keys.merges;
+        for first in ranks.clone().step_by(SMALL_COUNT_MAX).filter(|_| needs_members) {
             for (place, _) in
                 self.order.entries(&self.pages, first..ranks.end.min(first + SMALL_COUNT_MAX))?
             {
-                self.scores.remove(&mut self.pages, split_number(&place).1)?;
+                let (_, member) = split_number(&place);
+                self.pages.note_member(member, None, None);
+                self.scores.remove(&mut self.pages, member)?;
             }
         }
         self.order.splice(&mut self.pages, ranks, &[])
@@ -140,6 +155,11 @@ impl<'k> SortedSet<'k> {
 pub(crate) fn score_in(bytes: &[u8]) -> f64 {
     let (number, _) = split_number(bytes);
     f64::from_bits(if number >> 63 == 1 { number ^ 1 << 63 } else { !number })
+}
+
+/// The bytes of a score in the table, and in the cell of a member.
+pub(crate) fn stored(score: f64) -> [u8; 8] {
+    sortable(score).to_be_bytes()
 }
 
 /// A number in the order of the scores. Both zeros have the same one.

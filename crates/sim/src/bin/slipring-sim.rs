@@ -33,6 +33,9 @@ struct Cli {
     /// Let the clients use a strong bucket. These runs have plans of their own.
     #[arg(long)]
     strong: bool,
+    /// Let Redis clients use collections and scripts: lists and streams with --strong, and otherwise those that merge.
+    #[arg(long, conflicts_with_all = ["federation", "figures"])]
+    collections: bool,
     /// Run several clusters that compete for unique names. These runs draw their faults as they go.
     #[arg(long, conflicts_with_all = ["strong", "plan", "hosts", "mutant", "figures"])]
     federation: bool,
@@ -70,6 +73,7 @@ impl Cli {
     fn run(&self, seed: u64, options: &Options) -> Report {
         match (self.federation, self.strong) {
             (true, _) => slipring_sim::federation::run(seed, None),
+            _ if self.collections => slipring_sim::collections::run(seed, self.strong, options),
             (_, true) => run_strong(seed, options),
             _ => run(seed, options),
         }
@@ -147,6 +151,9 @@ fn many(cli: &Cli, options: &Options) -> Sum {
     let seeds = cli.from..cli.from + cli.seeds;
     match (cli.federation, cli.strong) {
         (true, _) => slipring_sim::federation::run_all(seeds, cli.threads, each),
+        _ if cli.collections => {
+            slipring_sim::collections::run_all(seeds, cli.threads, (cli.strong, options), each)
+        }
         (_, true) => run_all_strong(seeds, cli.threads, options, each),
         _ => run_all(seeds, cli.threads, options, each),
     }
@@ -236,6 +243,7 @@ fn tell(report: &Report, options: &Options, cli: &Cli) -> Result<(), String> {
     let failed = |error: std::io::Error| format!("{}: {error}", cli.stories.display());
     fs::create_dir_all(&cli.stories).map_err(failed)?;
     let (name, flag) = if cli.strong { ("strong", " --strong") } else { ("seed", "") };
+    let flag = if cli.collections { format!(" --collections{flag}") } else { flag.to_owned() };
     let story = cli.stories.join(format!("{name}-{}.txt", least.seed));
     let plan = cli.stories.join(format!("{name}-{}.plan.json", least.seed));
     let json = serde_json::to_string_pretty(&least.plan).expect("a plan is plain data");

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use slipring_model::BucketId;
 use slipring_node::Node;
 use slipring_redis::Port;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
@@ -24,7 +25,7 @@ pub(crate) struct Redis {
     name: String,
     /// Whether the client's bucket is strong.
     is_strong: bool,
-    connections: BTreeMap<BucketKind, Connection>,
+    connections: BTreeMap<BucketId, Connection>,
     workload: Arc<Workload>,
 }
 
@@ -63,7 +64,7 @@ impl Redis {
         let command = command(key, action)?;
         let transacts = matches!(action, Action::Add(_)) && self.workload.transacts.load(Ordering::Relaxed);
         let is_strong = self.is_strong;
-        let reply = match self.connection(bucket).await {
+        let reply = match self.connection(bucket.id()).await {
             Some(connection) if transacts => connection.transact(&command, is_strong).await,
             Some(connection) => connection.ask(&command).await,
             None => None,
@@ -83,7 +84,7 @@ impl Redis {
         let commands: Vec<_> =
             actions.iter().flat_map(|(key, action)| command(key, action).expect("a command")).collect();
         let mut replies = Vec::new();
-        if let Some(connection) = self.connection(bucket).await {
+        if let Some(connection) = self.connection(bucket.id()).await {
             replies.push(connection.ask(&commands).await);
             for _ in 1..actions.len() {
                 replies.push(connection.reply().await);
@@ -105,7 +106,7 @@ impl Redis {
             words.push(key);
             words.extend(action.value());
         }
-        let reply = match self.connection(bucket).await {
+        let reply = match self.connection(bucket.id()).await {
             Some(connection) => connection.ask(&encode(&words)).await,
             None => None,
         };
@@ -118,22 +119,50 @@ impl Redis {
         }
     }
 
+    /// Sends any command. Returns the strings and numbers of its reply, or its error; `None` if the connection ends first.
+    pub(crate) async fn ask_any(
+        &mut self,
+        bucket: BucketId,
+        words: &[&str],
+    ) -> Option<Result<Vec<String>, String>> {
+        let Some(connection) = self.connection(bucket).await else {
+            return Some(Err("NOREPLICAS the client has no connection".to_owned()));
+        };
+        let (mut reply, mut missing, mut leaves) = (connection.ask(&encode(words)).await, 1, Vec::new());
+        while let Some(part) = reply {
+            match part {
+                Reply::Error(text) => return Some(Err(text)),
+                Reply::Array(count) => missing += count,
+                Reply::Integer(number) => leaves.push(number.to_string()),
+                Reply::Simple(text) => leaves.push(text),
+                Reply::Bulk(text) => leaves.extend(text),
+            }
+            missing -= 1;
+            if missing == 0 {
+                return Some(Ok(leaves));
+            }
+            reply = connection.reply().await;
+        }
+        self.connections.remove(&bucket);
+        None
+    }
+
     fn conclude(&mut self, bucket: BucketKind, action: &Action, reply: Option<Reply>) -> Outcome {
         match reply {
             Some(reply) => outcome(action, reply),
             None => {
-                self.connections.remove(&bucket);
+                self.connections.remove(&bucket.id());
                 Outcome::Unknown("the connection ended".to_owned())
             }
         }
     }
 
-    async fn connection(&mut self, bucket: BucketKind) -> Option<&mut Connection> {
+    async fn connection(&mut self, bucket: BucketId) -> Option<&mut Connection> {
         if !self.connections.contains_key(&bucket) {
             let (stream, theirs) = tokio::io::duplex(STREAM_BYTES);
             self.port.open(theirs, self.name.clone()).ok()?;
             let mut connection = Connection { stream, input: Vec::new() };
-            let select = encode(&["SELECT", &bucket.id().0.to_string()]);
+            let select = encode(&["SELECT", &bucket.0.to_string()]);
             if connection.ask(&select).await? != Reply::Simple("OK".to_owned()) {
                 return None;
             }
@@ -222,6 +251,7 @@ fn parse(input: &[u8]) -> Option<(Reply, usize)> {
         b'+' => Some((Reply::Simple(line), next)),
         b'-' => Some((Reply::Error(line), next)),
         b':' => Some((Reply::Integer(line.parse().ok()?), next)),
+        b'*' if line == "-1" => Some((Reply::Bulk(None), next)),
         b'*' => Some((Reply::Array(line.parse().ok()?), next)),
         b'$' if line == "-1" => Some((Reply::Bulk(None), next)),
         b'$' => {

@@ -16,7 +16,9 @@ use bytes::Bytes;
 use foldhash::fast::RandomState;
 use slipring_model::{Actor, Error, ErrorKind, Position, Room, Timestamp, limits, record_name};
 use slipring_service::keyspace::Wait;
-use slipring_service::{Cell, Cells, Change, Context, Found, Rules, Scope, Search, with_cell};
+use slipring_service::{
+    Cell, Cells, Change, Context, Found, Queried, Query, Rules, Scope, Search, with_cell,
+};
 
 use super::changes::{self, Changed};
 use super::live::Difference;
@@ -197,6 +199,23 @@ impl<'b> Draft<'b> {
             }
         }
         Ok(None)
+    }
+
+    /// As [`Draft::search`], for a query.
+    ///
+    /// # Errors
+    /// The key has too many cells.
+    pub fn query(
+        &mut self,
+        header: &Bytes,
+        query: &Query,
+        rules: &'static dyn Rules,
+    ) -> Result<Option<Queried>, Error> {
+        if self.search(header, &Search::default(), rules)?.is_none() {
+            return Ok(None);
+        }
+        let _unchanged = self.bucket.enter(Position::of(header))?;
+        super::orders::answer(self.bucket, header, query, rules)
     }
 
     fn run_groups(

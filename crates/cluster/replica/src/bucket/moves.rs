@@ -92,6 +92,7 @@ impl Bucket {
                 batch.len() < WIPED_AT_ONCE
             })
             .map_err(stored)?;
+        guard.summaries.clear();
         self.store_batch(&mut *guard, &batch)?;
         self.orders.forget(|position| position.partition(self.bits) == partition);
         let next = (batch.len() >= WIPED_AT_ONCE).then_some(last);
@@ -127,6 +128,7 @@ impl Bucket {
             is_counted: self.is_counted.clone(),
             damaged: self.damaged.clone(),
             orders: Orders::default(),
+            summaries: super::summaries::Budget::default(),
             large: self.large.clone(),
             evictor: self.evictor.clone(),
             has_forgotten: self.has_forgotten.clone(),

@@ -3,17 +3,20 @@
 //! The first search of a key reads all its cells, piece by piece. After that, each change of a record also changes the
 //! order, until another key needs the memory.
 
-use std::collections::{BTreeMap, BTreeSet};
+mod places;
+
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
 use slipring_model::limits::SCAN_PIECE_RECORDS;
 use slipring_model::{Error, ErrorKind, Mutant, Position, VersionVector, record_name};
-use slipring_service::{Place, Rules, Search, value_of};
+use slipring_service::{Cursor, Place, Queried, Query, Rules, Search, value_of};
 
 use super::{Bucket, decode};
 use crate::failure::stored;
+use places::Places;
 
 /// The most keys, and the most cells, that a bucket keeps in order.
 const KEYS_MAX: usize = 1024;
@@ -44,7 +47,7 @@ struct Order {
     rules: &'static dyn Rules,
     /// The writes that clearings of the key had seen.
     cleared: Box<VersionVector>,
-    places: BTreeSet<Place>,
+    places: Places,
     /// The sort keys by subkey.
     sort_keys: BTreeMap<Bytes, Bytes>,
     /// The last record that was read. Later ones are not in the order yet.
@@ -124,7 +127,7 @@ impl Order {
             return Ok(());
         }
         let before = self.sort_keys.remove_entry(subkey).map(|(subkey, before)| (before, subkey));
-        before.iter().for_each(|place| _ = self.places.remove(place));
+        before.iter().for_each(|place| self.places.remove(place));
         if let Some(sort_key) = sort_key {
             let subkey = before.map_or_else(|| Bytes::copy_from_slice(subkey), |(_, subkey)| subkey);
             self.sort_keys.insert(subkey.clone(), sort_key.clone());
@@ -135,7 +138,7 @@ impl Order {
 
     /// The first places of a search, and whether no other places follow.
     fn first(&self, search: &Search) -> (Vec<Place>, bool) {
-        let mut rest = self.places.range((search.from.clone(), Bytes::new())..).peekable();
+        let mut rest = self.places.from(self.places.rank(|(sort_key, _)| *sort_key < search.from)).peekable();
         let (mut places, mut bytes) = (Vec::new(), 0);
         while places.len() < search.limit && bytes < ANSWER_BYTES_MAX {
             let Some((sort_key, subkey)) = rest.next() else { break };
@@ -143,6 +146,21 @@ impl Order {
             places.push((sort_key.clone(), subkey.clone()));
         }
         (places, rest.peek().is_none())
+    }
+
+    fn answer(&self, query: &Query) -> Queried {
+        let ((page, has_more), count) = (self.places.page(query), self.places.len());
+        let ranked = query
+            .ranked
+            .as_ref()
+            .and_then(|subkey| Some((self.sort_keys.get(subkey)?.clone(), subkey.clone())));
+        let rank = ranked.map(|ranked| self.places.rank(|place| *place < ranked));
+        Queried {
+            cursor: page.last().filter(|_| has_more).map(|last| Cursor((*last).clone())),
+            subkeys: page.into_iter().map(|(_, subkey)| subkey.clone()).collect(),
+            count,
+            rank: rank.map(|rank| if query.is_reversed { count - 1 - rank } else { rank }),
+        }
     }
 }
 
@@ -157,9 +175,29 @@ pub fn first_of(
     search: &Search,
     rules: &'static dyn Rules,
 ) -> Result<Option<(Vec<Place>, bool)>, Error> {
-    let position = Position::of(header);
     // No record of the key changes under this lock.
-    let _unchanged = bucket.enter(position)?;
+    let _unchanged = bucket.enter(Position::of(header))?;
+    with_order(bucket, header, rules, |order| order.first(search))
+}
+
+/// As [`first_of`], for a query. The caller holds the partition of the key.
+pub(super) fn answer(
+    bucket: &Bucket,
+    header: &Bytes,
+    query: &Query,
+    rules: &'static dyn Rules,
+) -> Result<Option<Queried>, Error> {
+    with_order(bucket, header, rules, |order| order.answer(query))
+}
+
+/// Reads the next piece of a key, and calls `look` if its order then has all cells.
+fn with_order<R>(
+    bucket: &Bucket,
+    header: &Bytes,
+    rules: &'static dyn Rules,
+    look: impl FnOnce(&Order) -> R,
+) -> Result<Option<R>, Error> {
+    let position = Position::of(header);
     let mut guard = bucket.orders.table.lock();
     let table = &mut *guard;
     table.searches += 1;
@@ -170,7 +208,7 @@ pub fn first_of(
         let cleared = bucket.cell(position, header)?;
         let cleared = decode(cleared.as_deref())?.cleared().unwrap_or_default();
         let read = (*position.of_cells().start(), Bytes::new());
-        let (places, sort_keys) = (BTreeSet::new(), BTreeMap::new());
+        let (places, sort_keys) = (Places::default(), BTreeMap::new());
         let order = Order { rules, cleared, places, sort_keys, read, is_whole: false, used: 0 };
         table.by_key.insert(header.clone(), order);
         bucket.orders.count.store(table.by_key.len(), Ordering::Relaxed);
@@ -178,11 +216,11 @@ pub fn first_of(
     let order = table.by_key.get_mut(header).expect("it was just inserted");
     order.used = table.searches;
     if order.is_whole {
-        return Ok(Some(order.first(search)));
+        return Ok(Some(look(order)));
     }
     let before = order.places.len();
     read_some(bucket, header, order)?;
-    let (after, found) = (order.places.len(), order.is_whole.then(|| order.first(search)));
+    let (after, found) = (order.places.len(), order.is_whole.then(|| look(order)));
     table.cells = table.cells + after - before;
     while table.cells > cells_max() {
         if !table.evict(header) {

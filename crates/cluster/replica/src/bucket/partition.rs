@@ -5,6 +5,7 @@ use slipring_service::{Cell, Change, Kind, PlainCell};
 
 use super::ends::Ends;
 use super::live::{Counts, Difference};
+use super::summaries::Summaries;
 use crate::failure::damaged;
 
 /// Scratch space that a partition keeps between writes. After a larger write, the partition frees it.
@@ -30,6 +31,7 @@ pub(super) struct Partition {
     pub(super) uncounted: Option<Position>,
     /// Whether cells may have died since the last sweep.
     pub(super) has_dead_cells: bool,
+    pub(super) summaries: Summaries,
     pub(super) scratch: Vec<u8>,
 }
 

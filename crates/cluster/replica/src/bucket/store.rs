@@ -1,6 +1,6 @@
 //! The only way from a bucket to its engine: stores records, and updates all that is derived from them.
 //!
-//! Invariant: the counts of keys, the expiry times, the orders, the sums and the sizes of a cache change together with their
+//! Invariant: the counts of keys, the expiry times, the orders, the summaries, the sums and the sizes of a cache change together with their
 //! records, under the locks of the partitions.
 
 use std::mem::take;
@@ -92,6 +92,9 @@ impl Bucket {
         effects: &[Effect],
     ) -> Result<(), Error> {
         let size = |write: &Write<'_>| write.record.map_or(0, <[u8]>::len);
+        for write in writes.iter().take(effects.len()) {
+            self.note_in_summary(held.partition(write.at.position.partition(self.bits)), write);
+        }
         let result = run_for(writes.iter().map(size).sum(), || match &self.evictor {
             Some(evictor) => evictor.write(self.engine.as_ref(), writes),
             None => self.engine.apply(writes).map_err(stored),
@@ -106,6 +109,8 @@ impl Bucket {
             if result.is_ok() {
                 self.orders.note(at.position, at.key, *record);
                 partition.note(&self.live, (at.position, at.key), effect.was, effect.is);
+            } else {
+                partition.summaries.clear();
             }
         }
         result.inspect_err(|_| self.orders.forget(|_| true))
@@ -130,7 +135,9 @@ impl Bucket {
     /// Drops the sums and counts of all records, because a failed write may still be visible.
     pub fn doubt(&self) {
         for partition in &self.partitions {
-            partition.lock().forget_sum();
+            let mut partition = partition.lock();
+            partition.forget_sum();
+            partition.summaries.clear();
         }
         self.orders.forget(|_| true);
         self.recount();

@@ -5,11 +5,15 @@
 //! All changes of a transaction share one timestamp. So if two transactions change the same records at the same time on
 //! different replicas, the same one wins for every record.
 
+mod on_demand;
 pub(super) mod records;
+
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use slipring_model::{Dot, Error, ErrorKind, Mutant, Position, Timestamp, limits, record_name};
-use slipring_service::{Bundle, Cell, Cells, Context, Scope, Subcells, digest_of};
+use slipring_service::keyspace::is_continued;
+use slipring_service::{Bundle, Cell, Cells, Context, Queried, Query, Rules, Scope, Subcells, digest_of};
 use slipring_tasks::run_for;
 
 use super::batch::Batch;
@@ -18,6 +22,7 @@ use super::moves::Refusal;
 use super::partition::Edit;
 use super::{Bucket, CellAddress, Executed, Partition, decode, not_a_cell};
 use crate::failure::{damaged, too_late};
+pub use on_demand::{Runner, Uses, execute_on_demand, keeps_a_member};
 use records::{Records, Touched, check_size, record_beside, touch};
 
 /// One request of a transaction.
@@ -54,12 +59,40 @@ pub fn execute(
     address: &CellAddress<'_>,
     context: Context,
     epoch: u64,
+    steps: (Vec<Step<'_>>, bool),
+) -> Result<Executed<Result<(), Error>>, Refusal> {
+    let mut partition = bucket.enter(address.position)?;
+    partition.admit(epoch)?;
+    execute_in(bucket, &mut partition, address, context, steps)
+}
+
+/// As [`execute`], for one request with a query. `step` makes the request from the answers, which are of the same instant.
+///
+/// # Errors
+/// `Stale` also if the order of the key is not ready.
+pub fn execute_query<'s>(
+    bucket: &Bucket,
+    address: &CellAddress<'_>,
+    (context, epoch): (Context, u64),
+    (query, rules): (&Query, &'static dyn Rules),
+    step: impl FnOnce(Queried) -> Step<'s>,
+) -> Result<Executed<Result<(), Error>>, Refusal> {
+    let mut partition = bucket.enter(address.position)?;
+    partition.admit(epoch)?;
+    partition.summaries.release(address.key);
+    let queried = super::orders::answer(bucket, &Bytes::copy_from_slice(address.key), query, rules)?
+        .ok_or(Refusal::Stale)?;
+    execute_in(bucket, &mut partition, address, context, (vec![step(queried)], false))
+}
+
+fn execute_in(
+    bucket: &Bucket,
+    partition: &mut Partition,
+    address: &CellAddress<'_>,
+    context: Context,
     (steps, is_all_or_none): (Vec<Step<'_>>, bool),
 ) -> Result<Executed<Result<(), Error>>, Refusal> {
     let unchanged = |response| Executed { response, cell: None, is_changed: false, overwrite: None };
-    let mut guard = bucket.enter(address.position)?;
-    let partition = &mut *guard;
-    partition.admit(epoch)?;
     let (mut records, mut bytes) = (Records::new(), 0);
     for step in &steps {
         touch(bucket, (&mut records, &mut bytes), address.position, &step.key, &step.scope)?;
@@ -80,7 +113,7 @@ pub fn execute(
     if records.is_empty() || is_all_or_none && !is_complete {
         return Ok(unchanged(Ok(())));
     }
-    let cell = store_touched(bucket, partition, records, address)?;
+    let cell = store_touched(bucket, partition, records, (address, !address.is_alone))?;
     Ok(Executed { response: Ok(()), cell, is_changed: true, overwrite: None })
 }
 
@@ -219,13 +252,12 @@ fn outside_footprint() -> Error {
     Error::new(ErrorKind::Internal, message)
 }
 
-/// Stores the changes of a transaction in one batch. Returns the bundle of the changed cells, if other replicas need
-/// it.
+/// Stores the changes of a transaction in one batch. Returns the bundle of the changed cells, if it is needed.
 fn store_touched(
     bucket: &Bucket,
     partition: &mut Partition,
     touched: Records,
-    address: &CellAddress<'_>,
+    (address, needs_bundle): (&CellAddress<'_>, bool),
 ) -> Result<Option<Bytes>, Error> {
     let (mut batch, mut bundle, mut bytes) = (Batch::default(), Bundle::default(), 0);
     for (key, Touched { record, difference }) in touched {
@@ -234,13 +266,13 @@ fn store_touched(
         bucket.check_room(&key, length, &difference, Some(address.others))?;
         bytes += key.len() + length;
         batch.add_record(Position::of(&key), &key, &difference, record.as_deref());
-        if let Some(record) = record.filter(|_| !address.is_alone) {
+        if let Some(record) = record.filter(|_| needs_bundle) {
             bundle.0.insert(key, record.into());
         }
     }
     check_size(bytes)?;
     bucket.store_batch(partition, &batch)?;
-    Ok((!address.is_alone).then(|| bundle.encode()))
+    Ok(needs_bundle.then(|| bundle.encode()))
 }
 
 /// The copy of the header of a key, or the bundle of several records at one instant.
@@ -275,6 +307,9 @@ pub(super) fn merge(bucket: &Bucket, position: Position, bundle: &[u8], epoch: u
     let mut guard = bucket.enter(position)?;
     let partition = &mut *guard;
     partition.admit(epoch)?;
+    if bucket.has_forgotten() {
+        drop_evicted(bucket, position, &mut cells)?;
+    }
     let mut batch = Batch::default();
     for (key, cell) in &cells {
         if key.len() > limits::RECORD_NAME_BYTES_MAX {
@@ -285,6 +320,24 @@ pub(super) fn merge(bucket: &Bucket, position: Position, bundle: &[u8], epoch: u
         bucket.add_merged(partition, &mut batch, Position::of(key), key, merged)?;
     }
     bucket.store_batch(partition, &batch)?;
+    Ok(())
+}
+
+/// Drops the changes of collections that this cache has evicted. It would otherwise have only some of their members.
+fn drop_evicted(
+    bucket: &Bucket,
+    position: Position,
+    cells: &mut BTreeMap<Bytes, Bytes>,
+) -> Result<(), Error> {
+    let mut evicted = BTreeSet::new();
+    for (name, cell) in cells.iter().filter(|(name, _)| !record_name::is_cell(name)) {
+        if Cell::decode(cell).is_ok_and(|header| is_continued(&header))
+            && record_beside(bucket, position, name)?.is_none()
+        {
+            evicted.insert(name.clone());
+        }
+    }
+    cells.retain(|name, _| !evicted.contains(record_name::split(name).0));
     Ok(())
 }
 

@@ -87,7 +87,7 @@ impl PeerTurn {
         };
         let is_usual = is_small(&execute.request) && read_acks.or(write_acks).is_none() && trace.is_none();
         let operation = if execute.is_transaction {
-            Some(reader.read_transaction(&execute.request, forwarder)?)
+            Some(requests.services.read_transaction(reader, &execute.request, forwarder)?)
         } else {
             let joining = &mut Joining { turn: self, target, options: &options, began, is_usual };
             reader.read_into(joining, (execute.key, execute.request), forwarder.clone())?

@@ -133,6 +133,7 @@ impl<T: Send + 'static> Turn<T> {
         let target = Target::of(&arrival.view, bucket, position.unwrap_or_else(|| Position::of(name)));
         let is_usual = |target: &Target<'_>| {
             matches!(service.footprint(request), Footprint::Header)
+                && service.query(request).is_none()
                 && check_caller(service, (bucket, key), request).is_ok()
                 && self.requests.check(*target, service, (name, request), options).is_ok()
         };

@@ -37,16 +37,19 @@ pub(crate) trait Reader: Send + Sync {
 
 struct Of<S: 'static>(&'static S);
 
-impl dyn Reader {
-    /// Decodes the requests of a transaction.
+impl Services {
+    /// Decodes the requests of a transaction. `reader` is that of its bucket.
     pub(crate) fn read_transaction(
         &self,
+        reader: &dyn Reader,
         bytes: &[u8],
         client: &Forwarder,
     ) -> Result<Box<dyn Operation>, Error> {
-        let transaction: Encoded = postcard::from_bytes(bytes)
+        let (transaction, service): (Encoded, _) = postcard::take_from_bytes(bytes)
             .map_err(|_| Error::new(ErrorKind::Invalid, "a peer sent an invalid transaction"))?;
-        let read = |request| self.read(request, client.clone());
+        let reader =
+            if service.is_empty() { reader } else { self.reader(&String::from_utf8_lossy(service))? };
+        let read = |request| reader.read(request, client.clone());
         let steps: Vec<_> = transaction.requests.into_iter().map(read).collect::<Result<_, _>>()?;
         if steps.is_empty() {
             return Err(Error::new(ErrorKind::Invalid, "a peer sent a transaction without requests"));

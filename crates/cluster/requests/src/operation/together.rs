@@ -10,6 +10,7 @@ use slipring_service::{Access, Cells, Context, Found, Scope};
 
 use crate::operation::events::Events;
 use crate::operation::forwarder::Forwarder;
+use crate::operation::needs::OnDemand;
 use crate::operation::{Operation, after_run, encoded};
 use slipring_clients::ClientMemory;
 use slipring_clients::Waiting;
@@ -19,7 +20,11 @@ const LARGE_RESPONSE: &str = "the transaction was run, but its responses do not 
 
 /// The requests of a transaction that runs.
 pub(crate) struct Together {
-    steps: Vec<Box<dyn Operation>>,
+    pub(crate) steps: Vec<Box<dyn Operation>>,
+    /// Present if they run on a keyspace.
+    pub(crate) on_demand: Option<OnDemand>,
+    /// The events of such a run.
+    pub(crate) events: Events,
     is_all_or_none: bool,
     /// All records besides the header of the first key.
     scope: Scope,
@@ -29,7 +34,7 @@ pub(crate) struct Together {
     pub(crate) _waiting: Option<Waiting>,
 }
 
-/// All requests with their keys, for the coordinator.
+/// All requests with their keys, for the coordinator. The name of their service follows, if it is not that of the bucket.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Encoded {
     /// The key, the request, and the cells that its search has found.
@@ -46,11 +51,13 @@ impl Together {
             names.extend(scope.names);
             whole.extend(scope.whole);
         }
+        let on_demand = OnDemand::of(&steps);
+        names.extend(on_demand.iter().flat_map(|on_demand| on_demand.uses.names.iter().cloned()));
         if let Some(first) = steps.first() {
             names.remove(first.key());
         }
         let scope = Scope { names: names.into_iter().collect(), whole: whole.into_iter().collect() };
-        Self { steps, is_all_or_none, scope, peer, _waiting: None }
+        Self { steps, on_demand, events: Events::new(), is_all_or_none, scope, peer, _waiting: None }
     }
 }
 
@@ -84,7 +91,11 @@ impl Operation for Together {
     }
 
     fn take_events(&mut self) -> Events {
-        self.steps.iter_mut().flat_map(|step| step.take_events()).collect()
+        self.events.drain(..).chain(self.steps.iter_mut().flat_map(|step| step.take_events())).collect()
+    }
+
+    fn together(&mut self) -> Option<&mut Self> {
+        Some(self)
     }
 
     fn encode(&self, bytes: &mut Vec<u8>) -> Result<(), Error> {
@@ -92,8 +103,11 @@ impl Operation for Together {
         for step in &self.steps {
             requests.push((step.key().clone(), encoded(|bytes| step.encode(bytes))?, step.found().cloned()));
         }
-        postcard::to_io(&Encoded { requests, is_all_or_none: self.is_all_or_none }, bytes)
+        postcard::to_io(&Encoded { requests, is_all_or_none: self.is_all_or_none }, &mut *bytes)
             .expect("requests are bytes");
+        if let Some(first) = self.steps.first().filter(|_| self.on_demand.is_some()) {
+            bytes.extend_from_slice(first.service().as_bytes());
+        }
         Ok(())
     }
 
@@ -115,6 +129,8 @@ impl Operation for Together {
             let message = "a peer ran the transaction, but sent an invalid response";
             return Err(Error::new(ErrorKind::OutcomeUnknown, message));
         }
+        // The other coordinator has published its events.
+        self.events.clear();
         let is_read = self.is_read();
         let mut steps = self.steps.iter_mut().zip(responses);
         let taken = steps.try_for_each(|(step, response)| step.take_response(response));

@@ -17,8 +17,8 @@ use slipring_traces::Trace;
 use smallvec::{SmallVec, smallvec};
 
 use crate::call::CallOptions;
-use crate::execution::contain;
 use crate::failure::with_service;
+use crate::on_demand::run_steps;
 use crate::operation::events::Events;
 use crate::operation::{Channel, Operation, Recipient, after_run};
 use crate::requests::Requests;
@@ -216,7 +216,8 @@ impl ShardRequest {
     /// Whether it searches the cells of a key.
     #[must_use]
     pub fn is_search(&self) -> bool {
-        self.together.is_some() && self.steps.iter().any(|step| step.search().is_some())
+        self.together.is_some()
+            && self.steps.iter().any(|step| step.search().is_some() || step.query().is_some())
     }
 
     /// Whether it finds its keys while it runs. Only such a request can run for long.
@@ -259,26 +260,11 @@ impl ShardRequest {
         draft: &mut Draft<'_>,
         check_time: &dyn Fn() -> Result<(), Error>,
     ) -> Result<Progress, Error> {
-        let refused =
-            |problem| Err(Error::new(ErrorKind::Invalid, format!("{problem}; nothing was done, split it")));
-        if !self.steps.iter().all(|step| step.is_on_demand()) {
-            return refused(
-                "the transaction has commands for collections or scripts, and those of another service",
-            );
-        }
         let shards = bucket.policy.shards().unwrap_or(1);
         let shard = self.steps.first().map_or(0, |step| Position::of(step.key()).shard(shards));
         let (range, wants_events) = (Position::of_shard(shard, shards), view.layout.key_events().are_on());
-        let mut outcome = draft.run_on_demand(range, wants_events, check_time, |keys| {
-            let mut bytes = 0;
-            for step in &mut self.steps {
-                bytes += contain(step.service(), || step.run_on_demand(keys))??;
-                if bytes > limits::RESPONSE_BYTES_MAX {
-                    return refused("the replies of the transaction have more than 18 MiB").map(drop);
-                }
-            }
-            Ok(())
-        })?;
+        let mut outcome =
+            draft.run_on_demand(range, wants_events, check_time, |keys| run_steps(&mut self.steps, keys))?;
         // If the clocks of the nodes disagree, none of them may decide when a value expires.
         if outcome.sets_expiry {
             requests.local.peering.time.check_agreed()?;
@@ -321,6 +307,12 @@ impl ShardRequest {
                     return Ok(Progress::Later);
                 };
                 step.set_found(found);
+            }
+            if let Some((query, rules)) = step.query() {
+                let Some(queried) = draft.query(step.key(), &query, rules)? else {
+                    return Ok(Progress::Later);
+                };
+                step.set_queried(queried);
             }
         }
         let (revision, service) = (draft.revision(), steps.first().map_or("", |step| step.service()));

@@ -124,7 +124,7 @@ async fn call(session: &mut Session, command: &Command) {
 
 async fn manage(session: &mut Session, command: &Command) -> Result<(), String> {
     let (name, option) = (word(command, 1), word(command, 2));
-    if !session.has_executor() {
+    if !session.is_strong() {
         return Err(session.needs_strong_bucket("function"));
     }
     match (name.as_str(), command.len()) {

@@ -45,6 +45,7 @@ pub(super) fn run_on_keys(
     reply: &mut Vec<u8>,
 ) -> Result<bool, Error> {
     match spec.typed {
+        Some(_) if keys.merges && spec.is_of_lists() => return Err(slipring_types::needs_order()),
         Some(typed) => slipring_types::run(typed, keys, command, effects, reply)?,
         None if spec.is_of_strings() => {
             slipring_types::run_on_strings(&spec.name, keys, command, effects, reply)?

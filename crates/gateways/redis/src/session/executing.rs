@@ -1,4 +1,4 @@
-//! Commands that the executor runs on the leader of a shard: those for collections, and scripts.
+//! Commands that the executor runs: those for collections, and scripts.
 
 use bytes::Bytes;
 use slipring_model::Error;
@@ -28,6 +28,11 @@ pub(crate) struct Blocked {
 impl Session {
     /// Whether the selected bucket has collections and scripts.
     pub(crate) fn has_executor(&self) -> bool {
+        self.node.check_collections(self.bucket).is_ok()
+    }
+
+    /// Whether it also has lists, streams, blocking commands and functions.
+    pub(crate) fn is_strong(&self) -> bool {
         self.node.is_strong_bucket_of(self.bucket, "kv")
     }
 
@@ -43,6 +48,12 @@ impl Session {
              bucket create NAME --preset strong` and SELECT its number, or found the cluster with `--default-preset strong`",
             name.to_uppercase().replace('|', " ")
         )
+    }
+
+    /// Whether one of the commands of a transaction must go to the executor.
+    pub(super) fn needs_executor(&self, commands: &[Command]) -> bool {
+        let mut specs = commands.iter().map(|command| self.server.catalogue.find(command));
+        self.has_executor() && specs.any(|spec| spec.needs_executor() || spec.is_of_any_kind())
     }
 
     /// Whether a command of the key-value service must go to the executor.

@@ -15,7 +15,7 @@ use super::{Handler, Session};
 use crate::commands::{self, Found};
 use crate::reply::error_text;
 use crate::spec::flags::{READONLY, WRITE};
-use crate::spec::{Spec, keys, requests};
+use crate::spec::{keys, requests};
 
 /// The bytes that count for a watched key besides its own.
 const WATCHED_BYTES: usize = 96;
@@ -148,9 +148,7 @@ impl Session {
         let mut transaction = self.node.transaction(self.bucket).with(self.choices.options);
         watched.keys.into_iter().for_each(|((_, key), revision)| transaction.unless_changed(key, revision));
         self.transaction.together = Some(transaction);
-        let needs_executor = |spec: &Spec| spec.needs_executor() || spec.is_of_any_kind();
-        self.transaction.uses_executor = self.has_executor()
-            && commands.iter().any(|command| needs_executor(self.server.catalogue.find(command)));
+        self.transaction.uses_executor = self.needs_executor(&commands);
         // Behind this entry, even a reply that is ready goes to the queue.
         self.waiting.push(Content::Written(Vec::new()));
         let mut parts = Vec::with_capacity(commands.len());

@@ -232,6 +232,11 @@ impl Session {
         let (mut slot, mut count) = (None, 0);
         let mut is_fit = |command: &Command| {
             let Found { spec, handler, .. } = commands::find(self.server.catalogue, command);
+            if spec.needs_executor() {
+                count += 1;
+                return keys(spec, command).all(|key| *slot.get_or_insert(Slot::of(key)) == Slot::of(key))
+                    && keys(spec, command).next().is_some();
+            }
             let Handler::Service(service) = handler else { return false };
             let mut requests = requests(spec, command);
             count += requests.len();
@@ -248,9 +253,11 @@ impl Session {
     /// Runs the commands of EXEC as one transaction of the node.
     pub(crate) async fn run_together(&mut self, commands: Vec<Command>) {
         self.transaction.together = Some(self.node.transaction(self.bucket).with(self.choices.options));
+        self.transaction.uses_executor = self.needs_executor(&commands);
         for mut command in commands {
             self.run(commands::find(self.server.catalogue, &command), &mut command).await;
         }
+        self.transaction.uses_executor = false;
         let Some(transaction) = self.transaction.together.take() else { return };
         match self.node.traces().begin_request(None, || "exec".to_owned()) {
             None => transaction.run(),

@@ -5,7 +5,7 @@
 
 use slipring_model::{Actor, Dot};
 
-use super::{Cell, Content};
+use super::{Cell, Content, Sibling};
 
 pub(super) const KIND_DOT: Dot = Dot { actor: Actor::OF_SHARDS, counter: 0 };
 
@@ -42,6 +42,13 @@ impl Kind {
             Self::Hash => "hash",
             Self::Stream => "stream",
         }
+    }
+}
+
+impl Sibling<'_> {
+    /// Whether it is the header of a collection, or one of its members.
+    pub(super) fn has_kind(&self) -> bool {
+        self.baselines.iter().any(|(dot, _)| *dot == KIND_DOT)
     }
 }
 

@@ -1,11 +1,11 @@
 //! The value that a reader sees in a cell, if any.
 //!
 //! Among concurrent registers and tombstones the latest stamp wins, and the dot breaks ties, so every replica
-//! chooses the same one. Running sums are added as far as they grew beyond the recorded baselines.
+//! chooses the same one. Only a write to a collection wins over a later tombstone. Running sums are added as far as they grew beyond the recorded baselines.
 
 use std::borrow::Cow;
 
-use slipring_model::Dot;
+use slipring_model::{Dot, Mutant};
 
 use super::{Cell, Content, Sibling};
 
@@ -105,7 +105,13 @@ impl Cell<'_> {
     pub(super) fn base(&self) -> Option<&Sibling<'_>> {
         let is_base = |sibling: &&Sibling<'_>| !matches!(sibling.content, Content::Sum(_));
         let bases = self.siblings.iter().filter(is_base);
-        bases.max_by_key(|sibling| (sibling.stamp, sibling.dot))
+        let order = |sibling: &&Sibling<'_>| (sibling.stamp, sibling.dot);
+        let latest = bases.clone().max_by_key(order)?;
+        if latest.content != Content::Tombstone || Mutant::RemovalWins.is_planted() {
+            return Some(latest);
+        }
+        let additions = bases.filter(|base| base.content != Content::Tombstone && base.has_kind());
+        additions.max_by_key(order).or(Some(latest))
     }
 
     /// The write of the register or tombstone that wins among the siblings.

@@ -10,6 +10,7 @@ use slipring_model::Dot;
 use super::{Beside, Cells, Change, Subcells};
 use crate::cell::{Value, ValueKind};
 use crate::order::{Place, Rules, Search};
+use crate::query::Queried;
 
 impl<'c> Cells<'c> {
     /// The same view, with cells that have subkeys.
@@ -53,6 +54,15 @@ impl<'c> Cells<'c> {
         let first = places.into_iter().take(search.limit).map(|(_, subkey)| subkey).collect();
         self.beside.get_or_insert_default().first = first;
         until.is_none() || known >= search.limit
+    }
+
+    /// Shows the answers to the query of the request.
+    #[doc(hidden)]
+    pub fn show(&mut self, queried: Queried) {
+        let (cells, beside) = (self.subcells(), self.beside.get_or_insert_default());
+        beside.first =
+            queried.subkeys.iter().filter_map(|subkey| Some(cells?.get_key_value(subkey)?.0)).collect();
+        beside.queried = Some(queried);
     }
 
     /// Notes that other replicas may have keys that this one has evicted.

@@ -1,8 +1,10 @@
 //! The changes that a keyspace leaves for the node.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 
-use super::{Header, Keyspace, Wait, name_of, own_record_name, page_name};
+use super::{Entry, Header, Keyspace, MemberChange, Wait, name_of, own_record_name, page_name};
 use crate::{Cell, Change, KeyEvent};
 
 /// All effects of a transaction.
@@ -19,7 +21,7 @@ pub struct Outcome {
 }
 
 /// The changes of one key. The pages must be stored first, so that the context of the header covers them.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct KeyChange {
     /// The name of the header.
     pub name: Bytes,
@@ -27,7 +29,10 @@ pub struct KeyChange {
     pub header: Option<Header>,
     /// The names of pages, with their new bytes.
     pub pages: Vec<(Bytes, Option<Bytes>)>,
-    is_cleared: bool,
+    /// The changed members by their subkeys, if keys merge.
+    pub members: BTreeMap<Bytes, MemberChange>,
+    pub(super) is_cleared: bool,
+    pub(super) added: Option<i64>,
 }
 
 impl Keyspace<'_> {
@@ -37,15 +42,15 @@ impl Keyspace<'_> {
         let state = self.state.into_inner();
         let changes = state.keys.into_iter().filter(|(_, entry)| entry.is_changed).map(|(key, entry)| {
             let name = name_of(&key);
-            let pages =
-                entry.changed.into_iter().map(|(number, page)| (page_name(&name, number), page)).collect();
-            KeyChange { name, header: entry.header, pages, is_cleared: entry.is_cleared }
+            let pages = entry.changed.into_iter().filter(|_| !self.merges);
+            let pages = pages.map(|(number, page)| (page_name(&name, number), page)).collect();
+            let Entry { header, members, is_cleared, added, .. } = entry;
+            KeyChange { name, header, pages, members, is_cleared, added }
         });
         let own = state.own_record.map(|value| KeyChange {
             name: own_record_name(),
             header: Some(Header { value, ..Header::default() }),
-            pages: Vec::new(),
-            is_cleared: false,
+            ..KeyChange::default()
         });
         Outcome { changes: changes.chain(own).collect(), ..state.outcome }
     }

@@ -135,7 +135,7 @@ fn increment(call: &mut Call<'_>) -> Done {
         .map_or(Some(0), |field| integer(&field.value))
         .ok_or("ERR hash value is not an integer")?;
     let sum = before.checked_add(delta).ok_or("ERR increment or decrement would overflow")?;
-    hash.put(call.word(2), sum.to_string().as_bytes(), field.and_then(|field| field.expires_at))?;
+    hash.put_sum(call.word(2), sum, delta, field.and_then(|field| field.expires_at))?;
     call.out.integer(sum);
     Ok(hash.save("hincrby")?)
 }

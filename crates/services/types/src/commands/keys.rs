@@ -93,6 +93,9 @@ fn duplicate(call: &Call<'_>, header: Header) -> Done {
         trees.iter().try_for_each(|tree| {
             tree.each_page(&pages, &mut |number, page| keys.put_page(to, number, Some(page)))
         })?;
+        if keys.merges {
+            crate::indexing::copy(keys, header.kind, from, to)?;
+        }
     }
     keys.note(to, EventClass::New, "new");
     Ok(keys.put(to, header)?)

@@ -82,7 +82,7 @@ fn change<'c>(
         count += usize::from(one(&mut set, member)?);
     }
     call.out.count(count);
-    if count > 0 { Ok(set.save(event)?) } else { Ok(()) }
+    Ok(set.save_if(count > 0, event)?)
 }
 
 fn length(call: &mut Call<'_>) -> Done {
@@ -112,9 +112,8 @@ fn move_one(call: &mut Call<'_>) -> Done {
     if let Some(mut target) = target.filter(|_| has && call.word(1) != call.word(2)) {
         source.remove(member)?;
         source.save("srem")?;
-        if target.add(member)? {
-            target.save("sadd")?;
-        }
+        let is_new = target.add(member)?;
+        target.save_if(is_new, "sadd")?;
     }
     call.out.count(has.into());
     Ok(())

@@ -136,17 +136,16 @@ pub(super) fn add(call: &mut Call<'_>, options: Adding, members: &[(&Bytes, f64)
             continue;
         }
         last = Some(score);
-        if before != Some(score) {
-            set.put(member, score, before)?;
-            (added, changed) = (added + usize::from(before.is_none()), changed + 1);
-        }
+        set.put(member, score, before)?;
+        (added, changed) =
+            (added + usize::from(before.is_none()), changed + usize::from(before != Some(score)));
     }
     match last {
         _ if !options.is_increment => call.out.count(if options.counts_changed { changed } else { added }),
         Some(score) => call.out.double(score)?,
         None => call.out.null(),
     }
-    if changed > 0 { Ok(set.save(if options.is_increment { "zincr" } else { "zadd" })?) } else { Ok(()) }
+    Ok(set.save_if(changed > 0, if options.is_increment { "zincr" } else { "zadd" })?)
 }
 
 fn add_command(call: &mut Call<'_>, is_increment: bool) -> Done {

@@ -70,7 +70,7 @@ pub(super) fn request_of(name: &str, call: &Call<'_>) -> Option<Request> {
 /// Sets the expiry of a key, if it exists.
 pub(super) fn set_expiry(keys: &Keyspace<'_>, key: &Bytes, expires_at: Option<u64>) -> Done {
     match keys.get(key)? {
-        Some(header) if header.kind == Kind::Hash => {
+        Some(header) if header.kind == Kind::Hash && !keys.merges => {
             let mut hash = Hash::open(keys, key)?;
             hash.expires_at = expires_at;
             hash.save("")?;
@@ -107,7 +107,7 @@ struct Shown {
 impl Shown {
     fn of(keys: &Keyspace<'_>, key: &Bytes, is_generic: bool) -> Done<Self> {
         let own_expiry = match keys.get(key)? {
-            Some(header) if is_generic && header.kind == Kind::Hash => {
+            Some(header) if is_generic && header.kind == Kind::Hash && !keys.merges => {
                 Some(Hash::open(keys, key)?.expires_at)
             }
             _ => None,
@@ -138,7 +138,12 @@ impl Shown {
             }
             Change::Add(delta) => {
                 let Header { value, expires_at, .. } = self.header.clone().unwrap_or_default();
-                (integer(&value).unwrap_or(0).wrapping_add(delta).to_string().into(), expires_at)
+                let value = integer(&value).unwrap_or(0).wrapping_add(delta).to_string().into();
+                return Ok(keys.put_sum(
+                    &self.key,
+                    Header { value, expires_at, ..Header::default() },
+                    delta,
+                )?);
             }
             Change::Remove { .. } | Change::Clear { .. } | Change::End => {
                 return Ok(keys.remove(&self.key).map(drop)?);
@@ -172,6 +177,9 @@ fn run_one(
         .collect();
     let cell = own.cell();
     let mut cells = Cells::new(&cell, now_ms());
+    if keys.merges {
+        cells.expect_other_keys();
+    }
     if !others.is_empty() {
         cells = cells.with_others(&others);
     }

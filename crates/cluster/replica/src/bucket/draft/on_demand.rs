@@ -4,7 +4,7 @@ use std::cell::RefCell;
 use std::ops::RangeInclusive;
 
 use bytes::Bytes;
-use slipring_model::{Actor, Error, ErrorKind, Position, limits, record_name};
+use slipring_model::{Actor, Error, ErrorKind, Mutant, Position, limits, record_name};
 use slipring_service::keyspace::{KeyChange, Keyspace, Outcome, Source};
 use slipring_service::{Change, Kind};
 
@@ -44,6 +44,9 @@ impl Draft<'_> {
     pub fn take(&mut self, outcome: &mut Outcome) -> Result<bool, Error> {
         if self.others.is_none() {
             return Ok(outcome.changes.is_empty());
+        }
+        if Mutant::HalfScript.is_planted() && outcome.changes.len() > 2 {
+            outcome.changes.pop();
         }
         let mark = self.mark();
         let stored = outcome.changes.iter().try_for_each(|change| self.change_key(change));

@@ -5,6 +5,7 @@ use std::collections::btree_map::Entry;
 
 use bytes::Bytes;
 use slipring_model::{Dot, Error, ErrorKind, Mutant, Position, limits, record_name};
+use slipring_service::keyspace::slice_of_name;
 use slipring_service::{Cell, Scope};
 
 use super::super::live::Difference;
@@ -59,16 +60,15 @@ pub(super) fn record_beside(bucket: &Bucket, at: Position, name: &Bytes) -> Resu
     Ok(record)
 }
 
-/// Reads all living cells of a key. Adds their size to `bytes`.
+/// Reads all living cells of a key, or of a slice of it. Adds their size to `bytes`.
 pub(in crate::bucket) fn cells_of(
     bucket: &Bucket,
-    header: &Bytes,
+    name: &Bytes,
     bytes: &mut usize,
 ) -> Result<Vec<(Bytes, Vec<u8>)>, Error> {
-    let (mut cells, mut is_damaged) = (Vec::new(), false);
+    let (mut cells, mut is_damaged, (header, range)) = (Vec::new(), false, slice_of_name(name));
     let cleared = bucket.cell(Position::of(header), header)?;
     let cleared = decode(cleared.as_deref())?;
-    let range = Position::of(header).of_cells();
     let visit = &mut |position, name: &[u8], record: Option<&[u8]>| {
         // Other keys can be at these positions, too.
         let (of, subkey) = record_name::split(name);

@@ -1,0 +1,302 @@
+//! Transactions on collections in a quorum bucket: commands and scripts run on a keyspace, and their changes become cells.
+//!
+//! A request that names its members sees an index of only those. Any other sees the index in the summary of its key.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use slipring_model::{Dot, Error, ErrorKind, Position, Timestamp, limits, record_name};
+use slipring_service::keyspace::{Header, Index, Indexer, KeyChange, Member, Outcome, Source};
+use slipring_service::{Cell, Cells, Change, Context, Kind, Rules, Scope, value_of};
+
+use super::super::moves::Refusal;
+use super::super::partition::Edit;
+use super::super::{Bucket, CellAddress, Executed, Partition, decode};
+use super::records::{Records, Touched, record_beside, touch};
+use super::store_touched;
+use crate::failure::{stored, too_late};
+
+/// The records that such a transaction uses.
+#[derive(Clone, Debug, Default)]
+pub struct Uses {
+    /// The names of all headers, and of the cells of the named members.
+    pub names: BTreeSet<Bytes>,
+    /// The headers of keys of which it needs all members.
+    pub whole: BTreeSet<Bytes>,
+    /// The headers of keys that lose named members. They are deleted with the last one.
+    pub shrinking: BTreeSet<Bytes>,
+}
+
+/// The parts of a service that such a transaction needs.
+#[derive(Clone, Copy)]
+pub struct Runner<'r> {
+    /// Builds indexes.
+    pub indexer: Indexer,
+    /// Merges concurrent strings.
+    pub rules: &'static dyn Rules,
+    /// Fails if the transaction has run for too long.
+    pub check_time: &'r dyn Fn() -> Result<(), Error>,
+}
+
+struct Reader<'r> {
+    /// By the names of the headers.
+    keys: BTreeMap<&'r Bytes, (Option<Header>, Option<&'r Index>)>,
+    check_time: &'r dyn Fn() -> Result<(), Error>,
+}
+
+/// Runs a transaction, and stores all its changes or none. The returned cell is a bundle with all changed cells.
+///
+/// # Errors
+/// `Stale` also if a key needs a summary that is not ready.
+pub fn execute_on_demand(
+    bucket: &Bucket,
+    address: &CellAddress<'_>,
+    (mut context, epoch): (Context, u64),
+    (uses, runner): (&Uses, Runner<'_>),
+    run: impl FnOnce(&dyn Source, Context) -> Result<Outcome, Error>,
+) -> Result<Executed<Result<(), Error>>, Refusal> {
+    let unchanged = |response| Executed { response, cell: None, is_changed: false, overwrite: None };
+    bucket.make_room_for_summaries();
+    let mut guard = bucket.enter(address.position)?;
+    let partition = &mut *guard;
+    partition.admit(epoch)?;
+    let (mut records, key) = (Records::new(), Bytes::copy_from_slice(address.key));
+    let scope = Scope { names: uses.names.iter().cloned().collect(), whole: Vec::new() };
+    touch(bucket, (&mut records, &mut 0), address.position, &key, &scope)?;
+    let mut whole = uses.whole.clone();
+    for header in uses.shrinking.difference(&uses.whole) {
+        match other_member(bucket, header, uses, context.now_ms)? {
+            Other::Member(name, record) => {
+                drop(records.insert(name, Touched { record: Some(record), difference: None }))
+            }
+            Other::NoCollection => {}
+            // Only the copies of a quorum can tell that the key becomes empty.
+            Other::NoneFound if address.is_alone => drop(whole.insert(header.clone())),
+            Other::NoneFound => return Err(Refusal::Stale),
+        }
+    }
+    for header in &whole {
+        if !bucket.summarize(partition, header, Some(runner.indexer))? {
+            return Err(Refusal::Stale);
+        }
+    }
+    context.random = partition.draw(address.actor);
+    let ran =
+        with_reader((partition, &records, &whole), runner, context.now_ms, |reader| run(reader, context));
+    whole.iter().for_each(|header| partition.summaries.release(header));
+    let outcome = match ran {
+        Ok(outcome) if outcome.changes.is_empty() => return Ok(unchanged(Ok(()))),
+        Ok(outcome) => outcome,
+        Err(error) => return Ok(unchanged(Err(error))),
+    };
+    for key in &outcome.changes {
+        for name in key.members.keys().map(|subkey| Bytes::from(record_name::of_cell(&key.name, subkey))) {
+            let record = record_beside(bucket, address.position, &name)?;
+            records.insert(name, Touched { record, difference: None });
+        }
+    }
+    let stamp = partition.shared_stamp(bucket, &records, (address.wall_ms)().ok_or_else(too_late)?)?;
+    let mut writing =
+        Writing { bucket, partition, records: &mut records, address, stamp, now_ms: context.now_ms };
+    let written = outcome.changes.into_iter().try_for_each(|key| writing.change_key(key, runner.rules));
+    partition.tidy();
+    written?;
+    records.retain(|_, touched| touched.difference.is_some());
+    if records.is_empty() {
+        return Ok(unchanged(Ok(())));
+    }
+    // A partition may begin to move while its only copy waits for the disk. The changed members are known only here.
+    let cell = store_touched(bucket, partition, records, (address, true))?;
+    Ok(Executed { response: Ok(()), cell, is_changed: true, overwrite: None })
+}
+
+/// The result of a look for a member that a transaction does not name.
+enum Other {
+    Member(Bytes, Vec<u8>),
+    NoCollection,
+    NoneFound,
+}
+
+/// Whether this copy shows that a transaction cannot remove the last member of a key.
+///
+/// # Errors
+/// A record is damaged.
+pub fn keeps_a_member(bucket: &Bucket, header: &Bytes, uses: &Uses, now_ms: u64) -> Result<bool, Error> {
+    Ok(matches!(other_member(bucket, header, uses, now_ms)?, Other::Member(..)))
+}
+
+/// Looks among the first cells of a key for a member that the transaction does not name.
+fn other_member(bucket: &Bucket, header: &Bytes, uses: &Uses, now_ms: u64) -> Result<Other, Error> {
+    let position = Position::of(header);
+    let record = bucket.cell(position, header)?;
+    let cell = bucket.noting(position, header, decode(record.as_deref()))?;
+    let (kind, cleared) = (Cells::new(&cell, now_ms).kind(), cell.cleared().unwrap_or_default());
+    if kind == Kind::String {
+        return Ok(Other::NoCollection);
+    }
+    let (mut found, mut visited) = (Other::NoneFound, 0);
+    let visit = &mut |_, name: &[u8], record: Option<&[u8]>| {
+        visited += 1;
+        if let ((of, Some(subkey)), Some(record)) = (record_name::split(name), record)
+            && of == header
+            && subkey.first() == Some(&(kind as u8))
+            && !uses.names.contains(name)
+            && Cell::decode(record).is_ok_and(|cell| cell.after(&cleared).value(now_ms).is_some())
+        {
+            found = Other::Member(Bytes::copy_from_slice(name), record.to_vec());
+            return false;
+        }
+        visited < limits::SCAN_PIECE_RECORDS
+    };
+    bucket.engine.scan(bucket.id, position.of_cells(), None, visit).map_err(stored)?;
+    Ok(found)
+}
+
+fn with_reader<R>(
+    (partition, records, whole): (&Partition, &Records, &BTreeSet<Bytes>),
+    Runner { indexer, rules, check_time }: Runner<'_>,
+    now_ms: u64,
+    run: impl FnOnce(&Reader<'_>) -> Result<R, Error>,
+) -> Result<R, Error> {
+    let mut keys = Vec::new();
+    for (name, touched) in records.iter().filter(|(name, _)| !record_name::is_cell(name)) {
+        let cell = decode(touched.record.as_deref())?;
+        let header = value_of(&cell, now_ms, Some(rules)).map(|value| Header {
+            kind: cell.kind(),
+            value: value.bytes.into_owned().into(),
+            expires_at: value.expires_at,
+            written_at_ms: cell.last_stamp().unix_ms(),
+        });
+        let is_partial = header.is_some() && cell.kind() != Kind::String && !whole.contains(name);
+        let named =
+            is_partial.then(|| index_of_named(records, (name, &cell), indexer, now_ms)).transpose()?;
+        keys.push((name, header, named));
+    }
+    let mut reader = Reader { keys: BTreeMap::new(), check_time };
+    for (name, header, named) in &keys {
+        let index = named.as_ref().or_else(|| partition.summaries.whole(name)?.index());
+        let header = match (header.clone(), index) {
+            (Some(header), Some(index)) if header.kind != Kind::String => {
+                // Concurrent removals, or the expiry of fields, can leave a header without members.
+                let exists = named.is_some() || !index.root().is_empty();
+                exists.then(|| Header { value: index.root().clone(), ..header })
+            }
+            (header, _) => header,
+        };
+        reader.keys.insert(name, (header, index));
+    }
+    run(&reader)
+}
+
+/// An index of the members of a key that are among the records.
+fn index_of_named(
+    records: &Records,
+    (name, header): (&Bytes, &Cell<'_>),
+    indexer: Indexer,
+    now_ms: u64,
+) -> Result<Index, Error> {
+    let (kind, cleared, start) =
+        (header.kind(), header.cleared().unwrap_or_default(), record_name::of_cell(name, &[]));
+    let mut members = Vec::new();
+    for (name, touched) in records.range(Bytes::from(start.clone())..) {
+        let Some(subkey) = name.strip_prefix(&start[..]) else { break };
+        members.extend(Member::of(kind, subkey, &decode(touched.record.as_deref())?.after(&cleared), now_ms));
+    }
+    let mut index = Index::new(kind, indexer);
+    index.change(&members).map(|()| index)
+}
+
+impl Source for Reader<'_> {
+    fn read(&self, _: &Bytes) -> Result<Option<Bytes>, Error> {
+        Err(undeclared())
+    }
+
+    fn header(&self, name: &Bytes, _: u64) -> Result<Option<Header>, Error> {
+        self.keys.get(name).map(|(header, _)| header.clone()).ok_or_else(undeclared)
+    }
+
+    fn page(&self, header: &Bytes, number: u64) -> Result<Option<Bytes>, Error> {
+        self.keys
+            .get(header)
+            .and_then(|(_, index)| *index)
+            .map_or(Ok(None), |index| index.page(header, number))
+    }
+
+    fn merges(&self) -> bool {
+        true
+    }
+
+    fn keys(&self, _: Position) -> Result<(Vec<Bytes>, Option<Position>), Error> {
+        Err(undeclared())
+    }
+
+    fn check_time(&self) -> Result<(), Error> {
+        (self.check_time)()
+    }
+}
+
+fn undeclared() -> Error {
+    let message = "in a quorum bucket, a script or command may use only the keys that it declares; nothing was done: declare the \
+                   key, or create a bucket with `slipring bucket create NAME --preset strong`";
+    Error::new(ErrorKind::Invalid, message)
+}
+
+/// Turns the changes of keys into records.
+struct Writing<'w> {
+    bucket: &'w Bucket,
+    partition: &'w mut Partition,
+    records: &'w mut Records,
+    address: &'w CellAddress<'w>,
+    stamp: Timestamp,
+    now_ms: u64,
+}
+
+impl Writing<'_> {
+    fn change_key(&mut self, key: KeyChange, rules: &'static dyn Rules) -> Result<(), Error> {
+        let record = self.take(&key.name);
+        let (mut header, may_lack_keys) =
+            (decode(record.as_deref())?, self.bucket.may_lack_keys(self.address));
+        let mut cells = Cells::new(&header, self.now_ms);
+        cells.follow(rules);
+        if may_lack_keys {
+            cells.expect_other_keys();
+        }
+        let Some(change) = key.of_merging_header(cells) else { return Ok(()) };
+        let kind = key.header.map_or(Kind::String, |header| header.kind);
+        let is_clearing = matches!(change, Change::Clear { .. });
+        if is_clearing && may_lack_keys && self.partition.counter > 0 {
+            // Other replicas may have members that this one has written and evicted.
+            header.context.add(Dot { actor: self.address.actor, counter: self.partition.counter });
+        }
+        let cleared =
+            if is_clearing { header.context.clone() } else { *header.cleared().unwrap_or_default() };
+        for (subkey, member) in key.members {
+            let name = Bytes::from(record_name::of_cell(&key.name, &subkey));
+            let record = self.take(&name);
+            let cell = decode(record.as_deref())?.after(&cleared);
+            if let Some(change) = member.of_cell(&cell, self.now_ms) {
+                let kind = if matches!(change, Change::Put { .. }) { kind } else { Kind::String };
+                self.edit(
+                    name,
+                    record.as_deref(),
+                    &cell,
+                    &Edit { kind, ..self.address.edit(&change, self.stamp) },
+                );
+            }
+        }
+        // The header comes last, so that its context covers the cells.
+        let edit = Edit { has_cells: kind != Kind::String, kind, ..self.address.edit(&change, self.stamp) };
+        self.edit(key.name, record.as_deref(), &header, &edit);
+        Ok(())
+    }
+
+    fn take(&mut self, name: &Bytes) -> Option<Vec<u8>> {
+        self.records.remove(name).and_then(|touched| touched.record)
+    }
+
+    fn edit(&mut self, name: Bytes, record: Option<&[u8]>, cell: &Cell<'_>, edit: &Edit<'_>) {
+        let difference = self.partition.change(record, cell, edit);
+        let record = self.partition.record(&difference).map(<[u8]>::to_vec);
+        self.records.insert(name, Touched { record, difference: Some(difference) });
+    }
+}

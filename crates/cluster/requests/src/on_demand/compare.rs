@@ -1,0 +1,317 @@
+//! Brings all that a read quorum has of some keys into the coordinator's copy, at a cost that grows with the difference.
+//!
+//! The coordinator sends the digest of each key. A replica with another digest answers with those of its slices. The coordinator then
+//! reads the slices that differ from a quorum, which repairs them on both sides. So each slice is either equal on a quorum, or was
+//! read from one. Later writes do not make it begin again.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use slipring_model::{BucketId, Error, Moment, Mutant, NodeId, Position, record_name};
+use slipring_peering::Peering;
+use slipring_replica::{Bucket, Compared, first_of, is_damage, transaction};
+use slipring_service::keyspace::{HEADER_SLICE, Indexer, Slice, slice_name};
+use slipring_service::{Access, Cells, Context, Rules, Scope, Search};
+use slipring_wire::{Compare, Slices};
+use tokio::sync::oneshot;
+
+use crate::failure::too_few;
+use crate::in_flight::{Nodes, Terms, Work};
+use crate::operation::Operation;
+use crate::operation::events::Events;
+use crate::operation::needs::OnDemand;
+use crate::operation::together::Together;
+use crate::requests::{Requests, unknown_bucket};
+use crate::target::Target;
+use slipring_clients::ClientMemory;
+
+/// One read has slices with about so many bytes. A replica merges them under one lock.
+const REPAIR_BYTES: u64 = 32 * 1024;
+/// So many of these reads are under way at once.
+const REPAIRS_MAX: usize = 4;
+/// A summary grows for at most so many time limits of requests, so that it is ready for a later one.
+const SUMMARY_TIMEOUTS: u32 = 60;
+
+/// The keys of which a request needs all cells.
+struct WholeKeys {
+    headers: Vec<Bytes>,
+    /// Present if the request needs their indexes.
+    indexer: Option<Indexer>,
+    /// Present if it needs their order.
+    rules: Option<&'static dyn Rules>,
+    /// Whether it also uses other keys.
+    has_others: bool,
+}
+
+impl WholeKeys {
+    fn of(transaction: &mut Together, bucket: &Bucket, now_ms: u64) -> Option<Self> {
+        if let Some((_, rules)) = transaction.steps.first()?.query() {
+            let has_others = transaction.scope().names.iter().any(|name| !record_name::is_cell(name));
+            return Some(Self {
+                headers: vec![transaction.key().clone()],
+                indexer: None,
+                rules: Some(rules),
+                has_others,
+            });
+        }
+        let OnDemand { uses, indexer, .. } = transaction.on_demand.as_mut()?;
+        for header in uses.shrinking.clone() {
+            if transaction::keeps_a_member(bucket, &header, uses, now_ms) != Ok(true) {
+                uses.whole.insert(header);
+            }
+        }
+        let has_others = uses.names.iter().any(|name| !uses.whole.contains(record_name::split(name).0));
+        let headers: Vec<Bytes> = uses.whole.iter().cloned().collect();
+        (!headers.is_empty()).then_some(Self { headers, indexer: Some(*indexer), rules: None, has_others })
+    }
+}
+
+impl Requests {
+    /// Starts the comparison of the whole keys of a request. Returns the request if it has none.
+    pub(crate) fn compare_first(self: &Arc<Self>, target: Target<'_>, mut work: Work) -> Option<Work> {
+        let now_ms = || self.local.context(&target.bucket.bucket.policy).now_ms;
+        let Some(keys) =
+            work.operation.together().and_then(|all| WholeKeys::of(all, &target.bucket.bucket, now_ms()))
+        else {
+            return Some(work);
+        };
+        let (requests, epoch) = (Arc::clone(self), target.view.epoch());
+        self.local.peering.tasks.spawn("comparison of keys", async move {
+            let mut aligning = std::pin::pin!(requests.align((work.terms, work.read_acks, epoch), &keys));
+            let patience = work.terms.deadline.since(requests.local.now());
+            let Ok(compared) = tokio::time::timeout(patience, &mut aligning).await else {
+                requests.answer(work.operation, Err(still_reading()));
+                return drop(aligning.await);
+            };
+            let view = requests.local.view();
+            match (compared, Target::of(&view, work.terms.bucket, work.position)) {
+                (_, Err(error)) => requests.answer(work.operation, Err(error)),
+                _ if !requests.still_holds(epoch, (work.terms.bucket, work.position)) => {
+                    requests.submit_again(work, view.epoch_to_wait_for());
+                }
+                (Err(error), _) if is_damage(&error) => requests.pass_on(work, &error),
+                (Err(error), _) => requests.answer(work.operation, Err(error)),
+                (Ok(()), Ok(target)) if keys.has_others => requests.read_and_write(target, work),
+                (Ok(()), Ok(target)) => requests.write(target, work),
+            }
+        });
+        None
+    }
+
+    async fn align(
+        self: &Arc<Self>,
+        (terms, read_acks, epoch): (Terms, Option<u8>, u64),
+        keys: &WholeKeys,
+    ) -> Result<(), Error> {
+        let (mut digests, indexer) = (Vec::with_capacity(keys.headers.len()), keys.indexer);
+        for key in &keys.headers {
+            digests.push((
+                key.clone(),
+                self.summarized((terms.bucket, key), |bucket| bucket.digest_of_key(key, indexer)).await?,
+            ));
+        }
+        while !digests.is_empty() && !Mutant::CountStaleCopy.is_planted() {
+            let compare = Compare { bucket: terms.bucket, epoch, keys: digests };
+            let answers = self.ask_quorum(&compare, read_acks, terms.deadline).await?;
+            let Some(first) = answers.iter().map(|answer| answer.index).min() else { break };
+            let (key, _) = compare.keys.get(first as usize).ok_or_else(moving)?;
+            if let Compared::Slices(own) =
+                self.summarized((terms.bucket, key), |bucket| bucket.compare_key(key, None, indexer)).await?
+            {
+                let theirs =
+                    answers.iter().filter(|answer| answer.index == first).map(|answer| &answer.slices);
+                self.repair((terms, read_acks), key, differences(&own, theirs)).await?;
+            }
+            digests = compare.keys.into_iter().skip(first as usize + 1).collect();
+        }
+        // A repair of the header may have dropped a summary.
+        for key in &keys.headers {
+            let is_ready = |bucket: &Bucket| match keys.rules {
+                Some(rules) => Ok(first_of(bucket, key, &Search::default(), rules)?.map(drop)),
+                None => Ok(bucket.digest_of_key(key, indexer)?.map(drop)),
+            };
+            self.summarized((terms.bucket, key), is_ready).await?;
+        }
+        Ok(())
+    }
+
+    /// Calls `look` until this node has read all cells of a key.
+    async fn summarized<R>(
+        &self,
+        (bucket, key): (BucketId, &Bytes),
+        look: impl Fn(&Bucket) -> Result<Option<R>, Error>,
+    ) -> Result<R, Error> {
+        let (position, end) =
+            (Position::of(key), self.local.now().after(self.local.timeouts.request * SUMMARY_TIMEOUTS));
+        let mut turn = None;
+        while self.local.now() < end {
+            let view = self.local.view();
+            let (bucket, place) = view.place(bucket, position).ok_or_else(unknown_bucket)?;
+            if place.mine.is_none() || bucket.bucket.is_closed(position.partition(view.bits)) {
+                return Err(moving());
+            }
+            if let Some(found) = look(&bucket.bucket)? {
+                return Ok(found);
+            }
+            tokio::task::yield_now().await;
+            drop(turn.take());
+            turn = Some(self.summarizing.lock().await);
+        }
+        Err(still_reading())
+    }
+
+    /// The answers of a read quorum that name a difference.
+    async fn ask_quorum(
+        &self,
+        compare: &Compare,
+        read_acks: Option<u8>,
+        deadline: Moment,
+    ) -> Result<Vec<Slices>, Error> {
+        let (local, view) = (&self.local, self.local.view());
+        let position = compare.keys.first().map(|(key, _)| Position::of(key)).unwrap_or_default();
+        let place = Target::of(&view, compare.bucket, position)?.place;
+        let (needed, mut answered, mut differing) =
+            (place.read_quorums(read_acks), Nodes::from_slice(&[local.me]), Vec::new());
+        let ask = async |node: NodeId| {
+            (node, local.peering.ask(node, compare.clone(), deadline.since(local.now())).await)
+        };
+        let mut answers: FuturesUnordered<_> = place.others(local.me).map(ask).collect();
+        while !needed.is_met(|node| answered.contains(&node)) {
+            match answers.next().await {
+                Some((node, Ok(answer))) => {
+                    answered.push(node);
+                    differing.extend(answer);
+                }
+                Some((_, Err(_))) => {}
+                None => return Err(too_few(needed.shortfall(|node| answered.contains(&node)))),
+            }
+        }
+        Ok(differing)
+    }
+
+    /// Reads slices of a key from a quorum. Each has its number and its bytes.
+    async fn repair(
+        self: &Arc<Self>,
+        (terms, read_acks): (Terms, Option<u8>),
+        key: &Bytes,
+        slices: BTreeMap<u16, u64>,
+    ) -> Result<(), Error> {
+        let (mut scopes, mut bytes) = (vec![Scope::default(); usize::from(!slices.is_empty())], 0);
+        for (number, size) in slices.into_iter().filter(|(number, _)| *number != HEADER_SLICE) {
+            if bytes > 0 && bytes + size > REPAIR_BYTES {
+                scopes.push(Scope::default());
+                bytes = 0;
+            }
+            bytes += size;
+            scopes.last_mut().into_iter().for_each(|scope| scope.whole.push(slice_name(key, number)));
+        }
+        let read = async |scope: Scope| {
+            let (done, result) = oneshot::channel();
+            let operation = Box::new(Repair { key: key.clone(), scope, done: Some(done) });
+            let terms = Terms { access: Access::Read, stays_here: true, ..terms };
+            self.submit(Work { read_acks, ..terms.work(Position::of(key), operation) }, Nodes::new(), None);
+            result.await.unwrap_or_else(|_| Err(moving()))
+        };
+        let mut reads = futures::stream::iter(scopes).map(read).buffer_unordered(REPAIRS_MAX);
+        while let Some(result) = reads.next().await {
+            result?;
+        }
+        Ok(())
+    }
+}
+
+/// The numbers of the slices in which other copies differ from this one, with their largest sizes.
+fn differences<'s>(
+    own: &BTreeMap<u16, Slice>,
+    others: impl Iterator<Item = &'s BTreeMap<u16, Slice>>,
+) -> BTreeMap<u16, u64> {
+    let mut differing = BTreeMap::new();
+    for theirs in others {
+        let digest = |slices: &BTreeMap<u16, Slice>, number| slices.get(number).map(|slice| slice.digest);
+        for (number, slice) in
+            own.iter().chain(theirs).filter(|(number, _)| digest(own, *number) != digest(theirs, *number))
+        {
+            let bytes = differing.entry(*number).or_default();
+            *bytes = slice.bytes.max(*bytes);
+        }
+    }
+    differing
+}
+
+/// Returns the first key that differs in this node's copy.
+///
+/// # Errors
+/// This node has no valid copy for the layout of the request, or a cell is damaged.
+pub async fn compare_here(requests: &Requests, compare: &Compare) -> Result<Option<Slices>, Error> {
+    requests.local.peering.check_may_serve()?;
+    for (index, (key, digest)) in (0..).zip(&compare.keys) {
+        let look = |bucket: &Bucket| bucket.compare_key(key, Some(*digest), None);
+        let compared = requests.summarized((compare.bucket, key), look).await?;
+        if !requests.still_holds(compare.epoch, (compare.bucket, Position::of(key))) {
+            return Err(moving());
+        }
+        if let Compared::Slices(slices) = compared {
+            return Ok(Some(Slices { index, slices }));
+        }
+    }
+    Ok(None)
+}
+
+fn still_reading() -> Error {
+    Error::unavailable(
+        "the replicas have not read and compared all cells of the key in time; nothing was done, try again",
+    )
+}
+
+fn moving() -> Error {
+    Error::unavailable("the partition is moving; nothing was done, try again")
+}
+
+/// A read that is made only for its repairs. It never leaves this node.
+struct Repair {
+    key: Bytes,
+    scope: Scope,
+    done: Option<oneshot::Sender<Result<(), Error>>>,
+}
+
+impl Operation for Repair {
+    fn key(&self) -> &Bytes {
+        &self.key
+    }
+
+    fn scope(&self) -> Scope {
+        self.scope.clone()
+    }
+
+    fn access(&self) -> Access {
+        Access::Read
+    }
+
+    fn run(&mut self, _: &Context, _: &mut Cells<'_>) {}
+
+    fn note_events(&mut self, _: BucketId, _: &mut Cells<'_>) {}
+
+    fn take_events(&mut self) -> Events {
+        Events::new()
+    }
+
+    fn encode(&self, _: &mut Vec<u8>) -> Result<(), Error> {
+        Err(moving())
+    }
+
+    fn encode_response(&self, _: &mut Vec<u8>) -> Result<(), Error> {
+        Err(moving())
+    }
+
+    fn take_response(&mut self, _: Bytes) -> Result<(), Error> {
+        Err(moving())
+    }
+
+    fn answer(&mut self, result: Result<(), Error>, _: &Peering, _: &ClientMemory) {
+        // The comparison may have ended with the error of another read.
+        drop(self.done.take().map(|done| done.send(result)));
+    }
+}

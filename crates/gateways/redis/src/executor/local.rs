@@ -1,0 +1,74 @@
+//! Commands for collections from inside the process, for the handles of the library.
+
+use std::time::Duration;
+
+use bytes::{Buf, Bytes};
+use slipring_model::{BucketId, Error, ErrorKind};
+use slipring_node::{CallOptions, Node};
+use tokio::time::{Instant, timeout};
+
+use super::message::{Request, Task};
+use super::{EXECUTOR, RETRY_INTERVAL};
+use crate::spec::flags::{BLOCKING, READONLY};
+
+/// Runs a valid command on the key that is its first argument. Returns the strings, numbers and absent values of its reply.
+///
+/// A blocking command waits as it would on a Redis port.
+///
+/// # Errors
+/// `Invalid` for an error in the reply, or if the bucket does not have the command. Also those of any request.
+pub async fn run_command(
+    node: &Node,
+    bucket: BucketId,
+    words: Vec<Bytes>,
+    options: CallOptions,
+) -> Result<Vec<Option<Bytes>>, Error> {
+    let invalid = |message: String| Error::new(ErrorKind::Invalid, message);
+    node.check_collections(bucket)
+        .map_err(|problem| invalid(format!("the bucket has no collections, because {problem}")))?;
+    let catalogue =
+        EXECUTOR.catalogue.get().ok_or_else(|| invalid("the node has no Redis commands".to_owned()))?;
+    let (spec, key) =
+        (catalogue.find(&words.iter().cloned().collect()), words.get(1).cloned().unwrap_or_default());
+    let (wake_up, began, mut is_retry) = (spec.has(BLOCKING).then(|| node.waiter()), Instant::now(), false);
+    loop {
+        let task = Task::Command {
+            waiter: wake_up.as_ref().map(|wake_up| wake_up.waiter),
+            is_retry,
+            is_limited: false,
+        };
+        let request = Request { task, words: words.clone(), is_resp3: false, is_read: spec.has(READONLY) };
+        let response = node.call(&EXECUTOR, bucket, key.clone(), request, options).await?;
+        let left = response
+            .blocked
+            .and_then(|(limit_ms, _)| Duration::from_millis(limit_ms).checked_sub(began.elapsed()));
+        let (Some(left), Some(wake_up)) = (left, &wake_up) else {
+            return values(response.reply).map_err(invalid);
+        };
+        // The next attempt follows in either case.
+        let _ = timeout(left.min(RETRY_INTERVAL), wake_up.next()).await;
+        is_retry = true;
+    }
+}
+
+/// The values in a reply of RESP2, without the arrays around them.
+fn values(mut reply: Bytes) -> Result<Vec<Option<Bytes>>, String> {
+    let mut values = Vec::new();
+    while let Some(end) = reply.iter().position(|byte| *byte == b'\r') {
+        let mut line = reply.split_to(end);
+        reply.advance(2);
+        match (
+            line.get_u8(),
+            slipring_service::integer(&line).and_then(|length| usize::try_from(length).ok()),
+        ) {
+            (b'-', _) => {
+                return Err(String::from_utf8_lossy(line.strip_prefix(b"ERR ").unwrap_or(&line)).into_owned());
+            }
+            (b'$', Some(length)) => values.push(Some(reply.split_to(length + 2).slice(..length))),
+            (b'$' | b'*', None) => values.push(None),
+            (b'*', Some(_)) => {}
+            _ => values.push(Some(line)),
+        }
+    }
+    Ok(values)
+}

@@ -1,0 +1,60 @@
+//! Hashes, sets and sorted sets in quorum buckets: the cell of a member.
+//!
+//! A subkey is the kind, a marker and the member. The cell has the value of a field, the 8 bytes of a score, or nothing. A long member
+//! is in its cell, before the value, and the subkey has two hashes of it.
+
+use bytes::Bytes;
+use slipring_model::{Error, ErrorKind};
+use slipring_service::Kind;
+use slipring_service::keyspace::{Member, MemberChange, damaged};
+
+use crate::encoding::{fields, record};
+
+const SHORT_BYTES_MAX: usize = 4000;
+const SHORT: u8 = 0;
+const LONG: u8 = 1;
+
+/// The error for a command that would use a list or a stream.
+#[must_use]
+pub fn needs_order() -> Error {
+    let message = "lists and streams need a strong bucket; nothing was done: create one with `slipring bucket create NAME --preset \
+                   strong` and SELECT its number";
+    Error::new(ErrorKind::Invalid, message)
+}
+
+pub(crate) fn subkey(kind: Kind, member: &[u8]) -> Bytes {
+    if member.len() <= SHORT_BYTES_MAX {
+        return [&[kind as u8, SHORT], member].concat().into();
+    }
+    // Files with the same SHA-1 digest are public, and someone may store both.
+    let second = xxhash_rust::xxh3::xxh3_64(member).to_be_bytes();
+    [&[kind as u8, LONG][..], &sha1_smol::Sha1::from(member).digest().bytes(), &second].concat().into()
+}
+
+/// The subkey of a member, and the change of its cell. A value of `None` removes it.
+pub(crate) fn cell(
+    kind: Kind,
+    member: &[u8],
+    value: Option<&[u8]>,
+    expires_at: Option<u64>,
+) -> (Bytes, MemberChange) {
+    let value = value.map(|value| match member.len() <= SHORT_BYTES_MAX {
+        true => Bytes::copy_from_slice(value),
+        false => record(&[member.len() as u64], &[member, value].concat()).into(),
+    });
+    (subkey(kind, member), MemberChange { value, expires_at, added: None })
+}
+
+/// Whether the cell of a field has only its value, so that increments can add up in it.
+pub(crate) fn is_short(member: &[u8]) -> bool {
+    member.len() <= SHORT_BYTES_MAX
+}
+
+/// The member in a cell, and its value.
+pub(crate) fn parts(cell: &Member) -> Result<(&[u8], &[u8]), Error> {
+    if let [_, SHORT, member @ ..] = &cell.subkey[..] {
+        return Ok((member, &cell.value));
+    }
+    let ([length], rest) = fields(&cell.value)?;
+    rest.split_at_checked(length as usize).ok_or_else(damaged)
+}

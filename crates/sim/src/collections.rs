@@ -1,0 +1,119 @@
+//! Runs in which Redis clients use collections and scripts: those that are `merging` in a quorum bucket, and lists and streams, which
+//! are `ordered`, in a strong one.
+
+mod console;
+mod merging;
+mod ordered;
+
+use std::sync::Arc;
+
+use futures::future::BoxFuture;
+use parking_lot::Mutex;
+use slipring_model::BucketPolicy;
+use slipring_model::bucket::Durability;
+use slipring_node::Builder;
+
+use crate::guest::{Guest, GuestClient, GuestFactory};
+use crate::report::Report;
+use crate::run::{Options, run_each, run_with};
+use crate::violation::Violation;
+use console::{Console, Exchange, Log};
+
+/// Runs one seed. The same seed and options give the same report.
+#[must_use]
+pub fn run(seed: u64, is_strong: bool, options: &Options) -> Report {
+    run_with(seed, options, Some(&guests(is_strong)))
+}
+
+/// Runs many seeds on this many threads. Calls `each` with every report, in no order.
+pub fn run_all(
+    seeds: std::ops::Range<u64>,
+    threads: usize,
+    (is_strong, options): (bool, &Options),
+    each: impl FnMut(Report) + Send,
+) {
+    run_each(seeds, threads, |seed| run(seed, is_strong, options), each);
+}
+
+pub(crate) fn on_quorum() -> GuestFactory {
+    guests(false)
+}
+
+pub(crate) fn on_strong() -> GuestFactory {
+    guests(true)
+}
+
+fn guests(is_strong: bool) -> GuestFactory {
+    Arc::new(move || Arc::new(Clients { is_strong, log: Log::default(), broken: Mutex::default() }))
+}
+
+struct Clients {
+    is_strong: bool,
+    log: Log,
+    /// The first rule that a client has seen broken.
+    broken: Mutex<Option<Violation>>,
+}
+
+impl Guest for Clients {
+    fn install(&self, builder: Builder) -> Builder {
+        builder
+    }
+
+    fn policy(&self) -> BucketPolicy {
+        // The simulator also cuts the power of all hosts at the same time.
+        let durable = BucketPolicy { durability: Durability::Fsync, ..BucketPolicy::durable() };
+        if self.is_strong { BucketPolicy::strong() } else { durable }
+    }
+
+    fn work(self: Arc<Self>, mut client: GuestClient) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            let mut console = Console::new(&client, &self.log, false);
+            while client.workload.is_open() {
+                if !self.is_strong {
+                    merging::step(&mut client.rng, &mut console).await;
+                } else if let Err(violation) = ordered::step(&mut client, &mut console).await {
+                    self.broken.lock().get_or_insert(violation);
+                }
+            }
+        })
+    }
+
+    /// The clients end with the workload.
+    fn close(&self) {}
+
+    fn finish(self: Arc<Self>, client: GuestClient) -> BoxFuture<'static, bool> {
+        Box::pin(async move {
+            let mut console = Console::new(&client, &self.log, true);
+            for words in if self.is_strong { ordered::last_reads() } else { merging::last_reads() } {
+                if console.ask(&words).await.is_none() {
+                    return false;
+                }
+            }
+            true
+        })
+    }
+
+    fn requests(&self) -> usize {
+        self.log.lock().len()
+    }
+
+    fn check(&self) -> Result<(), Violation> {
+        let history = self.log.lock();
+        self.broken.lock().take().map_or(Ok(()), Err)?;
+        history.iter().try_for_each(Exchange::check_error)?;
+        if self.is_strong { ordered::check(&history) } else { merging::check(&history) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn collections_keep_their_promises_under_faults() {
+        for (seed, is_strong) in (0..12).map(|seed| (seed, seed >= 9)) {
+            let report = run(seed, is_strong, &Options::default());
+            assert!(report.verdict.is_ok() && report.operations > 300, "{}", report.story());
+        }
+    }
+}

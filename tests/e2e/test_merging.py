@@ -1,0 +1,240 @@
+"""Hashes, sets, sorted sets, HyperLogLogs and scripts in quorum buckets and caches."""
+
+import json
+import random
+import re
+import time
+
+import pytest
+
+import strong
+from conftest import Cluster, http, slipring, wait_until
+from cutting import CuttableCluster, host
+from test_types import comparable, is_comparable, run, together
+from typed_commands import KINDS, command
+from wire import NO_STRING, OK, Wire, error_of
+
+MERGING = [kind for kind in KINDS if kind not in ("list", "stream")]
+KEY = re.compile(f"({'|'.join(KINDS)})[12]")
+
+
+@pytest.fixture(scope="module")
+def alone():
+    cluster = Cluster(1, ("--request-timeout-ms", "30000"))
+    yield cluster
+    cluster.close()
+
+
+def create(cluster, name, *arguments):
+    slipring("bucket", "create", name, *arguments, node=cluster.nodes[0])
+    for node in cluster.nodes:
+        wait_until("each node knows the bucket", lambda node=node: strong.bucket(node, name))
+    cluster.wait_until_whole()
+    return strong.bucket(cluster.nodes[0], name)["number"]
+
+
+def is_for_quorum(words):
+    """Whether a command needs no order of writes, and uses only the keys that it names."""
+    blocks = words[0].startswith("BZ")
+    return not (blocks or (words[0].startswith("SORT") and {"BY", "GET", "STORE"} & set(words)))
+
+
+def first_difference(ours, theirs, seed, count):
+    rng = random.Random(seed)
+    kinds = rng.choice([MERGING, ["zset", "lexset", "set"], ["hash", "str"], ["geo", "hll"], ["set", "str"]])
+    tag, history = f"{{{seed}}}", []
+    assert theirs.ask("FLUSHDB") == OK
+    while len(history) < count:
+        words, form = command(rng, kinds, wrong=0.15), rng.choice(["alone"] * 4 + ["script", "transaction"])
+        if not is_for_quorum(words) or (len(words) > 1 and not is_comparable(words)):
+            continue
+        words = [tag + word if KEY.fullmatch(word) else word for word in words]
+        keys = theirs.ask("COMMAND", "GETKEYS", *words)
+        keys = keys if isinstance(keys, list) else []
+        if not all(key.startswith(tag.encode()) for key in keys):
+            continue
+        history.append(words)
+        script = ["EVAL", "return redis.pcall(unpack(ARGV))", len(keys), *keys, *words]
+        replies = [
+            comparable(
+                words, wire.ask(*script) if form == "script" and keys else run(wire, words, form.replace("script", ""))
+            )
+            for wire in (rng.choice(ours), theirs)
+        ]
+        if replies[0] != replies[1]:
+            return seed, form, words, *replies, [earlier for earlier in history if words[1] in earlier][-12:]
+    return None
+
+
+@pytest.mark.parametrize("database", [0, 1], ids=["default", "cache"])
+def test_random_commands_reply_as_redis_does(alone, redis_7_4, database):
+    protocol = 2 + database
+    ours, theirs = [Wire(alone.nodes[0].redis_port, database, protocol)], Wire(redis_7_4, 0, protocol)
+    for seed in range(12 * database, 12 * database + 12):
+        assert first_difference(ours, theirs, seed, 400) is None
+
+
+@pytest.mark.parametrize("protocol", [2, 3])
+def test_random_commands_reply_alike_on_three_nodes(cluster, redis_7_4, protocol):
+    ours, theirs = [Wire(node.redis_port, 0, protocol) for node in cluster.nodes], Wire(redis_7_4, 0, protocol)
+    for seed in range(100 * protocol, 100 * protocol + 6):
+        assert first_difference(ours, theirs, seed, 300) is None
+
+
+def ask_until_done(wire, *words):
+    """Repeats a command while it is refused without an effect."""
+    replies = []
+
+    def is_answered():
+        replies.append(wire.ask(*words))
+        return not error_of(replies[-1]).startswith("NOREPLICAS")
+
+    wait_until(f"{words[0]} is answered", is_answered)
+    assert not error_of(replies[-1]), words
+    return replies[-1]
+
+
+def content(wire):
+    return {
+        "hash": dict(zip(*[iter(wire.ask("HGETALL", "h"))] * 2, strict=True)),
+        "set": sorted(wire.ask("SMEMBERS", "s")),
+        "ranks": wire.ask("ZRANGE", "z", 0, -1),
+        "emptied": wire.ask("SMEMBERS", "emptied"),
+        "deleted": wire.ask("HGETALL", "deleted"),
+        "visitors": wire.ask("PFCOUNT", "visitors"),
+        "places": wire.ask("GEOSEARCH", "places", "FROMLONLAT", 14, 38, "BYRADIUS", 500, "km", "ASC"),
+        "mixed": [wire.ask("TYPE", "mixed"), wire.ask("SMEMBERS", "mixed")],
+    }
+
+
+def test_both_sides_of_a_cut_keep_their_writes():
+    cluster = CuttableCluster(2)
+    try:
+        number = create(cluster, "both", "--set", "replicas=2", "--set", "read_acks=1", "--set", "write_acks=1")
+        one, other = (Wire(node.redis_port, number, host=host(node.index)) for node in cluster.nodes)
+        before = [
+            ["HSET", "h", "kept", 1, "gone", 1, "n", 10],
+            ["SADD", "s", "again", "gone"],
+            ["ZADD", "z", 2, "b"],
+            ["SADD", "emptied", "old"],
+            ["HSET", "deleted", "old", 1],
+            ["PFADD", "visitors", "a"],
+        ]
+        on_one = [
+            ["HSET", "h", "left", 1],
+            ["HINCRBY", "h", "n", 3],
+            ["SADD", "s", "again"],
+            ["ZADD", "z", 3, "c"],
+            ["SADD", "emptied", "new"],
+            ["HSET", "deleted", "new", 1],
+            ["PFADD", "visitors", "b", "c"],
+            ["GEOADD", "places", 13.36, 38.11, "Palermo"],
+            ["HSET", "mixed", "field", 1],
+        ]
+        on_other = [
+            ["HDEL", "h", "gone"],
+            ["EVAL", "return redis.call('HINCRBY', KEYS[1], 'n', 4)", 1, "h"],
+            ["SREM", "s", "again", "gone"],
+            ["ZADD", "z", 1, "a"],
+            ["SREM", "emptied", "old"],
+            ["DEL", "deleted"],
+            ["PFADD", "visitors", "c", "d"],
+            ["GEOADD", "places", 15.08, 37.5, "Catania"],
+            ["SADD", "mixed", "member"],
+        ]
+        for words in before:
+            ask_until_done(one, *words)
+        cluster.wait_until_repaired()
+        with cluster.cut([cluster.nodes, cluster.nodes[::-1]]):
+            for node in cluster.nodes:
+                nodes = lambda node=node: json.loads(http(node, "GET", "/v1/cluster")[1])["nodes"]
+                wait_until(
+                    "the other node is away", lambda nodes=nodes: not all(peer["is_connected"] for peer in nodes())
+                )
+            for wire, commands in [(one, on_one), (other, on_other)]:
+                for words in commands:
+                    ask_until_done(wire, *words)
+            assert [one.ask("HGET", "h", "n"), other.ask("HGET", "h", "n")] == [b"13", b"14"]
+        merged = {
+            "hash": {b"kept": b"1", b"left": b"1", b"n": b"17"},
+            "set": [b"again"],
+            "ranks": [b"a", b"b", b"c"],
+            "emptied": [b"new"],
+            "deleted": [b"new", b"1"],
+            "visitors": 4,
+            "places": [b"Palermo", b"Catania"],
+            "mixed": [("+", "set"), [b"member"]],
+        }
+        cluster.wait_until_whole()
+        wait_until("the copies have merged", lambda: content(one) == content(other) == merged)
+    finally:
+        cluster.close()
+
+
+def test_counts_of_large_keys_follow_each_failover(fresh):
+    size, wire = 20_000, Wire(fresh.nodes[0].redis_port)
+    for first in range(0, size, 1000):
+        assert wire.ask("ZADD", "z", *(word for n in range(first, first + 1000) for word in (n, f"m{n}"))) == 1000
+    for turn, node in enumerate(fresh.nodes):
+        wire = Wire(fresh.nodes[turn - 1].redis_port)
+        assert ask_until_done(wire, "ZCARD", "z") == size - turn
+        node.kill()
+        assert ask_until_done(wire, "ZPOPMIN", "z") == [b"m%d" % turn, b"%d" % turn]
+        assert ask_until_done(wire, "ZRANK", "z", "m10000") == 10_000 - turn - 1
+        node.start()
+        fresh.wait_until_whole()
+    assert ask_until_done(wire, "ZRANGE", "z", -2, -1) == [b"m19998", b"m19999"]
+    assert [wire.ask("DEL", "z"), wire.ask("ZADD", "z", 1, "new"), wire.ask("ZCARD", "z")] == [1, 1, 1]
+
+
+def test_cache_evicts_whole_keys(alone):
+    wire = Wire(alone.nodes[0].redis_port, create(alone, "small", "--preset", "cache", "--set", "max_bytes=2MB"))
+    for key in range(400):
+        assert wire.ask("HSET", key, *(word for field in range(20) for word in (field, "x" * 500))) == 20
+    sizes = [wire.ask("HLEN", key) for key in range(400)]
+    assert set(sizes) == {0, 20}
+    assert [wire.ask("EXISTS", key) for key in range(400)] == [size // 20 for size in sizes]
+
+
+def test_long_members_work_and_move_with_their_key(cluster):
+    wire, members = Wire(cluster.nodes[0].redis_port), [b"x" * size for size in (4000, 4001, 5000, 2**20)]
+    for score, member in enumerate(members):
+        assert [wire.ask("ZADD", "{l}z", score, member), wire.ask("HINCRBY", "{l}h", member, score)] == [1, score]
+    assert [wire.ask("RENAME", "{l}z", "{l}moved"), wire.ask("ZREM", "{l}moved", members[2])] == [OK, 1]
+    assert wire.ask("ZRANGE", "{l}moved", 0, -1) == [members[0], members[1], members[3]]
+    assert wire.ask("HMGET", "{l}h", *members) == [b"0", b"1", b"2", b"3"]
+
+
+def test_keys_and_fields_expire(cluster):
+    wire = Wire(cluster.nodes[1].redis_port)
+    assert [wire.ask("HSET", "fields", "a", 1, "b", 2), wire.ask("SADD", "brief", "old")] == [2, 1]
+    assert [wire.ask("HPEXPIRE", "fields", 50, "FIELDS", 1, "a"), wire.ask("PEXPIRE", "brief", 50)] == [[1], 1]
+    time.sleep(0.1)
+    assert [wire.ask("HGETALL", "fields"), wire.ask("HINCRBY", "fields", "a", 5)] == [[b"b", b"2"], 5]
+    assert [wire.ask("SADD", "brief", "new"), wire.ask("SMEMBERS", "brief"), wire.ask("TTL", "brief")] == [
+        1,
+        [b"new"],
+        -1,
+    ]
+
+
+def test_transaction_and_script_are_all_or_nothing(cluster):
+    wire = Wire(cluster.nodes[2].redis_port)
+    commands = [["SET", "{t}s", 1], ["HSET", "{t}h", "f", 1], ["EXPIRE", "{t}h", 100], ["SMOVE", "{t}none", "{t}a", 1]]
+    assert together(wire, commands)[-1] == [OK, 1, 1, 0]
+    refused = [
+        ("redis.call('GET', 'undeclared')", "only the keys that it declares"),
+        ("redis.call('KEYS', '*')", "only the keys that it declares"),
+        ("redis.call('LPUSH', KEYS[2], 1)", "slipring bucket create NAME --preset strong"),
+        ("while true do end", "stopped after"),
+    ]
+    for script, reason in refused:
+        assert reason in error_of(wire.ask("EVAL", "redis.call('HDEL', KEYS[1], 'f') " + script, 2, "{t}h", "{t}l"))
+    assert "preset strong" in error_of(wire.ask("BZPOPMIN", "{t}z", 1))
+    assert error_of(wire.ask("EVAL", "return 1", 2, "a", "b")).startswith("CROSSSLOT")
+    assert [wire.ask("HGET", "{t}h", "f"), wire.ask("GET", "{t}l")] == [b"1", NO_STRING]
+
+
+def test_bucket_with_siblings_says_why_it_has_none(alone):
+    wire = Wire(alone.nodes[0].redis_port, create(alone, "siblings", "--set", "on_conflict=siblings"))
+    assert "because it keeps siblings" in error_of(wire.ask("HSET", "h", "f", 1))

@@ -244,7 +244,7 @@ def test_values_move_from_and_to_a_redis_server(cluster, real_redis, value):
 def test_payload_of_another_type_is_refused(cluster, real_redis):
     theirs = redis.Redis(port=real_redis)
     theirs.rpush("m:list", "1")
-    with pytest.raises(redis.ResponseError, match="only strings"):
+    with pytest.raises(redis.ResponseError, match="lists and streams need a strong bucket"):
         redis.Redis(port=cluster.nodes[0].redis_port).restore("m:listed", 0, theirs.dump("m:list"))
 
 

@@ -126,7 +126,11 @@ fn copy(call: &mut Call<'_>) -> Done {
         return strings::run("copy", call, &mut Effects::default());
     }
     let is_free = call.len() > 3 || keys.get(to)?.is_none();
-    let source = keys.get(from)?.filter(|_| is_free);
+    let source = keys.get(from)?;
+    if source.is_none() {
+        keys.note(from, EventClass::Missing, "keymiss");
+    }
+    let source = source.filter(|_| is_free);
     let copies = source.is_some();
     if let Some(header) = source {
         duplicate(call, header)?;

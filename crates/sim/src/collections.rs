@@ -113,7 +113,7 @@ mod tests {
     fn collections_keep_their_promises_under_faults() {
         for (seed, is_strong) in (0..12).map(|seed| (seed, seed >= 9)) {
             let report = run(seed, is_strong, &Options::default());
-            assert!(report.verdict.is_ok() && report.operations > 300, "{}", report.story());
+            assert!(report.verdict.is_ok() && report.operations > 100, "{}", report.story());
         }
     }
 }

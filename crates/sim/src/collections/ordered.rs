@@ -102,7 +102,8 @@ pub(super) fn check(history: &[Exchange]) -> Result<(), Violation> {
     }
     let mut sequences: [Vec<Placed<'_>>; 3] = Default::default();
     let [appended, moved, delivered] = &mut sequences;
-    for exchange in history {
+    // A command that is still under way at the last read may come after it.
+    for exchange in history.iter().filter(|exchange| last.is_some_and(|last| exchange.precedes(last))) {
         let (Some((_, reply)), Some(number)) = (exchange.done(), exchange.number()) else { continue };
         let wrong = || Violation::new("linearizable", format!("the last read contradicts: {exchange}"));
         let place = |of: &[&str], value: &str| {

@@ -46,6 +46,8 @@ const AGREEMENT_PATIENCE: Duration = Duration::from_secs(5);
 const AGREEMENT_INTERVAL: Duration = Duration::from_millis(5);
 /// The interval of warnings about missing passwords.
 const REMINDER_INTERVAL: Duration = Duration::from_secs(3_600);
+/// A node that stops waits so long for the HTTP requests that have begun.
+const BODY_PATIENCE: Duration = Duration::from_secs(2);
 /// The longest time that a new node waits for its share before it serves.
 const SHARE_PATIENCE: Duration = Duration::from_secs(5);
 
@@ -138,7 +140,8 @@ async fn serve(
     let exporter = export(&node, settings, origins)?;
     let (stopping, is_stopping) = watch::channel(false);
     let domains = inputs.limits.domains.clone();
-    let ports = serve_clients(&node, loading.end().await?, (settings, domains, tls), changes, &is_stopping)?;
+    let [http, ports @ ..] =
+        &mut serve_clients(&node, loading.end().await?, (settings, domains, tls), changes, &is_stopping)?;
     helpers.push(tokio::spawn(inputs.limits.watch(node.clone())));
     helpers.extend(help(settings, &node));
     seeds.announce(&node.addresses().peer);
@@ -154,12 +157,14 @@ async fn serve(
     };
     note!("slipring: stopping; send a second signal to stop at once");
     stopping.send_replace(true);
+    // The node knows nothing of a request until its body has arrived.
+    let answered = tokio::time::timeout(BODY_PATIENCE, &mut *http);
     tokio::select! {
         () = stop.next() => anyhow::bail!("stopped by a second signal, before all requests were finished"),
-        ended = async { tokio::join!(seeds.withdraw(), boards.withdraw()); node.shutdown().await } => ended?,
+        ended = async { _ = tokio::join!(seeds.withdraw(), boards.withdraw(), answered); node.shutdown().await } => ended?,
     }
     exporter.finish().await;
-    ports.iter().chain(&helpers).for_each(JoinHandle::abort);
+    ports.iter().chain([&*http]).chain(&helpers).for_each(JoinHandle::abort);
     reason.map_or(Ok(()), |reason| ended(reason, node.has_left()))
 }
 
@@ -237,7 +242,7 @@ async fn remind(node: Node, lacks_tls: bool) {
     }
 }
 
-/// Serves clients on the two Redis ports, on the HTTP port and on the local sockets, until `stopping` holds `true`. Returns the tasks.
+/// Serves clients on the two Redis ports, on the HTTP port and on the local sockets, until `stopping` holds `true`. Returns the tasks, that of HTTP first.
 fn serve_clients(
     node: &Node,
     [redis, redis_cluster, http]: [TcpListener; 3],
@@ -256,9 +261,6 @@ fn serve_clients(
     let about = Description { data, http: http.local_addr()?, needs_tls, needs_login: true };
     let (http, (to_http, local)) = (listen(http, &tls.http), mpsc::channel(1));
     Ok([
-        tokio::spawn(local::serve(node.clone(), about, Gateways { http: to_http, redis: plain.clone() })),
-        tokio::spawn(slipring_redis::serve(listen(redis, &tls.redis), plain)),
-        tokio::spawn(slipring_redis::serve(listen(redis_cluster, &tls.redis), cluster)),
         tokio::spawn(slipring_http::serve_with_local(
             http,
             local,
@@ -267,6 +269,9 @@ fn serve_clients(
             hosts,
             stopping.clone(),
         )),
+        tokio::spawn(local::serve(node.clone(), about, Gateways { http: to_http, redis: plain.clone() })),
+        tokio::spawn(slipring_redis::serve(listen(redis, &tls.redis), plain)),
+        tokio::spawn(slipring_redis::serve(listen(redis_cluster, &tls.redis), cluster)),
     ])
 }
 

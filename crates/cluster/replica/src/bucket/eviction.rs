@@ -3,11 +3,12 @@
 //! An index has the size of each key, by its first possible position, and orders them by use. Once their sizes exceed the
 //! limit, it gives up some keys. The next requests remove their records.
 //!
-//! Eviction is local: other replicas keep their copies.
+//! Eviction is local: other replicas keep their copies. A large key loses its header first, and then its cells in pieces. It takes no
+//! write until the last one is gone, because a new header would bring the others back.
 
 mod index;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::num::NonZeroU64;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
@@ -41,6 +42,8 @@ const SPARE_RECORDS: u64 = 10;
 const SHRUNK_BYTES_MAX: u64 = 4 * 1024 * 1024;
 /// One request removes so many of the keys that were given up, or a quarter of them if these are more.
 const KEYS_AT_ONCE: usize = 64;
+/// One request removes at most so many records of one key.
+const RECORDS_AT_ONCE: usize = 2048;
 /// The most names of removed keys that wait until the node publishes them. Events of further keys are lost.
 const NAMES_MAX: usize = 10_000;
 
@@ -50,6 +53,9 @@ pub(super) struct Evictor {
     parts: Box<[RwLock<Index>]>,
     /// The positions that the index has given up.
     chosen: Mutex<VecDeque<Position>>,
+    /// Those of them that have lost only some of their records, and whether there are any.
+    leaving: Mutex<BTreeSet<Position>>,
+    has_leaving: AtomicBool,
     /// The highest limit. The present one is lower if other buckets use the node's memory.
     bytes_max: AtomicU64,
     /// The highest limit if the policy has none.
@@ -83,6 +89,8 @@ impl Evictor {
         Some(Self {
             parts: (0..parts).map(|_| RwLock::new(Index::new(bytes_max / parts))).collect(),
             chosen: Mutex::default(),
+            leaving: Mutex::default(),
+            has_leaving: AtomicBool::new(false),
             bytes_max: AtomicU64::new(bytes_max),
             bytes_of_node,
             is_resized: AtomicBool::new(false),
@@ -134,6 +142,23 @@ impl Evictor {
     /// The largest record for which the index has room with this limit.
     fn largest(&self, limit: u64) -> u64 {
         limit / self.parts.len() as u64 / 32 * 28
+    }
+
+    /// Whether the key of a record is partly removed. The caller holds its partition.
+    #[inline]
+    pub(super) fn is_leaving(&self, name: &[u8]) -> bool {
+        self.has_leaving.load(Ordering::Relaxed) && self.leaving.lock().contains(&group(Position::of(name)))
+    }
+
+    fn note_leaving(&self, position: Position, is_leaving: bool) {
+        let mut leaving = self.leaving.lock();
+        if is_leaving {
+            leaving.insert(position);
+            self.chosen.lock().push_back(position);
+        } else {
+            leaving.remove(&position);
+        }
+        self.has_leaving.store(!leaving.is_empty(), Ordering::Relaxed);
     }
 
     fn has_chosen(&self) -> bool {
@@ -247,11 +272,11 @@ impl Evictor {
         }
     }
 
-    /// Whether keys wait for their removal after an operator has lowered the limit.
+    /// Whether keys wait for their removal after an operator has lowered the limit, or a large key is partly removed.
     pub(super) fn is_resizing(&self) -> bool {
         let is_resizing = self.is_resized.swap(false, Ordering::Relaxed) && self.has_chosen();
         self.is_resized.fetch_or(is_resizing, Ordering::Relaxed);
-        is_resizing
+        is_resizing || self.has_leaving.load(Ordering::Relaxed)
     }
 
     /// Gives up a part of the cache, because other buckets need the memory.
@@ -283,7 +308,9 @@ impl Evictor {
             if partition.is_over {
                 // The same bucket with finer partitions removes it.
                 self.chosen.lock().push_back(position);
-            } else if self.part(position).read().size(position).is_some() {
+            } else if self.part(position).read().size(position).is_some()
+                && !self.leaving.lock().contains(&position)
+            {
                 self.measure(bucket, position)?;
             } else {
                 self.evict(bucket, &mut partition, position)?;
@@ -304,10 +331,10 @@ impl Evictor {
         Ok(())
     }
 
-    /// Removes all records of a key.
+    /// Removes the records of a key, or its header and the next of its cells.
     fn evict(&self, bucket: &Bucket, partition: &mut Partition, position: Position) -> Result<(), Error> {
         let (mut batch, mut keys) = (Batch::default(), 0);
-        let visit = &mut |position, name: &[u8], record: Option<&[u8]>| {
+        let mut remove = |batch: &mut Batch, position, name: &[u8], record: Option<&[u8]>| {
             if let Some(cell) = bucket.decode(position, name, record) {
                 if cell.has_value() && !record_name::is_cell(name) {
                     keys += 1;
@@ -315,10 +342,27 @@ impl Evictor {
                 }
                 batch.remove(position, name, Counts::of(&cell));
             }
-            true
+        };
+        let visit = &mut |position, name: &[u8], record: Option<&[u8]>| {
+            remove(&mut batch, position, name, record);
+            batch.len() < RECORDS_AT_ONCE
         };
         bucket.engine.scan(bucket.id, position.of_cells(), None, visit).map_err(stored)?;
+        let has_more = batch.len() >= RECORDS_AT_ONCE;
+        if has_more {
+            let mut headers: BTreeSet<&[u8]> =
+                batch.records().map(|(_, name, _)| record_name::split(name).0).collect();
+            batch.records().for_each(|(_, name, _)| _ = headers.remove(name));
+            for header in headers.into_iter().map(Bytes::copy_from_slice).collect::<Vec<_>>() {
+                if let Some(record) = bucket.cell(Position::of(&header), &header)? {
+                    remove(&mut batch, Position::of(&header), &header, Some(&record));
+                }
+            }
+        }
         bucket.note_forgetting();
+        if has_more || self.has_leaving.load(Ordering::Relaxed) {
+            self.note_leaving(position, has_more);
+        }
         bucket.store_batch(partition, &batch)?;
         self.evicted.fetch_add(keys, Ordering::Relaxed);
         Ok(())
@@ -440,6 +484,44 @@ mod tests {
             assert!(other.merge(position, key, &cell, 1).is_ok() && !has());
             assert!(bury().is_none(), "one tombstone is enough");
         }
+    }
+
+    #[test]
+    fn large_key_goes_in_pieces_and_takes_no_write_until_then() {
+        let (engine, key) = (Arc::new(MemoryEngine::new()), Bytes::from_static(b"large"));
+        let (bucket, position) = (cache(Some(32 << 20), &engine), Position::of(&key));
+        let actor = Actor { assignment: 1, incarnation: 1 };
+        let address = CellAddress {
+            position,
+            key: &key,
+            actor,
+            is_alone: true,
+            others: Room::Ample,
+            wall_ms: &|| Some(5),
+        };
+        let write = |count: usize| {
+            let run = Box::new(|_: &Context, cells: &mut Cells<'_>| {
+                (0..count).for_each(|number| cells.put_at(number.to_string(), "v", None));
+                Ok(())
+            });
+            let step =
+                Step { key: key.clone(), scope: Scope { names: Vec::new(), whole: vec![key.clone()] }, run };
+            let context = Context { now_ms: 5, random: 0, default_ttl_ms: None, keeps_siblings: false };
+            transaction::execute(&bucket, &address, context, 1, (vec![step], false)).is_ok()
+        };
+        assert!(write(5 * RECORDS_AT_ONCE));
+        let whole = engine.space().used;
+        bucket.resize(NonZeroU64::new(256 << 10));
+        bucket.evict_some().expect("a piece");
+        assert_eq!((bucket.cell(position, &key), bucket.evicted()), (Ok(None), 1), "the header goes first");
+        assert!(engine.space().used > whole / 2 && bucket.is_resizing());
+        assert!(!write(1), "the old cells would be its members");
+        while bucket.is_resizing() {
+            bucket.evict_some().expect("a piece");
+        }
+        assert!(write(1));
+        let cells = transaction::records::cells_of(&bucket, &key, &mut 0).expect("read");
+        assert_eq!((cells.len(), bucket.evicted()), (1, 1));
     }
 
     #[test]

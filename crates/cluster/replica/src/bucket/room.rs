@@ -47,7 +47,7 @@ impl Bucket {
         self.evictor.iter().for_each(|evictor| evictor.set_bytes_max(max_bytes));
     }
 
-    /// Whether a cache still has more keys than its changed policy allows.
+    /// Whether a cache still has more keys than its changed policy allows, or the rest of a large key.
     pub fn is_resizing(&self) -> bool {
         self.evictor.as_ref().is_some_and(|evictor| evictor.is_resizing())
     }
@@ -74,6 +74,9 @@ impl Bucket {
             Difference { before, .. } => after.saturating_sub(*before),
         };
         if let Some(evictor) = &self.evictor {
+            if evictor.is_leaving(key) {
+                return Err(no_room("the key is large, and this node is evicting it: try again"));
+            }
             let (bytes, growth) = (size(key.len() + after), growth as u64);
             let is_deletion = !difference.is_kept || !difference.is.is_live;
             let has_room = evictor.make_room(bytes, growth, self.engine.room(growth)) || is_deletion;

@@ -3,7 +3,8 @@
 //! The first request for a summary reads all cells of its key, one piece under each lock. After that, each change of a record also
 //! changes the summary, until other keys need the memory. The summary of a small key is dropped after its request.
 //!
-//! Invariant: a summary has exactly the cells up to the last one that it has read.
+//! Invariant: a summary has exactly the cells up to the last one that it has read. If the header shows no living cells, it has none:
+//! each acknowledged cell is dead, or a quorum has another header.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,6 +14,7 @@ use bytes::Bytes;
 use slipring_model::limits::{SCAN_PIECE_BYTES, SCAN_PIECE_RECORDS};
 use slipring_model::{Error, ErrorKind, Position, record_name};
 use slipring_service::keyspace::{Indexer, Slice, Summary};
+use slipring_service::{Cell, Content};
 use slipring_storage::{Write, memory_of_process};
 
 use super::{Bucket, Partition, decode};
@@ -41,6 +43,7 @@ struct Kept {
     /// The last record that was read. `None` after all of them.
     read: Option<(Position, Bytes)>,
     cells_read: usize,
+    has_no_cells: bool,
     /// Whether a request has used it since the hand has passed.
     is_used: bool,
     bytes: usize,
@@ -75,8 +78,12 @@ impl Kept {
 
     fn note(&mut self, Write { at, record }: &Write<'_>, before: Option<&[u8]>) -> Result<bool, Error> {
         let (header, Some(subkey)) = record_name::split(at.key) else {
-            return Ok(self.summary.holds_under(&decode(*record)?));
+            let header = decode(*record)?;
+            return Ok(self.summary.holds_under(&header) && has_no_cells(&header) == self.has_no_cells);
         };
+        if self.has_no_cells {
+            return Ok(true);
+        }
         if self.read.as_ref().is_none_or(|(position, name)| (at.position, at.key) <= (*position, name)) {
             let length = |record: Option<&[u8]>| record.map_or(0, <[u8]>::len);
             self.summary.note(
@@ -145,10 +152,11 @@ impl Bucket {
         let (summaries, position) = (&mut partition.summaries.0, Position::of(header));
         if summaries.get(header).is_none_or(|kept| indexer.is_some() && kept.summary.index().is_none()) {
             let record = self.cell(position, header)?;
-            let summary = Summary::new(&self.noting(position, header, decode(record.as_deref()))?, indexer);
-            let (read, total) =
-                (Some((*position.of_cells().start(), Bytes::new())), Arc::clone(&self.summaries.bytes));
-            let kept = Kept { summary, read, cells_read: 0, is_used: true, bytes: 0, total };
+            let cell = self.noting(position, header, decode(record.as_deref()))?;
+            let (summary, has_no_cells) = (Summary::new(&cell, indexer), has_no_cells(&cell));
+            let read = (!has_no_cells).then(|| (*position.of_cells().start(), Bytes::new()));
+            let total = Arc::clone(&self.summaries.bytes);
+            let kept = Kept { summary, read, cells_read: 0, has_no_cells, is_used: true, bytes: 0, total };
             summaries.insert(Bytes::copy_from_slice(header), kept);
         }
         let kept = summaries.get_mut(header).expect("it was just inserted");
@@ -234,6 +242,12 @@ impl Bucket {
             }
         }
     }
+}
+
+/// Whether the key of a header has had no cells, or is deleted. An expiry is no proof, because another replica may have a later one.
+fn has_no_cells(header: &Cell<'_>) -> bool {
+    header.cleared().is_none()
+        || header.siblings.iter().all(|sibling| matches!(sibling.content, Content::Tombstone))
 }
 
 fn bytes_max() -> usize {

@@ -47,7 +47,7 @@ impl<'a> Writer<'a> {
     pub(crate) fn line(&mut self, kind: u8, text: &[u8]) -> Outcome<()> {
         self.reserve(text.len() + 3)?;
         self.output.push(kind);
-        self.output.extend(text.iter().map(|byte| if matches!(byte, b'\r' | b'\n') { b' ' } else { *byte }));
+        self.output.extend(on_one_line(text));
         self.output.extend_from_slice(b"\r\n");
         Ok(())
     }
@@ -107,7 +107,7 @@ impl<'a> Writer<'a> {
             };
             self.numeral(b',', text.as_bytes())?;
         } else if let Value::String(text) = table.raw_get("big_number")? {
-            self.numeral(b'(', &text.as_bytes())?;
+            self.numeral(b'(', &on_one_line(&text.as_bytes()).collect::<Vec<_>>())?;
         } else if let Value::Table(verbatim) = table.raw_get("verbatim_string")?
             && let Value::String(format) = verbatim.raw_get("format")?
             && let Value::String(text) = verbatim.raw_get("string")?
@@ -149,4 +149,8 @@ impl<'a> Writer<'a> {
         }
         self.run.work(bytes / 16)
     }
+}
+
+fn on_one_line(text: &[u8]) -> impl Iterator<Item = u8> {
+    text.iter().map(|byte| if matches!(byte, b'\r' | b'\n') { b' ' } else { *byte })
 }

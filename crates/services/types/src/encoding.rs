@@ -11,6 +11,7 @@ pub(crate) fn put_number(out: &mut Vec<u8>, mut number: u64) {
     out.push(number as u8);
 }
 
+#[inline]
 pub(crate) fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
     put_number(out, bytes.len() as u64);
     out.extend_from_slice(bytes);
@@ -25,6 +26,7 @@ pub(crate) fn record(numbers: &[u64], rest: &[u8]) -> Vec<u8> {
 }
 
 /// Reads a [`record`].
+#[inline]
 pub(crate) fn fields<const N: usize>(mut input: &[u8]) -> Result<([u64; N], &[u8]), Error> {
     let mut numbers = [0; N];
     for number in &mut numbers {

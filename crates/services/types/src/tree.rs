@@ -75,15 +75,8 @@ impl Tree {
     pub(crate) fn find(&self, pages: &Pages<'_>, key: &[u8]) -> Result<(usize, Option<Bytes>), Error> {
         let (mut node, mut rank) = (self.root.clone(), 0);
         while height(&node) > 0 {
-            let children = children(&node)?;
-            let (mut low, mut high) = (0, children.len());
-            while high - low > 1 {
-                let middle = (low + high) / 2;
-                let child = children.get(middle).ok_or_else(damaged)?;
-                if child.begins_by(pages, key)? { low = middle } else { high = middle }
-            }
-            rank += children.iter().take(low).map(|child| child.count).sum::<usize>();
-            node = pages.get(children.get(low).ok_or_else(damaged)?.page)?;
+            let (before, page) = child_with(pages, &node, key)?;
+            (rank, node) = (rank + before, pages.get(page)?);
         }
         for (stored, value) in Entries::of(&node) {
             if stored >= key {
@@ -164,7 +157,7 @@ impl Tree {
         let mut root = spliced(pages, &self.root, ranks, new)?;
         while root.len() > NODE_BYTES && Entries::of(&root).nth(1).is_some() {
             let mut parent = vec![height(&root) + 1];
-            store(pages, None, &root, &mut parent)?;
+            store(pages, None, (&root, self.len), &mut parent)?;
             root = parent.into();
         }
         while height(&root) > 0 && Entries::of(&root).nth(1).is_none() {
@@ -201,17 +194,9 @@ impl Tree {
 }
 
 impl<'n> Child<'n> {
+    #[inline]
     fn of((separator, value): Entry<'n>) -> Result<Self, Error> {
         fields(value).map(|([page, count], _)| Self { separator, page, count: count as usize })
-    }
-
-    /// Whether the first key of the child is at most this one.
-    fn begins_by(&self, pages: &Pages<'_>, key: &[u8]) -> Result<bool, Error> {
-        if self.separator.len() < SEPARATOR_BYTES || !key.starts_with(self.separator) {
-            return Ok(self.separator <= key);
-        }
-        let leaf = first_leaf(pages, pages.get(self.page)?)?;
-        Ok(Entries::of(&leaf).next().is_some_and(|(first, _)| first <= key))
     }
 }
 
@@ -244,6 +229,30 @@ fn height(node: &[u8]) -> u8 {
 /// The children of a node. A leaf has none.
 fn children(node: &[u8]) -> Result<Vec<Child<'_>>, Error> {
     if height(node) == 0 { Ok(Vec::new()) } else { Entries::of(node).map(Child::of).collect() }
+}
+
+/// The page of the child that would have a key, after the number of entries before that child.
+fn child_with(pages: &Pages<'_>, node: &[u8], key: &[u8]) -> Result<(usize, u64), Error> {
+    let (mut found, mut before, mut doubtful) = (None, 0, Vec::new());
+    for entry in Entries::of(node) {
+        let child = Child::of(entry)?;
+        if found.is_some() && child.separator.len() == SEPARATOR_BYTES && key.starts_with(child.separator) {
+            doubtful.push((before, child.page));
+        } else if found.is_none() || child.separator <= key {
+            found = Some((before, child.page));
+        } else {
+            break;
+        }
+        before += child.count;
+    }
+    // Only their whole first keys tell these children apart.
+    let mut doubtful = doubtful.as_slice();
+    while let (lower, [middle, upper @ ..]) = doubtful.split_at(doubtful.len() / 2) {
+        let leaf = first_leaf(pages, pages.get(middle.1)?)?;
+        let begins_by = Entries::of(&leaf).next().is_some_and(|(first, _)| first <= key);
+        (found, doubtful) = if begins_by { (Some(*middle), upper) } else { (found, lower) };
+    }
+    found.ok_or_else(damaged)
 }
 
 fn first_leaf(pages: &Pages<'_>, mut node: Bytes) -> Result<Bytes, Error> {
@@ -333,8 +342,9 @@ fn spliced(
             free(pages, child.page, height(node) - 1)?;
         } else {
             let before = pages.get(child.page)?;
+            let count = child.count - part.len() + own.len();
             let after = spliced(pages, &before, part, own)?;
-            store(pages, Some((child.page, &before)), &after, &mut out)?;
+            store(pages, Some((child.page, &before)), (&after, count), &mut out)?;
         }
     }
     out.extend_from_slice(entries.0);
@@ -349,11 +359,11 @@ fn free(pages: &mut Pages<'_>, page: u64, height: u8) -> Result<(), Error> {
     Ok(())
 }
 
-/// Stores a node in as many pages as it needs, and adds their entries to its parent. `before` is its page so far.
+/// Stores a node with `total` entries below it in as many pages as it needs, and adds their entries to its parent. `before` is its page so far.
 fn store(
     pages: &mut Pages<'_>,
     before: Option<(u64, &Bytes)>,
-    node: &Bytes,
+    (node, total): (&Bytes, usize),
     parent: &mut Vec<u8>,
 ) -> Result<(), Error> {
     let pieces = split(node);
@@ -364,6 +374,7 @@ fn store(
     }
     for (at, piece) in pieces.into_iter().enumerate() {
         let count = match height(&piece) {
+            _ if piece.len() == node.len() => total,
             0 => Entries::of(&piece).count(),
             _ => {
                 Entries::of(&piece).map(|entry| Ok(Child::of(entry)?.count)).sum::<Result<usize, Error>>()?

@@ -82,13 +82,18 @@ pub(super) enum Operation {
     Difference,
 }
 
-/// Deletes the destination of a command. Returns whether the command has a result to store there.
-pub(super) fn clear_destination(call: &mut Call<'_>, key: &Bytes, count: usize) -> Result<bool, Error> {
-    if call.keys.remove(key)? && count == 0 {
+/// Deletes the destination of a command. If the command has a result to store there, returns whether the key has existed.
+pub(super) fn clear_destination(
+    call: &mut Call<'_>,
+    key: &Bytes,
+    count: usize,
+) -> Result<Option<bool>, Error> {
+    let existed = call.keys.remove(key)?;
+    if existed && count == 0 {
         call.keys.note(key, EventClass::Generic, "del");
     }
     call.out.count(count);
-    Ok(count > 0)
+    Ok((count > 0).then_some(existed))
 }
 
 /// The limit of a command that counts an intersection. Its options begin at an index.
@@ -147,8 +152,9 @@ fn list(call: &mut Call<'_>, operation: Operation) -> Done {
 
 fn store(call: &mut Call<'_>, operation: Operation, event: &'static str) -> Done {
     let (key, members) = (call.word(1), members(call, 2, operation)?);
-    if clear_destination(call, key, members.len())? {
+    if let Some(existed) = clear_destination(call, key, members.len())? {
         let mut set = Set::open(call.keys, key)?;
+        set.pages.exists = existed;
         set.fill(&members)?;
         set.save(event)?;
     }

@@ -109,11 +109,12 @@ fn sort(call: &mut Call<'_>, may_store: bool) -> Done {
         call.out.array(result.len());
         return Ok(result.iter().try_for_each(|value| call.out.optional(value.as_deref()))?);
     };
-    if clear_destination(call, key, result.len())? {
+    if let Some(existed) = clear_destination(call, key, result.len())? {
         let (mut list, values) = (
             List::open(call.keys, key)?,
             result.into_iter().map(Option::unwrap_or_default).collect::<Vec<_>>(),
         );
+        list.pages.exists = existed;
         list.splice(0..0, &values)?;
         list.save("sortstore")?;
     }

@@ -113,8 +113,9 @@ pub(super) fn collect(
 
 /// Replaces a key by a sorted set, and replies with its size.
 pub(super) fn store(call: &mut Call<'_>, key: &Bytes, members: &[Scored], event: &'static str) -> Done {
-    if clear_destination(call, key, members.len())? {
+    if let Some(existed) = clear_destination(call, key, members.len())? {
         let mut set = SortedSet::open(call.keys, key)?;
+        set.pages.exists = existed;
         set.fill(members)?;
         set.save(event)?;
     }

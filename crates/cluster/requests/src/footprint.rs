@@ -8,7 +8,7 @@ use bytes::Bytes;
 use slipring_model::limits::SUBKEY_BYTES_MAX;
 use slipring_model::{BucketId, Error, ErrorKind};
 use slipring_replica::transaction::long_subkey;
-use slipring_service::{Footprint, Found, Query, Search, Service};
+use slipring_service::{Access, Footprint, Found, Query, Search, Service};
 use slipring_wire::Compare;
 
 use crate::call::{Call, CallOptions};
@@ -53,6 +53,7 @@ pub fn call<S: Service>(
         Footprint::Subkeys(_) | Footprint::All | Footprint::Keys(_) => {}
     }
     let mut transaction = Transaction::new(Arc::clone(requests), bucket).with(options);
+    transaction.is_free = S::IS_ON_DEMAND && service.access(&request) == Access::Read;
     let call = transaction.add_found(service, key, request, found);
     transaction.run();
     call

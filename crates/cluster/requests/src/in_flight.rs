@@ -30,6 +30,8 @@ pub(crate) struct Terms {
     pub(crate) deadline: Moment,
     /// Whether this node must run the request, because another node has forwarded it or its client asks for that.
     pub(crate) stays_here: bool,
+    /// Whether any replica may coordinate the request, and not only the first healthy one.
+    pub(crate) is_free: bool,
 }
 
 /// One request of a client, on any node.
@@ -50,12 +52,6 @@ pub(crate) struct Work {
 }
 
 impl Terms {
-    /// Whether any replica may coordinate the request, and not only the first healthy one.
-    #[inline]
-    pub(crate) fn is_free(&self) -> bool {
-        self.stays_here || self.access == Access::Read
-    }
-
     /// Whether a request with other terms can join a batch with these.
     #[inline]
     pub(crate) fn admit(&self, other: &Self) -> bool {

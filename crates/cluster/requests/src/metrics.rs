@@ -23,6 +23,8 @@ pub struct RequestMetrics {
     pub(crate) read_repairs: Counter,
     pub(crate) writes_repeated: Counter,
     pub(crate) writes_refused: Counter,
+    /// Scripts and commands that were stopped at their time limit.
+    pub scripts_stopped: Counter,
     writes_late: Counter,
     groups: Counter,
     grouped: Counter,
@@ -60,6 +62,8 @@ impl RequestMetrics {
         );
         let writes_late =
             counter("writes_late", "Writes refused because they had waited until their deadline");
+        let scripts_stopped =
+            counter("scripts_stopped", "Scripts and commands that were stopped at their time limit");
         let in_flight = Gauge::default();
         registry.register("requests_in_flight", "Requests under way between nodes", in_flight.clone());
         Self {
@@ -71,6 +75,7 @@ impl RequestMetrics {
             read_repairs,
             writes_repeated,
             writes_refused,
+            scripts_stopped,
             writes_late,
             groups,
             grouped,

@@ -74,11 +74,12 @@ impl Requests {
                     run_steps(steps, &keys).map(|()| keys.finish())
                 };
                 let first = attempt(MOMENT);
-                let mut outcome = if is_over.take() { block_in_place(|| attempt(longest)) } else { first }.inspect_err(|_| {
+                let last = if is_over.take() { block_in_place(|| attempt(longest)) } else { first };
                 if is_over.get() {
+                    self.metrics.scripts_stopped.inc();
                     warn_limited!(bucket = %bucket.bucket.name, "a script or command was stopped at its time limit");
                 }
-            })?;
+                let mut outcome = last?;
                 // If the clocks of the nodes disagree, none of them may decide when a value expires.
                 if outcome.sets_expiry {
                     local.peering.time.check_agreed()?;

@@ -249,7 +249,8 @@ impl Requests {
     ) -> Terms {
         let limit = self.local.timeouts.request;
         let deadline = began.after(options.deadline.map_or(limit, |asked| asked.min(limit)));
-        Terms { bucket, access, began, deadline, stays_here: options.stays_here }
+        let (stays_here, is_read) = (options.stays_here, access == Access::Read);
+        Terms { bucket, access, began, deadline, stays_here, is_free: stays_here || is_read }
     }
 
     /// Wraps a request as work. Its time limit counts from `began`.
@@ -327,7 +328,7 @@ impl Requests {
         let LocalNode { me, peering, .. } = &self.local;
         let policy = &bucket.bucket.policy;
         let may_serve = peering.may_serve();
-        if place.is_held_by(*me) && may_serve && terms.is_free() && !tried.contains(me) {
+        if place.is_held_by(*me) && may_serve && terms.is_free && !tried.contains(me) {
             return Some(*me);
         }
         let is_up = |node: NodeId| if node == *me { may_serve } else { peering.is_reachable(node) };

@@ -48,6 +48,8 @@ pub struct Transaction {
     /// The first request that was refused.
     refusal: Option<Error>,
     conditions: Conditions,
+    /// Whether it is a single read, which any replica may run.
+    pub(crate) is_free: bool,
 }
 
 impl Transaction {
@@ -62,6 +64,7 @@ impl Transaction {
             options,
             refusal: None,
             conditions: Conditions::default(),
+            is_free: false,
         }
     }
 
@@ -177,7 +180,7 @@ impl Transaction {
 
     /// A request that was refused fails the others too, because a strong bucket runs all or nothing.
     fn run_strong(self, client: Option<Channel<()>>) {
-        let Self { requests, bucket, steps, is_all_or_none, options, refusal, mut conditions } = self;
+        let Self { requests, bucket, steps, is_all_or_none, options, refusal, mut conditions, .. } = self;
         if is_all_or_none {
             conditions.groups = std::iter::once(0..steps.len()).collect();
         }
@@ -200,7 +203,7 @@ impl Transaction {
     }
 
     fn run_on_quorum(self) {
-        let Self { requests, bucket, steps, is_all_or_none, options, refusal, conditions } = self;
+        let Self { requests, bucket, steps, is_all_or_none, options, refusal, conditions, is_free } = self;
         let Some(position) = steps.first().map(|step| Position::of(step.key())) else { return };
         let view = requests.local.routing.load();
         let checked = refusal.filter(|_| is_all_or_none).map_or(Ok(()), Err);
@@ -229,7 +232,8 @@ impl Transaction {
         }
         operation._waiting = Some(requests.load.add());
         requests.metrics.coordinated.inc();
-        let work = requests.work(target, operation, options, began);
+        let mut work = requests.work(target, operation, options, began);
+        work.terms.is_free |= is_free;
         requests.begin(target, work, Nodes::new(), None);
     }
 }

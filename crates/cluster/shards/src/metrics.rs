@@ -17,7 +17,6 @@ pub(crate) struct Metrics {
     pub(crate) lost_logs: Counter,
     pub(crate) invalid_messages: Counter,
     pub(crate) watches_gone: Counter,
-    pub(crate) long_runs_stopped: Counter,
     pub(crate) replicas: Gauge,
     pub(crate) led: Gauge,
     pub(crate) leaderless: Gauge,
@@ -47,11 +46,6 @@ impl Metrics {
             ),
             ("shard_messages_invalid", "Messages about shards that could not be read", &all.invalid_messages),
             ("shard_watches_refused", "Watches of a revision that has left the log", &all.watches_gone),
-            (
-                "shard_scripts_stopped",
-                "Scripts and commands that were stopped at their time limit",
-                &all.long_runs_stopped,
-            ),
         ] {
             registry.register(name, help, counter.clone());
         }

@@ -332,11 +332,15 @@ async fn run_one(
     stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
 ) -> std::io::Result<()> {
     let spec = found.spec;
+    let joins_batch = session.joins_batch(spec, command);
+    if !joins_batch {
+        session.send_batch();
+    }
     if session.server.pause.holds(spec) {
         settle(session, input, stream).await?;
         session.server.pause.pass(spec).await;
         session.begin();
-    } else if session.comes_after_pending(spec, command) {
+    } else if !joins_batch && session.comes_after_pending(spec, command) {
         // One system call sends these replies together with the later ones, unless that takes long.
         let began = Instant::now();
         finish_replies(session, input, stream).await?;

@@ -1,6 +1,6 @@
 //! The executor: the service that runs commands for collections, and scripts: on the leader of a shard, or on a key's coordinator.
 //!
-//! A request is a whole command, and its response is the encoded reply. The client's node has checked the command and its named keys.
+//! It gets a batch of requests, and answers the first ones. A request is a whole command, and its response is the encoded reply. The client's node has checked the command and its named keys.
 //! A request says the permissions of its client for all other keys, so no other gateway may reach this service.
 
 mod host;
@@ -23,6 +23,11 @@ use message::{Request, Response, Task};
 /// The interval of the attempts of a blocked command without a wake-up, which an election or a lost message may have swallowed.
 pub(crate) const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
+/// A batch ends after the command with which it has made so many steps, or has so many bytes of replies. So it delays other clients
+/// little, and a receipt has room for its replies.
+const BATCH_STEPS_MAX: u64 = 2048;
+const BATCH_BYTES_MAX: usize = 64 * 1024;
+
 pub(crate) static EXECUTOR: Executor = Executor { catalogue: OnceLock::new() };
 
 pub(crate) struct Executor {
@@ -31,8 +36,8 @@ pub(crate) struct Executor {
 }
 
 impl Service for Executor {
-    type Request = Request;
-    type Response = Response;
+    type Request = Vec<Request>;
+    type Response = Vec<Response>;
 
     const NAME: &'static str = "redis commands";
     const NEEDS: Consistency = Consistency::Linearizable;
@@ -40,15 +45,50 @@ impl Service for Executor {
     const IS_ON_DEMAND: bool = true;
     const INDEXER: Option<Indexer> = Some(slipring_types::index);
 
-    fn access(&self, request: &Request) -> Access {
-        if request.is_read { Access::Read } else { Access::ReadModifyWrite }
+    fn access(&self, requests: &Vec<Request>) -> Access {
+        if requests.iter().all(|request| request.is_read) { Access::Read } else { Access::ReadModifyWrite }
     }
 
-    fn execute(&self, _: &Context, _: Request, _: &mut Cells<'_>) -> Response {
+    fn execute(&self, _: &Context, _: Vec<Request>, _: &mut Cells<'_>) -> Vec<Response> {
         unreachable!("a service that finds its own keys gets no cells")
     }
 
-    fn execute_on_demand(&self, request: &Request, keys: &Keyspace<'_>) -> Result<Response, Error> {
+    fn execute_on_demand(
+        &self,
+        requests: &Vec<Request>,
+        keys: &Keyspace<'_>,
+    ) -> Result<Vec<Response>, Error> {
+        let (mut responses, mut bytes) = (Vec::with_capacity(requests.len()), 0);
+        for request in requests {
+            let response = self.run(request, keys)?;
+            bytes += response.bytes();
+            responses.push(response);
+            if responses.len() == requests.len()
+                || keys.steps() >= BATCH_STEPS_MAX
+                || bytes >= BATCH_BYTES_MAX
+            {
+                break;
+            }
+            keys.end_command();
+        }
+        Ok(responses)
+    }
+
+    fn key_uses(&self, requests: &Vec<Request>) -> Vec<KeyUse> {
+        requests.iter().flat_map(|request| self.uses_of(request)).collect()
+    }
+
+    fn merge(&self, one: &[u8], other: &[u8]) -> Option<Vec<u8>> {
+        slipring_kv::KV.merge(one, other)
+    }
+
+    fn response_bytes(&self, responses: &Vec<Response>) -> usize {
+        responses.iter().map(Response::bytes).sum()
+    }
+}
+
+impl Executor {
+    fn run(&self, request: &Request, keys: &Keyspace<'_>) -> Result<Response, Error> {
         let catalogue = self.catalogue.get().expect("a node has the service only after that");
         let (mut response, mut effects, mut reply) =
             (Response::default(), Effects::default(), Vec::with_capacity(32));
@@ -103,7 +143,7 @@ impl Service for Executor {
         Ok(Response { reply: Bytes::from(reply), hits, misses, expires_at, blocked, ..response })
     }
 
-    fn key_uses(&self, request: &Request) -> Vec<KeyUse> {
+    fn uses_of(&self, request: &Request) -> Vec<KeyUse> {
         let catalogue = self.catalogue.get().expect("a node has the service only after that");
         let using =
             |members: Members| move |key: &Bytes| KeyUse { key: key.clone(), members: members.clone() };
@@ -119,14 +159,5 @@ impl Service for Executor {
             Task::Script(script) => request.words.iter().take(script.keys).map(using(Members::All)).collect(),
             Task::ReadFunctions { .. } | Task::WriteFunctions { .. } => Vec::new(),
         }
-    }
-
-    fn merge(&self, one: &[u8], other: &[u8]) -> Option<Vec<u8>> {
-        slipring_kv::KV.merge(one, other)
-    }
-
-    fn response_bytes(&self, response: &Response) -> usize {
-        response.reply.len()
-            + response.messages.iter().map(|(topic, message)| topic.name.len() + message.len()).sum::<usize>()
     }
 }

@@ -1,8 +1,10 @@
 //! The session of one client. It runs commands in order.
 //!
 //! A command that waits for other nodes does not delay the next one, unless that one uses the same key or has no keys.
-//! Then the session first waits for all pending replies. So each client sees the effects of its commands in order.
+//! Then the session first waits for all pending replies, or the command joins their batch. So each client sees the effects of its
+//! commands in order.
 
+mod batches;
 mod calls;
 mod executing;
 mod handler;
@@ -351,13 +353,18 @@ impl Session {
         let span = is_alone.then(|| self.node.traces().begin_request(None, || spec.name.clone())).flatten();
         let Some(span) = span else { return self.handle(spec, handler, command) };
         Some(Box::pin(async move {
-            span.within(async { OptionFuture::from(self.handle(spec, handler, command)).await }).await;
+            let traced = async {
+                OptionFuture::from(self.handle(spec, handler, command)).await;
+                // A request belongs to the trace within which it is sent.
+                self.send_batch();
+            };
+            span.within(traced).await;
             self.meter.span = Some(span);
         }))
     }
 
     fn handle<'s>(&'s mut self, spec: &'static Spec, handler: Handler, command: &'s Command) -> Rest<'s> {
-        let handler = if self.prefers_executor(spec) { Handler::Executor } else { handler };
+        let handler = if self.prefers_executor(spec, command) { Handler::Executor } else { handler };
         if !matches!(handler, Handler::Service(_)) {
             self.waiting.turn.run();
         }

@@ -64,6 +64,11 @@ pub trait Source {
         Ok(self.header(&page_name(header, number), 0)?.map(|page| page.value))
     }
 
+    /// Whether a header has an expired value that a write would replace before its removal has reported it.
+    fn has_just_expired(&self, _name: &Bytes) -> bool {
+        false
+    }
+
     /// Whether other replicas change the keys at the same time, so that the changes must be those of members.
     fn merges(&self) -> bool {
         false
@@ -286,15 +291,21 @@ impl<'s> Keyspace<'s> {
         mixed ^ mixed >> 31
     }
 
-    /// Fails if the request has run for too long.
+    /// Fails if the request has run for too long. Counts as the steps between two such checks.
     pub fn check_time(&self) -> Result<(), Error> {
+        self.steps.set(self.steps.get() + STEPS_PER_CHECK);
         self.source.check_time()
+    }
+
+    /// The number of steps so far.
+    pub fn steps(&self) -> u64 {
+        self.steps.get()
     }
 
     /// Counts a step of about a microsecond. Every loop that the arguments do not bound must call this.
     pub fn step(&self) -> Result<(), Error> {
         self.steps.set(self.steps.get() + 1);
-        if self.steps.get().is_multiple_of(STEPS_PER_CHECK) { self.check_time() } else { Ok(()) }
+        if self.steps.get().is_multiple_of(STEPS_PER_CHECK) { self.source.check_time() } else { Ok(()) }
     }
 
     fn with_entry<R>(&self, key: &Bytes, visit: impl FnOnce(&mut Entry) -> R) -> Result<R, Error> {
@@ -349,6 +360,14 @@ pub fn damaged() -> Error {
         ErrorKind::Internal,
         "a page of the key is missing or malformed; nothing was done: delete the key, and please report this bug",
     )
+}
+
+/// The error for a key that a request in a quorum bucket has not declared.
+#[must_use]
+pub fn undeclared() -> Error {
+    let message = "in a quorum bucket, a script or command may use only the keys that it declares; nothing was done: declare the \
+                   key, or create a bucket with `slipring bucket create NAME --preset strong`";
+    Error::new(ErrorKind::Invalid, message)
 }
 
 fn too_large(problem: &str) -> Error {

@@ -63,6 +63,16 @@ pub struct Drafted {
     pub cleared: Vec<Position>,
     /// The clients that wait for a change.
     pub waits: Vec<Wait>,
+    /// The places in `changes` of pages and headers of collections that later changes replace.
+    replaced: Vec<usize>,
+}
+
+impl Drafted {
+    /// The changes for the log. Many commands on one collection change the same few pages, and only the last bytes of each are stored.
+    #[must_use]
+    pub fn into_entry(self) -> Vec<u8> {
+        if self.replaced.is_empty() { self.changes } else { changes::blanked(&self.changes, self.replaced) }
+    }
 }
 
 /// A state to which a draft can return.
@@ -393,7 +403,8 @@ impl<'b> Draft<'b> {
         let size = |bytes: usize| if bytes == 0 { 0 } else { (name.len() + bytes) as i64 };
         self.made.growth += size(record.map_or(0, <[u8]>::len)) - size(difference.before);
         self.latest.insert(name.clone(), self.made.changes.len());
-        Changed { name, record, was: difference.was, is: difference.is }.encode(&mut self.made.changes);
+        Changed { name, record, was: difference.was, is: difference.is, is_blank: false }
+            .encode(&mut self.made.changes);
     }
 
     fn stamp(&self) -> Timestamp {

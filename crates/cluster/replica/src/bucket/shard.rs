@@ -35,9 +35,10 @@ impl Bucket {
     pub fn apply(&self, changes: &[u8], also: &[Write<'_>]) -> Result<(), Refusal> {
         let write =
             |change: changes::Changed<'_>| Effect { was: change.was, is: change.is, keeps_sum: false };
-        let effects: Vec<Effect> = changes::each(changes).map(write).collect();
+        let stored = || changes::each(changes).filter(|change| !change.is_blank);
+        let effects: Vec<Effect> = stored().map(write).collect();
         let mut writes = Vec::with_capacity(effects.len() + also.len());
-        writes.extend(changes::each(changes).map(|change| self.write(change.name, change.record)));
+        writes.extend(stored().map(|change| self.write(change.name, change.record)));
         self.store_shard(writes, &effects, also)
     }
 

@@ -36,7 +36,7 @@ pub(crate) fn join<'g>(
         Candidate { terms, kind, position, replica_set: place.replica_set, epoch: view.epoch() },
         &requests.local.me,
     );
-    let first_choice = if terms.is_free() && place.mine.is_some() { me } else { place.replicas.first()? };
+    let first_choice = if terms.is_free && place.mine.is_some() { me } else { place.replicas.first()? };
     // If that node coordinates a batch already, its health was checked a moment ago.
     let number = batches.find(&candidate, first_choice).or_else(|| {
         let coordinator = requests.coordinator(place, &terms, (bucket, &[]))?;

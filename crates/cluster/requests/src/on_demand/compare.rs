@@ -186,6 +186,7 @@ impl Requests {
                     differing.extend(answer);
                 }
                 Some((_, Err(_))) => {}
+                None if needed.is_met(|node| local.peering.is_reachable(node)) => return Err(still_reading()),
                 None => return Err(too_few(needed.shortfall(|node| answered.contains(&node)))),
             }
         }
@@ -211,7 +212,7 @@ impl Requests {
         let read = async |scope: Scope| {
             let (done, result) = oneshot::channel();
             let operation = Box::new(Repair { key: key.clone(), scope, done: Some(done) });
-            let terms = Terms { access: Access::Read, stays_here: true, ..terms };
+            let terms = Terms { access: Access::Read, stays_here: true, is_free: true, ..terms };
             self.submit(Work { read_acks, ..terms.work(Position::of(key), operation) }, Nodes::new(), None);
             result.await.unwrap_or_else(|_| Err(moving()))
         };

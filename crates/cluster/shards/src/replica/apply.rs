@@ -97,6 +97,8 @@ impl Replica {
         queues.commit = queues.commit.max(applied.index);
         let due = queues.take_ran(|proof| matches!(proof, Proof::Entry(id) if id.index == applied.index));
         drop(queues);
+        // A job may have written one of these keys again, and its events must come later.
+        self.leading.iter_mut().for_each(|leading| leading.publish_expired(scene));
         for (proof, jobs) in due {
             if proof == Proof::Entry(applied) {
                 jobs.into_iter().for_each(|job| answers.give(job, Ok(())));
@@ -105,7 +107,6 @@ impl Replica {
                 run_again(scene, jobs, answers);
             }
         }
-        self.leading.iter_mut().for_each(|leading| leading.publish_expired(scene));
     }
 }
 

@@ -142,7 +142,11 @@ impl Leading {
             let next = draft.sweep(from..=last).inspect_err(|error| result = Err(error.clone()));
             let has_any = had_any || draft.revision() > revision;
             match next {
-                Ok(Some(next)) => drop(self.sweeps.insert((first, last), (next, has_any))),
+                // The requests of this entry wait for one full page at most.
+                Ok(Some(next)) => {
+                    self.sweeps.insert((first, last), (next, has_any));
+                    break;
+                }
                 // A header goes only after its cells, in a later entry.
                 Ok(None) if has_any => {
                     self.plan_sweep(first..=last);

@@ -55,7 +55,7 @@ impl Replica {
 }
 
 fn too_long(scene: &Scene<'_>, limit: Duration) -> Error {
-    scene.shard.site.metrics.long_runs_stopped.inc();
+    scene.shard.site.requests().metrics.scripts_stopped.inc();
     warn_limited!(bucket = %scene.bucket.name, "a script or command was stopped at its time limit");
     let message = format!(
         "the script or command was stopped after {} ms, half of the time limit of requests; nothing was done: let it do less at once",

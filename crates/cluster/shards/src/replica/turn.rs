@@ -112,7 +112,7 @@ impl Replica {
             let totals = Totals { revision: drafted.revision, time_ms: context.now_ms, bytes };
             Some(Proof::Entry(self.raft.propose(
                 totals,
-                (drafted.changes.into(), sorted.receipts.into()),
+                (drafted.into_entry().into(), sorted.receipts.into()),
                 &mut self.effects,
             )))
         };

@@ -119,7 +119,7 @@ async fn call(session: &mut Session, command: &Command) {
         };
         Ok((script, Some(function.flags)))
     });
-    scripts::run(session, command, found).await;
+    scripts::run(session, command, found);
 }
 
 async fn manage(session: &mut Session, command: &Command) -> Result<(), String> {
@@ -230,7 +230,8 @@ async fn ask(session: &mut Session, task: Task) -> Result<Response, String> {
         words: Vec::new(),
         is_resp3: false,
     };
-    session.send(Bytes::from_static(OWN_RECORD_KEY), request).await.map_err(|error| error_text(&error))
+    Response::only(session.send(Bytes::from_static(OWN_RECORD_KEY), request).await)
+        .map_err(|error| error_text(&error))
 }
 
 /// The libraries of the selected bucket.

@@ -1,7 +1,6 @@
 //! Commands that run scripts, and that manage those of this node.
 
 use bytes::Bytes;
-use futures::future::OptionFuture;
 use slipring_resp::{Command, decimal};
 use slipring_scripts::Flags as ScriptFlags;
 use slipring_tasks::run_for;
@@ -77,7 +76,7 @@ const SCRIPT: &[Row] = &[
     ),
 ];
 
-const EVAL: Handler = Wait(|session, command| Box::pin(eval(session, command)));
+const EVAL: Handler = Wait(|session, command| Box::pin(async move { eval(session, command) }));
 const EVERYWHERE: Flags = NOSCRIPT | ALL_NODES | ALL_SUCCEEDED;
 pub(super) const RUNS: Flags = NOSCRIPT | STALE | SKIP_MONITOR | NO_MANDATORY_KEYS;
 pub(super) const KILLS: Flags = DIFFERS | NOSCRIPT | ALLOW_BUSY | ALL_SHARDS | ONE_SUCCEEDED;
@@ -95,7 +94,7 @@ pub(super) fn count_keys(command: &Command, not_integer: &'static str) -> Result
 }
 
 /// Runs a script or a function, or replies with the error that it was found with.
-pub(super) async fn run(
+pub(super) fn run(
     session: &mut Session,
     command: &Command,
     found: Result<(Script, Option<ScriptFlags>), String>,
@@ -114,14 +113,14 @@ pub(super) async fn run(
     let permissions = session.choices.login.limited().map(|caller| caller.permissions(session.bucket));
     let (words, is_resp3) = (command.iter().skip(3).cloned().collect(), session.writer.is_resp3);
     let request = Request { task: Task::Script(Script { permissions, ..script }), words, is_resp3, is_read };
-    OptionFuture::from(session.submit(spec, command, request)).await;
+    session.submit(spec, command, request);
 }
 
 pub(super) fn kill(session: &mut Session, _command: &Command) {
     session.writer.error("NOTBUSY No scripts in execution right now.");
 }
 
-async fn eval(session: &mut Session, command: &Command) {
+fn eval(session: &mut Session, command: &Command) {
     const UNKNOWN: &str = "NOSCRIPT No matching script. Please use EVAL.";
     let (text, is_digest, scripts) =
         (argument(command, 1), word(command, 0).starts_with("evalsha"), &session.server.scripts);
@@ -135,7 +134,7 @@ async fn eval(session: &mut Session, command: &Command) {
         let name = Bytes::copy_from_slice(&script.sha);
         Ok((Script { code: script.body, name, is_function: false, keys, permissions: None }, script.flags))
     });
-    run(session, command, found).await;
+    run(session, command, found);
 }
 
 fn load(session: &mut Session, command: &Command) {

@@ -6,14 +6,14 @@ use slipring_node::accounts::{Caller, Denied};
 use slipring_node::{Topic, TopicKind};
 use slipring_resp::Command;
 use slipring_scripts::{Interrupted, Invocation, Stopped, call_function};
-use slipring_service::keyspace::Keyspace;
+use slipring_service::keyspace::{Keyspace, undeclared};
 use slipring_tasks::warn_limited;
 use slipring_types::{Client, Effects, Reply};
 
 use super::message::{Request, Response, Script};
-use crate::spec::Spec;
 use crate::spec::catalogue::Catalogue;
 use crate::spec::flags::{NOSCRIPT, PUBLISHES, WRITE};
+use crate::spec::{Spec, keys};
 
 const NOT_ALLOWED: &str = "ERR This Redis command is not allowed from script";
 /// The memory of a message besides its bytes.
@@ -27,6 +27,8 @@ const OWN_BUCKET: BucketId = BucketId(0);
 struct Host<'h> {
     catalogue: &'static Catalogue,
     keys: &'h Keyspace<'h>,
+    /// The keys that the script has declared.
+    declared: &'h [Bytes],
     caller: Option<Caller>,
     is_read: bool,
     response: &'h mut Response,
@@ -78,6 +80,7 @@ pub(super) fn run_script(
     let mut host = Host {
         catalogue,
         keys,
+        declared: named,
         caller,
         is_read: request.is_read,
         response,
@@ -148,7 +151,16 @@ impl Host<'_> {
         Ok(spec)
     }
 
-    fn run(&mut self, spec: &Spec, words: &[Bytes], is_resp3: bool, out: &mut Vec<u8>) -> Result<(), Error> {
+    fn run(&mut self, spec: &Spec, words: &Command, is_resp3: bool, out: &mut Vec<u8>) -> Result<(), Error> {
+        // Other commands of the batch or transaction may have brought such a key, but only with the members that they name.
+        if self.keys.merges
+            && !spec.is_of_lists()
+            && !spec.has(PUBLISHES)
+            && !keys(spec, words).all(|key| self.declared.contains(key))
+        {
+            return Err(undeclared());
+        }
+        let words = &words[..];
         let is_limited = self.caller.as_ref().is_some_and(|caller| !caller.reads_all(OWN_BUCKET));
         let (keys, client) = (self.keys, Client { is_resp3, is_limited, ..Client::default() });
         if run_on_keys(spec, keys, (words, client), self.effects, out)? {
@@ -197,8 +209,9 @@ impl Host<'_> {
 
 impl slipring_scripts::Host for Host<'_> {
     fn call(&mut self, words: &[Bytes], is_resp3: bool, reply: &mut Vec<u8>) -> Result<(), Interrupted> {
-        let ran = match self.admit(&words.iter().cloned().collect()) {
-            Ok(spec) => self.run(spec, words, is_resp3, reply),
+        let command = words.iter().cloned().collect();
+        let ran = match self.admit(&command) {
+            Ok(spec) => self.run(spec, &command, is_resp3, reply),
             Err(refusal) => {
                 Reply::new(reply, is_resp3).error(&refusal);
                 Ok(())

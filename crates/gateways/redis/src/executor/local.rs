@@ -7,7 +7,7 @@ use slipring_model::{BucketId, Error, ErrorKind};
 use slipring_node::{CallOptions, Node};
 use tokio::time::{Instant, timeout};
 
-use super::message::{Request, Task};
+use super::message::{Request, Response, Task};
 use super::{EXECUTOR, RETRY_INTERVAL};
 use crate::spec::flags::{BLOCKING, READONLY};
 
@@ -38,7 +38,8 @@ pub async fn run_command(
             is_limited: false,
         };
         let request = Request { task, words: words.clone(), is_resp3: false, is_read: spec.has(READONLY) };
-        let response = node.call(&EXECUTOR, bucket, key.clone(), request, options).await?;
+        let response =
+            Response::only(node.call(&EXECUTOR, bucket, key.clone(), vec![request], options).await)?;
         let left = response
             .blocked
             .and_then(|(limit_ms, _)| Duration::from_millis(limit_ms).checked_sub(began.elapsed()));

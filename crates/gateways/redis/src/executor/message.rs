@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+use slipring_model::{Error, ErrorKind};
 use slipring_node::Topic;
 use slipring_service::keyspace::Waiter;
 
@@ -60,4 +61,30 @@ pub(crate) struct Response {
     pub(crate) denied: Option<Vec<Bytes>>,
     /// The version of the libraries before the request.
     pub(crate) version: u64,
+}
+
+impl Request {
+    /// The bytes of its words and its script.
+    pub(crate) fn bytes(&self) -> usize {
+        let code = if let Task::Script(script) = &self.task { script.code.len() } else { 0 };
+        code + self.words.iter().map(Bytes::len).sum::<usize>()
+    }
+}
+
+impl Response {
+    /// The response to a batch of one request.
+    pub(crate) fn only(responses: Result<Vec<Self>, Error>) -> Result<Self, Error> {
+        responses?.pop().ok_or_else(Self::missing)
+    }
+
+    /// The error for a batch with a wrong number of responses.
+    pub(crate) fn missing() -> Error {
+        Error::new(ErrorKind::OutcomeUnknown, "a peer ran the command, but sent an invalid response")
+    }
+
+    /// The bytes of its reply and its messages.
+    pub(crate) fn bytes(&self) -> usize {
+        self.reply.len()
+            + self.messages.iter().map(|(topic, message)| topic.name.len() + message.len()).sum::<usize>()
+    }
 }

@@ -8,6 +8,7 @@ use slipring_node::{RedisAnswer, RedisTarget, RedisTurn, ServiceCommand};
 use slipring_resp::Command;
 use slipring_tasks::run_for;
 
+use super::executing::has_met_collection;
 use super::handler::Rest;
 use super::waiting::{Calls, Content};
 use super::{SMALL_BYTES, Session, wrong_arity};
@@ -80,7 +81,9 @@ fn ask(session: &mut Session, service: &ServiceCommand, arguments: &[Bytes]) -> 
 #[inline]
 fn call_one(session: &mut Session, (spec, service): (&Spec, &ServiceCommand), arguments: &[Bytes]) {
     match ask(session, service, arguments) {
-        RedisAnswer::Ready(result) => session.write(result, spec.has(WRITE)),
+        RedisAnswer::Ready(result) if !has_met_collection(spec, &result) => {
+            session.write(result, spec.has(WRITE))
+        }
         pending => {
             session.waiting.touch(arguments);
             session.waiting.push(Content::Call { pending, is_write: spec.has(WRITE) });

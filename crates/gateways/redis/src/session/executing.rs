@@ -2,8 +2,9 @@
 
 use bytes::Bytes;
 use slipring_model::Error;
-use slipring_node::{Call, WakeUp};
+use slipring_node::{Call, RedisOutcome, WakeUp};
 use slipring_resp::Command;
+use slipring_service::RedisReply;
 
 use super::handler::Rest;
 use super::waiting::Content;
@@ -23,6 +24,13 @@ pub(crate) struct Blocked {
     pub(crate) timeout_ms: u64,
     /// The reply for the end of that time.
     pub(crate) nothing: Response,
+}
+
+/// Whether the key-value service has refused a command for keys of any kind, because its key is a collection.
+#[inline]
+pub(super) fn has_met_collection(spec: &Spec, result: &Result<RedisOutcome, Error>) -> bool {
+    matches!(result, Ok(RedisOutcome { reply: RedisReply::Error(text), .. }) if text == slipring_kv::WRONG_TYPE)
+        && spec.is_of_any_kind()
 }
 
 impl Session {
@@ -56,13 +64,27 @@ impl Session {
         self.has_executor() && specs.any(|spec| spec.needs_executor() || spec.is_of_any_kind())
     }
 
-    /// Whether a command of the key-value service must go to the executor.
+    /// Whether a command of the key-value service goes to the executor.
+    ///
+    /// In a quorum bucket, the requests of that service share their messages with those on other keys. So a command such as `EXPIRE`
+    /// asks it first, and the executor only if the key is a collection.
     #[inline]
-    pub(super) fn prefers_executor(&self, spec: &Spec) -> bool {
-        match self.transaction.uses_executor {
-            true => spec.is_of_strings(),
-            false => spec.is_of_any_kind() && self.has_executor(),
+    pub(super) fn prefers_executor(&self, spec: &Spec, command: &Command) -> bool {
+        if self.transaction.uses_executor {
+            return spec.is_of_strings();
         }
+        let may_make_collection = || spec.is_one_request() || spec.name == "restore";
+        spec.is_of_any_kind()
+            && self.has_executor()
+            && (self.is_strong() || may_make_collection() || self.joins_batch(spec, command))
+    }
+
+    /// Runs a command that has met a collection, and writes its reply.
+    pub(super) async fn execute_instead(&mut self, spec: &Spec, command: &Command) {
+        let request = self.request_for(spec, command, None);
+        let (is_write, key) = (!request.is_read, keys(spec, command).next().cloned().unwrap_or_default());
+        let result = self.send(key, request).await;
+        self.write_response(Response::only(result), is_write);
     }
 
     /// Runs a command for collections.
@@ -74,34 +96,32 @@ impl Session {
         {
             return Some(Box::pin(self.begin_to_block(spec, command)));
         }
-        let request = self.request_for(spec, command, None);
-        self.submit(spec, command, request)
-    }
-
-    /// Sends the request for a command, or adds it to the transaction of EXEC.
-    pub(crate) fn submit<'s>(&'s mut self, spec: &Spec, command: &Command, request: Request) -> Rest<'s> {
-        let (is_write, pending) = (!request.is_read, self.send_for(spec, command, request));
-        // Later commands must wait for one that may use their keys.
-        if spec.has_hidden_keys() && self.transaction.together.is_none() {
-            return Some(Box::pin(async move {
-                let result = pending.await;
-                self.in_order(|session| session.write_response(result, is_write));
-            }));
-        }
-        keys(spec, command).for_each(|key| self.waiting.touch(std::slice::from_ref(key)));
-        self.waiting.push(Content::Executed { pending, is_write });
+        self.submit(spec, command, self.request_for(spec, command, None));
         None
     }
 
+    /// Adds the request for a command to a batch, or to the transaction of EXEC.
+    pub(crate) fn submit(&mut self, spec: &Spec, command: &Command, request: Request) {
+        let is_alone = self.transaction.together.is_none();
+        if is_alone && self.check_together(self.bucket, keys(spec, command)).is_ok() {
+            self.add_to_batch(keys(spec, command).next(), request);
+        } else {
+            let (is_write, pending) = (!request.is_read, self.send_for(spec, command, request));
+            self.waiting.push(Content::Executed { pending, is_write });
+        }
+        self.waiting.has_hidden_keys |= is_alone && spec.has_hidden_keys();
+        keys(spec, command).for_each(|key| self.waiting.touch(std::slice::from_ref(key)));
+    }
+
     /// Sends a request that belongs to no transaction to the shard of a key.
-    pub(crate) fn send(&self, key: Bytes, request: Request) -> Call<Response> {
-        self.node.call(&EXECUTOR, self.bucket, key, request, self.choices.options)
+    pub(crate) fn send(&self, key: Bytes, request: Request) -> Call<Vec<Response>> {
+        self.node.call(&EXECUTOR, self.bucket, key, vec![request], self.choices.options)
     }
 
     /// Runs a command that has blocked once more.
-    pub(crate) fn try_again(&mut self, blocked: &Blocked) -> Call<Response> {
+    pub(crate) async fn try_again(&mut self, blocked: &Blocked) -> Result<Response, Error> {
         let request = self.request_for(blocked.spec, &blocked.command, Some((&blocked.wake_up, true)));
-        self.send_for(blocked.spec, &blocked.command, request)
+        Response::only(self.send_for(blocked.spec, &blocked.command, request).await)
     }
 
     /// Keeps only the keys of one kind.
@@ -121,7 +141,7 @@ impl Session {
             };
             let calls: Vec<_> = some.iter().map(|key| self.send(key.clone(), request(key))).collect();
             for (key, call) in some.iter().zip(calls) {
-                keys.extend((call.await?.reply == wanted).then(|| key.clone()));
+                keys.extend((Response::only(call.await)?.reply == wanted).then(|| key.clone()));
             }
         }
         Ok(())
@@ -170,7 +190,7 @@ impl Session {
     async fn begin_to_block(&mut self, spec: &'static Spec, command: &Command) {
         let wake_up = self.node.waiter();
         let request = self.request_for(spec, command, Some((&wake_up, false)));
-        match self.send_for(spec, command, request).await {
+        match Response::only(self.send_for(spec, command, request).await) {
             Ok(mut nothing @ Response { blocked: Some(_), .. }) => {
                 let (timeout_ms, again) = nothing.blocked.take().unwrap_or_default();
                 // A copy, because the arguments would keep the whole input buffer in memory.
@@ -198,20 +218,20 @@ impl Session {
         }
     }
 
-    fn send_for(&mut self, spec: &Spec, command: &Command, request: Request) -> Call<Response> {
+    fn send_for(&mut self, spec: &Spec, command: &Command, request: Request) -> Call<Vec<Response>> {
         let key = keys(spec, command).next().cloned().unwrap_or_default();
         if let Err(error) = self.node.check_not_stalled(self.stalls) {
             self.transaction.together.iter_mut().for_each(|transaction| transaction.refuse(error.clone()));
             return Call::Ready(Err(error));
         }
         if let Err(refusal) = self.check_together(self.bucket, keys(spec, command)) {
-            return Call::Ready(Ok(Response {
+            return Call::Ready(Ok(vec![Response {
                 reply: format!("-{refusal}\r\n").into(),
                 ..Response::default()
-            }));
+            }]));
         }
         match &mut self.transaction.together {
-            Some(transaction) => transaction.add(&EXECUTOR, key, request),
+            Some(transaction) => transaction.add(&EXECUTOR, key, vec![request]),
             None => self.send(key, request),
         }
     }

@@ -142,10 +142,11 @@ impl Series {
     fn run_next(&mut self, session: &mut Session, arrival: &Arrival, first: usize) -> bool {
         let Some(Entry { spec, strings, .. }) = self.entries.get(self.done) else { return false };
         let (spec, service) = (*spec, spec.service.expect("the command fits"));
-        let waiting = &session.waiting;
-        if session.prefers_executor(spec) {
+        if spec.is_of_any_kind() && session.has_executor() {
             return false;
         }
+        session.send_batch();
+        let waiting = &session.waiting;
         if waiting.len() > 0
             && (waiting.is_full()
                 || session.node.is_load_high()

@@ -13,6 +13,8 @@ use slipring_service::RedisReply;
 use slipring_tasks::{Company, let_others_run};
 use tokio::time::Instant;
 
+use super::batches::Batches;
+use super::executing::has_met_collection;
 use super::meter::Run;
 use super::posted::Posted;
 use super::{SMALL_BYTES, Session, meter};
@@ -31,6 +33,7 @@ pub(super) struct Waiting {
     /// Whether other connections are usually ready together with this one.
     company: Company,
     replies: VecDeque<Reply>,
+    pub(super) batches: Batches,
     /// The number of commands in all [`Content::Posted`].
     posted: usize,
     /// The bytes of finished replies in the queue.
@@ -39,6 +42,8 @@ pub(super) struct Waiting {
     pub(super) value_bytes: usize,
     /// The hashes of the keys of pending requests. Two keys with one hash only cause a needless wait.
     busy_keys: HashSet<u64, RandomState>,
+    /// Whether a pending request may use keys that it does not name.
+    pub(super) has_hidden_keys: bool,
 }
 
 struct Reply {
@@ -60,8 +65,12 @@ pub(super) enum Content {
         is_write: bool,
     },
     Calls(Calls),
+    /// A command for the executor that is in no batch.
     Executed {
-        pending: Call<Response>,
+        pending: Call<Vec<Response>>,
+        is_write: bool,
+    },
+    Batched {
         is_write: bool,
     },
     Posted(Posted),
@@ -107,10 +116,12 @@ impl Waiting {
             turn,
             company: Company::default(),
             replies: VecDeque::new(),
+            batches: Batches::default(),
             posted: 0,
             reply_bytes: 0,
             value_bytes: 0,
             busy_keys: HashSet::default(),
+            has_hidden_keys: false,
         }
     }
 
@@ -151,11 +162,11 @@ impl Waiting {
     }
 
     pub(super) fn has_keys(&self) -> bool {
-        !self.busy_keys.is_empty()
+        self.has_hidden_keys || !self.busy_keys.is_empty()
     }
 
     pub(super) fn touches(&self, key: &[u8]) -> bool {
-        self.busy_keys.contains(&self.busy_keys.hasher().hash_one(key))
+        self.has_hidden_keys || self.busy_keys.contains(&self.busy_keys.hasher().hash_one(key))
     }
 
     /// Replaces the last reply, if it is finished.
@@ -186,7 +197,11 @@ impl Waiting {
         self.replies.get(at).is_some_and(|reply| {
             matches!(
                 reply.content,
-                Content::Call { .. } | Content::Calls(_) | Content::Executed { .. } | Content::Count { .. }
+                Content::Call { .. }
+                    | Content::Calls(_)
+                    | Content::Executed { .. }
+                    | Content::Batched { .. }
+                    | Content::Count { .. }
             )
         })
     }
@@ -229,6 +244,7 @@ impl Session {
 
     /// Starts the pending requests together with those of other connections. All replies must be settled next.
     pub(crate) async fn share_turn(&mut self) {
+        self.send_batch();
         self.waiting.turn.run_shared().await;
     }
 
@@ -237,6 +253,7 @@ impl Session {
         self.waiting.turn.run();
         let Some(Reply { content, run, is_hidden }) = self.waiting.replies.pop_front() else {
             self.waiting.turn.make_way();
+            self.waiting.has_hidden_keys = false;
             self.waiting.busy_keys.clear();
             self.waiting.busy_keys.shrink_to(KEYS_KEPT);
             return false;
@@ -249,10 +266,16 @@ impl Session {
             }
             Content::Call { pending, is_write } => {
                 let result = pending.wait(self.waiting.turn.mailbox()).await;
-                self.write(result, is_write);
+                match run.as_ref().filter(|run| has_met_collection(run.spec, &result)) {
+                    Some(run) => Box::pin(self.execute_instead(run.spec, &run.command)).await,
+                    None => self.write(result, is_write),
+                }
             }
             Content::Executed { pending, is_write } => {
-                let result = pending.await;
+                self.write_response(Response::only(pending.await), is_write)
+            }
+            Content::Batched { is_write } => {
+                let result = self.next_of_batch().await;
                 self.write_response(result, is_write);
             }
             Content::Calls(calls) => self.settle_calls(calls).await,

@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use slipring_model::EventClass;
 
-use super::{Entry, Header, Keyspace, MemberChange, Wait, name_of, own_record_name, page_name};
-use crate::{Cell, Change, KeyEvent};
+use super::{Entry, Header, Keyspace, MemberChange, State, Wait, name_of, own_record_name, page_name};
+use crate::{Cell, Change, KeyEvent, Kind};
 
 /// All effects of a transaction.
 #[derive(Debug, Default)]
@@ -36,23 +37,53 @@ pub struct KeyChange {
 }
 
 impl Keyspace<'_> {
+    /// Separates the changes of strings so far from later ones, so that a watch reports each of them.
+    pub fn end_command(&self) {
+        let State { keys, outcome, .. } = &mut *self.state.borrow_mut();
+        let is_string =
+            |entry: &Entry| entry.header.as_ref().is_none_or(|header| header.kind == Kind::String);
+        for (key, entry) in
+            keys.iter_mut().filter(|(_, entry)| entry.is_changed && !self.merges && is_string(entry))
+        {
+            let unchanged = Entry { header: entry.header.clone(), ..Entry::default() };
+            outcome.changes.push(std::mem::replace(entry, unchanged).into_change(key, false));
+        }
+    }
+
     /// Ends the transaction.
     #[must_use]
     pub fn finish(self) -> Outcome {
-        let state = self.state.into_inner();
-        let changes = state.keys.into_iter().filter(|(_, entry)| entry.is_changed).map(|(key, entry)| {
-            let name = name_of(&key);
-            let pages = entry.changed.into_iter().filter(|_| !self.merges);
-            let pages = pages.map(|(number, page)| (page_name(&name, number), page)).collect();
-            let Entry { header, members, is_cleared, added, .. } = entry;
-            KeyChange { name, header, pages, members, is_cleared, added }
-        });
-        let own = state.own_record.map(|value| KeyChange {
+        let State { keys, own_record, mut outcome, .. } = self.state.into_inner();
+        let has_replaced_expired =
+            |(key, entry): &(&Bytes, &Entry)| entry.is_changed && self.source.has_just_expired(&name_of(key));
+        if self.wants_events {
+            let expired = |(key, _): (&Bytes, _)| KeyEvent {
+                key: key.clone(),
+                class: EventClass::Expired,
+                name: "expired",
+            };
+            outcome.events.splice(..0, keys.iter().filter(has_replaced_expired).map(expired));
+        }
+        let changed = keys.into_iter().filter(|(_, entry)| entry.is_changed);
+        outcome.changes.extend(changed.map(|(key, entry)| entry.into_change(&key, self.merges)));
+        outcome.changes.extend(own_record.map(|value| KeyChange {
             name: own_record_name(),
             header: Some(Header { value, ..Header::default() }),
             ..KeyChange::default()
-        });
-        Outcome { changes: changes.chain(own).collect(), ..state.outcome }
+        }));
+        outcome
+    }
+}
+
+impl Entry {
+    fn into_change(self, key: &Bytes, merges: bool) -> KeyChange {
+        let (name, Self { header, changed, members, is_cleared, added, .. }) = (name_of(key), self);
+        let pages = changed
+            .into_iter()
+            .filter(|_| !merges)
+            .map(|(number, page)| (page_name(&name, number), page))
+            .collect();
+        KeyChange { name, header, pages, members, is_cleared, added }
     }
 }
 

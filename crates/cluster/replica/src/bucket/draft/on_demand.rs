@@ -48,12 +48,13 @@ impl Draft<'_> {
         if Mutant::HalfScript.is_planted() && outcome.changes.len() > 2 {
             outcome.changes.pop();
         }
-        let mark = self.mark();
+        let (mark, replaced) = (self.mark(), self.made.replaced.len());
         let stored = outcome.changes.iter().try_for_each(|change| self.change_key(change));
         if stored.is_ok() {
-            self.keep(mark)
+            self.keep(mark);
         } else {
-            self.undo(mark)
+            self.made.replaced.truncate(replaced);
+            self.undo(mark);
         }
         self.made.waits.append(&mut outcome.waits);
         stored.map(|()| true)
@@ -69,6 +70,7 @@ impl Draft<'_> {
                 None => continue,
             };
             has_cells = true;
+            self.made.replaced.extend(self.latest.get(name));
             self.edit(
                 name,
                 record.as_deref(),
@@ -79,6 +81,7 @@ impl Draft<'_> {
         let record = self.current(Position::of(&key.name), &key.name)?;
         let cell = decode(record.as_deref())?;
         let Some(change) = key.of_header(&cell) else { return Ok(()) };
+        self.made.replaced.extend(self.latest.get(&key.name).filter(|_| cell.kind() != Kind::String));
         let kind = key.header.as_ref().map_or(Kind::String, |header| header.kind);
         self.edit(
             &key.name,

@@ -2,11 +2,12 @@
 //!
 //! A request that names its members sees an index of only those. Any other sees the index in the summary of its key.
 
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use slipring_model::{Dot, Error, ErrorKind, Position, Timestamp, limits, record_name};
-use slipring_service::keyspace::{Header, Index, Indexer, KeyChange, Member, Outcome, Source};
+use slipring_model::{Dot, Error, Position, Timestamp, limits, record_name};
+use slipring_service::keyspace::{Header, Index, Indexer, KeyChange, Member, Outcome, Source, undeclared};
 use slipring_service::{Cell, Cells, Change, Context, Kind, Rules, Scope, value_of};
 
 use super::super::moves::Refusal;
@@ -41,6 +42,8 @@ pub struct Runner<'r> {
 struct Reader<'r> {
     /// By the names of the headers.
     keys: BTreeMap<&'r Bytes, (Option<Header>, Option<&'r Index>)>,
+    /// The headers with a value that has expired, and is not removed yet.
+    expired: Vec<&'r Bytes>,
     check_time: &'r dyn Fn() -> Result<(), Error>,
 }
 
@@ -91,8 +94,10 @@ pub fn execute_on_demand(
     };
     for key in &outcome.changes {
         for name in key.members.keys().map(|subkey| Bytes::from(record_name::of_cell(&key.name, subkey))) {
-            let record = record_beside(bucket, address.position, &name)?;
-            records.insert(name, Touched { record, difference: None });
+            if let Entry::Vacant(entry) = records.entry(name) {
+                let record = record_beside(bucket, address.position, entry.key())?;
+                entry.insert(Touched { record, difference: None });
+            }
         }
     }
     let stamp = partition.shared_stamp(bucket, &records, (address.wall_ms)().ok_or_else(too_late)?)?;
@@ -158,7 +163,7 @@ fn with_reader<R>(
     now_ms: u64,
     run: impl FnOnce(&Reader<'_>) -> Result<R, Error>,
 ) -> Result<R, Error> {
-    let mut keys = Vec::new();
+    let (mut keys, mut expired) = (Vec::new(), Vec::new());
     for (name, touched) in records.iter().filter(|(name, _)| !record_name::is_cell(name)) {
         let cell = decode(touched.record.as_deref())?;
         let header = value_of(&cell, now_ms, Some(rules)).map(|value| Header {
@@ -167,12 +172,13 @@ fn with_reader<R>(
             expires_at: value.expires_at,
             written_at_ms: cell.last_stamp().unix_ms(),
         });
+        expired.extend(Cells::new(&cell, now_ms).has_just_expired().then_some(name));
         let is_partial = header.is_some() && cell.kind() != Kind::String && !whole.contains(name);
         let named =
             is_partial.then(|| index_of_named(records, (name, &cell), indexer, now_ms)).transpose()?;
         keys.push((name, header, named));
     }
-    let mut reader = Reader { keys: BTreeMap::new(), check_time };
+    let mut reader = Reader { keys: BTreeMap::new(), expired, check_time };
     for (name, header, named) in &keys {
         let index = named.as_ref().or_else(|| partition.summaries.whole(name)?.index());
         let header = match (header.clone(), index) {
@@ -222,6 +228,10 @@ impl Source for Reader<'_> {
             .map_or(Ok(None), |index| index.page(header, number))
     }
 
+    fn has_just_expired(&self, name: &Bytes) -> bool {
+        self.expired.contains(&name)
+    }
+
     fn merges(&self) -> bool {
         true
     }
@@ -233,12 +243,6 @@ impl Source for Reader<'_> {
     fn check_time(&self) -> Result<(), Error> {
         (self.check_time)()
     }
-}
-
-fn undeclared() -> Error {
-    let message = "in a quorum bucket, a script or command may use only the keys that it declares; nothing was done: declare the \
-                   key, or create a bucket with `slipring bucket create NAME --preset strong`";
-    Error::new(ErrorKind::Invalid, message)
 }
 
 /// Turns the changes of keys into records.

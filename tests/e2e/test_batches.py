@@ -1,0 +1,136 @@
+"""Pipelines of commands for collections and scripts, and the nodes that run them."""
+
+import random
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+import strong
+from conftest import wait_until
+from operated import metric
+from test_merging import KEY, MERGING, create, is_for_quorum
+from test_types import comparable, is_comparable, together
+from test_watch import changes, events
+from typed_commands import KINDS, command
+from wire import OK, Wire, encoded, error_of
+
+
+@pytest.fixture(scope="module")
+def numbers(cluster):
+    return {"default": 0, "strong": strong.create(cluster, "batches")}
+
+
+def pipeline(wire, commands):
+    """Sends the commands in one piece."""
+
+    def text(words):
+        return b"*%d\r\n" % len(words) + b"".join(b"$%d\r\n%s\r\n" % (len(word), word) for word in map(encoded, words))
+
+    wire.socket.sendall(b"".join(map(text, commands)))
+    return [wire.read() for _ in commands]
+
+
+def random_pipeline(rng, redis, kinds, tag):
+    """Pairs of a command and the words that are sent for it."""
+    pairs = []
+    for _ in range(rng.choice([3, 20, 100])):
+        words = [tag + word if KEY.fullmatch(word) else word for word in command(rng, kinds, wrong=0.1)]
+        keys = redis.ask("COMMAND", "GETKEYS", *words)
+        is_tagged = isinstance(keys, list) and all(key.startswith(tag.encode()) for key in keys)
+        is_blocking = words[0].startswith("B") or "BLOCK" in words
+        plain = [word.removeprefix(tag) for word in words]
+        if is_tagged and not is_blocking and is_for_quorum(words) and is_comparable(plain):
+            script = ["EVAL", "return redis.pcall(unpack(ARGV))", len(keys), *keys, *words]
+            pairs.append((words, script if rng.random() < 0.2 else words))
+    return pairs
+
+
+@pytest.mark.parametrize("kind", ["default", "strong"])
+def test_random_pipelines_reply_as_redis_does(cluster, numbers, redis_7_4, kind):
+    ours, theirs = [Wire(node.redis_port, numbers[kind]) for node in cluster.nodes], Wire(redis_7_4)
+    for seed in range(8):
+        rng = random.Random(seed)
+        kinds = rng.choice([KINDS if kind == "strong" else MERGING, ["hash", "str"], ["zset", "set"]])
+        assert theirs.ask("FLUSHDB") == OK
+        for _ in range(12):
+            pairs = random_pipeline(rng, theirs, kinds, f"{{{seed}}}")
+            replies = [pipeline(wire, [sent for _, sent in pairs]) for wire in (rng.choice(ours), theirs)]
+            for at, ((words, _), got, expected) in enumerate(zip(pairs, *replies, strict=True)):
+                assert comparable(words, got) == comparable(words, expected), (seed, words, pairs[:at][-8:])
+
+
+@pytest.mark.parametrize("kind", ["default", "strong"])
+def test_command_over_a_limit_fails_alone(cluster, numbers, kind):
+    for node in cluster.nodes:
+        wire, key = Wire(node.redis_port, numbers[kind]), f"alone{node.index}"
+        add = ["HINCRBY", key, "n", 1]
+        large = ["EVAL", "redis.call('HINCRBY', KEYS[1], 'n', 100) return string.rep('x', 19 * 2^20)", 1, key]
+        replies = pipeline(wire, [add, add, large, add, ["HGET", key, "n"]])
+        assert "nothing was done" in error_of(replies.pop(2))
+        assert replies == [1, 2, 3, b"3"]
+
+
+def test_long_pipeline_keeps_its_order_in_few_entries(cluster, numbers):
+    for node in cluster.nodes:
+        wire, key = Wire(node.redis_port, numbers["strong"]), f"long{node.index}"
+        elements = [b"%05d" % number * 1000 for number in range(500)]
+        before = sum(metric(one, "shard_entries_total") for one in cluster.nodes)
+        assert pipeline(wire, [["RPUSH", key, element] for element in elements]) == list(range(1, 501))
+        assert pipeline(wire, [["LPOP", key]] * 500) == elements
+        assert sum(metric(one, "shard_entries_total") for one in cluster.nodes) - before < 500
+
+
+def test_watch_has_each_string_of_a_pipeline(cluster, numbers):
+    wire = Wire(cluster.nodes[0].redis_port, numbers["strong"])
+    with events(cluster.nodes[0], "batches/counted") as stream:
+        next(stream)
+        replies = pipeline(wire, [["EVAL", "return redis.call('INCR', KEYS[1])", 1, "counted"]] * 20)
+        assert [int(change["value"]) for change in changes(stream, 20)] == replies == list(range(1, 21))
+
+
+def test_followers_have_the_pages_of_many_writers(fresh):
+    number = strong.create(fresh, "pages")
+
+    def push(writer):
+        wire = Wire(fresh.nodes[writer % 3].redis_port, number)
+        return [reply for at in range(20) for reply in pipeline(wire, [["RPUSH", "l", f"{writer}:{at}"]] * 10)]
+
+    with ThreadPoolExecutor(12) as writers:
+        lengths = list(writers.map(push, range(12)))
+    expected = {at: f"{writer}:{n // 10}".encode() for writer in range(12) for n, at in enumerate(lengths[writer])}
+    leader = strong.leader(fresh, "pages")
+    leader.kill()
+    wire = Wire(next(node for node in fresh.nodes if node is not leader).redis_port, number)
+    wait_until("another node leads", lambda: wire.ask("LLEN", "l") == 2400)
+    assert wire.ask("LRANGE", "l", 0, -1) == [expected[at] for at in range(1, 2401)]
+
+
+def test_script_has_only_its_own_keys_beside_others(cluster):
+    wire = Wire(cluster.nodes[0].redis_port)
+    assert wire.ask("HSET", "{own}a", "f", 1, "g", 2) == 2
+    commands = [["HGET", "{own}a", "f"], ["EVAL", "return redis.call('HLEN', '{own}a')", 1, "{own}b"]]
+    first, second = pipeline(wire, commands)
+    assert first == b"1" and "declare the key" in error_of(second)
+    assert all("declare the key" in error_of(reply) for reply in together(wire, commands)[-1])
+
+
+def test_each_node_reads_its_own_copy(cluster):
+    number = create(cluster, "near", "--preset", "everywhere")
+    wires = [Wire(node.redis_port, number) for node in cluster.nodes]
+    assert pipeline(wires[0], [["HSET", "h", "f", 1], ["EXPIRE", "h", 1000], ["SET", "s", 1]]) == [1, 1, OK]
+    reads = [["TYPE", "s"], ["TTL", "s"], ["TYPE", "h"], ["HGET", "h", "f"], ["HLEN", "h"], ["EXPIRETIME", "h"]]
+    expected = [("+", "string"), -1, ("+", "hash"), b"1", 1, wires[0].ask("EXPIRETIME", "h")]
+    for node, wire in zip(cluster.nodes, wires, strict=True):
+        wait_until("the copy is there", lambda wire=wire: [wire.ask(*words) for words in reads] == expected)
+        before = metric(node, "requests_forwarded_total")
+        assert pipeline(wire, reads) == [wire.ask(*words) for words in reads] == expected
+        assert metric(node, "requests_forwarded_total") == before
+
+
+def test_expiries_of_strings_share_their_messages(cluster):
+    node, keys = cluster.nodes[0], [f"string{number}" for number in range(200)]
+    wire = Wire(node.redis_port)
+    assert pipeline(wire, [["SET", key, 1] for key in keys]) == [OK] * 200
+    before = metric(node, "requests_grouped_total")
+    assert pipeline(wire, [["EXPIRE", key, 1000] for key in keys]) == [1] * 200
+    assert metric(node, "requests_grouped_total") > before

@@ -5,6 +5,7 @@ import os
 import pathlib
 import random
 import re
+import resource
 import shutil
 import socket
 import subprocess
@@ -189,6 +190,11 @@ class Node:
         statm = pathlib.Path(f"/proc/{self.process.pid}/statm").read_text()
         return int(statm.split()[1]) * os.sysconf("SC_PAGE_SIZE")
 
+    def peak_bytes(self):
+        """The most resident memory since the start of the process."""
+        status = pathlib.Path(f"/proc/{self.process.pid}/status").read_text()
+        return int(re.search(r"VmHWM:\s*(\d+)", status)[1]) * 1024
+
 
 def keep_logs(folder):
     """Copies the logs of a cluster to the folder of the current module. A module that passes removes them."""
@@ -324,6 +330,15 @@ def fresh():
     cluster = Cluster(3)
     yield cluster
     cluster.close()
+
+
+@pytest.fixture(scope="module")
+def many_files():
+    """Lets the tests, and the nodes that they start afterwards, open as many files as the system allows."""
+    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
+    yield
+    resource.setrlimit(resource.RLIMIT_NOFILE, (soft, hard))
 
 
 @pytest.fixture(scope="module")

@@ -1,6 +1,7 @@
 """Strong buckets as tests use them."""
 
 import json
+import re
 
 import redis
 from redis.backoff import NoBackoff
@@ -46,3 +47,9 @@ def leader(cluster, name, shard=0):
         return next((node for node in running if node.peer == address), None)
 
     return wait_until("the shard has a leader", find)
+
+
+def elections(cluster):
+    """How often a node has begun to lead a shard."""
+    pages = [http(node, "GET", "/metrics")[1] for node in cluster.nodes]
+    return sum(int(re.search(rb"\nslipring_shard_elections_total (\d+)", page)[1]) for page in pages)

@@ -1,5 +1,6 @@
-"""Blocking commands on three nodes: the order of waiters, clients that vanish, and a leader that dies."""
+"""Blocking commands on three nodes: the order of waiters, clients that vanish, a node that stops, and a leader that dies."""
 
+import contextlib
 import time
 from concurrent.futures import ThreadPoolExecutor
 
@@ -8,6 +9,8 @@ import pytest
 import strong
 from conftest import wait_until
 from wire import NO_ARRAY, OK, Wire, error_of
+
+pytestmark = pytest.mark.usefixtures("many_files")
 
 
 @pytest.fixture(scope="module")
@@ -102,17 +105,59 @@ def test_each_entry_of_a_group_goes_to_one_consumer(connect):
     assert error_of(last.read()).startswith("NOGROUP")
 
 
-def test_clients_that_vanish_take_no_element(connect):
-    observers, waiters = [connect(node) for node in range(3)], [connect(node) for node in range(300)]
+def serve_half(connect, count):
+    """Blocks clients on all nodes, and closes every second one. Each of the others must get one element."""
+    observers, waiters = [connect(node) for node in range(3)], [connect(node) for node in range(count)]
+    half = count // 2
     for wire in waiters:
         wire.send("BLPOP", "k", 0)
-    wait_until("all wait", lambda: sum(map(blocked, observers)) == 300)
+    wait_until("all wait", lambda: sum(map(blocked, observers)) == count)
     for wire in waiters[::2]:
         wire.close()
-    wait_until("half have gone", lambda: sum(map(blocked, observers)) == 150)
-    observers[0].ask("RPUSH", "k", *range(200))
-    assert sorted(int(wire.read()[1]) for wire in waiters[1::2]) == list(range(150))
-    assert observers[1].ask("LLEN", "k") == 50
+    wait_until("half have gone", lambda: sum(map(blocked, observers)) == half)
+    # Single pushes wake one client each, and the last push wakes all others.
+    singles = half // 2
+    for element in range(singles):
+        assert observers[element % 3].ask("RPUSH", "k", element) > 0
+    assert observers[0].ask("RPUSH", "k", *range(singles, half + 50)) > 0
+    replies = [wire.read() for wire in waiters[1::2]]
+    assert [reply for reply in replies if not isinstance(reply, list)] == []
+    assert sorted(int(element) for _, element in replies) == list(range(half))
+    assert observers[1].ask("LRANGE", "k", 0, -1) == [b"%d" % element for element in range(half, half + 50)]
+    assert sum(map(blocked, observers)) == 0
+
+
+def test_clients_that_vanish_take_no_element(connect):
+    serve_half(connect, 300)
+
+
+def test_ten_thousand_clients_wait_and_half_vanish(ring, connect, record_property):
+    before, peaks = strong.elections(ring), [node.peak_bytes() for node in ring.nodes]
+    serve_half(connect, 10_000)
+    grown = max(node.peak_bytes() - peak for node, peak in zip(ring.nodes, peaks, strict=True))
+    record_property("figure", f"10,000 blocked clients on three nodes: a node grows by {grown >> 20} MiB at most")
+    assert strong.elections(ring) == before and grown < 256 * 2**20
+
+
+@pytest.mark.parametrize("role", ["leader", "follower"])
+def test_node_that_stops_ends_the_waits_of_its_clients(fresh, role):
+    number = strong.create(fresh, "jobs")
+    leader = strong.leader(fresh, "jobs")
+    stopped = leader if role == "leader" else next(node for node in fresh.nodes if node is not leader)
+    other = next(node for node in fresh.nodes if node not in (leader, stopped))
+    connect = lambda node: Wire(fresh.nodes[node].redis_port, number)
+    commands = ["BLPOP k 0", "BLMOVE k taken LEFT LEFT 0", "BZPOPMIN z 3600", "XREAD BLOCK 0 STREAMS s $"]
+    waiters = [block(connect, stopped.index, *words.split()) for words in commands]
+    survivor = block(connect, other.index, "BLPOP", "k", 0)
+    assert stopped.terminate() == 0
+    for wire in waiters:
+        with contextlib.suppress(ConnectionError):
+            assert error_of(wire.read())
+        with pytest.raises(ConnectionError):
+            wire.read()
+    writer = connect(other.index)
+    assert [writer.ask("RPUSH", "k", "a", "b"), survivor.read()] == [2, [b"k", b"a"]]
+    assert [writer.ask("LRANGE", "k", 0, -1), writer.ask("EXISTS", "taken")] == [[b"b"], 0]
 
 
 def test_no_acknowledged_job_is_lost_with_the_leader(fresh):

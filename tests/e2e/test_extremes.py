@@ -1,7 +1,6 @@
 """More than a node can do, and input at the limits: other clients are served, memory is bounded, and no acknowledged write is lost."""
 
 import contextlib
-import resource
 import signal
 import socket
 import subprocess
@@ -22,13 +21,7 @@ SOON = 30
 VALUE_BYTES_MAX = 16 * 1024 * 1024
 MEMORY = 64 * 1024 * 1024
 
-
-@pytest.fixture(scope="module", autouse=True)
-def many_files():
-    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
-    yield
-    resource.setrlimit(resource.RLIMIT_NOFILE, (soft, hard))
+pytestmark = pytest.mark.usefixtures("many_files")
 
 
 class Writer(threading.Thread):

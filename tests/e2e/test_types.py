@@ -249,6 +249,33 @@ def test_members_of_a_megabyte_work_and_replies_have_a_limit(client):
     ]
 
 
+def test_set_beyond_the_reply_limit_is_read_in_parts(record_property):
+    # Each member takes 14 bytes of a reply, so all take a little more than 18 MiB.
+    size, step = 1_350_000, 50_000
+    cluster = Cluster(3, ("--request-timeout-ms", "60000"))
+    try:
+        number = strong.create(cluster, "huge")
+        wires = [Wire(node.redis_port, number) for node in cluster.nodes]
+        elections = strong.elections(cluster)
+        for first in range(0, size, step):
+            assert wires[0].ask("SADD", "s", *(b"%08d" % member for member in range(first, first + step))) == step
+        peaks = [node.peak_bytes() for node in cluster.nodes]
+        for wire in wires * 5:
+            assert "the reply has more than 18 MiB; nothing was done" in error_of(wire.ask("SMEMBERS", "s"))
+        grown = max(node.peak_bytes() - peak for node, peak in zip(cluster.nodes, peaks, strict=True))
+        record_property("figure", f"15 refused SMEMBERS raise the peak memory of a node by {grown >> 20} MiB at most")
+        assert grown < 128 * 2**20
+        cursor, members = None, []
+        while cursor != b"0":
+            cursor, part = wires[1].ask("SSCAN", "s", cursor or 0, "COUNT", step)
+            members += map(int, part)
+        assert sorted(members) == list(range(size))
+        assert [wires[2].ask("SCARD", "s"), wires[2].ask("SADD", "s", "more")] == [size, 1]
+        assert strong.elections(cluster) == elections
+    finally:
+        cluster.close()
+
+
 def test_hash_goes_with_its_last_field(client):
     client.ask("HSET", "h", "a", 1, "b", 2)
     assert client.ask("HPEXPIRE", "h", 50, "FIELDS", 1, "a") == [1]

@@ -8,7 +8,7 @@ import time
 import pytest
 
 import strong
-from conftest import Cluster, http, slipring, wait_until
+from conftest import SOON, Cluster, http, slipring, wait_until
 from cutting import CuttableCluster, host
 from test_types import comparable, is_comparable, run, together
 from typed_commands import KINDS, command
@@ -194,6 +194,46 @@ def test_cache_evicts_whole_keys(alone):
     sizes = [wire.ask("HLEN", key) for key in range(400)]
     assert set(sizes) == {0, 20}
     assert [wire.ask("EXISTS", key) for key in range(400)] == [size // 20 for size in sizes]
+
+
+@pytest.mark.parametrize("replicas", [2, 3])
+def test_replica_serves_no_part_of_an_evicted_key(fresh, replicas):
+    """Each write adds five fields. A reply may lack the writes before an eviction, but no later one and no part of one."""
+    number = create(fresh, "small", "--preset", "cache", "--set", "max_bytes=1MiB", "--set", f"replicas={replicas}")
+    wires, rng = [Wire(node.redis_port, number) for node in fresh.nodes], random.Random(replicas)
+    written, lacking = dict.fromkeys(range(60), 0), set()
+
+    def is_current(wire, key):
+        count = written[key]
+        listed = sorted(map(int, ask_until_done(wire, "HKEYS", key)))
+        values = ask_until_done(wire, "HMGET", key, *range(count + 1))
+        replies = [listed, [field for field, value in enumerate(values) if value != NO_STRING]]
+        for fields in replies:
+            first = min(fields, default=0)
+            assert fields == list(range(first, first + len(fields))) and first % 5 == len(fields) % 5 == 0, key
+            lacking.add("earlier" if first else "none" if fields else "all")
+        return all(fields[-1] == count - 1 for fields in replies if fields)
+
+    def check(key):
+        for wire in wires:
+            # One replica acknowledges a write, so the others may have it later.
+            wait_until("the reply has the last write", lambda wire=wire: is_current(wire, key), timeout=SOON)
+
+    def work(turns):
+        for key in rng.choices(list(written), k=turns):
+            pairs = [word for field in range(5) for word in (written[key] + field, "x" * 1500)]
+            assert ask_until_done(rng.choice(wires), "HSET", key, *pairs) == 5
+            written[key] += 5
+            check(rng.choice(list(written)))
+
+    work(600)
+    # Other replicas now run the commands of this node, with the keys that they have kept.
+    assert fresh.nodes[2].terminate() == 0
+    wires.pop()
+    work(200)
+    for key in written:
+        check(key)
+    assert lacking == {"none", "earlier", "all"}
 
 
 def test_long_members_work_and_move_with_their_key(cluster):

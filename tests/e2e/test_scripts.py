@@ -1,10 +1,11 @@
 """Scripts and functions in a strong bucket: beside Redis 7.4, under the rules of users, and at their limits."""
 
+import json
+
 import pytest
 
 import strong
 from conftest import http, wait_until
-from operated import metric
 from wire import NO_STRING, OK, Wire, error_of
 
 LIBRARY = """#!lua name=counters
@@ -96,10 +97,6 @@ def test_message_of_a_script_follows_its_commit(ring, wires):
     assert [listener.read(), wires[2].ask("GET", "k")] == [[b"message", b"news", b"set"], b"v"]
 
 
-def elections(ring):
-    return sum(metric(node, "shard_elections_total") for node in ring.nodes)
-
-
 def test_script_over_a_limit_has_no_effect_and_keeps_the_lead(ring, wires):
     endless = [
         ("while true do pcall(function() while true do end end) end", "stopped after"),
@@ -107,12 +104,12 @@ def test_script_over_a_limit_has_no_effect_and_keeps_the_lead(ring, wires):
         ("local all = {} while true do all[#all + 1] = string.rep('x', 2^20) .. #all end", "the script"),
         ("while true do redis.call('RPUSH', 'l', string.rep('x', 2^20)) end", "more than 20 MiB"),
     ]
-    before = elections(ring)
+    before = strong.elections(ring)
     for wire, (script, reason) in zip([*wires, wires[0]], endless, strict=True):
         error = error_of(wire.ask("EVAL", "redis.call('SET', 'k', 'half') " + script, 0))
         assert reason in error and "nothing was done" in error
     assert error_of(wires[0].ask("EVAL", b"\x1bLuaQ\x00\x01\x04\x08\x04\x08\x00", 0)).startswith("ERR Error compiling")
-    assert [wires[1].ask("DBSIZE"), elections(ring)] == [0, before]
+    assert [wires[1].ask("DBSIZE"), strong.elections(ring)] == [0, before]
 
 
 def test_each_command_of_a_script_needs_its_permission(ring, number, wires):
@@ -142,3 +139,40 @@ def test_each_command_of_a_script_needs_its_permission(ring, number, wires):
     status, body, _ = http(ring.nodes[0], "POST", "/v1/services/redis%20commands/scripts/k", data=b"{}")
     assert status == 400 and b"runs no service of that name" in body
     assert wires[0].ask("ACL", "DELUSER", "app") == 1
+
+
+@pytest.mark.parametrize("bucket", ["scripts", "default"])
+def test_script_stays_within_the_prefix_of_its_token(ring, number, wires, bucket):
+    database, other = (number, 0) if bucket == "scripts" else (0, number)
+    admin = Wire(ring.nodes[0].redis_port, database)
+    assert admin.ask("ACL", "SETUSER", "robot", "on", "~*", "+@all") == OK
+    own, foreign = "app:{t}", "private:{t}"
+    assert admin.ask("SADD", foreign, "secret") == 1
+    library = "#!lua name=any\nredis.register_function('any', function(_, words) return redis.call(unpack(words)) end)"
+    assert wires[0].ask("FUNCTION", "LOAD", "REPLACE", library) == b"any"
+    limits = json.dumps({"prefix": "app:", "bucket": bucket}).encode()
+    token = json.loads(http(ring.nodes[0], "POST", "/v1/users/robot/tokens", data=limits)[1])["token"]
+    script = "return redis.call(unpack(ARGV))"
+    runs = [["EVAL", script]] + [["FCALL", "any"]] * (bucket == "scripts")
+    reaching = f"""SMEMBERS {foreign}; EXISTS {foreign}; DUMP {foreign}; DEL {foreign}; SADD {foreign} m; SUNION {own} {foreign}
+        SUNIONSTORE {own} {foreign}; SMOVE {own} {foreign} m; COPY {foreign} {own} REPLACE; RENAME {own} {foreign}
+        ZUNION 1 {foreign}; SINTERCARD 1 {foreign}; SORT {own} ALPHA STORE {foreign}
+        OBJECT ENCODING {foreign}; MEMORY USAGE {foreign}"""
+    for node in ring.nodes:
+        wire = Wire(node.redis_port, database)
+        wait_until("the node knows the token", lambda wire=wire: wire.ask("AUTH", "robot", token) == OK)
+        for run in runs:
+            assert wire.ask(*run, 1, own, "SADD", own, "m") in (0, 1)
+            assert error_of(wire.ask(*run, 2, own, foreign, "SMEMBERS", foreign)).startswith("NOPERM")
+            for line in reaching.replace("\n", ";").split(";"):
+                assert "ACL" in error_of(wire.ask(*run, 1, own, *line.split())), line
+            for words in (["SORT", own, "BY", "nosort", "GET", "private:*"], ["FLUSHDB"]):
+                assert error_of(wire.ask(*run, 1, own, *words)), words
+            for words in [["KEYS", "*"], ["SCAN", 0, "COUNT", 1000], *[["RANDOMKEY"]] * 20]:
+                assert "private" not in str(wire.ask(*run, 1, own, *words)), words
+        checks = "return {redis.acl_check_cmd('get', ARGV[1]), redis.acl_check_cmd('get', ARGV[2])}"
+        assert wire.ask("EVAL", checks, 1, own, own, foreign) == [1, NO_STRING]
+        refusals = [wire.ask("SELECT", other), wire.ask("EVAL", script, 1, own, "SADD", own, "m")]
+        assert any(error_of(reply).startswith("NOPERM") for reply in refusals)
+    assert [admin.ask("SMEMBERS", own), admin.ask("SMEMBERS", foreign)] == [[b"m"], [b"secret"]]
+    assert admin.ask("ACL", "DELUSER", "robot") == 1

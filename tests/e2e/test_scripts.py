@@ -82,6 +82,27 @@ def test_scripts_and_functions_reply_as_in_redis(ring, number, redis_7_4, protoc
         assert target.ask("FCALL", "add", 1, "h", "f") == 3
 
 
+def saved_forms(text):
+    """A source file as editors and systems save it."""
+    forms = [text.replace("\n", end) for end in ("\n", "\r\n", "\r", " \t\n", "\n\n")]
+    forms += [text.rstrip(), "\n" + text, text + "\x1a", text.replace(" ", "\xa0"), text.replace("\n", "\r\n", 1)]
+    return [form.encode() for form in forms] + [text.encode(code) for code in ("utf-8-sig", "utf-16", "cp1252")]
+
+
+def test_files_of_any_editor_are_read_as_in_redis(wires, redis_7_4):
+    body = "-- Café\nreturn {'é', [[two\nlines]], select(2, pcall(function() error('here') end))}\n"
+    library = f"#!lua name=saved\nredis.register_function('saved', function()\n{body}end)\n"
+    commands = []
+    for source in saved_forms(body) + saved_forms("#!lua flags=no-writes\n" + body):
+        commands += [["SCRIPT", "LOAD", source], ["EVAL", source, 0]]
+    for source in saved_forms(library):
+        commands += [["FUNCTION", "FLUSH"], ["FUNCTION", "LOAD", source], ["FUNCTION", "LIST", "WITHCODE"]]
+        commands += [["FCALL", "saved", 0]]
+    theirs = Wire(redis_7_4)
+    replies = [(words, wires[0].ask(*words), theirs.ask(*words)) for words in commands]
+    assert [one for one in replies if one[1] != one[2]] == []
+
+
 def test_function_of_one_node_runs_on_all(wires):
     for step, wire in enumerate(wires):
         assert wire.ask("FUNCTION", "LOAD", "REPLACE", LIBRARY.replace(", 1)", f", {step})")) == b"counters"

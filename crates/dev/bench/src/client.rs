@@ -55,6 +55,21 @@ impl Client {
         Ok(String::from_utf8_lossy(&self.text).into_owned())
     }
 
+    /// Runs commands in one pipeline, and drops their replies. Spaces separate the arguments of a line.
+    pub(crate) fn run_lines(&mut self, lines: impl IntoIterator<Item = String>) -> Result<()> {
+        let mut batch = Vec::new();
+        let count = lines.into_iter().map(|line| add(&mut batch, &Vec::from_iter(line.split(' ')))).count();
+        self.send(&batch)?;
+        (0..count).try_for_each(|_| self.reply().map(drop))
+    }
+
+    /// The number after `prefix` in a line of `INFO`. It is 0 if no line has that prefix.
+    pub(crate) fn counter(&mut self, section: &str, prefix: &str) -> Result<usize> {
+        let text = self.text(&["INFO", section])?;
+        let number = text.lines().find_map(|line| line.strip_prefix(prefix)?.split(',').next());
+        Ok(number.map_or(Ok(0), str::parse)?)
+    }
+
     pub(crate) fn send(&mut self, batch: &[u8]) -> Result<()> {
         Ok(self.stream.get_mut().write_all(batch)?)
     }

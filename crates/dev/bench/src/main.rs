@@ -33,6 +33,7 @@ mod space;
 mod speed;
 mod strong;
 mod training;
+mod types;
 
 use anyhow::Result;
 use clap::Parser;
@@ -61,6 +62,8 @@ enum Task {
     },
     /// Compare strong buckets with etcd, Redis and NATS JetStream, and measure idle shards and memory. Installs missing servers.
     BenchStrong(strong::Options),
+    /// Compare collections, scripts and BullMQ with Valkey, and measure very large keys. Installs missing programs.
+    BenchTypes(types::Options),
     /// Start nodes on this machine and leave them running until Ctrl-C.
     Cluster {
         /// The number of nodes.
@@ -83,6 +86,7 @@ fn main() -> Result<()> {
         Task::BenchNames(options) => names::run(&options),
         Task::BenchScaling { nodes } => scaling::run(nodes),
         Task::BenchStrong(options) => strong::run(&options),
+        Task::BenchTypes(options) => types::run(&options),
         Task::Cluster { nodes } => cluster::run(nodes),
         Task::Train { binary } => training::run(&binary),
     }

@@ -38,8 +38,12 @@ pub(crate) enum Setup {
     Memory,
     /// One process in memory that removes keys when [`CACHE_BYTES`] are full.
     SmallCache,
+    /// One process in memory. Slipring uses the bucket `cache` of every cluster.
+    Cache,
     /// One process, on disk. A crash of the machine may lose the last second.
     Disk,
+    /// One process, on disk. Answered writes survive a loss of power. Slipring has a strong bucket `default`.
+    SyncedDisk,
     /// Three processes with a copy each, in memory. Two have a write before its answer.
     CopiesInMemory,
     /// The same on disk.
@@ -131,6 +135,10 @@ impl<'p> Server<'p> {
         let began = Instant::now();
         self.endpoint = self.peer.start(self.folder.path(), &mut self.processes)?;
         Ok(began.elapsed().as_secs_f64())
+    }
+
+    pub(crate) fn folder(&self) -> &Path {
+        self.folder.path()
     }
 
     /// The space of all files on the disk.

@@ -30,6 +30,14 @@ impl Scale {
         Box::new(Slipring { setup, surface, program: vec![self.binary.clone()] })
     }
 
+    /// Slipring on its Redis port, for a table that has it more than once.
+    pub(crate) fn named(&self, name: &'static str, setup: Setup) -> Box<dyn Peer> {
+        Box::new(Renamed(
+            name,
+            Slipring { setup, surface: Surface::Redis, program: vec![self.binary.clone()] },
+        ))
+    }
+
     /// Redis, Slipring, and its package if there is one.
     pub(crate) fn with_package(&self, setup: Setup) -> Vec<Box<dyn Peer>> {
         let mut peers = self.with_redis(setup);

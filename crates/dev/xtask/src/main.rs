@@ -126,6 +126,8 @@ enum Task {
     BenchScaling(Passed),
     /// Compare strong buckets with etcd, Redis and NATS JetStream.
     BenchStrong(Passed),
+    /// Compare collections, scripts and BullMQ with Valkey, and measure very large keys.
+    BenchTypes(Passed),
     /// Start nodes on this machine and leave them running until Ctrl-C.
     Cluster(Passed),
     /// Package a release: an archive with the binary, its manual and its service, a list of libraries, and checksums.
@@ -163,6 +165,7 @@ fn main() -> ExitCode {
         Task::BenchNames(passed) => bench("bench-names", &passed),
         Task::BenchScaling(passed) => bench("bench-scaling", &passed),
         Task::BenchStrong(passed) => bench("bench-strong", &passed),
+        Task::BenchTypes(passed) => bench("bench-types", &passed),
         Task::Cluster(passed) => bench("cluster", &passed),
         Task::Package { binary } => package::run(binary).map(drop),
     };

@@ -24,7 +24,7 @@ const MODULES: &[(&str, &str)] = &[
     ),
     (
         "bench",
-        "binary cluster document processes protobuf grpc+protocol load sample client nats nodes peer scale comparison goals speed space security overload applications parts plot+report compare hit_rates instructions moving scaling strong training distance names",
+        "binary cluster document processes protobuf grpc+protocol load sample client nats nodes peer scale comparison goals speed space security overload applications parts plot+report compare hit_rates instructions moving scaling strong training distance names types",
     ),
     ("clients", "clients load quotas"),
     ("features", ""),

@@ -250,6 +250,11 @@ pub fn go() -> Result<()> {
     packages(GO)
 }
 
+/// Installs Node.js if it is missing.
+pub fn node() -> Result<()> {
+    packages(NODE)
+}
+
 /// Installs Go and Node.js if they are missing.
 pub fn clients() -> Result<()> {
     packages(&[GO, NODE].concat())

@@ -35,7 +35,7 @@ impl Redis {
         std::fs::create_dir_all(&folder)?;
         let mut command = Command::new(&self.program);
         command.args(["--port", &port.to_string(), "--bind", "127.0.0.1", "--save", "", "--dir"]).arg(folder);
-        let is_synced = matches!(self.setup, Setup::Strong { .. });
+        let is_synced = matches!(self.setup, Setup::SyncedDisk | Setup::Strong { .. });
         let is_durable = is_synced || matches!(self.setup, Setup::Disk | Setup::CopiesOnDisk | Setup::Shards);
         let durability = if is_durable { "yes" } else { "no" };
         let sync = if is_synced { "always" } else { "everysec" };

@@ -57,6 +57,10 @@ impl Slipring {
         match self.setup {
             // The bucket `default` of every cluster.
             Setup::Disk | Setup::CopiesOnDisk => Ok(0),
+            Setup::SyncedDisk => {
+                wait_until(|| nodes::has_all_voters(first(nodes)?, "default", 1, 1)).map(|()| 0)
+            }
+            Setup::Cache => Ok(1),
             Setup::SmallCache => self.create(nodes, "cache", &[&format!("max_bytes={CACHE_BYTES}")]),
             Setup::Memory | Setup::CopiesInMemory => {
                 self.create(nodes, "durable", &["engine=memory", "durability=none"])
@@ -99,9 +103,15 @@ impl Peer for Slipring {
     }
 
     fn start(&self, folder: &Path, processes: &mut Processes) -> Result<Endpoint> {
-        let is_single = matches!(self.setup, Setup::Memory | Setup::SmallCache | Setup::Disk);
-        let count = if is_single { 1 } else { 3 };
-        let nodes = nodes::start_cluster(&self.program, folder, count, processes)?;
+        let nodes = match self.setup {
+            Setup::SyncedDisk => {
+                vec![nodes::start_with(&self.program, folder, 1, &["--default-preset", "strong"], processes)?]
+            }
+            Setup::Memory | Setup::SmallCache | Setup::Cache | Setup::Disk => {
+                nodes::start_cluster(&self.program, folder, 1, processes)?
+            }
+            _ => nodes::start_cluster(&self.program, folder, 3, processes)?,
+        };
         let (first, database) = (first(&nodes)?, self.prepare(&nodes)?);
         let http = || nodes.iter().map(|node| nodes::port(&node.http)).collect::<Result<_>>();
         let endpoint = |protocol, ports| Endpoint { hosts: Vec::new(), protocol, ports, slots: None };

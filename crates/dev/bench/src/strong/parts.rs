@@ -7,7 +7,7 @@ use anyhow::Result;
 use super::queues;
 use crate::comparison::{Comparison, Round};
 use crate::load::{Clients, Length, Load};
-use crate::peer::{Etcd, Nats, Peer, Renamed, Server, Setup, Slipring, Surface};
+use crate::peer::{Etcd, Nats, Server, Setup, Surface};
 use crate::protocol::Operation;
 use crate::scale::Scale;
 use crate::speed::{COMPACTED_AFTER, fill};
@@ -31,10 +31,6 @@ pub(super) fn all(scale: &Scale) -> Vec<Comparison> {
     vec![etcd(scale), redis(scale), queues(scale), idle(scale), memory(scale)]
 }
 
-fn named(name: &'static str, scale: &Scale, setup: Setup) -> Box<dyn Peer> {
-    Box::new(Renamed(name, Slipring { setup, surface: Surface::Redis, program: vec![scale.binary.clone()] }))
-}
-
 fn etcd(scale: &Scale) -> Comparison {
     let load = |operation| Load { operation, pipeline: 1, length: Length::For(scale.time) };
     let (loads, keys) = ([Operation::Get, Operation::Set].map(load), scale.keys / 100);
@@ -46,7 +42,7 @@ fn etcd(scale: &Scale) -> Comparison {
         peers: vec![
             Box::<Etcd>::default(),
             scale.slipring(STRONG, Surface::Grpc),
-            named("Slipring (Redis port)", scale, STRONG),
+            scale.named("Slipring (Redis port)", STRONG),
         ],
         rounds: scale.rounds,
         work: Box::new(move |server| send(server, keys, &loads)),
@@ -97,8 +93,8 @@ fn idle(scale: &Scale) -> Comparison {
         title: "Three nodes without clients. The figures cover whole processes",
         loads: Vec::new(),
         peers: vec![
-            named("Slipring (quorum bucket)", scale, Setup::Synced),
-            named("Slipring (64 shards)", scale, Setup::Strong { shards: 64 }),
+            scale.named("Slipring (quorum bucket)", Setup::Synced),
+            scale.named("Slipring (64 shards)", Setup::Strong { shards: 64 }),
         ],
         rounds: scale.rounds,
         work: Box::new(move |server| rest(server, time)),
@@ -112,8 +108,8 @@ fn memory(scale: &Scale) -> Comparison {
         title: "Resident memory of three nodes after one synced write of each key. The figure per key is the growth since the start",
         loads: Vec::new(),
         peers: vec![
-            named("Slipring (quorum bucket)", scale, Setup::Synced),
-            named("Slipring (strong bucket)", scale, STRONG),
+            scale.named("Slipring (quorum bucket)", Setup::Synced),
+            scale.named("Slipring (strong bucket)", STRONG),
         ],
         rounds: scale.rounds,
         work: Box::new(move |server| hold(server, keys)),

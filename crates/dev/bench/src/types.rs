@@ -1,0 +1,132 @@
+//! Collections and scripts on one node: against Valkey, and with very large keys.
+
+mod bullmq;
+mod commands;
+mod generator;
+mod kinds;
+mod large;
+mod memory;
+mod tables;
+mod waits;
+
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+
+use anyhow::{Result, bail};
+use clap::{Args, ValueEnum};
+use indicatif::{ProgressBar, ProgressStyle};
+
+use crate::binary::binary;
+use crate::comparison::{Comparison, Results};
+use crate::document::Section;
+use crate::scale::Scale;
+
+/// The shortest load and the fewest members of a run for the manual.
+const SECONDS: u64 = 10;
+const MEMBERS: u32 = 1_000_000;
+
+/// The options of `cargo xtask bench-types`.
+#[derive(Args)]
+pub(crate) struct Options {
+    /// Measure only this part. May be repeated.
+    #[arg(long, value_name = "PART")]
+    only: Vec<Part>,
+    /// The number of rounds. Each starts all systems again.
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=1000))]
+    rounds: u32,
+    /// The seconds of each load. Loads on large keys take a fifth of them, and at least one.
+    #[arg(long, default_value_t = SECONDS, value_parser = clap::value_parser!(u64).range(1..=3600))]
+    seconds: u64,
+    /// The members of a large key. The part `memory` has a fifth as many hashes.
+    #[arg(long, default_value_t = MEMBERS, value_parser = clap::value_parser!(u32).range(10_000..=100_000_000))]
+    members: u32,
+    /// Measure this binary of Slipring, and build none.
+    #[arg(long, value_name = "FILE")]
+    binary: Option<PathBuf>,
+    /// Write the results of each part to docs/reference when that part ends.
+    #[arg(long)]
+    write: bool,
+}
+
+#[derive(Clone, Copy, ValueEnum)]
+enum Part {
+    Commands,
+    Memory,
+    Large,
+    Bullmq,
+}
+
+/// Runs the parts and prints their tables.
+pub(crate) fn run(options: &Options) -> Result<()> {
+    let &Options { rounds, seconds, members, .. } = options;
+    if options.write && (seconds < SECONDS || members < MEMBERS) {
+        bail!(
+            "the goals are for loads of {SECONDS} s and {MEMBERS} members; raise --seconds and --members, or omit --write"
+        );
+    }
+    let (binary, time) = (binary(options.binary.as_ref())?, Duration::from_secs(seconds));
+    let scale = Scale { rounds, time, keys: members, binary, package: None };
+    let processors = std::thread::available_parallelism()?;
+    for part in if options.only.is_empty() { Part::value_variants() } else { &options.only } {
+        let began = Instant::now();
+        let tables = part.measure(&scale)?;
+        let (took, plural) = (began.elapsed().as_secs(), if rounds == 1 { "" } else { "s" });
+        let text =
+            format!("{processors} processors, {rounds} round{plural}. The part took {took} s.\n{tables}");
+        println!("{text}");
+        if options.write {
+            part.section().write(&text)?;
+        }
+    }
+    Ok(())
+}
+
+impl Part {
+    /// Returns the tables of the part, in Markdown.
+    fn measure(self, scale: &Scale) -> Result<String> {
+        Ok(match self {
+            Self::Commands => tables::loads(&compare(commands::all(scale))?),
+            Self::Memory => tables::memory(&compare(vec![memory::compare(scale)])?),
+            Self::Large => {
+                let results = compare(large::all(scale))?;
+                tables::loads(&results) + &tables::waits(&results)
+            }
+            Self::Bullmq => tables::loads(&compare(vec![bullmq::compare(scale)?])?),
+        })
+    }
+
+    fn section(self) -> Section {
+        let begin = match self {
+            Self::Commands => "<!-- written by cargo xtask bench-types --only commands --write -->\n",
+            Self::Memory => "<!-- written by cargo xtask bench-types --only memory --write -->\n",
+            Self::Large => "<!-- written by cargo xtask bench-types --only large --write -->\n",
+            Self::Bullmq => "<!-- written by cargo xtask bench-types --only bullmq --write -->\n",
+        };
+        Section { document: "docs/reference/benchmarks.md", begin }
+    }
+}
+
+/// Fails if a system is missing, because each ratio needs both sides.
+fn compare(comparisons: Vec<Comparison>) -> Result<Vec<Results>> {
+    let style = ProgressStyle::with_template("{elapsed_precise} {bar:30} {pos}/{len} {msg}")?;
+    let progress = ProgressBar::new(comparisons.iter().map(Comparison::steps).sum()).with_style(style);
+    let run = |comparison: Comparison| match comparison.run(&progress)? {
+        results if results.notes.is_empty() => Ok(results),
+        results => bail!(results.notes.join("; ")),
+    };
+    let results = comparisons.into_iter().map(run).collect();
+    progress.finish_and_clear();
+    results
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn manual_has_a_section_for_each_part() {
+        for part in Part::value_variants() {
+            part.section().read().expect("a long run can write its results");
+        }
+    }
+}

@@ -1,5 +1,7 @@
 //! The types of large keys, with the commands that fill and use them. Each key has the name of its type.
 
+use std::iter::once;
+
 use anyhow::Result;
 
 use crate::client::Client;
@@ -58,9 +60,10 @@ impl Kind {
         for first in (0..members).step_by(BATCH as usize) {
             let numbers = first..members.min(first + BATCH);
             let batch = numbers.map(|number| member.replace('#', &format!("{number:012}")));
-            // All arguments of `XADD` belong to one entry.
+            // `XADD` adds one entry. A transaction needs only one sync for all of them.
             if self.key == STREAM.key {
-                client.run_lines(batch.map(|member| format!("{command}{member}")))?;
+                let adds = batch.map(|member| format!("{command}{member}"));
+                client.run_lines(once("MULTI".to_owned()).chain(adds).chain(once("EXEC".to_owned())))?;
             } else {
                 client.run_lines([format!("{command}{}", batch.collect::<String>())])?;
             }

@@ -1,18 +1,20 @@
-"""Events of collections in quorum buckets and caches, beside Redis 7.4."""
+"""Events of collections in each kind of bucket, beside Redis 7.4."""
 
 import itertools
 import random
+import time
 from collections import defaultdict
 
 import pytest
 
+import strong
 from test_key_events import select
 from test_merging import KEY, MERGING, is_for_quorum
 from test_types import is_comparable, together
 from typed_commands import command
 from wire import OK, Wire
 
-SELECTION = "KA"
+WRITES = ["HSET k f 1", "HINCRBY k f 1", "SADD k m", "ZADD k 1 m", "PFADD k m", "SET k 1"]
 TAGS = itertools.count()
 
 
@@ -39,12 +41,14 @@ class Side:
         return dict(events)
 
 
-@pytest.fixture(params=[0, 1], ids=["default", "cache"])
+@pytest.fixture(params=["default", "cache", "strong"])
 def sides(request, cluster, redis_7_4):
-    select(cluster, SELECTION)
+    select(cluster, "KAn")
+    known = strong.bucket(cluster.nodes[0], request.param)
+    database = known["number"] if known else strong.create(cluster, request.param)
     tag = f"{{{next(TAGS)}}}"
-    both = Side([node.redis_port for node in cluster.nodes], request.param, tag), Side([redis_7_4], 0, tag)
-    assert both[1].wire.ask("CONFIG", "SET", "notify-keyspace-events", SELECTION) == OK
+    both = Side([node.redis_port for node in cluster.nodes], database, tag), Side([redis_7_4], 0, tag)
+    assert both[1].wire.ask("CONFIG", "SET", "notify-keyspace-events", "KAn") == OK
     return both
 
 
@@ -64,3 +68,18 @@ def test_random_commands_have_the_events_of_redis(sides, form):
         assert found == expected, words
         names.update(*expected.values())
     assert len(names) > 15
+
+
+@pytest.mark.parametrize("form", ["alone", "script", "transaction"])
+def test_write_over_an_expired_key_reports_the_expiry(sides, form):
+    tag = sides[0].tag
+    cases = {f"{old}, {new}": (old, new) for old in WRITES[1:] for new in WRITES}
+    named = lambda text, key: [tag + key if word == "k" else word for word in text.split()]
+    for side in sides:
+        for key, (old, new) in cases.items():
+            side.wire.ask(*named(old, key))
+            assert side.wire.ask("PEXPIRE", tag + key, 20) == 1
+            time.sleep(0.03)
+            side.run(named(new, key), [tag + key], form)
+    found, expected = (side.events() for side in sides)
+    assert found == expected and all("expired" in expected[key] for key in cases)

@@ -34,6 +34,8 @@ x = 1
 return nosuch
 return +
 return {redis.acl_check_cmd('get', 'k'), redis.sha1hex('')}
+return loadstring("local function f()\nfor x in string.gmatch('a', '[') do end\nend\nf()", '=chunk')()
+return {big_number = 'a\r\nb'}
 """.strip().splitlines()
 
 

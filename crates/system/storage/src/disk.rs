@@ -55,6 +55,9 @@ use reopen::Retry;
 use sizes::Sizes;
 use store::Store;
 
+/// A brief scan passes about so many removals in the tables.
+const BRIEF_REMOVALS: usize = 1024;
+
 /// Batches between marks if nothing is synced.
 const BATCHES_PER_MARK: u64 = 1000;
 /// The rest of a writer while the store is behind.
@@ -245,6 +248,15 @@ impl Engine for DiskEngine {
         with: &mut dyn FnMut(Position, &[u8], Option<&[u8]>) -> bool,
     ) -> Result<(), Error> {
         access_disk(|| self.opened()?.records.scan(bucket, &range, after, with))
+    }
+
+    fn scan_briefly(
+        &self,
+        bucket: BucketId,
+        range: RangeInclusive<Position>,
+        with: &mut dyn FnMut(Position, &[u8], Option<&[u8]>) -> bool,
+    ) -> Result<Option<Position>, Error> {
+        access_disk(|| self.opened()?.records.scan_past(BRIEF_REMOVALS, bucket, &range, None, with))
     }
 
     fn sync(&self) -> Result<(), Error> {

@@ -77,6 +77,20 @@ pub trait Engine: Send + Sync + 'static {
         with: &mut dyn FnMut(Position, &[u8], Option<&[u8]>) -> bool,
     ) -> Result<(), Error>;
 
+    /// As [`Engine::scan`] from the start of a range, but may end after it has passed many records that were removed lately. Then it
+    /// returns the position of the rest.
+    ///
+    /// # Errors
+    /// As [`Engine::scan`].
+    fn scan_briefly(
+        &self,
+        bucket: BucketId,
+        range: RangeInclusive<Position>,
+        with: &mut dyn FnMut(Position, &[u8], Option<&[u8]>) -> bool,
+    ) -> Result<Option<Position>, Error> {
+        self.scan(bucket, range, None, with).map(|()| None)
+    }
+
     /// Syncs all writes applied before the call. Does nothing in memory.
     ///
     /// # Errors

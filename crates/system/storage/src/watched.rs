@@ -55,6 +55,15 @@ impl Engine for WatchedEngine {
         self.engine.scan(bucket, range, after, with)
     }
 
+    fn scan_briefly(
+        &self,
+        bucket: BucketId,
+        range: RangeInclusive<Position>,
+        with: &mut dyn FnMut(Position, &[u8], Option<&[u8]>) -> bool,
+    ) -> Result<Option<Position>, Error> {
+        self.engine.scan_briefly(bucket, range, with)
+    }
+
     fn sync(&self) -> Result<(), Error> {
         self.engine.sync()
     }

@@ -100,6 +100,25 @@ proptest! {
 
 /// One thread raises the values of some keys, another one makes the store take them over, and this one reads.
 #[test]
+fn brief_scans_end_among_removals_and_miss_no_record() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let (engine, mut model) = (DiskEngine::open(folder.path()).expect("opened"), Model::new());
+    let keys = (0..9_000_u64).map(|number| (0, number / 3, number.to_be_bytes().to_vec()));
+    let writes = keys.zip(0..).map(|(key, number)| (key, (number % 100 == 0).then(|| vec![1])));
+    apply(&engine, &mut model, &[writes.collect()]);
+    let (mut next, mut found, mut scans) = (Some(Position(0)), Vec::new(), 0);
+    while let Some(from) = next {
+        let visit = &mut |position: Position, key: &[u8], _: Option<&[u8]>| {
+            found.push((0, position.0, key.to_vec()));
+            true
+        };
+        next = engine.scan_briefly(BucketId(0), from..=Position(u64::MAX), visit).expect("scanned");
+        scans += 1;
+    }
+    assert_eq!((found, scans), (model.into_keys().collect(), 9));
+}
+
+#[test]
 fn reads_beside_writes_and_flushes_never_return_older_values() {
     const KEYS: usize = 500;
     const ROUNDS: u64 = 100_000;

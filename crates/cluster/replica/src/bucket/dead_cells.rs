@@ -135,7 +135,7 @@ pub(super) fn dead_among(bucket: &Bucket, cells: Vec<Found>) -> Result<(Vec<Foun
 }
 
 /// Whether there are any cells of the key with this header.
-pub(super) fn has_cells(bucket: &Bucket, header: &Found) -> Result<bool, Error> {
+fn has_cells(bucket: &Bucket, header: &Found) -> Result<bool, Error> {
     let mut has_cells = false;
     let visit = &mut |_, name: &[u8], _: Option<&[u8]>| {
         let (of, subkey) = record_name::split(name);

@@ -18,6 +18,8 @@ use crate::failure::stored;
 /// A page ends once it has so many bytes.
 const PAGE_BYTES: usize = 512 * 1024;
 
+type Visit<'v> = dyn FnMut(Position, &[u8], Option<&[u8]>) -> bool + 'v;
+
 /// The first records of a range.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ShardPage {
@@ -47,6 +49,21 @@ impl Bucket {
     /// # Errors
     /// `Corrupt`: one of them is damaged.
     pub fn shard_page(&self, range: RangeInclusive<Position>) -> Result<ShardPage, Error> {
+        self.read_page(|visit| self.engine.scan(self.id, range, None, visit).map(|()| None))
+    }
+
+    /// As [`Bucket::shard_page`], for work that requests wait for. The page also ends among many records that were removed lately.
+    ///
+    /// # Errors
+    /// As [`Bucket::shard_page`].
+    pub fn brief_page(&self, range: RangeInclusive<Position>) -> Result<ShardPage, Error> {
+        self.read_page(|visit| self.engine.scan_briefly(self.id, range, visit))
+    }
+
+    fn read_page(
+        &self,
+        scan: impl FnOnce(&mut Visit<'_>) -> Result<Option<Position>, slipring_storage::Error>,
+    ) -> Result<ShardPage, Error> {
         let (mut page, mut bytes, mut last, mut is_damaged) = (ShardPage::default(), 0, None, false);
         let visit = &mut |position, name: &[u8], record: Option<&[u8]>| {
             let size = name.len() + record.map_or(0, <[u8]>::len);
@@ -61,7 +78,8 @@ impl Bucket {
                 .push((Bytes::copy_from_slice(name), Bytes::copy_from_slice(record.unwrap_or_default())));
             true
         };
-        self.engine.scan(self.id, range, None, visit).map_err(stored)?;
+        let rest = scan(visit).map_err(stored)?;
+        page.next = page.next.or(rest);
         if is_damaged {
             return Err(Error::new(ErrorKind::Corrupt, "a record of the shard is damaged on this node"));
         }

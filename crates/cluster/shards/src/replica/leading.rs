@@ -107,7 +107,7 @@ impl Replica {
         }
         let (from, range) = (leading.compared, scene.range());
         // The bucket notes damage, and this replica repairs it once another one leads.
-        let Ok(page) = scene.bucket.shard_page(from..=*range.end()) else {
+        let Ok(page) = scene.bucket.brief_page(from..=*range.end()) else {
             return leading.compared = *range.start();
         };
         leading.compared = page.next.unwrap_or(*range.start());

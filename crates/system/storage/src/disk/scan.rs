@@ -20,6 +20,9 @@ struct Scan<'s> {
     /// The key of the last visited record, or the one after which the scan begins. Empty before the first.
     after: Vec<u8>,
     with: Visitor<'s>,
+    /// The removals that it may still pass, and the position at which it has ended for them.
+    removals: usize,
+    rest: Option<Position>,
 }
 
 impl Records {
@@ -31,6 +34,18 @@ impl Records {
         after: Option<(Position, &[u8])>,
         with: Visitor<'_>,
     ) -> Result<(), Error> {
+        self.scan_past(usize::MAX, bucket, range, after, with).map(drop)
+    }
+
+    /// Also ends after so many removals in the tables, and then returns the position of the rest.
+    pub(super) fn scan_past(
+        &self,
+        removals: usize,
+        bucket: BucketId,
+        range: &RangeInclusive<Position>,
+        after: Option<(Position, &[u8])>,
+        with: Visitor<'_>,
+    ) -> Result<Option<Position>, Error> {
         let tables = self.tables.load_full();
         let after = after.filter(|(position, _)| position >= range.start());
         let after = after.map(|(position, key)| store_key(RecordKey { bucket, position, key }));
@@ -43,9 +58,10 @@ impl Records {
         }
         let end = end_key(bucket, *range.end());
         if start >= end {
-            return Ok(());
+            return Ok(None);
         }
-        let mut scan = Scan { tables: &tables, bucket, after: after.unwrap_or_default(), with };
+        let mut scan =
+            Scan { tables: &tables, bucket, after: after.unwrap_or_default(), with, removals, rest: None };
         for record in tables.stored.range(&start..&end) {
             let record = record.map_err(|error| self.health.failure(error.into()))?;
             let key = &record.key.user_key;
@@ -53,11 +69,11 @@ impl Records {
             match scan.newer(*range.start()..=at.position, Some(key)) {
                 Some(true) => {}
                 Some(false) if scan.visit(key, &record.value) => {}
-                _ => return Ok(()),
+                _ => return Ok(scan.rest),
             }
         }
         scan.newer(range.clone(), None);
-        Ok(())
+        Ok(scan.rest)
     }
 }
 
@@ -89,6 +105,14 @@ impl Scan<'_> {
 
     /// Passes on one record, unless it was removed. Returns whether the scan goes on.
     fn visit(&mut self, key: &[u8], record: &[u8]) -> bool {
+        if self.removals == 0 {
+            let [last, next] = [&self.after, key].map(|key| record_key(key).map(|at| at.position));
+            if next != last {
+                self.rest = next;
+                return false;
+            }
+        }
+        self.removals = self.removals.saturating_sub(record.is_empty().into());
         self.after.clear();
         self.after.extend_from_slice(key);
         record.is_empty() || record_key(key).is_none_or(|at| (self.with)(at.position, at.key, unseal(record)))

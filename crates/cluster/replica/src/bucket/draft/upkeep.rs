@@ -11,6 +11,7 @@ use super::super::dead_cells::{self, Found};
 use super::super::decode;
 use super::super::live::{Counts, Difference};
 use super::Draft;
+use crate::failure::stored;
 
 impl Draft<'_> {
     /// Removes the value of a record if it has expired.
@@ -42,13 +43,12 @@ impl Draft<'_> {
     /// # Errors
     /// A record is damaged.
     pub fn sweep(&mut self, range: RangeInclusive<Position>) -> Result<Option<Position>, Error> {
-        let (page, mut cells, mut spent) = (self.bucket.shard_page(range)?, Vec::new(), Vec::new());
+        let (page, mut cells, mut spent) = (self.bucket.brief_page(range)?, Vec::new(), Vec::new());
         for (name, record) in &page.records {
             let cell = decode(Some(record))?;
-            let found = || Found::of(Position::of(name), name, &cell);
             if record_name::is_cell(name) {
-                cells.push(found());
-            } else if cell.is_bare() && !dead_cells::has_cells(self.bucket, &found())? {
+                cells.push(Found::of(Position::of(name), name, &cell));
+            } else if cell.is_bare() && !self.may_have_cells(name)? {
                 spent.push(name.clone());
             }
         }
@@ -68,5 +68,20 @@ impl Draft<'_> {
             );
         }
         Ok(page.next)
+    }
+
+    /// Whether a key may have cells. If many were removed lately, only a later sweep can tell in a short time.
+    fn may_have_cells(&self, header: &Bytes) -> Result<bool, Error> {
+        let mut has_cells = false;
+        let visit = &mut |_, name: &[u8], _: Option<&[u8]>| {
+            has_cells = matches!(record_name::split(name), (of, Some(_)) if of == header);
+            !has_cells
+        };
+        let rest = self
+            .bucket
+            .engine
+            .scan_briefly(self.bucket.id, Position::of(header).of_cells(), visit)
+            .map_err(stored)?;
+        Ok(has_cells || rest.is_some())
     }
 }

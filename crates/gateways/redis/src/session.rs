@@ -24,6 +24,7 @@ mod waiting;
 
 use std::sync::Arc;
 
+use bytes::{Bytes, BytesMut};
 use futures::future::OptionFuture;
 use slipring_model::{BucketId, Error, ErrorKind, Mutant};
 use slipring_node::{CallOptions, ConnectionRate, Held, Node, Region, Seat};
@@ -432,4 +433,18 @@ impl Session {
 
 pub(crate) fn wrong_arity(name: &str) -> String {
     format!("ERR wrong number of arguments for '{name}' command")
+}
+
+/// A copy of a command in its own buffer.
+fn copy(command: &Command) -> Command {
+    let mut all = BytesMut::with_capacity(command.iter().map(Bytes::len).sum());
+    command.iter().for_each(|argument| all.extend_from_slice(argument));
+    let all = all.freeze();
+    let mut at = 0;
+    let part = |argument: &Bytes| {
+        let from = at;
+        at += argument.len();
+        all.slice(from..at)
+    };
+    command.iter().map(part).collect()
 }

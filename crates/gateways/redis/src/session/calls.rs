@@ -8,9 +8,8 @@ use slipring_node::{RedisAnswer, RedisTarget, RedisTurn, ServiceCommand};
 use slipring_resp::Command;
 use slipring_tasks::run_for;
 
-use super::executing::has_met_collection;
 use super::handler::Rest;
-use super::waiting::{Calls, Content};
+use super::waiting::{Calls, Content, has_met_collection};
 use super::{SMALL_BYTES, Session, wrong_arity};
 use crate::reply;
 use crate::spec::flags::{ALL_OR_NONE, WRITE};

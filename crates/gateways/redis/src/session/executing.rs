@@ -2,13 +2,12 @@
 
 use bytes::Bytes;
 use slipring_model::Error;
-use slipring_node::{Call, RedisOutcome, WakeUp};
+use slipring_node::{Call, WakeUp};
 use slipring_resp::Command;
-use slipring_service::RedisReply;
 
 use super::handler::Rest;
 use super::waiting::Content;
-use super::{SMALL_BYTES, Session, login};
+use super::{SMALL_BYTES, Session, copy, login};
 use crate::executor::EXECUTOR;
 use crate::executor::message::{Request, Response, Task};
 use crate::reply::error_text;
@@ -24,13 +23,6 @@ pub(crate) struct Blocked {
     pub(crate) timeout_ms: u64,
     /// The reply for the end of that time.
     pub(crate) nothing: Response,
-}
-
-/// Whether the key-value service has refused a command for keys of any kind, because its key is a collection.
-#[inline]
-pub(super) fn has_met_collection(spec: &Spec, result: &Result<RedisOutcome, Error>) -> bool {
-    matches!(result, Ok(RedisOutcome { reply: RedisReply::Error(text), .. }) if text == slipring_kv::WRONG_TYPE)
-        && spec.is_of_any_kind()
 }
 
 impl Session {
@@ -194,8 +186,7 @@ impl Session {
             Ok(mut nothing @ Response { blocked: Some(_), .. }) => {
                 let (timeout_ms, again) = nothing.blocked.take().unwrap_or_default();
                 // A copy, because the arguments would keep the whole input buffer in memory.
-                let command =
-                    super::transaction::copy(&again.map_or_else(|| command.clone(), Command::from_vec));
+                let command = copy(&again.map_or_else(|| command.clone(), Command::from_vec));
                 self.blocked = Some(Box::new(Blocked { spec, command, wake_up, timeout_ms, nothing }));
             }
             result => self.in_order(|session| session.write_response(result, true)),

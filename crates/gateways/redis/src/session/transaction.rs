@@ -10,12 +10,12 @@
 
 use std::mem::take;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use slipring_model::{Slot, limits};
 use slipring_resp::Command;
 
 use super::strong::Watched;
-use super::{Handler, Session};
+use super::{Handler, Session, copy};
 use crate::commands::{self, Found};
 use crate::spec::flags::{ALL_OR_NONE, NEVER_QUEUED, NO_MULTI};
 use crate::spec::{Spec, keys, requests};
@@ -179,20 +179,6 @@ impl Transaction {
 fn cost(command: &Command) -> usize {
     let arguments: usize = command.iter().map(|argument| argument.len() + size_of::<Bytes>()).sum();
     arguments + size_of::<Command>()
-}
-
-/// A copy of a command in its own buffer.
-pub(super) fn copy(command: &Command) -> Command {
-    let mut all = BytesMut::with_capacity(command.iter().map(Bytes::len).sum());
-    command.iter().for_each(|argument| all.extend_from_slice(argument));
-    let all = all.freeze();
-    let mut at = 0;
-    let part = |argument: &Bytes| {
-        let from = at;
-        at += argument.len();
-        all.slice(from..at)
-    };
-    command.iter().map(part).collect()
 }
 
 impl Session {

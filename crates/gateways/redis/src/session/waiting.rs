@@ -14,7 +14,6 @@ use slipring_tasks::{Company, let_others_run};
 use tokio::time::Instant;
 
 use super::batches::Batches;
-use super::executing::has_met_collection;
 use super::meter::Run;
 use super::posted::Posted;
 use super::{SMALL_BYTES, Session, meter};
@@ -25,6 +24,13 @@ use crate::spec::flags::{ALL_OR_NONE, Combination, WRITE};
 
 /// A connection keeps the memory for so many keys of pending requests.
 const KEYS_KEPT: usize = 112;
+
+/// Whether the key-value service has refused a command for keys of any kind, because its key is a collection.
+#[inline]
+pub(super) fn has_met_collection(spec: &Spec, result: &Result<RedisOutcome, Error>) -> bool {
+    matches!(result, Ok(RedisOutcome { reply: RedisReply::Error(text), .. }) if text == slipring_kv::WRONG_TYPE)
+        && spec.is_of_any_kind()
+}
 
 /// The unwritten replies of one connection, in the order of their commands. The first one waits for other nodes.
 pub(super) struct Waiting {

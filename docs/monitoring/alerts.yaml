@@ -57,6 +57,14 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has kept hints for an hour"
           description: "A replica is away or too slow. `slipring status` names the nodes that are out of step."
+      - alert: SlipringPurgeHeldUp
+        # Only the leader of the layout group has this series, and a new leader needs a round to report it.
+        expr: max by (job, peer) (max_over_time(slipring_purge_waits_for[5m])) == 1
+        for: 2h
+        labels: {severity: warning}
+        annotations:
+          summary: "tombstones have waited two hours for node {{ $labels.peer }}"
+          description: "Deleted keys keep their space. Start the node, repair its disk or its network, or replace it."
       - alert: SlipringClocksDiffer
         expr: max by (instance) (abs(slipring_clock_offset_seconds)) > 0.5 or slipring_clocks_agree == 0
         for: 10m
@@ -103,6 +111,27 @@ groups:
         annotations:
           summary: "the cluster of {{ $labels.instance }} was removed from its federation, or has lost votes"
           description: "It takes no names. Let it join again with a new invitation."
+      - alert: SlipringGlobalBucketLags
+        expr: max by (job, bucket, cluster) (slipring_global_lag_seconds) > 60
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "cluster {{ $labels.cluster }} lacks writes to the bucket {{ $labels.bucket }} that are {{ $value | humanizeDuration }} old"
+          description: "The link is down or slower than the writes, or a comparison is under way. `slipring federation status` shows the state."
+      - alert: SlipringGlobalBucketBlocked
+        expr: max by (job, bucket, cluster) (slipring_global_blocked) == 1
+        for: 10m
+        labels: {severity: critical}
+        annotations:
+          summary: "writes to the bucket {{ $labels.bucket }} do not reach cluster {{ $labels.cluster }}"
+          description: "That cluster is away or full, or has another copy with this name. `slipring federation status` gives the reason."
+      - alert: SlipringGlobalPurgeHeldUp
+        expr: max by (job, bucket, cluster) (max_over_time(slipring_global_purge_waits_for[5m])) == 1
+        for: 2h
+        labels: {severity: warning}
+        annotations:
+          summary: "tombstones of the bucket {{ $labels.bucket }} have waited two hours for cluster {{ $labels.cluster }}"
+          description: "Deleted keys keep their space in all clusters. Repair that cluster, or remove it from the federation."
       - alert: SlipringDiskHung
         expr: slipring_disk_hung == 1
         labels: {severity: critical}

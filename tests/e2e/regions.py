@@ -48,8 +48,8 @@ def sockets(folder, names):
 
 
 class Region(Cluster):
-    def __init__(self, name, number, size, links):
-        self.name, self.first, self.links = name, number * PER_CLUSTER, links
+    def __init__(self, name, number, size, links, prepare):
+        self.name, self.first, self.links, self.prepare = name, number * PER_CLUSTER, links, prepare
         super().__init__(size, ("--region", name))
 
     @property
@@ -59,6 +59,7 @@ class Region(Cluster):
     def join(self, extra=()):
         seed = self.nodes[0].peer if self.nodes else None
         node = ProxiedNode(self.folder, self.first + len(self.nodes), seed, extra, self.links)
+        self.prepare(self.name, node)
         self.started.append(node)
         self.nodes.append(node.start())
         return node
@@ -99,18 +100,29 @@ class Region(Cluster):
 
 
 @contextlib.contextmanager
-def regions(*sizes, round_trip=0.0, linked=True):
-    """Clusters of these sizes, in the regions r0, r1 and so on."""
+def regions(*sizes, round_trip=0.0, linked=True, prepare=lambda region, node: None):
+    """Clusters of these sizes, in the regions r0, r1 and so on. `prepare` may change each node before its start."""
     links = DistantLinks(round_trip)
     with contextlib.ExitStack() as stack:
         made = [
-            stack.enter_context(contextlib.closing(Region(f"r{number}", number, size, links)))
+            stack.enter_context(contextlib.closing(Region(f"r{number}", number, size, links, prepare)))
             for number, size in enumerate(sizes)
         ]
         for count in range(2, len(made) + 1) if linked else ():
             slipring("federation", "join", made[0].invite(), node=made[count - 1].node)
             wait_until_linked(made[:count])
         yield made
+
+
+@contextlib.contextmanager
+def cut_off(region, members):
+    """Cuts both directions between one cluster and all others."""
+    pairs = [(own.index, far.index) for own in region.nodes for m in members if m is not region for far in m.nodes]
+    region.links.set_cuts([*pairs, *((far, own) for own, far in pairs)])
+    try:
+        yield
+    finally:
+        region.links.set_cuts(())
 
 
 def wait_until_linked(members):

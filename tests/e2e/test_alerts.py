@@ -84,7 +84,7 @@ def attempt(node, *command, bucket=0):
 
 
 def test_dead_node_fires_its_alerts():
-    cluster = Cluster(3, ("--membership", "local"))
+    cluster = Cluster(3, ("--membership", "local", "--exchange-interval-ms", "200"))
     try:
         node, history = cluster.nodes[0], History(*cluster.nodes)
         cluster.nodes[2].kill()
@@ -92,6 +92,10 @@ def test_dead_node_fires_its_alerts():
         wait_until("the member is gone", lambda: metric(node, "gossip_members", state="gone"))
         history.read(75)
         history.check("NodeDown", "MemberGone", "HintsRemain")
+        assert attempt(node, "SET", "gone", 1) and attempt(node, "DEL", "gone") == 1
+        wait_until("the purge waits", lambda: any("waits_for{" in "".join(metrics(one)) for one in cluster.nodes[:2]))
+        history.read(125)
+        history.check("NodeDown", "MemberGone", "HintsRemain", "PurgeHeldUp")
     finally:
         cluster.close()
 
@@ -274,6 +278,24 @@ def test_absent_and_removed_cluster_fire_their_alerts():
         history.nodes = [c.node]
         history.read(7)
         history.check("ClusterExcluded")
+
+
+def test_global_bucket_of_an_absent_cluster_fires_its_alerts():
+    def prepare(_, node):
+        node.extra += ("--exchange-interval-ms", "200")
+
+    with regions.regions(1, 1, 1, prepare=prepare) as (a, _, c):
+        slipring("bucket", "create", "shared", "--set", "scope=global", node=a.node)
+        labels = {"bucket": "shared", "cluster": "r2"}
+        wait_until("all have the bucket", lambda: "shared" in slipring("bucket", "list", node=c.node).stdout)
+        wait_until("nothing is blocked", lambda: "BLOCKED" not in slipring("federation", "status", node=a.node).stdout)
+        history = History(a.node)
+        c.kill()
+        slipring("put", "--bucket", "shared", "k", "v", node=a.node)
+        slipring("del", "--bucket", "shared", "k", node=a.node)
+        wait_until("the lag is a minute", lambda: metric(a.node, "global_lag_seconds", **labels) > 61, timeout=90)
+        history.read(125)
+        history.check("ClusterAway", "GlobalBucketLags", "GlobalBucketBlocked", "GlobalPurgeHeldUp")
 
 
 @pytest.mark.feature_37

@@ -13,6 +13,8 @@ import pytest
 
 from conftest import BINARY, COMMAND_TIMEOUT, keep_logs, slipring, wait_until
 from formats import ARCHIVES, CASES, SEALED, check, client, get, nodes_of
+from operated import metric
+from purging import OFTEN, wait_until_purged
 
 FORMATS = sorted(int(path.name.split(".")[0]) for path in ARCHIVES.iterdir())
 STORED = [(number, case) for number in FORMATS for case in [*CASES, *([SEALED] if number >= 1 else [])]]
@@ -95,6 +97,17 @@ def test_directory_of_a_release_opens_whole(unpack, number, case):
     assert client(nodes[0]).mget("counter", b"a") == [b"107", None]
     assert client(nodes[0]).decr("counter") == 106 and client(nodes[0]).set(b"a", b"a".hex())
     check(nodes[-1], case)
+
+
+@pytest.mark.parametrize("number", FORMATS)
+def test_tombstones_of_a_release_are_purged(unpack, number):
+    nodes = unpack(number, "cluster-killed")
+    for node in nodes:
+        node.extra += OFTEN
+    start(nodes)
+    wait_until_purged(nodes, "deleted", "expired")
+    assert metric(nodes[0], "tombstones_purged_total") >= 2
+    check(nodes[-1], "cluster-killed")
 
 
 def test_migrated_cluster_takes_a_new_node(unpack):

@@ -55,7 +55,8 @@ def test_every_panel_shows_values(cluster, prometheus):
     variable = re.fullmatch(r"label_values\((\w+), job\)", dashboard["templating"]["list"][1]["query"])
     queries.add(("variable", variable[1]))
     alerts = (FOLDER / "alerts.yaml").read_text()
-    queries |= {("alerts", name) for name in re.findall(r"\bslipring_\w+", alerts)}
+    # These have a series only for a global bucket, or for a node that is away. `test_alerts.py` reads them.
+    queries |= {("alerts", name) for name in re.findall(r"\bslipring_(?!global_|purge_waits_for)\w+", alerts)}
     assert len(queries) > 30
 
     def are_complete():

@@ -190,7 +190,7 @@ def test_no_http_route_forgets_the_check(secured):
     }
     told = []
     for path, methods in described.items():
-        place = path.replace("{bucket}", "default").replace("{service}", "kv").replace("{name}", "admin").replace("{key}", "k").replace("{id}", "x")
+        place = path.replace("{bucket}", "default").replace("{service}", "kv").replace("{name}", "admin").replace("{key}", "k").replace("{id}", "0" * 16)
         for method in set(methods) - {"parameters"}:
             body = json.dumps(bodies.get(path, {})).encode() if "requestBody" in methods[method] else None
             place_asked = f"{place}?address=a" if (path, method) == ("/v1/registry/{name}", "delete") else place

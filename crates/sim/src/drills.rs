@@ -9,6 +9,7 @@ pub(crate) mod hung_disk;
 pub(crate) mod late_write;
 #[cfg(test)]
 mod lost_volume;
+pub(crate) mod purge;
 
 use bytes::Bytes;
 use slipring_model::{Mutant, Position};
@@ -133,7 +134,11 @@ mod tests {
 
     #[test]
     fn nodes_without_a_mutant_pass_every_drill() {
-        for drill in [cache::run, damaged_table::run, hints::run, hung_disk::run, late_write::run] {
+        let of_purge: [Drill; 2] = [purge::with_absent_replica, purge::with_unsynced_replica];
+        for drill in [cache::run, damaged_table::run, hints::run, hung_disk::run, late_write::run]
+            .into_iter()
+            .chain(of_purge)
+        {
             for report in (0..4).map(|seed| run(drill, seed, None)) {
                 assert!(report.verdict.is_ok(), "{report}");
             }

@@ -4,6 +4,8 @@
 
 mod clients;
 mod clusters;
+pub mod global;
+mod regions;
 mod storm;
 mod stranger;
 
@@ -13,11 +15,9 @@ use std::sync::Arc;
 use slipring_federation::{Federation, Put};
 pub use slipring_names::Mutant;
 
-use crate::plan::Plan;
 use crate::report::Report;
-use crate::run::{run_each, run_world};
+use crate::run::run_each;
 use crate::violation::Violation;
-use crate::world::{Size, World};
 use clients::Clients;
 use clusters::{Clusters, SETTLING_MS};
 
@@ -31,7 +31,7 @@ pub fn run(seed: u64, mutant: Option<Mutant>) -> Report {
     Mutant::plant(mutant);
     let report = run_with(seed, |clusters| {
         clusters.clients.open();
-        storm::rage(clusters)?;
+        storm::rage(clusters, true)?;
         clusters.clients.close();
         clusters.heal()?;
         check(clusters)
@@ -105,18 +105,7 @@ pub fn run_stranger(seed: u64) -> Report {
 }
 
 fn run_with(seed: u64, course: impl FnOnce(&mut Clusters<'_>) -> Result<(), Violation>) -> Report {
-    let sizes = if seed % 4 == 3 { [3, 3, 1, 1] } else { [3, 1, 1, 1] };
-    let (hosts, clients) = (sizes.iter().sum(), Arc::new(Clients::default()));
-    let world = World::new(seed, Size { founders: hosts, hosts }, Some(Arc::clone(&clients) as _));
-    run_world(world, Plan::default(), |world, _| {
-        let mut clusters = Clusters::new(world, sizes, clients);
-        let verdict = clusters.form().and_then(|()| course(&mut clusters));
-        // Two owners tell more than a federation that does not heal.
-        let verdict = clusters.clients.check_answers().and(verdict);
-        (0..hosts)
-            .for_each(|host| _ = world.hosts.get_mut(host).map(|host| host.kill(&world.network, false)));
-        verdict
-    })
+    Clusters::run(seed, Clients::default(), course)
 }
 
 /// After all faults, each request learns its outcome, and each member knows each name.

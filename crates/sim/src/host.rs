@@ -171,6 +171,9 @@ impl Host {
                 .disk_waits(DiskWaits::Inline { delay_ms: sync_delay_ms })
                 .memory(memory)
                 .datagrams(datagrams);
+            let node = if seed.is_multiple_of(2) { node.leaf_records(0) } else { node };
+            let node =
+                node.purge_interval(std::time::Duration::from_millis(if seed % 4 < 2 { 150 } else { 1_000 }));
             let node = if token.is_some() { node.protect(token) } else { node };
             let node = match guest {
                 Some(guest) => guest.install(node),

@@ -3,6 +3,7 @@
 use slipring_model::Mutant;
 
 use crate::drills::{self, Drill};
+use crate::federation::global;
 use crate::guest::GuestFactory;
 use crate::limits::periods;
 use crate::report::Report;
@@ -27,16 +28,19 @@ pub struct Hunt {
     drill: Option<Drill>,
     /// Whether the runs are strong ones.
     is_strong: bool,
+    /// A run with several clusters.
+    clusters: Option<fn(u64, Option<Mutant>) -> Report>,
 }
 
 /// Every mutant in code that the simulator runs.
-pub const HUNTS: [Hunt; 85] = [
+pub const HUNTS: [Hunt; 91] = [
     hunt(Mutant::AckBeforeStored, 10, None),
     hunt(Mutant::AckBeforeSync, 10, Some(include_str!("../plans/blackout.json"))),
     hunt(Mutant::CountHintAsAck, 20, Some(include_str!("../plans/isolations.json"))),
     hunt(Mutant::ReadOneFewer, 20, None),
     hunt(Mutant::SkipReadRepair, 40, None),
     hunt(Mutant::SkipExchange, 10, None),
+    hunt(Mutant::MissInTree, 10, None),
     hunt(Mutant::ReuseDots, 10, None),
     hunt(Mutant::DropTombstone, 60, None),
     hunt(Mutant::DropExpired, 40, Some(include_str!("../plans/expires_while_one_is_away.json"))),
@@ -106,6 +110,8 @@ pub const HUNTS: [Hunt; 85] = [
     hunt(Mutant::RemoveRenewedHint, 10, None).during(drills::hints::run),
     hunt(Mutant::KeepReplaced, 3, None).during(drills::cache::run),
     hunt(Mutant::SkipRebuild, 3, None).during(drills::damaged_table::run),
+    hunt(Mutant::ConfirmByMajority, 3, None).during(drills::purge::with_absent_replica),
+    hunt(Mutant::ConfirmBeforeSync, 3, None).during(drills::purge::with_unsynced_replica),
     hunt(Mutant::IgnoreHungDisk, 3, None).during(drills::hung_disk::run),
     hunt(Mutant::ReadWithoutQuorum, 10, Some(include_str!("../plans/frozen_leaders.json"))).strong().from(3),
     hunt(Mutant::AckEntryBeforeSync, 10, Some(include_str!("../plans/blackout_with_slow_disks.json")))
@@ -123,10 +129,13 @@ pub const HUNTS: [Hunt; 85] = [
     hunt(Mutant::CountStaleCopy, 10, None).with(collections::on_quorum),
     hunt(Mutant::NeverAskAgain, 20, None).with(collections::on_strong),
     hunt(Mutant::HalfScript, 3, None).with(collections::on_strong),
+    hunt(Mutant::ActorWithoutCluster, 3, None).between(global::run),
+    hunt(Mutant::PurgeWithoutClusters, 3, None).between(global::run_long_cut),
+    hunt(Mutant::SkipClusterExchange, 3, None).between(global::run),
 ];
 
 const fn hunt(mutant: Mutant, seeds: u64, plan: Option<&'static str>) -> Hunt {
-    Hunt { mutant, seeds, first: 0, plan, guests: None, drill: None, is_strong: false }
+    Hunt { mutant, seeds, first: 0, plan, guests: None, drill: None, is_strong: false, clusters: None }
 }
 
 impl Hunt {
@@ -140,6 +149,10 @@ impl Hunt {
 
     const fn during(self, drill: Drill) -> Self {
         Self { drill: Some(drill), ..self }
+    }
+
+    const fn between(self, run: fn(u64, Option<Mutant>) -> Report) -> Self {
+        Self { clusters: Some(run), ..self }
     }
 
     const fn strong(self) -> Self {
@@ -158,6 +171,9 @@ impl Hunt {
                 .map(|seed| drills::run(drill, seed, options.mutant))
                 .find(|report| report.verdict.is_err());
         }
+        if let Some(run) = self.clusters {
+            return seeds.map(|seed| run(seed, options.mutant)).find(|report| report.verdict.is_err());
+        }
         if self.is_strong {
             return seeds.map(|seed| run_strong(seed, &options)).find(|report| report.verdict.is_err());
         }
@@ -173,8 +189,11 @@ mod tests {
     fn every_mutant_is_listed_with_a_valid_plan() {
         let is_hunted = |mutant: &Mutant| HUNTS.iter().any(|hunt| hunt.mutant == *mutant);
         // The simulator has no TLS and no users. Tests of the transport and the library plant these.
-        let is_elsewhere =
-            |mutant: &Mutant| *mutant == Mutant::ShowSecretFirst || Mutant::OF_PERMISSIONS.contains(mutant);
+        // Only the model of the purge reaches the moment at which one replica has removed a trace, and another has not.
+        let is_elsewhere = |mutant: &Mutant| {
+            matches!(mutant, Mutant::ShowSecretFirst | Mutant::SumWithoutOrigin)
+                || Mutant::OF_PERMISSIONS.contains(mutant)
+        };
         assert!(Mutant::ALL.iter().all(|mutant| is_hunted(mutant) != is_elsewhere(mutant)));
         assert!(Mutant::OF_SHARDS.iter().all(is_hunted));
         for json in HUNTS.iter().filter_map(|hunt| hunt.plan) {

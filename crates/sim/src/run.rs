@@ -32,6 +32,7 @@ use crate::world::{Size, World};
 
 pub(crate) use build::form_cluster;
 pub(crate) use check::operations_before;
+pub(crate) use copies::records;
 pub(crate) use probe::probe;
 pub(crate) use storm::inject_faults;
 
@@ -87,6 +88,7 @@ pub(crate) fn course(world: &mut World, plan: &Plan, storm_ms: u64) -> Result<()
     converge::serve(world)?;
     converge::remove_leftovers(world)?;
     let convergence = converge::agree(world).and_then(|()| converge::expire(world, &terms));
+    let convergence = convergence.and_then(|()| converge::purge(world));
     check::count_repairs(world);
     check::read_everything(world)?;
     check::apply_rules(world, &terms)?;
@@ -99,9 +101,12 @@ pub(crate) fn course(world: &mut World, plan: &Plan, storm_ms: u64) -> Result<()
 /// The last phases of a run with a guest, which has rules of its own.
 fn finish_guest(world: &mut World, guest: &Arc<dyn Guest>) -> Result<(), Violation> {
     guest::send_last_requests(world, guest)?;
-    match world.shard_count() {
-        Some(count) => shards::converge(world, count)?,
-        None => converge::remove_leftovers(world).and_then(|()| converge::agree(world))?,
+    if let Some(count) = world.shard_count() {
+        shards::converge(world, count)?;
+    } else {
+        converge::remove_leftovers(world)?;
+        converge::agree(world)?;
+        converge::purge(world)?;
     }
     crate::check::check_layouts(&world.observations)?;
     guest.check()

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use slipring_sim::Report;
-use slipring_sim::federation::{Mutant, run, run_dying_proposers, run_lost_notice, run_stranger};
+use slipring_sim::federation::{Mutant, global, run, run_dying_proposers, run_lost_notice, run_stranger};
 
 fn kept(report: Report) -> Report {
     assert_eq!(report.verdict, Ok(()), "{}", report.story());
@@ -56,4 +56,24 @@ fn fast_round_won_by_a_majority_gives_two_owners() {
 #[test]
 fn decision_of_a_cluster_that_is_no_member_is_refused() {
     assert_eq!(kept(run_stranger(0)).counts.get("messages of strangers refused"), Some(&200));
+}
+
+#[test]
+fn global_bucket_converges_and_is_purged() {
+    for seed in 0..4 {
+        let report = global::run(seed, None);
+        assert!(report.verdict.is_ok(), "{report}");
+    }
+}
+
+#[test]
+fn tombstones_wait_for_a_cluster_that_is_cut_off() {
+    let report = global::run_long_cut(0, None);
+    assert!(report.verdict.is_ok(), "{report}");
+}
+
+#[test]
+fn returning_cluster_stays_apart_until_it_is_filled_again() {
+    let report = global::run_return(0);
+    assert!(report.verdict.is_ok(), "{report}");
 }

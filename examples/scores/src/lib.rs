@@ -78,6 +78,7 @@ impl Service for Scores {
     type Response = u64;
 
     const NAME: &'static str = "scores";
+    const READS_SIBLINGS: bool = true;
 
     fn access(&self, request: &Request) -> Access {
         match request {

@@ -4,7 +4,7 @@ use std::sync::{Arc, Weak};
 
 use slipring_acceptor::ACCEPTOR;
 use slipring_model::Error;
-use slipring_node::{Builder, LinkListener, Node};
+use slipring_node::{Builder, LinkListener, Node, OtherClusters};
 
 use crate::federation::Federation;
 
@@ -15,6 +15,7 @@ pub fn install(builder: Builder) -> Builder {
         let federation = Federation::new(node);
         node.add_application(&federation);
         node.accept_links(Arc::downgrade(&federation) as Weak<dyn LinkListener>);
+        node.connect_clusters(Arc::downgrade(&federation) as Weak<dyn OtherClusters>);
         node.run_worker("federation", federation.keep_up());
     })
 }

@@ -6,8 +6,10 @@
 //! - `lanes` carry questions to clusters in batches, and `proposals` runs the machine that decides one name.
 //! - `names`, `listing` and `membership` serve clients and operators. `session` answers other clusters.
 //! - `upkeep` has the background work, `catch_up` learns and compares names, and `sweep` ends a change of the members.
+//! - `data_links` carries the questions of global buckets, which the node asks and answers itself.
 
 mod catch_up;
+mod data_links;
 mod federation;
 mod greeting;
 mod install;
@@ -39,5 +41,5 @@ pub use limits::{CLUSTERS_MAX, LIST_NAMES_DEFAULT, LIST_NAMES_MAX, REGION_BYTES_
 pub use listing::{Listed, Listing};
 pub use names::{Inspection, Names, Owner, Put, Reading};
 pub use roster::{RemoteNode, check_region};
-pub use status::{ClusterStatus, FederationStatus};
+pub use status::{ClusterStatus, FederationStatus, Lag};
 pub use store::BUCKET;

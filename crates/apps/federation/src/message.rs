@@ -43,6 +43,8 @@ pub(crate) enum Question {
         from: u64,
         epoch: u64,
     },
+    /// A question about global buckets, opaque here.
+    Global(Bytes),
 }
 
 #[derive(Serialize, Deserialize)]
@@ -67,6 +69,7 @@ pub(crate) enum Answer {
     },
     Listed(Listed),
     Failed(Error),
+    Global(Bytes),
 }
 
 /// The description that each end of a link gives of its cluster.
@@ -97,13 +100,13 @@ pub(crate) struct Listed {
 
 impl Question {
     pub(crate) fn encode(&self) -> Bytes {
-        encode(self, matches!(self, Self::Ask { .. }))
+        encode(self, matches!(self, Self::Ask { .. } | Self::Global(_)))
     }
 }
 
 impl Answer {
     pub(crate) fn encode(&self) -> Bytes {
-        encode(self, matches!(self, Self::Responses { .. } | Self::Listed(_)))
+        encode(self, matches!(self, Self::Responses { .. } | Self::Listed(_) | Self::Global(_)))
     }
 }
 

@@ -28,6 +28,8 @@ use crate::store::{Store, outdated};
 
 /// The time for an answer. It is longer than the other cluster takes to give up on its own bucket.
 pub(crate) const ANSWER_TIME: Duration = Duration::from_secs(3);
+/// The time for the answer to a long question.
+const LONG_ANSWER_TIME: Duration = Duration::from_secs(600);
 /// The time for a connection.
 const CONNECT_TIME: Duration = Duration::from_secs(3);
 /// The next node of a cluster is tried after this time, while earlier attempts go on.
@@ -52,6 +54,8 @@ pub(crate) struct Remote {
     pub(crate) seen: AtomicU64,
     /// Asks for a greeting at once.
     pub(crate) wake: Notify,
+    /// A second link to the representative, so that large messages delay no vote and no greeting.
+    data_link: tokio::sync::Mutex<Option<Arc<dyn ClusterLink>>>,
 }
 
 #[derive(Clone, Default)]
@@ -81,8 +85,9 @@ impl Remotes {
         if let Some(known) = all.get(&(seat, member)) {
             return Arc::clone(known);
         }
-        let (contact, seen, wake) = Default::default();
-        let remote = Arc::new(Remote { store: Arc::clone(&self.store), seat, member, contact, seen, wake });
+        let (contact, seen, wake, data_link) = Default::default();
+        let remote =
+            Arc::new(Remote { store: Arc::clone(&self.store), seat, member, contact, seen, wake, data_link });
         all.insert((seat, member), Arc::clone(&remote));
         let (remotes, kept, mut stopping) =
             (Arc::clone(self), Arc::clone(&remote), self.store.node.stopping());
@@ -123,6 +128,37 @@ impl Remote {
             Error::unavailable(problem.unwrap_or_else(|| "there is no link yet".to_owned()))
         })?;
         ask(link.as_ref(), question, ANSWER_TIME).await.inspect_err(|_| self.give_up(&link))
+    }
+
+    /// Asks a question that may be large, or take minutes. It fails as soon as the representative stops to answer greetings.
+    pub(crate) async fn ask_long(&self, question: &Question) -> Result<Answer, Error> {
+        let (mut contacts, Contact { link, problem, .. }) = (self.contact.subscribe(), self.contact());
+        let first = link.ok_or_else(|| {
+            Error::unavailable(problem.unwrap_or_else(|| "there is no link yet".to_owned()))
+        })?;
+        let is_replaced = |now: &Contact| !now.link.as_ref().is_some_and(|link| Arc::ptr_eq(link, &first));
+        let link = self.open_data_link(first.node()).await?;
+        let answer = tokio::select! {
+            biased;
+            answer = ask(link.as_ref(), question, LONG_ANSWER_TIME) => answer,
+            _ = contacts.wait_for(is_replaced) => Err(Error::unavailable("it has stopped to answer")),
+        };
+        if answer.is_err() {
+            self.data_link.lock().await.take_if(|present| Arc::ptr_eq(present, &link));
+        }
+        answer
+    }
+
+    async fn open_data_link(&self, to: NodeId) -> Result<Arc<dyn ClusterLink>, Error> {
+        let mut present = self.data_link.lock().await;
+        if let Some(link) = present.as_ref().filter(|link| link.node() == to) {
+            return Ok(Arc::clone(link));
+        }
+        let profile = self.store.copy().and_then(|state| state.roster().profiles.get(&self.member).cloned());
+        let nodes = profile.into_iter().flat_map(|profile| profile.nodes).filter(|node| node.id == to);
+        let greet = async |link: Arc<dyn ClusterLink>| self.greet(link.as_ref(), None).await.map(|_| link);
+        let link = first_link(&self.store.node, nodes.map(|node| node.peer).collect(), greet).await?;
+        Ok(Arc::clone(present.insert(link)))
     }
 
     fn give_up(&self, link: &Arc<dyn ClusterLink>) {

@@ -1,6 +1,6 @@
 //! Answers the questions on a link from another cluster.
 //!
-//! Invariant: a question about names is answered only while the asker's cluster is a member, and its authority is the pinned one.
+//! Invariant: a question about names or buckets is answered only while the asker's cluster is a member, and its authority is the pinned one.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -67,6 +67,10 @@ impl Session {
             }
             Question::Ping => self.check(0).await.map(|_| Answer::Pong),
             Question::Ask { logged, asks } => self.vote(logged, asks).await,
+            Question::Global(question) => {
+                self.check(0).await?;
+                Ok(Answer::Global(store.node.answer_cluster(&question).await))
+            }
             Question::List { from } => {
                 let (state, _) = self.check(0).await?;
                 Ok(Answer::Listed(federation.list_own(from, Some(state.finished)).await?))

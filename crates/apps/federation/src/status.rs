@@ -1,5 +1,6 @@
 //! The federation for operators, and for clients that look for the nearest cluster.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use serde::Serialize;
@@ -31,6 +32,34 @@ pub struct FederationStatus {
     pub lost_names: Option<u64>,
     /// All clusters, with this one.
     pub clusters: Vec<ClusterStatus>,
+    /// Whether the node that reports has yet to learn the global buckets of a cluster that it reaches.
+    pub is_learning: bool,
+    /// The lag of each global bucket towards each other cluster.
+    pub global_buckets: Vec<Lag>,
+}
+
+/// The writes of this cluster in one global bucket that another cluster may lack, over all nodes that answer.
+#[derive(Clone, Debug, Default, PartialEq, Serialize)]
+#[non_exhaustive]
+pub struct Lag {
+    /// The name of the bucket.
+    pub bucket: String,
+    /// The number of the other cluster.
+    pub member: u32,
+    /// The age of the oldest write.
+    pub lag_seconds: f64,
+    /// The number of records.
+    pub lag_keys: u64,
+    /// The copies of partitions that must be compared, as for a new member. 0 afterwards.
+    pub partitions: u32,
+    /// Those that are compared.
+    pub compared: u32,
+    /// The milliseconds by which this cluster's clocks are ahead. 0 within a second.
+    pub clock_ahead_ms: i64,
+    /// Whether the other cluster has held up the last round of the purge. Only the cluster with the lowest number knows.
+    pub holds_up_purge: bool,
+    /// The reason why the records do not arrive.
+    pub problem: Option<String>,
 }
 
 /// One cluster of the federation.
@@ -71,7 +100,9 @@ impl Federation {
                 Err(error) => (Some(federation.store.copy().ok_or(error)?), None),
             };
             let (names, lost_names) = progress.map(|progress| (progress.stored, progress.lost)).unzip();
-            Ok(FederationStatus { names, lost_names, ..federation.describe(state) })
+            let status = federation.describe(state);
+            let global_buckets = if status.clusters.len() > 1 { federation.lags().await } else { Vec::new() };
+            Ok(FederationStatus { names, lost_names, global_buckets, ..status })
         });
         reading.await
     }
@@ -85,17 +116,47 @@ impl Federation {
         Ok(self.describe(self.store.copy()).clusters)
     }
 
+    async fn lags(&self) -> Vec<Lag> {
+        let mut lags = BTreeMap::<_, Lag>::new();
+        for own in
+            self.node().status().await.nodes.into_iter().filter_map(|node| node.own).flat_map(|own| own.lags)
+        {
+            let lag = lags.entry((own.bucket.clone(), own.member)).or_default();
+            *lag = Lag {
+                bucket: own.bucket,
+                member: own.member,
+                lag_seconds: lag.lag_seconds.max(own.lag_ms as f64 / 1_000.0),
+                lag_keys: lag.lag_keys + own.keys,
+                partitions: lag.partitions + own.partitions,
+                compared: lag.compared + own.compared,
+                clock_ahead_ms: if own.clock_ahead_ms == 0 { lag.clock_ahead_ms } else { own.clock_ahead_ms },
+                holds_up_purge: lag.holds_up_purge || own.holds_up_purge,
+                problem: lag.problem.take().or(own.problem),
+            };
+        }
+        lags.into_values().collect()
+    }
+
     fn describe(&self, state: Option<Arc<State>>) -> FederationStatus {
         let state = state
             .unwrap_or_else(|| Arc::new(State { region: self.store.region.lock().clone(), ..State::new(0) }));
         let profiles = state.shared_roster(self.node()).profiles;
+        let clusters: Vec<_> = profiles
+            .into_iter()
+            .map(|(member, profile)| self.describe_cluster(&state, member, profile))
+            .collect();
+        let is_new = |other: &ClusterStatus| {
+            !other.is_own && other.problem.is_none() && !self.node().has_heard_cluster(other.member)
+        };
         FederationStatus {
+            is_learning: state.place.standing == Standing::Voting && clusters.iter().any(is_new),
+            global_buckets: Vec::new(),
             state: match state.place.standing {
                 _ if state.joining.is_some() => "joining",
                 _ if state.place.is_leaving => "leaving",
                 Standing::Removed => "removed",
                 Standing::Forgot => "lost_votes",
-                Standing::Voting if profiles.len() == 1 => "alone",
+                Standing::Voting if clusters.len() == 1 => "alone",
                 Standing::Voting => "member",
             },
             epoch: state.epoch(),
@@ -104,10 +165,7 @@ impl Federation {
             bucket: self.store.bucket().map(|bucket| bucket.0),
             names: None,
             lost_names: None,
-            clusters: profiles
-                .into_iter()
-                .map(|(member, profile)| self.describe_cluster(&state, member, profile))
-                .collect(),
+            clusters,
         }
     }
 

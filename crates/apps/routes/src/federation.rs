@@ -10,7 +10,7 @@ use axum::routing::{get, post};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use slipring_federation::CLUSTERS_MAX;
-pub use slipring_federation::{ClusterStatus, Federation, FederationStatus, RemoteNode, check_region};
+pub use slipring_federation::{ClusterStatus, Federation, FederationStatus, Lag, RemoteNode, check_region};
 use slipring_http::{Failure, JsonBody, Routes, grpc};
 use slipring_node::Node;
 

@@ -2,6 +2,7 @@
 
 mod body;
 mod compatibility;
+mod diagnosis;
 pub mod envoy;
 pub mod federation;
 pub mod kv;
@@ -41,13 +42,15 @@ pub fn routes(node: &Node, domains: impl Into<envoy::Domains>) -> Vec<Routes> {
         txn::routes(node),
         names::routes(node),
         federation::routes(),
+        diagnosis::routes(),
     ]
 }
 
 #[cfg(test)]
 mod tests {
     /// The OpenAPI documents, and the sources with their routes.
-    const ROUTES: [(&str, &str); 8] = [
+    const ROUTES: [(&str, &str); 9] = [
+        (include_str!("diagnosis/openapi.json"), include_str!("diagnosis.rs")),
         (include_str!("names/http/openapi.json"), include_str!("names/http.rs")),
         (include_str!("federation/openapi.json"), include_str!("federation.rs")),
         (include_str!("kv/http/openapi.json"), include_str!("kv/http.rs")),

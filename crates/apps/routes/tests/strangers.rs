@@ -20,9 +20,9 @@ use slipring_storage::faults::FaultyFile;
 use slipring_storage::{MemoryEngine, MetaStore};
 use slipring_transport::{Identity, Inbox, NodeKey, TcpTransport, Transport};
 use slipring_wire::{
-    Clear, Count, Differences, Digest, Digests, Execute, ExecuteMany, Fetch, Hello, Keys, Members,
-    MergeCleared, Message, PROTOCOL_VERSIONS, Packed, Page, Publish, Pull, Reply, Request, Roots, Scan,
-    StartProof, Store, StoreRooms, Subscribed, Topic, TopicKind,
+    self as wire, Clear, Count, Differences, Digest, Digests, Execute, ExecuteMany, Fetch, Hello, Keys,
+    Members, MergeCleared, Message, PROTOCOL_VERSIONS, Packed, Page, Publish, Pull, Reply, Request, Roots,
+    Scan, StartProof, Store, StoreRooms, Subscribed, Topic, TopicKind,
 };
 use tokio::net::TcpListener;
 
@@ -227,7 +227,12 @@ fn changes() -> Vec<Request> {
             to: Position(u64::MAX),
             cells: Vec::new(),
         }),
-        Request::Invalidate(slipring_wire::Invalidate { bucket, keys: vec![key.clone()] }),
+        Request::Invalidate(wire::Invalidate { bucket, keys: vec![key.clone()] }),
+        Request::Restore(Box::new(wire::Restore(wire::LostValue {
+            bucket,
+            name: key.clone(),
+            ..Default::default()
+        }))),
         Request::Execute(Execute {
             deadline: None,
             bucket,
@@ -261,6 +266,12 @@ fn questions() -> Vec<Request> {
         Request::Roots(Roots { bucket, bits: 4, roots }),
         Request::Digests(Digests { bucket, from, to: Position(9), entries: entries.clone() }),
         Request::Pull(Pull { bucket, epoch, from, to: Position(9), entries }),
+        Request::Sums(wire::Sums { bucket, ranges: vec![(from, to), (to, from)] }),
+        Request::Survey(wire::Survey { epoch, plausible: Default::default(), syncs: true }),
+        Request::Confirm(wire::Confirm { epoch, bucket, peers: Vec::new() }),
+        Request::CompareClusters(wire::CompareClusters { epoch, bucket, clusters: vec![7] }),
+        Request::Inspect(wire::Inspect { bucket, name: topic.name.clone() }),
+        Request::ListConflicts(wire::ListConflicts { limit: u32::MAX, ..Default::default() }),
         Request::Layout(words),
         Request::Join(Bytes::from_static(b"{}")),
         Request::Introduce(Bytes::from_static(b"{}")),
@@ -270,7 +281,7 @@ fn questions() -> Vec<Request> {
         Request::Members,
         Request::Clock,
         Request::Room(StoreRooms { disk: Room::Ample, memory: Room::Ample }),
-        Request::SkipEvents(slipring_wire::SkipEvents { for_ms: 9 }),
+        Request::SkipEvents(wire::SkipEvents { for_ms: 9 }),
         Request::Publish(Publish { topic: topic.clone(), message: topic.name.clone() }),
         Request::Subscribed(Subscribed { kind: topic.kind, names: vec![topic.name] }),
     ]

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use slipring_bootstrap::retire;
-use slipring_model::{BucketId, Mutant, NodeId, PartitionId};
+use slipring_model::{BucketId, Mutant, NodeId};
 use slipring_peering::{NO_MEMBER, outdates, proof_of};
 use slipring_repair::HeldPartitions;
 use slipring_replica::{Bucket, Stores, View};
@@ -69,19 +69,6 @@ pub(crate) fn prepare(
     Ok(Arc::new(view))
 }
 
-/// Raises the fences of all partitions. When this returns, all requests that were admitted before have finished.
-///
-/// A partition then refuses requests of older layouts with other replicas. Without a copy on this node, it refuses all
-/// requests.
-pub(crate) fn raise_fences(view: &View) {
-    for bucket in view.buckets() {
-        for (partition, place) in bucket.places.iter().enumerate() {
-            let since = place.mine.map(|_| place.since);
-            bucket.bucket.fence(PartitionId(partition as u16), since);
-        }
-    }
-}
-
 /// Checks this node's entry in a layout. The latest start in it must be the current one.
 ///
 /// # Errors
@@ -136,7 +123,7 @@ impl Running {
         self.adopt_users(layout);
         self.shards.adopt(&view);
         local.routing.replace(Arc::clone(&view));
-        raise_fences(&view);
+        view.raise_fences(local.peering.own.incarnation);
         drop(turn);
         self.repair.adopted(&before, &view);
         self.count_layout(&view);

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use slipring_model::{AuthorityId, BucketId, BucketPolicy, Error, ErrorKind, NodeId};
+use slipring_repair::OtherClusters;
 use slipring_ring::SealedAuthority;
 use slipring_transport::{ClusterLink, LinkListener, NodeKey};
 
@@ -102,6 +103,25 @@ impl Node {
     /// Passes the links that other clusters open to `listener`. Only the first call has an effect.
     pub fn accept_links(&self, listener: Weak<dyn LinkListener>) {
         self.running.local.peering.transport().accept_links(listener);
+    }
+
+    /// Lets global buckets reach the other clusters. Only the first call has an effect.
+    #[doc(hidden)]
+    pub fn connect_clusters(&self, clusters: Weak<dyn OtherClusters>) {
+        self.running.repair.global().connect(clusters);
+    }
+
+    /// Answers a question about global buckets. The caller must have checked that it comes from a member of the federation.
+    #[doc(hidden)]
+    pub async fn answer_cluster(&self, question: &[u8]) -> Bytes {
+        self.running.repair.global().answer(&self.running.requests, question).await
+    }
+
+    /// Whether this node has learned the global buckets of another member of the federation.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn has_heard_cluster(&self, member: u32) -> bool {
+        self.running.repair.global().has_heard(member)
     }
 
     /// Refuses work on many keys of an application's bucket, because its keys are not those of clients.

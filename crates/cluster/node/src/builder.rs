@@ -2,6 +2,7 @@
 
 use std::num::NonZeroU32;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures::future::BoxFuture;
 use slipring_bootstrap::{Identity, Membership, Protection, StartError};
@@ -49,6 +50,8 @@ pub struct Builder {
     pub(crate) versions: Versions,
     pub(crate) default_policy: Option<BucketPolicy>,
     pub(crate) shard_log_entries: u64,
+    pub(crate) leaf_records: usize,
+    pub(crate) purge_interval: Option<Duration>,
 }
 
 /// How a node enters a cluster.
@@ -127,6 +130,8 @@ impl Node {
             versions: PROTOCOL_VERSIONS,
             default_policy: None,
             shard_log_entries: limits::SHARD_LOG_ENTRIES,
+            leaf_records: slipring_repair::LEAF_RECORDS,
+            purge_interval: None,
         }
     }
 }
@@ -172,6 +177,22 @@ impl Builder {
     #[must_use]
     pub fn shard_log_entries(mut self, entries: u64) -> Self {
         self.shard_log_entries = entries;
+        self
+    }
+
+    /// An exchange divides no range with at most so many records. With a low number, a test of few keys reaches every step.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn leaf_records(mut self, records: usize) -> Self {
+        self.leaf_records = records;
+        self
+    }
+
+    /// The time between two rounds of the purge. With a short one, a test sees traces go between its faults.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn purge_interval(mut self, interval: Duration) -> Self {
+        self.purge_interval = Some(interval);
         self
     }
 

@@ -50,6 +50,8 @@ fn describe(command: &Command) -> String {
             _ => "replace the authority of the nodes' certificates".to_owned(),
         },
         Command::Arrived { .. } => "end moves".to_owned(),
+        Command::Purge(_) => "purge tombstones".to_owned(),
+        Command::Global(_) => "follow a global bucket".to_owned(),
         Command::By { author, .. } => author.change.clone(),
     }
 }

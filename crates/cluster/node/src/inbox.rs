@@ -261,7 +261,20 @@ impl Running {
     /// Answers a request that reads or writes many records.
     async fn serve_bulk(&self, request: BulkRequest) -> Reply {
         let reply = match request {
-            BulkRequest::Roots(roots) => self.repair.compare_roots(roots).await,
+            BulkRequest::Roots(roots) => self.repair.compare_roots(&roots),
+            BulkRequest::Sums(ranges) => self.repair.sums(ranges).await,
+            BulkRequest::Survey(survey) => self.repair.purge().survey(survey).await.map(Reply::Stocks),
+            BulkRequest::Confirm(confirm) => {
+                self.repair.purge().confirm(&self.requests, confirm).await.map(Reply::Confirmed)
+            }
+            BulkRequest::CompareClusters(clusters) => {
+                self.repair.global().compare_for_round(clusters).await.map(Reply::Count)
+            }
+            BulkRequest::Inspect(key) => self.repair.inspect(key).await.map(Reply::Inspected),
+            BulkRequest::ListConflicts(list) => self.repair.journal().list(list).await.map(Reply::Conflicts),
+            BulkRequest::Restore(lost) => {
+                self.repair.journal().restore(&self.requests, *lost).await.map(Reply::Count)
+            }
             BulkRequest::Digests(page) => self.repair.compare_page(page).await,
             BulkRequest::Pull(pull) => self.repair.hand_over(pull).await,
             BulkRequest::Clear(clear) => self.ranges.clear_here(&clear).await.map(Reply::Cleared),

@@ -114,6 +114,18 @@ impl Node {
             .is_some_and(|known| known.bucket.policy.is_strong() && known.bucket.policy.service == service)
     }
 
+    /// The number of records and their hash in this node's tree of a partition, if it has built that tree.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn tree_of(&self, bucket: BucketId, partition: slipring_model::PartitionId) -> Option<(u64, u64)> {
+        let view = self.running.local.routing.load();
+        let sum = view
+            .bucket(bucket)?
+            .bucket
+            .known_sum(&(partition.start(view.bits)..=partition.end(view.bits)))?;
+        Some((sum.count, sum.hash))
+    }
+
     /// Checks that a bucket has Redis' collections and scripts.
     ///
     /// # Errors

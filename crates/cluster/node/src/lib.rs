@@ -9,6 +9,8 @@ mod adopt;
 mod application;
 mod applications;
 mod builder;
+mod conflicts;
+mod explain;
 mod gateways;
 mod history;
 mod host;
@@ -31,6 +33,8 @@ pub use administrator::restore_administrator;
 pub use application::Application;
 pub use applications::AuthoritySignature;
 pub use builder::{Builder, TransportFactory};
+pub use conflicts::{CONFLICTS_LISTED_MAX, Conflict, ConflictPage};
+pub use explain::{CopyReport, Explanation, Version};
 pub use node::{Force, Node};
 pub use plan::Proposal;
 pub use service_table::{RedisAnswer, RedisOutcome, RedisTarget, RedisTurn, ServiceCommand};
@@ -48,6 +52,8 @@ pub use slipring_peering::{
     Presence, SystemClock, UdpDatagrams,
 };
 pub use slipring_repair::Wholeness;
+#[doc(hidden)]
+pub use slipring_repair::{Membership, OtherClusters};
 pub use slipring_replica::DiskWaits;
 pub use slipring_requests::{
     Arrival, Call, CallOptions, DURATION_BUCKETS, Durations, Gateway, Mailbox, Pending, Region, RequestGroup,
@@ -57,7 +63,7 @@ pub use slipring_security as security;
 pub use slipring_shards::{Changed, WakeUp, Watch, Watched};
 pub use slipring_traces::{Callers, OpenSpan, Sampler, Span, Traces};
 pub use slipring_transport::{ClusterLink, LinkListener, LinkSession};
-pub use slipring_wire::{GroupPlace, OwnShard, OwnStatus};
+pub use slipring_wire::{GroupPlace, OwnLag, OwnShard, OwnStatus, Winner};
 pub use status::{BucketStatus, LayoutGroupStatus, NodeStatus, Status};
 pub use tokens::{AuthorityStatus, TokenStatus};
 pub use users::Users;

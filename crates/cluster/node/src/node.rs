@@ -215,7 +215,7 @@ impl Node {
             match self.propose(changes.clone().command(checked)).await {
                 Err(error) if error.kind == ErrorKind::Conflict && expected_epoch.is_none() => {
                     tokio::time::sleep(CHANGE_REST).await;
-                    if self.layout().epoch() == layout.epoch() {
+                    if self.layout().changed_at() == layout.changed_at() {
                         return Err(error);
                     }
                 }

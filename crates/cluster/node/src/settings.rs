@@ -9,6 +9,9 @@ use slipring_model::{BucketPolicy, NodeId, limits};
 use slipring_repair::Intervals;
 use slipring_requests::Timeouts;
 
+/// The time between two rounds of the purge, in intervals of the exchange. Each round makes some requests start again.
+const ROUND_EXCHANGES: u64 = 3;
+
 /// The settings of a node. All times are in milliseconds.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
@@ -19,8 +22,8 @@ pub struct Settings {
     /// The time that a read waits for a replica before it asks one more. A shorter time costs messages. 1 to
     /// request_timeout_ms.
     pub hedge_ms: u64,
-    /// The interval at which replicas compare partitions with each other. A shorter one repairs sooner and reads more.
-    /// 100 to 3,600,000.
+    /// The interval at which replicas compare partitions with each other. A shorter one repairs sooner, and removes
+    /// tombstones sooner. 100 to 3,600,000.
     pub exchange_interval_ms: u64,
     /// The interval at which buffered buckets are forced to disk: a power loss can destroy at most the writes of this
     /// time. 1 to 10,000.
@@ -123,6 +126,7 @@ impl Settings {
     pub(crate) fn intervals(&self) -> Intervals {
         Intervals {
             exchange: Duration::from_millis(self.exchange_interval_ms),
+            purge: Duration::from_millis(self.exchange_interval_ms.saturating_mul(ROUND_EXCHANGES)),
             expiry: Duration::from_millis(self.expiry_interval_ms),
             scrub: Duration::from_millis(self.scrub_interval_ms),
             replace_after: Duration::from_millis(self.replace_after_ms),

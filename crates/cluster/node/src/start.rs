@@ -30,7 +30,7 @@ use slipring_transport::{Identity as TransportIdentity, Inbox};
 
 use crate::added_metrics::AddedMetrics;
 use crate::administrator::Administrator;
-use crate::adopt::{check_own_start, prepare, raise_fences};
+use crate::adopt::{check_own_start, prepare};
 use crate::builder::{Builder, Entry, Storage};
 use crate::inbox::{Receiver, Starting};
 use crate::node::Node;
@@ -129,10 +129,10 @@ pub(crate) async fn start(builder: Builder) -> Result<Node, StartError> {
     let joined = starting.bootstrap.enter(disk, seeds.as_ref(), founding, group).await;
     let Joined { group, layout, keys } = joined.inspect_err(|_| starting.peering.transport().shutdown())?;
     let (requests, log_entries) = ((builder.services, builder.clients), builder.shard_log_entries);
-    let parts = Parts { settings, held, requests, log_entries, registry, receiver: &receiver };
-    match run(&starting, parts, (group.clone(), layout)) {
+    let parts = Parts { settings, held, requests, log_entries, leaf_records: builder.leaf_records, registry };
+    match run((&starting, &receiver), parts, (group.clone(), layout)) {
         Ok(running) => {
-            start_workers(&running, seeds, protection);
+            start_workers(&running, seeds, protection, builder.purge_interval);
             gossip(&running, builder.datagrams, keys, draws.gossip);
             let node = Node::new(running);
             builder.on_start.into_iter().for_each(|start| start(&node));
@@ -168,28 +168,28 @@ fn gossip(running: &Running, datagrams: Option<Arc<dyn Datagrams>>, keys: Option
 }
 
 /// The parts of a node that are used only once it belongs to a cluster.
-struct Parts<'r> {
+struct Parts {
     settings: Settings,
     held: Arc<HeldPartitions>,
     requests: (ServiceTable, ClientLimits),
     log_entries: u64,
+    leaf_records: usize,
     registry: Registry,
-    receiver: &'r Receiver,
 }
 
 /// Creates the running node after it has joined. When this returns, the node works with the cluster's layout.
 fn run(
-    starting: &Arc<Starting>,
-    parts: Parts<'_>,
+    (starting, receiver): (&Arc<Starting>, &Receiver),
+    parts: Parts,
     (group, layout): (LayoutGroup, Arc<Layout>),
 ) -> Result<Arc<Running>, StartError> {
-    let Parts { settings, held, requests, log_entries, mut registry, receiver } = parts;
+    let Parts { settings, held, requests, log_entries, leaf_records, mut registry } = parts;
     let (peering, stores) = (Arc::clone(&starting.peering), Arc::clone(&starting.stores));
     let me = peering.own.id;
     let entry = layout.nodes().get(&me).ok_or(StartError::Removed)?;
     check_own_start(&peering.own, &stores, entry).map_err(StartError::Group)?;
     let view = prepare(&stores, &held, me, None, &layout).map_err(StartError::Group)?;
-    raise_fences(&view);
+    view.raise_fences(peering.own.incarnation);
     let routing = Arc::new(Routing::new(group, Arc::clone(&view)));
     let timeouts = settings.timeouts();
     let channels = Arc::new(Channels::new(Arc::clone(&peering), timeouts.request));
@@ -197,7 +197,8 @@ fn run(
     let traces = Traces::new(Arc::clone(&peering), &mut registry);
     let local = LocalNode { me, peering, stores, routing, timeouts, events, traces };
     let shards = Shards::new(&local, log_entries, &mut registry)?;
-    let repair = Arc::new(Repair::new(&local, Arc::clone(&shards), Arc::clone(&held), &mut registry)?);
+    let repair =
+        Arc::new(Repair::new(&local, Arc::clone(&shards), Arc::clone(&held), leaf_records, &mut registry)?);
     let metrics = RequestMetrics::register(&mut registry);
     let (services, limits) = requests;
     let requests = (services.of_peers(), limits);
@@ -229,7 +230,12 @@ fn run(
 }
 
 /// Starts the workers of every part.
-fn start_workers(running: &Arc<Running>, sources: Arc<dyn Discovery>, protection: Protection) {
+fn start_workers(
+    running: &Arc<Running>,
+    sources: Arc<dyn Discovery>,
+    protection: Protection,
+    purge_interval: Option<Duration>,
+) {
     let (local, settings) = (&running.local, &running.settings);
     let (peering, tasks) = (|| Arc::clone(&local.peering), &local.peering.tasks);
     running.requests.start(Duration::from_millis(settings.sync_interval_ms));
@@ -252,7 +258,9 @@ fn start_workers(running: &Arc<Running>, sources: Arc<dyn Discovery>, protection
              `slipring recover --admin` again"
         ),
     }
-    running.repair.start(&running.requests, settings.intervals());
+    let mut intervals = settings.intervals();
+    intervals.purge = purge_interval.unwrap_or(intervals.purge);
+    running.repair.start(&running.requests, intervals);
     tasks.run("succession", run_succession(Arc::clone(&running.bootstrap), local.routing.group().clone()));
     tasks.run("search", run_search(Arc::clone(&running.bootstrap), sources));
 }

@@ -1,7 +1,7 @@
 //! Exchanges between replicas: the safety net beneath acknowledgements, read repair and hints.
 //!
-//! Of two replicas, the one with the lower id asks. It compares the roots of the partitions that they share. Where
-//! roots differ, it compares pages of keys and digests, each page once. After that, both replicas hold all cells that
+//! Of two replicas, the one with the lower id asks. It compares the trees of the partitions that they share (`search.rs`). Where
+//! they differ, it compares pages of keys and digests, each page once. After that, both replicas hold all cells that
 //! either held before the comparison.
 //!
 //! A write during the exchange reaches the other replica by itself or with the next exchange. The exchange does not
@@ -10,29 +10,35 @@
 //! A cache that has evicted keys takes no cell without a look at its own: it may have evicted a newer one. If it asks, the peer
 //! removes the keys that only the peer has. If it answers, it removes its own copies that differ.
 
+mod search;
+
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use slipring_model::{BucketId, Error, ErrorKind, Mutant, NodeId, PartitionId, Position, limits};
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use slipring_model::{Error, ErrorKind, Mutant, NodeId, PartitionId, Position, limits};
 use slipring_replica::{BucketView, Class, PIECE_RECORDS, Place, Refusal, View, is_damage};
 use slipring_replication::{PageEntry, compare};
 use slipring_requests::LocalNode;
 use slipring_service::digest_of;
 use slipring_tasks::warn_limited;
-use slipring_wire::{Differences, Digests, Invalidate, Roots, Store, Unanswered};
-use tokio::time::{Instant, timeout_at};
+use slipring_wire::{Differences, Digests, Invalidate, Store, Sums, Unanswered};
 
 use crate::metrics::RepairMetrics;
+pub(crate) use search::{Partner, RANGES_MAX, Search};
 
-/// The maximum number of partitions with their roots in one request.
-const ROOTS_PER_REQUEST: usize = 64;
+/// So many partitions are searched together.
+pub(crate) const PARTITIONS_AT_ONCE: usize = 64;
 /// The cells of one answer stop at this number of bytes. The next round brings the rest.
 const ANSWER_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// The maximum number of keys of the asking replica in one page.
 pub(crate) const PAGE_KEYS: usize = 2 * PIECE_RECORDS;
+/// A range with at most so many records is compared by one page, and not divided.
+pub const LEAF_RECORDS: usize = PAGE_KEYS;
 /// The maximum number of records that the asked replica compares with one page. It is larger, so that one answer brings
 /// all cells that the asking replica lacks.
 const ANSWER_RECORDS: usize = 2 * PAGE_KEYS;
@@ -40,12 +46,13 @@ const ANSWER_RECORDS: usize = 2 * PAGE_KEYS;
 /// Compares this node's copies with those of its peers.
 pub(crate) struct Exchange {
     local: LocalNode,
+    leaf_records: usize,
     metrics: RepairMetrics,
 }
 
 impl Exchange {
-    pub(crate) fn new(local: LocalNode, metrics: RepairMetrics) -> Self {
-        Self { local, metrics }
+    pub(crate) fn new(local: LocalNode, leaf_records: usize, metrics: RepairMetrics) -> Self {
+        Self { local, leaf_records, metrics }
     }
 
     /// Exchanges with every connected peer once an interval.
@@ -87,45 +94,30 @@ impl Exchange {
         bucket: &BucketView,
         is_shared: impl Fn(&Place) -> bool + Send,
     ) -> Result<bool, Error> {
-        let mut is_complete = true;
-        let shared = |(index, place): (usize, &Place)| is_shared(place).then_some(index as u16);
-        let partitions: Vec<u16> = bucket.places.iter().enumerate().filter_map(shared).collect();
-        for some in partitions.chunks(ROOTS_PER_REQUEST) {
-            let mut roots = Vec::with_capacity(some.len());
-            for partition in some {
-                if bucket.bucket.is_closed(PartitionId(*partition)) {
-                    is_complete = false;
-                    continue;
+        let shared = (0..).map(PartitionId).zip(&bucket.places).filter(|(_, place)| is_shared(place));
+        let (closed, open): (Vec<_>, Vec<_>) =
+            shared.map(|(id, _)| id).partition(|id| bucket.bucket.is_closed(*id));
+        let ranges: Vec<_> = open.into_iter().map(|id| id.start(view.bits)..=id.end(view.bits)).collect();
+        let partner = &Replica { exchange: self, view, peer: (peer, class), bucket };
+        let mut search = Search {
+            exchange: self,
+            partner,
+            class,
+            bucket,
+            bits: view.bits,
+            is_complete: closed.is_empty(),
+        };
+        for some in ranges.chunks(PARTITIONS_AT_ONCE) {
+            if view.level < Sums::LEVEL {
+                for range in some {
+                    search.compare_pages(range.clone()).await?;
                 }
-                match bucket.bucket.root(PartitionId(*partition), (&self.local.stores.budget, class)).await {
-                    Ok(root) => roots.push((*partition, Bytes::copy_from_slice(&root.to_be_bytes()))),
-                    Err(error) => {
-                        warn_limited!(partition, %error, "a partition cannot be read for an exchange");
-                        is_complete = false;
-                    }
-                }
-            }
-            let Ok(differing) = self.ask_roots(peer, view, bucket.bucket.id, roots).await else {
+            } else if !search.run(some).await? {
                 return Ok(false);
-            };
-            for partition in differing.into_iter().filter(|partition| some.contains(partition)) {
-                let range = PartitionId(partition).start(view.bits)..=PartitionId(partition).end(view.bits);
-                is_complete &= self.exchange_range(view, (peer, class), bucket, range).await?;
             }
         }
-        Ok(is_complete)
-    }
-
-    /// Asks a peer which roots differ from its own.
-    async fn ask_roots(
-        &self,
-        peer: NodeId,
-        view: &View,
-        bucket: BucketId,
-        roots: Vec<(u16, Bytes)>,
-    ) -> Result<Vec<u16>, Unanswered> {
-        let question = Roots { bucket, bits: view.bits, roots };
-        self.local.peering.ask(peer, question, self.local.timeouts.request * 4).await
+        self.metrics.exchanges.inc_by(search.is_complete.into());
+        Ok(search.is_complete)
     }
 
     /// Compares a range within one partition. Returns `false` if some of it could not be compared.
@@ -142,6 +134,7 @@ impl Exchange {
         loop {
             let (page, next) =
                 self.local.stores.budget.run(class, || bucket.bucket.page(from..=end, PAGE_KEYS)).await?;
+            self.metrics.exchange_reads.inc_by(page.len() as u64);
             let to = next.map_or(end, |next| Position(next.0 - 1));
             let entries = received.beside(page.into_iter().map(|entry| (entry.key, entry.digest)).collect());
             let question = Digests { bucket: bucket.bucket.id, from, to, entries };
@@ -215,49 +208,6 @@ impl Exchange {
         Ok(count)
     }
 
-    /// Returns the partitions with a root that differs from this node's root, or that this node cannot compare now.
-    pub(crate) async fn compare_roots(
-        &self,
-        Roots { bucket, bits, roots }: &Roots,
-    ) -> Result<Vec<u16>, Error> {
-        let view = self.local.view();
-        if view.bits != *bits {
-            return Err(Error::unavailable(
-                "the ring was split, and one of the two nodes does not know it yet; try again",
-            ));
-        }
-        let bucket = view.bucket(*bucket).ok_or_else(unknown_bucket)?;
-        let mut differing = Vec::new();
-        // If the roots take longer than the peer waits, the remaining partitions count as different. The comparison of
-        // their pages makes progress anyway.
-        let until = Instant::now() + self.local.timeouts.request;
-        for (partition, root) in roots {
-            let is_held =
-                bucket.places.get(usize::from(*partition)).is_some_and(|place| place.mine.is_some());
-            let is_equal = if !is_held || bucket.bucket.is_closed(PartitionId(*partition)) {
-                false
-            } else {
-                match timeout_at(
-                    until,
-                    bucket.bucket.root(PartitionId(*partition), (&self.local.stores.budget, Class::Asked)),
-                )
-                .await
-                {
-                    Ok(Ok(ours)) => ours.to_be_bytes()[..] == root[..],
-                    Err(_late) => false,
-                    Ok(Err(error)) => {
-                        warn_limited!(partition, %error, "a partition cannot be read for an exchange");
-                        false
-                    }
-                }
-            };
-            if !is_equal {
-                differing.push(*partition);
-            }
-        }
-        Ok(differing)
-    }
-
     /// Compares a page of a peer with this node's copy. Returns the keys that this node wants, and the cells that the
     /// peer lacks.
     pub(crate) fn compare_page(
@@ -277,6 +227,25 @@ impl Exchange {
             self.invalidate(&Invalidate { bucket: bucket.bucket.id, keys: std::mem::take(&mut missing) })?;
         }
         Ok(Differences { missing, cells: found.cells, next: found.next })
+    }
+}
+
+/// Another replica of this cluster.
+struct Replica<'r> {
+    exchange: &'r Exchange,
+    view: &'r View,
+    peer: (NodeId, Class),
+    bucket: &'r BucketView,
+}
+
+impl Partner for Replica<'_> {
+    fn sums(&self, ranges: Vec<(Position, Position)>) -> BoxFuture<'_, Option<Vec<Option<[u64; 3]>>>> {
+        let (local, question) = (&self.exchange.local, Sums { bucket: self.bucket.bucket.id, ranges });
+        local.peering.ask(self.peer.0, question, local.timeouts.request * 4).map(Result::ok).boxed()
+    }
+
+    fn exchange(&self, range: RangeInclusive<Position>) -> BoxFuture<'_, Result<bool, Error>> {
+        self.exchange.exchange_range(self.view, self.peer, self.bucket, range).boxed()
     }
 }
 

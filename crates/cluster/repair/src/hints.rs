@@ -201,6 +201,17 @@ impl Hints {
         self.log.total.load(Ordering::Relaxed)
     }
 
+    /// The replicas for which this node keeps a hint of a record.
+    pub(crate) fn targets_of(&self, bucket: &BucketView, name: &[u8]) -> Vec<NodeId> {
+        let mut targets: Vec<NodeId> = lock(&self.log.counts).keys().copied().collect();
+        targets.retain(|target| {
+            let (key, mut is_known) = (Hint::record_key(*target, bucket.bucket.id, name), false);
+            let at = RecordKey { bucket: HINTS, position: Hint::position(*target, &key), key: &key };
+            bucket.bucket.engine.read(at, &mut |record| is_known = record.is_some()).is_ok() && is_known
+        });
+        targets
+    }
+
     /// Counts the hints again, because the disk has dropped some. The caller must compare with all peers.
     pub(crate) fn recount(&self) -> Result<(), Error> {
         self.log.recount([&self.local.stores.disk, &self.local.stores.memory].map(Arc::as_ref))

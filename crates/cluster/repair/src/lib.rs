@@ -2,15 +2,20 @@
 //!
 //! Reading order: `repair` starts the workers. `exchange` compares partitions, and `in_step` records which peers are in
 //! step. `hints` delivers single keys, and `heal` replaces damaged records. `moves` takes partitions over and removes
-//! old ones. `upkeep` counts keys, scrubs records and drops expired values. `deleted` removes deleted buckets.
+//! old ones. `upkeep` counts keys, scrubs records and drops expired values. `purge` removes their traces and those of
+//! deletions. `journal` keeps the values that lose a conflict. `global` does the work of all these between clusters.
+//! `deleted` removes deleted buckets.
 
 mod deleted;
 mod exchange;
+mod global;
 mod heal;
 mod hints;
 mod in_step;
+mod journal;
 mod metrics;
 mod moves;
+mod purge;
 mod rebuild;
 mod repair;
 mod replacement;
@@ -20,6 +25,10 @@ mod upkeep;
 mod watchdog;
 mod wholeness;
 
+pub use exchange::LEAF_RECORDS;
+pub use global::{Global, Membership, OtherClusters};
+pub use journal::Journal;
 pub use moves::HeldPartitions;
+pub use purge::Purge;
 pub use repair::{Intervals, Repair};
 pub use wholeness::Wholeness;

@@ -1,6 +1,7 @@
 //! The metrics of repair, for Prometheus.
 
 use prometheus_client::metrics::counter::Counter;
+use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 
@@ -16,7 +17,13 @@ pub(crate) struct RepairMetrics {
     pub(crate) hints_overflowed: Counter,
     pub(crate) hints_waiting: Gauge,
     pub(crate) exchanged: Counter,
+    pub(crate) exchanges: Counter,
+    pub(crate) exchange_reads: Counter,
     pub(crate) expired: Counter,
+    pub(crate) tombstones_waiting: Gauge,
+    pub(crate) purged: Counter,
+    pub(crate) purge_rounds: Counter,
+    pub(crate) purge_waits_for: Family<[(&'static str, String); 1], Gauge>,
     pub(crate) evicted: Counter,
     pub(crate) eviction_events_lost: Counter,
     pub(crate) partitions_taken_over: Counter,
@@ -31,6 +38,11 @@ impl RepairMetrics {
         let damaged = Gauge::default();
         let help = "Damaged records and tables that are known and not repaired yet";
         registry.register("damage_unrepaired", help, damaged.clone());
+        let (tombstones_waiting, purge_waits_for) = (Gauge::default(), Family::default());
+        let help = "Records of deleted keys, removed members and expired values that wait for the purge";
+        registry.register("tombstones_waiting", help, tombstones_waiting.clone());
+        let help = "1 for each member that holds up the purge, on the leader of the layout group";
+        registry.register("purge_waits_for", help, purge_waits_for.clone());
         let mut counter = |name: &str, help: &str| {
             let counter = Counter::default();
             registry.register(name, help, counter.clone());
@@ -52,7 +64,22 @@ impl RepairMetrics {
             hints_overflowed: counter("hints_overflowed", "Hints without room, left to the exchange"),
             hints_waiting,
             exchanged: counter("exchanged_keys", "Keys that exchanges found to differ"),
+            exchanges: counter(
+                "exchanges",
+                "Comparisons of a bucket with a peer that this node has begun and finished",
+            ),
+            exchange_reads: counter(
+                "exchange_reads",
+                "Records that this node has read in exchanges that it has begun",
+            ),
             expired: counter("expired_keys", "Values dropped because they had expired"),
+            tombstones_waiting,
+            purged: counter(
+                "tombstones_purged",
+                "Records removed because every replica had their deletion or expiry",
+            ),
+            purge_rounds: counter("purge_rounds", "Rounds of the purge that this node has led"),
+            purge_waits_for,
             evicted: counter("evicted_keys", "Keys removed from caches for lack of memory"),
             eviction_events_lost: counter(
                 "eviction_events_lost",

@@ -76,7 +76,7 @@ async fn rebuild(local: &LocalNode, shards: &Shards) -> Result<bool, Error> {
     }
     shards.give_up(&unreadable)?;
     // A partition that has come to this node since then was not fetched.
-    if local.view().epoch() != view.epoch() {
+    if local.view().layout.changed_at() != view.layout.changed_at() {
         return Err(Error::unavailable("the layout has changed"));
     }
     let engine = disk();

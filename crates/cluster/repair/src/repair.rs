@@ -5,17 +5,21 @@ use std::time::Duration;
 
 use prometheus_client::registry::Registry;
 use slipring_model::{Error, NodeId};
-use slipring_replica::{Class, View};
+use slipring_replica::{Class, Outline, View};
 use slipring_requests::{HintSink, LocalNode, Requests};
 use slipring_shards::Shards;
-use slipring_wire::{Digests, Invalidate, Pull, Reply, Roots};
+use slipring_wire::{Digests, Inspect, Inspected, Invalidate, Pull, Reply, Roots, Sums};
 
-use crate::exchange::Exchange;
+use crate::exchange::{Exchange, unknown_bucket};
+use crate::global::Global;
 use crate::hints::Hints;
 use crate::in_step::InStep;
+use crate::journal::Journal;
 use crate::metrics::RepairMetrics;
 use crate::moves::{HeldPartitions, Moves};
-use crate::{deleted, heal, rebuild, replacement, room, sweep, upkeep, watchdog};
+use crate::purge::Purge;
+use crate::sweep::Sweeper;
+use crate::{deleted, heal, rebuild, replacement, room, upkeep, watchdog};
 
 /// How long a piece of background work for a peer may wait for its turn, in request timeouts.
 const PATIENCE_TIMEOUTS: u32 = 4;
@@ -25,6 +29,8 @@ const PATIENCE_TIMEOUTS: u32 = 4;
 pub struct Intervals {
     /// Between two exchanges with a peer.
     pub exchange: Duration,
+    /// Between two rounds of the purge.
+    pub purge: Duration,
     /// Between two searches for values that have expired.
     pub expiry: Duration,
     /// Between the scrubs of two partitions.
@@ -41,6 +47,10 @@ pub struct Repair {
     in_step: Arc<InStep>,
     hints: Arc<Hints>,
     moves: Arc<Moves>,
+    sweeper: Arc<Sweeper>,
+    purge: Arc<Purge>,
+    journal: Arc<Journal>,
+    global: Arc<Global>,
     metrics: RepairMetrics,
 }
 
@@ -53,10 +63,11 @@ impl Repair {
         local: &LocalNode,
         shards: Arc<Shards>,
         held: Arc<HeldPartitions>,
+        leaf_records: usize,
         registry: &mut Registry,
     ) -> Result<Self, Error> {
         let metrics = RepairMetrics::register(registry);
-        let exchange = Arc::new(Exchange::new(local.clone(), metrics.clone()));
+        let exchange = Arc::new(Exchange::new(local.clone(), leaf_records, metrics.clone()));
         let in_step = Arc::new(InStep::new(local.clone(), Arc::clone(&exchange)));
         let hints = Arc::new(Hints::open(
             local.clone(),
@@ -65,7 +76,25 @@ impl Repair {
             metrics.clone(),
         )?);
         let moves = Arc::new(Moves::new(local.clone(), Arc::clone(&shards), held, metrics.clone()));
-        Ok(Self { local: local.clone(), shards, exchange, in_step, hints, moves, metrics })
+        let sweeper = Arc::new(Sweeper::new(local.clone()));
+        let purge =
+            Arc::new(Purge::new(local.clone(), Arc::clone(&exchange), Arc::clone(&sweeper), metrics.clone()));
+        let journal = Arc::new(Journal::new(local.clone(), registry));
+        let parts = (Arc::clone(&exchange), Arc::clone(&purge), Arc::clone(&hints));
+        let global = Arc::new(Global::new(local.clone(), parts, registry));
+        Ok(Self {
+            local: local.clone(),
+            shards,
+            exchange,
+            in_step,
+            hints,
+            moves,
+            sweeper,
+            purge,
+            journal,
+            global,
+            metrics,
+        })
     }
 
     /// Starts the workers.
@@ -85,8 +114,19 @@ impl Repair {
         tasks.run("watch of services", watchdog::services(local(), Arc::clone(&self.shards)));
         tasks.run("scrub", upkeep::scrub(local(), intervals.scrub));
         let (in_step, expired) = (Arc::clone(&self.in_step), self.metrics.expired.clone());
-        tasks.run("expiry", upkeep::drop_expired(in_step, intervals.expiry, expired));
-        tasks.run("sweep", sweep::run(local(), Arc::clone(requests)));
+        let global = Arc::clone(&self.global);
+        tasks.run(
+            "expiry",
+            upkeep::drop_expired(in_step, intervals.expiry, expired, move || global.clock_lead_ms()),
+        );
+        tasks.run("conflict journal", Arc::clone(&self.journal).run(Arc::clone(requests)));
+        tasks.run("global buckets", Arc::clone(&self.global).run(Arc::clone(requests), intervals.purge));
+        tasks.run("sweep", Arc::clone(&self.sweeper).run(Arc::clone(requests)));
+        tasks.run("purge", Arc::clone(&self.purge).run());
+        tasks.run(
+            "rounds of the purge",
+            Arc::clone(&self.purge).run_rounds(Arc::clone(requests), intervals.purge),
+        );
         self.moves.start();
         tasks.run("removal of deleted buckets", deleted::run(local()));
         tasks.run("room", room::run(local(), Arc::clone(&self.in_step)));
@@ -101,6 +141,39 @@ impl Repair {
     #[must_use]
     pub fn hint_sink(&self) -> Arc<dyn HintSink> {
         Arc::clone(&self.hints) as Arc<dyn HintSink>
+    }
+
+    /// The purge on this node.
+    #[must_use]
+    pub fn purge(&self) -> &Purge {
+        &self.purge
+    }
+
+    /// The conflict journal of this node.
+    #[must_use]
+    pub fn journal(&self) -> &Journal {
+        &self.journal
+    }
+
+    /// The work of this node on global buckets.
+    #[must_use]
+    pub fn global(&self) -> &Global {
+        &self.global
+    }
+
+    /// The state of this node's copy of a key.
+    ///
+    /// # Errors
+    /// The node serves no copy, or the record is damaged.
+    pub async fn inspect(&self, Inspect { bucket, name }: Inspect) -> Result<Inspected, Error> {
+        let (local, view) = (&self.local, self.local.view());
+        local.peering.check_may_serve()?;
+        let bucket = view.bucket(bucket).ok_or_else(unknown_bucket)?;
+        let read = || bucket.bucket.outline(&name, local.peering.time.agreed_ms());
+        let Outline { cell, lengths, members, removed_members, has_more } =
+            local.stores.budget.run(Class::Asked, read).await?;
+        let hints_for = self.hints.targets_of(bucket, &name);
+        Ok(Inspected { cell: cell.map(Into::into), lengths, members, removed_members, has_more, hints_for })
     }
 
     /// The number of hints on this node.
@@ -158,6 +231,8 @@ impl Repair {
     /// Updates the gauges before they are read.
     pub fn refresh_metrics(&self) {
         self.metrics.damaged.set(self.damage() as i64);
+        self.purge.refresh_metrics();
+        self.global.refresh_metrics();
         self.metrics.hints_waiting.set(self.hints.total() as i64);
         let evicted = self.local.view().buckets().map(|bucket| bucket.bucket.take_evicted()).sum();
         self.metrics.evicted.inc_by(evicted);
@@ -171,13 +246,22 @@ impl Repair {
         self.moves.held.taken_over()
     }
 
-    /// Compares partition roots for a peer.
+    /// Answers a peer of the last release, which has sums of another kind. It then compares the pages of all its partitions.
     ///
     /// # Errors
     /// `Unavailable`: this node cannot compare them now.
-    pub async fn compare_roots(&self, roots: Roots) -> Result<Reply, Error> {
+    pub fn compare_roots(&self, Roots { roots, .. }: &Roots) -> Result<Reply, Error> {
         self.local.peering.check_may_serve()?;
-        self.exchange.compare_roots(&roots).await.map(Reply::Roots)
+        Ok(Reply::Roots(roots.iter().map(|(partition, _)| *partition).collect()))
+    }
+
+    /// The sums of some ranges, for a peer.
+    ///
+    /// # Errors
+    /// `Unavailable`: this node cannot compare them now.
+    pub async fn sums(&self, ranges: Sums) -> Result<Reply, Error> {
+        self.local.peering.check_may_serve()?;
+        self.exchange.sums(ranges).await.map(Reply::Sums)
     }
 
     /// Compares a page of a peer with this node's copy.

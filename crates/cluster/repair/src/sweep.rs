@@ -13,31 +13,55 @@ use crate::upkeep::{has_only_copy, is_first_up};
 /// The number of keys that are cleared at the same time.
 const CLEARINGS_AT_ONCE: usize = 16;
 
-/// Sweeps all partitions in which cells may have died.
-pub(crate) async fn run(local: LocalNode, requests: Arc<Requests>) {
-    loop {
-        tokio::time::sleep(local.timeouts.request * 4).await;
-        let view = local.view();
-        for bucket in view.quorum_buckets() {
-            if let Err(error) = sweep(&local, &view, bucket, &requests).await {
-                tracing::warn!(bucket = %bucket.bucket.name, %error, "cells of deleted keys could not be removed");
+/// The sweeps of one node.
+pub(crate) struct Sweeper {
+    local: LocalNode,
+    /// A sweep takes the notes of its partitions. A second one must not find them clean before the first has ended.
+    turn: tokio::sync::Mutex<()>,
+}
+
+impl Sweeper {
+    pub(crate) fn new(local: LocalNode) -> Self {
+        Self { local, turn: tokio::sync::Mutex::default() }
+    }
+
+    /// Sweeps all buckets, until the node stops.
+    pub(crate) async fn run(self: Arc<Self>, requests: Arc<Requests>) {
+        loop {
+            tokio::time::sleep(self.local.timeouts.request * 4).await;
+            let view = self.local.view();
+            for bucket in view.quorum_buckets() {
+                if let Err(error) = self.sweep(&view, bucket, &requests).await {
+                    tracing::warn!(bucket = %bucket.bucket.name, %error, "cells of deleted keys could not be removed");
+                }
             }
         }
     }
-}
 
-async fn sweep(
-    local: &LocalNode,
-    view: &View,
-    bucket: &BucketView,
-    requests: &Arc<Requests>,
-) -> Result<(), Error> {
-    for (index, place) in bucket.places.iter().enumerate() {
-        let partition = PartitionId(index as u16);
-        if place.mine.is_none() || !dead_cells::take_note(&bucket.bucket, partition) {
-            continue;
+    /// Sweeps all partitions in which cells may have died.
+    pub(crate) async fn sweep(
+        &self,
+        view: &View,
+        bucket: &BucketView,
+        requests: &Arc<Requests>,
+    ) -> Result<(), Error> {
+        let _turn = self.turn.lock().await;
+        for (partition, place) in (0..).map(PartitionId).zip(&bucket.places) {
+            if place.mine.is_some() && dead_cells::take_note(&bucket.bucket, partition) {
+                let swept = self.sweep_partition(view, (bucket, partition), requests).await;
+                swept.inspect_err(|_| dead_cells::note_again(&bucket.bucket, partition))?;
+            }
         }
-        let mut next = Some(partition.start(view.bits));
+        Ok(())
+    }
+
+    async fn sweep_partition(
+        &self,
+        view: &View,
+        (bucket, partition): (&BucketView, PartitionId),
+        requests: &Arc<Requests>,
+    ) -> Result<(), Error> {
+        let (local, mut next) = (&self.local, Some(partition.start(view.bits)));
         while let Some(from) = next {
             let is_alone = || has_only_copy(local, view, bucket.bucket.id, partition);
             let piece = || dead_cells::sweep_some(&bucket.bucket, from, is_alone);
@@ -54,6 +78,6 @@ async fn sweep(
             }
             next = swept.next;
         }
+        Ok(())
     }
-    Ok(())
 }

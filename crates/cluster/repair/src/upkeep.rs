@@ -64,7 +64,13 @@ async fn count_bucket(local: &LocalNode, bucket: &BucketView) -> Result<(), Erro
 /// Drops expired values, by a time that a majority of the members' clocks have passed.
 ///
 /// Each bucket knows which of its values expire next, so a round reads only those.
-pub(crate) async fn drop_expired(in_step: Arc<InStep>, interval: Duration, dropped: Counter) {
+/// `clock_lead_ms` is the time by which another cluster is behind.
+pub(crate) async fn drop_expired(
+    in_step: Arc<InStep>,
+    interval: Duration,
+    dropped: Counter,
+    clock_lead_ms: impl Fn() -> u64,
+) {
     let local = &in_step.local;
     loop {
         tokio::time::sleep(interval).await;
@@ -72,7 +78,9 @@ pub(crate) async fn drop_expired(in_step: Arc<InStep>, interval: Duration, dropp
         for bucket in view.quorum_buckets() {
             let evicted = bucket.bucket.take_evicted_names(view.layout.key_events().has(EventClass::Evicted));
             publish(local, &view, bucket, evicted, (EventClass::Evicted, "evicted")).await;
-            if let Err(error) = drop_expired_of(&in_step, &view, bucket, &dropped).await {
+            // The end of a collection spreads like a deletion, so it must wait for the slowest clocks.
+            let delay_ms = if bucket.bucket.policy.is_global() { clock_lead_ms() } else { 0 };
+            if let Err(error) = drop_expired_of(&in_step, &view, (bucket, delay_ms), &dropped).await {
                 warn_limited!(bucket = %bucket.bucket.name, %error, "expired values could not be dropped");
             }
             if let Err(error) = announce_expired(local, &view, bucket).await {
@@ -85,14 +93,14 @@ pub(crate) async fn drop_expired(in_step: Arc<InStep>, interval: Duration, dropp
 async fn drop_expired_of(
     in_step: &InStep,
     view: &View,
-    bucket: &BucketView,
+    (bucket, delay_ms): (&BucketView, u64),
     dropped: &Counter,
 ) -> Result<(), Error> {
     let local = &in_step.local;
     let is_mine = |partition: PartitionId| {
         bucket.places.get(partition.index()).is_some_and(|place| place.mine.is_some())
     };
-    let backlog = bucket.bucket.backlog(drop_times(local).drop_ms, is_mine);
+    let backlog = bucket.bucket.backlog(drop_times(local, delay_ms).drop_ms, is_mine);
     let is_alone =
         |partition| is_mine(partition).then(|| has_only_copy(local, view, bucket.bucket.id, partition));
     let wants_events = view.layout.key_events().has(EventClass::Expired);
@@ -103,7 +111,7 @@ async fn drop_expired_of(
             expired.extend(wants_events.then(|| (Bytes::copy_from_slice(name), end_ms)));
         };
         // Each piece uses the time of its turn, because a clock may have stepped.
-        let piece = || bucket.bucket.drop_some(from, drop_times(local), is_alone, note);
+        let piece = || bucket.bucket.drop_some(from, drop_times(local, delay_ms), is_alone, note);
         let piece = local.stores.budget.run(Class::Expiry(backlog), piece).await?;
         dropped.inc_by(piece.count as u64);
         next = piece.next;
@@ -164,9 +172,9 @@ pub(crate) fn is_first_up(local: &LocalNode, view: &View, bucket: BucketId, name
     place.and_then(|place| place.replicas.iter().find(|node| is_up(node))) == Some(&local.me)
 }
 
-fn drop_times(local: &LocalNode) -> DropTimes {
+fn drop_times(local: &LocalNode, delay_ms: u64) -> DropTimes {
     let time = &local.peering.time;
-    DropTimes { now_ms: time.agreed_ms(), drop_ms: time.drop_ms().unwrap_or(0) }
+    DropTimes { now_ms: time.agreed_ms(), drop_ms: time.drop_ms().unwrap_or(0).saturating_sub(delay_ms) }
 }
 
 /// Whether this node has the only copy of a partition in its current layout.

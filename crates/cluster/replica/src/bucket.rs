@@ -11,34 +11,41 @@ mod draft;
 mod ends;
 mod eviction;
 mod execution;
+mod inspect;
 mod invalidation;
 mod large;
 mod live;
 mod moves;
+mod notes;
 mod orders;
 mod partition;
+mod purge;
 mod restore;
 mod room;
 mod shard;
 mod split;
 mod store;
 mod summaries;
+mod traces;
 pub mod transaction;
+mod tree;
 mod upkeep;
 mod writer;
 
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
+use slipring_model::bucket::OnConflict;
 use slipring_model::{
     Actor, BucketId, BucketName, BucketPolicy, Error, ErrorKind, PartitionId, Position, limits, record_name,
 };
 use slipring_replication::PageEntry;
+use slipring_ring::is_purged;
 use slipring_service::{Bundle, Cell, Cells, Context, InvalidCell, with_cell};
 use slipring_storage::{Engine, RecordKey, hint_all};
 use slipring_tasks::{lock, lock_unless_crowded};
@@ -47,20 +54,23 @@ use crate::failure::{damaged, is_damage, stored, too_late};
 
 use batch::Batch;
 pub use clear::{Clearing, Page};
-use dead_cells::Found;
+use dead_cells::{Found, Headers};
 pub use draft::{Draft, Drafted};
 use ends::Ends;
 use eviction::Evictor;
 use execution::is_overwrite;
 pub use execution::{CellAddress, Executed, StampClock};
+pub use inspect::Outline;
 use large::LargeRecords;
 use live::Live;
 pub use moves::{Refusal, Wiped};
+pub use notes::{Notes, Taken};
 use orders::Orders;
 pub use orders::first_of;
 use partition::{Merged, Partition, decode, not_a_cell};
 pub use shard::ShardPage;
 pub use summaries::Compared;
+use traces::Traces;
 pub use upkeep::{DropTimes, Dropped};
 pub use writer::Writer;
 
@@ -77,6 +87,10 @@ pub struct Bucket {
     pub policy: BucketPolicy,
     /// The engine that stores its records.
     pub engine: Arc<dyn Engine>,
+    /// The records that this node has changed, if the bucket is global.
+    pub written: Option<Arc<Notes>>,
+    /// The cells in which a value has lost, if the bucket has a conflict journal.
+    pub conflicts: Option<Arc<Notes>>,
     bits: u8,
     partitions: Box<[Mutex<Partition>]>,
     /// The numbers of keys with a value. Expired values count until the node removes them.
@@ -85,6 +99,8 @@ pub struct Bucket {
     is_counted: Arc<AtomicBool>,
     /// Keys with a damaged record.
     damaged: Arc<Mutex<BTreeSet<(Position, Bytes)>>>,
+    /// Counts damage, failed writes and doubts.
+    troubles: Arc<AtomicU64>,
     orders: Orders,
     summaries: summaries::Budget,
     large: Arc<LargeRecords>,
@@ -110,7 +126,20 @@ impl Bucket {
         engine: Arc<dyn Engine>,
         bits: u8,
     ) -> Result<Self, Error> {
-        let partition = |_| Mutex::new(Partition { ends: Ends::new(bits), ..Partition::default() });
+        let (is_latest, keeps_traces) = (policy.on_conflict == OnConflict::Latest, is_purged(&policy));
+        // Two clusters would fold different sums, and only one of their registers could win.
+        let may_fold = is_latest && !policy.is_global();
+        let (written, conflicts) =
+            (policy.is_global().then(Arc::default), (is_latest && keeps_traces).then(Arc::default));
+        let partition = |_| {
+            Mutex::new(Partition {
+                ends: Ends::new(bits),
+                traces: Traces::new(bits),
+                may_fold,
+                keeps_traces,
+                ..Partition::default()
+            })
+        };
         let partitions = (0..1_u32 << bits).map(partition).collect();
         let (live, damaged, is_counted) = (Live::new(), Arc::default(), Arc::new(AtomicBool::new(true)));
         let (orders, large) = (Orders::default(), Arc::new(LargeRecords::new()));
@@ -120,11 +149,14 @@ impl Bucket {
             name,
             policy,
             engine,
+            written,
+            conflicts,
             bits,
             partitions,
             live,
             is_counted,
             damaged,
+            troubles: Arc::default(),
             orders,
             summaries: summaries::Budget::default(),
             large,
@@ -173,7 +205,9 @@ impl Bucket {
         let mut is_late = false;
         self.read(address.position, address.key, &mut |record| {
             let decoded = with_cell(record, |cell| {
-                let mut cells = Cells::new(cell, context.now_ms).before(partition.next_dot(address.actor));
+                let (next, shortened) =
+                    (partition.next_dot(address.actor), partition.retired.shorten(&cell.context));
+                let mut cells = Cells::new(cell, context.now_ms).before(next).shortened(shortened.as_ref());
                 if may_lack_keys {
                     cells.expect_other_keys();
                 }
@@ -259,10 +293,14 @@ impl Bucket {
         key: &[u8],
         cell: &[u8],
     ) -> Result<Option<Bytes>, Refusal> {
-        let mut outcome = Ok(Merged { difference: None, is_overtaken: false });
+        if partition.floors.epoch > 0 && Headers::default().is_dead(self, key, cell)? {
+            return Ok(None);
+        }
+        let mut outcome = Ok(Merged::UNCHANGED);
         self.read(position, key, &mut |record| outcome = partition.merge(record, cell))?;
         let merged = self.noting(position, key, outcome)?;
         let winning = merged.is_overtaken.then(|| Bytes::copy_from_slice(&partition.scratch));
+        self.note_conflict(key, &merged, partition);
         if let Some(difference) = merged.difference {
             self.store_one(Locked { partition, batch }, self.at(position, key), &difference, None)?;
             partition.tidy();
@@ -316,21 +354,23 @@ impl Bucket {
 
     /// Returns a page of the keys and digests in `range`, and the position of the next page, if keys are left.
     ///
-    /// Dead cells are left out.
+    /// Dead cells are left out, and so are traces that wait only for their removal.
     pub fn page(
         &self,
         range: RangeInclusive<Position>,
         limit: usize,
     ) -> Result<(Vec<PageEntry<Bytes>>, Option<Position>), Error> {
         let mut page: Vec<PageEntry<Bytes>> = Vec::new();
-        let (mut next, mut cells) = (None, Vec::new());
+        let (mut next, mut cells, mut visited, mut last) = (None, Vec::new(), 0, None);
+        let swept = self.partition(*range.start()).floors.swept;
         self.engine
             .scan(self.id, range, None, &mut |position, name, record| {
-                if page.len() >= limit && page.last().is_some_and(|entry| entry.position != position) {
+                if visited >= limit && last.is_some_and(|last| last != position) {
                     next = Some(position);
                     return false;
                 }
-                if let Some(cell) = self.decode(position, name, record) {
+                (visited, last) = (visited + 1, Some(position));
+                if let Some(cell) = self.decode(position, name, record).filter(|cell| !cell.is_under(swept)) {
                     if record_name::is_cell(name) {
                         cells.push(Found::of(position, name, &cell));
                     }
@@ -407,6 +447,7 @@ impl Bucket {
     }
 
     fn note_damage(&self, position: Position, key: &[u8]) {
+        self.troubles.fetch_add(1, Ordering::Release);
         let mut damaged = self.damaged.lock();
         if damaged.len() < DAMAGED_KEYS_MAX {
             damaged.insert((position, Bytes::copy_from_slice(key)));

@@ -12,8 +12,8 @@ mod syncer;
 mod view;
 
 pub use bucket::{
-    Bucket, CellAddress, Clearing, Compared, Draft, Drafted, DropTimes, Dropped, Executed, Page, Refusal,
-    ShardPage, StampClock, Wiped, Writer, changes, dead_cells, first_of, transaction,
+    Bucket, CellAddress, Clearing, Compared, Draft, Drafted, DropTimes, Dropped, Executed, Notes, Outline,
+    Page, Refusal, ShardPage, StampClock, Taken, Wiped, Writer, changes, dead_cells, first_of, transaction,
 };
 pub use budget::{Backlog, Budget, Class, PIECE_RECORDS};
 pub use failure::{damaged, is_damage, stored, too_late};

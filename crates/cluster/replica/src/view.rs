@@ -7,9 +7,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use slipring_model::{BucketId, NodeId, PartitionId, Position, Quorum};
+use slipring_model::bucket::EngineKind;
+use slipring_model::{Actor, BucketId, Floors, Mutant, NodeId, PartitionId, Position, Quorum};
 use slipring_replication::{QuorumSet, Quorums};
 use slipring_ring::{Holders, Layout, Replica, TableId};
+use slipring_service::Retired;
 use smallvec::SmallVec;
 
 use crate::bucket::Bucket;
@@ -33,6 +35,8 @@ pub struct BucketView {
     pub bucket: Arc<Bucket>,
     /// The table that lists its replicas.
     pub table: TableId,
+    /// The number with which its actors name their cluster, if it is global.
+    pub tag: Option<u64>,
     /// The place of each partition.
     pub places: Vec<Place>,
 }
@@ -51,6 +55,12 @@ pub struct Place {
     pub next: Option<Box<NextPlace>>,
     /// The partition refuses requests made under a layout older than this epoch.
     pub since: u64,
+    /// The epoch since which it has these replicas.
+    pub held_since: u64,
+    /// Its progress in the purge.
+    pub floors: Floors,
+    /// Whether other clusters have copies too.
+    pub is_global: bool,
 }
 
 /// The target of a move.
@@ -69,7 +79,9 @@ impl View {
             let bucket = bucket_of(*id);
             let places = places(&layout, me, &bucket);
             buckets.resize_with(id.0 as usize, || None);
-            buckets.push(Some(BucketView { bucket, table: entry.table(*id), places }));
+            let is_tagged = entry.policy.is_global() && !Mutant::ActorWithoutCluster.is_planted();
+            let tag = is_tagged.then(|| layout.tag(*id));
+            buckets.push(Some(BucketView { bucket, table: entry.table(*id), tag, places }));
         }
         Self {
             bits: layout.bits(),
@@ -117,6 +129,39 @@ impl View {
         self.buckets().filter(|bucket| !bucket.bucket.policy.is_strong())
     }
 
+    /// Raises the fences and the floors of all partitions. When this returns, all requests that were admitted before have finished.
+    ///
+    /// A partition then refuses requests of older layouts with other replicas or floors. Without a copy on this node, it refuses all
+    /// requests. `incarnation` is that of this node.
+    pub fn raise_fences(&self, incarnation: u64) {
+        for view @ BucketView { bucket, places, .. } in self.buckets() {
+            for (partition, place) in (0..).map(PartitionId).zip(places) {
+                let retired = self.retired(view, (partition, place), incarnation).unwrap_or_default();
+                bucket.raise(partition, place.mine.map(|_| place.since), (place.floors, retired));
+            }
+        }
+    }
+
+    /// The retired actors of a partition, if this node's copy has seen all their writes.
+    fn retired(
+        &self,
+        BucketView { bucket, tag, .. }: &BucketView,
+        (partition, place): (PartitionId, &Place),
+        incarnation: u64,
+    ) -> Option<Retired> {
+        let own = Actor { assignment: place.mine?, incarnation };
+        let actors =
+            self.layout.actors_at(self.layout.holders(bucket.id, partition)?, place.floors.seen_epoch)?;
+        let before = |actor: &Actor| {
+            let first = tag.map_or(*actor, |tag| actor.in_global(tag, 0));
+            Actor { incarnation: first.incarnation - 1, ..first }
+        };
+        let last = actors.iter().filter(|actor| actor.incarnation > 1).map(before).collect();
+        // A copy in memory has begun empty at the last start.
+        let is_whole = bucket.policy.engine == EngineKind::Disk || actors.contains(&own);
+        is_whole.then_some(Retired { last, stamp: place.floors.seen.stamp })
+    }
+
     /// The bucket with this number, and the place of a position in it.
     #[inline]
     pub fn place(&self, bucket: BucketId, position: Position) -> Option<(&BucketView, &Place)> {
@@ -126,10 +171,10 @@ impl View {
 }
 
 impl Place {
-    /// This node's assignment, if this node is the only replica.
+    /// This node's assignment, if this node has the only copy.
     #[inline]
     pub fn alone(&self) -> Option<u64> {
-        if self.replicas.len() == 1 && self.next.is_none() { self.mine } else { None }
+        if self.replicas.len() == 1 && self.next.is_none() && !self.is_global { self.mine } else { None }
     }
 
     /// Whether a node is a current replica, and so has all data of the partition.
@@ -198,7 +243,7 @@ fn places(layout: &Layout, me: NodeId, bucket: &Bucket) -> Vec<Place> {
         replicas.iter().map(|replica| replica.node).collect()
     };
     let mut sets = BTreeMap::new();
-    let place = |holders: &Holders| {
+    let place = |(holders, floors): (&Holders, Floors)| {
         let replicas = nodes(&holders.replicas);
         let (mut set, count_before) = (replicas.clone(), sets.len());
         set.sort_unstable();
@@ -213,9 +258,16 @@ fn places(layout: &Layout, me: NodeId, bucket: &Bucket) -> Vec<Place> {
             replicas,
             replica_set,
             next,
-            since: holders.since,
+            since: holders.since.max(floors.epoch),
+            held_since: holders.since,
+            floors,
+            is_global: bucket.policy.is_global(),
         }
     };
     let partitions = (0..layout.partition_count()).map(PartitionId);
-    partitions.filter_map(|partition| layout.holders(bucket.id, partition)).map(place).collect()
+    partitions
+        .filter_map(|partition| layout.holders(bucket.id, partition))
+        .zip(layout.floors(bucket.id))
+        .map(place)
+        .collect()
 }

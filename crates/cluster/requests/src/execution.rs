@@ -121,7 +121,8 @@ impl Requests {
         key: &[u8],
         run: &mut impl FnMut(&Context, &mut Cells<'_>),
     ) -> Result<(), Refusal> {
-        let (policy, actor) = (&bucket.bucket.policy, self.local.actor(place.mine.ok_or(Refusal::Stale)?));
+        let (policy, actor) =
+            (&bucket.bucket.policy, self.local.actor(bucket, place.mine.ok_or(Refusal::Stale)?));
         self.local.stores.budget.serves();
         let mut context = LocalNode::context_at(arrival.agreed_ms(), policy);
         bucket.bucket.inspect((position, key, actor), view.epoch(), |cell, random| {
@@ -225,7 +226,7 @@ impl Requests {
             place.mine.ok_or_else(|| Error::unavailable("this node holds no copy of the key"))?;
         local.stores.budget.serves();
         let others = local.room_of_others(&bucket.bucket.policy, || place.write_quorums(write_acks));
-        let actor = local.actor(assignment);
+        let actor = local.actor(bucket, assignment);
         Ok(CellAddress { position, key, actor, is_alone, others, wall_ms })
     }
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 use slipring_model::bucket::{OnConflict, OnFull};
 use slipring_model::{Actor, BucketPolicy, Moment, Mutant, NodeId, Room};
 use slipring_peering::Peering;
-use slipring_replica::{Place, Stores, View};
+use slipring_replica::{BucketView, Place, Stores, View};
 use slipring_replication::Quorums;
 use slipring_service::Context;
 
@@ -62,9 +62,10 @@ impl LocalNode {
     /// The actor of this node's changes under an assignment.
     #[must_use]
     #[inline]
-    pub fn actor(&self, assignment: u64) -> Actor {
+    pub fn actor(&self, bucket: &BucketView, assignment: u64) -> Actor {
         let incarnation = if Mutant::ReuseDots.is_planted() { 0 } else { self.peering.own.incarnation };
-        Actor { assignment, incarnation }
+        let actor = Actor { assignment, incarnation };
+        bucket.tag.map_or(actor, |tag| actor.in_global(tag, self.peering.own.boot))
     }
 
     /// The context in which a service runs on a bucket.

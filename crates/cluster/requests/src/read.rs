@@ -100,7 +100,8 @@ impl Requests {
         }
         let mut others: Nodes = place.others(me).collect();
         others.sort_by_key(|node| !peering.is_reachable(*node));
-        let machine = Box::new(ReadCoordinator::new(me, needed, own.zip(digest), others));
+        let machine =
+            Box::new(ReadCoordinator::new(me, needed, own.zip(digest), others).above(place.floors.seen));
         let deadline = work.terms.deadline;
         let entry = Entry::Read { machine, work, epoch: view.epoch(), asked: Nodes::new() };
         let id = self.in_flight.insert(entry, deadline);

@@ -488,6 +488,14 @@ impl Requests {
     pub fn check_policy(&self, policy: &BucketPolicy) -> Result<(), Error> {
         self.services.check(policy)
     }
+
+    /// The rules of a service for its cells.
+    ///
+    /// # Errors
+    /// `Unavailable`: this node does not run it.
+    pub fn rules(&self, service: &str) -> Result<&'static dyn slipring_service::Rules, Error> {
+        self.services.rules(service)
+    }
 }
 
 #[cold]

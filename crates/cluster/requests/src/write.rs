@@ -4,6 +4,7 @@ pub(crate) mod overwrite;
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use slipring_model::bucket::OnConflict;
 use slipring_model::{BucketPolicy, Error, ErrorKind, Moment, Mutant, NodeId, Position};
 use slipring_replica::{BucketView, Executed, Refusal, View, Waiter, is_damage, transaction};
@@ -173,6 +174,8 @@ impl Requests {
     }
 
     /// Sends the cell of a write to a replica again once this node uses the layout `epoch`.
+    ///
+    /// A cell that is older than a round of the purge may have values that were deleted without a trace. So it is read again.
     pub(crate) fn send_again(self: &Arc<Self>, id: u64, to: NodeId, epoch: u64) {
         let requests = Arc::clone(self);
         self.local.peering.tasks.spawn("write of an older layout", async move {
@@ -180,7 +183,18 @@ impl Requests {
                 return;
             }
             let view = requests.local.view();
+            let current = requests.read_again(&view, id);
             requests.with_write(id, |entry, effects| {
+                if is_outdated(&view, entry) {
+                    match current {
+                        _ if entry.overwrite.is_some() && entry.machine.repeat(effects) => return,
+                        // The reply to an overwrite has a cell, and no reply tells under which epoch it was read.
+                        Some(cell) if entry.overwrite.is_none() => entry.cell = cell,
+                        _ => return entry.machine.handle(WriteInput::Failed { from: to }, effects),
+                    }
+                    regroup(&view, entry, effects);
+                    entry.epoch = view.epoch();
+                }
                 regroup(&view, entry, effects);
                 let is_sent = effects.contains(&WriteEffect::Send { to });
                 if !is_sent {
@@ -188,6 +202,19 @@ impl Requests {
                 }
             });
         });
+    }
+
+    /// This node's current cells of an outdated write. `None` unless they still include the write.
+    fn read_again(&self, view: &View, id: u64) -> Option<Bytes> {
+        let (write, _) = self.in_flight.with(id, |entry| match entry {
+            Entry::Write(write) if is_outdated(view, write) => {
+                (Some((write.bucket, write.key.clone(), write.cell.clone())), false)
+            }
+            _ => (None, false),
+        })?;
+        let (bucket, key, sent) = write?;
+        let (bucket, _) = view.place(bucket, Position::of(&key)).filter(|(_, place)| place.mine.is_some())?;
+        transaction::copy_again(&bucket.bucket, &key, &sent)
     }
 
     /// Makes all single writes in flight use the quorums of a new view.
@@ -203,14 +230,22 @@ fn regroup(view: &View, entry: &mut WriteEntry, effects: &mut Vec<WriteEffect>) 
     if entry.epoch >= view.epoch() {
         return;
     }
-    if place.since > entry.epoch {
+    if place.held_since > entry.epoch {
         // A replica that has acknowledged the write may since have received a value that wins over it.
         let is_repeated = entry.overwrite.is_some() && entry.machine.repeat(effects);
         if !is_repeated {
             entry.machine.regroup(place.write_quorums(entry.write_acks), effects);
         }
     }
-    entry.epoch = view.epoch();
+    if !is_outdated(view, entry) {
+        entry.epoch = view.epoch();
+    }
+}
+
+/// Whether a round of the purge has come since the cell of a write was read.
+fn is_outdated(view: &View, entry: &WriteEntry) -> bool {
+    let place = view.place(entry.bucket, Position::of(&entry.key));
+    place.is_some_and(|(_, place)| place.floors.epoch > entry.epoch)
 }
 
 /// Whether a write may run again so that it wins over every value acknowledged before it. If write quorums need not
@@ -248,7 +283,7 @@ mod tests {
         let position = PartitionId(id.partition).start(layout.bits());
         let keys = (0..64_u8).map(|byte| vec![byte]);
         let key = keys.into_iter().find(|key| Position::of(key).partition(1) == position.partition(1));
-        let key = bytes::Bytes::from(key.expect("one of 64"));
+        let key = Bytes::from(key.expect("one of 64"));
         let view = view_of(&layout, 1);
         let regrouped = |epoch| {
             let before = view_of(&settled(3), 1);
@@ -258,7 +293,7 @@ mod tests {
                 asked: Nodes::new(),
                 bucket: BucketId(0),
                 key: key.clone(),
-                cell: bytes::Bytes::new(),
+                cell: Bytes::new(),
                 write_acks: None,
                 epoch,
                 overwrite: None,

@@ -111,5 +111,8 @@ pub fn place(replicas: &[u8], next: Option<&[u8]>) -> Place {
         quorum: quorum(replicas),
         next: next.map(|next| Box::new(NextPlace { replicas: nodes(next), quorum: quorum(next) })),
         since: 5,
+        is_global: false,
+        held_since: 5,
+        floors: Default::default(),
     }
 }

@@ -162,6 +162,7 @@ const EDGES: &[(&str, &[&str])] = &[
             "service",
             "kv",
             "txn",
+            "types",
             "limiter",
             "lock",
             "queue",

@@ -12,11 +12,14 @@ use crate::crates::{self, Crate};
 
 /// The modules of each crate, in their order.
 const MODULES: &[(&str, &str)] = &[
-    ("routes", "kv txn limiter body target waiting lock queue names federation envoy compatibility"),
+    (
+        "routes",
+        "kv txn limiter body target waiting lock queue names federation diagnosis envoy compatibility",
+    ),
     ("acceptor", "claim keys record gate request service tests"),
     (
         "federation",
-        "limits metrics roster passport invitation state store log message greeting remote lanes proposals federation names listing redis membership joining catch_up sweep session upkeep status install",
+        "limits metrics roster passport invitation state store log message greeting remote lanes proposals federation names listing redis membership joining catch_up sweep data_links session upkeep status install",
     ),
     (
         "bootstrap",
@@ -24,7 +27,7 @@ const MODULES: &[(&str, &str)] = &[
     ),
     (
         "bench",
-        "binary cluster document processes protobuf grpc+protocol load sample client nats nodes peer scale comparison goals speed space security overload applications parts plot+report compare hit_rates instructions moving scaling strong training distance names types",
+        "binary cluster document processes protobuf grpc+protocol load sample client nats nodes peer scale comparison goals speed space security overload applications parts plot+report compare hit_rates instructions moving scaling strong training distance regions names types convergence",
     ),
     ("clients", "clients load quotas"),
     ("features", ""),
@@ -68,12 +71,12 @@ const MODULES: &[(&str, &str)] = &[
     ),
     (
         "model",
-        "causality cursor identity key_events limits copies mutant outcome parts pattern record_name position quorum room time trace versions bucket",
+        "causality cursor identity key_events limits copies mutant outcome parts pattern record_name position quorum room time floor trace versions bucket",
     ),
     ("names", "mutant members message register proposer"),
     (
         "node",
-        "added_metrics write_observers history plan settings service_table application running adopt shard_status status+wholeness inbox node applications keys gateways host tokens own_bucket users administrator builder+start",
+        "added_metrics write_observers history plan settings service_table application running adopt shard_status status+wholeness inbox node applications keys explain conflicts gateways host tokens own_bucket users administrator builder+start",
     ),
     (
         "peering",
@@ -85,17 +88,17 @@ const MODULES: &[(&str, &str)] = &[
     ),
     (
         "repair",
-        "deleted heal metrics replacement wholeness exchange in_step upkeep sweep moves hints room rebuild watchdog repair",
+        "deleted heal metrics replacement wholeness exchange in_step upkeep sweep purge moves hints journal global room rebuild watchdog repair",
     ),
     (
         "redis",
         "slots spec time_slice write reply server executor commands+session reference input blocking connection port",
     ),
     ("replica", "budget failure syncer bucket stores view"),
-    ("replication", "exchange hint quorums read write"),
+    ("replication", "exchange hint quorums read tree unsent write"),
     (
         "requests",
-        "failure target metrics operation+batching/list local_node call batching/mailbox in_flight+batching/members batching/batch batching/forming batching/prefetch batching/shared acks execution+requests+strong+on_demand copies batching/replica read write batching/write batching/read batching/forward batching/start durability ranges replies permission transaction footprint batching clearing",
+        "failure target metrics operation+batching/list local_node call batching/mailbox in_flight+batching/members batching/batch batching/forming batching/prefetch batching/shared acks execution+requests+strong+on_demand copies batching/replica read write batching/write batching/read batching/forward batching/start durability ranges replies permission transaction footprint batching own_writes",
     ),
     ("resp", "parse"),
     ("ring", "placement layout objections succession"),
@@ -115,7 +118,7 @@ const MODULES: &[(&str, &str)] = &[
         "security",
         "small_file validity pem_files pinned secret authority tls client_authority certificate token credentials issued local client_tls",
     ),
-    ("service", "cell order query bundle codec redis key_event keyspace contract cells"),
+    ("service", "cell order losers query bundle codec redis key_event keyspace contract cells"),
     (
         "sim",
         "bin history journal plan violation check network pure report workload guest host ledger shrink world operator supervisor faults recovery run time forming drills pairs kit fields limits channels strong collections federation hunt",
@@ -127,7 +130,7 @@ const MODULES: &[(&str, &str)] = &[
     ("tasks", "block_in_place company let_others_run lock log_limit incidents tasks"),
     ("telemetry", "incident messages collector variables config connection delivery spans metrics export"),
     ("transport", "cluster_link identity incident keepalive link transport tcp"),
-    ("wire", "frame greeting batch publish reply request message question status"),
+    ("wire", "frame greeting batch inspect publish purge reply request message question status"),
     (
         "xtask",
         "steps shell tools build crates edges flaky fuzz processes tidy circles clients+e2e histories kube sources mutants sbom package book wording modules lint apps install upgrade suite",

@@ -90,7 +90,11 @@ pub(super) async fn change(
     check_consistency(&entry.policy, &fields)?;
     let policy = policy::changed(&entry.policy, fields)?;
     let BucketPolicy { replicas, max_bytes, .. } = policy;
-    if is_empty || policy != (BucketPolicy { replicas, max_bytes, ..entry.policy.clone() }) {
+    let choices = |policy: &BucketPolicy| (policy.is_global(), policy.merges());
+    if is_empty
+        || choices(&policy) != choices(&entry.policy)
+        || policy != (BucketPolicy { replicas, max_bytes, ..entry.policy.clone() })
+    {
         return Err(Failure::invalid(
             "only replicas and max_bytes can change; for another policy, create another bucket; nothing was changed",
         ));

@@ -134,12 +134,12 @@ pub(crate) fn holds_every_key(node: &Node, bucket: BucketId) -> bool {
 
 /// Checks once a second whether the node receives all changes, as long as clients track keys.
 pub(crate) async fn watch_changes(server: Weak<Server>, node: Node) {
-    let mut epoch = node.layout().epoch();
+    let mut epoch = node.layout().changed_at();
     loop {
         tokio::time::sleep(CHECK_INTERVAL).await;
         let Some(server) = server.upgrade() else { return };
         let layout = node.layout();
-        let is_same = std::mem::replace(&mut epoch, layout.epoch()) == layout.epoch();
+        let is_same = std::mem::replace(&mut epoch, layout.changed_at()) == layout.changed_at();
         if !is_same {
             server.tracking.end_broadcasts(|bucket| holds_every_key(&node, bucket));
         }

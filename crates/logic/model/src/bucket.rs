@@ -17,7 +17,15 @@ const STRONG_LEVEL: u8 = 12;
 /// A strong policy has `read_acks` of zero, which no quorum has, and its shards with this bit as `write_acks`. A new field or
 /// variant would break programs that write a policy out, or match on it.
 const SHARDS_MARK: u8 = 0x80;
+/// The first protocol version with global buckets, and with `on_conflict = merge`.
+const MARKS_LEVEL: u8 = 12;
+/// For the same reason, a policy that does not evict keeps further choices in `max_bytes`, which it has no use for: these bits, and
+/// one for each choice.
+const MARKS: u64 = !0xff;
+const GLOBAL: u64 = 1;
+const MERGES: u64 = 2;
 const ACKS_RANGE: &str = "read_acks and write_acks must lie in 1..=replicas";
+const NEEDS_EVICTION: &str = "max_bytes needs on_full = evict";
 
 /// A bucket's number, given once and never used again. `SELECT n` on the Redis port means bucket `n`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -139,7 +147,8 @@ pub struct BucketPolicy {
     pub ttl_ms: Option<NonZeroU64>,
     /// The behaviour when the memory is full.
     pub on_full: OnFull,
-    /// The memory for this bucket on each node in bytes, if it evicts. Absent: all memory for buckets of the node.
+    /// The memory for this bucket on each node in bytes, if it evicts. Absent: all memory for buckets of the node. Some
+    /// other policies keep a mark here: see [`Self::cache_bytes`].
     pub max_bytes: Option<NonZeroU64>,
 }
 
@@ -181,6 +190,9 @@ impl BucketPolicy {
     pub fn level(&self) -> u8 {
         if self.is_strong() {
             return STRONG_LEVEL;
+        }
+        if self.marks() != 0 {
+            return MARKS_LEVEL;
         }
         let is_new = self.on_full == OnFull::Evict || self.replicas == ON_ALL_NODES;
         if is_new { copies::LEVEL } else { Versions::UNANNOUNCED.newest }
@@ -240,6 +252,66 @@ impl BucketPolicy {
         self.shards().is_some()
     }
 
+    /// The same policy for a bucket that all clusters of a federation have. Each reads and writes its own copies, and all converge.
+    ///
+    /// ```
+    /// let policy = slipring_model::BucketPolicy::durable().global();
+    /// assert!(policy.is_global() && policy.validate().is_ok());
+    /// ```
+    #[must_use]
+    pub fn global(self) -> Self {
+        self.marked(GLOBAL)
+    }
+
+    /// The same policy with `on_conflict = merge`: the service merges concurrent values. If it has no result, the latest wins.
+    #[must_use]
+    pub fn merging(self) -> Self {
+        Self { on_conflict: OnConflict::Latest, ..self.marked(MERGES) }
+    }
+
+    /// Completes a policy with the scope and the choice of `merge` that a user has written.
+    ///
+    /// # Errors
+    /// The policy has a limit on its memory.
+    #[doc(hidden)]
+    pub fn with_choices(self, is_global: bool, merges: bool) -> Result<Self, &'static str> {
+        let has_choice = is_global || merges;
+        if self.max_bytes.is_some() && self.on_full == OnFull::Refuse && (has_choice || self.marks() != 0) {
+            return Err(NEEDS_EVICTION);
+        }
+        let policy = if is_global { self.global() } else { self };
+        Ok(if merges { policy.merging() } else { policy })
+    }
+
+    /// Whether all clusters of a federation have the bucket.
+    #[must_use]
+    #[inline]
+    pub fn is_global(&self) -> bool {
+        self.marks() & GLOBAL != 0
+    }
+
+    /// Whether `on_conflict` is `merge`.
+    #[must_use]
+    pub fn merges(&self) -> bool {
+        self.marks() & MERGES != 0
+    }
+
+    /// `max_bytes` as a user would write it.
+    #[must_use]
+    pub fn cache_bytes(&self) -> Option<NonZeroU64> {
+        self.max_bytes.filter(|_| self.marks() == 0)
+    }
+
+    #[inline]
+    fn marks(&self) -> u64 {
+        let marks = self.max_bytes.and_then(|bytes| bytes.get().checked_sub(MARKS));
+        marks.filter(|marks| *marks <= GLOBAL | MERGES).unwrap_or(0)
+    }
+
+    fn marked(self, mark: u64) -> Self {
+        Self { max_bytes: NonZeroU64::new(MARKS | self.marks() | mark), ..self }
+    }
+
     /// The preset with this name: `durable`, `cache`, `everywhere` or `strong`.
     #[must_use]
     pub fn preset(name: &str) -> Option<Self> {
@@ -282,10 +354,9 @@ impl BucketPolicy {
         if self.on_full == OnFull::Evict && self.engine == EngineKind::Disk {
             return Err("only a memory bucket can evict keys: use engine = memory".to_owned());
         }
-        match self.max_bytes.map(NonZeroU64::get) {
-            Some(_) if self.on_full == OnFull::Refuse => {
-                return Err("max_bytes needs on_full = evict".to_owned());
-            }
+        self.validate_choices()?;
+        match self.cache_bytes().map(NonZeroU64::get) {
+            Some(_) if self.on_full == OnFull::Refuse => return Err(NEEDS_EVICTION.to_owned()),
             Some(bytes) if bytes < limits::CACHE_BYTES_MIN => {
                 return Err(format!("max_bytes must be at least {}", limits::CACHE_BYTES_MIN));
             }
@@ -302,12 +373,29 @@ impl BucketPolicy {
         }
     }
 
+    fn validate_choices(&self) -> Result<(), &'static str> {
+        let is_cache = self.on_full == OnFull::Evict;
+        match (self.is_global(), self.merges()) {
+            (true, _) if self.is_strong() => {
+                Err("a strong bucket has one leader, so it cannot be global: begin with the preset durable")
+            }
+            (true, _) if is_cache => Err("a global bucket cannot evict keys: use on_full = refuse"),
+            (_, true) if is_cache => Err(
+                "a cache cannot have on_conflict = merge: use latest, which also follows the service's rule",
+            ),
+            (_, true) if self.on_conflict == OnConflict::Siblings => {
+                Err("on_conflict is either merge or siblings")
+            }
+            _ => Ok(()),
+        }
+    }
+
     fn validate_strong(&self, shards: u8) -> Result<(), String> {
         let problem = if !shards.is_power_of_two() || shards > limits::BUCKET_SHARDS_MAX {
             "shards must be 1, 2, 4, 8, 16, 32 or 64"
         } else if (self.engine, self.durability) != (EngineKind::Disk, Durability::Fsync) {
             "a strong bucket needs engine = disk and durability = fsync: begin with the preset strong"
-        } else if self.on_conflict == OnConflict::Siblings {
+        } else if self.on_conflict == OnConflict::Siblings || self.merges() {
             "a strong bucket has no concurrent values: remove on_conflict"
         } else if self.replicas == ON_ALL_NODES {
             "a strong bucket needs a number of replicas, such as 3 or 5"
@@ -393,6 +481,25 @@ mod tests {
         (shown["consistency"], shown["shards"]) = ("quorum".into(), serde_json::Value::Null);
         (shown["read_acks"], shown["write_acks"]) = (strong.read_acks.into(), strong.write_acks.into());
         assert!(serde_json::from_value::<BucketPolicy>(shown).is_err());
+    }
+
+    #[test]
+    fn marks_of_scope_and_merge_stay_inside() {
+        let policy = BucketPolicy::durable().global().merging();
+        let mut shown = serde_json::to_value(&policy).expect("plain data");
+        assert!(
+            shown["scope"] == "global" && shown["on_conflict"] == "merge" && shown["max_bytes"].is_null()
+        );
+        assert_eq!(serde_json::from_value(shown.clone()).ok(), Some(policy.clone()));
+        (shown["scope"], shown["on_conflict"]) = ("local".into(), "latest".into());
+        assert_eq!(serde_json::from_value(shown.clone()).ok(), Some(BucketPolicy::durable()));
+        shown["max_bytes"] = policy.max_bytes.map(NonZeroU64::get).into();
+        assert!(serde_json::from_value::<BucketPolicy>(shown).is_err());
+        for base in [BucketPolicy::cache(), BucketPolicy::strong()] {
+            assert!(base.clone().global().validate().is_err() && base.merging().validate().is_err());
+        }
+        let largest = BucketPolicy { max_bytes: Some(NonZeroU64::MAX), ..BucketPolicy::cache() };
+        assert_eq!((largest.validate(), largest.cache_bytes()), (Ok(()), largest.max_bytes));
     }
 
     #[test]

@@ -1,12 +1,15 @@
 //! Dots and version vectors: the set of writes that a value has seen.
 //!
 //! A dot identifies one write. A version vector holds, per actor, the highest counter seen among the writes
-//! to one key.
+//! to one key. One entry can also stand for all writes of an actor and of its earlier incarnations, so that restarts add no entries.
 //!
 //! Invariant: an actor never issues the same counter twice, so a dot identifies one write permanently.
 //! Source: Preguiça et al., "Dotted Version Vectors" (2010).
 
 use smallvec::SmallVec;
+
+/// The random bits in the incarnation of an actor in a global bucket.
+const BOOT_BITS: u32 = 21;
 
 /// The issuer of dots: one replica assignment, during one incarnation of its node.
 ///
@@ -23,6 +26,17 @@ pub struct Actor {
 impl Actor {
     /// The actor of all writes in strong buckets. Its counter is the revision of the shard. No replica has these numbers.
     pub const OF_SHARDS: Self = Self { assignment: 0, incarnation: 0 };
+
+    /// The same actor in a global bucket. All clusters number their assignments alike, so `tag` names the cluster and the bucket.
+    ///
+    /// A cluster that is restored from an old copy repeats its incarnations, so each also has some bits of the start's random `boot`.
+    #[must_use]
+    #[inline]
+    #[doc(hidden)]
+    pub const fn in_global(self, tag: u64, boot: u64) -> Self {
+        let incarnation = self.incarnation << BOOT_BITS | boot >> (u64::BITS - BOOT_BITS);
+        Self { assignment: self.assignment.wrapping_add(tag), incarnation }
+    }
 }
 
 /// One write: its actor and the actor's counter, which starts at 1.
@@ -32,6 +46,31 @@ pub struct Dot {
     pub actor: Actor,
     /// The actor's counter at that write.
     pub counter: u64,
+}
+
+impl Dot {
+    /// The entry for all writes of an actor, and of the earlier incarnations of its assignment.
+    #[must_use]
+    #[doc(hidden)]
+    pub const fn all_until(actor: Actor) -> Self {
+        Self { actor, counter: u64::MAX }
+    }
+
+    /// Whether this is such an entry.
+    #[must_use]
+    #[inline]
+    #[doc(hidden)]
+    pub const fn is_all(self) -> bool {
+        self.counter == u64::MAX
+    }
+
+    /// Whether this entry stands for all writes of an earlier incarnation.
+    #[inline]
+    fn outlives(self, actor: Actor) -> bool {
+        self.is_all()
+            && self.actor.assignment == actor.assignment
+            && self.actor.incarnation > actor.incarnation
+    }
 }
 
 /// Per actor, the highest counter seen. Ordered by actor; at most one entry each.
@@ -50,7 +89,9 @@ impl VersionVector {
     #[must_use]
     #[inline]
     pub fn covers(&self, dot: Dot) -> bool {
-        self.0.iter().any(|seen| seen.actor == dot.actor && seen.counter >= dot.counter)
+        self.0
+            .iter()
+            .any(|seen| seen.actor == dot.actor && seen.counter >= dot.counter || seen.outlives(dot.actor))
     }
 
     /// Whether this vector has seen every write that `other` has seen.
@@ -64,6 +105,7 @@ impl VersionVector {
     #[inline]
     pub fn add(&mut self, dot: Dot) {
         match self.0.last_mut() {
+            _ if dot.is_all() => self.insert(dot),
             Some(last) if last.actor == dot.actor => last.counter = last.counter.max(dot.counter),
             Some(last) if last.actor > dot.actor => self.insert(dot),
             _ => self.0.push(dot),
@@ -71,6 +113,10 @@ impl VersionVector {
     }
 
     fn insert(&mut self, dot: Dot) {
+        if self.0.iter().any(|seen| seen.outlives(dot.actor)) {
+            return;
+        }
+        self.0.retain(|seen| !dot.outlives(seen.actor));
         match self.0.binary_search_by_key(&dot.actor, |seen| seen.actor) {
             Ok(at) => {
                 if let Some(seen) = self.0.get_mut(at) {

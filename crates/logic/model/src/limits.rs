@@ -107,3 +107,11 @@ pub const SHARDS_MAX: usize = 512;
 pub const SHARD_LOG_BYTES: u64 = 64 * 1024 * 1024;
 /// The most entries with such changes. One entry has all writes that arrived together.
 pub const SHARD_LOG_ENTRIES: u64 = 100_000;
+/// The most values in the conflict journal of one node, on its disk and again in its memory.
+pub const CONFLICTS_MAX: usize = 50_000;
+/// The most bytes of those values on its disk.
+pub const CONFLICT_DISK_BYTES_MAX: u64 = 64 * 1024 * 1024;
+/// The most bytes of those values in its memory, for buckets in memory.
+pub const CONFLICT_MEMORY_BYTES_MAX: u64 = 4 * 1024 * 1024;
+/// The time for which the journal keeps a value, in milliseconds.
+pub const CONFLICT_KEPT_MS: u64 = 7 * 24 * 3_600_000;

@@ -193,11 +193,25 @@ pub enum Mutant {
     NeverAskAgain,
     /// The entry of a script lacks the changes of its last key.
     HalfScript,
+    /// The tree of a replica misses some writes.
+    MissInTree,
+    /// A replica confirms a floor before its disk has the writes.
+    ConfirmBeforeSync,
+    /// A floor counts as seen once a majority of the replicas has confirmed it.
+    ConfirmByMajority,
+    /// A running sum does not name its first dot, so the baseline of an older one counts for it.
+    SumWithoutOrigin,
+    /// An actor in a global bucket does not name its cluster.
+    ActorWithoutCluster,
+    /// A round of the purge does not wait for a cluster that is away.
+    PurgeWithoutClusters,
+    /// Clusters never compare their global buckets.
+    SkipClusterExchange,
 }
 
 impl Mutant {
     /// All mutants.
-    pub const ALL: [Self; 82] = [
+    pub const ALL: [Self; 89] = [
         Self::AckBeforeStored,
         Self::AckBeforeSync,
         Self::CountHintAsAck,
@@ -280,6 +294,13 @@ impl Mutant {
         Self::KeepReplaced,
         Self::SkipRebuild,
         Self::IgnoreHungDisk,
+        Self::MissInTree,
+        Self::ConfirmBeforeSync,
+        Self::ConfirmByMajority,
+        Self::SumWithoutOrigin,
+        Self::ActorWithoutCluster,
+        Self::PurgeWithoutClusters,
+        Self::SkipClusterExchange,
     ];
 
     /// The mutants in strong buckets.

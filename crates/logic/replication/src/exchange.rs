@@ -1,10 +1,8 @@
 //! Exchanges: two replicas of a partition find the cells in which they differ.
 //!
-//! Each replica sums a hash of every key and digest into a root. If the roots differ, one replica sends pages
+//! Where their trees differ, one replica sends pages
 //! of keys and digests. The other replies with the keys that it wants and with the cells that the first one
 //! lacks. Cells merge, so an exchange may run at any time, run twice, or break off.
-//!
-//! Invariant: equal sets of cells have equal roots, in any order of arrival.
 
 use std::cmp::Ordering;
 
@@ -28,12 +26,6 @@ pub struct Comparison<K> {
     pub wanted: Vec<K>,
     /// Keys of the local page that are absent or different on the remote replica.
     pub unknown_there: Vec<K>,
-}
-
-/// The contribution of one cell to the root of its partition. Roots are wrapping sums.
-#[must_use]
-pub fn root_of(key: &[u8], digest: u64) -> u128 {
-    xxhash_rust::xxh3::xxh3_128_with_seed(key, digest)
 }
 
 /// Compares a remote page with a local one. Both are ordered by position, then key.
@@ -88,8 +80,6 @@ mod tests {
             };
             prop_assert_eq!(found.wanted, differs(&theirs, &ours));
             prop_assert_eq!(found.unknown_there, differs(&ours, &theirs));
-            let root = |cells: &BTreeMap<u8, u64>| cells.iter().fold(0, |sum: u128, (key, digest)| sum.wrapping_add(root_of(&[*key], *digest)));
-            prop_assert_eq!(root(&theirs) == root(&ours), theirs == ours);
         }
     }
 }

@@ -7,10 +7,14 @@ mod exchange;
 mod hint;
 mod quorums;
 mod read;
+mod tree;
+mod unsent;
 mod write;
 
-pub use exchange::{Comparison, PageEntry, compare, root_of};
+pub use exchange::{Comparison, PageEntry, compare};
 pub use hint::{HINTS, Hint};
 pub use quorums::{QuorumSet, Quorums, Shortfall, Side};
 pub use read::{ReadCoordinator, ReadEffect, ReadInput, ReadOutcome};
+pub use tree::{Next, Probe, Sum};
+pub use unsent::{Note, Unsent};
 pub use write::{WriteCoordinator, WriteEffect, WriteInput, WriteOutcome};

@@ -10,8 +10,8 @@
 //! Source: Dynamo (SOSP 2007), 4.5; blocking read repair as in Cassandra 4.
 
 use bytes::Bytes;
-use slipring_model::{Mutant, NodeId};
-use slipring_service::{digest_of, merge_copies};
+use slipring_model::{Floor, Mutant, NodeId};
+use slipring_service::{digest_of, merge_copies_above};
 use smallvec::SmallVec;
 
 use crate::quorums::{Quorums, Shortfall};
@@ -135,6 +135,7 @@ pub struct ReadCoordinator {
     is_merged_here: bool,
     others: SmallVec<[(NodeId, Progress); 3]>,
     is_settled: bool,
+    seen: Floor,
 }
 
 impl ReadCoordinator {
@@ -150,7 +151,22 @@ impl ReadCoordinator {
         let (merged, merged_digest) = own.map_or((None, None), |(cell, digest)| (Some(cell), Some(digest)));
         let others = others.into_iter().map(|node| (node, Progress::Unasked)).collect();
         let quorums = if Mutant::ReadOneFewer.is_planted() { quorums.less_one() } else { quorums };
-        Self { me, quorums, merged, merged_digest, is_merged_here: true, others, is_settled: false }
+        Self {
+            me,
+            quorums,
+            merged,
+            merged_digest,
+            is_merged_here: true,
+            others,
+            is_settled: false,
+            seen: Floor::default(),
+        }
+    }
+
+    /// The same read, of a partition in which all replicas have `seen`.
+    #[must_use]
+    pub fn above(self, seen: Floor) -> Self {
+        Self { seen, ..self }
     }
 
     /// Applies one input. Never blocks, never fails, never reads a clock.
@@ -247,7 +263,7 @@ impl ReadCoordinator {
     fn merge(&mut self, theirs: &Bytes) -> Option<u64> {
         let digest = digest_of(theirs).ok()?;
         let merged = match &self.merged {
-            Some(ours) => merge_copies(ours, theirs).ok()?,
+            Some(ours) => merge_copies_above(ours, theirs, self.seen).ok()?,
             None => theirs.clone(),
         };
         let merged_digest = digest_of(&merged).ok()?;

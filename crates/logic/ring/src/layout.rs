@@ -9,10 +9,12 @@
 mod buckets;
 mod change;
 mod command;
+mod global;
 mod history;
 mod losses;
 mod node;
 mod packed;
+mod purges;
 mod replacement;
 mod shards;
 mod split;
@@ -30,13 +32,17 @@ use slipring_model::{
 
 pub use change::{Change, Changes, Exposure, NodeChange, Plan, PlannedMove};
 pub use command::{Applied, Command, Keeper, Refused};
+pub use global::{GlobalChange, Kinship, Lineage};
 pub use history::{Author, Record};
 pub use losses::giving_up;
 pub use node::{Addresses, NodeEntry, NodeState, Role, is_older, start_statement};
+pub use purges::{LEVEL as PURGE_LEVEL, Round, is_purged};
 pub use spread::{Spread, TableId};
 pub use table::{Holders, Move, MoveId, Replica};
 pub use trust::{LEVEL as TRUST_LEVEL, SealedAuthority, TokenEntry, Trust, TrustChange};
 
+use global::Globals;
+use purges::Purges;
 use replacement::StandIns;
 use table::Table;
 
@@ -120,6 +126,10 @@ pub struct Layout {
     /// The first voters of each shard of each strong bucket.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     founders: BTreeMap<BucketId, Vec<Vec<NodeId>>>,
+    #[serde(default, skip_serializing_if = "Purges::is_empty")]
+    purges: Purges,
+    #[serde(default, skip_serializing_if = "Globals::is_empty")]
+    globals: Globals,
 }
 
 impl Layout {
@@ -151,6 +161,8 @@ impl Layout {
             history: Vec::new(),
             trust: None,
             founders: BTreeMap::new(),
+            purges: Purges::default(),
+            globals: Globals::default(),
         };
         layout.place(1, 1, &StandIns::new()).expect("one node can hold everything");
         layout
@@ -177,6 +189,8 @@ impl Layout {
             users: BTreeMap::new(),
             history: Vec::new(),
             founders: BTreeMap::new(),
+            purges: Purges::default(),
+            globals: Globals::default(),
             ..self.clone()
         }
     }

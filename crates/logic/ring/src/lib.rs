@@ -8,10 +8,10 @@ mod placement;
 mod succession;
 
 pub use layout::{
-    Addresses, Applied, Author, BucketEntry, Change, Changes, Command, Exposure, Holders, Keeper, Layout,
-    Move, MoveId, NodeChange, NodeEntry, NodeLoad, NodeState, NotOneMember, Plan, PlannedMove, Record,
-    Refused, Replica, Role, SealedAuthority, Spread, TRUST_LEVEL, TableId, TokenEntry, Trust, TrustChange,
-    giving_up, is_older, start_statement,
+    Addresses, Applied, Author, BucketEntry, Change, Changes, Command, Exposure, GlobalChange, Holders,
+    Keeper, Kinship, Layout, Lineage, Move, MoveId, NodeChange, NodeEntry, NodeLoad, NodeState, NotOneMember,
+    PURGE_LEVEL, Plan, PlannedMove, Record, Refused, Replica, Role, Round, SealedAuthority, Spread,
+    TRUST_LEVEL, TableId, TokenEntry, Trust, TrustChange, giving_up, is_older, is_purged, start_statement,
 };
 pub use objections::{may_cost_writes, objection, objection_to_force};
 pub use placement::{Infeasible, Placement, Request, solve};

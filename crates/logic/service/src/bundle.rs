@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use slipring_model::Mutant;
+use slipring_model::{Floor, Mutant};
 
 use crate::cell::{Cell, InvalidCell, PlainCell};
 
@@ -92,13 +92,19 @@ pub fn digest_of(copy: &[u8]) -> Result<u64, InvalidCell> {
 /// # Errors
 /// [`InvalidCell`]: the bytes are no copies, or only one of them is a bundle.
 pub fn merge_copies(ours: &[u8], theirs: &[u8]) -> Result<Bytes, InvalidCell> {
+    merge_copies_above(ours, theirs, Floor::default())
+}
+
+/// As [`merge_copies`], if all replicas have `seen`.
+#[doc(hidden)]
+pub fn merge_copies_above(ours: &[u8], theirs: &[u8], seen: Floor) -> Result<Bytes, InvalidCell> {
     if !Bundle::is(theirs) {
-        return merge_cells(ours, theirs);
+        return merge_cells(ours, theirs, seen);
     }
     let mut merged = Bundle::decode(ours)?;
     for (key, cell) in Bundle::decode(theirs)?.0 {
         let both = match merged.0.get(&key) {
-            Some(ours) => merge_cells(ours, &cell)?,
+            Some(ours) => merge_cells(ours, &cell, seen)?,
             None => cell,
         };
         merged.0.insert(key, both);
@@ -106,9 +112,9 @@ pub fn merge_copies(ours: &[u8], theirs: &[u8]) -> Result<Bytes, InvalidCell> {
     Ok(merged.encode())
 }
 
-fn merge_cells(ours: &[u8], theirs: &[u8]) -> Result<Bytes, InvalidCell> {
+fn merge_cells(ours: &[u8], theirs: &[u8], seen: Floor) -> Result<Bytes, InvalidCell> {
     let mut merged = Vec::new();
-    Cell::decode(ours)?.merge(Cell::decode(theirs)?).encode(&mut merged);
+    Cell::decode(ours)?.merge_above(Cell::decode(theirs)?, seen).encode(&mut merged);
     Ok(merged.into())
 }
 

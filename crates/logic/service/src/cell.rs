@@ -11,9 +11,12 @@
 
 mod codec;
 mod kind;
+mod notes;
 mod plain;
 mod resolve;
+mod retired;
 mod siblings;
+mod traces;
 
 use std::borrow::Cow;
 use std::cmp::Reverse;
@@ -24,9 +27,11 @@ pub use codec::InvalidCell;
 pub use kind::Kind;
 pub use plain::{PlainCell, with_cell};
 pub use resolve::{Value, ValueKind, integer};
+pub use retired::Retired;
 pub use siblings::Siblings;
 
 use crate::Change;
+use notes::Note;
 
 /// A cell. Borrows its bytes from the buffer that it was decoded from.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -123,10 +128,16 @@ impl<'a> Cell<'a> {
                 self.superseded(seen.as_ref(), content, *expires_at, dot, stamp)
             }
             Change::Remove { seen } => self.superseded(seen.as_ref(), Content::Tombstone, None, dot, stamp),
-            Change::Add(delta) => self.increased(*delta, dot, stamp),
+            Change::Add(delta) => self.increased(*delta, (dot, stamp), false),
             Change::Clear { value, expires_at } => {
                 let value = value.as_ref().map(|value| Content::Register(Cow::Borrowed(value)));
                 self.cleared_by(value.unwrap_or(Content::Tombstone), *expires_at, dot, stamp)
+            }
+            // The key has no cells, so a later increment may stay a sum.
+            Change::End
+                if self.cleared().is_none() && self.losers().next().is_some() && self.value(0).is_none() =>
+            {
+                self.superseded(None, Content::Tombstone, None, dot, stamp)
             }
             Change::End => self.cleared_by(Content::Tombstone, None, dot, stamp),
         }
@@ -217,8 +228,12 @@ impl<'a> Cell<'a> {
         dot: Dot,
         stamp: Timestamp,
     ) -> Self {
-        let sibling =
-            Sibling { dot, stamp, expires_at, content, baselines: self.sums(), cleared: self.cleared() };
+        let mut baselines = self.sums();
+        if seen.is_none() {
+            // These sums can grow no more.
+            baselines.retain(|(sum, _)| !self.context.covers(Dot::all_until(sum.actor)));
+        }
+        let sibling = Sibling { dot, stamp, expires_at, content, baselines, cleared: self.cleared() };
         match seen {
             None => self.siblings = Siblings::one(sibling),
             Some(seen) => {
@@ -232,15 +247,28 @@ impl<'a> Cell<'a> {
     }
 
     /// Raises the running sum of the dot's actor. Sums wrap around, because only their growth matters.
-    fn increased(self, delta: i64, dot: Dot, stamp: Timestamp) -> Self {
-        let before = self.sums().iter().find(|(last, _)| last.actor == dot.actor).map_or(0, |(_, sum)| *sum);
+    ///
+    /// With `may_begin`, a sum that was replaced begins again at 0. Otherwise it goes on from its baseline.
+    fn increased(self, delta: i64, (dot, stamp): (Dot, Timestamp), may_begin: bool) -> Self {
+        let own = self.siblings.iter().find_map(|sibling| match sibling.content {
+            Content::Sum(sum) if sibling.dot.actor == dot.actor => Some((sum, sibling.note(Note::Origin))),
+            _ => None,
+        });
+        let (before, origin) = own.unwrap_or_else(|| match may_begin {
+            true => (0, Some(dot.counter.cast_signed())),
+            false => (
+                self.sums().iter().find(|(last, _)| last.actor == dot.actor).map_or(0, |(_, sum)| *sum),
+                None,
+            ),
+        });
+        let baselines = origin.into_iter().map(|first| Note::Origin.of(first)).collect();
         let cleared = self.cleared();
         let mut siblings = self.siblings;
         siblings.retain(|sibling| {
             !(sibling.dot.actor == dot.actor && matches!(sibling.content, Content::Sum(_)))
         });
         let content = Content::Sum(before.wrapping_add(delta));
-        siblings.push(Sibling { dot, stamp, expires_at: None, content, baselines: Vec::new(), cleared });
+        siblings.push(Sibling { dot, stamp, expires_at: None, content, baselines, cleared });
         siblings.sort_by_key(|sibling| sibling.dot);
         let mut context = self.context;
         context.add(dot);
@@ -260,12 +288,6 @@ impl<'a> Cell<'a> {
             _ => None,
         });
         latest(own.chain(self.baselines()))
-    }
-
-    /// Every baseline of a sum.
-    fn baselines(&self) -> impl Iterator<Item = (Dot, i64)> {
-        let all = self.siblings.iter().flat_map(|sibling| sibling.baselines.iter().copied());
-        all.filter(|(dot, _)| *dot != kind::KIND_DOT)
     }
 }
 

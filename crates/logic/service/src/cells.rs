@@ -56,6 +56,8 @@ pub struct Cells<'c> {
     cell: &'c Cell<'c>,
     now_ms: u64,
     next: Option<Dot>,
+    /// The context that a change builds on, if it is shorter than that of the cell.
+    shortened: Option<&'c VersionVector>,
     change: Option<Change>,
     /// Whether other replicas may have keys that this one has evicted.
     is_partial: bool,
@@ -82,7 +84,16 @@ impl<'c> Cells<'c> {
     #[must_use]
     #[inline]
     pub fn new(cell: &'c Cell<'c>, now_ms: u64) -> Self {
-        Self { cell, now_ms, next: None, change: None, is_partial: false, beside: None, rules: None }
+        Self {
+            cell,
+            now_ms,
+            next: None,
+            shortened: None,
+            change: None,
+            is_partial: false,
+            beside: None,
+            rules: None,
+        }
     }
 
     fn subcells(&self) -> Option<&'c Subcells<'c>> {
@@ -195,7 +206,7 @@ impl<'c> Cells<'c> {
     /// All writes that this cell will have seen after the change.
     #[must_use]
     pub fn context_after_change(&self) -> VersionVector {
-        let mut context = self.cell.context.clone();
+        let mut context = self.shortened.unwrap_or(&self.cell.context).clone();
         self.next.into_iter().for_each(|dot| context.add(dot));
         context
     }

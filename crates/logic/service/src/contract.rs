@@ -110,6 +110,9 @@ pub trait Service: Send + Sync + 'static {
     /// Whether the service tells strings from collections by [`Cells::kind`]. If not, its requests on a collection are refused.
     const KNOWS_KINDS: bool = false;
 
+    /// Whether the service combines concurrent values itself, with [`Cells::siblings`]. None of them goes to the conflict journal then.
+    const READS_SIBLINGS: bool = false;
+
     /// Whether requests find their keys while they run. The node then calls `execute_on_demand` in place of `execute`.
     #[doc(hidden)]
     const IS_ON_DEMAND: bool = false;
@@ -256,6 +259,10 @@ pub trait Service: Send + Sync + 'static {
 impl<S: Service> Rules for S {
     fn merged(&self, one: &[u8], other: &[u8]) -> Option<Vec<u8>> {
         catch_unwind(AssertUnwindSafe(|| self.merge(one, other))).unwrap_or_default()
+    }
+
+    fn reads_siblings(&self) -> bool {
+        S::READS_SIBLINGS
     }
 
     fn sort_key_of(&self, subkey: &[u8], value: &[u8]) -> Option<Bytes> {

@@ -14,13 +14,15 @@ mod contract;
 mod key_event;
 #[doc(hidden)]
 pub mod keyspace;
+mod losers;
 mod order;
 mod query;
 mod redis;
 
-pub use bundle::{Bundle, Scope, digest_of, merge_copies};
+pub use bundle::{Bundle, Scope, digest_of, merge_copies, merge_copies_above};
 pub use cell::{
-    Cell, Content, InvalidCell, Kind, PlainCell, Sibling, Siblings, Value, ValueKind, integer, with_cell,
+    Cell, Content, InvalidCell, Kind, PlainCell, Retired, Sibling, Siblings, Value, ValueKind, integer,
+    with_cell,
 };
 pub use cells::{Cells, Change, Subcells};
 pub use codec::decode as decode_message;

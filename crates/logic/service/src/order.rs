@@ -33,6 +33,11 @@ pub trait Rules: Send + Sync {
     /// See [`Service::merge`](crate::Service::merge).
     fn merged(&self, one: &[u8], other: &[u8]) -> Option<Vec<u8>>;
 
+    /// See [`Service::READS_SIBLINGS`](crate::Service::READS_SIBLINGS).
+    fn reads_siblings(&self) -> bool {
+        false
+    }
+
     /// See [`Service::sort_key`](crate::Service::sort_key).
     fn sort_key_of(&self, subkey: &[u8], value: &[u8]) -> Option<Bytes>;
 }

@@ -6,8 +6,10 @@
 mod batch;
 mod frame;
 mod greeting;
+mod inspect;
 mod message;
 mod publish;
+mod purge;
 mod question;
 mod reply;
 mod request;
@@ -16,13 +18,15 @@ mod status;
 pub use batch::{Ack, DigestMany, ExecuteMany, Packed, Packer, StoreMany};
 pub use frame::{DecodeError, Frame, PROTOCOL_VERSION, PROTOCOL_VERSIONS};
 pub use greeting::{Greeting, Hello};
+pub use inspect::{Inspect, Inspected, ListConflicts, LostValue, Restore, Winner};
 pub use message::Message;
 pub use publish::{Publish, SkipEvents, Subscribed, Topic, TopicKind};
+pub use purge::{CompareClusters, Confirm, Stock, Stocks, Survey};
 pub use question::{Question, Unanswered, WhichMembers};
 pub use reply::{Cleared, Differences, Keys, Members, Page, Places, Reply, Slices};
 pub use request::{
     BatchRequest, BulkRequest, Clear, Compare, CopyRequest, Count, Digest, Digests, Execute, Fetch, First,
     Invalidate, MemberRequest, MergeCleared, NewcomerRequest, Pull, RangeRequest, Request, Roots, Scan,
-    Sorted, StartProof, Store, StoreRooms,
+    Sorted, StartProof, Store, StoreRooms, Sums,
 };
-pub use status::{GroupPlace, OwnShard, OwnStatus};
+pub use status::{GroupPlace, OwnLag, OwnShard, OwnStatus};

@@ -1,12 +1,15 @@
 //! Each request and the type of its answer.
 
 use bytes::Bytes;
-use slipring_model::{Error, ErrorKind};
+use slipring_model::{Error, ErrorKind, NodeId};
 
+use crate::inspect::{Inspect, Inspected, ListConflicts, LostValue, Restore};
 use crate::publish::{Publish, SkipEvents, Subscribed};
+use crate::purge::{CompareClusters, Confirm, Stocks, Survey};
 use crate::reply::{Cleared, Differences, Keys, Members, Page, Places, Reply, Slices};
 use crate::request::{
-    Clear, Compare, Count, Digests, Fetch, First, Invalidate, MergeCleared, Pull, Request, Roots, Scan, Store,
+    Clear, Compare, Count, Digests, Fetch, First, Invalidate, MergeCleared, Pull, Request, Roots, Scan,
+    Store, Sums,
 };
 
 /// A request with one type of answer. Its handler cannot answer with another one.
@@ -94,6 +97,13 @@ questions! {
     Scan => Keys, Request::Scan, Reply::Keys;
     Count => u64, Request::Count, Reply::Count;
     Roots => Vec<u16>, Request::Roots, Reply::Roots;
+    Sums => Vec<Option<[u64; 3]>>, Request::Sums, Reply::Sums;
+    Survey => Stocks, Request::Survey, Reply::Stocks;
+    Confirm => Vec<NodeId>, Request::Confirm, Reply::Confirmed;
+    CompareClusters => u64, Request::CompareClusters, Reply::Count;
+    Inspect => Inspected, Request::Inspect, Reply::Inspected;
+    ListConflicts => Vec<LostValue>, Request::ListConflicts, Reply::Conflicts;
+    Box<Restore> => u64, Request::Restore, Reply::Count;
     Digests => Differences, Request::Digests, Reply::Digests;
     Pull => Page, Request::Pull, Reply::Page;
     Clear => Cleared, Request::Clear, Reply::Cleared;

@@ -9,6 +9,8 @@ use slipring_service::Place;
 use slipring_service::keyspace::Slice;
 
 use crate::batch::Ack;
+use crate::inspect::{Inspected, LostValue};
+use crate::purge::Stocks;
 
 /// A reply, as it travels.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -104,6 +106,16 @@ pub enum Reply {
     },
     /// The slices of the first compared key that differs.
     Slices(Option<Slices>),
+    /// The count, the hash and the weighted hash of the first ranges; `None` if a range must be compared by pages.
+    Sums(Vec<Option<[u64; 3]>>),
+    /// The state of the purge.
+    Stocks(Stocks),
+    /// The peers with which an exchange is complete.
+    Confirmed(Vec<NodeId>),
+    /// The state of a copy of a key.
+    Inspected(Inspected),
+    /// Values of the conflict journal.
+    Conflicts(Vec<LostValue>),
 }
 
 impl Reply {
@@ -120,6 +132,15 @@ impl Reply {
             Self::Keys(Keys { keys, .. }) => weight_of_keys(keys),
             Self::Digests(Differences { missing, cells, .. }) => weight_of_keys(missing) + weight_of(cells),
             Self::Failed { message, .. } | Self::NoService { message } => message.len(),
+            Self::Sums(sums) => sums.len() * 31,
+            Self::Stocks(stocks) => stocks.buckets.iter().map(|(_, stock)| 32 + stock.ahead.len() * 3).sum(),
+            Self::Confirmed(peers) => peers.len() * 68,
+            Self::Inspected(copy) => {
+                copy.cell.as_ref().map_or(0, |cell| 2 * cell.len()) + copy.hints_for.len() * 68
+            }
+            Self::Conflicts(values) => {
+                values.iter().map(|lost| lost.name.len() + lost.value.len() + 80).sum()
+            }
             Self::Roots(partitions) => partitions.len() * 3,
             Self::Page(Page { cells, .. }) | Self::StillThere(Page { cells, .. }) => weight_of(cells),
             Self::DigestMany(digests) => digests.len() * 11,

@@ -11,7 +11,9 @@ use slipring_model::{BucketId, Moment, Position, Room, Signature, StorageId};
 use slipring_service::{Scope, Search};
 
 use crate::batch::{DigestMany, ExecuteMany, StoreMany};
+use crate::inspect::{Inspect, ListConflicts, Restore};
 use crate::publish::{Publish, SkipEvents, Subscribed};
+use crate::purge::{CompareClusters, Confirm, Survey};
 
 /// A request, as it travels.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -80,6 +82,20 @@ pub enum Request {
     Shard(Bytes),
     /// Compare whole keys. Since version 12.
     Compare(Compare),
+    /// The sums of some ranges. Since version 12.
+    Sums(Sums),
+    /// The state of the purge. Since version 12.
+    Survey(Survey),
+    /// Make replicas equal for the purge. Since version 12.
+    Confirm(Confirm),
+    /// Make clusters equal for the purge. Since version 12.
+    CompareClusters(CompareClusters),
+    /// The state of a copy of a key. Since version 12.
+    Inspect(Inspect),
+    /// Values of the conflict journal. Since version 12.
+    ListConflicts(ListConflicts),
+    /// Write one of those again. Since version 12.
+    Restore(Box<Restore>),
 }
 
 /// A request by the part of a node that answers it.
@@ -157,6 +173,20 @@ pub enum BulkRequest {
     Compare(Compare),
     /// See [`Request::Invalidate`].
     Invalidate(Invalidate),
+    /// See [`Request::Sums`].
+    Sums(Sums),
+    /// See [`Request::Survey`].
+    Survey(Survey),
+    /// See [`Request::Confirm`].
+    Confirm(Confirm),
+    /// See [`Request::CompareClusters`].
+    CompareClusters(CompareClusters),
+    /// See [`Request::Inspect`].
+    Inspect(Inspect),
+    /// See [`Request::ListConflicts`].
+    ListConflicts(ListConflicts),
+    /// See [`Request::Restore`].
+    Restore(Box<Restore>),
 }
 
 /// Requests to a node as a member of its cluster.
@@ -209,6 +239,13 @@ impl Request {
             Self::Scan(scan) => Sorted::Range(RangeRequest::Scan(scan)),
             Self::Count(count) => Sorted::Range(RangeRequest::Count(count)),
             Self::Roots(roots) => Sorted::Bulk(BulkRequest::Roots(roots)),
+            Self::Sums(ranges) => Sorted::Bulk(BulkRequest::Sums(ranges)),
+            Self::Survey(survey) => Sorted::Bulk(BulkRequest::Survey(survey)),
+            Self::Confirm(confirm) => Sorted::Bulk(BulkRequest::Confirm(confirm)),
+            Self::CompareClusters(clusters) => Sorted::Bulk(BulkRequest::CompareClusters(clusters)),
+            Self::Inspect(key) => Sorted::Bulk(BulkRequest::Inspect(key)),
+            Self::ListConflicts(list) => Sorted::Bulk(BulkRequest::ListConflicts(list)),
+            Self::Restore(lost) => Sorted::Bulk(BulkRequest::Restore(lost)),
             Self::Digests(digests) => Sorted::Bulk(BulkRequest::Digests(digests)),
             Self::Pull(pull) => Sorted::Bulk(BulkRequest::Pull(pull)),
             Self::Clear(clear) => Sorted::Bulk(BulkRequest::Clear(clear)),
@@ -273,6 +310,7 @@ impl Request {
                 entries.iter().map(|(key, _)| key.len() + 12).sum()
             }
             Self::Roots(Roots { roots, .. }) => roots.len() * 20,
+            Self::Sums(Sums { ranges, .. }) => ranges.len() * 20,
             Self::First(First { key, search, .. }) => key.len() + search.from.len(),
             Self::Compare(Compare { keys, .. }) => keys.iter().map(|(key, _)| key.len() + 14).sum(),
             Self::Publish(Publish { topic, message }) => topic.name.len() + message.len(),
@@ -282,7 +320,13 @@ impl Request {
             Self::MergeCleared(MergeCleared { cells, .. }) => {
                 cells.iter().map(|(key, cell)| key.len() + cell.len() + 8).sum()
             }
+            Self::Confirm(Confirm { peers, .. }) => peers.len() * 68,
+            Self::CompareClusters(CompareClusters { clusters, .. }) => clusters.len() * 5,
+            Self::Inspect(Inspect { name, .. }) => name.len(),
+            Self::ListConflicts(ListConflicts { header, .. }) => header.as_ref().map_or(0, Bytes::len),
+            Self::Restore(restore) => restore.0.name.len() + restore.0.value.len() + 80,
             Self::Scan(_)
+            | Self::Survey(_)
             | Self::Clear(_)
             | Self::SkipEvents(_)
             | Self::Status
@@ -385,7 +429,21 @@ pub struct Count {
     pub is_ending: bool,
 }
 
-/// The roots of some partitions of a ring with `1 << bits` of them, for comparison.
+/// Asks for the sums of some ranges. Each lies within one partition.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Sums {
+    /// The bucket.
+    pub bucket: BucketId,
+    /// The first and the last position of each range.
+    pub ranges: Vec<(Position, Position)>,
+}
+
+impl Sums {
+    /// The version of the protocol from which on nodes answer it.
+    pub const LEVEL: u8 = 12;
+}
+
+/// The roots of some partitions of a ring with `1 << bits` of them, from a node of version 11.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Roots {
     /// The bucket.

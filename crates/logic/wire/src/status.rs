@@ -42,6 +42,38 @@ pub struct OwnStatus {
     /// Its replicas of the shards of strong buckets.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub shards: Vec<OwnShard>,
+    /// The number of its records that wait for the purge: deleted keys, removed members and expired values.
+    #[serde(default)]
+    pub tombstones: u64,
+    /// The members that have held up the last round of the purge. Only the leader of the layout group knows them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub purge_waits_for: Vec<NodeId>,
+    /// Its lag in each global bucket, for each other cluster.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub lags: Vec<OwnLag>,
+}
+
+/// The writes of one node in one global bucket that another cluster may lack.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OwnLag {
+    /// The name of the bucket.
+    pub bucket: String,
+    /// The number of the other cluster in the federation.
+    pub member: u32,
+    /// The age of the oldest write, in milliseconds.
+    pub lag_ms: u64,
+    /// The number of records. After an overflow, a record counts once for each write.
+    pub keys: u64,
+    /// The partitions that the node must compare with that cluster before it has all their records. 0 afterwards.
+    pub partitions: u32,
+    /// Those that it has compared.
+    pub compared: u32,
+    /// The milliseconds by which this cluster's clocks are ahead of those there.
+    pub clock_ahead_ms: i64,
+    /// Whether that cluster has held up the last round of the purge. Only the node that leads the rounds knows.
+    pub holds_up_purge: bool,
+    /// The reason why the records do not arrive.
+    pub problem: Option<String>,
 }
 
 /// One replica of a shard of a strong bucket.

@@ -124,6 +124,13 @@ enum Command {
         #[command(flatten)]
         change: Change,
     },
+    /// Show the place of a key, and its copy on each replica.
+    ///
+    /// It shows versions, tombstones and hints, but no value. It repairs nothing.
+    Explain(client::Explaining),
+    /// List, show and restore the values that lost against a concurrent write.
+    #[command(subcommand)]
+    Conflicts(client::ConflictsCommand),
     /// Print each change of a key in a strong bucket.
     ///
     /// Each line has the revision, put or delete, the key and the value, with tabs between them. If the node fails, the command
@@ -147,7 +154,7 @@ enum Command {
     /// that fails.
     #[command(subcommand)]
     Names(client::NamesCommand),
-    /// Link this cluster with others, so that names are unique over all of them.
+    /// Link this cluster with others, so that they share unique names and global buckets.
     #[command(subcommand)]
     Federation(client::FederationCommand),
     /// Create, list, change and delete buckets.
@@ -271,8 +278,8 @@ enum BucketCommand {
         #[arg(long, default_value = "durable")]
         preset: String,
         /// A field of the policy that differs from the preset, as FIELD=VALUE. May be repeated. Fields: replicas,
-        /// read_acks, write_acks, on_conflict, engine, durability, ttl_ms, on_full (refuse or evict), max_bytes,
-        /// consistency (quorum or strong), shards.
+        /// read_acks, write_acks, on_conflict (latest, siblings or merge), engine, durability, ttl_ms, on_full (refuse or evict),
+        /// max_bytes, consistency (quorum or strong), shards, scope (local, or global for all clusters of a federation).
         #[arg(long = "set", value_name = "FIELD=VALUE")]
         policy: Vec<String>,
     },
@@ -292,7 +299,7 @@ enum BucketCommand {
         #[command(flatten)]
         waiting: Waiting,
     },
-    /// Delete a bucket and all its data.
+    /// Delete a bucket and all its data. A global bucket is deleted in all clusters that share its history.
     Delete { name: String },
 }
 
@@ -382,6 +389,8 @@ fn run(cli: Cli, matches: &ArgMatches) -> anyhow::Result<bool> {
         Command::Get { key } => return client.get(&key),
         Command::Put { key, value, ttl_ms, change } => return client.put(&key, &value, ttl_ms, &change),
         Command::Del { key, change } => return client.delete(&key, &change),
+        Command::Explain(explaining) => explaining.run(&client)?,
+        Command::Conflicts(command) => command.run(&client)?,
         Command::Watch(watching) => watching.run(&client, limit)?,
         Command::Limit(limit) => return client.limit(&limit),
         Command::Lock(locking) => std::process::exit(locking.run(&client)?),

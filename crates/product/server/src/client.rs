@@ -2,8 +2,11 @@
 
 mod clocks;
 mod cluster;
+mod conflicts;
+mod explain;
 mod federation;
 mod health;
+mod lags;
 mod limits;
 mod locks;
 mod long_poll;
@@ -33,6 +36,8 @@ use crate::table::Table;
 
 pub(crate) use crate::table::table;
 pub(crate) use cluster::titled;
+pub(crate) use conflicts::ConflictsCommand;
+pub(crate) use explain::Explaining;
 pub(crate) use federation::FederationCommand;
 pub(crate) use health::Health;
 pub(crate) use limits::Limit;
@@ -116,9 +121,10 @@ impl Client {
             "ttl ms",
             "when full",
             "max bytes",
+            "scope",
         ])
-        .optional(&["on conflict", "durability", "when full", "shards"]);
-        let quorum = Value::from("quorum");
+        .optional(&["on conflict", "durability", "when full", "shards", "scope"]);
+        let (quorum, local) = (Value::from("quorum"), Value::from("local"));
         for bucket in at(&answer, "/buckets").as_array().into_iter().flatten() {
             let cells = [
                 at(bucket, "/number"),
@@ -132,6 +138,7 @@ impl Client {
                 at(bucket, "/policy/ttl_ms"),
                 at(bucket, "/policy/on_full"),
                 at(bucket, "/policy/max_bytes"),
+                bucket.pointer("/policy/scope").unwrap_or(&local),
             ];
             table.add_row(cells.map(plain));
         }
@@ -149,6 +156,9 @@ impl Client {
                 at(&made, "/number"),
                 at(&made, "/number")
             );
+            if at(&made, "/policy/scope") == "global" {
+                explain!("the other clusters of a federation create it too, each with a number of its own");
+            }
         }
         Ok(())
     }
@@ -307,6 +317,25 @@ fn place_in_group(status: &Status, node: &NodeStatus) -> &'static str {
     }
 }
 
+/// Reports the tombstones, and the nodes that keep them from the purge.
+fn tell_purge(status: &Status) -> anyhow::Result<()> {
+    let own = || status.nodes.iter().filter_map(|node| node.own.as_ref());
+    let waiting: u64 = own().map(|own| own.tombstones).sum();
+    let slow: Vec<String> = own().flat_map(|own| &own.purge_waits_for).map(|node| node.short()).collect();
+    let reason = match slow.as_slice() {
+        _ if waiting == 0 => return Ok(()),
+        _ if status.moving > 0 => "the end of the moves".to_owned(),
+        _ if status.layout_group.layout_leader.is_none() => "a leader of the layout group".to_owned(),
+        [] if own().flat_map(|own| &own.lags).any(|lag| lag.holds_up_purge || lag.problem.is_some()) => {
+            "another cluster; see `slipring federation status`".to_owned()
+        }
+        [] => "the next rounds of the purge".to_owned(),
+        slow => format!("node {}: start it, repair its disk or its network, or replace it", few(slow)),
+    };
+    explain!("{waiting} copies of tombstones wait for {reason}");
+    Ok(())
+}
+
 /// Reports nodes with full buckets in memory.
 fn tell_full_memory(status: &Status) -> anyhow::Result<()> {
     for node in &status.nodes {
@@ -358,6 +387,7 @@ fn tell(status: &Status) -> anyhow::Result<()> {
     clocks::tell(status)?;
     safety::tell(&status.wholeness)?;
     tell_full_memory(status)?;
+    tell_purge(status)?;
     let holding = status.nodes.iter().filter(|node| node.state == NodeState::Active).count();
     for bucket in &status.buckets {
         let wanted = match bucket.policy.replicas {
@@ -436,6 +466,16 @@ fn seen(seen: Option<&slipring_node::MemberStatus>) -> String {
 /// A part of a JSON value, or null if it is absent.
 fn at<'v>(value: &'v Value, pointer: &str) -> &'v Value {
     value.pointer(pointer).unwrap_or(&Value::Null)
+}
+
+/// A time in Unix milliseconds, in UTC.
+fn time(unix_ms: u64) -> String {
+    // The format ends with the year 9999.
+    match unix_ms < 253_402_300_800_000 {
+        true => humantime::format_rfc3339_millis(std::time::UNIX_EPOCH + Duration::from_millis(unix_ms))
+            .to_string(),
+        false => unix_ms.to_string(),
+    }
 }
 
 fn plain(value: &Value) -> String {

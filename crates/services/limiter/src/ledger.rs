@@ -150,7 +150,10 @@ impl Ledger {
     fn find_own(&mut self, cells: &Cells<'_>) {
         let seen = cells.context();
         // A read has no dot, because it stores nothing.
-        let Some(next) = cells.context_after_change().iter().find(|dot| !seen.covers(*dot)) else { return };
+        let Some(next) = cells.context_after_change().iter().find(|dot| !seen.covers(*dot) && !dot.is_all())
+        else {
+            return;
+        };
         let Actor { assignment, incarnation } = next.actor;
         if Mutant::CountSinceStart.is_planted() {
             self.tallies

@@ -61,6 +61,7 @@ impl Service for Limiter {
     const NAME: &'static str = "limiter";
     const BUCKET: Option<&'static str> = Some(Self::OWN_BUCKET);
     const NEEDS: Consistency = Consistency::Quorum;
+    const READS_SIBLINGS: bool = true;
 
     fn access(&self, request: &Request) -> Access {
         match request {

@@ -29,5 +29,5 @@ pub use call::{Blocked, Client, Effects};
 pub use command::{Command, Find, Group, KeySpec};
 pub use commands::{COMMANDS, list_keys, run, run_on_strings};
 pub use indexing::{index, key_uses};
-pub use members::needs_order;
+pub use members::{needs_order, shown_member};
 pub use reply::Reply;

@@ -58,3 +58,26 @@ pub(crate) fn parts(cell: &Member) -> Result<(&[u8], &[u8]), Error> {
     let ([length], rest) = fields(&cell.value)?;
     rest.split_at_checked(length as usize).ok_or_else(damaged)
 }
+
+/// The member in a cell, and its value, for people. A score becomes text. `None` if the bytes are cut, or belong to no member.
+#[must_use]
+pub fn shown_member(subkey: &[u8], value: &[u8]) -> Option<(Vec<u8>, Vec<u8>)> {
+    let (member, value) = match subkey {
+        [_, SHORT, member @ ..] => (member, value),
+        _ => fields(value).ok().and_then(|([length], rest)| rest.split_at_checked(length as usize))?,
+    };
+    let score = value
+        .try_into()
+        .ok()
+        .filter(|_| subkey.first() == Some(&(Kind::SortedSet as u8)))
+        .map(u64::from_be_bytes);
+    Some((
+        member.to_vec(),
+        score.map_or_else(|| value.to_vec(), |score| score_of(score).to_string().into_bytes()),
+    ))
+}
+
+/// The score with this place in the order of scores.
+pub(crate) fn score_of(number: u64) -> f64 {
+    f64::from_bits(if number >> 63 == 1 { number ^ 1 << 63 } else { !number })
+}

@@ -153,8 +153,7 @@ impl<'k> SortedSet<'k> {
 
 /// The score at the beginning of a place, or in the table.
 pub(crate) fn score_in(bytes: &[u8]) -> f64 {
-    let (number, _) = split_number(bytes);
-    f64::from_bits(if number >> 63 == 1 { number ^ 1 << 63 } else { !number })
+    crate::members::score_of(split_number(bytes).0)
 }
 
 /// The bytes of a score in the table, and in the cell of a member.

@@ -39,6 +39,9 @@ struct Cli {
     /// Run several clusters that compete for unique names. These runs draw their faults as they go.
     #[arg(long, conflicts_with_all = ["strong", "plan", "hosts", "mutant", "figures"])]
     federation: bool,
+    /// Run several clusters that share a global bucket. These runs draw their faults as they go.
+    #[arg(long, conflicts_with_all = ["federation", "collections", "strong", "plan", "hosts", "figures"])]
+    global: bool,
     /// Read the faults from this file instead of drawing them. Failing runs write such files.
     #[arg(long)]
     plan: Option<PathBuf>,
@@ -73,6 +76,7 @@ impl Cli {
     fn run(&self, seed: u64, options: &Options) -> Report {
         match (self.federation, self.strong) {
             (true, _) => slipring_sim::federation::run(seed, None),
+            _ if self.global => slipring_sim::federation::global::run(seed, options.mutant),
             _ if self.collections => slipring_sim::collections::run(seed, self.strong, options),
             (_, true) => run_strong(seed, options),
             _ => run(seed, options),
@@ -151,6 +155,9 @@ fn many(cli: &Cli, options: &Options) -> Sum {
     let seeds = cli.from..cli.from + cli.seeds;
     match (cli.federation, cli.strong) {
         (true, _) => slipring_sim::federation::run_all(seeds, cli.threads, each),
+        _ if cli.global => {
+            slipring_sim::federation::global::run_all(seeds, cli.threads, options.mutant, each)
+        }
         _ if cli.collections => {
             slipring_sim::collections::run_all(seeds, cli.threads, (cli.strong, options), each)
         }
@@ -232,8 +239,9 @@ fn write_figures(path: &Path, sum: &Sum) -> Result<(), String> {
 
 /// Writes the story and the plan of a failing run, shrunk, and prints how to replay it.
 fn tell(report: &Report, options: &Options, cli: &Cli) -> Result<(), String> {
-    if cli.federation {
-        println!("\n{report}\n  replay: cargo xtask sim --federation --seed {} --trace", report.seed);
+    if cli.federation || cli.global {
+        let kind = if cli.global { "global" } else { "federation" };
+        println!("\n{report}\n  replay: cargo xtask sim --{kind} --seed {} --trace", report.seed);
         return Ok(());
     }
     let faults = report.plan.faults.len();

@@ -18,6 +18,7 @@ use slipring_model::{BucketPolicy, Error, ErrorKind};
 use slipring_node::Builder;
 use tokio::time::sleep;
 
+use super::regions::Regions;
 use crate::guest::{Guest, GuestClient};
 use crate::violation::Violation;
 
@@ -28,6 +29,8 @@ const NAME_EVERY_MS: u64 = 120;
 pub(super) struct Clients {
     is_open: AtomicBool,
     answers: Mutex<Answers>,
+    /// If present, the clients use a global bucket instead of names.
+    regions: Option<Arc<Regions>>,
 }
 
 /// Each request has a value of its own, which is also its id.
@@ -42,6 +45,10 @@ struct Answers {
 }
 
 impl Clients {
+    pub(super) fn of_regions(regions: Arc<Regions>) -> Self {
+        Self { regions: Some(regions), ..Self::default() }
+    }
+
     pub(super) fn open(&self) {
         self.is_open.store(true, Relaxed);
     }
@@ -166,6 +173,11 @@ impl Guest for Clients {
             let Ok(federation) = Federation::of(&node) else { return };
             for number in (0_u64..).take_while(|_| self.is_open()) {
                 sleep(Duration::from_millis(rng.u64(..200))).await;
+                if let Some(regions) = &self.regions {
+                    self.answers.lock().requests += 1;
+                    regions.step(&node, &mut rng, &format!("{client}-{number}")).await;
+                    continue;
+                }
                 // The names of a cluster that has never joined are its own.
                 if federation.clusters().is_ok_and(|clusters| clusters.len() == 1) {
                     continue;

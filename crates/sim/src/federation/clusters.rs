@@ -12,8 +12,11 @@ use slipring_security::{Secret, Token};
 
 use super::clients::Clients;
 use crate::guest::{Guest, GuestClient};
+use crate::plan::Plan;
+use crate::report::Report;
+use crate::run::run_world;
 use crate::violation::Violation;
-use crate::world::{TICK_MS, World};
+use crate::world::{Size, TICK_MS, World};
 
 /// The time in which a federation without faults must do any step, in milliseconds.
 pub(super) const SETTLING_MS: u64 = 60_000;
@@ -29,7 +32,27 @@ pub(super) struct Clusters<'w> {
 }
 
 impl<'w> Clusters<'w> {
-    pub(super) fn new(world: &'w mut World, sizes: [usize; 4], clients: Arc<Clients>) -> Self {
+    /// Forms the federation, and runs a course.
+    pub(super) fn run(
+        seed: u64,
+        clients: Clients,
+        course: impl FnOnce(&mut Clusters<'_>) -> Result<(), Violation>,
+    ) -> Report {
+        let sizes = if seed % 4 == 3 { [3, 3, 1, 1] } else { [3, 1, 1, 1] };
+        let (hosts, clients) = (sizes.iter().sum(), Arc::new(clients));
+        let world = World::new(seed, Size { founders: hosts, hosts }, Some(Arc::clone(&clients) as _));
+        run_world(world, Plan::default(), |world, _| {
+            let mut clusters = Clusters::new(world, sizes, clients);
+            let verdict = clusters.form().and_then(|()| course(&mut clusters));
+            // Two owners tell more than a federation that does not heal.
+            let verdict = clusters.clients.check_answers().and(verdict);
+            (0..hosts)
+                .for_each(|host| _ = world.hosts.get_mut(host).map(|host| host.kill(&world.network, false)));
+            verdict
+        })
+    }
+
+    fn new(world: &'w mut World, sizes: [usize; 4], clients: Arc<Clients>) -> Self {
         let ranges =
             sizes.into_iter().scan(0, |next, size| Some(std::mem::replace(next, *next + size)..*next));
         Self { world, clients, hosts: ranges.collect() }
@@ -56,16 +79,19 @@ impl<'w> Clusters<'w> {
             }
         }
         self.heal()?;
-        for newcomer in [1, 2].map(|cluster| self.host_of(cluster)) {
-            let failed = |error: Error| Violation::new("forming", error.to_string());
-            let (inviter, joiner) = (self.federation(0)?, self.federation(newcomer)?);
-            let token = self
-                .run_task(0, async move { inviter.invite(Duration::from_secs(60)).await })?
-                .map_err(failed)?;
-            self.run_task(newcomer, async move { joiner.join(&token).await })?.map_err(failed)?;
-            self.heal()?;
-        }
-        Ok(())
+        [1, 2].into_iter().try_for_each(|cluster| self.admit(cluster))
+    }
+
+    /// Lets a cluster join the first one.
+    pub(super) fn admit(&mut self, cluster: usize) -> Result<(), Violation> {
+        let (newcomer, failed) =
+            (self.host_of(cluster), |error: Error| Violation::new("forming", error.to_string()));
+        let (inviter, joiner) = (self.federation(0)?, self.federation(newcomer)?);
+        let token = self
+            .run_task(0, async move { inviter.invite(Duration::from_secs(60)).await })?
+            .map_err(failed)?;
+        self.run_task(newcomer, async move { joiner.join(&token).await })?.map_err(failed)?;
+        self.heal()
     }
 
     /// Ends all faults, and waits until the members have links and agree on the roster.
@@ -144,7 +170,7 @@ impl<'w> Clusters<'w> {
         Err(Violation::new("no_hang", format!("a request on host {host} does not end")))
     }
 
-    fn status(&mut self, host: usize) -> Option<FederationStatus> {
+    pub(super) fn status(&mut self, host: usize) -> Option<FederationStatus> {
         let federation = self.federation(host).ok()?;
         self.run_task(host, async move { federation.status().await }).ok()?.ok()
     }

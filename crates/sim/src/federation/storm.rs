@@ -28,8 +28,8 @@ struct Storm {
     invitations: Arc<Mutex<Vec<(usize, String)>>>,
 }
 
-/// Runs the storm. Faults that outlast it stay in place.
-pub(super) fn rage(clusters: &mut Clusters<'_>) -> Result<(), Violation> {
+/// Runs the storm. Faults that outlast it stay in place. With `may_remove`, clusters also leave the federation.
+pub(super) fn rage(clusters: &mut Clusters<'_>, may_remove: bool) -> Result<(), Violation> {
     let rng = Rng::with_seed(clusters.world.seed ^ 0x6665_6465_7261_7465);
     let mut storm = Storm { rng, remedies: Vec::new(), invitations: Arc::default() };
     // Some runs have few faults, so that fast rounds meet changes of the members.
@@ -47,7 +47,7 @@ pub(super) fn rage(clusters: &mut Clusters<'_>) -> Result<(), Violation> {
             storm.strike(clusters);
         }
         if storm.rng.u32(..100) == 0 {
-            storm.operate(clusters);
+            storm.operate(clusters, may_remove);
         }
         storm.join(clusters);
         clusters.run_for(STEP_MS)?;
@@ -89,7 +89,7 @@ impl Storm {
     }
 
     /// Rotates an authority, or lets a member invite or remove one of the last two clusters. The first two always stay.
-    fn operate(&mut self, clusters: &mut Clusters<'_>) {
+    fn operate(&mut self, clusters: &mut Clusters<'_>, may_remove: bool) {
         let (member, other, choice) = (self.rng.usize(..2), self.rng.usize(2..4), self.rng.u8(..5));
         let host = self.rng.usize(clusters.hosts_of(member));
         let (Ok(federation), Some(node)) = (clusters.federation(host), clusters.world.node(host)) else {
@@ -100,7 +100,9 @@ impl Storm {
         clusters.world.spawn_on(host, async move {
             let (kind, done) = match (choice, target) {
                 (0, _) => ("rotations", node.replace_authority().await),
-                (1 | 2, Some(target)) => ("removals", federation.remove(vec![target], false).await),
+                (1 | 2, Some(target)) if may_remove => {
+                    ("removals", federation.remove(vec![target], false).await)
+                }
                 _ => {
                     let token = federation.invite(Duration::from_secs(600)).await;
                     ("invitations", token.map(|token| invitations.lock().push((other, token))))

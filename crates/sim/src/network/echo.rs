@@ -29,6 +29,7 @@ fn may_be_repeated(message: &Message) -> bool {
         request,
         Request::Execute(_)
             | Request::ExecuteMany(_)
+            | Request::Restore(_)
             | Request::Join(_)
             | Request::Goodbye
             | Request::Publish(_)

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use slipring_model::{Actor, BucketId, Dot, NodeId, Position, Timestamp, VersionVector};
-use slipring_replication::{Hint, PageEntry, root_of};
+use slipring_replication::{Hint, PageEntry, Sum};
 use slipring_service::{Cell, Change};
 
 use super::network::Key;
@@ -173,8 +173,8 @@ impl Replica {
         page
     }
 
-    pub(super) fn root(&self) -> u128 {
-        self.page().iter().fold(0, |sum, entry| sum.wrapping_add(root_of(&entry.key, entry.digest)))
+    pub(super) fn root(&self) -> Sum {
+        self.page().iter().map(|entry| Sum::of(entry.position, entry.digest)).sum()
     }
 
     pub(super) fn cells(&self) -> &BTreeMap<Key, Bytes> {

@@ -11,7 +11,9 @@ use crate::violation::Violation;
 use crate::world::World;
 
 /// Counters of the nodes for their repairs, and the name of each in a report.
-const REPAIRS: [(&str, &str); 4] = [
+const REPAIRS: [(&str, &str); 6] = [
+    ("slipring_tombstones_purged_total ", "tombstones purged"),
+    ("slipring_purge_rounds_total ", "rounds of the purge"),
     ("slipring_read_repairs_total ", "read repairs"),
     ("slipring_hints_delivered_total ", "hints delivered"),
     ("slipring_exchanged_keys_total ", "keys exchanged"),

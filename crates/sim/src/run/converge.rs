@@ -1,7 +1,7 @@
 //! The fourth phase: nodes serve again, moved data is gone from its old places, and replicas become equal.
 
 use super::HEALING_MS;
-use super::copies::{leftover, read_copies};
+use super::copies::{check_no_traces, check_trees, leftover, read_copies};
 use super::probe::{has_covered_copy, probe};
 use crate::check::convergence::converged;
 use crate::check::{Terms, expiry};
@@ -16,6 +16,8 @@ const COMPARE_EVERY_MS: u64 = 250;
 /// How long equal replicas have to drop expired values, in simulated milliseconds: a sweep of all partitions takes 16
 /// turns.
 const SWEEPING_MS: u64 = 1_500;
+/// How long the purge may take, in simulated milliseconds. A value that expires at its begin needs a clearing and six rounds.
+const PURGING_MS: u64 = 40_000;
 /// How long a node that is the only one left drops nothing after a start, in simulated milliseconds, and some more.
 const LONELY_MS: u64 = 610_000;
 
@@ -52,7 +54,7 @@ pub(super) fn remove_leftovers(world: &mut World) -> Result<(), Violation> {
     Err(Violation::new("leftovers", story))
 }
 
-/// Waits until all replicas of each partition are equal.
+/// Waits until all replicas of each partition are equal, and checks their trees.
 pub(super) fn agree(world: &mut World) -> Result<(), Violation> {
     let end_ms = world.journal.now_ms() + HEALING_MS;
     loop {
@@ -61,9 +63,26 @@ pub(super) fn agree(world: &mut World) -> Result<(), Violation> {
         match read_copies(world).and_then(|copies| converged(&copies, EPOCH_MS + now_ms)) {
             Err(violation) if now_ms >= end_ms => return Err(violation),
             Err(_) => world.run_for(COMPARE_EVERY_MS)?,
-            Ok(()) => return Ok(()),
+            Ok(()) => return check_trees(world, &read_copies(world)?),
         }
     }
+}
+
+/// Waits until no replica has a trace of a deleted or expired key.
+pub(super) fn purge(world: &mut World) -> Result<(), Violation> {
+    // Damage that no other copy can repair stops the purge, and so does a node that is kept out and not replaced.
+    let lacks_node = world.layouts().any(|(_, layout)| layout.nodes().len() > world.members().count());
+    if lacks_node || world.members().any(|host| world.ledger.is_disk_damaged(host)) {
+        return Ok(());
+    }
+    let end_ms = world.journal.now_ms() + PURGING_MS;
+    while let Err(violation) = check_no_traces(world, &read_copies(world)?) {
+        if world.journal.now_ms() >= end_ms {
+            return Err(violation);
+        }
+        world.run_for(COMPARE_EVERY_MS)?;
+    }
+    check_trees(world, &read_copies(world)?)
 }
 
 /// Gives equal replicas time for a sweep, then checks that they hold no expired value, and lack no other one.

@@ -6,7 +6,9 @@ use std::ops::RangeInclusive;
 use slipring_model::bucket::EngineKind;
 use slipring_model::{BucketId, PartitionId, Position};
 use slipring_node::Node;
-use slipring_ring::Layout;
+use slipring_replication::Sum;
+use slipring_ring::{Layout, is_purged};
+use slipring_service::{Cell, digest_of};
 use slipring_storage::Engine;
 
 use crate::check::convergence::Copy;
@@ -75,6 +77,58 @@ fn leftover_on(host: &Host, node: &Node, buckets: &[Bucket]) -> Option<(&'static
     })
 }
 
+/// Checks that each tree equals one that is built from the records of its copy.
+pub(super) fn check_trees(world: &World, copies: &[Copy]) -> Result<(), Violation> {
+    let buckets = buckets(world);
+    let tree = |copy: &Copy| {
+        let bucket = buckets.iter().find(|bucket| bucket.name == copy.bucket)?;
+        world.node(copy.host)?.tree_of(bucket.id, copy.partition)
+    };
+    // A tree learns of damage only with its repair.
+    for copy in copies.iter().filter(|copy| !world.ledger.is_disk_damaged(copy.host)) {
+        let of =
+            |(name, record): (&Vec<u8>, &Vec<u8>)| Some(Sum::of(Position::of(name), digest_of(record).ok()?));
+        let Sum { count, hash, .. } = copy.records.iter().filter_map(of).sum();
+        if let Some(kept) = tree(copy).filter(|kept| *kept != (count, hash)) {
+            let Copy { host, bucket, partition, .. } = copy;
+            let story = format!(
+                "host {host} has the tree {kept:?} for {partition:?} of {bucket}, and its records give {:?}",
+                (count, hash)
+            );
+            return Err(Violation::new("tree", story));
+        }
+    }
+    Ok(())
+}
+
+/// Checks that no copy has a trace, unless its bucket evicts them, and that no node counts any.
+pub(super) fn check_no_traces(world: &World, copies: &[Copy]) -> Result<(), Violation> {
+    for Copy { host, bucket, records, .. } in copies {
+        let node = world.node(*host).ok_or_else(|| is_down(*host))?;
+        if !node.layout().bucket_named(bucket).is_some_and(|(_, entry)| is_purged(&entry.policy)) {
+            continue;
+        }
+        for (name, record) in records {
+            if let Some(cell) = Cell::decode(record).ok().filter(Cell::is_spent) {
+                let name = String::from_utf8_lossy(name);
+                return Err(Violation::new(
+                    "purge",
+                    format!("host {host} still has {bucket}/{name}: {cell:?}"),
+                ));
+            }
+        }
+    }
+    let counts = |host: &usize| {
+        world.node(*host).is_some_and(|node| !node.metrics().contains("tombstones_waiting 0\n"))
+    };
+    match world.members().find(counts) {
+        Some(host) => {
+            Err(Violation::new("purge", format!("host {host} counts tombstones that it does not have")))
+        }
+        None => Ok(()),
+    }
+}
+
 /// Every copy of every partition. Fails if a member is down.
 pub(super) fn read_copies(world: &World) -> Result<Vec<Copy>, Violation> {
     let first = world.members().next().unwrap_or_default();
@@ -107,7 +161,7 @@ fn range(layout: &Layout, partition: PartitionId) -> RangeInclusive<Position> {
     partition.start(layout.bits())..=partition.end(layout.bits())
 }
 
-pub(super) fn records(
+pub(crate) fn records(
     engine: &dyn Engine,
     bucket: BucketId,
     range: RangeInclusive<Position>,

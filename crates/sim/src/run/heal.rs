@@ -45,7 +45,7 @@ fn remove_leavers(world: &mut World) {
 
 fn is_settled(world: &World) -> bool {
     let layouts: Vec<Arc<Layout>> = world.layouts().map(|(_, layout)| layout).collect();
-    let epochs: BTreeSet<u64> = layouts.iter().map(|layout| layout.epoch()).collect();
+    let epochs: BTreeSet<u64> = layouts.iter().map(|layout| layout.changed_at()).collect();
     let is_leaving = |layout: &Arc<Layout>| layout.nodes().values().any(|entry| !entry.role.state.stays());
     let is_rotating = |layout: &Arc<Layout>| layout.trust().is_some_and(|trust| trust.next_step().is_some());
     epochs.len() == 1

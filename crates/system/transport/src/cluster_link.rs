@@ -9,7 +9,7 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use slipring_model::NodeId;
 
-/// The most bytes of a question or an answer.
+/// The most bytes of a question from a node that is not trusted yet. Other messages may fill a frame.
 pub const LINK_MESSAGE_BYTES_MAX: usize = 4 * 1024 * 1024;
 
 /// The end of a link that asks. Dropping it closes the link.

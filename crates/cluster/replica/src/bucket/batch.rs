@@ -9,8 +9,6 @@ use super::live::{Counts, Difference};
 pub(super) struct Effect {
     pub(super) was: Counts,
     pub(super) is: Counts,
-    /// Whether the sum of the partition stays valid, because other replicas cannot see the change.
-    pub(super) keeps_sum: bool,
 }
 
 /// The changes. One buffer contains all keys and records.
@@ -38,12 +36,12 @@ impl Batch {
         difference: &Difference,
         record: Option<&[u8]>,
     ) {
-        self.add(position, key, record, Effect { was: difference.was, is: difference.is, keeps_sum: false });
+        self.add(position, key, record, Effect { was: difference.was, is: difference.is });
     }
 
     /// Removes a record that has these counts.
     pub(super) fn remove(&mut self, position: Position, key: &[u8], was: Counts) {
-        self.add(position, key, None, Effect { was, is: Counts::default(), keeps_sum: false });
+        self.add(position, key, None, Effect { was, is: Counts::default() });
     }
 
     /// Replaces or removes a record, with any effect.

@@ -69,7 +69,7 @@ impl<'b> Changed<'b> {
         }
         let mut counts = |live, end| {
             let end = if flags & end == 0 { None } else { Some(u64::from_le_bytes(array(bytes)?)) };
-            Some(Counts { is_live: flags & live != 0, end })
+            Some(Counts { is_live: flags & live != 0, end, ..Counts::default() })
         };
         let (was, is) = (counts(WAS_LIVE, HAD_END)?, counts(IS_LIVE, HAS_END)?);
         let length = u16::from_le_bytes(array(bytes)?);
@@ -114,7 +114,8 @@ mod tests {
 
     #[test]
     fn changes_keep_their_stored_form() {
-        let (absent, ending) = (Counts::default(), Counts { is_live: true, end: Some(258) });
+        let (absent, ending) =
+            (Counts::default(), Counts { is_live: true, end: Some(258), ..Counts::default() });
         let all = [
             Changed { name: b"k", record: Some(b"cell"), was: absent, is: ending, is_blank: false },
             Changed { name: b"", record: None, was: ending, is: absent, is_blank: false },
@@ -128,7 +129,7 @@ mod tests {
 
     #[test]
     fn blanks_keep_the_revisions_and_the_counts() {
-        let (absent, live) = (Counts::default(), Counts { is_live: true, end: None });
+        let (absent, live) = (Counts::default(), Counts { is_live: true, ..Counts::default() });
         let change =
             |record, was| Changed { name: b"k", record: Some(record), was, is: live, is_blank: false };
         let (mut bytes, mut offsets) = (Vec::new(), Vec::new());

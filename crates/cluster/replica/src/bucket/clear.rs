@@ -224,6 +224,7 @@ impl Partition {
             stamp: self.next_stamp(wall_ms, cell),
             is_alone,
             has_cells: false,
+            is_member: false,
             kind: slipring_service::Kind::String,
         };
         let difference = Difference { was, ..self.change(None, cell, &edit) };
@@ -407,7 +408,7 @@ mod tests {
         {
             assert!(matches!(wrong, Err(Refusal::Failed(error)) if error.kind == ErrorKind::Invalid));
         }
-        bucket.fence(WHOLE, Some(2));
+        bucket.raise(WHOLE, Some(2), Default::default());
         assert!(
             matches!(merge(ALL, &[first]), Err(Refusal::Stale)),
             "the request was made under an older layout"

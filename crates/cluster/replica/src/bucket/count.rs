@@ -51,11 +51,13 @@ impl Bucket {
                 bytes += record.map_or(0, <[u8]>::len);
                 let cell = self.decode(position, key, record);
                 // A damaged record counts until it is repaired.
-                let worth = cell.as_ref().map_or_else(Counts::of_damaged, Counts::of);
+                let worth = cell.as_ref().map_or_else(Counts::of_damaged, Counts::without_digest);
                 match record_name::is_cell(key) {
                     true => self.live.note_cell(worth),
                     false => self.live.note(position, Counts::default(), worth),
                 }
+                self.live.note_trace(position, Counts::default(), worth);
+                cell.iter().filter(|_| worth.is_trace).for_each(|cell| guard.note_trace(position, cell));
                 guard.ends.note(position, None, worth.end);
                 true
             })
@@ -85,7 +87,7 @@ impl Bucket {
             return false;
         }
         let do_cells_end = *bits & CELLS_END != 0;
-        self.live.note_cell(Counts { is_live: false, end: do_cells_end.then_some(0) });
+        self.live.note_cell(Counts { end: do_cells_end.then_some(0), ..Counts::default() });
         self.live.set(numbers.iter().map(|number| u32::from_le_bytes(*number)));
         for (index, part) in self.partitions.iter().enumerate() {
             let mut guard = lock(part);
@@ -93,6 +95,9 @@ impl Bucket {
             // The count has only the number of expiring values. The node reads their keys and times later.
             if do_cells_end || self.live.ending(PartitionId(index as u16), self.bits) > 0 {
                 guard.ends.doubt();
+            }
+            if self.live.traces(PartitionId(index as u16), self.bits) > 0 {
+                guard.traces.doubt();
             }
         }
         self.is_counted.store(true, Ordering::Release);
@@ -140,10 +145,14 @@ impl Bucket {
 impl Partition {
     /// Notes the change of a record. Only headers count as keys.
     pub(super) fn note(&mut self, live: &Live, (at, name): (Position, &[u8]), was: Counts, is: Counts) {
+        let is_counted = self.uncounted.is_none_or(|from| at < from);
         if record_name::is_cell(name) {
             live.note_cell(is);
-        } else if self.uncounted.is_none_or(|from| at < from) {
+        } else if is_counted {
             live.note(at, was, is);
+        }
+        if is_counted {
+            live.note_trace(at, was, is);
         }
         self.ends.note(at, was.end, is.end);
     }

@@ -1,6 +1,6 @@
 //! Cells of keys that were cleared.
 //!
-//! They are dead: no request sees them. So comparisons with other replicas leave them out, and each replica removes its
+//! They are dead: no request sees them. So the pages for other replicas leave them out, and each replica removes its
 //! own ones in the background. The cells of an expired key live until a clearing covers them. Otherwise a replica that has
 //! missed a longer time to live could remove them.
 
@@ -8,9 +8,9 @@ use bytes::Bytes;
 use slipring_model::limits::{SCAN_PIECE_BYTES, SCAN_PIECE_RECORDS};
 use slipring_model::{Dot, Error, Mutant, PartitionId, Position, record_name};
 use slipring_replication::PageEntry;
-use slipring_service::Cell;
+use slipring_service::{Cell, Content};
 
-use super::batch::{Batch, Effect};
+use super::batch::Batch;
 use super::live::Counts;
 use super::{Bucket, decode};
 use crate::failure::stored;
@@ -26,9 +26,9 @@ pub struct Swept {
 
 /// A record that a scan has found.
 pub(super) struct Found {
-    position: Position,
+    pub(super) position: Position,
     pub(super) name: Bytes,
-    counts: Counts,
+    pub(super) counts: Counts,
     /// The surviving writes of a cell.
     writes: Vec<Dot>,
 }
@@ -37,6 +37,30 @@ impl Found {
     pub(super) fn of(position: Position, name: &[u8], cell: &Cell<'_>) -> Self {
         let writes = cell.siblings.iter().map(|sibling| sibling.dot).collect();
         Self { position, name: Bytes::copy_from_slice(name), counts: Counts::of(cell), writes }
+    }
+}
+
+/// The stored header of the last cell that was looked at.
+#[derive(Default)]
+pub(super) struct Headers(Option<(Bytes, Option<Bytes>)>);
+
+impl Headers {
+    /// The name and the record of the header of a cell.
+    fn of(&mut self, bucket: &Bucket, name: &[u8]) -> Result<Option<(&Bytes, &Bytes)>, Error> {
+        let (of, _) = record_name::split(name);
+        // The cells of a key follow each other.
+        if self.0.as_ref().is_none_or(|(name, _)| name != of) {
+            self.0 = Some((Bytes::copy_from_slice(of), bucket.cell(Position::of(of), of)?));
+        }
+        Ok(self.0.as_ref().and_then(|(name, record)| Some((name, record.as_ref()?))))
+    }
+
+    /// Whether a cell that arrives is dead. Once stored, it could outlive the purge of its header.
+    pub(super) fn is_dead(&mut self, bucket: &Bucket, name: &[u8], cell: &[u8]) -> Result<bool, Error> {
+        let header = if record_name::is_cell(name) { self.of(bucket, name)? } else { None };
+        let (Some((_, header)), Ok(cell)) = (header, Cell::decode(cell)) else { return Ok(false) };
+        let writes: Vec<Dot> = cell.siblings.iter().map(|sibling| sibling.dot).collect();
+        Ok(decode(Some(header))?.has_cleared(&writes))
     }
 }
 
@@ -60,6 +84,11 @@ pub fn take_note(bucket: &Bucket, partition: PartitionId) -> bool {
     std::mem::take(&mut bucket.partition(partition.start(bucket.bits)).has_dead_cells)
 }
 
+/// Notes that a sweep of a partition has not come to its end.
+pub fn note_again(bucket: &Bucket, partition: PartitionId) {
+    bucket.partition(partition.start(bucket.bits)).has_dead_cells = true;
+}
+
 /// Removes the dead cells among the next records of a partition.
 ///
 /// `is_alone` returns whether this node has the only copy. Then the header of a key without a value and without cells is
@@ -72,7 +101,7 @@ pub fn sweep_some(bucket: &Bucket, from: Position, is_alone: impl Fn() -> bool) 
     let is_alone = is_alone();
     let end = from.partition(bucket.bits).end(bucket.bits);
     let (mut visited, mut bytes, mut last, mut next) = (0, 0, None, None);
-    let (mut cells, mut headers) = (Vec::new(), Vec::new());
+    let (mut cells, mut headers, mut expired) = (Vec::new(), Vec::new(), Vec::new());
     let visit = &mut |position, name: &[u8], record: Option<&[u8]>| {
         if (visited >= SCAN_PIECE_RECORDS || bytes >= SCAN_PIECE_BYTES) && last != Some(position) {
             next = Some(position);
@@ -85,16 +114,18 @@ pub fn sweep_some(bucket: &Bucket, from: Position, is_alone: impl Fn() -> bool) 
             cells.push(Found::of(position, name, &cell));
         } else if is_alone && cell.is_bare() && cell.cleared().is_some() {
             headers.push(Found::of(position, name, &cell));
+        } else if is_unended(&cell) {
+            expired.push(Bytes::copy_from_slice(name));
         }
         true
     };
     bucket.engine.scan(bucket.id, from..=end, None, visit).map_err(stored)?;
     let (mut batch, mut bare) = (Batch::default(), Batch::default());
-    let (dead, ended) = dead_among(bucket, cells)?;
+    let (dead, mut ended) = dead_among(bucket, cells)?;
+    expired.retain(|name| !ended.contains(name));
+    ended.extend(expired);
     for cell in dead {
-        // Dead cells are no part of the sum of their partition.
-        let effect = Effect { was: cell.counts, is: Counts::default(), keeps_sum: true };
-        batch.add(cell.position, &cell.name, None, effect);
+        batch.remove(cell.position, &cell.name, cell.counts);
     }
     partition.has_dead_cells |= !ended.is_empty();
     bucket.store_batch(&mut *partition, &batch)?;
@@ -111,14 +142,9 @@ pub fn sweep_some(bucket: &Bucket, from: Position, is_alone: impl Fn() -> bool) 
 
 /// The dead ones of some cells in record order, and the headers of keys that have other cells but no value.
 pub(super) fn dead_among(bucket: &Bucket, cells: Vec<Found>) -> Result<(Vec<Found>, Vec<Bytes>), Error> {
-    let (mut dead, mut ended, mut header) = (Vec::new(), Vec::new(), None::<(Bytes, Option<Bytes>)>);
+    let (mut dead, mut ended, mut headers) = (Vec::new(), Vec::new(), Headers::default());
     for cell in cells {
-        let (of, _) = record_name::split(&cell.name);
-        // The cells of a key follow each other.
-        if header.as_ref().is_none_or(|(name, _)| name != of) {
-            header = Some((Bytes::copy_from_slice(of), bucket.cell(Position::of(of), of)?));
-        }
-        let Some((name, Some(record))) = &header else { continue };
+        let Some((name, record)) = headers.of(bucket, &cell.name)? else { continue };
         let header = decode(Some(record))?;
         let is_mistaken =
             Mutant::BuryLater.is_planted() && header.cleared().is_some_and(|seen| !seen.is_empty());
@@ -134,8 +160,15 @@ pub(super) fn dead_among(bucket: &Bucket, cells: Vec<Found>) -> Result<(Vec<Foun
     Ok((dead, ended))
 }
 
+/// Whether a header has expired, and no clearing has followed. The purge removes only cleared ones.
+pub(super) fn is_unended(header: &Cell<'_>) -> bool {
+    header.is_spent()
+        && header.cleared().is_some()
+        && header.siblings.iter().any(|sibling| sibling.content != Content::Tombstone)
+}
+
 /// Whether there are any cells of the key with this header.
-fn has_cells(bucket: &Bucket, header: &Found) -> Result<bool, Error> {
+pub(super) fn has_cells(bucket: &Bucket, header: &Found) -> Result<bool, Error> {
     let mut has_cells = false;
     let visit = &mut |_, name: &[u8], _: Option<&[u8]>| {
         let (of, subkey) = record_name::split(name);

@@ -19,6 +19,12 @@ const BYTES_PER_END: u64 = 2048;
 /// The most expiry times that a bucket remembers.
 const ENDS_MAX: usize = 1 << 20;
 
+/// The number of entries that a bucket remembers in this process.
+pub(super) fn most_remembered() -> usize {
+    let share = memory_of_process().and_then(|bytes| usize::try_from(bytes / BYTES_PER_END).ok());
+    share.unwrap_or(ENDS_MAX).min(ENDS_MAX)
+}
+
 /// The expiry times of one partition.
 pub(super) struct Ends {
     /// The expiry time in Unix milliseconds, and the position of the key.
@@ -41,13 +47,11 @@ impl Default for Ends {
 impl Ends {
     /// Creates an empty set for a partition that is one of `1 << bits`.
     pub(super) fn new(bits: u8) -> Self {
-        let share = memory_of_process().and_then(|bytes| usize::try_from(bytes / BYTES_PER_END).ok());
-        let most = share.unwrap_or(ENDS_MAX).min(ENDS_MAX);
         Self {
             soonest: BTreeSet::new(),
             known_before: u64::MAX,
             reading: None,
-            max: most >> bits,
+            max: most_remembered() >> bits,
             announced: (0, 0),
         }
     }

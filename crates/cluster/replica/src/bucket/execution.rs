@@ -37,6 +37,7 @@ impl CellAddress<'_> {
             stamp,
             is_alone: self.is_alone,
             has_cells: false,
+            is_member: false,
             kind: Kind::String,
         }
     }

@@ -1,4 +1,4 @@
-//! The numbers of live keys and of expiring ones, for each slot. A split never divides a slot, so the numbers stay
+//! The numbers of live keys, of expiring ones and of traces, for each slot. A split never divides a slot, so the numbers stay
 //! valid.
 
 use std::sync::Arc;
@@ -14,17 +14,46 @@ pub(super) struct Counts {
     pub(super) is_live: bool,
     /// The time at which the first of its values expires, in Unix milliseconds.
     pub(super) end: Option<u64>,
+    /// Whether it has only deletions and expired values.
+    pub(super) is_trace: bool,
+    /// The tree needs it only for a record that is replaced.
+    pub(super) digest: Digest,
+}
+
+/// The digest of a record.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Digest {
+    /// There is no record.
+    #[default]
+    Absent,
+    Of(u64),
+    /// The record is damaged, or no tree has needed its digest.
+    Unknown,
 }
 
 impl Counts {
     #[inline]
     pub(super) fn of(cell: &Cell<'_>) -> Self {
-        Self { is_live: cell.has_value(), end: cell.first_end() }
+        let digest = if cell.context.is_empty() { Digest::Absent } else { Digest::Of(cell.digest()) };
+        Self { digest, ..Self::without_digest(cell) }
+    }
+
+    #[inline]
+    pub(super) fn without_digest(cell: &Cell<'_>) -> Self {
+        let is_live = cell.has_value();
+        let is_trace = !is_live && !cell.siblings.is_empty() && cell.is_spent();
+        Self { is_live, end: cell.first_end(), is_trace, digest: Digest::Unknown }
+    }
+
+    /// The counts of a single value.
+    #[inline]
+    pub(super) const fn of_value(end: Option<u64>) -> Self {
+        Self { is_live: true, end, is_trace: false, digest: Digest::Unknown }
     }
 
     /// The counts of a damaged record. Other replicas know its value.
     pub(super) fn of_damaged() -> Self {
-        Self { is_live: true, end: None }
+        Self::of_value(None)
     }
 }
 
@@ -43,22 +72,24 @@ impl Difference {
     #[inline]
     pub(super) fn between(record: Option<&[u8]>, was: Counts, cell: &Cell<'_>) -> Self {
         let before = record.map_or(0, <[u8]>::len);
-        Self { before, is_kept: true, was, is: Counts::of(cell) }
+        Self { before, is_kept: true, was, is: Counts::without_digest(cell) }
     }
 
     /// The difference between a record and a single value that replaces it.
     #[inline]
     pub(super) fn to_value(record: Option<&[u8]>, was: Counts, end: Option<u64>) -> Self {
-        Self { before: record.map_or(0, <[u8]>::len), is_kept: true, was, is: Counts { is_live: true, end } }
+        Self { before: record.map_or(0, <[u8]>::len), is_kept: true, was, is: Counts::of_value(end) }
     }
 }
 
-/// Two numbers for each slot. Clones share them. Each number changes only under the lock of its partition.
+/// Three numbers for each slot. Clones share them. Each number changes only under the lock of its partition.
 #[derive(Clone)]
 pub(super) struct Live {
     keys: Arc<[AtomicU32]>,
     /// The number of keys with a value that expires.
     ending: Arc<[AtomicU32]>,
+    /// The number of traces, also among cells with subkeys.
+    traces: Arc<[AtomicU32]>,
     /// Whether cells with subkeys may expire. They are no keys.
     have_cells_ends: Arc<AtomicBool>,
 }
@@ -66,7 +97,7 @@ pub(super) struct Live {
 impl Live {
     pub(super) fn new() -> Self {
         let zeros = || (0..SLOT_COUNT).map(|_| AtomicU32::new(0)).collect();
-        Self { keys: zeros(), ending: zeros(), have_cells_ends: Arc::default() }
+        Self { keys: zeros(), ending: zeros(), traces: zeros(), have_cells_ends: Arc::default() }
     }
 
     /// Notes the change of a record.
@@ -74,6 +105,22 @@ impl Live {
         let slot = usize::from(at.slot().0);
         change(self.keys.get(slot), was.is_live, is.is_live);
         change(self.ending.get(slot), was.end.is_some(), is.end.is_some());
+    }
+
+    /// Notes the change of a header or a cell.
+    #[inline]
+    pub(super) fn note_trace(&self, at: Position, was: Counts, is: Counts) {
+        change(self.traces.get(usize::from(at.slot().0)), was.is_trace, is.is_trace);
+    }
+
+    /// The number of traces of a partition, one of `1 << bits`.
+    pub(super) fn traces(&self, partition: PartitionId, bits: u8) -> u64 {
+        sum(&self.traces, partition, bits)
+    }
+
+    /// Whether a slot has traces.
+    pub(super) fn has_traces(&self, slot: u16) -> bool {
+        self.traces.get(usize::from(slot)).is_some_and(|count| count.load(Ordering::Relaxed) > 0)
     }
 
     /// Notes the expiry of a cell with a subkey.
@@ -90,7 +137,7 @@ impl Live {
 
     /// Resets the numbers of a partition, one of `1 << bits`, to zero.
     pub(super) fn clear(&self, partition: PartitionId, bits: u8) {
-        for counts in [&self.keys, &self.ending] {
+        for counts in [&self.keys, &self.ending, &self.traces] {
             of(counts, partition, bits).for_each(|count| count.store(0, Ordering::Relaxed));
         }
     }
@@ -107,17 +154,21 @@ impl Live {
 
     /// All numbers.
     pub(super) fn numbers(&self) -> impl Iterator<Item = u32> {
-        self.keys.iter().chain(self.ending.iter()).map(|count| count.load(Ordering::Relaxed))
+        self.keys
+            .iter()
+            .chain(self.ending.iter())
+            .chain(self.traces.iter())
+            .map(|count| count.load(Ordering::Relaxed))
     }
 
     /// The length of the list that `numbers` returns.
     pub(super) const fn len() -> usize {
-        2 * SLOT_COUNT as usize
+        3 * SLOT_COUNT as usize
     }
 
     /// Sets all numbers.
     pub(super) fn set(&self, numbers: impl Iterator<Item = u32>) {
-        let counts = self.keys.iter().chain(self.ending.iter());
+        let counts = self.keys.iter().chain(self.ending.iter()).chain(self.traces.iter());
         counts.zip(numbers).for_each(|(count, number)| count.store(number, Ordering::Relaxed));
     }
 }
@@ -141,9 +192,9 @@ fn of(counts: &[AtomicU32], partition: PartitionId, bits: u8) -> impl Iterator<I
 mod tests {
     use super::*;
 
-    const GONE: Counts = Counts { is_live: false, end: None };
-    const LIVE: Counts = Counts { is_live: true, end: None };
-    const ENDING: Counts = Counts { is_live: true, end: Some(7) };
+    const GONE: Counts = Counts { is_live: false, end: None, is_trace: false, digest: Digest::Absent };
+    const LIVE: Counts = Counts::of_value(None);
+    const ENDING: Counts = Counts::of_value(Some(7));
 
     #[test]
     fn partition_has_as_many_keys_as_its_halves() {

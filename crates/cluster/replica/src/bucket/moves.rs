@@ -11,6 +11,7 @@ use crate::failure::stored;
 
 use super::batch::Batch;
 use super::live::Counts;
+use super::traces::Traces;
 use super::{Bucket, Orders, Partition};
 
 /// The number of records that are removed under one lock.
@@ -52,14 +53,6 @@ impl From<Refusal> for Error {
 }
 
 impl Bucket {
-    /// Refuses requests on a partition that were made under a layout older than `since`, or all requests if `since` is
-    /// `None`.
-    ///
-    /// When this returns, all requests that were admitted before have finished.
-    pub fn fence(&self, partition: PartitionId, since: Option<u64>) {
-        self.partition(partition.start(self.bits)).fence = since.unwrap_or(u64::MAX);
-    }
-
     /// Starts or stops refusing every request on a partition.
     pub fn close(&self, partition: PartitionId, is_closed: bool) {
         self.partition(partition.start(self.bits)).is_closed = is_closed;
@@ -93,12 +86,14 @@ impl Bucket {
             })
             .map_err(stored)?;
         guard.summaries.clear();
+        guard.tree = None;
         self.store_batch(&mut *guard, &batch)?;
         self.orders.forget(|position| position.partition(self.bits) == partition);
         let next = (batch.len() >= WIPED_AT_ONCE).then_some(last);
         if next.is_none() {
-            (guard.root, guard.uncounted) = (None, None);
+            guard.uncounted = None;
             guard.ends.clear();
+            guard.traces = Traces::new(self.bits);
             self.live.clear(partition, self.bits);
             let mut damaged = self.damaged.lock();
             damaged.retain(|(position, _)| position.partition(self.bits) != partition);
@@ -122,11 +117,14 @@ impl Bucket {
             name: self.name.clone(),
             policy: self.policy.clone(),
             engine: self.engine.clone(),
+            written: self.written.clone(),
+            conflicts: self.conflicts.clone(),
             bits,
             partitions: partitions.collect(),
             live: self.live.clone(),
             is_counted: self.is_counted.clone(),
             damaged: self.damaged.clone(),
+            troubles: self.troubles.clone(),
             orders: Orders::default(),
             summaries: super::summaries::Budget::default(),
             large: self.large.clone(),
@@ -192,11 +190,11 @@ mod tests {
     fn requests_under_an_older_layout_are_refused() {
         let bucket = bucket();
         let merge = |position, epoch| bucket.merge(position, b"k", &cell(), epoch);
-        bucket.fence(PartitionId(0), Some(5));
+        bucket.raise(PartitionId(0), Some(5), Default::default());
         assert!(matches!(merge(LOW, 4), Err(Refusal::Stale)));
         assert!(merge(LOW, 5).is_ok() && merge(LOW, 6).is_ok());
         assert!(merge(HIGH, 0).is_ok(), "the other partition has no fence");
-        bucket.fence(PartitionId(0), None);
+        bucket.raise(PartitionId(0), None, Default::default());
         assert!(matches!(merge(LOW, 6), Err(Refusal::Stale)), "a node without a copy accepts no cells");
     }
 

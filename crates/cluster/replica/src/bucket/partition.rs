@@ -1,11 +1,13 @@
 //! The state of one partition, and the changes of a cell under its lock.
 
-use slipring_model::{Actor, Dot, Error, ErrorKind, Mutant, Position, Timestamp};
-use slipring_service::{Cell, Change, Kind, PlainCell};
+use slipring_model::{Actor, Dot, Error, ErrorKind, Floors, Mutant, Position, Timestamp};
+use slipring_service::{Cell, Change, Kind, PlainCell, Retired};
 
 use super::ends::Ends;
-use super::live::{Counts, Difference};
+use super::live::{Counts, Difference, Digest};
 use super::summaries::Summaries;
+use super::traces::Traces;
+use super::tree::Tree;
 use crate::failure::damaged;
 
 /// Scratch space that a partition keeps between writes. After a larger write, the partition frees it.
@@ -22,15 +24,26 @@ pub(super) struct Partition {
     pub(super) counter: u64,
     pub(super) draws: u64,
     pub(super) last_stamp: Timestamp,
-    /// Rises with each change. It shows whether `root` is still valid.
-    pub(super) version: u64,
-    pub(super) root: Option<(u64, u128)>,
+    pub(super) floors: Floors,
+    /// Empty unless this replica has seen all that the floors say.
+    pub(super) retired: Retired,
+    /// Whether the policy hides all values but the latest, so that a register may replace sums.
+    pub(super) may_fold: bool,
+    /// The stamp of a write that could have dropped entries of its context, if they had been retired.
+    pub(super) crowded: Timestamp,
+    /// Whether its bucket has a purge.
+    pub(super) keeps_traces: bool,
+    pub(super) traces: Traces,
+    /// Present from the first exchange on.
+    pub(super) tree: Option<Tree>,
     /// The times at which the values of this partition expire.
     pub(super) ends: Ends,
     /// The position from which the keys are not counted yet.
     pub(super) uncounted: Option<Position>,
     /// Whether cells may have died since the last sweep.
     pub(super) has_dead_cells: bool,
+    /// Whether this node has made a change that is not stored yet. Only a global bucket resets it.
+    pub(super) has_own_change: bool,
     pub(super) summaries: Summaries,
     pub(super) scratch: Vec<u8>,
 }
@@ -46,6 +59,8 @@ pub(super) struct Edit<'e> {
     pub(super) is_alone: bool,
     /// Whether the cell is a header, and the request also changes cells of its key.
     pub(super) has_cells: bool,
+    /// Whether the cell has a subkey.
+    pub(super) is_member: bool,
     pub(super) kind: Kind,
 }
 
@@ -55,6 +70,12 @@ pub(super) struct Merged {
     pub(super) difference: Option<Difference>,
     /// Whether the winning value is unknown to the other replica.
     pub(super) is_overtaken: bool,
+    /// Whether a value loses that the stored cell did not have as a loser.
+    pub(super) has_new_loser: bool,
+}
+
+impl Merged {
+    pub(super) const UNCHANGED: Self = Self { difference: None, is_overtaken: false, has_new_loser: false };
 }
 
 impl Partition {
@@ -74,12 +95,14 @@ impl Partition {
     ///
     /// Leaves the new record in `scratch`, and returns how it differs from `record`, which has `cell`.
     pub(super) fn change(&mut self, record: Option<&[u8]>, cell: &Cell<'_>, edit: &Edit<'_>) -> Difference {
-        let Edit { change, actor, stamp, is_alone, has_cells, kind } = *edit;
-        let (dot, was) = (self.next_dot(actor), Counts::of(cell));
+        let Edit { change, actor, stamp, is_alone, has_cells, kind, .. } = *edit;
+        let (dot, was) = (self.next_dot(actor), self.counts_of(cell));
         // The end of a key is as old as its last write, so that every concurrent write wins over it.
-        let stamp = if matches!(change, Change::End) { cell.last_stamp() } else { stamp };
-        self.counter = dot.counter;
+        let (written, stamp) = (stamp, if matches!(change, Change::End) { cell.last_stamp() } else { stamp });
+        (self.counter, self.has_own_change) = (dot.counter, true);
         self.last_stamp = self.last_stamp.max(stamp);
+        let compacted = if cell.context.len() > 1 { self.compact(cell, edit, dot) } else { None };
+        let cell = compacted.as_ref().unwrap_or(cell);
         let is_clearing = matches!(change, Change::Clear { .. } | Change::End);
         self.has_dead_cells |= is_clearing && !cell.context.is_empty();
         self.scratch.clear();
@@ -90,13 +113,57 @@ impl Partition {
         {
             return Difference::to_value(record, was, *expires_at);
         }
-        let changed = cell.clone().changed(change, dot, stamp).with_kind(dot, kind);
+        let changed = match self.floors.epoch {
+            0 => cell.clone().changed(change, dot, stamp),
+            _ => cell.clone().changed_above(change, dot, (stamp, written)),
+        };
+        let changed = changed.with_kind(dot, kind);
         let changed = if has_cells { changed.with_cells(dot) } else { changed };
         changed.encode(&mut self.scratch);
         let is_last = is_alone || Mutant::DropTombstone.is_planted();
         // The cells of a deleted key are dead only as long as its header says so.
         let is_kept = !is_last || !changed.is_bare() || changed.cleared().is_some();
-        Difference { is_kept, ..Difference::between(record, was, &changed) }
+        let difference = Difference::between(record, was, &changed);
+        if is_kept { difference } else { Difference { is_kept, is: Counts::default(), ..difference } }
+    }
+
+    /// As [`Partition::change`], for a cell that may lack the dead writes of its record.
+    pub(super) fn change_member(
+        &mut self,
+        record: Option<&[u8]>,
+        cell: &Cell<'_>,
+        edit: &Edit<'_>,
+    ) -> Difference {
+        let difference = self.change(record, cell, &Edit { is_member: true, ..*edit });
+        let was = decode(record).map_or(difference.was, |stored| self.counts_of(&stored));
+        Difference { was, ..difference }
+    }
+
+    /// The cell on which the write `dot` builds, if retired actors make it smaller.
+    fn compact<'c>(&mut self, cell: &Cell<'c>, edit: &Edit<'_>, dot: Dot) -> Option<Cell<'c>> {
+        let mut folded = None;
+        if self.may_fold
+            && !edit.is_member
+            && matches!(edit.change, Change::Add(_))
+            && self.retired.has_sums(cell)
+        {
+            // A dot must be unique only within its key. One before that of the write leaves the context as the service expects it.
+            let last =
+                cell.context.iter().find(|seen| seen.actor == dot.actor).map_or(0, |seen| seen.counter);
+            let spare = Dot { counter: last + 1, ..dot };
+            folded = self.retired.fold(cell, spare).filter(|_| spare.counter < dot.counter);
+            self.counter += 1;
+        }
+        let compacted = match self.retired.shorten(&cell.context) {
+            Some(context) => Some(Cell { context, ..folded.unwrap_or_else(|| cell.clone()) }),
+            None => folded,
+        };
+        let is_earlier =
+            |seen: &Dot| seen.actor.assignment == dot.actor.assignment && seen.actor != dot.actor;
+        if compacted.as_ref().unwrap_or(cell).context.iter().filter(is_earlier).count() > 1 {
+            self.crowded = edit.stamp;
+        }
+        compacted
     }
 
     /// The record that the last change or merge has made. `None` if it removes the record.
@@ -108,20 +175,25 @@ impl Partition {
     /// Merges a cell into a record. Leaves the merged cell in `scratch`, and returns how it differs from the old one.
     pub(super) fn merge(&mut self, record: Option<&[u8]>, received: &[u8]) -> Result<Merged, Error> {
         if let Some(theirs) = PlainCell::of(received).filter(|_| !Mutant::RestampOnReplay.is_planted())
-            && let Some(was) = replaced_by(record, &theirs)
+            && theirs.expires_at.is_none_or(|at| at > self.floors.seen.expired_ms)
+            && let Some(was) = replaced_by(record, &theirs, self.tree.is_some())
         {
             self.scratch.clear();
             self.scratch.extend_from_slice(received);
             self.last_stamp = self.last_stamp.max(theirs.stamp);
             let difference = Some(Difference::to_value(record, was, theirs.expires_at));
-            return Ok(Merged { difference, is_overtaken: false });
+            return Ok(Merged { difference, ..Merged::UNCHANGED });
         }
         let ours = decode(record)?;
-        let was = Counts::of(&ours);
+        let (was, cleared) = (self.counts_of(&ours), ours.cleared());
+        let lost: Vec<Dot> = ours.losers().map(|loser| loser.dot).collect();
         let mut theirs = Cell::decode(received).map_err(|_| not_a_cell())?;
         if Mutant::RestampOnReplay.is_planted() {
             self.last_stamp = Timestamp::next(0, self.last_stamp, theirs.last_stamp());
             theirs.siblings.iter_mut().for_each(|sibling| sibling.stamp = self.last_stamp);
+        }
+        if record.is_none() && theirs.is_under(self.floors.swept) {
+            return Ok(Merged::UNCHANGED);
         }
         self.scratch.clear();
         let (merged, is_overtaken) = if theirs.replaces(&ours) && !Mutant::RestampOnReplay.is_planted() {
@@ -129,22 +201,26 @@ impl Partition {
             (theirs, false)
         } else {
             let seen = theirs.context.clone();
-            let merged = ours.merge(theirs);
+            let merged = ours.merge_above(theirs, self.floors.seen);
             merged.encode(&mut self.scratch);
             let is_overtaken = merged.winner().is_some_and(|dot| !seen.covers(dot));
             (merged, is_overtaken)
         };
         // The timestamp of the next write must be later than all timestamps that this partition has seen.
         self.last_stamp = self.last_stamp.max(merged.last_stamp());
+        if let Some(seen) = merged.cleared() {
+            self.has_dead_cells |= merged.is_bare() || !seen.is_empty() && Some(seen) != cleared;
+        }
         let is_changed = record != Some(self.scratch.as_slice());
         let difference = is_changed.then(|| Difference::between(record, was, &merged));
-        Ok(Merged { difference, is_overtaken })
+        let has_new_loser = merged.losers().any(|loser| !lost.contains(&loser.dot));
+        Ok(Merged { difference, is_overtaken, has_new_loser })
     }
 
-    /// Notes that the records have changed, or may have.
+    /// The counts of a cell that is replaced.
     #[inline]
-    pub(super) fn forget_sum(&mut self) {
-        self.version += 1;
+    pub(super) fn counts_of(&self, cell: &Cell<'_>) -> Counts {
+        if self.tree.is_some() { Counts::of(cell) } else { Counts::without_digest(cell) }
     }
 
     #[inline]
@@ -168,10 +244,11 @@ impl Partition {
 
 /// The counts of a record, if the bytes alone show that a received cell replaces it.
 #[inline]
-fn replaced_by(record: Option<&[u8]>, theirs: &PlainCell<'_>) -> Option<Counts> {
+fn replaced_by(record: Option<&[u8]>, theirs: &PlainCell<'_>, needs_digest: bool) -> Option<Counts> {
     let Some(record) = record else { return Some(Counts::default()) };
     let ours = PlainCell::of(record).filter(|ours| theirs.follows(ours))?;
-    Some(Counts { is_live: true, end: ours.expires_at })
+    let digest = if needs_digest { Digest::Of(ours.digest()) } else { Digest::Unknown };
+    Some(Counts { digest, ..Counts::of_value(ours.expires_at) })
 }
 
 pub(super) fn decode(record: Option<&[u8]>) -> Result<Cell<'_>, Error> {

@@ -3,7 +3,7 @@
 use std::ops::Bound;
 
 use bytes::Bytes;
-use slipring_model::{Error, Position};
+use slipring_model::{Error, Floor, Position, record_name};
 use slipring_service::Cell;
 
 use super::live::{Counts, Difference};
@@ -35,7 +35,8 @@ impl Bucket {
         partition.admit(epoch)?;
         // A whole record was repaired since a request noted its damage.
         if self.whole_record(position, key)?.is_none() {
-            self.replace(&mut partition, position, key, merge_all(cells)?, Counts::of_damaged())?;
+            let merged = merge_all(cells, partition.floors.seen)?;
+            self.replace(&mut partition, position, key, merged, Counts::of_damaged())?;
         }
         self.damaged.lock().remove(&(position, key.clone()));
         Ok(())
@@ -57,7 +58,7 @@ impl Bucket {
             Some(own) => Counts::of(&decode(own.as_deref())?),
             None => Counts::of_damaged(),
         };
-        let merged = merge_all(own.iter().flatten().chain(cells).map(Bytes::as_ref))?;
+        let merged = merge_all(own.iter().flatten().chain(cells).map(Bytes::as_ref), partition.floors.seen)?;
         self.replace(&mut partition, position, key, merged, was)?;
         self.damaged.lock().remove(&(position, key.clone()));
         Ok(())
@@ -84,6 +85,8 @@ impl Bucket {
         cell: Option<Cell<'_>>,
         was: Counts,
     ) -> Result<(), Error> {
+        partition.has_dead_cells |=
+            record_name::is_cell(key) || cell.as_ref().is_some_and(|cell| cell.cleared().is_some());
         partition.scratch.clear();
         cell.iter().for_each(|cell| cell.encode(&mut partition.scratch));
         let is = cell.as_ref().map(Counts::of).unwrap_or_default();
@@ -94,12 +97,12 @@ impl Bucket {
     }
 }
 
-fn merge_all<'c>(mut cells: impl Iterator<Item = &'c [u8]>) -> Result<Option<Cell<'c>>, Error> {
+fn merge_all<'c>(mut cells: impl Iterator<Item = &'c [u8]>, seen: Floor) -> Result<Option<Cell<'c>>, Error> {
     cells.try_fold(None, |merged: Option<Cell<'c>>, cell| {
         let cell = Cell::decode(cell).map_err(|_| not_a_cell())?;
         Ok(Some(match merged {
             None => cell,
-            Some(before) => before.merge(cell),
+            Some(before) => before.merge_above(cell, seen),
         }))
     })
 }

@@ -35,8 +35,7 @@ impl Bucket {
     /// # Errors
     /// `Stale`: the bucket was split, so the next view has its successor. Otherwise, the batch may be stored or not.
     pub fn apply(&self, changes: &[u8], also: &[Write<'_>]) -> Result<(), Refusal> {
-        let write =
-            |change: changes::Changed<'_>| Effect { was: change.was, is: change.is, keeps_sum: false };
+        let write = |change: changes::Changed<'_>| Effect { was: change.was, is: change.is };
         let stored = || changes::each(changes).filter(|change| !change.is_blank);
         let effects: Vec<Effect> = stored().map(write).collect();
         let mut writes = Vec::with_capacity(effects.len() + also.len());
@@ -120,8 +119,7 @@ impl Bucket {
             |removal: &Write<'_>| writes.binary_search_by_key(&removal.at, |write| write.at).is_err();
         let removals: Vec<Write<'_>> = removals.filter(is_gone).collect();
         writes.extend(removals);
-        let effects =
-            vec![Effect { was: Counts::default(), is: Counts::default(), keeps_sum: false }; writes.len()];
+        let effects = vec![Effect { was: Counts::default(), is: Counts::default() }; writes.len()];
         self.store_shard(writes, &effects, also)?;
         self.damaged.lock().retain(|(position, _)| !done.contains(position));
         Ok(next)

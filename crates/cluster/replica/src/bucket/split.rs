@@ -20,6 +20,10 @@ impl Partition {
             counter: if Mutant::SplitForgetsDots.is_planted() { 0 } else { self.counter },
             draws: self.draws,
             last_stamp: self.last_stamp,
+            floors: self.floors,
+            may_fold: self.may_fold,
+            keeps_traces: self.keeps_traces,
+            traces: self.traces.within(id.start(bits), id.end(bits), bits),
             has_dead_cells: self.has_dead_cells,
             ends: self.ends.within(id.start(bits), id.end(bits), bits),
             ..Self::default()
@@ -71,8 +75,9 @@ mod tests {
         tokio::runtime::Builder::new_current_thread().enable_time().build().expect("a runtime").block_on(work)
     }
 
-    fn root(bucket: &Bucket) -> Result<u128, Error> {
-        block_on(bucket.root(PartitionId(0), (&Budget::of_this_machine(100), Class::Upkeep)))
+    fn root(bucket: &Bucket) -> Result<slipring_replication::Sum, Error> {
+        let range = Position(0)..=PartitionId(0).end(bucket.bits());
+        block_on(bucket.sum(&range, (&Budget::of_this_machine(100), Class::Upkeep)))
     }
 
     /// Removes the expired values of a partition.

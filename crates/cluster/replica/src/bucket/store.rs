@@ -1,9 +1,10 @@
 //! The only way from a bucket to its engine: stores records, and updates all that is derived from them.
 //!
-//! Invariant: the counts of keys, the expiry times, the orders, the summaries, the sums and the sizes of a cache change together with their
+//! Invariant: the counts of keys, the expiry times, the traces, the orders, the summaries, the trees and the sizes of a cache change together with their
 //! records, under the locks of the partitions.
 
 use std::mem::take;
+use std::sync::atomic::Ordering;
 
 use parking_lot::MutexGuard;
 use slipring_model::{Error, Mutant, PartitionId, Position, Room};
@@ -12,7 +13,7 @@ use slipring_tasks::run_for;
 
 use super::batch::{Batch, Effect};
 use super::live::Difference;
-use super::{Bucket, Locked, Merged, Partition};
+use super::{Bucket, Locked, Merged, Notes, Partition, decode};
 use crate::failure::stored;
 
 /// The locked partitions of some records.
@@ -66,7 +67,7 @@ impl Bucket {
         }
         let scratch = take(&mut partition.scratch);
         let write = Write { at, record: difference.is_kept.then_some(&scratch) };
-        let effect = Effect { was: difference.was, is: difference.is, keeps_sum: false };
+        let effect = Effect { was: difference.was, is: difference.is };
         let result = self.store(partition, &[write], &[effect]);
         partition.scratch = scratch;
         result.inspect_err(|_| partition.tidy())
@@ -102,18 +103,54 @@ impl Bucket {
         for (write @ Write { at, record }, effect) in writes.iter().zip(effects) {
             let partition = held.partition(at.position.partition(self.bits));
             // A failed write may still be visible.
-            if !effect.keeps_sum {
-                partition.forget_sum();
-            }
+            partition
+                .tree
+                .take_if(|tree| result.is_err() || !tree.note(at.position, effect.was.digest, *record));
             self.large.note(at.position, size(write));
             if result.is_ok() {
                 self.orders.note(at.position, at.key, *record);
                 partition.note(&self.live, (at.position, at.key), effect.was, effect.is);
+                if effect.is.is_trace
+                    && let Ok(cell) = decode(*record)
+                {
+                    partition.note_trace(at.position, &cell);
+                } else if let Some((conflicts, record)) = self.conflicts.as_ref().zip(*record)
+                    && !effect.is.is_live
+                {
+                    // The winner has expired, and a loser keeps the cell from the purge.
+                    conflicts.add(at.key, record);
+                }
             } else {
                 partition.summaries.clear();
             }
         }
-        result.inspect_err(|_| self.orders.forget(|_| true))
+        if let Some(written) = &self.written {
+            self.note_written(written, held, writes);
+        }
+        result.inspect_err(|_| {
+            self.troubles.fetch_add(1, Ordering::Release);
+            self.orders.forget(|_| true);
+        })
+    }
+
+    /// Notes the records of partitions with a change of this node. The cells of other replicas have their own senders.
+    #[cold]
+    fn note_written(&self, written: &Notes, held: &mut impl Held, writes: &[Write<'_>]) {
+        let id = |write: &Write<'_>| write.at.position.partition(self.bits);
+        for write in writes.iter().filter(|write| write.record.is_some()) {
+            if held.partition(id(write)).has_own_change {
+                written.add(write.at.key, &[]);
+            }
+        }
+        writes.iter().for_each(|write| held.partition(id(write)).has_own_change = false);
+    }
+
+    /// Notes the merged cell in `partition.scratch`, if a value has just lost in it.
+    #[inline]
+    pub(super) fn note_conflict(&self, name: &[u8], merged: &Merged, partition: &Partition) {
+        if let Some(conflicts) = self.conflicts.as_ref().filter(|_| merged.has_new_loser) {
+            conflicts.add(name, &partition.scratch);
+        }
     }
 
     /// Adds the merged cell in `partition.scratch` to a batch, if it differs from the stored one.
@@ -125,18 +162,21 @@ impl Bucket {
         key: &[u8],
         merged: Result<Merged, Error>,
     ) -> Result<(), Error> {
-        let Some(difference) = self.noting(position, key, merged)?.difference else { return Ok(()) };
+        let merged = self.noting(position, key, merged)?;
+        self.note_conflict(key, &merged, partition);
+        let Some(difference) = merged.difference else { return Ok(()) };
         self.check_room(key, partition.scratch.len(), &difference, None).inspect_err(|_| partition.tidy())?;
         batch.add_record(position, key, &difference, partition.record(&difference));
         partition.tidy();
         Ok(())
     }
 
-    /// Drops the sums and counts of all records, because a failed write may still be visible.
+    /// Drops the trees and counts of all records, because a failed write may still be visible.
     pub fn doubt(&self) {
+        self.troubles.fetch_add(1, Ordering::Release);
         for partition in &self.partitions {
             let mut partition = partition.lock();
-            partition.forget_sum();
+            partition.tree = None;
             partition.summaries.clear();
         }
         self.orders.forget(|_| true);

@@ -13,10 +13,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use slipring_model::{Dot, Error, ErrorKind, Mutant, Position, Timestamp, limits, record_name};
 use slipring_service::keyspace::is_continued;
-use slipring_service::{Bundle, Cell, Cells, Context, Queried, Query, Rules, Scope, Subcells, digest_of};
+use slipring_service::{
+    Bundle, Cell, Cells, Change, Context, Kind, Queried, Query, Rules, Scope, Subcells, digest_of,
+};
 use slipring_tasks::run_for;
 
 use super::batch::Batch;
+use super::dead_cells::Headers;
 use super::live::Difference;
 use super::moves::Refusal;
 use super::partition::Edit;
@@ -101,6 +104,7 @@ fn execute_in(
         true => steps.into_iter().map(Step::expecting_other_keys).collect(),
         false => steps,
     };
+    let has_whole = steps.iter().any(|step| !step.scope.whole.is_empty());
     let stamp = partition.shared_stamp(bucket, &records, (address.wall_ms)().ok_or_else(too_late)?)?;
     let run = || partition.run_steps(steps, &mut records, address, stamp, context);
     let ran = run_for(bytes, run);
@@ -112,6 +116,13 @@ fn execute_in(
     records.retain(|_, touched| touched.difference.is_some());
     if records.is_empty() || is_all_or_none && !is_complete {
         return Ok(unchanged(Ok(())));
+    }
+    // A request on all cells of a key does not load the dead ones, and a new record may replace one.
+    for (name, touched) in records.iter_mut().filter(|(name, _)| has_whole && record_name::is_cell(name)) {
+        if let Some(difference) = touched.difference.as_mut().filter(|difference| difference.before == 0) {
+            difference.was =
+                partition.counts_of(&decode(record_beside(bucket, address.position, name)?.as_deref())?);
+        }
     }
     let cell = store_touched(bucket, partition, records, (address, !address.is_alone))?;
     Ok(Executed { response: Ok(()), cell, is_changed: true, overwrite: None })
@@ -187,7 +198,9 @@ impl Partition {
         }
         let others = others_of(records, &step.scope)?;
         let next = Dot { actor: address.actor, counter: self.counter + 1 };
-        let mut cells = Cells::new(&header, context.now_ms).before(next).beside(&beside).with_others(&others);
+        let shortened = self.retired.shorten(&header.context);
+        let cells = Cells::new(&header, context.now_ms).before(next).shortened(shortened.as_ref());
+        let mut cells = cells.beside(&beside).with_others(&others);
         let response = (step.run)(context, &mut cells);
         if response.is_err() {
             return Ok((response, Vec::new()));
@@ -199,9 +212,19 @@ impl Partition {
         let (change, changes) = cells.into_changes();
         let mut made = Vec::with_capacity(changes.len() + changes_of_others.len() + 1);
         let mut make = |name: Bytes, cell: &Cell<'_>, edit: Edit<'_>| {
-            let difference = self.change(record(&name), cell, &edit);
+            let difference = match record_name::is_cell(&name) {
+                true => self.change_member(record(&name), cell, &edit),
+                false => self.change(record(&name), cell, &edit),
+            };
             made.push((name, self.record(&difference).map(<[u8]>::to_vec), difference));
         };
+        // A restored member leaves its collection as it is.
+        let kind = if !changes.is_empty() && matches!(change, Some(Change::Put { .. })) {
+            header.kind()
+        } else {
+            Kind::String
+        };
+        let edit = |change| Edit { kind, ..address.edit(change, stamp) };
         for (name, change) in changes_of_others {
             make(name.clone(), &decode(record(&name))?, address.edit(&change, stamp));
         }
@@ -214,12 +237,12 @@ impl Partition {
                 None if step.scope.whole.contains(&step.key) => Cell::default(),
                 None => return Ok((Err(outside_footprint()), Vec::new())),
             };
-            make(record_name::of_cell(&step.key, subkey).into(), &cell, address.edit(change, stamp));
+            make(record_name::of_cell(&step.key, subkey).into(), &cell, edit(change));
         }
         // The header comes last, so that its context covers the cells.
         if let Some(change) = &change {
             let has_cells = !changes.is_empty();
-            make(step.key.clone(), &header, Edit { has_cells, ..address.edit(change, stamp) });
+            make(step.key.clone(), &header, Edit { has_cells, ..edit(change) });
         }
         Ok((response, made))
     }
@@ -287,6 +310,19 @@ pub fn copy(bucket: &Bucket, position: Position, key: &Bytes, more: &Scope) -> R
     Ok(Some(Bundle(cells.collect()).encode()))
 }
 
+/// The current copy of the records in an earlier one. `None` unless each of them has seen all that it had then.
+pub fn copy_again(bucket: &Bucket, key: &Bytes, earlier: &Bytes) -> Option<Bytes> {
+    let _unchanged = bucket.partition(Position::of(key));
+    let again = |name: &Bytes, earlier: &Bytes| {
+        let now = bucket.cell(Position::of(name), name).ok()??;
+        let descends = Cell::decode(&now).ok()?.context.descends(&Cell::decode(earlier).ok()?.context);
+        descends.then_some(now)
+    };
+    let Ok(Bundle(cells)) = Bundle::decode(earlier) else { return again(key, earlier) };
+    let cells = cells.iter().map(|(name, earlier)| Some((name.clone(), again(name, earlier)?)));
+    Some(Bundle(cells.collect::<Option<_>>()?).encode()).filter(|bundle| check_size(bundle.len()).is_ok())
+}
+
 /// The digest of the same copy as [`copy`] returns.
 pub fn digest(bucket: &Bucket, position: Position, key: &[u8], more: &Scope) -> Result<Option<u64>, Error> {
     if !more.is_empty() {
@@ -310,12 +346,15 @@ pub(super) fn merge(bucket: &Bucket, position: Position, bundle: &[u8], epoch: u
     if bucket.has_forgotten() {
         drop_evicted(bucket, position, &mut cells)?;
     }
-    let mut batch = Batch::default();
+    let (mut batch, mut headers) = (Batch::default(), Headers::default());
     for (key, cell) in &cells {
         if key.len() > limits::RECORD_NAME_BYTES_MAX {
             return Err(Error::new(ErrorKind::Invalid, "the key is longer than 4096 bytes").into());
         }
         let record = record_beside(bucket, position, key)?;
+        if record.is_none() && partition.floors.epoch > 0 && headers.is_dead(bucket, key, cell)? {
+            continue;
+        }
         let merged = partition.merge(record.as_deref(), cell);
         bucket.add_merged(partition, &mut batch, Position::of(key), key, merged)?;
     }

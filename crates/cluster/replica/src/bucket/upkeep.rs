@@ -1,10 +1,9 @@
-//! Background work on whole partitions: sums for exchanges, scrub, and the removal of expired values.
+//! Background work on whole partitions: scrub, and the removal of expired values.
 //!
 //! The work goes page by page. Each page takes its time from the background budget.
 
 use bytes::Bytes;
 use slipring_model::{Error, Mutant, PartitionId, Position, record_name};
-use slipring_replication::root_of;
 use slipring_tasks::lock;
 
 use super::batch::{Batch, Effect};
@@ -37,36 +36,6 @@ pub struct Dropped {
 }
 
 impl Bucket {
-    /// The sum over all cells of a partition. Replicas with the same cells have the same sum.
-    pub async fn root(
-        &self,
-        partition: PartitionId,
-        (budget, class): (&Budget, Class),
-    ) -> Result<u128, Error> {
-        let version = {
-            let guard = self.partition(partition.start(self.bits));
-            if guard.is_over {
-                return Err(Error::unavailable("the partition was just split; try again"));
-            }
-            match guard.root {
-                Some((version, root)) if version == guard.version => return Ok(root),
-                _ => guard.version,
-            }
-        };
-        let (mut root, mut from) = (0_u128, Some(partition.start(self.bits)));
-        while let Some(start) = from {
-            let range = start..=partition.end(self.bits);
-            let (page, next) = budget.run(class, || self.page(range, PIECE_RECORDS)).await?;
-            root = page.iter().fold(root, |sum, entry| sum.wrapping_add(root_of(&entry.key, entry.digest)));
-            from = next;
-        }
-        let mut guard = self.partition(partition.start(self.bits));
-        if guard.version == version {
-            guard.root = Some((version, root));
-        }
-        Ok(root)
-    }
-
     /// Reads every record of a partition. Notes damage for repair.
     pub async fn scrub(&self, partition: PartitionId, budget: &Budget) -> Result<(), Error> {
         let (mut next, end) = (Some(partition.start(self.bits)), partition.end(self.bits));
@@ -129,9 +98,8 @@ impl Bucket {
             let mut guard = self.partition(partition.start(self.bits));
             for (end, at) in guard.ends.announce(room, until_ms) {
                 let visit = &mut |position, name: &[u8], found: Option<&[u8]>| {
-                    let has_ended = self
-                        .decode(position, name, found)
-                        .is_some_and(|cell| Counts::of(&cell).end == Some(end));
+                    let has_ended =
+                        self.decode(position, name, found).is_some_and(|cell| cell.first_end() == Some(end));
                     names.extend(
                         (has_ended && !record_name::is_cell(name)).then(|| Bytes::copy_from_slice(name)),
                     );
@@ -179,12 +147,10 @@ impl Bucket {
                         let has_cells = expired.cleared().is_some();
                         have_cells_died |= has_cells;
                         let is_kept = !is_last || !expired.is_spent() || has_cells;
-                        // An expired value keeps its digest. But its cells die, and dead cells are no part of the sum.
-                        let keeps_sum = is_kept && !has_cells;
-                        let is = if is_kept { Counts::of(&expired) } else { Counts::default() };
+                        let is = if is_kept { Counts::without_digest(&expired) } else { Counts::default() };
                         record.clear();
                         expired.encode(&mut record);
-                        batch.add(position, key, is_kept.then_some(&record), Effect { was, is, keeps_sum });
+                        batch.add(position, key, is_kept.then_some(&record), Effect { was, is });
                     }
                     // The key was written again, or it shares the position of an expired one.
                     None => lasting.extend(was.end.map(|end| (end, position))),

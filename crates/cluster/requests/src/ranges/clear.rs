@@ -153,7 +153,7 @@ impl Ranges {
         let is_in_time = || deadline.is_none_or(|deadline| local.now() < deadline);
         let wall_ms = || is_in_time().then(|| local.peering.time.wall_ms());
         let clearing = || Clearing {
-            actor: local.actor(assignment),
+            actor: local.actor(bucket, assignment),
             is_alone: place.alone().is_some(),
             others: local.room_of_others(&bucket.bucket.policy, || place.write_quorums(None)),
             wall_ms: &wall_ms,

@@ -91,12 +91,17 @@ impl Requests {
         entry: &mut WriteEntry,
         Overwrite { dot, deadline, .. }: Overwrite,
     ) -> Result<(Bytes, Dot), Refusal> {
+        let is_outdated = target.place.floors.epoch > entry.epoch;
+        let gone = || Refusal::from(Error::unavailable("this node no longer has the write"));
         // If this node no longer holds a copy, its data proves nothing. The other replicas are asked again.
         if target.place.mine.is_none() {
-            return Ok((entry.cell.clone(), dot));
+            return if is_outdated { Err(gone()) } else { Ok((entry.cell.clone(), dot)) };
         }
-        let own = target.bucket.bucket.cell(target.position, &entry.key)?.unwrap_or_default();
-        if Cell::decode(&own).map_err(damaged)?.is_after(dot) {
+        let own = target.bucket.bucket.cell(target.position, &entry.key)?.ok_or_else(gone)?;
+        let cell = Cell::decode(&own).map_err(damaged)?;
+        if is_outdated && !cell.context.covers(dot) {
+            return Err(gone());
+        } else if cell.is_after(dot) {
             return Ok((own, dot));
         }
         let Some(operation) = entry.operation.as_mut() else { return Ok((own, dot)) };

@@ -94,6 +94,7 @@ impl v1::buckets_server::Buckets for Buckets {
 /// The description of a bucket for clients.
 pub(super) fn described(id: BucketId, name: String, policy: &BucketPolicy) -> v1::Bucket {
     let on_conflict = match policy.on_conflict {
+        OnConflict::Latest if policy.merges() => v1::OnConflict::Merge,
         OnConflict::Latest => v1::OnConflict::Latest,
         OnConflict::Siblings => v1::OnConflict::Siblings,
     };
@@ -122,9 +123,10 @@ pub(super) fn described(id: BucketId, name: String, policy: &BucketPolicy) -> v1
         durability: durability.into(),
         ttl_ms: policy.ttl_ms.map(NonZeroU64::get),
         on_full: on_full.into(),
-        max_bytes: policy.max_bytes.map(NonZeroU64::get),
+        max_bytes: policy.cache_bytes().map(NonZeroU64::get),
         consistency: consistency.into(),
         shards: policy.shards().map(u32::from),
+        scope: if policy.is_global() { v1::Scope::Global } else { v1::Scope::Local }.into(),
     };
     v1::Bucket { number: id.0, name, policy: Some(policy) }
 }
@@ -158,7 +160,7 @@ fn policy_of(preset: BucketPolicy, request: v1::BucketPolicy) -> Result<BucketPo
         write_acks: copies("write_acks", request.write_acks)?.or(write_acks),
         on_conflict: match on_conflict {
             v1::OnConflict::Unspecified => preset.on_conflict,
-            v1::OnConflict::Latest => OnConflict::Latest,
+            v1::OnConflict::Latest | v1::OnConflict::Merge => OnConflict::Latest,
             v1::OnConflict::Siblings => OnConflict::Siblings,
         },
         engine: match engine {
@@ -180,6 +182,10 @@ fn policy_of(preset: BucketPolicy, request: v1::BucketPolicy) -> Result<BucketPo
         },
         max_bytes: positive("max_bytes", request.max_bytes, preset.max_bytes)?,
     };
+    let scope = v1::Scope::try_from(request.scope).map_err(|_| unknown("scope"))?;
+    let policy = policy
+        .with_choices(scope == v1::Scope::Global, on_conflict == v1::OnConflict::Merge)
+        .map_err(invalid)?;
     let policy = policy.with_consistency(shards).map_err(invalid)?;
     policy.validate().map_err(invalid)?;
     Ok(policy)

@@ -299,7 +299,7 @@ fn node_lines(session: &Session, layout: &Layout) -> String {
             Presence::Absent => "master,fail",
         };
         let state = if session.node.is_connected(*node) { "connected" } else { "disconnected" };
-        let epoch = layout.epoch();
+        let epoch = layout.changed_at();
         let _ = write!(text, "{} {host}:{port}@{port} {flags} - 0 0 {epoch} {state}", id(*node));
         for slots in table.slots_of(*node) {
             let _ = match slots.start() == slots.end() {
@@ -320,7 +320,7 @@ fn info(session: &mut Session, _command: &Command) {
 }
 
 fn state(session: &Session, layout: &Layout) -> String {
-    let (nodes, epoch) = (layout.nodes().len(), layout.epoch());
+    let (nodes, epoch) = (layout.nodes().len(), layout.changed_at());
     let state = if session.node.serves() { "ok" } else { "fail" };
     let table = SlotTable::new(&session.node, layout, session.bucket);
     let [ok, suspected, failed] =

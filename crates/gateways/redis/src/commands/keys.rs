@@ -1,15 +1,26 @@
 //! Commands for keys of any type. A service brings most of them.
 
+use futures::future::BoxFuture;
 use slipring_resp::{Command, decimal};
 
 use super::row::{Row, family, row};
 use super::{argument, help_row, number};
-use crate::session::Handler::Now;
+use crate::reply::error_text;
+use crate::session::Handler::{Now, Wait};
 use crate::session::Session;
-use crate::spec::flags::{ALL_SHARDS, CONNECTION, DIFFERS, MINIMUM, NOSCRIPT};
+use crate::spec::flags::{
+    ALL_SHARDS, CONNECTION, DIFFERS, KEYSPACE, MINIMUM, NO_MULTI, NOSCRIPT, READONLY, VARYING,
+};
 
 pub(super) const ROWS: &[Row] = &[
     family("object", &[help_row(0, "6.2.0")], ("2.2.3", "Returns metadata of a value.")),
+    row(
+        "slipring.explain",
+        "key",
+        READONLY | KEYSPACE | NOSCRIPT | NO_MULTI | VARYING,
+        Wait(explain),
+        ("1.0.0", "Shows the partition of a key, and its copy on each replica."),
+    ),
     row(
         "wait",
         "numreplicas timeout",
@@ -18,6 +29,15 @@ pub(super) const ROWS: &[Row] = &[
         ("3.0.0", "Returns at once the number of replicas, without the coordinator, that have every write."),
     ),
 ];
+
+fn explain<'s>(session: &'s mut Session, command: &'s Command) -> BoxFuture<'s, ()> {
+    Box::pin(async move {
+        match session.node.explain(session.bucket, &argument(command, 1)).await {
+            Ok(explanation) => session.writer.verbatim(&explanation.to_string()),
+            Err(error) => session.writer.error(error_text(&error)),
+        }
+    })
+}
 
 /// The reply to a write comes after its acknowledgements, so none are outstanding when WAIT runs.
 fn wait(session: &mut Session, command: &Command) {

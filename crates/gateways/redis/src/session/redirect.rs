@@ -29,7 +29,7 @@ fn basis(node: &Node) -> u64 {
     let layout = node.layout();
     let is_present = |member: &&NodeId| node.presence(**member) == Presence::Present;
     let mut hasher = DefaultHasher::new();
-    layout.epoch().hash(&mut hasher);
+    layout.changed_at().hash(&mut hasher);
     layout.nodes().keys().filter(is_present).for_each(|member| member.hash(&mut hasher));
     hasher.finish()
 }

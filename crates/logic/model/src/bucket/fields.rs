@@ -17,6 +17,22 @@ enum Consistency {
     Strong,
 }
 
+#[derive(Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+enum Scope {
+    #[default]
+    Local,
+    Global,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+enum Resolution {
+    Latest,
+    Siblings,
+    Merge,
+}
+
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Fields {
@@ -25,7 +41,7 @@ pub(super) struct Fields {
     replicas: u8,
     read_acks: Option<u8>,
     write_acks: Option<u8>,
-    on_conflict: OnConflict,
+    on_conflict: Resolution,
     engine: EngineKind,
     durability: Durability,
     ttl_ms: Option<NonZeroU64>,
@@ -37,6 +53,8 @@ pub(super) struct Fields {
     consistency: Consistency,
     #[serde(default, skip_serializing_if = "is_default")]
     shards: Option<u8>,
+    #[serde(default, skip_serializing_if = "is_default")]
+    scope: Scope,
 }
 
 fn is_default<T: Default + PartialEq>(value: &T) -> bool {
@@ -47,16 +65,21 @@ impl From<BucketPolicy> for Fields {
     fn from(policy: BucketPolicy) -> Self {
         let (shards, (read_acks, write_acks)) = (policy.shards(), policy.acks());
         Self {
+            scope: if policy.is_global() { Scope::Global } else { Scope::Local },
+            on_conflict: match policy.on_conflict {
+                OnConflict::Latest if policy.merges() => Resolution::Merge,
+                OnConflict::Latest => Resolution::Latest,
+                OnConflict::Siblings => Resolution::Siblings,
+            },
+            max_bytes: policy.cache_bytes(),
             service: policy.service,
             replicas: policy.replicas,
             read_acks,
             write_acks,
-            on_conflict: policy.on_conflict,
             engine: policy.engine,
             durability: policy.durability,
             ttl_ms: policy.ttl_ms,
             on_full: policy.on_full,
-            max_bytes: policy.max_bytes,
             consistency: shards.map_or(Consistency::Quorum, |_| Consistency::Strong),
             shards,
         }
@@ -79,13 +102,18 @@ impl TryFrom<Fields> for BucketPolicy {
             replicas: fields.replicas,
             read_acks: fields.read_acks,
             write_acks: fields.write_acks,
-            on_conflict: fields.on_conflict,
+            on_conflict: match fields.on_conflict {
+                Resolution::Latest | Resolution::Merge => OnConflict::Latest,
+                Resolution::Siblings => OnConflict::Siblings,
+            },
             engine: fields.engine,
             durability: fields.durability,
             ttl_ms: fields.ttl_ms,
             on_full: fields.on_full,
             max_bytes: fields.max_bytes,
         };
+        let policy =
+            policy.with_choices(fields.scope == Scope::Global, fields.on_conflict == Resolution::Merge)?;
         policy.with_consistency(shards)
     }
 }

@@ -44,13 +44,16 @@ impl Layout {
         max_bytes: Option<NonZeroU64>,
         expected_epoch: Option<u64>,
     ) -> Result<Applied, Refused> {
+        let is_expected = self.check_epoch(expected_epoch);
         let deleted = || Refused::Impossible("the bucket was deleted".to_owned());
         let policy = &mut self.buckets.get_mut(&bucket).ok_or_else(deleted)?.policy;
         if policy.max_bytes != max_bytes {
-            if expected_epoch.is_some_and(|expected| expected != self.epoch) {
-                return Err(Refused::Moved { epoch: self.epoch });
-            }
+            is_expected?;
+            let has_marks = policy.cache_bytes() != policy.max_bytes;
             policy.max_bytes = max_bytes;
+            if has_marks || policy.cache_bytes() != max_bytes {
+                return Err(Refused::Impossible("max_bytes needs on_full = evict".to_owned()));
+            }
             policy.validate().map_err(Refused::Impossible)?;
             self.epoch += 1;
         }
@@ -63,9 +66,11 @@ impl Layout {
         if id == BucketId(0) {
             return Err(Refused::DefaultBucket);
         }
+        self.note_deletion(id, name);
         self.buckets.remove(&id);
         self.copies_before.remove(&id);
         self.founders.remove(&id);
+        self.purges.floors.remove(&id);
         self.refit(index)?;
         self.epoch += 1;
         Ok(Applied::Done)

@@ -10,8 +10,8 @@ use slipring_model::{
 use thiserror::Error;
 
 use super::{
-    Addresses, Author, Change, Changes, Layout, MoveId, NodeEntry, NodeState, Spread, StandIns, TRUST_LEVEL,
-    Trust, TrustChange, history,
+    Addresses, Author, Change, Changes, GlobalChange, Layout, MoveId, NodeEntry, NodeState, PURGE_LEVEL,
+    Round, Spread, StandIns, TRUST_LEVEL, Trust, TrustChange, history,
 };
 
 /// The first protocol version with users.
@@ -137,6 +137,10 @@ pub enum Command {
         /// If set, the command applies at this epoch alone.
         expected_epoch: Option<u64>,
     },
+    /// Moves the floors of some partitions on. The cluster proposes it itself. Supported since version 12.
+    Purge(Round),
+    /// Follows the other clusters in a global bucket. The cluster proposes it itself. Supported since version 12.
+    Global(GlobalChange),
 }
 
 /// A user with its rules. `None` if the layout does not contain it.
@@ -269,6 +273,7 @@ impl Command {
             Self::SelectKeyEvents { .. } => KEY_EVENTS_LEVEL,
             Self::SetUser { .. } => USERS_LEVEL,
             Self::ResizeCache { .. } => RESIZE_LEVEL,
+            Self::Purge(_) | Self::Global(_) => PURGE_LEVEL,
             Self::By { command, .. } => command.level().max(USERS_LEVEL),
             Self::Admit { .. } | Self::Trust(_) => TRUST_LEVEL,
         }
@@ -340,6 +345,8 @@ impl Layout {
                 self.apply_change(index, changes, *expected_epoch)
             }
             Command::Arrived { moves } => Ok(self.apply_arrived(moves)),
+            Command::Purge(round) => self.purge(round),
+            Command::Global(change) => self.change_global(index, change),
             Command::Revert => {
                 self.revert(index)?;
                 Ok(Applied::Changed { epoch: self.epoch })
@@ -487,9 +494,7 @@ impl Layout {
         if !asked.change(index, changes)? {
             return Ok(Applied::Changed { epoch: self.epoch });
         }
-        if expected_epoch.is_some_and(|expected| expected != self.epoch) {
-            return Err(Refused::Moved { epoch: self.epoch });
-        }
+        self.check_epoch(expected_epoch)?;
         *self = asked;
         Ok(Applied::Changed { epoch: self.epoch })
     }

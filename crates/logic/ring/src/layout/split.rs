@@ -33,9 +33,7 @@ impl Layout {
             return Ok(Applied::Changed { epoch: self.epoch });
         }
         self.check_split(bits)?;
-        if expected_epoch.is_some_and(|expected| expected != self.epoch) {
-            return Err(Refused::Moved { epoch: self.epoch });
-        }
+        self.check_epoch(expected_epoch)?;
         for table in self.tables.values_mut() {
             *table = table.iter().flat_map(|holders| [holders.clone(), holders.clone()]).collect();
         }

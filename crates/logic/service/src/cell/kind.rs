@@ -1,13 +1,9 @@
 //! The kind of a key: a string, or one of Redis' collections.
-//!
-//! A header that is no string says its kind in a baseline with the counter 0, which no write has. So the encoding of cells and their
-//! public fields stay as they are, and the kind travels and merges with its sibling.
 
-use slipring_model::{Actor, Dot};
+use slipring_model::Dot;
 
+use super::notes::Note;
 use super::{Cell, Content, Sibling};
-
-pub(super) const KIND_DOT: Dot = Dot { actor: Actor::OF_SHARDS, counter: 0 };
 
 /// The kind of a key.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -47,8 +43,8 @@ impl Kind {
 
 impl Sibling<'_> {
     /// Whether it is the header of a collection, or one of its members.
-    pub(super) fn has_kind(&self) -> bool {
-        self.baselines.iter().any(|(dot, _)| *dot == KIND_DOT)
+    pub(crate) fn has_kind(&self) -> bool {
+        self.note(Note::Kind).is_some()
     }
 }
 
@@ -61,18 +57,15 @@ impl Cell<'_> {
             return Kind::String;
         }
         let base = self.base().filter(|base| matches!(base.content, Content::Register(_)));
-        let note = base.and_then(|base| base.baselines.iter().find(|(dot, _)| *dot == KIND_DOT));
-        let is_noted = |kind: &Kind| note.is_some_and(|(_, number)| *number == *kind as i64);
+        let note = base.and_then(|base| base.note(Note::Kind));
+        let is_noted = |kind: &Kind| note == Some(*kind as i64);
         Kind::COLLECTIONS.into_iter().find(is_noted).unwrap_or_default()
     }
 
     /// The same header, in which the write `dot` has a kind.
     #[must_use]
     #[doc(hidden)]
-    pub fn with_kind(mut self, dot: Dot, kind: Kind) -> Self {
-        for sibling in self.siblings.iter_mut().filter(|sibling| sibling.dot == dot && kind != Kind::String) {
-            sibling.baselines.push((KIND_DOT, kind as i64));
-        }
-        self
+    pub fn with_kind(self, dot: Dot, kind: Kind) -> Self {
+        if kind == Kind::String { self } else { self.with_note(dot, Note::Kind, kind as i64) }
     }
 }

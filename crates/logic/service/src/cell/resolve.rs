@@ -7,6 +7,7 @@ use std::borrow::Cow;
 
 use slipring_model::{Dot, Mutant};
 
+use super::notes::Note;
 use super::{Cell, Content, Sibling};
 
 /// The value of a cell at one instant.
@@ -102,7 +103,7 @@ impl Cell<'_> {
     }
 
     /// The register or tombstone that wins among the siblings.
-    pub(super) fn base(&self) -> Option<&Sibling<'_>> {
+    pub(crate) fn base(&self) -> Option<&Sibling<'_>> {
         let is_base = |sibling: &&Sibling<'_>| !matches!(sibling.content, Content::Sum(_));
         let bases = self.siblings.iter().filter(is_base);
         let order = |sibling: &&Sibling<'_>| (sibling.stamp, sibling.dot);
@@ -146,7 +147,10 @@ impl Cell<'_> {
         let mut total = None;
         for sibling in self.siblings.iter() {
             if let Content::Sum(sum) = sibling.content {
-                let notes = self.baselines().filter(|(dot, _)| dot.actor == sibling.dot.actor);
+                let first = sibling.note(Note::Origin).unwrap_or(0).cast_unsigned();
+                let notes = self
+                    .baselines()
+                    .filter(|(dot, _)| dot.actor == sibling.dot.actor && dot.counter >= first);
                 let noted = notes.max_by_key(|(dot, _)| dot.counter).map_or(0, |(_, sum)| sum);
                 total = Some(total.unwrap_or(0_i64).wrapping_add(sum.wrapping_sub(noted)));
             }

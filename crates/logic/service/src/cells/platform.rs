@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use slipring_model::Dot;
+use slipring_model::{Dot, VersionVector};
 
 use super::{Beside, Cells, Change, Subcells};
 use crate::cell::{Value, ValueKind};
@@ -30,11 +30,27 @@ impl<'c> Cells<'c> {
         self
     }
 
+    /// The same view, where the change builds on a shorter context.
+    #[must_use]
+    #[inline]
+    #[doc(hidden)]
+    pub fn shortened(mut self, context: Option<&'c VersionVector>) -> Self {
+        self.shortened = context;
+        self
+    }
+
     /// Uses the rules of a service from now on.
     #[inline]
     #[doc(hidden)]
     pub fn follow(&mut self, rules: &'static dyn Rules) {
         self.rules = Some(rules);
+    }
+
+    /// See [`Cell::has_only_losers`](crate::Cell::has_only_losers).
+    #[must_use]
+    #[doc(hidden)]
+    pub fn has_only_losers(&self) -> bool {
+        self.cell.has_only_losers(self.rules.map(|rules| rules as &dyn Rules))
     }
 
     /// Selects the cells that a search asks for. Returns `false` if the replicas have named too few.

@@ -5,10 +5,10 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
 use clap::{Args, Subcommand};
-use indicatif::ProgressBar;
+use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::{Value, json};
 
-use super::{Client, at, plain, table};
+use super::{Client, at, lags, plain, table};
 use crate::grammar::{LIFE, SECONDS};
 use crate::output::{explain, note, say};
 
@@ -28,6 +28,7 @@ pub(crate) enum FederationCommand {
     /// Let this cluster join the federation of the cluster that made a token.
     ///
     /// The peer ports of all clusters must be open to each other. This cluster submits its own names, and keeps those that are free.
+    /// It gets the global buckets of the others, and they get its own.
     Join {
         /// The token, or - to read it from the input.
         token: String,
@@ -54,7 +55,7 @@ pub(crate) enum FederationCommand {
         #[command(flatten)]
         patience: Patience,
     },
-    /// Show the clusters, their regions and their round trips.
+    /// Show the clusters, their regions and their round trips, and the lag of global buckets.
     Status,
 }
 
@@ -70,6 +71,7 @@ impl FederationCommand {
         let post = |route: &str, body: Value| {
             client.ask_json("POST", &format!("/v1/federation/{route}"), Some(body.to_string().as_bytes()))
         };
+        let is_joining = matches!(self, Self::Join { .. });
         let patience = match self {
             Self::Status => return show(client, &status(client)?),
             Self::Invite { expires } => {
@@ -92,14 +94,16 @@ impl FederationCommand {
                 post("remove", json!({ "clusters": clusters, "force": force })).map(|_| patience)?
             }
         };
-        show(client, &patience.wait(client)?)
+        let began = Instant::now();
+        let status = patience.wait(client, began)?;
+        show(client, &if is_joining { patience.wait_for_buckets(client, began)? } else { status })
     }
 }
 
 impl Patience {
     /// Returns the status after the end of the change.
-    fn wait(&self, client: &Client) -> anyhow::Result<Value> {
-        let (began, spinner) = (Instant::now(), ProgressBar::new_spinner());
+    fn wait(&self, client: &Client, began: Instant) -> anyhow::Result<Value> {
+        let spinner = ProgressBar::new_spinner();
         loop {
             let now =
                 status(client).context("the change has begun, but the node does not tell its progress")?;
@@ -118,6 +122,30 @@ impl Patience {
                 "the clusters exchange their names; this one has {}",
                 plain(at(&now, "/names"))
             ));
+            std::thread::sleep(CHECK_INTERVAL);
+        }
+    }
+
+    /// Returns the status once this cluster has the data of the global buckets.
+    fn wait_for_buckets(&self, client: &Client, began: Instant) -> anyhow::Result<Value> {
+        let style = ProgressStyle::with_template("filling global buckets {wide_bar} {percent} % {eta}")?;
+        let bar = ProgressBar::new(0).with_style(style).with_finish(indicatif::ProgressFinish::AndClear);
+        loop {
+            let now =
+                status(client).context("the cluster has joined, but the node does not tell its progress")?;
+            let (compared, partitions) = lags::progress(&now);
+            if partitions == 0 && at(&now, "/is_learning") != true {
+                return Ok(now);
+            }
+            if began.elapsed().as_secs() >= self.timeout {
+                bail!(
+                    "the global buckets are not filled yet; that goes on by itself, and `slipring federation status` shows it"
+                );
+            }
+            // A node that has finished reports no partitions any more.
+            let all = partitions.max(bar.length().unwrap_or(0));
+            bar.set_length(all);
+            bar.set_position(all - partitions + compared);
             std::thread::sleep(CHECK_INTERVAL);
         }
     }
@@ -157,6 +185,7 @@ fn show(client: &Client, status: &Value) -> anyhow::Result<()> {
             plain(at(cluster, "/problem"))
         );
     }
+    lags::tell(status)?;
     advise(status, clusters.len())
 }
 

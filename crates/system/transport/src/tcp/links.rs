@@ -12,6 +12,7 @@ use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 use parking_lot::Mutex;
 use slipring_model::NodeId;
+use slipring_model::limits::FRAME_BYTES_MAX;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, timeout_at};
 
@@ -30,6 +31,8 @@ const QUESTIONS_MAX: usize = 64;
 const QUEUED_MAX: usize = 4;
 /// A link without a question for so long is closed, because its other end may be gone.
 const IDLE: Duration = Duration::from_secs(30);
+/// That time for a member of the federation, which may wait for a comparison, or send a large value on a slow line.
+const TRUSTED_IDLE: Duration = Duration::from_secs(900);
 
 type Question = (Bytes, oneshot::Sender<Bytes>);
 
@@ -63,7 +66,7 @@ pub(super) async fn open(shared: &Shared, mut secured: Secured) -> Result<Arc<dy
         }
         Err(failed) => return Err(failed),
     }
-    secured.incoming.allow(LINK_MESSAGE_BYTES_MAX + size_of::<u32>());
+    secured.incoming.allow(FRAME_BYTES_MAX);
     let (node, (questions, asked)) = (secured.node(), mpsc::channel(QUESTIONS_MAX));
     let mut stopping = shared.stopping.subscribe();
     tokio::spawn(async move {
@@ -148,13 +151,15 @@ async fn answer_questions(
                 let Ok(Ok(frame)) = frame else { return Ok(()) };
                 let (number, question) = split(frame)?;
                 running.push(Arc::clone(session).answer(question).map(move |answer| numbered(number, &answer)));
-                idle_at = Instant::now() + IDLE;
+                idle_at = Instant::now() + if place.is_some() { TRUSTED_IDLE } else { IDLE };
             }
             Some(frame) = running.next() => {
                 if place.is_none() && session.is_trusted() {
                     let full = |_| Failed::Unreachable("this node has too many links".to_owned());
                     place = Some(shared.link_places.try_acquire().map_err(full)?);
                     shared.lobby.admit(pass);
+                    incoming.allow(FRAME_BYTES_MAX);
+                    idle_at = Instant::now() + TRUSTED_IDLE;
                 }
                 if answers.send(frame).await.is_err() {
                     return Ok(());

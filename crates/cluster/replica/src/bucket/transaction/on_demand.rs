@@ -299,7 +299,10 @@ impl Writing<'_> {
     }
 
     fn edit(&mut self, name: Bytes, record: Option<&[u8]>, cell: &Cell<'_>, edit: &Edit<'_>) {
-        let difference = self.partition.change(record, cell, edit);
+        let difference = match record_name::is_cell(&name) {
+            true => self.partition.change_member(record, cell, edit),
+            false => self.partition.change(record, cell, edit),
+        };
         let record = self.partition.record(&difference).map(<[u8]>::to_vec);
         self.records.insert(name, Touched { record, difference: Some(difference) });
     }

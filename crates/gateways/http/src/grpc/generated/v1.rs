@@ -38,6 +38,8 @@ pub struct BucketPolicy {
     /// The Raft groups of a strong bucket: a power of two up to 64, and 1 by default. It cannot change.
     #[prost(uint32, optional, tag = "12")]
     pub shards: ::core::option::Option<u32>,
+    #[prost(enumeration = "Scope", tag = "13")]
+    pub scope: i32,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Bucket {
@@ -112,6 +114,8 @@ pub enum OnConflict {
     Latest = 1,
     /// The reader gets all values and resolves the conflict.
     Siblings = 2,
+    /// The service merges the values. If it has no result, the latest wins.
+    Merge = 3,
 }
 impl OnConflict {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -123,6 +127,7 @@ impl OnConflict {
             Self::Unspecified => "ON_CONFLICT_UNSPECIFIED",
             Self::Latest => "ON_CONFLICT_LATEST",
             Self::Siblings => "ON_CONFLICT_SIBLINGS",
+            Self::Merge => "ON_CONFLICT_MERGE",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -131,6 +136,7 @@ impl OnConflict {
             "ON_CONFLICT_UNSPECIFIED" => Some(Self::Unspecified),
             "ON_CONFLICT_LATEST" => Some(Self::Latest),
             "ON_CONFLICT_SIBLINGS" => Some(Self::Siblings),
+            "ON_CONFLICT_MERGE" => Some(Self::Merge),
             _ => None,
         }
     }
@@ -263,6 +269,38 @@ impl Consistency {
             "CONSISTENCY_UNSPECIFIED" => Some(Self::Unspecified),
             "CONSISTENCY_QUORUM" => Some(Self::Quorum),
             "CONSISTENCY_STRONG" => Some(Self::Strong),
+            _ => None,
+        }
+    }
+}
+/// The clusters that have a bucket. It cannot change.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum Scope {
+    Unspecified = 0,
+    /// Only this one.
+    Local = 1,
+    /// All clusters of its federation. Each reads and writes its own copies, and all converge.
+    Global = 2,
+}
+impl Scope {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "SCOPE_UNSPECIFIED",
+            Self::Local => "SCOPE_LOCAL",
+            Self::Global => "SCOPE_GLOBAL",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "SCOPE_UNSPECIFIED" => Some(Self::Unspecified),
+            "SCOPE_LOCAL" => Some(Self::Local),
+            "SCOPE_GLOBAL" => Some(Self::Global),
             _ => None,
         }
     }

@@ -1,0 +1,208 @@
+//! Global buckets: every cluster of a federation has copies, serves them alone, and sends its writes to all others.
+//!
+//! Each node keeps a `Neighbour` for each other cluster, with one lane for each bucket. `catalogue.rs` learns the buckets of that
+//! cluster. `send.rs` sends this node's writes, and `compare.rs` finds those that were lost. `serve.rs` answers for the whole of
+//! this cluster. `rounds.rs` runs the purge over all clusters.
+//!
+//! Invariant: a cell travels with the round of the purge after which it was read. A cluster with a later round refuses it.
+
+mod catalogue;
+mod compare;
+mod message;
+mod metrics;
+mod neighbour;
+mod rounds;
+mod send;
+mod serve;
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, OnceLock, Weak};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::future::{BoxFuture, select_all};
+use futures::stream::FuturesUnordered;
+use futures::{FutureExt, StreamExt};
+use parking_lot::Mutex;
+use prometheus_client::registry::Registry;
+use slipring_model::Error;
+use slipring_replica::{BucketView, View};
+use slipring_requests::{LocalNode, Requests};
+use slipring_wire::OwnLag;
+use tokio::time::{sleep, timeout};
+
+use crate::exchange::Exchange;
+use crate::hints::Hints;
+use crate::purge::Purge;
+use metrics::Metrics;
+use neighbour::Neighbour;
+
+/// The interval between two looks at the members, and at the buckets of each.
+const INTERVAL: Duration = Duration::from_secs(1);
+
+/// The way to the other clusters, which the federation provides.
+pub trait OtherClusters: Send + Sync {
+    /// The members as this node has last read them. `None` if it does not know them, or the others have excluded this cluster.
+    fn members(&self) -> Option<Membership>;
+
+    /// The members at a moment during the call.
+    fn current_members(self: Arc<Self>) -> BoxFuture<'static, Result<Membership, Error>>;
+
+    /// Asks a node of another member, which answers with [`Global::answer`]. A long question may be large, or take minutes.
+    fn ask(
+        self: Arc<Self>,
+        member: u32,
+        question: Bytes,
+        is_long: bool,
+    ) -> BoxFuture<'static, Result<Bytes, Error>>;
+}
+
+/// The members of a federation.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Membership {
+    /// Changes when this cluster joins or leaves a federation.
+    pub seat: u64,
+    /// Changes with the members.
+    pub epoch: u64,
+    /// The number of this cluster.
+    pub own: u32,
+    /// The numbers of the others, each with a name for people.
+    pub others: BTreeMap<u32, String>,
+}
+
+/// The work of one node on global buckets.
+pub struct Global {
+    local: LocalNode,
+    exchange: Arc<Exchange>,
+    purge: Arc<Purge>,
+    hints: Arc<Hints>,
+    clusters: OnceLock<Weak<dyn OtherClusters>>,
+    neighbours: Mutex<BTreeMap<u32, Arc<Neighbour>>>,
+    metrics: Metrics,
+}
+
+impl Global {
+    pub(crate) fn new(
+        local: LocalNode,
+        (exchange, purge, hints): (Arc<Exchange>, Arc<Purge>, Arc<Hints>),
+        registry: &mut Registry,
+    ) -> Self {
+        let (clusters, neighbours) = Default::default();
+        Self { local, exchange, purge, hints, clusters, neighbours, metrics: Metrics::register(registry) }
+    }
+
+    /// Sets the way to the other clusters. Only the first call has an effect.
+    pub fn connect(&self, clusters: Weak<dyn OtherClusters>) {
+        self.clusters.get_or_init(|| clusters);
+    }
+
+    /// The lag of this node in each bucket, for each other cluster.
+    #[must_use]
+    pub fn lags(&self) -> Vec<OwnLag> {
+        self.neighbours().iter().flat_map(|neighbour| neighbour.lags(self.local.now())).collect()
+    }
+
+    /// Whether this node has learned the buckets of another cluster.
+    #[must_use]
+    pub fn has_heard(&self, member: u32) -> bool {
+        self.neighbours.lock().get(&member).is_some_and(|neighbour| neighbour.has_heard())
+    }
+
+    /// The milliseconds by which the slowest clocks of another cluster are behind.
+    pub(crate) fn clock_lead_ms(&self) -> u64 {
+        let leads = self.neighbours().into_iter().map(|neighbour| neighbour.clock_ahead_ms());
+        leads.max().unwrap_or(0).try_into().unwrap_or(0)
+    }
+
+    pub(crate) fn refresh_metrics(&self) {
+        let lags =
+            |neighbour: &Arc<Neighbour>| (neighbour.title.lock().clone(), neighbour.lags(self.local.now()));
+        self.metrics.refresh(self.neighbours().iter().map(lags));
+    }
+
+    /// Runs until the node stops. `interval` is that of the purge, and of comparisons.
+    pub(crate) async fn run(self: Arc<Self>, requests: Arc<Requests>, interval: Duration) {
+        tokio::join!(
+            self.follow_members(&requests, interval),
+            self.pass_notes_on(),
+            self.run_rounds(&requests, interval)
+        );
+    }
+
+    async fn follow_members(&self, requests: &Requests, interval: Duration) {
+        let (mut workers, mut seat) = (FuturesUnordered::new(), None);
+        loop {
+            let members = self.clusters().ok().and_then(|clusters| clusters.members());
+            let is_same = |member: &u32| {
+                members.as_ref().is_some_and(|now| Some(now.seat) == seat && now.others.contains_key(member))
+            };
+            self.neighbours
+                .lock()
+                .extract_if(.., |member, _| !is_same(member))
+                .for_each(|(_, gone)| gone.end());
+            if let Some(members) = members {
+                // Before the first look, notes of an earlier start may have been lost.
+                let is_first = seat.replace(members.seat).is_none();
+                for (member, title) in members.others {
+                    let mut neighbours = self.neighbours.lock();
+                    let neighbour = neighbours.entry(member).or_insert_with(|| {
+                        let neighbour = Arc::new(Neighbour::new(member, members.seat, member < members.own));
+                        neighbour.follow(&self.local.view(), self.local.now(), is_first);
+                        workers.push(self.work_with(Arc::clone(&neighbour), requests, interval));
+                        neighbour
+                    });
+                    *neighbour.title.lock() = title;
+                }
+                self.note_seat(members.seat);
+            }
+            let working = async {
+                while workers.next().await.is_some() {}
+                std::future::pending::<()>().await;
+            };
+            drop(timeout(INTERVAL / 5, working).await);
+        }
+    }
+
+    async fn work_with(&self, neighbour: Arc<Neighbour>, requests: &Requests, interval: Duration) {
+        tokio::select! {
+            biased;
+            () = neighbour.ended() => {}
+            () = self.follow_catalogue(&neighbour, requests) => {}
+            () = self.send(&neighbour) => {}
+            () = self.compare_regularly(&neighbour, interval) => {}
+        }
+    }
+
+    /// Hands the notes of this node's writes to the lanes of all clusters.
+    async fn pass_notes_on(&self) {
+        let mut epochs = self.local.routing.epochs();
+        loop {
+            let (view, now, neighbours) = (self.local.view(), self.local.now(), self.neighbours());
+            neighbours.iter().for_each(|neighbour| neighbour.follow(&view, now, false));
+            let mut waits = vec![epochs.changed().map(drop).boxed()];
+            for BucketView { bucket, .. } in globals(&view) {
+                let Some(written) = &bucket.written else { continue };
+                let taken = written.take();
+                let overflowed = neighbours.iter().map(|neighbour| neighbour.note(bucket.id, &taken, now));
+                self.metrics.overflowed.inc_by(overflowed.sum());
+                waits.push(written.wait().boxed());
+            }
+            drop(select_all(waits).await);
+            sleep(send::PACE).await;
+        }
+    }
+
+    fn clusters(&self) -> Result<Arc<dyn OtherClusters>, Error> {
+        let clusters = self.clusters.get().and_then(Weak::upgrade);
+        clusters
+            .ok_or_else(|| Error::unavailable("this node has stopped, or has no federation in its program"))
+    }
+
+    fn neighbours(&self) -> Vec<Arc<Neighbour>> {
+        self.neighbours.lock().values().cloned().collect()
+    }
+}
+
+fn globals(view: &View) -> impl Iterator<Item = &BucketView> {
+    view.buckets().filter(|bucket| bucket.bucket.policy.is_global())
+}

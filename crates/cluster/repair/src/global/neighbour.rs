@@ -1,0 +1,163 @@
+//! The state of one node for one other cluster.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use serde::de::DeserializeOwned;
+use slipring_model::{BucketId, BucketName, Error, Moment};
+use slipring_replica::{Taken, View};
+use slipring_replication::Unsent;
+use slipring_tasks::warn_limited;
+use slipring_wire::OwnLag;
+use tokio::sync::{Notify, watch};
+
+use super::OtherClusters;
+use super::message::{self, Question};
+
+/// The most memory for the notes of one bucket and one cluster: about 200,000 keys.
+const UNSENT_BYTES_MAX: usize = 32 * 1024 * 1024;
+
+/// Another cluster.
+pub(super) struct Neighbour {
+    pub(super) member: u32,
+    /// The membership of this cluster.
+    pub(super) seat: u64,
+    /// Of two clusters, the one with the higher number compares regularly. So a newcomer fills itself.
+    pub(super) compares: bool,
+    pub(super) title: Mutex<String>,
+    pub(super) lanes: Mutex<BTreeMap<BucketId, Lane>>,
+    /// `None` before its first catalogue.
+    pub(super) heard: watch::Sender<Option<Heard>>,
+    pub(super) has_notes: Notify,
+    /// Asks for its catalogue at once.
+    pub(super) is_doubted: Notify,
+    end: Notify,
+}
+
+/// The result of the last catalogue.
+#[derive(Clone, Default)]
+pub(super) struct Heard {
+    pub(super) bits: u8,
+    pub(super) clock_ahead_ms: i64,
+    /// Its buckets that this cluster does not have, with the reasons.
+    pub(super) missing: Vec<(BucketName, String)>,
+}
+
+/// The way of one bucket to the cluster.
+pub(super) struct Lane {
+    name: BucketName,
+    pub(super) unsent: Unsent,
+    /// Whether the catalogue and the last answer allow to send.
+    pub(super) is_open: bool,
+    pub(super) problem: Option<String>,
+    /// The reason why the last comparison was incomplete.
+    pub(super) comparison_problem: Option<String>,
+    /// The compared partitions, and all of them.
+    pub(super) progress: (u32, u32),
+    pub(super) holds_up_purge: bool,
+}
+
+impl Neighbour {
+    pub(super) fn new(member: u32, seat: u64, compares: bool) -> Self {
+        let (title, lanes, heard, has_notes, is_doubted, end) = Default::default();
+        Self { member, seat, compares, title, lanes, heard, has_notes, is_doubted, end }
+    }
+
+    /// Gives each global bucket of a view a lane. With `has_lost`, the new ones begin with a comparison on both sides.
+    pub(super) fn follow(&self, view: &View, now: Moment, has_lost: bool) {
+        let mut lanes = self.lanes.lock();
+        lanes.retain(|bucket, _| view.bucket(*bucket).is_some());
+        for bucket in view.buckets().map(|view| &view.bucket).filter(|bucket| bucket.policy.is_global()) {
+            lanes.entry(bucket.id).or_insert_with(|| {
+                let mut unsent = Unsent::new(UNSENT_BYTES_MAX);
+                if has_lost || self.compares {
+                    unsent.lose(now, 0);
+                }
+                let (is_open, problem, comparison_problem, progress, holds_up_purge) = Default::default();
+                Lane {
+                    name: bucket.name.clone(),
+                    unsent,
+                    is_open,
+                    problem,
+                    comparison_problem,
+                    progress,
+                    holds_up_purge,
+                }
+            });
+        }
+    }
+
+    /// Adds notes to a lane. Returns the number of those without room.
+    pub(super) fn note(&self, bucket: BucketId, taken: &Taken, now: Moment) -> u64 {
+        let overflowed = self.with_lane(bucket, |lane| {
+            if taken.dropped > 0 {
+                lane.unsent.lose(now, taken.dropped);
+            }
+            taken.dropped + taken.notes.iter().filter(|(name, _)| !lane.unsent.add(name, now)).count() as u64
+        });
+        self.has_notes.notify_one();
+        if overflowed > Some(0) {
+            let cluster = self.title.lock().clone();
+            warn_limited!(cluster, "the queue for another cluster is full; a comparison will send the rest");
+        }
+        overflowed.unwrap_or(0)
+    }
+
+    pub(super) fn with_lane<R>(&self, bucket: BucketId, with: impl FnOnce(&mut Lane) -> R) -> Option<R> {
+        self.lanes.lock().get_mut(&bucket).map(with)
+    }
+
+    pub(super) fn has_heard(&self) -> bool {
+        self.heard.borrow().is_some()
+    }
+
+    pub(super) fn clock_ahead_ms(&self) -> i64 {
+        self.heard.borrow().as_ref().map_or(0, |heard| heard.clock_ahead_ms)
+    }
+
+    pub(super) fn lags(&self, now: Moment) -> Vec<OwnLag> {
+        let Heard { clock_ahead_ms, missing, .. } = self.heard.borrow().clone().unwrap_or_default();
+        let base = OwnLag { member: self.member, clock_ahead_ms, ..OwnLag::default() };
+        let of_lane = |lane: &Lane| {
+            let (keys, oldest) = lane.unsent.lag();
+            let (compared, partitions) =
+                if lane.unsent.has_lost() { (lane.progress.0, lane.progress.1.max(1)) } else { (0, 0) };
+            OwnLag {
+                bucket: lane.name.to_string(),
+                lag_ms: oldest.map_or(0, |oldest| now.since(oldest).as_millis() as u64),
+                keys,
+                partitions,
+                compared,
+                holds_up_purge: lane.holds_up_purge,
+                problem: lane.problem.clone().or_else(|| lane.comparison_problem.clone()),
+                ..base.clone()
+            }
+        };
+        let mut lags: Vec<OwnLag> = self.lanes.lock().values().map(of_lane).collect();
+        for (name, problem) in missing {
+            lags.push(OwnLag { bucket: name.to_string(), problem: Some(problem), ..base.clone() });
+        }
+        lags
+    }
+
+    /// Asks the cluster.
+    pub(super) async fn ask<T: DeserializeOwned>(
+        &self,
+        clusters: Arc<dyn OtherClusters>,
+        question: &Question,
+    ) -> Result<T, Error> {
+        let is_long = !matches!(question, Question::Catalogue(_));
+        let answer = clusters.ask(self.member, message::encode(question), is_long).await?;
+        message::decode::<Result<T, Error>>(&answer)?
+            .map_err(|error| Error::new(error.kind, error.message.replace(char::is_control, " ")))
+    }
+
+    pub(super) fn end(&self) {
+        self.end.notify_one();
+    }
+
+    pub(super) async fn ended(&self) {
+        self.end.notified().await;
+    }
+}

@@ -1,0 +1,203 @@
+//! The purge of traces: deleted keys, removed members and expired values. This file has the part of each replica.
+//!
+//! The leader of the layout group runs rounds while any node has traces (`rounds.rs`). A round asks all nodes for their state, lets
+//! all replicas exchange, and asks again after a sync. Then the layout moves the floors on (`model::Floors`). Three rounds free a trace.
+//!
+//! Invariant: a cell that travels under an epoch was read from a store after the round that made this epoch. Older ones are refused.
+
+mod plan;
+mod rounds;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use slipring_model::{BucketId, Error, Mutant, NodeId, PartitionId};
+use slipring_replica::{Backlog, BucketView, Class, Place, View};
+use slipring_requests::{LocalNode, Requests};
+use slipring_ring::is_purged;
+use slipring_tasks::warn_limited;
+use slipring_wire::{Confirm, Stock, Stocks, Survey};
+use tokio::time::Instant;
+
+use crate::exchange::{Exchange, unknown_bucket};
+use crate::metrics::RepairMetrics;
+use crate::sweep::Sweeper;
+pub(crate) use plan::Readiness;
+
+/// The interval between two looks for traces that are due without a new floor.
+const LOOK_INTERVAL: Duration = Duration::from_secs(2);
+/// Another node may take the next step for a global bucket, so the result of one counts only for this time.
+const GLOBAL_WAIT_KEPT: Duration = Duration::from_secs(120);
+
+/// The purge on one node.
+pub struct Purge {
+    local: LocalNode,
+    exchange: Arc<Exchange>,
+    sweeper: Arc<Sweeper>,
+    metrics: RepairMetrics,
+    /// Locked while the node works for a [`Confirm`]: of a local bucket, and of a global one.
+    confirming: [tokio::sync::Mutex<()>; 2],
+    waits_for: Mutex<Vec<NodeId>>,
+    /// The nodes that have held up the last step for each global bucket, if this node has taken it.
+    global_waits: Mutex<BTreeMap<BucketId, (Instant, Vec<NodeId>)>>,
+}
+
+impl Purge {
+    pub(crate) fn new(
+        local: LocalNode,
+        exchange: Arc<Exchange>,
+        sweeper: Arc<Sweeper>,
+        metrics: RepairMetrics,
+    ) -> Self {
+        Self {
+            local,
+            exchange,
+            sweeper,
+            metrics,
+            confirming: Default::default(),
+            waits_for: Mutex::default(),
+            global_waits: Mutex::default(),
+        }
+    }
+
+    /// The number of traces on this node.
+    #[must_use]
+    pub fn waiting(&self) -> u64 {
+        purged(&self.local.view()).map(traces).sum()
+    }
+
+    pub(crate) fn waiting_in(&self, bucket: BucketId) -> u64 {
+        self.local.view().bucket(bucket).map_or(0, traces)
+    }
+
+    /// The members that have held up the last round, if this node leads.
+    #[must_use]
+    pub fn waits_for(&self) -> Vec<NodeId> {
+        let mut nodes = BTreeSet::from_iter(self.waits_for.lock().clone());
+        let mut global = self.global_waits.lock();
+        global.retain(|_, (at, _)| at.elapsed() < GLOBAL_WAIT_KEPT);
+        nodes.extend(global.values().flat_map(|(_, nodes)| nodes));
+        nodes.into_iter().collect()
+    }
+
+    pub(crate) fn note_global(&self, bucket: BucketId, waits_for: Option<&BTreeSet<NodeId>>) {
+        self.global_waits
+            .lock()
+            .insert(bucket, (Instant::now(), waits_for.into_iter().flatten().copied().collect()));
+    }
+
+    pub(crate) fn refresh_metrics(&self) {
+        self.metrics.tombstones_waiting.set(self.waiting() as i64);
+        self.metrics.purge_waits_for.clear();
+        for node in self.waits_for() {
+            self.metrics.purge_waits_for.get_or_create(&[("peer", node.to_string())]).set(1);
+        }
+    }
+
+    /// Removes the traces under the floors, until the node stops.
+    pub(crate) async fn run(self: Arc<Self>) {
+        let mut epochs = self.local.routing.epochs();
+        loop {
+            drop(tokio::time::timeout(LOOK_INTERVAL, epochs.changed()).await);
+            for bucket in purged(&self.local.view()).filter(|_| self.local.peering.may_serve()) {
+                if let Err(error) = self.remove_traces(bucket).await {
+                    warn_limited!(bucket = %bucket.bucket.name, %error, "traces of deleted keys could not be removed");
+                }
+            }
+        }
+    }
+
+    async fn remove_traces(&self, view: &BucketView) -> Result<(), Error> {
+        let (bucket, due) = (&view.bucket, traces(view));
+        let class = Class::Expiry(Backlog { due, kept: due + bucket.keys_roughly() });
+        for (partition, _) in held(view).filter(|(_, place)| place.floors.epoch > 0) {
+            while bucket.is_purge_due(partition) {
+                let count = self.local.stores.budget.run(class, || bucket.purge_some(partition)).await?;
+                self.metrics.purged.inc_by(count as u64);
+            }
+        }
+        Ok(())
+    }
+
+    /// The state of this node's buckets.
+    ///
+    /// # Errors
+    /// `Unavailable`: the node serves no copy, has another layout, or its disk has failed.
+    pub async fn survey(&self, Survey { epoch, plausible, syncs }: Survey) -> Result<Stocks, Error> {
+        let view = self.view_of(epoch).await?;
+        if syncs && !Mutant::ConfirmBeforeSync.is_planted() {
+            self.local.stores.syncer.mark_dirty();
+            self.local.stores.next_sync().await?;
+        }
+        let is_damaged = self.local.stores.disk.has_damaged_table();
+        let stock = |view: &BucketView| {
+            let mut stock =
+                Stock { troubles: view.bucket.troubles().filter(|_| !is_damaged), ..Stock::default() };
+            for (partition, _) in held(view) {
+                let (latest, wants_round) = view.bucket.stock(partition);
+                stock.ahead.extend((latest > plausible).then_some(partition.0));
+                (stock.latest, stock.wants_round) =
+                    (stock.latest.max(latest), stock.wants_round || wants_round);
+            }
+            (view.bucket.id, stock)
+        };
+        Ok(Stocks {
+            expired_ms: self.local.peering.time.drop_ms(),
+            buckets: purged(&view).map(stock).collect(),
+        })
+    }
+
+    /// Removes the dead cells of a bucket, and exchanges it with some peers. Returns those with which that is complete.
+    ///
+    /// # Errors
+    /// `Unavailable`: as for [`Purge::survey`], or the node still works for an earlier round.
+    pub async fn confirm(
+        &self,
+        requests: &Arc<Requests>,
+        Confirm { epoch, bucket, peers }: Confirm,
+    ) -> Result<Vec<NodeId>, Error> {
+        let (view, local) = (self.view_of(epoch).await?, &self.local);
+        let bucket = view.bucket(bucket).ok_or_else(unknown_bucket)?;
+        let [of_local, of_global] = &self.confirming;
+        let turn = if bucket.bucket.policy.is_global() { of_global } else { of_local }.try_lock();
+        let _turn = turn.map_err(|_| Error::unavailable("this node still works for an earlier round"))?;
+        // A trace that only some replicas have removed would look like a difference.
+        self.remove_traces(bucket).await?;
+        for (partition, _) in held(bucket).filter(|(_, place)| place.alone().is_none()) {
+            // After a start, only the reading for the tree finds dead cells.
+            let range = partition.start(view.bits)..=partition.end(view.bits);
+            bucket.bucket.sum(&range, (&local.stores.budget, Class::Upkeep)).await?;
+        }
+        self.sweeper.sweep(&view, bucket, requests).await?;
+        let mut complete = Vec::new();
+        for peer in peers {
+            let is_shared = |place: &Place| place.is_held_by_both(local.me, peer);
+            if self.exchange.exchange(&view, (peer, Class::Upkeep), bucket, is_shared).await? {
+                complete.push(peer);
+            }
+        }
+        Ok(complete)
+    }
+
+    /// The view of this epoch or of later rounds, once the fences of this epoch are in force.
+    pub(crate) async fn view_of(&self, epoch: u64) -> Result<Arc<View>, Error> {
+        self.local.peering.check_may_serve()?;
+        let is_known = self.local.routing.at_least(epoch, self.local.timeouts.request).await;
+        let view = Some(self.local.view()).filter(|view| is_known && view.layout.changed_at() <= epoch);
+        view.ok_or_else(|| Error::unavailable("this node works with another layout"))
+    }
+}
+
+fn purged(view: &View) -> impl Iterator<Item = &BucketView> {
+    view.buckets().filter(|bucket| is_purged(&bucket.bucket.policy))
+}
+
+fn held(bucket: &BucketView) -> impl Iterator<Item = (PartitionId, &Place)> {
+    (0..).map(PartitionId).zip(&bucket.places).filter(|(_, place)| place.mine.is_some())
+}
+
+fn traces(bucket: &BucketView) -> u64 {
+    held(bucket).map(|(partition, _)| bucket.bucket.traces(partition)).sum()
+}

@@ -1,0 +1,64 @@
+//! The state of one key on this replica, for operators.
+
+use std::borrow::Cow;
+
+use slipring_model::{Dot, Error, Position, record_name};
+use slipring_service::{Cell, Content};
+
+use super::{Bucket, decode};
+use crate::failure::stored;
+
+/// The most cells of a key that are counted.
+const CELLS_MAX: u64 = 10_000;
+
+/// A header without its values, and the numbers of its cells.
+#[derive(Debug, Default)]
+pub struct Outline {
+    /// The encoded cell, with empty values.
+    pub cell: Option<Vec<u8>>,
+    /// The bytes of the value of each sibling.
+    pub lengths: Vec<u64>,
+    /// The cells with a value.
+    pub members: u64,
+    /// The others.
+    pub removed_members: u64,
+    /// Whether there are more cells.
+    pub has_more: bool,
+}
+
+impl Bucket {
+    /// The outline of the key with this header. Changes nothing.
+    ///
+    /// # Errors
+    /// Its record is damaged, or the engine has failed.
+    pub fn outline(&self, header: &[u8], now_ms: u64) -> Result<Outline, Error> {
+        let (position, mut outline) = (Position::of(header), Outline::default());
+        let record = self.cell(position, header)?;
+        let mut cell = decode(record.as_deref())?;
+        let visit = &mut |_, name: &[u8], record: Option<&[u8]>| {
+            let (of, subkey) = record_name::split(name);
+            let member = record.filter(|_| of == header && subkey.is_some()).map(Cell::decode);
+            let Some(Ok(member)) = member else { return true };
+            outline.has_more = outline.members + outline.removed_members == CELLS_MAX;
+            let writes: Vec<Dot> = member.siblings.iter().map(|sibling| sibling.dot).collect();
+            let is_live = member.value(now_ms).is_some() && !cell.has_cleared(&writes);
+            *(if is_live { &mut outline.members } else { &mut outline.removed_members }) +=
+                u64::from(!outline.has_more);
+            !outline.has_more
+        };
+        // The cells of a strong bucket are pages, and no members.
+        if !self.policy.is_strong() {
+            self.engine.scan(self.id, position.of_cells(), None, visit).map_err(stored)?;
+        }
+        for sibling in cell.siblings.iter_mut() {
+            outline.lengths.push(match &mut sibling.content {
+                Content::Register(value) => std::mem::replace(value, Cow::Borrowed(&[])).len() as u64,
+                _ => 0,
+            });
+        }
+        if record.is_some() {
+            cell.encode(outline.cell.insert(Vec::new()));
+        }
+        Ok(outline)
+    }
+}

@@ -1,0 +1,53 @@
+//! Notes that a write leaves under the lock of its partition, for a worker that runs later.
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use slipring_model::limits;
+use tokio::sync::Notify;
+
+/// The most bytes that wait for one worker. The largest cell fits.
+const BYTES_MAX: usize = limits::FRAME_BYTES_MAX;
+/// The memory of a note besides its bytes.
+const NOTE_BYTES: usize = 64;
+
+/// Names of records, each with some bytes.
+#[derive(Default)]
+pub struct Notes {
+    waiting: Mutex<Taken>,
+    wake: Notify,
+}
+
+/// The notes since the last look.
+#[derive(Debug, Default)]
+pub struct Taken {
+    /// Names and bytes, in the order of their writes.
+    pub notes: Vec<(Bytes, Bytes)>,
+    /// The number of further ones, which had no room.
+    pub dropped: u64,
+    bytes: usize,
+}
+
+impl Notes {
+    pub(super) fn add(&self, name: &[u8], bytes: &[u8]) {
+        let (mut waiting, size) = (self.waiting.lock(), name.len() + bytes.len() + NOTE_BYTES);
+        if waiting.bytes == 0 {
+            self.wake.notify_one();
+        }
+        if waiting.bytes + size > BYTES_MAX {
+            waiting.dropped += 1;
+        } else {
+            waiting.bytes += size;
+            waiting.notes.push((Bytes::copy_from_slice(name), Bytes::copy_from_slice(bytes)));
+        }
+    }
+
+    /// Takes all notes.
+    pub fn take(&self) -> Taken {
+        std::mem::take(&mut self.waiting.lock())
+    }
+
+    /// Returns when there may be new notes.
+    pub async fn wait(&self) {
+        self.wake.notified().await;
+    }
+}

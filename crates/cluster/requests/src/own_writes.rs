@@ -1,0 +1,142 @@
+//! The writes that a node makes itself, in a bucket of any service: it clears keys that have ended, and restores lost values.
+//!
+//! They never run on another node, so this node must have a copy.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use slipring_model::{BucketId, Error, ErrorKind, Position, Quorum, record_name};
+use slipring_service::{Access, Cells, Context, Footprint, Kind, Rules, Service};
+use tokio::sync::oneshot;
+
+use crate::call::{Call, CallOptions, Pending};
+use crate::operation::together::Together;
+use crate::operation::{Client, Operation, Typed};
+use crate::requests::Requests;
+use crate::target::Target;
+
+struct OwnWrites;
+
+#[derive(Clone, Default, Serialize, Deserialize)]
+struct OwnWrite {
+    /// Those of the bucket's service.
+    #[serde(skip)]
+    rules: Option<&'static dyn Rules>,
+    /// Whether the service is `kv`, which reads no losers.
+    is_kv: bool,
+    /// Without one, the write clears the key if it has no value.
+    restored: Option<Restored>,
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+struct Restored {
+    subkey: Option<Bytes>,
+    value: Bytes,
+    expires_at: Option<u64>,
+    /// The kind that the key must have.
+    kind: u8,
+}
+
+/// A value that a restored one has replaced.
+#[derive(Clone, Serialize, Deserialize)]
+pub struct Replaced {
+    /// Its bytes.
+    pub value: Bytes,
+    /// The Unix millisecond of its expiry.
+    pub expires_at: Option<u64>,
+}
+
+static OWN_WRITES: OwnWrites = OwnWrites;
+
+impl Service for OwnWrites {
+    type Request = OwnWrite;
+    /// An error if the key has another kind.
+    type Response = Result<Option<Replaced>, ()>;
+
+    const NAME: &'static str = "clearing";
+
+    fn access(&self, _: &OwnWrite) -> Access {
+        Access::ReadModifyWrite
+    }
+
+    fn footprint(&self, write: &OwnWrite) -> Footprint {
+        let subkey = write.restored.as_ref().and_then(|restored| restored.subkey.clone());
+        subkey.map_or(Footprint::Header, |subkey| Footprint::Subkeys(vec![subkey]))
+    }
+
+    fn execute(&self, context: &Context, write: OwnWrite, cells: &mut Cells<'_>) -> Self::Response {
+        write.rules.into_iter().for_each(|rules| cells.follow(rules));
+        let Some(Restored { subkey, value, expires_at, kind }) = write.restored else {
+            let has_only_losers = write.is_kv && !context.keeps_siblings && cells.has_only_losers();
+            if cells.value().is_none() && (cells.siblings().next().is_none() || has_only_losers) {
+                cells.end();
+            }
+            return Ok(None);
+        };
+        if cells.kind() as u8 != kind {
+            return Err(());
+        }
+        let replaced = subkey.as_ref().map_or_else(|| cells.value(), |subkey| cells.at(subkey));
+        let replaced =
+            replaced.map(|old| Replaced { value: old.bytes.into_owned().into(), expires_at: old.expires_at });
+        match subkey {
+            Some(subkey) => cells.put_at(subkey, value, expires_at),
+            None => cells.put(value, expires_at),
+        }
+        Ok(replaced)
+    }
+}
+
+/// Clears a key if a quorum has no value of it. `name` is that of its header.
+///
+/// # Errors
+/// As any write.
+pub async fn clear_ended(requests: &Arc<Requests>, bucket: BucketId, name: Bytes) -> Result<(), Error> {
+    start(requests, (bucket, name), None)?.await.map(drop)
+}
+
+/// Writes a value to the record with this name. Returns the value that it has replaced.
+///
+/// # Errors
+/// `Conflict` if the key has become another type, and those of any write.
+pub async fn restore(
+    requests: &Arc<Requests>,
+    (bucket, name): (BucketId, &Bytes),
+    value: Bytes,
+    expires_at: Option<u64>,
+) -> Result<Option<Replaced>, Error> {
+    let (header, subkey) = record_name::split(name);
+    let is_kv = requests.local.view().bucket(bucket).is_some_and(|known| known.bucket.policy.service == "kv");
+    // The subkey of a member begins with the kind of its collection.
+    let kind = subkey.filter(|_| is_kv).and_then(<[u8]>::first).copied().unwrap_or(Kind::String as u8);
+    let restored = Restored { subkey: subkey.map(Bytes::copy_from_slice), value, expires_at, kind };
+    let message = "the key is gone or has another type now; nothing was done: write the value with a client";
+    let replaced = start(requests, (bucket, Bytes::copy_from_slice(header)), Some(restored))?.await?;
+    replaced.map_err(|()| Error::new(ErrorKind::Conflict, message))
+}
+
+fn start(
+    requests: &Arc<Requests>,
+    (bucket, name): (BucketId, Bytes),
+    restored: Option<Restored>,
+) -> Result<Call<<OwnWrites as Service>::Response>, Error> {
+    requests.local.peering.check_may_serve()?;
+    let view = requests.local.view();
+    let target = Target::of(&view, bucket, Position::of(&name))?;
+    // One of these replicas has each acknowledged write, even if the bucket asks fewer for a read.
+    let Quorum { n, r, w } = target.place.quorum;
+    let read_acks = r.max(n + 1 - w.min(n));
+    let service = &target.bucket.bucket.policy.service;
+    let rules = requests.rules(service).ok();
+    let write = OwnWrite { rules, is_kv: rules.is_some() && service == "kv", restored };
+    let ((client, answer), footprint) = (oneshot::channel(), OWN_WRITES.footprint(&write));
+    let mut operation: Box<dyn Operation> =
+        Box::new(Typed::new(&OWN_WRITES, (name, write), Client::Here(client), None));
+    if !matches!(footprint, Footprint::Header) {
+        operation = Box::new(Together::new(vec![operation], false, None));
+    }
+    let options = CallOptions { read_acks: Some(read_acks), stays_here: true, ..CallOptions::default() };
+    requests.coordinate(target, requests.work(target, operation, options, requests.local.now()));
+    Ok(Call::Pending(Pending::new(answer)))
+}

@@ -1,7 +1,7 @@
 //! A Redis client that waits for its answers, to prepare servers and to measure applications.
 
 use std::io::{BufRead, BufReader, Read, Write};
-use std::net::TcpStream;
+use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 
 use anyhow::{Result, bail};
 
@@ -25,7 +25,11 @@ pub(crate) fn add(batch: &mut Vec<u8>, arguments: &[&str]) {
 
 impl Client {
     pub(crate) fn connect(port: u16) -> Result<Self> {
-        let stream = TcpStream::connect(("127.0.0.1", port))?;
+        Self::connect_to((Ipv4Addr::LOCALHOST, port).into())
+    }
+
+    pub(crate) fn connect_to(address: SocketAddr) -> Result<Self> {
+        let stream = TcpStream::connect(address)?;
         stream.set_nodelay(true)?;
         Ok(Self { stream: BufReader::with_capacity(64 * 1024, stream), text: Vec::new() })
     }

@@ -3,7 +3,7 @@
 //! Nodes end with this process, however it ends: they watch their standard input, which this process holds
 //! open.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
@@ -46,6 +46,11 @@ pub(crate) fn run(nodes: usize) -> Result<()> {
     Ok(())
 }
 
+/// The data directory of a node.
+pub(crate) fn data(folder: &Path, index: usize) -> PathBuf {
+    folder.join(format!("data-{index}"))
+}
+
 /// Starts one node with its files in `folder`. `program` is the binary, perhaps after a program that runs it. Returns
 /// the node's process and its addresses.
 pub(crate) fn start(
@@ -62,7 +67,7 @@ pub(crate) fn start(
     let mut command = Command::new(program);
     command.args(arguments);
     command.args(["start", "--redis-port", "0", "--http-port", "0", "--peer-port", "0", "--exit-with-stdin"]);
-    command.arg("--data").arg(folder.join(format!("data-{index}"))).arg("--ready-file").arg(&ready);
+    command.arg("--data").arg(data(folder, index)).arg("--ready-file").arg(&ready);
     command.args(flags);
     let child = command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(log).spawn();
     let mut child = child.context("the node cannot be started")?;

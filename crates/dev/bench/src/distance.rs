@@ -1,56 +1,93 @@
 //! Distance on one machine: a proxy before a node's port for peers, which delays the bytes to and from other clusters.
+//! It also counts all bytes.
 
 use std::io::{Read, Write};
 use std::net::{IpAddr, Shutdown, SocketAddr, TcpListener, TcpStream, UdpSocket};
-use std::sync::{Arc, OnceLock, mpsc};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, mpsc};
 use std::thread::{sleep, spawn};
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
+use parking_lot::Mutex;
 
 const PIECE_BYTES: usize = 64 * 1024;
 
 /// A proxy. It listens until the process ends.
 pub(crate) struct Proxy {
     pub(crate) address: SocketAddr,
-    target: Arc<OnceLock<SocketAddr>>,
+    target: Arc<Mutex<Option<SocketAddr>>>,
+    carried: Arc<AtomicU64>,
+}
+
+/// The reading side of a connection, which counts its bytes.
+struct Counted {
+    stream: TcpStream,
+    carried: Arc<AtomicU64>,
 }
 
 impl Proxy {
     /// Listens on a free port of `host`. Connections from any other host get this round trip.
     pub(crate) fn start(host: IpAddr, round_trip: Duration) -> Result<Self> {
         let listener = TcpListener::bind((host, 0))?;
-        let (address, target) = (listener.local_addr()?, Arc::<OnceLock<SocketAddr>>::default());
+        let (address, target) = (listener.local_addr()?, Arc::new(Mutex::new(None)));
+        let carried = Arc::<AtomicU64>::default();
         // Gossip ends here, and must not reach another program. Nodes then probe each other over their connections.
-        let (datagrams, known) = (UdpSocket::bind(address)?, Arc::clone(&target));
+        let (datagrams, known, counter) =
+            (UdpSocket::bind(address)?, Arc::clone(&target), Arc::clone(&carried));
         spawn(move || {
             while let Ok((caller, from)) = listener.accept() {
                 let delay = if from.ip() == host { Duration::ZERO } else { round_trip / 2 };
+                let target = *known.lock();
                 // A caller that finds no node tries again.
-                let _ = known.get().map(|target| join(caller, *target, delay));
+                let _ = target.map(|target| join(caller, target, delay, &counter));
             }
             drop(datagrams);
         });
-        Ok(Self { address, target })
+        Ok(Self { address, target, carried })
     }
 
     /// Names the address at which the node listens. Until then, the proxy closes each connection.
     pub(crate) fn pass_to(&self, target: SocketAddr) {
-        self.target.get_or_init(|| target);
+        *self.target.lock() = Some(target);
+    }
+
+    /// Closes each new connection, until the node has an address again.
+    pub(crate) fn refuse(&self) {
+        *self.target.lock() = None;
+    }
+
+    /// The bytes of all connections so far, in both directions, without the headers of TCP and IP.
+    pub(crate) fn carried_bytes(&self) -> u64 {
+        self.carried.load(Ordering::Relaxed)
     }
 }
 
-fn join(caller: TcpStream, target: SocketAddr, delay: Duration) -> std::io::Result<()> {
+impl Read for Counted {
+    fn read(&mut self, buffer: &mut [u8]) -> std::io::Result<usize> {
+        let read = self.stream.read(buffer)?;
+        self.carried.fetch_add(read as u64, Ordering::Relaxed);
+        Ok(read)
+    }
+}
+
+fn join(
+    caller: TcpStream,
+    target: SocketAddr,
+    delay: Duration,
+    carried: &Arc<AtomicU64>,
+) -> std::io::Result<()> {
     let node = TcpStream::connect(target)?;
     for (source, sink) in [(caller.try_clone()?, node.try_clone()?), (node, caller)] {
         sink.set_nodelay(true)?;
+        let source = Counted { stream: source, carried: Arc::clone(carried) };
         spawn(move || carry(source, sink, delay));
     }
     Ok(())
 }
 
 /// Carries one direction of a connection to its end. A delay does not limit the rate.
-fn carry(mut source: TcpStream, mut sink: TcpStream, delay: Duration) -> std::io::Result<()> {
+fn carry(mut source: Counted, mut sink: TcpStream, delay: Duration) -> std::io::Result<()> {
     if delay.is_zero() {
         let copied = std::io::copy(&mut source, &mut sink);
         return sink.shutdown(Shutdown::Write).and(copied.map(drop));
@@ -85,5 +122,6 @@ mod tests {
         caller.write_all(b"ping").and_then(|()| caller.read_exact(&mut answer)).unwrap();
         assert_eq!(&answer, b"ping");
         assert!(began.elapsed() >= round_trip);
+        assert_eq!(proxy.carried_bytes(), 8);
     }
 }

@@ -6,6 +6,7 @@ mod client;
 mod cluster;
 mod compare;
 mod comparison;
+mod convergence;
 mod distance;
 mod document;
 mod goals;
@@ -24,6 +25,7 @@ mod plot;
 mod processes;
 mod protobuf;
 mod protocol;
+mod regions;
 mod report;
 mod sample;
 mod scale;
@@ -47,6 +49,8 @@ enum Task {
     Bench(compare::Options),
     /// Compare the share of reads that a full cache answers with that of Redis, on recent and on frequent keys.
     BenchCache(hit_rates::Options),
+    /// Measure the purge of deleted keys, the repair of differing keys, their cost for a write, and the lag between regions.
+    BenchConvergence(convergence::Options),
     /// Count the server's instructions per request, and compare them with docs/develop/instructions.md. Other work on the machine
     /// matters little. Installs valgrind if it is missing.
     BenchInstructions(instructions::Options),
@@ -81,6 +85,7 @@ fn main() -> Result<()> {
     match Task::parse() {
         Task::Bench(options) => compare::run(&options),
         Task::BenchCache(options) => hit_rates::run(&options),
+        Task::BenchConvergence(options) => convergence::run(&options),
         Task::BenchInstructions(options) => instructions::run(&options),
         Task::BenchMoving(options) => moving::run(&options),
         Task::BenchNames(options) => names::run(&options),

@@ -9,7 +9,7 @@ use clap::Args;
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::load::{CONNECTIONS, Clients, Endpoint, Length, Load};
-use crate::nodes::{Node, http, is_settled, start, start_cluster, wait_until_over};
+use crate::nodes::{Node, is_settled, metric, start, start_cluster, wait_until_over};
 use crate::peer::wait_until;
 use crate::processes::Processes;
 use crate::protocol::{Operation, Protocol};
@@ -148,17 +148,6 @@ fn compare(
         println!("{name}: {idle} and {busy}, ratio {:.2}", busy.median / idle.median);
     }
     Ok(())
-}
-
-/// The sum of one metric over all nodes.
-fn metric(nodes: &[Node], name: &str) -> Result<f64> {
-    let mut sum = 0.0;
-    for node in nodes {
-        let text = http(node, "/metrics")?;
-        let line = text.lines().find_map(|line| line.strip_prefix(name)?.trim().parse::<f64>().ok());
-        sum += line.with_context(|| format!("no {name} among the metrics"))?;
-    }
-    Ok(sum)
 }
 
 fn drain(program: &[String], nodes: &[Node], node: &str) -> Result<()> {

@@ -1,31 +1,28 @@
 //! Unique names over three clusters with a distance between them. Each request takes a name that no other one wants.
 
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::Result;
 use clap::Args;
 use indicatif::{ProgressBar, ProgressStyle};
-use serde_json::Value;
 use xtask::shell::output;
 
 use crate::binary::binary;
 use crate::comparison::{Comparison, Round};
-use crate::distance::Proxy;
 use crate::document::Section;
 use crate::load::{Clients, Endpoint, Length, Load};
-use crate::nodes::{self, Node};
+use crate::nodes;
 use crate::peer::{Peer, Server, wait_until};
 use crate::processes::Processes;
 use crate::protocol::{Operation, Protocol};
+use crate::regions::start_federation;
 
 const SECTION: Section = Section {
     document: "docs/reference/benchmarks.md",
     begin: "<!-- written by cargo xtask bench-names --write -->\n",
 };
-const CLUSTERS: u8 = 3;
-const ROUND_TRIP: Duration = Duration::from_millis(50);
 /// The connections of each load: one for each node of a cluster, one for each node of the larger federation, and many.
 const CLIENTS: [usize; 3] = [3, 9, 900];
 
@@ -86,38 +83,6 @@ fn take_names(server: &mut Server<'_>, time: Duration) -> Result<Round> {
     Ok(Round { samples: CLIENTS.iter().map(sample).collect::<Result<_>>()?, figures: Vec::new() })
 }
 
-impl Federation {
-    /// Starts a cluster on a loopback address of its own, by which the proxies know its nodes.
-    fn start_cluster(&self, number: u8, folder: &Path, processes: &mut Processes) -> Result<Vec<Node>> {
-        let (host, mut nodes) = (Ipv4Addr::new(127, 0, 0, 10 + number), Vec::<Node>::new());
-        for index in 0..self.nodes_each {
-            let proxy = Proxy::start(host.into(), ROUND_TRIP)?;
-            let (bind, advertised) = (host.to_string(), proxy.address.to_string());
-            let mut flags = vec!["--bind", &bind, "--advertise", &advertised];
-            flags.extend(nodes.first().into_iter().flat_map(|seed| ["--join", &seed.peer]));
-            let (program, index) = (std::slice::from_ref(&self.binary), usize::from(number) * 10 + index);
-            let node = nodes::start_with(program, folder, index, &flags, processes)?;
-            proxy.pass_to((host, nodes::port(&node.peer_listens)?).into());
-            nodes.push(node);
-        }
-        nodes::wait_until_settled(&nodes).map(|()| nodes)
-    }
-
-    fn command(&self, cluster: &[Node], arguments: &[&str]) -> Result<String> {
-        let url = format!("http://{}", cluster.first().context("a cluster has a node")?.http);
-        output(&self.binary, &[&["federation"], arguments, &["--node", &url]].concat())
-    }
-}
-
-/// Whether a node has links to so many clusters, and no change is under way.
-fn is_linked(node: &Node, clusters: usize) -> Result<bool> {
-    let status: Value = serde_json::from_str(&nodes::http(node, "/v1/federation")?)?;
-    let is_set = |value: &Value, field| value.get(field) == Some(&Value::Bool(true));
-    let all = status.get("clusters").and_then(Value::as_array).into_iter().flatten();
-    let linked = all.filter(|cluster| is_set(cluster, "is_connected")).count();
-    Ok(linked == clusters && !is_set(&status, "is_changing") && !is_set(&status, "is_submitting"))
-}
-
 impl Peer for Federation {
     fn name(&self) -> &'static str {
         self.name
@@ -128,16 +93,8 @@ impl Peer for Federation {
     }
 
     fn start(&self, folder: &Path, processes: &mut Processes) -> Result<Endpoint> {
-        let mut clusters = Vec::<Vec<Node>>::new();
-        for number in 0..CLUSTERS {
-            clusters.push(self.start_cluster(number, folder, processes)?);
-            if let [first, .., last] = clusters.as_slice() {
-                self.command(last, &["join", self.command(first, &["invite"])?.trim()])?;
-                let mut all = clusters.iter().flatten();
-                all.try_for_each(|node| wait_until(|| is_linked(node, clusters.len())))?;
-            }
-        }
-        let all = || clusters.iter().flatten();
+        let regions = start_federation(&self.binary, folder, self.nodes_each, processes)?;
+        let all = || regions.iter().flat_map(|region| &region.nodes);
         all().try_for_each(|node| wait_until(|| nodes::has_all_voters(node, "names", 1, self.nodes_each)))?;
         let addresses: Vec<SocketAddr> = all().map(|node| node.http.parse()).collect::<Result<_, _>>()?;
         let (hosts, ports) = addresses.iter().map(|address| (address.ip(), address.port())).unzip();

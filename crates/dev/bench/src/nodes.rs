@@ -1,6 +1,7 @@
 //! The nodes of a measured cluster of Slipring.
 
-use std::path::Path;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
@@ -14,7 +15,7 @@ const INTERVAL: Duration = Duration::from_millis(100);
 /// The time limit of a move.
 const PATIENCE: Duration = Duration::from_secs(900);
 
-/// The addresses of a running node.
+/// The addresses and the directory of a running node.
 pub(crate) struct Node {
     pub(crate) redis_port: u16,
     pub(crate) redis_cluster_port: u16,
@@ -22,6 +23,14 @@ pub(crate) struct Node {
     pub(crate) peer: String,
     /// Differs from `peer` behind a proxy.
     pub(crate) peer_listens: String,
+    /// The data directory.
+    pub(crate) data: PathBuf,
+}
+
+impl Node {
+    pub(crate) fn redis_address(&self) -> Result<SocketAddr> {
+        Ok((self.http.parse::<SocketAddr>()?.ip(), self.redis_port).into())
+    }
 }
 
 /// Starts `count` nodes of one cluster, and waits until each has its data.
@@ -31,9 +40,22 @@ pub(crate) fn start_cluster(
     count: usize,
     processes: &mut Processes,
 ) -> Result<Vec<Node>> {
-    let mut nodes = Vec::new();
+    start_cluster_with(program, folder, count, &[], processes)
+}
+
+/// As [`start_cluster`], with the same flags for each node.
+pub(crate) fn start_cluster_with(
+    program: &[String],
+    folder: &Path,
+    count: usize,
+    flags: &[&str],
+    processes: &mut Processes,
+) -> Result<Vec<Node>> {
+    let mut nodes = Vec::<Node>::new();
     for index in 1..=count {
-        nodes.push(start(program, folder, index, nodes.first(), processes)?);
+        let join = nodes.first().into_iter().flat_map(|seed| ["--join", &seed.peer]);
+        let flags: Vec<&str> = join.chain(flags.iter().copied()).collect();
+        nodes.push(start_with(program, folder, index, &flags, processes)?);
     }
     if count > 1 {
         wait_until_settled(&nodes)?;
@@ -69,6 +91,7 @@ pub(crate) fn start_with(
         http: text("http")?,
         peer: text("peer")?,
         peer_listens: text("peer_listens").or_else(|_| text("peer"))?,
+        data: cluster::data(folder, index),
     })
 }
 
@@ -119,6 +142,23 @@ pub(crate) fn has_all_voters(node: &Node, name: &str, shards: u8, voters: usize)
     };
     let own = list(&status, "buckets").filter(|bucket| bucket.get("name").is_some_and(|own| own == name));
     Ok(own.flat_map(|bucket| list(bucket, "shards")).filter(is_ready).count() == usize::from(shards))
+}
+
+/// The status of each bucket that a node knows.
+pub(crate) fn buckets(node: &Node) -> Result<Vec<Value>> {
+    let status: Value = serde_json::from_str(&http(node, "/v1/cluster")?)?;
+    status.get("buckets").and_then(Value::as_array).cloned().context("the status has no buckets")
+}
+
+/// The sum of one metric over some nodes.
+pub(crate) fn metric<'n>(nodes: impl IntoIterator<Item = &'n Node>, name: &str) -> Result<f64> {
+    let mut sum = 0.0;
+    for node in nodes {
+        let text = http(node, "/metrics")?;
+        let line = text.lines().find_map(|line| line.strip_prefix(name)?.trim().parse::<f64>().ok());
+        sum += line.with_context(|| format!("no {name} among the metrics"))?;
+    }
+    Ok(sum)
 }
 
 pub(crate) fn http(node: &Node, path: &str) -> Result<String> {

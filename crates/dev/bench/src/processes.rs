@@ -49,6 +49,11 @@ impl Processes {
         self.0.iter_mut().try_for_each(|child| Ok(child.wait().map(drop)?))
     }
 
+    /// Closes the input of the last node, and waits until it has stopped. The other processes run on.
+    pub(crate) fn stop_last(&mut self) -> Result<()> {
+        Ok(self.0.pop().context("no process runs")?.wait().map(drop)?)
+    }
+
     /// Kills all processes, as `kill -9` does.
     pub(crate) fn kill(&mut self) {
         for mut child in self.0.drain(..) {
@@ -164,7 +169,8 @@ fn time_of_children(process: u32) -> u64 {
     time
 }
 
-fn resident_bytes(process: u32) -> Result<f64> {
+/// The memory that one process uses.
+pub(crate) fn resident_bytes(process: u32) -> Result<f64> {
     let status = std::fs::read_to_string(format!("/proc/{process}/status"))?;
     let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"));
     let kilobytes: f64 =

@@ -116,6 +116,8 @@ enum Task {
     Bench(Passed),
     /// Compare the share of reads that a full cache answers with that of Redis.
     BenchCache(Passed),
+    /// Measure the purge of deleted keys, the repair of differing keys, their cost for a write, and the lag between regions.
+    BenchConvergence(Passed),
     /// Count the server's instructions per request, and compare them with docs/develop/instructions.md.
     BenchInstructions(Passed),
     /// Add a fourth node to three that hold many keys. Measures the move and its effect on clients.
@@ -160,6 +162,7 @@ fn main() -> ExitCode {
         Task::Histories(passed) => with_test_binary(|binary| histories::run(binary, &passed.arguments)),
         Task::Bench(passed) => bench("bench", &passed),
         Task::BenchCache(passed) => bench("bench-cache", &passed),
+        Task::BenchConvergence(passed) => bench("bench-convergence", &passed),
         Task::BenchInstructions(passed) => bench("bench-instructions", &passed),
         Task::BenchMoving(passed) => bench("bench-moving", &passed),
         Task::BenchNames(passed) => bench("bench-names", &passed),

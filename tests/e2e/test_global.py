@@ -437,3 +437,33 @@ def test_region_without_room_catches_up_when_it_has_some():
         wait_until("r1 has all keys", lambda: full.exists(*values) == len(values))
         assert all(full.get(key) == value for key, value in values.items())
         wait_until("no lag is left", lambda: lag(a, b)["lag_seconds"] == 0 and not lag(a, b)["problem"])
+
+
+def test_concurrent_values_that_fit_no_message_converge():
+    with regions(1, 1, prepare=prepare) as members:
+        clients, values = spread(members, BUCKET), [random.Random(seed).randbytes(13 * MIB) for seed in (1, 2)]
+        with cut_off(members[1], members):
+            assert all(each.set("large", value) for each, value in zip(clients, values, strict=True))
+        wait_until("both have the later one", lambda: all(each.get("large") == values[1] for each in clients))
+        for one, other in (members, members[::-1]):
+            wait_until("no lag is left", lambda one=one, other=other: lag(one, other)["lag_seconds"] == 0)
+        copies = [explain(member.node, "large", BUCKET)["replicas"][0] for member in members]
+        assert copies[0]["versions"] == copies[1]["versions"] and len(copies[0]["versions"]) == 2
+
+
+def test_cluster_loses_no_write_by_leaving_and_joining_again():
+    with regions(1, 1, 1, prepare=prepare) as members:
+        (a, _, c), (near, _, far) = members, spread(members, BUCKET)
+        with cut_off(c, members):
+            assert far.set("unsent", "v")
+            wait_until("both are blocked", lambda: all(lag(c, other)["problem"] for other in members[:2]))
+            assert "no other cluster has all writes" in slipring("federation", "leave", node=c.node, check=False).stderr
+        wait_until("it leaves", lambda: slipring("federation", "leave", node=c.node, check=False).returncode == 0)
+        wait_for_scans([near], {"unsent": b"v"})
+        slipring("bucket", "delete", BUCKET, node=a.node)
+        wait_until("both have deleted it", lambda: BUCKET not in slipring("bucket", "list", node=members[1].node).stdout)
+        assert far.set("alone", "v")
+        slipring("federation", "join", a.invite(), node=c.node)
+        wait_until("it is reported", lambda: "was deleted here" in slipring("federation", "status", node=a.node).stdout)
+        assert scan(far) == {"unsent": b"v", "alone": b"v"}
+        assert BUCKET not in slipring("bucket", "list", node=a.node).stdout

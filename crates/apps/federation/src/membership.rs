@@ -27,7 +27,7 @@ impl Federation {
     /// With `force` it stands alone at once, without the agreement of the others. They must then stay stopped, or remove it.
     ///
     /// # Errors
-    /// `Conflict`: the cluster stands alone already. `Unavailable`: too few clusters answer.
+    /// `Conflict`: the cluster stands alone already, or only it has some writes of a global bucket. `Unavailable`: too few clusters answer.
     pub async fn leave(self: &Arc<Self>, force: bool) -> Result<(), Error> {
         check_operator(if force { "leave the federation by force" } else { "leave the federation" })?;
         let leaving = self.detach(async move |federation| {
@@ -39,6 +39,7 @@ impl Federation {
             if force || !has_others || state.place.standing != Standing::Voting {
                 return federation.stand_alone(&state).await;
             }
+            federation.check_handed_over().await?;
             federation.store.update_as(seat, |state| state.place.is_leaving = true).await?;
             let changed = federation.change(|_| Ok(BTreeSet::from([seat.member])), None).await;
             if changed.as_ref().is_err_and(|error| error.kind != ErrorKind::OutcomeUnknown) {

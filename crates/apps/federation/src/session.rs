@@ -69,7 +69,7 @@ impl Session {
             Question::Ask { logged, asks } => self.vote(logged, asks).await,
             Question::Global(question) => {
                 self.check(0).await?;
-                Ok(Answer::Global(store.node.answer_cluster(&question).await))
+                Ok(Answer::Global(store.node.answer_cluster(&question).await?))
             }
             Question::List { from } => {
                 let (state, _) = self.check(0).await?;

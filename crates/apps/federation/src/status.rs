@@ -4,13 +4,16 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use serde::Serialize;
-use slipring_model::{ClusterId, Error};
+use slipring_model::{ClusterId, Error, ErrorKind};
 use slipring_names::Member;
 use slipring_node::accounts::{Right, check};
 
 use crate::federation::Federation;
 use crate::roster::{Profile, RemoteNode};
 use crate::state::{Standing, State};
+
+/// A smaller lag is that of writes which are on their way.
+const CURRENT_SECONDS: f64 = 2.0;
 
 /// The federation as one node sees it.
 #[derive(Clone, Debug, PartialEq, Serialize)]
@@ -114,6 +117,23 @@ impl Federation {
     pub fn clusters(&self) -> Result<Vec<ClusterStatus>, Error> {
         check(Right::Observe, None, &[], &[])?;
         Ok(self.describe(self.store.copy()).clusters)
+    }
+
+    /// Checks that another cluster has the writes of each global bucket, except for those of the last moments.
+    pub(crate) async fn check_handed_over(&self) -> Result<(), Error> {
+        let lags = self.lags().await;
+        let is_current = |lag: &Lag| lag.problem.is_none() && lag.lag_seconds < CURRENT_SECONDS;
+        let is_own = |lag: &&Lag| {
+            self.node().layout().bucket_named(&lag.bucket).is_some_and(|(_, own)| own.policy.is_global())
+        };
+        let is_unsent =
+            |lag: &&Lag| !lags.iter().any(|other| other.bucket == lag.bucket && is_current(other));
+        let Some(Lag { bucket, .. }) = lags.iter().filter(is_own).find(is_unsent) else { return Ok(()) };
+        let message = format!(
+            "no other cluster has all writes to the global bucket \"{bucket}\"; nothing was changed: wait until `slipring \
+             federation status` shows no lag, or leave with --force"
+        );
+        Err(Error::new(ErrorKind::Conflict, message))
     }
 
     async fn lags(&self) -> Vec<Lag> {

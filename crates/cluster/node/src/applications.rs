@@ -112,8 +112,11 @@ impl Node {
     }
 
     /// Answers a question about global buckets. The caller must have checked that it comes from a member of the federation.
+    ///
+    /// # Errors
+    /// `Unavailable`: this node serves no copy.
     #[doc(hidden)]
-    pub async fn answer_cluster(&self, question: &[u8]) -> Bytes {
+    pub async fn answer_cluster(&self, question: &[u8]) -> Result<Bytes, Error> {
         self.running.repair.global().answer(&self.running.requests, question).await
     }
 

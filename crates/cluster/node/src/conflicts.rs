@@ -69,6 +69,7 @@ impl Node {
             ));
         }
         check(Right::List, bucket, &[], &[])?;
+        key.map_or(Ok(()), |key| check(Right::Read, bucket, &[(key, KeyUse::READS)], &[]))?;
         let header = key.map(|key| Bytes::copy_from_slice(&record_name::of_key(key)));
         let (mut all, silent) = self
             .ask_journals(ListConflicts { bucket, header, id: None, before: from, limit: limit as u32 })

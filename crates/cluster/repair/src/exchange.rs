@@ -220,12 +220,14 @@ impl Exchange {
         if place.mine.is_none() || is_closed || to > from.partition(view.bits).end(view.bits) {
             return Err(Error::unavailable("this node holds no such part of a partition"));
         }
-        let found = compare_with(bucket, from, to, entries)?;
+        let mut found = compare_with(bucket, from, to, entries)?;
         let mut missing = found.wanted;
         if bucket.bucket.has_forgotten() {
             // A cell that the peer sent now could arrive after the eviction of a newer one.
             self.invalidate(&Invalidate { bucket: bucket.bucket.id, keys: std::mem::take(&mut missing) })?;
         }
+        // Concurrent values may fit no message together. Between clusters, their holder sends them in parts.
+        found.cells.retain(|(_, cell)| cell.len() <= limits::TRANSACTION_BYTES_MAX);
         Ok(Differences { missing, cells: found.cells, next: found.next })
     }
 }

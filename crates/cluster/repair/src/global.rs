@@ -25,7 +25,7 @@ use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 use parking_lot::Mutex;
 use prometheus_client::registry::Registry;
-use slipring_model::Error;
+use slipring_model::{Error, Moment};
 use slipring_replica::{BucketView, View};
 use slipring_requests::{LocalNode, Requests};
 use slipring_wire::OwnLag;
@@ -39,6 +39,8 @@ use neighbour::Neighbour;
 
 /// The interval between two looks at the members, and at the buckets of each.
 const INTERVAL: Duration = Duration::from_secs(1);
+/// The time after its start in which a node drops no expired value of a global bucket, unless it knows the clocks of all clusters.
+const CLOCKS_PATIENCE: Duration = Duration::from_secs(60);
 
 /// The way to the other clusters, which the federation provides.
 pub trait OtherClusters: Send + Sync {
@@ -110,6 +112,11 @@ impl Global {
 
     /// The milliseconds by which the slowest clocks of another cluster are behind.
     pub(crate) fn clock_lead_ms(&self) -> u64 {
+        let has_heard_all =
+            || self.members().is_ok_and(|members| members.others.keys().all(|other| self.has_heard(*other)));
+        if self.local.now().since(Moment(0)) < CLOCKS_PATIENCE && !has_heard_all() {
+            return u64::MAX;
+        }
         let leads = self.neighbours().into_iter().map(|neighbour| neighbour.clock_ahead_ms());
         leads.max().unwrap_or(0).try_into().unwrap_or(0)
     }
@@ -132,7 +139,7 @@ impl Global {
     async fn follow_members(&self, requests: &Requests, interval: Duration) {
         let (mut workers, mut seat) = (FuturesUnordered::new(), None);
         loop {
-            let members = self.clusters().ok().and_then(|clusters| clusters.members());
+            let members = self.members().ok();
             let is_same = |member: &u32| {
                 members.as_ref().is_some_and(|now| Some(now.seat) == seat && now.others.contains_key(member))
             };
@@ -143,6 +150,7 @@ impl Global {
             if let Some(members) = members {
                 // Before the first look, notes of an earlier start may have been lost.
                 let is_first = seat.replace(members.seat).is_none();
+                self.note_seat(&members);
                 for (member, title) in members.others {
                     let mut neighbours = self.neighbours.lock();
                     let neighbour = neighbours.entry(member).or_insert_with(|| {
@@ -153,7 +161,6 @@ impl Global {
                     });
                     *neighbour.title.lock() = title;
                 }
-                self.note_seat(members.seat);
             }
             let working = async {
                 while workers.next().await.is_some() {}
@@ -196,6 +203,10 @@ impl Global {
         let clusters = self.clusters.get().and_then(Weak::upgrade);
         clusters
             .ok_or_else(|| Error::unavailable("this node has stopped, or has no federation in its program"))
+    }
+
+    fn members(&self) -> Result<Membership, Error> {
+        self.clusters()?.members().ok_or_else(|| Error::unavailable("this node does not know the members"))
     }
 
     fn neighbours(&self) -> Vec<Arc<Neighbour>> {

@@ -29,7 +29,7 @@ use log::Log;
 
 /// The interval between two looks for new conflicts.
 const INTERVAL: Duration = Duration::from_millis(200);
-/// The most deleted keys that wait to get rid of their losers. The next start finds the others.
+/// The most deleted keys that wait to get rid of their losers. The scrub finds the others.
 const ENDINGS_MAX: usize = 10_000;
 const ENDINGS_AT_ONCE: usize = 16;
 /// The most values in one answer, and the bytes of each that a list shows.
@@ -109,7 +109,9 @@ impl Journal {
                 let keep = |(name, record): &(Bytes, Bytes)| {
                     let (lost, has_ended) = judge(bucket.id, name, record, rules, now_ms);
                     // Another service may still read the losers.
-                    let has_ended = has_ended && bucket.policy.service == "kv";
+                    let has_ended = has_ended
+                        && bucket.policy.service == "kv"
+                        && is_first_up(&self.local, view, bucket.id, name);
                     endings.extend(
                         (has_ended && endings.len() < ENDINGS_MAX).then(|| (bucket.id, name.clone())),
                     );

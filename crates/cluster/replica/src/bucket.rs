@@ -371,6 +371,13 @@ impl Bucket {
                 }
                 (visited, last) = (visited + 1, Some(position));
                 if let Some(cell) = self.decode(position, name, record).filter(|cell| !cell.is_under(swept)) {
+                    // The note of a deleted key that must get rid of its losers may have been lost.
+                    if let Some((conflicts, record)) = self.conflicts.as_ref().zip(record)
+                        && cell.has_only_losers(None)
+                        && self.policy.service == "kv"
+                    {
+                        conflicts.add(name, record);
+                    }
                     if record_name::is_cell(name) {
                         cells.push(Found::of(position, name, &cell));
                     }

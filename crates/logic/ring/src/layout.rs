@@ -32,7 +32,7 @@ use slipring_model::{
 
 pub use change::{Change, Changes, Exposure, NodeChange, Plan, PlannedMove};
 pub use command::{Applied, Command, Keeper, Refused};
-pub use global::{GlobalChange, Kinship, Lineage};
+pub use global::{GlobalChange, Kinship, Lineage, Seat};
 pub use history::{Author, Record};
 pub use losses::giving_up;
 pub use node::{Addresses, NodeEntry, NodeState, Role, is_older, start_statement};

@@ -10,7 +10,7 @@ mod succession;
 pub use layout::{
     Addresses, Applied, Author, BucketEntry, Change, Changes, Command, Exposure, GlobalChange, Holders,
     Keeper, Kinship, Layout, Lineage, Move, MoveId, NodeChange, NodeEntry, NodeLoad, NodeState, NotOneMember,
-    PURGE_LEVEL, Plan, PlannedMove, Record, Refused, Replica, Role, Round, SealedAuthority, Spread,
+    PURGE_LEVEL, Plan, PlannedMove, Record, Refused, Replica, Role, Round, SealedAuthority, Seat, Spread,
     TRUST_LEVEL, TableId, TokenEntry, Trust, TrustChange, giving_up, is_older, is_purged, start_statement,
 };
 pub use objections::{may_cost_writes, objection, objection_to_force};

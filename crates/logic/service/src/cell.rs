@@ -103,6 +103,25 @@ impl<'a> Cell<'a> {
         Self { siblings, context }
     }
 
+    /// One cell for each actor with a sibling, which knows nothing of the other such actors. Their merge is this cell.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn parts(&self) -> Vec<Self> {
+        let mut actors: Vec<_> = self.siblings.iter().map(|sibling| sibling.dot.actor).collect();
+        actors.dedup();
+        let part = |actor| {
+            let mut part = self.clone();
+            part.siblings.retain(|sibling| sibling.dot.actor == actor);
+            let others = || self.siblings.iter().filter(|sibling| sibling.dot.actor != actor);
+            let hides =
+                |entry: &Dot| others().any(|other| VersionVector::from_iter([*entry]).covers(other.dot));
+            let own = part.siblings.iter().map(|sibling| sibling.dot);
+            part.context = self.context.iter().filter(|entry| !hides(entry)).chain(own).collect();
+            part
+        };
+        actors.into_iter().map(part).collect()
+    }
+
     /// Whether this cell has seen all writes of `older`, and has only newer ones. A merge of both is this cell then.
     #[must_use]
     #[inline]

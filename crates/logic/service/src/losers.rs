@@ -80,6 +80,8 @@ mod tests {
             let dot = Dot { actor: Actor { assignment, incarnation: 1 }, counter: 1 };
             cell.merge(Cell::default().changed(change, dot, Timestamp(assignment)))
         });
+        assert_eq!(cell.parts().into_iter().fold(Cell::default(), Cell::merge), cell);
+        assert_eq!(cell.parts().len(), changes.len());
         let lost: Vec<_> = cell.discarded(&Pluses).map(|(_, bytes)| String::from_utf8_lossy(bytes)).collect();
         (lost.join(" "), cell.has_only_losers(Some(&Pluses)))
     }

@@ -5,31 +5,28 @@
 use slipring_model::{BucketName, BucketPolicy, Error};
 use slipring_replica::{BucketView, View};
 use slipring_requests::Requests;
-use slipring_ring::{Applied, Command, GlobalChange, Kinship};
+use slipring_ring::{Applied, Command, GlobalChange, Kinship, Seat};
 use slipring_tasks::warn_limited;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::message::{Catalogue, Named, Offer, Question};
 use super::neighbour::{Heard, Neighbour};
-use super::{Global, INTERVAL, globals};
+use super::{Global, INTERVAL, Membership, globals};
 
 /// Smaller differences between the clocks of two clusters count as none, in milliseconds.
 const CLOCK_TOLERANCE_MS: u64 = 1_000;
 
 impl Global {
     /// The global buckets of this cluster, and those of the asker that it has deleted.
-    pub(super) fn catalogue(&self, theirs: Vec<Named>) -> Result<Catalogue, Error> {
-        let members = self
-            .clusters()?
-            .members()
-            .ok_or_else(|| Error::unavailable("it does not know the members yet"))?;
+    pub(super) fn catalogue(&self, asker: u32, theirs: Vec<Named>) -> Result<Catalogue, Error> {
+        let members = self.members()?;
         let view = self.local.view();
         let offer = |bucket: &BucketView| {
             let policy = serde_json::to_string(&view.layout.buckets().get(&bucket.bucket.id)?.policy).ok()?;
             Some(Offer { bucket: named(&view, bucket)?, policy, floors: bucket.places.first()?.floors })
         };
         let is_deleted =
-            |(name, lineage): &Named| view.layout.has_deleted_global(members.seat, name, *lineage);
+            |(name, lineage): &Named| view.layout.deleted_global(members.seat, name, *lineage) >= Some(asker);
         Ok(Catalogue {
             now_ms: self.local.peering.time.agreed_ms(),
             bits: view.bits,
@@ -63,8 +60,10 @@ impl Global {
     async fn learn(&self, neighbour: &Neighbour, requests: &Requests) -> Result<(), Error> {
         self.local.peering.check_may_serve()?;
         let (before, began) = (self.local.view(), Instant::now());
-        let question =
-            Question::Catalogue(globals(&before).filter_map(|bucket| named(&before, bucket)).collect());
+        let question = Question::Catalogue(
+            self.members()?.own,
+            globals(&before).filter_map(|bucket| named(&before, bucket)).collect(),
+        );
         let catalogue: Catalogue = neighbour.ask(self.clusters()?, &question).await?;
         let ahead_ms = self.local.peering.time.agreed_ms().wrapping_sub(catalogue.now_ms).cast_signed();
         let is_clear = ahead_ms.unsigned_abs() > CLOCK_TOLERANCE_MS + began.elapsed().as_millis() as u64;
@@ -76,7 +75,7 @@ impl Global {
         }
         let mut problems = Vec::new();
         for offer in &catalogue.buckets {
-            if let Err(error) = self.follow_offer(offer, (neighbour.seat, &before), requests).await {
+            if let Err(error) = self.follow_offer(offer, (neighbour, &before), requests).await {
                 let (bucket, cluster) = (&offer.bucket.0, neighbour.title.lock().clone());
                 warn_limited!(%bucket, cluster, %error, "a global bucket is not replicated");
                 problems.push((bucket.clone(), error.message.into_owned()));
@@ -110,14 +109,16 @@ impl Global {
     async fn follow_offer(
         &self,
         offer: &Offer,
-        (seat, before): (u64, &View),
+        (neighbour, before): (&Neighbour, &View),
         requests: &Requests,
     ) -> Result<(), Error> {
         let (Offer { bucket: (name, lineage), floors, .. }, view) = (offer, self.local.view());
         let policy: BucketPolicy = serde_json::from_str(&offer.policy)
             .map_err(|_| Error::unavailable("its policy is from a newer release: upgrade this cluster"))?;
-        if view.layout.has_deleted_global(seat, name, *lineage) {
-            return Ok(());
+        match view.layout.deleted_global(neighbour.seat, name, *lineage) {
+            Some(last) if neighbour.member <= last => return Ok(()),
+            Some(_) => return Err(conflict(name, "was deleted here before that cluster joined with a copy")),
+            None => {}
         }
         let Some((bucket, entry)) = view.layout.bucket_named(&name.to_string()) else {
             requests.check_policy(&policy)?;
@@ -154,7 +155,11 @@ impl Global {
     }
 
     /// Lets the layout name this cluster's membership.
-    pub(super) fn note_seat(&self, seat: u64) {
+    pub(super) fn note_seat(&self, members: &Membership) {
+        let seat = Seat {
+            id: members.seat,
+            last_member: members.others.keys().copied().fold(members.own, u32::max),
+        };
         let local = self.local.clone();
         if local.routing.group().is_leader() && local.view().layout.lacks_seat(seat) {
             self.local.peering.tasks.spawn("seat in the federation", async move {

@@ -8,8 +8,9 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt, stream};
-use slipring_model::{BucketId, Error, Mutant, PartitionId, Position};
+use slipring_model::{BucketId, Error, ErrorKind, Mutant, PartitionId, Position, limits};
 use slipring_replica::{BucketView, Class, Place, View};
+use slipring_service::Cell;
 use slipring_tasks::warn_limited;
 use slipring_wire::{CompareClusters, Differences};
 use tokio::time::{Instant, sleep};
@@ -28,6 +29,9 @@ const POSITIONS: usize = 3;
 const SEARCH_PARTITIONS: usize = PARTITIONS_AT_ONCE / SEARCHES;
 /// The attempts of one search.
 const ATTEMPTS: usize = 3;
+/// The rest doubles after each comparison with records that could not be stored, so often and up to this time.
+const DOUBLINGS_MAX: u32 = 5;
+const REST_MAX: Duration = Duration::from_secs(60);
 
 /// Another cluster as the partner of one search.
 struct Cluster<'c> {
@@ -41,7 +45,7 @@ struct Cluster<'c> {
 impl Global {
     /// Runs while both clusters are members.
     pub(super) async fn compare_regularly(&self, neighbour: &Neighbour, interval: Duration) {
-        let mut last = BTreeMap::<BucketId, Instant>::new();
+        let mut last = BTreeMap::<BucketId, (Instant, u32)>::new();
         while !Mutant::SkipClusterExchange.is_planted() {
             sleep(interval.min(INTERVAL / 5)).await;
             let lanes: Vec<_> = neighbour
@@ -52,12 +56,21 @@ impl Global {
                 .collect();
             last.retain(|bucket, _| lanes.iter().any(|(id, ..)| id == bucket));
             for (bucket, is_open, has_lost) in lanes {
-                let rest = if has_lost { interval.min(2 * INTERVAL) } else { interval };
-                let is_due = (has_lost || neighbour.compares)
-                    && last.get(&bucket).is_none_or(|at| at.elapsed() >= rest);
+                let (rest, known) = (
+                    if has_lost { interval.min(2 * INTERVAL) } else { interval },
+                    last.get(&bucket).copied(),
+                );
+                // Each comparison sends a full cluster all that it lacks, so those become rare.
+                let has_rested = |(at, refusals): (Instant, u32)| {
+                    at.elapsed() >= (rest * (1 << refusals)).min(REST_MAX).max(rest)
+                };
+                let is_due = (has_lost || neighbour.compares) && known.is_none_or(has_rested);
                 if is_open && is_due && self.local.peering.may_serve() {
-                    self.compare_lane(neighbour, bucket, has_lost).await;
-                    last.insert(bucket, Instant::now());
+                    let refusals = match self.compare_lane(neighbour, bucket, has_lost).await {
+                        true => known.map_or(0, |(_, refusals)| refusals.min(DOUBLINGS_MAX - 1)) + 1,
+                        false => 0,
+                    };
+                    last.insert(bucket, (Instant::now(), refusals));
                 }
             }
         }
@@ -65,7 +78,9 @@ impl Global {
     }
 
     /// Compares the partitions that this node leads. Lost notes may concern each partition that it holds.
-    async fn compare_lane(&self, neighbour: &Neighbour, bucket: BucketId, has_lost: bool) {
+    ///
+    /// Returns whether a cluster could not store some records.
+    async fn compare_lane(&self, neighbour: &Neighbour, bucket: BucketId, has_lost: bool) -> bool {
         let (peering, me) = (&self.local.peering, self.local.me);
         let leads =
             |place: &Place| place.replicas.iter().find(|node| peering.is_reachable(**node)) == Some(&me);
@@ -79,6 +94,7 @@ impl Global {
             });
         }
         let compared = self.compare(neighbour, bucket, &ranges, has_lost).await;
+        let is_refused = compared.as_ref().is_err_and(|error| error.kind == ErrorKind::Overloaded);
         let problem = compared.err().map(|error| format!("a comparison is incomplete: {}", error.message));
         if let Some(problem) = &problem {
             let cluster = neighbour.title.lock().clone();
@@ -95,6 +111,7 @@ impl Global {
             }
             lane.comparison_problem = problem;
         });
+        is_refused
     }
 
     /// Compares the partitions of which this node is the first replica. Returns the number of clusters with which that has failed.
@@ -144,7 +161,7 @@ impl Global {
         let search = async |some: &[RangeInclusive<Position>]| {
             let mut searched = self.search(neighbour, bucket, some).await;
             for _ in 1..ATTEMPTS {
-                if searched.is_ok()
+                if !searched.as_ref().is_err_and(|error| error.kind != ErrorKind::Overloaded)
                     || neighbour.with_lane(bucket, |lane| lane.problem.is_none()) != Some(true)
                 {
                     break;
@@ -196,7 +213,8 @@ impl Global {
         };
         match (search.run(ranges).await?, search.is_complete) {
             (true, true) => Ok(()),
-            (true, false) => Err(Error::unavailable(
+            (true, false) => Err(Error::new(
+                ErrorKind::Overloaded,
                 "one of the clusters cannot store some records: it lacks room or replicas",
             )),
             (false, _) => Err(Error::unavailable("the other cluster does not answer, or lacks replicas")),
@@ -253,10 +271,32 @@ impl Cluster<'_> {
             let (mut records, mut bytes) = (Records::new(), 0);
             while let Some(name) = names.next_if(|_| bytes < BATCH_BYTES) {
                 let Some(cell) = self.bucket.bucket.cell(Position::of(&name), &name)? else { continue };
+                if cell.len() > limits::TRANSACTION_BYTES_MAX {
+                    failed += self.send_in_parts(&name, &cell).await?;
+                    continue;
+                }
                 bytes += name.len() + cell.len();
                 records.push((name, cell));
             }
             failed += self.global.store_there(self.neighbour, self.named.clone(), records).await?;
+        }
+        Ok(failed)
+    }
+
+    /// Sends a cell with concurrent values that fit no message together.
+    async fn send_in_parts(&self, name: &bytes::Bytes, cell: &[u8]) -> Result<u64, Error> {
+        let mut failed = 0;
+        for part in Cell::decode(cell).iter().flat_map(Cell::parts) {
+            let mut bytes = Vec::new();
+            part.encode(&mut bytes);
+            failed += match bytes.len() <= limits::TRANSACTION_BYTES_MAX {
+                true => {
+                    self.global
+                        .store_there(self.neighbour, self.named.clone(), vec![(name.clone(), bytes.into())])
+                        .await?
+                }
+                false => 1,
+            };
         }
         Ok(failed)
     }

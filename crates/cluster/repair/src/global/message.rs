@@ -13,8 +13,8 @@ pub(super) type Records = Vec<(Bytes, Bytes)>;
 
 #[derive(Serialize, Deserialize)]
 pub(super) enum Question {
-    /// Asks for a [`Catalogue`]. It names the asker's buckets.
-    Catalogue(Vec<Named>),
+    /// Asks for a [`Catalogue`]. It names the asker's number and its buckets.
+    Catalogue(u32, Vec<Named>),
     /// Merges cells. The answer counts those that no write quorum has stored.
     Store(Named, Records),
     /// Asks for the sums of some ranges, each within one partition.

@@ -147,7 +147,7 @@ impl Neighbour {
         clusters: Arc<dyn OtherClusters>,
         question: &Question,
     ) -> Result<T, Error> {
-        let is_long = !matches!(question, Question::Catalogue(_));
+        let is_long = !matches!(question, Question::Catalogue(..));
         let answer = clusters.ask(self.member, message::encode(question), is_long).await?;
         message::decode::<Result<T, Error>>(&answer)?
             .map_err(|error| Error::new(error.kind, error.message.replace(char::is_control, " ")))

@@ -26,7 +26,7 @@ impl Global {
     pub(super) async fn run_rounds(&self, requests: &Arc<Requests>, interval: Duration) {
         loop {
             tokio::time::sleep(interval).await;
-            let members = self.clusters().ok().and_then(|clusters| clusters.members());
+            let members = self.members().ok();
             let is_first = |members: &Membership| members.others.keys().all(|other| *other > members.own);
             let leader =
                 members.filter(|members| is_first(members) && self.local.routing.group().is_leader());

@@ -23,19 +23,22 @@ const SILENT: &str = "a replica does not answer";
 
 impl Global {
     /// Answers a question of another member.
-    pub async fn answer(&self, requests: &Arc<Requests>, question: &[u8]) -> Bytes {
-        self.try_to_answer(requests, question).await.unwrap_or_else(|error| {
+    ///
+    /// # Errors
+    /// `Unavailable`: this node serves no copy, so the asker should choose another one.
+    pub async fn answer(&self, requests: &Arc<Requests>, question: &[u8]) -> Result<Bytes, Error> {
+        self.local.peering.check_may_serve().inspect_err(|_| _ = self.metrics.refused.inc())?;
+        Ok(self.try_to_answer(requests, question).await.unwrap_or_else(|error| {
             self.metrics.refused.inc();
             tracing::debug!(%error, "a question of another cluster is refused");
             message::encode(&Err::<(), _>(error))
-        })
+        }))
     }
 
     async fn try_to_answer(&self, requests: &Arc<Requests>, question: &[u8]) -> Result<Bytes, Error> {
-        self.local.peering.check_may_serve()?;
         let view = self.local.view();
         match message::decode(question)? {
-            Question::Catalogue(theirs) => answer(self.catalogue(theirs)?),
+            Question::Catalogue(member, theirs) => answer(self.catalogue(member, theirs)?),
             Question::Store(named, records) => {
                 answer(self.store_here(&view, self.admit(&view, &named)?, records).await?)
             }

@@ -110,12 +110,6 @@ impl Bucket {
             (visited, last) = (visited + 1, Some(position));
             if let Some(cell) = self.decode(position, name, record) {
                 tree.add(position, Sum::of(position, cell.digest()));
-                // A start forgets the deleted keys that must get rid of their losers.
-                if let Some((conflicts, record)) = self.conflicts.as_ref().zip(record)
-                    && cell.has_only_losers(None)
-                {
-                    conflicts.add(name, record);
-                }
                 has_cleared |= !record_name::is_cell(name)
                     && cell.cleared().is_some_and(|seen| !seen.is_empty() || cell.is_bare());
             }

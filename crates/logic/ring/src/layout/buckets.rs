@@ -34,6 +34,9 @@ impl Layout {
         self.buckets.insert(id, BucketEntry::new(name.clone(), policy.clone()));
         self.refit(index)?;
         self.note_founders(id);
+        if policy.is_global() {
+            self.note_creation(id, name);
+        }
         self.epoch += 1;
         Ok(Applied::Bucket(id))
     }

@@ -23,7 +23,7 @@ pub struct Lineage {
     pub rounds: u64,
     /// The id of the last one. Before the first, the tag of the bucket that was created.
     pub id: u64,
-    /// The id before it.
+    /// The id before it. Before the first round, that of a deleted bucket with the same name, or 0.
     pub parent: u64,
     /// Whether the last one has only raised the fence.
     pub is_fence: bool,
@@ -69,17 +69,27 @@ pub enum GlobalChange {
     },
     /// Deletes a bucket that another cluster has deleted.
     Delete(BucketId),
-    /// Names the cluster's membership in a federation. Deletions from another one must not spread.
-    Seat(u64),
+    /// Names the cluster's membership in a federation.
+    Seat(Seat),
+}
+
+/// A membership in a federation. A deletion spreads only within it, and only to the members of that time.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Seat {
+    /// Changes when the cluster joins or leaves.
+    pub id: u64,
+    /// The highest number of a member so far.
+    pub last_member: u32,
 }
 
 /// The state of all global buckets.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Globals {
-    /// A bucket without an entry was created here, and has had no round.
     lineages: BTreeMap<BucketId, Lineage>,
-    deleted: Vec<(BucketName, Lineage)>,
-    seat: Option<u64>,
+    tags: BTreeMap<BucketId, u64>,
+    /// Each with the last member of its time.
+    deleted: Vec<(BucketName, Lineage, u32)>,
+    seat: Option<Seat>,
 }
 
 impl Globals {
@@ -97,7 +107,8 @@ impl Lineage {
         };
         match self.rounds.max(other.rounds) {
             _ if self == other => Kinship::Same,
-            0 => Kinship::Twin,
+            // A bucket that replaces a deleted one must not merge with a copy of that.
+            0 if self.parent == other.parent => Kinship::Twin,
             _ if follows(self, other) => Kinship::Ahead,
             _ if follows(other, self) => Kinship::Behind,
             _ => Kinship::Apart,
@@ -116,7 +127,21 @@ impl Layout {
     #[must_use]
     #[doc(hidden)]
     pub fn tag(&self, bucket: BucketId) -> u64 {
-        xxh3_64_with_seed(&self.cluster.0, bucket.0.into()) >> 9 | 1 << 54
+        self.globals.tags.get(&bucket).copied().unwrap_or_else(|| self.new_tag(bucket.0.into()))
+    }
+
+    fn new_tag(&self, seed: u64) -> u64 {
+        xxh3_64_with_seed(&self.cluster.0, seed) >> 9 | 1 << 54
+    }
+
+    /// Gives a new global bucket its tag and its lineage.
+    pub(super) fn note_creation(&mut self, bucket: BucketId, name: &BucketName) {
+        // A cluster that is restored from an old copy gives the same number again, but its nodes have new starts.
+        let tag = self.new_tag(self.nodes.values().fold(bucket.0.into(), |seed, node| seed ^ node.boot));
+        let deleted = self.globals.deleted.iter().rfind(|(of, ..)| of == name);
+        let parent = deleted.map_or(0, |(_, lineage, _)| lineage.id);
+        self.globals.lineages.insert(bucket, Lineage { id: tag, parent, ..Lineage::default() });
+        self.globals.tags.insert(bucket, tag);
     }
 
     /// The lineage of a global bucket.
@@ -128,40 +153,45 @@ impl Layout {
         is_global.then(|| self.globals.lineages.get(&bucket).copied().unwrap_or_else(first))
     }
 
-    /// Whether this cluster has deleted a global bucket during its membership `seat`.
+    /// If this cluster has deleted a global bucket during its membership `seat`: the last member of that time.
     #[must_use]
     #[doc(hidden)]
-    pub fn has_deleted_global(&self, seat: u64, name: &BucketName, lineage: Lineage) -> bool {
-        self.globals.seat.is_none_or(|known| known == seat) && self.knows_deletion(name, lineage)
+    pub fn deleted_global(&self, seat: u64, name: &BucketName, lineage: Lineage) -> Option<u32> {
+        self.deletion(name, lineage).filter(|_| self.globals.seat.is_none_or(|known| known.id == seat))
     }
 
     /// Whether the layout needs [`GlobalChange::Seat`].
     #[must_use]
     #[doc(hidden)]
-    pub fn lacks_seat(&self, seat: u64) -> bool {
-        let has_any = !self.globals.is_empty() || self.buckets.values().any(|entry| entry.policy.is_global());
-        has_any && self.globals.seat != Some(seat)
+    pub fn lacks_seat(&self, seat: Seat) -> bool {
+        let is_known = |known: Seat| known.id == seat.id && known.last_member >= seat.last_member;
+        !self.globals.is_empty() && !self.globals.seat.is_some_and(is_known)
     }
 
-    fn knows_deletion(&self, name: &BucketName, lineage: Lineage) -> bool {
+    fn deletion(&self, name: &BucketName, lineage: Lineage) -> Option<u32> {
         let is_it = |deleted: &Lineage| !matches!(deleted.to(lineage), Kinship::Twin | Kinship::Apart);
-        self.globals.deleted.iter().any(|(of, deleted)| of == name && is_it(deleted))
+        self.globals
+            .deleted
+            .iter()
+            .rfind(|(of, deleted, _)| of == name && is_it(deleted))
+            .map(|(.., last)| *last)
     }
 
     /// Remembers a bucket that is about to be deleted, if it is global.
     pub(super) fn note_deletion(&mut self, bucket: BucketId, name: &BucketName) {
         let lineage = self.lineage(bucket);
-        let Globals { lineages, deleted, .. } = &mut self.globals;
-        deleted.extend(lineage.map(|lineage| (name.clone(), lineage)));
+        let Globals { lineages, tags, deleted, seat } = &mut self.globals;
+        deleted.extend(lineage.map(|lineage| (name.clone(), lineage, seat.unwrap_or_default().last_member)));
         deleted.drain(..deleted.len().saturating_sub(DELETIONS_KEPT));
         lineages.remove(&bucket);
+        tags.remove(&bucket);
     }
 
     pub(super) fn change_global(&mut self, index: u64, change: &GlobalChange) -> Result<Applied, Refused> {
         match change {
             GlobalChange::Create { name, .. } if self.bucket_named(&name.to_string()).is_some() => {}
             GlobalChange::Create { name, policy, lineage, floors } => {
-                if !policy.is_global() || self.knows_deletion(name, *lineage) {
+                if !policy.is_global() || self.deletion(name, *lineage).is_some() {
                     return Err(Refused::NoSuchBucket { name: name.clone() });
                 }
                 let bucket = BucketId(self.next_bucket);
@@ -177,9 +207,9 @@ impl Layout {
                     self.delete_bucket(index, &entry.name.clone())?;
                 }
             }
-            GlobalChange::Seat(seat) if self.globals.seat == Some(*seat) => {}
+            GlobalChange::Seat(seat) if !self.lacks_seat(*seat) => {}
             GlobalChange::Seat(seat) => {
-                if self.globals.seat.replace(*seat).is_some() {
+                if self.globals.seat.replace(*seat).is_some_and(|known| known.id != seat.id) {
                     self.globals.deleted.clear();
                 }
                 self.epoch += 1;
@@ -286,16 +316,39 @@ mod tests {
     #[test]
     fn deletion_counts_for_one_lineage_and_one_membership() {
         let (mut layout, first) = with_bucket(1);
-        layout.apply(9, &Command::Global(GlobalChange::Seat(1))).expect("a seat");
+        let sit = |layout: &mut Layout, id, last_member| {
+            assert!(layout.lacks_seat(Seat { id, last_member }));
+            layout.apply(9, &Command::Global(GlobalChange::Seat(Seat { id, last_member }))).expect("a seat");
+        };
+        sit(&mut layout, 1, 3);
         layout.apply(9, &Command::DeleteBucket { name: name() }).expect("deleted");
+        sit(&mut layout, 1, 4);
         let lineages = [first, first.next(5), first.next(5).next(6), with_bucket(2).1];
         assert_eq!(
-            lineages.map(|lineage| layout.has_deleted_global(1, &name(), lineage)),
-            [true, true, false, false]
+            lineages.map(|lineage| layout.deleted_global(1, &name(), lineage)),
+            [Some(3), Some(3), None, None]
         );
         assert!(!create(&mut layout, first, Floors::default()));
-        assert!(layout.lacks_seat(2) && !layout.has_deleted_global(2, &name(), first));
-        layout.apply(9, &Command::Global(GlobalChange::Seat(2))).expect("a seat");
+        assert_eq!(layout.deleted_global(2, &name(), first), None);
+        sit(&mut layout, 2, 1);
         assert!(create(&mut layout, first, Floors::default()));
+    }
+
+    #[test]
+    fn bucket_is_no_twin_of_the_one_that_it_replaces() {
+        let (mut layout, first) = with_bucket(1);
+        layout.apply(9, &Command::DeleteBucket { name: name() }).expect("deleted");
+        layout
+            .apply(9, &Command::CreateBucket { name: name(), policy: BucketPolicy::durable().global() })
+            .expect("created");
+        assert_eq!(layout.lineage(BucketId(3)).map(|again| again.to(first)), Some(Kinship::Apart));
+    }
+
+    #[test]
+    fn restored_cluster_gives_the_same_number_another_tag() {
+        let (mut restored, first) = (founded(1), with_bucket(1).1);
+        restored.nodes.values_mut().for_each(|node| node.boot ^= 0x1234);
+        assert!(create(&mut restored, first, Floors::default()));
+        assert_ne!(restored.tag(BUCKET), with_bucket(1).0.tag(BUCKET));
     }
 }

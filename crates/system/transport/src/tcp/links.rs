@@ -7,13 +7,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Buf, Bytes};
+use futures::FutureExt;
 use futures::future::{BoxFuture, ready};
-use futures::stream::FuturesUnordered;
-use futures::{FutureExt, StreamExt};
 use parking_lot::Mutex;
 use slipring_model::NodeId;
 use slipring_model::limits::FRAME_BYTES_MAX;
 use tokio::sync::{mpsc, oneshot};
+use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
 
 use super::Shared;
@@ -141,7 +141,8 @@ async fn answer_questions(
     mut incoming: Incoming,
     answers: mpsc::Sender<Bytes>,
 ) -> Result<(), Failed> {
-    let (mut running, mut place) = (FuturesUnordered::new(), None);
+    // Each answer is a task. Otherwise it would stand still, perhaps with a lock, while a slow link holds up an earlier one.
+    let (mut running, mut place) = (JoinSet::new(), None);
     let mut idle_at = Instant::now() + IDLE;
     loop {
         // A guest gets one answer at a time.
@@ -150,10 +151,11 @@ async fn answer_questions(
             frame = timeout_at(idle_at, incoming.next()), if has_room => {
                 let Ok(Ok(frame)) = frame else { return Ok(()) };
                 let (number, question) = split(frame)?;
-                running.push(Arc::clone(session).answer(question).map(move |answer| numbered(number, &answer)));
+                running.spawn(Arc::clone(session).answer(question).map(move |answer| numbered(number, &answer)));
                 idle_at = Instant::now() + if place.is_some() { TRUSTED_IDLE } else { IDLE };
             }
-            Some(frame) = running.next() => {
+            Some(frame) = running.join_next() => {
+                let Ok(frame) = frame else { return Ok(()) };
                 if place.is_none() && session.is_trusted() {
                     let full = |_| Failed::Unreachable("this node has too many links".to_owned());
                     place = Some(shared.link_places.try_acquire().map_err(full)?);

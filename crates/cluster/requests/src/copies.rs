@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use slipring_model::{BucketId, Error, ErrorKind, Mutant, NodeId, Position, TraceContext, limits};
+use slipring_peering::is_question;
 use slipring_replica::{BucketView, Refusal, View, Waiter, transaction};
 use slipring_wire::{CopyRequest, Digest, Fetch, Reply, Store};
 
@@ -46,7 +47,10 @@ impl Copies {
         if must_wait(&self.local, bucket, epoch, Position::of(key)) {
             return self.serve_later((from, id), request, trace, epoch);
         }
-        self.local.stores.budget.serves();
+        // Hints and exchanges come as questions. If they counted as clients, two nodes would slow each other's repair down.
+        if !is_question(id) {
+            self.local.stores.budget.serves();
+        }
         let _span = self.local.traces.begin(trace, name(&request));
         let reply = match request {
             CopyRequest::Store(store) => self.store((from, id), &store, false),

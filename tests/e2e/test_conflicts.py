@@ -203,7 +203,8 @@ def test_users_reach_only_the_keys_of_their_rules(split):
         admin.execute_command("ACL", "SETUSER", user, "on", f">{user}", *granted)
     ids = {key: only(node, key)["id"] for key in ("own:key", "read:key", "hidden:key")}
     assert sorted(lost["key"] for lost in listed(node, "some")) == ["own:key", "read:key"]
-    assert listed(node, "some", key="hidden:key") == listed(node, "elsewhere") == []
+    assert listed(node, "elsewhere") == []
+    assert call(node, "GET", "/v1/conflicts?key=hidden:key", "some")[0] == 403
     for user, reads, writes in (("elsewhere", [403] * 3, [403] * 3), ("some", [200, 200, 403], [200, 403, 403])):
         assert [call(node, "GET", f"/v1/conflicts/{each}", user)[0] for each in ids.values()] == reads
         assert [call(node, "GET", f"/v1/explain/{BUCKET}/{key}", user)[0] for key in ids] == reads

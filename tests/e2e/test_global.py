@@ -461,7 +461,9 @@ def test_cluster_loses_no_write_by_leaving_and_joining_again():
         wait_until("it leaves", lambda: slipring("federation", "leave", node=c.node, check=False).returncode == 0)
         wait_for_scans([near], {"unsent": b"v"})
         slipring("bucket", "delete", BUCKET, node=a.node)
-        wait_until("both have deleted it", lambda: BUCKET not in slipring("bucket", "list", node=members[1].node).stdout)
+        wait_until(
+            "both have deleted it", lambda: BUCKET not in slipring("bucket", "list", node=members[1].node).stdout
+        )
         assert far.set("alone", "v")
         slipring("federation", "join", a.invite(), node=c.node)
         wait_until("it is reported", lambda: "was deleted here" in slipring("federation", "status", node=a.node).stdout)

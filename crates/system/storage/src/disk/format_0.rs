@@ -3,11 +3,11 @@
 use std::ops::Bound;
 use std::path::{Path, PathBuf};
 
-use fjall::AbstractTree;
+use fjall::{AbstractTree, Database, Keyspace};
 
 use super::record::{record_key, unseal};
 use super::records::LOG;
-use super::store::{COUNT_KEY, RECORDS, Store, failure};
+use super::store::{COUNT_KEY, RECORDS, Store, failure, last_batch, open_keyspace};
 use crate::mark::Mark;
 use crate::{Error, RecordKey, journal};
 
@@ -17,7 +17,8 @@ const CACHE_BYTES: u64 = 4 * 1024 * 1024;
 /// The open store of a directory in format 0.
 pub(crate) struct Format0 {
     dir: PathBuf,
-    store: Store,
+    records: Keyspace,
+    _database: Database,
 }
 
 impl Format0 {
@@ -32,22 +33,23 @@ impl Format0 {
     /// Opens the store, and checks that it has lost no write.
     pub(crate) fn open(dir: &Path) -> Result<Self, Error> {
         let mark = Mark::open(&dir.join("mark"))?;
-        let (store, batches) = Store::open(dir, &mark, None, CACHE_BYTES)?;
+        let (database, records) = open_keyspace(dir, &mark, CACHE_BYTES)?;
+        let batches = last_batch(dir, &records)?;
         if batches < mark.floor() {
             let detail = format!("it has lost its last writes, {} batches or more", mark.floor() - batches);
             return Err(Error::Damaged { place: dir.display().to_string(), detail });
         }
-        Ok(Self { dir: dir.to_owned(), store })
+        Ok(Self { dir: dir.to_owned(), records, _database: database })
     }
 
     /// A number that rises with each write to the store.
     pub(crate) fn version(&self) -> u64 {
-        self.store.records.tree.get_highest_seqno().unwrap_or(0)
+        self.records.tree.get_highest_seqno().unwrap_or(0)
     }
 
     /// The number of records, with overwritten and removed ones.
     pub(crate) fn len_at_most(&self) -> u64 {
-        self.store.size().1
+        self.records.tree.approximate_len() as u64
     }
 
     /// Passes each record after the stored key `after` to `with`: its stored key, its place, and its bytes unless they are damaged.
@@ -57,7 +59,7 @@ impl Format0 {
         with: &mut dyn FnMut(&[u8], RecordKey<'_>, Option<&[u8]>) -> Result<(), Error>,
     ) -> Result<(), Error> {
         let range = (Bound::Excluded(after.max(COUNT_KEY)), Bound::Unbounded);
-        for found in self.store.records.range::<&[u8], _>(range) {
+        for found in self.records.range::<&[u8], _>(range) {
             let (key, record) = found.into_inner().map_err(|error| failure(&self.dir, error))?;
             let at = record_key(&key).ok_or_else(|| Error::Damaged {
                 place: self.dir.display().to_string(),

@@ -107,7 +107,7 @@ impl Records {
         if let Err(error) = mark.reached(log.last()) {
             log.fail(error);
         }
-        Merges { tree: &store.records.tree, space: &health.space, sizes }.keep_room();
+        Merges { tree: &store.tree, space: &health.space, sizes }.keep_room();
         let stored = store.snapshot();
         Ok(Self {
             health: Arc::clone(health),
@@ -331,6 +331,6 @@ impl Records {
     }
 
     fn merges(&self) -> Merges<'_> {
-        Merges { tree: &self.store.records.tree, space: &self.health.space, sizes: self.sizes }
+        Merges { tree: &self.store.tree, space: &self.health.space, sizes: self.sizes }
     }
 }

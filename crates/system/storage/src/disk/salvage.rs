@@ -98,7 +98,7 @@ fn get(table: &Table, key: &[u8]) -> lsm_tree::Result<Option<InternalValue>> {
 impl Store {
     /// All tables, in the order in which a read looks into them.
     fn tables(&self) -> Vec<Table> {
-        self.records.tree.current_version().iter_tables().cloned().collect()
+        self.tree.current_version().iter_tables().cloned().collect()
     }
 
     fn find_unreadable(&self) -> lsm_tree::Result<Option<Unreadable>> {
@@ -116,7 +116,7 @@ impl Store {
         let Some(place) = tables.iter().position(|table| table.id() == part.table) else { return Ok(None) };
         let (newer, [table, older @ ..]) = tables.split_at(place) else { return Ok(None) };
         let Some(gap) = Gap::of(table)?.filter(|gap| gap.unreadable(table) == *part) else { return Ok(None) };
-        let mut writer = Writer::new(path, table.id(), 0)?;
+        let mut writer = Writer::new(path, table.id(), 0)?.use_partitioned_index().use_partitioned_filter();
         let mut write = |mut record: InternalValue| {
             // The store adds this number to each record that it reads from the table.
             record.key.seqno = record.key.seqno.saturating_sub(table.global_seqno());
@@ -179,7 +179,7 @@ impl DiskEngine {
         let (open, path) = (self.opened()?, self.dir.join(REWRITTEN));
         // The table may have had the newest number of a batch, and the log must follow that number.
         if part.places.start() <= &(BucketId(0), Position(0))
-            && open.records.store.records.get(COUNT_KEY).is_err()
+            && open.records.store.tree.get(COUNT_KEY, SeqNo::MAX).is_err()
         {
             open.records.move_table(&AtomicBool::new(false))?;
         }

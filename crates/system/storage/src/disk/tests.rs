@@ -53,7 +53,7 @@ fn reads_do_not_wait_while_the_store_changes_its_tables() {
     records.cache.clear();
     let (done, found) = channel();
     std::thread::scope(|threads| {
-        let changing = records.store.records.tree.get_version_history_lock();
+        let changing = records.store.tree.get_version_history_lock();
         threads.spawn(|| done.send((read(&records, AT), scan(&records))));
         let found = found.recv_timeout(Duration::from_secs(10));
         drop(changing);
@@ -119,7 +119,7 @@ fn store_merges_tables_as_fast_as_it_gets_them() {
             records.apply(&[Write { at, record: Some(&value) }]).expect("applied");
         }
         records.flush(&AtomicBool::new(false)).expect("flushed");
-        let unmerged = records.store.records.l0_table_count();
+        let unmerged = records.store.tree.level_table_count(0).unwrap_or(0);
         assert!(unmerged <= 12, "{unmerged} tables in round {round}");
     }
 }
@@ -186,7 +186,7 @@ fn small_store_keeps_few_overwritten_records() {
     for value in 0..12 {
         records.apply(&[Write { at: AT, record: Some(&[value]) }]).expect("applied");
         records.flush(&AtomicBool::new(false)).expect("flushed");
-        assert!(records.store.records.l0_table_count() < 3, "after {value} overwrites");
+        assert!(records.store.tree.level_table_count(0).unwrap_or(0) < 3, "after {value} overwrites");
     }
     assert_eq!(read(&records, AT), [11]);
 }
@@ -205,4 +205,20 @@ fn cache_drops_a_record_that_was_replaced() {
     };
     assert!(!is_always_new(Some(Mutant::ServeReplaced)));
     assert!(is_always_new(None));
+}
+
+#[test]
+fn lookup_needs_no_whole_filter_or_index() {
+    let folder = tempfile::tempdir().expect("a folder");
+    for value in 0..3 {
+        let records = open(folder.path());
+        records.apply(&[Write { at: AT, record: Some(&[value]) }]).expect("applied");
+        records.flush(&AtomicBool::new(false)).expect("flushed");
+        records.cache.clear();
+        assert_eq!(read(&records, AT), [value]);
+        let tables = records.store.tree.current_version();
+        assert!(
+            tables.iter_tables().all(|table| table.regions.filter_tli.and(table.regions.index).is_some())
+        );
+    }
 }

@@ -84,7 +84,7 @@ impl Store {
     }
 
     fn last_level(&self) -> Vec<(u64, u64)> {
-        let levels = super::super::levels::Levels::of(&self.records.store.records.tree, self.records.sizes);
+        let levels = super::super::levels::Levels::of(&self.records.store.tree, self.records.sizes);
         levels.level(LAST).iter().flatten().map(|table| (table.id(), table.metadata.file_size)).collect()
     }
 

@@ -188,6 +188,26 @@ impl DiskEngine {
         })
     }
 
+    fn apply_in_turn(&self, writes: &[Write<'_>]) -> Result<(), Error> {
+        self.health.check()?;
+        let open = self.opened()?;
+        self.wait_for_store(&open)?;
+        self.health.change(|| {
+            let number = open.records.apply(writes)?;
+            if open.records.is_full() {
+                open.flusher.wake();
+            }
+            match number.is_multiple_of(BATCHES_PER_MARK) {
+                // A sync holds the mark while the disk writes it, and marks its own progress.
+                true => self
+                    .mark
+                    .try_lock()
+                    .map_or(Ok(()), |mut mark| self.health.accesses.run(|| mark.reached(number))),
+                false => Ok(()),
+            }
+        })
+    }
+
     /// Waits while the store is too far behind. Fails if it has stopped, or if too many threads wait for the disk.
     fn wait_for_store(&self, open: &Open) -> Result<(), Error> {
         loop {
@@ -221,23 +241,8 @@ impl Engine for DiskEngine {
     }
 
     fn apply(&self, writes: &[Write<'_>]) -> Result<(), Error> {
-        self.health.check()?;
-        let open = self.opened()?;
-        self.wait_for_store(&open)?;
-        self.health.change(|| {
-            let number = open.records.apply(writes)?;
-            if open.records.is_full() {
-                open.flusher.wake();
-            }
-            match number.is_multiple_of(BATCHES_PER_MARK) {
-                // A sync holds the mark while the disk writes it, and marks its own progress.
-                true => self
-                    .mark
-                    .try_lock()
-                    .map_or(Ok(()), |mut mark| self.health.accesses.run(|| mark.reached(number))),
-                false => Ok(()),
-            }
-        })
+        let bytes = writes.iter().map(|write| write.at.key.len() + write.record.map_or(0, <[u8]>::len));
+        self.health.space.spend(bytes.sum::<usize>() as u64, || self.apply_in_turn(writes))
     }
 
     fn scan(

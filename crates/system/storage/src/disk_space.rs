@@ -27,6 +27,8 @@ pub(crate) struct DiskSpace {
     free: AtomicU64,
     /// Bytes written since `free` was measured.
     since: AtomicU64,
+    /// Bytes of writes that have found room, and still wait for the log.
+    waiting: AtomicU64,
     /// The operator's setting; 0 for the default.
     set: AtomicU64,
     /// The bytes that the store needs to go on with its merges.
@@ -47,6 +49,7 @@ impl DiskSpace {
             total: AtomicU64::new(0),
             free: AtomicU64::new(u64::MAX),
             since: AtomicU64::new(0),
+            waiting: AtomicU64::new(0),
             set: AtomicU64::new(0),
             needed: AtomicU64::new(0),
             lent: AtomicU64::new(0),
@@ -86,7 +89,7 @@ impl DiskSpace {
 
     /// Measures the free space. If the system reports none, the disk counts as empty until a write fails.
     pub(crate) fn measure(&self) {
-        let (expected, lent) = (self.free(), self.lent.load(Ordering::Relaxed));
+        let (expected, lent) = (self.unwritten(), self.lent.load(Ordering::Relaxed));
         self.since.store(0, Ordering::Relaxed);
         if let Ok(told) = statvfs(&self.directory) {
             self.total.store(told.f_blocks.saturating_mul(told.f_frsize), Ordering::Relaxed);
@@ -117,6 +120,14 @@ impl DiskSpace {
     fn note_scarce(&self) {
         self.is_scarce.store(true, Ordering::Relaxed);
         self.was_scarce.store(true, Ordering::Relaxed);
+    }
+
+    /// Runs a write of so many bytes. They count from now on, or all writes that wait together would get the same room.
+    pub(crate) fn spend<R>(&self, bytes: u64, write: impl FnOnce() -> R) -> R {
+        self.waiting.fetch_add(bytes, Ordering::Relaxed);
+        let written = write();
+        self.waiting.fetch_sub(bytes, Ordering::Relaxed);
+        written
     }
 
     /// Subtracts written bytes from the free space.
@@ -163,6 +174,10 @@ impl DiskSpace {
     }
 
     pub(crate) fn free(&self) -> u64 {
+        self.unwritten().saturating_sub(self.waiting.load(Ordering::Relaxed))
+    }
+
+    fn unwritten(&self) -> u64 {
         self.free.load(Ordering::Relaxed).saturating_sub(self.since.load(Ordering::Relaxed))
     }
 
@@ -243,6 +258,18 @@ mod tests {
         assert_eq!([100, 101].map(|growth| space.room(growth)), [Room::Ample, Room::Scarce]);
         space.free.store(400, Ordering::Relaxed);
         assert_eq!((space.room(0), space.space().reserve), (Room::Scarce, 2_000));
+    }
+
+    #[test]
+    fn waiting_writes_take_room_also_after_a_measurement() {
+        let space = DiskSpace::of(Path::new(""));
+        space.set_reserve(800);
+        space.free.store(2_000, Ordering::Relaxed);
+        space.spend(1_000, || {
+            space.measure();
+            assert_eq!([200, 201].map(|growth| space.room(growth)), [Room::Ample, Room::Scarce]);
+        });
+        assert_eq!(space.free(), 2_000);
     }
 
     #[test]

@@ -128,11 +128,11 @@ impl Records {
     /// Applies a batch. Returns its number.
     pub(super) fn apply(&self, writes: &[Write<'_>]) -> Result<u64, Error> {
         let mut batch = Batch::of(writes, self.seal.as_deref());
-        self.health.space.wrote(batch.writes().len() as u64);
         let _turn = lock_shared(&self.turn);
         let mut log = lock_unless_crowded(&self.log).ok_or_else(|| self.health.overloaded())?;
         let number = self.health.accesses.run(|| log.append(&mut batch))?;
         drop(log);
+        self.health.space.wrote(batch.writes().len() as u64);
         self.logged.fetch_add(batch.writes().len() as u64, Ordering::Relaxed);
         self.changed.fetch_add(writes.len() as u64, Ordering::Relaxed);
         tables::store(&self.tables.load().active, batch.writes());

@@ -272,6 +272,8 @@ fn questions() -> Vec<Request> {
         Request::CompareClusters(wire::CompareClusters { epoch, bucket, clusters: vec![7] }),
         Request::Inspect(wire::Inspect { bucket, name: topic.name.clone() }),
         Request::ListConflicts(wire::ListConflicts { limit: u32::MAX, ..Default::default() }),
+        Request::SampleKeys(wire::SampleKeys),
+        Request::MeasureKeys(wire::MeasureKeys { bucket, from }),
         Request::Layout(words),
         Request::Join(Bytes::from_static(b"{}")),
         Request::Introduce(Bytes::from_static(b"{}")),

@@ -275,6 +275,8 @@ impl Running {
             BulkRequest::Restore(lost) => {
                 self.repair.journal().restore(&self.requests, *lost).await.map(Reply::Count)
             }
+            BulkRequest::SampleKeys => Ok(Reply::HotKeys(self.requests.hot_keys.watch().await)),
+            BulkRequest::MeasureKeys(range) => self.ranges.largest_here(range).await.map(Reply::MeasuredKeys),
             BulkRequest::Digests(page) => self.repair.compare_page(page).await,
             BulkRequest::Pull(pull) => self.repair.hand_over(pull).await,
             BulkRequest::Clear(clear) => self.ranges.clear_here(&clear).await.map(Reply::Cleared),

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use slipring_model::{ClusterId, NodeId, PartitionId, Versions};
+use slipring_model::{ClusterId, Moment, NodeId, PartitionId, Versions};
 use slipring_peering::{GossipStatus, MemberStatus};
 use slipring_repair::Wholeness;
 use slipring_ring::{Addresses, NodeState};
@@ -211,6 +211,7 @@ impl Running {
             tombstones: self.repair.purge().waiting(),
             purge_waits_for: self.repair.purge().waits_for(),
             lags: self.repair.global().lags(),
+            load: Some(self.requests.metrics.load(local.now().since(Moment::default()).as_millis() as u64)),
             disk,
             memory,
             lacks_tls: self.metrics.lacks_tls.get() != 0,

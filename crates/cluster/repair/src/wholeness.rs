@@ -212,6 +212,7 @@ mod tests {
             shards: Vec::new(),
             tombstones: 0,
             lags: Vec::new(),
+            load: None,
             purge_waits_for: Vec::new(),
             disk: slipring_model::Space::default(),
             memory: slipring_model::Space::default(),

@@ -23,6 +23,7 @@ mod purge;
 mod restore;
 mod room;
 mod shard;
+mod sizes;
 mod split;
 mod store;
 mod summaries;

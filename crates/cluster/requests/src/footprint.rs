@@ -29,6 +29,7 @@ pub fn call<S: Service>(
     if let Err(error) = check_caller(service, (bucket, &key), &request) {
         return Call::Ready(Err(error));
     }
+    requests.hot_keys.note(service, (bucket, &key), &request);
     let mut found = None;
     if let Some(query) = service.query(&request) {
         if let Err(error) = check_query(requests, &query, &service.footprint(&request)) {

@@ -7,8 +7,9 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 use slipring_model::{Error, ErrorKind};
 use slipring_tasks::warn_limited;
+use slipring_wire::OwnLoad;
 
-use durations::Durations;
+use durations::{Durations, RequestGroup};
 use slipring_clients::{ClientMetrics, Clients};
 
 /// The metrics of requests.
@@ -90,6 +91,14 @@ impl RequestMetrics {
     #[must_use]
     pub fn count(&self) -> u64 {
         self.answered_alone.get() + self.coordinated.get()
+    }
+
+    /// The durations and failures of all requests so far.
+    #[must_use]
+    pub fn load(&self, at_ms: u64) -> OwnLoad {
+        let [reads, writes] =
+            [RequestGroup::Read, RequestGroup::Write].map(|group| self.durations.counts(group));
+        OwnLoad { at_ms, reads, writes, rejected: self.rejected.get(), unknown: self.unknown.get() }
     }
 
     /// Counts a batch of so many requests.

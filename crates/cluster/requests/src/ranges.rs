@@ -6,6 +6,7 @@
 
 mod clear;
 mod count;
+mod largest;
 mod region;
 mod scan;
 

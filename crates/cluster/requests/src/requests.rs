@@ -25,6 +25,7 @@ use crate::batching::shared::SharedTurns;
 use crate::call::{Call, CallOptions, Pending};
 use crate::execution::Demands;
 use crate::failure::unsent;
+use crate::hot_keys::HotKeys;
 use crate::in_flight::table::Table;
 use crate::in_flight::{Entry, Forward, Forwarded, InFlight, Nodes, Terms, Work};
 use crate::local_node::LocalNode;
@@ -59,6 +60,8 @@ pub struct Requests {
     pub quotas: Option<Quotas>,
     /// Counters.
     pub metrics: RequestMetrics,
+    /// The keys that clients use most.
+    pub hot_keys: HotKeys,
     pub(crate) services: Services,
     pub(crate) hints: Arc<dyn HintSink>,
     pub(crate) shards: OnceLock<Weak<dyn ShardRouter>>,
@@ -86,6 +89,7 @@ impl Requests {
             quotas: Quotas::new(clients.limits.user, &clients.memory),
             clients,
             metrics,
+            hot_keys: HotKeys::default(),
             services,
             hints,
             shards: OnceLock::new(),

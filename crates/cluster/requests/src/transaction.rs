@@ -117,6 +117,7 @@ impl Transaction {
             self.refusal.get_or_insert(error.clone());
             return Call::Ready(Err(error));
         }
+        self.requests.hot_keys.note(service, (self.bucket, &key), &request);
         self.add_found(service, key, request, None)
     }
 

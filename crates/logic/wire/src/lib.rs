@@ -14,6 +14,7 @@ mod question;
 mod reply;
 mod request;
 mod status;
+mod usage;
 
 pub use batch::{Ack, DigestMany, ExecuteMany, Packed, Packer, StoreMany};
 pub use frame::{DecodeError, Frame, PROTOCOL_VERSION, PROTOCOL_VERSIONS};
@@ -29,4 +30,5 @@ pub use request::{
     Invalidate, MemberRequest, MergeCleared, NewcomerRequest, Pull, RangeRequest, Request, Roots, Scan,
     Sorted, StartProof, Store, StoreRooms, Sums,
 };
-pub use status::{GroupPlace, OwnLag, OwnShard, OwnStatus};
+pub use status::{GroupPlace, OwnLag, OwnLoad, OwnShard, OwnStatus};
+pub use usage::{HotKey, LargeKey, MeasureKeys, MeasuredKeys, SampleKeys, most_used};

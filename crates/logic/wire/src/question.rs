@@ -11,6 +11,7 @@ use crate::request::{
     Clear, Compare, Count, Digests, Fetch, First, Invalidate, MergeCleared, Pull, Request, Roots, Scan,
     Store, Sums,
 };
+use crate::usage::{HotKey, MeasureKeys, MeasuredKeys, SampleKeys};
 
 /// A request with one type of answer. Its handler cannot answer with another one.
 pub trait Question: Into<Request> + Send {
@@ -104,6 +105,8 @@ questions! {
     Inspect => Inspected, Request::Inspect, Reply::Inspected;
     ListConflicts => Vec<LostValue>, Request::ListConflicts, Reply::Conflicts;
     Box<Restore> => u64, Request::Restore, Reply::Count;
+    SampleKeys => Vec<HotKey>, Request::SampleKeys, Reply::HotKeys;
+    MeasureKeys => MeasuredKeys, Request::MeasureKeys, Reply::MeasuredKeys;
     Digests => Differences, Request::Digests, Reply::Digests;
     Pull => Page, Request::Pull, Reply::Page;
     Clear => Cleared, Request::Clear, Reply::Cleared;

@@ -11,6 +11,7 @@ use slipring_service::keyspace::Slice;
 use crate::batch::Ack;
 use crate::inspect::{Inspected, LostValue};
 use crate::purge::Stocks;
+use crate::usage::{HotKey, MeasuredKeys};
 
 /// A reply, as it travels.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -116,6 +117,10 @@ pub enum Reply {
     Inspected(Inspected),
     /// Values of the conflict journal.
     Conflicts(Vec<LostValue>),
+    /// The most used keys.
+    HotKeys(Vec<HotKey>),
+    /// The largest keys of a range.
+    MeasuredKeys(MeasuredKeys),
 }
 
 impl Reply {
@@ -141,6 +146,8 @@ impl Reply {
             Self::Conflicts(values) => {
                 values.iter().map(|lost| lost.name.len() + lost.value.len() + 80).sum()
             }
+            Self::HotKeys(keys) => keys.iter().map(|hot| hot.key.len() + 28).sum(),
+            Self::MeasuredKeys(page) => page.keys.iter().map(|large| large.key.len() + 24).sum(),
             Self::Roots(partitions) => partitions.len() * 3,
             Self::Page(Page { cells, .. }) | Self::StillThere(Page { cells, .. }) => weight_of(cells),
             Self::DigestMany(digests) => digests.len() * 11,

@@ -14,6 +14,7 @@ use crate::batch::{DigestMany, ExecuteMany, StoreMany};
 use crate::inspect::{Inspect, ListConflicts, Restore};
 use crate::publish::{Publish, SkipEvents, Subscribed};
 use crate::purge::{CompareClusters, Confirm, Survey};
+use crate::usage::{MeasureKeys, SampleKeys};
 
 /// A request, as it travels.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -96,6 +97,10 @@ pub enum Request {
     ListConflicts(ListConflicts),
     /// Write one of those again. Since version 12.
     Restore(Box<Restore>),
+    /// The most used keys of the next second. Since version 12.
+    SampleKeys(SampleKeys),
+    /// The largest keys of a range. Since version 12.
+    MeasureKeys(MeasureKeys),
 }
 
 /// A request by the part of a node that answers it.
@@ -187,6 +192,10 @@ pub enum BulkRequest {
     ListConflicts(ListConflicts),
     /// See [`Request::Restore`].
     Restore(Box<Restore>),
+    /// See [`Request::SampleKeys`].
+    SampleKeys,
+    /// See [`Request::MeasureKeys`].
+    MeasureKeys(MeasureKeys),
 }
 
 /// Requests to a node as a member of its cluster.
@@ -246,6 +255,8 @@ impl Request {
             Self::Inspect(key) => Sorted::Bulk(BulkRequest::Inspect(key)),
             Self::ListConflicts(list) => Sorted::Bulk(BulkRequest::ListConflicts(list)),
             Self::Restore(lost) => Sorted::Bulk(BulkRequest::Restore(lost)),
+            Self::SampleKeys(SampleKeys) => Sorted::Bulk(BulkRequest::SampleKeys),
+            Self::MeasureKeys(range) => Sorted::Bulk(BulkRequest::MeasureKeys(range)),
             Self::Digests(digests) => Sorted::Bulk(BulkRequest::Digests(digests)),
             Self::Pull(pull) => Sorted::Bulk(BulkRequest::Pull(pull)),
             Self::Clear(clear) => Sorted::Bulk(BulkRequest::Clear(clear)),
@@ -327,6 +338,8 @@ impl Request {
             Self::Restore(restore) => restore.0.name.len() + restore.0.value.len() + 80,
             Self::Scan(_)
             | Self::Survey(_)
+            | Self::SampleKeys(_)
+            | Self::MeasureKeys(_)
             | Self::Clear(_)
             | Self::SkipEvents(_)
             | Self::Status

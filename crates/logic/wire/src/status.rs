@@ -51,6 +51,25 @@ pub struct OwnStatus {
     /// Its lag in each global bucket, for each other cluster.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub lags: Vec<OwnLag>,
+    /// The requests of its clients. `None` if it runs an earlier release.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub load: Option<OwnLoad>,
+}
+
+/// The requests of one node's clients since its start. Two reports give rates and latencies.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OwnLoad {
+    /// The time of the report, in milliseconds on the node's steady clock.
+    pub at_ms: u64,
+    /// The reads by their duration. Entry `n` has those up to 2^n microseconds that no earlier entry has, and the last entry
+    /// has all longer ones.
+    pub reads: Vec<u64>,
+    /// The writes, in the same way.
+    pub writes: Vec<u64>,
+    /// The requests that were refused without effect.
+    pub rejected: u64,
+    /// The writes with an unknown outcome.
+    pub unknown: u64,
 }
 
 /// The writes of one node in one global bucket that another cluster may lack.

@@ -151,6 +151,7 @@ impl<T: Send + 'static> Turn<T> {
             let Some(list) = start::join(requests, batches, target, terms) else {
                 return self.call_alone(service, address, request, convert);
             };
+            requests.hot_keys.note(service, (bucket, key), request);
             let ((letter, ticket), waiting) = (self.mailbox.expect(convert), requests.accept(is_alone));
             list.push(|| {
                 Typed::new(service, (name.clone(), request.clone()), Client::Here(letter), Some(waiting))
@@ -159,6 +160,7 @@ impl<T: Send + 'static> Turn<T> {
         }
         self.run();
         if target.bucket.bucket.policy.is_strong() {
+            self.requests.hot_keys.note(service, (bucket, key), request);
             let ((letter, ticket), waiting) = (self.mailbox.expect(convert), self.requests.accept(false));
             let operation =
                 Typed::new(service, (name.clone(), request.clone()), Client::Here(letter), Some(waiting));
@@ -169,7 +171,10 @@ impl<T: Send + 'static> Turn<T> {
         let mut response = None;
         match self.requests.try_alone((target, arrival), service, (name, request), &mut response) {
             Ok(()) => match response {
-                Some(response) => Delivery::Ready(convert(response)),
+                Some(response) => {
+                    self.requests.hot_keys.note(service, (bucket, key), request);
+                    Delivery::Ready(convert(response))
+                }
                 None => self.call_alone(service, address, request, convert),
             },
             Err(error) => Delivery::Ready(Err(error)),

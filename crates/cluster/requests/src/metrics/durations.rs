@@ -68,6 +68,15 @@ impl Durations {
         durations
     }
 
+    /// The requests of a group in each bucket, over all gateways.
+    pub(crate) fn counts(&self, group: RequestGroup) -> Vec<u64> {
+        let count = |bucket: usize| {
+            let counters = self.0.iter().filter_map(|groups| groups.get(group as usize)?.buckets.get(bucket));
+            counters.map(|counter| counter.load(Relaxed)).sum()
+        };
+        (0..DURATION_BUCKETS).map(count).collect()
+    }
+
     /// Adds one request.
     pub fn add(&self, of: (Gateway, RequestGroup), took: Duration) {
         let nanos = u64::try_from(took.as_nanos()).unwrap_or(u64::MAX);

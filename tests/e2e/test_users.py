@@ -19,7 +19,7 @@ from conftest import BINARY, COMMAND_TIMEOUT, Cluster, Node, http, wait_until
 
 ADMIN = ("admin", "a secret")
 # Paths that tell nothing about data or members.
-OPEN_PATHS = {"/", "/explorer", "/health", "/healthz", "/openapi.json", "/readyz"}
+OPEN_PATHS = {"/", "/dashboard/main.js", "/explorer", "/health", "/healthz", "/openapi.json", "/readyz"}
 
 
 @pytest.fixture(scope="module")
@@ -194,8 +194,9 @@ def test_no_http_route_forgets_the_check(secured):
         for method in set(methods) - {"parameters"}:
             body = json.dumps(bodies.get(path, {})).encode() if "requestBody" in methods[method] else None
             place_asked = f"{place}?address=a" if (path, method) == ("/v1/registry/{name}", "delete") else place
+            place_asked = "/dashboard/main.js" if path == "/dashboard/{key}" else place_asked
             statuses = [curl(node, user, method.upper(), place_asked, data=body)[0] for user in (None, ("weak", "weak"))]
-            if statuses != ([200, 200] if path in OPEN_PATHS else [401, 403]):
+            if statuses != ([200, 200] if place_asked in OPEN_PATHS else [401, 403]):
                 told.append((method, path, statuses))
     assert told == []
 

@@ -24,7 +24,7 @@ use tokio::time::timeout;
 
 use super::disconnection::Disconnection;
 use super::failure::Failure;
-use crate::{base64, grpc};
+use crate::{base64, dashboard, grpc};
 
 /// The paths that need no login: they tell nothing about data or members.
 const OPEN: [&str; 6] = ["/", "/explorer", "/health", "/healthz", "/openapi.json", "/readyz"];
@@ -41,7 +41,8 @@ pub(super) struct ClientAddress(pub(super) IpAddr);
 /// Runs a request for the user that its `Authorization` names, or for the user `default`.
 pub(super) async fn identify(State(node): State<Node>, mut request: Request, next: Next) -> Response {
     let path = request.uri().path();
-    let is_open = OPEN.contains(&path) || path.starts_with(OPEN_SERVICES);
+    let is_open =
+        OPEN.contains(&path) || path.starts_with(OPEN_SERVICES) || path.starts_with(dashboard::FOLDER);
     let is_grpc = grpc::is_grpc(request.headers());
     let address =
         request.extensions().get().map_or_else(String::new, |ClientAddress(address)| address.to_string());
@@ -50,14 +51,17 @@ pub(super) async fn identify(State(node): State<Node>, mut request: Request, nex
         // Without permissions.
         Ok(None) | Err(_) if is_open => Caller::of(&Arc::new(User::default())),
         Ok(None) => {
-            return refusal(is_grpc, "this node needs a user: send its name and password, or a token");
+            return refusal(
+                request.headers(),
+                "this node needs a user: send its name and password, or a token",
+            );
         }
         Err(error @ LoginError::Busy) if is_grpc => return grpc::overloaded(&error.to_string()),
         Err(error @ LoginError::Busy) => {
             return Failure::new(StatusCode::SERVICE_UNAVAILABLE, "overloaded", error.to_string())
                 .into_response();
         }
-        Err(error) => return refusal(is_grpc, &error.to_string()),
+        Err(error) => return refusal(request.headers(), &error.to_string()),
     };
     let seat = match if is_open { Ok(None) } else { admit(&node, &caller, &mut request) } {
         Ok(seat) => seat,
@@ -100,12 +104,16 @@ async fn log_in(node: &Node, headers: &HeaderMap, address: &str) -> Result<Optio
     accounts.log_in(name, password.as_bytes(), address).await.map(Some)
 }
 
-fn refusal(is_grpc: bool, message: &str) -> Response {
-    if is_grpc {
+fn refusal(headers: &HeaderMap, message: &str) -> Response {
+    if grpc::is_grpc(headers) {
         return grpc::unauthenticated(message);
     }
     let mut response = Failure::new(StatusCode::UNAUTHORIZED, "unauthenticated", message).into_response();
-    let challenge = HeaderValue::from_static("Basic realm=\"slipring\", charset=\"UTF-8\"");
+    // A browser answers the challenge `Basic` with its own dialog, which would cover the login form of a page.
+    let challenge = HeaderValue::from_static(match headers.get("x-requested-with") {
+        Some(sender) if sender == "slipring-dashboard" => "Bearer realm=\"slipring\"",
+        _ => "Basic realm=\"slipring\", charset=\"UTF-8\"",
+    });
     response.headers_mut().insert(header::WWW_AUTHENTICATE, challenge);
     response
 }

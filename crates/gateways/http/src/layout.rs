@@ -1,14 +1,14 @@
 //! Routes for the layout: show it; plan, commit and revert changes. A change concerns roles of nodes, copies of
 //! buckets, or a split of all partitions.
 
-use axum::extract::State;
+use axum::extract::{Path, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Json};
 use serde::Deserialize;
 use serde_json::{Value, json};
-use slipring_model::{NodeId, copies};
+use slipring_model::{NodeId, PartitionId, copies};
 use slipring_node::{Force, Node};
-use slipring_ring::{Change, Changes, Command, Layout, NodeChange, NodeState, NotOneMember, Spread};
+use slipring_ring::{Change, Changes, Command, Layout, NodeChange, NodeState, NotOneMember, Replica, Spread};
 
 use super::buckets::no_such;
 use super::failure::Failure;
@@ -102,6 +102,26 @@ pub(super) async fn revert(State(node): State<Node>, _: JsonBody) -> Result<impl
 
 pub(super) async fn moves(State(node): State<Node>) -> impl IntoResponse {
     Json(progress(&node.layout()))
+}
+
+/// The holders of each partition of a bucket. A node is its index in the list of nodes, which keeps the response small.
+pub(super) async fn partitions(
+    State(node): State<Node>,
+    Path(name): Path<String>,
+) -> Result<impl IntoResponse, Failure> {
+    let layout = node.layout();
+    let (bucket, _) = layout.bucket_named(&name).ok_or_else(|| no_such(&name))?;
+    let nodes: Vec<&NodeId> = layout.nodes().keys().collect();
+    let indexes = |replicas: &[Replica]| -> Vec<usize> {
+        replicas.iter().filter_map(|replica| nodes.binary_search(&&replica.node).ok()).collect()
+    };
+    let described = |partition| {
+        let holders = layout.holders(bucket, PartitionId(partition));
+        let next = holders.and_then(|holders| holders.next.as_ref()).map(|next| indexes(&next.replicas));
+        json!({ "replicas": indexes(holders.map_or(&[], |holders| &holders.replicas)), "next": next })
+    };
+    let partitions: Vec<Value> = (0..layout.partition_count()).map(described).collect();
+    Ok(Json(json!({ "epoch": layout.epoch(), "nodes": nodes, "partitions": partitions })))
 }
 
 pub(super) fn progress(layout: &Layout) -> Value {

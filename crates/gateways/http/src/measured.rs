@@ -12,7 +12,8 @@ use crate::failure::Failure;
 use crate::grpc;
 
 /// The beginnings of paths that concern no stored data.
-const OTHER_PATHS: [&str; 5] = ["/v1/cluster", "/v1/layout", "/v1/channels", "/explorer", "/openapi.json"];
+const OTHER_PATHS: [&str; 6] =
+    ["/v1/cluster", "/v1/layout", "/v1/channels", "/dashboard/", "/explorer", "/openapi.json"];
 const OTHER_SERVICES: [&str; 2] = ["/slipring.v1.Cluster/", "/slipring.v1.Channels/"];
 /// The first words of gRPC methods that only read.
 const READING_METHODS: [&str; 4] = ["Get", "List", "Scan", "Watch"];
@@ -28,6 +29,8 @@ pub(super) async fn measure_http(State(node): State<Node>, request: Request, nex
     let path = request.uri().path();
     let group = match *request.method() {
         _ if path == "/" || OTHER_PATHS.iter().any(|start| path.starts_with(start)) => RequestGroup::Other,
+        // An open dashboard asks for this all the time.
+        Method::GET if path == "/v1/federation" => RequestGroup::Other,
         Method::GET | Method::HEAD => RequestGroup::Read,
         _ => RequestGroup::Write,
     };

@@ -16,8 +16,8 @@ use super::openapi::Description;
 use super::routes::Routes;
 use super::watch_pages::WatchPages;
 use super::{
-    access, buckets, channels, decoded, error_format, explorer, grpc, home, layout, memory, parameters,
-    registry, services, status, tokens, users, watch,
+    access, buckets, channels, dashboard, decoded, error_format, explorer, grpc, key_usage, layout, memory,
+    parameters, registry, services, status, tokens, users, watch,
 };
 
 /// The description of the routes of this crate, in OpenAPI 3.1.
@@ -62,19 +62,24 @@ fn http_router(
         .route("/v1/buckets", get(buckets::list).post(buckets::create))
         .route("/v1/buckets/{bucket}", get(buckets::show).patch(buckets::change).delete(buckets::delete))
         .route("/v1/cluster", get(status::cluster))
+        .route("/v1/cluster/hot-keys", get(key_usage::hot))
+        .route("/v1/cluster/key-counts", get(key_usage::counts))
+        .route("/v1/cluster/large-keys/{bucket}", get(key_usage::large))
         .route("/v1/cluster/ok-to-stop", get(status::ok_to_stop))
         .route("/v1/join-tokens", get(tokens::list).post(tokens::create))
         .route("/v1/join-tokens/{token}", delete(tokens::revoke))
         .route("/v1/layout", get(layout::show))
         .route("/v1/layout/changes", post(layout::commit))
         .route("/v1/layout/moves", get(layout::moves))
+        .route("/v1/layout/partitions/{bucket}", get(layout::partitions))
         .route("/v1/layout/plan", post(layout::plan))
         .route("/v1/layout/revert", post(layout::revert))
         .route("/v1/registry/{name}", registry::routes())
         .route_layer(from_fn(access::check_cluster));
     // The functions that these routes use check the caller.
     let own = Router::new()
-        .route("/", get(home::show))
+        .route("/", get(dashboard::page))
+        .route("/dashboard/{*key}", get(dashboard::file))
         .route("/explorer", get(explorer::show))
         .route("/v1/audit", get(users::history))
         .route("/v1/channels/{*key}", get(channels::subscribe).post(channels::publish))

@@ -1,0 +1,84 @@
+// The latest state of the cluster and its federation, as the node reports them.
+
+import { ApiError, get, refusal } from "./api.js";
+
+/**
+ * @typedef {{ room: "ample" | "scarce" | "spent", used: number, free: number | null }} Space
+ * @typedef {{ at_ms: number, reads: number[], writes: number[], rejected: number, unknown: number }} Load
+ * @typedef {{ keys: number, hints: number, replicas: number, tombstones?: number, is_agreed: boolean | null, disk: Space,
+ *   memory: Space, disk_fault?: string, lacks_tls?: boolean, purge_waits_for?: string[], load?: Load,
+ *   group: { leader: string | null, term: number, applied: number | null } | null }} Own
+ * @typedef {{ id: string, addresses: { http: string, name?: string }, zone: string, weight: number, incarnation: number,
+ *   state: "active" | "drained" | "leaving" | "lost", seen: { state: string, for_ms: number } | null,
+ *   clock_ahead_ms: number | null, own: Own | null }} Member
+ * @typedef {{ shard: number, leader: string | null, term: number, revision: number, bytes: number,
+ *   replicas: { node: string, is_voter: boolean, is_whole: boolean, lag: number }[] }} Shard
+ * @typedef {{ service: string, replicas: number | string, read_acks: number | null, write_acks: number | null, engine: string,
+ *   durability: string, on_conflict: string, ttl_ms: number | null, scope?: string, on_full?: string }} Policy
+ * @typedef {{ number: number, name: string, copies: number, policy: Policy, shards?: Shard[] }} Bucket
+ * @typedef {{ cluster: string, node: string, epoch: number, partitions: number, nodes: Member[], buckets: Bucket[],
+ *   moving: number, under_replicated: number, layout_leader: string | null, layout_voters: string[], clocks_agree: boolean,
+ *   wholeness: { is_whole: boolean, short: number, reasons: string[] }, rival: string | null }} Status
+ * @typedef {{ id: string, region: string, member: number, role: string, is_own: boolean, is_connected: boolean,
+ *   problem: string | null, round_trip_ms: number | null, nodes: { http: string }[] }} Region
+ * @typedef {{ bucket: string, member: number, lag_seconds: number, lag_keys: number, partitions: number, compared: number,
+ *   holds_up_purge: boolean, problem: string | null }} Lag
+ * @typedef {{ state: string, clusters: Region[], global_buckets: Lag[] }} Federation
+ */
+
+const STATUS_TIMEOUT_MS = 5000;
+
+/**
+ * The last answers, and the error of the last request for the status. The status stays while the node is silent.
+ * @type {{ status?: Status, at?: number, error?: ApiError, federation?: Federation }}
+ */
+export const cluster = {};
+
+let isAskingFederation = false;
+
+/** Asks for the status. The federation may answer much later, so nothing waits for it. */
+export async function refresh() {
+  const status = await /** @type {Promise<Status>} */ (get("v1/cluster", STATUS_TIMEOUT_MS)).catch(refusal);
+  if (status instanceof ApiError) {
+    cluster.error = status;
+    if (status.status === 401 || status.status === 403) cluster.status = cluster.federation = undefined;
+    return;
+  }
+  Object.assign(cluster, { status, at: Date.now(), error: undefined });
+  if (!isAskingFederation) void refreshFederation();
+}
+
+async function refreshFederation() {
+  isAskingFederation = true;
+  const answer = await /** @type {Promise<Federation>} */ (get("v1/federation")).catch(refusal);
+  isAskingFederation = false;
+  cluster.federation = answer instanceof ApiError ? undefined : answer;
+}
+
+/** The beginning of an id, which commands accept. @param {string} id */
+export function short(id) {
+  return id.slice(0, 8);
+}
+
+/** The name of a node, or else its short id. @param {string} id */
+export function nodeName(id) {
+  return cluster.status?.nodes.find((node) => node.id === id)?.addresses.name || short(id);
+}
+
+/** @param {Federation} federation @param {number} member */
+export function regionName(federation, member) {
+  const region = federation.clusters.find((other) => other.member === member);
+  return region?.region || short(region?.id ?? String(member));
+}
+
+/** The members by zone and name. @param {Status} status */
+export function members(status) {
+  const order = (/** @type {Member} */ node) => `${node.zone} ${nodeName(node.id)}`;
+  return status.nodes.toSorted((one, other) => order(one).localeCompare(order(other), "en", { numeric: true }));
+}
+
+/** The last status. Throws the reason if there is none. */
+export function knownStatus() {
+  if (cluster.status) return cluster.status;
+  throw cluster.error ?? new ApiError(0, "the node has not answered yet");
+}

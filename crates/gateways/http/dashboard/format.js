@@ -1,0 +1,50 @@
+// Numbers and times for people.
+
+const WHOLE = new Intl.NumberFormat("en", { maximumFractionDigits: 0 });
+const SHORT = new Intl.NumberFormat("en", { maximumSignificantDigits: 3 });
+const COMPACT = new Intl.NumberFormat("en", { maximumSignificantDigits: 3, notation: "compact" });
+
+/** Stands for a number that is not known. */
+export const UNKNOWN = "–";
+
+/** @param {number | null | undefined} number */
+export function count(number) {
+  return typeof number === "number" ? WHOLE.format(number) : UNKNOWN;
+}
+
+/** @param {number | undefined} perSecond */
+export function rate(perSecond) {
+  return perSecond === undefined ? UNKNOWN : `${COMPACT.format(Math.round(perSecond * 10) / 10)}/s`;
+}
+
+/** A number with its noun. @param {number} number @param {string} noun */
+export function counted(number, noun, plural = `${noun}s`) {
+  return `${count(number)} ${number === 1 ? noun : plural}`;
+}
+
+/** @param {number | null | undefined} bytes */
+export function size(bytes) {
+  if (typeof bytes !== "number") return UNKNOWN;
+  const power = Math.min(4, Math.floor(Math.log2(Math.max(1, bytes)) / 10));
+  return `${(power ? SHORT : WHOLE).format(bytes / 1024 ** power)} ${["B", "KiB", "MiB", "GiB", "TiB"][power]}`;
+}
+
+/** @param {number | null | undefined} ms */
+export function duration(ms) {
+  if (typeof ms !== "number") return UNKNOWN;
+  if (ms === 0) return "0";
+  if (ms < 1) return `${WHOLE.format(ms * 1000)} µs`;
+  if (ms < 1000) return `${SHORT.format(ms)} ms`;
+  if (ms < 120_000) return `${SHORT.format(ms / 1000)} s`;
+  return ms < 7_200_000 ? `${WHOLE.format(ms / 60_000)} min` : `${WHOLE.format(ms / 3_600_000)} h`;
+}
+
+/** A Unix millisecond in UTC, as the command line shows it. @param {number | null} ms */
+export function time(ms) {
+  return ms === null ? UNKNOWN : (new Date(ms).toJSON()?.replace("T", " ").replace("Z", " UTC") ?? "far in the future");
+}
+
+/** A message of the node as a sentence. @param {string} text */
+export function sentence(text) {
+  return `${text.charAt(0).toUpperCase()}${text.slice(1)}${text.endsWith(".") ? "" : "."}`;
+}

@@ -1,0 +1,132 @@
+// Judges a cluster: its problems, the worst first, each with the next step. Text in backticks is a command.
+
+import { nodeName, regionName, short } from "./cluster.js";
+import { counted, duration, sentence } from "./format.js";
+
+/** @import { Bucket, Federation, Member, Status } from "./cluster.js" */
+/** @typedef {"bad" | "warn" | "busy" | "good"} Level */
+/** @typedef {{ level: Level, text: string, step: string }} Finding */
+/** @typedef {{ level: Level, title: string, detail: string, findings: Finding[] }} Verdict */
+
+/** @type {Record<Level, string>} */
+const TITLES = {
+  bad: "Requests may fail",
+  warn: "The cluster needs attention",
+  busy: "The cluster is catching up",
+  good: "The cluster is healthy",
+};
+const CLOCK_OFFSET_MS_MAX = 500;
+const LAG_SECONDS_MAX = 60;
+
+/** @param {Status} status @param {Federation | undefined} federation @returns {Verdict} */
+export function judge(status, federation) {
+  const found = [...ofCluster(status), ...status.nodes.flatMap((node) => [...ofNode(node)])];
+  if (!status.wholeness.is_whole && found.length === 0) found.push(catchingUp(status));
+  if (federation) found.push(...ofFederation(federation));
+  const findings = Object.keys(TITLES).flatMap((level) => found.filter((finding) => finding.level === level));
+  const level = findings[0]?.level ?? "good";
+  return { level, title: TITLES[level], detail: detail(status), findings };
+}
+
+/** @param {Status} status */
+function detail({ nodes, wholeness, under_replicated }) {
+  const answering = `Nodes that answer: ${nodes.filter((node) => node.own).length} of ${nodes.length}.`;
+  if (wholeness.short > 0) return `${answering} Some keys lack a copy, so stop no node now.`;
+  if (!wholeness.is_whole) return `${answering} Stop no node now.`;
+  if (under_replicated > 0) return `${answering} Some buckets ask for more copies than there are nodes: add nodes.`;
+  return `${answering} Every key has all its copies, and one node may be stopped.`;
+}
+
+/** @param {Status} status @returns {Generator<Finding>} */
+function* ofCluster(status) {
+  if (status.rival) yield bad("This node serves no client.", sentence(status.rival));
+  const exposed = status.buckets.filter((bucket) => mayLackQuorum(status, bucket)).map((bucket) => bucket.name);
+  if (exposed.length > 0) {
+    yield bad(
+      `Too few replicas may be left for keys in: ${exposed.join(", ")}.`,
+      "Start the nodes that do not answer.",
+    );
+  }
+  const voters = status.nodes.filter((node) => node.own && status.layout_voters.includes(node.id));
+  if (voters.length * 2 <= status.layout_voters.length) {
+    const step =
+      "Start its voters, or repair the network. Only if they are gone for good, see `slipring recover --help`.";
+    yield bad("The layout group has no majority, so nodes, buckets and users cannot change.", step);
+  }
+  for (const { name, shards = [] } of status.buckets) {
+    const unled = shards.filter((shard) => !shard.leader).length;
+    const step = "An election takes seconds. If this lasts, start the nodes that do not answer.";
+    if (unled > 0) yield bad(`The bucket ${name} has ${counted(unled, "shard")} without a leader.`, step);
+  }
+  if (!status.clocks_agree && status.nodes.every((node) => node.own)) {
+    yield bad("The clocks disagree, so writes with an expiry are refused.", "Run a time service on every node.");
+  }
+}
+
+/** Whether the silent nodes could be so many replicas of one key that no quorum is left. @param {Status} status @param {Bucket} bucket */
+function mayLackQuorum({ nodes }, { copies, policy }) {
+  const silent = nodes.filter((node) => !node.own && node.state === "active" && node.weight > 0).length;
+  const majority = Math.floor(copies / 2) + 1;
+  const needed = Math.min(copies, Math.max(policy.read_acks ?? majority, policy.write_acks ?? majority));
+  return silent > copies - needed;
+}
+
+/** @param {Member} node @returns {Generator<Finding>} */
+function* ofNode({ id, own, seen, state, addresses, clock_ahead_ms }) {
+  const name = `Node ${nodeName(id)}`;
+  if (state === "lost") {
+    yield { level: "busy", text: `${name} is given up.`, step: "Wait until the other nodes have rebuilt its copies." };
+    return;
+  }
+  if (!own) {
+    const step = `Start it again. If it is gone, run \`slipring replace ${short(id)} --by NODE\` or \`slipring remove --lost ${short(id)}\`.`;
+    yield warn(`${name} at ${addresses.http} ${seen?.state === "left" ? "was stopped" : "does not answer"}.`, step);
+    return;
+  }
+  if (own.disk_fault)
+    yield warn(`${name} has a fault: ${own.disk_fault}.`, "Read its log. If the disk is broken, replace the node.");
+  if (own.disk.room !== "ample")
+    yield bad(`${name} has no room on its disk.`, "Free some space, delete keys, or add a node.");
+  if (own.memory.room !== "ample") {
+    yield bad(`${name} has no room for its buckets in memory.`, "Delete keys, raise `--memory-limit`, or add a node.");
+  }
+  const offset = Math.abs(clock_ahead_ms ?? 0);
+  if (offset > CLOCK_OFFSET_MS_MAX)
+    yield warn(`${name} has a clock that is off by ${duration(offset)}.`, "Run a time service on it.");
+  if (own.lacks_tls) yield warn(`${name} serves other machines without TLS.`, "Start it with `--tls auto`.");
+}
+
+/** The node's own reasons, which also cover all that this file does not know. @param {Status} status @returns {Finding} */
+function catchingUp({ wholeness, moving }) {
+  const command = moving > 0 ? "`slipring layout watch` shows the progress" : "`slipring status` lists all reasons";
+  const text = wholeness.reasons.slice(0, 2).map(sentence).join(" ");
+  return { level: "busy", text, step: `This usually ends by itself. ${command}.` };
+}
+
+/** @param {Federation} federation @returns {Generator<Finding>} */
+function* ofFederation(federation) {
+  const details = "`slipring federation status` has the details.";
+  if (federation.state === "removed") yield bad("This cluster was removed from its federation.", details);
+  if (federation.state === "lost_votes") yield bad("This cluster has lost its votes in the federation.", details);
+  const away = federation.clusters.filter((region) => !region.is_connected).map((region) => region.member);
+  for (const member of away) {
+    const step = "Start its nodes, or repair the network. If it is gone, run `slipring federation remove`.";
+    yield warn(`The region ${regionName(federation, member)} cannot be reached.`, step);
+  }
+  for (const { bucket, member, problem, lag_seconds } of federation.global_buckets) {
+    const subject = `Writes to ${bucket} for the region ${regionName(federation, member)}`;
+    if (away.includes(member)) continue;
+    if (problem) yield warn(`${subject} are blocked.`, sentence(problem));
+    else if (lag_seconds > LAG_SECONDS_MAX) yield warn(`${subject} wait for ${duration(lag_seconds * 1000)}.`, details);
+  }
+}
+
+/** @param {string} text @param {string} step @returns {Finding} */
+function bad(text, step) {
+  return { level: "bad", text, step };
+}
+
+/** @param {string} text @param {string} step @returns {Finding} */
+function warn(text, step) {
+  return { level: "warn", text, step };
+}

@@ -1,0 +1,42 @@
+// The list of views. The part of the address after `#` names a view and its parameters.
+
+/** @import { Child } from "./dom.js" */
+
+/**
+ * @typedef {object} View
+ * @property {string} id its name in the address
+ * @property {string} title
+ * @property {boolean} [isStill] whether it is drawn only once for each address, and not after each new status
+ * @property {(parameters: URLSearchParams) => Child | Promise<Child>} draw may throw an `ApiError`, which is then shown
+ */
+
+/** @type {View[]} */
+export const views = [];
+
+/** @param {View} view */
+export function addView(view) {
+  views.push(view);
+}
+
+/** The view of the current address, or else the first one. */
+export function current() {
+  const [id, query] = location.hash.slice(1).split("?");
+  const view = /** @type {View} */ (views.find((known) => known.id === id) ?? views[0]);
+  return { view, parameters: new URLSearchParams(query) };
+}
+
+/** @param {string} id @param {Record<string, string>} parameters */
+export function link(id, parameters = {}) {
+  const query = String(new URLSearchParams(parameters));
+  return query ? `#${id}?${query}` : `#${id}`;
+}
+
+/** Shows a view, or draws it again if it has this address already. @param {string} id @param {Record<string, string>} parameters */
+export function go(id, parameters) {
+  if (location.hash === link(id, parameters)) redraw();
+  else location.hash = link(id, parameters);
+}
+
+export function redraw() {
+  dispatchEvent(new Event("redraw"));
+}

@@ -172,6 +172,7 @@ fn explain(cluster: &Cluster) -> anyhow::Result<()> {
     say!("  slipring cli --redis {redis} get key:0");
     say!("  curl http://{http}/v1/kv/default/key:0");
     say!("  slipring status --node http://{http}");
+    say!("Its dashboard is at http://{http}/");
     say!("Ctrl-C stops it and removes its data.");
     Ok(())
 }

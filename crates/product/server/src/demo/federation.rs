@@ -49,6 +49,7 @@ pub(super) fn run(options: &Options) -> anyhow::Result<()> {
         say!("\nThe regions are still running. Try, for instance:");
         say!("  slipring names put ada mine --node {}", all.join(","));
         say!("  slipring federation status --node {}", first.http_address(0));
+        say!("The dashboard of the first region is at http://{}/", first.http_address(0));
         say!("Ctrl-C stops them and removes their data.");
         first.wait_for_interrupt();
     }

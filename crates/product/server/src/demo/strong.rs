@@ -214,6 +214,7 @@ fn explain(cluster: &Cluster) -> anyhow::Result<()> {
     say!("\nThe cluster is still running. Try any node, for instance:");
     say!("  slipring status --node http://{http}");
     say!("  slipring watch account:0 --bucket {BUCKET} --from 1 --node http://{http}");
+    say!("Its dashboard is at http://{http}/");
     say!("Ctrl-C stops it and removes its data.");
     Ok(())
 }

@@ -7,8 +7,8 @@ use xtask::shell::{self, root, tests_by_line};
 use xtask::steps::Tally;
 use xtask::tools;
 
-use crate::clients;
 use crate::flaky::Failures;
+use crate::{clients, web};
 
 /// The variable with the path of the tested binary.
 pub(crate) const BINARY: &str = "SLIPRING_BINARY";
@@ -30,6 +30,7 @@ pub(crate) enum Selection {
 pub(crate) fn prepare() -> Result<()> {
     clients::build_usual()?;
     environment()?;
+    web::install()?;
     if let Err(error) = tools::grpcurl() {
         println!("tests of grpcurl are skipped: {error:#}");
     }

@@ -7,7 +7,7 @@ use xtask::build::{NO_FLAGS, plain_target};
 use xtask::shell::{output, root, run_in, run_with};
 use xtask::tools;
 
-use crate::e2e;
+use crate::{e2e, web};
 
 /// The step for applications lints these folders, because their linters need its installations.
 const LINTED_WITH_APPS: [&str; 2] = ["tests/apps/go", "tests/apps/node"];
@@ -15,7 +15,7 @@ const LINTED_WITH_APPS: [&str; 2] = ["tests/apps/go", "tests/apps/node"];
 /// The files that no linter checks, one in each line.
 const EXEMPT: &str = "tests/unlinted.txt";
 /// The endings of source files in languages for which no linter is set up here.
-const WITHOUT_LINTER: [&str; 9] = ["cc", "cjs", "cpp", "h", "java", "js", "jsx", "mjs", "ts"];
+const WITHOUT_LINTER: [&str; 8] = ["cc", "cjs", "cpp", "h", "java", "jsx", "mjs", "ts"];
 /// Workspaces of their own. They need libraries that nothing else compiles.
 const OTHER_WORKSPACES: [&str; 2] = ["fuzz/Cargo.toml", "tests/clients/redis-rs/Cargo.toml"];
 
@@ -37,7 +37,7 @@ fn clippy(packages: &str, targets: &str) -> Result<()> {
     run_with("cargo", &line, &[NO_FLAGS])
 }
 
-/// Checks Python, C, Go and shell scripts. Fails on a file in a language without a linter.
+/// Checks Python, C, Go, web pages and shell scripts. Fails on a file in a language without a linter.
 pub(crate) fn other_languages() -> Result<()> {
     let exempt = std::fs::read_to_string(root().join(EXEMPT))?;
     let files = output("git", &["ls-files", "--cached", "--others", "--exclude-standard"])?;
@@ -61,6 +61,7 @@ pub(crate) fn other_languages() -> Result<()> {
         run_with("cc", &["-fsyntax-only", "-Wall", "-Wextra", "-Wpedantic", "-Werror", file], &[])?;
     }
     go(&of(&["go"]))?;
+    web::lint(&of(&["css", "html", "js"]))?;
     python(&of(&["py"]))
 }
 

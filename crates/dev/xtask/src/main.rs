@@ -22,6 +22,7 @@ mod sources;
 mod suite;
 mod tidy;
 mod upgrade;
+mod web;
 mod wording;
 
 use std::path::PathBuf;

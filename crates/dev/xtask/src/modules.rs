@@ -59,7 +59,7 @@ const MODULES: &[(&str, &str)] = &[
     ),
     (
         "http",
-        "base64 bytes_field watch_pages body disconnection connections failure decoded cors hosts openapi bodies explorer home grpc+measured access json memory parameters call_options stream error_format refusal guard registry routes status users policy layout+buckets tokens key_path watch channels services router port",
+        "base64 bytes_field watch_pages body disconnection connections failure decoded cors hosts openapi bodies explorer dashboard grpc+measured access json memory parameters call_options stream error_format refusal guard registry routes status users policy layout+buckets key_usage tokens key_path watch channels services router port",
     ),
     (
         "harness",
@@ -76,7 +76,7 @@ const MODULES: &[(&str, &str)] = &[
     ("names", "mutant members message register proposer"),
     (
         "node",
-        "added_metrics write_observers history plan settings service_table application running adopt shard_status status+wholeness inbox node applications keys explain conflicts gateways host tokens own_bucket users administrator builder+start",
+        "added_metrics write_observers history plan settings service_table application running adopt shard_status status+wholeness inbox node applications keys key_usage explain conflicts gateways host tokens own_bucket users administrator builder+start",
     ),
     (
         "peering",
@@ -98,7 +98,7 @@ const MODULES: &[(&str, &str)] = &[
     ("replication", "exchange hint quorums read tree unsent write"),
     (
         "requests",
-        "failure target metrics operation+batching/list local_node call batching/mailbox in_flight+batching/members batching/batch batching/forming batching/prefetch batching/shared acks execution+requests+strong+on_demand copies batching/replica read write batching/write batching/read batching/forward batching/start durability ranges replies permission transaction footprint batching own_writes",
+        "failure target hot_keys metrics operation+batching/list local_node call batching/mailbox in_flight+batching/members batching/batch batching/forming batching/prefetch batching/shared acks execution+requests+strong+on_demand copies batching/replica read write batching/write batching/read batching/forward batching/start durability ranges replies permission transaction footprint batching own_writes",
     ),
     ("resp", "parse"),
     ("ring", "placement layout objections succession"),
@@ -130,10 +130,10 @@ const MODULES: &[(&str, &str)] = &[
     ("tasks", "block_in_place company let_others_run lock log_limit incidents tasks"),
     ("telemetry", "incident messages collector variables config connection delivery spans metrics export"),
     ("transport", "cluster_link identity incident keepalive link transport tcp"),
-    ("wire", "frame greeting batch inspect publish purge reply request message question status"),
+    ("wire", "frame greeting batch inspect usage publish purge reply request message question status"),
     (
         "xtask",
-        "steps shell tools build crates edges flaky fuzz processes tidy circles clients+e2e histories kube sources mutants sbom package book wording modules lint apps install upgrade suite",
+        "steps shell tools build crates edges flaky fuzz processes tidy circles web clients+e2e histories kube sources mutants sbom package book wording modules lint apps install upgrade suite",
     ),
 ];
 

@@ -25,7 +25,7 @@ const TOOLS: &[(&[&str], &str)] = &[
     (&["python3", "-c", "import venv, ensurepip"], "python3-venv"),
 ];
 
-/// The browser for the tests of the page `/explorer`.
+/// The browser for the tests of the dashboard and the explorer.
 const BROWSER: &[(&[&str], &str)] = &[(&["chromium", "--version"], "chromium")];
 
 /// The servers for the tests of discovery's optional sources.
@@ -235,7 +235,7 @@ pub fn install() -> Result<()> {
     components()?;
     packages(TOOLS)?;
     if let Err(error) = packages(BROWSER) {
-        println!("the page /explorer is not tested: {error:#}");
+        println!("the dashboard and the explorer are not tested: {error:#}");
     }
     grpcurl()
 }

@@ -29,7 +29,7 @@ class Browser:
         self.process = subprocess.Popen(["bash", "-c", f'exec "$@" 3<&{there} 4>&{back}', "bash", *command], pass_fds=(there, back),
                                         stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
         os.close(there), os.close(back)
-        self.rest, self.count, self.session, self.errors = b"", 0, None, []
+        self.rest, self.count, self.session, self.errors, self.events = b"", 0, None, [], []
         target = self.ask("Target.createTarget", url="about:blank")["targetId"]
         self.session = self.ask("Target.attachToTarget", targetId=target, flatten=True)["sessionId"]
         for domain in ("Page", "Runtime", "Log"):
@@ -47,6 +47,8 @@ class Browser:
                 self.rest += part
             answer, self.rest = self.rest.split(b"\0", 1)
             answer = json.loads(answer)
+            if "method" in answer:
+                self.events.append(answer)
             if answer.get("method") in ("Runtime.exceptionThrown", "Log.entryAdded"):
                 self.errors.append(answer["params"])
             if answer.get("id") == self.count:

@@ -1,7 +1,7 @@
-//! Values in RDB, the format of the snapshots of Redis and of DUMP and RESTORE.
+//! RDB, the format of the snapshots of Redis and of DUMP and RESTORE.
 //!
 //! The reader knows each encoding from Redis 2.6 to 8.8 and Valkey 9.1, except modules and arrays. The writer uses the
-//! simplest encoding of each type. Only `payload` knows the trailer of DUMP, so a reader of files can use the rest.
+//! simplest encoding of each type. Payloads and files share both. A file is a sequence of [`Record`]s, with large keys in pieces.
 //!
 //! Invariant: the reader charges each allocation to a budget before it allocates.
 
@@ -9,9 +9,12 @@ mod code;
 mod lzf;
 mod value;
 
+mod record;
+
 mod budget;
 mod cursor;
 mod element;
+mod source;
 
 mod listpack;
 mod ziplist;
@@ -26,10 +29,16 @@ mod stream_node;
 mod read_stream;
 mod write_stream;
 
+mod foreign;
 mod read_value;
 mod write_value;
 
 mod payload;
+mod read_file;
+mod write_file;
 
 pub use payload::{dump, dump_libraries, restore, restore_libraries};
+pub use read_file::{Cause, Damage, is_file, read_file};
+pub use record::{Piece, Record, Skip};
 pub use value::{Consumer, Field, Group, Invalid, Pending, Stream, StreamId, Value};
+pub use write_file::FileWriter;

@@ -1,4 +1,9 @@
-//! The numbers of the format: types of values, and the first bytes of lengths and strings.
+//! The numbers of the format: versions, types of values, other entries of a file, and the first bytes of lengths and strings.
+
+pub(super) const REDIS_7_0: u16 = 10;
+pub(super) const REDIS_7_4: u16 = 12;
+pub(super) const REDIS_8_8: u16 = 14;
+pub(super) const VALKEY_9: u16 = 80;
 
 pub(super) const STRING: u8 = 0;
 pub(super) const LIST: u8 = 1;
@@ -6,6 +11,7 @@ pub(super) const SET: u8 = 2;
 pub(super) const SORTED_SET_TEXT: u8 = 3;
 pub(super) const HASH: u8 = 4;
 pub(super) const SORTED_SET: u8 = 5;
+pub(super) const MODULE: u8 = 7;
 pub(super) const HASH_ZIPMAP: u8 = 9;
 pub(super) const LIST_ZIPLIST: u8 = 10;
 pub(super) const SET_INTSET: u8 = 11;
@@ -30,9 +36,23 @@ pub(super) const EXPIRING_HASH_LISTPACK: u8 = 25;
 pub(super) const STREAM_4: u8 = 26;
 /// Adds the entries that XNACK released.
 pub(super) const STREAM_5: u8 = 27;
+pub(super) const ARRAY: u8 = 28;
 
 /// From this type on, Valkey has its own numbers.
 pub(super) const VALKEY_EXPIRING_HASH: u8 = 22;
+
+/// The first byte of an entry that is no key.
+pub(super) const SLOT_SIZES: u8 = 244;
+pub(super) const LIBRARY: u8 = 245;
+pub(super) const MODULE_STATE: u8 = 247;
+pub(super) const IDLE_TIME: u8 = 248;
+pub(super) const FREQUENCY: u8 = 249;
+pub(super) const PROPERTY: u8 = 250;
+pub(super) const TABLE_SIZES: u8 = 251;
+pub(super) const EXPIRY_MS: u8 = 252;
+pub(super) const EXPIRY_SECONDS: u8 = 253;
+pub(super) const DATABASE: u8 = 254;
+pub(super) const END: u8 = 255;
 
 /// The first byte of a long length.
 pub(super) const LENGTH_32: u8 = 0x80;

@@ -4,32 +4,27 @@
 //! eight bytes.
 
 use bytes::Bytes;
-use crc::{CRC_64_REDIS, Crc};
 
+use super::code::{self, LIBRARY, REDIS_7_0, REDIS_7_4, REDIS_8_8, VALKEY_9};
 use super::read_value::{self, Dialect};
 use super::reader::Reader;
-use super::value::{Invalid, Value};
+use super::source::CHECKSUM;
+use super::value::{Invalid, Value, require};
+use super::write_value::{self, Outline};
 use super::writer::Writer;
-use super::{code, write_value};
-
-static CHECKSUM: Crc<u64> = Crc::<u64>::new(&CRC_64_REDIS);
-
-/// The byte before the code of a library of functions.
-const LIBRARY: u8 = 245;
-
-const REDIS_7_0: u16 = 10;
-const REDIS_7_4: u16 = 12;
-const REDIS_8_8: u16 = 14;
-const VALKEY_9: u16 = 80;
 
 /// The payload of a value. Redis 7.0 loads it, but a hash with expiring fields needs Redis 7.4.
 ///
 /// The value must keep the rules in the documentation of [`Value`]. The payload omits `active_ms` of consumers.
 pub fn dump(value: &Value) -> Vec<u8> {
-    let kind = write_value::kind(value);
+    let mut outline = Outline::default();
+    outline.add(value);
+    let kind = outline.kind(value);
     let version = if kind == code::EXPIRING_HASH { REDIS_7_4 } else { REDIS_7_0 };
     let mut writer = Writer(vec![kind]);
-    write_value::write(&mut writer, value);
+    for part in [write_value::head, write_value::body, write_value::tail] {
+        part(&mut writer, &outline, value);
+    }
     seal(writer, version)
 }
 
@@ -46,7 +41,7 @@ pub fn dump_libraries(codes: &[Bytes]) -> Vec<u8> {
 /// The code of the libraries in such a payload.
 pub fn restore_libraries(payload: &[u8], bytes_max: usize) -> Result<Vec<Bytes>, Invalid> {
     let (mut reader, mut codes) = (Reader::new(unseal(payload)?.0, bytes_max), Vec::new());
-    while let Ok(kind) = reader.cursor.byte() {
+    while let Ok(kind) = reader.source.byte() {
         codes.push(if kind == LIBRARY { reader.element()? } else { return Err(Invalid::Type) });
     }
     Ok(codes)
@@ -59,8 +54,10 @@ pub fn restore_libraries(payload: &[u8], bytes_max: usize) -> Result<Vec<Bytes>,
 pub fn restore(payload: &[u8], bytes_max: usize) -> Result<Value, Invalid> {
     let (content, dialect) = unseal(payload)?;
     let mut reader = Reader::new(content, bytes_max);
-    let kind = reader.cursor.byte()?;
-    read_value::read(&mut reader, kind, dialect)
+    let kind = reader.source.byte()?;
+    // Only the reader of a file makes pieces.
+    let value = read_value::read(&mut reader, kind, dialect, &mut |_| Err(Invalid::TooLarge))?;
+    require(!value.is_void()).map(|()| value)
 }
 
 fn seal(mut writer: Writer, version: u16) -> Vec<u8> {

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use super::budget::Budget;
 use super::element::Element;
 use super::packed::{Form, Packed};
-use super::reader::Reader;
+use super::reader::{Reader, Sink};
 use super::value::{Field, Invalid, Value, require, require_distinct};
 use super::{code, read_stream};
 
@@ -22,38 +22,44 @@ pub(super) enum Dialect {
     Valkey,
 }
 
-/// Reads a value, and leaves the reader after it.
-pub(super) fn read(reader: &mut Reader, kind: u8, dialect: Dialect) -> Result<Value, Invalid> {
+/// Reads a value, and leaves the reader after it. Returns its last piece, which may be empty.
+pub(super) fn read(reader: &mut Reader, kind: u8, dialect: Dialect, sink: Sink) -> Result<Value, Invalid> {
+    let sink = &mut |piece| check(&piece).and_then(|()| sink(piece));
     let value = match (dialect, kind) {
-        (Dialect::Valkey, code::VALKEY_EXPIRING_HASH) => Value::Hash(reader.counted(valkey_field)?),
+        (Dialect::Valkey, code::VALKEY_EXPIRING_HASH) => counted(reader, sink, Value::Hash, valkey_field)?,
         (Dialect::Valkey, code::VALKEY_EXPIRING_HASH..) => return Err(Invalid::Type),
-        _ => decode(reader, kind)?,
+        _ => decode(reader, kind, sink)?,
     };
-    check(&value)?;
+    if reader.skipped.is_none() {
+        check(&value)?;
+    }
     Ok(value)
 }
 
-fn decode(reader: &mut Reader, kind: u8) -> Result<Value, Invalid> {
+fn decode(reader: &mut Reader, kind: u8, sink: Sink) -> Result<Value, Invalid> {
     Ok(match kind {
         code::STRING => Value::String(reader.string()?),
-        code::LIST => Value::List(reader.counted(Reader::element)?),
+        code::LIST => counted(reader, sink, Value::List, Reader::element)?,
         code::LIST_ZIPLIST => Value::List(reader.packed(Form::Ziplist, packed_element)?),
-        code::LIST_OF_ZIPLISTS | code::LIST_OF_LISTPACKS => Value::List(quicklist(reader, kind)?),
-        code::SET => Value::Set(reader.counted(Reader::element)?),
+        code::LIST_OF_ZIPLISTS | code::LIST_OF_LISTPACKS => Value::List(reader.in_pieces(
+            |elements| sink(Value::List(elements)),
+            |reader, elements| list_node(reader, kind, elements),
+        )?),
+        code::SET => counted(reader, sink, Value::Set, Reader::element)?,
         code::SET_INTSET => Value::Set(reader.packed(Form::Intset, packed_element)?),
         code::SET_LISTPACK => Value::Set(reader.packed(Form::Listpack, packed_element)?),
-        code::SORTED_SET => Value::SortedSet(reader.counted(member)?),
-        code::SORTED_SET_TEXT => Value::SortedSet(reader.counted(member_with_text)?),
+        code::SORTED_SET => counted(reader, sink, Value::SortedSet, member)?,
+        code::SORTED_SET_TEXT => counted(reader, sink, Value::SortedSet, member_with_text)?,
         code::SORTED_SET_ZIPLIST => Value::SortedSet(reader.packed(Form::Ziplist, packed_member)?),
         code::SORTED_SET_LISTPACK => Value::SortedSet(reader.packed(Form::Listpack, packed_member)?),
-        code::HASH => Value::Hash(reader.counted(field)?),
+        code::HASH => counted(reader, sink, Value::Hash, field)?,
         code::HASH_ZIPMAP => Value::Hash(reader.packed(Form::Zipmap, packed_field)?),
         code::HASH_ZIPLIST => Value::Hash(reader.packed(Form::Ziplist, packed_field)?),
         code::HASH_LISTPACK => Value::Hash(reader.packed(Form::Listpack, packed_field)?),
-        code::EXPIRING_HASH_DRAFT => Value::Hash(reader.counted(|reader| expiring_field(reader, 1))?),
+        code::EXPIRING_HASH_DRAFT => counted(reader, sink, Value::Hash, |reader| expiring_field(reader, 1))?,
         code::EXPIRING_HASH => {
-            let earliest = reader.cursor.unsigned(8)?;
-            Value::Hash(reader.counted(|reader| expiring_field(reader, earliest))?)
+            let earliest = u64::from_le_bytes(reader.source.array()?);
+            counted(reader, sink, Value::Hash, |reader| expiring_field(reader, earliest))?
         }
         code::EXPIRING_HASH_LISTPACK_DRAFT | code::EXPIRING_HASH_LISTPACK => {
             if kind == code::EXPIRING_HASH_LISTPACK {
@@ -62,7 +68,7 @@ fn decode(reader: &mut Reader, kind: u8) -> Result<Value, Invalid> {
             Value::Hash(reader.packed(Form::Listpack, packed_expiring_field)?)
         }
         code::STREAM_1 | code::STREAM_2 | code::STREAM_3 | code::STREAM_4 | code::STREAM_5 => {
-            Value::Stream(read_stream::read(reader, kind)?)
+            Value::Stream(read_stream::read(reader, kind, sink)?)
         }
         _ => return Err(Invalid::Type),
     })
@@ -70,53 +76,53 @@ fn decode(reader: &mut Reader, kind: u8) -> Result<Value, Invalid> {
 
 fn check(value: &Value) -> Result<(), Invalid> {
     match value {
-        Value::String(_) | Value::Stream(_) => Ok(()),
-        Value::List(elements) => require(!elements.is_empty()),
-        Value::Set(members) => {
-            require(!members.is_empty())?;
-            require_distinct(members, |member| member)
-        }
+        Value::String(_) | Value::Stream(_) | Value::List(_) => Ok(()),
+        Value::Set(members) => require_distinct(members, |member| member),
         Value::SortedSet(members) => {
-            require(!members.is_empty() && members.iter().all(|(_, score)| !score.is_nan()))?;
+            require(members.iter().all(|(_, score)| !score.is_nan()))?;
             require_distinct(members, |(member, _)| member)
         }
         Value::Hash(fields) => {
-            require(
-                !fields.is_empty()
-                    && fields.iter().all(|field| field.expires_at <= Some(code::EXPIRY_MS_MAX)),
-            )?;
+            require(fields.iter().all(|field| field.expires_at <= Some(code::EXPIRY_MS_MAX)))?;
             require_distinct(fields, |field| &field.name)
         }
     }
 }
 
-fn quicklist(reader: &mut Reader, kind: u8) -> Result<Vec<Bytes>, Invalid> {
-    let mut elements = Vec::new();
-    for _ in 0..reader.number()? {
-        if kind == code::LIST_OF_ZIPLISTS {
-            elements.extend(reader.packed(Form::Ziplist, packed_element)?);
-            continue;
-        }
-        match reader.number()? {
-            PLAIN_NODE => elements.push(reader.element()?),
-            PACKED_NODE => elements.extend(reader.packed(Form::Listpack, packed_element)?),
-            _ => return Err(Invalid::Value),
-        }
+/// A collection with a count and so many items.
+fn counted<'d, T>(
+    reader: &mut Reader<'d>,
+    sink: Sink,
+    value: fn(Vec<T>) -> Value,
+    item: impl Fn(&mut Reader<'d>) -> Result<T, Invalid>,
+) -> Result<Value, Invalid> {
+    let part = |reader: &mut Reader<'d>, items: &mut Vec<T>| item(reader).map(|item| items.push(item));
+    reader.in_pieces(|items| sink(value(items)), part).map(value)
+}
+
+fn list_node(reader: &mut Reader, kind: u8, elements: &mut Vec<Bytes>) -> Result<(), Invalid> {
+    if kind == code::LIST_OF_ZIPLISTS {
+        return reader.packed(Form::Ziplist, packed_element).map(|node| elements.extend(node));
     }
-    Ok(elements)
+    match reader.number()? {
+        PLAIN_NODE => elements.push(reader.element()?),
+        PACKED_NODE => elements.extend(reader.packed(Form::Listpack, packed_element)?),
+        _ => return Err(Invalid::Value),
+    }
+    Ok(())
 }
 
 fn member(reader: &mut Reader) -> Result<(Bytes, f64), Invalid> {
-    Ok((reader.element()?, f64::from_le_bytes(reader.cursor.array()?)))
+    Ok((reader.element()?, f64::from_le_bytes(reader.source.array()?)))
 }
 
 fn member_with_text(reader: &mut Reader) -> Result<(Bytes, f64), Invalid> {
     let member = reader.element()?;
-    let score = match reader.cursor.byte()? {
+    let score = match reader.source.byte()? {
         253 => f64::NAN,
         254 => f64::INFINITY,
         255 => f64::NEG_INFINITY,
-        length => Element::Text(reader.cursor.take(length.into())?).score()?,
+        length => Element::Text(&reader.source.take(length.into())?).score()?,
     };
     Ok((member, score))
 }

@@ -22,6 +22,36 @@ pub enum Value {
     Stream(Stream),
 }
 
+impl Value {
+    /// The name of the type, as in the reply to TYPE.
+    pub fn type_name(&self) -> &'static str {
+        match self {
+            Self::String(_) => "string",
+            Self::List(_) => "list",
+            Self::Set(_) => "set",
+            Self::SortedSet(_) => "zset",
+            Self::Hash(_) => "hash",
+            Self::Stream(_) => "stream",
+        }
+    }
+
+    /// The number of elements, members, fields or entries. A string counts as one.
+    pub fn count(&self) -> usize {
+        match self {
+            Self::String(_) => 1,
+            Self::List(elements) | Self::Set(elements) => elements.len(),
+            Self::SortedSet(members) => members.len(),
+            Self::Hash(fields) => fields.len(),
+            Self::Stream(stream) => stream.entries.len(),
+        }
+    }
+
+    /// Whether this is a collection without elements, which no key can have.
+    pub fn is_void(&self) -> bool {
+        self.count() == 0 && !matches!(self, Self::Stream(_))
+    }
+}
+
 /// A field of a hash.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Field {
@@ -46,6 +76,14 @@ pub struct Stream {
     pub entries_added: u64,
     /// Groups with distinct names.
     pub groups: Vec<Group>,
+}
+
+impl Stream {
+    /// A stream that has had only these entries, such as a piece that is not the last.
+    pub fn of_entries(entries: Vec<(StreamId, Vec<Bytes>)>) -> Self {
+        let (last_id, entries_added) = (entries.last().map_or((0, 0), |(id, _)| *id), entries.len() as u64);
+        Self { entries, last_id, entries_added, ..Self::default() }
+    }
 }
 
 /// A consumer group of a stream.

@@ -10,21 +10,26 @@ use super::writer::Writer;
 const NODE_ENTRIES_MAX: usize = 100;
 const NODE_BYTES_MAX: usize = 4096;
 
-pub(super) fn write(writer: &mut Writer, stream: &Stream) {
-    writer.counted(&nodes(&stream.entries), |writer, (first, entries)| {
+/// Writes the nodes with some entries.
+pub(super) fn entries(writer: &mut Writer, entries: &[Entry]) {
+    for (first, entries) in nodes(entries) {
         writer.string(&raw_id(first.0));
         writer.string(&stream_node::write(first, entries));
-    });
-    writer.number(stream.entries.len() as u64);
+    }
+}
+
+/// Writes the counters and the groups, which follow all nodes.
+pub(super) fn tail(writer: &mut Writer, stream: &Stream, length: u64, first_id: StreamId) {
+    writer.number(length);
     id(writer, stream.last_id);
-    id(writer, stream.entries.first().map_or((0, 0), |(id, _)| *id));
+    id(writer, first_id);
     id(writer, stream.max_deleted_id);
     writer.number(stream.entries_added);
     writer.counted(&stream.groups, group);
 }
 
 /// Divides the entries into nodes. Returns the first entry and all entries of each node.
-fn nodes(mut entries: &[Entry]) -> Vec<(&Entry, &[Entry])> {
+pub(super) fn nodes(mut entries: &[Entry]) -> Vec<(&Entry, &[Entry])> {
     let mut nodes = Vec::new();
     while let Some(first) = entries.first() {
         let mut bytes = 0;

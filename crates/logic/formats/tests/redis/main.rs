@@ -8,5 +8,6 @@ mod double;
 mod geo;
 mod hyperloglog;
 mod rdb_damage;
+mod rdb_files;
 mod rdb_payloads;
 mod rdb_round_trip;

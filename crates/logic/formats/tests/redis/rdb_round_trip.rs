@@ -19,7 +19,7 @@ fn entry_with_more_than_65535_elements_survives() {
     assert!(restore(&dump(&value), usize::MAX) == Ok(value));
 }
 
-fn value(random: &mut Rng) -> Value {
+pub(crate) fn value(random: &mut Rng) -> Value {
     let mut names: Vec<_> = (0..random.usize(1..150)).map(|_| text(random)).collect();
     names.sort();
     names.dedup();

@@ -16,6 +16,7 @@ const EDGES: &[(&str, &[&str])] = &[
     ("slipring-input", &[]),
     ("slipring-model", &[]),
     ("slipring-formats", &[]),
+    ("slipring-interchange", &["model", "formats"]),
     ("slipring-ring", &["model"]),
     ("slipring-membership", &["model"]),
     ("slipring-service", &["model"]),
@@ -177,6 +178,8 @@ const EDGES: &[(&str, &[&str])] = &[
         &[
             "input",
             "model",
+            "formats",
+            "interchange",
             "ring",
             "service",
             "resp",

@@ -27,7 +27,7 @@ const MODULES: &[(&str, &str)] = &[
     ),
     (
         "bench",
-        "binary cluster document processes protobuf grpc+protocol load sample client nats nodes peer scale comparison goals speed space security overload applications parts plot+report compare hit_rates instructions moving scaling strong training distance regions names types convergence",
+        "binary cluster document processes protobuf grpc+protocol load sample client nats nodes peer scale comparison goals speed space security overload applications parts plot+report compare hit_rates instructions moving scaling strong training distance regions names types convergence import",
     ),
     ("clients", "clients load quotas"),
     ("features", ""),
@@ -40,6 +40,7 @@ const MODULES: &[(&str, &str)] = &[
         "types",
         "encoding fault reply members pages tree table list set hash sorted_set stream call command indexing commands tests",
     ),
+    ("interchange", "text command writes aof json manifest fit steps replay changes digest"),
     ("input", "address boolean number duration rate size text field"),
     ("interfaces", "proto library commands node record markdown pages"),
     (
@@ -105,7 +106,7 @@ const MODULES: &[(&str, &str)] = &[
     ("samples", "layouts"),
     (
         "server",
-        "byte_size grammar give_back limit_files machine_memory open_files output audit_log table owner panics local threads credentials initial_password tls certificate http connection announced+settings log reload join_token disk_key data_dir inputs ports loading reachable client demo shell top recover start cli",
+        "byte_size grammar give_back limit_files machine_memory open_files output audit_log table owner panics local threads credentials initial_password tls certificate http connection announced+settings log reload join_token disk_key data_dir inputs ports loading reachable client demo shell top transfer recover start cli",
     ),
     ("shard", "voters log message raft"),
     (

@@ -27,7 +27,7 @@ use crate::output::{self, note, say};
 use crate::recover;
 use crate::reload::Configuration;
 use crate::settings::{Origin, Place, Sources};
-use crate::{http, inputs, shell, start, tls, top};
+use crate::{http, inputs, shell, start, tls, top, transfer};
 
 /// A peer-to-peer data store: replicated keys without a master, for Redis, HTTP and gRPC clients.
 #[derive(Parser)]
@@ -160,6 +160,12 @@ enum Command {
     /// Create, list, change and delete buckets.
     #[command(subcommand)]
     Bucket(BucketCommand),
+    /// Fill buckets from a file of Redis, from JSON lines, or from a running Redis.
+    ///
+    /// The command checks the whole source before it writes. It follows a running server until Ctrl-C, and then compares both sides.
+    Import(transfer::Import),
+    /// Write the keys of buckets as JSON lines, or as an RDB file that Redis loads.
+    Export(transfer::Export),
     /// Manage users, their permissions and their tokens.
     #[command(subcommand)]
     User(UserCommand),
@@ -398,6 +404,8 @@ fn run(cli: Cli, matches: &ArgMatches) -> anyhow::Result<bool> {
         Command::Names(command) => return command.run(&client),
         Command::Federation(command) => command.run(&client)?,
         Command::Bucket(command) => command.run(&client)?,
+        Command::Import(import) => return import.run(&client, limit, cli.json),
+        Command::Export(export) => export.run(&client, limit, cli.json)?,
         Command::User(command) => Users(&client).run(&command)?,
         Command::Audit => Users(&client).audit()?,
         Command::Token(TokenCommand::Create(options)) => Admission(&client).create_token(&options)?,

@@ -107,6 +107,14 @@ impl Client {
         Ok(())
     }
 
+    /// The name, the number and the policy of each bucket.
+    pub(crate) fn bucket_list(&self) -> anyhow::Result<Vec<Value>> {
+        Ok(at(&self.ask_json("GET", "/v1/buckets", None)?, "/buckets")
+            .as_array()
+            .cloned()
+            .unwrap_or_default())
+    }
+
     pub(crate) fn buckets(&self) -> anyhow::Result<()> {
         let answer = self.ask_json("GET", "/v1/buckets", None)?;
         let mut table = table(&[

@@ -2,14 +2,15 @@
 
 mod reply;
 
-use std::io::{self, BufReader, Read, Write};
+use std::io::{self, BufRead, BufReader, Read, Write};
 use std::mem::MaybeUninit;
 use std::net::{Shutdown, TcpStream, ToSocketAddrs};
 use std::os::unix::net::UnixStream;
+use std::sync::Arc;
 use std::time::Duration;
 
 pub(crate) use reply::Reply;
-use rustls::{ClientConnection, StreamOwned};
+use rustls::{ClientConfig, ClientConnection, StreamOwned};
 use socket2::{SockRef, Socket, TcpKeepalive};
 
 use crate::local::{LocalNode, Question};
@@ -45,6 +46,15 @@ impl Connection {
     /// # Errors
     /// The error of the last address, if the host has several.
     pub(crate) fn open(address: &str, limit: Duration) -> io::Result<Self> {
+        Self::open_with(address, limit, tls::of_clients())
+    }
+
+    /// As [`Self::open`], with other settings for TLS than those of the command line.
+    pub(crate) fn open_with(
+        address: &str,
+        limit: Duration,
+        tls: Option<Arc<ClientConfig>>,
+    ) -> io::Result<Self> {
         if address == LOCAL {
             return Self::open_local(limit);
         }
@@ -54,10 +64,11 @@ impl Connection {
             match TcpStream::connect_timeout(&address, OPEN_TIME.min(limit)) {
                 Ok(stream) => {
                     stream.set_nodelay(true)?;
+                    stream.set_write_timeout(Some(limit))?;
                     // A subscription waits without a time limit.
                     let probes = TcpKeepalive::new().with_time(SILENCE).with_interval(SILENCE / 3);
                     SockRef::from(&stream).set_tcp_keepalive(&probes.with_retries(3))?;
-                    let stream = match tls::connection(name)? {
+                    let stream = match tls.map(|config| tls::connection(name, config)).transpose()? {
                         Some(session) => Stream::Tls(Box::new(StreamOwned::new(session, stream))),
                         None => Stream::Plain(stream),
                     };
@@ -75,6 +86,7 @@ impl Connection {
         let has_login = credentials::has_login();
         let node = LocalNode::find(has_login).ok_or_else(|| io::Error::other("no node of this user runs"))?;
         let (stream, token) = node.connect(Question::Redis)?;
+        stream.set_write_timeout(Some(limit))?;
         let mut connection = Self { stream: BufReader::new(Stream::Local(stream)) };
         connection.set_limit(Some(limit))?;
         if let Some(token) = token.filter(|_| !has_login) {
@@ -112,6 +124,11 @@ impl Connection {
             }
             _ => error,
         })
+    }
+
+    /// The received bytes, for a protocol other than replies.
+    pub(crate) fn input(&mut self) -> &mut impl BufRead {
+        &mut self.stream
     }
 
     /// Whether the node has closed the connection.

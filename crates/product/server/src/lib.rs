@@ -43,6 +43,7 @@ mod table;
 mod threads;
 mod tls;
 mod top;
+mod transfer;
 
 use std::process::ExitCode;
 

@@ -21,6 +21,7 @@ use crate::connection::Reply;
 use crate::output::note;
 use crate::{credentials, tls};
 use format::Format;
+pub(crate) use nodes::addresses;
 use nodes::{Nodes, is_queued, name_of};
 
 /// The end of the help.
@@ -82,7 +83,7 @@ pub(crate) fn run(
     if target.uses_tls && tls::of_clients().is_none() {
         tls.apply()?;
     }
-    let mut nodes = Nodes::new(nodes::addresses(target.addresses, client)?, options.random, limit)?;
+    let mut nodes = Nodes::new(addresses(target.addresses, client)?, options.random, limit)?;
     let login = target.login.map(|(name, password)| ["AUTH".to_owned(), name, password]);
     if let Some(command) = login.or_else(credentials::auth_command) {
         nodes.prepare(command);

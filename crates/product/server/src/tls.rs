@@ -118,9 +118,8 @@ pub(crate) fn name_in(address: &str) -> Result<ServerName<'static>, String> {
     ServerName::try_from(host.to_owned()).map_err(|error| format!("{host}: {error}"))
 }
 
-/// A new TLS connection to this address, if the process uses TLS.
-pub(crate) fn connection(address: &str) -> std::io::Result<Option<ClientConnection>> {
-    let Some(config) = of_clients() else { return Ok(None) };
+/// A new TLS connection to this address.
+pub(crate) fn connection(address: &str, config: Arc<ClientConfig>) -> std::io::Result<ClientConnection> {
     let name = name_in(address).map_err(std::io::Error::other)?;
-    ClientConnection::new(config, name).map(Some).map_err(std::io::Error::other)
+    ClientConnection::new(config, name).map_err(std::io::Error::other)
 }

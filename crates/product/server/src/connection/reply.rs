@@ -5,6 +5,8 @@
 
 use std::io::{self, BufRead, Read};
 
+use bytes::Bytes;
+
 /// The most memory of one reply.
 const REPLY_BYTES_MAX: usize = 256 * 1024 * 1024;
 /// The most bytes of a line, such as an error.
@@ -51,6 +53,21 @@ impl Reply {
             }
             _ => String::new(),
         }
+    }
+
+    /// The bytes of a string. Empty for other replies.
+    pub(crate) fn bytes(self) -> Bytes {
+        if let Self::Text(text) = self { text.into() } else { Bytes::new() }
+    }
+
+    /// An integer that is not negative.
+    pub(crate) fn count(&self) -> Option<u64> {
+        if let Self::Integer(number) = self { (*number).try_into().ok() } else { None }
+    }
+
+    /// Whether this is an error with this first word.
+    pub(crate) fn is_error(&self, kind: &str) -> bool {
+        matches!(self, Self::Error(text) if text.split(|byte| *byte == b' ').next() == Some(kind.as_bytes()))
     }
 
     /// The elements of a list. Empty for other replies.

@@ -49,7 +49,7 @@ pub(super) type Running = Arc<Mutex<Option<Closer>>>;
 
 /// The addresses of all nodes, beginning with `given`. The cluster at --node adds its other nodes, if it has one of
 /// `given`.
-pub(super) fn addresses(given: Vec<String>, client: &Client) -> anyhow::Result<Vec<String>> {
+pub(crate) fn addresses(given: Vec<String>, client: &Client) -> anyhow::Result<Vec<String>> {
     // The owner's token is valid on its own node alone.
     if given.is_empty() && client.local().is_some() {
         return Ok(vec![LOCAL.to_owned()]);

@@ -1,0 +1,122 @@
+//! Whether a bucket can store a key, or run a command.
+
+use bytes::Bytes;
+use slipring_formats::rdb::{Piece, Skip, Value};
+use slipring_model::Slot;
+use slipring_model::limits::{COMMAND_ARGUMENTS_MAX, KEY_BYTES_MAX, VALUE_BYTES_MAX};
+
+use crate::command::name_of;
+use crate::writes::keys;
+
+/// The commands that all buckets run, those that need collections, and those that need a strong bucket.
+const FOR_STRINGS: &str = "append bitfield bitop copy decr decrby del expire getdel getset incr incrby incrbyfloat \
+    persist pexpire pexpireat psetex rename renamenx restore set setbit setex setnx setrange flushdb";
+const FOR_COLLECTIONS: &str = "eval geoadd georadius georadiusbymember geosearchstore hdel hincrby hincrbyfloat hmset \
+    hpersist hpexpireat hset hsetnx pfadd pfcount pfmerge sadd sdiffstore sinterstore smove srem sunionstore zadd \
+    zdiffstore zincrby zinterstore zpopmax zpopmin zrangestore zrem zremrangebylex zremrangebyrank zremrangebyscore \
+    zunionstore";
+const FOR_STRONG: &str = "function linsert lmove lpop lpush lpushx lrem lset ltrim rpop rpoplpush rpush rpushx sort \
+    xack xadd xclaim xdel xgroup xsetid xtrim";
+
+/// The facts about a bucket that decide which data fits.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Bucket {
+    /// The name.
+    pub name: String,
+    /// The number for SELECT.
+    pub number: u32,
+    /// The number of shards, if the bucket is strong.
+    pub shards: Option<u8>,
+    /// Whether it keeps concurrent values, which rules out collections.
+    pub has_siblings: bool,
+}
+
+/// The reason why a key or a command cannot be imported.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
+pub enum Misfit {
+    /// The database with this number has no bucket.
+    #[error("database {0} has no bucket; add --bucket {0}=NAME")]
+    NoBucket(u32),
+    /// This type or command needs a strong bucket.
+    #[error("{0} needs a strong bucket; create one with `slipring bucket create NAME --preset strong`")]
+    NeedsStrong(String),
+    /// The bucket has no collections.
+    #[error("a bucket with on_conflict=siblings has only strings")]
+    Siblings,
+    /// The key is too long.
+    #[error("the key has more than {} KiB", KEY_BYTES_MAX >> 10)]
+    KeyTooLong,
+    /// A string, an element or a command is too large.
+    #[error("a string or an element has more than {} MiB, or a command is too large", VALUE_BYTES_MAX >> 20)]
+    TooLarge,
+    /// Slipring lacks this type.
+    #[error("Slipring does not have the type {0}")]
+    Type(String),
+    /// Slipring lacks this command, or one of its options.
+    #[error("Slipring cannot replay this form of {0}; import an RDB file or the running server")]
+    Command(String),
+    /// The keys of this command are in several shards or slots.
+    #[error("{0} has keys of several hash tags; use a strong bucket with one shard, or import an RDB file")]
+    Apart(String),
+}
+
+impl From<Skip> for Misfit {
+    fn from(skip: Skip) -> Self {
+        match skip {
+            Skip::Type(name) => Self::Type(name),
+            Skip::TooLong(_) => Self::TooLarge,
+        }
+    }
+}
+
+impl Bucket {
+    /// Checks a key, or a piece of one.
+    pub fn check_piece(&self, piece: &Piece) -> Result<(), Misfit> {
+        let fits = |text: &Bytes| text.len() <= VALUE_BYTES_MAX;
+        let is_small = match &piece.value {
+            _ if piece.key.len() > KEY_BYTES_MAX => return Err(Misfit::KeyTooLong),
+            Value::String(text) => fits(text),
+            Value::List(_) | Value::Stream(_) if self.shards.is_none() => {
+                return Err(Misfit::NeedsStrong(format!("a {}", piece.value.type_name())));
+            }
+            _ if self.has_siblings => return Err(Misfit::Siblings),
+            Value::List(elements) | Value::Set(elements) => elements.iter().all(fits),
+            Value::SortedSet(members) => members.iter().all(|(member, _)| fits(member)),
+            Value::Hash(fields) => fields.iter().all(|field| fits(&field.name) && fits(&field.value)),
+            Value::Stream(stream) => stream.entries.iter().all(|(_, words)| {
+                words.len() + 3 <= COMMAND_ARGUMENTS_MAX
+                    && words.iter().map(Bytes::len).sum::<usize>() <= VALUE_BYTES_MAX
+            }),
+        };
+        if is_small { Ok(()) } else { Err(Misfit::TooLarge) }
+    }
+
+    /// Checks a command of [`replay`](crate::replay).
+    pub fn check_command(&self, words: &[Bytes]) -> Result<(), Misfit> {
+        let name = name_of(words);
+        let is_in = |names: &str| names.split(' ').any(|known| known == name);
+        match (is_in(FOR_STRINGS), is_in(FOR_COLLECTIONS), is_in(FOR_STRONG)) {
+            (false, false, false) => return Err(Misfit::Command(name.to_uppercase())),
+            (.., true) if self.shards.is_none() => return Err(Misfit::NeedsStrong(name.to_uppercase())),
+            (_, true, _) if self.has_siblings => return Err(Misfit::Siblings),
+            _ => {}
+        }
+        let keys = keys(&name, words);
+        if keys.iter().any(|key| key.len() > KEY_BYTES_MAX) {
+            Err(Misfit::KeyTooLong)
+        } else if words.len() > COMMAND_ARGUMENTS_MAX || words.iter().any(|word| word.len() > VALUE_BYTES_MAX)
+        {
+            Err(Misfit::TooLarge)
+        } else if !keys.is_sorted_by(|left, right| self.place_of(left) == self.place_of(right)) {
+            Err(Misfit::Apart(name.to_uppercase()))
+        } else {
+            Ok(())
+        }
+    }
+
+    /// The shard of a key, or else its slot.
+    fn place_of(&self, key: &[u8]) -> u16 {
+        let slot = Slot::of(key);
+        self.shards.map_or(slot.0, |shards| slot.start().shard(shards).into())
+    }
+}

@@ -1,0 +1,52 @@
+//! The keys of the commands that a server logs.
+//!
+//! A server logs effects: `SPOP` becomes `SREM`, and a blocking command becomes its plain form.
+
+use bytes::Bytes;
+
+use crate::text::number;
+
+/// The words of a command that are keys. An unknown command has its key first, as most commands do.
+pub(crate) fn keys<'w>(name: &str, words: &'w [Bytes]) -> Vec<&'w Bytes> {
+    let from = |first: usize| words.iter().skip(first);
+    let count = |at: usize| words.get(at).and_then(|digits| number::<usize>(digits)).unwrap_or(0);
+    match name {
+        "del" | "unlink" | "pfmerge" | "sdiffstore" | "sinterstore" | "sunionstore" => from(1).collect(),
+        "mset" | "msetnx" => from(1).step_by(2).collect(),
+        "msetex" => from(2).step_by(2).take(count(1)).collect(),
+        "rename" | "renamenx" | "copy" | "smove" | "lmove" | "rpoplpush" | "brpoplpush" | "zrangestore"
+        | "geosearchstore" => from(1).take(2).collect(),
+        "zdiffstore" | "zinterstore" | "zunionstore" => {
+            from(1).take(1).chain(from(3).take(count(2))).collect()
+        }
+        "eval" | "evalsha" => from(3).take(count(2)).collect(),
+        "bitop" => from(2).collect(),
+        "xgroup" | "pfdebug" => from(2).take(1).collect(),
+        "sort" | "georadius" | "georadiusbymember" => {
+            let stored = from(1).zip(from(2)).filter(|(word, _)| is(word, "store") || is(word, "storedist"));
+            from(1).take(1).chain(stored.map(|(_, key)| key)).collect()
+        }
+        _ => from(1).take(1).collect(),
+    }
+}
+
+/// The other database into which `MOVE` or `COPY` writes.
+pub(crate) fn other_database(name: &str, words: &[Bytes]) -> Option<u32> {
+    match name {
+        "move" => number(words.get(2)?),
+        "copy" => number(words.iter().skip(3).skip_while(|word| !is(word, "db")).nth(1)?),
+        _ => None,
+    }
+}
+
+/// Whether a command changes no key, and nothing else that a bucket stores.
+pub(crate) fn is_idle(name: &str) -> bool {
+    const IDLE: [&str; 10] =
+        ["", "ping", "multi", "exec", "replconf", "publish", "spublish", "script", "xcfgset", "xidmprecord"];
+    IDLE.contains(&name)
+}
+
+/// Whether a word is this option.
+pub(crate) fn is(word: &[u8], option: &str) -> bool {
+    word.eq_ignore_ascii_case(option.as_bytes())
+}

@@ -98,6 +98,18 @@ pub fn reported_redis() -> Result<()> {
     }
 }
 
+/// Installs the newest sources of imports into `target/tools`. Without micromamba, the tests with them are skipped.
+pub fn import_sources() -> Result<()> {
+    // Each has a folder of its own, because both packages have a program `redis-server`.
+    for (name, package) in [("redis-8.8", "redis-server=8.8"), ("valkey-9.1", "valkey-server=9.1")] {
+        let folder = root().join("target/tools").join(name);
+        if !folder.join("bin/redis-server").exists() && has_forge() {
+            forge(&folder, &[package])?;
+        }
+    }
+    Ok(())
+}
+
 /// A program that only some tasks need.
 pub struct Program {
     name: &'static str,

@@ -1,0 +1,241 @@
+"""`slipring import redis://HOST` under writes, with broken connections and sources that restart."""
+
+import json
+import random
+import signal
+import subprocess
+import threading
+
+import pytest
+
+from conftest import BINARY, COMMAND_TIMEOUT, Node, free_port, slipring, wait_until
+from sources import LATER, LIBRARY, PROGRAMS, Bucket, client, contents, fill, servers
+from test_tls import issue
+
+WRITES = [
+    "INCR counter",
+    "INCRBY number{n} 7",
+    "APPEND text{n} x",
+    "SET key{n} {m} PXAT {later}",
+    "PERSIST key{n}",
+    "DEL key{n} key{m}",
+    "MSET a{n} {m} b{m} {n}",
+    "HINCRBY hash field{n} 1",
+    "SADD set{n} {m}",
+    "SUNIONSTORE union set{n} set{m}",
+    "SMOVE set{n} set{m} {m}",
+    "SPOP set{n}",
+    "ZINCRBY zset 0.1 member{n}",
+    "COPY a{n} copy{m} REPLACE",
+    "PFADD visitors {n}-{m}",
+]
+STRONG_WRITES = [
+    "RPUSH list {n}",
+    "LMOVE list other{n} LEFT RIGHT",
+    "XADD stream MAXLEN 5000 * field {n}",
+    "XREADGROUP GROUP workers worker{n} COUNT 1 STREAMS stream >",
+    "SORT integers LIMIT 0 {m} STORE sorted",
+]
+
+
+@pytest.fixture(scope="module")
+def node(tmp_path_factory):
+    node = Node(tmp_path_factory.mktemp("live"), 0, extra=("--request-timeout-ms", "30000")).start()
+    yield node
+    node.kill()
+
+
+@pytest.fixture
+def source(tmp_path):
+    yield from servers(tmp_path)
+
+
+class Following:
+    """A running import."""
+
+    def __init__(self, bucket, url, *extra):
+        command = [BINARY, "import", url, "--bucket", bucket.name, "--json", "--node", f"http://{bucket.node.http}"]
+        self.process = subprocess.Popen([*command, *extra], stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True)
+        self.watchdog = threading.Timer(COMMAND_TIMEOUT, self.process.kill)
+        self.watchdog.start()
+
+    def __enter__(self):
+        return self
+
+    def __exit__(self, *_):
+        self.watchdog.cancel()
+        self.process.kill()
+        self.process.wait()
+
+    def expect(self, event):
+        found = any(json.loads(line).get("event") == event for line in self.process.stdout)
+        assert found, self.process.stderr.read()
+
+    def switch_over(self):
+        self.process.send_signal(signal.SIGINT)
+        self.expect("comparing")
+        lines = self.process.stdout.read().splitlines()
+        assert lines, self.process.stderr.read()
+        report = json.loads(lines[-1])
+        assert self.process.wait() == (0 if report["ok"] else 1)
+        return report
+
+
+class Writer(threading.Thread):
+    """Random writes until the end of its block."""
+
+    def __init__(self, server, writes):
+        super().__init__()
+        self.client, self.writes, self.count, self.ends = client(server.port), writes, 0, threading.Event()
+
+    def __enter__(self):
+        self.start()
+        return self
+
+    def __exit__(self, *_):
+        self.ends.set()
+        self.join()
+
+    def run(self):
+        chance = random.Random(1)
+        while not self.ends.wait(0.001):
+            line = chance.choice(self.writes).format(n=chance.randrange(20), m=chance.randrange(20), later=LATER)
+            self.client.execute_command(*line.split())
+            self.count += 1
+
+    def write_more(self):
+        goal = self.count + 300
+        wait_until("more writes have run", lambda: self.count > goal)
+
+
+@pytest.mark.parametrize("name", PROGRAMS)
+@pytest.mark.parametrize("preset", ["strong", "durable"])
+def test_import_under_writes_ends_without_a_difference(node, source, name, preset):
+    # One kind of snapshot has its length before it, and the other has a mark at its end.
+    server = source(name, "--repl-diskless-sync", "yes" if preset == "strong" else "no")
+    bucket = Bucket(node, preset, *(("--set", "shards=4") if preset == "strong" else ()))
+    fill(server, 1500, preset == "strong")
+    with Following(bucket, server.url) as following:
+        with Writer(server, WRITES + (STRONG_WRITES if preset == "strong" else [])) as writer:
+            following.expect("following")
+            for _ in range(2):
+                writer.write_more()
+                assert server.do("CLIENT", "KILL", "TYPE", "replica") == 1
+                following.expect("reconnected")
+            writer.write_more()
+        report = following.switch_over()
+    assert report["ok"] and report["differences"]["count"] == 0 and report["keys"] == server.do("DBSIZE")
+    assert contents(bucket.client) == contents(server.client)
+    assert b"sync_full:1\r\nsync_partial_ok:2" in server.do("INFO", "stats")
+
+
+@pytest.mark.parametrize("psync", ["+psync", "-psync"])
+def test_source_that_restarts_is_followed_again(node, source, psync):
+    server, bucket = source("redis-7.0", "--user", "default", "on", "nopass", "~*", "+@all", psync), Bucket(node)
+    fill(server)
+    server.saved()
+    with Following(bucket, server.url) as following:
+        if psync == "-psync":
+            following.expect("scanning")
+        following.expect("following")
+        for line in ["SET unsaved 1", "DEL text", "INCR number"]:
+            server.do(*line.split())
+        wait_until("the writes arrive", lambda: bucket.do("MGET", "unsaved", "text") == [b"1", None])
+        server.kill()
+        server.start()
+        following.expect("reconnected")
+        server.do("FUNCTION", "LOAD", LIBRARY)
+        with Writer(server, WRITES + STRONG_WRITES) as writer:
+            writer.write_more()
+        assert following.switch_over()["ok"]
+    assert contents(bucket.client) == contents(server.client) and not bucket.do("EXISTS", "unsaved")
+    assert bucket.do("FCALL", "greet", 0) == b"hello"
+
+
+def test_source_that_returns_empty_deletes_nothing(node, source):
+    server, bucket = source(), Bucket(node)
+    server.do("SET", "key", "value")
+    with Following(bucket, server.url) as following:
+        following.expect("following")
+        server.kill()
+        server.start()
+        assert "returned without any key" in following.process.stderr.read() and following.process.wait() == 1
+    assert bucket.do("GET", "key") == b"value"
+
+
+def test_commands_between_databases_are_followed(node, source):
+    server, first, second = source(), Bucket(node), Bucket(node)
+    other = client(server.port, 1)
+    fill(server)
+    with Following(first, server.url, "--bucket", f"1={second.name}") as following:
+        following.expect("following")
+        for line in ["MOVE text 1", "COPY list copy DB 1", "SWAPDB 0 1", "RENAME copy renamed", "FLUSHDB"]:
+            server.do(*line.split())
+            # The import acknowledges a write only after the cluster has it.
+            assert server.do("WAIT", 1, 60_000) == 1
+            assert (contents(first.client), contents(second.client)) == (contents(server.client), contents(other))
+        assert following.switch_over()["ok"]
+
+
+def test_source_may_be_a_replica(node, source):
+    primary, bucket = source(), Bucket(node)
+    replica, third = source("redis-7.0", "--replicaof", "127.0.0.1", str(primary.port)), client(primary.port, 3)
+    wait_until("the replica is connected", lambda: b"master_link_status:up" in replica.do("INFO", "replication"))
+    third.set("before", 1)
+    wait_until("the replica has the key", lambda: client(replica.port, 3).exists("before"))
+    with Following(bucket, f"{replica.url}/3") as following:
+        following.expect("following")
+        # The replica passes this write on without a SELECT.
+        third.set("after", 1)
+        wait_until("the write arrives", lambda: bucket.do("GET", "after"))
+        assert following.switch_over()["ok"]
+
+
+def test_large_stream_with_trimmed_pending_entries_is_equal(node, source):
+    server, bucket = source(), Bucket(node)
+    fill(server, 1500)
+    server.do("XTRIM", "stream", "MAXLEN", 1200)
+    assert "no difference" in bucket.run("import", server.url, "--once").stdout
+    pending = [entry[0] for entry in server.do("XPENDING", "stream", "workers", "304-1", "+", 10_000)]
+    assert [entry[0] for entry in bucket.do("XPENDING", "stream", "workers", "-", "+", 10_000)] == pending != []
+
+
+def test_comparison_names_differences_and_unfit_keys(node, source):
+    server, bucket = source(), Bucket(node, "durable")
+    fill(server, 1500, is_strong=False)
+    with Following(bucket, server.url) as following:
+        following.expect("following")
+        server.do("RPUSH", "jobs", 1)
+        following.expect("unfit")
+        for line in ["SET extra 1", "DEL text", "PERSIST expiring", "SREM set -7", "HSET hash -7 other"]:
+            bucket.do(*line.split())
+        report = following.switch_over()
+    assert not report["ok"] and report["unfit"][0]["examples"] == ['"jobs"']
+    assert sorted(report["differences"]["examples"]) == ['"expiring"', '"extra"', '"hash"', '"set"', '"text"']
+
+
+def test_source_may_need_tls_and_a_login(node, source, tmp_path):
+    (authority, certificate, key), port, bucket = issue(tmp_path, "source"), free_port(), Bucket(node)
+    files = ("--tls-cert-file", certificate, "--tls-key-file", key, "--tls-auth-clients", "no")
+    server = source("redis-7.0", "--tls-port", str(port), *files)
+    server.do("ACL", "SETUSER", "mover", "on", ">p@ss", "~*", "+@read", "+@connection", "+function|list")
+    server.do("ACL", "SETUSER", "mover", "+info", "+psync", "+replconf")
+    client(server.port, 2).set("key", "value")
+    server.do("SET", "ignored", 1)
+    url = lambda password: f"rediss://mover:{password}@127.0.0.1:{port}/2"
+    assert "certificate" in bucket.run("import", url("p%40ss"), "--once", check=False).stderr
+    refused = bucket.run("import", url("mistake"), "--source-ca", authority, check=False).stderr
+    assert "WRONGPASS" in refused and "mistake" not in refused
+    done = bucket.run("import", url("p%40ss"), "--once", "--source-ca", authority)
+    assert "no difference" in done.stdout and "SCAN" not in done.stderr
+    assert contents(bucket.client) == {b"key": (b"value", -1)}
+
+
+def test_unusable_source_is_refused(node, source):
+    bucket, shard = Bucket(node), source("redis-7.0", "--cluster-enabled", "yes", "--cluster-port", str(free_port()))
+    assert "Redis Cluster" in bucket.run("import", shard.url, check=False).stderr
+    assert "refused" in bucket.run("import", f"redis://127.0.0.1:{free_port()}", check=False).stderr
+    bucket.do("SET", "key", "value")
+    itself = bucket.run("import", f"redis://{node.redis}/{bucket.number}", "--replace", check=False)
+    assert "its own source" in itself.stderr and bucket.do("GET", "key") == b"value"
+    assert "--merge needs a file" in slipring("import", shard.url, "--merge", node=node, check=False).stderr

@@ -12,6 +12,7 @@ mod document;
 mod goals;
 mod grpc;
 mod hit_rates;
+mod import;
 mod instructions;
 mod load;
 mod moving;
@@ -54,6 +55,8 @@ enum Task {
     /// Count the server's instructions per request, and compare them with docs/develop/instructions.md. Other work on the machine
     /// matters little. Installs valgrind if it is missing.
     BenchInstructions(instructions::Options),
+    /// Measure the time and the memory of imports and exports, beside the time in which Redis loads the same file.
+    BenchImport(import::Options),
     /// Add a fourth node to three that hold many keys. Measures the move and its effect on clients.
     BenchMoving(moving::Options),
     /// Measure unique names over three clusters with 50 ms between them.
@@ -87,6 +90,7 @@ fn main() -> Result<()> {
         Task::BenchCache(options) => hit_rates::run(&options),
         Task::BenchConvergence(options) => convergence::run(&options),
         Task::BenchInstructions(options) => instructions::run(&options),
+        Task::BenchImport(options) => import::run(&options),
         Task::BenchMoving(options) => moving::run(&options),
         Task::BenchNames(options) => names::run(&options),
         Task::BenchScaling { nodes } => scaling::run(nodes),

@@ -171,10 +171,22 @@ fn time_of_children(process: u32) -> u64 {
 
 /// The memory that one process uses.
 pub(crate) fn resident_bytes(process: u32) -> Result<f64> {
+    status_bytes(process, "VmRSS:")
+}
+
+/// The most memory that one process has used so far.
+pub(crate) fn peak_bytes(process: u32) -> Result<f64> {
+    status_bytes(process, "VmHWM:")
+}
+
+fn status_bytes(process: u32, field: &str) -> Result<f64> {
     let status = std::fs::read_to_string(format!("/proc/{process}/status"))?;
-    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"));
-    let kilobytes: f64 =
-        line.context("/proc/PID/status has no VmRSS")?.trim_end_matches("kB").trim().parse()?;
+    let line = status.lines().find_map(|line| line.strip_prefix(field));
+    let kilobytes: f64 = line
+        .with_context(|| format!("/proc/PID/status has no {field}"))?
+        .trim_end_matches("kB")
+        .trim()
+        .parse()?;
     Ok(kilobytes * 1024.0)
 }
 

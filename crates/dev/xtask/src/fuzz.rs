@@ -15,8 +15,17 @@ use xtask::steps::Tally;
 /// The usual seconds for each target.
 pub(crate) const SECONDS: u64 = 60;
 const FOLDER: &str = "target/fuzz";
-const TARGETS: [&str; 7] =
-    ["resp_command", "peer_frame", "gossip", "user_rules", "token", "redis_value", "script_data"];
+const TARGETS: [&str; 9] = [
+    "resp_command",
+    "peer_frame",
+    "gossip",
+    "user_rules",
+    "token",
+    "redis_value",
+    "redis_file",
+    "json_lines",
+    "script_data",
+];
 /// The compiler flags of the coverage-guided fuzzer.
 const COUNTERS: &str = "--cfg fuzzing -Cpasses=sancov-module \
     -Cllvm-args=-sanitizer-coverage-level=4 -Cllvm-args=-sanitizer-coverage-inline-8bit-counters \

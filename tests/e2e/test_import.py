@@ -272,3 +272,14 @@ def test_interrupted_import_says_that_it_is_incomplete(node, source):
     wait_until("the first keys arrive", lambda: bucket.do("DBSIZE") > 0)
     running.terminate()
     assert "THE IMPORT IS INCOMPLETE" in running.communicate(timeout=COMMAND_TIMEOUT)[1] and running.returncode == 1
+
+
+def test_log_is_not_repeated_after_a_lost_connection(node, tmp_path):
+    bucket, path = Bucket(node, "durable"), tmp_path / "counts.aof"
+    path.write_bytes(b"*2\r\n$4\r\nINCR\r\n$5\r\ncount\r\n" * 300_000)
+    command = [BINARY, "import", path, "--bucket", bucket.name, "--node", f"http://{node.http}"]
+    running = subprocess.Popen(command, stderr=subprocess.PIPE, text=True)
+    wait_until("the first commands arrive", lambda: bucket.do("GET", "count"))
+    bucket.do("CLIENT", "KILL", "TYPE", "normal")
+    message = running.communicate(timeout=COMMAND_TIMEOUT)[1]
+    assert "must not run twice" in message and "THE IMPORT IS INCOMPLETE" in message and running.returncode == 1

@@ -191,6 +191,17 @@ def test_source_may_be_a_replica(node, source):
         assert following.switch_over()["ok"]
 
 
+def test_source_may_lack_dump_and_newer_commands(node, source):
+    missing = [word for name in ("PEXPIRETIME", "FUNCTION", "DUMP") for word in ("--rename-command", name, "")]
+    server, bucket = source("redis-7.0", *missing), Bucket(node)
+    fill(server)
+    assert "no difference" in bucket.run("import", server.url, "--once", "--scan").stdout
+    wanted, found = contents(source(snapshot=server.saved()).client), contents(bucket.client)
+    assert found.keys() == wanted.keys()
+    for key, (value, expiry) in wanted.items():
+        assert found[key] == (value, pytest.approx(expiry, abs=5000)), key
+
+
 def test_large_stream_with_trimmed_pending_entries_is_equal(node, source):
     server, bucket = source(), Bucket(node)
     fill(server, 1500)

@@ -12,6 +12,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use arc_swap::ArcSwap;
 use foldhash::fast::RandomState;
 use parking_lot::Mutex;
 use quick_cache::sync::Cache as QuickCache;
@@ -31,11 +32,14 @@ const SHARDS: usize = 16;
 const RECORD_BYTES_MAX: usize = 64 * 1024;
 
 type Place = (BucketId, Position);
+type Index = QuickCache<Place, u32, Weights, RandomState, Dropped>;
 
 /// The cache. A record in a table is newer than the one here.
 pub(super) struct Cache {
     copies: MemoryEngine,
-    index: QuickCache<Place, u32, Weights, RandomState, Dropped>,
+    index: ArcSwap<Index>,
+    /// The limit for which the index is built.
+    first_bytes: u64,
     dropped: Dropped,
     has_been_full: AtomicBool,
 }
@@ -67,22 +71,28 @@ impl Cache {
     /// A cache of at most so many bytes.
     pub(super) fn new(bytes: u64) -> Self {
         let dropped = Dropped::default();
-        let mut options = OptionsBuilder::new();
-        options.shards(SHARDS).estimated_items_capacity(bytes as usize / USUAL_BYTES).weight_capacity(bytes);
-        let options = options.build().expect("both capacities are set");
-        let index = QuickCache::with_options(options, Weights, RandomState::default(), dropped.clone());
-        Self { copies: MemoryEngine::new(), index, dropped, has_been_full: AtomicBool::new(false) }
+        let index = ArcSwap::from_pointee(new_index(bytes, &dropped));
+        Self {
+            copies: MemoryEngine::new(),
+            index,
+            first_bytes: bytes,
+            dropped,
+            has_been_full: AtomicBool::new(false),
+        }
     }
 
     /// Limits the cache to so many bytes.
     pub(super) fn set_limit(&self, bytes: u64) {
-        self.index.set_capacity(bytes);
+        self.index.load().set_capacity(bytes);
         self.remove_dropped();
     }
 
-    /// Removes all records.
+    /// Removes all records, and frees the index, which never shrinks by itself. No call of [`Self::set`] may run at the same time.
     pub(super) fn clear(&self) {
-        self.index.drain().for_each(|(place, _)| self.store(place, None));
+        let empty = new_index(self.first_bytes, &self.dropped);
+        empty.set_capacity(self.index.load().capacity());
+        self.has_been_full.store(false, Ordering::Relaxed);
+        self.index.swap(Arc::new(empty)).drain().for_each(|(place, _)| self.store(place, None));
     }
 
     /// Calls `with` and returns `true` if the cache has the record.
@@ -94,7 +104,7 @@ impl Cache {
         });
         read.expect("memory returns every record");
         if is_found && self.has_been_full.load(Ordering::Relaxed) {
-            self.index.get(&(at.bucket, at.position));
+            self.index.load().get(&(at.bucket, at.position));
         }
         is_found
     }
@@ -106,24 +116,24 @@ impl Cache {
 
     /// Replaces the record of a key; `None` removes it.
     pub(super) fn set(&self, at: RecordKey<'_>, record: Option<&[u8]>) {
-        let place = (at.bucket, at.position);
+        let (place, index) = ((at.bucket, at.position), self.index.load());
         let Some(record) = record.filter(|record| record.len() <= RECORD_BYTES_MAX) else {
-            self.index.remove(&place);
+            index.remove(&place);
             return self.store(place, None);
         };
         let mut copy = SmallVec::<[u8; USUAL_BYTES]>::new();
         [&length_of(at.key), at.key, record].into_iter().for_each(|part| copy.extend_from_slice(part));
         self.store(place, Some(&copy));
         let bytes = copy.len() as u32;
-        if self.index.peek(&place) != Some(bytes) {
-            self.index.insert(place, bytes);
+        if index.peek(&place) != Some(bytes) {
+            index.insert(place, bytes);
             self.remove_dropped();
         }
     }
 
     fn remove_dropped(&self) {
         let dropped = std::mem::take(&mut *self.dropped.0.lock());
-        for place in dropped.into_iter().filter(|place| !self.index.contains_key(place)) {
+        for place in dropped.into_iter().filter(|place| !self.index.load().contains_key(place)) {
             self.has_been_full.store(true, Ordering::Relaxed);
             self.store(place, None);
         }
@@ -133,6 +143,13 @@ impl Cache {
         let at = RecordKey { bucket, position, key: &[] };
         self.copies.apply(&[Write { at, record }]).expect("memory takes every write");
     }
+}
+
+fn new_index(bytes: u64, dropped: &Dropped) -> Index {
+    let mut options = OptionsBuilder::new();
+    options.shards(SHARDS).estimated_items_capacity(bytes as usize / USUAL_BYTES).weight_capacity(bytes);
+    let options = options.build().expect("both capacities are set");
+    QuickCache::with_options(options, Weights, RandomState::default(), dropped.clone())
 }
 
 fn length_of(key: &[u8]) -> [u8; 2] {

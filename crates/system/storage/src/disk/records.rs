@@ -30,6 +30,8 @@ use crate::{Engine, Error, MemoryEngine, RecordKey, Write};
 pub(super) const LOG: &str = "log";
 /// The log of a sealed directory.
 pub(super) const SEALED_LOG: &str = "sealed-log";
+/// A store that keeps fewer than one in so many records begins its cache again, so that the memory of the others is free.
+const EMPTIED_SHARE: u64 = 64;
 /// After a change of the store, the thread waits so often, and so long each time, for readers of the earlier tables.
 const READER_RESTS: (u32, Duration) = (20, Duration::from_millis(1));
 
@@ -260,7 +262,14 @@ impl Records {
         if is_over.load(Ordering::Relaxed) {
             return Ok(());
         }
-        self.merge(|merges| merges.all())
+        let before = self.store.size().1;
+        self.merge(|merges| merges.all())?;
+        if self.store.size().1 < before / EMPTIED_SHARE {
+            // Readers add copies only during a turn, and a flush only under this lock.
+            let (_no_flush, _alone) = (self.flushing.lock(), self.turn.write());
+            self.cache.clear();
+        }
+        Ok(())
     }
 
     /// Changes the tables of the store, and removes the files of merged ones.

@@ -26,7 +26,7 @@ pub(super) const COMMANDS: &[RedisCommand<Kv>] = &[
         "key ttl serialized-value [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ frequency]",
         DIFFERS | GENERIC | OVERWRITES | DENYOOM | DANGEROUS,
         restore,
-        ("2.6.0", "Writes a value from DUMP. A quorum bucket takes only strings."),
+        ("2.6.0", "Writes a value from DUMP. A quorum bucket takes no list and no stream."),
     ),
 ];
 

@@ -65,6 +65,29 @@ groups:
         annotations:
           summary: "tombstones have waited two hours for node {{ $labels.peer }}"
           description: "Deleted keys keep their space. Start the node, repair its disk or its network, or replace it."
+      - alert: SlipringBackupOld
+        # Two intervals of the schedule and an hour for the backup itself. Without a schedule, two days since the last backup.
+        expr: >-
+          min by (job) (slipring_backup_age_seconds)
+          > on (job) (2 * (max by (job) (slipring_backup_interval_seconds) > 0) + 3600 or 0 * max by (job) (slipring_backup_age_seconds) + 172800)
+        labels: {severity: critical}
+        annotations:
+          summary: "the last good backup is {{ $value | humanizeDuration }} old"
+          description: "`slipring backup status` shows the schedule and its last failure."
+      - alert: SlipringBackupFailing
+        expr: max by (job) (slipring_backup_failing) == 1
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "the scheduled backups fail"
+          description: "`slipring backup status` gives the reason."
+      - alert: SlipringRestoreUnfinished
+        expr: max by (job) (slipring_restores_unfinished) > 0
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: "the restore of {{ $value }} buckets has not ended"
+          description: "They lack keys. If the restore no longer runs, repeat its command. `slipring backup status` shows its progress."
       - alert: SlipringClocksDiffer
         expr: max by (instance) (abs(slipring_clock_offset_seconds)) > 0.5 or slipring_clocks_agree == 0
         for: 10m

@@ -16,6 +16,7 @@ import pytest
 import redis
 import yaml
 
+import backups
 import regions
 import strong
 from conftest import ROOT, Cluster, free_port, slipring, wait_until
@@ -98,6 +99,26 @@ def test_dead_node_fires_its_alerts():
         history.check("NodeDown", "MemberGone", "HintsRemain", "PurgeHeldUp")
     finally:
         cluster.close()
+
+
+def test_missing_backups_fire_their_alerts(tmp_path):
+    with backups.running(1) as cluster:
+        (node,) = cluster.nodes
+        history = History(node)
+        assert attempt(node, "SET", "key", 1)
+        backups.backup("create", tmp_path, node=node)
+        backups.backup("schedule", tmp_path / "absent", "--every", "1m", node=node)
+        wait_until("it fails", lambda: metric(node, "backup_failing"))
+        history.read(20)
+        history.check("BackupFailing")
+        for path in tmp_path.glob("data/*/*"):
+            path.write_bytes(bytes(path.stat().st_size))
+        backups.refusal("restore", tmp_path, "--bucket", "default", "--as", "copy", node=node)
+        history.read(65)
+        # The age is in real seconds, and the minutes of the history are not.
+        for number, minute in enumerate(history.minutes[20:]):
+            minute.update({series: 60 * number for series in minute if series.startswith("slipring_backup_age")})
+        history.check("BackupFailing", "BackupOld", "RestoreUnfinished")
 
 
 def test_paused_replica_fires_the_alerts_of_requests():

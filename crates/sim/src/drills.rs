@@ -2,6 +2,7 @@
 //!
 //! Each drill has three hosts and its own checker. The seed varies the ids, the placement and the delays.
 
+pub(crate) mod backup;
 pub(crate) mod cache;
 pub(crate) mod damaged_table;
 pub(crate) mod hints;
@@ -135,9 +136,10 @@ mod tests {
     #[test]
     fn nodes_without_a_mutant_pass_every_drill() {
         let of_purge: [Drill; 2] = [purge::with_absent_replica, purge::with_unsynced_replica];
-        for drill in [cache::run, damaged_table::run, hints::run, hung_disk::run, late_write::run]
-            .into_iter()
-            .chain(of_purge)
+        for drill in
+            [backup::run, cache::run, damaged_table::run, hints::run, hung_disk::run, late_write::run]
+                .into_iter()
+                .chain(of_purge)
         {
             for report in (0..4).map(|seed| run(drill, seed, None)) {
                 assert!(report.verdict.is_ok(), "{report}");

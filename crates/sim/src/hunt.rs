@@ -33,7 +33,7 @@ pub struct Hunt {
 }
 
 /// Every mutant in code that the simulator runs.
-pub const HUNTS: [Hunt; 91] = [
+pub const HUNTS: [Hunt; 92] = [
     hunt(Mutant::AckBeforeStored, 10, None),
     hunt(Mutant::AckBeforeSync, 10, Some(include_str!("../plans/blackout.json"))),
     hunt(Mutant::CountHintAsAck, 20, Some(include_str!("../plans/isolations.json"))),
@@ -108,6 +108,7 @@ pub const HUNTS: [Hunt; 91] = [
     hunt(Mutant::NeverSearch, 3, Some(include_str!("../plans/all_relocated.json"))),
     hunt(Mutant::RestartDeadline, 3, None).during(drills::late_write::run),
     hunt(Mutant::RemoveRenewedHint, 10, None).during(drills::hints::run),
+    hunt(Mutant::SaveOneCopy, 3, None).during(drills::backup::run),
     hunt(Mutant::KeepReplaced, 3, None).during(drills::cache::run),
     hunt(Mutant::SkipRebuild, 3, None).during(drills::damaged_table::run),
     hunt(Mutant::ConfirmByMajority, 3, None).during(drills::purge::with_absent_replica),

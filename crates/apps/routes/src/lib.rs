@@ -1,5 +1,6 @@
 //! The built-in applications. They use only the interfaces that any author of a service has.
 
+mod backups;
 mod body;
 mod compatibility;
 mod diagnosis;
@@ -43,13 +44,15 @@ pub fn routes(node: &Node, domains: impl Into<envoy::Domains>) -> Vec<Routes> {
         names::routes(node),
         federation::routes(),
         diagnosis::routes(),
+        backups::routes(),
     ]
 }
 
 #[cfg(test)]
 mod tests {
     /// The OpenAPI documents, and the sources with their routes.
-    const ROUTES: [(&str, &str); 9] = [
+    const ROUTES: [(&str, &str); 10] = [
+        (include_str!("backups/openapi.json"), include_str!("backups.rs")),
         (include_str!("diagnosis/openapi.json"), include_str!("diagnosis.rs")),
         (include_str!("names/http/openapi.json"), include_str!("names/http.rs")),
         (include_str!("federation/openapi.json"), include_str!("federation.rs")),

@@ -3,7 +3,7 @@
 use slipring_accounts::{AUDIT, DEFAULT_USER, current_caller};
 use slipring_model::Error;
 use slipring_requests::Routing;
-use slipring_ring::{Applied, Author, Change, Changes, Command, NodeChange, TrustChange};
+use slipring_ring::{Applied, Author, BackupChange, Change, Changes, Command, NodeChange, TrustChange};
 
 /// Proposes a command to the layout group, with its author if a client asks for it.
 pub(crate) async fn propose(routing: &Routing, command: Command, at_ms: u64) -> Result<Applied, Error> {
@@ -52,6 +52,15 @@ fn describe(command: &Command) -> String {
         Command::Arrived { .. } => "end moves".to_owned(),
         Command::Purge(_) => "purge tombstones".to_owned(),
         Command::Global(_) => "follow a global bucket".to_owned(),
+        Command::Backup(BackupChange::Schedule(Some(schedule))) => {
+            format!("schedule backups to {}", schedule.target)
+        }
+        Command::Backup(BackupChange::Schedule(None)) => "end the schedule of backups".to_owned(),
+        Command::Backup(BackupChange::Begin { name, restoring, .. }) => {
+            format!("restore bucket {name} from backup {}", restoring.backup)
+        }
+        Command::Backup(BackupChange::End(_)) => "end a restore".to_owned(),
+        Command::Backup(_) => "note the progress of backups".to_owned(),
         Command::By { author, .. } => author.change.clone(),
     }
 }

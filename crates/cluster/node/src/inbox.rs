@@ -275,6 +275,8 @@ impl Running {
             BulkRequest::Restore(lost) => {
                 self.repair.journal().restore(&self.requests, *lost).await.map(Reply::Count)
             }
+            BulkRequest::Save(save) => self.repair.backup().save(save).await.map(Reply::Saved),
+            BulkRequest::Load(load) => self.repair.backup().load(load).await.map(Reply::Count),
             BulkRequest::SampleKeys => Ok(Reply::HotKeys(self.requests.hot_keys.watch().await)),
             BulkRequest::MeasureKeys(range) => self.ranges.largest_here(range).await.map(Reply::MeasuredKeys),
             BulkRequest::Digests(page) => self.repair.compare_page(page).await,

@@ -8,6 +8,7 @@ mod administrator;
 mod adopt;
 mod application;
 mod applications;
+mod backups;
 mod builder;
 mod conflicts;
 mod explain;
@@ -33,6 +34,15 @@ mod write_observers;
 pub use administrator::restore_administrator;
 pub use application::Application;
 pub use applications::AuthoritySignature;
+/// The steps of backups and restores, and their answers.
+#[doc(hidden)]
+pub mod backup {
+    pub use slipring_shards::{LogMark, SavedEntry};
+    pub use slipring_wire::SavedPage;
+
+    pub use crate::backups::{Catalogue, Step};
+}
+
 pub use builder::{Builder, TransportFactory};
 pub use conflicts::{CONFLICTS_LISTED_MAX, Conflict, ConflictPage};
 pub use explain::{CopyReport, Explanation, Version};

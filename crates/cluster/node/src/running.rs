@@ -15,6 +15,7 @@ use slipring_clients::Quotas;
 use slipring_model::Space;
 use slipring_repair::{HeldPartitions, Repair};
 use slipring_requests::{Copies, LocalNode, Ranges, Requests};
+use slipring_ring::Backups;
 use slipring_shards::Shards;
 
 use crate::added_metrics::AddedMetrics;
@@ -138,6 +139,37 @@ impl Running {
         }
     }
 
+    /// Updates the gauges of backups. All nodes have the same ones, from the layout.
+    fn measure_backups(&self, backups: &Backups) {
+        let set =
+            |name, help, value: u64| self.added_metrics.get::<Gauge>(name, help).set(value.cast_signed());
+        let last_ms = backups.last.as_ref().map(|last| last.started_ms);
+        let schedule = backups.schedule.as_ref();
+        let since_ms = schedule.map_or(last_ms, |schedule| backups.scheduled_ms.or(Some(schedule.since_ms)));
+        let age_ms = since_ms.map_or(0, |since| self.local.peering.time.agreed_ms().saturating_sub(since));
+        set(
+            "backup_age_seconds",
+            "Time since the start of the last good backup; with a schedule, of the last one to its target, or since it was set",
+            age_ms / 1_000,
+        );
+        set(
+            "backup_last_timestamp_seconds",
+            "Unix time of the start of the last good backup; 0 without one",
+            last_ms.unwrap_or(0) / 1_000,
+        );
+        set(
+            "backup_interval_seconds",
+            "Interval of the schedule of backups; 0 without one",
+            schedule.map_or(0, |schedule| schedule.every_ms / 1_000),
+        );
+        set("backup_failing", "1 if the last scheduled backup has failed", backups.failure.is_some().into());
+        set(
+            "restores_unfinished",
+            "Buckets that a restore has begun to fill, and has not finished",
+            backups.restores.len() as u64,
+        );
+    }
+
     /// All metrics in Prometheus' text format.
     pub(crate) fn metrics_text(&self) -> String {
         let peering = &self.local.peering;
@@ -156,6 +188,7 @@ impl Running {
         self.metrics.is_disk_hung.set(peering.stalls.is_disk_hung().into());
         let mut text = String::new();
         self.count_clients();
+        self.measure_backups(view.layout.backups());
         self.added_metrics.write(&mut text);
         encode(&mut text, &self.metrics.registry).expect("writing to a string does not fail");
         text

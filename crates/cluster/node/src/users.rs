@@ -138,6 +138,24 @@ impl Users<'_> {
         self.confirm().await.map(|()| has_existed)
     }
 
+    /// Adds those of some users that the cluster lacks. The caller has checked its right.
+    pub(crate) async fn add_missing(&self, users: BTreeMap<String, String>) -> Result<(), Error> {
+        let mut users = Vec::from_iter(users);
+        // It may be locked, so another administrator must exist before.
+        users.sort_by_key(|(name, _)| name == DEFAULT_USER);
+        for (name, rules) in users {
+            let user = User::read(&rules).ok().filter(|_| is_user_name(&name));
+            let user = user.ok_or_else(|| invalid(format!("the saved user {name} is invalid")))?;
+            let mut attempts = 1;
+            while let Some(known) =
+                Some(self.0.layout().users().clone()).filter(|known| !known.contains_key(&name))
+            {
+                self.commit(&known, &name, Some((rules.clone(), user.clone())), &mut attempts).await?;
+            }
+        }
+        Ok(())
+    }
+
     /// Waits until every member works with the users that this node has.
     async fn confirm(&self) -> Result<(), Error> {
         let layout = self.0.layout();

@@ -97,6 +97,8 @@ pub fn may_ask(standing: Standing, request: &Request) -> bool {
         | Request::Inspect(_)
         | Request::ListConflicts(_)
         | Request::Restore(_)
+        | Request::Save(_)
+        | Request::Load(_)
         | Request::SampleKeys(_)
         | Request::MeasureKeys(_)
         | Request::Digests(_)

@@ -6,6 +6,7 @@
 //! deletions. `journal` keeps the values that lose a conflict. `global` does the work of all these between clusters.
 //! `deleted` removes deleted buckets.
 
+mod backup;
 mod deleted;
 mod exchange;
 mod global;
@@ -20,11 +21,13 @@ mod rebuild;
 mod repair;
 mod replacement;
 mod room;
+mod spread;
 mod sweep;
 mod upkeep;
 mod watchdog;
 mod wholeness;
 
+pub use backup::Backup;
 pub use exchange::LEAF_RECORDS;
 pub use global::{Global, Membership, OtherClusters};
 pub use journal::Journal;

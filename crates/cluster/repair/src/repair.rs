@@ -10,6 +10,7 @@ use slipring_requests::{HintSink, LocalNode, Requests};
 use slipring_shards::Shards;
 use slipring_wire::{Digests, Inspect, Inspected, Invalidate, Pull, Reply, Roots, Sums};
 
+use crate::backup::Backup;
 use crate::exchange::{Exchange, unknown_bucket};
 use crate::global::Global;
 use crate::hints::Hints;
@@ -147,6 +148,16 @@ impl Repair {
     #[must_use]
     pub fn purge(&self) -> &Purge {
         &self.purge
+    }
+
+    /// The work of this node for backups of quorum buckets.
+    #[must_use]
+    pub fn backup(&self) -> Backup {
+        Backup {
+            local: self.local.clone(),
+            exchange: Arc::clone(&self.exchange),
+            hints: Arc::clone(&self.hints),
+        }
     }
 
     /// The conflict journal of this node.

@@ -33,7 +33,7 @@ pub(crate) async fn clear(
     Ok(())
 }
 
-async fn run(shard: &Shard, chore: Chore) -> Result<Tally, Error> {
+pub(crate) async fn run(shard: &Shard, chore: Chore) -> Result<Tally, Error> {
     let ((client, answer), local) = (oneshot::channel(), &shard.site.local);
     shard.submit(
         Task::Chore { chore, tally: Tally::default(), client: Some(client) },

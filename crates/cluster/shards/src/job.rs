@@ -61,7 +61,7 @@ impl Task {
     pub(crate) fn encode(&self) -> Result<EncodedTask, Error> {
         match self {
             Self::Request(request) => request.encode().map(EncodedTask::Request),
-            Self::Chore { chore, .. } => Ok(EncodedTask::Chore(*chore)),
+            Self::Chore { chore, .. } => Ok(EncodedTask::Chore(chore.clone())),
         }
     }
 

@@ -4,6 +4,7 @@
 //! In `queues`, a `job` waits for the leader; `forward` sends it to another node, and `replica` runs it here. `tend` begins and ends
 //! replicas, `fill` fetches the records that one lacks, and `watch` reads the log for clients.
 
+mod backup;
 mod chores;
 mod fill;
 mod forward;
@@ -24,6 +25,8 @@ mod waiters;
 mod wake_ups;
 mod watch;
 
+pub use backup::{SavedEntry, ShardBackup};
+pub use message::LogMark;
 pub use shards::Shards;
 pub use wake_ups::WakeUp;
 pub use watch::{Changed, Watch, Watched};

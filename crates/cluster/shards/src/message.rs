@@ -5,6 +5,7 @@ use std::fmt;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use slipring_model::{BucketId, Error, Moment, Position};
+use slipring_service::SavedRecord;
 use slipring_shard::Envelope;
 
 /// Names a shard.
@@ -63,6 +64,10 @@ pub(crate) enum Body {
     Unwoken {
         name: Bytes,
     },
+    /// A question for the last applied entry, and for the entries after a mark.
+    Entries {
+        after: Option<LogMark>,
+    },
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -83,13 +88,18 @@ pub(crate) enum EncodedTask {
 }
 
 /// Work on a shard that belongs to no service. Its response is a [`Tally`].
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum Chore {
     Revision,
     /// Deletes the first keys of a range.
     Clear {
         from: Position,
         to: Position,
+    },
+    /// Writes records of a backup, and raises the revision to at least this one.
+    Load {
+        records: Vec<SavedRecord>,
+        revision: u64,
     },
 }
 
@@ -130,6 +140,19 @@ pub(crate) struct Page {
     pub(crate) applied: u64,
     pub(crate) records: Vec<(Bytes, Bytes)>,
     pub(crate) next: Option<Position>,
+}
+
+/// Names an entry. Time and revision tell it from one of another history, as after a forced recovery.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LogMark {
+    /// The term of its leader.
+    pub term: u64,
+    /// Its place in the log.
+    pub index: u64,
+    /// The revision of the shard after it.
+    pub revision: u64,
+    /// The Unix millisecond at which its requests ran.
+    pub time_ms: u64,
 }
 
 /// Selects keys.

@@ -39,6 +39,9 @@ pub(crate) fn receive(shard: &Arc<Shard>, (from, id): (NodeId, u64), body: Body)
             answer(shard, (from, id), fill::serve(own(), first..=to, applied));
         }
         Body::Changes { after, filter } => answer(shard, (from, id), watch::serve(own(), after, filter)),
+        Body::Entries { after } => {
+            answer(shard, (from, id), std::future::ready(crate::backup::serve(shard, after)))
+        }
         Body::Report { epoch } => {
             let report = shard.report.lock().clone();
             let is_known = site.local.view().epoch() >= epoch && !matches!(report, Report::Closed);

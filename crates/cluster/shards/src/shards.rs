@@ -19,6 +19,7 @@ use slipring_wire::OwnShard;
 use tokio::sync::Notify;
 use tokio::time::sleep;
 
+use crate::backup::ShardBackup;
 use crate::job::Task;
 use crate::lives::Lives;
 use crate::message::{Body, ShardId};
@@ -190,6 +191,18 @@ impl Shards {
         let all = self.of(bucket)?;
         let shard = all.get(usize::from(watched.shard(all.len() as u8)?)).ok_or_else(no_bucket)?;
         Watch::begin(Arc::clone(shard), watched).await
+    }
+
+    /// A shard of a bucket, for a backup or a restore.
+    ///
+    /// # Errors
+    /// `Invalid`: there is no such shard.
+    pub fn backup(&self, bucket: BucketId, shard: u8) -> Result<ShardBackup, Error> {
+        let shard = self.of(bucket)?.get(usize::from(shard)).cloned().ok_or_else(no_bucket)?;
+        if shard.leader().is_none() {
+            forward::find_leader(&shard);
+        }
+        Ok(ShardBackup(shard))
     }
 
     /// A new waiter, for a client that may wait for a change of keys.

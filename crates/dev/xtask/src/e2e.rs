@@ -35,6 +35,7 @@ pub(crate) fn prepare() -> Result<()> {
         println!("tests of grpcurl are skipped: {error:#}");
     }
     tools::reported_redis()?;
+    tools::minio()?;
     tools::import_sources()?;
     if let Err(error) = tools::packagers() {
         println!("some tests of packages are skipped: {error:#}");

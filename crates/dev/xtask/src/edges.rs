@@ -153,9 +153,11 @@ const EDGES: &[(&str, &[&str])] = &[
     ),
     ("slipring-http", &["input", "model", "ring", "service", "tasks", "transport", "discovery", "node"]),
     ("slipring-federation", &["model", "ring", "service", "names", "acceptor", "tasks", "node"]),
+    ("slipring-backup", &["model", "ring", "service", "security", "discovery", "node"]),
     (
         "slipring-apps",
         &[
+            "ring",
             "discovery",
             "federation",
             "input",
@@ -192,6 +194,7 @@ const EDGES: &[(&str, &[&str])] = &[
             "redis",
             "http",
             "apps",
+            "backup",
             "telemetry",
         ],
     ),

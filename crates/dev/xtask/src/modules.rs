@@ -14,8 +14,9 @@ use crate::crates::{self, Crate};
 const MODULES: &[(&str, &str)] = &[
     (
         "routes",
-        "kv txn limiter body target waiting lock queue names federation diagnosis envoy compatibility",
+        "kv txn limiter body target waiting lock queue names federation diagnosis backups envoy compatibility",
     ),
+    ("backup", "error key target files layers manifest cluster archive replay create restore schedule"),
     ("acceptor", "claim keys record gate request service tests"),
     (
         "federation",
@@ -27,7 +28,7 @@ const MODULES: &[(&str, &str)] = &[
     ),
     (
         "bench",
-        "binary cluster document processes protobuf grpc+protocol load sample client nats nodes peer scale comparison goals speed space security overload applications parts plot+report compare hit_rates instructions moving scaling strong training distance regions names types convergence import",
+        "binary cluster document processes protobuf grpc+protocol load sample client nats nodes cost peer scale comparison goals speed space security overload applications parts plot+report compare hit_rates instructions moving scaling strong training distance regions names types convergence import backup",
     ),
     ("clients", "clients load quotas"),
     ("features", ""),
@@ -77,7 +78,7 @@ const MODULES: &[(&str, &str)] = &[
     ("names", "mutant members message register proposer"),
     (
         "node",
-        "added_metrics write_observers history plan settings service_table application running adopt shard_status status+wholeness inbox node applications keys key_usage explain conflicts gateways host tokens own_bucket users administrator builder+start",
+        "added_metrics write_observers history plan settings service_table application running adopt shard_status status+wholeness inbox node applications keys key_usage explain conflicts gateways host tokens own_bucket users backups administrator builder+start",
     ),
     (
         "peering",
@@ -89,7 +90,7 @@ const MODULES: &[(&str, &str)] = &[
     ),
     (
         "repair",
-        "deleted heal metrics replacement wholeness exchange in_step upkeep sweep purge moves hints journal global room rebuild watchdog repair",
+        "deleted heal metrics replacement wholeness exchange in_step upkeep sweep purge moves hints spread backup journal global room rebuild watchdog repair",
     ),
     (
         "redis",
@@ -111,7 +112,7 @@ const MODULES: &[(&str, &str)] = &[
     ("shard", "voters log message raft"),
     (
         "shards",
-        "message metrics lives waiters wake_ups site store job queues replica+shard chores forward fill watch heir receive tend shards",
+        "message metrics lives waiters wake_ups site store job queues replica+shard chores forward fill backup watch heir receive tend shards",
     ),
     ("slipring", "bucket node+builder handles collections"),
     ("accounts", "vocabulary glob rights passwords selector tokens users gates logins caller accounts"),
@@ -131,7 +132,7 @@ const MODULES: &[(&str, &str)] = &[
     ("tasks", "block_in_place company let_others_run lock log_limit incidents tasks"),
     ("telemetry", "incident messages collector variables config connection delivery spans metrics export"),
     ("transport", "cluster_link identity incident keepalive link transport tcp"),
-    ("wire", "frame greeting batch inspect usage publish purge reply request message question status"),
+    ("wire", "frame greeting backup batch inspect usage publish purge reply request message question status"),
     (
         "xtask",
         "steps shell tools build crates edges flaky fuzz processes tidy circles web clients+e2e histories kube sources mutants sbom package book wording modules lint apps install upgrade suite",

@@ -98,6 +98,12 @@ pub fn reported_redis() -> Result<()> {
     }
 }
 
+/// Installs MinIO into `target/tools/minio`. Without micromamba, the tests of backups in S3 are skipped.
+pub fn minio() -> Result<()> {
+    let folder = root().join("target/tools/minio");
+    if folder.join("bin/minio").exists() || !has_forge() { Ok(()) } else { forge(&folder, &["minio-server"]) }
+}
+
 /// Installs the newest sources of imports into `target/tools`. Without micromamba, the tests with them are skipped.
 pub fn import_sources() -> Result<()> {
     // Each has a folder of its own, because both packages have a program `redis-server`.

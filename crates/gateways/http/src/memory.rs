@@ -19,12 +19,17 @@ use crate::body::{IncomingBody, until_sent};
 /// The time limit for the rest of a refused body.
 const REFUSED_TIME: Duration = Duration::from_secs(5);
 
+/// The bodies of this route carry the largest value together with its key and its siblings.
+const RESTORE_PATH: &str = "/v1/backups/steps";
+
 /// Runs a request with its whole body. Counts the bodies of the request and the response.
 pub(super) async fn hold(State(memory): State<ClientMemory>, request: Request, next: Next) -> Response {
     let memory = request.extensions().get().cloned().unwrap_or(memory);
     let is_read = matches!(*request.method(), Method::GET | Method::HEAD);
     let (head, body) = request.into_parts();
-    let response = match receive(&memory, body).await {
+    let bytes_max =
+        if head.uri.path() == RESTORE_PATH { limits::FRAME_BYTES_MAX } else { limits::VALUE_BYTES_MAX };
+    let response = match receive(&memory, body, bytes_max).await {
         Ok((body, _held)) => next.run(Request::from_parts(head, Body::from(body))).await,
         Err(failure) => return failure.into_response(),
     };
@@ -37,13 +42,12 @@ pub(super) async fn hold(State(memory): State<ClientMemory>, request: Request, n
     }
 }
 
-async fn receive(memory: &ClientMemory, body: Body) -> Result<(Bytes, Held), Failure> {
+async fn receive(memory: &ClientMemory, body: Body, bytes_max: usize) -> Result<(Bytes, Held), Failure> {
     let too_large = || {
-        let message =
-            format!("the request body is larger than {} bytes; nothing was changed", limits::VALUE_BYTES_MAX);
+        let message = format!("the request body is larger than {bytes_max} bytes; nothing was changed");
         Failure::new(StatusCode::PAYLOAD_TOO_LARGE, "invalid", message)
     };
-    if body.size_hint().lower() > limits::VALUE_BYTES_MAX as u64 {
+    if body.size_hint().lower() > bytes_max as u64 {
         return Err(too_large());
     }
     let mut incoming = IncomingBody::new(memory);
@@ -51,7 +55,7 @@ async fn receive(memory: &ClientMemory, body: Body) -> Result<(Bytes, Held), Fai
     while let Some(chunk) = chunks.next().await {
         let chunk =
             chunk.map_err(|_| Failure::invalid("the request body ended early; nothing was changed"))?;
-        if incoming.bytes().len() + chunk.len() > limits::VALUE_BYTES_MAX {
+        if incoming.bytes().len() + chunk.len() > bytes_max {
             return Err(too_large());
         }
         if !incoming.add(chunk) {

@@ -207,11 +207,13 @@ pub enum Mutant {
     PurgeWithoutClusters,
     /// Clusters never compare their global buckets.
     SkipClusterExchange,
+    /// A backup reads one replica, without an exchange before.
+    SaveOneCopy,
 }
 
 impl Mutant {
     /// All mutants.
-    pub const ALL: [Self; 89] = [
+    pub const ALL: [Self; 90] = [
         Self::AckBeforeStored,
         Self::AckBeforeSync,
         Self::CountHintAsAck,
@@ -301,6 +303,7 @@ impl Mutant {
         Self::ActorWithoutCluster,
         Self::PurgeWithoutClusters,
         Self::SkipClusterExchange,
+        Self::SaveOneCopy,
     ];
 
     /// The mutants in strong buckets.

@@ -6,6 +6,7 @@
 //! Invariant: each change raises the epoch by one. An assignment id is the index of the command that made the
 //! assignment; neither it nor a bucket's number is ever reused.
 
+mod backups;
 mod buckets;
 mod change;
 mod command;
@@ -30,6 +31,7 @@ use slipring_model::{
     BucketId, BucketName, BucketPolicy, ClusterId, KeyEvents, NodeId, PartitionId, Versions, limits,
 };
 
+pub use backups::{BackupChange, BackupSchedule, Backups, FailedBackup, Restoring, TakenBackup};
 pub use change::{Change, Changes, Exposure, NodeChange, Plan, PlannedMove};
 pub use command::{Applied, Command, Keeper, Refused};
 pub use global::{GlobalChange, Kinship, Lineage, Seat};
@@ -130,6 +132,8 @@ pub struct Layout {
     purges: Purges,
     #[serde(default, skip_serializing_if = "Globals::is_empty")]
     globals: Globals,
+    #[serde(default, skip_serializing_if = "Backups::is_empty")]
+    backups: Backups,
 }
 
 impl Layout {
@@ -163,6 +167,7 @@ impl Layout {
             founders: BTreeMap::new(),
             purges: Purges::default(),
             globals: Globals::default(),
+            backups: Backups::default(),
         };
         layout.place(1, 1, &StandIns::new()).expect("one node can hold everything");
         layout
@@ -191,6 +196,7 @@ impl Layout {
             founders: BTreeMap::new(),
             purges: Purges::default(),
             globals: Globals::default(),
+            backups: Backups::default(),
             ..self.clone()
         }
     }

@@ -13,6 +13,8 @@ pub use layout::{
     PURGE_LEVEL, Plan, PlannedMove, Record, Refused, Replica, Role, Round, SealedAuthority, Seat, Spread,
     TRUST_LEVEL, TableId, TokenEntry, Trust, TrustChange, giving_up, is_older, is_purged, start_statement,
 };
+#[doc(hidden)]
+pub use layout::{BackupChange, BackupSchedule, Backups, FailedBackup, Restoring, TakenBackup};
 pub use objections::{may_cost_writes, objection, objection_to_force};
 pub use placement::{Infeasible, Placement, Request, solve};
 pub use succession::{Succession, giving_up_failed_successors, objection_to_succession, predecessors};

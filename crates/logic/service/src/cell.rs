@@ -15,6 +15,7 @@ mod notes;
 mod plain;
 mod resolve;
 mod retired;
+mod saved;
 mod siblings;
 mod traces;
 
@@ -28,6 +29,7 @@ pub use kind::Kind;
 pub use plain::{PlainCell, with_cell};
 pub use resolve::{Value, ValueKind, integer};
 pub use retired::Retired;
+pub use saved::{SavedRecord, SavedWrite};
 pub use siblings::Siblings;
 
 use crate::Change;

@@ -24,6 +24,8 @@ pub use cell::{
     Cell, Content, InvalidCell, Kind, PlainCell, Retired, Sibling, Siblings, Value, ValueKind, integer,
     with_cell,
 };
+#[doc(hidden)]
+pub use cell::{SavedRecord, SavedWrite};
 pub use cells::{Cells, Change, Subcells};
 pub use codec::decode as decode_message;
 pub use contract::{Access, Consistency, Context, Footprint, Service};

@@ -3,6 +3,7 @@
 //! Pure. A frame carries several messages, each with its length. A receiver can skip a message of an unknown
 //! kind and read the others.
 
+mod backup;
 mod batch;
 mod frame;
 mod greeting;
@@ -16,6 +17,7 @@ mod request;
 mod status;
 mod usage;
 
+pub use backup::{Load, Save, SavedPage};
 pub use batch::{Ack, DigestMany, ExecuteMany, Packed, Packer, StoreMany};
 pub use frame::{DecodeError, Frame, PROTOCOL_VERSION, PROTOCOL_VERSIONS};
 pub use greeting::{Greeting, Hello};

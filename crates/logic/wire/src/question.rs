@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use slipring_model::{Error, ErrorKind, NodeId};
 
+use crate::backup::{Load, Save, SavedPage};
 use crate::inspect::{Inspect, Inspected, ListConflicts, LostValue, Restore};
 use crate::publish::{Publish, SkipEvents, Subscribed};
 use crate::purge::{CompareClusters, Confirm, Stocks, Survey};
@@ -105,6 +106,8 @@ questions! {
     Inspect => Inspected, Request::Inspect, Reply::Inspected;
     ListConflicts => Vec<LostValue>, Request::ListConflicts, Reply::Conflicts;
     Box<Restore> => u64, Request::Restore, Reply::Count;
+    Save => SavedPage, Request::Save, Reply::Saved;
+    Load => u64, Request::Load, Reply::Count;
     SampleKeys => Vec<HotKey>, Request::SampleKeys, Reply::HotKeys;
     MeasureKeys => MeasuredKeys, Request::MeasureKeys, Reply::MeasuredKeys;
     Digests => Differences, Request::Digests, Reply::Digests;

@@ -8,6 +8,7 @@ use slipring_model::{Error, ErrorKind, Moment, NodeId, Position};
 use slipring_service::Place;
 use slipring_service::keyspace::Slice;
 
+use crate::backup::SavedPage;
 use crate::batch::Ack;
 use crate::inspect::{Inspected, LostValue};
 use crate::purge::Stocks;
@@ -117,6 +118,8 @@ pub enum Reply {
     Inspected(Inspected),
     /// Values of the conflict journal.
     Conflicts(Vec<LostValue>),
+    /// Records for a backup.
+    Saved(SavedPage),
     /// The most used keys.
     HotKeys(Vec<HotKey>),
     /// The largest keys of a range.
@@ -143,6 +146,7 @@ impl Reply {
             Self::Inspected(copy) => {
                 copy.cell.as_ref().map_or(0, |cell| 2 * cell.len()) + copy.hints_for.len() * 68
             }
+            Self::Saved(page) => page.records.iter().map(slipring_service::SavedRecord::bytes).sum(),
             Self::Conflicts(values) => {
                 values.iter().map(|lost| lost.name.len() + lost.value.len() + 80).sum()
             }

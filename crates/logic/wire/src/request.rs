@@ -8,8 +8,9 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use slipring_model::{BucketId, Moment, Position, Room, Signature, StorageId};
-use slipring_service::{Scope, Search};
+use slipring_service::{SavedRecord, Scope, Search};
 
+use crate::backup::{Load, Save};
 use crate::batch::{DigestMany, ExecuteMany, StoreMany};
 use crate::inspect::{Inspect, ListConflicts, Restore};
 use crate::publish::{Publish, SkipEvents, Subscribed};
@@ -97,6 +98,10 @@ pub enum Request {
     ListConflicts(ListConflicts),
     /// Write one of those again. Since version 12.
     Restore(Box<Restore>),
+    /// Records for a backup. Since version 12.
+    Save(Save),
+    /// Write records of a backup. Since version 12.
+    Load(Load),
     /// The most used keys of the next second. Since version 12.
     SampleKeys(SampleKeys),
     /// The largest keys of a range. Since version 12.
@@ -192,6 +197,10 @@ pub enum BulkRequest {
     ListConflicts(ListConflicts),
     /// See [`Request::Restore`].
     Restore(Box<Restore>),
+    /// See [`Request::Save`].
+    Save(Save),
+    /// See [`Request::Load`].
+    Load(Load),
     /// See [`Request::SampleKeys`].
     SampleKeys,
     /// See [`Request::MeasureKeys`].
@@ -255,6 +264,8 @@ impl Request {
             Self::Inspect(key) => Sorted::Bulk(BulkRequest::Inspect(key)),
             Self::ListConflicts(list) => Sorted::Bulk(BulkRequest::ListConflicts(list)),
             Self::Restore(lost) => Sorted::Bulk(BulkRequest::Restore(lost)),
+            Self::Save(save) => Sorted::Bulk(BulkRequest::Save(save)),
+            Self::Load(load) => Sorted::Bulk(BulkRequest::Load(load)),
             Self::SampleKeys(SampleKeys) => Sorted::Bulk(BulkRequest::SampleKeys),
             Self::MeasureKeys(range) => Sorted::Bulk(BulkRequest::MeasureKeys(range)),
             Self::Digests(digests) => Sorted::Bulk(BulkRequest::Digests(digests)),
@@ -336,7 +347,9 @@ impl Request {
             Self::Inspect(Inspect { name, .. }) => name.len(),
             Self::ListConflicts(ListConflicts { header, .. }) => header.as_ref().map_or(0, Bytes::len),
             Self::Restore(restore) => restore.0.name.len() + restore.0.value.len() + 80,
+            Self::Load(Load { records, .. }) => records.iter().map(SavedRecord::bytes).sum(),
             Self::Scan(_)
+            | Self::Save(_)
             | Self::Survey(_)
             | Self::SampleKeys(_)
             | Self::MeasureKeys(_)

@@ -160,6 +160,9 @@ enum Command {
     /// Create, list, change and delete buckets.
     #[command(subcommand)]
     Bucket(BucketCommand),
+    /// Take, check and restore backups, in a folder or in S3.
+    #[command(subcommand)]
+    Backup(client::BackupCommand),
     /// Fill buckets from a file of Redis, from JSON lines, or from a running Redis.
     ///
     /// The command checks the whole source before it writes. It follows a running server until Ctrl-C, and then compares both sides.
@@ -404,6 +407,7 @@ fn run(cli: Cli, matches: &ArgMatches) -> anyhow::Result<bool> {
         Command::Names(command) => return command.run(&client),
         Command::Federation(command) => command.run(&client)?,
         Command::Bucket(command) => command.run(&client)?,
+        Command::Backup(command) => return command.run(&client, limit),
         Command::Import(import) => return import.run(&client, limit, cli.json),
         Command::Export(export) => export.run(&client, limit, cli.json)?,
         Command::User(command) => Users(&client).run(&command)?,

@@ -1,5 +1,6 @@
 //! Commands for a running node, through its HTTP port.
 
+mod backups;
 mod clocks;
 mod cluster;
 mod conflicts;
@@ -10,6 +11,7 @@ mod lags;
 mod limits;
 mod locks;
 mod long_poll;
+mod members;
 mod moves;
 mod names;
 mod queues;
@@ -35,6 +37,7 @@ use crate::output::{explain, say};
 use crate::table::Table;
 
 pub(crate) use crate::table::table;
+pub(crate) use backups::BackupCommand;
 pub(crate) use cluster::titled;
 pub(crate) use conflicts::ConflictsCommand;
 pub(crate) use explain::Explaining;
@@ -228,7 +231,7 @@ impl Client {
             table.add_row(row);
         }
         self.show(&answer, &table)?;
-        if self.is_json { Ok(()) } else { tell(&status) }
+        if self.is_json { Ok(()) } else { tell(&status).and_then(|()| backups::tell_troubles(self)) }
     }
 
     pub(crate) fn layout(&self) -> anyhow::Result<()> {

@@ -37,7 +37,7 @@ impl KeyCommand {
         let data = settings.data.display();
         settings.check_used()?;
         let _owner = Owner::of(&settings.data);
-        let new = read(&new_key_file)?;
+        let new = read(&new_key_file, "disk")?;
         let Some(old) = of(&settings)? else { bail!("name the present key with --disk-key-file") };
         let replaced = DataDir::claim_with(&settings.data, Some(&old))?.replace_key(&new);
         replaced
@@ -51,16 +51,21 @@ impl KeyCommand {
 /// The disk key of the settings, if they name one.
 pub(crate) fn of(settings: &Settings) -> anyhow::Result<Option<Secret>> {
     let file = &settings.disk_key_file;
-    (!file.as_os_str().is_empty()).then(|| read(file)).transpose()
+    (!file.as_os_str().is_empty()).then(|| read(file, "disk")).transpose()
 }
 
-fn read(file: &Path) -> anyhow::Result<Secret> {
+/// The key of encrypted backups, which has the same forms.
+pub(crate) fn of_backups(file: &Path) -> anyhow::Result<slipring_backup::Key> {
+    Ok(slipring_backup::Key::new(&read(file, "backup")?.0))
+}
+
+fn read(file: &Path, purpose: &str) -> anyhow::Result<Secret> {
     let place = file.display();
-    let bytes =
-        read_small(file, FILE_BYTES_MAX).with_context(|| format!("cannot read the disk key file {place}"))?;
+    let bytes = read_small(file, FILE_BYTES_MAX)
+        .with_context(|| format!("cannot read the {purpose} key file {place}"))?;
     parse(&bytes).with_context(|| {
         format!(
-            "the disk key file {place} must have 32 random bytes, or their base64 or hexadecimal form; to create a key: \
+            "the {purpose} key file {place} must have 32 random bytes, or their base64 or hexadecimal form; to create a key: \
              openssl rand -base64 32"
         )
     })

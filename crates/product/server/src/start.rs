@@ -224,7 +224,12 @@ fn help(settings: &Settings, node: &Node) -> impl Iterator<Item = JoinHandle<()>
         node.report_missing_tls();
     }
     let reminding = settings.is_reachable().then(|| tokio::spawn(remind(node.clone(), lacks_tls)));
-    [tokio::spawn(give_back::run(node.client_memory().clone()))].into_iter().chain(reminding)
+    let backups = slipring_backup::follow_schedule(node.clone(), |file| {
+        crate::disk_key::of_backups(file).map_err(|error| format!("{error:#}"))
+    });
+    [tokio::spawn(give_back::run(node.client_memory().clone())), tokio::spawn(backups)]
+        .into_iter()
+        .chain(reminding)
 }
 
 /// Repeats a warning as long as clients of other machines need no login, or have no TLS.

@@ -21,6 +21,7 @@ use super::neighbour::Neighbour;
 use super::send::BATCH_BYTES;
 use super::{Global, INTERVAL};
 use crate::exchange::{PAGE_KEYS, PARTITIONS_AT_ONCE, Partner, Received, Search, rest, unknown_bucket};
+use crate::spread::spread;
 
 /// The searches that run at the same time, and the positions that each exchanges at once. Together they fit a link.
 const SEARCHES: usize = 8;
@@ -254,7 +255,7 @@ impl Cluster<'_> {
                 return Ok(false);
             }
             // These were read after the question, so they are no older than the round of this view.
-            failed += global.store_here(view, bucket.bucket.id, cells).await?;
+            failed += spread((&global.local, &global.hints), view, bucket.bucket.id, cells).await?;
             let wanted = missing.into_iter().filter(|name| (from..=to).contains(&Position::of(name)));
             failed += self.send_all(wanted).await?;
             match rest((from, to), more).or(next) {

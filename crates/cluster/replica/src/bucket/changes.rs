@@ -13,7 +13,7 @@ const HAD_END: u8 = 2;
 const IS_LIVE: u8 = 4;
 const HAS_END: u8 = 8;
 const HAS_RECORD: u8 = 16;
-const BLANK: u8 = 32;
+pub(super) const BLANK: u8 = 32;
 
 /// One changed record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,6 +32,12 @@ impl<'b> Changed<'b> {
     #[must_use]
     pub fn is_visible(&self) -> bool {
         self.was.is_live || self.is.is_live
+    }
+
+    /// Whether it only keeps a revision.
+    #[must_use]
+    pub fn is_blank(&self) -> bool {
+        self.is_blank
     }
 
     /// Whether the record has a value after the change.

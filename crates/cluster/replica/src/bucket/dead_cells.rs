@@ -46,7 +46,7 @@ pub(super) struct Headers(Option<(Bytes, Option<Bytes>)>);
 
 impl Headers {
     /// The name and the record of the header of a cell.
-    fn of(&mut self, bucket: &Bucket, name: &[u8]) -> Result<Option<(&Bytes, &Bytes)>, Error> {
+    pub(super) fn of(&mut self, bucket: &Bucket, name: &[u8]) -> Result<Option<(&Bytes, &Bytes)>, Error> {
         let (of, _) = record_name::split(name);
         // The cells of a key follow each other.
         if self.0.as_ref().is_none_or(|(name, _)| name != of) {

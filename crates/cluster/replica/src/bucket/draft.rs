@@ -5,6 +5,7 @@
 //! Invariant: a request that fails leaves no change. An expired value is removed by a change of its own before a request misses it,
 //! so a later leader with a slower clock cannot bring it back.
 
+mod load;
 mod on_demand;
 mod upkeep;
 
@@ -438,7 +439,7 @@ impl<'b> Draft<'b> {
         self.latest.clear();
         let (mut rest, mut at) = (self.made.changes.as_slice(), 0);
         while let Some(change) = Changed::take(&mut rest) {
-            self.latest.insert(Bytes::copy_from_slice(change.name), at);
+            self.latest.extend((!change.is_blank).then(|| (Bytes::copy_from_slice(change.name), at)));
             at = mark.length - rest.len();
         }
     }

@@ -182,7 +182,12 @@ impl Replica {
         is_of_reads: bool,
         draft: &mut Draft<'_>,
     ) -> Result<Progress, Error> {
+        let is_restoring = scene.view.layout.backups().restores.contains_key(&scene.bucket.id);
         match task {
+            // A collection is broken until all its pages are there.
+            Task::Request(_) if is_restoring => Err(Error::unavailable(
+                "a restore is filling the bucket; nothing was done: see `slipring backup status`",
+            )),
             Task::Request(request) if is_of_reads && self.is_drafting() && request.is_search() => {
                 Ok(Progress::Later)
             }
@@ -200,6 +205,13 @@ impl Replica {
             Task::Chore { chore, tally, .. } => {
                 let (deleted, next) = match *chore {
                     Chore::Revision => (0, None),
+                    Chore::Load { .. } if !is_restoring => {
+                        return Err(Error::unavailable("the leader knows of no restore of the bucket"));
+                    }
+                    Chore::Load { revision, .. } if !draft.pass_revision(revision) => {
+                        return Ok(Progress::Later);
+                    }
+                    Chore::Load { ref records, .. } => draft.restore(records).map(|()| (0, None))?,
                     Chore::Clear { from, to } => {
                         draft.clear(from.max(*scene.range().start())..=to.min(*scene.range().end()))?
                     }

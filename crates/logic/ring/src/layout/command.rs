@@ -10,8 +10,8 @@ use slipring_model::{
 use thiserror::Error;
 
 use super::{
-    Addresses, Author, Change, Changes, GlobalChange, Layout, MoveId, NodeEntry, NodeState, PURGE_LEVEL,
-    Round, Spread, StandIns, TRUST_LEVEL, Trust, TrustChange, history,
+    Addresses, Author, BackupChange, Change, Changes, GlobalChange, Layout, MoveId, NodeEntry, NodeState,
+    PURGE_LEVEL, Round, Spread, StandIns, TRUST_LEVEL, Trust, TrustChange, history,
 };
 
 /// The first protocol version with users.
@@ -141,6 +141,9 @@ pub enum Command {
     Purge(Round),
     /// Follows the other clusters in a global bucket. The cluster proposes it itself. Supported since version 12.
     Global(GlobalChange),
+    /// Changes the state of the backups. Supported since version 12.
+    #[doc(hidden)]
+    Backup(BackupChange),
 }
 
 /// A user with its rules. `None` if the layout does not contain it.
@@ -273,7 +276,7 @@ impl Command {
             Self::SelectKeyEvents { .. } => KEY_EVENTS_LEVEL,
             Self::SetUser { .. } => USERS_LEVEL,
             Self::ResizeCache { .. } => RESIZE_LEVEL,
-            Self::Purge(_) | Self::Global(_) => PURGE_LEVEL,
+            Self::Purge(_) | Self::Global(_) | Self::Backup(_) => PURGE_LEVEL,
             Self::By { command, .. } => command.level().max(USERS_LEVEL),
             Self::Admit { .. } | Self::Trust(_) => TRUST_LEVEL,
         }
@@ -347,6 +350,7 @@ impl Layout {
             Command::Arrived { moves } => Ok(self.apply_arrived(moves)),
             Command::Purge(round) => self.purge(round),
             Command::Global(change) => self.change_global(index, change),
+            Command::Backup(change) => self.change_backups(index, change),
             Command::Revert => {
                 self.revert(index)?;
                 Ok(Applied::Changed { epoch: self.epoch })

@@ -27,6 +27,11 @@ pub enum Kind {
 impl Kind {
     const COLLECTIONS: [Self; 5] = [Self::List, Self::Set, Self::SortedSet, Self::Hash, Self::Stream];
 
+    /// The kind with a stored number. An unknown one is a string.
+    pub(super) fn with_number(number: i64) -> Self {
+        Self::COLLECTIONS.into_iter().find(|kind| number == *kind as i64).unwrap_or_default()
+    }
+
     /// The name that Redis gives it.
     #[must_use]
     pub fn name(self) -> &'static str {
@@ -57,9 +62,7 @@ impl Cell<'_> {
             return Kind::String;
         }
         let base = self.base().filter(|base| matches!(base.content, Content::Register(_)));
-        let note = base.and_then(|base| base.note(Note::Kind));
-        let is_noted = |kind: &Kind| note == Some(*kind as i64);
-        Kind::COLLECTIONS.into_iter().find(is_noted).unwrap_or_default()
+        Kind::with_number(base.and_then(|base| base.note(Note::Kind)).unwrap_or(0))
     }
 
     /// The same header, in which the write `dot` has a kind.

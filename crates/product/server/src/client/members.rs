@@ -1,4 +1,4 @@
-//! The nodes on which a watch can continue: the one that the user has named, and the other members of its cluster.
+//! The nodes on which a long command can continue: the one that the user has named, and the other members of its cluster.
 
 use std::time::Duration;
 
@@ -45,13 +45,13 @@ impl<'c> Members<'c> {
                 self.learn(&layout)
             }
             Err(_) if self.is_at_named() => {}
-            // The revisions of another cluster have another meaning.
+            // Another cluster has other data, and its revisions have another meaning.
             _ => bail!("cannot check that the node at {} belongs to the same cluster", self.port().url()),
         }
         Ok(self.port())
     }
 
-    fn port(&self) -> &HttpPort {
+    pub(super) fn port(&self) -> &HttpPort {
         self.turn.checked_sub(1).and_then(|index| self.others.get(index)).unwrap_or(self.named)
     }
 

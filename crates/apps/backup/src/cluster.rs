@@ -1,0 +1,92 @@
+//! The way to a cluster, and the repetition of steps while its nodes fail.
+
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use serde::de::DeserializeOwned;
+use slipring_model::{ErrorKind, Position};
+use slipring_node::backup::{Catalogue, Step};
+use slipring_ring::BackupChange;
+
+use crate::error::Error;
+
+/// The rest before a step is repeated. It doubles up to the second one.
+const RESTS: (Duration, Duration) = (Duration::from_millis(20), Duration::from_secs(1));
+
+/// Any node of a cluster.
+pub trait Cluster {
+    /// Has a node take a step, as `Node::backup_step`. After a failure, the next call should use another node.
+    ///
+    /// # Errors
+    /// `Unavailable`, `Overloaded` and `OutcomeUnknown` let the caller try again.
+    fn step(&mut self, question: &[u8]) -> Result<Bytes, slipring_model::Error>;
+
+    /// The time after which a step that keeps failing ends the command.
+    fn patience(&self) -> Duration;
+}
+
+/// The display of a command.
+pub trait Progress {
+    /// Shows the present work, and the share of it that is done.
+    fn show(&mut self, work: &str, share: f64);
+
+    /// Tells something that does not end the command.
+    fn warn(&mut self, message: &str);
+}
+
+/// The steps of one command. No node answers with an older layout than an earlier one had.
+pub(crate) struct Session<'s> {
+    cluster: &'s mut dyn Cluster,
+    epoch: u64,
+}
+
+impl<'s> Session<'s> {
+    pub(crate) fn new(cluster: &'s mut dyn Cluster) -> Self {
+        Self { cluster, epoch: 0 }
+    }
+
+    pub(crate) fn ask<A: DeserializeOwned>(&mut self, step: &Step) -> Result<A, Error> {
+        let question = postcard::to_stdvec(&(self.epoch, step)).expect("steps are plain data");
+        let (mut failed_at, mut rest) = (None, RESTS.0);
+        loop {
+            let error = match self.cluster.step(&question) {
+                Ok(answer) => return postcard::from_bytes(&answer).map_err(|_| foreign()),
+                Err(error) => error,
+            };
+            let may_pass = matches!(
+                error.kind,
+                ErrorKind::Unavailable
+                    | ErrorKind::Overloaded
+                    | ErrorKind::OutcomeUnknown
+                    | ErrorKind::Corrupt
+            );
+            if !may_pass || failed_at.get_or_insert_with(Instant::now).elapsed() >= self.cluster.patience() {
+                return Err(Error::Cluster(error));
+            }
+            std::thread::sleep(rest);
+            rest = RESTS.1.min(2 * rest);
+        }
+    }
+
+    pub(crate) fn catalogue(&mut self) -> Result<Catalogue, Error> {
+        let catalogue: Catalogue =
+            serde_json::from_str(&self.ask::<String>(&Step::Catalogue)?).map_err(|_| foreign())?;
+        self.epoch = self.epoch.max(catalogue.epoch);
+        Ok(catalogue)
+    }
+
+    pub(crate) fn change(&mut self, change: &BackupChange) -> Result<(), Error> {
+        let epoch: u64 = self.ask(&Step::Change(serde_json::to_string(change).expect("plain data")))?;
+        self.epoch = self.epoch.max(epoch);
+        Ok(())
+    }
+}
+
+/// The share of a bucket before a position. Positions are hashes, so they tell the progress.
+pub(crate) fn share(position: Position) -> f64 {
+    position.0 as f64 / u64::MAX as f64
+}
+
+fn foreign() -> Error {
+    Error::Refused("cannot read the answer of the node; use its release of slipring".to_owned())
+}

@@ -1,0 +1,29 @@
+//! The reasons why a command on backups fails.
+
+/// A failure. Its text names the cause, and the file if there is one.
+#[derive(Clone, Debug, thiserror::Error)]
+pub enum Error {
+    /// A file is missing, or differs from the one that was written.
+    #[error("{place} {problem}")]
+    Damaged {
+        /// The file.
+        place: String,
+        /// Its fault, as the rest of a sentence.
+        problem: String,
+    },
+    /// The target has not done a request.
+    #[error("{0}")]
+    Target(String),
+    /// The cluster has not done a step.
+    #[error("{}", .0.message)]
+    Cluster(slipring_model::Error),
+    /// The command cannot work as it is.
+    #[error("{0}")]
+    Refused(String),
+}
+
+/// A Unix millisecond in the form of RFC 3339, which ends with the year 9999.
+pub(crate) fn time(unix_ms: u64) -> String {
+    let time = std::time::UNIX_EPOCH + std::time::Duration::from_millis(unix_ms.min(253_402_300_799_999));
+    humantime::format_rfc3339_millis(time).to_string()
+}

@@ -1,0 +1,151 @@
+//! The files with records: compressed, encrypted if there is a key, and named by the hash of their bytes.
+
+use std::collections::BTreeMap;
+use std::io::{Read, Write};
+
+use flate2::Compression;
+use flate2::read::GzDecoder;
+use flate2::write::GzEncoder;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use crate::error::Error;
+use crate::key::{Key, sha256};
+use crate::target::Target;
+
+/// A file ends once its content has so many bytes.
+pub(crate) const FILE_BYTES: usize = 4 * 1024 * 1024;
+/// Its last item may be the largest entry of a log.
+const FILE_BYTES_MAX: u64 = 32 * 1024 * 1024;
+/// The digits of SHA-256 that name a file.
+const NAME_DIGITS: usize = 32;
+
+/// One file.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct FileName {
+    pub(crate) hash: String,
+    pub(crate) bytes: u64,
+}
+
+/// The files of a full backup and its increments.
+#[derive(Clone, Copy)]
+pub(crate) struct Files<'f> {
+    pub(crate) target: &'f Target,
+    pub(crate) key: Option<&'f Key>,
+    /// The id of the backup that has begun them.
+    pub(crate) chain: &'f str,
+    pub(crate) file_bytes: usize,
+}
+
+/// Writes items to files.
+#[derive(Default)]
+pub(crate) struct Writer {
+    content: Vec<u8>,
+    pub(crate) written: Vec<FileName>,
+}
+
+/// Reads the items of some files, with one file in memory.
+pub(crate) struct Reader<'f> {
+    files: Files<'f>,
+    rest: std::slice::Iter<'f, FileName>,
+    /// The path of the present file, its content, and the place of the next item.
+    open: (String, Vec<u8>, usize),
+}
+
+pub(crate) fn folder_of(chain: &str) -> String {
+    format!("data/{chain}")
+}
+
+impl<'f> Files<'f> {
+    pub(crate) fn reader(self, names: &'f [FileName]) -> Reader<'f> {
+        Reader { files: self, rest: names.iter(), open: Default::default() }
+    }
+
+    /// Checks that the target lists each file with its size. Reads none.
+    pub(crate) fn check_listed<'n>(self, mut names: impl Iterator<Item = &'n FileName>) -> Result<(), Error> {
+        let listed: BTreeMap<String, u64> = self.target.list(&folder_of(self.chain))?;
+        names.try_for_each(|name| match listed.get(&name.hash) {
+            None => Err(self.target.damaged(&self.path(name), "is missing")),
+            Some(bytes) => self.check_size(name, *bytes),
+        })
+    }
+
+    fn write(self, content: &[u8]) -> Result<FileName, Error> {
+        let mut encoder = GzEncoder::new(Vec::new(), Compression::fast());
+        let packed =
+            encoder.write_all(content).and_then(|()| encoder.finish()).expect("memory takes any bytes");
+        let stored = match self.key {
+            Some(key) => key.seal(packed, &[]),
+            None => packed,
+        };
+        let name = FileName { hash: hash(&stored), bytes: stored.len() as u64 };
+        self.target.put(&self.path(&name), &stored).map(|()| name)
+    }
+
+    fn read(self, name: &FileName) -> Result<Vec<u8>, Error> {
+        let path = self.path(name);
+        let damaged = |problem| self.target.damaged(&path, problem);
+        let stored = self.target.get(&path, name.bytes.min(FILE_BYTES_MAX))?;
+        self.check_size(name, stored.len() as u64)?;
+        if hash(&stored) != name.hash {
+            return Err(damaged("has a wrong checksum"));
+        }
+        let packed = match self.key {
+            Some(key) => key.open(&stored, &[]).ok_or_else(|| damaged("was not encrypted with this key"))?,
+            None => stored,
+        };
+        let mut content = Vec::new();
+        match GzDecoder::new(&packed[..]).take(FILE_BYTES_MAX).read_to_end(&mut content) {
+            Ok(length) if (length as u64) < FILE_BYTES_MAX => Ok(content),
+            _ => Err(damaged("cannot be decompressed")),
+        }
+    }
+
+    fn check_size(self, name: &FileName, bytes: u64) -> Result<(), Error> {
+        let problem = || format!("has {bytes} bytes, and was written with {}", name.bytes);
+        (bytes == name.bytes).then_some(()).ok_or_else(|| self.target.damaged(&self.path(name), problem()))
+    }
+
+    fn path(self, name: &FileName) -> String {
+        format!("{}/{}", folder_of(self.chain), name.hash)
+    }
+}
+
+impl Writer {
+    pub(crate) fn add(&mut self, files: Files<'_>, item: &impl Serialize) -> Result<(), Error> {
+        postcard::to_io(item, &mut self.content).expect("items are plain data");
+        if self.content.len() >= files.file_bytes { self.flush(files) } else { Ok(()) }
+    }
+
+    pub(crate) fn flush(&mut self, files: Files<'_>) -> Result<(), Error> {
+        if !self.content.is_empty() {
+            self.written.push(files.write(&self.content)?);
+            self.content.clear();
+        }
+        Ok(())
+    }
+}
+
+impl Reader<'_> {
+    pub(crate) fn next<T: DeserializeOwned>(&mut self) -> Result<Option<T>, Error> {
+        while self.open.2 == self.open.1.len() {
+            self.open = Default::default();
+            let Some(name) = self.rest.next() else { return Ok(None) };
+            self.open = (self.files.path(name), self.files.read(name)?, 0);
+        }
+        let (_, content, at) = &self.open;
+        let (item, rest) = postcard::take_from_bytes(content.split_at(*at).1)
+            .map_err(|_| self.damaged("has an invalid record"))?;
+        self.open.2 = content.len() - rest.len();
+        Ok(Some(item))
+    }
+
+    /// A fault of the present file.
+    pub(crate) fn damaged(&self, problem: &str) -> Error {
+        self.files.target.damaged(&self.open.0, problem)
+    }
+}
+
+fn hash(stored: &[u8]) -> String {
+    sha256(stored).split_at(NAME_DIGITS).0.to_owned()
+}

@@ -1,0 +1,274 @@
+//! The manifest: the file that makes a backup. It names all files that a restore needs, also those of earlier backups.
+//!
+//! It has three lines: the summary as JSON, the content as JSON or encrypted in base64, and the SHA-256 of both.
+
+use std::collections::BTreeMap;
+
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD;
+use serde::{Deserialize, Serialize};
+use slipring_model::{BucketName, BucketPolicy};
+use slipring_node::backup::LogMark;
+
+use crate::error::{Error, time};
+use crate::files::FileName;
+use crate::key::{Key, hexadecimal, random, sha256};
+use crate::layers::Layer;
+
+/// The version of the format. Every later release reads all earlier ones.
+pub(crate) const FORMAT: u32 = 1;
+
+/// One backup.
+#[derive(Clone, Debug)]
+pub struct Manifest {
+    /// The part that needs no key.
+    pub summary: Summary,
+    pub(crate) content: Content,
+}
+
+/// The facts about a backup that are never encrypted.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Summary {
+    /// The version of its format.
+    pub format: u32,
+    /// Its id. Later backups have higher ones.
+    pub id: String,
+    /// The folder of its files, which it shares with its full backup and the other increments of that.
+    pub chain: String,
+    /// The number of finished backups before it in the chain. 0 for a full backup.
+    pub increment: u32,
+    /// The id of its cluster.
+    pub cluster: String,
+    /// It has every write that was acknowledged before this Unix millisecond.
+    pub started_ms: u64,
+    /// The bytes of the files that this backup has added.
+    pub written_bytes: u64,
+    /// The bytes of all its files.
+    pub total_bytes: u64,
+    /// The same for the full backup of the chain.
+    pub full_bytes: u64,
+    /// The id of its key, if it is encrypted.
+    pub key: Option<String>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Content {
+    pub(crate) users: BTreeMap<String, String>,
+    pub(crate) buckets: Vec<SavedBucket>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct SavedBucket {
+    pub(crate) number: u32,
+    pub(crate) name: BucketName,
+    pub(crate) policy: BucketPolicy,
+    /// One for a quorum bucket, one for each shard of a strong bucket, and none for a cache.
+    pub(crate) parts: Vec<Part>,
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Part {
+    pub(crate) layers: Vec<Layer>,
+    /// Present for a shard that was read to its end.
+    pub(crate) log: Option<Log>,
+}
+
+/// The entries of a shard since before its last layer was read.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Log {
+    pub(crate) files: Vec<FileName>,
+    /// From this entry on, layers and entries together are one state of the shard.
+    pub(crate) whole: LogMark,
+    pub(crate) last: LogMark,
+    /// No write that was acknowledged before this Unix millisecond is missing.
+    pub(crate) until_ms: u64,
+}
+
+/// The moments to which a strong bucket can be restored, in Unix milliseconds.
+#[derive(Clone, Debug, Serialize)]
+pub struct Cover {
+    /// The name of the bucket.
+    pub bucket: String,
+    /// The first moment.
+    pub from_ms: u64,
+    /// The last one.
+    pub until_ms: u64,
+}
+
+impl Manifest {
+    /// The moments that the saved logs cover.
+    #[must_use]
+    pub fn covers(&self) -> Vec<Cover> {
+        let cover = |bucket: &SavedBucket| {
+            let logs = || bucket.parts.iter().flat_map(|part| &part.log);
+            let (from_ms, until_ms) =
+                (logs().map(|log| log.whole.time_ms).max()?, logs().map(|log| log.until_ms).min()?);
+            (from_ms <= until_ms).then(|| Cover { bucket: bucket.name.to_string(), from_ms, until_ms })
+        };
+        self.content.buckets.iter().filter_map(cover).collect()
+    }
+
+    pub(crate) fn parts(&self) -> impl Iterator<Item = &Part> {
+        self.content.buckets.iter().flat_map(|bucket| &bucket.parts)
+    }
+
+    pub(crate) fn files(&self) -> impl Iterator<Item = &FileName> {
+        self.parts().flat_map(Part::files)
+    }
+
+    pub(crate) fn encode(&self, key: Option<&Key>) -> Vec<u8> {
+        let summary = serde_json::to_string(&self.summary).expect("plain data");
+        let content = serde_json::to_string(&self.content).expect("plain data");
+        let content = match key {
+            Some(key) => BASE64_STANDARD.encode(key.seal(content.into(), summary.as_bytes())),
+            None => content,
+        };
+        let text = format!("{summary}\n{content}\n");
+        format!("{text}{}\n", sha256(text.as_bytes())).into()
+    }
+
+    /// `place` is that of the file.
+    pub(crate) fn decode(bytes: &[u8], place: &str, key: Option<&Key>) -> Result<Self, Error> {
+        let (summary, lines) = Summary::decode(bytes, place)?;
+        let (id, refused) = (&summary.id, |message| Err(Error::Refused(message)));
+        let content = match (&summary.key, key) {
+            (None, None) => Some(lines[1].into()),
+            (Some(wanted), Some(key)) if *wanted == key.id() => BASE64_STANDARD
+                .decode(lines[1])
+                .ok()
+                .and_then(|sealed| key.open(&sealed, lines[0].as_bytes())),
+            (Some(_), Some(_)) => {
+                return refused(format!("{place} is encrypted with another key; name that with --key-file"));
+            }
+            (Some(_), None) => return refused(format!("{place} is encrypted; name its key with --key-file")),
+            // A key also proves the writer, so a plain backup must not pass in place of an encrypted one.
+            (None, Some(_)) => {
+                return refused(format!(
+                    "the backup {id} is not encrypted; if you trust it, leave out --key-file"
+                ));
+            }
+        };
+        let content = content.ok_or_else(|| damaged(place, "was changed after its encryption"))?;
+        let content = serde_json::from_slice(&content)
+            .map_err(|error| damaged(place, format!("is invalid: {error}")))?;
+        let manifest = Self { summary, content };
+        let is_valid = manifest.files().all(|file| is_id(&file.hash));
+        is_valid.then_some(manifest).ok_or_else(|| damaged(place, "names an invalid file"))
+    }
+}
+
+impl Summary {
+    /// Also returns the first two lines.
+    pub(crate) fn decode<'b>(bytes: &'b [u8], place: &str) -> Result<(Self, [&'b str; 2]), Error> {
+        let lines =
+            std::str::from_utf8(bytes).map(|text| text.split_terminator('\n').take(4).collect::<Vec<_>>());
+        let Ok(&[summary, content, sum]) = lines.as_deref() else {
+            return Err(damaged(place, "is cut short, or is no manifest"));
+        };
+        if sha256(bytes.split_at(summary.len() + content.len() + 2).0) != sum {
+            return Err(damaged(place, "has a wrong checksum"));
+        }
+        let invalid = |error| damaged(place, format!("is invalid: {error}"));
+        let fields: serde_json::Value = serde_json::from_str(summary).map_err(invalid)?;
+        if let Some(format) =
+            fields.get("format").and_then(serde_json::Value::as_u64).filter(|it| *it > FORMAT.into())
+        {
+            return Err(Error::Refused(format!(
+                "{place} has format {format}, and this release reads {FORMAT}; use a newer one"
+            )));
+        }
+        let read: Self = serde_json::from_value(fields).map_err(invalid)?;
+        // These become paths.
+        match is_id(&read.id) && is_id(&read.chain) {
+            true => Ok((read, [summary, content])),
+            false => Err(damaged(place, "has an invalid id")),
+        }
+    }
+}
+
+impl Part {
+    pub(crate) fn files(&self) -> impl Iterator<Item = &FileName> {
+        self.layers.iter().flat_map(Layer::files).chain(self.log.iter().flat_map(|log| &log.files))
+    }
+}
+
+/// An id such as `20261229-021500123-9f3a`: the day and the time in UTC, and random digits.
+pub(crate) fn new_id(unix_ms: u64) -> String {
+    let digits: String = time(unix_ms).chars().filter(char::is_ascii_digit).collect();
+    let (day, clock) = digits.split_at(8);
+    format!("{day}-{clock}-{}", hexadecimal(&random::<2>()))
+}
+
+pub(crate) fn is_id(text: &str) -> bool {
+    (16..=64).contains(&text.len()) && text.bytes().all(|byte| byte.is_ascii_hexdigit() || byte == b'-')
+}
+
+fn damaged(place: &str, problem: impl Into<String>) -> Error {
+    Error::Damaged { place: place.to_owned(), problem: problem.into() }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn manifest(key: Option<&Key>) -> Manifest {
+        let (id, key) = (new_id(0), key.map(Key::id));
+        let (chain, cluster) = (id.clone(), String::new());
+        let summary = Summary {
+            format: FORMAT,
+            id,
+            chain,
+            increment: 0,
+            cluster,
+            started_ms: 0,
+            written_bytes: 0,
+            total_bytes: 0,
+            full_bytes: 0,
+            key,
+        };
+        Manifest {
+            summary,
+            content: Content { users: [("ada".to_owned(), "on".to_owned())].into(), buckets: Vec::new() },
+        }
+    }
+
+    fn problem(bytes: &[u8], key: Option<&Key>) -> String {
+        Manifest::decode(bytes, "FILE", key).expect_err("refused").to_string()
+    }
+
+    #[test]
+    fn every_flipped_bit_and_every_cut_is_damage() {
+        let bytes = manifest(None).encode(None);
+        assert!(Manifest::decode(&bytes, "FILE", None).is_ok());
+        for bit in 0..(bytes.len() - 1) * 8 {
+            let mut flipped = bytes.clone();
+            flipped[bit / 8] ^= 1 << (bit % 8);
+            for bad in [&flipped[..], &bytes[..bit / 8]] {
+                assert!(matches!(Manifest::decode(bad, "FILE", None), Err(Error::Damaged { .. })), "{bit}");
+            }
+        }
+    }
+
+    #[test]
+    fn wrong_key_is_no_damage() {
+        let (key, other) = (Key::new(&[1; 32]), Key::new(&[2; 32]));
+        let bytes = manifest(Some(&key)).encode(Some(&key));
+        assert!(
+            Manifest::decode(&bytes, "FILE", Some(&key)).is_ok()
+                && !String::from_utf8_lossy(&bytes).contains("\"ada\"")
+        );
+        assert!(
+            problem(&bytes, Some(&other)).contains("another key")
+                && problem(&bytes, None).contains("--key-file")
+        );
+        assert!(problem(&manifest(None).encode(None), Some(&key)).contains("not encrypted"));
+    }
+
+    #[test]
+    fn newer_format_and_foreign_path_are_refused() {
+        let (mut newer, mut foreign) = (manifest(None), manifest(None));
+        (newer.summary.format, foreign.summary.chain) = (FORMAT + 1, "../../../../../../etc".to_owned());
+        assert!(problem(&newer.encode(None), None).contains("use a newer one"));
+        assert!(problem(&foreign.encode(None), None).contains("invalid id"));
+    }
+}

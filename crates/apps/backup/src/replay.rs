@@ -1,0 +1,93 @@
+//! Turns a saved log into layers, so that a restore writes only the last record of each name.
+//!
+//! Writing the entries one by one would not do: between two of them, the new shard would remove records that look expired or dead.
+
+use std::collections::BTreeMap;
+
+use slipring_model::record_name;
+use slipring_node::backup::SavedEntry;
+use slipring_service::SavedRecord;
+
+use crate::error::Error;
+use crate::files::{Files, Writer};
+use crate::layers::{Layer, placed};
+use crate::manifest::Log;
+
+/// The memory for records that wait to be sorted, and that of a record besides its bytes.
+pub(crate) const SORTED_BYTES: usize = 32 * 1024 * 1024;
+const RECORD_BYTES: usize = 256;
+
+/// Writes the entries up to a moment to `scratch`, as layers of about `sorted_bytes`.
+pub(crate) fn layers_of(
+    (files, log): (Files<'_>, &Log),
+    at_ms: Option<u64>,
+    scratch: Files<'_>,
+    sorted_bytes: usize,
+) -> Result<Vec<Layer>, Error> {
+    let (mut layers, mut records, mut bytes, mut reader) =
+        (Vec::new(), BTreeMap::new(), 0, files.reader(&log.files));
+    let is_due = |entry: &SavedEntry| {
+        entry.mark.index <= log.whole.index || at_ms.is_none_or(|at| entry.mark.time_ms <= at)
+    };
+    while let Some(entry) = reader.next()?.filter(is_due) {
+        for (position, record) in entry.records.into_iter().map(placed) {
+            bytes += RECORD_BYTES + record.bytes();
+            bytes -= records
+                .insert((position, record.name.clone()), record)
+                .map_or(0, |old| RECORD_BYTES + old.bytes());
+        }
+        if bytes >= sorted_bytes {
+            layers.push(write(scratch, std::mem::take(&mut records).into_values())?);
+            bytes = 0;
+        }
+    }
+    layers.push(write(scratch, records.into_values())?);
+    Ok(layers)
+}
+
+fn write(files: Files<'_>, records: impl Iterator<Item = SavedRecord>) -> Result<Layer, Error> {
+    let (mut headers, mut cells) = (Writer::default(), Writer::default());
+    for record in records {
+        if record_name::is_cell(&record.name) { &mut cells } else { &mut headers }.add(files, &record)?;
+    }
+    headers.flush(files)?;
+    cells.flush(files)?;
+    Ok(Layer { headers: headers.written, cells: cells.written })
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+    use slipring_node::backup::LogMark;
+
+    use super::*;
+    use crate::layers::State;
+    use crate::layers::tests::{read, record, sorted};
+    use crate::target::Target;
+
+    proptest! {
+        #![proptest_config(ProptestConfig::with_cases(24))]
+
+        #[test]
+        fn layers_have_the_state_at_the_moment(
+            changes in prop::collection::vec((0..12_u8, prop::option::of(0..9_u8)), 0..40),
+            (whole, at_ms) in (0..10_u64, 0..45_u64),
+        ) {
+            let folder = tempfile::tempdir().expect("a folder");
+            let target = Target::folder(folder.path()).expect("a target");
+            let (files, mut writer) = (Files { target: &target, key: None, chain: "c", file_bytes: 200 }, Writer::default());
+            let (mark, mut model) = (|index| LogMark { index, time_ms: index, ..LogMark::default() }, BTreeMap::new());
+            for (index, (name, value)) in (1..).zip(changes) {
+                writer.add(files, &SavedEntry { mark: mark(index), records: vec![record(name, value)] }).expect("added");
+                if index <= at_ms.max(whole) {
+                    model.remove(&name);
+                    model.extend(value.map(|value| (name, value)));
+                }
+            }
+            writer.flush(files).expect("written");
+            let log = Log { files: writer.written, whole: mark(whole), last: mark(40), until_ms: 45 };
+            let layers = layers_of((files, &log), Some(at_ms), files, 6 * RECORD_BYTES).expect("sorted");
+            prop_assert_eq!(read(State::of(layers.iter().map(|layer| (files, layer))).expect("opened")), sorted(&model));
+        }
+    }
+}

@@ -1,0 +1,171 @@
+//! Sends the records of one bucket to the cluster, in batches in which each cell follows its header.
+
+use std::time::{Duration, Instant};
+
+use slipring_model::{BucketId, Position, record_name};
+use slipring_node::backup::Step;
+use slipring_ring::{BackupChange, Restoring};
+use slipring_service::SavedRecord;
+
+use crate::cluster::{Progress, Session, share};
+use crate::error::Error;
+use crate::files::Files;
+use crate::layers::State;
+use crate::manifest::{Part, SavedBucket};
+use crate::replay::{SORTED_BYTES, layers_of};
+use crate::target::Target;
+
+/// The most bytes and records of a batch, unless it has one large record.
+const BATCH_BYTES: usize = 512 * 1024;
+const BATCH_RECORDS: usize = 4096;
+/// The header is repeated after so many cells. A replica locks its partition for all of them.
+const RUN_CELLS: usize = 64;
+/// The size of the files of a sorted log. Many are open at a time.
+const SCRATCH_FILE_BYTES: usize = 256 * 1024;
+/// The progress is looked at once in so many keys.
+const CLOCK_KEYS: usize = 64;
+/// The interval between two notes of the progress in the layout.
+const NOTE_INTERVAL: Duration = Duration::from_secs(2);
+
+struct Filling<'f, 's> {
+    session: &'f mut Session<'s>,
+    bucket: BucketId,
+    restoring: Restoring,
+    batch: Vec<SavedRecord>,
+    bytes: usize,
+    /// The place of the last header in the batch.
+    header: Option<usize>,
+    noted: Instant,
+    keys: u64,
+}
+
+/// Returns the number of keys that it has sent.
+pub(super) fn fill(
+    (files, saved): (Files<'_>, &SavedBucket),
+    session: &mut Session<'_>,
+    (bucket, restoring): (BucketId, Restoring),
+    progress: &mut dyn Progress,
+) -> Result<u64, Error> {
+    let Some(from) = restoring.next.map(Position) else { return Ok(0) };
+    if let Some(revision) = saved.parts.iter().flat_map(|part| &part.log).map(|log| log.last.revision).max() {
+        session.ask::<()>(&Step::Load(bucket, Vec::new(), revision))?;
+    }
+    let work = format!("restoring {}", saved.name);
+    let mut filling = Filling {
+        session,
+        bucket,
+        restoring,
+        batch: Vec::new(),
+        bytes: 0,
+        header: None,
+        noted: Instant::now(),
+        keys: 0,
+    };
+    for part in &saved.parts {
+        filling.add_part((files, part), from, &mut |position| progress.show(&work, share(position)))?;
+    }
+    filling.note(None)?;
+    Ok(filling.keys)
+}
+
+impl Filling<'_, '_> {
+    fn add_part(
+        &mut self,
+        (files, part): (Files<'_>, &Part),
+        from: Position,
+        show: &mut dyn FnMut(Position),
+    ) -> Result<(), Error> {
+        let Some(log) = part.log.as_ref().filter(|log| !log.files.is_empty()) else {
+            return self.add_all(State::of(part.layers.iter().map(|layer| (files, layer)))?, from, show);
+        };
+        let folder = tempfile::Builder::new().prefix("slipring-restore-").tempdir();
+        let folder = folder.map_err(|error| {
+            Error::Target(format!("cannot create a folder to sort a log: {error}; set TMPDIR"))
+        })?;
+        let target = Target::folder(folder.path())?;
+        let scratch = Files { target: &target, file_bytes: SCRATCH_FILE_BYTES, ..files };
+        let later = layers_of((files, log), self.restoring.at_ms, scratch, SORTED_BYTES)?;
+        let layers =
+            part.layers.iter().map(|layer| (files, layer)).chain(later.iter().map(|layer| (scratch, layer)));
+        self.add_all(State::of(layers)?, from, show)
+    }
+
+    /// Goes through the ranges in which the cells of a key can be. Each has the records of very few keys.
+    fn add_all(
+        &mut self,
+        mut state: State<'_>,
+        from: Position,
+        show: &mut dyn FnMut(Position),
+    ) -> Result<(), Error> {
+        for count in 0_usize.. {
+            let Some((first, _)) = state.headers.peek() else { break };
+            let ((start, end), mut owners) = (first.of_cells().into_inner(), Vec::new());
+            if count % CLOCK_KEYS == 0 {
+                show(start);
+            }
+            if count % CLOCK_KEYS == 0 && start > from && self.noted.elapsed() >= NOTE_INTERVAL {
+                self.note(Some(start))?;
+            }
+            while let Some((_, header)) = state.headers.next_if(|(at, _)| *at <= end)? {
+                if start >= from {
+                    owners.extend(header.has_cells.then(|| header.clone()));
+                    self.keys += 1;
+                    self.make_room(header.bytes())?;
+                    self.push(header);
+                }
+            }
+            while let Some((_, cell)) = state.cells.next_if(|(at, _)| *at <= end)? {
+                // A cell without its header belongs to a key that was deleted, or that began after the start of the backup.
+                let owner = owners.iter().find(|header| header.name == record_name::split(&cell.name).0);
+                if let Some(header) = owner.filter(|header| !header.has_cleared(&cell)) {
+                    self.add_cell(header, cell)?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn add_cell(&mut self, header: &SavedRecord, cell: SavedRecord) -> Result<(), Error> {
+        self.make_room(cell.bytes())?;
+        let is_open = |at: usize| {
+            self.batch.len() - at <= RUN_CELLS
+                && self.batch.get(at).is_some_and(|last| last.name == header.name)
+        };
+        if !self.header.is_some_and(is_open) {
+            self.push(header.clone());
+        }
+        self.push(cell);
+        Ok(())
+    }
+
+    fn push(&mut self, record: SavedRecord) {
+        self.header = if record_name::is_cell(&record.name) { self.header } else { Some(self.batch.len()) };
+        self.bytes += record.bytes();
+        self.batch.push(record);
+    }
+
+    fn make_room(&mut self, bytes: usize) -> Result<(), Error> {
+        if self.bytes + bytes > BATCH_BYTES || self.batch.len() >= BATCH_RECORDS {
+            self.send()
+        } else {
+            Ok(())
+        }
+    }
+
+    fn send(&mut self) -> Result<(), Error> {
+        (self.bytes, self.header) = (0, None);
+        match std::mem::take(&mut self.batch) {
+            records if records.is_empty() => Ok(()),
+            records => self.session.ask(&Step::Load(self.bucket, records, 0)),
+        }
+    }
+
+    /// Notes that all keys before a position are written, or all keys.
+    fn note(&mut self, next: Option<Position>) -> Result<(), Error> {
+        self.send()?;
+        self.restoring.next = next.map(|next| next.0);
+        self.session.change(&BackupChange::Progress(self.bucket, self.restoring.clone()))?;
+        self.noted = Instant::now();
+        Ok(())
+    }
+}

@@ -1,0 +1,188 @@
+//! The steps of a backup and of a restore. The program that has the target asks for them, through any node.
+//!
+//! Each step may be repeated, also through another node. Questions and answers are in postcard, so new kinds must come at the end.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use slipring_accounts::{Right, check, current_caller};
+use slipring_model::{BucketId, Error, ErrorKind, Position};
+use slipring_requests::Region;
+use slipring_ring::{BackupChange, Backups, BucketEntry, Command, PURGE_LEVEL};
+use slipring_service::SavedRecord;
+use slipring_shards::LogMark;
+use slipring_tasks::run_for;
+
+use crate::node::Node;
+
+/// One step.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub enum Step {
+    /// Answered by the [`Catalogue`], as JSON.
+    Catalogue,
+    /// The next records of a quorum bucket. Answered by a `SavedPage`.
+    Page(BucketId, Position),
+    /// The last entry of a shard. Answered by its mark, and the Unix millisecond before the question.
+    Mark(BucketId, u8),
+    /// The next records of a shard, not older than an index. Answered by a `SavedPage`, and the index that it is not newer than.
+    ShardPage(BucketId, u8, Position, u64),
+    /// The entries of a shard after a mark. Answered by a list of `SavedEntry`.
+    Log(BucketId, u8, LogMark),
+    /// Answered by the number of keys.
+    Count(BucketId),
+    /// A `BackupChange` as JSON. Answered by the epoch that has it.
+    Change(String),
+    /// Writes records, each cell after its header. Each shard gets at least this revision.
+    Load(BucketId, Vec<SavedRecord>, u64),
+    /// Adds the users that are missing, and ends the restores of some buckets. The users may lock the caller out, so this is one step.
+    Finish(Vec<BucketId>, BTreeMap<String, String>),
+}
+
+/// All that a backup has besides the keys.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Catalogue {
+    /// The id of the cluster.
+    pub cluster: String,
+    /// The latest epoch of any member that answers.
+    pub epoch: u64,
+    /// The agreed time, in Unix milliseconds.
+    pub now_ms: u64,
+    /// As `Layout::starts`.
+    pub starts: u64,
+    /// The buckets.
+    pub buckets: BTreeMap<BucketId, BucketEntry>,
+    /// The rules of each user.
+    pub users: BTreeMap<String, String>,
+    /// The state of the backups.
+    pub backups: Backups,
+}
+
+impl Node {
+    /// Takes one step. The question is an epoch that this node must have, and a [`Step`].
+    ///
+    /// # Errors
+    /// `Forbidden`: the caller is no administrator. Others are those of the step.
+    #[doc(hidden)]
+    pub async fn backup_step(&self, question: &[u8]) -> Result<Bytes, Error> {
+        check_administrator()?;
+        let unknown = |_| {
+            Error::new(ErrorKind::Invalid, "the node cannot read the request; use its release of slipring")
+        };
+        let (epoch, step) = run_for(question.len(), || postcard::from_bytes(question)).map_err(unknown)?;
+        self.reach(epoch).await?;
+        if self.running.local.view().level < PURGE_LEVEL {
+            return Err(Error::new(
+                ErrorKind::Invalid,
+                "some members run a release without backups; upgrade them",
+            ));
+        }
+        let (quorum, shards) = (self.running.repair.backup(), &self.running.shards);
+        Ok(match step {
+            Step::Catalogue => encode(&serde_json::to_string(&self.catalogue().await?).expect("plain data")),
+            Step::Page(bucket, from) => encode(&quorum.page(self.existing(bucket)?, from).await?),
+            Step::Mark(bucket, shard) => {
+                let now_ms = self.wall_ms();
+                encode(&(shards.backup(bucket, shard)?.mark().await?, now_ms))
+            }
+            Step::ShardPage(bucket, shard, from, index) => {
+                encode(&shards.backup(bucket, shard)?.page(from, index).await?)
+            }
+            Step::Log(bucket, shard, after) => encode(&shards.backup(bucket, shard)?.log(after).await?),
+            Step::Count(bucket) => encode(&self.count(bucket, &Region::whole()).await?),
+            Step::Change(change) => {
+                let change = serde_json::from_str(&change)
+                    .map_err(|error| Error::new(ErrorKind::Invalid, error.to_string()))?;
+                encode(&self.change_backups(change).await?)
+            }
+            Step::Load(bucket, records, revision) => {
+                encode(&self.load(self.existing(bucket)?, &records, revision).await?)
+            }
+            Step::Finish(buckets, users) => {
+                self.users().add_missing(users).await?;
+                encode(&self.commit(Command::Backup(BackupChange::End(buckets))).await.map(|_| ())?)
+            }
+        })
+    }
+
+    /// Changes the state of the backups. Returns an epoch that has the change.
+    ///
+    /// # Errors
+    /// Those of [`Node::propose`].
+    #[doc(hidden)]
+    pub async fn change_backups(&self, change: BackupChange) -> Result<u64, Error> {
+        check_administrator()?;
+        match &change {
+            BackupChange::Begin { policy, .. } => self.running.requests.check_policy(policy)?,
+            // These would push the changes of people out of the history.
+            BackupChange::Took(_) | BackupChange::Progress(..) => {
+                let applied = self.running.local.routing.propose(Command::Backup(change)).await?;
+                return Ok(if let slipring_ring::Applied::Changed { epoch } = applied { epoch } else { 0 });
+            }
+            _ => {}
+        }
+        self.commit(Command::Backup(change)).await?;
+        Ok(self.layout().epoch())
+    }
+
+    async fn catalogue(&self) -> Result<Catalogue, Error> {
+        let (now_ms, status) = (self.wall_ms(), self.status().await);
+        // With an older layout, this node could miss a bucket, or ask replicas that have handed their partitions over.
+        self.reach(status.nodes.iter().flat_map(|node| &node.own).map(|own| own.epoch).max().unwrap_or(0))
+            .await?;
+        if let Some(caller) = current_caller() {
+            let (user, address) = (caller.name(), caller.address());
+            tracing::info!(target: slipring_accounts::AUDIT, user, address, change = "begin a backup or a restore", result = "done");
+        }
+        let layout = self.layout();
+        Ok(Catalogue {
+            cluster: layout.cluster().to_string(),
+            epoch: layout.epoch(),
+            now_ms,
+            starts: layout.starts(),
+            buckets: layout.buckets().clone(),
+            users: layout.users().clone(),
+            backups: layout.backups().clone(),
+        })
+    }
+
+    async fn load(&self, bucket: BucketId, records: &[SavedRecord], revision: u64) -> Result<(), Error> {
+        if !self.layout().backups().restores.contains_key(&bucket) || revision >= 1 << 62 {
+            return Err(Error::new(ErrorKind::Conflict, "the restore has ended"));
+        }
+        let Some(count) = self.shard_count(bucket) else {
+            return self.running.repair.backup().fill(bucket, records).await;
+        };
+        for shard in 0..count {
+            let is_within = |record: &&SavedRecord| Position::of(&record.name).shard(count) == shard;
+            let own: Vec<SavedRecord> = records.iter().filter(is_within).cloned().collect();
+            // A step without records is for the revision of all shards.
+            if !own.is_empty() || records.is_empty() {
+                self.running.shards.backup(bucket, shard)?.load(own, revision).await?;
+            }
+        }
+        Ok(())
+    }
+
+    fn existing(&self, bucket: BucketId) -> Result<BucketId, Error> {
+        let deleted = || Error::new(ErrorKind::Invalid, "the bucket was deleted; run the command again");
+        self.has_bucket(bucket).then_some(bucket).ok_or_else(deleted)
+    }
+
+    async fn reach(&self, epoch: u64) -> Result<(), Error> {
+        let local = &self.running.local;
+        local.routing.at_least(epoch, local.timeouts.request).await;
+        let behind = || Error::unavailable("this node has an old layout; try again, or use another node");
+        (local.view().epoch() >= epoch).then_some(()).ok_or_else(behind)
+    }
+}
+
+/// A backup has all keys and all users, so it needs a user that could give itself any right.
+fn check_administrator() -> Result<(), Error> {
+    check(Right::Govern, None, &[], &[])?;
+    check(Right::Manage, None, &[], &[])
+}
+
+fn encode(answer: &impl Serialize) -> Bytes {
+    postcard::to_stdvec(answer).expect("answers are plain data").into()
+}

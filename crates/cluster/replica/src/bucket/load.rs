@@ -1,0 +1,173 @@
+//! Writes the records of a backup as new writes, in both kinds of bucket.
+//!
+//! Invariant: a record that has a value keeps it. So a restore may repeat any records, and loses no write of a client.
+
+use bytes::Bytes;
+use slipring_model::{Error, ErrorKind, Position, Timestamp, limits, record_name};
+use slipring_service::{Cell, Change, Kind, SavedRecord};
+
+use super::batch::Batch;
+use super::execution::CellAddress;
+use super::live::Difference;
+use super::partition::{Edit, Partition};
+use super::{Bucket, Refusal, decode};
+use crate::failure::too_late;
+
+/// A record after the load of its key.
+pub(super) struct Loaded {
+    pub(super) name: Bytes,
+    pub(super) record: Option<Vec<u8>>,
+    /// `None` if it has not changed.
+    pub(super) difference: Option<Difference>,
+}
+
+/// The author of the new writes.
+pub(super) struct Author<'a> {
+    pub(super) address: &'a CellAddress<'a>,
+    pub(super) stamp: &'a dyn Fn(&Partition, &Cell<'_>) -> Timestamp,
+    pub(super) now_ms: u64,
+    /// Whether the cells of a collection are its members, which have its kind.
+    pub(super) has_members: bool,
+}
+
+/// Divides records into keys. Each is a header, and any cells that follow it.
+///
+/// # Errors
+/// `Invalid`: a cell does not follow its header, or a record is beyond a limit.
+pub fn keys_of(records: &[SavedRecord]) -> Result<Vec<&[SavedRecord]>, Error> {
+    let keys: Vec<_> = records.chunk_by(|_, next| record_name::is_cell(&next.name)).collect();
+    let is_valid = |key: &&[SavedRecord]| {
+        let fits = |record: &SavedRecord| {
+            record.name.len() <= limits::RECORD_NAME_BYTES_MAX
+                && record.writes.len() <= 2 * limits::SIBLINGS_MAX
+                && record.bytes() <= limits::TRANSACTION_BYTES_MAX
+                && key.first().is_some_and(|header| header.name == record_name::split(&record.name).0)
+        };
+        key.iter().all(fits)
+    };
+    match keys.iter().all(is_valid) {
+        true => Ok(keys),
+        false => {
+            Err(Error::new(ErrorKind::Invalid, "the backup has a record that no node writes; verify it"))
+        }
+    }
+}
+
+impl Bucket {
+    /// Writes some keys of one partition. Returns their cells, also those that it had already: other replicas may still lack them.
+    ///
+    /// # Errors
+    /// The partition has a later layout, a record is damaged, or there is no room. Some keys may be written.
+    pub fn load(
+        &self,
+        keys: &[&[SavedRecord]],
+        address: &CellAddress<'_>,
+        (now_ms, epoch): (u64, u64),
+    ) -> Result<Vec<(Bytes, Bytes)>, Refusal> {
+        let partition = &mut *self.enter(address.position)?;
+        partition.admit(epoch)?;
+        let wall_ms = (address.wall_ms)().ok_or_else(too_late)?;
+        let stamp = &|partition: &Partition, cell: &Cell<'_>| partition.next_stamp(wall_ms, cell);
+        let (author, mut cells, mut batch) =
+            (Author { address, stamp, now_ms, has_members: true }, Vec::new(), Batch::default());
+        for key in keys {
+            if key.first().is_some_and(|header| batch.has(Position::of(&header.name))) {
+                self.store_batch(partition, &std::mem::take(&mut batch))?;
+            }
+            let read = |record: &SavedRecord| {
+                Ok(self.cell(Position::of(&record.name), &record.name)?.map(Vec::from))
+            };
+            let stored = key.iter().map(read).collect::<Result<_, Error>>()?;
+            for Loaded { name, record, difference } in partition.load(key, stored, &author)? {
+                if let Some(difference) = difference {
+                    self.check_room(
+                        &name,
+                        record.as_ref().map_or(0, Vec::len),
+                        &difference,
+                        Some(address.others),
+                    )?;
+                    batch.add_record(Position::of(&name), &name, &difference, record.as_deref());
+                }
+                cells.extend(record.map(|record| (name, record.into())));
+            }
+        }
+        partition.tidy();
+        self.store_batch(partition, &batch)?;
+        Ok(cells)
+    }
+}
+
+impl Partition {
+    /// Makes the records of one key. `stored` has the present record for each saved one.
+    pub(super) fn load(
+        &mut self,
+        key: &[SavedRecord],
+        stored: Vec<Option<Vec<u8>>>,
+        author: &Author<'_>,
+    ) -> Result<Vec<Loaded>, Error> {
+        let unchanged = |(saved, record): (&SavedRecord, _)| Loaded {
+            name: saved.name.clone(),
+            record,
+            difference: None,
+        };
+        let mut all: Vec<Loaded> = key.iter().zip(stored).map(unchanged).collect();
+        let (Some((saved, saved_cells)), Some((header, cells))) = (key.split_first(), all.split_first_mut())
+        else {
+            return Ok(all);
+        };
+        let old = decode(header.record.as_deref())?;
+        let exists = old.value(author.now_ms).is_some();
+        let kind = saved
+            .changes()
+            .filter(|(change, _)| matches!(change, Change::Put { .. }))
+            .last()
+            .map(|(_, kind)| kind);
+        if !saved.is_live(author.now_ms) || exists && (Some(old.kind()) != kind || old.cleared().is_none()) {
+            return Ok(all);
+        }
+        let (cleared, kind) =
+            (old.cleared().unwrap_or_default(), kind.filter(|_| author.has_members).unwrap_or_default());
+        // The cells of an earlier key with this name must not return.
+        let clears = !exists && old.cleared().is_some();
+        for (saved, cell) in saved_cells.iter().zip(cells.iter_mut()) {
+            if !exists || !decode(cell.record.as_deref())?.after(&cleared).has_value() {
+                self.write(cell, saved.changes().map(|(change, _)| (change, kind)), false, author)?;
+            }
+        }
+        // The header comes last, so that its context covers the cells.
+        if !exists || cells.iter().any(|cell| cell.difference.is_some()) {
+            let changes = saved.changes().map(|(change, kind)| match change {
+                Change::Put { value, expires_at, seen: None } if clears => {
+                    (Change::Clear { value: Some(value), expires_at }, kind)
+                }
+                change => (change, kind),
+            });
+            self.write(header, changes, saved.has_cells, author)?;
+        }
+        all.rotate_left(1);
+        Ok(all)
+    }
+
+    fn write(
+        &mut self,
+        loaded: &mut Loaded,
+        changes: impl Iterator<Item = (Change, Kind)>,
+        has_cells: bool,
+        author: &Author<'_>,
+    ) -> Result<(), Error> {
+        let is_member = record_name::is_cell(&loaded.name);
+        for (change, kind) in changes {
+            let (record, cell) = (loaded.record.as_deref(), decode(loaded.record.as_deref())?);
+            let edit = author.address.edit(&change, (author.stamp)(self, &cell));
+            // A deletion among the siblings must stay, even in the only copy.
+            let now =
+                self.change(record, &cell, &Edit { has_cells, is_member, kind, is_alone: false, ..edit });
+            let (before, was) =
+                loaded.difference.as_ref().map_or((now.before, now.was), |first| (first.before, first.was));
+            drop(cell);
+            loaded.record = self.record(&now).map(<[u8]>::to_vec);
+            loaded.difference = Some(Difference { before, was, ..now });
+        }
+        Ok(())
+    }
+}

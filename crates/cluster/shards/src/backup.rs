@@ -1,0 +1,147 @@
+//! The part of a shard in backups and restores.
+//!
+//! A backup notes a mark in the log, and then reads pages and the entries after the mark in turns. Entries have whole records, so
+//! the pages and the entries up to any index after the last page are the shard at that index.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use slipring_model::{Error, ErrorKind, Position};
+use slipring_replica::changes;
+use slipring_service::{Cell, SavedRecord};
+use slipring_shard::{Body as EntryBody, Entry};
+use slipring_wire::SavedPage;
+use tokio::time::Instant;
+
+use crate::chores;
+use crate::fill;
+use crate::message::{Body, Chore, LogMark, Page};
+use crate::shard::Shard;
+
+/// An answer ends once it has so many bytes, or after this time.
+const ANSWER_BYTES: usize = 1024 * 1024;
+const ANSWER_TIME: Duration = Duration::from_millis(500);
+/// The bytes of the log that the leader reads in one piece.
+const PIECE_BYTES: u64 = 256 * 1024;
+/// The time that the leader has for one piece.
+const PATIENCE: Duration = Duration::from_secs(10);
+
+/// An entry, as a backup has it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SavedEntry {
+    /// Its name.
+    pub mark: LogMark,
+    /// The records that it changes, in order.
+    pub records: Vec<SavedRecord>,
+}
+
+/// One shard, for a backup or a restore.
+pub struct ShardBackup(pub(crate) Arc<Shard>);
+
+impl ShardBackup {
+    /// The last entry, which is not before any acknowledged write.
+    ///
+    /// # Errors
+    /// `Unavailable`: the shard has no leader.
+    pub async fn mark(&self) -> Result<LogMark, Error> {
+        let revision = chores::revision(&self.0).await?;
+        let (mark, _) = self.ask_log(None).await?;
+        // A former leader may have answered.
+        Some(mark).filter(|mark| mark.revision >= revision).ok_or_else(no_leader)
+    }
+
+    /// The next records, in a state that is not before the entry at `index`. Also returns an index that they are not newer than.
+    ///
+    /// # Errors
+    /// `Unavailable`: the shard has no leader.
+    pub async fn page(&self, from: Position, index: u64) -> Result<(SavedPage, u64), Error> {
+        let (shard, site, to) = (&self.0, &self.0.site, *self.0.id.range().end());
+        let (began, mut bytes, mut latest) = (Instant::now(), 0, index);
+        let mut page = SavedPage { records: Vec::new(), next: Some(from.max(*shard.id.range().start())) };
+        while let Some(from) = page.next.filter(|_| bytes < ANSWER_BYTES && began.elapsed() < ANSWER_TIME) {
+            let Page { applied, records, next } = match shard.leader().ok_or_else(no_leader)?.node {
+                node if node == site.local.me => fill::serve(Arc::clone(shard), from..=to, index).await?,
+                node => {
+                    site.ask((node, shard.id), &Body::Page { from, to, applied: index }, PATIENCE).await?
+                }
+            };
+            for (name, record) in records {
+                let record = saved(&name, Some(&record))?;
+                bytes += record.bytes();
+                page.records.extend((!record.writes.is_empty()).then_some(record));
+            }
+            (page.next, latest) = (next, latest.max(applied));
+        }
+        Ok((page, latest))
+    }
+
+    /// The next entries after a mark. There is at least one.
+    ///
+    /// # Errors
+    /// `Conflict`: the log does not have that mark. `Unavailable`: the shard has no leader.
+    pub async fn log(&self, after: LogMark) -> Result<Vec<SavedEntry>, Error> {
+        let (_, entries) = self.ask_log(Some(after)).await?;
+        let convert = |entry: Entry| {
+            let bytes: &[u8] =
+                if let EntryBody::Changes { changes, .. } = &entry.body { changes } else { &[] };
+            let stored = changes::each(bytes).filter(|change| !change.is_blank());
+            let records = stored.map(|change| saved(change.name, change.record)).collect::<Result<_, _>>()?;
+            Ok(SavedEntry { mark: mark_of((entry.id, entry.totals)), records })
+        };
+        entries.into_iter().map(convert).collect()
+    }
+
+    /// Writes records, and raises the revision to at least this one. Each cell follows its header.
+    ///
+    /// # Errors
+    /// Those of a write. The caller may send the records again.
+    pub async fn load(&self, records: Vec<SavedRecord>, revision: u64) -> Result<(), Error> {
+        chores::run(&self.0, Chore::Load { records, revision }).await.map(drop)
+    }
+
+    async fn ask_log(&self, after: Option<LogMark>) -> Result<(LogMark, Vec<Entry>), Error> {
+        let (shard, site) = (&self.0, &self.0.site);
+        match shard.leader().ok_or_else(no_leader)?.node {
+            node if node == site.local.me => serve(shard, after),
+            node => site.ask((node, shard.id), &Body::Entries { after }, PATIENCE).await,
+        }
+    }
+}
+
+/// The last applied entry, and the first ones after a mark.
+pub(crate) fn serve(shard: &Shard, after: Option<LogMark>) -> Result<(LogMark, Vec<Entry>), Error> {
+    // The rests of background work would let the log of a busy shard outrun the backup.
+    shard.with(|replica, scene| {
+        let (log, last) = (replica.raft.log(), mark_of(replica.raft.applied()));
+        let Some(after) = after else { return Ok((last, Vec::new())) };
+        let first = after.index.saturating_add(1);
+        let indices = match log.at(after.index).map(mark_of) {
+            Some(mark) if mark == after && after.index < last.index => {
+                first..=log.run_end(first, PIECE_BYTES).min(last.index)
+            }
+            Some(mark) if mark == after => return Err(no_leader()),
+            _ => return Err(gone()),
+        };
+        let entries = indices.map(|index| replica.entry(scene, index)).collect::<Option<_>>();
+        Ok((last, entries.ok_or_else(gone)?))
+    })
+}
+
+fn mark_of((id, totals): (slipring_shard::EntryId, slipring_shard::Totals)) -> LogMark {
+    LogMark { term: id.term, index: id.index, revision: totals.revision, time_ms: totals.time_ms }
+}
+
+fn saved(name: &[u8], record: Option<&[u8]>) -> Result<SavedRecord, Error> {
+    let cell = record.map(Cell::decode).transpose();
+    let cell = cell.map_err(|_| Error::new(ErrorKind::Corrupt, "a record of the shard is damaged"))?;
+    Ok(SavedRecord::of(name, &cell.unwrap_or_default()))
+}
+
+fn gone() -> Error {
+    Error::new(ErrorKind::Conflict, "the log of the shard no longer has the entries that the backup needs")
+}
+
+fn no_leader() -> Error {
+    Error::unavailable("the shard has no leader that this node reaches; see `slipring status`")
+}

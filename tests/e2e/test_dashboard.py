@@ -46,6 +46,7 @@ VIEWS = {
     "tombstones": "By node",
     "raft": "3 of 3",
     "regions": "in no federation",
+    "backups": "There is no schedule",
 }
 
 
@@ -241,6 +242,19 @@ def test_conflicts_and_siblings_are_shown_as_text(page):
         page.show("keys?bucket=both&key=" + base64.urlsafe_b64encode(b"k\xff").decode().rstrip("="))
         told = page.wait_for("2 siblings")
         assert "left" in told and "right" in told
+
+
+def test_backups_show_the_last_one_and_a_failure(page, tmp_path):
+    with contextlib.closing(Cluster(1)) as cluster:
+        (node,) = cluster.nodes
+        taken = json.loads(slipring("backup", "create", tmp_path / "good", "--json", node=node).stdout)
+        slipring("backup", "schedule", tmp_path / MARKUP, "--every", "1h", node=node)
+        page.open(node, "backups")
+        page.wait_for("The scheduled backup has failed", "#banner")
+        wait_until(
+            "both are listed",
+            lambda: taken["id"] in str(page.rows("Last good backup")) and MARKUP in str(page.rows("Schedule")),
+        )
 
 
 def test_regions_show_their_lag_when_one_is_away(page):

@@ -20,13 +20,13 @@ const SIGNS = {
 
 /** @returns {Verdict} */
 export function verdict() {
-  const { status, error, federation } = cluster;
+  const { status, error, federation, backups } = cluster;
   if (error?.status === 403) {
     const detail = "You may not see the state of the cluster. It needs the permission `+info`.";
     return { level: "busy", title: "The health is hidden", detail, findings: [] };
   }
   if (error) return unreachable(error);
-  return status ? judge(status, federation) : { level: "busy", title: "Connecting", detail: "", findings: [] };
+  return status ? judge(status, federation, backups) : { level: "busy", title: "Connecting", detail: "", findings: [] };
 }
 
 /** @param {Verdict} verdict */

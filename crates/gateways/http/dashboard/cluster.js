@@ -24,13 +24,16 @@ import { ApiError, get, refusal } from "./api.js";
  * @typedef {{ bucket: string, member: number, lag_seconds: number, lag_keys: number, partitions: number, compared: number,
  *   holds_up_purge: boolean, problem: string | null }} Lag
  * @typedef {{ state: string, clusters: Region[], global_buckets: Lag[] }} Federation
+ * @typedef {{ now_ms: number, schedule: { target: string, every_ms: number, keep: number, key_file: string | null } | null,
+ *   last: { id: string, target: string, started_ms: number } | null, failure: { message: string } | null,
+ *   restores: { bucket: string, backup: string, done: number }[] }} Backups
  */
 
 const STATUS_TIMEOUT_MS = 5000;
 
 /**
  * The last answers, and the error of the last request for the status. The status stays while the node is silent.
- * @type {{ status?: Status, at?: number, error?: ApiError, federation?: Federation }}
+ * @type {{ status?: Status, at?: number, error?: ApiError, federation?: Federation, backups?: Backups }}
  */
 export const cluster = {};
 
@@ -41,10 +44,11 @@ export async function refresh() {
   const status = await /** @type {Promise<Status>} */ (get("v1/cluster", STATUS_TIMEOUT_MS)).catch(refusal);
   if (status instanceof ApiError) {
     cluster.error = status;
-    if (status.status === 401 || status.status === 403) cluster.status = cluster.federation = undefined;
+    if (status.status === 401 || status.status === 403) cluster.status = cluster.federation = cluster.backups = undefined;
     return;
   }
-  Object.assign(cluster, { status, at: Date.now(), error: undefined });
+  const backups = await /** @type {Promise<Backups>} */ (get("v1/backups", STATUS_TIMEOUT_MS)).catch(() => undefined);
+  Object.assign(cluster, { status, backups, at: Date.now(), error: undefined });
   if (!isAskingFederation) void refreshFederation();
 }
 

@@ -3,7 +3,7 @@
 import { nodeName, regionName, short } from "./cluster.js";
 import { counted, duration, sentence } from "./format.js";
 
-/** @import { Bucket, Federation, Member, Status } from "./cluster.js" */
+/** @import { Backups, Bucket, Federation, Member, Status } from "./cluster.js" */
 /** @typedef {"bad" | "warn" | "busy" | "good"} Level */
 /** @typedef {{ level: Level, text: string, step: string }} Finding */
 /** @typedef {{ level: Level, title: string, detail: string, findings: Finding[] }} Verdict */
@@ -18,11 +18,12 @@ const TITLES = {
 const CLOCK_OFFSET_MS_MAX = 500;
 const LAG_SECONDS_MAX = 60;
 
-/** @param {Status} status @param {Federation | undefined} federation @returns {Verdict} */
-export function judge(status, federation) {
+/** @param {Status} status @param {Federation | undefined} federation @param {Backups | undefined} backups @returns {Verdict} */
+export function judge(status, federation, backups) {
   const found = [...ofCluster(status), ...status.nodes.flatMap((node) => [...ofNode(node)])];
   if (!status.wholeness.is_whole && found.length === 0) found.push(catchingUp(status));
   if (federation) found.push(...ofFederation(federation));
+  if (backups) found.push(...ofBackups(backups));
   const findings = Object.keys(TITLES).flatMap((level) => found.filter((finding) => finding.level === level));
   const level = findings[0]?.level ?? "good";
   return { level, title: TITLES[level], detail: detail(status), findings };
@@ -118,6 +119,15 @@ function* ofFederation(federation) {
     if (away.includes(member)) continue;
     if (problem) yield warn(`${subject} are blocked.`, sentence(problem));
     else if (lag_seconds > LAG_SECONDS_MAX) yield warn(`${subject} wait for ${duration(lag_seconds * 1000)}.`, details);
+  }
+}
+
+/** @param {Backups} backups @returns {Generator<Finding>} */
+function* ofBackups({ failure, restores }) {
+  if (failure) yield warn("The scheduled backup has failed.", sentence(failure.message));
+  for (const { bucket } of restores) {
+    const step = "If it no longer runs, repeat its command, or give it up with `slipring backup abandon`.";
+    yield warn(`The restore of the bucket ${bucket} has not ended.`, step);
   }
 }
 

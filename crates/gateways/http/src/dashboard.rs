@@ -31,6 +31,7 @@ const VIEWS: &[(&str, &str)] = files![
     "views/tombstones.js",
     "views/raft.js",
     "views/regions.js",
+    "views/backups.js",
 ];
 
 /// The files that the page and the views use.

@@ -2,7 +2,7 @@
 //! between regions.
 
 mod lag;
-mod pipeline;
+pub(crate) mod pipeline;
 mod progress;
 mod purge;
 mod repair;

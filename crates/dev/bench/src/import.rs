@@ -11,9 +11,10 @@ use xtask::tools;
 
 use crate::binary::binary;
 use crate::client::Client;
+use crate::cost::Cost;
 use crate::document::Section;
-use crate::nodes::{self, Node};
-use crate::processes::{Processes, peak_bytes};
+use crate::nodes;
+use crate::processes::Processes;
 
 const SECTION: Section = Section {
     document: "docs/reference/benchmarks.md",
@@ -44,12 +45,6 @@ pub(crate) struct Options {
     /// Write the results to docs/reference.
     #[arg(long)]
     write: bool,
-}
-
-/// The duration of a command, and its most memory.
-struct Cost {
-    seconds: f64,
-    megabytes: f64,
 }
 
 /// Measures each size, and prints the table.
@@ -114,24 +109,11 @@ fn measure(binary: &str, file: &Path, preset: &str, keys: usize) -> Result<(Cost
         &mut processes,
     )?;
     processes.wait_until_quiet()?;
-    let import = cost(binary, &node, "import", file)?;
+    let import = Cost::of(binary, &node, &["import"], file)?;
     let stored = Client::connect_to(node.redis_address()?)?.text(&["DBSIZE"])?;
     ensure!(stored == keys.to_string(), "the bucket has {stored} of {keys} keys");
     processes.wait_until_quiet()?;
-    Ok((import, cost(binary, &node, "export", &folder.path().join("export.rdb"))?))
-}
-
-fn cost(binary: &str, node: &Node, command: &str, file: &Path) -> Result<Cost> {
-    let (began, url) = (Instant::now(), format!("http://{}", node.http));
-    let mut child = Command::new(binary).args([command, "--node", &url]).arg(file).spawn()?;
-    let mut bytes = 0.0;
-    while child.try_wait()?.is_none() {
-        // A process that has just ended has no such figure.
-        bytes = peak_bytes(child.id()).unwrap_or(bytes);
-        std::thread::sleep(INTERVAL);
-    }
-    ensure!(child.wait()?.success(), "the {command} has failed");
-    Ok(Cost { seconds: began.elapsed().as_secs_f64(), megabytes: bytes / 1e6 })
+    Ok((import, Cost::of(binary, &node, &["export"], &folder.path().join("export.rdb"))?))
 }
 
 #[cfg(test)]

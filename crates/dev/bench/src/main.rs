@@ -1,12 +1,14 @@
 //! Benchmarks of real nodes. `cargo xtask` runs each of them under the same name.
 
 mod applications;
+mod backup;
 mod binary;
 mod client;
 mod cluster;
 mod compare;
 mod comparison;
 mod convergence;
+mod cost;
 mod distance;
 mod document;
 mod goals;
@@ -55,6 +57,8 @@ enum Task {
     /// Count the server's instructions per request, and compare them with docs/develop/instructions.md. Other work on the machine
     /// matters little. Installs valgrind if it is missing.
     BenchInstructions(instructions::Options),
+    /// Measure the time and the memory of backups and restores, the size of an increment, and the latency of clients beside them.
+    BenchBackup(backup::Options),
     /// Measure the time and the memory of imports and exports, beside the time in which Redis loads the same file.
     BenchImport(import::Options),
     /// Add a fourth node to three that hold many keys. Measures the move and its effect on clients.
@@ -90,6 +94,7 @@ fn main() -> Result<()> {
         Task::BenchCache(options) => hit_rates::run(&options),
         Task::BenchConvergence(options) => convergence::run(&options),
         Task::BenchInstructions(options) => instructions::run(&options),
+        Task::BenchBackup(options) => backup::run(&options),
         Task::BenchImport(options) => import::run(&options),
         Task::BenchMoving(options) => moving::run(&options),
         Task::BenchNames(options) => names::run(&options),

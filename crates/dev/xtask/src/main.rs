@@ -121,6 +121,8 @@ enum Task {
     BenchConvergence(Passed),
     /// Count the server's instructions per request, and compare them with docs/develop/instructions.md.
     BenchInstructions(Passed),
+    /// Measure the time and the memory of backups and restores, the size of an increment, and the latency of clients beside them.
+    BenchBackup(Passed),
     /// Measure the time and the memory of imports and exports, beside the time in which Redis loads the same file.
     BenchImport(Passed),
     /// Add a fourth node to three that hold many keys. Measures the move and its effect on clients.
@@ -167,6 +169,7 @@ fn main() -> ExitCode {
         Task::BenchCache(passed) => bench("bench-cache", &passed),
         Task::BenchConvergence(passed) => bench("bench-convergence", &passed),
         Task::BenchInstructions(passed) => bench("bench-instructions", &passed),
+        Task::BenchBackup(passed) => bench("bench-backup", &passed),
         Task::BenchImport(passed) => bench("bench-import", &passed),
         Task::BenchMoving(passed) => bench("bench-moving", &passed),
         Task::BenchNames(passed) => bench("bench-names", &passed),

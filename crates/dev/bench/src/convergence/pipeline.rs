@@ -12,7 +12,7 @@ use crate::client::{Client, add};
 use crate::nodes::Node;
 
 /// The length of each value.
-pub(super) const VALUE_BYTES: usize = 16;
+pub(crate) const VALUE_BYTES: usize = 16;
 /// The connections that write or delete all keys, and the commands in one of their batches.
 const CONNECTIONS: usize = 12;
 const BATCH_COMMANDS: u32 = 200;
@@ -21,24 +21,24 @@ const ATTEMPTS_MAX: usize = 300;
 const PAUSE: Duration = Duration::from_millis(200);
 
 /// A connection to one bucket of a node.
-pub(super) struct Pipeline {
+pub(crate) struct Pipeline {
     address: SocketAddr,
     bucket: u64,
     client: Option<Client>,
     /// The number of times that a batch was sent again.
-    pub(super) repeats: usize,
+    pub(crate) repeats: usize,
 }
 
 impl Pipeline {
     /// Connects with the first batch. `bucket` is the argument of `SELECT`.
-    pub(super) fn new(node: &Node, bucket: u64) -> Result<Self> {
+    pub(crate) fn new(node: &Node, bucket: u64) -> Result<Self> {
         Ok(Self { address: node.redis_address()?, bucket, client: None, repeats: 0 })
     }
 
     /// Runs commands until all succeed in one attempt. Returns whether each reply has a value.
     ///
     /// Spaces separate the arguments of a line.
-    pub(super) fn run(&mut self, lines: impl IntoIterator<Item = String>) -> Result<Vec<bool>> {
+    pub(crate) fn run(&mut self, lines: impl IntoIterator<Item = String>) -> Result<Vec<bool>> {
         let mut batch = Vec::new();
         let count = lines.into_iter().map(|line| add(&mut batch, &Vec::from_iter(line.split(' ')))).count();
         for _ in 1..ATTEMPTS_MAX {
@@ -68,22 +68,22 @@ impl Pipeline {
 }
 
 /// The name of a key, as the load generator writes it.
-pub(super) fn name(key: u32) -> String {
+pub(crate) fn name(key: u32) -> String {
     format!("key:{key:012}")
 }
 
 /// The command that gives a key a random value.
-pub(super) fn set(key: u32) -> String {
+pub(crate) fn set(key: u32) -> String {
     format!("SET {} {:0VALUE_BYTES$x}", name(key), fastrand::u64(..))
 }
 
 /// The command that deletes a key.
-pub(super) fn delete(key: u32) -> String {
+pub(crate) fn delete(key: u32) -> String {
     format!("DEL {}", name(key))
 }
 
 /// Runs a command for each key of the bucket `default`, through all nodes. Returns the number of repeated batches.
-pub(super) fn for_each_key(
+pub(crate) fn for_each_key(
     step: &str,
     nodes: &[Node],
     keys: u32,
@@ -106,6 +106,6 @@ pub(super) fn for_each_key(
 }
 
 /// The result of a thread.
-pub(super) fn join<T>(thread: ScopedJoinHandle<'_, T>) -> T {
+pub(crate) fn join<T>(thread: ScopedJoinHandle<'_, T>) -> T {
     thread.join().unwrap_or_else(|panic| resume_unwind(panic))
 }

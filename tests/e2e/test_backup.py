@@ -116,7 +116,7 @@ def test_restore_brings_all_buckets_to_another_size(tmp_path):
 @pytest.mark.parametrize("number", [1])
 def test_backups_of_all_formats_are_restored(node, tmp_path, number):
     """Each archive has an encrypted chain of two buckets with all types: a full backup, and an increment that continues the log."""
-    with tarfile.open(ROOT / "tests" / "formats" / f"backup-{number}.tar.xz") as archive:
+    with tarfile.open(ROOT / "tests" / "formats" / "backups" / f"{number}.tar.xz") as archive:
         archive.extractall(tmp_path, filter="data")
     target = (tmp_path / "target", "--key-file", tmp_path / "key")
     assert len(backup("verify", *target)["good"]) == 2

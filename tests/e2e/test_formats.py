@@ -16,7 +16,7 @@ from formats import ARCHIVES, CASES, SEALED, check, client, get, nodes_of
 from operated import metric
 from purging import OFTEN, wait_until_purged
 
-FORMATS = sorted(int(path.name.split(".")[0]) for path in ARCHIVES.iterdir())
+FORMATS = sorted(int(path.name.split(".")[0]) for path in ARCHIVES.glob("*.tar.xz"))
 STORED = [(number, case) for number in FORMATS for case in [*CASES, *([SEALED] if number >= 1 else [])]]
 needs_root = pytest.mark.skipif(os.geteuid() != 0, reason="only root can mount a disk")
 

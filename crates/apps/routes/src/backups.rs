@@ -74,13 +74,9 @@ async fn abandon(State(node): State<Node>) -> Result<Json<Value>, Failure> {
 }
 
 async fn step(State(node): State<Node>, headers: HeaderMap, question: Bytes) -> Result<Bytes, Failure> {
-    // No web page has a use for steps.
     if headers.contains_key(header::ORIGIN) {
-        return Err(Failure::new(
-            StatusCode::FORBIDDEN,
-            "forbidden",
-            "a web page may take no step of a backup",
-        ));
+        let message = "a web page may send only application/json, and a step is none; use `slipring backup`";
+        return Err(Failure::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, "invalid", message));
     }
     Ok(node.backup_step(&question).await?)
 }

@@ -44,7 +44,8 @@ export async function refresh() {
   const status = await /** @type {Promise<Status>} */ (get("v1/cluster", STATUS_TIMEOUT_MS)).catch(refusal);
   if (status instanceof ApiError) {
     cluster.error = status;
-    if (status.status === 401 || status.status === 403) cluster.status = cluster.federation = cluster.backups = undefined;
+    if (status.status === 401 || status.status === 403)
+      cluster.status = cluster.federation = cluster.backups = undefined;
     return;
   }
   const backups = await /** @type {Promise<Backups>} */ (get("v1/backups", STATUS_TIMEOUT_MS)).catch(() => undefined);

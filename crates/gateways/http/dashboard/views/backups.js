@@ -23,7 +23,8 @@ addView({
     return [
       card("Last good backup", last(backups)),
       card("Schedule", schedule(backups)),
-      restores.length > 0 && card("Restores that have not ended", table("Restores", ["Bucket", "Backup", "Done"], restores)),
+      restores.length > 0 &&
+        card("Restores that have not ended", table("Restores", ["Bucket", "Backup", "Done"], restores)),
     ];
   },
 });
@@ -31,7 +32,12 @@ addView({
 /** @param {Backups} backups */
 function last({ last, now_ms }) {
   if (!last) return note(prose("There is no backup yet. `slipring backup create TARGET` takes one."));
-  const row = [html("bdi", {}, last.id), html("bdi", {}, last.target), time(last.started_ms), duration(Math.max(0, now_ms - last.started_ms))];
+  const row = [
+    html("bdi", {}, last.id),
+    html("bdi", {}, last.target),
+    time(last.started_ms),
+    duration(Math.max(0, now_ms - last.started_ms)),
+  ];
   return table("Last good backup", ["Backup", "Target", "Started", "#Age"], [row]);
 }
 
@@ -41,6 +47,12 @@ function schedule({ schedule, failure }) {
   const state = failure
     ? [badge("bad", "failing"), html("small", { class: "below long" }, sentence(failure.message))]
     : badge("good", "active");
-  const row = [html("bdi", {}, schedule.target), state, schedule.key_file ? "yes" : "no", duration(schedule.every_ms), count(schedule.keep)];
+  const row = [
+    html("bdi", {}, schedule.target),
+    state,
+    schedule.key_file ? "yes" : "no",
+    duration(schedule.every_ms),
+    count(schedule.keep),
+  ];
   return table("Schedule", ["Target", "State", "Encrypted", "#Interval", "#Full backups kept"], [row]);
 }

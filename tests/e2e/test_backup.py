@@ -304,7 +304,8 @@ def test_interrupted_backup_and_restore_continue(node, tmp_path):
     for source in ("default", "strong"):
         restore = ("restore", tmp_path, "--bucket", source, "--as", f"{source}-copy")
         interrupt(
-            begin(*restore, node=node), lambda: any(one["done"] > 0 for one in backup("status", node=node)["restores"])
+            begin(*restore, node=node),
+            lambda: any(one["done"] > 0.1 for one in backup("status", node=node)["restores"]),
         )
         copy = client(node, f"{source}-copy")
         if source == "strong":

@@ -234,6 +234,7 @@ def test_encrypted_backup_needs_its_key(lone, tmp_path):
     assert "another key" in refusal("restore", target, *beside, "--key-file", other, node=lone)
     assert "--key-file" in refusal("verify", target) and "--key-file" in refusal("create", target, node=lone)
     assert len(backup("list", target)["backups"]) == 1
+    assert "another key" in refusal("list", target, "--key-file", other)
     backup("restore", target, *beside, "--key-file", key, node=lone)
     assert client(lone, "opened").get("secret") == secret
     slipring("bucket", "delete", "opened", node=lone)

@@ -252,7 +252,16 @@ fn list(client: &Client, archive: &Archive) -> anyhow::Result<bool> {
                 continue;
             }
         };
-        let own = archive.manifest(&id).ok().map(|manifest| manifest.covers());
+        let own = match archive.manifest(&id) {
+            Ok(manifest) => Some(manifest.covers()),
+            Err(error @ Error::Target(_)) => return Err(error.into()),
+            // The list needs no key, and a target may have plain and encrypted backups.
+            Err(Error::Refused(_)) if archive.key.is_some() != summary.key.is_some() => None,
+            Err(error) => {
+                problems.push(error.to_string());
+                None
+            }
+        };
         covers.extend(
             own.iter().flatten().map(|cover| ((cover.bucket.clone(), cover.from_ms), cover.until_ms)),
         );

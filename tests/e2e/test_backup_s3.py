@@ -52,7 +52,7 @@ def at(port):
 
 @contextlib.contextmanager
 def proxy(port, fault):
-    """A server before MinIO. `fault` gets the number of each request, and returns "busy", "hang" or None."""
+    """A server before MinIO. `fault` gets the number of each request, and returns "busy", "hang", "missing" or None."""
     is_over, count, pages = threading.Event(), iter(range(1 << 30)), {}
 
     class Handler(http.server.BaseHTTPRequestHandler):
@@ -64,6 +64,8 @@ def proxy(port, fault):
             token = urllib.parse.parse_qs(urllib.parse.urlsplit(self.path).query).get("continuation-token")
             if kind == "busy":
                 status, text = 503, b"<Error><Code>SlowDown</Code><Message>Reduce your rate.</Message></Error>"
+            elif kind == "missing":
+                status, text = 404, b"<Error><Code>NoSuchKey</Code></Error>"
             elif token:
                 status, text = 200, pages[token[0]]
             else:
@@ -131,7 +133,9 @@ def test_busy_and_silent_s3_with_short_pages_is_enough(minio, node):
         assert backup("verify", *options, variables=at(port))["good"] == taken
 
 
-@pytest.mark.parametrize(("fault", "cause"), [("busy", "SlowDown"), ("hang", "did not respond")])
+@pytest.mark.parametrize(
+    ("fault", "cause"), [("busy", "SlowDown"), ("hang", "did not respond"), ("missing", "NoSuchKey")]
+)
 def test_s3_that_never_recovers_ends_the_command(minio, node, fault, cause):
     with proxy(minio, lambda number: fault if number >= 3 else None) as port:
         messages = refusal("create", f"s3://backups/{fault}", "--answer-within", 2, node=node, variables=at(port))

@@ -150,7 +150,8 @@ impl S3 {
 impl Store for S3 {
     fn put(&self, name: &str, bytes: &[u8]) -> Result<(), String> {
         let key = self.prefix.clone() + name;
-        self.send(&self.bucket.put_object(Some(&self.credentials), &key), bytes, 0).map(drop)
+        let answer = self.send(&self.bucket.put_object(Some(&self.credentials), &key), bytes, 0)?;
+        answer.map(drop).ok_or_else(|| "S3 answers NoSuchKey".to_owned())
     }
 
     fn get(&self, name: &str, bytes_max: u64) -> Result<Option<Vec<u8>>, String> {

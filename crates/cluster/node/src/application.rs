@@ -5,7 +5,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use slipring_model::Error;
+use slipring_model::{Error, ErrorKind};
+use slipring_ring::Changes;
 use slipring_service::RedisReply;
 
 /// An application that stands between clients and the buckets of its service. Clients cannot scan, watch or clear those buckets.
@@ -20,4 +21,22 @@ pub trait Application: Any + Send + Sync {
         command: &str,
         arguments: &[Bytes],
     ) -> BoxFuture<'static, Result<RedisReply, Error>>;
+
+    /// Answers a question that the application has asked with [`Node::ask_application`](crate::Node::ask_application).
+    fn answer(self: Arc<Self>, _question: Bytes, _data: Bytes) -> BoxFuture<'static, Result<Bytes, Error>> {
+        Box::pin(std::future::ready(Err(Error::new(
+            ErrorKind::Invalid,
+            "the application answers no questions",
+        ))))
+    }
+
+    /// The reasons why no node should be stopped now, as sentences for people. It must return quickly.
+    fn cautions(&self) -> Vec<String> {
+        Vec::new()
+    }
+
+    /// The reason why a change of the nodes' roles would lose data of the application. Force overrides it.
+    fn objection(self: Arc<Self>, _changes: Changes) -> BoxFuture<'static, Option<String>> {
+        Box::pin(std::future::ready(None))
+    }
 }

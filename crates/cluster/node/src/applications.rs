@@ -2,17 +2,22 @@
 
 use std::any::Any;
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use slipring_model::{AuthorityId, BucketId, BucketPolicy, Error, ErrorKind, NodeId};
 use slipring_repair::OtherClusters;
-use slipring_ring::SealedAuthority;
+use slipring_replica::Class;
+use slipring_ring::{Command, SealedAuthority};
+use slipring_security::Secret;
 use slipring_transport::{ClusterLink, LinkListener, NodeKey};
+use slipring_wire::ToApplication;
 
 use crate::application::Application;
 use crate::node::Node;
+use crate::running::Running;
 use crate::service_table::{RedisAnswer, RedisOutcome, ServiceCommand};
 
 /// The beginning of each statement that an application signs. No certificate begins like it.
@@ -79,6 +84,56 @@ impl Node {
     /// Runs a short task, without the caller of the current request. If it panics, the node ends.
     pub fn spawn(&self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
         self.running.local.peering.tasks.spawn(name, task);
+    }
+
+    /// Asks the application with a service on a member, which may be this node. `data` travels beside the question.
+    ///
+    /// # Errors
+    /// That of [`Application::answer`]. `Unavailable`: no answer came in time, so the member may have done the work.
+    pub async fn ask_application(
+        &self,
+        (member, service): (NodeId, &str),
+        (question, data): (Bytes, Bytes),
+        patience: Duration,
+    ) -> Result<Bytes, Error> {
+        const SILENT: &str = "the node does not answer";
+        let question = ToApplication { service: service.to_owned(), question, data };
+        if member == self.id() {
+            let answer = tokio::time::timeout(patience, self.running.answer_application(question));
+            return answer.await.unwrap_or_else(|_| Err(Error::unavailable(SILENT)));
+        }
+        self.running.local.peering.ask(member, question, patience).await.map_err(|reason| reason.or(SILENT))
+    }
+
+    /// Says whether this node keeps files of an application. A node that leaves stays a member while it does.
+    ///
+    /// # Errors
+    /// Those of [`Node::propose`].
+    pub async fn keep_files(&self, keeps: bool) -> Result<(), Error> {
+        let routing = &self.running.local.routing;
+        if let slipring_ring::Applied::Changed { epoch } =
+            routing.propose(Command::Keep { node: self.id(), keeps }).await?
+        {
+            routing.at_least(epoch, self.running.local.timeouts.request).await;
+        }
+        Ok(())
+    }
+
+    /// Runs a short piece of work within the budget of background work. Urgent work restores lost redundancy.
+    pub async fn in_background<R>(&self, is_urgent: bool, piece: impl FnOnce() -> R) -> R {
+        let class = if is_urgent { Class::Recovery } else { Class::Upkeep };
+        self.running.local.stores.budget.run(class, piece).await
+    }
+
+    /// Notes that an application serves a client without a request to a bucket, so that background work rests.
+    pub fn note_serving(&self) {
+        self.running.local.stores.budget.serves();
+    }
+
+    /// A key that all members have, and no client or backup. `None` if the cluster has no authority.
+    #[must_use]
+    pub fn cluster_secret(&self, purpose: &str) -> Option<Secret> {
+        Some(self.running.local.peering.own.trust.seal()?.derive(&format!("application: {purpose}")))
     }
 
     /// Random bytes, good for secrets. In the simulator, they follow from the seed.
@@ -156,5 +211,20 @@ impl Node {
         let view = self.running.local.routing.load();
         let service = &view.bucket(bucket)?.bucket.policy.service;
         self.running.applications.read().iter().filter_map(Weak::upgrade).find(|one| one.service() == service)
+    }
+}
+
+impl Running {
+    pub(crate) fn applications(&self) -> Vec<Arc<dyn Application>> {
+        self.applications.read().iter().filter_map(Weak::upgrade).collect()
+    }
+
+    pub(crate) async fn answer_application(&self, asked: ToApplication) -> Result<Bytes, Error> {
+        let ToApplication { service, question, data } = asked;
+        self.local.peering.check_disk()?;
+        let application = self.applications().into_iter().find(|one| one.service() == service);
+        let missing =
+            || Error::unavailable(format!("the node is starting, or lacks the application \"{service}\""));
+        application.ok_or_else(missing)?.answer(question, data).await
     }
 }

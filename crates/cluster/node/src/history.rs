@@ -61,6 +61,7 @@ fn describe(command: &Command) -> String {
         }
         Command::Backup(BackupChange::End(_)) => "end a restore".to_owned(),
         Command::Backup(_) => "note the progress of backups".to_owned(),
+        Command::Keep { node, .. } => format!("note the files of node {}", node.short()),
         Command::By { author, .. } => author.change.clone(),
     }
 }

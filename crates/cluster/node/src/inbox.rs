@@ -279,6 +279,9 @@ impl Running {
             BulkRequest::Load(load) => self.repair.backup().load(load).await.map(Reply::Count),
             BulkRequest::SampleKeys => Ok(Reply::HotKeys(self.requests.hot_keys.watch().await)),
             BulkRequest::MeasureKeys(range) => self.ranges.largest_here(range).await.map(Reply::MeasuredKeys),
+            BulkRequest::Application(question) => {
+                self.answer_application(question).await.map(Reply::Executed)
+            }
             BulkRequest::Digests(page) => self.repair.compare_page(page).await,
             BulkRequest::Pull(pull) => self.repair.hand_over(pull).await,
             BulkRequest::Clear(clear) => self.ranges.clear_here(&clear).await.map(Reply::Cleared),

@@ -204,6 +204,11 @@ impl Node {
             }
             return self.propose(changes.command(expected_epoch)).await;
         }
+        for application in self.running.applications() {
+            if let Some(objection) = application.objection(changes.clone()).await {
+                return Err(Error::new(ErrorKind::Conflict, format!("{objection}; {ADVICE}")));
+            }
+        }
         for _ in 0..CHANGE_ATTEMPTS_MAX {
             let layout = self.layout();
             let is_up = |node| peering.is_up(node);

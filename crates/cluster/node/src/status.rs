@@ -212,6 +212,7 @@ impl Running {
             purge_waits_for: self.repair.purge().waits_for(),
             lags: self.repair.global().lags(),
             load: Some(self.requests.metrics.load(local.now().since(Moment::default()).as_millis() as u64)),
+            cautions: self.applications().iter().flat_map(|application| application.cautions()).collect(),
             disk,
             memory,
             lacks_tls: self.metrics.lacks_tls.get() != 0,

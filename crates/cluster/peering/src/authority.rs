@@ -101,6 +101,7 @@ pub fn may_ask(standing: Standing, request: &Request) -> bool {
         | Request::Load(_)
         | Request::SampleKeys(_)
         | Request::MeasureKeys(_)
+        | Request::Application(_)
         | Request::Digests(_)
         | Request::Pull(_)
         | Request::Shard(_)

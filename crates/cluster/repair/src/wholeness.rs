@@ -47,6 +47,7 @@ impl Wholeness {
         let mut reasons = members.reasons_of_group(layout, group);
         reasons.extend(members.reasons(layout));
         reasons.extend(members.reasons_of_shards(layout));
+        reasons.extend(members.0.values().flat_map(|own| own.iter()).flat_map(|own| own.cautions.clone()));
         if moving > 0 {
             reasons.push(format!("{moving} partitions move"));
         }
@@ -207,6 +208,7 @@ mod tests {
 
     fn own(layout: &Layout) -> Option<OwnStatus> {
         Some(OwnStatus {
+            cautions: Vec::new(),
             lacks_tls: false,
             disk_fault: None,
             shards: Vec::new(),

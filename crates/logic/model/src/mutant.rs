@@ -209,6 +209,14 @@ pub enum Mutant {
     SkipClusterExchange,
     /// A backup reads one replica, without an exchange before.
     SaveOneCopy,
+    /// A node acknowledges a shard of a blob before its sync.
+    AckShardBeforeSync,
+    /// A node removes the shards of an upload that is still open.
+    CollectOpenUpload,
+    /// A read of a blob uses a piece without a look at its hash.
+    UseUncheckedPiece,
+    /// A checkpoint of an audit log is signed before its entries are committed.
+    SignBeforeCommit,
 }
 
 impl Mutant {
@@ -315,6 +323,10 @@ impl Mutant {
         Self::ExpireWithoutEntry,
         Self::ReuseRaftId,
     ];
+
+    /// The mutants in blobs.
+    pub const OF_BLOBS: [Self; 3] =
+        [Self::AckShardBeforeSync, Self::CollectOpenUpload, Self::UseUncheckedPiece];
 
     /// The mutants in the permissions of clients. The simulator has no users, so a test of real ports plants them.
     pub const OF_PERMISSIONS: [Self; 6] = [

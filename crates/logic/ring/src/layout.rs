@@ -12,6 +12,7 @@ mod change;
 mod command;
 mod global;
 mod history;
+mod keepers;
 mod losses;
 mod node;
 mod packed;
@@ -134,6 +135,9 @@ pub struct Layout {
     globals: Globals,
     #[serde(default, skip_serializing_if = "Backups::is_empty")]
     backups: Backups,
+    /// The members that keep files of applications.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    keepers: BTreeSet<NodeId>,
 }
 
 impl Layout {
@@ -168,6 +172,7 @@ impl Layout {
             purges: Purges::default(),
             globals: Globals::default(),
             backups: Backups::default(),
+            keepers: BTreeSet::new(),
         };
         layout.place(1, 1, &StandIns::new()).expect("one node can hold everything");
         layout
@@ -197,6 +202,7 @@ impl Layout {
             purges: Purges::default(),
             globals: Globals::default(),
             backups: Backups::default(),
+            keepers: BTreeSet::new(),
             ..self.clone()
         }
     }
@@ -265,6 +271,12 @@ impl Layout {
     #[must_use]
     pub fn history(&self) -> &[Record] {
         &self.history
+    }
+
+    /// Whether a bucket was deleted. A bucket of a later layout is not.
+    #[must_use]
+    pub fn was_deleted(&self, bucket: BucketId) -> bool {
+        bucket.0 < self.next_bucket && !self.buckets.contains_key(&bucket)
     }
 
     /// The bucket with this name.

@@ -30,7 +30,7 @@ pub use reply::{Cleared, Differences, Keys, Members, Page, Places, Reply, Slices
 pub use request::{
     BatchRequest, BulkRequest, Clear, Compare, CopyRequest, Count, Digest, Digests, Execute, Fetch, First,
     Invalidate, MemberRequest, MergeCleared, NewcomerRequest, Pull, RangeRequest, Request, Roots, Scan,
-    Sorted, StartProof, Store, StoreRooms, Sums,
+    Sorted, StartProof, Store, StoreRooms, Sums, ToApplication,
 };
 pub use status::{GroupPlace, OwnLag, OwnLoad, OwnShard, OwnStatus};
 pub use usage::{HotKey, LargeKey, MeasureKeys, MeasuredKeys, SampleKeys, most_used};

@@ -10,7 +10,7 @@ use crate::purge::{CompareClusters, Confirm, Stocks, Survey};
 use crate::reply::{Cleared, Differences, Keys, Members, Page, Places, Reply, Slices};
 use crate::request::{
     Clear, Compare, Count, Digests, Fetch, First, Invalidate, MergeCleared, Pull, Request, Roots, Scan,
-    Store, Sums,
+    Store, Sums, ToApplication,
 };
 use crate::usage::{HotKey, MeasureKeys, MeasuredKeys, SampleKeys};
 
@@ -110,6 +110,7 @@ questions! {
     Load => u64, Request::Load, Reply::Count;
     SampleKeys => Vec<HotKey>, Request::SampleKeys, Reply::HotKeys;
     MeasureKeys => MeasuredKeys, Request::MeasureKeys, Reply::MeasuredKeys;
+    ToApplication => Bytes, Request::Application, Reply::Executed;
     Digests => Differences, Request::Digests, Reply::Digests;
     Pull => Page, Request::Pull, Reply::Page;
     Clear => Cleared, Request::Clear, Reply::Cleared;

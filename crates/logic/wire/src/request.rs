@@ -106,6 +106,19 @@ pub enum Request {
     SampleKeys(SampleKeys),
     /// The largest keys of a range. Since version 12.
     MeasureKeys(MeasureKeys),
+    /// A question of an application to itself on another node. Since version 12.
+    Application(ToApplication),
+}
+
+/// A question to an application, opaque here.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ToApplication {
+    /// The name of its service.
+    pub service: String,
+    /// The question.
+    pub question: Bytes,
+    /// Bulk data. It stands apart, so that the application need not copy it into the question.
+    pub data: Bytes,
 }
 
 /// A request by the part of a node that answers it.
@@ -205,6 +218,8 @@ pub enum BulkRequest {
     SampleKeys,
     /// See [`Request::MeasureKeys`].
     MeasureKeys(MeasureKeys),
+    /// See [`Request::Application`].
+    Application(ToApplication),
 }
 
 /// Requests to a node as a member of its cluster.
@@ -268,6 +283,7 @@ impl Request {
             Self::Load(load) => Sorted::Bulk(BulkRequest::Load(load)),
             Self::SampleKeys(SampleKeys) => Sorted::Bulk(BulkRequest::SampleKeys),
             Self::MeasureKeys(range) => Sorted::Bulk(BulkRequest::MeasureKeys(range)),
+            Self::Application(question) => Sorted::Bulk(BulkRequest::Application(question)),
             Self::Digests(digests) => Sorted::Bulk(BulkRequest::Digests(digests)),
             Self::Pull(pull) => Sorted::Bulk(BulkRequest::Pull(pull)),
             Self::Clear(clear) => Sorted::Bulk(BulkRequest::Clear(clear)),
@@ -347,6 +363,7 @@ impl Request {
             Self::Inspect(Inspect { name, .. }) => name.len(),
             Self::ListConflicts(ListConflicts { header, .. }) => header.as_ref().map_or(0, Bytes::len),
             Self::Restore(restore) => restore.0.name.len() + restore.0.value.len() + 80,
+            Self::Application(ToApplication { question, data, .. }) => question.len() + data.len(),
             Self::Load(Load { records, .. }) => records.iter().map(SavedRecord::bytes).sum(),
             Self::Scan(_)
             | Self::Save(_)

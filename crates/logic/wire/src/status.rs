@@ -54,6 +54,9 @@ pub struct OwnStatus {
     /// The requests of its clients. `None` if it runs an earlier release.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub load: Option<OwnLoad>,
+    /// The reasons of its applications why no node should be stopped now.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub cautions: Vec<String>,
 }
 
 /// The requests of one node's clients since its start. Two reports give rates and latencies.

@@ -5,7 +5,7 @@
 //! Redis ports check each command before it runs.
 
 use std::future::Future;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use slipring_model::{BucketId, Error, ErrorKind};
 
@@ -189,6 +189,13 @@ pub fn with_caller<W: Future>(caller: Caller, work: W) -> impl Future<Output = W
 /// Like [`with_caller`], for work that does not wait.
 pub fn with_caller_now<R>(caller: &Caller, work: impl FnOnce() -> R) -> R {
     CALLER.sync_scope(caller.clone(), work)
+}
+
+/// Runs work of the node itself within the request of a caller. An application checks its own rights, and then uses this for the
+/// keys that only it knows.
+pub fn with_all_rights<R>(work: impl FnOnce() -> R) -> R {
+    static NODE: LazyLock<Caller> = LazyLock::new(|| Caller::with_permissions("on allcommands allkeys"));
+    if has_caller() { with_caller_now(&NODE, work) } else { work() }
 }
 
 /// Whether the current work is the request of a caller.

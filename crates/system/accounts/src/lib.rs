@@ -17,7 +17,9 @@ mod users;
 mod vocabulary;
 
 pub use accounts::{Accounts, DEFAULT_USER, LastAdministrator, is_user_name, keeper};
-pub use caller::{AUDIT, Caller, check, current_caller, has_caller, sees, with_caller, with_caller_now};
+pub use caller::{
+    AUDIT, Caller, check, current_caller, has_caller, sees, with_all_rights, with_caller, with_caller_now,
+};
 pub use logins::LoginError;
 pub use rights::{Command, Demand, Denied, KeyUse, Right};
 pub use selector::Selector;

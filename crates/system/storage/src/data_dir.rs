@@ -157,6 +157,12 @@ impl DataDir {
         Ok(true)
     }
 
+    /// The key with which an application seals its own files. `None` if the directory is not sealed.
+    #[must_use]
+    pub fn key_for(&self, purpose: &str) -> Option<Secret> {
+        self.seal.as_ref().map(|seal| seal.derive(&format!("application: {purpose}")))
+    }
+
     /// The path.
     #[must_use]
     pub fn path(&self) -> &Path {

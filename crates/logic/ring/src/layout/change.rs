@@ -365,12 +365,16 @@ impl Layout {
     pub(super) fn settle(&mut self) {
         // The former target of a move may still vote in a shard.
         let may_vote = |role: &Role| role.state == NodeState::Leaving && !self.moving_homes().is_empty();
-        let gone =
-            |node: &NodeId, role: &Role| !role.state.stays() && !self.holds_any(*node) && !may_vote(role);
+        let has_files =
+            |node: &NodeId, role: &Role| role.state == NodeState::Leaving && self.keeps_files(*node);
+        let gone = |node: &NodeId, role: &Role| {
+            !role.state.stays() && !self.holds_any(*node) && !may_vote(role) && !has_files(node, role)
+        };
         let entries = self.nodes.iter();
         let gone: Vec<NodeId> =
             entries.filter(|(node, entry)| gone(node, &entry.role)).map(|(node, _)| *node).collect();
         gone.iter().for_each(|node| drop(self.nodes.remove(node)));
+        self.keepers.retain(|node| self.nodes.contains_key(node));
         if !self.is_moving() {
             self.roles_before = None;
             self.copies_before.clear();

@@ -144,6 +144,14 @@ pub enum Command {
     /// Changes the state of the backups. Supported since version 12.
     #[doc(hidden)]
     Backup(BackupChange),
+    /// Says whether a member keeps files of an application.
+    #[doc(hidden)]
+    Keep {
+        /// The member.
+        node: NodeId,
+        /// Whether it keeps any.
+        keeps: bool,
+    },
 }
 
 /// A user with its rules. `None` if the layout does not contain it.
@@ -276,7 +284,7 @@ impl Command {
             Self::SelectKeyEvents { .. } => KEY_EVENTS_LEVEL,
             Self::SetUser { .. } => USERS_LEVEL,
             Self::ResizeCache { .. } => RESIZE_LEVEL,
-            Self::Purge(_) | Self::Global(_) | Self::Backup(_) => PURGE_LEVEL,
+            Self::Purge(_) | Self::Global(_) | Self::Backup(_) | Self::Keep { .. } => PURGE_LEVEL,
             Self::By { command, .. } => command.level().max(USERS_LEVEL),
             Self::Admit { .. } | Self::Trust(_) => TRUST_LEVEL,
         }
@@ -351,6 +359,7 @@ impl Layout {
             Command::Purge(round) => self.purge(round),
             Command::Global(change) => self.change_global(index, change),
             Command::Backup(change) => self.change_backups(index, change),
+            Command::Keep { node, keeps } => self.keep(*node, *keeps),
             Command::Revert => {
                 self.revert(index)?;
                 Ok(Applied::Changed { epoch: self.epoch })

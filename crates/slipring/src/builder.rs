@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use slipring_apps::blobs;
 use slipring_apps::federation::{Federation, check_region};
 use slipring_discovery::{Discovery, InvalidAddress, StaticSeeds};
 use slipring_http::Hosts;
@@ -38,6 +39,7 @@ pub struct Builder {
     seeds: Vec<String>,
     token: Option<String>,
     region: Option<String>,
+    blobs: blobs::Settings,
     steps: Vec<Step>,
 }
 
@@ -88,6 +90,7 @@ impl Builder {
             seeds: Vec::new(),
             token: None,
             region: None,
+            blobs: blobs::Settings::default(),
             steps: Vec::new(),
         }
     }
@@ -176,6 +179,12 @@ impl Builder {
         Self { settings, ..self }
     }
 
+    /// Replaces the settings of its blobs.
+    #[must_use]
+    pub fn blobs(self, blobs: blobs::Settings) -> Self {
+        Self { blobs, ..self }
+    }
+
     fn step(
         mut self,
         step: impl FnOnce(slipring_node::Builder) -> slipring_node::Builder + Send + 'static,
@@ -216,6 +225,8 @@ impl Builder {
             .protect(token)
             .join(StaticSeeds::new(self.seeds)?);
         let builder = slipring_redis::install(slipring_apps::install(builder));
+        let builder =
+            blobs::install(builder, Arc::new(blobs::Folder::within(folder.path(), None)), self.blobs);
         let node = self.steps.into_iter().fold(builder, |builder, step| step(builder)).start().await?;
         if let Some((region, federation)) = self.region.zip(Federation::of(&node).ok()) {
             federation.set_region(&region).expect("the region was checked");

@@ -1,8 +1,9 @@
-//! The handles for locks and queues, in their own buckets or in a strong bucket of the program, and for unique names.
+//! The handles for locks and queues, in their own buckets or in a strong bucket of the program, and for unique names and blobs.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
+use slipring_apps::blobs::{BlobBucket, Blobs};
 use slipring_apps::federation::Federation;
 use slipring_apps::lock::{Lock, Locks};
 use slipring_apps::names::Names;
@@ -107,6 +108,40 @@ impl Node {
     /// `Unavailable`: the node has stopped.
     pub fn names(&self) -> Result<Names, Error> {
         Ok(self.federation()?.names())
+    }
+
+    /// The bucket of blobs with this name. Creates it if it is missing.
+    ///
+    /// ```
+    /// use slipring::blobs::{Attributes, Condition};
+    /// use slipring::prelude::*;
+    ///
+    /// # async fn example(folder: &std::path::Path) -> Result<(), Box<dyn std::error::Error>> {
+    /// # let node = Node::builder(folder).start().await?;
+    /// let films = node.blobs("films").await?;
+    /// let mut upload = films.writer("2026/trailer")?;
+    /// for part in 0..3 {
+    ///     upload.write(vec![part; 100_000].into()).await?;
+    /// }
+    /// assert_eq!(upload.finish(Attributes::default(), Condition::Absent).await?.bytes, 300_000);
+    ///
+    /// let blob = films.open("2026/trailer").await?.ok_or("no blob")?;
+    /// assert_eq!(blob.read(99_999..100_001).next().await?.as_deref(), Some(&[0, 1][..]));
+    ///
+    /// films.put("2026/title", "Slipring").await?;
+    /// assert_eq!(films.get("2026/title").await?.as_deref(), Some(&b"Slipring"[..]));
+    /// assert_eq!(films.list(b"2026/", b"", 10).await?.blobs.len(), 2);
+    /// # node.shutdown().await?;
+    /// # Ok(())
+    /// # }
+    /// # let folder = tempfile::tempdir().unwrap();
+    /// # tokio::runtime::Runtime::new().unwrap().block_on(example(folder.path())).unwrap();
+    /// ```
+    ///
+    /// # Errors
+    /// `Conflict`: a bucket with other data has the name. `Unavailable`: the bucket is missing, and the layout group has no majority.
+    pub async fn blobs(&self, bucket: &str) -> Result<BlobBucket, Error> {
+        Ok(Blobs::of(self)?.create_bucket(bucket).await?)
     }
 
     /// The federation of this node's cluster: invite other clusters, join them, and see their state.

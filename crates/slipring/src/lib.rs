@@ -36,6 +36,7 @@ pub use bucket::Bucket;
 pub use builder::{Builder, StartError};
 pub use node::Node;
 pub use slipring_apps::WAIT_MAX;
+pub use slipring_apps::blobs;
 pub use slipring_apps::federation::{ClusterStatus, Federation, FederationStatus, Lag};
 pub use slipring_apps::lock::{Holding, Lock};
 pub use slipring_apps::names;

@@ -1,6 +1,7 @@
 //! The built-in applications. They use only the interfaces that any author of a service has.
 
 mod backups;
+pub mod blobs;
 mod body;
 mod compatibility;
 mod diagnosis;
@@ -45,14 +46,16 @@ pub fn routes(node: &Node, domains: impl Into<envoy::Domains>) -> Vec<Routes> {
         federation::routes(),
         diagnosis::routes(),
         backups::routes(),
+        blobs::routes(),
     ]
 }
 
 #[cfg(test)]
 mod tests {
     /// The OpenAPI documents, and the sources with their routes.
-    const ROUTES: [(&str, &str); 10] = [
+    const ROUTES: [(&str, &str); 11] = [
         (include_str!("backups/openapi.json"), include_str!("backups.rs")),
+        (include_str!("blobs/openapi.json"), include_str!("blobs.rs")),
         (include_str!("diagnosis/openapi.json"), include_str!("diagnosis.rs")),
         (include_str!("names/http/openapi.json"), include_str!("names/http.rs")),
         (include_str!("federation/openapi.json"), include_str!("federation.rs")),

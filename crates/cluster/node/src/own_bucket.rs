@@ -77,6 +77,14 @@ impl Node {
         let invalid = |error| Error::new(ErrorKind::Invalid, format!("the bucket \"{name}\": {error}"));
         self.commit(Command::CreateBucket { name: name.parse().map_err(invalid)?, policy }).await?;
         // A member that does not know the bucket yet would refuse the request.
+        self.await_members().await;
+        self.bucket_named(name)
+            .ok_or_else(|| Error::unavailable("the bucket was deleted again; nothing was done"))
+    }
+
+    /// Waits a short time until all members that answer have the layout of this node.
+    #[doc(hidden)]
+    pub async fn await_members(&self) {
         for _ in 0..CHECKS_MAX {
             let status = self.status().await;
             if status.nodes.iter().flat_map(|node| &node.own).all(|own| own.epoch >= status.epoch) {
@@ -84,8 +92,6 @@ impl Node {
             }
             tokio::time::sleep(CHECK_REST).await;
         }
-        self.bucket_named(name)
-            .ok_or_else(|| Error::unavailable("the bucket was deleted again; nothing was done"))
     }
 
     /// The name of the bucket in which a Redis command runs, if it is not the selected one.

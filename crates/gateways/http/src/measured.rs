@@ -11,9 +11,17 @@ use tonic::Code;
 use crate::failure::Failure;
 use crate::grpc;
 
-/// The beginnings of paths that concern no stored data.
-const OTHER_PATHS: [&str; 6] =
-    ["/v1/cluster", "/v1/layout", "/v1/channels", "/dashboard/", "/explorer", "/openapi.json"];
+/// The beginnings of paths that concern no stored data, or take as long as their size needs.
+const OTHER_PATHS: [&str; 8] = [
+    "/v1/blobs",
+    "/v1/credits",
+    "/v1/cluster",
+    "/v1/layout",
+    "/v1/channels",
+    "/dashboard/",
+    "/explorer",
+    "/openapi.json",
+];
 const OTHER_SERVICES: [&str; 2] = ["/slipring.v1.Cluster/", "/slipring.v1.Channels/"];
 /// The first words of gRPC methods that only read.
 const READING_METHODS: [&str; 4] = ["Get", "List", "Scan", "Watch"];

@@ -21,11 +21,16 @@ const REFUSED_TIME: Duration = Duration::from_secs(5);
 
 /// The bodies of this route carry the largest value together with its key and its siblings.
 const RESTORE_PATH: &str = "/v1/backups/steps";
+/// The bodies below this path are streams, and their routes count their own memory.
+const BLOBS_PATH: &str = "/v1/blobs/";
 
 /// Runs a request with its whole body. Counts the bodies of the request and the response.
 pub(super) async fn hold(State(memory): State<ClientMemory>, request: Request, next: Next) -> Response {
     let memory = request.extensions().get().cloned().unwrap_or(memory);
     let is_read = matches!(*request.method(), Method::GET | Method::HEAD);
+    if request.method() == Method::PUT && request.uri().path().starts_with(BLOBS_PATH) {
+        return next.run(request).await;
+    }
     let (head, body) = request.into_parts();
     let bytes_max =
         if head.uri.path() == RESTORE_PATH { limits::FRAME_BYTES_MAX } else { limits::VALUE_BYTES_MAX };

@@ -157,6 +157,9 @@ enum Command {
     /// Link this cluster with others, so that they share unique names and global buckets.
     #[command(subcommand)]
     Federation(client::FederationCommand),
+    /// Store and read files of any size, with an erasure code.
+    #[command(subcommand)]
+    Blob(client::BlobCommand),
     /// Create, list, change and delete buckets.
     #[command(subcommand)]
     Bucket(BucketCommand),
@@ -406,6 +409,7 @@ fn run(cli: Cli, matches: &ArgMatches) -> anyhow::Result<bool> {
         Command::Queue(command) => return command.run(&client),
         Command::Names(command) => return command.run(&client),
         Command::Federation(command) => command.run(&client)?,
+        Command::Blob(command) => return command.run(&client),
         Command::Bucket(command) => command.run(&client)?,
         Command::Backup(command) => return command.run(&client, limit),
         Command::Import(import) => return import.run(&client, limit, cli.json),

@@ -1,6 +1,7 @@
 //! Commands for a running node, through its HTTP port.
 
 mod backups;
+mod blobs;
 mod clocks;
 mod cluster;
 mod conflicts;
@@ -38,6 +39,7 @@ use crate::table::Table;
 
 pub(crate) use crate::table::table;
 pub(crate) use backups::BackupCommand;
+pub(crate) use blobs::{BlobCommand, Named as NamedBlob};
 pub(crate) use cluster::titled;
 pub(crate) use conflicts::ConflictsCommand;
 pub(crate) use explain::Explaining;
@@ -231,7 +233,11 @@ impl Client {
             table.add_row(row);
         }
         self.show(&answer, &table)?;
-        if self.is_json { Ok(()) } else { tell(&status).and_then(|()| backups::tell_troubles(self)) }
+        if self.is_json {
+            Ok(())
+        } else {
+            tell(&status).and_then(|()| backups::tell_troubles(self)).and_then(|()| blobs::tell(self))
+        }
     }
 
     pub(crate) fn layout(&self) -> anyhow::Result<()> {
@@ -405,7 +411,10 @@ fn tell(status: &Status) -> anyhow::Result<()> {
             ON_ALL_NODES => holding,
             copies => copies.into(),
         };
-        if usize::from(bucket.copies) >= wanted {
+        // The records of blobs ask for more copies than a small cluster needs.
+        if usize::from(bucket.copies)
+            >= if bucket.policy.service == "blobs" { wanted.min(holding) } else { wanted }
+        {
             continue;
         }
         explain!(

@@ -1,6 +1,7 @@
 //! The demonstration: three real nodes on this machine, one of which is killed during writes.
 
 mod bank;
+mod blobs;
 mod cluster;
 mod federation;
 mod load;
@@ -42,6 +43,12 @@ pub(crate) struct Options {
     /// The number of names of --federation.
     #[arg(long, default_value_t = 1_000, requires = "federation", value_parser = clap::value_parser!(u32).range(30..=1_000_000))]
     names: u32,
+    /// Show blobs instead: six nodes store a file, two of them are destroyed, and the others read and repair it.
+    #[arg(long, conflicts_with_all = ["keys", "strong", "federation", "nodes"])]
+    blobs: bool,
+    /// The size of the file of --blobs, in MiB.
+    #[arg(long, default_value_t = 200, requires = "blobs", value_parser = clap::value_parser!(u32).range(1..=100_000))]
+    mebibytes: u32,
     /// Stop the cluster at the end, instead of leaving it running.
     #[arg(long)]
     exit: bool,
@@ -52,7 +59,10 @@ pub(crate) fn run(options: &Options) -> anyhow::Result<bool> {
     if options.federation {
         return federation::run(options).map(|()| true);
     }
-    let mut cluster = form(options)?;
+    if options.blobs {
+        return blobs::run(options, form(blobs::NODES)?).map(|()| true);
+    }
+    let mut cluster = form(options.nodes)?;
     if options.strong {
         return strong::run(options, cluster).map(|()| true);
     }
@@ -74,10 +84,10 @@ pub(crate) fn run(options: &Options) -> anyhow::Result<bool> {
     Ok(tally.lost == 0 && tally.wrong == 0)
 }
 
-fn form(options: &Options) -> anyhow::Result<Cluster> {
-    let bar = bar(u64::from(options.nodes), "forming the cluster");
+fn form(nodes: u8) -> anyhow::Result<Cluster> {
+    let bar = bar(u64::from(nodes), "forming the cluster");
     let mut cluster = Cluster::new()?;
-    for _ in 0..options.nodes {
+    for _ in 0..nodes {
         cluster.start_node()?;
         bar.inc(1);
     }

@@ -1,6 +1,7 @@
 //! Requests to the HTTP port of a node.
 
 mod events;
+mod transfer;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -118,7 +119,7 @@ impl HttpPort {
     }
 
     /// Fails if a response says that the port needs TLS.
-    fn check_tls(&self, status: u16, body: &[u8]) -> anyhow::Result<()> {
+    pub(crate) fn check_tls(&self, status: u16, body: &[u8]) -> anyhow::Result<()> {
         if status == 400 && body.starts_with(b"this port needs TLS") {
             bail!(
                 "the node at {} needs TLS; use https:// in --node, and name its authority with --ca",

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use clap::Args;
+use slipring_apps::blobs;
 use slipring_apps::envoy::Domains;
 use slipring_apps::federation::Federation;
 use slipring_discovery::{Discovery, Sources};
@@ -118,6 +119,7 @@ async fn serve(
             .default_policy(settings.default_policy()?)
             .replace_self(settings.replace_self)
             .secret(inputs.secret);
+    let builder = with_blobs(builder, settings, &directory);
     let started = tokio::select! {
         started = join_and_wait(slipring_redis::install(slipring_apps::install(builder)), settings, &seeds, inputs.password) => {
             started.map(Some).map_err(Into::into)
@@ -166,6 +168,13 @@ async fn serve(
     exporter.finish().await;
     ports.iter().chain([&*http]).chain(&helpers).for_each(JoinHandle::abort);
     reason.map_or(Ok(()), |reason| ended(reason, node.has_left()))
+}
+
+fn with_blobs(builder: Builder, settings: &Settings, directory: &DataDir) -> Builder {
+    let mut of_blobs = blobs::Settings::default();
+    of_blobs.repair_after = Duration::from_millis(settings.blob_repair_after_ms);
+    let folder = blobs::Folder::within(directory.path(), directory.key_for("shards of blobs"));
+    blobs::install(builder, Arc::new(folder), of_blobs)
 }
 
 /// Starts the node, and waits until it can serve.

@@ -18,7 +18,7 @@ const TIMEOUT_SECONDS_MAX: u64 = 10 * 365 * 24 * 3_600;
 const TELL_EVERY: Duration = Duration::from_secs(10);
 
 /// Options for waiting.
-#[derive(clap::Args)]
+#[derive(clap::Args, Default)]
 pub(crate) struct Waiting {
     /// Wait until no data moves, and no partition lacks a copy that it could have.
     #[arg(long)]

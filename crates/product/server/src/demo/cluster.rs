@@ -54,6 +54,12 @@ impl Cluster {
         Ok(())
     }
 
+    /// Kills a node, and removes its data.
+    pub(super) fn destroy(&mut self, node: usize) -> anyhow::Result<()> {
+        self.kill(node)?;
+        Ok(std::fs::remove_dir_all(self.path(node, "data"))?)
+    }
+
     pub(super) fn restart(&mut self, node: usize) -> anyhow::Result<()> {
         let started = self.launch(node)?;
         *self.nodes.get_mut(node).context("there is no such node")? = started;
@@ -122,7 +128,7 @@ impl Cluster {
         Ok(serde_json::from_slice(port.ask("GET", "/v1/cluster", &[])?.body())?)
     }
 
-    fn path(&self, node: usize, name: &str) -> PathBuf {
+    pub(super) fn path(&self, node: usize, name: &str) -> PathBuf {
         self.folder.path().join(format!("node-{}.{name}", node + 1))
     }
 
@@ -144,6 +150,8 @@ impl Cluster {
             "--exit-with-stdin",
             "--membership",
             "local",
+            "--blob-repair-after-ms",
+            "5000",
         ]);
         command.arg("--data").arg(self.path(index, "data")).arg("--ready-file").arg(&ready);
         if !self.region.is_empty() {

@@ -211,6 +211,9 @@ settings! {
         clients_memory: ByteSize = ByteSize::default(), SIZE, "SLIPRING_CLIENTS_MEMORY";
         /// The number of threads that serve clients and peers. 0 means one less than the processors, and at least one.
         workers: usize = 0, number::<usize>(), "SLIPRING_WORKERS";
+        /// The shards of blobs on a node that is down are rebuilt on other nodes after this time. With a short one, each restart
+        /// moves much data.
+        blob_repair_after_ms: u64 = 600_000, MILLISECONDS, "SLIPRING_BLOB_REPAIR_AFTER_MS";
         /// The share of the machine's processors, in percent, for moves, repair and scrubbing while clients are active. At
         /// most one processor. Without clients there is no limit. Expiry has the same share again, and more if it is late.
         /// 1 to 100.

@@ -1,0 +1,105 @@
+//! Once a second, each node asks another one for a random piece with its proof.
+//!
+//! Silence is no failure, so a node that restarts loses no reputation. But silence must not hide a loss either: the auditor asks for
+//! the same piece again, and a node that answers all other questions has withheld it.
+//!
+//! Source: the audits and the containment of Storj's whitepaper, version 3, 4.13.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use slipring_catalog::{Coding, ExtentId, Request, ShardId};
+use slipring_erasure::Table;
+use slipring_model::{Error, ErrorKind};
+
+use crate::catalog::{Damage, Records};
+use crate::limits::{PATIENCE, TICK};
+use crate::message::Question;
+use crate::metrics::Incident;
+use crate::site::{Site, Tally};
+
+/// A node that is up gets so many chances for one piece.
+const ATTEMPTS_MAX: usize = 3;
+/// An audit chooses among so many extents from a random id on, so that large gaps between ids matter less.
+const CHOICES: u32 = 8;
+
+pub(crate) async fn run(site: Arc<Site>) {
+    loop {
+        tokio::time::sleep(TICK).await;
+        let Some((bucket, _)) = choose(&site, site.buckets()) else { continue };
+        // A node that is cut off would find all others absent.
+        if site.node.serves()
+            && let Err(error) = audit(&Records { site: Arc::clone(&site), bucket }).await
+        {
+            Incident::Chore.note(format_args!("audit: {error}"));
+        }
+    }
+}
+
+async fn audit(records: &Records) -> Result<(), Error> {
+    let site = &records.site;
+    let from = ExtentId { stream: slipring_catalog::Id(site.node.random()), index: 0 };
+    let mut page = records.extents(Request::Extents { from, limit: 1 }).await?;
+    if page.is_empty() {
+        page = records.extents(Request::Extents { from: ExtentId::default(), limit: CHOICES }).await?;
+    } else if let Some((first, _)) = page.first() {
+        // A large blob has many extents with one stream, so the index needs a draw of its own.
+        let from = ExtentId { index: (site.draw() % (1 << (site.draw() % 15))) as u32, ..*first };
+        page.extend(records.extents(Request::Extents { from, limit: CHOICES }).await?);
+    }
+    let Some((id, Some(coding))) = choose(site, page).map(|(id, extent)| (id, extent.coding)) else {
+        return Ok(());
+    };
+    let layout = site.node.layout();
+    let others = coding.shards.iter().enumerate().filter(|(_, shard)| {
+        !shard.is_damaged && shard.id.node != site.node.id() && layout.nodes().contains_key(&shard.id.node)
+    });
+    let Some((index, shard)) = choose(site, others.map(|(index, shard)| (index, shard.id)).collect()) else {
+        return Ok(());
+    };
+    let stripe = site.draw() as usize % coding.shape().stripes().max(1);
+    let mut damage = Damage::Withheld;
+    for _ in 0..ATTEMPTS_MAX {
+        damage = match challenge(records, (id, &coding), (index, shard), stripe).await {
+            Ok(true) => return Ok(site.find(shard.node, Tally { passed: 1, ..Tally::default() })),
+            Ok(false) => Damage::WrongPiece,
+            Err(error) if error.kind == ErrorKind::Corrupt => Damage::Missing,
+            Err(_) if site.peers.offer(shard.node, 0).await.is_err() => {
+                return Ok(site.find(shard.node, Tally { absent: 1, ..Tally::default() }));
+            }
+            Err(_) => {
+                tokio::time::sleep(TICK).await;
+                continue;
+            }
+        };
+        break;
+    }
+    records.mark((id, &coding), shard, damage).await;
+    Ok(())
+}
+
+/// Whether a node shows the right piece, and the table that proves it.
+async fn challenge(
+    records: &Records,
+    (id, coding): (ExtentId, &Coding),
+    (index, shard): (usize, ShardId),
+    stripe: usize,
+) -> Result<bool, Error> {
+    let (shape, site) = (coding.shape(), &records.site);
+    let read = async |place| {
+        site.peers
+            .send(shard.node, &Question::Read(records.file(id, shard), place), Bytes::new(), PATIENCE)
+            .await
+    };
+    let (table, piece) =
+        (read(shape.table_place(index)).await?, read(shape.place(index, stripe..stripe + 1)).await?);
+    let check = || {
+        Table::check(shape, table, (coding.content.hash, coding.parity))
+            .is_some_and(|table| table.has(index, stripe, &piece))
+    };
+    Ok(site.node.in_background(false, check).await)
+}
+
+fn choose<T>(site: &Site, mut items: Vec<T>) -> Option<T> {
+    (!items.is_empty()).then(|| items.swap_remove(site.draw() as usize % items.len()))
+}

@@ -1,0 +1,260 @@
+//! The application on one node: its buckets, its answers to other nodes, and its workers.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use slipring_catalog::{CATALOG, Catalog};
+use slipring_model::{BucketId, BucketName, BucketPolicy, Error, ErrorKind};
+use slipring_node::accounts::{Right, check};
+use slipring_node::{Application, Builder, Node};
+use slipring_ring::{Changes, Command, NodeChange, NodeState};
+use slipring_service::{RedisReply, Service};
+use tokio::sync::oneshot;
+
+use crate::bucket::BlobBucket;
+use crate::catalog::Records;
+use crate::error::BlobError;
+use crate::files::ShardFiles;
+use crate::holder::Holder;
+use crate::limits::{DEFAULT_BUCKET, TICK};
+use crate::message::{Question, decode, encode};
+use crate::metrics::Metrics;
+use crate::peers::Peers;
+use crate::site::Site;
+use crate::status::{self, BlobStatus, Report};
+use crate::survey::Surveyor;
+use crate::{audits, sweep, tidy};
+
+/// The records must survive as many losses as the shards, which is two.
+const RECORD_COPIES: u8 = 5;
+/// An objection waits so many ticks for a survey of the present nodes.
+const SURVEY_TICKS_MAX: usize = 5;
+
+/// The settings of blobs on one node.
+#[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
+pub struct Settings {
+    /// The shards of a node that is down are rebuilt after this time. With a short one, each restart moves much data.
+    pub repair_after: Duration,
+}
+
+impl Default for Settings {
+    fn default() -> Self {
+        Self { repair_after: Duration::from_secs(600) }
+    }
+}
+
+/// The blobs of a cluster, through one node.
+pub struct Blobs {
+    site: Arc<Site>,
+    surveyor: Arc<Surveyor>,
+}
+
+/// Adds blobs to a node that keeps its shards in `files`. The workers stay idle until the cluster has a bucket of blobs.
+#[must_use]
+pub fn install(builder: Builder, files: Arc<dyn ShardFiles>, settings: Settings) -> Builder {
+    builder.built_in(&CATALOG).on_start(move |node| {
+        let site = Arc::new(Site {
+            node: node.clone(),
+            peers: Peers::new(node.clone()),
+            holder: Holder::new(node.clone(), files),
+            metrics: Metrics::register(node),
+            repair_after: settings.repair_after,
+            findings: parking_lot::Mutex::default(),
+        });
+        let blobs =
+            Arc::new(Blobs { surveyor: Arc::new(Surveyor::new(Arc::clone(&site))), site: Arc::clone(&site) });
+        node.add_application(&blobs);
+        node.run_worker("trash of blobs", tidy::run(Arc::clone(&site)));
+        node.run_worker("sweep of shards", sweep::run_sweep(Arc::clone(&site)));
+        node.run_worker("scrub of shards", sweep::run_scrub(Arc::clone(&site)));
+        node.run_worker("audits of shards", audits::run(site));
+        // This worker keeps the application alive.
+        node.run_worker("survey of blobs", async move { Arc::clone(&blobs.surveyor).run().await });
+    })
+}
+
+impl Blobs {
+    /// The blobs of a node.
+    ///
+    /// # Errors
+    /// `Unavailable`: the node has stopped, or was built without [`install`].
+    pub fn of(node: &Node) -> Result<Arc<Self>, Error> {
+        node.application()
+            .ok_or_else(|| Error::unavailable("this node has stopped, or keeps no blobs; nothing was done"))
+    }
+
+    /// The numbers and the names of the buckets of blobs.
+    #[must_use]
+    pub fn buckets(&self) -> Vec<(BucketId, String)> {
+        self.site.buckets()
+    }
+
+    /// The bucket of blobs with this name.
+    #[must_use]
+    pub fn bucket(&self, name: &str) -> Option<BlobBucket> {
+        let (bucket, _) = self.buckets().into_iter().find(|bucket| bucket.1 == name)?;
+        Some(BlobBucket(Records { site: Arc::clone(&self.site), bucket }))
+    }
+
+    /// Creates a bucket of blobs, unless it exists. The bucket `blobs` needs the right to write in all buckets, and any other one
+    /// the right to change the cluster.
+    ///
+    /// # Errors
+    /// `Invalid`: the name is not valid. `Conflict`: a bucket of another service has it. Others are those of `Node::propose`.
+    pub async fn create_bucket(&self, name: &str) -> Result<BlobBucket, BlobError> {
+        if let Some(bucket) = self.bucket(name) {
+            return Ok(bucket);
+        }
+        let (node, parsed) = (&self.site.node, parse(name)?);
+        if node.layout().level() < slipring_ring::PURGE_LEVEL {
+            return Err(Error::new(
+                ErrorKind::Invalid,
+                "some members run a release without blobs; upgrade them",
+            )
+            .into());
+        }
+        let policy = BucketPolicy {
+            service: Catalog::NAME.to_owned(),
+            replicas: RECORD_COPIES,
+            ..BucketPolicy::strong()
+        };
+        if name == DEFAULT_BUCKET {
+            // No rule for buckets contains one that does not exist yet.
+            check(Right::Write, Some(BucketId(u32::MAX)), &[], &[])?;
+            node.create_application_bucket(name, policy).await?;
+        } else {
+            node.propose(Command::CreateBucket { name: parsed, policy }).await?;
+        }
+        // A member that does not know the bucket yet would tell the next request that it is missing.
+        node.await_members().await;
+        let taken = || {
+            Error::new(
+                ErrorKind::Conflict,
+                format!("the bucket \"{name}\" has other data than blobs; choose another name"),
+            )
+        };
+        Ok(self.bucket(name).ok_or_else(taken)?)
+    }
+
+    /// Deletes a bucket without blobs. Returns whether it existed.
+    ///
+    /// # Errors
+    /// [`BlobError::NotEmpty`], and those of `Node::propose`.
+    pub async fn delete_bucket(&self, name: &str) -> Result<bool, BlobError> {
+        check(Right::Manage, None, &[], &[])?;
+        let Some(bucket) = self.bucket(name) else { return Ok(false) };
+        if bucket.totals().await?.blobs > 0 {
+            return Err(BlobError::NotEmpty);
+        }
+        self.site.node.propose(Command::DeleteBucket { name: parse(name)? }).await?;
+        self.site.node.await_members().await;
+        Ok(true)
+    }
+
+    /// The state of the buckets and of the nodes.
+    ///
+    /// # Errors
+    /// `Forbidden`: the caller may not see the state of the cluster.
+    pub async fn status(&self) -> Result<BlobStatus, Error> {
+        check(Right::Observe, None, &[], &[])?;
+        Ok(status::gather(&self.site).await)
+    }
+
+    async fn serve(&self, question: Question, data: Bytes) -> Result<Bytes, Error> {
+        let Site { node, holder, metrics, peers, findings, .. } = &*self.site;
+        Ok(match question {
+            Question::Accepts(bytes) => encode(&holder.accepts(bytes).await?),
+            Question::Write { incarnation, .. } if incarnation != node.incarnation() => {
+                return Err(Error::new(ErrorKind::Conflict, "the node has restarted during the upload"));
+            }
+            Question::Write { file, offset, is_last, .. } => {
+                encode(&holder.write((file, offset), &data, is_last).await?)
+            }
+            Question::Read(file, place) => holder.read(file, place).await?,
+            Question::Sizes(files) => encode(&holder.sizes(&files).await?),
+            Question::Remove(files) => encode(&metrics.removed.inc_by(holder.remove(&files).await?)),
+            Question::Report => {
+                let refusal = holder.accepts(0).await.flatten().err().map(|error| error.to_string());
+                let report = Report { usage: holder.usage(), refusal, censuses: self.surveyor.censuses() };
+                serde_json::to_vec(&report).expect("a report is plain data").into()
+            }
+            Question::Findings(distrusted) => {
+                metrics.is_distrusted.set(distrusted.contains(&node.id()).into());
+                *peers.distrusted.lock() = distrusted;
+                encode(&std::mem::take(&mut *findings.lock()))
+            }
+        })
+    }
+}
+
+impl Application for Blobs {
+    fn service(&self) -> &'static str {
+        Catalog::NAME
+    }
+
+    fn redis(self: Arc<Self>, _: &str, _: &[Bytes]) -> BoxFuture<'static, Result<RedisReply, Error>> {
+        let message = "this bucket has blobs; nothing was done: use `slipring blob`, /v1/blobs or S3";
+        Box::pin(std::future::ready(Err(Error::new(ErrorKind::Invalid, message))))
+    }
+
+    fn answer(self: Arc<Self>, question: Bytes, data: Bytes) -> BoxFuture<'static, Result<Bytes, Error>> {
+        // The asker may be this node. It could not give up on a hung disk if the access ran in its own task.
+        let (answered, answer) = oneshot::channel();
+        self.site.node.clone().spawn("question about blobs", async move {
+            drop(answered.send(async { self.serve(decode(&question)?, data).await }.await));
+        });
+        Box::pin(async { answer.await.unwrap_or_else(|_| Err(Error::unavailable("the node stops"))) })
+    }
+
+    fn cautions(&self) -> Vec<String> {
+        let caution = |census: crate::Census| match census {
+            _ if !census.is_current => {
+                Some(format!("the blobs of bucket {} are not checked yet", census.bucket))
+            }
+            _ if census.degraded > 0 => {
+                Some(format!("{} extents of bucket {} lack shards", census.degraded, census.bucket))
+            }
+            _ if census.moving > 0 => {
+                Some(format!("{} extents of bucket {} move", census.moving, census.bucket))
+            }
+            _ => None,
+        };
+        let node = &self.site.node;
+        let is_draining = node.layout().keeps_files(node.id()) && self.site.holder.check_active().is_err();
+        let draining = is_draining.then(|| format!("node {} still holds shards of blobs", node.id().short()));
+        self.surveyor.censuses().into_iter().filter_map(caution).chain(draining).collect()
+    }
+
+    fn objection(self: Arc<Self>, changes: Changes) -> BoxFuture<'static, Option<String>> {
+        let gives_up = |change: &NodeChange| {
+            matches!(change, NodeChange::State(NodeState::Lost) | NodeChange::Replaces(_))
+        };
+        let is_loss =
+            changes.nodes.iter().any(|change| gives_up(&change.change)) && !self.buckets().is_empty();
+        Box::pin(async move {
+            let mut buckets = Vec::new();
+            for _ in 0..if is_loss { SURVEY_TICKS_MAX } else { 0 } {
+                buckets = status::gather(&self.site).await.buckets;
+                if buckets.iter().all(|census| census.is_current) {
+                    break;
+                }
+                tokio::time::sleep(TICK).await;
+            }
+            buckets.into_iter().find_map(|census| match (census.is_current, census.unreadable) {
+                (false, _) => Some(format!("the blobs of bucket {} are not checked yet", census.bucket)),
+                (true, 0) => None,
+                (true, count) => Some(format!(
+                    "{count} extents of bucket {} cannot be read without the nodes that are down",
+                    census.bucket
+                )),
+            })
+        })
+    }
+}
+
+fn parse(name: &str) -> Result<BucketName, Error> {
+    name.parse().map_err(|error| Error::new(ErrorKind::Invalid, format!("the bucket \"{name}\": {error}")))
+}

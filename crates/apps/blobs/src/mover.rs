@@ -1,0 +1,79 @@
+//! Gives an extent other shards. This one way serves repair, drain, balance and a change of the code.
+//!
+//! It notes the plan in the record, reads the content, writes the new shards, and switches the record. The old shards stay until then.
+
+use slipring_catalog::{Coding, ExtentId, Request, Shard};
+use slipring_erasure::Plan;
+use slipring_model::{Error, ErrorKind};
+
+use crate::catalog::Records;
+use crate::error::BlobError;
+use crate::fetcher::Fetcher;
+use crate::sender::Sender;
+
+/// The share of the processors that a move gets.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Pace {
+    /// A client waits.
+    Full,
+    /// The extent lacks redundancy.
+    Urgent,
+    Relaxed,
+}
+
+pub(crate) async fn run(
+    records: &Records,
+    (extent, old): (ExtentId, &Coding),
+    plan: &Plan,
+    pace: Pace,
+) -> Result<(), BlobError> {
+    let site = &records.site;
+    let offered = Sender::offer(records, extent, plan, old.content.bytes / plan.code.data() as u64).await;
+    let mut sender = offered.map_err(|mut refusals| refusals.swap_remove(0).1)?;
+    let (planned, mut fetcher) = (sender.planned(), Fetcher::new(records, extent, old.clone()));
+    records.call(Request::Plan { extent, present: old.ids().collect(), planned: planned.clone() }).await?;
+    let mut next = 0;
+    while next < old.content.chunks() {
+        let (chunks, _) = fetcher.chunks(next..old.content.chunks()).await?;
+        next += chunks.len();
+        // Chunks end with a batch, so each is taken whole.
+        let mut encode =
+            || chunks.iter().filter_map(|chunk| sender.encoder.push(&mut &chunk[..])).collect::<Vec<_>>();
+        let batches = if pace == Pace::Full {
+            encode()
+        } else {
+            site.node.in_background(pace == Pace::Urgent, encode).await
+        };
+        for batch in batches {
+            sender.shards.send(batch, false).await?.pop().map_or(Ok(()), Err)?;
+        }
+    }
+    let (table, targets) = sender.finish().await?;
+    // New shards must fit those that stay.
+    if table.content() != old.content || plan.code == old.code && table.parity() != old.parity {
+        return Err(Error::new(
+            ErrorKind::Corrupt,
+            "the rebuilt shards differ from their record; please report this bug",
+        )
+        .into());
+    }
+    let mut shards = Vec::new();
+    for (index, target) in targets.into_iter().enumerate() {
+        match target {
+            Some(target) => {
+                shards.push(target.failure.map_or(Ok(Shard { id: target.id, is_damaged: false }), Err)?)
+            }
+            None => shards.extend(old.shards.get(index)),
+        }
+    }
+    let count = planned.len() as u64;
+    records
+        .switch(
+            extent,
+            planned,
+            Coding { content: old.content, code: plan.code, parity: table.parity(), shards },
+        )
+        .await?;
+    site.metrics.rebuilt.inc_by(count);
+    Ok(())
+}

@@ -1,0 +1,334 @@
+//! The leader of a bucket counts the shards of all extents, and gives the mover the most endangered ones first.
+//!
+//! A survey follows each change of the nodes at once. Otherwise it waits for a multiple of its own duration, so its cost stays small
+//! for any number of extents. A node that is down keeps its shards for `repair_after`, because most nodes return.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::StreamExt;
+use futures::future::join_all;
+use parking_lot::Mutex;
+use slipring_catalog::{Coding, Extent, ExtentId, Request, ShardId};
+use slipring_erasure::{Candidates, Code, EXTENT_BYTES, Health, Member, Plan};
+use slipring_model::{BucketId, Error, NodeId};
+use slipring_ring::NodeState;
+use tokio::time::Instant;
+
+use crate::bucket::BlobBucket;
+use crate::catalog::{Damage, Records};
+use crate::error::BlobError;
+use crate::limits::{PAGE_ITEMS, SHORT_PATIENCE, TICK};
+use crate::message::Question;
+use crate::metrics::Incident;
+use crate::mover::{self, Pace};
+use crate::site::Site;
+use crate::status::Census;
+
+/// The most extents that wait for the mover. The next survey finds the others.
+const QUEUE_MAX: usize = 16 * 1024;
+const MOVES_AT_ONCE: usize = 4;
+/// The least time between surveys of a bucket without changes, and of one with a problem that no move has solved.
+const CALM_INTERVAL: Duration = Duration::from_secs(20);
+const TROUBLED_INTERVAL: Duration = Duration::from_secs(3);
+/// The pause after a survey, as a multiple of its duration.
+const PAUSE_FACTOR: u32 = 30;
+
+pub(crate) struct Surveyor {
+    site: Arc<Site>,
+    surveys: Mutex<BTreeMap<BucketId, Survey>>,
+    /// The members that have not answered since some time.
+    silent_since: Mutex<BTreeMap<NodeId, Instant>>,
+}
+
+struct Survey {
+    census: Census,
+    basis: Basis,
+    /// `Totals::changes` at its beginning.
+    changes: u64,
+    /// The earliest time of the next survey after a change of the records, and the latest without one.
+    next: (Instant, Instant),
+}
+
+/// All that a survey assumes of the nodes: the members, and for each node its start, its connection, and whether it is overdue.
+type Basis = (Vec<Member>, Vec<(NodeId, u64, bool, bool)>);
+
+/// The nodes during one survey.
+struct View {
+    members: Vec<Member>,
+    /// The health of a sound shard on each node.
+    health: BTreeMap<NodeId, Health>,
+}
+
+/// An extent for the mover. The least one is the most endangered.
+type Job = (isize, BucketId, ExtentId);
+
+impl Surveyor {
+    pub(crate) fn new(site: Arc<Site>) -> Self {
+        Self { site, surveys: Mutex::default(), silent_since: Mutex::default() }
+    }
+
+    /// The last surveys of the buckets that this node leads.
+    pub(crate) fn censuses(&self) -> Vec<Census> {
+        let led = self.site.led();
+        if led.is_empty() {
+            return Vec::new();
+        }
+        let (basis, surveys) = (self.basis(), self.surveys.lock());
+        let census = |(id, bucket)| match surveys.get(&id) {
+            Some(survey) => Census { is_current: survey.basis == basis, ..survey.census.clone() },
+            None => Census { bucket, ..Census::default() },
+        };
+        led.into_iter().map(census).collect()
+    }
+
+    pub(crate) async fn run(self: Arc<Self>) {
+        loop {
+            if !self.round().await {
+                tokio::time::sleep(TICK).await;
+            }
+        }
+    }
+
+    /// Surveys the buckets that are due, and moves their extents. Returns whether any has moved.
+    async fn round(&self) -> bool {
+        let led = self.site.led();
+        self.surveys.lock().retain(|id, _| led.iter().any(|bucket| bucket.0 == *id));
+        if led.is_empty() {
+            self.silent_since.lock().clear();
+        }
+        let (mut seen, mut queue) = (None, BTreeSet::new());
+        for (bucket, name) in led {
+            let records = Records { site: Arc::clone(&self.site), bucket };
+            if let Err(error) = self.survey_if_due((&records, name), &mut seen, &mut queue).await {
+                Incident::Chore.note(format_args!("survey: {error}"));
+            }
+        }
+        self.publish();
+        let Some((basis, view)) = seen else { return false };
+        // After a change of the nodes, other extents may be the most endangered ones.
+        let is_valid =
+            |job: &Job| self.basis() == basis && self.site.led().iter().any(|bucket| bucket.0 == job.1);
+        let jobs = queue.into_iter().take_while(is_valid);
+        let moves =
+            futures::stream::iter(jobs).map(|job| self.mend(job, &view)).buffer_unordered(MOVES_AT_ONCE);
+        moves.fold(false, |any, has_moved| std::future::ready(any || has_moved)).await
+    }
+
+    async fn survey_if_due(
+        &self,
+        (records, name): (&Records, String),
+        seen: &mut Option<(Basis, View)>,
+        queue: &mut BTreeSet<Job>,
+    ) -> Result<(), Error> {
+        let (totals, basis) = (BlobBucket(records.clone()).totals().await?, self.basis());
+        if let Some(last) = self.surveys.lock().get_mut(&records.bucket) {
+            (last.census.blobs, last.census.bytes) = (totals.blobs, totals.bytes);
+            if last.basis == basis
+                && Instant::now() < if last.changes == totals.changes { last.next.1 } else { last.next.0 }
+            {
+                return Ok(());
+            }
+        }
+        let (basis, view) = match seen {
+            Some(seen) => seen,
+            None => seen.insert((basis, self.view().await)),
+        };
+        let (began, mut from) = (Instant::now(), ExtentId::default());
+        let tolerates = self.records_tolerate(records.bucket, view);
+        let mut census =
+            Census { bucket: name, blobs: totals.blobs, bytes: totals.bytes, tolerates, ..Census::default() };
+        loop {
+            let page = records.extents(Request::Extents { from, limit: PAGE_ITEMS as u32 }).await?;
+            let Some((last, _)) = page.last() else { break };
+            from = ExtentId { index: last.index + 1, ..*last };
+            count_page(records, page, view, (&mut census, queue)).await?;
+        }
+        let is_calm =
+            census.degraded + census.moving == 0 && view.members.iter().all(|member| member.accepts);
+        let (now, pause) = (Instant::now(), began.elapsed() * PAUSE_FACTOR);
+        let next = match is_calm {
+            true => (now + pause, now + pause.max(CALM_INTERVAL)),
+            false => (now + began.elapsed(), now + (pause / 5).max(TROUBLED_INTERVAL)),
+        };
+        self.surveys
+            .lock()
+            .insert(records.bucket, Survey { census, basis: basis.clone(), changes: totals.changes, next });
+        Ok(())
+    }
+
+    /// Returns whether the extent has moved.
+    async fn mend(&self, (_, bucket, id): Job, view: &View) -> bool {
+        let records = Records { site: Arc::clone(&self.site), bucket };
+        let moved = async {
+            let Some(coding) = records.coding(id).await? else { return Ok(false) };
+            let shards = view.shards(&coding);
+            let Some(plan) = view.plan(id, coding.code, &shards) else { return Ok(false) };
+            let is_whole = shards.iter().all(|(_, health)| matches!(health, Health::Good | Health::Leaving));
+            let pace = if is_whole && coding.code.parity() > 0 { Pace::Relaxed } else { Pace::Urgent };
+            mover::run(&records, (id, &coding), &plan, pace).await?;
+            if let Some(Survey { census, .. }) = self.surveys.lock().get_mut(&bucket) {
+                // Only the next survey may say that the work is done.
+                census.moving = census.moving.saturating_sub(1).max(1);
+            }
+            Ok::<_, BlobError>(true)
+        };
+        moved.await.unwrap_or_else(|error| {
+            Incident::Chore.note(format_args!("move of extent {}-{}: {error}", id.stream, id.index));
+            false
+        })
+    }
+
+    fn basis(&self) -> Basis {
+        let (layout, node) = (self.site.node.layout(), &self.site.node);
+        let nodes = layout.nodes().iter().filter(|(_, entry)| entry.role.state != NodeState::Lost);
+        let nodes =
+            nodes.map(|(id, entry)| (*id, entry.incarnation, node.is_connected(*id), self.is_overdue(*id)));
+        (self.site.peers.members(), nodes.collect())
+    }
+
+    fn is_overdue(&self, node: NodeId) -> bool {
+        self.silent_since.lock().get(&node).is_some_and(|since| since.elapsed() >= self.site.repair_after)
+    }
+
+    async fn view(&self) -> View {
+        let (layout, mut members) = (self.site.node.layout(), self.site.peers.members());
+        let nodes: Vec<NodeId> = layout
+            .nodes()
+            .iter()
+            .filter(|(_, entry)| entry.role.state != NodeState::Lost)
+            .map(|(id, _)| *id)
+            .collect();
+        let offers: Vec<_> =
+            nodes.iter().map(|node| self.site.peers.offer(*node, EXTENT_BYTES / 4)).collect();
+        let mut health = BTreeMap::new();
+        for (node, answer) in nodes.iter().copied().zip(join_all(offers).await) {
+            match answer {
+                Ok(_) => drop(self.silent_since.lock().remove(&node)),
+                Err(_) => drop(self.silent_since.lock().entry(node).or_insert_with(Instant::now)),
+            }
+            let member = members.iter_mut().find(|member| member.node == node);
+            let state = match (&answer, &member) {
+                (Ok(_), Some(_)) => Health::Good,
+                (Ok(_), None) => Health::Leaving,
+                (Err(_), Some(_)) if !self.is_overdue(node) => Health::Away,
+                (Err(_), _) => Health::Overdue,
+            };
+            member.into_iter().for_each(|member| member.accepts &= matches!(answer, Ok(Ok(_))));
+            health.insert(node, state);
+        }
+        self.silent_since.lock().retain(|node, _| nodes.contains(node));
+        members.retain(|member| matches!(health.get(&member.node), Some(Health::Good | Health::Away)));
+        View { members, health }
+    }
+
+    /// The further nodes that the majority of a bucket's records may lose.
+    fn records_tolerate(&self, bucket: BucketId, view: &View) -> u64 {
+        let replicas = self.site.node.preference_list(bucket, &slipring_catalog::KEY);
+        let up = replicas.iter().filter(|node| view.is_up(**node)).count();
+        up.saturating_sub(replicas.len() / 2 + 1) as u64
+    }
+
+    fn publish(&self) {
+        let (surveys, metrics) = (self.surveys.lock(), &self.site.metrics);
+        let sum = |field: fn(&Census) -> u64| {
+            surveys.values().map(|survey| field(&survey.census)).sum::<u64>() as i64
+        };
+        metrics.degraded.set(sum(|census| census.degraded));
+        metrics.unreadable.set(sum(|census| census.unreadable));
+        metrics.moving.set(sum(|census| census.moving));
+    }
+}
+
+impl View {
+    fn is_up(&self, node: NodeId) -> bool {
+        matches!(self.health.get(&node), Some(Health::Good | Health::Leaving))
+    }
+
+    fn shards(&self, coding: &Coding) -> Vec<(NodeId, Health)> {
+        let health = |node, is_damaged: bool| {
+            self.health.get(&node).copied().filter(|_| !is_damaged).unwrap_or(Health::Lost)
+        };
+        coding.shards.iter().map(|shard| (shard.id.node, health(shard.id.node, shard.is_damaged))).collect()
+    }
+
+    fn plan(&self, id: ExtentId, code: Code, shards: &[(NodeId, Health)]) -> Option<Plan> {
+        Candidates::of(&id.to_bytes(), &self.members).replan(code, shards)
+    }
+}
+
+async fn count_page(
+    records: &Records,
+    page: Vec<(ExtentId, Extent)>,
+    view: &View,
+    (census, queue): (&mut Census, &mut BTreeSet<Job>),
+) -> Result<(), Error> {
+    let missing = find_missing(records, &page, view).await;
+    for (id, extent) in page {
+        let Some(mut coding) = extent.coding else { continue };
+        for shard in coding.ids().filter(|shard| missing.contains(&(id, *shard))).collect::<Vec<_>>() {
+            records.mark((id, &coding), shard, Damage::Missing).await;
+            coding.shards.iter_mut().for_each(|known| known.is_damaged |= known.id == shard);
+        }
+        let (shards, code) = (view.shards(&coding), coding.code);
+        let is_sound = |(_, health): &(NodeId, Health)| matches!(health, Health::Good | Health::Leaving);
+        let sound = shards.iter().filter(|shard| is_sound(shard)).count();
+        for (index, (node, _)) in shards.iter().enumerate().filter(|(_, shard)| is_sound(shard)) {
+            *census.held.entry(*node).or_default() += coding.shape().table_place(index).end;
+        }
+        census.extents += 1;
+        *census.codes.entry(code.to_string()).or_default() += 1;
+        census.degraded += u64::from(sound < code.shards() || code.parity() == 0 && view.members.len() > 1);
+        census.unreadable += u64::from(sound < code.data());
+        census.tolerates = census.tolerates.min(sound.saturating_sub(code.data()) as u64);
+        // Damaged shards may have enough pieces between them, but absent ones have none.
+        let is_possible = shards.iter().filter(|(node, _)| view.is_up(*node)).count() >= code.data();
+        if is_possible && view.plan(id, code, &shards).is_some() {
+            census.moving += 1;
+            // Extents that are probably lost must not hold up the others.
+            queue.insert((
+                sound.checked_sub(code.data()).map_or(isize::MAX, |spare| spare as isize),
+                records.bucket,
+                id,
+            ));
+            if queue.len() > QUEUE_MAX {
+                queue.pop_last();
+            }
+        } else if !extent.planned.is_empty() {
+            // A mover has died, and the record would keep its files.
+            records
+                .ask(Request::Plan { extent: id, present: coding.ids().collect(), planned: Vec::new() })
+                .await?;
+        }
+    }
+    Ok(())
+}
+
+/// The shards without a file of the right size on a node that answers.
+async fn find_missing(
+    records: &Records,
+    page: &[(ExtentId, Extent)],
+    view: &View,
+) -> BTreeSet<(ExtentId, ShardId)> {
+    let mut by_node = BTreeMap::<NodeId, Vec<_>>::new();
+    for (id, coding) in page.iter().filter_map(|(id, extent)| Some((*id, extent.coding.as_ref()?))) {
+        for (index, shard) in coding.shards.iter().enumerate().filter(|(_, shard)| !shard.is_damaged) {
+            by_node.entry(shard.id.node).or_default().push((
+                id,
+                shard.id,
+                coding.shape().table_place(index).end,
+            ));
+        }
+    }
+    let ask = async |(node, shards): (NodeId, Vec<(ExtentId, ShardId, u64)>)| {
+        let question =
+            Question::Sizes(shards.iter().map(|(id, shard, _)| records.file(*id, *shard)).collect());
+        let sizes: Vec<Option<u64>> =
+            records.site.peers.ask(node, &question, SHORT_PATIENCE).await.unwrap_or_default();
+        let wrong = shards.into_iter().zip(sizes).filter(|((.., bytes), size)| *size != Some(*bytes));
+        wrong.map(|((id, shard, _), _)| (id, shard)).collect::<Vec<_>>()
+    };
+    by_node.retain(|node, _| view.is_up(*node));
+    join_all(by_node.into_iter().map(ask)).await.into_iter().flatten().collect()
+}

@@ -1,0 +1,82 @@
+//! The leader of a bucket abandons the uploads that have stopped, and empties the trash.
+//!
+//! Clocks decide only when this happens. An upload that is abandoned too early fails, and is never half visible.
+
+use std::sync::Arc;
+
+use slipring_catalog::{Answer, Id, Request, Stream};
+use slipring_model::Error;
+
+use crate::catalog::Records;
+use crate::error::wrong_answer;
+use crate::limits::{PAGE_ITEMS, TICK};
+use crate::metrics::Incident;
+use crate::site::Site;
+
+/// Reads that have begun get so long before a deleted blob goes.
+const GRACE_MS: u64 = 10_000;
+const STREAM_IDLE_MS_MAX: u64 = 600_000;
+const UPLOAD_IDLE_MS_MAX: u64 = 7 * 24 * 3_600_000;
+/// The ticks between two searches for old uploads in parts.
+const UPLOAD_TICKS: u64 = 3600;
+/// The steps through the trash of one bucket, before the others get their turn.
+const STEPS_MAX: usize = 64;
+
+pub(crate) async fn run(site: Arc<Site>) {
+    for tick in 1_u64.. {
+        tokio::time::sleep(TICK).await;
+        for (bucket, _) in site.led() {
+            if let Err(error) =
+                tidy(&Records { site: Arc::clone(&site), bucket }, tick % UPLOAD_TICKS == 0).await
+            {
+                Incident::Chore.note(format_args!("trash: {error}"));
+            }
+        }
+    }
+}
+
+async fn tidy(records: &Records, with_uploads: bool) -> Result<(), Error> {
+    let node = &records.site.node;
+    for _ in 0..STEPS_MAX {
+        let Answer::State { streams, trashed_ms, .. } = records.ask(Request::Poll).await? else {
+            return Err(wrong_answer());
+        };
+        let (layout, now_ms) = (node.layout(), node.wall_ms());
+        let has_stopped = |open: &Stream| {
+            let has_restarted =
+                layout.nodes().get(&open.node).is_some_and(|entry| entry.incarnation > open.incarnation);
+            has_restarted || now_ms.saturating_sub(open.touched_ms) > STREAM_IDLE_MS_MAX
+        };
+        for (stream, _) in streams.into_iter().filter(|(_, open)| has_stopped(open)) {
+            if records.ask(Request::Abandon { stream }).await? == Answer::Done {
+                Incident::Abandoned.note("it makes no progress, or its node has restarted");
+            }
+        }
+        let before_ms = now_ms.saturating_sub(GRACE_MS);
+        if trashed_ms.is_none_or(|at_ms| at_ms >= before_ms) {
+            break;
+        }
+        let Answer::Unnamed(unnamed) = records.ask(Request::Collect { before_ms }).await? else {
+            return Err(wrong_answer());
+        };
+        records.site.peers.remove(records.bucket, unnamed).await;
+    }
+    if with_uploads { abort_old_uploads(records).await } else { Ok(()) }
+}
+
+async fn abort_old_uploads(records: &Records) -> Result<(), Error> {
+    let mut next = Some(0_u128);
+    while let Some(from) = next {
+        let request = Request::Uploads { from: Id(from.to_be_bytes()), limit: PAGE_ITEMS as u32 };
+        let Answer::Uploads(uploads) = records.ask(request).await? else { return Err(wrong_answer()) };
+        next = uploads.last().and_then(|last| u128::from_be_bytes(last.id.0).checked_add(1));
+        let now_ms = records.site.node.wall_ms();
+        for old in
+            uploads.into_iter().filter(|upload| now_ms.saturating_sub(upload.touched_ms) > UPLOAD_IDLE_MS_MAX)
+        {
+            records.ask(Request::Abort { upload: old.id, name: old.name }).await?;
+            Incident::Abandoned.note("it has had no new part for seven days");
+        }
+    }
+    Ok(())
+}

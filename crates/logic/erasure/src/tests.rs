@@ -1,0 +1,84 @@
+//! Encoding and restoring, against the bytes themselves.
+
+use bytes::Bytes;
+
+use crate::{Code, Content, Encoder, Hash, PIECE_BYTES, Table};
+
+fn encode(code: Code, extent: &[u8], random: &mut fastrand::Rng) -> (Vec<Vec<u8>>, Table) {
+    let (mut encoder, mut files) = (Encoder::new(code, random.usize(1..4)), vec![Vec::new(); code.shards()]);
+    let mut append =
+        |batch: Vec<Bytes>| files.iter_mut().zip(batch).for_each(|(file, bytes)| file.extend(bytes));
+    for mut part in extent.chunks(random.usize(1000..300_000)) {
+        while let Some(batch) = encoder.push(&mut part) {
+            append(batch);
+        }
+    }
+    let (rest, table) = encoder.finish();
+    append(rest);
+    (files, table)
+}
+
+#[test]
+fn any_data_shards_restore_the_extent() {
+    for seed in 0..120 {
+        let mut random = fastrand::Rng::with_seed(seed);
+        let code = Code::for_nodes(seed as usize % 6 + 1);
+        let near_edge = (random.usize(1..10) * PIECE_BYTES + random.usize(..3)) - 1;
+        let mut extent = vec![0; if random.bool() { near_edge } else { random.usize(1..600_000) }];
+        random.fill(&mut extent);
+        let (files, table) = encode(code, &extent, &mut random);
+        let (shape, mut read) = (table.shape, Vec::new());
+        assert_eq!(Some(table.content()), Content::of(&extent), "seed {seed}");
+        for (shard, file) in files.iter().enumerate() {
+            assert_eq!(file[shape.table_place(shard).start as usize..], table.bytes, "seed {seed}");
+            assert_eq!(file.len() as u64, shape.table_place(shard).end, "seed {seed}");
+        }
+        for stripe in 0..shape.stripes() {
+            let piece = |(shard, file): (usize, &Vec<u8>)| {
+                let place = shape.place(shard, stripe..stripe + 1);
+                let piece = Bytes::copy_from_slice(&file[place.start as usize..place.end as usize]);
+                assert!(table.has(shard, stripe, &piece), "seed {seed}");
+                Some(piece)
+            };
+            let mut pieces: Vec<_> = files.iter().enumerate().map(piece).collect();
+            (0..code.parity()).for_each(|_| pieces[random.usize(..code.shards())] = None);
+            shape.restore(stripe, &mut pieces);
+            read.extend(pieces.into_iter().take(code.data()).flat_map(|piece| piece.expect("restored")));
+        }
+        assert!(read == extent, "seed {seed}");
+    }
+}
+
+#[test]
+fn flipped_bit_fails_its_check() {
+    let mut random = fastrand::Rng::with_seed(1);
+    let extent: Vec<u8> = (0..300_000).map(|_| random.u8(..)).collect();
+    let (files, table) = encode(Code::for_nodes(6), &extent, &mut random);
+    for (shard, file) in files.iter().enumerate() {
+        let mut piece = file[..PIECE_BYTES].to_vec();
+        piece[random.usize(..PIECE_BYTES)] ^= 1 << random.u8(..8);
+        assert!(!table.has(shard, 0, &piece));
+    }
+    let hashes = (table.content().hash, table.parity());
+    assert_eq!(Table::check(table.shape, table.bytes.clone(), hashes).as_ref(), Some(&table));
+    for index in 0..table.bytes.len() {
+        let mut changed = table.bytes.to_vec();
+        changed[index] ^= 4;
+        assert_eq!(Table::check(table.shape, changed.into(), hashes), None);
+    }
+    let (content, second) = (table.content(), &extent[PIECE_BYTES..2 * PIECE_BYTES]);
+    assert!(content.proves(&table.of_chunks(), 1, second) && !content.proves(&table.of_chunks(), 0, second));
+    assert!(!content.proves(&Hash::of(b"forged").0, 0, b"forged"));
+}
+
+/// Stored shards must open with every later version of the library.
+#[test]
+fn format_of_shards_and_roots_stays() {
+    let extent: Vec<u8> = (0..300_001_u32).map(|index| (index % 251) as u8).collect();
+    let hash_of = |nodes| {
+        let (files, _) = encode(Code::for_nodes(nodes), &extent, &mut fastrand::Rng::with_seed(0));
+        Hash::of(&files.concat()).to_string()[..12].to_owned()
+    };
+    assert_eq!([1, 2, 3, 4, 5, 6].map(hash_of).join(" "), "FORMAT");
+    assert_eq!(Hash::root(&Content::of(&extent)).to_string(), "ROOT");
+}

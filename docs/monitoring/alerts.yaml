@@ -65,6 +65,26 @@ groups:
         annotations:
           summary: "tombstones have waited two hours for node {{ $labels.peer }}"
           description: "Deleted keys keep their space. Start the node, repair its disk or its network, or replace it."
+      - alert: SlipringBlobsUnreadable
+        expr: sum by (job) (slipring_blob_extents_unreadable) > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $value }} extents of blobs have too few shards"
+          description: "Start the nodes that are down. `slipring blob status` names them."
+      - alert: SlipringBlobsDegraded
+        expr: sum by (job) (slipring_blob_extents_degraded) > 0
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value }} extents of blobs lack a shard"
+          description: "`slipring blob status` shows the repair, and the nodes that take no shards."
+      - alert: SlipringNodeLosesShards
+        expr: slipring_blob_distrusted == 1
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has lost or withheld shards of blobs, and gets no new ones"
+          description: "Check its disk. `slipring credits` shows its audits."
       - alert: SlipringBackupOld
         # Two intervals of the schedule and an hour for the backup itself. Without a schedule, two days since the last backup.
         expr: >-

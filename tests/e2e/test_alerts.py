@@ -17,6 +17,7 @@ import redis
 import yaml
 
 import backups
+import blobs
 import regions
 import strong
 from conftest import ROOT, Cluster, free_port, slipring, wait_until
@@ -119,6 +120,20 @@ def test_missing_backups_fire_their_alerts(tmp_path):
         for number, minute in enumerate(history.minutes[20:]):
             minute.update({series: 60 * number for series in minute if series.startswith("slipring_backup_age")})
         history.check("BackupFailing", "BackupOld", "RestoreUnfinished")
+
+
+def test_lost_shards_fire_their_alerts():
+    with backups.running(3) as cluster:
+        node, losing = cluster.nodes[0], cluster.nodes[1:]
+        for number in range(12):
+            blobs.put(node, str(number), blobs.content(blobs.MIB, number))
+        history = History(*cluster.nodes)
+        for path in blobs.shards(*losing):
+            path.unlink()
+        blobs.census(node, lambda found: found["unreadable"] == 12)
+        wait_until("both lose their reputation", lambda: all(metric(one, "blob_distrusted") for one in losing))
+        history.read(65)
+        history.check("BlobsUnreadable", "BlobsDegraded", "NodeLosesShards")
 
 
 def test_paused_replica_fires_the_alerts_of_requests():

@@ -46,6 +46,7 @@ VIEWS = {
     "tombstones": "By node",
     "raft": "3 of 3",
     "regions": "in no federation",
+    "blobs": "There is no blob yet",
     "backups": "There is no schedule",
 }
 

@@ -9,6 +9,7 @@ use serde::Serialize;
 use slipring_node::backup::SavedEntry;
 use slipring_service::SavedRecord;
 
+use crate::blobs;
 use crate::cluster::Progress;
 use crate::error::Error;
 use crate::files::{FILE_BYTES, FileName, Files, folder_of};
@@ -225,6 +226,21 @@ impl Archive {
                 known.insert(name.clone(), read.map_or_else(|error| verified.note(error), |()| Ok(true))?);
             }
             is_good &= known.get(&name) == Some(&true);
+        }
+        for list in manifest.parts().flat_map(|part| &part.blobs) {
+            let listed = blobs::each_file(self.files(chain), list, &mut |file| {
+                progress.show(&format!("verifying {id}"), done / *total_bytes as f64);
+                done += file.bytes as f64;
+                let name = (chain.clone(), file.clone());
+                if !known.contains_key(&name) {
+                    verified.bytes = verified.bytes.saturating_add(file.bytes);
+                    let read = self.files(chain).read(file);
+                    known.insert(name.clone(), read.map_or_else(|error| verified.note(error), |_| Ok(true))?);
+                }
+                is_good &= known.get(&name) == Some(&true);
+                Ok(())
+            });
+            is_good &= listed.map_or_else(|error| verified.note(error), |()| Ok(true))?;
         }
         Ok(is_good)
     }

@@ -11,6 +11,7 @@ use slipring_node::backup::{Catalogue, LogMark, SavedEntry, SavedPage, Step};
 use slipring_ring::{BackupChange, BucketEntry, TakenBackup};
 
 use crate::archive::{Archive, FINISHED, UNFINISHED};
+use crate::blobs::{self, Saving};
 use crate::cluster::{Cluster, Progress, Session, share};
 use crate::error::Error;
 use crate::files::{FILE_BYTES, FileName, Files, Writer};
@@ -36,6 +37,7 @@ struct Taking<'t> {
     manifest: Manifest,
     /// The time and the number of files at which the progress is noted next.
     note: (Instant, usize),
+    written_blob_bytes: u64,
 }
 
 /// The place of a part in the manifest.
@@ -78,6 +80,7 @@ pub fn create(
             progress,
             manifest,
             note: (Instant::now(), 0),
+            written_blob_bytes: 0,
         }
         .run(&old)
     };
@@ -167,7 +170,10 @@ impl Taking<'_> {
                 bucket: BucketId(bucket.number),
                 shard,
             });
-            if !bucket.policy.is_strong() {
+            if bucket.policy.service == blobs::SERVICE {
+                places.into_iter().try_for_each(|at| self.save_blobs(at))?;
+                continue;
+            } else if !bucket.policy.is_strong() {
                 places.into_iter().try_for_each(|at| self.read(at, None))?;
                 continue;
             }
@@ -177,10 +183,12 @@ impl Taking<'_> {
                 self.extend_log(at)?;
             }
         }
-        let bytes = |is_counted: &dyn Fn(&FileName) -> bool| {
+        let bytes = |is_counted: &dyn Fn(&FileName) -> bool| -> u64 {
             self.manifest.files().filter(|file| is_counted(file)).map(|file| file.bytes).sum()
         };
         let (total_bytes, written_bytes) = (bytes(&|_| true), bytes(&|file| !old.contains(file)));
+        let blob_bytes: u64 = self.manifest.parts().flat_map(|part| &part.blobs).map(|list| list.data_bytes).sum();
+        let (total_bytes, written_bytes) = (total_bytes + blob_bytes, written_bytes + self.written_blob_bytes);
         let summary = &self.manifest.summary;
         let full_bytes = if summary.increment == 0 { total_bytes } else { summary.full_bytes };
         let summary = Summary { total_bytes, written_bytes, full_bytes, ..summary.clone() };
@@ -205,6 +213,18 @@ impl Taking<'_> {
                 self.archive.target.delete(&format!("{UNFINISHED}/{id}"))?;
             }
         }
+        Ok(())
+    }
+
+    fn save_blobs(&mut self, at: At) -> Result<(), Error> {
+        let (base, name) = (self.part(at).blobs.clone().unwrap_or_default(), self.bucket(at).name.clone());
+        let mut saving = Saving::new(self.files, &base, (at.bucket, format!("saving {name}")))?;
+        while saving.advance(&mut self.session, self.progress)? {
+            self.part(at).blobs = Some(saving.so_far(&base)?);
+            self.archive.write(UNFINISHED, &self.manifest)?;
+        }
+        self.written_blob_bytes += saving.written_bytes;
+        self.part(at).blobs = Some(saving.so_far(&Default::default())?);
         Ok(())
     }
 
@@ -269,7 +289,7 @@ impl Taking<'_> {
         }
         let layers =
             base.iter().cloned().chain(Some(layer).filter(|layer| layer.files().next().is_some())).collect();
-        *self.part(at) = Part { layers, log };
+        *self.part(at) = Part { layers, log, blobs: None };
         Ok(())
     }
 

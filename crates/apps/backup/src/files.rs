@@ -63,15 +63,28 @@ impl<'f> Files<'f> {
 
     /// Checks that the target lists each file with its size. Reads none.
     pub(crate) fn check_listed<'n>(self, mut names: impl Iterator<Item = &'n FileName>) -> Result<(), Error> {
-        let listed: BTreeMap<String, u64> = self.target.list(&folder_of(self.chain))?;
-        names.try_for_each(|name| match listed.get(&name.hash) {
-            None => Err(self.target.damaged(&self.path(name), "is missing")),
-            Some(bytes) => self.check_size(name, *bytes),
-        })
+        let listed = self.listed()?;
+        names.try_for_each(|name| self.check_in(&listed, name))
     }
 
-    fn write(self, content: &[u8]) -> Result<FileName, Error> {
-        let mut encoder = GzEncoder::new(Vec::new(), Compression::fast());
+    /// The size of each file, by its hash.
+    pub(crate) fn listed(self) -> Result<BTreeMap<String, u64>, Error> {
+        self.target.list(&folder_of(self.chain))
+    }
+
+    pub(crate) fn check_in(self, listed: &BTreeMap<String, u64>, name: &FileName) -> Result<(), Error> {
+        match listed.get(&name.hash) {
+            None => Err(self.target.damaged(&self.path(name), "is missing")),
+            Some(bytes) => self.check_size(name, *bytes),
+        }
+    }
+
+    pub(crate) fn write(self, content: &[u8]) -> Result<FileName, Error> {
+        self.write_with(content, Compression::fast())
+    }
+
+    pub(crate) fn write_with(self, content: &[u8], level: Compression) -> Result<FileName, Error> {
+        let mut encoder = GzEncoder::new(Vec::new(), level);
         let packed =
             encoder.write_all(content).and_then(|()| encoder.finish()).expect("memory takes any bytes");
         let stored = match self.key {
@@ -82,7 +95,7 @@ impl<'f> Files<'f> {
         self.target.put(&self.path(&name), &stored).map(|()| name)
     }
 
-    fn read(self, name: &FileName) -> Result<Vec<u8>, Error> {
+    pub(crate) fn read(self, name: &FileName) -> Result<Vec<u8>, Error> {
         let path = self.path(name);
         let damaged = |problem| self.target.damaged(&path, problem);
         let stored = self.target.get(&path, name.bytes.min(FILE_BYTES_MAX))?;

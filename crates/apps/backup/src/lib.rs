@@ -2,10 +2,12 @@
 //!
 //! Reading order: a `target` keeps `files`, which have the records of `layers`. A `manifest` names the layers of one backup, and the
 //! `archive` is all backups in a target. `create` and `restore` talk to a `cluster`, and `schedule` runs on each node.
+//! `blobs` saves and restores the buckets that have those.
 //!
 //! All calls block their thread.
 
 mod archive;
+mod blobs;
 mod cluster;
 mod create;
 mod error;

@@ -71,6 +71,17 @@ pub(crate) struct Part {
     pub(crate) layers: Vec<Layer>,
     /// Present for a shard that was read to its end.
     pub(crate) log: Option<Log>,
+    /// Only a bucket of blobs has this, and nothing else.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) blobs: Option<BlobList>,
+}
+
+/// The files with the list of a bucket's blobs. Its items name the files with their bytes.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct BlobList {
+    pub(crate) files: Vec<FileName>,
+    /// The stored bytes of those other files.
+    pub(crate) data_bytes: u64,
 }
 
 /// The entries of a shard since before its last layer was read.
@@ -188,7 +199,8 @@ impl Summary {
 
 impl Part {
     pub(crate) fn files(&self) -> impl Iterator<Item = &FileName> {
-        self.layers.iter().flat_map(Layer::files).chain(self.log.iter().flat_map(|log| &log.files))
+        let log = self.log.iter().flat_map(|log| &log.files);
+        self.layers.iter().flat_map(Layer::files).chain(log).chain(self.blobs.iter().flat_map(|list| &list.files))
     }
 }
 

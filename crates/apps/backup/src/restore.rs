@@ -12,6 +12,7 @@ use slipring_node::backup::{Catalogue, Step};
 use slipring_ring::{BackupChange, BucketEntry, Restoring};
 
 use crate::archive::Archive;
+use crate::blobs;
 use crate::cluster::{Cluster, Progress, Session};
 use crate::error::{Error, time};
 use crate::manifest::{Cover, Manifest, Part, SavedBucket};
@@ -100,7 +101,10 @@ pub fn restore(
         } else {
             Restoring { starts: now.starts, ..fresh }
         };
-        let keys = fill((files, saved), &mut session, (bucket, restoring), progress)?;
+        let keys = match saved.parts.iter().find_map(|part| part.blobs.as_ref()) {
+            Some(list) => blobs::fill((files, list), &mut session, (bucket, &format!("restoring {name}")), progress)?,
+            None => fill((files, saved), &mut session, (bucket, restoring), progress)?,
+        };
         let is_continued = before.backups.restores.contains_key(&bucket);
         buckets.push(RestoredBucket {
             name: name.to_string(),
@@ -186,6 +190,7 @@ fn plan<'m>(
             at_ms: selection.at_ms,
             next: Some(0),
             starts: catalogue.starts,
+            is_served: saved.policy.service == blobs::SERVICE,
         };
         (is_selected && has_work).then_some((saved, name, restoring))
     };
@@ -227,6 +232,10 @@ fn check(
                 kind(&saved.policy)
             )
         }
+        None if policy.service == blobs::SERVICE => match blobs::is_empty(session, bucket)? {
+            true => return Ok(()),
+            false => format!("has blobs; empty or delete it, or {beside}"),
+        },
         None => match session.ask::<u64>(&Step::Count(bucket))? {
             0 => return Ok(()),
             keys => format!("has {keys} keys; empty or delete it, or {beside}"),

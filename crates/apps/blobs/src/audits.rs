@@ -16,7 +16,8 @@ use crate::catalog::{Damage, Records};
 use crate::limits::{PATIENCE, TICK};
 use crate::message::Question;
 use crate::metrics::Incident;
-use crate::site::{Site, Tally};
+use crate::ledger::Tally;
+use crate::site::Site;
 
 /// A node that is up gets so many chances for one piece.
 const ATTEMPTS_MAX: usize = 3;

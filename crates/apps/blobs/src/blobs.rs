@@ -13,11 +13,13 @@ use slipring_ring::{Changes, Command, NodeChange, NodeState};
 use slipring_service::{RedisReply, Service};
 use tokio::sync::oneshot;
 
+use crate::backup::Restores;
 use crate::bucket::BlobBucket;
 use crate::catalog::Records;
 use crate::error::BlobError;
 use crate::files::ShardFiles;
 use crate::holder::Holder;
+use crate::ledger::Ledger;
 use crate::limits::{DEFAULT_BUCKET, TICK};
 use crate::message::{Question, decode, encode};
 use crate::metrics::Metrics;
@@ -25,7 +27,7 @@ use crate::peers::Peers;
 use crate::site::Site;
 use crate::status::{self, BlobStatus, Report};
 use crate::survey::Surveyor;
-use crate::{audits, sweep, tidy};
+use crate::{audits, credits, sweep, tidy};
 
 /// The records must survive as many losses as the shards, which is two.
 const RECORD_COPIES: u8 = 5;
@@ -50,6 +52,7 @@ impl Default for Settings {
 pub struct Blobs {
     site: Arc<Site>,
     surveyor: Arc<Surveyor>,
+    restores: Restores,
 }
 
 /// Adds blobs to a node that keeps its shards in `files`. The workers stay idle until the cluster has a bucket of blobs.
@@ -65,12 +68,13 @@ pub fn install(builder: Builder, files: Arc<dyn ShardFiles>, settings: Settings)
             findings: parking_lot::Mutex::default(),
         });
         let blobs =
-            Arc::new(Blobs { surveyor: Arc::new(Surveyor::new(Arc::clone(&site))), site: Arc::clone(&site) });
+            Arc::new(Blobs { surveyor: Arc::new(Surveyor::new(Arc::clone(&site))), site: Arc::clone(&site), restores: Restores::default() });
         node.add_application(&blobs);
         node.run_worker("trash of blobs", tidy::run(Arc::clone(&site)));
         node.run_worker("sweep of shards", sweep::run_sweep(Arc::clone(&site)));
         node.run_worker("scrub of shards", sweep::run_scrub(Arc::clone(&site)));
-        node.run_worker("audits of shards", audits::run(site));
+        node.run_worker("audits of shards", audits::run(Arc::clone(&site)));
+        node.run_worker("credits", credits::run(site));
         // This worker keeps the application alive.
         node.run_worker("survey of blobs", async move { Arc::clone(&blobs.surveyor).run().await });
     })
@@ -163,6 +167,15 @@ impl Blobs {
         Ok(status::gather(&self.site).await)
     }
 
+    /// The reputation and the credits of the nodes, as the audit log has them.
+    ///
+    /// # Errors
+    /// `Forbidden`: the caller may not see the state of the cluster. `Unavailable`: the log has no majority.
+    pub async fn credits(&self) -> Result<Ledger, Error> {
+        check(Right::Observe, None, &[], &[])?;
+        Ok(credits::load(&self.site).await?.1)
+    }
+
     async fn serve(&self, question: Question, data: Bytes) -> Result<Bytes, Error> {
         let Site { node, holder, metrics, peers, findings, .. } = &*self.site;
         Ok(match question {
@@ -178,9 +191,10 @@ impl Blobs {
             Question::Remove(files) => encode(&metrics.removed.inc_by(holder.remove(&files).await?)),
             Question::Report => {
                 let refusal = holder.accepts(0).await.flatten().err().map(|error| error.to_string());
-                let report = Report { usage: holder.usage(), refusal, censuses: self.surveyor.censuses() };
+                let report = Report { usage: holder.usage(), refusal, censuses: self.surveyor.latest().await };
                 serde_json::to_vec(&report).expect("a report is plain data").into()
             }
+            Question::Backup(step) => self.restores.take(&self.site, step, data).await?,
             Question::Findings(distrusted) => {
                 metrics.is_distrusted.set(distrusted.contains(&node.id()).into());
                 *peers.distrusted.lock() = distrusted;

@@ -5,17 +5,21 @@
 //! - `sender` writes the shards of one extent, and `fetcher` reads them. `mover` does both, to give an extent other shards.
 //! - `bucket`, `writer` and `reader` serve clients.
 //! - The leader of a bucket runs `survey`, which finds the work of the mover, and `tidy`, which empties the trash.
-//! - Each node runs `sweep` over its own files, and `audits` on those of the others.
+//! - Each node runs `sweep` over its own files, and `audits` on those of the others. `credits` writes the results to the `ledger`.
+//! - `backup` takes each `step` of a backup or of a restore.
 
 mod audits;
+mod backup;
 mod blobs;
 mod bucket;
 mod catalog;
+mod credits;
 mod error;
 mod fetcher;
 mod files;
 mod folder;
 mod holder;
+mod ledger;
 mod limits;
 mod message;
 mod metrics;
@@ -25,6 +29,7 @@ mod reader;
 mod sender;
 mod site;
 mod status;
+mod step;
 mod survey;
 mod sweep;
 mod tidy;
@@ -35,9 +40,18 @@ pub use bucket::{BlobBucket, Listing};
 pub use error::BlobError;
 pub use files::{FileId, ShardFiles};
 pub use folder::Folder;
+pub use ledger::{CREDITS_LOG, Ledger, Standing, Tally};
 pub use limits::{ATTRIBUTES_BYTES_MAX, BLOB_BYTES_MAX, DEFAULT_BUCKET, LIST_MAX, NAME_BYTES_MAX, PARTS_MAX};
 pub use reader::{Blob, Reader, Sample};
 pub use slipring_catalog::{Attributes, Condition, Id as UploadId, Info, Part, Upload};
 pub use slipring_erasure::{Content, Hash};
 pub use status::{BlobStatus, Census, NodeBlobs};
 pub use writer::Writer;
+
+/// The steps of backups and restores, and their answers.
+#[doc(hidden)]
+pub mod steps {
+    pub use crate::backup::{SERVICE, question};
+    pub use crate::limits::INLINE_BYTES_MAX;
+    pub use crate::step::{STEP_BYTES, Step};
+}

@@ -16,7 +16,7 @@ pub const PARTS_MAX: u32 = 10_000;
 pub const LIST_MAX: usize = 1000;
 
 /// A blob up to this size is in its record.
-pub(crate) const INLINE_BYTES_MAX: usize = 64 * 1024;
+pub const INLINE_BYTES_MAX: usize = 64 * 1024;
 /// The stripes of one message. Other messages to the node wait behind it, so it has only 512 KiB.
 pub(crate) const BATCH_STRIPES: usize = 8;
 /// The records or files of one step of background work.

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use slipring_model::{Error, ErrorKind, NodeId};
 
 use crate::files::FileId;
+use crate::step::Step;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum Question {
@@ -26,6 +27,8 @@ pub(crate) enum Question {
     Report,
     /// Tells the nodes without reputation. Answered by the results of the audits since the last such question.
     Findings(BTreeSet<NodeId>),
+    /// A step of a backup or of a restore, which an administrator has asked this node for.
+    Backup(Step),
 }
 
 pub(crate) fn encode(message: &impl Serialize) -> Bytes {

@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use serde::{Deserialize, Serialize};
 use slipring_catalog::Catalog;
 use slipring_model::{BucketId, BucketPolicy, NodeId};
 use slipring_node::Node;
 use slipring_service::Service;
 
 use crate::holder::Holder;
+use crate::ledger::Tally;
 use crate::metrics::Metrics;
 use crate::peers::Peers;
 
@@ -23,14 +23,6 @@ pub(crate) struct Site {
     pub(crate) repair_after: Duration,
     /// The results that are not in the audit log yet.
     pub(crate) findings: Mutex<BTreeMap<NodeId, Tally>>,
-}
-
-/// The results of the audits of one node.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Tally {
-    pub(crate) passed: u64,
-    pub(crate) failed: u64,
-    pub(crate) absent: u64,
 }
 
 impl Site {
@@ -61,14 +53,6 @@ impl Site {
             self.metrics.audits.get_or_create(&[("result", result)]).inc_by(count);
         }
         self.findings.lock().entry(of).or_default().add(found);
-    }
-}
-
-impl Tally {
-    pub(crate) fn add(&mut self, more: Self) {
-        self.passed = self.passed.saturating_add(more.passed);
-        self.failed = self.failed.saturating_add(more.failed);
-        self.absent = self.absent.saturating_add(more.absent);
     }
 }
 

@@ -32,6 +32,8 @@ pub struct Census {
     pub bucket: String,
     /// Whether the survey has seen the nodes as they are now. If the bucket has no leader, all numbers are 0.
     pub is_current: bool,
+    /// Whether no extent has changed since the survey began.
+    pub has_all_writes: bool,
     /// The blobs.
     pub blobs: u64,
     /// The bytes of the blobs.

@@ -34,6 +34,8 @@ const CALM_INTERVAL: Duration = Duration::from_secs(20);
 const TROUBLED_INTERVAL: Duration = Duration::from_secs(3);
 /// The pause after a survey, as a multiple of its duration.
 const PAUSE_FACTOR: u32 = 30;
+/// So much of that duration does not count, so that the numbers of a small bucket follow each write.
+const FREE_DURATION: Duration = Duration::from_millis(50);
 
 pub(crate) struct Surveyor {
     site: Arc<Site>,
@@ -83,6 +85,19 @@ impl Surveyor {
         led.into_iter().map(census).collect()
     }
 
+    /// As [`Surveyor::censuses`], with the present numbers of blobs.
+    pub(crate) async fn latest(&self) -> Vec<Census> {
+        let mut censuses = self.censuses();
+        for (bucket, name) in self.site.led() {
+            let totals = BlobBucket(Records { site: Arc::clone(&self.site), bucket }).totals().await;
+            let changes = self.surveys.lock().get(&bucket).map(|survey| survey.changes);
+            if let (Some(census), Ok(totals)) = (censuses.iter_mut().find(|census| census.bucket == name), totals) {
+                (census.blobs, census.bytes, census.has_all_writes) = (totals.blobs, totals.bytes, changes == Some(totals.changes));
+            }
+        }
+        censuses
+    }
+
     pub(crate) async fn run(self: Arc<Self>) {
         loop {
             if !self.round().await {
@@ -123,8 +138,7 @@ impl Surveyor {
         queue: &mut BTreeSet<Job>,
     ) -> Result<(), Error> {
         let (totals, basis) = (BlobBucket(records.clone()).totals().await?, self.basis());
-        if let Some(last) = self.surveys.lock().get_mut(&records.bucket) {
-            (last.census.blobs, last.census.bytes) = (totals.blobs, totals.bytes);
+        if let Some(last) = self.surveys.lock().get(&records.bucket) {
             if last.basis == basis
                 && Instant::now() < if last.changes == totals.changes { last.next.1 } else { last.next.0 }
             {
@@ -147,7 +161,7 @@ impl Surveyor {
         }
         let is_calm =
             census.degraded + census.moving == 0 && view.members.iter().all(|member| member.accepts);
-        let (now, pause) = (Instant::now(), began.elapsed() * PAUSE_FACTOR);
+        let (now, pause) = (Instant::now(), began.elapsed().saturating_sub(FREE_DURATION) * PAUSE_FACTOR);
         let next = match is_calm {
             true => (now + pause, now + pause.max(CALM_INTERVAL)),
             false => (now + began.elapsed(), now + (pause / 5).max(TROUBLED_INTERVAL)),

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use slipring_catalog::{
     Answer, Attributes, Body, Coding, Condition, ExtentId, Id, Info, Request, Shard, Written,
 };
-use slipring_erasure::{Candidates, Content, EXTENT_BYTES, Health, Member, PIECE_BYTES};
+use slipring_erasure::{Candidates, Content, EXTENT_BYTES, Hash, Health, Member, PIECE_BYTES};
 use slipring_model::{Error, ErrorKind, NodeId};
 use slipring_node::Held;
 use tokio::time::Instant;
@@ -87,7 +87,7 @@ impl Writer {
             return Err(node.client_memory().refusal().into());
         }
         self.records.site.metrics.written_bytes.inc_by(bytes.len() as u64);
-        if self.part.is_none() && self.bytes <= INLINE_BYTES_MAX as u64 {
+        if self.part.is_none() && self.extents.is_empty() && self.bytes <= INLINE_BYTES_MAX as u64 {
             self.inline.extend_from_slice(&bytes);
         } else {
             for bytes in [std::mem::take(&mut self.inline).into(), bytes] {
@@ -121,6 +121,22 @@ impl Writer {
         };
         self.touched = None;
         Ok(info)
+    }
+
+    pub(crate) fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
+    /// Ends an extent before it is full, as the end of a part did.
+    pub(crate) async fn end_extent(&mut self) -> Result<(), BlobError> {
+        let inline = std::mem::take(&mut self.inline);
+        self.encode(&inline).await?;
+        self.seal().await
+    }
+
+    /// The root of the blob, if no extent is open.
+    pub(crate) fn root(&self) -> Hash {
+        Hash::root(self.extents.iter().chain(&Content::of(&self.inline)))
     }
 
     fn check_unbroken(&self) -> Result<(), Error> {

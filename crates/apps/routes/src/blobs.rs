@@ -20,7 +20,8 @@ pub(crate) fn routes() -> Routes {
     let http = Router::new()
         .route("/v1/blobs", get(status))
         .route("/v1/blobs/{bucket}", get(list).put(create).delete(delete))
-        .route("/v1/blobs/{bucket}/{*key}", get(content::get).put(content::put).delete(content::delete));
+        .route("/v1/blobs/{bucket}/{*key}", get(content::get).put(content::put).delete(content::delete))
+        .route("/v1/credits", get(credits));
     Routes { http, openapi: OPENAPI, grpc: grpc::Services::default() }
 }
 
@@ -37,6 +38,22 @@ struct ListQuery {
 
 async fn status(State(node): State<Node>) -> Result<Json<BlobStatus>, Failure> {
     Ok(Json(Blobs::of(&node)?.status().await?))
+}
+
+async fn credits(State(node): State<Node>) -> Result<Json<Value>, Failure> {
+    Ok(Json(standings(&Blobs::of(&node)?.credits().await?)))
+}
+
+/// A ledger as JSON, with its scores from 0 to 1.
+#[must_use]
+#[doc(hidden)]
+pub fn standings(ledger: &Ledger) -> Value {
+    let nodes = ledger.nodes.iter().map(|(id, standing)| {
+        let [reputation, presence] = [standing.reputation, standing.presence].map(|score| score as f64 / 1e9);
+        let (is_trusted, Standing { credits, audits, .. }) = (standing.is_trusted(), standing);
+        json!({ "id": id, "reputation": reputation, "presence": presence, "is_trusted": is_trusted, "credits": credits, "audits": audits })
+    });
+    json!({ "at_ms": ledger.at_ms, "nodes": nodes.collect::<Vec<_>>() })
 }
 
 async fn create(State(node): State<Node>, Path(name): Path<String>) -> Result<Json<Value>, Failure> {

@@ -13,6 +13,7 @@ use slipring_ring::{BackupChange, Backups, BucketEntry, Command, PURGE_LEVEL};
 use slipring_service::SavedRecord;
 use slipring_shards::LogMark;
 use slipring_tasks::run_for;
+use slipring_wire::ToApplication;
 
 use crate::node::Node;
 
@@ -37,6 +38,8 @@ pub enum Step {
     Load(BucketId, Vec<SavedRecord>, u64),
     /// Adds the users that are missing, and ends the restores of some buckets. The users may lock the caller out, so this is one step.
     Finish(Vec<BucketId>, BTreeMap<String, String>),
+    /// A question and its data, for the application with a service. Answered by the answer of that one.
+    Application(String, Bytes, Bytes),
 }
 
 /// All that a backup has besides the keys.
@@ -97,6 +100,9 @@ impl Node {
             }
             Step::Load(bucket, records, revision) => {
                 encode(&self.load(self.existing(bucket)?, &records, revision).await?)
+            }
+            Step::Application(service, question, data) => {
+                self.running.answer_application(ToApplication { service, question, data }).await?
             }
             Step::Finish(buckets, users) => {
                 self.users().add_missing(users).await?;

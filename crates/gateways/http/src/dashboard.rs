@@ -31,6 +31,7 @@ const VIEWS: &[(&str, &str)] = files![
     "views/tombstones.js",
     "views/raft.js",
     "views/regions.js",
+    "views/blobs.js",
     "views/backups.js",
 ];
 

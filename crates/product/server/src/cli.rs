@@ -160,6 +160,12 @@ enum Command {
     /// Store and read files of any size, with an erasure code.
     #[command(subcommand)]
     Blob(client::BlobCommand),
+    /// Show the reputation and the credits that the nodes have earned by keeping blobs.
+    Credits {
+        /// Compute them again from all entries of the audit log, and check those against its signed checkpoint.
+        #[arg(long)]
+        verify: bool,
+    },
     /// Create, list, change and delete buckets.
     #[command(subcommand)]
     Bucket(BucketCommand),
@@ -410,6 +416,7 @@ fn run(cli: Cli, matches: &ArgMatches) -> anyhow::Result<bool> {
         Command::Names(command) => return command.run(&client),
         Command::Federation(command) => command.run(&client)?,
         Command::Blob(command) => return command.run(&client),
+        Command::Credits { verify } => client.credits(verify)?,
         Command::Bucket(command) => command.run(&client)?,
         Command::Backup(command) => return command.run(&client, limit),
         Command::Import(import) => return import.run(&client, limit, cli.json),

@@ -5,6 +5,7 @@ mod blobs;
 mod clocks;
 mod cluster;
 mod conflicts;
+mod credits;
 mod explain;
 mod federation;
 mod health;

@@ -182,7 +182,8 @@ impl Replica {
         is_of_reads: bool,
         draft: &mut Draft<'_>,
     ) -> Result<Progress, Error> {
-        let is_restoring = scene.view.layout.backups().restores.contains_key(&scene.bucket.id);
+        let restore = scene.view.layout.backups().restores.get(&scene.bucket.id);
+        let is_restoring = restore.is_some_and(|restore| !restore.is_served);
         match task {
             // A collection is broken until all its pages are there.
             Task::Request(_) if is_restoring => Err(Error::unavailable(

@@ -76,6 +76,9 @@ pub struct Restoring {
     pub next: Option<u64>,
     /// [`Layout::starts`] before the first of these keys. After another start, a node may have lost some.
     pub starts: u64,
+    /// Whether a strong bucket answers requests during the restore, because its application fills it with them.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_served: bool,
 }
 
 /// A change of [`Backups`].

@@ -27,7 +27,7 @@ pub(super) fn run(options: &Options, mut cluster: Cluster) -> anyhow::Result<()>
     make(&file, options.mebibytes)?;
     note!("storing a file of {} MiB", options.mebibytes);
     client.put_blob(&file, &blob, Vec::new())?;
-    let is_safe = |census: &Census| census.extents > 0 && census.moving == 0 && census.tolerates == 2;
+    let is_safe = |census: &Census| census.has_all_writes && census.moving == 0 && census.tolerates == 2;
     let mut steps = vec![("stored on six nodes", wait(&client, is_safe, |_| ())?)];
     while !cluster.status(0)?.wholeness.is_whole {
         std::thread::sleep(PAUSE);

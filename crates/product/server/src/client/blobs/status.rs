@@ -22,7 +22,7 @@ impl Client {
 pub(super) fn show(client: &Client, waiting: &Waiting) -> anyhow::Result<bool> {
     let (mut status, deadline) = (client.blob_status()?, waiting.deadline());
     let is_whole = |status: &BlobStatus| {
-        status.buckets.iter().all(|census| census.is_current && census.degraded + census.moving == 0)
+        status.buckets.iter().all(|census| census.is_current && census.has_all_writes && census.degraded + census.moving == 0)
     };
     let bar = client.bar("{bar:30} {pos}/{len} extents have all their shards", 0);
     while !is_whole(&status) && deadline.is_some_and(|deadline| Instant::now() < deadline) {

@@ -1,0 +1,204 @@
+//! Buckets of blobs. Each blob has files of its own, and a list in the order of the names leads to them.
+//!
+//! An increment reads only the blobs with a new root. A restore skips those that the bucket has, so it needs no note of its progress.
+
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use flate2::Compression;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+pub(crate) use slipring_blobs::steps::SERVICE;
+use slipring_blobs::steps::{self, Step};
+use slipring_blobs::{Info, UploadId};
+use slipring_model::{BucketId, ErrorKind};
+
+use crate::cluster::{Progress, Session};
+use crate::error::Error;
+use crate::files::{FileName, Files, Reader, Writer};
+use crate::key::random;
+use crate::manifest::{BlobList, is_id};
+
+/// The interval between two notes of the progress.
+const NOTE_INTERVAL: Duration = Duration::from_secs(5);
+/// A blob that is replaced during its read, or an upload that loses its node, begins again so often.
+const ATTEMPTS_MAX: usize = 8;
+/// Most blobs are compressed already. So many bytes of a file show whether it is.
+const TRIAL_BYTES: usize = 16 * 1024;
+
+/// One item of the list.
+#[derive(Serialize, Deserialize)]
+struct SavedBlob {
+    name: Bytes,
+    info: Info,
+    /// The size of each extent.
+    extents: Vec<u64>,
+    files: Vec<FileName>,
+}
+
+/// The backup of one bucket, under way.
+pub(crate) struct Saving<'s> {
+    files: Files<'s>,
+    bucket: BucketId,
+    work: String,
+    /// The list of the last backup, and its next item.
+    base: (Reader<'s>, Option<SavedBlob>),
+    list: Writer,
+    /// The listed blobs that are not saved yet, and the name after them.
+    page: (std::vec::IntoIter<(Bytes, Info)>, Option<Bytes>),
+    data_bytes: u64,
+    pub(crate) written_bytes: u64,
+}
+
+impl<'s> Saving<'s> {
+    pub(crate) fn new(files: Files<'s>, base: &'s BlobList, (bucket, work): (BucketId, String)) -> Result<Self, Error> {
+        let listed = files.listed()?;
+        each_file(files, base, &mut |file| files.check_in(&listed, file))?;
+        let (mut reader, page) = (files.reader(&base.files), (Vec::new().into_iter(), Some(Bytes::new())));
+        let first = next_of(&mut reader)?;
+        Ok(Self { files, bucket, work, base: (reader, first), list: Writer::default(), page, data_bytes: 0, written_bytes: 0 })
+    }
+
+    /// Saves blobs until their progress is worth a note. Returns `false` at the end.
+    pub(crate) fn advance(&mut self, session: &mut Session<'_>, progress: &mut dyn Progress) -> Result<bool, Error> {
+        let (began, before) = (Instant::now(), self.written_bytes);
+        while self.written_bytes == before || began.elapsed() < NOTE_INTERVAL {
+            let Some((name, info)) = self.page.0.next() else {
+                let Some(from) = self.page.1.take() else { return Ok(false) };
+                let (blobs, next): (Vec<_>, _) = ask(session, Step::List(self.bucket, from), Bytes::new())?;
+                self.page = (blobs.into_iter(), next);
+                continue;
+            };
+            while self.base.1.as_ref().is_some_and(|old| old.name < name) {
+                self.base.1 = next_of(&mut self.base.0)?;
+            }
+            let saved = match self.base.1.take_if(|old| old.name == name && old.info.root == info.root) {
+                Some(old) => {
+                    self.base.1 = next_of(&mut self.base.0)?;
+                    Some(SavedBlob { info, ..old })
+                }
+                None => self.save(session, &name, progress)?,
+            };
+            if let Some(saved) = saved {
+                self.data_bytes += saved.files.iter().map(|file| file.bytes).sum::<u64>();
+                self.list.add(self.files, &saved)?;
+            }
+        }
+        Ok(true)
+    }
+
+    /// The list so far, followed by `rest`. The next backup passes over the names that it has twice.
+    pub(crate) fn so_far(&mut self, rest: &BlobList) -> Result<BlobList, Error> {
+        self.list.flush(self.files)?;
+        Ok(BlobList { files: [self.list.written.as_slice(), &rest.files].concat(), data_bytes: self.data_bytes })
+    }
+
+    /// `None` if the blob was deleted since the list.
+    fn save(&mut self, session: &mut Session<'_>, name: &Bytes, progress: &mut dyn Progress) -> Result<Option<SavedBlob>, Error> {
+        let shown = String::from_utf8_lossy(name).escape_debug().to_string();
+        'attempt: for _ in 0..ATTEMPTS_MAX {
+            let found: Option<(Vec<u64>, Info)> = ask(session, Step::Describe(self.bucket, name.clone()), Bytes::new())?;
+            let Some((extents, info)) = found else { return Ok(None) };
+            let (mut files, mut offset) = (Vec::new(), 0);
+            while offset < info.bytes {
+                progress.show(&format!("{}: {shown}", self.work), offset as f64 / info.bytes as f64);
+                let bytes: Option<Bytes> = match ask(session, Step::Read(self.bucket, name.clone(), info.root, offset), Bytes::new()) {
+                    Err(Error::Cluster(error)) if error.kind == ErrorKind::Conflict => None,
+                    Err(Error::Cluster(error)) => return Err(Error::Refused(format!("cannot read the blob \"{shown}\": {error}"))),
+                    read => read?,
+                };
+                let Some(bytes) = bytes.filter(|bytes| !bytes.is_empty()) else { continue 'attempt };
+                let file = self.files.write_with(&bytes, level_for(&bytes))?;
+                (offset, self.written_bytes) = (offset + bytes.len() as u64, self.written_bytes + file.bytes);
+                files.push(file);
+            }
+            return Ok(Some(SavedBlob { name: name.clone(), info, extents, files }));
+        }
+        Err(Error::Refused(format!("clients replace the blob \"{shown}\" faster than the backup reads it; try again at a calmer time")))
+    }
+}
+
+/// Visits the files with the bytes of all blobs in a list.
+pub(crate) fn each_file(files: Files<'_>, list: &BlobList, visit: &mut dyn FnMut(&FileName) -> Result<(), Error>) -> Result<(), Error> {
+    let mut reader = files.reader(&list.files);
+    while let Some(blob) = next_of(&mut reader)? {
+        blob.files.iter().try_for_each(&mut *visit)?;
+    }
+    Ok(())
+}
+
+pub(crate) fn is_empty(session: &mut Session<'_>, bucket: BucketId) -> Result<bool, Error> {
+    let (blobs, _): (Vec<(Bytes, Info)>, Option<Bytes>) = ask(session, Step::List(bucket, Bytes::new()), Bytes::new())?;
+    Ok(blobs.is_empty())
+}
+
+/// Returns the number of blobs that it has sent.
+pub(crate) fn fill(
+    (files, list): (Files<'_>, &BlobList),
+    session: &mut Session<'_>,
+    (bucket, work): (BucketId, &str),
+    progress: &mut dyn Progress,
+) -> Result<u64, Error> {
+    let (mut reader, mut sent, mut done) = (files.reader(&list.files), 0, 0);
+    while let Some(blob) = next_of(&mut reader)? {
+        let mut show = |bytes: u64| progress.show(work, (done + bytes) as f64 / list.data_bytes.max(1) as f64);
+        for attempt in 0.. {
+            // A blob that a client has written since the restore began is the newer one.
+            if ask::<Option<(Vec<u64>, Info)>>(session, Step::Describe(bucket, blob.name.clone()), Bytes::new())?.is_some() {
+                break;
+            } else if attempt == ATTEMPTS_MAX {
+                return Err(Error::Refused("the nodes keep failing during the upload of a blob; repeat the command".to_owned()));
+            } else if send(files, session, (bucket, &blob), &mut show)? {
+                sent += 1;
+                break;
+            }
+        }
+        done += blob.files.iter().map(|file| file.bytes).sum::<u64>();
+    }
+    Ok(sent)
+}
+
+/// Returns `false` if the upload must begin again.
+fn send(files: Files<'_>, session: &mut Session<'_>, (bucket, blob): (BucketId, &SavedBlob), show: &mut dyn FnMut(u64)) -> Result<bool, Error> {
+    let mut ends = blob.extents.iter().scan(0_u64, |end, bytes| {
+        *end = end.saturating_add(*bytes);
+        Some(*end)
+    });
+    let (upload, mut rest, mut end) = (UploadId(random()), blob.files.iter(), ends.next());
+    let (mut bytes, mut offset, mut read) = (Bytes::new(), 0, 0);
+    loop {
+        if bytes.is_empty()
+            && let Some(file) = rest.next()
+        {
+            show(read);
+            (bytes, read) = (files.read(file)?.into(), read + file.bytes);
+        }
+        let data = bytes.split_to(end.map_or(bytes.len(), |end| bytes.len().min((end - offset) as usize)));
+        let (next, is_last) = (offset + data.len() as u64, bytes.is_empty() && rest.len() == 0);
+        let ends_extent = end == Some(next) && (blob.extents.len() > 1 || next > steps::INLINE_BYTES_MAX as u64);
+        let last = is_last.then(|| (blob.info.root, blob.info.attributes.clone()));
+        let step = Step::Write { blob: (bucket, blob.name.clone()), upload, offset, ends_extent, end: last };
+        let is_written = ask(session, step, data)?;
+        if !is_written || is_last {
+            return Ok(is_written);
+        }
+        (offset, end) = (next, if end == Some(next) { ends.next() } else { end });
+    }
+}
+
+fn next_of(reader: &mut Reader<'_>) -> Result<Option<SavedBlob>, Error> {
+    let blob: Option<SavedBlob> = reader.next()?;
+    // These become paths.
+    let is_valid = blob.iter().flat_map(|blob| &blob.files).all(|file| is_id(&file.hash));
+    is_valid.then_some(blob).ok_or_else(|| reader.damaged("names an invalid file"))
+}
+
+fn ask<A: DeserializeOwned>(session: &mut Session<'_>, step: Step, data: Bytes) -> Result<A, Error> {
+    session.ask(&slipring_node::backup::Step::Application(SERVICE.to_owned(), steps::question(step), data))
+}
+
+fn level_for(bytes: &[u8]) -> Compression {
+    let trial = bytes.split_at(bytes.len().min(TRIAL_BYTES)).0;
+    let packed = std::io::copy(&mut flate2::read::DeflateEncoder::new(trial, Compression::fast()), &mut std::io::sink());
+    if packed.is_ok_and(|packed| packed as usize > trial.len() / 10 * 9) { Compression::none() } else { Compression::fast() }
+}

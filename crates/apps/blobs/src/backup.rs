@@ -1,0 +1,85 @@
+//! Blobs in backups. A backup has their bytes and not their shards, so a restore places them in a cluster of any size.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use slipring_catalog::{Catalog, Condition, Id};
+use slipring_model::{Error, ErrorKind};
+use slipring_service::Service;
+
+use crate::bucket::BlobBucket;
+use crate::catalog::Records;
+use crate::error::BlobError;
+use crate::limits::LIST_MAX;
+use crate::message::{Question, encode};
+use crate::site::Site;
+use crate::step::{STEP_BYTES, Step};
+use crate::writer::Writer;
+
+/// The service of the buckets of blobs.
+pub const SERVICE: &str = Catalog::NAME;
+/// The uploads that wait for their next step. Those of interrupted restores make room for new ones.
+const UPLOADS_MAX: usize = 4;
+
+/// The question to the application for a step.
+#[must_use]
+pub fn question(step: Step) -> Bytes {
+    encode(&Question::Backup(step))
+}
+
+/// The uploads of restores on this node, each with the time of its last step.
+#[derive(Default)]
+pub(crate) struct Restores(Mutex<BTreeMap<Id, (u64, Writer)>>);
+
+impl Restores {
+    pub(crate) async fn take(&self, site: &Arc<Site>, step: Step, data: Bytes) -> Result<Bytes, BlobError> {
+        let open = |bucket| BlobBucket(Records { site: Arc::clone(site), bucket });
+        Ok(match step {
+            Step::List(bucket, from) => {
+                let listing = open(bucket).list(&[], &from, LIST_MAX).await?;
+                encode(&(listing.blobs, listing.next))
+            }
+            Step::Describe(bucket, name) => {
+                let blob = open(bucket).open(name).await?;
+                encode(&blob.map(|blob| (blob.extents().iter().map(|extent| extent.bytes).collect::<Vec<_>>(), blob.info)))
+            }
+            Step::Read(bucket, name, root, offset) => {
+                let blob = open(bucket).open(name).await?.filter(|blob| blob.info.root == root);
+                let Some(mut reader) = blob.map(|blob| blob.read(offset..offset.saturating_add(STEP_BYTES))) else {
+                    return Ok(encode(&None::<Bytes>));
+                };
+                let mut all = Vec::new();
+                while let Some(bytes) = reader.next().await? {
+                    site.node.in_background(false, || all.extend_from_slice(&bytes)).await;
+                }
+                encode(&Some(Bytes::from(all)))
+            }
+            Step::Write { blob: (bucket, name), upload, offset, ends_extent, end } => {
+                let waiting = self.0.lock().remove(&upload).map(|(_, writer)| writer);
+                let writer = if offset == 0 { Some(open(bucket).writer(name)?) } else { waiting };
+                let Some(mut writer) = writer.filter(|writer| writer.bytes() == offset) else { return Ok(encode(&false)) };
+                writer.write(data).await?;
+                if ends_extent {
+                    writer.end_extent().await?;
+                }
+                match end {
+                    Some((root, _)) if writer.root() != root => {
+                        return Err(Error::new(ErrorKind::Invalid, "the bytes of a blob in the backup do not match its root").into());
+                    }
+                    Some((_, attributes)) => drop(writer.finish(attributes, Condition::None).await?),
+                    None => self.keep(upload, (site.node.wall_ms(), writer)),
+                }
+                encode(&true)
+            }
+        })
+    }
+
+    fn keep(&self, upload: Id, waiting: (u64, Writer)) {
+        let mut uploads = self.0.lock();
+        let oldest = uploads.iter().min_by_key(|(_, (at_ms, _))| *at_ms).map(|(id, _)| *id);
+        oldest.filter(|_| uploads.len() >= UPLOADS_MAX).and_then(|id| uploads.remove(&id));
+        uploads.insert(upload, waiting);
+    }
+}

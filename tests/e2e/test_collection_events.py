@@ -2,6 +2,8 @@
 
 import itertools
 import random
+import signal
+import threading
 import time
 from collections import defaultdict
 
@@ -83,3 +85,18 @@ def test_write_over_an_expired_key_reports_the_expiry(sides, form):
             side.run(named(new, key), [tag + key], form)
     found, expected = (side.events() for side in sides)
     assert found == expected and all("expired" in expected[key] for key in cases)
+
+
+@pytest.mark.parametrize("text", ["PEXPIRE k 20", "GETEX k PX 20"])
+def test_time_that_passes_before_its_command_runs_is_an_expiry(cluster, text):
+    select(cluster, "KA")
+    tag, others = f"{{{next(TAGS)}}}", cluster.nodes[1:]
+    side = Side([cluster.nodes[0].redis_port], 0, tag)
+    assert side.wire.ask("SET", f"{tag}k", 1) == OK
+    # The command waits for a quorum, which takes longer than the life of the value.
+    for node in others:
+        node.process.send_signal(signal.SIGSTOP)
+    threading.Timer(0.3, lambda: [node.process.send_signal(signal.SIGCONT) for node in others]).start()
+    assert side.wire.ask(*(tag + word if word == "k" else word for word in text.split())) in (1, b"1")
+    assert side.wire.ask("EXISTS", f"{tag}k") == 0 and side.wire.ask("SET", f"{tag}k", 2) == OK
+    assert side.events() == {"k": ["set", "expire", "expired", "set"]}

@@ -9,7 +9,7 @@ use slipring_service::{Cell, Cells, Context};
 use crate::bits::BitOperation;
 use crate::bitwise::Bitwise;
 use crate::decimal::{self, NoSum};
-use crate::request::{Condition, ExpireIf, Expiry, Found, Precondition, Request, Response};
+use crate::request::{Condition, ExpireIf, Expiry, Found, PAST, Precondition, Request, Response};
 use crate::{payload, precondition};
 
 pub(crate) fn execute(context: &Context, request: Request, cells: &mut Cells<'_>) -> Response {
@@ -50,8 +50,8 @@ pub(crate) fn execute(context: &Context, request: Request, cells: &mut Cells<'_>
         Request::AddFloat { delta, .. } => add_decimal(context, &delta, cells),
         Request::Append { tail, .. } => splice(context, cells, None, &tail),
         Request::SetRange { offset, part, .. } => splice(context, cells, Some(offset), &part),
-        Request::Expire { at, only, .. } => expire(context, at, only, cells),
-        Request::GetAndExpire { expiry, .. } => get_and_expire(context, expiry, cells),
+        Request::Expire { at, only, .. } => expire(at, only, cells),
+        Request::GetAndExpire { expiry, .. } => get_and_expire(expiry, cells),
         Request::Persist => match found(cells) {
             Some(Found { value, expires_at: Some(_) }) => {
                 cells.put(value, None);
@@ -211,14 +211,14 @@ fn splice(context: &Context, cells: &mut Cells<'_>, offset: Option<u64>, part: &
     Response::Integer(length)
 }
 
-fn get_and_expire(context: &Context, expiry: Expiry, cells: &mut Cells<'_>) -> Response {
+fn get_and_expire(expiry: Expiry, cells: &mut Cells<'_>) -> Response {
     let found = found(cells);
     if let Some(found) = &found
         && expiry != Expiry::Keep
     {
         let at = if let Expiry::At(at) = expiry { Some(at) } else { None };
         match at {
-            Some(at) if at <= context.now_ms => cells.remove(),
+            Some(PAST) => cells.remove(),
             at => cells.put(found.value.clone(), at),
         }
     }
@@ -340,7 +340,7 @@ fn change_bits(context: &Context, operations: &[BitOperation], cells: &mut Cells
     Response::Numbers { numbers, is_found, expires_at }
 }
 
-fn expire(context: &Context, at: u64, only: ExpireIf, cells: &mut Cells<'_>) -> Response {
+fn expire(at: u64, only: ExpireIf, cells: &mut Cells<'_>) -> Response {
     let Some(Found { value, expires_at }) = found(cells) else {
         return Response::Written { done: false, previous: None };
     };
@@ -349,7 +349,7 @@ fn expire(context: &Context, at: u64, only: ExpireIf, cells: &mut Cells<'_>) -> 
         || (only.later && expires_at.is_none_or(|now| at <= now))
         || (only.earlier && expires_at.is_some_and(|now| at >= now));
     if !is_refused {
-        if at <= context.now_ms {
+        if at == PAST {
             cells.remove();
         } else {
             cells.put(value, Some(at));

@@ -7,6 +7,11 @@ use crate::bits::BitOperation;
 use crate::bitwise::Bitwise;
 use crate::payload::InvalidPayload;
 
+/// The expiry that deletes a value. A gateway sends it for each time that had passed when the command arrived.
+///
+/// Another time may pass while its request waits or travels. The value then expires, with the events of an expiry.
+pub(crate) const PAST: u64 = 0;
+
 /// The expiry of a written value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Expiry {
@@ -111,14 +116,14 @@ pub enum Request {
         /// The new bytes.
         part: Bytes,
     },
-    /// Sets the expiry of a value. A past time deletes the value. Response: `Written` (whether the expiry was set).
+    /// Sets the expiry of a value. The time 0 deletes the value. Response: `Written` (whether the expiry was set).
     Expire {
         /// The expiry in milliseconds since the Unix epoch.
         at: u64,
         /// The conditions.
         only: ExpireIf,
     },
-    /// Reads the value and sets its expiry. `Default` removes the expiry. Response: `Value`.
+    /// Reads the value and sets its expiry. `Default` removes the expiry, and the time 0 deletes the value. Response: `Value`.
     GetAndExpire {
         /// The new expiry.
         expiry: Expiry,

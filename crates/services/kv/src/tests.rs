@@ -7,6 +7,7 @@ use slipring_service::{Access, Cell, Cells, Context, Service};
 use super::*;
 
 mod bits;
+mod late;
 mod preconditions;
 
 /// A key's cell and the requests made to it.
@@ -130,7 +131,7 @@ fn expiry_can_be_set_kept_and_removed() {
     assert_eq!(k.ask(Request::Persist), written(true, None));
     assert_eq!(k.ask(Request::Persist), written(false, None));
     assert_eq!(k.ask(expire(1_000, any)), written(true, None));
-    assert_eq!(k.get(), None, "a time that is past deletes");
+    assert_eq!(k.get(), None, "the value has expired");
 }
 
 #[test]

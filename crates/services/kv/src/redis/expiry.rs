@@ -5,7 +5,7 @@ use slipring_service::{RedisCall, RedisCommand, RedisReply};
 
 use super::{Made, ask, changed, command, error, read};
 use crate::Kv;
-use crate::request::{ExpireIf, Found, Request};
+use crate::request::{ExpireIf, Found, PAST, Request};
 
 pub(super) const COMMANDS: &[RedisCommand<Kv>] = &[
     command(
@@ -80,9 +80,11 @@ const TELLS: u64 = GENERIC | READS | FAST;
 fn expire(call: &RedisCall<'_>, unit_ms: i64, is_relative: bool, invalid: &'static str) -> Made {
     let only = expire_if(call)?;
     let time = call.integer(0)?;
-    let base = if is_relative { call.now_ms() as i64 } else { 0 };
+    let now_ms = call.now_ms();
+    let base = if is_relative { now_ms as i64 } else { 0 };
     let at = time.checked_mul(unit_ms).and_then(|ms| ms.checked_add(base)).ok_or(error(invalid))?;
-    ask(Request::Expire { at: u64::try_from(at).unwrap_or(0), only }, changed)
+    let at = u64::try_from(at).ok().filter(|at| *at > now_ms).unwrap_or(PAST);
+    ask(Request::Expire { at, only }, changed)
 }
 
 /// The conditions of EXPIRE and similar commands.

@@ -7,7 +7,7 @@ use slipring_service::{RedisCall, RedisCommand, RedisReply};
 use super::strings::set;
 use super::{Made, SYNTAX, ask, command, error, ok, previous, read, value};
 use crate::Kv;
-use crate::request::{Condition, Expiry, Request};
+use crate::request::{Condition, Expiry, PAST, Request};
 
 pub(super) const COMMANDS: &[RedisCommand<Kv>] = &[
     command(
@@ -123,10 +123,15 @@ fn get_and_expire(call: &RedisCall<'_>) -> Made {
         !options.returns_previous && options.condition.is_none() && options.lifetime != Some(Lifetime::Keep)
     };
     let options = Options::read(call.arguments, 0).filter(is_possible).ok_or(SYNTAX)?;
+    // A relative time counts from a later reading of the clock, so it has never passed.
+    let now_ms = call.now_ms();
     match options.expiry(call, "ERR invalid expire time in 'getex' command") {
         // Redis checks the time only if the key has a value.
         Err(invalid) => read(move |found| found.map_or(RedisReply::Null, |_| invalid)),
         Ok(None) => ask(Request::Get, value),
+        Ok(Some(Expiry::At(at))) if at <= now_ms => {
+            ask(Request::GetAndExpire { expiry: Expiry::At(PAST) }, value)
+        }
         Ok(Some(expiry)) => ask(Request::GetAndExpire { expiry }, value),
     }
 }

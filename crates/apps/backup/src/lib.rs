@@ -17,6 +17,7 @@ mod replay;
 mod restore;
 mod schedule;
 mod target;
+mod watchdog;
 
 pub use archive::{Archive, Pruned, Verified};
 pub use cluster::{Cluster, Progress};

@@ -15,6 +15,7 @@ use crate::create::create;
 use crate::error::Error;
 use crate::key::Key;
 use crate::target::Target;
+use crate::watchdog::{Pulse, Watchdog};
 
 /// The interval between two looks at the schedule.
 const INTERVAL: Duration = Duration::from_millis(500);
@@ -22,35 +23,35 @@ const INTERVAL: Duration = Duration::from_millis(500);
 const RETRY_MS: u64 = 300_000;
 /// The time limit of a request to S3, and the time for which a step is repeated.
 const PATIENCE: Duration = Duration::from_secs(60);
+/// A backup fails after this time without progress: in a folder, and in S3. All attempts of one request to S3 take less.
+const STALL_LIMITS: (Duration, Duration) = (PATIENCE, Duration::from_secs(600));
 /// The most characters of a failure in the layout.
 const MESSAGE_CHARS_MAX: usize = 1_000;
 
 /// The own node, from a thread outside of its runtime.
-struct Own(Node, Handle);
+struct Own(Node, Handle, Pulse);
 
 struct Logged;
 
 /// Takes the backups of the schedule until the node stops. `read_key` reads a key file.
 pub async fn follow_schedule(node: Node, read_key: fn(&Path) -> Result<Key, String>) {
+    let mut watchdog = Watchdog::default();
     loop {
         tokio::time::sleep(INTERVAL).await;
         let Some(schedule) = due(node.layout().backups(), node.wall_ms()).filter(|_| leads(&node)) else {
             continue;
         };
-        let (mut own, (done, outcome)) =
-            (Own(node.clone(), Handle::current()), tokio::sync::oneshot::channel());
-        // The runtime would wait for a blocking task of its own, so a hung target would keep the node from stopping.
-        let thread = std::thread::Builder::new().name("backup".to_owned());
-        drop(thread.spawn(move || done.send(take(&mut own, &schedule, read_key))));
-        let message = match outcome.await {
-            Ok(Ok(())) => continue,
-            Ok(Err(error)) => error.to_string(),
-            Err(_) => "the backup has no thread".to_owned(),
-        };
+        let (own, runtime, taken) = (node.clone(), Handle::current(), schedule.clone());
+        let work = move |pulse| take(&mut Own(own, runtime, pulse), &taken, read_key);
+        let limit = if is_folder(&schedule.target) { STALL_LIMITS.0 } else { STALL_LIMITS.1 };
+        let Err(error) = watchdog.run(&schedule.target, limit, work).await else { continue };
+        let message = error.to_string();
         tracing::error!(error = message, "a scheduled backup has failed");
         let message =
             format!("node {}: {message}", node.id().short()).chars().take(MESSAGE_CHARS_MAX).collect();
+        // The failure of a former schedule must not delay the next one.
         if leads(&node)
+            && node.layout().backups().schedule.as_ref() == Some(&schedule)
             && node
                 .change_backups(BackupChange::Failed(FailedBackup { at_ms: node.wall_ms(), message }))
                 .await
@@ -80,13 +81,13 @@ fn take(
 ) -> Result<(), Error> {
     let BackupSchedule { target, key_file, keep, .. } = schedule;
     // A missing folder may be a volume that is not mounted.
-    if !target.contains("://") && !Path::new(target).is_dir() {
+    if is_folder(target) && !Path::new(target).is_dir() {
         return Err(Error::Refused(format!(
             "the folder {target} is missing; create or mount it on every node"
         )));
     }
     let key = key_file.as_ref().map(|file| read_key(Path::new(file))).transpose().map_err(Error::Refused)?;
-    let archive = Archive { target: Target::at(target, PATIENCE)?, key };
+    let archive = Archive { target: Target::at(target, PATIENCE)?.watched(own.2.clone()), key };
     let summary = create(&archive, own, false, &mut Logged)?;
     tracing::info!(id = summary.id, bytes = summary.written_bytes, "took a scheduled backup");
     // Only a new full backup makes an old one needless.
@@ -94,6 +95,10 @@ fn take(
         archive.prune(*keep as usize, false, &mut Logged)?;
     }
     Ok(())
+}
+
+fn is_folder(target: &str) -> bool {
+    !target.contains("://")
 }
 
 fn leads(node: &Node) -> bool {
@@ -110,7 +115,8 @@ impl Cluster for Own {
         };
         let (node, question, (done, answer)) =
             (self.0.clone(), question.to_vec(), std::sync::mpsc::channel());
-        if leads(&node) {
+        // A step that keeps failing has its own limit, so each attempt counts as progress.
+        if leads(&node) && self.2.beat().is_ok() {
             self.1.spawn(async move { done.send(node.backup_step(&question).await) });
         } else {
             drop(done);
@@ -130,3 +136,6 @@ impl Progress for Logged {
         tracing::warn!("scheduled backup: {message}");
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::error::Error;
+use crate::watchdog::Pulse;
 use folder::Folder;
 use s3::S3;
 
@@ -14,6 +15,7 @@ use s3::S3;
 pub struct Target {
     address: String,
     store: Box<dyn Store>,
+    pulse: Option<Pulse>,
 }
 
 /// A name is a path with `/`.
@@ -40,6 +42,7 @@ impl Target {
                 Ok(Self {
                     address: format!("s3://{rest}"),
                     store: Box::new(S3::at(rest, patience).map_err(refused)?),
+                    pulse: None,
                 })
             }
             Some(_) => Err(refused("must be a folder, or s3://BUCKET/PREFIX".to_owned())),
@@ -51,7 +54,12 @@ impl Target {
         let path = std::path::absolute(path)
             .map_err(|error| Error::Refused(format!("the target is no path: {error}")))?;
         let path: std::path::PathBuf = path.components().collect();
-        Ok(Self { address: path.display().to_string(), store: Box::new(Folder(path)) })
+        Ok(Self { address: path.display().to_string(), store: Box::new(Folder(path)), pulse: None })
+    }
+
+    /// The same target, on which each request counts as progress. After the work was given up, no request begins.
+    pub(crate) fn watched(self, pulse: Pulse) -> Self {
+        Self { pulse: Some(pulse), ..self }
     }
 
     /// The address, with an absolute path.
@@ -61,11 +69,11 @@ impl Target {
     }
 
     pub(crate) fn put(&self, name: &str, bytes: &[u8]) -> Result<(), Error> {
-        self.store.put(name, bytes).map_err(|cause| self.failed("write", name, &cause))
+        self.store()?.put(name, bytes).map_err(|cause| self.failed("write", name, &cause))
     }
 
     pub(crate) fn get(&self, name: &str, bytes_max: u64) -> Result<Vec<u8>, Error> {
-        match self.store.get(name, bytes_max).map_err(|cause| self.failed("read", name, &cause))? {
+        match self.store()?.get(name, bytes_max).map_err(|cause| self.failed("read", name, &cause))? {
             None => Err(self.damaged(name, "is missing")),
             Some(bytes) if bytes.len() as u64 > bytes_max => {
                 Err(self.damaged(name, "is longer than it was written"))
@@ -75,15 +83,19 @@ impl Target {
     }
 
     pub(crate) fn list(&self, folder: &str) -> Result<BTreeMap<String, u64>, Error> {
-        self.store.list(folder).map_err(|cause| self.failed("list", folder, &cause))
+        self.store()?.list(folder).map_err(|cause| self.failed("list", folder, &cause))
     }
 
     pub(crate) fn delete(&self, name: &str) -> Result<(), Error> {
-        self.store.delete(name).map_err(|cause| self.failed("delete", name, &cause))
+        self.store()?.delete(name).map_err(|cause| self.failed("delete", name, &cause))
     }
 
     pub(crate) fn damaged(&self, name: &str, problem: impl Into<String>) -> Error {
         Error::Damaged { place: format!("{}/{name}", self.address), problem: problem.into() }
+    }
+
+    fn store(&self) -> Result<&dyn Store, Error> {
+        self.pulse.iter().try_for_each(Pulse::beat).map(|()| &*self.store)
     }
 
     fn failed(&self, verb: &str, name: &str, cause: &str) -> Error {

@@ -201,3 +201,6 @@ impl Layout {
         Ok(Applied::Changed { epoch })
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -70,7 +70,7 @@ impl<'f> Files<'f> {
         })
     }
 
-    fn write(self, content: &[u8]) -> Result<FileName, Error> {
+    pub(crate) fn write(self, content: &[u8]) -> Result<FileName, Error> {
         let mut encoder = GzEncoder::new(Vec::new(), Compression::fast());
         let packed =
             encoder.write_all(content).and_then(|()| encoder.finish()).expect("memory takes any bytes");
@@ -146,6 +146,6 @@ impl Reader<'_> {
     }
 }
 
-fn hash(stored: &[u8]) -> String {
+pub(crate) fn hash(stored: &[u8]) -> String {
     sha256(stored).split_at(NAME_DIGITS).0.to_owned()
 }

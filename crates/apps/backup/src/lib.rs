@@ -10,6 +10,8 @@ mod cluster;
 mod create;
 mod error;
 mod files;
+#[cfg(any(test, feature = "fuzzing"))]
+pub mod fuzzing;
 mod key;
 mod layers;
 mod manifest;

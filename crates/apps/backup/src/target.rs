@@ -1,6 +1,8 @@
 //! The place of backups: files with names, which are written whole or not at all.
 
 mod folder;
+#[cfg(any(test, feature = "fuzzing"))]
+mod memory;
 mod s3;
 
 use std::collections::BTreeMap;
@@ -55,6 +57,11 @@ impl Target {
             .map_err(|error| Error::Refused(format!("the target is no path: {error}")))?;
         let path: std::path::PathBuf = path.components().collect();
         Ok(Self { address: path.display().to_string(), store: Box::new(Folder(path)), pulse: None })
+    }
+
+    #[cfg(any(test, feature = "fuzzing"))]
+    pub(crate) fn in_memory() -> Self {
+        Self { address: "memory".to_owned(), store: Box::<memory::Memory>::default(), pulse: None }
     }
 
     /// The same target, on which each request counts as progress. After the work was given up, no request begins.

@@ -16,7 +16,10 @@ const MODULES: &[(&str, &str)] = &[
         "routes",
         "kv txn limiter body target waiting lock queue names federation diagnosis backups envoy compatibility",
     ),
-    ("backup", "error key watchdog target files layers manifest cluster archive replay create restore schedule"),
+    (
+        "backup",
+        "error key watchdog target files layers manifest cluster archive replay create restore schedule fuzzing",
+    ),
     ("acceptor", "claim keys record gate request service tests"),
     (
         "federation",

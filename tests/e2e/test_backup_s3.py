@@ -3,40 +3,48 @@
 import contextlib
 import http.client
 import http.server
+import random
 import re
+import shutil
 import subprocess
 import threading
 import urllib.parse
-import urllib.request
 
 import pytest
 
 from backups import backup, contents, refusal, running, write
 from conftest import ROOT, free_port, wait_until
 from purging import client
+from test_tls import issue
 
 MINIO = ROOT / "target" / "tools" / "minio" / "bin" / "minio"
 pytestmark = [pytest.mark.feature_69, pytest.mark.skipif(not MINIO.exists(), reason="MinIO is not installed")]
 KEYS = {"AWS_ACCESS_KEY_ID": "tester", "AWS_SECRET_ACCESS_KEY": "a-secret-for-tests"}
 
 
-@pytest.fixture(scope="module")
-def minio(tmp_path_factory):
-    """The port of a server with the bucket `backups`."""
-    folder, port = tmp_path_factory.mktemp("minio"), free_port()
+@contextlib.contextmanager
+def serving(folder, authority=None):
+    """The port of a server with the bucket `backups`. With an authority, it has TLS with the files in the folder `certificates`."""
+    port = free_port()
     (folder / "data" / "backups").mkdir(parents=True)
     variables = {"MINIO_ROOT_USER": "tester", "MINIO_ROOT_PASSWORD": KEYS["AWS_SECRET_ACCESS_KEY"], "HOME": str(folder)}
     variables |= {"MINIO_UPDATE": "off", "MINIO_BROWSER": "off", "MINIO_CALLHOME_ENABLE": "off"}
-    command = [MINIO, "server", "--quiet", "--address", f"127.0.0.1:{port}", folder / "data"]
-    with subprocess.Popen(command, env=variables, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL) as server:
+    command = [MINIO, "server", "--quiet", "--address", f"127.0.0.1:{port}", "--certs-dir", folder / "certificates"]
+    quiet = {"stdout": subprocess.DEVNULL, "stderr": subprocess.DEVNULL}
+    with subprocess.Popen([*command, folder / "data"], env=variables, **quiet) as server:
         try:
-            opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
-            wait_until(
-                "MinIO is ready", lambda: opener.open(f"http://127.0.0.1:{port}/minio/health/cluster").status == 200
-            )
+            health = f"{'https' if authority else 'http'}://127.0.0.1:{port}/minio/health/cluster"
+            check = ["curl", "--fail", "--noproxy", "*", *(["--cacert", authority] if authority else []), health]
+            wait_until("MinIO is ready", lambda: subprocess.run(check, check=False, **quiet).returncode == 0)
             yield port
         finally:
             server.kill()
+
+
+@pytest.fixture(scope="module")
+def minio(tmp_path_factory):
+    with serving(tmp_path_factory.mktemp("minio")) as port:
+        yield port
 
 
 @pytest.fixture(scope="module")
@@ -115,6 +123,30 @@ def test_backups_work_in_s3(minio, node):
     last = backup("create", target, "--full", node=node, variables=variables)
     assert len(backup("prune", target, "--keep", 1, variables=variables)["removed"]) == 2
     assert backup("verify", target, variables=variables)["good"] == [last["id"]]
+
+
+def test_s3_over_tls_needs_a_trusted_certificate(node, tmp_path):
+    authority, certificate, key = issue(tmp_path, "s3", hosts="IP:127.0.0.1")
+    (tmp_path / "certificates").mkdir()
+    shutil.copy(certificate, tmp_path / "certificates" / "public.crt")
+    shutil.copy(key, tmp_path / "certificates" / "private.key")
+    # This value needs many records of TLS.
+    client(node).set("large", random.Random(1).randbytes(3 << 20))
+    with serving(tmp_path, authority) as port:
+        target = "s3://backups/tls"
+        variables = KEYS | {"AWS_ENDPOINT_URL": f"https://127.0.0.1:{port}", "AWS_CA_BUNDLE": authority}
+        backup("create", target, node=node, variables=variables)
+        backup("restore", target, "--bucket", "default", "--as", "secured", node=node, variables=variables)
+        assert contents(client(node, "secured")) == contents(client(node))
+        flaws = [
+            ({"AWS_CA_BUNDLE": issue(tmp_path, "other")[0]}, "UnknownIssuer"),
+            ({"AWS_ENDPOINT_URL": f"https://localhost:{port}"}, "not valid for name"),
+            ({"AWS_CA_BUNDLE": str(tmp_path / "absent")}, "AWS_CA_BUNDLE"),
+        ]
+        for flaw, cause in flaws:
+            messages = refusal("list", target, variables=variables | flaw)
+            assert cause in messages and "attempts" not in messages
+    client(node).delete("large")
 
 
 def test_refusals_of_s3_name_their_cause(minio, node):

@@ -1,6 +1,7 @@
 //! S3 as a target. The access key and the endpoint come from the usual variables of AWS, and from no other source.
 
 use std::collections::BTreeMap;
+use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -104,7 +105,9 @@ impl S3 {
                 Ok(response) if field(&response, "Code") == "NoSuchKey" => return Ok(None),
                 Ok(response) if may_pass(&response) => cause = describe(&response),
                 Ok(response) => return Err(describe(&response)),
-                Err(error) => cause = error,
+                // The handshake of TLS has failed, as with a wrong certificate. That does not pass.
+                Err(error) if error.kind() == io::ErrorKind::InvalidData => return Err(error.to_string()),
+                Err(error) => cause = error.to_string(),
             }
         }
         Err(format!("{cause}, in the last of {ATTEMPTS} attempts"))
@@ -116,34 +119,36 @@ impl S3 {
         (method, url): (&str, &str),
         body: &[u8],
         bytes_max: u64,
-    ) -> Result<Response<Bytes>, String> {
-        let url: Uri = url.parse().map_err(|_| "the address is invalid")?;
+    ) -> io::Result<Response<Bytes>> {
+        let url: Uri = url.parse().map_err(|_| io::Error::other("the address is invalid"))?;
         let (host, authority) = (
             url.host().unwrap_or_default().trim_matches(['[', ']']),
             url.authority().map_or("", |at| at.as_str()),
         );
         let request =
             Request::builder().method(method).uri(url.path_and_query().map_or("/", |path| path.as_str()));
-        let request = request.body(body.to_vec()).map_err(|error| error.to_string())?;
+        let request = request.body(body.to_vec()).map_err(io::Error::other)?;
         let limits =
             Limits { connect: self.patience, response: self.patience, response_bytes: bytes_max as usize };
         let port = url.port_u16().unwrap_or(if self.tls.is_some() { 443 } else { 80 });
         let exchange = async {
-            let stream = TcpStream::connect((host, port)).await.map_err(|error| error.to_string())?;
+            let stream = TcpStream::connect((host, port)).await?;
             let Some(tls) = &self.tls else {
                 return send_over(stream, authority, request, &limits)
                     .await
-                    .map_err(|error| error.to_string());
+                    .map_err(|error| io::Error::other(error.to_string()));
             };
-            let name = ServerName::try_from(host.to_owned()).map_err(|error| error.to_string())?;
-            let stream = tls.connect(name, stream).await.map_err(|error| error.to_string())?;
-            send_over(stream, authority, request, &limits).await.map_err(|error| error.to_string())
+            let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
+            let stream = tls.connect(name, stream).await?;
+            send_over(stream, authority, request, &limits)
+                .await
+                .map_err(|error| io::Error::other(error.to_string()))
         };
-        let late = |_| Err(format!("it did not respond within {:?}", self.patience));
+        let late = |_| Err(io::Error::other(format!("it did not respond within {:?}", self.patience)));
         timeout(self.patience, exchange)
             .await
             .unwrap_or_else(late)
-            .map_err(|cause| format!("S3 at {authority}: {cause}"))
+            .map_err(|cause| io::Error::new(cause.kind(), format!("S3 at {authority}: {cause}")))
     }
 }
 

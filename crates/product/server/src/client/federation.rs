@@ -130,6 +130,7 @@ impl Patience {
     fn wait_for_buckets(&self, client: &Client, began: Instant) -> anyhow::Result<Value> {
         let style = ProgressStyle::with_template("filling global buckets {wide_bar} {percent} % {eta}")?;
         let bar = ProgressBar::new(0).with_style(style).with_finish(indicatif::ProgressFinish::AndClear);
+        let mut all = 0;
         loop {
             let now =
                 status(client).context("the cluster has joined, but the node does not tell its progress")?;
@@ -143,8 +144,9 @@ impl Patience {
                 );
             }
             // A node that has finished reports no partitions any more.
-            let all = partitions.max(bar.length().unwrap_or(0));
-            bar.set_length(all);
+            all = partitions.max(all);
+            // While the node still learns the buckets, a bar without a length would look full.
+            bar.set_length(all.max(1));
             bar.set_position(all - partitions + compared);
             std::thread::sleep(CHECK_INTERVAL);
         }

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use axum::body::{Body, Bytes, HttpBody};
 use axum::http::header::{AUTHORIZATION, CONNECTION};
-use axum::http::{HeaderValue, Request, StatusCode, Version};
+use axum::http::{HeaderValue, Method, Request, StatusCode, Version};
 use axum::response::{IntoResponse, Response};
 use axum::{BoxError, Router};
 use futures::future::BoxFuture;
@@ -62,6 +62,7 @@ impl Guard {
                 return Some(cors::permission());
             }
             Err(Foreign::Page) if request.headers().contains_key(AUTHORIZATION) && is_allowed() => Ok(()),
+            Err(Foreign::Page) if is_link_to_dashboard(request) => Ok(()),
             judged => judged,
         };
         if let Err(foreign) = judged {
@@ -176,4 +177,16 @@ where
 fn too_late() -> Response {
     let message = "the request body arrived too slowly; nothing was changed, send the request again";
     Failure::new(StatusCode::REQUEST_TIMEOUT, "invalid", message).into_response()
+}
+
+/// Whether a browser opens the dashboard in a window of its own. The page that has the link cannot read that window, and the
+/// response is the same on every node.
+fn is_link_to_dashboard<B>(request: &Request<B>) -> bool {
+    let has = |name: &str, value: &str| {
+        request.headers().get_all(name).iter().map(HeaderValue::as_bytes).eq([value.as_bytes()])
+    };
+    request.method() == Method::GET
+        && request.uri().path() == "/"
+        && has("sec-fetch-mode", "navigate")
+        && has("sec-fetch-dest", "document")
 }

@@ -5,7 +5,8 @@
 //! The other is `Origin` or `Sec-Fetch-Site`, headers that the browser adds and the page cannot change.
 //!
 //! Invariant: a request passes only if every host that it names belongs to this node, and no header shows that it comes
-//! from a page of another origin. The exception is a request with a login from an origin that an operator has allowed.
+//! from a page of another origin. The guard has two exceptions: a request with a login from an origin that an operator has allowed,
+//! and a link to the dashboard.
 
 use std::net::IpAddr;
 use std::str::FromStr;

@@ -267,6 +267,21 @@ def test_grpc_creates_and_shows_a_global_bucket(world):
     slipring("bucket", "delete", "by-grpc", node=world[1].node)
 
 
+def test_grpc_shows_the_lag_and_the_waiting_tombstones(world):
+    a, b, _ = world
+    ours = client(b.node, BUCKET)
+    with contextlib.closing(Client(b.node)) as grpc, cut_off(a, world):
+        assert ours.set("lagging", "v") and ours.delete("lagging")
+
+        def lagging():
+            own = grpc("Cluster/Status").nodes[0].own
+            return any(lag.bucket == BUCKET and lag.keys and lag.lag_ms for lag in own.lags) and own
+
+        own = wait_until("the lag shows", lagging)
+        assert own.tombstones >= 1 and sum(own.load.writes) >= 2
+    wait_until_purged(nodes_of(world), "lagging", bucket=BUCKET)
+
+
 def test_join_fills_a_new_member_and_spreads_its_buckets():
     with regions(1, 1, linked=False, prepare=prepare) as members:
         a, b = members

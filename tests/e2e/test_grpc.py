@@ -320,6 +320,8 @@ def test_the_cluster_tells_what_http_tells(clients, cluster):
             room = {"ample": 1, "scarce": 2, "spent": 3}[told["room"]]
             assert (space.room, space.limit, space.reserve) == (room, told["limit"] or 0, told["reserve"])
         assert node.own.disk.used > 0 and node.own.disk.free > 0
+        load, later = node.own.load, other["own"]["load"]
+        assert 0 < load.at_ms <= later["at_ms"] and (len(load.reads), len(load.writes)) == (len(later["reads"]), len(later["writes"]))
     assert (layout.cluster, 1 << layout.bits) == (status.cluster, status.partitions)
     copies = {bucket.number: bucket.policy.replicas for bucket in layout.buckets}
     assert sorted(number for table in layout.tables for number in table.buckets) == sorted(copies)

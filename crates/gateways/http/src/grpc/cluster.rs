@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use slipring_model::{BucketId, NodeId, PartitionId, Room, Space};
-use slipring_node::{BucketStatus, Node, NodeStatus, OwnStatus, ReplicaStatus, ShardStatus};
+use slipring_node::{BucketStatus, Node, NodeStatus, OwnLag, OwnLoad, OwnStatus, ReplicaStatus, ShardStatus};
 use slipring_ring::{Addresses, Layout, TableId};
 use tonic::{Request, Response, Status};
 
@@ -64,9 +64,39 @@ fn node(node: NodeStatus) -> v1::NodeStatus {
 }
 
 fn own(own: OwnStatus) -> v1::OwnStatus {
-    let OwnStatus { epoch, replicas, primaries, keys, hints, in_flight, disk, memory, .. } = own;
-    let (disk, memory) = (Some(space(disk)), Some(space(memory)));
-    v1::OwnStatus { epoch, replicas, primaries, keys, hints, in_flight, disk, memory }
+    v1::OwnStatus {
+        epoch: own.epoch,
+        replicas: own.replicas,
+        primaries: own.primaries,
+        keys: own.keys,
+        hints: own.hints,
+        in_flight: own.in_flight,
+        disk: Some(space(own.disk)),
+        memory: Some(space(own.memory)),
+        tombstones: own.tombstones,
+        purge_waits_for: own.purge_waits_for.iter().map(NodeId::to_string).collect(),
+        lags: own.lags.into_iter().map(lag).collect(),
+        load: own.load.map(load),
+    }
+}
+
+fn lag(lag: OwnLag) -> v1::OwnLag {
+    let OwnLag {
+        bucket,
+        member,
+        lag_ms,
+        keys,
+        partitions,
+        compared,
+        clock_ahead_ms,
+        holds_up_purge,
+        problem,
+    } = lag;
+    v1::OwnLag { bucket, member, lag_ms, keys, partitions, compared, clock_ahead_ms, holds_up_purge, problem }
+}
+
+fn load(OwnLoad { at_ms, reads, writes, rejected, unknown }: OwnLoad) -> v1::OwnLoad {
+    v1::OwnLoad { at_ms, reads, writes, rejected, unknown }
 }
 
 fn space(space: Space) -> v1::Space {

@@ -864,7 +864,7 @@ pub struct Addresses {
     #[prost(string, tag = "5")]
     pub name: ::prost::alloc::string::String,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct NodeStatus {
     /// In hexadecimal.
     #[prost(string, tag = "1")]
@@ -890,7 +890,7 @@ pub struct NodeStatus {
     #[prost(sint64, optional, tag = "8")]
     pub clock_ahead_ms: ::core::option::Option<i64>,
 }
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct OwnStatus {
     /// The epoch of the layout that the member uses.
     #[prost(uint64, tag = "1")]
@@ -916,6 +916,69 @@ pub struct OwnStatus {
     /// The space for the member's buckets in memory.
     #[prost(message, optional, tag = "8")]
     pub memory: ::core::option::Option<Space>,
+    /// The number of records that wait for the purge: deleted keys, removed members and expired values.
+    #[prost(uint64, tag = "9")]
+    pub tombstones: u64,
+    /// The ids of the members that have held up the last round of the purge. Only the leader of the layout group knows them.
+    #[prost(string, repeated, tag = "10")]
+    pub purge_waits_for: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The member's lag in each global bucket, for each other cluster.
+    #[prost(message, repeated, tag = "11")]
+    pub lags: ::prost::alloc::vec::Vec<OwnLag>,
+    /// The requests of the member's clients. Absent if it runs an earlier release.
+    #[prost(message, optional, tag = "12")]
+    pub load: ::core::option::Option<OwnLoad>,
+}
+/// The writes of one member in one global bucket that another cluster may lack.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct OwnLag {
+    /// The name of the bucket.
+    #[prost(string, tag = "1")]
+    pub bucket: ::prost::alloc::string::String,
+    /// The number of the other cluster in the federation.
+    #[prost(uint32, tag = "2")]
+    pub member: u32,
+    /// The age of the oldest write, in milliseconds.
+    #[prost(uint64, tag = "3")]
+    pub lag_ms: u64,
+    /// The number of records. After an overflow of the queue, a record counts once for each write.
+    #[prost(uint64, tag = "4")]
+    pub keys: u64,
+    /// The partitions that the member must compare with that cluster before that has all their records. 0 afterwards.
+    #[prost(uint32, tag = "5")]
+    pub partitions: u32,
+    /// The number of those partitions that it has compared.
+    #[prost(uint32, tag = "6")]
+    pub compared: u32,
+    /// The milliseconds by which this cluster's clocks are ahead of the other cluster's.
+    #[prost(int64, tag = "7")]
+    pub clock_ahead_ms: i64,
+    /// Whether that cluster has held up the last round of the purge. Only the member that leads the rounds knows.
+    #[prost(bool, tag = "8")]
+    pub holds_up_purge: bool,
+    /// The reason why the records do not arrive.
+    #[prost(string, optional, tag = "9")]
+    pub problem: ::core::option::Option<::prost::alloc::string::String>,
+}
+/// The requests of one member's clients since its start. Two reports give rates and latencies.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct OwnLoad {
+    /// The time of the report, in milliseconds on the member's steady clock.
+    #[prost(uint64, tag = "1")]
+    pub at_ms: u64,
+    /// The reads by their duration. Entry n has those up to 2^n microseconds that no earlier entry has, and the last entry has all
+    /// longer ones.
+    #[prost(uint64, repeated, tag = "2")]
+    pub reads: ::prost::alloc::vec::Vec<u64>,
+    /// The writes, in the same way.
+    #[prost(uint64, repeated, tag = "3")]
+    pub writes: ::prost::alloc::vec::Vec<u64>,
+    /// The number of requests that were refused without effect.
+    #[prost(uint64, tag = "4")]
+    pub rejected: u64,
+    /// The number of writes with an unknown outcome.
+    #[prost(uint64, tag = "5")]
+    pub unknown: u64,
 }
 /// The use of a disk or of memory.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

@@ -22,8 +22,12 @@ pub enum Error {
     Refused(String),
 }
 
-/// A Unix millisecond in the form of RFC 3339, which ends with the year 9999.
-pub(crate) fn time(unix_ms: u64) -> String {
-    let time = std::time::UNIX_EPOCH + std::time::Duration::from_millis(unix_ms.min(253_402_300_799_999));
-    humantime::format_rfc3339_millis(time).to_string()
+/// A Unix millisecond for messages: in UTC, in the form of RFC 3339. That form ends with the year 9999, so a later time stays a number.
+#[must_use]
+pub fn time(unix_ms: u64) -> String {
+    if unix_ms >= 253_402_300_800_000 {
+        return unix_ms.to_string();
+    }
+    humantime::format_rfc3339_millis(std::time::UNIX_EPOCH + std::time::Duration::from_millis(unix_ms))
+        .to_string()
 }

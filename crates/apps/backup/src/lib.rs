@@ -24,7 +24,7 @@ mod watchdog;
 pub use archive::{Archive, Pruned, Verified};
 pub use cluster::{Cluster, Progress};
 pub use create::create;
-pub use error::Error;
+pub use error::{Error, time};
 pub use key::Key;
 pub use manifest::{Cover, Manifest, Summary};
 pub use restore::{Restored, RestoredBucket, Selection, restore};

@@ -26,6 +26,7 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use serde_json::{Value, json};
+use slipring_backup::time;
 use slipring_model::Room;
 use slipring_model::copies::ON_ALL_NODES;
 use slipring_node::{NodeStatus, Status};
@@ -477,16 +478,6 @@ fn seen(seen: Option<&slipring_node::MemberStatus>) -> String {
 /// A part of a JSON value, or null if it is absent.
 fn at<'v>(value: &'v Value, pointer: &str) -> &'v Value {
     value.pointer(pointer).unwrap_or(&Value::Null)
-}
-
-/// A time in Unix milliseconds, in UTC.
-fn time(unix_ms: u64) -> String {
-    // The format ends with the year 9999.
-    match unix_ms < 253_402_300_800_000 {
-        true => humantime::format_rfc3339_millis(std::time::UNIX_EPOCH + Duration::from_millis(unix_ms))
-            .to_string(),
-        false => unix_ms.to_string(),
-    }
 }
 
 fn plain(value: &Value) -> String {

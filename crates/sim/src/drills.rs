@@ -114,6 +114,11 @@ fn key_of(world: &World, host: usize, bucket: BucketKind) -> Result<String, Viol
 
 /// Whether the disk of a host has a value, without a request to its node.
 fn has_value(world: &mut World, host: usize, bucket: BucketKind, key: &str, value: &str) -> bool {
+    record_of(world, host, bucket, key).windows(value.len()).any(|part| part == value.as_bytes())
+}
+
+/// The record of a key on the disk of a host. It is empty if the disk has none, or fails.
+fn record_of(world: &mut World, host: usize, bucket: BucketKind, key: &str) -> Bytes {
     let at = RecordKey { bucket: bucket.id(), position: Position::of(key.as_bytes()), key: key.as_bytes() };
     let mut record = Bytes::new();
     let read = world
@@ -121,7 +126,7 @@ fn has_value(world: &mut World, host: usize, bucket: BucketKind, key: &str, valu
         .disks
         .cells
         .read(at, &mut |found| record = Bytes::copy_from_slice(found.unwrap_or_default()));
-    read.is_ok() && record.windows(value.len()).any(|part| part == value.as_bytes())
+    read.map(|()| record).unwrap_or_default()
 }
 
 /// Whether a host's metrics have this line.
@@ -135,7 +140,8 @@ mod tests {
 
     #[test]
     fn nodes_without_a_mutant_pass_every_drill() {
-        let of_purge: [Drill; 2] = [purge::with_absent_replica, purge::with_unsynced_replica];
+        let of_purge: [Drill; 3] =
+            [purge::with_absent_replica, purge::with_unsynced_replica, purge::with_new_sum];
         for drill in
             [backup::run, cache::run, damaged_table::run, hints::run, hung_disk::run, late_write::run]
                 .into_iter()

@@ -33,7 +33,7 @@ pub struct Hunt {
 }
 
 /// Every mutant in code that the simulator runs.
-pub const HUNTS: [Hunt; 92] = [
+pub const HUNTS: [Hunt; 93] = [
     hunt(Mutant::AckBeforeStored, 10, None),
     hunt(Mutant::AckBeforeSync, 10, Some(include_str!("../plans/blackout.json"))),
     hunt(Mutant::CountHintAsAck, 20, Some(include_str!("../plans/isolations.json"))),
@@ -113,6 +113,7 @@ pub const HUNTS: [Hunt; 92] = [
     hunt(Mutant::SkipRebuild, 3, None).during(drills::damaged_table::run),
     hunt(Mutant::ConfirmByMajority, 3, None).during(drills::purge::with_absent_replica),
     hunt(Mutant::ConfirmBeforeSync, 3, None).during(drills::purge::with_unsynced_replica),
+    hunt(Mutant::SumWithoutOrigin, 3, None).during(drills::purge::with_new_sum),
     hunt(Mutant::IgnoreHungDisk, 3, None).during(drills::hung_disk::run),
     hunt(Mutant::ReadWithoutQuorum, 10, Some(include_str!("../plans/frozen_leaders.json"))).strong().from(3),
     hunt(Mutant::AckEntryBeforeSync, 10, Some(include_str!("../plans/blackout_with_slow_disks.json")))
@@ -190,11 +191,8 @@ mod tests {
     fn every_mutant_is_listed_with_a_valid_plan() {
         let is_hunted = |mutant: &Mutant| HUNTS.iter().any(|hunt| hunt.mutant == *mutant);
         // The simulator has no TLS and no users. Tests of the transport and the library plant these.
-        // Only the model of the purge reaches the moment at which one replica has removed a trace, and another has not.
-        let is_elsewhere = |mutant: &Mutant| {
-            matches!(mutant, Mutant::ShowSecretFirst | Mutant::SumWithoutOrigin)
-                || Mutant::OF_PERMISSIONS.contains(mutant)
-        };
+        let is_elsewhere =
+            |mutant: &Mutant| *mutant == Mutant::ShowSecretFirst || Mutant::OF_PERMISSIONS.contains(mutant);
         assert!(Mutant::ALL.iter().all(|mutant| is_hunted(mutant) != is_elsewhere(mutant)));
         assert!(Mutant::OF_SHARDS.iter().all(is_hunted));
         for json in HUNTS.iter().filter_map(|hunt| hunt.plan) {

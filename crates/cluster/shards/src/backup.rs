@@ -7,21 +7,22 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use slipring_model::{Error, ErrorKind, Position};
-use slipring_replica::changes;
+use slipring_model::{Error, ErrorKind, Position, limits};
+use slipring_replica::{Class, changes};
 use slipring_service::{Cell, SavedRecord};
 use slipring_shard::{Body as EntryBody, Entry};
 use slipring_wire::SavedPage;
 use tokio::time::Instant;
 
 use crate::chores;
-use crate::fill;
 use crate::message::{Body, Chore, LogMark, Page};
 use crate::shard::Shard;
 
 /// An answer ends once it has so many bytes, or after this time.
-const ANSWER_BYTES: usize = 1024 * 1024;
+const ANSWER_BYTES: usize = 512 * 1024;
 const ANSWER_TIME: Duration = Duration::from_millis(500);
+/// The records that the leader reads in one piece.
+const PIECE_RECORDS: usize = limits::SCAN_PIECE_RECORDS;
 /// The bytes of the log that the leader reads in one piece.
 const PIECE_BYTES: u64 = 256 * 1024;
 /// The time that the leader has for one piece.
@@ -56,24 +57,11 @@ impl ShardBackup {
     /// # Errors
     /// `Unavailable`: the shard has no leader.
     pub async fn page(&self, from: Position, index: u64) -> Result<(SavedPage, u64), Error> {
-        let (shard, site, to) = (&self.0, &self.0.site, *self.0.id.range().end());
-        let (began, mut bytes, mut latest) = (Instant::now(), 0, index);
-        let mut page = SavedPage { records: Vec::new(), next: Some(from.max(*shard.id.range().start())) };
-        while let Some(from) = page.next.filter(|_| bytes < ANSWER_BYTES && began.elapsed() < ANSWER_TIME) {
-            let Page { applied, records, next } = match shard.leader().ok_or_else(no_leader)?.node {
-                node if node == site.local.me => fill::serve(Arc::clone(shard), from..=to, index).await?,
-                node => {
-                    site.ask((node, shard.id), &Body::Page { from, to, applied: index }, PATIENCE).await?
-                }
-            };
-            for (name, record) in records {
-                let record = saved(&name, Some(&record))?;
-                bytes += record.bytes();
-                page.records.extend((!record.writes.is_empty()).then_some(record));
-            }
-            (page.next, latest) = (next, latest.max(applied));
+        let (shard, site) = (&self.0, &self.0.site);
+        match shard.leader().ok_or_else(no_leader)?.node {
+            node if node == site.local.me => save(Arc::clone(shard), from, index).await,
+            node => site.ask((node, shard.id), &Body::Save { from, applied: index }, PATIENCE).await,
         }
-        Ok((page, latest))
     }
 
     /// The next entries after a mark. There is at least one.
@@ -107,6 +95,30 @@ impl ShardBackup {
             node => site.ask((node, shard.id), &Body::Entries { after }, PATIENCE).await,
         }
     }
+}
+
+/// The next records of this node's replica, as in [`ShardBackup::page`].
+pub(crate) async fn save(shard: Arc<Shard>, from: Position, index: u64) -> Result<(SavedPage, u64), Error> {
+    let (local, range) = (&shard.site.local, shard.id.range());
+    local.peering.check_may_serve()?;
+    let (began, mut bytes, mut latest) = (Instant::now(), 0, index);
+    let mut page = SavedPage { records: Vec::new(), next: Some(from.max(*range.start())) };
+    while let Some(from) = page.next.filter(|_| bytes < ANSWER_BYTES && began.elapsed() < ANSWER_TIME) {
+        // Requests wait for the replica's lock, so a piece is short. Its conversion needs no lock, but counts for the budget.
+        let piece = || {
+            let Page { applied, records, next } = shard
+                .with(|replica, scene| replica.page(scene, from..=*range.end(), index, PIECE_RECORDS))?;
+            for (name, record) in records {
+                let record = saved(&name, Some(&record))?;
+                bytes += record.bytes();
+                page.records.extend((!record.writes.is_empty()).then_some(record));
+            }
+            (page.next, latest) = (next, latest.max(applied));
+            Ok::<(), Error>(())
+        };
+        local.stores.budget.run(Class::Asked, piece).await?;
+    }
+    Ok((page, latest))
 }
 
 /// The last applied entry, and the first ones after a mark.

@@ -3,7 +3,7 @@
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
-use slipring_model::{Error, Position};
+use slipring_model::{Error, Position, limits};
 use slipring_replica::Class;
 
 use crate::message::{Body, Page};
@@ -29,10 +29,9 @@ pub(crate) async fn serve(
 ) -> Result<Page, Error> {
     let local = &shard.site.local;
     local.peering.check_may_serve()?;
-    let page = local
-        .stores
-        .budget
-        .run(Class::Asked, || shard.with(|replica, scene| replica.page(scene, range, applied)));
+    let page = local.stores.budget.run(Class::Asked, || {
+        shard.with(|replica, scene| replica.page(scene, range, applied, limits::PAGE_RECORDS_MAX))
+    });
     let late = |_| Error::unavailable("other background work came first; ask again");
     tokio::time::timeout(local.timeouts.request * PAGE_TIMEOUTS, page).await.map_err(late)?
 }

@@ -68,6 +68,12 @@ pub(crate) enum Body {
     Entries {
         after: Option<LogMark>,
     },
+    /// A question of a backup for the next records, not older than `applied`. The answer is a `SavedPage`, and the index that it is not
+    /// newer than.
+    Save {
+        from: Position,
+        applied: u64,
+    },
 }
 
 #[derive(Debug, Serialize, Deserialize)]

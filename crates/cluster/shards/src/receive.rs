@@ -42,6 +42,9 @@ pub(crate) fn receive(shard: &Arc<Shard>, (from, id): (NodeId, u64), body: Body)
         Body::Entries { after } => {
             answer(shard, (from, id), std::future::ready(crate::backup::serve(shard, after)))
         }
+        Body::Save { from: first, applied } => {
+            answer(shard, (from, id), crate::backup::save(own(), first, applied))
+        }
         Body::Report { epoch } => {
             let report = shard.report.lock().clone();
             let is_known = site.local.view().epoch() >= epoch && !matches!(report, Report::Closed);

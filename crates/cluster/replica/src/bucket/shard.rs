@@ -48,7 +48,15 @@ impl Bucket {
     /// # Errors
     /// `Corrupt`: one of them is damaged.
     pub fn shard_page(&self, range: RangeInclusive<Position>) -> Result<ShardPage, Error> {
-        self.read_page(|visit| self.engine.scan(self.id, range, None, visit).map(|()| None))
+        self.short_page(range, limits::PAGE_RECORDS_MAX)
+    }
+
+    /// As [`Bucket::shard_page`], but the page ends after about so many records.
+    ///
+    /// # Errors
+    /// As [`Bucket::shard_page`].
+    pub fn short_page(&self, range: RangeInclusive<Position>, records: usize) -> Result<ShardPage, Error> {
+        self.read_page(records, |visit| self.engine.scan(self.id, range, None, visit).map(|()| None))
     }
 
     /// As [`Bucket::shard_page`], for work that requests wait for. The page also ends among many records that were removed lately.
@@ -56,17 +64,18 @@ impl Bucket {
     /// # Errors
     /// As [`Bucket::shard_page`].
     pub fn brief_page(&self, range: RangeInclusive<Position>) -> Result<ShardPage, Error> {
-        self.read_page(|visit| self.engine.scan_briefly(self.id, range, visit))
+        self.read_page(limits::PAGE_RECORDS_MAX, |visit| self.engine.scan_briefly(self.id, range, visit))
     }
 
     fn read_page(
         &self,
+        records_max: usize,
         scan: impl FnOnce(&mut Visit<'_>) -> Result<Option<Position>, slipring_storage::Error>,
     ) -> Result<ShardPage, Error> {
         let (mut page, mut bytes, mut last, mut is_damaged) = (ShardPage::default(), 0, None, false);
         let visit = &mut |position, name: &[u8], record: Option<&[u8]>| {
             let size = name.len() + record.map_or(0, <[u8]>::len);
-            let is_full = page.records.len() >= limits::PAGE_RECORDS_MAX || bytes + size > PAGE_BYTES;
+            let is_full = page.records.len() >= records_max || bytes + size > PAGE_BYTES;
             if is_full && last.is_some_and(|last| last != position) {
                 page.next = Some(position);
                 return false;

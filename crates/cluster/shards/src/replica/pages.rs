@@ -81,6 +81,7 @@ impl Replica {
         scene: &Scene<'_>,
         range: RangeInclusive<Position>,
         applied: u64,
+        records_max: usize,
     ) -> Result<Page, Error> {
         let (own, all) = (self.raft.applied().0.index, scene.range());
         if !self.is_readable() || own < applied || !all.contains(range.start()) || !all.contains(range.end())
@@ -89,7 +90,7 @@ impl Replica {
                 "this replica does not have the records of that range; ask again",
             ));
         }
-        let ShardPage { records, next } = scene.bucket.shard_page(range)?;
+        let ShardPage { records, next } = scene.bucket.short_page(range, records_max)?;
         Ok(Page { applied: own, records, next })
     }
 

@@ -159,6 +159,6 @@ impl Reader<'_> {
     }
 }
 
-fn hash(stored: &[u8]) -> String {
+pub(crate) fn hash(stored: &[u8]) -> String {
     sha256(stored).split_at(NAME_DIGITS).0.to_owned()
 }

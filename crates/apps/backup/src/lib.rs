@@ -12,6 +12,8 @@ mod cluster;
 mod create;
 mod error;
 mod files;
+#[cfg(any(test, feature = "fuzzing"))]
+pub mod fuzzing;
 mod key;
 mod layers;
 mod manifest;
@@ -19,11 +21,12 @@ mod replay;
 mod restore;
 mod schedule;
 mod target;
+mod watchdog;
 
 pub use archive::{Archive, Pruned, Verified};
 pub use cluster::{Cluster, Progress};
 pub use create::create;
-pub use error::Error;
+pub use error::{Error, time};
 pub use key::Key;
 pub use manifest::{Cover, Manifest, Summary};
 pub use restore::{Restored, RestoredBucket, Selection, restore};

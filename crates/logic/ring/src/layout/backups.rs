@@ -204,3 +204,6 @@ impl Layout {
         Ok(Applied::Changed { epoch })
     }
 }
+
+#[cfg(test)]
+mod tests;

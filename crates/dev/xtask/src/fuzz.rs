@@ -15,12 +15,13 @@ use xtask::steps::Tally;
 /// The usual seconds for each target.
 pub(crate) const SECONDS: u64 = 60;
 const FOLDER: &str = "target/fuzz";
-const TARGETS: [&str; 9] = [
+const TARGETS: [&str; 10] = [
     "resp_command",
     "peer_frame",
     "gossip",
     "user_rules",
     "token",
+    "log_proof",
     "redis_value",
     "redis_file",
     "json_lines",

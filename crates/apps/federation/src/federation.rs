@@ -1,10 +1,10 @@
 //! The federation as one node sees it.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock, Weak};
 
 use futures::FutureExt;
 use futures::future::{BoxFuture, ready};
-use slipring_model::{Error, ErrorKind};
+use slipring_model::{ClusterId, Error, ErrorKind};
 use slipring_node::Node;
 use tokio::sync::{Semaphore, oneshot};
 
@@ -20,7 +20,15 @@ use crate::store::Store;
 pub struct Federation {
     pub(crate) store: Arc<Store>,
     pub(crate) proposals: Proposals,
+    pub(crate) witness: OnceLock<Weak<dyn Witness>>,
     places: Arc<Semaphore>,
+}
+
+/// Signs the checkpoints of the audit logs of other clusters.
+#[doc(hidden)]
+pub trait Witness: Send + Sync {
+    /// Answers a question of a cluster that has proven to be a member.
+    fn cosign(self: Arc<Self>, cluster: ClusterId, question: String) -> BoxFuture<'static, String>;
 }
 
 impl Federation {
@@ -30,7 +38,12 @@ impl Federation {
         let lanes = Lanes::new(Arc::clone(&store), Arc::clone(&remotes));
         let proposals =
             Proposals { store: Arc::clone(&store), remotes, lanes, metrics: Metrics::register(node) };
-        Arc::new(Self { store, proposals, places: Arc::new(Semaphore::new(REQUESTS_MAX)) })
+        Arc::new(Self {
+            store,
+            proposals,
+            witness: OnceLock::new(),
+            places: Arc::new(Semaphore::new(REQUESTS_MAX)),
+        })
     }
 
     /// Sets the region of this node. The cluster takes it over, so all its nodes should have the same.

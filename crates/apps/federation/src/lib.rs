@@ -6,7 +6,7 @@
 //! - `lanes` carry questions to clusters in batches, and `proposals` runs the machine that decides one name.
 //! - `names`, `listing` and `membership` serve clients and operators. `session` answers other clusters.
 //! - `upkeep` has the background work, `catch_up` learns and compares names, and `sweep` ends a change of the members.
-//! - `data_links` carries the questions of global buckets, which the node asks and answers itself.
+//! - `data_links` carries the questions of global buckets, which the node asks and answers itself. `witness` does so for audit logs.
 
 mod catch_up;
 mod data_links;
@@ -34,8 +34,9 @@ mod status;
 mod store;
 mod sweep;
 mod upkeep;
+mod witness;
 
-pub use federation::Federation;
+pub use federation::{Federation, Witness};
 pub use install::install;
 pub use limits::{CLUSTERS_MAX, LIST_NAMES_DEFAULT, LIST_NAMES_MAX, REGION_BYTES_MAX, VALUE_BYTES_MAX};
 pub use listing::{Listed, Listing};

@@ -45,6 +45,8 @@ pub(crate) enum Question {
     },
     /// A question about global buckets, opaque here.
     Global(Bytes),
+    /// A checkpoint of an audit log, opaque here.
+    Witness(String),
 }
 
 #[derive(Serialize, Deserialize)]
@@ -70,6 +72,7 @@ pub(crate) enum Answer {
     Listed(Listed),
     Failed(Error),
     Global(Bytes),
+    Witness(String),
 }
 
 /// The description that each end of a link gives of its cluster.

@@ -71,6 +71,11 @@ impl Session {
                 self.check(0).await?;
                 Ok(Answer::Global(store.node.answer_cluster(&question).await?))
             }
+            Question::Witness(question) => {
+                let (state, Greeted { member, .. }) = self.check(0).await?;
+                let profile = state.roster().profiles.get(&member).ok_or_else(message::unexpected)?;
+                federation.cosign(profile.cluster, question).await
+            }
             Question::List { from } => {
                 let (state, _) = self.check(0).await?;
                 Ok(Answer::Listed(federation.list_own(from, Some(state.finished)).await?))

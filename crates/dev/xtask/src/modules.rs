@@ -14,13 +14,13 @@ use crate::crates::{self, Crate};
 const MODULES: &[(&str, &str)] = &[
     (
         "routes",
-        "kv txn limiter body target waiting lock queue names federation diagnosis backups envoy compatibility",
+        "kv txn limiter body target waiting lock queue names logs federation diagnosis backups envoy compatibility",
     ),
     ("backup", "error key target files layers manifest cluster archive replay create restore schedule"),
     ("acceptor", "claim keys record gate request service tests"),
     (
         "federation",
-        "limits metrics roster passport invitation state store log message greeting remote lanes proposals federation names listing redis membership joining catch_up sweep data_links session upkeep status install",
+        "limits metrics roster passport invitation state store log message greeting remote lanes proposals federation names listing redis membership joining catch_up sweep data_links witness session upkeep status install",
     ),
     (
         "bootstrap",
@@ -28,7 +28,7 @@ const MODULES: &[(&str, &str)] = &[
     ),
     (
         "bench",
-        "binary cluster document processes protobuf grpc+protocol load sample client nats nodes cost peer scale comparison goals speed space security overload applications parts plot+report compare hit_rates instructions moving scaling strong training distance regions names types convergence import backup",
+        "binary cluster document processes protobuf grpc+protocol load sample client nats nodes cost peer scale comparison goals speed space security overload applications parts plot+report compare hit_rates instructions moving scaling strong training distance regions names logs types convergence import backup",
     ),
     ("clients", "clients load quotas"),
     ("features", ""),
@@ -50,6 +50,12 @@ const MODULES: &[(&str, &str)] = &[
     ),
     ("limiter", "rule ledger judge redis+service tests"),
     ("txn", "txn outcome request draft events service tests"),
+    ("tlog", "hash text tree frontier tile bundle key checkpoint proof"),
+    ("logstore", "request records log service tests"),
+    (
+        "logs",
+        "limits metrics store name note appender cluster_log bucket_log witness cosigning log logs install",
+    ),
     ("lock", "request value service tests"),
     ("queue", "limits header receipt refusal record request queue service tests"),
     ("traces", "sampler traces"),
@@ -114,7 +120,7 @@ const MODULES: &[(&str, &str)] = &[
         "shards",
         "message metrics lives waiters wake_ups site store job queues replica+shard chores forward fill backup watch heir receive tend shards",
     ),
-    ("slipring", "bucket node+builder handles collections"),
+    ("slipring", "bucket node+builder handles collections logs"),
     ("accounts", "vocabulary glob rights passwords selector tokens users gates logins caller accounts"),
     (
         "security",
@@ -123,7 +129,7 @@ const MODULES: &[(&str, &str)] = &[
     ("service", "cell order losers query bundle codec redis key_event keyspace contract cells"),
     (
         "sim",
-        "bin history journal plan violation check network pure report workload guest host ledger shrink world operator supervisor faults recovery run time forming drills pairs kit fields limits channels strong collections federation hunt",
+        "bin history journal plan violation check network pure report workload guest host ledger shrink world operator supervisor faults recovery run time forming drills pairs kit fields limits channels strong collections logs federation hunt",
     ),
     (
         "storage",

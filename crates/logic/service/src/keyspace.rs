@@ -74,6 +74,11 @@ pub trait Source {
         false
     }
 
+    /// The revision of the shard before the request. 0 in a quorum bucket.
+    fn revision(&self) -> u64 {
+        0
+    }
+
     /// Keys that may have a value, from a position on, and the position of the rest.
     fn keys(&self, from: Position) -> Result<(Vec<Bytes>, Option<Position>), Error>;
 
@@ -250,6 +255,11 @@ impl<'s> Keyspace<'s> {
         let known = state.keys.iter().filter(|(key, entry)| entry.header.is_some() && is_within(key));
         keys.extend(known.map(|(key, _)| key.clone()));
         Ok((keys, next))
+    }
+
+    /// The revision of the shard before the request. Each changed record adds one. A restore and a forced recovery add more.
+    pub fn revision(&self) -> u64 {
+        self.source.revision()
     }
 
     /// A value of the bucket that belongs to no key, so that no list shows it and no clearing removes it.

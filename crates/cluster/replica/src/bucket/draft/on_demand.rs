@@ -103,6 +103,10 @@ impl Source for Reader<'_, '_> {
         Ok(self.draft.borrow_mut().load(position, name)?.map(Bytes::from))
     }
 
+    fn revision(&self) -> u64 {
+        self.draft.borrow().revision()
+    }
+
     fn keys(&self, from: Position) -> Result<(Vec<Bytes>, Option<Position>), Error> {
         let (draft, from) = (&mut **self.draft.borrow_mut(), from.max(*self.shard.start()));
         // No value has expired at time 0. A request must miss one only after a change has removed it.

@@ -1,0 +1,274 @@
+//! The logs `_bucket.NAME`: an entry for each change of a strong bucket, with the hash of the value.
+//!
+//! An operator leaves an order. The leader of the logs watches the shards of that bucket, and stores their revisions with the entries.
+//!
+//! Invariant: between `begin` and `end`, each change of a shard has one entry, in order, or lies within a `gap`.
+
+use std::collections::BTreeMap;
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
+use futures::future::{join_all, try_join_all};
+use futures::stream::{FuturesUnordered, StreamExt};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use slipring_model::{BucketId, ClusterId, Error, ErrorKind};
+use slipring_node::{Changed, Node, Watch, Watched};
+use slipring_tlog::sha256;
+use tokio::time::sleep;
+
+use crate::limits::{BATCH_BYTES_MAX, BATCH_ENTRIES_MAX, FOLLOWED_BUCKETS_MAX, INTERVAL};
+use crate::metrics::{Incident, noted};
+use crate::name::{BUCKET_LOG_PREFIX, invalid};
+use crate::note::Note;
+use crate::store::Store;
+
+/// The orders, by the names of their buckets.
+type Orders = BTreeMap<String, Order>;
+
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
+struct Order {
+    id: u64,
+    cluster: ClusterId,
+    bucket: BucketId,
+    /// The revision of each shard when the order was given.
+    from: Vec<u64>,
+    /// The same when it was withdrawn.
+    until: Option<Vec<u64>>,
+}
+
+#[derive(Clone, Default, Serialize, Deserialize)]
+struct Progress {
+    order: u64,
+    /// The log has all changes up to these revisions.
+    revisions: Vec<u64>,
+    is_open: bool,
+}
+
+/// Writes one log.
+struct Follower<'f> {
+    store: &'f Store,
+    log: String,
+    order: &'f Order,
+    progress: Note<Progress>,
+}
+
+/// Logs each change of a bucket after this call. Does nothing if that is so already.
+pub(crate) async fn enable(store: &Store, name: &str) -> Result<(), Error> {
+    let bucket = store.node.bucket_named(name).ok_or_else(|| invalid("there is no such bucket"))?;
+    let (from, cluster) = (revisions(&store.node, bucket).await?, store.node.cluster());
+    let mut orders = read_orders(store).await?;
+    match orders.value.get(name).filter(|order| (order.cluster, order.bucket) == (cluster, bucket)) {
+        Some(Order { until: None, .. }) => return Ok(()),
+        Some(_) => {
+            return Err(Error::new(
+                ErrorKind::Conflict,
+                "the log is still ending; nothing was done: try again in a moment",
+            ));
+        }
+        None if orders.value.len() >= FOLLOWED_BUCKETS_MAX => {
+            return Err(invalid(format!(
+                "at most {FOLLOWED_BUCKETS_MAX} buckets can have a log, so disable another one"
+            )));
+        }
+        None => {}
+    }
+    let mut changed = orders.value.clone();
+    changed.insert(
+        name.to_owned(),
+        Order { id: u64::from_le_bytes(store.node.random()), cluster, bucket, from, until: None },
+    );
+    // The append creates the log, so it exists when the call returns.
+    orders.append(store, &log_of(name), &[], changed).await
+}
+
+/// Ends the log of a bucket, after all changes before this call.
+pub(crate) async fn disable(store: &Store, name: &str) -> Result<(), Error> {
+    let mut orders = read_orders(store).await?;
+    let mut changed = orders.value.clone();
+    let Some(order) =
+        changed.get_mut(name).filter(|order| order.until.is_none() && !is_gone(&store.node, order))
+    else {
+        return Ok(());
+    };
+    order.until = Some(revisions(&store.node, order.bucket).await?);
+    orders.write(store, changed).await
+}
+
+/// Runs on the leader of the logs.
+pub(crate) async fn follow(store: &Store) {
+    let mut orders = Orders::new();
+    loop {
+        let next_orders = async {
+            loop {
+                match noted(read_orders(store).await) {
+                    Some(read) if read.value != orders => return read.value,
+                    _ => sleep(INTERVAL).await,
+                }
+            }
+        };
+        let followers = async {
+            join_all(orders.iter().map(|(name, order)| carry_out(store, name, order))).await;
+            std::future::pending().await
+        };
+        // A follower may stop at any point, because its progress changes by compare-and-set.
+        orders = tokio::select! {
+            biased;
+            next = next_orders => next,
+            never = followers => never,
+        };
+    }
+}
+
+async fn carry_out(store: &Store, name: &str, order: &Order) {
+    while noted(attempt(store, name, order).await).is_none() {
+        sleep(INTERVAL).await;
+    }
+}
+
+async fn attempt(store: &Store, name: &str, order: &Order) -> Result<(), Error> {
+    let log = log_of(name);
+    let progress = Note::<Progress>::read(store, format!("progress/{log}")).await?;
+    // A former leader may have an old order. Read after the progress, the orders are at least as new as that.
+    if read_orders(store).await?.value.get(name) != Some(order) {
+        return Ok(());
+    }
+    Follower { store, log, order, progress }.run().await?;
+    let mut orders = read_orders(store).await?;
+    let mut changed = orders.value.clone();
+    if changed.remove(name).is_some_and(|removed| removed.id == order.id) {
+        orders.write(store, changed).await
+    } else {
+        Ok(())
+    }
+}
+
+impl Follower<'_> {
+    async fn run(mut self) -> Result<(), Error> {
+        let Order { id, bucket, from, .. } = self.order;
+        if self.progress.value.order != *id {
+            self.end("replaced").await?;
+            let begin = json!({ "type": "begin", "bucket": bucket.0, "revisions": from, "at_ms": self.store.node.wall_ms() });
+            self.append(&[begin], Progress { order: *id, revisions: from.clone(), is_open: true }).await?;
+        }
+        if is_gone(&self.store.node, self.order) {
+            return self.end("gone").await;
+        }
+        if self.progress.value.is_open {
+            self.copy_changes().await?;
+        }
+        self.end("disabled").await
+    }
+
+    async fn copy_changes(&mut self) -> Result<(), Error> {
+        let (node, bucket) = (&self.store.node, self.order.bucket);
+        let shards = (0..).zip(self.progress.value.revisions.clone());
+        let watches =
+            try_join_all(shards.map(|(shard, revision)| node.watch(bucket, whole(shard).after(revision))))
+                .await?;
+        let mut pages: FuturesUnordered<_> =
+            (0..).zip(watches).map(|(shard, watch)| next_page(shard, watch)).collect();
+        while !self.has_reached_end()
+            && let Some((shard, mut watch, page)) = pages.next().await
+        {
+            match page {
+                Ok(changes) => self.copy_page(shard, &changes, watch.revision()).await?,
+                Err(error) if error.kind == ErrorKind::Conflict => {
+                    let (after, at_ms) = (watch.revision(), node.wall_ms());
+                    watch = node.watch(bucket, whole(shard)).await?;
+                    let gap = json!({ "type": "gap", "shard": shard, "after": after, "until": watch.revision(), "at_ms": at_ms });
+                    self.advance(&[gap], shard, watch.revision()).await?;
+                    Incident::Gap.note(&self.log);
+                }
+                Err(error) => return Err(error),
+            }
+            pages.push(next_page(shard, watch));
+        }
+        Ok(())
+    }
+
+    async fn copy_page(&mut self, shard: u8, changes: &[Changed], revision: u64) -> Result<(), Error> {
+        let (mut entries, mut bytes, at_ms) = (Vec::new(), 0, self.store.node.wall_ms());
+        for change in changes {
+            entries.push(entry(shard, change, at_ms));
+            // JSON may need six bytes for each byte of a key.
+            bytes += 6 * change.key.len() + 256;
+            if entries.len() == BATCH_ENTRIES_MAX || bytes >= BATCH_BYTES_MAX {
+                self.advance(&std::mem::take(&mut entries), shard, change.revision).await?;
+                bytes = 0;
+            }
+        }
+        if self.progress.value.revisions.get(usize::from(shard)) == Some(&revision) {
+            return Ok(());
+        }
+        self.advance(&entries, shard, revision).await
+    }
+
+    fn has_reached_end(&self) -> bool {
+        let reached = &self.progress.value.revisions;
+        self.order
+            .until
+            .as_ref()
+            .is_some_and(|until| reached.iter().zip(until).all(|(reached, until)| reached >= until))
+    }
+
+    async fn advance(&mut self, entries: &[Value], shard: u8, revision: u64) -> Result<(), Error> {
+        let mut progress = self.progress.value.clone();
+        progress.revisions.get_mut(usize::from(shard)).into_iter().for_each(|reached| *reached = revision);
+        self.append(entries, progress).await
+    }
+
+    async fn end(&mut self, reason: &str) -> Result<(), Error> {
+        let progress = self.progress.value.clone();
+        if !progress.is_open {
+            return Ok(());
+        }
+        let end = json!({ "type": "end", "reason": reason, "revisions": progress.revisions, "at_ms": self.store.node.wall_ms() });
+        self.append(&[end], Progress { is_open: false, ..progress }).await
+    }
+
+    async fn append(&mut self, entries: &[Value], progress: Progress) -> Result<(), Error> {
+        self.progress.append(self.store, &self.log, entries, progress).await
+    }
+}
+
+async fn next_page(shard: u8, mut watch: Watch) -> (u8, Watch, Result<Vec<Changed>, Error>) {
+    let page = watch.next().await;
+    (shard, watch, page)
+}
+
+fn entry(shard: u8, Changed { key, value, expires_at, revision, .. }: &Changed, at_ms: u64) -> Value {
+    let (field, key) = str::from_utf8(key)
+        .map_or_else(|_| ("key_base64", STANDARD.encode(key)), |key| ("key", key.to_owned()));
+    let Some(value) = value else {
+        return json!({ "type": "delete", "shard": shard, "revision": revision, field: key, "at_ms": at_ms });
+    };
+    let hash = sha256(value).map(|byte| format!("{byte:02x}")).concat();
+    json!({ "type": "put", "shard": shard, "revision": revision, field: key, "sha256": hash, "expires_at_ms": expires_at, "at_ms": at_ms })
+}
+
+/// Whether the bucket was deleted, or a restore has brought the order from another cluster.
+fn is_gone(node: &Node, order: &Order) -> bool {
+    order.cluster != node.cluster() || node.layout().was_deleted(order.bucket)
+}
+
+async fn revisions(node: &Node, bucket: BucketId) -> Result<Vec<u64>, Error> {
+    let shards = node
+        .shard_count(bucket)
+        .ok_or_else(|| invalid("only a strong bucket can have a log of its changes"))?;
+    let watches = try_join_all((0..shards).map(|shard| node.watch(bucket, whole(shard)))).await?;
+    Ok(watches.iter().map(Watch::revision).collect())
+}
+
+fn whole(shard: u8) -> Watched {
+    Watched::prefix(Bytes::new()).in_shard(shard)
+}
+
+async fn read_orders(store: &Store) -> Result<Note<Orders>, Error> {
+    Note::read(store, "orders".to_owned()).await
+}
+
+fn log_of(bucket: &str) -> String {
+    format!("{BUCKET_LOG_PREFIX}{bucket}")
+}

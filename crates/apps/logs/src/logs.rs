@@ -1,0 +1,99 @@
+//! The audit logs as one node sees them.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures::FutureExt;
+use futures::future::{BoxFuture, ready};
+use slipring_federation::Witness;
+use slipring_logstore::{Answer, LogStore, Request, SYSTEM_PREFIX};
+use slipring_model::{ClusterId, Error};
+use slipring_node::accounts::{Right, check, sees};
+use slipring_node::{Application, Node};
+use slipring_service::{RedisReply, Service};
+use slipring_tlog::VerifierKey;
+
+use crate::appender::Appender;
+use crate::log::Log;
+use crate::metrics::note_refusal;
+use crate::name::{bucket_of_rules, invalid};
+use crate::store::{Store, wrong_answer};
+use crate::witness::{self, Verdict};
+
+/// The audit logs of a node's cluster.
+pub struct Logs {
+    pub(crate) store: Arc<Store>,
+    appender: Arc<Appender>,
+}
+
+impl Logs {
+    pub(crate) fn new(node: &Node) -> Arc<Self> {
+        let store = Arc::new(Store::new(node));
+        Arc::new(Self { appender: Appender::new(Arc::clone(&store)), store })
+    }
+
+    /// The logs of a node.
+    ///
+    /// # Errors
+    /// `Unavailable`: the node has stopped, or was built without [`install`](crate::install).
+    pub fn of(node: &Node) -> Result<Arc<Self>, Error> {
+        node.application().ok_or_else(|| {
+            Error::unavailable("this node has stopped, or has no audit logs; nothing was done")
+        })
+    }
+
+    /// The log with a name, for a client. Each call checks the rights of the current caller.
+    #[must_use]
+    pub fn log(&self, name: &str) -> Log {
+        Log {
+            store: Arc::clone(&self.store),
+            appender: Arc::clone(&self.appender),
+            name: name.to_owned(),
+            is_own: false,
+        }
+    }
+
+    /// A log that only the cluster writes. Clients can read it, with `_` before this name. The handle checks no rights.
+    #[must_use]
+    pub fn system_log(&self, name: &str) -> Log {
+        Log { is_own: true, ..self.log(&format!("{SYSTEM_PREFIX}{name}")) }
+    }
+
+    /// The name and the size of each log that the caller may see, and the key of this cluster as a witness.
+    ///
+    /// # Errors
+    /// `Forbidden`: the caller may not list keys. `Unavailable`: the logs have no majority.
+    pub async fn list(&self) -> Result<(Vec<(String, u64)>, Option<VerifierKey>), Error> {
+        let bucket = bucket_of_rules(&self.store);
+        check(Right::List, Some(bucket), &[], &[]).inspect_err(note_refusal)?;
+        let reply = self.store.call(Request::List).await?;
+        let Answer::Logs(mut logs) = reply.answer else { return Err(wrong_answer()) };
+        logs.retain(|(name, _)| sees(bucket, name.as_bytes()));
+        Ok((
+            logs,
+            reply.era.map(|era| self.store.witness(era)).transpose()?.map(|witness| witness.key().clone()),
+        ))
+    }
+}
+
+impl Application for Logs {
+    fn service(&self) -> &'static str {
+        LogStore::NAME
+    }
+
+    fn redis(self: Arc<Self>, _: &str, _: &[Bytes]) -> BoxFuture<'static, Result<RedisReply, Error>> {
+        ready(Err(invalid("this bucket has the audit logs, which `slipring log`, HTTP and gRPC reach")))
+            .boxed()
+    }
+}
+
+impl Witness for Logs {
+    fn cosign(self: Arc<Self>, cluster: ClusterId, question: String) -> BoxFuture<'static, String> {
+        async move {
+            let verdict =
+                witness::answer(&self.store, cluster, &question).await.unwrap_or_else(Verdict::Failed);
+            serde_json::to_string(&verdict).expect("a verdict is plain data")
+        }
+        .boxed()
+    }
+}

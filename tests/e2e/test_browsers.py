@@ -53,6 +53,7 @@ def operations(node):
     described = json.loads(ask(node, "GET", "/openapi.json", {"Host": node.http})[1])
     for path, methods in described["paths"].items():
         place = path.replace("{bucket}", "default").replace("{key}", "kept").replace("{name}", "ring")
+        place = place.replace("{log}", "l").replace("{index}", "0").replace("{size}", "0")
         for method in set(methods) - {"parameters"}:
             types = list(methods[method].get("requestBody", {}).get("content", {}))
             body = json.dumps(BODIES.get(path, {})).encode() if types else None

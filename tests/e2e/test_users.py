@@ -191,6 +191,7 @@ def test_no_http_route_forgets_the_check(secured):
     told = []
     for path, methods in described.items():
         place = path.replace("{bucket}", "default").replace("{service}", "kv").replace("{name}", "admin").replace("{key}", "k").replace("{id}", "0" * 16)
+        place = place.replace("{log}", "l").replace("{index}", "0").replace("{size}", "0")
         for method in set(methods) - {"parameters"}:
             body = json.dumps(bodies.get(path, {})).encode() if "requestBody" in methods[method] else None
             place_asked = f"{place}?address=a" if (path, method) == ("/v1/registry/{name}", "delete") else place
@@ -211,7 +212,7 @@ def test_no_grpc_method_forgets_the_check(secured):
         "Kv": {"bucket": "default", "key": b"k"}, "Services": {"service": "kv", "bucket": "default", "key": b"k", "request": '"Get"'},
         "Channels/Subscribe": {"channels": [b"c"]}, "Channels/Publish": {"channel": b"c"}, "Buckets/Create": {"name": "planted"},
         "Transactions": {"then": [{"key": b"k", "get": {}}]}, "Watches": {"key": b"k"}, "Names": {"name": b"k"},
-        "Buckets/Delete": {"name": "cache"}, "Buckets/Change": {"name": "cache", "replicas": 1},
+        "Logs": {"log": "l"}, "Buckets/Delete": {"name": "cache"}, "Buckets/Change": {"name": "cache", "replicas": 1},
     }
     for service in base.get_services():
         if service.startswith("grpc."):

@@ -1,10 +1,11 @@
-//! The handles for locks and queues, in their own buckets or in a strong bucket of the program, and for unique names.
+//! The handles for locks and queues, in their own buckets or in a strong bucket of the program, for unique names, and for audit logs.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 use slipring_apps::federation::Federation;
 use slipring_apps::lock::{Lock, Locks};
+use slipring_apps::logs::{Log, Logs};
 use slipring_apps::names::Names;
 use slipring_apps::queue::{Queue, Queues};
 use slipring_model::Error;
@@ -107,6 +108,40 @@ impl Node {
     /// `Unavailable`: the node has stopped.
     pub fn names(&self) -> Result<Names, Error> {
         Ok(self.federation()?.names())
+    }
+
+    /// The audit log with this name. The first append creates it.
+    ///
+    /// ```
+    /// use slipring::logs::InclusionProof;
+    /// use slipring::prelude::*;
+    ///
+    /// # async fn example(folder: &std::path::Path) -> Result<(), Box<dyn std::error::Error>> {
+    /// # let node = Node::builder(folder).start().await?;
+    /// let log = node.log("payments")?;
+    /// let receipt = log.append("ada pays 5").await?.to_string();
+    /// let key = log.status().await?.ok_or("no log")?.key;
+    ///
+    /// // The text of a proof and the key are enough, without a node.
+    /// let proof: InclusionProof = receipt.parse()?;
+    /// let first = proof.verify(&key, b"ada pays 5")?;
+    /// assert!(proof.verify(&key, b"ada pays 50").is_err());
+    ///
+    /// log.append("grace pays 7").await?;
+    /// let grown = log.prove_consistency(first.size).await?.ok_or("no log")?;
+    /// assert_eq!(grown.verify(&key, first)?.size, 2);
+    /// assert_eq!(log.get(1).await?, Some("grace pays 7".into()));
+    /// # node.shutdown().await?;
+    /// # Ok(())
+    /// # }
+    /// # let folder = tempfile::tempdir().unwrap();
+    /// # tokio::runtime::Runtime::new().unwrap().block_on(example(folder.path())).unwrap();
+    /// ```
+    ///
+    /// # Errors
+    /// `Unavailable`: the node has stopped.
+    pub fn log(&self, name: &str) -> Result<Log, Error> {
+        Ok(Logs::of(self)?.log(name))
     }
 
     /// The federation of this node's cluster: invite other clusters, join them, and see their state.

@@ -30,6 +30,7 @@ pub mod collections;
 mod guide {}
 
 mod handles;
+pub mod logs;
 mod node;
 
 pub use bucket::Bucket;

@@ -9,6 +9,7 @@ pub mod federation;
 pub mod kv;
 pub mod limiter;
 pub mod lock;
+pub mod logs;
 pub mod names;
 pub mod queue;
 mod target;
@@ -26,7 +27,7 @@ pub use waiting::WAIT_MAX;
 /// The compiler makes the code that runs them here, and so with the optimisations that their requests need.
 #[must_use]
 pub fn install(builder: Builder) -> Builder {
-    let builder = slipring_federation::install(builder);
+    let builder = slipring_logs::install(slipring_federation::install(builder));
     builder.service(&KV).service(&LIMITER).built_in(&lock::LOCKS).built_in(&queue::QUEUES).built_in(&txn::TXN)
 }
 
@@ -42,6 +43,7 @@ pub fn routes(node: &Node, domains: impl Into<envoy::Domains>) -> Vec<Routes> {
         compatibility::routes(),
         txn::routes(node),
         names::routes(node),
+        logs::routes(node),
         federation::routes(),
         diagnosis::routes(),
         backups::routes(),
@@ -51,11 +53,12 @@ pub fn routes(node: &Node, domains: impl Into<envoy::Domains>) -> Vec<Routes> {
 #[cfg(test)]
 mod tests {
     /// The OpenAPI documents, and the sources with their routes.
-    const ROUTES: [(&str, &str); 10] = [
+    const ROUTES: [(&str, &str); 11] = [
         (include_str!("backups/openapi.json"), include_str!("backups.rs")),
         (include_str!("diagnosis/openapi.json"), include_str!("diagnosis.rs")),
         (include_str!("names/http/openapi.json"), include_str!("names/http.rs")),
         (include_str!("federation/openapi.json"), include_str!("federation.rs")),
+        (include_str!("logs/http/openapi.json"), include_str!("logs/http.rs")),
         (include_str!("kv/http/openapi.json"), include_str!("kv/http.rs")),
         (include_str!("txn/http/openapi.json"), include_str!("txn/http.rs")),
         (include_str!("limiter/http/openapi.json"), include_str!("limiter/http.rs")),

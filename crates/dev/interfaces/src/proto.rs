@@ -24,7 +24,7 @@ const HEADER: &str = "#![allow(missing_docs, unreachable_pub, reason = \"the gen
 const PACKAGE: &str = "slipring.v1";
 const PROTOS: &str = "proto/slipring/v1";
 /// The folders with generated code, with the package and the protos of each.
-const PARTS: [(&str, &str, &[&str]); 8] = [
+const PARTS: [(&str, &str, &[&str]); 9] = [
     (
         "crates/gateways/http/src/grpc/generated",
         PACKAGE,
@@ -36,6 +36,7 @@ const PARTS: [(&str, &str, &[&str]); 8] = [
     ("crates/apps/routes/src/lock/grpc/generated", PACKAGE, &["locks"]),
     ("crates/apps/routes/src/queue/grpc/generated", PACKAGE, &["queues"]),
     ("crates/apps/routes/src/names/grpc/generated", PACKAGE, &["names"]),
+    ("crates/apps/routes/src/logs/grpc/generated", PACKAGE, &["logs"]),
     ("crates/apps/routes/src/envoy/generated", "envoy.service.ratelimit.v3", &["rls"]),
 ];
 /// The message that all parts share, and its Rust type outside of the first part.

@@ -148,6 +148,9 @@ enum Command {
     /// Send and receive the messages of queues.
     #[command(subcommand)]
     Queue(client::QueueCommand),
+    /// Append to audit logs, and prove and verify their entries.
+    #[command(subcommand)]
+    Log(client::LogCommand),
     /// Take and read names that are unique over all clusters of a federation.
     ///
     /// --node may have several addresses, with commas between them. The command uses the nearest that answers, and the next one if
@@ -404,6 +407,7 @@ fn run(cli: Cli, matches: &ArgMatches) -> anyhow::Result<bool> {
         Command::Limit(limit) => return client.limit(&limit),
         Command::Lock(locking) => std::process::exit(locking.run(&client)?),
         Command::Queue(command) => return command.run(&client),
+        Command::Log(command) => return command.run(&client),
         Command::Names(command) => return command.run(&client),
         Command::Federation(command) => command.run(&client)?,
         Command::Bucket(command) => command.run(&client)?,

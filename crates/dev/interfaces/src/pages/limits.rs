@@ -54,6 +54,17 @@ const FEDERATION: &[Stated] = &[
     ("apps/federation/src/limits.rs", "DECISION_TIME", "a request for a name"),
 ];
 
+#[rustfmt::skip]
+const LOGS: &[Stated] = &[
+    ("services/logstore/src/request.rs", "LOGS_MAX", "the logs of clients"),
+    ("apps/logs/src/limits.rs", "NAME_BYTES_MAX", "the name of a log"),
+    ("logic/tlog/src/bundle.rs", "ENTRY_BYTES_MAX", "an entry"),
+    ("apps/logs/src/limits.rs", "BATCH_ENTRIES_MAX", "the entries of one append, or of one read"),
+    ("apps/logs/src/limits.rs", "BATCH_BYTES_MAX", "the entries of one append together"),
+    ("apps/logs/src/limits.rs", "WAITING_BYTES_MAX", "the appends that wait on one node"),
+    ("apps/logs/src/limits.rs", "FOLLOWED_BUCKETS_MAX", "the buckets with a log of their changes"),
+];
+
 /// The page for the source in a checkout.
 pub(super) fn page(checkout: &Path) -> Result<String> {
     let model = Constants::read(checkout, MODEL)?;
@@ -70,10 +81,11 @@ pub(super) fn page(checkout: &Path) -> Result<String> {
         Ok(table(headings, limits.iter().map(row).collect::<Result<Vec<_>>>()?))
     };
     Ok(format!(
-        "{HEAD}\n## Data, requests and clusters\n\n{}\n## Files\n\n{}\n## The HTTP port\n\n{}\n## Federations\n\n{}",
+        "{HEAD}\n## Data, requests and clusters\n\n{}\n## Files\n\n{}\n## The HTTP port\n\n{}\n## Audit logs\n\n{}\n## Federations\n\n{}",
         table(["limit", "value", "constant"], rows),
         stated(["file", "largest size"], FILES)?,
         stated(["limit for", "value"], HTTP)?,
+        stated(["limit for", "value"], LOGS)?,
         stated(["limit for", "value"], FEDERATION)?
     ))
 }

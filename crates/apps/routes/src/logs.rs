@@ -1,0 +1,23 @@
+//! Audit logs for programs, and over HTTP and gRPC.
+
+mod grpc;
+mod http;
+
+use slipring_http::Routes;
+#[doc(hidden)]
+pub use slipring_logs::{BUCKET_LOG_PREFIX, CLUSTER_LOG, Logs, tlog};
+pub use slipring_logs::{Log, LogStatus};
+use slipring_node::Node;
+
+const NO_LOG: &str = "there is no such log; `slipring log list` shows all, and `slipring log enable` begins those of the cluster";
+const NO_ENTRY: &str =
+    "the log does not exist, or has no such entry yet; `slipring log list` shows the sizes";
+const NOT_WITNESSED: &str =
+    "no other cluster has signed a checkpoint with this entry yet; see `slipring federation status`";
+
+/// The HTTP routes and the gRPC service for audit logs.
+#[must_use]
+#[doc(hidden)]
+pub fn routes(node: &Node) -> Routes {
+    Routes { http: http::router(), openapi: http::OPENAPI, grpc: grpc::services(node) }
+}

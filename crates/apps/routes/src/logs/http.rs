@@ -1,0 +1,193 @@
+//! The HTTP routes of audit logs. `checkpoint` and `tile` are those of c2sp.org/tlog-tiles, and proofs are plain text.
+
+use std::ops::Range;
+
+use axum::Router;
+use axum::body::{Body, Bytes};
+use axum::extract::{Path, State};
+use axum::http::StatusCode;
+use axum::http::header::{CACHE_CONTROL, CONTENT_TYPE};
+use axum::response::{IntoResponse, Json, Response};
+use axum::routing::{get, post};
+use futures::{StreamExt, stream};
+use serde::Deserialize;
+use serde_json::{Value, json};
+use slipring_http::{Failure, Parameters, base64};
+use slipring_logs::tlog::{Tile, bundle};
+use slipring_logs::{Log, LogStatus, Logs};
+use slipring_model::{Error, ErrorKind};
+use slipring_node::Node;
+
+use super::{NO_ENTRY, NO_LOG, NOT_WITNESSED};
+
+/// The description of the routes, in OpenAPI 3.1.
+pub(super) const OPENAPI: &str = include_str!("http/openapi.json");
+const BYTES: &str = "application/octet-stream";
+/// A tile may need a login, and a restore may change it. So only its client keeps it, and not for good.
+const TILE_CACHING: &str = "private, max-age=86400, immutable";
+
+pub(super) fn router() -> Router<Node> {
+    Router::new()
+        .route("/v1/logs", get(list))
+        .route("/v1/logs/{log}", get(status))
+        .route("/v1/logs/{log}/checkpoint", get(checkpoint))
+        .route("/v1/logs/{log}/consistency/{size}", get(consistency))
+        .route("/v1/logs/{log}/disable", post(disable))
+        .route("/v1/logs/{log}/enable", post(enable))
+        .route("/v1/logs/{log}/entries", post(append))
+        .route("/v1/logs/{log}/entries/{index}", get(entry))
+        .route("/v1/logs/{log}/proof/{index}", get(proof))
+        .route("/v1/logs/{log}/tile/{*key}", get(tile))
+}
+
+#[derive(Deserialize)]
+struct Choice {
+    #[serde(default)]
+    witnessed: bool,
+}
+
+async fn list(State(node): State<Node>) -> Result<Json<Value>, Failure> {
+    let (logs, witness) = Logs::of(&node)?.list().await?;
+    let logs: Vec<Value> =
+        logs.into_iter().map(|(name, size)| json!({ "name": name, "size": size })).collect();
+    Ok(Json(json!({ "logs": logs, "witness_key": witness.map(|key| key.to_string()) })))
+}
+
+async fn status(State(node): State<Node>, Path(name): Path<String>) -> Result<Json<Value>, Failure> {
+    let LogStatus { checkpoint, key, renewals, witnessed, witness_keys, .. } =
+        status_of(&node, &name).await?;
+    let tree = checkpoint.claimed();
+    Ok(Json(json!({
+        "origin": tree.origin,
+        "size": tree.size,
+        "root": base64::encode(&tree.root),
+        "checkpoint": checkpoint.to_string(),
+        "key": key.to_string(),
+        "renewals": renewals,
+        "witnessed": witnessed.map(|witnessed| witnessed.to_string()),
+        "witness_keys": witness_keys.iter().map(ToString::to_string).collect::<Vec<_>>(),
+    })))
+}
+
+async fn checkpoint(
+    State(node): State<Node>,
+    Path(name): Path<String>,
+    Parameters(choice): Parameters<Choice>,
+) -> Result<Response, Failure> {
+    let status = status_of(&node, &name).await?;
+    text(if choice.witnessed { status.witnessed } else { Some(status.checkpoint) }, NOT_WITNESSED)
+}
+
+async fn append(
+    State(node): State<Node>,
+    Path(name): Path<String>,
+    entry: Bytes,
+) -> Result<Response, Failure> {
+    let proof = log(&node, &name)?.append(&entry).await.map_err(|error| {
+        match entry.len() > bundle::ENTRY_BYTES_MAX {
+            true if error.kind == ErrorKind::Invalid => {
+                Failure::new(StatusCode::PAYLOAD_TOO_LARGE, "invalid", error.message)
+            }
+            _ => error.into(),
+        }
+    })?;
+    let size = proof.checkpoint.claimed().size;
+    Ok((StatusCode::CREATED, Json(json!({ "index": proof.index, "size": size, "proof": proof.to_string() })))
+        .into_response())
+}
+
+async fn entry(
+    State(node): State<Node>,
+    Path((name, index)): Path<(String, String)>,
+) -> Result<Response, Failure> {
+    let entry = log(&node, &name)?.get(number(&index)?).await?.ok_or_else(|| Failure::not_found(NO_ENTRY))?;
+    Ok(([(CONTENT_TYPE, BYTES)], entry).into_response())
+}
+
+async fn proof(
+    State(node): State<Node>,
+    Path((name, index)): Path<(String, String)>,
+    Parameters(choice): Parameters<Choice>,
+) -> Result<Response, Failure> {
+    let (log, index) = (log(&node, &name)?, number(&index)?);
+    match choice.witnessed {
+        true => text(log.prove_witnessed(index).await?, NOT_WITNESSED),
+        false => text(log.prove(index).await?, NO_ENTRY),
+    }
+}
+
+async fn consistency(
+    State(node): State<Node>,
+    Path((name, size)): Path<(String, String)>,
+) -> Result<Response, Failure> {
+    text(log(&node, &name)?.prove_consistency(number(&size)?).await?, NO_ENTRY)
+}
+
+async fn enable(State(node): State<Node>, Path(name): Path<String>) -> Result<Json<Value>, Failure> {
+    log(&node, &name)?.enable().await?;
+    Ok(Json(json!({ "ok": true })))
+}
+
+async fn disable(State(node): State<Node>, Path(name): Path<String>) -> Result<Json<Value>, Failure> {
+    log(&node, &name)?.disable().await?;
+    Ok(Json(json!({ "ok": true })))
+}
+
+async fn tile(
+    State(node): State<Node>,
+    Path((name, path)): Path<(String, String)>,
+) -> Result<Response, Failure> {
+    let log = log(&node, &name)?;
+    // This also checks the caller, before the path tells anything.
+    let size = log.size().await?;
+    let tile = path.parse::<Tile>().map_err(|reason| Failure::not_found(reason.to_string()))?;
+    let missing =
+        || Failure::not_found("the log does not exist, or has no such tile yet; its checkpoint has its size");
+    let range = tile.within(size).ok_or_else(missing)?;
+    let body = match tile.level {
+        Some(_) => Body::from(log.tile(tile).await?.ok_or_else(missing)?),
+        None => bundle_body(log, range).await?,
+    };
+    Ok(([(CONTENT_TYPE, BYTES), (CACHE_CONTROL, TILE_CACHING)], body).into_response())
+}
+
+/// A bundle may have 16 MiB, so a large one is read while it is sent.
+async fn bundle_body(log: Log, range: Range<u64>) -> Result<Body, Error> {
+    let (first, rest) = next_part(&log, range).await?;
+    if rest.is_empty() {
+        return Ok(first.into());
+    }
+    let parts = stream::try_unfold(rest, move |rest| {
+        let log = log.clone();
+        async move { if rest.is_empty() { Ok(None) } else { next_part(&log, rest).await.map(Some) } }
+    });
+    Ok(Body::from_stream(stream::iter([Ok(first)]).chain(parts)))
+}
+
+async fn next_part(log: &Log, range: Range<u64>) -> Result<(Vec<u8>, Range<u64>), Error> {
+    let (entries, mut part) =
+        (log.entries(range.start, (range.end - range.start) as usize).await?, Vec::new());
+    match !entries.is_empty() && entries.iter().all(|entry| bundle::push(&mut part, entry).is_ok()) {
+        true => Ok((part, range.start + entries.len() as u64..range.end)),
+        false => {
+            Err(Error::unavailable("the log was replaced during the request; read its checkpoint again"))
+        }
+    }
+}
+
+async fn status_of(node: &Node, name: &str) -> Result<LogStatus, Failure> {
+    log(node, name)?.status().await?.ok_or_else(|| Failure::not_found(NO_LOG))
+}
+
+fn log(node: &Node, name: &str) -> Result<Log, Error> {
+    Ok(Logs::of(node)?.log(name))
+}
+
+fn number(text: &str) -> Result<u64, Failure> {
+    text.parse().map_err(|_| Failure::invalid("an index or a size is a whole number from 0 on"))
+}
+
+fn text(found: Option<impl ToString>, absent: &str) -> Result<Response, Failure> {
+    let text = found.ok_or_else(|| Failure::not_found(absent))?.to_string();
+    Ok(([(CONTENT_TYPE, "text/plain; charset=utf-8"), (CACHE_CONTROL, "no-store")], text).into_response())
+}

@@ -21,6 +21,7 @@ const TARGETS: [&str; 10] = [
     "gossip",
     "user_rules",
     "token",
+    "log_proof",
     "redis_value",
     "redis_file",
     "json_lines",

@@ -32,6 +32,9 @@ const QUESTION_REST: Duration = Duration::from_millis(5);
 const LAST_ADMINISTRATOR: &str = "no user could log in and change users afterwards; first create another administrator with \
                                   `slipring user add NAME --admin`";
 
+/// The secret of an access key has two digits for each of these bytes, so it is as long as those of AWS.
+const KEY_SECRET_BYTES: usize = 20;
+
 /// The users of a cluster, through one node.
 pub struct Users<'n>(&'n Node);
 
@@ -40,6 +43,14 @@ impl Node {
     #[must_use]
     pub fn users(&self) -> Users<'_> {
         Users(self)
+    }
+
+    /// The secret of the access key with a seed. `None` if the cluster has no authority.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn access_key_secret(&self, seed: &str) -> Option<String> {
+        let secret = self.cluster_secret(&format!("access key {seed}"))?;
+        Some(secret.0.iter().take(KEY_SECRET_BYTES).map(|byte| format!("{byte:02x}")).collect())
     }
 }
 
@@ -112,18 +123,45 @@ impl Users<'_> {
     /// - `Invalid`: there is no such user, or the limits are invalid.
     /// - The errors of [`Node::propose`].
     pub async fn create_token(&self, name: &str, limits: TokenLimits) -> Result<String, Error> {
+        self.create(name, limits, User::create_token).await
+    }
+
+    /// Creates an access key of the S3 port for a user. Returns its id and its secret, which nothing stores.
+    ///
+    /// # Errors
+    /// Those of [`Users::create_token`].
+    pub async fn create_access_key(
+        &self,
+        name: &str,
+        limits: TokenLimits,
+    ) -> Result<(String, String), Error> {
+        let lacking = || {
+            Error::unavailable("access keys need the authority of the cluster, and this node has none yet")
+        };
+        self.0.access_key_secret("").ok_or_else(lacking)?;
+        let (id, seed) = self.create(name, limits, User::create_access_key).await?;
+        let secret = self.0.access_key_secret(&seed).ok_or_else(lacking)?;
+        Ok((id, secret))
+    }
+
+    async fn create<R: Send + 'static>(
+        &self,
+        name: &str,
+        limits: TokenLimits,
+        add: fn(&mut User, TokenLimits, u64) -> Result<R, &'static str>,
+    ) -> Result<R, Error> {
         if limits.bucket.as_ref().is_some_and(|bucket| self.0.bucket_named(bucket).is_none()) {
             return Err(invalid("there is no such bucket; `slipring bucket list` shows all"));
         }
         let now_ms = self.0.wall_ms();
-        let create = move |user: &mut User| Ok(user.create_token(limits.clone(), now_ms)?);
+        let create = move |user: &mut User| Ok(add(user, limits.clone(), now_ms)?);
         let text = self.change(name, false, create).await?;
         // An error would lose the only copy of the text. A member that lacks the token only refuses it.
         let _logged = self.confirm().await;
         Ok(text)
     }
 
-    /// Ends a token at once. Returns whether it existed.
+    /// Ends a token or an access key at once. Returns whether it existed.
     ///
     /// # Errors
     /// - `OutcomeUnknown`: a member has not confirmed that the token is gone.
@@ -131,9 +169,11 @@ impl Users<'_> {
     pub async fn revoke_token(&self, id: &str) -> Result<bool, Error> {
         check(Right::Govern, None, &[], &[])?;
         let users = self.0.accounts().users();
-        let owner = users.iter().find(|(_, user)| user.tokens().iter().any(|token| token.id == id));
-        let Some((name, _)) = owner else { return self.confirm().await.map(|()| false) };
-        let id = id.to_owned();
+        let owner = users.iter().find_map(|(name, user)| {
+            let token = user.tokens().iter().find(|token| token.id == id || token.is_access_key(id))?;
+            Some((name, token.id.clone()))
+        });
+        let Some((name, id)) = owner else { return self.confirm().await.map(|()| false) };
         let has_existed = self.change(name, false, move |user| Ok(user.revoke_token(&id))).await?;
         self.confirm().await.map(|()| has_existed)
     }

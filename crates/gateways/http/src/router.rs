@@ -87,6 +87,7 @@ fn http_router(
         .route("/v1/tokens/{id}", delete(users::revoke_token))
         .route("/v1/users", get(users::list))
         .route("/v1/users/{name}", put(users::set).delete(users::delete))
+        .route("/v1/users/{name}/keys", post(users::create_access_key))
         .route("/v1/users/{name}/tokens", post(users::create_token))
         .route("/v1/watch/{bucket}", get(watch::bucket).with_state(pages.clone()))
         .route("/v1/watch/{bucket}/{*key}", get(watch::keys).with_state(pages))

@@ -40,20 +40,23 @@ pub(super) async fn list(State(node): State<Node>) -> Result<impl IntoResponse, 
 
 fn describe(name: &str, user: &User) -> Value {
     let permissions: Vec<String> = user.selectors().map(ToString::to_string).collect();
+    let (keys, tokens): (Vec<_>, Vec<_>) =
+        user.tokens().iter().partition(|token| token.access_key_id().is_some());
     json!({
         "name": name,
         "is_enabled": user.is_on,
         "needs_password": !user.is_open,
         "passwords": user.password_hashes().count(),
         "permissions": permissions,
-        "tokens": user.tokens().iter().map(describe_token).collect::<Vec<_>>(),
+        "tokens": tokens.into_iter().map(describe_token).collect::<Vec<_>>(),
+        "access_keys": keys.into_iter().map(describe_token).collect::<Vec<_>>(),
     })
 }
 
 fn describe_token(token: &Token) -> Value {
     let TokenLimits { expires_at_ms, bucket, prefix, is_read_only, .. } = &token.limits;
     json!({
-        "id": token.id,
+        "id": token.access_key_id().unwrap_or_else(|| token.id.clone()),
         "expires_at_ms": expires_at_ms,
         "bucket": bucket,
         "prefix": prefix,
@@ -88,12 +91,24 @@ pub(super) async fn create_token(
     Path(name): Path<String>,
     JsonBody(body): JsonBody,
 ) -> Result<impl IntoResponse, Failure> {
-    let Wanted { ttl_ms, bucket, prefix, read_only } = parse_json(&body)
+    let token = node.users().create_token(&name, limits_in(&node, &body)?).await?;
+    Ok((StatusCode::CREATED, Json(json!({ "token": token }))))
+}
+
+pub(super) async fn create_access_key(
+    State(node): State<Node>,
+    Path(name): Path<String>,
+    JsonBody(body): JsonBody,
+) -> Result<impl IntoResponse, Failure> {
+    let (id, secret) = node.users().create_access_key(&name, limits_in(&node, &body)?).await?;
+    Ok((StatusCode::CREATED, Json(json!({ "access_key_id": id, "secret_access_key": secret }))))
+}
+
+fn limits_in(node: &Node, body: &[u8]) -> Result<TokenLimits, Failure> {
+    let Wanted { ttl_ms, bucket, prefix, read_only } = parse_json(body)
         .map_err(|error| Failure::invalid(format!("the body must have the limits of the token: {error}")))?;
     let expires_at_ms = ttl_ms.map(|ttl_ms| node.wall_ms().saturating_add(ttl_ms));
-    let limits = TokenLimits::new(expires_at_ms, bucket, prefix, read_only);
-    let token = node.users().create_token(&name, limits).await?;
-    Ok((StatusCode::CREATED, Json(json!({ "token": token }))))
+    Ok(TokenLimits::new(expires_at_ms, bucket, prefix, read_only))
 }
 
 pub(super) async fn revoke_token(
@@ -102,7 +117,9 @@ pub(super) async fn revoke_token(
 ) -> Result<impl IntoResponse, Failure> {
     match node.users().revoke_token(&id).await? {
         true => Ok(StatusCode::NO_CONTENT),
-        false => Err(Failure::not_found("there is no such token; `slipring user tokens` shows all")),
+        false => Err(Failure::not_found(
+            "there is no such token; `slipring user tokens` and `slipring user keys` show all",
+        )),
     }
 }
 

@@ -45,6 +45,15 @@ fn governs(user: &Arc<User>) -> bool {
     user.can_log_in() && Caller::of(user).may(Right::Govern, None, &[], &[]).is_ok()
 }
 
+/// The reason why an access key is refused.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum KeyError {
+    /// No enabled user has the key, or it has expired.
+    Unknown,
+    /// The client has not proven that it has the secret.
+    Unproven,
+}
+
 /// No user could change users after a change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LastAdministrator;
@@ -235,6 +244,32 @@ impl Accounts {
         })
     }
 
+    /// Logs a client in by an access key. If the key is valid, `has_secret` gets its seed and checks the client's proof.
+    ///
+    /// # Errors
+    /// [`KeyError`].
+    pub fn accept_access_key(
+        &self,
+        key_id: &str,
+        now_ms: u64,
+        address: &str,
+        has_secret: impl FnOnce(&str) -> bool,
+    ) -> Result<Caller, KeyError> {
+        let users = self.users.load();
+        let has = |user: &Arc<User>| user.tokens().iter().find(|token| token.is_access_key(key_id)).cloned();
+        let found =
+            users.iter().find_map(|(name, user)| Some(Caller::new((name, user), Some(has(user)?), address)));
+        let Some(caller) = found.filter(|caller| caller.is_valid(now_ms)) else {
+            self.logins.count_failure(address, "the access key is unknown, revoked or expired");
+            return Err(KeyError::Unknown);
+        };
+        if caller.token().is_some_and(|key| has_secret(key.seed())) {
+            return Ok(caller);
+        }
+        self.logins.count_failure(address, &format!("a signature of the user {} is wrong", caller.name()));
+        Err(KeyError::Unproven)
+    }
+
     /// The same caller with the current permissions. `None` if the user or the token is gone, disabled or expired.
     #[must_use]
     pub fn renew(&self, caller: &Caller, now_ms: u64) -> Option<Caller> {
@@ -319,6 +354,28 @@ mod tests {
             adopt(&accounts, users);
             assert!(accounts.renew(&ada, 0).is_none() && accounts.revision() > revision, "{users:?}");
         }
+    }
+
+    #[test]
+    fn access_key_needs_its_secret_its_user_and_its_time() {
+        let accounts = Accounts::default();
+        let mut user = User::read("on +@all ~*").expect("valid");
+        let (id, seed) = user
+            .create_access_key(Limits { expires_at_ms: Some(10), ..Limits::default() }, 0)
+            .expect("created");
+        let token = user.create_token(Limits::default(), 0).expect("created");
+        adopt(&accounts, &[("ada", &user.to_string())]);
+        let accept = |id: &str, now_ms, is_signed| {
+            accounts.accept_access_key(id, now_ms, "a", |own| is_signed && own == seed).map(drop)
+        };
+        assert_eq!((accept(&id, 9, true), accept(&id, 9, false)), (Ok(()), Err(KeyError::Unproven)));
+        assert_eq!(accept(&id, 10, true), Err(KeyError::Unknown));
+        let of_token = format!("SLAK{}", Token::id_in(&token).expect("a token").to_ascii_uppercase());
+        assert_eq!(accept(&of_token, 9, true), Err(KeyError::Unknown), "a token is no key");
+        assert!(accounts.accept_token(&id, 9, "a").is_err(), "the public id is no token");
+        user.is_on = false;
+        adopt(&accounts, &[("ada", &user.to_string())]);
+        assert_eq!(accept(&id, 9, true), Err(KeyError::Unknown));
     }
 
     #[test]

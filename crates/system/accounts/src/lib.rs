@@ -16,7 +16,7 @@ mod tokens;
 mod users;
 mod vocabulary;
 
-pub use accounts::{Accounts, DEFAULT_USER, LastAdministrator, is_user_name, keeper};
+pub use accounts::{Accounts, DEFAULT_USER, KeyError, LastAdministrator, is_user_name, keeper};
 pub use caller::{
     AUDIT, Caller, check, current_caller, has_caller, sees, with_all_rights, with_caller, with_caller_now,
 };

@@ -2,6 +2,9 @@
 //!
 //! A token is `sl1_ID_SECRET`. The rules of its user contain the id and the SHA-256 hash of the whole token. The secret
 //! has 256 random bits, so a fast hash is enough.
+//!
+//! An access key of the S3 port is stored as a token, so every release can read its user. In place of the hash it has a
+//! **seed**: a mark and random bytes. Nothing stores its secret: a node derives it from the seed and a key of the cluster.
 
 use std::fmt;
 
@@ -13,6 +16,10 @@ use crate::rights::{Demand, Denied};
 const VERSION: &str = "sl1";
 const ID_BYTES: usize = 6;
 const SECRET_BYTES: usize = 32;
+/// The begin of the id of an access key. The id of its token follows, in capitals.
+const ACCESS_KEY: &str = "SLAK";
+/// The random bytes of a seed. With them, a stolen key of the cluster reveals no access key that is created later.
+const SALT_BYTES: usize = 16;
 
 /// A stored token.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -51,12 +58,38 @@ impl Token {
     /// # Errors
     /// The limits cannot be written as a rule, or the system returns no random bytes.
     pub(crate) fn create(limits: Limits) -> Result<(Self, String), &'static str> {
-        if limits.prefix.contains(|letter: char| letter.is_whitespace() || letter.is_control()) {
-            return Err("The prefix must not contain spaces");
-        }
+        limits.check_form()?;
         let id = random::<ID_BYTES>()?;
         let text = format!("{VERSION}_{id}_{}", random::<SECRET_BYTES>()?);
         Ok((Self { id, digest: sha256(text.as_bytes()), limits }, text))
+    }
+
+    /// Creates an access key. Returns it with its id and its seed.
+    pub(crate) fn create_access_key(limits: Limits) -> Result<(Self, (String, String)), &'static str> {
+        limits.check_form()?;
+        let id = random::<ID_BYTES>()?;
+        let key_id = key_id_of(&id);
+        let seed = format!("{}{}", mark_of(&key_id), random::<SALT_BYTES>()?);
+        Ok((Self { id, digest: seed.clone(), limits }, (key_id, seed)))
+    }
+
+    /// The id by which S3 clients name this token, if it is an access key.
+    #[must_use]
+    pub fn access_key_id(&self) -> Option<String> {
+        Some(key_id_of(&self.id)).filter(|key_id| self.digest.starts_with(&mark_of(key_id)))
+    }
+
+    /// Whether this is the access key with an id.
+    #[must_use]
+    pub fn is_access_key(&self, key_id: &str) -> bool {
+        // The first test saves a hash for each other token.
+        key_id.strip_prefix(ACCESS_KEY).is_some_and(|id| id.eq_ignore_ascii_case(&self.id))
+            && self.access_key_id().as_deref() == Some(key_id)
+    }
+
+    /// The seed of an access key.
+    pub(crate) fn seed(&self) -> &str {
+        &self.digest
     }
 
     /// The id in the text of a token.
@@ -93,6 +126,15 @@ impl Token {
     }
 }
 
+fn key_id_of(id: &str) -> String {
+    format!("{ACCESS_KEY}{}", id.to_ascii_uppercase())
+}
+
+/// The begin of a seed, which tells it from the hash of a token.
+fn mark_of(key_id: &str) -> String {
+    format!("{:.32}", sha256(key_id.as_bytes()))
+}
+
 impl fmt::Display for Token {
     fn fmt(&self, to: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Limits { expires_at_ms, bucket, prefix, is_read_only, .. } = &self.limits;
@@ -120,6 +162,11 @@ impl Limits {
         is_read_only: bool,
     ) -> Self {
         Self { expires_at_ms, bucket, prefix, is_read_only, bucket_id: None }
+    }
+
+    fn check_form(&self) -> Result<(), &'static str> {
+        let has_space = self.prefix.contains(|letter: char| letter.is_whitespace() || letter.is_control());
+        if has_space { Err("The prefix must not contain spaces") } else { Ok(()) }
     }
 
     pub(crate) fn is_over(&self, now_ms: u64) -> bool {

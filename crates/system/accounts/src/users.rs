@@ -208,6 +208,20 @@ impl User {
         self.add_token(token).map(|()| text)
     }
 
+    /// Creates an access key for this user, and forgets tokens that have expired. Returns its id, and the seed of its secret.
+    ///
+    /// # Errors
+    /// A sentence that tells the reason.
+    pub fn create_access_key(
+        &mut self,
+        limits: Limits,
+        now_ms: u64,
+    ) -> Result<(String, String), &'static str> {
+        self.tokens.retain(|token| !token.limits.is_over(now_ms));
+        let (token, key) = Token::create_access_key(limits)?;
+        self.add_token(token).map(|()| key)
+    }
+
     /// Removes a token. Returns whether the user had it.
     pub fn revoke_token(&mut self, id: &str) -> bool {
         let before = self.tokens.len();
@@ -215,7 +229,7 @@ impl User {
         self.tokens.len() < before
     }
 
-    /// The tokens.
+    /// The tokens, with the access keys.
     #[must_use]
     pub fn tokens(&self) -> &[Token] {
         &self.tokens

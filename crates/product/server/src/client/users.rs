@@ -38,7 +38,7 @@ pub(crate) enum UserCommand {
     Enable { name: String },
     /// Refuse logins of a user, and end its connections on all nodes.
     Disable { name: String },
-    /// Delete a user and its tokens, and end its connections on all nodes.
+    /// Delete a user with its tokens and access keys, and end its connections on all nodes.
     Delete { name: String },
     /// List the users and their permissions.
     List,
@@ -50,9 +50,17 @@ pub(crate) enum UserCommand {
     },
     /// List the tokens of all users.
     Tokens,
-    /// End a token on all nodes.
+    /// Create an access key, with which an S3 client acts for a user. Prints its secret once.
+    Key {
+        name: String,
+        #[command(flatten)]
+        limits: Limits,
+    },
+    /// List the access keys of all users.
+    Keys,
+    /// End a token or an access key on all nodes.
     Revoke {
-        /// The id, which `slipring user tokens` shows.
+        /// The id, which `slipring user tokens` or `slipring user keys` shows.
         id: String,
     },
 }
@@ -92,10 +100,10 @@ pub(crate) struct NewPassword {
     new_password_file: Option<PathBuf>,
 }
 
-/// The limits of a token.
+/// The limits of a token or an access key.
 #[derive(Args)]
 pub(crate) struct Limits {
-    /// The time until the token ends, such as 12h or 30d.
+    /// The time until it ends, such as 12h or 30d.
     #[arg(long, value_name = "TIME", value_parser = LIFE)]
     expires: Option<u64>,
     /// Allow only this bucket.
@@ -184,7 +192,9 @@ impl Users<'_> {
             }
             UserCommand::List => self.list_users(),
             UserCommand::Token { name, limits } => self.create_token(name, limits),
-            UserCommand::Tokens => self.list_tokens(),
+            UserCommand::Tokens => self.list_tokens("/tokens"),
+            UserCommand::Key { name, limits } => self.create_key(name, limits),
+            UserCommand::Keys => self.list_tokens("/access_keys"),
             UserCommand::Revoke { id } => {
                 self.0.done(&self.0.ask("DELETE", &format!("/v1/tokens/{}", escape(id)), None)?)
             }
@@ -233,11 +243,27 @@ impl Users<'_> {
         self.0.show(&Value::Array(users), &table)
     }
 
-    fn create_token(&self, name: &str, limits: &Limits) -> anyhow::Result<()> {
+    /// Creates one of the `tokens` or `keys` of a user.
+    fn create(&self, name: &str, kind: &str, limits: &Limits) -> anyhow::Result<Value> {
         let Limits { expires, bucket, prefix, read_only } = limits;
         let body = json!({ "ttl_ms": expires, "bucket": bucket, "prefix": prefix, "read_only": read_only });
-        let path = format!("/v1/users/{}/tokens", escape(name));
-        let answer = self.0.ask_json("POST", &path, Some(body.to_string().as_bytes()))?;
+        let path = format!("/v1/users/{}/{kind}", escape(name));
+        self.0.ask_json("POST", &path, Some(body.to_string().as_bytes()))
+    }
+
+    fn create_key(&self, name: &str, limits: &Limits) -> anyhow::Result<()> {
+        let answer = self.create(name, "keys", limits)?;
+        if self.0.is_json {
+            say!("{answer}");
+        } else {
+            say!("AWS_ACCESS_KEY_ID={}", plain(at(&answer, "/access_key_id")));
+            say!("AWS_SECRET_ACCESS_KEY={}", plain(at(&answer, "/secret_access_key")));
+        }
+        Ok(())
+    }
+
+    fn create_token(&self, name: &str, limits: &Limits) -> anyhow::Result<()> {
+        let answer = self.create(name, "tokens", limits)?;
         match self.0.is_json {
             true => say!("{answer}"),
             false => say!("{}", plain(at(&answer, "/token"))),
@@ -245,11 +271,11 @@ impl Users<'_> {
         Ok(())
     }
 
-    fn list_tokens(&self) -> anyhow::Result<()> {
+    fn list_tokens(&self, field: &str) -> anyhow::Result<()> {
         let mut table = table(&["id", "user", "ends at (Unix ms)", "bucket", "prefix", "read only"]);
         let mut all = Vec::new();
         for user in self.users()? {
-            for token in at(&user, "/tokens").as_array().into_iter().flatten() {
+            for token in at(&user, field).as_array().into_iter().flatten() {
                 let of = |name| plain(at(token, name));
                 let cells = ["/expires_at_ms", "/bucket", "/prefix", "/read_only"].map(of);
                 table.add_row([of("/id"), plain(at(&user, "/name"))].into_iter().chain(cells));

@@ -31,7 +31,7 @@ const HEAD_BYTES_MAX: usize = 64 * 1024;
 /// An HTTP/2 connection that is silent for the first time gets a ping, and has the second time to answer.
 const PING_TIMES: (Duration, Duration) = (Duration::from_secs(60), Duration::from_secs(20));
 /// The pause after a connection that could not be accepted.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(20);
+pub(super) const ACCEPT_PAUSE: Duration = Duration::from_millis(20);
 
 /// The response to clients that do not use TLS, if the port needs it.
 const NO_TLS: &str = "HTTP/1.1 400 Bad Request\r\nContent-Type: text/plain\r\nContent-Length: 35\r\nConnection: close\r\n\r\n\
@@ -177,7 +177,10 @@ impl Port {
 }
 
 /// Begins a connection, with TLS if the port has it.
-async fn begin(stream: ClientStream, tls: Option<Arc<ClientTls>>) -> std::io::Result<ClientStream> {
+pub(super) async fn begin(
+    stream: ClientStream,
+    tls: Option<Arc<ClientTls>>,
+) -> std::io::Result<ClientStream> {
     match (stream, tls) {
         (ClientStream::Plain(stream), Some(tls)) => tls.accept(stream, NO_TLS).await,
         (stream, _) => Ok(stream),

@@ -12,6 +12,7 @@ import urllib.request
 import pytest
 import redis
 
+import blobs
 from conftest import BINARY, PATIENCE, ROOT, Cluster, http, slipring, wait_until
 from cutting import CuttableCluster
 from dashboard import new_page
@@ -256,6 +257,16 @@ def test_backups_show_the_last_one_and_a_failure(page, tmp_path):
             "both are listed",
             lambda: taken["id"] in str(page.rows("Last good backup")) and MARKUP in str(page.rows("Schedule")),
         )
+
+
+def test_blobs_show_their_code_and_their_shards(page):
+    with contextlib.closing(Cluster(2)) as cluster:
+        node = cluster.nodes[0]
+        blobs.put(node, "film", blobs.content(blobs.MIB))
+        page.open(node, "blobs")
+        row = ["blobs", "whole", "1+1", "1"]
+        wait_until("the bucket is listed", lambda: [found[:4] for found in page.rows("Buckets of blobs")] == [row])
+        wait_until("each node has a shard", lambda: [found[1:3] for found in page.rows("Shards")] == [["yes", "1"]] * 2)
 
 
 def test_regions_show_their_lag_when_one_is_away(page):

@@ -43,7 +43,8 @@ pub fn run(seed: u64, mutant: Option<Mutant>) -> Report {
         let mut cluster = Cluster { world, clients };
         let verdict = cluster.course();
         let world = cluster.world;
-        (0..hosts).for_each(|host| _ = world.hosts.get_mut(host).map(|host| host.kill(&world.network, false)));
+        (0..hosts)
+            .for_each(|host| _ = world.hosts.get_mut(host).map(|host| host.kill(&world.network, false)));
         // A wrong read tells more than a cluster that does not heal.
         cluster.clients.history.check().and(verdict)
     })
@@ -70,7 +71,8 @@ impl Cluster<'_> {
             self.check_garbage()?;
         }
         let census = self.await_census("blobs_heal", |_| true)?;
-        let parity = census.codes.keys().filter_map(|code| code.split_once('+')?.1.parse().ok()).min().unwrap_or(0);
+        let parity =
+            census.codes.keys().filter_map(|code| code.split_once('+')?.1.parse().ok()).min().unwrap_or(0);
         // The rotten disk may have damage that no scrub has met yet, so it is the first one.
         (0..parity).for_each(|host: usize| self.clients.disks.wipe(host));
         let reading = Arc::clone(&self.clients).read_all(self.blobs(2)?);
@@ -82,21 +84,33 @@ impl Cluster<'_> {
         let uploading = Arc::clone(&self.clients).upload_slowly(self.blobs(1)?);
         self.run_task(1, uploading)?.map_err(|story| Violation::new("open_upload_stays", story))?;
         let clients = Arc::clone(&self.clients);
-        self.await_census("space_returns", |census| clients.disks.bytes() == census.held.values().sum::<u64>()).map(drop)
+        self.await_census("space_returns", |census| {
+            clients.disks.bytes() == census.held.values().sum::<u64>()
+        })
+        .map(drop)
     }
 
     /// Waits until all extents are whole, and a further condition holds.
-    fn await_census(&mut self, rule: &'static str, holds: impl Fn(&Census) -> bool) -> Result<Census, Violation> {
+    fn await_census(
+        &mut self,
+        rule: &'static str,
+        holds: impl Fn(&Census) -> bool,
+    ) -> Result<Census, Violation> {
         let end_ms = self.world.journal.now_ms() + SETTLING_MS;
         loop {
             let blobs = self.blobs(0)?;
             let status = self.run_task(0, async move { blobs.status().await })?.unwrap_or_default();
-            let is_whole = |census: &&Census| census.is_current && census.has_all_writes && census.degraded + census.moving == 0;
+            let is_whole = |census: &&Census| {
+                census.is_current && census.has_all_writes && census.degraded + census.moving == 0
+            };
             if let Some(census) = status.buckets.iter().find(is_whole).filter(|census| holds(census)) {
                 return Ok(census.clone());
             }
             if self.world.journal.now_ms() > end_ms {
-                return Err(Violation::new(rule, format!("the disks have {} bytes: {status:#?}", self.clients.disks.bytes())));
+                return Err(Violation::new(
+                    rule,
+                    format!("the disks have {} bytes: {status:#?}", self.clients.disks.bytes()),
+                ));
             }
             self.run_for(500)?;
         }
@@ -117,7 +131,9 @@ impl Cluster<'_> {
         }
         for _ in 0..SETTLING_MS / 200 {
             self.run_for(200)?;
-            let is_whole = |node: slipring_node::Node| node.serves() && node.layout().nodes().len() == hosts && !node.layout().is_moving();
+            let is_whole = |node: slipring_node::Node| {
+                node.serves() && node.layout().nodes().len() == hosts && !node.layout().is_moving()
+            };
             if (0..hosts).all(|host| self.world.node(host).is_some_and(is_whole)) {
                 return Ok(());
             }
@@ -129,12 +145,20 @@ impl Cluster<'_> {
     fn start(&mut self, host: usize) {
         let network = Arc::clone(&self.world.network);
         if self.world.host(host).process.is_none() {
-            self.world.host(host).start(&network, (host > 0).then(|| network.address(0)).into_iter().collect(), None);
+            self.world.host(host).start(
+                &network,
+                (host > 0).then(|| network.address(0)).into_iter().collect(),
+                None,
+            );
             self.world.journal.note(format_args!("host {host} starts"));
         }
     }
 
-    fn run_task<T: Send + 'static>(&mut self, host: usize, task: impl Future<Output = T> + Send + 'static) -> Result<T, Violation> {
+    fn run_task<T: Send + 'static>(
+        &mut self,
+        host: usize,
+        task: impl Future<Output = T> + Send + 'static,
+    ) -> Result<T, Violation> {
         let result = Arc::new(Mutex::new(None));
         let slot = Arc::clone(&result);
         self.world.spawn_on(host, task.map(move |value| *slot.lock() = Some(value)));
@@ -154,7 +178,10 @@ impl Cluster<'_> {
             for host in 0..self.world.hosts.len() {
                 self.world.host(host).run(&network, Duration::from_millis(TICK_MS));
                 if let Some(reason) = self.world.host(host).failure() {
-                    return Err(Violation::new("no_stop", format!("host {host} stopped by itself: {reason}")));
+                    return Err(Violation::new(
+                        "no_stop",
+                        format!("host {host} stopped by itself: {reason}"),
+                    ));
                 }
                 self.clients.start_on(self.world, host);
             }

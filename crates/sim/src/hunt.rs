@@ -33,7 +33,7 @@ pub struct Hunt {
 }
 
 /// Every mutant in code that the simulator runs.
-pub const HUNTS: [Hunt; 93] = [
+pub const HUNTS: [Hunt; 96] = [
     hunt(Mutant::AckBeforeStored, 10, None),
     hunt(Mutant::AckBeforeSync, 10, Some(include_str!("../plans/blackout.json"))),
     hunt(Mutant::CountHintAsAck, 20, Some(include_str!("../plans/isolations.json"))),
@@ -134,6 +134,9 @@ pub const HUNTS: [Hunt; 93] = [
     hunt(Mutant::ActorWithoutCluster, 3, None).between(global::run),
     hunt(Mutant::PurgeWithoutClusters, 3, None).between(global::run_long_cut),
     hunt(Mutant::SkipClusterExchange, 3, None).between(global::run),
+    hunt(Mutant::AckShardBeforeSync, 20, None).between(crate::blobs::run),
+    hunt(Mutant::CollectOpenUpload, 1, None).between(crate::blobs::run),
+    hunt(Mutant::UseUncheckedPiece, 10, None).between(crate::blobs::run),
 ];
 
 const fn hunt(mutant: Mutant, seeds: u64, plan: Option<&'static str>) -> Hunt {

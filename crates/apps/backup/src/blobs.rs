@@ -51,16 +51,32 @@ pub(crate) struct Saving<'s> {
 }
 
 impl<'s> Saving<'s> {
-    pub(crate) fn new(files: Files<'s>, base: &'s BlobList, (bucket, work): (BucketId, String)) -> Result<Self, Error> {
-        let listed = files.listed()?;
-        each_file(files, base, &mut |file| files.check_in(&listed, file))?;
+    pub(crate) fn new(
+        files: Files<'s>,
+        base: &'s BlobList,
+        (bucket, work): (BucketId, String),
+    ) -> Result<Self, Error> {
+        check_listed(files, base)?;
         let (mut reader, page) = (files.reader(&base.files), (Vec::new().into_iter(), Some(Bytes::new())));
         let first = next_of(&mut reader)?;
-        Ok(Self { files, bucket, work, base: (reader, first), list: Writer::default(), page, data_bytes: 0, written_bytes: 0 })
+        Ok(Self {
+            files,
+            bucket,
+            work,
+            base: (reader, first),
+            list: Writer::default(),
+            page,
+            data_bytes: 0,
+            written_bytes: 0,
+        })
     }
 
     /// Saves blobs until their progress is worth a note. Returns `false` at the end.
-    pub(crate) fn advance(&mut self, session: &mut Session<'_>, progress: &mut dyn Progress) -> Result<bool, Error> {
+    pub(crate) fn advance(
+        &mut self,
+        session: &mut Session<'_>,
+        progress: &mut dyn Progress,
+    ) -> Result<bool, Error> {
         let (began, before) = (Instant::now(), self.written_bytes);
         while self.written_bytes == before || began.elapsed() < NOTE_INTERVAL {
             let Some((name, info)) = self.page.0.next() else {
@@ -90,21 +106,36 @@ impl<'s> Saving<'s> {
     /// The list so far, followed by `rest`. The next backup passes over the names that it has twice.
     pub(crate) fn so_far(&mut self, rest: &BlobList) -> Result<BlobList, Error> {
         self.list.flush(self.files)?;
-        Ok(BlobList { files: [self.list.written.as_slice(), &rest.files].concat(), data_bytes: self.data_bytes })
+        Ok(BlobList {
+            files: [self.list.written.as_slice(), &rest.files].concat(),
+            data_bytes: self.data_bytes,
+        })
     }
 
     /// `None` if the blob was deleted since the list.
-    fn save(&mut self, session: &mut Session<'_>, name: &Bytes, progress: &mut dyn Progress) -> Result<Option<SavedBlob>, Error> {
+    fn save(
+        &mut self,
+        session: &mut Session<'_>,
+        name: &Bytes,
+        progress: &mut dyn Progress,
+    ) -> Result<Option<SavedBlob>, Error> {
         let shown = String::from_utf8_lossy(name).escape_debug().to_string();
         'attempt: for _ in 0..ATTEMPTS_MAX {
-            let found: Option<(Vec<u64>, Info)> = ask(session, Step::Describe(self.bucket, name.clone()), Bytes::new())?;
+            let found: Option<(Vec<u64>, Info)> =
+                ask(session, Step::Describe(self.bucket, name.clone()), Bytes::new())?;
             let Some((extents, info)) = found else { return Ok(None) };
             let (mut files, mut offset) = (Vec::new(), 0);
             while offset < info.bytes {
                 progress.show(&format!("{}: {shown}", self.work), offset as f64 / info.bytes as f64);
-                let bytes: Option<Bytes> = match ask(session, Step::Read(self.bucket, name.clone(), info.root, offset), Bytes::new()) {
+                let bytes: Option<Bytes> = match ask(
+                    session,
+                    Step::Read(self.bucket, name.clone(), info.root, offset),
+                    Bytes::new(),
+                ) {
                     Err(Error::Cluster(error)) if error.kind == ErrorKind::Conflict => None,
-                    Err(Error::Cluster(error)) => return Err(Error::Refused(format!("cannot read the blob \"{shown}\": {error}"))),
+                    Err(Error::Cluster(error)) => {
+                        return Err(Error::Refused(format!("cannot read the blob \"{shown}\": {error}")));
+                    }
                     read => read?,
                 };
                 let Some(bytes) = bytes.filter(|bytes| !bytes.is_empty()) else { continue 'attempt };
@@ -114,12 +145,18 @@ impl<'s> Saving<'s> {
             }
             return Ok(Some(SavedBlob { name: name.clone(), info, extents, files }));
         }
-        Err(Error::Refused(format!("clients replace the blob \"{shown}\" faster than the backup reads it; try again at a calmer time")))
+        Err(Error::Refused(format!(
+            "clients replace the blob \"{shown}\" faster than the backup reads it; try again at a calmer time"
+        )))
     }
 }
 
 /// Visits the files with the bytes of all blobs in a list.
-pub(crate) fn each_file(files: Files<'_>, list: &BlobList, visit: &mut dyn FnMut(&FileName) -> Result<(), Error>) -> Result<(), Error> {
+pub(crate) fn each_file(
+    files: Files<'_>,
+    list: &BlobList,
+    visit: &mut dyn FnMut(&FileName) -> Result<(), Error>,
+) -> Result<(), Error> {
     let mut reader = files.reader(&list.files);
     while let Some(blob) = next_of(&mut reader)? {
         blob.files.iter().try_for_each(&mut *visit)?;
@@ -127,8 +164,15 @@ pub(crate) fn each_file(files: Files<'_>, list: &BlobList, visit: &mut dyn FnMut
     Ok(())
 }
 
+/// Checks that the target lists each of those files with its size.
+pub(crate) fn check_listed(files: Files<'_>, list: &BlobList) -> Result<(), Error> {
+    let listed = files.listed()?;
+    each_file(files, list, &mut |file| files.check_in(&listed, file))
+}
+
 pub(crate) fn is_empty(session: &mut Session<'_>, bucket: BucketId) -> Result<bool, Error> {
-    let (blobs, _): (Vec<(Bytes, Info)>, Option<Bytes>) = ask(session, Step::List(bucket, Bytes::new()), Bytes::new())?;
+    let (blobs, _): (Vec<(Bytes, Info)>, Option<Bytes>) =
+        ask(session, Step::List(bucket, Bytes::new()), Bytes::new())?;
     Ok(blobs.is_empty())
 }
 
@@ -141,13 +185,22 @@ pub(crate) fn fill(
 ) -> Result<u64, Error> {
     let (mut reader, mut sent, mut done) = (files.reader(&list.files), 0, 0);
     while let Some(blob) = next_of(&mut reader)? {
-        let mut show = |bytes: u64| progress.show(work, (done + bytes) as f64 / list.data_bytes.max(1) as f64);
+        let mut show =
+            |bytes: u64| progress.show(work, (done + bytes) as f64 / list.data_bytes.max(1) as f64);
         for attempt in 0.. {
             // A blob that a client has written since the restore began is the newer one.
-            if ask::<Option<(Vec<u64>, Info)>>(session, Step::Describe(bucket, blob.name.clone()), Bytes::new())?.is_some() {
+            if ask::<Option<(Vec<u64>, Info)>>(
+                session,
+                Step::Describe(bucket, blob.name.clone()),
+                Bytes::new(),
+            )?
+            .is_some()
+            {
                 break;
             } else if attempt == ATTEMPTS_MAX {
-                return Err(Error::Refused("the nodes keep failing during the upload of a blob; repeat the command".to_owned()));
+                return Err(Error::Refused(
+                    "the nodes keep failing during the upload of a blob; repeat the command".to_owned(),
+                ));
             } else if send(files, session, (bucket, &blob), &mut show)? {
                 sent += 1;
                 break;
@@ -159,7 +212,12 @@ pub(crate) fn fill(
 }
 
 /// Returns `false` if the upload must begin again.
-fn send(files: Files<'_>, session: &mut Session<'_>, (bucket, blob): (BucketId, &SavedBlob), show: &mut dyn FnMut(u64)) -> Result<bool, Error> {
+fn send(
+    files: Files<'_>,
+    session: &mut Session<'_>,
+    (bucket, blob): (BucketId, &SavedBlob),
+    show: &mut dyn FnMut(u64),
+) -> Result<bool, Error> {
     let mut ends = blob.extents.iter().scan(0_u64, |end, bytes| {
         *end = end.saturating_add(*bytes);
         Some(*end)
@@ -175,10 +233,11 @@ fn send(files: Files<'_>, session: &mut Session<'_>, (bucket, blob): (BucketId, 
         }
         let data = bytes.split_to(end.map_or(bytes.len(), |end| bytes.len().min((end - offset) as usize)));
         let (next, is_last) = (offset + data.len() as u64, bytes.is_empty() && rest.len() == 0);
-        let ends_extent = end == Some(next) && (blob.extents.len() > 1 || next > steps::INLINE_BYTES_MAX as u64);
+        let ends_extent =
+            end == Some(next) && (blob.extents.len() > 1 || next > steps::INLINE_BYTES_MAX as u64);
         let last = is_last.then(|| (blob.info.root, blob.info.attributes.clone()));
         let step = Step::Write { blob: (bucket, blob.name.clone()), upload, offset, ends_extent, end: last };
-        let is_written = ask(session, step, data)?;
+        let is_written: bool = ask(session, step, data)?;
         if !is_written || is_last {
             return Ok(is_written);
         }
@@ -199,6 +258,13 @@ fn ask<A: DeserializeOwned>(session: &mut Session<'_>, step: Step, data: Bytes) 
 
 fn level_for(bytes: &[u8]) -> Compression {
     let trial = bytes.split_at(bytes.len().min(TRIAL_BYTES)).0;
-    let packed = std::io::copy(&mut flate2::read::DeflateEncoder::new(trial, Compression::fast()), &mut std::io::sink());
-    if packed.is_ok_and(|packed| packed as usize > trial.len() / 10 * 9) { Compression::none() } else { Compression::fast() }
+    let packed = std::io::copy(
+        &mut flate2::read::DeflateEncoder::new(trial, Compression::fast()),
+        &mut std::io::sink(),
+    );
+    if packed.is_ok_and(|packed| packed as usize > trial.len() / 10 * 9) {
+        Compression::none()
+    } else {
+        Compression::fast()
+    }
 }

@@ -187,8 +187,10 @@ impl Taking<'_> {
             self.manifest.files().filter(|file| is_counted(file)).map(|file| file.bytes).sum()
         };
         let (total_bytes, written_bytes) = (bytes(&|_| true), bytes(&|file| !old.contains(file)));
-        let blob_bytes: u64 = self.manifest.parts().flat_map(|part| &part.blobs).map(|list| list.data_bytes).sum();
-        let (total_bytes, written_bytes) = (total_bytes + blob_bytes, written_bytes + self.written_blob_bytes);
+        let blob_bytes: u64 =
+            self.manifest.parts().flat_map(|part| &part.blobs).map(|list| list.data_bytes).sum();
+        let (total_bytes, written_bytes) =
+            (total_bytes + blob_bytes, written_bytes + self.written_blob_bytes);
         let summary = &self.manifest.summary;
         let full_bytes = if summary.increment == 0 { total_bytes } else { summary.full_bytes };
         let summary = Summary { total_bytes, written_bytes, full_bytes, ..summary.clone() };

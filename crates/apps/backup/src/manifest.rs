@@ -200,7 +200,11 @@ impl Summary {
 impl Part {
     pub(crate) fn files(&self) -> impl Iterator<Item = &FileName> {
         let log = self.log.iter().flat_map(|log| &log.files);
-        self.layers.iter().flat_map(Layer::files).chain(log).chain(self.blobs.iter().flat_map(|list| &list.files))
+        self.layers
+            .iter()
+            .flat_map(Layer::files)
+            .chain(log)
+            .chain(self.blobs.iter().flat_map(|list| &list.files))
     }
 }
 

@@ -76,6 +76,9 @@ pub fn restore(
     let (backup, files) = (manifest.summary.id.clone(), archive.files(&manifest.summary.chain));
     let plan = plan(&manifest, selection, &before)?;
     files.check_listed(plan.iter().flat_map(|(saved, ..)| &saved.parts).flat_map(Part::files))?;
+    for list in plan.iter().flat_map(|(saved, ..)| &saved.parts).flat_map(|part| &part.blobs) {
+        blobs::check_listed(files, list)?;
+    }
     for (saved, name, restoring) in &plan {
         check(&mut session, &before, (saved, name), restoring)?;
     }
@@ -102,7 +105,9 @@ pub fn restore(
             Restoring { starts: now.starts, ..fresh }
         };
         let keys = match saved.parts.iter().find_map(|part| part.blobs.as_ref()) {
-            Some(list) => blobs::fill((files, list), &mut session, (bucket, &format!("restoring {name}")), progress)?,
+            Some(list) => {
+                blobs::fill((files, list), &mut session, (bucket, &format!("restoring {name}")), progress)?
+            }
             None => fill((files, saved), &mut session, (bucket, restoring), progress)?,
         };
         let is_continued = before.backups.restores.contains_key(&bucket);

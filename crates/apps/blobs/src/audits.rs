@@ -13,10 +13,10 @@ use slipring_erasure::Table;
 use slipring_model::{Error, ErrorKind};
 
 use crate::catalog::{Damage, Records};
+use crate::ledger::Tally;
 use crate::limits::{PATIENCE, TICK};
 use crate::message::Question;
 use crate::metrics::Incident;
-use crate::ledger::Tally;
 use crate::site::Site;
 
 /// A node that is up gets so many chances for one piece.

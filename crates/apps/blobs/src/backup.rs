@@ -43,11 +43,14 @@ impl Restores {
             }
             Step::Describe(bucket, name) => {
                 let blob = open(bucket).open(name).await?;
-                encode(&blob.map(|blob| (blob.extents().iter().map(|extent| extent.bytes).collect::<Vec<_>>(), blob.info)))
+                encode(&blob.map(|blob| {
+                    (blob.extents().iter().map(|extent| extent.bytes).collect::<Vec<_>>(), blob.info)
+                }))
             }
             Step::Read(bucket, name, root, offset) => {
                 let blob = open(bucket).open(name).await?.filter(|blob| blob.info.root == root);
-                let Some(mut reader) = blob.map(|blob| blob.read(offset..offset.saturating_add(STEP_BYTES))) else {
+                let Some(mut reader) = blob.map(|blob| blob.read(offset..offset.saturating_add(STEP_BYTES)))
+                else {
                     return Ok(encode(&None::<Bytes>));
                 };
                 let mut all = Vec::new();
@@ -59,14 +62,20 @@ impl Restores {
             Step::Write { blob: (bucket, name), upload, offset, ends_extent, end } => {
                 let waiting = self.0.lock().remove(&upload).map(|(_, writer)| writer);
                 let writer = if offset == 0 { Some(open(bucket).writer(name)?) } else { waiting };
-                let Some(mut writer) = writer.filter(|writer| writer.bytes() == offset) else { return Ok(encode(&false)) };
+                let Some(mut writer) = writer.filter(|writer| writer.bytes() == offset) else {
+                    return Ok(encode(&false));
+                };
                 writer.write(data).await?;
                 if ends_extent {
                     writer.end_extent().await?;
                 }
                 match end {
                     Some((root, _)) if writer.root() != root => {
-                        return Err(Error::new(ErrorKind::Invalid, "the bytes of a blob in the backup do not match its root").into());
+                        return Err(Error::new(
+                            ErrorKind::Invalid,
+                            "the bytes of a blob in the backup do not match its root",
+                        )
+                        .into());
                     }
                     Some((_, attributes)) => drop(writer.finish(attributes, Condition::None).await?),
                     None => self.keep(upload, (site.node.wall_ms(), writer)),

@@ -67,8 +67,11 @@ pub fn install(builder: Builder, files: Arc<dyn ShardFiles>, settings: Settings)
             repair_after: settings.repair_after,
             findings: parking_lot::Mutex::default(),
         });
-        let blobs =
-            Arc::new(Blobs { surveyor: Arc::new(Surveyor::new(Arc::clone(&site))), site: Arc::clone(&site), restores: Restores::default() });
+        let blobs = Arc::new(Blobs {
+            surveyor: Arc::new(Surveyor::new(Arc::clone(&site))),
+            site: Arc::clone(&site),
+            restores: Restores::default(),
+        });
         node.add_application(&blobs);
         node.run_worker("trash of blobs", tidy::run(Arc::clone(&site)));
         node.run_worker("sweep of shards", sweep::run_sweep(Arc::clone(&site)));
@@ -191,7 +194,8 @@ impl Blobs {
             Question::Remove(files) => encode(&metrics.removed.inc_by(holder.remove(&files).await?)),
             Question::Report => {
                 let refusal = holder.accepts(0).await.flatten().err().map(|error| error.to_string());
-                let report = Report { usage: holder.usage(), refusal, censuses: self.surveyor.latest().await };
+                let report =
+                    Report { usage: holder.usage(), refusal, censuses: self.surveyor.latest().await };
                 serde_json::to_vec(&report).expect("a report is plain data").into()
             }
             Question::Backup(step) => self.restores.take(&self.site, step, data).await?,

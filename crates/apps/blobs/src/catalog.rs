@@ -9,8 +9,8 @@ use slipring_node::accounts::with_all_rights;
 
 use crate::error::{BlobError, wrong_answer};
 use crate::files::FileId;
-use crate::metrics::Incident;
 use crate::ledger::Tally;
+use crate::metrics::Incident;
 use crate::site::Site;
 
 /// A shard that is gone counts as so many failed audits at most, and a small one as one for each piece.

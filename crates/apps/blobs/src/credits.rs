@@ -38,7 +38,9 @@ pub(crate) async fn load(site: &Site) -> Result<(u64, Ledger), Error> {
     let size = log.size().await?;
     for index in (0..size).rev() {
         let entry = log.get(index).await?.unwrap_or_default();
-        if let Some((_, ledger)) = Ledger::read(index, &entry).map_err(|problem| Error::new(ErrorKind::Corrupt, problem))? {
+        if let Some((_, ledger)) =
+            Ledger::read(index, &entry).map_err(|problem| Error::new(ErrorKind::Corrupt, problem))?
+        {
             return Ok((size, ledger));
         }
     }
@@ -48,21 +50,27 @@ pub(crate) async fn load(site: &Site) -> Result<(u64, Ledger), Error> {
 async fn account(site: &Site, pending: &mut BTreeMap<NodeId, Tally>) -> Result<(), Error> {
     let ((size, ledger), layout) = (load(site).await?, site.node.layout());
     let question = Question::Findings(ledger.distrusted());
-    let asked: Vec<_> = layout.nodes().keys().map(|node| site.peers.ask(*node, &question, SHORT_PATIENCE)).collect();
+    let asked: Vec<_> =
+        layout.nodes().keys().map(|node| site.peers.ask(*node, &question, SHORT_PATIENCE)).collect();
     let answers: Vec<Result<BTreeMap<NodeId, Tally>, _>> = join_all(asked).await;
     for (node, found) in answers.into_iter().flatten().flatten() {
         pending.entry(node).or_default().add(found);
     }
     pending.retain(|node, _| layout.nodes().contains_key(node));
     let pause_ms = PAUSE_MS_MAX.min((INTERVAL.as_millis() as u64) << size.min(16));
-    let is_due = site.node.wall_ms().abs_diff(ledger.at_ms) >= pause_ms || pending.values().any(|found| found.failed > 0);
+    let is_due = site.node.wall_ms().abs_diff(ledger.at_ms) >= pause_ms
+        || pending.values().any(|found| found.failed > 0);
     if pending.is_empty() || !is_due {
         return Ok(());
     }
     // After an unknown outcome the results are dropped, so that no failure counts twice.
     let (censuses, results) = (status::gather(site).await.buckets, std::mem::take(pending));
     let held = |node| censuses.iter().filter_map(|census| census.held.get(node)).sum();
-    let round: Round = layout.nodes().keys().map(|node| (*node, (results.get(node).copied().unwrap_or_default(), held(node)))).collect();
+    let round: Round = layout
+        .nodes()
+        .keys()
+        .map(|node| (*node, (results.get(node).copied().unwrap_or_default(), held(node))))
+        .collect();
     let appended = log(site)?.append(ledger.entry(size, site.node.wall_ms(), &round)).await;
     if appended.as_ref().is_err_and(|error| error.kind != ErrorKind::OutcomeUnknown) {
         *pending = results;

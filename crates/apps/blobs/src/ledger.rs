@@ -93,7 +93,8 @@ impl Standing {
         if found.passed > 0 && found.failed == 0 && self.is_trusted() {
             // A time without rounds, such as that of a stopped cluster, is not confirmed.
             let earned = u128::from(bytes) * u128::from(elapsed_ms.min(HOUR_MS)) / u128::from(HOUR_MS);
-            let share = earned * u128::from(found.passed) / (u128::from(found.passed) + u128::from(found.absent));
+            let share =
+                earned * u128::from(found.passed) / (u128::from(found.passed) + u128::from(found.absent));
             self.credits = self.credits.saturating_add(share as u64);
         }
         self
@@ -108,18 +109,26 @@ impl Ledger {
     pub fn verify(&mut self, index: u64, entry: &[u8]) -> Result<(), String> {
         let Some((round, claimed)) = Self::read(index, entry)? else { return Ok(()) };
         *self = self.after(claimed.at_ms, &round);
-        (*self == claimed).then_some(()).ok_or_else(|| format!("the standings of entry {index} do not follow from the audits"))
+        (*self == claimed)
+            .then_some(())
+            .ok_or_else(|| format!("the standings of entry {index} do not follow from the audits"))
     }
 
     /// The round and the standings of an entry. `None` if it does not count.
     pub(crate) fn read(index: u64, entry: &[u8]) -> Result<Option<(Round, Self)>, String> {
         let unreadable = || format!("entry {index} is of another release, or damaged");
-        let entry = serde_json::from_slice::<Entry>(entry).ok().filter(|entry| entry.version == VERSION).ok_or_else(unreadable)?;
+        let entry = serde_json::from_slice::<Entry>(entry)
+            .ok()
+            .filter(|entry| entry.version == VERSION)
+            .ok_or_else(unreadable)?;
         let (mut round, mut ledger) = (Round::new(), Self { at_ms: entry.at_ms, nodes: BTreeMap::new() });
         for (node, [passed, failed, absent, bytes, reputation, presence, credits, all @ ..]) in entry.nodes {
             round.insert(node, (Tally { passed, failed, absent }, bytes));
             let [passed, failed, absent] = all;
-            ledger.nodes.insert(node, Standing { reputation, presence, credits, audits: Tally { passed, failed, absent } });
+            ledger.nodes.insert(
+                node,
+                Standing { reputation, presence, credits, audits: Tally { passed, failed, absent } },
+            );
         }
         Ok((entry.index == index).then_some((round, ledger)))
     }
@@ -128,7 +137,21 @@ impl Ledger {
     pub(crate) fn entry(&self, index: u64, at_ms: u64, round: &Round) -> Vec<u8> {
         let row = |((node, (found, bytes)), next): ((&NodeId, &(Tally, u64)), Standing)| {
             let Standing { reputation, presence, credits, audits: all } = next;
-            (*node, [found.passed, found.failed, found.absent, *bytes, reputation, presence, credits, all.passed, all.failed, all.absent])
+            (
+                *node,
+                [
+                    found.passed,
+                    found.failed,
+                    found.absent,
+                    *bytes,
+                    reputation,
+                    presence,
+                    credits,
+                    all.passed,
+                    all.failed,
+                    all.absent,
+                ],
+            )
         };
         let nodes = round.iter().zip(self.after(at_ms, round).nodes.into_values()).map(row).collect();
         serde_json::to_vec(&Entry { version: VERSION, index, at_ms, nodes }).expect("an entry is plain data")
@@ -151,7 +174,8 @@ impl Ledger {
 
 /// The bad results count last, so the good ones of a round never hide them.
 fn score(before: u64, good: u64, bad: u64) -> u64 {
-    let risen = (0..good.min(STEPS_MAX)).fold(before.min(FULL), |score, _| score + (FULL - score).div_ceil(MEMORY));
+    let risen =
+        (0..good.min(STEPS_MAX)).fold(before.min(FULL), |score, _| score + (FULL - score).div_ceil(MEMORY));
     (0..bad.min(STEPS_MAX)).fold(risen, |score, _| score - score / MEMORY)
 }
 
@@ -167,7 +191,8 @@ mod tests {
 
     fn after(rounds: &[Round]) -> Standing {
         let hourly = rounds.iter().zip(0..);
-        hourly.fold(Ledger::default(), |ledger, (round, hour)| ledger.after(hour * HOUR_MS, round)).nodes[&NODE]
+        hourly.fold(Ledger::default(), |ledger, (round, hour)| ledger.after(hour * HOUR_MS, round)).nodes
+            [&NODE]
     }
 
     #[test]

@@ -27,35 +27,58 @@ pub(crate) async fn run(
     plan: &Plan,
     pace: Pace,
 ) -> Result<(), BlobError> {
-    let site = &records.site;
     let offered = Sender::offer(records, extent, plan, old.content.bytes / plan.code.data() as u64).await;
-    let mut sender = offered.map_err(|mut refusals| refusals.swap_remove(0).1)?;
-    let (planned, mut fetcher) = (sender.planned(), Fetcher::new(records, extent, old.clone()));
+    let sender = offered.map_err(|mut refusals| refusals.swap_remove(0).1)?;
+    let planned = sender.planned();
     records.call(Request::Plan { extent, present: old.ids().collect(), planned: planned.clone() }).await?;
-    let mut next = 0;
+    match write(records, (extent, old), sender, pace).await {
+        Ok(coding) => {
+            let count = planned.len() as u64;
+            records.switch(extent, planned, coding).await?;
+            records.site.metrics.rebuilt.inc_by(count);
+            Ok(())
+        }
+        Err(error) => {
+            // Only this task could switch to these shards, and it never will.
+            records
+                .site
+                .peers
+                .remove(records.bucket, planned.into_iter().map(|shard| (extent, shard)).collect())
+                .await;
+            Err(error.into())
+        }
+    }
+}
+
+async fn write(
+    records: &Records,
+    (extent, old): (ExtentId, &Coding),
+    mut sender: Sender,
+    pace: Pace,
+) -> Result<Coding, Error> {
+    let (mut fetcher, mut next) = (Fetcher::new(records, extent, old.clone()), 0);
     while next < old.content.chunks() {
         let (chunks, _) = fetcher.chunks(next..old.content.chunks()).await?;
         next += chunks.len();
-        // Chunks end with a batch, so each is taken whole.
+        // A batch ends with a chunk, so each chunk is taken whole.
         let mut encode =
             || chunks.iter().filter_map(|chunk| sender.encoder.push(&mut &chunk[..])).collect::<Vec<_>>();
-        let batches = if pace == Pace::Full {
-            encode()
-        } else {
-            site.node.in_background(pace == Pace::Urgent, encode).await
+        let batches = match pace {
+            Pace::Full => encode(),
+            _ => records.site.node.in_background(pace == Pace::Urgent, encode).await,
         };
         for batch in batches {
             sender.shards.send(batch, false).await?.pop().map_or(Ok(()), Err)?;
         }
     }
     let (table, targets) = sender.finish().await?;
+    let (content, code, parity) = (table.content(), table.shape.code, table.parity());
     // New shards must fit those that stay.
-    if table.content() != old.content || plan.code == old.code && table.parity() != old.parity {
+    if content != old.content || code == old.code && parity != old.parity {
         return Err(Error::new(
             ErrorKind::Corrupt,
             "the rebuilt shards differ from their record; please report this bug",
-        )
-        .into());
+        ));
     }
     let mut shards = Vec::new();
     for (index, target) in targets.into_iter().enumerate() {
@@ -66,14 +89,5 @@ pub(crate) async fn run(
             None => shards.extend(old.shards.get(index)),
         }
     }
-    let count = planned.len() as u64;
-    records
-        .switch(
-            extent,
-            planned,
-            Coding { content: old.content, code: plan.code, parity: table.parity(), shards },
-        )
-        .await?;
-    site.metrics.rebuilt.inc_by(count);
-    Ok(())
+    Ok(Coding { content, code, parity, shards })
 }

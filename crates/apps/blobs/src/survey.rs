@@ -29,6 +29,8 @@ use crate::status::Census;
 /// The most extents that wait for the mover. The next survey finds the others.
 const QUEUE_MAX: usize = 16 * 1024;
 const MOVES_AT_ONCE: usize = 4;
+/// After this time the moves pause for a survey, so that new damage does not wait for the end of a long balancing.
+const ROUND_TIME: Duration = Duration::from_secs(300);
 /// The least time between surveys of a bucket without changes, and of one with a problem that no move has solved.
 const CALM_INTERVAL: Duration = Duration::from_secs(20);
 const TROUBLED_INTERVAL: Duration = Duration::from_secs(3);
@@ -91,8 +93,11 @@ impl Surveyor {
         for (bucket, name) in self.site.led() {
             let totals = BlobBucket(Records { site: Arc::clone(&self.site), bucket }).totals().await;
             let changes = self.surveys.lock().get(&bucket).map(|survey| survey.changes);
-            if let (Some(census), Ok(totals)) = (censuses.iter_mut().find(|census| census.bucket == name), totals) {
-                (census.blobs, census.bytes, census.has_all_writes) = (totals.blobs, totals.bytes, changes == Some(totals.changes));
+            if let (Some(census), Ok(totals)) =
+                (censuses.iter_mut().find(|census| census.bucket == name), totals)
+            {
+                (census.blobs, census.bytes, census.has_all_writes) =
+                    (totals.blobs, totals.bytes, changes == Some(totals.changes));
             }
         }
         censuses
@@ -125,7 +130,8 @@ impl Surveyor {
         // After a change of the nodes, other extents may be the most endangered ones.
         let is_valid =
             |job: &Job| self.basis() == basis && self.site.led().iter().any(|bucket| bucket.0 == job.1);
-        let jobs = queue.into_iter().take_while(is_valid);
+        let end = Instant::now() + ROUND_TIME;
+        let jobs = queue.into_iter().take_while(|job| is_valid(job) && Instant::now() < end);
         let moves =
             futures::stream::iter(jobs).map(|job| self.mend(job, &view)).buffer_unordered(MOVES_AT_ONCE);
         moves.fold(false, |any, has_moved| std::future::ready(any || has_moved)).await
@@ -185,7 +191,9 @@ impl Surveyor {
             if let Some(Survey { census, .. }) = self.surveys.lock().get_mut(&bucket) {
                 // Only the next survey may say that the work is done.
                 census.moving = census.moving.saturating_sub(1).max(1);
+                census.degraded -= u64::from(!is_whole && census.degraded > 1);
             }
+            self.publish();
             Ok::<_, BlobError>(true)
         };
         moved.await.unwrap_or_else(|error| {

@@ -14,12 +14,18 @@ use crate::crates::{self, Crate};
 const MODULES: &[(&str, &str)] = &[
     (
         "routes",
-        "kv txn limiter body target waiting lock queue names logs federation diagnosis backups envoy compatibility",
+        "kv txn limiter body target waiting lock queue names logs federation diagnosis backups blobs envoy compatibility",
     ),
     (
         "backup",
-        "error key watchdog target files layers manifest cluster archive replay create restore schedule fuzzing",
+        "error key watchdog target files layers manifest cluster blobs archive replay create restore schedule fuzzing",
     ),
+    (
+        "blobs",
+        "limits error files folder step message metrics ledger holder peers site catalog sender fetcher mover writer reader bucket backup status survey tidy sweep audits credits blobs",
+    ),
+    ("catalog", "record request tables extents trash names uploads service tests"),
+    ("erasure", "code shape hash table encoder placement tests"),
     ("acceptor", "claim keys record gate request service tests"),
     (
         "federation",
@@ -42,7 +48,7 @@ const MODULES: &[(&str, &str)] = &[
     ),
     (
         "types",
-        "encoding fault reply members pages tree table list set hash sorted_set stream call command indexing commands tests",
+        "encoding fault reply members pages tree ordered_map table list set hash sorted_set stream call command indexing commands tests",
     ),
     ("interchange", "text command writes aof json manifest fit steps replay changes digest"),
     ("input", "address boolean number duration rate size text field"),
@@ -132,7 +138,7 @@ const MODULES: &[(&str, &str)] = &[
     ("service", "cell order losers query bundle codec redis key_event keyspace contract cells"),
     (
         "sim",
-        "bin history journal plan violation check network pure report workload guest host ledger shrink world operator supervisor faults recovery run time forming drills pairs kit fields limits channels strong collections logs federation hunt",
+        "bin history journal plan violation check network pure report workload guest host ledger shrink world operator supervisor faults recovery run time forming drills pairs kit fields limits channels strong collections logs federation blobs hunt",
     ),
     (
         "storage",

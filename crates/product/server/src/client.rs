@@ -29,6 +29,7 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use serde_json::{Value, json};
+use slipring_apps::blobs::steps::SERVICE as BLOBS;
 use slipring_backup::time;
 use slipring_model::Room;
 use slipring_model::copies::ON_ALL_NODES;
@@ -240,7 +241,9 @@ impl Client {
         if self.is_json {
             Ok(())
         } else {
-            tell(&status).and_then(|()| backups::tell_troubles(self)).and_then(|()| blobs::tell(self))
+            tell(&status)
+                .and_then(|()| backups::tell_troubles(self))
+                .and_then(|()| blobs::tell(self, &status))
         }
     }
 
@@ -417,7 +420,7 @@ fn tell(status: &Status) -> anyhow::Result<()> {
         };
         // The records of blobs ask for more copies than a small cluster needs.
         if usize::from(bucket.copies)
-            >= if bucket.policy.service == "blobs" { wanted.min(holding) } else { wanted }
+            >= if bucket.policy.service == BLOBS { wanted.min(holding) } else { wanted }
         {
             continue;
         }

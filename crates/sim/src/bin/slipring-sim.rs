@@ -39,6 +39,9 @@ struct Cli {
     /// Run several clusters that compete for unique names. These runs draw their faults as they go.
     #[arg(long, conflicts_with_all = ["strong", "plan", "hosts", "mutant", "figures"])]
     federation: bool,
+    /// Run a cluster with blobs. These runs draw their faults as they go.
+    #[arg(long, conflicts_with_all = ["federation", "global", "collections", "strong", "plan", "hosts", "figures"])]
+    blobs: bool,
     /// Run several clusters that share a global bucket. These runs draw their faults as they go.
     #[arg(long, conflicts_with_all = ["federation", "collections", "strong", "plan", "hosts", "figures"])]
     global: bool,
@@ -76,6 +79,7 @@ impl Cli {
     fn run(&self, seed: u64, options: &Options) -> Report {
         match (self.federation, self.strong) {
             (true, _) => slipring_sim::federation::run(seed, None),
+            _ if self.blobs => slipring_sim::blobs::run(seed, options.mutant),
             _ if self.global => slipring_sim::federation::global::run(seed, options.mutant),
             _ if self.collections => slipring_sim::collections::run(seed, self.strong, options),
             (_, true) => run_strong(seed, options),
@@ -155,6 +159,7 @@ fn many(cli: &Cli, options: &Options) -> Sum {
     let seeds = cli.from..cli.from + cli.seeds;
     match (cli.federation, cli.strong) {
         (true, _) => slipring_sim::federation::run_all(seeds, cli.threads, each),
+        _ if cli.blobs => slipring_sim::blobs::run_all(seeds, cli.threads, options.mutant, each),
         _ if cli.global => {
             slipring_sim::federation::global::run_all(seeds, cli.threads, options.mutant, each)
         }
@@ -239,8 +244,8 @@ fn write_figures(path: &Path, sum: &Sum) -> Result<(), String> {
 
 /// Writes the story and the plan of a failing run, shrunk, and prints how to replay it.
 fn tell(report: &Report, options: &Options, cli: &Cli) -> Result<(), String> {
-    if cli.federation || cli.global {
-        let kind = if cli.global { "global" } else { "federation" };
+    let kinds = [("federation", cli.federation), ("global", cli.global), ("blobs", cli.blobs)];
+    if let Some((kind, _)) = kinds.into_iter().find(|(_, is_chosen)| *is_chosen) {
         println!("\n{report}\n  replay: cargo xtask sim --{kind} --seed {} --trace", report.seed);
         return Ok(());
     }

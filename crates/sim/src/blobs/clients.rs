@@ -30,7 +30,11 @@ pub(super) struct Clients {
 
 impl Clients {
     pub(super) fn new(hosts: usize) -> Self {
-        Self { history: History::default(), disks: Arc::new(Disks::new(hosts)), is_open: AtomicBool::new(false) }
+        Self {
+            history: History::default(),
+            disks: Arc::new(Disks::new(hosts)),
+            is_open: AtomicBool::new(false),
+        }
     }
 
     pub(super) fn open(&self) {
@@ -46,7 +50,8 @@ impl Clients {
         let lacks_client = world.host(host).process.as_ref().is_some_and(|process| !process.has_clients);
         let is_due = lacks_client && self.is_open.load(Ordering::Relaxed);
         let Some(node) = is_due.then(|| world.node(host)).flatten() else { return };
-        let seed = world.seed.wrapping_mul(1_009).wrapping_add(host as u64 * 10_007 + world.host(host).lives());
+        let seed =
+            world.seed.wrapping_mul(1_009).wrapping_add(host as u64 * 10_007 + world.host(host).lives());
         let client = GuestClient::new(node, format!("client-{host}"), seed, Arc::clone(&world.workload));
         world.host(host).process.iter_mut().for_each(|process| process.has_clients = true);
         world.spawn_on(host, Arc::clone(self).work(client));
@@ -64,7 +69,9 @@ impl Clients {
     pub(super) async fn upload_slowly(self: Arc<Self>, blobs: Arc<Blobs>) -> Result<(), String> {
         let bucket = blobs.bucket(DEFAULT_BUCKET).ok_or("the bucket is missing")?;
         let content = content(&mut Rng::with_seed(0), 2 * LARGE_BYTES);
-        self.change(0, Some(content.clone()), upload(&bucket, 0, content, Duration::from_secs(33))).await.map_err(|error| error.to_string())
+        self.change(0, Some(content.clone()), upload(&bucket, 0, content, Duration::from_secs(33)))
+            .await
+            .map_err(|error| error.to_string())
     }
 
     async fn request(&self, bucket: &BlobBucket, rng: &mut Rng) -> (&'static str, Result<(), BlobError>) {
@@ -75,20 +82,38 @@ impl Clients {
             _ => rng.usize(65_530..140_000),
         };
         match choice {
-            0 => ("blobs deleted", self.change(name, None, async { bucket.delete(vec![name], Condition::None).await.map(drop) }).await),
+            0 => (
+                "blobs deleted",
+                self.change(name, None, async { bucket.delete(vec![name], Condition::None).await.map(drop) })
+                    .await,
+            ),
             1 => {
                 let content = content(rng, bytes);
-                ("blobs of parts written", self.change(name, Some(content.clone()), upload_parts(bucket, name, content)).await)
+                (
+                    "blobs of parts written",
+                    self.change(name, Some(content.clone()), upload_parts(bucket, name, content)).await,
+                )
             }
             2..=7 => {
                 let (content, pause) = (content(rng, bytes), Duration::from_millis(rng.u64(..400)));
-                ("blobs written", self.change(name, Some(content.clone()), upload(bucket, name, content, pause)).await)
+                (
+                    "blobs written",
+                    self.change(name, Some(content.clone()), upload(bucket, name, content, pause)).await,
+                )
             }
-            _ => ("blobs read", self.read(bucket, name, if rng.bool() { 0 } else { rng.usize(..100_000) }).await),
+            _ => (
+                "blobs read",
+                self.read(bucket, name, if rng.bool() { 0 } else { rng.usize(..100_000) }).await,
+            ),
         }
     }
 
-    async fn change(&self, name: u8, content: Option<Bytes>, work: impl Future<Output = Result<(), BlobError>>) -> Result<(), BlobError> {
+    async fn change(
+        &self,
+        name: u8,
+        content: Option<Bytes>,
+        work: impl Future<Output = Result<(), BlobError>>,
+    ) -> Result<(), BlobError> {
         let (change, result) = (self.history.begin(name, content), work.await);
         if !is_of_kind(&result, ErrorKind::OutcomeUnknown) {
             self.history.end(change, result.is_ok());
@@ -117,7 +142,9 @@ impl Guest for Clients {
         let (named, mut settings) = (Arc::clone(&disk), Settings::default());
         settings.repair_after = Duration::from_secs(1);
         let builder = builder.on_start(move |node| {
-            named.host.get_or_init(|| node.addresses().name.trim_start_matches("host-").parse().expect("the name of a host"));
+            named.host.get_or_init(|| {
+                node.addresses().name.trim_start_matches("host-").parse().expect("the name of a host")
+            });
         });
         slipring_blobs::install(builder, disk, settings)
     }
@@ -129,10 +156,14 @@ impl Guest for Clients {
     fn work(self: Arc<Self>, mut client: GuestClient) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             while self.is_open.load(Ordering::Relaxed) {
-                if let Some(bucket) = Blobs::of(&client.node).ok().and_then(|blobs| blobs.bucket(DEFAULT_BUCKET)) {
+                if let Some(bucket) =
+                    Blobs::of(&client.node).ok().and_then(|blobs| blobs.bucket(DEFAULT_BUCKET))
+                {
                     let (kind, result) = self.request(&bucket, &mut client.rng).await;
                     client.journal.note(format_args!("{}: {kind}: {result:?}", client.name));
-                    client.journal.count(if result.is_ok() { kind } else { "requests on blobs that failed" }, 1);
+                    client
+                        .journal
+                        .count(if result.is_ok() { kind } else { "requests on blobs that failed" }, 1);
                     if is_of_kind(&result, ErrorKind::Corrupt) || is_of_kind(&result, ErrorKind::Internal) {
                         self.history.fail("no_lost_blob", format!("{}: {result:?}", client.name));
                     }

@@ -76,14 +76,17 @@ impl Disks {
 
 impl Disk {
     fn with<R>(&self, access: impl FnOnce(&mut Files) -> Option<R>) -> io::Result<R> {
-        self.all.with(*self.host.get().expect("the node has started"), access).ok_or(io::ErrorKind::NotFound.into())
+        self.all
+            .with(*self.host.get().expect("the node has started"), access)
+            .ok_or(io::ErrorKind::NotFound.into())
     }
 }
 
 impl ShardFiles for Disk {
     fn write(&self, file: FileId, offset: u64, bytes: &[u8]) -> io::Result<()> {
         self.with(|files| {
-            let (stored, _) = if offset == 0 { files.entry(file).or_default() } else { files.get_mut(&file)? };
+            let (stored, _) =
+                if offset == 0 { files.entry(file).or_default() } else { files.get_mut(&file)? };
             let place = offset as usize..offset as usize + bytes.len();
             stored.resize(stored.len().max(place.end), 0);
             stored.get_mut(place).map(|place| place.copy_from_slice(bytes))

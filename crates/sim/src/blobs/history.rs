@@ -55,7 +55,9 @@ impl History {
         let state = self.0.lock();
         let own = || state.changes.iter().filter(|change| change.name == name && !change.is_refused);
         let is_replaced = |at: u64| own().any(|later| later.began > at && later.acknowledged < began);
-        let matches = |change: &Change| change.content.as_ref().map(|content| content.get(skipped..).unwrap_or_default()) == found;
+        let matches = |change: &Change| {
+            change.content.as_ref().map(|content| content.get(skipped..).unwrap_or_default()) == found
+        };
         let rule = match own().filter(|change| matches(change)).map(|change| change.acknowledged).max() {
             Some(at) if !is_replaced(at) => return,
             None if found.is_some() => "no_wrong_byte",
@@ -63,7 +65,13 @@ impl History {
             _ => "no_lost_blob",
         };
         drop(state);
-        self.fail(rule, format!("a read of blob {name} from byte {skipped} on has returned {:?} bytes", found.map(<[u8]>::len)));
+        self.fail(
+            rule,
+            format!(
+                "a read of blob {name} from byte {skipped} on has returned {:?} bytes",
+                found.map(<[u8]>::len)
+            ),
+        );
     }
 
     pub(super) fn fail(&self, rule: &'static str, story: String) {

@@ -74,10 +74,18 @@ fn strike(cluster: &mut Cluster<'_>, rng: &mut Rng) -> std::ops::Range<usize> {
     }
     // Only the last host is drained, so two nodes always hold shards.
     if let Some(node) = world.node(hosts - 1).filter(|_| struck.is_empty()) {
-        let is_active = node.layout().nodes().get(&node.id()).is_some_and(|own| own.role.state == NodeState::Active);
+        let is_active =
+            node.layout().nodes().get(&node.id()).is_some_and(|own| own.role.state == NodeState::Active);
         let change = NodeChange::State(if is_active { NodeState::Drained } else { NodeState::Active });
         world.spawn_on(hosts - 1, async move {
-            drop(node.change(vec![Change { node: node.id(), change }].into(), None, Force::On { named: Vec::new() }).await);
+            drop(
+                node.change(
+                    vec![Change { node: node.id(), change }].into(),
+                    None,
+                    Force::On { named: Vec::new() },
+                )
+                .await,
+            );
         });
     }
     struck

@@ -39,8 +39,14 @@ fn failure_waits_for_the_retry_or_a_shorter_interval() {
 
 #[test]
 fn no_backup_is_due_during_a_restore() {
-    let restoring =
-        Restoring { backup: String::new(), source: String::new(), at_ms: None, next: None, starts: 0, is_served: false };
+    let restoring = Restoring {
+        backup: String::new(),
+        source: String::new(),
+        at_ms: None,
+        next: None,
+        starts: 0,
+        is_served: false,
+    };
     assert!(!is_due(&Backups { restores: [(BucketId(2), restoring)].into(), ..every(HOUR_MS) }));
 }
 

@@ -23,25 +23,52 @@ impl Client {
             shown = standings(&ledger);
         }
         if self.is_json {
-            shown.as_object_mut().filter(|_| verify).map(|fields| fields.insert("verified_entries".to_owned(), entries.into()));
+            shown
+                .as_object_mut()
+                .filter(|_| verify)
+                .map(|fields| fields.insert("verified_entries".to_owned(), entries.into()));
             say!("{shown}");
             return Ok(());
         }
         if !has_rounds {
-            explain!("no audit has been logged yet; nodes audit each other once they keep blobs of more than 64 KiB");
+            explain!(
+                "no audit has been logged yet; nodes audit each other once they keep blobs of more than 64 KiB"
+            );
             return Ok(());
         }
-        let mut table = table(&["node", "reputation", "presence", "credits, GB-hours", "passed", "failed", "absent", "new shards"]);
+        let mut table = table(&[
+            "node",
+            "reputation",
+            "presence",
+            "credits, GB-hours",
+            "passed",
+            "failed",
+            "absent",
+            "new shards",
+        ]);
         for node in at(&shown, "/nodes").as_array().into_iter().flatten() {
             let number = |name| at(node, name).as_f64().unwrap_or(0.0);
-            let scores = [format!("{:.4}", number("/reputation")), format!("{:.4}", number("/presence")), format!("{:.6}", number("/credits") / 1e9)];
-            let audits = ["/audits/passed", "/audits/failed", "/audits/absent"].map(|name| plain(at(node, name)));
+            let scores = [
+                format!("{:.4}", number("/reputation")),
+                format!("{:.4}", number("/presence")),
+                format!("{:.6}", number("/credits") / 1e9),
+            ];
+            let audits =
+                ["/audits/passed", "/audits/failed", "/audits/absent"].map(|name| plain(at(node, name)));
             let trust = if at(node, "/is_trusted") == true { "yes" } else { "NO" };
-            table.add_row([format!("{:.8}", plain(at(node, "/id")))].into_iter().chain(scores).chain(audits).chain([trust.to_owned()]));
+            table.add_row(
+                [format!("{:.8}", plain(at(node, "/id")))]
+                    .into_iter()
+                    .chain(scores)
+                    .chain(audits)
+                    .chain([trust.to_owned()]),
+            );
         }
         say!("{table}");
         if verify {
-            say!("verified: these follow from all {entries} entries of the log {CREDITS_LOG}, which match its signed checkpoint");
+            say!(
+                "verified: these follow from all {entries} entries of the log {CREDITS_LOG}, which match its signed checkpoint"
+            );
         }
         Ok(())
     }

@@ -15,6 +15,8 @@ use slipring_http::bytes_field;
 use super::{Answer, Client, at, escape, plain, table};
 use crate::output::{note, say};
 
+pub(super) use verify::read_verified;
+
 #[derive(Subcommand)]
 pub(crate) enum LogCommand {
     /// Append an entry, and print its index. With --json, also print its proof. The first entry creates the log.

@@ -5,8 +5,9 @@ use std::time::{Duration, Instant};
 use anyhow::Context;
 use indicatif::HumanBytes;
 use slipring_apps::blobs::{BlobStatus, Census};
+use slipring_node::Status;
 
-use crate::client::{Client, Waiting, table};
+use crate::client::{BLOBS, Client, Waiting, table};
 use crate::output::{explain, say};
 
 const INTERVAL: Duration = Duration::from_millis(250);
@@ -22,7 +23,10 @@ impl Client {
 pub(super) fn show(client: &Client, waiting: &Waiting) -> anyhow::Result<bool> {
     let (mut status, deadline) = (client.blob_status()?, waiting.deadline());
     let is_whole = |status: &BlobStatus| {
-        status.buckets.iter().all(|census| census.is_current && census.has_all_writes && census.degraded + census.moving == 0)
+        status
+            .buckets
+            .iter()
+            .all(|census| census.is_current && census.has_all_writes && census.degraded + census.moving == 0)
     };
     let bar = client.bar("{bar:30} {pos}/{len} extents have all their shards", 0);
     while !is_whole(&status) && deadline.is_some_and(|deadline| Instant::now() < deadline) {
@@ -40,8 +44,11 @@ pub(super) fn show(client: &Client, waiting: &Waiting) -> anyhow::Result<bool> {
     Ok(deadline.is_none() || is_whole(&status))
 }
 
-/// Prints one line for each bucket of blobs. A node of an older release has none.
-pub(in crate::client) fn tell(client: &Client) -> anyhow::Result<()> {
+/// Prints one line for each bucket of blobs.
+pub(in crate::client) fn tell(client: &Client, status: &Status) -> anyhow::Result<()> {
+    if status.buckets.iter().all(|bucket| bucket.policy.service != BLOBS) {
+        return Ok(());
+    }
     for census in client.blob_status().unwrap_or_default().buckets {
         explain!(
             "bucket \"{}\" has {} blobs of {}: {}",

@@ -43,6 +43,8 @@ pub(crate) struct Verifying {
     witness: Vec<VerifierKey>,
 }
 
+type Visit<'v> = dyn FnMut(&[u8]) -> anyhow::Result<()> + 'v;
+
 /// The result of a check.
 struct Verified {
     checkpoint: SignedCheckpoint,
@@ -58,7 +60,9 @@ impl Verifying {
         let since = self.since.as_deref().map(|file| earlier(file, &key).context("--since")).transpose()?;
         let Verified { checkpoint, sentence, mut fields } = match &self.proof {
             Some(file) => self.check_proof(&read(file).context("--proof")?, &key, since.as_ref())?,
-            None => self.check_log((client, log), &key, since.as_ref())?,
+            None => {
+                check_log((client, log), (&key, !self.witness.is_empty()), since.as_ref(), &mut |_| Ok(()))?
+            }
         };
         for witness in &self.witness {
             checkpoint
@@ -107,52 +111,55 @@ impl Verifying {
         let fields = Map::from_iter([("index".to_owned(), json!(proof.index)), bytes_field("entry", &entry)]);
         Ok(Verified { checkpoint: proof.checkpoint, sentence, fields })
     }
+}
 
-    fn check_log(
-        &self,
-        (client, log): (&Client, &str),
-        key: &VerifierKey,
-        since: Option<&Checkpoint>,
-    ) -> anyhow::Result<Verified> {
-        let note = text(client, log, &format!("/checkpoint?witnessed={}", !self.witness.is_empty()))?;
-        let checkpoint: SignedCheckpoint = note.parse().context("the checkpoint is malformed")?;
-        let head = checkpoint
-            .verify(key)
-            .context("the log fails the check, or has a new key since a restore or a recovery")?;
-        let (mut tree, bar) = (Frontier::default(), ProgressBar::new(head.size));
-        let is_old =
-            |tree: &Frontier| since.is_none_or(|old| old.size == tree.size() && old.root == tree.root());
-        let mut has_old = is_old(&tree);
-        while tree.size() < head.size {
-            let width = TILE_WIDTH.min(head.size - tree.size());
-            let tile = Tile { level: None, index: tree.size() / TILE_WIDTH, width: width as u16 };
-            let packed = bytes(client, log, &format!("/tile/{tile}"))?;
-            let entries: Vec<&[u8]> =
-                bundle::entries(&packed).take(TILE_WIDTH as usize + 1).collect::<Result<_, _>>()?;
-            ensure!(
-                entries.len() as u64 == width,
-                "the log fails the check: the bundle {tile} has the wrong length"
-            );
-            for entry in entries {
-                tree.push(leaf_hash(entry), |_, _| ());
-                has_old |= is_old(&tree);
-            }
-            bar.set_position(tree.size());
+/// Passes each entry of a log to `each`, and then checks all of them against the signed checkpoint.
+pub(in crate::client) fn read_verified(
+    client: &Client,
+    log: &str,
+    each: &mut Visit<'_>,
+) -> anyhow::Result<()> {
+    let key = plain(at(&client.ask_json("GET", &path(log, ""), None)?, "/key")).parse()?;
+    check_log((client, log), (&key, false), None, each).map(drop)
+}
+
+fn check_log(
+    (client, log): (&Client, &str),
+    (key, is_witnessed): (&VerifierKey, bool),
+    since: Option<&Checkpoint>,
+    each: &mut Visit<'_>,
+) -> anyhow::Result<Verified> {
+    let note = text(client, log, &format!("/checkpoint?witnessed={is_witnessed}"))?;
+    let checkpoint: SignedCheckpoint = note.parse().context("the checkpoint is malformed")?;
+    let head = checkpoint
+        .verify(key)
+        .context("the log fails the check, or has a new key since a restore or a recovery")?;
+    let (mut tree, bar) = (Frontier::default(), ProgressBar::new(head.size));
+    let is_old = |tree: &Frontier| since.is_none_or(|old| old.size == tree.size() && old.root == tree.root());
+    let mut has_old = is_old(&tree);
+    while tree.size() < head.size {
+        let width = TILE_WIDTH.min(head.size - tree.size());
+        let tile = Tile { level: None, index: tree.size() / TILE_WIDTH, width: width as u16 };
+        let packed = bytes(client, log, &format!("/tile/{tile}"))?;
+        let entries: Vec<&[u8]> =
+            bundle::entries(&packed).take(TILE_WIDTH as usize + 1).collect::<Result<_, _>>()?;
+        ensure!(
+            entries.len() as u64 == width,
+            "the log fails the check: the bundle {tile} has the wrong length"
+        );
+        for entry in entries {
+            each(entry)?;
+            tree.push(leaf_hash(entry), |_, _| ());
+            has_old |= is_old(&tree);
         }
-        bar.finish_and_clear();
-        ensure!(
-            tree.root() == head.root,
-            "the log fails the check: its entries do not lead to the signed root"
-        );
-        ensure!(
-            has_old,
-            "the log fails the check: it does not begin with the entries of the earlier checkpoint"
-        );
-        let unchanged =
-            since.map(|old| format!("; its first {} are unchanged", old.size)).unwrap_or_default();
-        let fields = Map::from_iter(since.map(|old| ("old_size".to_owned(), json!(old.size))));
-        Ok(Verified { checkpoint, sentence: format!("all match its signature{unchanged}"), fields })
+        bar.set_position(tree.size());
     }
+    bar.finish_and_clear();
+    ensure!(tree.root() == head.root, "the log fails the check: its entries do not lead to the signed root");
+    ensure!(has_old, "the log fails the check: it does not begin with the entries of the earlier checkpoint");
+    let unchanged = since.map(|old| format!("; its first {} are unchanged", old.size)).unwrap_or_default();
+    let fields = Map::from_iter(since.map(|old| ("old_size".to_owned(), json!(old.size))));
+    Ok(Verified { checkpoint, sentence: format!("all match its signature{unchanged}"), fields })
 }
 
 fn key_of_node(client: &Client, log: &str) -> anyhow::Result<VerifierKey> {

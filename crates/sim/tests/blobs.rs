@@ -1,0 +1,29 @@
+//! Runs with blobs: they repeat exactly, and their faults reach the shards.
+
+use std::collections::BTreeSet;
+
+use slipring_sim::Report;
+
+fn kept(seed: u64) -> Report {
+    let report = slipring_sim::blobs::run(seed, None);
+    assert_eq!(report.verdict, Ok(()), "{}", report.story());
+    report
+}
+
+#[test]
+fn seed_with_blobs_gives_the_same_trace_twice() {
+    let [first, second] = [(); 2].map(|()| kept(2));
+    assert_eq!((first.trace, first.fingerprint), (second.trace, second.fingerprint));
+}
+
+#[test]
+fn blobs_outlast_their_faults() {
+    let counted: BTreeSet<&str> = (0..8).flat_map(|seed| kept(seed).counts).map(|(name, _)| name).collect();
+    let faults =
+        ["bits flipped in shards", "shards removed", "blackouts", "drains and restores", "nodes cut off"];
+    for name in
+        faults.into_iter().chain(["blobs written", "blobs of parts written", "blobs read", "blobs deleted"])
+    {
+        assert!(counted.contains(name), "no {name} in {counted:?}");
+    }
+}

@@ -237,7 +237,8 @@ impl Writer {
             let plan = Candidates::of(&extent.to_bytes(), &members).replan(coding.code, &shards);
             let Some(plan) = plan.filter(|plan| plan.code.parity() > 0) else { break };
             if let Err(error) = mover::run(&self.records, (extent, &coding), &plan, Pace::Full).await {
-                failure = error;
+                // The blob is not acknowledged, so even shards that are lost mean only that the upload has failed.
+                failure = Error::unavailable(format!("a shard of the blob has failed, and so has its repair ({error}); nothing was changed")).into();
             }
         }
         Err(failure)

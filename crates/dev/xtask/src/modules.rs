@@ -147,7 +147,7 @@ const MODULES: &[(&str, &str)] = &[
     ("tasks", "block_in_place company let_others_run lock log_limit incidents tasks"),
     ("telemetry", "incident messages collector variables config connection delivery spans metrics export"),
     ("transport", "cluster_link identity incident keepalive link transport tcp"),
-    ("wire", "frame greeting backup batch inspect usage publish purge reply request message question status"),
+    ("wire", "frame greeting backup batch inspect usage publish purge reply request sorted message question status"),
     (
         "xtask",
         "steps shell tools build crates edges flaky fuzz processes tidy circles web clients+e2e histories kube sources mutants sbom package book wording modules lint apps install upgrade suite",

@@ -14,6 +14,7 @@ mod purge;
 mod question;
 mod reply;
 mod request;
+mod sorted;
 mod status;
 mod usage;
 
@@ -28,9 +29,10 @@ pub use purge::{CompareClusters, Confirm, Stock, Stocks, Survey};
 pub use question::{Question, Unanswered, WhichMembers};
 pub use reply::{Cleared, Differences, Keys, Members, Page, Places, Reply, Slices};
 pub use request::{
-    BatchRequest, BulkRequest, Clear, Compare, CopyRequest, Count, Digest, Digests, Execute, Fetch, First,
-    Invalidate, MemberRequest, MergeCleared, NewcomerRequest, Pull, RangeRequest, Request, Roots, Scan,
-    Sorted, StartProof, Store, StoreRooms, Sums, ToApplication,
+    Clear, Compare, Count, Digest, Digests, Execute, Fetch, First,
+    Invalidate, MergeCleared, Pull, Request, Roots, Scan,
+    StartProof, Store, StoreRooms, Sums, ToApplication,
 };
+pub use sorted::{BatchRequest, BulkRequest, CopyRequest, MemberRequest, NewcomerRequest, RangeRequest, Sorted};
 pub use status::{GroupPlace, OwnLag, OwnLoad, OwnShard, OwnStatus};
 pub use usage::{HotKey, LargeKey, MeasureKeys, MeasuredKeys, SampleKeys, most_used};

@@ -418,9 +418,9 @@ fn tell(status: &Status) -> anyhow::Result<()> {
             ON_ALL_NODES => holding,
             copies => copies.into(),
         };
-        // The records of blobs ask for more copies than a small cluster needs.
+        // As in `Layout::wanted_copies`.
         if usize::from(bucket.copies)
-            >= if bucket.policy.service == BLOBS { wanted.min(holding) } else { wanted }
+            >= if bucket.policy.service == BLOBS { wanted.min(holding.max(3)) } else { wanted }
         {
             continue;
         }

@@ -197,8 +197,11 @@ impl Layout {
     /// The number of copies that a bucket asks for.
     #[must_use]
     pub fn wanted_copies(&self, policy: &BucketPolicy) -> usize {
+        let holding = self.nodes.values().filter(|entry| entry.role.share() > 0).count();
         match policy.replicas {
-            ON_ALL_NODES => self.nodes.values().filter(|entry| entry.role.share() > 0).count(),
+            ON_ALL_NODES => holding,
+            // The records of blobs follow the size of the cluster, as their code does. So a cluster of three lacks none.
+            copies if policy.service == "blobs" => usize::from(copies).min(holding.max(3)),
             copies => copies.into(),
         }
     }

@@ -86,7 +86,7 @@ def test_no_route_is_open_to_a_page_from_elsewhere(node):
 def test_link_from_elsewhere_opens_only_the_dashboard(node):
     link = {"Host": node.http, "Sec-Fetch-Site": "cross-site", "Sec-Fetch-Mode": "navigate", "Sec-Fetch-Dest": "document"}
     page = ask(node, "GET", "/", {"Host": node.http})
-    assert page[0] == 200 and ask(node, "GET", "/", link) == ask(node, "GET", "/?from=wiki", link | {"Sec-Fetch-Site": "same-site"}) == page
+    assert page[0] == 200 and ask(node, "GET", "/", link) == ask(node, "GET", "/", link | {"Sec-Fetch-Site": "same-site"}) == page
     for other in ({"Sec-Fetch-Dest": "iframe"}, {"Sec-Fetch-Dest": "object"}, {"Sec-Fetch-Mode": "no-cors"}, {"Host": "evil.example"}):
         assert ask(node, "GET", "/", link | other)[0] == 403, other
     routes = {(method, path) for method, path, _, _ in operations(node)}

@@ -1,4 +1,4 @@
-//! Commands of Redis whose requests run later than they arrive.
+//! Commands of Redis that run later than they arrive.
 
 use slipring_service::{Change, RedisCall};
 

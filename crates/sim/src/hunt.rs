@@ -9,7 +9,7 @@ use crate::limits::periods;
 use crate::report::Report;
 use crate::run::{Options, find_failure_with};
 use crate::strong::run_strong;
-use crate::{channels, collections, fields, limits, pairs};
+use crate::{channels, collections, fields, limits, logs, pairs};
 
 /// A mutant, and the seeds that must catch it.
 #[derive(Clone, Copy, Debug)]
@@ -28,12 +28,12 @@ pub struct Hunt {
     drill: Option<Drill>,
     /// Whether the runs are strong ones.
     is_strong: bool,
-    /// A run with several clusters.
+    /// A run of its own kind, such as one with several clusters.
     clusters: Option<fn(u64, Option<Mutant>) -> Report>,
 }
 
 /// Every mutant in code that the simulator runs.
-pub const HUNTS: [Hunt; 92] = [
+pub const HUNTS: [Hunt; 93] = [
     hunt(Mutant::AckBeforeStored, 10, None),
     hunt(Mutant::AckBeforeSync, 10, Some(include_str!("../plans/blackout.json"))),
     hunt(Mutant::CountHintAsAck, 20, Some(include_str!("../plans/isolations.json"))),
@@ -125,6 +125,7 @@ pub const HUNTS: [Hunt; 92] = [
         .from(1),
     hunt(Mutant::ExpireWithoutEntry, 10, None).strong(),
     hunt(Mutant::ReuseRaftId, 10, Some(include_str!("../plans/lost_log.json"))).strong(),
+    hunt(Mutant::SignBeforeCommit, 3, None).between(logs::run_mutant),
     hunt(Mutant::RemovalWins, 20, Some(include_str!("../plans/two_coordinators.json")))
         .with(collections::on_quorum),
     hunt(Mutant::CountStaleCopy, 10, None).with(collections::on_quorum),

@@ -30,6 +30,7 @@ mod journal;
 pub mod kit;
 mod ledger;
 mod limits;
+pub mod logs;
 mod network;
 mod operator;
 mod pairs;

@@ -35,6 +35,7 @@ pub(crate) use check::operations_before;
 pub(crate) use copies::records;
 pub(crate) use probe::probe;
 pub(crate) use storm::inject_faults;
+pub(crate) use trust::protect;
 
 /// How long after the last fault the cluster may take to serve again, and replicas to become equal, in simulated
 /// milliseconds.

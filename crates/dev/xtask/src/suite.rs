@@ -25,6 +25,7 @@ const STRONG_SEEDS_FULL: u64 = 1000;
 /// The seeds with several clusters in the full run. The tests of the simulator have the first ones.
 const FEDERATION_SEEDS: u64 = 1000;
 const GLOBAL_SEEDS: u64 = 100;
+const LOG_SEEDS: u64 = 1000;
 const COLLECTION_SEEDS: u64 = 200;
 /// The seed of the fuzz inputs. It is fixed, so that the same tree always gives the same result.
 const FUZZ_SEED: u32 = 1;
@@ -106,6 +107,7 @@ pub(crate) fn full(steps: &mut Steps) -> &mut Steps {
                 })
                 .run("simulation of federations", || simulate(0..FEDERATION_SEEDS, &["--federation"]))
                 .run("simulation of global buckets", || simulate(0..GLOBAL_SEEDS, &["--global"]))
+                .run("simulation of audit logs", || simulate(0..LOG_SEEDS, &["--logs"]))
                 .run("simulation of collections", || simulate(0..COLLECTION_SEEDS, &["--collections"]))
                 .run("simulation of lists and streams", || {
                     simulate(0..COLLECTION_SEEDS, &["--collections", "--strong"])

@@ -42,6 +42,9 @@ struct Cli {
     /// Run several clusters that share a global bucket. These runs draw their faults as they go.
     #[arg(long, conflicts_with_all = ["federation", "collections", "strong", "plan", "hosts", "figures"])]
     global: bool,
+    /// Let the clients use an audit log, under the faults of --strong.
+    #[arg(long, conflicts_with_all = ["federation", "global", "collections", "strong", "figures"])]
+    logs: bool,
     /// Read the faults from this file instead of drawing them. Failing runs write such files.
     #[arg(long)]
     plan: Option<PathBuf>,
@@ -77,6 +80,7 @@ impl Cli {
         match (self.federation, self.strong) {
             (true, _) => slipring_sim::federation::run(seed, None),
             _ if self.global => slipring_sim::federation::global::run(seed, options.mutant),
+            _ if self.logs => slipring_sim::logs::run(seed, options),
             _ if self.collections => slipring_sim::collections::run(seed, self.strong, options),
             (_, true) => run_strong(seed, options),
             _ => run(seed, options),
@@ -158,6 +162,7 @@ fn many(cli: &Cli, options: &Options) -> Sum {
         _ if cli.global => {
             slipring_sim::federation::global::run_all(seeds, cli.threads, options.mutant, each)
         }
+        _ if cli.logs => slipring_sim::logs::run_all(seeds, cli.threads, options, each),
         _ if cli.collections => {
             slipring_sim::collections::run_all(seeds, cli.threads, (cli.strong, options), each)
         }
@@ -251,6 +256,7 @@ fn tell(report: &Report, options: &Options, cli: &Cli) -> Result<(), String> {
     let failed = |error: std::io::Error| format!("{}: {error}", cli.stories.display());
     fs::create_dir_all(&cli.stories).map_err(failed)?;
     let (name, flag) = if cli.strong { ("strong", " --strong") } else { ("seed", "") };
+    let (name, flag) = if cli.logs { ("logs", " --logs") } else { (name, flag) };
     let flag = if cli.collections { format!(" --collections{flag}") } else { flag.to_owned() };
     let story = cli.stories.join(format!("{name}-{}.txt", least.seed));
     let plan = cli.stories.join(format!("{name}-{}.plan.json", least.seed));

@@ -25,7 +25,7 @@ const NAME: &str = "uncertified";
 const FORGED: &str = "slipring_gossip_dropped_total{why=\"forged\"} ";
 
 /// Gives all hosts the founding token, before their first start.
-pub(super) fn protect(world: &mut World) {
+pub(crate) fn protect(world: &mut World) {
     world.hosts.iter_mut().for_each(|host| host.token = Some(FOUNDING));
 }
 

@@ -1,0 +1,34 @@
+//! Runs on an audit log. The full run has further seeds.
+
+use slipring_sim::{Options, Report, logs};
+
+fn kept(seed: u64, options: &Options) -> Report {
+    let report = logs::run(seed, options);
+    assert_eq!(report.verdict, Ok(()), "{}", report.story());
+    report
+}
+
+#[test]
+fn log_keeps_its_promises_under_faults() {
+    let reports: Vec<Report> = (0..4).map(|seed| kept(seed, &Options::default())).collect();
+    for name in
+        ["entries promised", "entries with an unknown outcome", "proofs of consistency", "leaders elected"]
+    {
+        assert!(
+            reports.iter().any(|report| report.counts.get(name).is_some_and(|count| *count > 0)),
+            "no {name}"
+        );
+    }
+    assert_eq!(
+        reports.first().map(|report| report.fingerprint),
+        Some(kept(0, &Options::default()).fingerprint)
+    );
+}
+
+#[test]
+fn log_gets_a_new_origin_after_a_forced_recovery() {
+    let plan =
+        serde_json::from_str(include_str!("../plans/recovered_has_missed_a_term.json")).expect("a plan");
+    let report = kept(442, &Options { plan: Some(plan), hosts: Some(3), ..Options::default() });
+    assert_eq!(report.counts.get("new origins"), Some(&1), "{report}");
+}

@@ -17,6 +17,7 @@ mod hit_rates;
 mod import;
 mod instructions;
 mod load;
+mod logs;
 mod moving;
 mod names;
 mod nats;
@@ -61,6 +62,8 @@ enum Task {
     BenchBackup(backup::Options),
     /// Measure the time and the memory of imports and exports, beside the time in which Redis loads the same file.
     BenchImport(import::Options),
+    /// Measure the appends to an audit log on three nodes, each with its signed proof.
+    BenchLog(logs::Options),
     /// Add a fourth node to three that hold many keys. Measures the move and its effect on clients.
     BenchMoving(moving::Options),
     /// Measure unique names over three clusters with 50 ms between them.
@@ -96,6 +99,7 @@ fn main() -> Result<()> {
         Task::BenchInstructions(options) => instructions::run(&options),
         Task::BenchBackup(options) => backup::run(&options),
         Task::BenchImport(options) => import::run(&options),
+        Task::BenchLog(options) => logs::run(&options),
         Task::BenchMoving(options) => moving::run(&options),
         Task::BenchNames(options) => names::run(&options),
         Task::BenchScaling { nodes } => scaling::run(nodes),

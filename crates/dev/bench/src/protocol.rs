@@ -37,6 +37,8 @@ pub(crate) enum Protocol {
     Http { bucket: &'static str },
     /// The routes for unique names. Each request takes a new one.
     Names,
+    /// The route that appends to an audit log.
+    Log(&'static str),
     /// Unary calls.
     Grpc(&'static Service),
     /// JetStream, which has a queue and no keys.
@@ -76,7 +78,7 @@ impl Protocol {
     pub(crate) fn pipeline_max(self) -> usize {
         match self {
             Self::Redis { .. } | Self::Memcached => 100,
-            Self::Http { .. } | Self::Names | Self::Grpc(_) | Self::Nats => 1,
+            Self::Http { .. } | Self::Names | Self::Log(_) | Self::Grpc(_) | Self::Nats => 1,
         }
     }
 
@@ -97,6 +99,7 @@ impl Protocol {
             Self::Memcached => Box::<Memcached>::default(),
             Self::Http { bucket } => Box::new(Http::Bucket(bucket)),
             Self::Names => Box::new(Http::Names),
+            Self::Log(log) => Box::new(Http::Log(log)),
             Self::Grpc(service) => Box::new(Calls::begin(service, stream)?),
             Self::Nats => bail!("NATS has no keys"),
         })
@@ -220,11 +223,16 @@ impl Dialect for Memcached {
 enum Http {
     Bucket(&'static str),
     Names,
+    Log(&'static str),
 }
 
 impl Dialect for Http {
     fn ask(&mut self, operation: Operation, key: u32, output: &mut Vec<u8>) {
-        let method: &[u8] = if operation == Operation::Get { b"GET" } else { b"PUT" };
+        let method: &[u8] = match (operation, &self) {
+            (Operation::Get, _) => b"GET",
+            (Operation::Set, Self::Log(_)) => b"POST",
+            (Operation::Set, _) => b"PUT",
+        };
         output.extend_from_slice(method);
         match self {
             Self::Bucket(bucket) => {
@@ -232,6 +240,7 @@ impl Dialect for Http {
                 path.iter().for_each(|part| output.extend_from_slice(part));
             }
             Self::Names => output.extend(format!(" /store/{:016x}", fastrand::u64(..)).bytes()),
+            Self::Log(log) => output.extend(format!(" /v1/logs/{log}/entries").bytes()),
         }
         output.extend_from_slice(b" HTTP/1.1\r\nHost: 127.0.0.1\r\n");
         if operation == Operation::Set {

@@ -125,6 +125,8 @@ enum Task {
     BenchBackup(Passed),
     /// Measure the time and the memory of imports and exports, beside the time in which Redis loads the same file.
     BenchImport(Passed),
+    /// Measure the appends to an audit log on three nodes, each with its signed proof.
+    BenchLog(Passed),
     /// Add a fourth node to three that hold many keys. Measures the move and its effect on clients.
     BenchMoving(Passed),
     /// Measure unique names over three clusters with 50 ms between them.
@@ -171,6 +173,7 @@ fn main() -> ExitCode {
         Task::BenchInstructions(passed) => bench("bench-instructions", &passed),
         Task::BenchBackup(passed) => bench("bench-backup", &passed),
         Task::BenchImport(passed) => bench("bench-import", &passed),
+        Task::BenchLog(passed) => bench("bench-log", &passed),
         Task::BenchMoving(passed) => bench("bench-moving", &passed),
         Task::BenchNames(passed) => bench("bench-names", &passed),
         Task::BenchScaling(passed) => bench("bench-scaling", &passed),

@@ -1,0 +1,94 @@
+//! Appends to one audit log on three nodes: their rate, and the time until each has its signed proof.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use clap::Args;
+use serde_json::Value;
+use xtask::shell::output;
+
+use crate::binary::binary;
+use crate::document::Section;
+use crate::load::{Clients, Endpoint, Length, Load};
+use crate::nodes::{self, start_cluster};
+use crate::processes::Processes;
+use crate::protocol::{Operation, Protocol};
+
+const SECTION: Section = Section {
+    document: "docs/reference/benchmarks.md",
+    begin: "<!-- written by cargo xtask bench-log --write -->\n",
+};
+const COLUMNS: &str = "| connections | appends a second (goal 20,000) | median, ms | p99, ms (goal 100) | processor time of all \
+    nodes, µs an append |\n|--:|--:|--:|--:|--:|\n";
+/// The log that [`Protocol::Log`] appends to.
+const LOG: &str = "bench";
+
+/// The options of `cargo xtask bench-log`.
+#[derive(Args)]
+pub(crate) struct Options {
+    /// The numbers of connections.
+    #[arg(default_values_t = [1, 50, 200, 600])]
+    connections: Vec<usize>,
+    /// The length of each load.
+    #[arg(long, default_value_t = 10)]
+    seconds: u64,
+    /// Measure this binary of Slipring, and build none.
+    #[arg(long, value_name = "FILE")]
+    binary: Option<PathBuf>,
+    /// Write the results to docs/reference.
+    #[arg(long)]
+    write: bool,
+}
+
+/// Measures each number of connections, and prints the table.
+pub(crate) fn run(options: &Options) -> Result<()> {
+    let binary = binary(options.binary.as_ref())?;
+    let (folder, mut processes) =
+        (tempfile::Builder::new().prefix("slipring-bench-log-").tempdir()?, Processes::default());
+    let nodes = start_cluster(std::slice::from_ref(&binary), folder.path(), 3, &mut processes)?;
+    let first = nodes.first().context("three were started")?;
+    output(&binary, &["log", "enable", "--node", &first.http])?;
+    nodes
+        .iter()
+        .try_for_each(|node| nodes::wait_until_over(|| nodes::has_all_voters(node, "audit-logs", 1, 3)))?;
+    let ports = nodes.iter().map(|node| nodes::port(&node.http)).collect::<Result<_>>()?;
+    let endpoint = Endpoint { protocol: Protocol::Log(LOG), ports, hosts: Vec::new(), slots: None };
+    let load = Load {
+        operation: Operation::Set,
+        pipeline: 1,
+        length: Length::For(Duration::from_secs(options.seconds)),
+    };
+    let mut text = format!("{} processors, one round.\n\n{COLUMNS}", std::thread::available_parallelism()?);
+    print!("{text}");
+    let mut appended = 0;
+    for &connections in &options.connections {
+        // An append has no key, but the generator needs one for each port.
+        let mut clients = Clients::open(&endpoint, connections, 3)?;
+        let (before, done) = (processes.times()?, clients.run(load)?);
+        let cpu_us = processes.times()?.since(&before) * 1e6 / done.operations as f64;
+        let ([median, p99], rate) =
+            ([0.5, 0.99].map(|share| done.latency_us(share) / 1e3), done.operations as f64 / done.seconds);
+        let row = format!("| {connections} | {rate:.0} | {median:.1} | {p99:.1} | {cpu_us:.0} |\n");
+        print!("{row}");
+        text += &row;
+        appended += done.operations as u64;
+    }
+    let verified: Value =
+        serde_json::from_str(&output(&binary, &["log", "verify", LOG, "--json", "--node", &first.http])?)?;
+    ensure!(
+        verified.get("size") == Some(&appended.into()),
+        "{appended} entries were appended, and the log has {verified}"
+    );
+    if options.write { SECTION.write(&text) } else { Ok(()) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn manual_has_the_section() {
+        SECTION.read().expect("a run can write its results");
+    }
+}

@@ -11,9 +11,9 @@ import threading
 import grpc
 import pytest
 import redis
-from audit_logs import append, check_with_go, entries, events, get, log, state
 
 import strong
+from audit_logs import append, check_with_go, entries, events, get, log, state
 from backups import backup, running
 from conftest import http, slipring, wait_until
 from regions import ask, regions
@@ -279,3 +279,23 @@ def test_clusters_witness_each_other_and_refuse_a_fork(tmp_path):
         append(home.node, "shared", "rewritten")
         wait_until("the witness refuses", lambda: incidents(away.node, "fork") and incidents(home.node, "fork"))
         assert state(home.node, "shared")["witnessed"].split("\n")[1] == "1"
+
+
+def test_log_of_a_bucket_names_the_changes_that_it_has_missed(fresh):
+    strong.create(fresh, "lone-logs", "replicas=1", "service=audit-logs")
+    number, keeper = strong.create(fresh, "busy"), strong.leader(fresh, "lone-logs")
+    node = next(node for node in fresh.nodes if node is not keeper)
+    log(node, "enable", "--bucket", "busy")
+    [begin] = events(node, "_bucket.busy", type="begin")
+    assert keeper.terminate() == 0
+    assert ask(node, "POST", "/v1/logs/away/entries", "entry")[0] in (503, 504)
+    client = strong.client(node, number)
+    for _ in range(120):
+        wait_until("the bucket takes a write", lambda: client.set("flood", b"x" * 2**20))
+    keeper.start()
+    events(node, "_bucket.busy", type="gap")
+    wait_until("the bucket takes a write", lambda: client.set("later", "1"))
+    _, gap, put = events(node, "_bucket.busy", key="later")[:3]
+    assert (gap["after"], gap["until"] + 1) == (begin["revisions"][0], put["revision"]) and incidents(
+        keeper, "gap"
+    ) == 1

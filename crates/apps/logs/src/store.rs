@@ -124,7 +124,7 @@ impl Store {
         self.bucket().ok_or_else(|| {
             let message = format!(
                 "the bucket \"{BUCKET}\" has another use; nothing was done: create one for the logs with `slipring bucket \
-                 create NAME --preset strong --service {}`",
+                 create NAME --preset strong --set service={}`",
                 LogStore::NAME
             );
             Error::new(ErrorKind::Conflict, message)

@@ -8,6 +8,7 @@ use std::net::TcpStream;
 
 use anyhow::{Context, Result, bail};
 
+use crate::protobuf::add_bytes;
 use crate::protocol::{Dialect, Message, Operation, VALUE_BYTES, key_text, random_value};
 
 /// The start of a connection: the largest window for each call, then for the connection.
@@ -141,6 +142,34 @@ impl Dialect for Calls {
             bail!("a call failed, or a key has no value: {}", String::from_utf8_lossy(payload));
         }
         Ok(Some(Message { bytes: HEAD_BYTES + length, is_answer }))
+    }
+}
+
+/// A connection on which each operation appends several entries to an audit log.
+pub(crate) struct Appends {
+    calls: Calls,
+    log: &'static str,
+    entries: usize,
+}
+
+impl Appends {
+    pub(crate) fn begin(log: &'static str, entries: usize, stream: &mut TcpStream) -> Result<Self> {
+        const LOGS: Service =
+            Service { get: "/slipring.v1.Logs/Read", set: "/slipring.v1.Logs/Append", bucket: None };
+        Ok(Self { calls: Calls::begin(&LOGS, stream)?, log, entries })
+    }
+}
+
+impl Dialect for Appends {
+    fn ask(&mut self, _: Operation, _: u32, output: &mut Vec<u8>) {
+        let mut message = Vec::new();
+        add_bytes(&mut message, 1, self.log.as_bytes());
+        (0..self.entries).for_each(|_| add_bytes(&mut message, 2, &random_value()));
+        self.calls.start(self.calls.service.set, &message, PREFIX_BYTES, output);
+    }
+
+    fn read(&mut self, input: &[u8], output: &mut Vec<u8>) -> Result<Option<Message>> {
+        self.calls.read(input, output)
     }
 }
 

@@ -19,16 +19,17 @@ const SECTION: Section = Section {
     document: "docs/reference/benchmarks.md",
     begin: "<!-- written by cargo xtask bench-log --write -->\n",
 };
-const COLUMNS: &str = "| connections | appends a second (goal 20,000) | median, ms | p99, ms (goal 100) | processor time of all \
-    nodes, µs an append |\n|--:|--:|--:|--:|--:|\n";
-/// The log that [`Protocol::Log`] appends to.
+const COLUMNS: &str = "| protocol | entries in a request | connections | entries a second (goal 20,000) | median, ms | p99, ms (goal 100) \
+    | processor time of all nodes, µs an entry |\n|---|--:|--:|--:|--:|--:|--:|\n";
 const LOG: &str = "bench";
+/// The entries of one gRPC call.
+const CALL_ENTRIES: usize = 10;
 
 /// The options of `cargo xtask bench-log`.
 #[derive(Args)]
 pub(crate) struct Options {
     /// The numbers of connections.
-    #[arg(default_values_t = [1, 50, 200, 600])]
+    #[arg(default_values_t = [1, 50, 300])]
     connections: Vec<usize>,
     /// The length of each load.
     #[arg(long, default_value_t = 10)]
@@ -52,27 +53,30 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     nodes
         .iter()
         .try_for_each(|node| nodes::wait_until_over(|| nodes::has_all_voters(node, "audit-logs", 1, 3)))?;
-    let ports = nodes.iter().map(|node| nodes::port(&node.http)).collect::<Result<_>>()?;
-    let endpoint = Endpoint { protocol: Protocol::Log(LOG), ports, hosts: Vec::new(), slots: None };
-    let load = Load {
-        operation: Operation::Set,
-        pipeline: 1,
-        length: Length::For(Duration::from_secs(options.seconds)),
-    };
+    let ports: Vec<u16> = nodes.iter().map(|node| nodes::port(&node.http)).collect::<Result<_>>()?;
+    let length = Length::For(Duration::from_secs(options.seconds));
     let mut text = format!("{} processors, one round.\n\n{COLUMNS}", std::thread::available_parallelism()?);
     print!("{text}");
     let mut appended = 0;
-    for &connections in &options.connections {
-        // An append has no key, but the generator needs one for each port.
-        let mut clients = Clients::open(&endpoint, connections, 3)?;
-        let (before, done) = (processes.times()?, clients.run(load)?);
-        let cpu_us = processes.times()?.since(&before) * 1e6 / done.operations as f64;
-        let ([median, p99], rate) =
-            ([0.5, 0.99].map(|share| done.latency_us(share) / 1e3), done.operations as f64 / done.seconds);
-        let row = format!("| {connections} | {rate:.0} | {median:.1} | {p99:.1} | {cpu_us:.0} |\n");
-        print!("{row}");
-        text += &row;
-        appended += done.operations as u64;
+    let over_grpc = Protocol::LogCalls { log: LOG, entries: CALL_ENTRIES };
+    for (name, protocol, entries) in [("HTTP", Protocol::Log(LOG), 1), ("gRPC", over_grpc, CALL_ENTRIES)] {
+        let endpoint = Endpoint { protocol, ports: ports.clone(), hosts: Vec::new(), slots: None };
+        for &connections in &options.connections {
+            // An append has no key, but the generator needs one for each port.
+            let mut clients = Clients::open(&endpoint, connections, 3)?;
+            let (before, done) =
+                (processes.times()?, clients.run(Load { operation: Operation::Set, pipeline: 1, length })?);
+            let count = done.operations * entries;
+            let (rate, cpu_us) =
+                (count as f64 / done.seconds, processes.times()?.since(&before) * 1e6 / count as f64);
+            let [median, p99] = [0.5, 0.99].map(|share| done.latency_us(share) / 1e3);
+            let row = format!(
+                "| {name} | {entries} | {connections} | {rate:.0} | {median:.1} | {p99:.1} | {cpu_us:.0} |\n"
+            );
+            print!("{row}");
+            text += &row;
+            appended += count;
+        }
     }
     let verified: Value =
         serde_json::from_str(&output(&binary, &["log", "verify", LOG, "--json", "--node", &first.http])?)?;

@@ -6,7 +6,7 @@ use std::net::TcpStream;
 
 use anyhow::{Result, bail};
 
-use crate::grpc::{Calls, Service};
+use crate::grpc::{Appends, Calls, Service};
 
 /// The length of each value.
 pub(crate) const VALUE_BYTES: usize = 100;
@@ -39,6 +39,8 @@ pub(crate) enum Protocol {
     Names,
     /// The route that appends to an audit log.
     Log(&'static str),
+    /// Calls that append so many entries each to an audit log.
+    LogCalls { log: &'static str, entries: usize },
     /// Unary calls.
     Grpc(&'static Service),
     /// JetStream, which has a queue and no keys.
@@ -78,7 +80,12 @@ impl Protocol {
     pub(crate) fn pipeline_max(self) -> usize {
         match self {
             Self::Redis { .. } | Self::Memcached => 100,
-            Self::Http { .. } | Self::Names | Self::Log(_) | Self::Grpc(_) | Self::Nats => 1,
+            Self::Http { .. }
+            | Self::Names
+            | Self::Log(_)
+            | Self::LogCalls { .. }
+            | Self::Grpc(_)
+            | Self::Nats => 1,
         }
     }
 
@@ -100,6 +107,7 @@ impl Protocol {
             Self::Http { bucket } => Box::new(Http::Bucket(bucket)),
             Self::Names => Box::new(Http::Names),
             Self::Log(log) => Box::new(Http::Log(log)),
+            Self::LogCalls { log, entries } => Box::new(Appends::begin(log, entries, stream)?),
             Self::Grpc(service) => Box::new(Calls::begin(service, stream)?),
             Self::Nats => bail!("NATS has no keys"),
         })

@@ -25,7 +25,6 @@ pub struct Federation {
 }
 
 /// Signs the checkpoints of the audit logs of other clusters.
-#[doc(hidden)]
 pub trait Witness: Send + Sync {
     /// Answers a question of a cluster that has proven to be a member.
     fn cosign(self: Arc<Self>, cluster: ClusterId, question: String) -> BoxFuture<'static, String>;

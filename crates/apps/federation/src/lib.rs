@@ -44,3 +44,4 @@ pub use names::{Inspection, Names, Owner, Put, Reading};
 pub use roster::{RemoteNode, check_region};
 pub use status::{ClusterStatus, FederationStatus, Lag};
 pub use store::BUCKET;
+pub use witness::Witnesses;

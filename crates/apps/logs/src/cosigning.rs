@@ -3,13 +3,12 @@
 //! An append never waits for this, so a cluster that is away stops no log.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
 use futures::{StreamExt, stream};
 use serde::{Deserialize, Serialize};
-use slipring_federation::Federation;
+use slipring_federation::Witnesses;
 use slipring_logstore::{Answer, Query, Request};
 use slipring_model::{Error, ErrorKind};
 use slipring_tlog::{ConsistencyProof, SignedCheckpoint, VerifierKey};
@@ -60,15 +59,15 @@ pub(crate) async fn latest(
 
 /// Runs on the leader of the logs.
 pub(crate) async fn collect(store: &Store) {
-    let Ok(federation) = Federation::of(&store.node) else { return };
+    let Some(witnesses) = Witnesses::of(&store.node) else { return };
     let mut progress = Progress::default();
     loop {
         sleep(INTERVAL).await;
-        let members = federation.linked_members();
+        let members = witnesses.linked();
         if members != progress.members {
             progress = Progress { members, ..Progress::default() };
         }
-        if !progress.members.is_empty() && noted(round(store, &federation, &mut progress).await) != Some(true)
+        if !progress.members.is_empty() && noted(round(store, &witnesses, &mut progress).await) != Some(true)
         {
             sleep(RETRY_REST).await;
         }
@@ -76,7 +75,7 @@ pub(crate) async fn collect(store: &Store) {
 }
 
 /// Returns whether all witnesses have signed all logs.
-async fn round(store: &Store, federation: &Arc<Federation>, progress: &mut Progress) -> Result<bool, Error> {
+async fn round(store: &Store, witnesses: &Witnesses, progress: &mut Progress) -> Result<bool, Error> {
     // Any read tells the number of appends, and this one is much cheaper than the list.
     if Some(store.call(Request::ReadNote(String::new())).await?.appends) == progress.appends {
         return Ok(true);
@@ -87,7 +86,7 @@ async fn round(store: &Store, federation: &Arc<Federation>, progress: &mut Progr
     let (known, count) = (&*progress, logs.len());
     let shown = stream::iter(logs).map(|(log, _)| async move {
         let old = known.sizes.get(&log).copied().unwrap_or(0);
-        noted(show(store, (federation, &known.members), &log, old).await).map(|size| (log, size))
+        noted(show(store, (witnesses, &known.members), &log, old).await).map(|size| (log, size))
     });
     let signed: Vec<_> = shown.buffer_unordered(LOGS_AT_ONCE).filter_map(std::future::ready).collect().await;
     progress.appends = (signed.len() == count).then_some(reply.appends);
@@ -98,7 +97,7 @@ async fn round(store: &Store, federation: &Arc<Federation>, progress: &mut Progr
 /// Stores the signatures that it gets. Returns the size of the log, if all members have signed.
 async fn show(
     store: &Store,
-    (federation, members): (&Arc<Federation>, &[u32]),
+    (witnesses, members): (&Witnesses, &[u32]),
     log: &str,
     old: u64,
 ) -> Result<u64, Error> {
@@ -106,7 +105,7 @@ async fn show(
     let mut note = read(store, log).await?;
     let signed = store.tree(log, Query::Consistency { old, size: None }).await?.ok_or_else(wrong_answer)?;
     let answers =
-        join_all(members.iter().map(|member| ask(store, (federation, *member), log, (old, &signed)))).await;
+        join_all(members.iter().map(|member| ask(store, (witnesses, *member), log, (old, &signed)))).await;
     let (lines, keys): (String, Vec<String>) = answers.iter().flatten().cloned().unzip();
     if !keys.is_empty() {
         note.write(store, Cosigned { checkpoint: format!("{}{lines}", signed.checkpoint), keys }).await?;
@@ -117,15 +116,14 @@ async fn show(
 /// Returns the line with the signature of one member, and its key.
 async fn ask(
     store: &Store,
-    (federation, member): (&Arc<Federation>, u32),
+    (witnesses, member): (&Witnesses, u32),
     log: &str,
     (old, signed): (u64, &Signed),
 ) -> Result<(String, String), Error> {
     let submit = async |old, hashes| {
         let proof = ConsistencyProof::new(old, hashes, signed.checkpoint.clone()).to_string();
         let question = serde_json::to_string(&Submission { key: signed.signer.key().to_string(), proof });
-        let answer =
-            timeout(ANSWER_TIME, federation.ask_witness(member, question.expect("two strings"))).await;
+        let answer = timeout(ANSWER_TIME, witnesses.ask(member, question.expect("two strings"))).await;
         let answer = answer.map_err(|_| Error::unavailable("a witness does not answer in time"))??;
         serde_json::from_str::<Verdict>(&answer).map_err(|_| invalid("the answer of a witness is malformed"))
     };

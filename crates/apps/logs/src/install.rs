@@ -3,7 +3,7 @@
 use std::sync::{Arc, Weak};
 
 use futures::future::join3;
-use slipring_federation::{Federation, Witness};
+use slipring_federation::{Witness, Witnesses};
 use slipring_logstore::LOG_STORE;
 use slipring_node::Builder;
 use tokio::time::sleep;
@@ -20,8 +20,8 @@ pub fn install(builder: Builder) -> Builder {
     builder.internal(&LOG_STORE).on_start(|node| {
         let logs = Logs::new(node);
         node.add_application(&logs);
-        if let Ok(federation) = Federation::of(node) {
-            federation.set_witness(Arc::downgrade(&logs) as Weak<dyn Witness>);
+        if let Some(witnesses) = Witnesses::of(node) {
+            witnesses.answer_with(Arc::downgrade(&logs) as Weak<dyn Witness>);
         }
         node.run_worker("audit logs", work(logs));
     })

@@ -6,9 +6,7 @@ use bytes::Bytes;
 use slipring_logstore::{Answer, Query, Request};
 use slipring_model::{Error, ErrorKind};
 use slipring_node::accounts::{Right, check};
-use slipring_tlog::{
-    ConsistencyProof, InclusionProof, SignedCheckpoint, Tile, VerifierKey, bundle, leaf_hash,
-};
+use slipring_tlog::{ConsistencyProof, InclusionProof, SignedCheckpoint, VerifierKey, bundle, leaf_hash};
 
 use crate::appender::{Appender, Entries};
 use crate::limits::{BATCH_BYTES_MAX, BATCH_ENTRIES_MAX};
@@ -198,14 +196,7 @@ impl Log {
         disabled.await.inspect_err(note_refusal)
     }
 
-    /// The hashes of a tile. `None` for a bundle of entries.
-    #[doc(hidden)]
-    pub async fn tile(&self, Tile { level, index, width }: Tile) -> Result<Option<Bytes>, Error> {
-        let Some(level) = level else { return Ok(None) };
-        self.bytes(Query::Tile { level, index, width }).await
-    }
-
-    async fn bytes(&self, query: Query) -> Result<Option<Bytes>, Error> {
+    pub(crate) async fn bytes(&self, query: Query) -> Result<Option<Bytes>, Error> {
         match self.read(query).await? {
             Answer::Bytes(bytes) => Ok(Some(bytes)),
             _ => Ok(None),

@@ -6,12 +6,12 @@ use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::{BoxFuture, ready};
 use slipring_federation::Witness;
-use slipring_logstore::{Answer, LogStore, Request, SYSTEM_PREFIX};
+use slipring_logstore::{Answer, LogStore, Query, Request, SYSTEM_PREFIX};
 use slipring_model::{ClusterId, Error};
 use slipring_node::accounts::{Right, check, sees};
 use slipring_node::{Application, Node};
 use slipring_service::{RedisReply, Service};
-use slipring_tlog::VerifierKey;
+use slipring_tlog::{Tile, VerifierKey};
 
 use crate::appender::Appender;
 use crate::log::Log;
@@ -57,6 +57,15 @@ impl Logs {
     #[must_use]
     pub fn system_log(&self, name: &str) -> Log {
         Log { is_own: true, ..self.log(&format!("{SYSTEM_PREFIX}{name}")) }
+    }
+
+    /// The hashes of a tile of a log, for a client. `None` if the log lacks them, and for a bundle of entries.
+    ///
+    /// # Errors
+    /// See [`Log`].
+    pub async fn tile(&self, log: &str, Tile { level, index, width }: Tile) -> Result<Option<Bytes>, Error> {
+        let Some(level) = level else { return Ok(None) };
+        self.log(log).bytes(Query::Tile { level, index, width }).await
     }
 
     /// The name and the size of each log that the caller may see, and the key of this cluster as a witness.

@@ -145,7 +145,7 @@ async fn tile(
         || Failure::not_found("the log does not exist, or has no such tile yet; its checkpoint has its size");
     let range = tile.within(size).ok_or_else(missing)?;
     let body = match tile.level {
-        Some(_) => Body::from(log.tile(tile).await?.ok_or_else(missing)?),
+        Some(_) => Body::from(Logs::of(&node)?.tile(&name, tile).await?.ok_or_else(missing)?),
         None => bundle_body(log, range).await?,
     };
     Ok(([(CONTENT_TYPE, BYTES), (CACHE_CONTROL, TILE_CACHING)], body).into_response())

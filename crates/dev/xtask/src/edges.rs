@@ -174,6 +174,7 @@ const EDGES: &[(&str, &[&str])] = &[
             "http",
         ],
     ),
+    ("slipring-s3", &["model", "tasks", "node", "http", "blobs"]),
     ("slipring-telemetry", &["tasks", "node"]),
     (
         "slipring-server",
@@ -195,6 +196,7 @@ const EDGES: &[(&str, &[&str])] = &[
             "http",
             "apps",
             "backup",
+            "s3",
             "telemetry",
         ],
     ),

@@ -17,6 +17,10 @@ const MODULES: &[(&str, &str)] = &[
         "kv txn limiter body target waiting lock queue names federation diagnosis backups envoy compatibility",
     ),
     ("backup", "error key target files layers manifest cluster archive replay create restore schedule"),
+    (
+        "s3",
+        "error text xml checksum target signature chunks request_body payload range conditions operation metrics metadata response call buckets download upload deletion listing multipart gateway",
+    ),
     ("acceptor", "claim keys record gate request service tests"),
     (
         "federation",
@@ -28,7 +32,7 @@ const MODULES: &[(&str, &str)] = &[
     ),
     (
         "bench",
-        "binary cluster document processes protobuf grpc+protocol load sample client nats nodes cost peer scale comparison goals speed space security overload applications parts plot+report compare hit_rates instructions moving scaling strong training distance regions names types convergence import backup",
+        "binary cluster document processes protobuf grpc+protocol load sample client nats nodes cost peer scale comparison goals speed space security overload applications parts plot+report compare hit_rates instructions moving scaling strong training distance regions names types convergence import backup blobs",
     ),
     ("clients", "clients load quotas"),
     ("features", ""),
@@ -61,7 +65,7 @@ const MODULES: &[(&str, &str)] = &[
     ),
     (
         "http",
-        "base64 bytes_field watch_pages body disconnection connections failure decoded cors hosts openapi bodies explorer dashboard grpc+measured access json memory parameters call_options stream error_format refusal guard registry routes status users policy layout+buckets key_usage tokens key_path watch channels services router port",
+        "base64 bytes_field watch_pages body disconnection connections failure decoded cors hosts openapi bodies explorer dashboard grpc+measured access json memory parameters call_options stream error_format refusal guard registry routes status users policy layout+buckets key_usage tokens key_path watch channels services router port side_port",
     ),
     (
         "harness",
@@ -107,7 +111,7 @@ const MODULES: &[(&str, &str)] = &[
     ("samples", "layouts"),
     (
         "server",
-        "byte_size grammar give_back limit_files machine_memory open_files output audit_log table owner panics local threads credentials initial_password tls certificate http connection announced+settings log reload join_token disk_key data_dir inputs ports loading reachable client demo shell top transfer recover start cli",
+        "byte_size grammar give_back limit_files machine_memory open_files output audit_log table owner panics local threads credentials initial_password tls certificate http connection announced+settings log reload join_token disk_key data_dir inputs ports s3_port loading reachable client demo shell top transfer recover start cli",
     ),
     ("shard", "voters log message raft"),
     (

@@ -36,6 +36,7 @@ mod ports;
 mod reachable;
 mod recover;
 mod reload;
+mod s3_port;
 mod settings;
 mod shell;
 mod start;

@@ -16,6 +16,7 @@ pub(crate) struct Ports {
     pub(crate) redis: TcpListener,
     pub(crate) redis_cluster: TcpListener,
     pub(crate) http: TcpListener,
+    pub(crate) s3: Option<TcpListener>,
     pub(crate) peer: TcpListener,
     /// UDP, with the same number as `peer`.
     pub(crate) gossip: UdpSocket,
@@ -65,6 +66,10 @@ pub(crate) async fn bind(settings: &Settings) -> anyhow::Result<Ports> {
         redis_cluster: listen("Redis Cluster clients", "redis-cluster-port", settings.redis_cluster_port()?)
             .await?,
         http: listen("HTTP clients", "http-port", settings.http_port).await?,
+        s3: match settings.s3_port.0 {
+            Some(port) => Some(listen("S3 clients", "s3-port", port).await?),
+            None => None,
+        },
         peer,
         gossip,
     })

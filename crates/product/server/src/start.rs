@@ -38,6 +38,7 @@ use crate::panics;
 use crate::ports;
 use crate::reachable::{self, GuardedSources};
 use crate::reload::{Configuration, Reload, Resize};
+use crate::s3_port::S3Port;
 use crate::settings::{Origin, Settings};
 use crate::threads::Threads;
 use crate::tls::{self, PortTls};
@@ -98,10 +99,11 @@ async fn serve(
     reload: Reload,
 ) -> anyhow::Result<()> {
     let inputs = Inputs::read(settings)?;
-    let connections = connections(settings)?;
+    let mut connections = connections(settings)?;
     let directory = crate::data_dir::claim(settings)?;
     let ports = ports::bind(settings).await?;
     let (addresses, listens) = (announced::addresses(settings, &ports.listens()?)?, ports.peer.local_addr()?);
+    let s3 = S3Port::new(ports.s3, &addresses, &mut connections)?;
     let loading = Loading::begin([ports.redis, ports.redis_cluster, ports.http], reload.tls());
     let (seeds, boards) = inputs::sources(settings, Some(directory.path()))?;
     let Stores { disk, memory, meta, changes, resize } = Stores::open(settings, &directory)?;
@@ -141,16 +143,21 @@ async fn serve(
     let tls = if settings.is_tls_automatic() { of_cluster(&node, settings, &mut helpers)? } else { tls };
     let exporter = export(&node, settings, origins)?;
     let (stopping, is_stopping) = watch::channel(false);
-    let domains = inputs.limits.domains.clone();
-    let [http, ports @ ..] =
-        &mut serve_clients(&node, loading.end().await?, (settings, domains, tls), changes, &is_stopping)?;
+    let (domains, s3_address) = (inputs.limits.domains.clone(), s3.address());
+    let [http, ports @ ..] = &mut serve_clients(
+        &node,
+        (loading.end().await?, s3),
+        (settings, domains, tls),
+        changes,
+        &is_stopping,
+    )?;
     helpers.push(tokio::spawn(inputs.limits.watch(node.clone())));
     helpers.extend(help(settings, &node));
     seeds.announce(&node.addresses().peer);
     boards.announce(&node.addresses().peer);
     note_ignored_role(settings, origins, &node);
     note_ignored_preset(settings, origins, &node);
-    report_started(&node, settings, supervision, listens)?;
+    report_started(&node, settings, supervision, listens, s3_address.as_deref())?;
     let mut failed = node.stopped();
     let reason = tokio::select! {
         () = stop.next() => None,
@@ -256,10 +263,11 @@ async fn remind(node: Node, lacks_tls: bool) {
     }
 }
 
-/// Serves clients on the two Redis ports, on the HTTP port and on the local sockets, until `stopping` holds `true`. Returns the tasks, that of HTTP first.
+/// Serves clients on the two Redis ports, on the ports for HTTP and S3 and on the local sockets, until `stopping` holds `true`.
+/// Returns the tasks, that of HTTP and S3 first.
 fn serve_clients(
     node: &Node,
-    [redis, redis_cluster, http]: [TcpListener; 3],
+    ([redis, redis_cluster, http], s3): ([TcpListener; 3], S3Port),
     (settings, domains, tls): (&Settings, Domains, PortTls),
     changes: slipring_redis::Changes,
     stopping: &watch::Receiver<bool>,
@@ -274,15 +282,10 @@ fn serve_clients(
     let (data, needs_tls) = (settings.data.canonicalize()?, settings.requires_tls()?);
     let about = Description { data, http: http.local_addr()?, needs_tls, needs_login: true };
     let (http, (to_http, local)) = (listen(http, &tls.http), mpsc::channel(1));
+    let s3 = s3.serve(node, &tls, hosts.clone(), stopping.clone());
+    let http = slipring_http::serve_with_local(http, local, node.clone(), routes, hosts, stopping.clone());
     Ok([
-        tokio::spawn(slipring_http::serve_with_local(
-            http,
-            local,
-            node.clone(),
-            routes,
-            hosts,
-            stopping.clone(),
-        )),
+        tokio::spawn(async { _ = tokio::join!(http, s3) }),
         tokio::spawn(local::serve(node.clone(), about, Gateways { http: to_http, redis: plain.clone() })),
         tokio::spawn(slipring_redis::serve(listen(redis, &tls.redis), plain)),
         tokio::spawn(slipring_redis::serve(listen(redis_cluster, &tls.redis), cluster)),
@@ -468,18 +471,19 @@ fn report_started(
     settings: &Settings,
     supervision: &Supervision,
     listens: SocketAddr,
+    s3: Option<&str>,
 ) -> anyhow::Result<()> {
     // The node serves, even if standard output is closed.
-    if let Err(error) = print_started(node, settings) {
+    if let Err(error) = print_started(node, settings, s3) {
         tracing::warn!("{error:#}");
     }
     match &supervision.ready_file {
-        Some(path) => write_ready_file(node, listens, path),
+        Some(path) => write_ready_file(node, listens, s3, path),
         None => Ok(()),
     }
 }
 
-fn print_started(node: &Node, settings: &Settings) -> anyhow::Result<()> {
+fn print_started(node: &Node, settings: &Settings, s3: Option<&str>) -> anyhow::Result<()> {
     let addresses = node.addresses();
     if node.has_founded() {
         say!("slipring founded a new cluster {}", node.cluster());
@@ -491,17 +495,21 @@ fn print_started(node: &Node, settings: &Settings) -> anyhow::Result<()> {
     say!("  redis    {}; cluster clients: {}", addresses.redis, addresses.redis_cluster);
     let scheme = if settings.requires_tls()? { "https" } else { "http" };
     say!("  http     {scheme}://{}", addresses.http);
+    if let Some(address) = s3 {
+        say!("  s3       {scheme}://{address}");
+    }
     say!("  peers    {}", addresses.peer);
     Ok(())
 }
 
 /// Writes the file atomically, so that a waiting process never reads a part of it.
-fn write_ready_file(node: &Node, listens: SocketAddr, path: &Path) -> anyhow::Result<()> {
+fn write_ready_file(node: &Node, listens: SocketAddr, s3: Option<&str>, path: &Path) -> anyhow::Result<()> {
     let addresses = node.addresses();
     let ready = serde_json::json!({
         "redis": addresses.redis,
         "redis_cluster": addresses.redis_cluster,
         "http": addresses.http,
+        "s3": s3,
         "peer": addresses.peer,
         "peer_listens": listens,
         "node": node.id(),

@@ -9,7 +9,7 @@ use slipring_input::Problem;
 use slipring_model::limits;
 
 use super::values::{
-    CLUSTER_PORT, ClusterPort, EXPECTED, Expected, Origin, TOKEN, TokenText, gather, with_default,
+    EXPECTED, Expected, OPTIONAL_PORT, OptionalPort, Origin, TOKEN, TokenText, gather, with_default,
 };
 use crate::byte_size::ByteSize;
 use crate::grammar::{
@@ -149,9 +149,11 @@ settings! {
         redis_port: u16 = 6379, PORT, "SLIPRING_REDIS_PORT";
         /// The port for Redis Cluster clients, which see the node as part of a Redis Cluster. 0 selects a free port. By
         /// default the port for Redis clients plus 100.
-        redis_cluster_port: ClusterPort = ClusterPort::default(), CLUSTER_PORT, "SLIPRING_REDIS_CLUSTER_PORT";
+        redis_cluster_port: OptionalPort = OptionalPort::default(), OPTIONAL_PORT, "SLIPRING_REDIS_CLUSTER_PORT";
         /// The port for HTTP and gRPC clients. 0 selects a free port. Also read from HTTP_PORT.
         http_port: u16 = 7379, PORT, "SLIPRING_HTTP_PORT";
+        /// The port for S3 clients. 0 selects a free port. Without it, the node serves no S3.
+        s3_port: OptionalPort = OptionalPort::default(), OPTIONAL_PORT, "SLIPRING_S3_PORT";
         /// The port for other nodes. 0 selects a free port. Also read from PORT, if HTTP_PORT is set too.
         peer_port: u16 = 7946, PORT, "SLIPRING_PEER_PORT";
         /// The address for other nodes (host or host:port), if it differs from the one that the node listens on. Clients get the

@@ -13,8 +13,8 @@ use crate::grammar::{Grammar, PORT};
 
 pub(super) const TOKEN: Grammar<TokenText> =
     Grammar { placeholder: "TOKEN", read: |text| Ok(TokenText(text.trim().to_owned())) };
-pub(super) const CLUSTER_PORT: Grammar<ClusterPort> =
-    Grammar { placeholder: PORT.placeholder, read: |text| Ok(ClusterPort(Some((PORT.read)(text)?))) };
+pub(super) const OPTIONAL_PORT: Grammar<OptionalPort> =
+    Grammar { placeholder: PORT.placeholder, read: |text| Ok(OptionalPort(Some((PORT.read)(text)?))) };
 pub(super) const EXPECTED: Grammar<Expected> = Grammar {
     placeholder: "NUMBER",
     read: |text| {
@@ -33,10 +33,10 @@ pub(crate) struct TokenText(pub(crate) String);
 #[serde(transparent)]
 pub(crate) struct Expected(pub(crate) Option<NonZeroU32>);
 
-/// The port for Redis Cluster clients, if it is set.
+/// A port, if it is set.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 #[serde(transparent)]
-pub(crate) struct ClusterPort(pub(super) Option<u16>);
+pub(crate) struct OptionalPort(pub(crate) Option<u16>);
 
 /// A setting, its value and its source.
 #[derive(Clone, Debug, Serialize)]

@@ -1,0 +1,108 @@
+//! The textual forms of bytes, numbers and times in S3.
+
+use std::borrow::Cow;
+use std::str::FromStr;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use http::HeaderMap;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
+
+/// The bytes that S3 escapes in a parameter, and in a path.
+const IN_PARAMETER: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
+const IN_PATH: &AsciiSet = &IN_PARAMETER.remove(b'/');
+
+pub(crate) fn hex(bytes: &[u8]) -> String {
+    let digits = bytes.iter().flat_map(|byte| [byte >> 4, byte & 15]);
+    digits.filter_map(|digit| char::from_digit(digit.into(), 16)).collect()
+}
+
+pub(crate) fn from_hex(text: &str) -> Option<Vec<u8>> {
+    let (pairs, []) = text.as_bytes().as_chunks::<2>() else { return None };
+    let digit = |letter: u8| char::from(letter).to_digit(16);
+    pairs.iter().map(|[high, low]| u8::try_from(digit(*high)? * 16 + digit(*low)?).ok()).collect()
+}
+
+pub(crate) fn escape_parameter(text: &str) -> Cow<'_, str> {
+    utf8_percent_encode(text, IN_PARAMETER).into()
+}
+
+pub(crate) fn escape_path(text: &str) -> Cow<'_, str> {
+    utf8_percent_encode(text, IN_PATH).into()
+}
+
+/// Resolves escapes. `None` if the result is not UTF-8.
+pub(crate) fn unescape(text: &str) -> Option<String> {
+    percent_decode_str(text).decode_utf8().ok().map(Cow::into_owned)
+}
+
+/// A number of decimal digits, without a sign.
+pub(crate) fn number<N: FromStr>(text: &str) -> Option<N> {
+    text.bytes().all(|digit| digit.is_ascii_digit()).then(|| text.parse().ok())?
+}
+
+/// The first value of a header. A value that is not UTF-8 counts as empty, so a check of its form refuses it.
+pub(crate) fn header<'h>(headers: &'h HeaderMap, name: &str) -> Option<&'h str> {
+    headers.get(name).map(|value| std::str::from_utf8(value.as_bytes()).unwrap_or_default())
+}
+
+/// A time in XML. It has whole seconds, so that clients find it equal to the time in a header.
+pub(crate) fn xml_time(time_ms: u64) -> String {
+    humantime::format_rfc3339_millis(whole_seconds(time_ms)).to_string()
+}
+
+/// A time in a header.
+pub(crate) fn http_time(time_ms: u64) -> String {
+    httpdate::fmt_http_date(whole_seconds(time_ms))
+}
+
+/// The Unix seconds of a time in a header.
+pub(crate) fn from_http_time(text: &str) -> Option<u64> {
+    seconds(httpdate::parse_http_date(&text.replace("+0000", "GMT")).ok()?)
+}
+
+/// The Unix seconds of a time such as `20130524T000000Z`.
+pub(crate) fn from_compact_time(text: &str) -> Option<u64> {
+    let part = |begin, end| text.get(begin..end).filter(|_| text.len() == 16 && text.is_ascii());
+    let (year, month, day_and_hour) = (part(0, 4)?, part(4, 6)?, part(6, 11)?);
+    let long = format!("{year}-{month}-{day_and_hour}:{}:{}", part(11, 13)?, part(13, 16)?);
+    seconds(humantime::parse_rfc3339(&long).ok()?)
+}
+
+/// The form of a time that [`from_compact_time`] reads.
+pub(crate) fn compact_time(time_s: u64) -> String {
+    let time = whole_seconds(time_s.saturating_mul(1_000));
+    humantime::format_rfc3339_seconds(time).to_string().replace(['-', ':'], "")
+}
+
+fn seconds(time: SystemTime) -> Option<u64> {
+    time.duration_since(UNIX_EPOCH).ok().map(|since| since.as_secs())
+}
+
+fn whole_seconds(time_ms: u64) -> SystemTime {
+    // The libraries refuse to write a year after 9999.
+    const LAST_S: u64 = 253_402_300_799;
+    UNIX_EPOCH + Duration::from_secs((time_ms / 1_000).min(LAST_S))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn times_survive_their_forms() {
+        assert_eq!(from_compact_time("20130524T000001Z"), Some(1_369_353_601));
+        assert_eq!(compact_time(1_369_353_601), "20130524T000001Z");
+        assert_eq!(xml_time(1_369_353_601_999), "2013-05-24T00:00:01.000Z");
+        assert_eq!(from_http_time(&http_time(1_369_353_601_999)), Some(1_369_353_601));
+        for wrong in ["", "20130524", "20131324T000000Z", "2013052ä000000Z", "20130524T000000Z0"] {
+            assert_eq!(from_compact_time(wrong), None, "{wrong}");
+        }
+    }
+
+    #[test]
+    fn digits_have_no_sign() {
+        assert_eq!((number::<u8>("7"), number::<u8>("+7"), number::<u8>("")), (Some(7), None, None));
+        assert_eq!(from_hex(&hex(&[0, 171, 255])), Some(vec![0, 171, 255]));
+        assert_eq!((from_hex("+1"), from_hex("abc")), (None, None));
+    }
+}

@@ -17,10 +17,6 @@ const MODULES: &[(&str, &str)] = &[
         "kv txn limiter body target waiting lock queue names federation diagnosis backups envoy compatibility",
     ),
     ("backup", "error key target files layers manifest cluster archive replay create restore schedule"),
-    (
-        "s3",
-        "error text xml checksum target signature chunks request_body payload range conditions operation metrics metadata response call buckets download upload deletion listing multipart gateway",
-    ),
     ("acceptor", "claim keys record gate request service tests"),
     (
         "federation",
@@ -44,6 +40,10 @@ const MODULES: &[(&str, &str)] = &[
     (
         "types",
         "encoding fault reply members pages tree table list set hash sorted_set stream call command indexing commands tests",
+    ),
+    (
+        "s3",
+        "error text xml checksum target signature chunks request_body payload range conditions operation metrics metadata response call buckets download upload deletion listing multipart gateway",
     ),
     ("interchange", "text command writes aof json manifest fit steps replay changes digest"),
     ("input", "address boolean number duration rate size text field"),

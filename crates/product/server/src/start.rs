@@ -143,20 +143,14 @@ async fn serve(
     let tls = if settings.is_tls_automatic() { of_cluster(&node, settings, &mut helpers)? } else { tls };
     let exporter = export(&node, settings, origins)?;
     let (stopping, is_stopping) = watch::channel(false);
-    let (domains, s3_address) = (inputs.limits.domains.clone(), s3.address());
-    let [http, ports @ ..] = &mut serve_clients(
-        &node,
-        (loading.end().await?, s3),
-        (settings, domains, tls),
-        changes,
-        &is_stopping,
-    )?;
+    let (s3_address, listeners) = (s3.address(), (loading.end().await?, s3));
+    let options = (settings, inputs.limits.domains.clone(), tls);
+    let [http, ports @ ..] = &mut serve_clients(&node, listeners, options, changes, &is_stopping)?;
     helpers.push(tokio::spawn(inputs.limits.watch(node.clone())));
     helpers.extend(help(settings, &node));
     seeds.announce(&node.addresses().peer);
     boards.announce(&node.addresses().peer);
-    note_ignored_role(settings, origins, &node);
-    note_ignored_preset(settings, origins, &node);
+    note_ignored(settings, origins, &node);
     report_started(&node, settings, supervision, listens, s3_address.as_deref())?;
     let mut failed = node.stopped();
     let reason = tokio::select! {
@@ -402,6 +396,12 @@ fn note_join(settings: &Settings, seeds: &Sources, meta: &MetaStore) -> anyhow::
         (None, None) => note!("slipring: joining the cluster of {places}"),
     }
     Ok(())
+}
+
+/// Reports the settings that have no effect on a member.
+fn note_ignored(settings: &Settings, origins: &[Origin], node: &Node) {
+    note_ignored_role(settings, origins, node);
+    note_ignored_preset(settings, origins, node);
 }
 
 /// Reports settings of the node's role that have no effect, because only the layout changes the role of a member.

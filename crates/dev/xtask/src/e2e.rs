@@ -36,6 +36,7 @@ pub(crate) fn prepare() -> Result<()> {
     }
     tools::reported_redis()?;
     tools::minio()?;
+    tools::s3_clients()?;
     tools::import_sources()?;
     if let Err(error) = tools::packagers() {
         println!("some tests of packages are skipped: {error:#}");

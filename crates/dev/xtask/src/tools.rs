@@ -104,6 +104,24 @@ pub fn minio() -> Result<()> {
     if folder.join("bin/minio").exists() || !has_forge() { Ok(()) } else { forge(&folder, &["minio-server"]) }
 }
 
+/// Installs Garage into `target/tools/garage`, with micromamba.
+pub fn garage() -> Result<()> {
+    let folder = root().join("target/tools/garage");
+    if folder.join("bin/garage").exists() || !has_forge() { Ok(()) } else { forge(&folder, &["garage=2.2"]) }
+}
+
+/// Installs rclone, restic and the AWS CLI into `target/tools`. Without micromamba, the tests with them are skipped.
+pub fn s3_clients() -> Result<()> {
+    let aws = ("aws", "aws", &["awscli>=2.30"][..]);
+    for (name, program, packages) in [("s3-clients", "restic", &["rclone", "restic"][..]), aws] {
+        let folder = root().join("target/tools").join(name);
+        if !folder.join("bin").join(program).exists() && has_forge() {
+            forge(&folder, packages)?;
+        }
+    }
+    Ok(())
+}
+
 /// Installs the newest sources of imports into `target/tools`. Without micromamba, the tests with them are skipped.
 pub fn import_sources() -> Result<()> {
     // Each has a folder of its own, because both packages have a program `redis-server`.

@@ -3,6 +3,7 @@
 mod applications;
 mod backup;
 mod binary;
+mod blobs;
 mod client;
 mod cluster;
 mod compare;
@@ -59,6 +60,8 @@ enum Task {
     BenchInstructions(instructions::Options),
     /// Measure the time and the memory of backups and restores, the size of an increment, and the latency of clients beside them.
     BenchBackup(backup::Options),
+    /// Compare the S3 port with MinIO and Garage, and measure the memory for a very large object. Installs missing servers.
+    BenchBlobs(blobs::Options),
     /// Measure the time and the memory of imports and exports, beside the time in which Redis loads the same file.
     BenchImport(import::Options),
     /// Add a fourth node to three that hold many keys. Measures the move and its effect on clients.
@@ -95,6 +98,7 @@ fn main() -> Result<()> {
         Task::BenchConvergence(options) => convergence::run(&options),
         Task::BenchInstructions(options) => instructions::run(&options),
         Task::BenchBackup(options) => backup::run(&options),
+        Task::BenchBlobs(options) => blobs::run(&options),
         Task::BenchImport(options) => import::run(&options),
         Task::BenchMoving(options) => moving::run(&options),
         Task::BenchNames(options) => names::run(&options),

@@ -20,6 +20,8 @@ pub(crate) struct Node {
     pub(crate) redis_port: u16,
     pub(crate) redis_cluster_port: u16,
     pub(crate) http: String,
+    /// `None` if the node serves no S3.
+    pub(crate) s3: Option<String>,
     pub(crate) peer: String,
     /// Differs from `peer` behind a proxy.
     pub(crate) peer_listens: String,
@@ -89,6 +91,7 @@ pub(crate) fn start_with(
         redis_port: port(&text("redis")?)?,
         redis_cluster_port: port(&text("redis_cluster")?)?,
         http: text("http")?,
+        s3: text("s3").ok(),
         peer: text("peer")?,
         peer_listens: text("peer_listens").or_else(|_| text("peer"))?,
         data: cluster::data(folder, index),

@@ -123,6 +123,8 @@ enum Task {
     BenchInstructions(Passed),
     /// Measure the time and the memory of backups and restores, the size of an increment, and the latency of clients beside them.
     BenchBackup(Passed),
+    /// Compare the S3 port with MinIO and Garage, and measure the memory for a very large object.
+    BenchBlobs(Passed),
     /// Measure the time and the memory of imports and exports, beside the time in which Redis loads the same file.
     BenchImport(Passed),
     /// Add a fourth node to three that hold many keys. Measures the move and its effect on clients.
@@ -170,6 +172,7 @@ fn main() -> ExitCode {
         Task::BenchConvergence(passed) => bench("bench-convergence", &passed),
         Task::BenchInstructions(passed) => bench("bench-instructions", &passed),
         Task::BenchBackup(passed) => bench("bench-backup", &passed),
+        Task::BenchBlobs(passed) => bench("bench-blobs", &passed),
         Task::BenchImport(passed) => bench("bench-import", &passed),
         Task::BenchMoving(passed) => bench("bench-moving", &passed),
         Task::BenchNames(passed) => bench("bench-names", &passed),

@@ -53,6 +53,7 @@ def operations(node):
     described = json.loads(ask(node, "GET", "/openapi.json", {"Host": node.http})[1])
     for path, methods in described["paths"].items():
         place = path.replace("{bucket}", "default").replace("{key}", "kept").replace("{name}", "ring")
+        place = place.replace("{log}", "l").replace("{index}", "0").replace("{size}", "0")
         for method in set(methods) - {"parameters"}:
             types = list(methods[method].get("requestBody", {}).get("content", {}))
             body = json.dumps(BODIES.get(path, {})).encode() if types else None
@@ -80,6 +81,17 @@ def test_no_route_is_open_to_a_page_from_elsewhere(node):
             if method != "HEAD":
                 assert json.loads(told)["error"]["kind"] == "forbidden" and len(told) < 400, told
     assert state(node) == before
+
+
+def test_link_from_elsewhere_opens_only_the_dashboard(node):
+    link = {"Host": node.http, "Sec-Fetch-Site": "cross-site", "Sec-Fetch-Mode": "navigate", "Sec-Fetch-Dest": "document"}
+    page = ask(node, "GET", "/", {"Host": node.http})
+    assert page[0] == 200 and ask(node, "GET", "/", link) == ask(node, "GET", "/?from=wiki", link | {"Sec-Fetch-Site": "same-site"}) == page
+    for other in ({"Sec-Fetch-Dest": "iframe"}, {"Sec-Fetch-Dest": "object"}, {"Sec-Fetch-Mode": "no-cors"}, {"Host": "evil.example"}):
+        assert ask(node, "GET", "/", link | other)[0] == 403, other
+    routes = {(method, path) for method, path, _, _ in operations(node)}
+    for method, path in (routes | {("POST", "/"), ("HEAD", "/"), ("GET", "/dashboard/main.js")}) - {("GET", "/")}:
+        assert ask(node, method, path, link)[0] == 403, (method, path)
 
 
 def test_changes_are_json_and_say_so(node):

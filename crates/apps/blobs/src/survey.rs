@@ -29,11 +29,15 @@ use crate::status::Census;
 /// The most extents that wait for the mover. The next survey finds the others.
 const QUEUE_MAX: usize = 16 * 1024;
 const MOVES_AT_ONCE: usize = 4;
+/// After this time the moves pause for a survey, so that new damage does not wait for the end of a long balancing.
+const ROUND_TIME: Duration = Duration::from_secs(300);
 /// The least time between surveys of a bucket without changes, and of one with a problem that no move has solved.
 const CALM_INTERVAL: Duration = Duration::from_secs(20);
 const TROUBLED_INTERVAL: Duration = Duration::from_secs(3);
 /// The pause after a survey, as a multiple of its duration.
 const PAUSE_FACTOR: u32 = 30;
+/// So much of that duration does not count, so that the numbers of a small bucket follow each write.
+const FREE_DURATION: Duration = Duration::from_millis(50);
 
 pub(crate) struct Surveyor {
     site: Arc<Site>,
@@ -83,6 +87,22 @@ impl Surveyor {
         led.into_iter().map(census).collect()
     }
 
+    /// As [`Surveyor::censuses`], with the present numbers of blobs.
+    pub(crate) async fn latest(&self) -> Vec<Census> {
+        let mut censuses = self.censuses();
+        for (bucket, name) in self.site.led() {
+            let totals = BlobBucket(Records { site: Arc::clone(&self.site), bucket }).totals().await;
+            let changes = self.surveys.lock().get(&bucket).map(|survey| survey.changes);
+            if let (Some(census), Ok(totals)) =
+                (censuses.iter_mut().find(|census| census.bucket == name), totals)
+            {
+                (census.blobs, census.bytes, census.has_all_writes) =
+                    (totals.blobs, totals.bytes, changes == Some(totals.changes));
+            }
+        }
+        censuses
+    }
+
     pub(crate) async fn run(self: Arc<Self>) {
         loop {
             if !self.round().await {
@@ -110,7 +130,8 @@ impl Surveyor {
         // After a change of the nodes, other extents may be the most endangered ones.
         let is_valid =
             |job: &Job| self.basis() == basis && self.site.led().iter().any(|bucket| bucket.0 == job.1);
-        let jobs = queue.into_iter().take_while(is_valid);
+        let end = Instant::now() + ROUND_TIME;
+        let jobs = queue.into_iter().take_while(|job| is_valid(job) && Instant::now() < end);
         let moves =
             futures::stream::iter(jobs).map(|job| self.mend(job, &view)).buffer_unordered(MOVES_AT_ONCE);
         moves.fold(false, |any, has_moved| std::future::ready(any || has_moved)).await
@@ -123,8 +144,7 @@ impl Surveyor {
         queue: &mut BTreeSet<Job>,
     ) -> Result<(), Error> {
         let (totals, basis) = (BlobBucket(records.clone()).totals().await?, self.basis());
-        if let Some(last) = self.surveys.lock().get_mut(&records.bucket) {
-            (last.census.blobs, last.census.bytes) = (totals.blobs, totals.bytes);
+        if let Some(last) = self.surveys.lock().get(&records.bucket) {
             if last.basis == basis
                 && Instant::now() < if last.changes == totals.changes { last.next.1 } else { last.next.0 }
             {
@@ -147,7 +167,7 @@ impl Surveyor {
         }
         let is_calm =
             census.degraded + census.moving == 0 && view.members.iter().all(|member| member.accepts);
-        let (now, pause) = (Instant::now(), began.elapsed() * PAUSE_FACTOR);
+        let (now, pause) = (Instant::now(), began.elapsed().saturating_sub(FREE_DURATION) * PAUSE_FACTOR);
         let next = match is_calm {
             true => (now + pause, now + pause.max(CALM_INTERVAL)),
             false => (now + began.elapsed(), now + (pause / 5).max(TROUBLED_INTERVAL)),
@@ -171,7 +191,9 @@ impl Surveyor {
             if let Some(Survey { census, .. }) = self.surveys.lock().get_mut(&bucket) {
                 // Only the next survey may say that the work is done.
                 census.moving = census.moving.saturating_sub(1).max(1);
+                census.degraded -= u64::from(!is_whole && census.degraded > 1);
             }
+            self.publish();
             Ok::<_, BlobError>(true)
         };
         moved.await.unwrap_or_else(|error| {

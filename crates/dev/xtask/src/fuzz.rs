@@ -15,16 +15,18 @@ use xtask::steps::Tally;
 /// The usual seconds for each target.
 pub(crate) const SECONDS: u64 = 60;
 const FOLDER: &str = "target/fuzz";
-const TARGETS: [&str; 10] = [
+const TARGETS: [&str; 12] = [
     "resp_command",
     "peer_frame",
     "gossip",
     "user_rules",
     "token",
+    "log_proof",
     "redis_value",
     "redis_file",
     "json_lines",
     "script_data",
+    "backup",
     "s3_request",
 ];
 /// The compiler flags of the coverage-guided fuzzer.

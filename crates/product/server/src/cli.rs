@@ -148,6 +148,9 @@ enum Command {
     /// Send and receive the messages of queues.
     #[command(subcommand)]
     Queue(client::QueueCommand),
+    /// Append to audit logs, and prove and verify their entries.
+    #[command(subcommand)]
+    Log(client::LogCommand),
     /// Take and read names that are unique over all clusters of a federation.
     ///
     /// --node may have several addresses, with commas between them. The command uses the nearest that answers, and the next one if
@@ -160,6 +163,12 @@ enum Command {
     /// Store and read files of any size, with an erasure code.
     #[command(subcommand)]
     Blob(client::BlobCommand),
+    /// Show the reputation and the credits that the nodes have earned by keeping blobs.
+    Credits {
+        /// Compute them again from all entries of the audit log, and check those against its signed checkpoint.
+        #[arg(long)]
+        verify: bool,
+    },
     /// Create, list, change and delete buckets.
     #[command(subcommand)]
     Bucket(BucketCommand),
@@ -407,9 +416,11 @@ fn run(cli: Cli, matches: &ArgMatches) -> anyhow::Result<bool> {
         Command::Limit(limit) => return client.limit(&limit),
         Command::Lock(locking) => std::process::exit(locking.run(&client)?),
         Command::Queue(command) => return command.run(&client),
+        Command::Log(command) => return command.run(&client),
         Command::Names(command) => return command.run(&client),
         Command::Federation(command) => command.run(&client)?,
         Command::Blob(command) => return command.run(&client),
+        Command::Credits { verify } => client.credits(verify)?,
         Command::Bucket(command) => command.run(&client)?,
         Command::Backup(command) => return command.run(&client, limit),
         Command::Import(import) => return import.run(&client, limit, cli.json),

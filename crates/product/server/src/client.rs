@@ -5,12 +5,14 @@ mod blobs;
 mod clocks;
 mod cluster;
 mod conflicts;
+mod credits;
 mod explain;
 mod federation;
 mod health;
 mod lags;
 mod limits;
 mod locks;
+mod logs;
 mod long_poll;
 mod members;
 mod moves;
@@ -27,6 +29,8 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use serde_json::{Value, json};
+use slipring_apps::blobs::steps::SERVICE as BLOBS;
+use slipring_backup::time;
 use slipring_model::Room;
 use slipring_model::copies::ON_ALL_NODES;
 use slipring_node::{NodeStatus, Status};
@@ -47,6 +51,7 @@ pub(crate) use federation::FederationCommand;
 pub(crate) use health::Health;
 pub(crate) use limits::Limit;
 pub(crate) use locks::Locking;
+pub(crate) use logs::LogCommand;
 pub(crate) use moves::{Changes, Override};
 pub(crate) use names::NamesCommand;
 pub(crate) use queues::QueueCommand;
@@ -236,7 +241,9 @@ impl Client {
         if self.is_json {
             Ok(())
         } else {
-            tell(&status).and_then(|()| backups::tell_troubles(self)).and_then(|()| blobs::tell(self))
+            tell(&status)
+                .and_then(|()| backups::tell_troubles(self))
+                .and_then(|()| blobs::tell(self, &status))
         }
     }
 
@@ -413,7 +420,7 @@ fn tell(status: &Status) -> anyhow::Result<()> {
         };
         // The records of blobs ask for more copies than a small cluster needs.
         if usize::from(bucket.copies)
-            >= if bucket.policy.service == "blobs" { wanted.min(holding) } else { wanted }
+            >= if bucket.policy.service == BLOBS { wanted.min(holding) } else { wanted }
         {
             continue;
         }
@@ -486,16 +493,6 @@ fn seen(seen: Option<&slipring_node::MemberStatus>) -> String {
 /// A part of a JSON value, or null if it is absent.
 fn at<'v>(value: &'v Value, pointer: &str) -> &'v Value {
     value.pointer(pointer).unwrap_or(&Value::Null)
-}
-
-/// A time in Unix milliseconds, in UTC.
-fn time(unix_ms: u64) -> String {
-    // The format ends with the year 9999.
-    match unix_ms < 253_402_300_800_000 {
-        true => humantime::format_rfc3339_millis(std::time::UNIX_EPOCH + Duration::from_millis(unix_ms))
-            .to_string(),
-        false => unix_ms.to_string(),
-    }
 }
 
 fn plain(value: &Value) -> String {

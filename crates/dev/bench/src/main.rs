@@ -3,6 +3,7 @@
 mod applications;
 mod backup;
 mod binary;
+mod blobs;
 mod client;
 mod cluster;
 mod compare;
@@ -60,6 +61,8 @@ enum Task {
     BenchInstructions(instructions::Options),
     /// Measure the time and the memory of backups and restores, the size of an increment, and the latency of clients beside them.
     BenchBackup(backup::Options),
+    /// Compare the S3 port with MinIO and Garage, and measure the memory for a very large object. Installs missing servers.
+    BenchBlobs(blobs::Options),
     /// Measure the time and the memory of imports and exports, beside the time in which Redis loads the same file.
     BenchImport(import::Options),
     /// Measure the appends to an audit log on three nodes, each with its signed proof.
@@ -98,6 +101,7 @@ fn main() -> Result<()> {
         Task::BenchConvergence(options) => convergence::run(&options),
         Task::BenchInstructions(options) => instructions::run(&options),
         Task::BenchBackup(options) => backup::run(&options),
+        Task::BenchBlobs(options) => blobs::run(&options),
         Task::BenchImport(options) => import::run(&options),
         Task::BenchLog(options) => logs::run(&options),
         Task::BenchMoving(options) => moving::run(&options),

@@ -182,6 +182,7 @@ const EDGES: &[(&str, &[&str])] = &[
             "http",
         ],
     ),
+    ("slipring-s3", &["model", "tasks", "node", "http", "blobs"]),
     ("slipring-telemetry", &["tasks", "node"]),
     (
         "slipring-server",
@@ -203,6 +204,7 @@ const EDGES: &[(&str, &[&str])] = &[
             "http",
             "apps",
             "backup",
+            "s3",
             "telemetry",
         ],
     ),

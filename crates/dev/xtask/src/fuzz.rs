@@ -15,7 +15,7 @@ use xtask::steps::Tally;
 /// The usual seconds for each target.
 pub(crate) const SECONDS: u64 = 60;
 const FOLDER: &str = "target/fuzz";
-const TARGETS: [&str; 10] = [
+const TARGETS: [&str; 12] = [
     "resp_command",
     "peer_frame",
     "gossip",
@@ -27,6 +27,7 @@ const TARGETS: [&str; 10] = [
     "json_lines",
     "script_data",
     "backup",
+    "s3_request",
 ];
 /// The compiler flags of the coverage-guided fuzzer.
 const COUNTERS: &str = "--cfg fuzzing -Cpasses=sancov-module \

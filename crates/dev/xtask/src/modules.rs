@@ -37,7 +37,7 @@ const MODULES: &[(&str, &str)] = &[
     ),
     (
         "bench",
-        "binary cluster document processes protobuf grpc+protocol load sample client nats nodes cost peer scale comparison goals speed space security overload applications parts plot+report compare hit_rates instructions moving scaling strong training distance regions names logs types convergence import backup",
+        "binary cluster document processes protobuf grpc+protocol load sample client nats nodes cost peer scale comparison goals speed space security overload applications parts plot+report compare hit_rates instructions moving scaling strong training distance regions names logs types convergence import backup blobs",
     ),
     ("clients", "clients load quotas"),
     ("features", ""),
@@ -49,6 +49,10 @@ const MODULES: &[(&str, &str)] = &[
     (
         "types",
         "encoding fault reply members pages tree ordered_map table list set hash sorted_set stream call command indexing commands tests",
+    ),
+    (
+        "s3",
+        "error text xml checksum target signature chunks request_body payload range conditions operation metrics metadata response call buckets download upload deletion listing multipart gateway",
     ),
     ("interchange", "text command writes aof json manifest fit steps replay changes digest"),
     ("input", "address boolean number duration rate size text field"),
@@ -76,7 +80,7 @@ const MODULES: &[(&str, &str)] = &[
     ),
     (
         "http",
-        "base64 bytes_field watch_pages body disconnection connections failure decoded cors hosts openapi bodies explorer dashboard grpc+measured access json memory parameters call_options stream error_format refusal guard registry routes status users policy layout+buckets key_usage tokens key_path watch channels services router port",
+        "base64 bytes_field watch_pages body disconnection connections failure decoded cors hosts openapi bodies explorer dashboard grpc+measured access json memory parameters call_options stream error_format refusal guard registry routes status users policy layout+buckets key_usage tokens key_path watch channels services router port side_port",
     ),
     (
         "harness",
@@ -122,7 +126,7 @@ const MODULES: &[(&str, &str)] = &[
     ("samples", "layouts"),
     (
         "server",
-        "byte_size grammar give_back limit_files machine_memory open_files output audit_log table owner panics local threads credentials initial_password tls certificate http connection announced+settings log reload join_token disk_key data_dir inputs ports loading reachable client demo shell top transfer recover start cli",
+        "byte_size grammar give_back limit_files machine_memory open_files output audit_log table owner panics local threads credentials initial_password tls certificate http connection announced+settings log reload join_token disk_key data_dir inputs ports s3_port loading reachable client demo shell top transfer recover start cli",
     ),
     ("shard", "voters log message raft"),
     (
@@ -147,7 +151,10 @@ const MODULES: &[(&str, &str)] = &[
     ("tasks", "block_in_place company let_others_run lock log_limit incidents tasks"),
     ("telemetry", "incident messages collector variables config connection delivery spans metrics export"),
     ("transport", "cluster_link identity incident keepalive link transport tcp"),
-    ("wire", "frame greeting backup batch inspect usage publish purge reply request sorted message question status"),
+    (
+        "wire",
+        "frame greeting backup batch inspect usage publish purge reply request sorted message question status",
+    ),
     (
         "xtask",
         "steps shell tools build crates edges flaky fuzz processes tidy circles web clients+e2e histories kube sources mutants sbom package book wording modules lint apps install upgrade suite",

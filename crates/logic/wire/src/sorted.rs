@@ -7,7 +7,10 @@ use crate::batch::{DigestMany, ExecuteMany, StoreMany};
 use crate::inspect::{Inspect, ListConflicts, Restore};
 use crate::publish::{Publish, SkipEvents, Subscribed};
 use crate::purge::{CompareClusters, Confirm, Survey};
-use crate::request::{Clear, Compare, Count, Digest, Digests, Execute, Fetch, First, Invalidate, MergeCleared, Pull, Request, Roots, Scan, StartProof, Store, StoreRooms, Sums, ToApplication};
+use crate::request::{
+    Clear, Compare, Count, Digest, Digests, Execute, Fetch, First, Invalidate, MergeCleared, Pull, Request,
+    Roots, Scan, StartProof, Store, StoreRooms, Sums, ToApplication,
+};
 use crate::usage::{MeasureKeys, SampleKeys};
 
 /// A request by the part of a node that answers it.

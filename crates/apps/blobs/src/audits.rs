@@ -59,24 +59,31 @@ async fn audit(records: &Records) -> Result<(), Error> {
         return Ok(());
     };
     let stripe = site.draw() as usize % coding.shape().stripes().max(1);
-    let mut damage = Damage::Withheld;
-    for _ in 0..ATTEMPTS_MAX {
-        damage = match challenge(records, (id, &coding), (index, shard), stripe).await {
-            Ok(true) => return Ok(site.find(shard.node, Tally { passed: 1, ..Tally::default() })),
-            Ok(false) => Damage::WrongPiece,
-            Err(error) if error.kind == ErrorKind::Corrupt => Damage::Missing,
-            Err(_) if site.peers.offer(shard.node, 0).await.is_err() => {
-                return Ok(site.find(shard.node, Tally { absent: 1, ..Tally::default() }));
-            }
-            Err(_) => {
-                tokio::time::sleep(TICK).await;
-                continue;
-            }
-        };
-        break;
+    match judge(records, (id, &coding), (index, shard), stripe).await {
+        Ok(found) => site.find(shard.node, found),
+        Err(damage) => records.mark((id, &coding), shard, damage).await,
     }
-    records.mark((id, &coding), shard, damage).await;
     Ok(())
+}
+
+async fn judge(
+    records: &Records,
+    extent: (ExtentId, &Coding),
+    (index, shard): (usize, ShardId),
+    stripe: usize,
+) -> Result<Tally, Damage> {
+    for _ in 0..ATTEMPTS_MAX {
+        match challenge(records, extent, (index, shard), stripe).await {
+            Ok(true) => return Ok(Tally { passed: 1, ..Tally::default() }),
+            Ok(false) => return Err(Damage::WrongPiece),
+            Err(error) if error.kind == ErrorKind::Corrupt => return Err(Damage::Missing),
+            Err(_) if records.site.peers.offer(shard.node, 0).await.is_err() => {
+                return Ok(Tally { absent: 1, ..Tally::default() });
+            }
+            Err(_) => tokio::time::sleep(TICK).await,
+        }
+    }
+    Err(Damage::Withheld)
 }
 
 /// Whether a node shows the right piece, and the table that proves it.

@@ -144,12 +144,11 @@ impl Surveyor {
         queue: &mut BTreeSet<Job>,
     ) -> Result<(), Error> {
         let (totals, basis) = (BlobBucket(records.clone()).totals().await?, self.basis());
-        if let Some(last) = self.surveys.lock().get(&records.bucket) {
-            if last.basis == basis
-                && Instant::now() < if last.changes == totals.changes { last.next.1 } else { last.next.0 }
-            {
-                return Ok(());
-            }
+        if let Some(last) = self.surveys.lock().get(&records.bucket)
+            && last.basis == basis
+            && Instant::now() < if last.changes == totals.changes { last.next.1 } else { last.next.0 }
+        {
+            return Ok(());
         }
         let (basis, view) = match seen {
             Some(seen) => seen,

@@ -1,6 +1,7 @@
 //! The S3 port beside MinIO and Garage: the processor time for large and for small objects, and the memory for a very large one.
 
 mod bucket;
+mod code;
 mod servers;
 
 use std::path::PathBuf;
@@ -67,6 +68,11 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     }
     if options.largest > 0 {
         let sentence = memory(&Servers::start(System::Slipring, &binary)?, options.largest)?;
+        print!("{sentence}");
+        text += &sentence;
+    }
+    if options.only.is_empty() {
+        let sentence = code::compare()?;
         print!("{sentence}");
         text += &sentence;
     }

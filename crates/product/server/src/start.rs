@@ -121,9 +121,8 @@ async fn serve(
             .default_policy(settings.default_policy()?)
             .replace_self(settings.replace_self)
             .secret(inputs.secret);
-    let builder = with_blobs(builder, settings, &directory);
     let started = tokio::select! {
-        started = join_and_wait(slipring_redis::install(slipring_apps::install(builder)), settings, &seeds, inputs.password) => {
+        started = join_and_wait(with_applications(builder, settings, &directory), settings, &seeds, inputs.password) => {
             started.map(Some).map_err(Into::into)
         }
         error = seeds.refused() => Err(error),
@@ -171,11 +170,11 @@ async fn serve(
     reason.map_or(Ok(()), |reason| ended(reason, node.has_left()))
 }
 
-fn with_blobs(builder: Builder, settings: &Settings, directory: &DataDir) -> Builder {
+fn with_applications(builder: Builder, settings: &Settings, directory: &DataDir) -> Builder {
     let mut of_blobs = blobs::Settings::default();
     of_blobs.repair_after = Duration::from_millis(settings.blob_repair_after_ms);
     let folder = blobs::Folder::within(directory.path(), directory.key_for("shards of blobs"));
-    blobs::install(builder, Arc::new(folder), of_blobs)
+    slipring_redis::install(blobs::install(slipring_apps::install(builder), Arc::new(folder), of_blobs))
 }
 
 /// Starts the node, and waits until it can serve.

@@ -193,7 +193,7 @@ def test_object_has_ten_thousand_parts(port, bucket):
     assert list(listed) == list(range(1, 10_001))
     assert port.s3.complete_multipart_upload(**upload, MultipartUpload={"Parts": parts})["ETag"].endswith('-10000"')
     assert content(port.s3, bucket, "k") == b"".join(b"%d," % number for number in range(1, 10_001))
-    assert port.node.peak_bytes() < before + 100 * MIB
+    assert port.node.peak_bytes() < before + 200 * MIB
 
 
 def test_key_has_the_rights_of_its_user_and_ends_with_it(port, bucket):

@@ -21,7 +21,7 @@ pub(crate) type Trailer = (String, String);
 
 pub(crate) struct Decoder {
     state: State,
-    /// The begin of a line whose end has not arrived.
+    /// The begin of an unfinished line.
     line: Vec<u8>,
     signer: Option<ChunkSigner>,
     /// The signature of the current chunk, and the hash of its data so far.

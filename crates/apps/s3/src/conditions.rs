@@ -16,7 +16,7 @@ pub(crate) struct Version<'v> {
 }
 
 impl Version<'_> {
-    /// Checks the conditions whose headers begin with `prefix`. Returns `false` if the client has this version already.
+    /// Checks the conditions in the headers with `prefix`. Returns `false` if the client has this version already.
     pub(crate) fn is_wanted(self, headers: &HeaderMap, prefix: &str) -> Result<bool> {
         let of = |name| header(headers, &format!("{prefix}{name}"));
         let is_after = |name| of(name).and_then(from_http_time).map(|time_s| self.time_ms / 1_000 > time_s);

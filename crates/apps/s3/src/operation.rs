@@ -17,7 +17,7 @@ const ARGUMENTS: &str = "AWSAccessKeyId Expires Signature bucket-region content-
                          encoding-type fetch-owner key-marker list-type marker max-buckets max-keys max-parts max-uploads \
                          part-number-marker partNumber prefix start-after upload-id-marker versionId";
 
-/// The beginnings of headers whose features this port lacks, each with the values that ask for nothing.
+/// The beginnings of the headers for missing features, each with the values that ask for nothing.
 const LACKING_HEADERS: [(&str, &[&str]); 10] = [
     ("x-amz-acl", &["private", "bucket-owner-full-control", ""]),
     ("x-amz-bucket-object-lock-enabled", &["false", "False"]),

@@ -26,7 +26,7 @@ pub(crate) struct Element {
 }
 
 impl Element {
-    /// Reads a document whose root has a name.
+    /// Reads a document with the element `root`.
     pub(crate) fn read(bytes: &[u8], root: &str) -> Result<Self> {
         let text = std::str::from_utf8(bytes).map_err(|_| malformed("it is not UTF-8"))?;
         let mut reader = Reader::from_str(text.trim_start_matches('\u{feff}'));

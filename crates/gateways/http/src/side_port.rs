@@ -1,4 +1,4 @@
-//! A further port, for an application whose protocol builds on HTTP/1 and has logins and errors of its own.
+//! A further port, for a protocol on top of HTTP/1 with logins and errors of its own.
 //!
 //! Its connections have the time limits of the HTTP port. The application receives every request, and limits its body.
 

@@ -177,12 +177,12 @@ impl ChunkSigner {
         Self { key, context: format!("{time}\n{scope}"), previous: seed.to_owned() }
     }
 
-    /// Checks the signature of the next chunk, whose data has a hash.
+    /// Checks the signature of the next chunk against the hash of its data.
     pub(crate) fn check_chunk(&mut self, signature: &str, hash: &Digest) -> Result<()> {
         self.check_next("PAYLOAD", signature, &format!("{EMPTY_SHA256}\n{}", hex(hash.as_ref())))
     }
 
-    /// Checks the signature of the trailers, whose lines have a hash.
+    /// Checks the signature of the trailers against the hash of their lines.
     pub(crate) fn check_trailers(&mut self, signature: &str, hash: &Digest) -> Result<()> {
         self.check_next("TRAILER", signature, &hex(hash.as_ref()))
     }

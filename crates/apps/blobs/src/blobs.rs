@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use slipring_catalog::{CATALOG, Catalog};
+use slipring_catalog::{CATALOG, Catalog, Request};
 use slipring_model::{BucketId, BucketName, BucketPolicy, Error, ErrorKind};
 use slipring_node::accounts::{Right, check};
 use slipring_node::{Application, Builder, Node};
@@ -31,6 +31,8 @@ use crate::{audits, credits, sweep, tidy};
 
 /// The records must survive as many losses as the shards, which is two.
 const RECORD_COPIES: u8 = 5;
+/// A bucket takes no blob for so long before its deletion. That is far longer than a proposal may take.
+const CLOSED_MS: u64 = 120_000;
 /// An objection waits so many ticks for a survey of the present nodes.
 const SURVEY_TICKS_MAX: usize = 5;
 
@@ -153,9 +155,7 @@ impl Blobs {
     pub async fn delete_bucket(&self, name: &str) -> Result<bool, BlobError> {
         check(Right::Manage, None, &[], &[])?;
         let Some(bucket) = self.bucket(name) else { return Ok(false) };
-        if bucket.totals().await?.blobs > 0 {
-            return Err(BlobError::NotEmpty);
-        }
+        bucket.0.call(Request::Close { for_ms: CLOSED_MS }).await?;
         self.site.node.propose(Command::DeleteBucket { name: parse(name)? }).await?;
         self.site.node.await_members().await;
         Ok(true)

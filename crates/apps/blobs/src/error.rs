@@ -44,6 +44,8 @@ impl From<Refusal> for BlobError {
             Refusal::NoBlob => Self::NoBlob,
             Refusal::NoUpload => Self::NoUpload,
             Refusal::Part(number) => Self::Part(number),
+            Refusal::NotEmpty => Self::NotEmpty,
+            Refusal::Closed => Error::unavailable("the bucket is being deleted; nothing was changed").into(),
             Refusal::TooLarge => Self::TooLarge,
             Refusal::Abandoned => Error::unavailable(
                 "the upload made no progress for too long, and was abandoned; send it again",

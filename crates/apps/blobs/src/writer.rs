@@ -1,4 +1,4 @@
-//! The upload of a blob or of a part. It keeps two batches in memory, whatever the size of the blob.
+//! The upload of a blob or of a part. It keeps two batches in memory, for a blob of any size.
 //!
 //! Invariant: the last step alone makes the blob visible, and it comes after the sync of every shard of every extent.
 

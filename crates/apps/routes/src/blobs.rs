@@ -1,7 +1,6 @@
 //! Blobs for programs, and their HTTP routes.
 
 mod content;
-mod range;
 
 use axum::extract::{Path, State};
 use axum::http::StatusCode;
@@ -12,6 +11,7 @@ use serde_json::{Value, json};
 pub use slipring_blobs::*;
 use slipring_http::{Failure, KeyEncoding, Parameters, Routes, base64, grpc};
 use slipring_node::Node;
+use slipring_node::accounts::{Right, check};
 
 /// The description of the routes, in OpenAPI 3.1.
 const OPENAPI: &str = include_str!("blobs/openapi.json");
@@ -78,7 +78,7 @@ async fn list(
         KeyEncoding::Base64 => base64::decode(query.prefix.as_bytes())
             .ok_or_else(|| Failure::invalid("the prefix is not base64"))?,
     };
-    let listing = match Blobs::of(&node)?.bucket(&name) {
+    let listing = match find(&node, &name, Right::List)? {
         Some(bucket) => {
             bucket.list(&prefix, &from, query.limit.unwrap_or(LIST_MAX).max(1)).await.map_err(failure)?
         }
@@ -92,6 +92,13 @@ async fn list(
     Ok(Json(
         json!({ "blobs": blobs.collect::<Vec<_>>(), "cursor": listing.next.map(|name| base64::encode(&name)) }),
     ))
+}
+
+/// Only a caller with the right learns that a bucket is missing.
+fn find(node: &Node, name: &str, right: Right) -> Result<Option<BlobBucket>, Failure> {
+    let bucket = Blobs::of(node)?.bucket(name);
+    check(right, bucket.as_ref().map(BlobBucket::id), &[], &[])?;
+    Ok(bucket)
 }
 
 fn described(name: &str, Info { bytes, root, modified_ms, attributes }: &Info) -> Value {

@@ -4,24 +4,21 @@
 
 use std::ops::Range;
 
+use slipring_blobs::Wanted;
+
 use crate::error::{Code, Result};
 use crate::text::number;
 
 /// The bytes that a header `Range` selects in an object of `size` bytes. Like S3, it ignores a header that is malformed or
 /// has several ranges.
 pub(crate) fn of_read(text: &str, size: u64) -> Result<Option<Range<u64>>> {
-    let range = match ends(text) {
-        Some((Some(first), None)) => first..size,
-        Some((Some(first), Some(last))) if first <= last => first..last.saturating_add(1).min(size),
-        Some((None, Some(count))) => size.saturating_sub(count)..size,
-        _ => return Ok(None),
-    };
-    if range.is_empty() {
-        return Err(
-            Code::InvalidRange.because(format!("the range has none of the {size} bytes of the object"))
-        );
+    match Wanted::of(text, size) {
+        Wanted::Whole => Ok(None),
+        Wanted::Part(range) => Ok(Some(range)),
+        Wanted::Beyond => {
+            Err(Code::InvalidRange.because(format!("the range has none of the {size} bytes of the object")))
+        }
     }
-    Ok(Some(range))
 }
 
 /// The bytes that `x-amz-copy-source-range` selects. All of them must exist.

@@ -2,7 +2,7 @@
 
 use crate::record::{Attributes, Body, Id, Info};
 use crate::request::{Answer, Condition, Refusal};
-use crate::tables::{BODIES, Done, NAMES, Tables, unreadable};
+use crate::tables::{BODIES, CLOSED, Done, NAMES, TOTALS, Tables, unreadable};
 use crate::trash;
 
 /// The most extents of one blob. So a body has under 2 MB, and a blob may have 2 TiB.
@@ -30,12 +30,22 @@ pub(crate) fn put(
     if extents.len() > EXTENTS_MAX {
         return Err(Refusal::TooLarge.into());
     }
+    if tables.get(CLOSED, &[])?.is_some_and(|until_ms| tables.now_ms < until_ms) {
+        return Err(Refusal::Closed.into());
+    }
     delete(tables, name, condition)?;
     let entry = (id, Info::of(&extents, attributes, tables.now_ms));
     tables.put(NAMES, name, &entry)?;
     tables.put(BODIES, &id.0, body)?;
     tables.count(|totals| (totals.blobs, totals.bytes) = (totals.blobs + 1, totals.bytes + entry.1.bytes))?;
     Ok(Answer::Info(Some(entry.1)))
+}
+
+pub(crate) fn close(tables: &mut Tables<'_>, for_ms: u64) -> Done<Answer> {
+    if tables.get(TOTALS, &[])?.is_some_and(|totals| totals.blobs > 0) {
+        return Err(Refusal::NotEmpty.into());
+    }
+    tables.put(CLOSED, &[], &tables.now_ms.saturating_add(for_ms)).map(|()| Answer::Done)
 }
 
 pub(crate) fn delete(tables: &mut Tables<'_>, name: &[u8], condition: &Condition) -> Done<Option<Info>> {

@@ -75,6 +75,8 @@ pub enum Request {
     Poll,
     /// Removes some records of the trash from before a time. Returns their shards.
     Collect { before_ms: u64 },
+    /// Refuses new blobs for some time, if the bucket has none. Its deletion then loses no acknowledged one.
+    Close { for_ms: u64 },
 }
 
 /// The answer to a request.
@@ -120,6 +122,10 @@ pub enum Refusal {
     Outdated,
     /// The blob has too many extents.
     TooLarge,
+    /// The bucket has blobs.
+    NotEmpty,
+    /// The bucket is about to be deleted.
+    Closed,
 }
 
 impl Request {

@@ -79,6 +79,7 @@ fn run(tables: &mut Tables<'_>, request: Request) -> Done<Answer> {
             extents::list(tables, (&[], &from.to_bytes()), limit).map(Answer::Extents)
         }
         Request::Find(ids) => extents::find(tables, ids),
+        Request::Close { for_ms } => names::close(tables, for_ms),
         Request::Poll => trash::poll(tables),
         Request::Collect { before_ms } => trash::collect(tables, before_ms),
     }

@@ -28,6 +28,8 @@ pub(crate) const UPLOADS: Table<Upload> = Table(b'u', PhantomData);
 pub(crate) const PARTS: Table<Part> = Table(b'p', PhantomData);
 /// By time and id: an upload with parts to remove, and streams without an owner.
 pub(crate) const TRASH: Table<(Option<Id>, Vec<Id>)> = Table(b't', PhantomData);
+/// With an empty key: the Unix millisecond until which the bucket takes no blob.
+pub(crate) const CLOSED: Table<u64> = Table(b'c', PhantomData);
 /// With an empty key.
 pub(crate) const TOTALS: Table<Totals> = Table(b'z', PhantomData);
 

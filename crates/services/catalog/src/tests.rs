@@ -198,6 +198,17 @@ fn later_plan_defeats_the_switch_of_an_earlier_one() {
 }
 
 #[test]
+fn closed_bucket_takes_no_blob_for_its_time() {
+    let (mut bench, name) = (Bench::new(), Bytes::from("name"));
+    let written = bench.write(1);
+    assert_eq!(bench.run(Request::Close { for_ms: 10 }), Answer::Done);
+    assert_eq!(bench.put(&name, written.clone(), Condition::None), Answer::Refused(Refusal::Closed));
+    bench.keys.context.now_ms += 10;
+    assert!(matches!(bench.put(&name, written, Condition::None), Answer::Info(Some(_))));
+    assert_eq!(bench.run(Request::Close { for_ms: 10 }), Answer::Refused(Refusal::NotEmpty));
+}
+
+#[test]
 fn client_cannot_send_a_request_as_json() {
     assert!(serde_json::from_str::<Call>("\"Poll\"").is_err());
 }

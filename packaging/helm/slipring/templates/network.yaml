@@ -24,4 +24,7 @@ spec:
         - { port: redis }
         - { port: redis-cluster }
         - { port: http }
+        {{- if (include "slipring.node" . | fromJson).s3_port }}
+        - { port: s3 }
+        {{- end }}
 {{- end }}

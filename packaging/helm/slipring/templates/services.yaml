@@ -15,6 +15,9 @@ spec:
     - { name: redis, port: {{ $node.redis_port }}, targetPort: redis }
     - { name: redis-cluster, port: {{ $node.redis_cluster_port }}, targetPort: redis-cluster }
     - { name: http, port: {{ $node.http_port }}, targetPort: http }
+    {{- with $node.s3_port }}
+    - { name: s3, port: {{ . }}, targetPort: s3 }
+    {{- end }}
 ---
 # For the nodes: a name for each, also before it is ready.
 apiVersion: v1

@@ -69,6 +69,9 @@ spec:
             - { name: redis, containerPort: {{ $node.redis_port }} }
             - { name: redis-cluster, containerPort: {{ $node.redis_cluster_port }} }
             - { name: http, containerPort: {{ $node.http_port }} }
+            {{- with $node.s3_port }}
+            - { name: s3, containerPort: {{ . }} }
+            {{- end }}
             - { name: peer, containerPort: {{ $node.peer_port }} }
             - { name: gossip, containerPort: {{ $node.peer_port }}, protocol: UDP }
           # The first start waits for the other nodes, however long their images and volumes take.

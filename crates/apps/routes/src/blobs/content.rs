@@ -12,12 +12,14 @@ use axum::response::{IntoResponse, Response};
 use futures::StreamExt;
 use serde::Deserialize;
 use serde_json::json;
-use slipring_blobs::{Attributes, BLOB_BYTES_MAX, Blob, BlobError, Blobs, Condition, DEFAULT_BUCKET, Info};
+use slipring_blobs::{
+    Attributes, BLOB_BYTES_MAX, Blob, BlobError, Blobs, Condition, DEFAULT_BUCKET, Info, Wanted,
+};
 use slipring_http::{Failure, KeyPath, Parameters, base64};
 use slipring_node::Node;
+use slipring_node::accounts::Right;
 
-use super::range::Wanted;
-use super::{described, failure, no_bucket};
+use super::{described, failure, find, no_bucket};
 
 /// An upload without a byte for so long has stalled.
 const SILENCE_MAX: Duration = Duration::from_secs(30);
@@ -40,7 +42,7 @@ pub(super) async fn put(
     if body.size_hint().lower() > BLOB_BYTES_MAX {
         return Err(failure(BlobError::TooLarge));
     }
-    let bucket = match blobs.bucket(&path.bucket) {
+    let bucket = match find(&node, &path.bucket, Right::Write)? {
         None if path.bucket == DEFAULT_BUCKET => {
             blobs.create_bucket(DEFAULT_BUCKET).await.map_err(failure)?
         }
@@ -68,7 +70,7 @@ pub(super) async fn delete(
     path: KeyPath,
     headers: HeaderMap,
 ) -> Result<StatusCode, Failure> {
-    let bucket = Blobs::of(&node)?.bucket(&path.bucket).ok_or_else(|| missing(&path))?;
+    let bucket = find(&node, &path.bucket, Right::Write)?.ok_or_else(|| missing(&path))?;
     let existed = bucket.delete(path.key, condition(&headers)?).await.map_err(failure)?;
     existed.then_some(StatusCode::NO_CONTENT).ok_or_else(no_blob)
 }
@@ -79,7 +81,7 @@ pub(super) async fn get(
     Parameters(query): Parameters<ReadQuery>,
     headers: HeaderMap,
 ) -> Result<Response, Failure> {
-    let bucket = Blobs::of(&node)?.bucket(&path.bucket).ok_or_else(|| missing(&path))?;
+    let bucket = find(&node, &path.bucket, Right::Read)?.ok_or_else(|| missing(&path))?;
     let blob = bucket.open(path.key).await.map_err(failure)?.ok_or_else(no_blob)?;
     let has_tag =
         |tags: &str| tags.split(',').any(|tag| ["*", &blob.info.attributes.etag].contains(&unquoted(tag)));

@@ -4,15 +4,20 @@ use std::ops::Range;
 
 /// The part of a blob that a request asks for.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Wanted {
+#[doc(hidden)]
+pub enum Wanted {
     /// Also for several ranges or a malformed header, which a server may ignore.
     Whole,
+    /// Some bytes.
     Part(Range<u64>),
+    /// No byte that the blob has.
     Beyond,
 }
 
 impl Wanted {
-    pub(super) fn of(header: &str, size: u64) -> Self {
+    /// Reads the header for a blob of this size.
+    #[must_use]
+    pub fn of(header: &str, size: u64) -> Self {
         let number = |text: &str| {
             (!text.is_empty() && text.bytes().all(|digit| digit.is_ascii_digit()))
                 .then(|| text.parse().unwrap_or(u64::MAX))

@@ -83,6 +83,7 @@ def test_every_setting_reaches_the_node():
         + CHOSEN["http_host"],
     }
     assert {name: found[name]["value"] for name in given} == expected
+    assert {"name": "s3", "containerPort": 9000} in container["ports"]
     assert container["volumeMounts"][0] == {"name": "data", "mountPath": "/other"}
     assert container["livenessProbe"]["exec"]["command"] == ["slipring", "health", "--local", "--live"]
 

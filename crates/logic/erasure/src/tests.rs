@@ -79,6 +79,12 @@ fn format_of_shards_and_roots_stays() {
         let (files, _) = encode(Code::for_nodes(nodes), &extent, &mut fastrand::Rng::with_seed(0));
         Hash::of(&files.concat()).to_string()[..12].to_owned()
     };
-    assert_eq!([1, 2, 3, 4, 5, 6].map(hash_of).join(" "), "FORMAT");
-    assert_eq!(Hash::root(&Content::of(&extent)).to_string(), "ROOT");
+    assert_eq!(
+        [1, 2, 3, 4, 5, 6].map(hash_of).join(" "),
+        "89bca23b49d1 7908b446125a 682c95789af3 9ec7e2bbf23f 8d724ed6dc3b 7d7783fd6199"
+    );
+    assert_eq!(
+        Hash::root(&Content::of(&extent)).to_string(),
+        "8805eb3171464b06ee50ca9054e14b1fe6fcd43da895a07a88382d06825e263b"
+    );
 }

@@ -10,7 +10,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 pub(crate) use slipring_blobs::steps::SERVICE;
 use slipring_blobs::steps::{self, Step};
-use slipring_blobs::{Info, UploadId};
+use slipring_blobs::{INLINE_BYTES_MAX, Info, UploadId};
 use slipring_model::{BucketId, ErrorKind};
 
 use crate::cluster::{Progress, Session};
@@ -233,8 +233,7 @@ fn send(
         }
         let data = bytes.split_to(end.map_or(bytes.len(), |end| bytes.len().min((end - offset) as usize)));
         let (next, is_last) = (offset + data.len() as u64, bytes.is_empty() && rest.len() == 0);
-        let ends_extent =
-            end == Some(next) && (blob.extents.len() > 1 || next > steps::INLINE_BYTES_MAX as u64);
+        let ends_extent = end == Some(next) && (blob.extents.len() > 1 || next > INLINE_BYTES_MAX as u64);
         let last = is_last.then(|| (blob.info.root, blob.info.attributes.clone()));
         let step = Step::Write { blob: (bucket, blob.name.clone()), upload, offset, ends_extent, end: last };
         let is_written: bool = ask(session, step, data)?;

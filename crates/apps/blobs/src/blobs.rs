@@ -187,11 +187,11 @@ impl Blobs {
                 return Err(Error::new(ErrorKind::Conflict, "the node has restarted during the upload"));
             }
             Question::Write { file, offset, is_last, .. } => {
-                encode(&holder.write((file, offset), &data, is_last).await?)
+                encode(&holder.write((file, offset), data, is_last).await?)
             }
             Question::Read(file, place) => holder.read(file, place).await?,
-            Question::Sizes(files) => encode(&holder.sizes(&files).await?),
-            Question::Remove(files) => encode(&metrics.removed.inc_by(holder.remove(&files).await?)),
+            Question::Sizes(files) => encode(&holder.sizes(files).await?),
+            Question::Remove(files) => encode(&metrics.removed.inc_by(holder.remove(files).await?)),
             Question::Report => {
                 let refusal = holder.accepts(0).await.flatten().err().map(|error| error.to_string());
                 let report =
@@ -219,7 +219,7 @@ impl Application for Blobs {
     }
 
     fn answer(self: Arc<Self>, question: Bytes, data: Bytes) -> BoxFuture<'static, Result<Bytes, Error>> {
-        // The asker may be this node. It could not give up on a hung disk if the access ran in its own task.
+        // The asker may be this node. If it gives up, a write must still end under its lock.
         let (answered, answer) = oneshot::channel();
         self.site.node.clone().spawn("question about blobs", async move {
             drop(answered.send(async { self.serve(decode(&question)?, data).await }.await));

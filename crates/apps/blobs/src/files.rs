@@ -2,7 +2,6 @@
 
 use std::io;
 
-use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use slipring_catalog::ExtentId;
 use slipring_model::BucketId;
@@ -31,8 +30,8 @@ pub trait ShardFiles: Send + Sync + 'static {
     /// Forces a file and its name to the disk.
     fn sync(&self, file: FileId) -> io::Result<()>;
 
-    /// Reads some bytes, or fewer at the end of the file.
-    fn read(&self, file: FileId, offset: u64, bytes: usize) -> io::Result<Bytes>;
+    /// Reads some bytes into an empty buffer, or fewer at the end of the file.
+    fn read(&self, file: FileId, offset: u64, bytes: usize, buffer: &mut Vec<u8>) -> io::Result<()>;
 
     /// The size of a file.
     fn size(&self, file: FileId) -> io::Result<u64>;
@@ -45,4 +44,9 @@ pub trait ShardFiles: Send + Sync + 'static {
 
     /// The free bytes of the disk.
     fn free(&self) -> u64;
+
+    /// Whether the methods need threads of their own. Those of a simulated disk must run in their task.
+    fn may_wait(&self) -> bool {
+        true
+    }
 }

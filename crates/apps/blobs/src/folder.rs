@@ -91,14 +91,15 @@ impl ShardFiles for Folder {
         Ok(())
     }
 
-    fn read(&self, file: FileId, offset: u64, bytes: usize) -> io::Result<Bytes> {
-        let (mut opened, mut read) = (File::open(self.path(file))?, Vec::with_capacity(bytes));
+    fn read(&self, file: FileId, offset: u64, bytes: usize, buffer: &mut Vec<u8>) -> io::Result<()> {
+        let mut opened = File::open(self.path(file))?;
         opened.seek(SeekFrom::Start(offset))?;
-        opened.take(bytes as u64).read_to_end(&mut read)?;
-        match &self.key {
-            Some(key) => Self::cipher(key, file, offset, &read),
-            None => Ok(read.into()),
+        opened.take(bytes as u64).read_to_end(buffer)?;
+        if let Some(key) = &self.key {
+            let plain = Self::cipher(key, file, offset, buffer)?;
+            buffer.copy_from_slice(&plain);
         }
+        Ok(())
     }
 
     fn size(&self, file: FileId) -> io::Result<u64> {
@@ -162,7 +163,9 @@ mod tests {
                 .expect("written");
             folder.sync(file).expect("synced");
             for start in 0..text.len() {
-                assert_eq!(folder.read(file, start as u64, 99).expect("read"), text[start..]);
+                let mut read = Vec::new();
+                folder.read(file, start as u64, 99, &mut read).expect("read");
+                assert_eq!(read, text[start..]);
             }
             assert_eq!(std::fs::read(folder.path(file)).expect("a file") == text, key.is_none());
             std::fs::write(folder.group(0x34).join("notes.txt"), "").expect("a stranger");

@@ -14,7 +14,6 @@ use slipring_erasure::PIECE_BYTES;
 use slipring_model::{Error, ErrorKind, Mutant};
 use slipring_node::Node;
 use slipring_ring::NodeState;
-use slipring_tasks::block_in_place;
 use tokio::sync::{RwLock, Semaphore};
 
 use crate::files::{FileId, ShardFiles};
@@ -22,12 +21,12 @@ use crate::limits::{BATCH_STRIPES, PATIENCE};
 use crate::metrics::Incident;
 
 /// The most threads that wait for the disk. A hung disk holds no more.
-const ACCESSES_MAX: usize = 16;
+const ACCESSES_MAX: usize = 8;
 
 pub(crate) struct Holder {
     node: Node,
     files: Arc<dyn ShardFiles>,
-    accesses: Semaphore,
+    accesses: Arc<Semaphore>,
     /// Shared while a file is created. Exclusive while the layout learns whether this node has files.
     gate: RwLock<()>,
     /// By group. A list of a group corrects its entry.
@@ -42,68 +41,75 @@ pub(crate) struct Usage {
 
 impl Holder {
     pub(crate) fn new(node: Node, files: Arc<dyn ShardFiles>) -> Self {
-        let (accesses, usage) = (Semaphore::new(ACCESSES_MAX), Mutex::new([Usage::default(); 256]));
+        let (accesses, usage) = (Arc::new(Semaphore::new(ACCESSES_MAX)), Mutex::new([Usage::default(); 256]));
         Self { node, files, accesses, gate: RwLock::new(()), usage }
     }
 
     /// The incarnation for the writes of a new shard, or the reason against one.
     pub(crate) async fn accepts(&self, bytes: u64) -> Result<Result<u64, Error>, Error> {
-        let room = self.access(|files| Ok(self.check_room(files, bytes))).await?;
-        Ok(self.check_active().and(room).map(|()| self.node.incarnation()))
+        let needed = self.needed(bytes);
+        let has_room = self.access(move |files| Ok(files.free() >= needed)).await?;
+        Ok(self.check_active().and(has_room.then(|| self.node.incarnation()).ok_or_else(full)))
     }
 
     pub(crate) async fn write(
         &self,
         (file, offset): (FileId, u64),
-        bytes: &[u8],
+        bytes: Bytes,
         is_last: bool,
     ) -> Result<(), Error> {
         let _creating = if offset == 0 { Some(self.enter().await?) } else { None };
-        let written = self.access(|files| {
-            if let Err(full) = self.check_room(files, bytes.len() as u64) {
-                return Ok(Err(full));
+        let (needed, end) = (self.needed(bytes.len() as u64), offset + bytes.len() as u64);
+        let is_synced = is_last && !Mutant::AckShardBeforeSync.is_planted();
+        let written = self.access(move |files| {
+            if files.free() < needed {
+                return Ok(Err(full()));
             }
-            let is_synced = is_last && !Mutant::AckShardBeforeSync.is_planted();
             let written = files
-                .write(file, offset, bytes)
+                .write(file, offset, &bytes)
                 .and_then(|()| if is_synced { files.sync(file) } else { Ok(()) });
             // After a failed sync, the next one may succeed without the data.
             written.inspect_err(|_| drop(files.remove(file))).map(Ok)
         });
         written.await??;
         if is_last {
-            let bytes = offset + bytes.len() as u64;
-            self.count(file.group(), |usage| Usage { files: usage.files + 1, bytes: usage.bytes + bytes });
+            self.count(file.group(), |usage| Usage { files: usage.files + 1, bytes: usage.bytes + end });
         }
         Ok(())
     }
 
     pub(crate) async fn read(&self, file: FileId, place: Range<u64>) -> Result<Bytes, Error> {
-        let bytes = place.end.saturating_sub(place.start).min((BATCH_STRIPES * PIECE_BYTES) as u64);
-        self.access(|files| files.read(file, place.start, bytes as usize)).await
+        let bytes = place.end.saturating_sub(place.start).min((BATCH_STRIPES * PIECE_BYTES) as u64) as usize;
+        let mut buffer = Vec::with_capacity(bytes);
+        self.access(move |files| files.read(file, place.start, bytes, &mut buffer).map(|()| buffer.into()))
+            .await
     }
 
-    pub(crate) async fn sizes(&self, ids: &[FileId]) -> Result<Vec<Option<u64>>, Error> {
-        self.access(|files| ids.iter().map(|file| unless_missing(files.size(*file))).collect()).await
+    pub(crate) async fn sizes(&self, ids: Vec<FileId>) -> Result<Vec<Option<u64>>, Error> {
+        self.access(move |files| ids.into_iter().map(|file| unless_missing(files.size(file))).collect()).await
     }
 
-    /// The caller must know from a linearizable read that no record names these files.
-    pub(crate) async fn remove(&self, ids: &[FileId]) -> Result<u64, Error> {
-        let remove = |files: &dyn ShardFiles, file: FileId| {
-            let Some(bytes) = unless_missing(files.size(file))? else { return Ok(0) };
-            unless_missing(files.remove(file))?;
+    /// The caller must know that no record will name these files again. Returns the number of those that were there.
+    pub(crate) async fn remove(&self, ids: Vec<FileId>) -> Result<u64, Error> {
+        let remove = |files: &dyn ShardFiles, file| {
+            unless_missing(files.size(file).and_then(|bytes| files.remove(file).map(|()| (file, bytes))))
+                .transpose()
+        };
+        let removed: Vec<_> = self
+            .access(move |files| ids.into_iter().filter_map(|file| remove(files, file)).collect())
+            .await?;
+        for (file, bytes) in &removed {
             let less = |usage: Usage| Usage {
                 files: usage.files.saturating_sub(1),
-                bytes: usage.bytes.saturating_sub(bytes),
+                bytes: usage.bytes.saturating_sub(*bytes),
             };
             self.count(file.group(), less);
-            Ok(1)
-        };
-        self.access(|files| ids.iter().map(|file| remove(files, *file)).sum()).await
+        }
+        Ok(removed.len() as u64)
     }
 
     pub(crate) async fn list(&self, group: u8) -> Result<Vec<(FileId, u64)>, Error> {
-        let mut listed = self.access(|files| files.list(group)).await?;
+        let mut listed = self.access(move |files| files.list(group)).await?;
         listed.sort_unstable();
         self.count(group, |_| Usage {
             files: listed.len() as u64,
@@ -161,13 +167,10 @@ impl Holder {
         Ok(alone.downgrade())
     }
 
-    /// Shards stop before the records do, so that a full node can still delete blobs.
-    fn check_room(&self, files: &dyn ShardFiles, bytes: u64) -> Result<(), Error> {
+    /// The free space that a write needs. Shards stop before the records do, so that a full node can still delete blobs.
+    fn needed(&self, bytes: u64) -> u64 {
         let reserve = self.node.spaces().0.reserve;
-        let has_room = files.free() >= bytes.saturating_add(reserve).saturating_add(reserve / 2);
-        has_room
-            .then_some(())
-            .ok_or_else(|| Error::new(ErrorKind::Overloaded, "the disk of the node is full"))
+        bytes.saturating_add(reserve).saturating_add(reserve / 2)
     }
 
     fn count(&self, group: u8, change: impl FnOnce(Usage) -> Usage) {
@@ -176,10 +179,22 @@ impl Holder {
         }
     }
 
-    async fn access<R>(&self, access: impl FnOnce(&dyn ShardFiles) -> io::Result<R>) -> Result<R, Error> {
-        let turn = tokio::time::timeout(PATIENCE, self.accesses.acquire()).await;
-        let _turn = turn.map_err(|_| Error::unavailable("the disk of the node does not answer"))?;
-        block_in_place(|| access(&*self.files)).map_err(|error| {
+    /// The tasks stay on their thread. If they moved at each access, the allocator would keep batches for every thread that they meet.
+    async fn access<R: Send + 'static>(
+        &self,
+        access: impl FnOnce(&dyn ShardFiles) -> io::Result<R> + Send + 'static,
+    ) -> Result<R, Error> {
+        let silent = || Error::unavailable("the disk of the node does not answer");
+        let turn = tokio::time::timeout(PATIENCE, Arc::clone(&self.accesses).acquire_owned())
+            .await
+            .map_err(|_| silent())?;
+        let files = Arc::clone(&self.files);
+        let access = move || (access(&*files), turn).0;
+        let done = match self.files.may_wait() {
+            true => tokio::task::spawn_blocking(access).await.map_err(|_| silent())?,
+            false => access(),
+        };
+        done.map_err(|error| {
             if error.kind() == io::ErrorKind::NotFound {
                 return Error::new(ErrorKind::Corrupt, "the file is missing");
             }
@@ -199,4 +214,8 @@ fn unless_missing<R>(result: io::Result<R>) -> io::Result<Option<R>> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         result => result.map(Some),
     }
+}
+
+fn full() -> Error {
+    Error::new(ErrorKind::Overloaded, "the disk of the node is full")
 }

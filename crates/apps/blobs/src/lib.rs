@@ -42,7 +42,10 @@ pub use error::BlobError;
 pub use files::{FileId, ShardFiles};
 pub use folder::Folder;
 pub use ledger::{CREDITS_LOG, Ledger, Standing, Tally};
-pub use limits::{ATTRIBUTES_BYTES_MAX, BLOB_BYTES_MAX, DEFAULT_BUCKET, LIST_MAX, NAME_BYTES_MAX, PARTS_MAX};
+pub use limits::{
+    ATTRIBUTES_BYTES_MAX, BLOB_BYTES_MAX, DEFAULT_BUCKET, INLINE_BYTES_MAX, LIST_MAX, NAME_BYTES_MAX,
+    PARTS_MAX,
+};
 pub use range::Wanted;
 pub use reader::{Blob, Reader, Sample};
 pub use slipring_catalog::{Attributes, Condition, Id as UploadId, Info, Part, Upload};
@@ -54,6 +57,5 @@ pub use writer::Writer;
 #[doc(hidden)]
 pub mod steps {
     pub use crate::backup::{SERVICE, question};
-    pub use crate::limits::INLINE_BYTES_MAX;
     pub use crate::step::{STEP_BYTES, Step};
 }

@@ -112,7 +112,7 @@ async fn check(site: &Arc<Site>, files: &[FileId], is_scrub: bool) -> Result<(),
             Some(_) => {}
         }
     }
-    site.metrics.removed.inc_by(site.holder.remove(&unnamed).await?);
+    site.metrics.removed.inc_by(site.holder.remove(unnamed).await?);
     Ok(())
 }
 

@@ -8,7 +8,14 @@ use axum::routing::get;
 use axum::{Json, Router};
 use serde::Deserialize;
 use serde_json::{Value, json};
-pub use slipring_blobs::*;
+#[doc(hidden)]
+pub use slipring_blobs::steps::SERVICE;
+pub use slipring_blobs::{
+    ATTRIBUTES_BYTES_MAX, Attributes, BLOB_BYTES_MAX, Blob, BlobBucket, BlobError, BlobStatus, Blobs,
+    CREDITS_LOG, Census, Condition, Content, DEFAULT_BUCKET, FileId, Folder, Hash, Info, LIST_MAX, Ledger,
+    Listing, NAME_BYTES_MAX, NodeBlobs, PARTS_MAX, Part, Reader, Sample, Settings, ShardFiles, Standing,
+    Tally, Upload, UploadId, Writer, install,
+};
 use slipring_http::{Failure, KeyEncoding, Parameters, Routes, base64, grpc};
 use slipring_node::Node;
 use slipring_node::accounts::{Right, check};

@@ -1,7 +1,6 @@
 //! The S3 port beside MinIO and Garage: the processor time for large and for small objects, and the memory for a very large one.
 
 mod bucket;
-mod code;
 mod servers;
 
 use std::path::PathBuf;
@@ -72,7 +71,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
         text += &sentence;
     }
     if options.only.is_empty() {
-        let sentence = code::compare()?;
+        let sentence = slipring_code_speed::compare()?;
         print!("{sentence}");
         text += &sentence;
     }

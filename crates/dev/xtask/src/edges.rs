@@ -255,7 +255,8 @@ const EDGES: &[(&str, &[&str])] = &[
     ("slipring-harness", &["model", "ring", "storage", "node", "sim"]),
     ("slipring-features", &["sim"]),
     ("xtask", &[]),
-    ("slipring-bench", &[]),
+    ("slipring-code-speed", &[]),
+    ("slipring-bench", &["code-speed"]),
     ("slipring-interfaces", &[]),
 ];
 

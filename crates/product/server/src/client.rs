@@ -29,7 +29,7 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use serde_json::{Value, json};
-use slipring_apps::blobs::steps::SERVICE as BLOBS;
+use slipring_apps::blobs::SERVICE as BLOBS;
 use slipring_backup::time;
 use slipring_model::Room;
 use slipring_model::copies::ON_ALL_NODES;

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::io;
 use std::sync::{Arc, OnceLock};
 
-use bytes::Bytes;
 use fastrand::Rng;
 use parking_lot::Mutex;
 use slipring_blobs::{FileId, ShardFiles};
@@ -97,10 +96,11 @@ impl ShardFiles for Disk {
         self.with(|files| files.get_mut(&file).map(|file| file.1 = true))
     }
 
-    fn read(&self, file: FileId, offset: u64, bytes: usize) -> io::Result<Bytes> {
+    fn read(&self, file: FileId, offset: u64, bytes: usize, buffer: &mut Vec<u8>) -> io::Result<()> {
         self.with(|files| {
             let rest = files.get(&file)?.0.get(offset as usize..).unwrap_or_default();
-            Some(Bytes::copy_from_slice(rest.get(..bytes).unwrap_or(rest)))
+            buffer.extend_from_slice(rest.get(..bytes).unwrap_or(rest));
+            Some(())
         })
     }
 
@@ -121,5 +121,9 @@ impl ShardFiles for Disk {
 
     fn free(&self) -> u64 {
         u64::MAX
+    }
+
+    fn may_wait(&self) -> bool {
+        false
     }
 }

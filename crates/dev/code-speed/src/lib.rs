@@ -1,4 +1,6 @@
 //! The speed of the erasure code alone, with the vector instructions of this processor and without any.
+//!
+//! The encoder is generic, so its speed depends on the crate that names the engine. This one is optimized in every profile.
 
 use std::hint::black_box;
 use std::time::{Duration, Instant};
@@ -12,13 +14,16 @@ const TURN: Duration = Duration::from_secs(1);
 const TURNS: usize = 10;
 
 /// A sentence with both speeds.
-pub(super) fn compare() -> Result<String> {
+///
+/// # Errors
+/// The library refuses the code.
+pub fn compare() -> Result<String> {
     let (mut vector, mut scalar) = (Vec::new(), Vec::new());
     for _ in 0..TURNS {
         vector.push(megabytes_per_second(DefaultEngine::new())?);
         scalar.push(megabytes_per_second(NoSimd::new())?);
     }
-    let (vector, scalar) = (super::median(vector), super::median(scalar));
+    let [vector, scalar] = [vector, scalar].map(|turns| turns.iter().sum::<f64>() / TURNS as f64);
     Ok(format!(
         "\nOne processor encodes stripes of 4+2 at {vector:.0} MB/s with vector instructions, and at {scalar:.0} MB/s without.\n"
     ))

@@ -25,7 +25,9 @@ def ask(
     """The status, the body and the headers for a blob of the bucket `blobs`."""
     connection = http.client.HTTPConnection(str(node.http), timeout=PATIENCE)
     try:
-        connection.request(method, "/v1/blobs/blobs/" + urllib.parse.quote(name, safe="/?=&"), body, dict(headers or {}))
+        connection.request(
+            method, "/v1/blobs/blobs/" + urllib.parse.quote(name, safe="/?=&"), body, dict(headers or {})
+        )
         response = connection.getresponse()
         return response.status, response.read(), response.headers
     finally:

@@ -129,7 +129,7 @@ def test_bucket_of_an_unknown_service_is_refused(cluster):
     node = cluster.nodes[0]
     wish = b'{"name": "odd", "policy": {"service": "kvv"}}'
     status, body, _ = http(node, "POST", "/v1/buckets", data=wish)
-    assert status == 400 and b"kvv" in body and b"choose one of kv" in body, body
+    assert status == 400 and b"kvv" in body and b"choose one of " in body and b" kv, " in body, body
     client = Client(node)
     with pytest.raises(grpc.RpcError) as caught:
         client("Buckets/Create", name="odd", policy={"service": "kvv"})

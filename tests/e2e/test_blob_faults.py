@@ -6,6 +6,7 @@ import shutil
 import signal
 import subprocess
 import threading
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
@@ -20,7 +21,9 @@ pytestmark = pytest.mark.feature_65
 
 
 def standings(node, *flags):
-    return {found["id"]: found for found in json.loads(slipring("credits", "--json", *flags, node=node).stdout)["nodes"]}
+    return {
+        found["id"]: found for found in json.loads(slipring("credits", "--json", *flags, node=node).stdout)["nodes"]
+    }
 
 
 def test_flipped_bit_is_never_read_and_is_repaired(fresh):
@@ -131,35 +134,32 @@ def test_full_disks_refuse_blobs_and_free_their_space():
 
 def slipring_put(node, name):
     command = [BINARY, "blob", "put", "-", name, "--node", f"http://{node.http}"]
-    return subprocess.run(command, input=content(4 * MIB), capture_output=True, timeout=COMMAND_TIMEOUT)
+    return subprocess.run(command, input=content(4 * MIB), capture_output=True, timeout=COMMAND_TIMEOUT, check=False)
 
 
 def test_cluster_grows_to_six_under_load_and_outlives_two(record_property):
     with contextlib.closing(Cluster(1, IMPATIENT)) as cluster:
-        node, count, failures, is_over = cluster.nodes[0], 24, [], threading.Event()
+        node, count, is_over = cluster.nodes[0], 24, threading.Event()
         for number in range(count):
             blobs.put(node, str(number), content(16 * MIB, number))
 
         def load():
-            try:
-                for turn in range(10**6):
-                    blobs.put(node, str(turn % count), content(16 * MIB, turn % count))
-                    assert blobs.get(node, str(turn * 7 % count)) == content(16 * MIB, turn * 7 % count)
-                    if is_over.wait(0.5):
-                        return
-            except BaseException as error:
-                failures.append(error)
+            turn = 0
+            while not is_over.wait(0.5):
+                blobs.put(node, str(turn % count), content(16 * MIB, turn % count))
+                assert blobs.get(node, str(turn * 7 % count)) == content(16 * MIB, turn * 7 % count)
+                turn += 1
+            return turn
 
-        loading = threading.Thread(target=load)
-        loading.start()
-        try:
-            for _ in range(5):
-                cluster.join(IMPATIENT)
-                cluster.wait_until_whole()
-        finally:
-            is_over.set()
-            loading.join()
-        assert not failures
+        with ThreadPoolExecutor() as pool:
+            loading = pool.submit(load)
+            try:
+                for _ in range(5):
+                    cluster.join(IMPATIENT)
+                    cluster.wait_until_whole()
+            finally:
+                is_over.set()
+        assert loading.result() > 0
         blobs.census(node, lambda found: found["codes"] == {"4+2": count} and found["tolerates"] == 2)
         wait_until("the former shards are gone", lambda: len(shards(*cluster.nodes)) == 6 * count)
         files = [path for one in cluster.nodes for path in one.data.rglob("*") if path.is_file()]

@@ -132,10 +132,18 @@ def test_rights_of_users_cover_names_and_lists(tmp_path):
             blobs.put(node, name, content(100_000))
         admin = redis.Redis(port=node.redis_port)
         admin.execute_command("ACL", "SETUSER", "ada", "on", ">a long secret", "+@read", "+@write", "~hers/*")
-        ada = lambda method, path, data=None: http(node, method, f"/v1/blobs{path}", "-u", "ada:a long secret", data=data)
+        ada = lambda method, path, data=None: http(
+            node, method, f"/v1/blobs{path}", "-u", "ada:a long secret", data=data
+        )
         assert ada("GET", "/blobs/hers/1")[:2] == (200, content(100_000))
         assert ada("PUT", "/blobs/hers/2", content(200_000))[0] == 201
-        refused = [("GET", "/blobs/his/1"), ("PUT", "/blobs/his/1"), ("DELETE", "/blobs/ours"), ("PUT", "/new"), ("GET", "")]
+        refused = [
+            ("GET", "/blobs/his/1"),
+            ("PUT", "/blobs/his/1"),
+            ("DELETE", "/blobs/ours"),
+            ("PUT", "/new"),
+            ("GET", ""),
+        ]
         assert {ada(*request)[0] for request in refused} == {403}
         page = json.loads(ada("GET", "/blobs?limit=2")[1])
         assert ([blob["name"] for blob in page["blobs"]], page["cursor"]) == (["hers/1", "hers/2"], None)

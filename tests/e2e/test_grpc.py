@@ -140,7 +140,7 @@ def test_services_answer_requests_as_json(cluster):
     status, body, _ = http(b, "POST", "/v1/services/kv/default/jsons", data=b'{"Add":{"delta":2}}')
     assert (status, json.loads(body)) == (200, {"Integer": 7})
     error = grpcurl(a, "slipring.v1.Services/Call", data={**call, "service": "nope"}, check=False)
-    assert "InvalidArgument" in error and "it runs kv" in error
+    assert "InvalidArgument" in error and "it runs blobs, kv" in error
     error = grpcurl(a, "slipring.v1.Services/Call", data={**call, "request": '{"Add":{}}'}, check=False)
     assert "InvalidArgument" in error and "missing field `delta`" in error
 

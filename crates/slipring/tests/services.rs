@@ -364,7 +364,7 @@ async fn bucket_with_less_than_its_service_needs_is_refused() {
     for (policy, expected) in [
         (policy("lock"), "the service \"lock\" needs a linearizable bucket"),
         (cache, "read_acks and write_acks together must be more than replicas"),
-        (policy("nope"), "choose one of fragile, kv, limiter, lock"),
+        (policy("nope"), "fragile, kv, limiter, lock"),
     ] {
         let error = node.create_bucket("new", policy).await.err().expect("it is refused");
         assert!(error.kind == ErrorKind::Invalid && error.message.contains(expected), "{error}");
@@ -396,7 +396,7 @@ async fn nodes_without_a_service_leave_its_requests_to_others() {
         assert_eq!(there.call(&SCORES, player, Request::Best).await, Ok(score));
     }
     let refused = ask(without.http_address(), &post("/v1/services/scores/scores/ada", "\"Best\"")).await;
-    assert!(refused.starts_with("HTTP/1.1 400") && refused.contains("it runs kv"), "{refused}");
+    assert!(refused.starts_with("HTTP/1.1 400") && refused.contains("it runs blobs, kv"), "{refused}");
 
     let mut unknown = 0;
     for key in 0..50 {

@@ -40,6 +40,7 @@ const MODULES: &[(&str, &str)] = &[
         "binary cluster document processes protobuf grpc+protocol load sample client nats nodes cost peer scale comparison goals speed space security overload applications parts plot+report compare hit_rates instructions moving scaling strong training distance regions names logs types convergence import backup blobs",
     ),
     ("clients", "clients load quotas"),
+    ("code-speed", ""),
     ("features", ""),
     ("formats", "double geo hyperloglog rdb"),
     (

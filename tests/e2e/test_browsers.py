@@ -106,6 +106,12 @@ def test_changes_are_json_and_say_so(node):
     assert state(node) == before
 
 
+def test_page_appends_bytes_that_it_declares(node):
+    headers = {"Host": node.http, "Origin": f"http://{node.http}", "Content-Type": "application/octet-stream"}
+    assert ask(node, "POST", "/v1/logs/page/entries", headers, b"\xff\xfe")[0] == 201
+    assert ask(node, "GET", "/v1/logs/page/entries/0", {"Host": node.http}) == (200, b"\xff\xfe")
+
+
 def test_programs_may_send_json_as_any_type(node):
     for number, kind in enumerate(FORM_TYPES):
         headers = {"Host": node.http, **({"Content-Type": kind} if kind else {})}

@@ -1,4 +1,4 @@
-//! JSON request bodies. A program may declare any type, or none. A web page must declare `application/json`.
+//! Request bodies. A program may declare any type, or none. A web page must declare a type that no HTML form has.
 //!
 //! A browser lets any page send the content types of HTML forms to any host, and names the page in `Origin`. For
 //! `application/json` it first asks the node with a preflight request.
@@ -17,6 +17,9 @@ use super::failure::Failure;
 
 /// The bytes of a body that should be JSON, in UTF-8 without a byte order mark. They may still be invalid.
 pub struct JsonBody(pub Bytes);
+
+/// The body of a `POST` that may have any bytes.
+pub struct RawBody(pub Bytes);
 
 /// Parses JSON. A large text delays no other request.
 ///
@@ -47,16 +50,33 @@ impl<S: Send + Sync> FromRequest<S> for JsonBody {
     }
 }
 
+impl<S: Send + Sync> FromRequest<S> for RawBody {
+    type Rejection = Response;
+
+    async fn from_request(request: Request, state: &S) -> Result<Self, Response> {
+        let headers = request.headers();
+        if is_of_page(headers) && !is_json(headers) && !has_type(headers, "application/octet-stream") {
+            let message = "a request of a web page needs the header Content-Type: application/octet-stream or application/json; nothing was changed";
+            return Err(Failure::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, "invalid", message).into_response());
+        }
+        Bytes::from_request(request, state).await.map(Self).map_err(IntoResponse::into_response)
+    }
+}
+
 fn is_of_page(headers: &HeaderMap) -> bool {
     headers.contains_key(header::ORIGIN) || headers.contains_key("sec-fetch-site")
 }
 
 fn is_json(headers: &HeaderMap) -> bool {
+    has_type(headers, "application/json")
+}
+
+fn has_type(headers: &HeaderMap, expected: &str) -> bool {
     let kinds = headers.get_all(header::CONTENT_TYPE);
     let mut kinds = kinds.iter().map(HeaderValue::as_bytes);
     let kind = kinds.next().and_then(|kind| kind.split(|byte| *byte == b';').next());
     kinds.next().is_none()
-        && kind.is_some_and(|kind| kind.trim_ascii().eq_ignore_ascii_case(b"application/json"))
+        && kind.is_some_and(|kind| kind.trim_ascii().eq_ignore_ascii_case(expected.as_bytes()))
 }
 
 #[cfg(test)]

@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use axum::Router;
-use axum::body::{Body, Bytes};
+use axum::body::Body;
 use axum::extract::{Path, State};
 use axum::http::StatusCode;
 use axum::http::header::{CACHE_CONTROL, CONTENT_TYPE};
@@ -12,7 +12,7 @@ use axum::routing::{get, post};
 use futures::{StreamExt, stream};
 use serde::Deserialize;
 use serde_json::{Value, json};
-use slipring_http::{Failure, Parameters, base64};
+use slipring_http::{Failure, JsonBody, Parameters, RawBody, base64};
 use slipring_logs::tlog::{Tile, bundle};
 use slipring_logs::{Log, LogStatus, Logs};
 use slipring_model::{Error, ErrorKind};
@@ -81,7 +81,7 @@ async fn checkpoint(
 async fn append(
     State(node): State<Node>,
     Path(name): Path<String>,
-    entry: Bytes,
+    RawBody(entry): RawBody,
 ) -> Result<Response, Failure> {
     let proof = log(&node, &name)?.append(&entry).await.map_err(|error| {
         match entry.len() > bundle::ENTRY_BYTES_MAX {
@@ -123,12 +123,20 @@ async fn consistency(
     text(log(&node, &name)?.prove_consistency(number(&size)?).await?, NO_ENTRY)
 }
 
-async fn enable(State(node): State<Node>, Path(name): Path<String>) -> Result<Json<Value>, Failure> {
+async fn enable(
+    State(node): State<Node>,
+    Path(name): Path<String>,
+    _: JsonBody,
+) -> Result<Json<Value>, Failure> {
     log(&node, &name)?.enable().await?;
     Ok(Json(json!({ "ok": true })))
 }
 
-async fn disable(State(node): State<Node>, Path(name): Path<String>) -> Result<Json<Value>, Failure> {
+async fn disable(
+    State(node): State<Node>,
+    Path(name): Path<String>,
+    _: JsonBody,
+) -> Result<Json<Value>, Failure> {
     log(&node, &name)?.disable().await?;
     Ok(Json(json!({ "ok": true })))
 }

@@ -62,6 +62,13 @@ def test_commands_store_list_sample_and_delete(cluster, tmp_path):
     assert "films/folder" not in blob(node, "list").stdout
 
 
+def test_refusal_is_shown_while_the_file_is_still_being_sent(cluster, tmp_path):
+    file = tmp_path / "large"
+    file.write_bytes(bytes(50_000_000))
+    for _ in range(30):
+        assert "create-bucket" in blob(cluster.nodes[0], "put", file, "x", "--bucket", "absent", check=False).stderr
+
+
 def test_list_has_pages_in_the_order_of_the_names(cluster):
     node, names = cluster.nodes[0], sorted(f"pages/{'long' * 20}{number}" for number in range(25))
     for name in reversed(names):

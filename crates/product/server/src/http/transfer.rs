@@ -1,7 +1,9 @@
 //! A request with a body of any size in either direction. Its time limit is on silence, and not on the whole.
 
 use std::io::{self, Read};
+use std::pin::Pin;
 use std::sync::Arc;
+use std::task::{self, Poll};
 
 use anyhow::{Context, anyhow};
 use bytes::Bytes;
@@ -12,6 +14,7 @@ use hyper::body::{Frame, Incoming};
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
 use slipring_discovery::http::NoResponse;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::runtime::Runtime;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout};
@@ -61,7 +64,7 @@ impl HttpPort {
         let silence_max = self.timeout * PATIENCE_LIMITS;
         let response = runtime.block_on(async {
             let (mut sender, connection) =
-                hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
+                hyper::client::conn::http1::handshake(TokioIo::new(ResponseFirst(stream))).await?;
             // The task runs only while this thread waits, and ends with the runtime.
             tokio::spawn(connection);
             let mut response = std::pin::pin!(sender.send_request(request.map(|_| body)));
@@ -104,6 +107,46 @@ fn feed(
             return;
         }
         *progress.lock() = Instant::now();
+    }
+}
+
+/// A node that refuses an upload answers and closes the connection, while the rest is still being sent. A failed write
+/// would hide that answer. So such a write never ends, and the read brings either the answer or the failure.
+struct ResponseFirst<S>(S);
+
+fn unless_closed<T>(written: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
+    use io::ErrorKind::{BrokenPipe, ConnectionReset};
+    match written {
+        Poll::Ready(Err(error)) if matches!(error.kind(), BrokenPipe | ConnectionReset) => Poll::Pending,
+        other => other,
+    }
+}
+
+impl<S: AsyncWrite + Unpin> AsyncWrite for ResponseFirst<S> {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        context: &mut task::Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        unless_closed(Pin::new(&mut self.0).poll_write(context, bytes))
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, context: &mut task::Context<'_>) -> Poll<io::Result<()>> {
+        unless_closed(Pin::new(&mut self.0).poll_flush(context))
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut task::Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.0).poll_shutdown(context)
+    }
+}
+
+impl<S: AsyncRead + Unpin> AsyncRead for ResponseFirst<S> {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        context: &mut task::Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.0).poll_read(context, buffer)
     }
 }
 

@@ -27,3 +27,8 @@ fn blobs_outlast_their_faults() {
         assert!(counted.contains(name), "no {name} in {counted:?}");
     }
 }
+
+#[test]
+fn writer_that_cannot_mend_a_shard_keeps_the_promises() {
+    kept(10);
+}

@@ -32,3 +32,9 @@ fn blobs_outlast_their_faults() {
 fn writer_that_cannot_mend_a_shard_keeps_the_promises() {
     kept(10);
 }
+
+#[test]
+fn drain_beside_an_absent_node_leaves_no_single_copy() {
+    kept(494);
+    kept(608);
+}

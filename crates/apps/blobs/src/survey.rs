@@ -63,6 +63,8 @@ struct View {
     members: Vec<Member>,
     /// The health of a sound shard on each node.
     health: BTreeMap<NodeId, Health>,
+    /// Whether the layout has only one node that should hold shards.
+    is_single: bool,
 }
 
 /// An extent for the mover. The least one is the most endangered.
@@ -240,8 +242,9 @@ impl Surveyor {
             health.insert(node, state);
         }
         self.silent_since.lock().retain(|node, _| nodes.contains(node));
+        let is_single = members.len() == 1;
         members.retain(|member| matches!(health.get(&member.node), Some(Health::Good | Health::Away)));
-        View { members, health }
+        View { members, health, is_single }
     }
 
     /// The further nodes that the majority of a bucket's records may lose.
@@ -275,7 +278,10 @@ impl View {
     }
 
     fn plan(&self, id: ExtentId, code: Code, shards: &[(NodeId, Health)]) -> Option<Plan> {
-        Candidates::of(&id.to_bytes(), &self.members).replan(code, shards)
+        Candidates::of(&id.to_bytes(), &self.members)
+            .replan(code, shards)
+            // An overdue node may return. Until the operator gives it up, no extent shrinks to one copy.
+            .filter(|plan| plan.code.parity() > 0 || code.parity() == 0 || self.is_single)
     }
 }
 

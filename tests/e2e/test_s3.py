@@ -198,7 +198,7 @@ def test_upload_shows_nothing_until_it_is_complete(s3, bucket):
     assert refusal(s3.head_object, **at) == "404"
     done = complete(parts[1:3], ChecksumCRC32=crc32(b"onetwo"), IfNoneMatch="*")
     assert done["ChecksumCRC32"] == crc32(b"onetwo") and content(s3, bucket, "parts/k") == b"onetwo"
-    assert complete(parts[1:3])["ETag"] == done["ETag"], "a client repeats a request whose response is lost"
+    assert complete(parts[1:3])["ETag"] == done["ETag"], "a client repeats a request after it loses the response"
     for other in ids[1:]:
         s3.abort_multipart_upload(**at, UploadId=other)
         assert refusal(s3.upload_part, **at, UploadId=other, PartNumber=1, Body=b"x") == "NoSuchUpload"

@@ -1,6 +1,6 @@
 //! The signature of a request, in a header or in the URL.
 //!
-//! Clients sign with version 4. Version 2 is here because boto3 signs URLs with it, unless it is told otherwise.
+//! Clients sign with version 4. The port also accepts version 2, because boto3 signs URLs with it by default.
 //!
 //! Invariant: a valid signature covers the method, the bucket, the key, and every `x-amz-` header that has an effect.
 //! Otherwise the holder of a signed URL could turn an upload into a copy of any object.

@@ -5,11 +5,13 @@
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use slipring_model::limits;
 use slipring_wire::{Hello, Message};
 use tokio::sync::Notify;
+use tokio::time::Instant;
 
 use crate::SendError;
 use crate::incident::PeerIncident;
@@ -32,6 +34,8 @@ pub(crate) struct Link {
     must_speak: AtomicBool,
     /// Whether the peer has sent anything since the last check.
     was_heard: AtomicBool,
+    /// The last call of [`Link::keep_alive`].
+    kept_alive: Mutex<Instant>,
     pub(crate) work: Notify,
 }
 
@@ -66,6 +70,7 @@ impl Link {
             is_closed: AtomicBool::new(false),
             must_speak: AtomicBool::new(false),
             was_heard: AtomicBool::new(false),
+            kept_alive: Mutex::new(Instant::now()),
             work: Notify::new(),
         }
     }
@@ -151,8 +156,14 @@ impl Link {
 
     /// Sends a frame soon, also without a message.
     pub(crate) fn keep_alive(&self) {
+        *self.kept_alive.lock() = Instant::now();
         self.must_speak.store(true, Ordering::Relaxed);
         self.work.notify_one();
+    }
+
+    /// Whether the task of the connection has not run for this long, as when a request waits for a hung disk.
+    pub(crate) fn is_stuck_for(&self, limit: Duration) -> bool {
+        self.kept_alive.lock().elapsed() > limit
     }
 
     /// Records that the peer has sent something.

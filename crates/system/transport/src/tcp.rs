@@ -214,6 +214,8 @@ impl Shared {
                 && is_ours != keeps_ours
                 && known.peer.incarnation == peer.incarnation
                 && !known.is_closed()
+                // The peer has given such a connection up, and its task can neither close it nor dial again.
+                && !known.is_stuck_for(self.settings.silence)
         })
     }
 

@@ -22,6 +22,8 @@ struct Seen {
     disconnected: Mutex<u32>,
     messages: Mutex<usize>,
     questions: Mutex<u32>,
+    /// The task that gets the next message stands still until the sender of this channel is gone.
+    hang: Mutex<Option<std::sync::mpsc::Receiver<()>>>,
 }
 
 struct Counter(Arc<Seen>);
@@ -37,6 +39,8 @@ impl Inbox for Counter {
 
     fn messages(&self, _: NodeId, messages: Vec<Message>) {
         *self.0.messages.lock() += messages.len();
+        let hang = self.0.hang.lock().take();
+        hang.inspect(|hang| tokio::task::block_in_place(|| _ = hang.recv()));
     }
 
     fn asked(&self, _: &Hello, _: Request) -> BoxFuture<'static, Reply> {
@@ -84,7 +88,7 @@ fn meet(one: &Side, other: &Side) {
 }
 
 async fn wait_until(condition: &str, is_so: impl Fn() -> bool) {
-    for _ in 0..500 {
+    for _ in 0..2000 {
         if is_so() {
             return;
         }
@@ -155,5 +159,23 @@ async fn nodes_that_dial_each_other_at_once_connect_once() {
         assert_eq!(events, [(1, 0); 2]);
         one.transport.shutdown();
         other.transport.shutdown();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn connection_with_a_stuck_task_is_replaced() {
+    let mut sides = [side(1, Some(OURS)).await, side(2, Some(OURS)).await];
+    sides.sort_by_key(|side| side.node);
+    // A pair prefers the connection that the lower id has dialled.
+    let [stuck, other] = &sides;
+    let (_release, hang) = std::sync::mpsc::channel();
+    *stuck.seen.hang.lock() = Some(hang);
+    meet(stuck, other);
+    wait_until("the pair is connected", || other.transport.is_connected(stuck.node)).await;
+    meet(other, stuck);
+    for count in [1, 2] {
+        wait_until("there is a new connection", || *other.seen.connected.lock() == count).await;
+        other.transport.send(stuck.node, Message::request(1, Request::Status)).expect("it is connected");
+        wait_until("a message arrives", || *stuck.seen.messages.lock() == count as usize).await;
     }
 }

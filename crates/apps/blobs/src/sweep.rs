@@ -18,8 +18,9 @@ use crate::limits::{BATCH_STRIPES, PAGE_ITEMS, TICK};
 use crate::metrics::Incident;
 use crate::site::Site;
 
-/// The least pause between two walks, and its multiple of a quick walk's duration.
+/// The least and the longest pause between two walks, and its multiple of a quick walk's duration.
 const PAUSE: Duration = Duration::from_secs(30);
+const PAUSE_MAX: Duration = Duration::from_secs(3600);
 const PAUSE_FACTOR: u32 = 30;
 /// A check of 1 TB takes three days.
 const SCRUB_BYTES_PER_SECOND: f64 = 4e6;
@@ -32,7 +33,7 @@ pub(crate) async fn run_sweep(site: Arc<Site>) {
         if is_due && site.node.layout().keeps_files(site.node.id()) {
             let began = Instant::now();
             walk(&site, false).await;
-            next = Instant::now() + PAUSE.max(began.elapsed() * PAUSE_FACTOR);
+            next = Instant::now() + (began.elapsed() * PAUSE_FACTOR).clamp(PAUSE, PAUSE_MAX);
             tokio::time::sleep(began.elapsed()).await;
         }
         if let Err(error) = site.holder.report_files().await {

@@ -98,9 +98,11 @@ def test_only_a_node_that_loses_shards_loses_reputation():
         shutil.rmtree(losing.data / "blobs")
         wait_until("it knows", lambda: metric(losing, "blob_distrusted"))
         wait_until("the others know", lambda: blobs.status(node)["code"] == "2+1")
-        before = shards(losing)
+        # A repair that has begun earlier may still give it a shard of an older blob.
+        streams = lambda *nodes: {path.name.split("-")[1] for path in shards(*nodes)}
+        before = streams(*cluster.nodes)
         blobs.put(node, "later", content(MIB))
-        assert set(shards(losing)) <= set(before)
+        assert streams(losing) <= before < streams(node)
         wait_until("a node earns", lambda: standings(node)[blobs.id_of(node)]["credits"])
         found = standings(node, "--verify")
         assert [found[blobs.id_of(one)]["reputation"] == 1 for one in cluster.nodes] == [True, True, True, False]

@@ -38,3 +38,8 @@ fn drain_beside_an_absent_node_leaves_no_single_copy() {
     kept(494);
     kept(608);
 }
+
+#[test]
+fn upload_that_fails_during_a_cut_returns_its_space() {
+    kept(250);
+}

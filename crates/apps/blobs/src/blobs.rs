@@ -16,6 +16,7 @@ use tokio::sync::oneshot;
 use crate::backup::Restores;
 use crate::bucket::BlobBucket;
 use crate::catalog::Records;
+use crate::dropped::DroppedUploads;
 use crate::error::BlobError;
 use crate::files::ShardFiles;
 use crate::holder::Holder;
@@ -66,6 +67,7 @@ pub fn install(builder: Builder, files: Arc<dyn ShardFiles>, settings: Settings)
             peers: Peers::new(node.clone()),
             holder: Holder::new(node.clone(), files),
             metrics: Metrics::register(node),
+            dropped: DroppedUploads::default(),
             repair_after: settings.repair_after,
             findings: parking_lot::Mutex::default(),
         });

@@ -14,6 +14,7 @@ mod blobs;
 mod bucket;
 mod catalog;
 mod credits;
+mod dropped;
 mod error;
 mod fetcher;
 mod files;

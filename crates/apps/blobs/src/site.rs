@@ -9,6 +9,7 @@ use slipring_model::{BucketId, BucketPolicy, NodeId};
 use slipring_node::Node;
 use slipring_service::Service;
 
+use crate::dropped::DroppedUploads;
 use crate::holder::Holder;
 use crate::ledger::Tally;
 use crate::metrics::Metrics;
@@ -19,6 +20,7 @@ pub(crate) struct Site {
     pub(crate) peers: Peers,
     pub(crate) holder: Holder,
     pub(crate) metrics: Metrics,
+    pub(crate) dropped: DroppedUploads,
     /// See `Settings::repair_after`.
     pub(crate) repair_after: Duration,
     /// The results that are not in the audit log yet.

@@ -1,4 +1,4 @@
-//! The leader of a bucket abandons the uploads that have stopped, and empties the trash.
+//! Each node abandons its failed uploads. The leader of a bucket abandons those that have stopped, and empties the trash.
 //!
 //! Clocks decide only when this happens. An upload that is abandoned too early fails, and is never half visible.
 
@@ -8,6 +8,7 @@ use slipring_catalog::{Answer, Id, Request, Stream};
 use slipring_model::Error;
 
 use crate::catalog::Records;
+use crate::dropped::DROPPED_MAX;
 use crate::error::wrong_answer;
 use crate::limits::{PAGE_ITEMS, TICK};
 use crate::metrics::Incident;
@@ -25,12 +26,26 @@ const STEPS_MAX: usize = 64;
 pub(crate) async fn run(site: Arc<Site>) {
     for tick in 1_u64.. {
         tokio::time::sleep(TICK).await;
+        abandon_dropped(&site).await;
         for (bucket, _) in site.led() {
             if let Err(error) =
                 tidy(&Records { site: Arc::clone(&site), bucket }, tick % UPLOAD_TICKS == 0).await
             {
                 Incident::Chore.note(format_args!("trash: {error}"));
             }
+        }
+    }
+}
+
+async fn abandon_dropped(site: &Arc<Site>) {
+    for (bucket, stream) in std::iter::from_fn(|| site.dropped.take()).take(DROPPED_MAX) {
+        match (Records { site: Arc::clone(site), bucket }).ask(Request::Abandon { stream }).await {
+            Ok(Answer::Done) => Incident::Abandoned.note("it has failed, or its client is gone"),
+            Err(error) if !site.node.layout().was_deleted(bucket) => {
+                Incident::Chore.note(format_args!("end of a failed upload: {error}"));
+                return site.dropped.add(bucket, stream);
+            }
+            Ok(_) | Err(_) => {}
         }
     }
 }

@@ -278,14 +278,8 @@ impl Writer {
 
 impl Drop for Writer {
     fn drop(&mut self) {
-        // Without a runtime the node has stopped, and the leader of the bucket abandons the stream.
-        if self.touched.is_some() && tokio::runtime::Handle::try_current().is_ok() {
-            let (records, stream) = (self.records.clone(), self.stream);
-            self.records.site.node.spawn("abandoned upload", async move {
-                if records.ask(Request::Abandon { stream }).await == Ok(Answer::Done) {
-                    Incident::Abandoned.note("it has failed, or its client is gone");
-                }
-            });
+        if self.touched.is_some() {
+            self.records.site.dropped.add(self.records.bucket, self.stream);
         }
     }
 }

@@ -22,7 +22,7 @@ const MODULES: &[(&str, &str)] = &[
     ),
     (
         "blobs",
-        "limits error range files folder step message metrics ledger holder peers site catalog sender fetcher mover writer reader bucket backup status survey tidy sweep audits credits blobs",
+        "limits error range files folder step message metrics ledger holder peers dropped site catalog sender fetcher mover writer reader bucket backup status survey tidy sweep audits credits blobs",
     ),
     ("catalog", "record request tables extents trash names uploads service tests"),
     ("erasure", "code shape hash table encoder placement tests"),

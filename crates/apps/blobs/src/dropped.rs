@@ -1,0 +1,26 @@
+//! The failed uploads of this node that are still open in their catalog. The cause of a failure often cuts the catalog off too.
+
+use std::collections::VecDeque;
+
+use parking_lot::Mutex;
+use slipring_catalog::Id;
+use slipring_model::BucketId;
+
+/// The most failed uploads that wait on one node. The leader of their bucket abandons further ones, once they are idle.
+pub(crate) const DROPPED_MAX: usize = 4096;
+
+#[derive(Default)]
+pub(crate) struct DroppedUploads(Mutex<VecDeque<(BucketId, Id)>>);
+
+impl DroppedUploads {
+    pub(crate) fn add(&self, bucket: BucketId, stream: Id) {
+        let mut queue = self.0.lock();
+        if queue.len() < DROPPED_MAX {
+            queue.push_back((bucket, stream));
+        }
+    }
+
+    pub(crate) fn take(&self) -> Option<(BucketId, Id)> {
+        self.0.lock().pop_front()
+    }
+}

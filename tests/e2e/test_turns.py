@@ -113,6 +113,50 @@ def test_pipeline_has_the_replies_of_its_single_commands(cluster, settings):
     assert replies[0] == replies[1]
 
 
+def hot_bucket(cluster, name, preset):
+    created = slipring("bucket", "create", f"{name}-{preset}", "--json", "--preset", preset, node=cluster.nodes[0])
+    cluster.wait_until_whole()
+    bucket = redis.Redis(port=cluster.nodes[0].redis_port, db=json.loads(created.stdout)["number"], socket_timeout=PATIENCE)
+    answered(lambda: bucket.set("hot", 0))
+    return bucket
+
+
+@pytest.mark.parametrize("preset", ["durable", "strong"])
+@pytest.mark.parametrize("others", [0, 2])
+def test_commands_on_a_hot_key_share_their_round_trips(cluster, preset, others):
+    def requests():
+        text = http(cluster.nodes[0], "GET", "/metrics")[1].decode()
+        return sum(map(int, re.findall(r"^slipring_requests_coordinated_total (\d+)", text, re.MULTILINE)))
+
+    bucket, count = hot_bucket(cluster, f"shared{others}", preset), 600
+    commands = [command for key in KEYS for command in [("INCR", "hot"), *[("SET", f"{key}:{n}", "v") for n in range(others)]]]
+    before = requests()
+    assert pipelined(bucket, commands)[:: others + 1] == list(range(1, count + 1))
+    assert 0 < requests() - before - others * count < count / 4
+
+
+@pytest.mark.parametrize("preset", ["durable", "strong"])
+def test_commands_on_hot_keys_have_the_replies_of_single_ones(cluster, preset):
+    draw, keys = random.Random(2), ["hot", "warm", *KEYS[:8]]
+    kinds = [
+        ("GET",), ("SET", "7"), ("SET", "8", "NX", "GET"), ("SET", "text", "EX", 1000), ("INCR",), ("DECRBY", 5), ("APPEND", "1"),
+        ("DEL",), ("PERSIST",), ("TYPE",), ("GETDEL",), ("HSET", "field", 1), ("SET", "v", "EX", "no"), ("GET", "more"),
+        ("SET", "long" * 9000), ("INCRBYFLOAT", 0.5), ("SETRANGE", 2, "9"), ("SET", "9", "KEEPTTL"),
+    ]  # fmt: skip
+    commands = [(kind[0], *draw.choices(keys, [30, 6, *[1] * 8]), *kind[1:]) for kind in draw.choices(kinds, k=700)]
+    for at in draw.sample(range(len(commands)), 60):
+        commands[at] = ("EVAL", "return redis.call('append', KEYS[1], '2')", 1, "hot")
+    bucket, replies = hot_bucket(cluster, "replies", preset), []
+    for size in (1, len(commands)):
+        [bucket.delete(key) for key in keys]
+        replies.append([])
+        for start in range(0, len(commands), size):
+            with bucket.pipeline(transaction=False) as pipe:
+                [pipe.execute_command(*command) for command in commands[start : start + size]]
+                replies[-1] += map(repr, pipe.execute(raise_on_error=False))
+    assert replies[0] == replies[1]
+
+
 def test_commands_of_a_pipeline_are_counted_and_logged_each(cluster):
     connection, keys = redis.Redis(port=cluster.nodes[0].redis_port), [key.encode() for key in KEYS[:50]]
     connection.config_resetstat()

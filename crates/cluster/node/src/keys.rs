@@ -1,7 +1,7 @@
 //! Requests on many keys of a bucket: scans, counts, clearings, and the watches of strong buckets.
 
 use slipring_accounts::{KeyUse, Right, check, sees};
-use slipring_model::bucket::OnConflict;
+use slipring_model::bucket::{Durability, OnConflict};
 use slipring_model::{BucketId, Cursor, Error, Mutant, Position, record_name};
 use slipring_requests::{Counted, Region, ScanPage};
 use slipring_shards::{Watch, Watched};
@@ -144,6 +144,20 @@ impl Node {
             Some(policy) if policy.service == "kv" => Ok(()),
             _ => Err("it is no bucket of the service kv; nothing was done: SELECT one"),
         }
+    }
+
+    /// Whether requests on a key wait for a sync or another node, and need the same replicas in a transaction as on their own.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn gains_from_batch(&self, bucket: BucketId, key: &[u8]) -> bool {
+        let view = self.running.local.routing.load();
+        let Some((known, place)) = view.place(bucket, Position::of(&record_name::of_key(key))) else {
+            return false;
+        };
+        let policy = &known.bucket.policy;
+        let waits = place.alone().is_none() || policy.durability == Durability::Fsync;
+        (policy.is_strong() || waits && place.quorum.r == place.quorum.w)
+            && self.check_collections(bucket).is_ok()
     }
 
     /// A new waiter, for a client that may wait for a change of keys in a strong bucket.

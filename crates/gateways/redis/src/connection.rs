@@ -205,6 +205,10 @@ async fn run_all(
             }
             continue;
         }
+        if let Some(key) = series.hot_key().filter(|key| session.needs_hot_batch(key)) {
+            finish_pending(session, input, stream).await?;
+            session.open_hot_batch(key);
+        }
         match series.pop().map_or_else(|| parser.next(&mut input.buffer), |command| Ok(Some(command))) {
             Ok(Some(mut command)) => {
                 let found = commands::find_after(session.meter.command, session.server.catalogue, &command);
@@ -341,13 +345,7 @@ async fn run_one(
         session.server.pause.pass(spec).await;
         session.begin();
     } else if !joins_batch && session.comes_after_pending(spec, command) {
-        // One system call sends these replies together with the later ones, unless that takes long.
-        let began = Instant::now();
-        finish_replies(session, input, stream).await?;
-        if began.elapsed() > SHORT_TIME {
-            flush(session, input, stream).await?;
-        }
-        session.begin();
+        finish_pending(session, input, stream).await?;
     }
     session.run(found, command).await;
     // The arguments hold the input buffer, which is counted only up to here.
@@ -358,6 +356,21 @@ async fn run_one(
     if session.writer.out.len() >= limits::REPLY_BYTES_MAX {
         settle(session, input, stream).await?;
     }
+    Ok(())
+}
+
+/// Waits for all pending replies before the next command. One system call sends them with the later ones, unless the wait is long.
+async fn finish_pending(
+    session: &mut Session,
+    input: &mut Input,
+    stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
+) -> std::io::Result<()> {
+    let began = Instant::now();
+    finish_replies(session, input, stream).await?;
+    if began.elapsed() > SHORT_TIME {
+        flush(session, input, stream).await?;
+    }
+    session.begin();
     Ok(())
 }
 

@@ -1,6 +1,7 @@
 //! Batches: consecutive commands of a pipeline that go to the executor as one request.
 //!
 //! The commands of a batch have one shard or one hash tag, and run in order. So those on one key share a round trip and a sync.
+//! Commands for strings join only the batch of a hot key, because they cost less in a turn.
 //!
 //! Invariant: each command runs at most once. If a batch has had no effect, its commands run again one by one, so that the error of one
 //! is not that of the others.
@@ -8,8 +9,8 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use slipring_model::{Error, ErrorKind, Slot};
-use slipring_node::Call;
+use slipring_model::{Error, ErrorKind, Slot, limits};
+use slipring_node::{Call, CallOptions};
 use slipring_resp::Command;
 
 use super::Session;
@@ -44,29 +45,72 @@ struct Batch {
     failure: Option<Error>,
     /// Whether they must run one by one.
     is_divided: bool,
+    /// Whether it takes the commands for strings on its first key. No other pending command uses that key.
+    is_hot: bool,
 }
 
 impl Batch {
+    fn new(key: Bytes, place: u16) -> Self {
+        Self {
+            key,
+            place,
+            bytes: 0,
+            requests: Vec::new(),
+            pending: None,
+            responses: Vec::new().into_iter(),
+            failure: None,
+            is_divided: false,
+            is_hot: false,
+        }
+    }
+
     fn takes(&self, place: u16) -> bool {
         self.place == place && self.requests.len() < COMMANDS_MAX && self.bytes < BYTES_MAX
     }
 }
 
 impl Session {
-    /// Whether a command follows all pending ones within their batch, so that it need not wait for them.
+    /// Whether a command follows the pending ones on its keys within their batch, so that it need not wait for them.
     #[inline]
     pub(crate) fn joins_batch(&self, spec: &Spec, command: &Command) -> bool {
         let Some(open) = &self.waiting.batches.open else { return false };
-        open.requests.len() == self.waiting.len()
+        let is_hot = open.is_hot
+            && spec.is_of_strings()
+            && keys(spec, command).eq([&open.key])
+            && command.iter().map(Bytes::len).sum::<usize>() <= limits::TURN_ITEM_BYTES_MAX;
+        let follows_all = open.requests.len() == self.waiting.len()
             && !spec.has(BLOCKING)
-            && (spec.needs_executor() || spec.is_of_any_kind())
-            && open.takes(self.place_of(keys(spec, command).next()))
+            && (spec.needs_executor() || spec.is_of_any_kind());
+        (is_hot || follows_all) && open.takes(self.place_of(keys(spec, command).next()))
+    }
+
+    /// Whether the commands on a key would wait for each other, and a batch would spare them that.
+    pub(crate) fn needs_hot_batch(&self, key: &Bytes) -> bool {
+        let is_its_own = |open: &Batch| open.is_hot && open.key == key && open.takes(open.place);
+        self.waiting.touches(key)
+            && !self.waiting.batches.open.as_ref().is_some_and(is_its_own)
+            && self.choices.options == CallOptions::default()
+            && self.node.gains_from_batch(self.bucket, key)
+    }
+
+    /// Opens the batch for a hot key. The session must have all its replies.
+    pub(crate) fn open_hot_batch(&mut self, key: Bytes) {
+        let place = self.place_of(Some(&key));
+        self.waiting.batches.open = Some(Batch { is_hot: true, ..Batch::new(key, place) });
+    }
+
+    /// As [`Self::send_batch`], but the batch of a hot key stays open beside commands on other keys.
+    #[inline]
+    pub(super) fn send_batch_unless_hot(&mut self) {
+        if self.waiting.batches.open.as_ref().is_some_and(|open| !open.is_hot) {
+            self.send_batch();
+        }
     }
 
     /// Sends the batch that is open for more commands.
     #[inline]
     pub(crate) fn send_batch(&mut self) {
-        if let Some(mut batch) = self.waiting.batches.open.take() {
+        if let Some(mut batch) = self.waiting.batches.open.take().filter(|open| !open.requests.is_empty()) {
             batch.pending = Some(self.send_all(&batch.key, &batch.requests));
             self.waiting.batches.sent.push_back(batch);
         }
@@ -79,16 +123,11 @@ impl Session {
             self.send_batch();
         }
         self.waiting.push(Content::Batched { is_write: !request.is_read });
-        let open = self.waiting.batches.open.get_or_insert_with(|| Batch {
-            key: key.cloned().unwrap_or_default(),
-            place,
-            bytes: 0,
-            requests: Vec::new(),
-            pending: None,
-            responses: Vec::new().into_iter(),
-            failure: None,
-            is_divided: false,
-        });
+        let open = self
+            .waiting
+            .batches
+            .open
+            .get_or_insert_with(|| Batch::new(key.cloned().unwrap_or_default(), place));
         open.bytes += request.bytes();
         open.requests.push(request);
     }

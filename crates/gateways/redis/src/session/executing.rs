@@ -66,9 +66,8 @@ impl Session {
             return spec.is_of_strings();
         }
         let may_make_collection = || spec.is_one_request() || spec.name == "restore";
-        spec.is_of_any_kind()
-            && self.has_executor()
-            && (self.is_strong() || may_make_collection() || self.joins_batch(spec, command))
+        spec.is_of_any_kind() && self.has_executor() && (self.is_strong() || may_make_collection())
+            || spec.is_of_strings() && self.joins_batch(spec, command)
     }
 
     /// Runs a command that has met a collection, and writes its reply.

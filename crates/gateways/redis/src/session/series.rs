@@ -23,6 +23,8 @@ use crate::spec::flags::{FAST, WRITE};
 const COMMANDS_MAX: usize = 32;
 /// A series with so few commands never waits behind pipelines.
 const UNQUEUED_MAX: usize = 2;
+/// A key is hot if so many of the remaining commands of a series use it. Fewer would not repay the cost of a batch.
+const HOT_COMMANDS_MIN: usize = 3;
 
 /// Commands that have left the input buffer.
 #[derive(Default)]
@@ -129,6 +131,13 @@ impl Series {
         self.done - first
     }
 
+    /// The key of the next command, if it is hot.
+    pub(crate) fn hot_key(&self) -> Option<Bytes> {
+        let (entry, positions) = (self.entries.get(self.done)?, self.positions.get(self.done..)?);
+        let count = positions.iter().filter(|position| Some(*position) == positions.first()).count();
+        (count >= HOT_COMMANDS_MIN).then(|| self.bytes.slice_ref(entry.strings.string(&self.bytes, 1)))
+    }
+
     /// Removes the next command, so that it can run on its own.
     pub(crate) fn pop(&mut self) -> Option<Command> {
         let command = self.entries.get(self.done)?.strings.command(&self.bytes);
@@ -145,7 +154,7 @@ impl Series {
         if spec.is_of_any_kind() && session.has_executor() {
             return false;
         }
-        session.send_batch();
+        session.send_batch_unless_hot();
         let waiting = &session.waiting;
         if waiting.len() > 0
             && (waiting.is_full()

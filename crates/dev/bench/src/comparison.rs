@@ -2,8 +2,8 @@
 
 use std::panic::resume_unwind;
 
-use anyhow::{Context, Result};
-use indicatif::ProgressBar;
+use anyhow::{Context, Result, bail};
+use indicatif::{ProgressBar, ProgressStyle};
 use parking_lot::Mutex;
 
 use crate::peer::{Peer, Server};
@@ -81,6 +81,19 @@ impl Comparison {
         };
         Ok(Results { name, title, loads, systems: systems.into_iter().map(named).collect(), notes })
     }
+}
+
+/// Runs comparisons with a progress bar. Fails if a system is missing, because each ratio needs both sides.
+pub(crate) fn run_all(comparisons: Vec<Comparison>) -> Result<Vec<Results>> {
+    let style = ProgressStyle::with_template("{elapsed_precise} {bar:30} {pos}/{len} {msg}")?;
+    let progress = ProgressBar::new(comparisons.iter().map(Comparison::steps).sum()).with_style(style);
+    let run = |comparison: Comparison| match comparison.run(&progress)? {
+        results if results.notes.is_empty() => Ok(results),
+        results => bail!(results.notes.join("; ")),
+    };
+    let results = comparisons.into_iter().map(run).collect();
+    progress.finish_and_clear();
+    results
 }
 
 /// One round. Only one system has load at a time: from its start until its work ends, or calls [`Server::let_others_run`].

@@ -12,6 +12,7 @@ mod convergence;
 mod cost;
 mod distance;
 mod document;
+mod generator;
 mod goals;
 mod grpc;
 mod hit_rates;
@@ -39,6 +40,8 @@ mod security;
 mod space;
 mod speed;
 mod strong;
+mod sustained;
+mod table;
 mod training;
 mod types;
 
@@ -79,6 +82,8 @@ enum Task {
     },
     /// Compare strong buckets with etcd, Redis and NATS JetStream, and measure idle shards and memory. Installs missing servers.
     BenchStrong(strong::Options),
+    /// Compare the built-in buckets with Valkey under long loads of redis-benchmark. Installs missing programs.
+    BenchSustained(sustained::Options),
     /// Compare collections, scripts and BullMQ with Valkey, and measure very large keys. Installs missing programs.
     BenchTypes(types::Options),
     /// Start nodes on this machine and leave them running until Ctrl-C.
@@ -108,6 +113,7 @@ fn main() -> Result<()> {
         Task::BenchNames(options) => names::run(&options),
         Task::BenchScaling { nodes } => scaling::run(nodes),
         Task::BenchStrong(options) => strong::run(&options),
+        Task::BenchSustained(options) => sustained::run(&options),
         Task::BenchTypes(options) => types::run(&options),
         Task::Cluster { nodes } => cluster::run(nodes),
         Task::Train { binary } => training::run(&binary),

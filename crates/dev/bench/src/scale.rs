@@ -26,6 +26,13 @@ impl Scale {
         Self { rounds: self.rounds.min(QUICK_ROUNDS), keys: self.keys.min(QUICK_KEYS), ..self }
     }
 
+    /// The line above the tables of a part.
+    pub(crate) fn describe(&self, took: Duration) -> std::io::Result<String> {
+        let (processors, rounds) = (std::thread::available_parallelism()?, self.rounds);
+        let plural = if rounds == 1 { "" } else { "s" };
+        Ok(format!("{processors} processors, {rounds} round{plural}. The part took {} s.\n", took.as_secs()))
+    }
+
     pub(crate) fn slipring(&self, setup: Setup, surface: Surface) -> Box<dyn Peer> {
         Box::new(Slipring { setup, surface, program: vec![self.binary.clone()] })
     }
@@ -40,7 +47,12 @@ impl Scale {
 
     /// Redis, Slipring, and its package if there is one.
     pub(crate) fn with_package(&self, setup: Setup) -> Vec<Box<dyn Peer>> {
-        let mut peers = self.with_redis(setup);
+        self.beside(Redis::new(setup), setup)
+    }
+
+    /// As [`Self::with_package`], with another first system.
+    pub(crate) fn beside(&self, first: Redis, setup: Setup) -> Vec<Box<dyn Peer>> {
+        let mut peers = vec![Box::new(first), self.slipring(setup, Surface::Redis)];
         if let Some(binary) = self.package.clone() {
             peers.push(Box::new(Renamed(
                 "Slipring (package)",

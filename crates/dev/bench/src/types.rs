@@ -2,7 +2,6 @@
 
 mod bullmq;
 mod commands;
-mod generator;
 mod kinds;
 mod large;
 mod memory;
@@ -14,10 +13,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
 use clap::{Args, ValueEnum};
-use indicatif::{ProgressBar, ProgressStyle};
 
 use crate::binary::binary;
-use crate::comparison::{Comparison, Results};
+use crate::comparison::run_all;
 use crate::document::Section;
 use crate::scale::Scale;
 
@@ -66,13 +64,10 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     }
     let (binary, time) = (binary(options.binary.as_ref())?, Duration::from_secs(seconds));
     let scale = Scale { rounds, time, keys: members, binary, package: None };
-    let processors = std::thread::available_parallelism()?;
     for part in if options.only.is_empty() { Part::value_variants() } else { &options.only } {
         let began = Instant::now();
         let tables = part.measure(&scale)?;
-        let (took, plural) = (began.elapsed().as_secs(), if rounds == 1 { "" } else { "s" });
-        let text =
-            format!("{processors} processors, {rounds} round{plural}. The part took {took} s.\n{tables}");
+        let text = scale.describe(began.elapsed())? + &tables;
         println!("{text}");
         if options.write {
             part.section().write(&text)?;
@@ -85,13 +80,13 @@ impl Part {
     /// Returns the tables of the part, in Markdown.
     fn measure(self, scale: &Scale) -> Result<String> {
         Ok(match self {
-            Self::Commands => tables::loads(&compare(commands::all(scale))?),
-            Self::Memory => tables::memory(&compare(vec![memory::compare(scale)])?),
+            Self::Commands => tables::loads(&run_all(commands::all(scale))?),
+            Self::Memory => tables::memory(&run_all(vec![memory::compare(scale)])?),
             Self::Large => {
-                let results = compare(large::all(scale))?;
+                let results = run_all(large::all(scale))?;
                 tables::loads(&results) + &tables::waits(&results)
             }
-            Self::Bullmq => tables::loads(&compare(vec![bullmq::compare(scale)?])?),
+            Self::Bullmq => tables::loads(&run_all(vec![bullmq::compare(scale)?])?),
         })
     }
 
@@ -104,19 +99,6 @@ impl Part {
         };
         Section { document: "docs/reference/benchmarks.md", begin }
     }
-}
-
-/// Fails if a system is missing, because each ratio needs both sides.
-fn compare(comparisons: Vec<Comparison>) -> Result<Vec<Results>> {
-    let style = ProgressStyle::with_template("{elapsed_precise} {bar:30} {pos}/{len} {msg}")?;
-    let progress = ProgressBar::new(comparisons.iter().map(Comparison::steps).sum()).with_style(style);
-    let run = |comparison: Comparison| match comparison.run(&progress)? {
-        results if results.notes.is_empty() => Ok(results),
-        results => bail!(results.notes.join("; ")),
-    };
-    let results = comparisons.into_iter().map(run).collect();
-    progress.finish_and_clear();
-    results
 }
 
 #[cfg(test)]

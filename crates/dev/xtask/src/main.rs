@@ -137,6 +137,8 @@ enum Task {
     BenchScaling(Passed),
     /// Compare strong buckets with etcd, Redis and NATS JetStream.
     BenchStrong(Passed),
+    /// Compare the built-in buckets with Valkey under long loads of redis-benchmark.
+    BenchSustained(Passed),
     /// Compare collections, scripts and BullMQ with Valkey, and measure very large keys.
     BenchTypes(Passed),
     /// Start nodes on this machine and leave them running until Ctrl-C.
@@ -181,6 +183,7 @@ fn main() -> ExitCode {
         Task::BenchNames(passed) => bench("bench-names", &passed),
         Task::BenchScaling(passed) => bench("bench-scaling", &passed),
         Task::BenchStrong(passed) => bench("bench-strong", &passed),
+        Task::BenchSustained(passed) => bench("bench-sustained", &passed),
         Task::BenchTypes(passed) => bench("bench-types", &passed),
         Task::Cluster(passed) => bench("cluster", &passed),
         Task::Package { binary } => package::run(binary).map(drop),

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use anyhow::Result;
 
-use super::generator;
 use crate::client::Client;
 use crate::comparison::{Comparison, Round};
+use crate::generator;
 use crate::peer::{Redis, Server, Setup, Surface};
 use crate::sample::Sample;
 use crate::scale::Scale;

@@ -6,11 +6,11 @@ use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 use xtask::shell::output;
 
-use super::generator;
 use super::kinds::{self, HASH, Kind, LIST, SET, SORTED_SET, STREAM};
 use super::waits::Bystander;
 use crate::client::Client;
 use crate::comparison::{Comparison, Round};
+use crate::generator;
 use crate::peer::{Server, Setup, wait_until};
 use crate::scale::Scale;
 

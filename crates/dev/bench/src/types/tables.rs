@@ -1,8 +1,9 @@
 //! The results in Markdown, with the worst rows first. The title of a comparison is its kind of bucket.
 
 use super::waits::FIGURES;
-use crate::comparison::{Results, Round};
+use crate::comparison::Results;
 use crate::sample::Spread;
+use crate::table::{cells, figures, table};
 
 /// The processor time and the rate of each load on two systems.
 pub(super) fn loads(results: &[Results]) -> String {
@@ -54,24 +55,10 @@ pub(super) fn waits(results: &[Results]) -> String {
     )
 }
 
-/// One figure of each round.
-fn figures(rounds: &[Round], index: usize) -> impl Iterator<Item = f64> {
-    rounds.iter().filter_map(move |round| Some(round.figures.get(index)?.1))
-}
-
-fn cells(spreads: impl IntoIterator<Item = Spread>) -> String {
-    spreads.into_iter().map(|spread| format!(" {spread} |")).collect()
-}
-
-/// The lines with the highest numbers come first.
-fn table(head: &str, mut lines: Vec<(f64, String)>) -> String {
-    lines.sort_by(|a, b| b.0.total_cmp(&a.0));
-    lines.iter().fold(format!("\n{head}\n"), |text, (_, line)| text + line + "\n")
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::comparison::Round;
     use crate::sample::Sample;
 
     /// One round on two systems. The second one has `ours` in all figures.

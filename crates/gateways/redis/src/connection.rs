@@ -205,11 +205,7 @@ async fn run_all(
             }
             continue;
         }
-        if let Some(key) = series.hot_key().filter(|key| session.needs_hot_batch(key)) {
-            finish_pending(session, input, stream).await?;
-            session.open_hot_batch(key);
-        }
-        match series.pop().map_or_else(|| parser.next(&mut input.buffer), |command| Ok(Some(command))) {
+        match next_command(&mut series, parser, session, input, stream).await? {
             Ok(Some(mut command)) => {
                 let found = commands::find_after(session.meter.command, session.server.catalogue, &command);
                 let is_single = count == 0 && input.buffer.is_empty() && series.is_over();
@@ -254,6 +250,21 @@ async fn run_all(
         input.shrink();
     }
     Ok(())
+}
+
+/// The next command that runs on its own. If its key is hot, it gets a batch.
+async fn next_command(
+    series: &mut Series,
+    parser: &mut Parser,
+    session: &mut Session,
+    input: &mut Input,
+    stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
+) -> std::io::Result<Result<Option<Command>, ProtocolError>> {
+    if let Some(key) = series.hot_key().filter(|key| session.needs_hot_batch(key)) {
+        finish_pending(session, input, stream).await?;
+        session.open_hot_batch(key);
+    }
+    Ok(series.pop().map_or_else(|| parser.next(&mut input.buffer), |command| Ok(Some(command))))
 }
 
 /// Ends a connection with an error, after the replies to its earlier commands.

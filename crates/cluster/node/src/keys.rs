@@ -160,6 +160,12 @@ impl Node {
             && self.check_collections(bucket).is_ok()
     }
 
+    /// Counts a command for the hot keys, if it shares the request of another one.
+    #[doc(hidden)]
+    pub fn note_shared_use(&self, bucket: BucketId, key: &[u8], is_read: bool) {
+        self.running.requests.hot_keys.note_shared(bucket, key, is_read);
+    }
+
     /// A new waiter, for a client that may wait for a change of keys in a strong bucket.
     #[must_use]
     #[doc(hidden)]

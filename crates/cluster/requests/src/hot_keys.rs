@@ -72,6 +72,13 @@ impl HotKeys {
         }
     }
 
+    /// Notes a command that shares the request of another one.
+    pub fn note_shared(&self, bucket: BucketId, key: &[u8], is_read: bool) {
+        if self.is_open.load(Relaxed) {
+            self.add(bucket, key, is_read);
+        }
+    }
+
     #[cold]
     #[inline(never)]
     fn add(&self, bucket: BucketId, key: &[u8], is_read: bool) {

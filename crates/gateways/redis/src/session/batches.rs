@@ -128,6 +128,11 @@ impl Session {
             .batches
             .open
             .get_or_insert_with(|| Batch::new(key.cloned().unwrap_or_default(), place));
+        if let Some(key) = key.filter(|_| !open.requests.is_empty()) {
+            // The batch itself counts as its first write, or else as its first read.
+            let is_read = request.is_read || open.requests.iter().all(|earlier| earlier.is_read);
+            self.node.note_shared_use(self.bucket, key, is_read);
+        }
         open.bytes += request.bytes();
         open.requests.push(request);
     }

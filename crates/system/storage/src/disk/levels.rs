@@ -25,6 +25,14 @@ const SMALL_FILES: u64 = 8;
 const FILES: u64 = 1024;
 /// The library overlooks all tables behind one that is fifty times as large as the files that it writes.
 const LARGEST_SHARE: u64 = 40;
+/// The levels above the last one may have so many tenths of its size, and the log so many. With the result of one merge, a
+/// store then takes less than three times the bytes of its keys and values.
+const UPPER_TENTHS: u64 = 4;
+const LOG_TENTHS: u64 = 3;
+/// A store has at least so many files, so that a merge needs the room of only a part of it. The files of the last level are
+/// smaller, because a merge also rewrites the two that stick out of its range.
+const PARTS: u64 = 8;
+const LAST_PARTS: u64 = 32;
 
 /// Tables with ascending keys.
 pub(super) type Run = Vec<Table>;
@@ -73,6 +81,23 @@ impl Levels {
         self.level(0).len() >= FIRST_TABLES.into()
     }
 
+    /// Whether the levels above the last one are too large for it.
+    pub(super) fn is_top_heavy(&self) -> bool {
+        let upper: u64 = (0..LAST).map(|level| self.bytes(level)).sum();
+        upper > (self.bytes(LAST) / 10 * UPPER_TENTHS).max(self.sizes.spare)
+    }
+
+    /// Whether tables can sink into the last level. One stays, so that the next merge of the first level cuts its tables into
+    /// small files. Into an empty level, a single table would only move.
+    pub(super) fn can_sink(&self) -> bool {
+        self.level(LAST - 1).iter().flatten().count() > 1
+    }
+
+    /// The store takes over a table with so many bytes in the log, even if most were overwritten.
+    pub(super) fn log_bytes(&self) -> u64 {
+        (self.bytes(LAST) / 10 * LOG_TENTHS).max(self.sizes.spare).min(self.sizes.log())
+    }
+
     /// A whole level that should move down, and its new place: it closes a gap, or it begins a new top.
     pub(super) fn due_move(&self) -> Option<(u8, u8)> {
         let top = self.top();
@@ -113,16 +138,27 @@ impl Levels {
 
     /// Merges a few tables of the lowest level above the last one. Every level is too large, and the lowest one wins the tie.
     pub(super) fn lowest(&self) -> Leveled {
-        leveled(0, self.file_bytes())
+        leveled(0, self.last_file_bytes())
     }
 
     fn top_bytes_max(&self) -> u64 {
         u64::from(FIRST_TABLES) * self.file_bytes()
     }
 
+    /// The size for new files of the last level.
+    pub(super) fn last_file_bytes(&self) -> u64 {
+        self.part_bytes(LAST_PARTS)
+    }
+
     fn file_bytes(&self) -> u64 {
+        self.part_bytes(PARTS)
+    }
+
+    /// The size of a file, if the store has at least so many.
+    fn part_bytes(&self, parts: u64) -> u64 {
         let largest = self.above(LAST + 1).flatten().map(|table| table.metadata.file_size).max().unwrap_or(0);
-        (self.bytes(LAST) / FILES).clamp(self.sizes.table, self.sizes.file_max).max(largest / LARGEST_SHARE)
+        let usual = (self.bytes(LAST) / FILES).clamp(self.sizes.table, self.sizes.file_max);
+        usual.min(self.bytes(LAST).max(2 * self.sizes.spare) / parts).max(largest / LARGEST_SHARE)
     }
 }
 

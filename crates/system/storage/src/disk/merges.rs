@@ -51,6 +51,7 @@ impl Merges<'_> {
         let levels = self.levels();
         levels.level(0).iter().flatten().count() as u64 >= UNMERGED_MAX
             || levels.bytes(0) >= UNMERGED_MAX * self.sizes.table
+            || levels.is_top_heavy()
             || !self.space.has_room(TIGHT_TABLES * self.sizes.table)
     }
 
@@ -60,14 +61,20 @@ impl Merges<'_> {
         if let Some((from, to)) = levels.due_move() {
             return self.move_level(from, to).map(|()| true);
         }
-        Ok(self.run(levels.usual())? || levels.is_first_due() && self.run(levels.first())?)
+        let is_top_heavy = levels.is_top_heavy();
+        if is_top_heavy && levels.can_sink() && self.run(levels.lowest())? {
+            return Ok(true);
+        }
+        Ok(self.run(levels.usual())?
+            || (is_top_heavy || levels.is_first_due()) && self.run(levels.first())?)
     }
 
     /// Merges all tables, so that only the newest record of each key is left. Does nothing without room.
     pub(super) fn all(&self) -> Result<()> {
-        let runs: Vec<Run> = self.levels().above(LAST + 1).cloned().collect();
+        let levels = self.levels();
+        let runs: Vec<Run> = levels.above(LAST + 1).cloned().collect();
         if self.borrow_room(&runs, true, true)? {
-            self.tree.major_compact(self.sizes.table, SeqNo::MAX)?;
+            self.tree.major_compact(levels.last_file_bytes(), SeqNo::MAX)?;
         }
         Ok(())
     }

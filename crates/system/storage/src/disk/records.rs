@@ -45,6 +45,8 @@ pub(super) struct Records {
     pub(super) sizes: Sizes,
     /// The bytes in the log that are also in the active table.
     pub(super) logged: AtomicU64,
+    /// With so many of them, the table is full. It follows the size of the store.
+    logged_max: AtomicU64,
     /// The records that were written since the start.
     pub(super) changed: AtomicU64,
     /// Writers share it. A table begins together with a file of the log, while no writer holds this.
@@ -109,7 +111,9 @@ impl Records {
         if let Err(error) = mark.reached(log.last()) {
             log.fail(error);
         }
-        Merges { tree: &store.tree, space: &health.space, sizes }.keep_room();
+        let merges = Merges { tree: &store.tree, space: &health.space, sizes };
+        merges.keep_room();
+        let logged_max = AtomicU64::new(merges.levels().log_bytes());
         let stored = store.snapshot();
         Ok(Self {
             health: Arc::clone(health),
@@ -119,6 +123,7 @@ impl Records {
             cache: Arc::clone(cache),
             sizes,
             logged: AtomicU64::new(logged),
+            logged_max,
             changed: AtomicU64::new(0),
             turn: RwLock::default(),
             flushing: Mutex::new(stored),
@@ -214,7 +219,7 @@ impl Records {
     /// Whether the active table or its part of the log has so many times its usual size.
     fn has_grown_to(&self, times: u64) -> bool {
         self.tables.load().active.used() >= times * self.sizes.table
-            || self.logged.load(Ordering::Relaxed) >= times * self.sizes.log()
+            || self.logged.load(Ordering::Relaxed) >= times * self.logged_max.load(Ordering::Relaxed)
     }
 
     /// Begins a table and a file of the log. Returns the number of the last batch before them, the table before, and the number
@@ -337,6 +342,7 @@ impl Records {
             std::thread::sleep(READER_RESTS.1);
         }
         self.merges().keep_room();
+        self.logged_max.store(self.merges().levels().log_bytes(), Ordering::Relaxed);
     }
 
     fn merges(&self) -> Merges<'_> {

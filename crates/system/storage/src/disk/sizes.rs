@@ -9,6 +9,8 @@ const FILES_IN_RESERVE: u64 = 16;
 const MEMORY_SHARE: u64 = 32;
 const BLOCKS_BYTES_MAX: u64 = 32 * MIB;
 const CACHE_BYTES_MAX: u64 = 64 * MIB;
+/// With less, a small store under load would be rewritten several times a second.
+const SPARE_BYTES: u64 = 32 * MIB;
 
 /// Sizes in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -17,6 +19,8 @@ pub(super) struct Sizes {
     pub(super) table: u64,
     /// The largest file that a merge should write.
     pub(super) file_max: u64,
+    /// The log, and the levels above the last one, may have so many bytes however small the store is.
+    pub(super) spare: u64,
     /// The store's cache of blocks.
     pub(super) blocks: u64,
     /// The default for the cache of hot records.
@@ -31,13 +35,13 @@ impl Sizes {
         Self {
             table: share.clamp(TABLE_BYTES.0, file_max),
             file_max,
+            spare: SPARE_BYTES,
             blocks: share.min(BLOCKS_BYTES_MAX),
             cache: (2 * share).min(CACHE_BYTES_MAX),
         }
     }
 
-    /// The store takes over a table with so many bytes in the log, even if most were overwritten. This limits the replay at a
-    /// start.
+    /// The most bytes that the log gets for one table. This limits the replay at a start.
     pub(super) fn log(&self) -> u64 {
         2 * self.table
     }

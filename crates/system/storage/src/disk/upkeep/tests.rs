@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
+use fjall::AbstractTree;
 use slipring_model::{BucketId, Position};
 
 use super::super::cache::Cache;
@@ -16,7 +17,8 @@ use crate::seal::Seal;
 use crate::{RecordKey, Write};
 
 const TABLE_BYTES: u64 = 16 * 1024;
-const TINY: Sizes = Sizes { table: TABLE_BYTES, file_max: TABLE_BYTES, blocks: 1 << 20, cache: 0 };
+const TINY: Sizes =
+    Sizes { table: TABLE_BYTES, file_max: TABLE_BYTES, spare: TABLE_BYTES, blocks: 1 << 20, cache: 0 };
 
 /// A store, and the records that it should have.
 struct Store {
@@ -81,6 +83,15 @@ impl Store {
             }
         }
         most
+    }
+
+    /// The bytes of log and store just before a change removes the files that it has replaced.
+    fn peak_of(&self, change: impl FnOnce(&Records)) -> u64 {
+        let (before, first) = (self.records.size().0, self.records.store.tree.next_table_id());
+        change(&self.records);
+        let levels = super::super::levels::Levels::of(&self.records.store.tree, self.records.sizes);
+        let new = levels.above(LAST + 1).flatten().filter(|table| table.id() >= first);
+        before + new.map(|table| table.metadata.file_size).sum::<u64>()
     }
 
     fn last_level(&self) -> Vec<(u64, u64)> {
@@ -165,6 +176,35 @@ fn growing_store_keeps_most_records_in_its_last_level() {
     assert!(last.iter().map(|(_, bytes)| bytes).sum::<u64>() > store.records.size().0 / 5 * 4);
     assert!(last.iter().all(|(_, bytes)| *bytes < 3 * TABLE_BYTES), "{last:?}");
     store.assert_whole(0..0);
+}
+
+#[test]
+fn overwrites_need_little_more_than_twice_the_room_of_the_records() {
+    const RECORD_BYTES: usize = 1_000;
+    // As in a store of some hundred megabytes, the tables in memory are large against the store.
+    let sizes = Sizes { table: 1 << 20, file_max: 1 << 20, spare: 1 << 16, ..TINY };
+    for count in [1_000, 3_000, 8_000] {
+        let (folder, mut rng) = (folder(), fastrand::Rng::with_seed(count));
+        let mut store = Store::open(folder.path(), sizes, None, BTreeMap::new());
+        store.fill(count, RECORD_BYTES);
+        let (keys, mut most): (Vec<u64>, _) = (store.model.keys().copied().collect(), 0);
+        for _ in 0..2 * count {
+            store.write(keys[rng.usize(..keys.len())], Some(RECORD_BYTES));
+            if store.records.is_full() {
+                let stop = AtomicBool::new(false);
+                most = most.max(store.peak_of(|records| records.move_table(&stop).expect("moved")));
+                let mut goes_on = true;
+                while goes_on {
+                    let merge =
+                        |records: &Records| goes_on = records.merge(|all| all.next()).expect("merged");
+                    most = most.max(store.peak_of(merge));
+                }
+            }
+        }
+        let live = count * RECORD_BYTES as u64;
+        assert!(most * 10 <= live * 22, "{most} bytes for {live}");
+        store.assert_whole(0..0);
+    }
 }
 
 #[test]

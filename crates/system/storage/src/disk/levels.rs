@@ -29,6 +29,8 @@ const LARGEST_SHARE: u64 = 40;
 /// store then takes less than three times the bytes of its keys and values.
 const UPPER_TENTHS: u64 = 4;
 const LOG_TENTHS: u64 = 3;
+/// The library ends a block of records at this size.
+const BLOCK_BYTES: u64 = 4096;
 /// A store has at least so many files, so that a merge needs the room of only a part of it. The files of the last level are
 /// smaller, because a merge also rewrites the two that stick out of its range.
 const PARTS: u64 = 8;
@@ -66,6 +68,13 @@ impl Levels {
         self.level(level).iter().flatten().map(|table| table.metadata.file_size).sum()
     }
 
+    /// About the bytes that the last level would have without compression, as the log and the top have none.
+    fn stored_bytes(&self) -> u64 {
+        let whole =
+            |table: &Table| table.metadata.file_size.max(table.metadata.data_block_count * BLOCK_BYTES);
+        self.level(LAST).iter().flatten().map(whole).sum()
+    }
+
     fn top(&self) -> u8 {
         (1..LAST).find(|level| !self.level(*level).is_empty()).unwrap_or(LAST)
     }
@@ -84,18 +93,20 @@ impl Levels {
     /// Whether the levels above the last one are too large for it.
     pub(super) fn is_top_heavy(&self) -> bool {
         let upper: u64 = (0..LAST).map(|level| self.bytes(level)).sum();
-        upper > (self.bytes(LAST) / 10 * UPPER_TENTHS).max(self.sizes.spare)
+        // Their merge needs their room twice, so they get half of the room that compression has saved.
+        let (stored, last) = (self.stored_bytes(), self.bytes(LAST));
+        upper > (stored / 10 * UPPER_TENTHS + (stored - last) / 2).max(self.sizes.spare)
     }
 
-    /// Whether tables can sink into the last level. One stays, so that the next merge of the first level cuts its tables into
-    /// small files. Into an empty level, a single table would only move.
+    /// Whether tables can sink into the last level. Without a table there, a single run of the first level would only move down.
+    /// So one stays then, and their merge cuts that run into small files.
     pub(super) fn can_sink(&self) -> bool {
-        self.level(LAST - 1).iter().flatten().count() > 1
+        self.level(LAST - 1).iter().flatten().count() > usize::from(self.level(0).len() < 2)
     }
 
     /// The store takes over a table with so many bytes in the log, even if most were overwritten.
     pub(super) fn log_bytes(&self) -> u64 {
-        (self.bytes(LAST) / 10 * LOG_TENTHS).max(self.sizes.spare).min(self.sizes.log())
+        (self.stored_bytes() / 10 * LOG_TENTHS).max(self.sizes.spare).min(self.sizes.log())
     }
 
     /// A whole level that should move down, and its new place: it closes a gap, or it begins a new top.

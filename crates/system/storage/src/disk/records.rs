@@ -5,7 +5,7 @@
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwap;
 use parking_lot::{Mutex, RwLock};
@@ -34,6 +34,9 @@ pub(super) const SEALED_LOG: &str = "sealed-log";
 const EMPTIED_SHARE: u64 = 64;
 /// After a change of the store, the thread waits so often, and so long each time, for readers of the earlier tables.
 const READER_RESTS: (u32, Duration) = (20, Duration::from_millis(1));
+/// From so many times its size on, a table grows at a pace: after this time, it may have used half of its further room.
+const PACED: f64 = 1.25;
+const PACE: Duration = Duration::from_millis(700);
 
 /// The open files, and the records in memory.
 pub(super) struct Records {
@@ -47,6 +50,8 @@ pub(super) struct Records {
     pub(super) logged: AtomicU64,
     /// With so many of them, the table is full. It follows the size of the store.
     logged_max: AtomicU64,
+    /// The time since which the active table grows at a pace.
+    paced_since: Mutex<Option<Instant>>,
     /// The records that were written since the start.
     pub(super) changed: AtomicU64,
     /// Writers share it. A table begins together with a file of the log, while no writer holds this.
@@ -124,6 +129,7 @@ impl Records {
             sizes,
             logged: AtomicU64::new(logged),
             logged_max,
+            paced_since: Mutex::default(),
             changed: AtomicU64::new(0),
             turn: RwLock::default(),
             flushing: Mutex::new(stored),
@@ -208,18 +214,25 @@ impl Records {
 
     /// Whether it is time for the store to take over the active table.
     pub(super) fn is_full(&self) -> bool {
-        self.has_grown_to(1)
+        self.has_grown_to(1.0)
     }
 
-    /// Whether writers must wait, because the active table is too large and the store is still busy with an earlier one.
+    /// Whether writers must wait, because the active table is too large and the store is still busy with earlier ones.
+    ///
+    /// A full table may grow ever more slowly toward twice its size. So a long merge slows all writers, and stops none for long.
     pub(super) fn is_behind(&self) -> bool {
-        self.has_grown_to(2)
+        self.has_grown_to(PACED) && {
+            let waited = self.paced_since.lock().get_or_insert_with(Instant::now).elapsed();
+            let part = waited.div_duration_f64(waited + PACE);
+            self.has_grown_to(PACED + (2.0 - PACED) * part)
+        }
     }
 
     /// Whether the active table or its part of the log has so many times its usual size.
-    fn has_grown_to(&self, times: u64) -> bool {
-        self.tables.load().active.used() >= times * self.sizes.table
-            || self.logged.load(Ordering::Relaxed) >= times * self.logged_max.load(Ordering::Relaxed)
+    fn has_grown_to(&self, times: f64) -> bool {
+        let exceeds = |bytes: u64, usual: u64| bytes as f64 >= times * usual as f64;
+        exceeds(self.tables.load().active.used(), self.sizes.table)
+            || exceeds(self.logged.load(Ordering::Relaxed), self.logged_max.load(Ordering::Relaxed))
     }
 
     /// Begins a table and a file of the log. Returns the number of the last batch before them, the table before, and the number
@@ -235,6 +248,7 @@ impl Records {
             let (frozen, stored) = (Arc::clone(&before.active), Arc::clone(&before.stored));
             let active = Arc::new(MemoryEngine::new());
             self.tables.store(Arc::new(Tables { active, frozen: Some(Arc::clone(&frozen)), stored }));
+            *self.paced_since.lock() = None;
             return Ok((log.last(), frozen, first));
         }
     }

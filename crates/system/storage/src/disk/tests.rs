@@ -78,6 +78,25 @@ fn second_sync_waits_until_the_first_one_has_ended() {
 }
 
 #[test]
+fn overfull_table_grows_at_a_pace_and_never_to_twice_its_size() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let engine = DiskEngine::open(folder.path()).expect("opened");
+    let records = Arc::clone(&engine.opened().expect("it is open").records);
+    let _hanging = records.flushing.lock();
+    let is_behind_at = |percent: u64| {
+        records.logged.store(records.sizes.spare.min(records.sizes.log()) * percent / 100, Ordering::Relaxed);
+        records.is_behind()
+    };
+    assert!(!is_behind_at(120) && is_behind_at(190));
+    let began = std::time::Instant::now();
+    while is_behind_at(135) {
+        assert!(began.elapsed() < Duration::from_secs(30), "writers still wait");
+        std::thread::sleep(BEHIND_REST);
+    }
+    assert!(is_behind_at(201));
+}
+
+#[test]
 fn hanging_store_leaves_threads_for_other_requests() {
     // The limit of blocked threads is that of the process, so tests beside this one would be refused too.
     if !std::env::args().any(|argument| argument == "--exact") {

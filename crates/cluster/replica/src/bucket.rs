@@ -444,6 +444,7 @@ impl Bucket {
     /// Announces that the records at these positions are read soon.
     pub fn prefetch(&self, positions: &[Position]) {
         positions.iter().for_each(|at| hint_all(self.mutex(*at)));
+        self.evictor.iter().for_each(|evictor| evictor.prefetch(positions));
         self.engine.prefetch(self.id, positions);
     }
 

@@ -18,6 +18,7 @@ use slipring_model::bucket::OnFull;
 use slipring_model::{BucketPolicy, Error, Position, Room, record_name};
 use slipring_storage::{Engine, Write};
 use slipring_tasks::warn_limited;
+use smallvec::SmallVec;
 
 use super::batch::Batch;
 use super::live::Counts;
@@ -46,6 +47,8 @@ const KEYS_AT_ONCE: usize = 64;
 const RECORDS_AT_ONCE: usize = 2048;
 /// The most names of removed keys that wait until the node publishes them. Events of further keys are lost.
 const NAMES_MAX: usize = 10_000;
+/// The keys that are prefetched together.
+const PREFETCH_KEYS: usize = 32;
 
 /// The sizes of the keys of one cache, in the order of their use.
 pub(super) struct Evictor {
@@ -109,6 +112,17 @@ impl Evictor {
         let part = self.part(group);
         if part.read().heeds_use(group) {
             part.write().note_use(group);
+        }
+    }
+
+    /// Loads the entries of keys into the processor's cache, so that their waits for memory overlap. Skips parts that are locked.
+    pub(super) fn prefetch(&self, positions: &[Position]) {
+        for positions in positions.chunks(PREFETCH_KEYS).filter(|positions| positions.len() > 1) {
+            // A lock waits for all earlier loads, so none lies between the lookups.
+            let groups = positions.iter().map(|position| group(*position));
+            let parts: SmallVec<[_; PREFETCH_KEYS]> =
+                groups.filter_map(|group| Some((self.part(group).try_read()?, group))).collect();
+            parts.iter().for_each(|(part, group)| part.prefetch(*group));
         }
     }
 

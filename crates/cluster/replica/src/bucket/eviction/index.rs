@@ -10,6 +10,7 @@
 
 use foldhash::HashMap;
 use slipring_model::Position;
+use slipring_storage::hint_all;
 
 /// The ghosts of each kind had the limit divided by this.
 const GHOST_SHARE: u64 = 10;
@@ -84,6 +85,13 @@ impl Index {
     /// The size of a key, unless it was given up.
     pub(super) fn size(&self, position: Position) -> Option<u64> {
         self.find(position).filter(|(_, entry)| entry.list.is_resident()).map(|(_, entry)| entry.bytes)
+    }
+
+    #[inline]
+    pub(super) fn prefetch(&self, position: Position) {
+        if let Some(place) = self.places.get(&position) {
+            hint_all(self.entry(*place));
+        }
     }
 
     /// Whether [`Self::note_use`] would change anything.

@@ -7,8 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use slipring_model::{Error, ErrorKind, Position, limits};
-use slipring_replica::{Class, changes};
+use slipring_model::{Error, ErrorKind, Position};
+use slipring_replica::{Class, PIECE_RECORDS, changes};
 use slipring_service::{Cell, SavedRecord};
 use slipring_shard::{Body as EntryBody, Entry};
 use slipring_wire::SavedPage;
@@ -21,8 +21,6 @@ use crate::shard::Shard;
 /// An answer ends once it has so many bytes, or after this time.
 const ANSWER_BYTES: usize = 512 * 1024;
 const ANSWER_TIME: Duration = Duration::from_millis(500);
-/// The records that the leader reads in one piece.
-const PIECE_RECORDS: usize = limits::SCAN_PIECE_RECORDS;
 /// The bytes of the log that the leader reads in one piece.
 const PIECE_BYTES: u64 = 256 * 1024;
 /// The time that the leader has for one piece.

@@ -78,6 +78,7 @@ pub fn install(builder: Builder, files: Arc<dyn ShardFiles>, settings: Settings)
         });
         node.add_application(&blobs);
         node.run_worker("trash of blobs", tidy::run(Arc::clone(&site)));
+        node.run_worker("failed uploads of blobs", tidy::end_failed_uploads(Arc::clone(&site)));
         node.run_worker("sweep of shards", sweep::run_sweep(Arc::clone(&site)));
         node.run_worker("scrub of shards", sweep::run_scrub(Arc::clone(&site)));
         node.run_worker("audits of shards", audits::run(Arc::clone(&site)));

@@ -6,6 +6,8 @@ use parking_lot::Mutex;
 use slipring_catalog::Id;
 use slipring_model::BucketId;
 
+use crate::metrics::Incident;
+
 /// The most failed uploads that wait on one node. The leader of their bucket abandons further ones, once they are idle.
 pub(crate) const DROPPED_MAX: usize = 4096;
 
@@ -15,8 +17,11 @@ pub(crate) struct DroppedUploads(Mutex<VecDeque<(BucketId, Id)>>);
 impl DroppedUploads {
     pub(crate) fn add(&self, bucket: BucketId, stream: Id) {
         let mut queue = self.0.lock();
-        if queue.len() < DROPPED_MAX {
-            queue.push_back((bucket, stream));
+        match queue.len() < DROPPED_MAX {
+            true => queue.push_back((bucket, stream)),
+            false => {
+                Incident::Backlog.note(format_args!("{DROPPED_MAX} failed uploads wait for their catalog"))
+            }
         }
     }
 

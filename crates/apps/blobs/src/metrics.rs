@@ -13,6 +13,7 @@ slipring_tasks::incidents! {
     Refused = "refused", WARN, "a node does not take a shard of a blob";
     Disk = "disk", ERROR, "the disk has failed an access to a shard of a blob";
     Abandoned = "abandoned", INFO, "an upload is abandoned";
+    Backlog = "backlog", WARN, "a failed upload keeps its space until it has been idle for ten minutes";
     Chore = "chore", INFO, "background work on blobs has failed, and will be repeated";
 }
 

@@ -26,7 +26,6 @@ const STEPS_MAX: usize = 64;
 pub(crate) async fn run(site: Arc<Site>) {
     for tick in 1_u64.. {
         tokio::time::sleep(TICK).await;
-        abandon_dropped(&site).await;
         for (bucket, _) in site.led() {
             if let Err(error) =
                 tidy(&Records { site: Arc::clone(&site), bucket }, tick % UPLOAD_TICKS == 0).await
@@ -34,6 +33,14 @@ pub(crate) async fn run(site: Arc<Site>) {
                 Incident::Chore.note(format_args!("trash: {error}"));
             }
         }
+    }
+}
+
+/// Runs beside [`run`], so that a catalog without answers does not delay the trash of other buckets.
+pub(crate) async fn end_failed_uploads(site: Arc<Site>) {
+    loop {
+        tokio::time::sleep(TICK).await;
+        abandon_dropped(&site).await;
     }
 }
 

@@ -8,7 +8,7 @@ use slipring_model::{ClusterId, Moment, NodeId, PartitionId, Versions};
 use slipring_peering::{GossipStatus, MemberStatus};
 use slipring_repair::Wholeness;
 use slipring_ring::{Addresses, NodeState};
-use slipring_wire::{GroupPlace, OwnStatus, Reply, Request};
+use slipring_wire::{GroupPlace, OwnStatus};
 
 use crate::running::Running;
 use crate::shard_status::{self, ShardStatus};
@@ -171,10 +171,7 @@ impl Running {
         if node == self.local.me {
             return Some(self.own_status());
         }
-        match self.local.peering.request(node, Request::Status, STATUS_TIMEOUT).await {
-            Some(Reply::Status(json)) => serde_json::from_slice::<Option<OwnStatus>>(&json).ok().flatten(),
-            _ => None,
-        }
+        self.local.peering.status_of(node, STATUS_TIMEOUT).await
     }
 
     fn own_status(&self) -> OwnStatus {

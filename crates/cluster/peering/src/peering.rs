@@ -9,7 +9,7 @@ use slipring_model::{Moment, NodeId};
 use slipring_ring::Layout;
 use slipring_tasks::{Tasks, warn_limited};
 use slipring_transport::{SendError, Transport};
-use slipring_wire::{Message, Question, Reply, Request, StoreRooms, Unanswered};
+use slipring_wire::{Message, OwnStatus, Question, Reply, Request, StoreRooms, Unanswered};
 use tokio::sync::watch;
 
 use crate::authority::Standing;
@@ -148,6 +148,11 @@ impl Peering {
         question.answer(patience).await
     }
 
+    /// The status that a peer reports of itself; `None` if none comes in time.
+    pub async fn status_of(&self, peer: NodeId, patience: Duration) -> Option<OwnStatus> {
+        read_status(&self.request(peer, Request::Status, patience).await?)
+    }
+
     /// Sends a request over the connection to a peer, or to the peer's address if there is no connection.
     pub async fn request_anyhow(&self, to: NodeId, request: Request, patience: Duration) -> Option<Reply> {
         if self.transport.is_connected(to) {
@@ -246,4 +251,10 @@ impl Peering {
             self.send_room(peer, own);
         }
     }
+}
+
+/// The code of an async function is compiled again in each crate that awaits it, and this parser is large.
+fn read_status(reply: &Reply) -> Option<OwnStatus> {
+    let Reply::Status(json) = reply else { return None };
+    serde_json::from_slice(json).ok()
 }

@@ -21,7 +21,6 @@ use slipring_replica::{Class, Place, View};
 use slipring_requests::LocalNode;
 use slipring_ring::Replica;
 use slipring_tasks::warn_limited;
-use slipring_wire::{OwnStatus, Reply, Request};
 use tokio::sync::Notify;
 
 use crate::exchange::Exchange;
@@ -219,10 +218,8 @@ impl InStep {
 
     /// Whether a peer says that its disk hangs or is damaged, or that it has no room for copies.
     async fn reports_fault(&self, peer: NodeId) -> bool {
-        let reply = self.local.peering.request(peer, Request::Status, self.local.timeouts.request).await;
-        let Some(Reply::Status(json)) = reply else { return false };
-        serde_json::from_slice::<OwnStatus>(&json)
-            .is_ok_and(|own| own.disk_fault.is_some() || own.disk.room.max(own.memory.room) != Room::Ample)
+        let own = self.local.peering.status_of(peer, self.local.timeouts.request).await;
+        own.is_some_and(|own| own.disk_fault.is_some() || own.disk.room.max(own.memory.room) != Room::Ample)
     }
 
     /// Whether a view is as new as this node's start. A node without other members always has the newest view.

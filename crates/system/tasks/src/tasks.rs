@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use futures::FutureExt;
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::registry::Registry;
@@ -40,16 +41,21 @@ impl Tasks {
 
     /// Runs a worker until it returns or the node stops.
     pub fn run(&self, name: &'static str, worker: impl Future<Output = ()> + Send + 'static) {
-        let worker = tokio::spawn(self.clone().watch(name, worker));
-        self.0.workers.lock().push(worker.abort_handle());
+        let worker = self.start(name, Box::pin(worker));
+        self.0.workers.lock().push(worker);
     }
 
     /// Runs a short task that [`Tasks::stop`] does not abort.
     pub fn spawn(&self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
-        drop(tokio::spawn(self.clone().watch(name, task)));
+        self.start(name, Box::pin(task));
     }
 
-    async fn watch(self, name: &'static str, task: impl Future<Output = ()> + Send) {
+    /// With a box, the runtime's code for a task is compiled once, and not for each kind of task.
+    fn start(&self, name: &'static str, task: BoxFuture<'static, ()>) -> AbortHandle {
+        tokio::spawn(self.clone().watch(name, task)).abort_handle()
+    }
+
+    async fn watch(self, name: &'static str, task: BoxFuture<'static, ()>) {
         if let Err(panic) = AssertUnwindSafe(task).catch_unwind().await {
             self.0.panics.inc();
             self.fail(format!("bug in Slipring: the task \"{name}\" panicked: {}", text_of(panic.as_ref())));

@@ -9,13 +9,14 @@ mod repair;
 mod writes;
 
 use std::path::PathBuf;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use clap::{Args, ValueEnum};
 
 use crate::binary::binary;
 use crate::document::Section;
+use crate::selection::{Parts, Selection};
 
 /// The sizes for which the goals are set.
 const KEYS: u32 = 10_000_000;
@@ -27,9 +28,8 @@ const SECONDS_MIN: u64 = 10;
 /// The options of `cargo xtask bench-convergence`.
 #[derive(Args)]
 pub(crate) struct Options {
-    /// Measure only this part. May be repeated.
-    #[arg(long, value_name = "PART")]
-    only: Vec<Part>,
+    #[command(flatten)]
+    selection: Selection<Part>,
     /// The keys of the parts `purge` and `repair`. The part `writes` has a hundredth of them.
     #[arg(long, default_value_t = KEYS, value_parser = clap::value_parser!(u32).range(10_000..=1_000_000_000))]
     keys: u32,
@@ -45,15 +45,9 @@ pub(crate) struct Options {
     /// The writes a second in the part `lag`.
     #[arg(long, default_value_t = RATE, value_parser = clap::value_parser!(u32).range(100..=1_000_000))]
     rate: u32,
-    /// Measure this binary of Slipring, and build none.
-    #[arg(long, value_name = "FILE")]
-    binary: Option<PathBuf>,
     /// A binary without hash tree and purge. The part `writes` needs it.
     #[arg(long, value_name = "FILE")]
     before: Option<PathBuf>,
-    /// Write the results of each part to docs/reference when that part ends.
-    #[arg(long)]
-    write: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -66,14 +60,14 @@ enum Part {
 
 /// Runs the parts and prints their tables.
 pub(crate) fn run(options: &Options) -> Result<()> {
-    let parts = if options.only.is_empty() { Part::value_variants() } else { &options.only };
-    if parts.contains(&Part::Writes) && options.before.is_none() {
+    if options.selection.parts().contains(&Part::Writes) && options.before.is_none() {
         bail!(
             "the part `writes` compares two binaries; add --before FILE, or choose other parts with --only"
         );
     }
     let &Options { keys, wait_seconds, seconds, rate, .. } = options;
-    if options.write && (keys < KEYS || wait_seconds != WAIT_SECONDS || seconds < SECONDS_MIN || rate < RATE)
+    if options.selection.write
+        && (keys < KEYS || wait_seconds != WAIT_SECONDS || seconds < SECONDS_MIN || rate < RATE)
     {
         bail!(
             "the goals are for --keys {KEYS} --wait-seconds {WAIT_SECONDS} --rate {RATE}, and loads of at least \
@@ -81,18 +75,8 @@ pub(crate) fn run(options: &Options) -> Result<()> {
         );
     }
     let before = options.before.as_ref().map(|path| binary(Some(path))).transpose()?;
-    let (binary, processors) = (binary(options.binary.as_ref())?, std::thread::available_parallelism()?);
-    for part in parts {
-        let began = Instant::now();
-        let tables = part.measure(options, &binary, before.as_deref())?;
-        let text =
-            format!("{processors} processors. The part took {} s.\n{tables}", began.elapsed().as_secs());
-        println!("{text}");
-        if options.write {
-            part.section().write(&text)?;
-        }
-    }
-    Ok(())
+    let binary = options.selection.binary()?;
+    options.selection.run(None, |part| part.measure(options, &binary, before.as_deref()))
 }
 
 impl Part {
@@ -109,7 +93,9 @@ impl Part {
             Self::Lag => lag::measure(binary, options.rate, time),
         }
     }
+}
 
+impl Parts for Part {
     fn section(self) -> Section {
         let begin = match self {
             Self::Purge => "<!-- written by cargo xtask bench-convergence --only purge --write -->\n",
@@ -118,17 +104,5 @@ impl Part {
             Self::Lag => "<!-- written by cargo xtask bench-convergence --only lag --write -->\n",
         };
         Section { document: "docs/reference/benchmarks.md", begin }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn manual_has_a_section_for_each_part() {
-        for part in Part::value_variants() {
-            part.section().read().expect("a long run can write its results");
-        }
     }
 }

@@ -13,29 +13,42 @@ use crate::sample::Sample;
 
 /// A load with latencies gets this multiple of the requests that its time allows at the last rate.
 const MARGIN: f64 = 1.3;
+/// Such a load is sent so often at most, if it ends too early. It may take so many times its time.
+const ATTEMPTS: usize = 4;
+const PATIENCE: f64 = 20.0;
 
 /// Sends a load in the next turn of a server. `line` has further arguments, which must send `command`.
 pub(crate) fn measure(server: &mut Server<'_>, command: &str, line: &str, time: Duration) -> Result<Sample> {
+    server.let_others_run();
+    measure_now(server, command, line, time)
+}
+
+/// As [`measure`], within the present turn.
+pub(crate) fn measure_now(server: &Server<'_>, command: &str, line: &str, time: Duration) -> Result<Sample> {
     let line = format!("{} -n {} --csv {line}", connection(server)?, i32::MAX);
-    let sample = server.measure_in_turn(Client::open, |client| send(client, command, &line, time));
+    let sample = server.measure_now(Client::open, |client| send(client, command, &line, time));
     Ok(Sample { latencies_us: None, ..sample.with_context(|| format!("redis-benchmark {line}"))? })
 }
 
-/// As [`measure`], with latencies. The program prints them only at its own end, so a short load first finds the number of requests.
+/// As [`measure_now`], with latencies. The program prints them only at its own end, so a short load first finds the number of requests.
 pub(crate) fn measure_latencies(
-    server: &mut Server<'_>,
+    server: &Server<'_>,
     command: &str,
     line: &str,
     time: Duration,
 ) -> Result<Sample> {
-    let mut sample = measure(server, command, line, time / 5)?;
-    loop {
+    let mut sample = measure_now(server, command, line, time / 5)?;
+    let limit = time.as_secs_f64() * PATIENCE;
+    for _ in 0..ATTEMPTS {
         let operations = (sample.per_second * time.as_secs_f64() * MARGIN) as usize;
-        let (line, mut report) = (format!("{} -n {operations} {line}", connection(server)?), String::new());
-        sample = server.measure_in_turn(Client::open, |_| {
+        let (line, mut report) = (
+            format!("{limit} redis-benchmark {} -n {operations} {line}", connection(server)?),
+            String::new(),
+        );
+        sample = server.measure_now(Client::open, |_| {
             let began = Instant::now();
             // The program fails at the first error reply.
-            report = xtask::shell::output("redis-benchmark", &Vec::from_iter(line.split(' ')))?;
+            report = xtask::shell::output("timeout", &Vec::from_iter(line.split(' ')))?;
             Ok(Done { operations, seconds: began.elapsed().as_secs_f64(), ..Done::default() })
         })?;
         if operations as f64 >= sample.per_second * time.as_secs_f64() {
@@ -43,6 +56,7 @@ pub(crate) fn measure_latencies(
             return Ok(Sample { latencies_us: Some(latencies), ..sample });
         }
     }
+    bail!("the rate of {command} rose in each of {ATTEMPTS} loads; measure on a machine without other work")
 }
 
 /// The arguments that reach the data of a server.

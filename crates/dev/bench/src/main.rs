@@ -37,6 +37,7 @@ mod sample;
 mod scale;
 mod scaling;
 mod security;
+mod selection;
 mod space;
 mod speed;
 mod strong;

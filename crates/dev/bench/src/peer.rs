@@ -109,6 +109,15 @@ impl<'p> Server<'p> {
         load: impl FnOnce(&mut C) -> Result<Done>,
     ) -> Result<Sample> {
         self.let_others_run();
+        self.measure_now(connect, load)
+    }
+
+    /// As [`Self::measure_in_turn`], within the present turn.
+    pub(crate) fn measure_now<C>(
+        &self,
+        connect: impl FnOnce(&Endpoint) -> Result<C>,
+        load: impl FnOnce(&mut C) -> Result<Done>,
+    ) -> Result<Sample> {
         // A server may close connections that are silent during the turns of other systems.
         let mut clients = connect(&self.endpoint)?;
         let before: f64 = self.processes.seconds()?.iter().sum();

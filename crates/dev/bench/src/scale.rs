@@ -26,13 +26,6 @@ impl Scale {
         Self { rounds: self.rounds.min(QUICK_ROUNDS), keys: self.keys.min(QUICK_KEYS), ..self }
     }
 
-    /// The line above the tables of a part.
-    pub(crate) fn describe(&self, took: Duration) -> std::io::Result<String> {
-        let (processors, rounds) = (std::thread::available_parallelism()?, self.rounds);
-        let plural = if rounds == 1 { "" } else { "s" };
-        Ok(format!("{processors} processors, {rounds} round{plural}. The part took {} s.\n", took.as_secs()))
-    }
-
     pub(crate) fn slipring(&self, setup: Setup, surface: Surface) -> Box<dyn Peer> {
         Box::new(Slipring { setup, surface, program: vec![self.binary.clone()] })
     }

@@ -3,10 +3,11 @@
 mod confined;
 mod goals;
 mod large;
+mod loads;
 mod space;
 
 use std::path::PathBuf;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Result, bail};
 use clap::{Args, ValueEnum};
@@ -14,6 +15,7 @@ use clap::{Args, ValueEnum};
 use crate::binary::binary;
 use crate::document::Section;
 use crate::scale::Scale;
+use crate::selection::{Parts, Selection};
 
 /// The shortest load and the fewest keys of a run for the manual.
 const SECONDS: u64 = 10;
@@ -22,9 +24,8 @@ const KEYS: u32 = 1_000_000;
 /// The options of `cargo xtask bench-sustained`.
 #[derive(Args)]
 pub(crate) struct Options {
-    /// Measure only this part. May be repeated.
-    #[arg(long, value_name = "PART")]
-    only: Vec<Part>,
+    #[command(flatten)]
+    selection: Selection<Part>,
     /// The number of rounds. Each starts all systems again.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=1000))]
     rounds: u32,
@@ -34,15 +35,9 @@ pub(crate) struct Options {
     /// The number of keys. Other rows have a tenth of them, or ten times as many.
     #[arg(long, default_value_t = KEYS, value_parser = clap::value_parser!(u32).range(10_000..=100_000_000))]
     keys: u32,
-    /// Measure this binary of Slipring, and build none.
-    #[arg(long, value_name = "FILE")]
-    binary: Option<PathBuf>,
     /// Also measure this binary from `cargo xtask package`, in the part `goals`.
     #[arg(long, value_name = "FILE")]
     package: Option<PathBuf>,
-    /// Write the results of each part to docs/reference when that part ends.
-    #[arg(long)]
-    write: bool,
 }
 
 #[derive(Clone, Copy, ValueEnum)]
@@ -60,32 +55,23 @@ enum Part {
 /// Runs the parts and prints their tables.
 pub(crate) fn run(options: &Options) -> Result<()> {
     let &Options { rounds, seconds, keys, .. } = options;
-    if options.write && (seconds < SECONDS || keys != KEYS) {
+    if options.selection.write && (seconds < SECONDS || keys != KEYS) {
         bail!(
             "the goals are for loads of {SECONDS} s and {KEYS} keys; omit --seconds and --keys, or --write"
         );
     }
     let package = options.package.as_ref().map(|path| binary(Some(path))).transpose()?;
-    let (binary, time) = (binary(options.binary.as_ref())?, Duration::from_secs(seconds));
+    let (binary, time) = (options.selection.binary()?, Duration::from_secs(seconds));
     let scale = Scale { rounds, time, keys, binary, package };
-    for part in if options.only.is_empty() { Part::value_variants() } else { &options.only } {
-        let began = Instant::now();
-        let tables = match part {
-            Part::Goals => goals::measure(&scale),
-            Part::Large => large::many_keys(&scale),
-            Part::BeyondMemory => large::beyond_memory(&scale),
-            Part::Space => space::measure(&scale),
-        }?;
-        let text = scale.describe(began.elapsed())? + &tables;
-        println!("{text}");
-        if options.write {
-            part.section().write(&text)?;
-        }
-    }
-    Ok(())
+    options.selection.run(Some(rounds), |part| match part {
+        Part::Goals => goals::measure(&scale),
+        Part::Large => large::many_keys(&scale),
+        Part::BeyondMemory => large::beyond_memory(&scale),
+        Part::Space => space::measure(&scale),
+    })
 }
 
-impl Part {
+impl Parts for Part {
     fn section(self) -> Section {
         let begin = match self {
             Self::Goals => "<!-- written by cargo xtask bench-sustained --only goals --write -->\n",
@@ -96,17 +82,5 @@ impl Part {
             Self::Space => "<!-- written by cargo xtask bench-sustained --only space --write -->\n",
         };
         Section { document: "docs/reference/benchmarks.md", begin }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn manual_has_a_section_for_each_part() {
-        for part in Part::value_variants() {
-            part.section().read().expect("a long run can write its results");
-        }
     }
 }

@@ -8,16 +8,15 @@ mod memory;
 mod tables;
 mod waits;
 
-use std::path::PathBuf;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Result, bail};
 use clap::{Args, ValueEnum};
 
-use crate::binary::binary;
 use crate::comparison::run_all;
 use crate::document::Section;
 use crate::scale::Scale;
+use crate::selection::{Parts, Selection};
 
 /// The shortest load and the fewest members of a run for the manual.
 const SECONDS: u64 = 10;
@@ -26,9 +25,8 @@ const MEMBERS: u32 = 1_000_000;
 /// The options of `cargo xtask bench-types`.
 #[derive(Args)]
 pub(crate) struct Options {
-    /// Measure only this part. May be repeated.
-    #[arg(long, value_name = "PART")]
-    only: Vec<Part>,
+    #[command(flatten)]
+    selection: Selection<Part>,
     /// The number of rounds. Each starts all systems again.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=1000))]
     rounds: u32,
@@ -38,12 +36,6 @@ pub(crate) struct Options {
     /// The members of a large key. The part `memory` has a fifth as many hashes.
     #[arg(long, default_value_t = MEMBERS, value_parser = clap::value_parser!(u32).range(10_000..=100_000_000))]
     members: u32,
-    /// Measure this binary of Slipring, and build none.
-    #[arg(long, value_name = "FILE")]
-    binary: Option<PathBuf>,
-    /// Write the results of each part to docs/reference when that part ends.
-    #[arg(long)]
-    write: bool,
 }
 
 #[derive(Clone, Copy, ValueEnum)]
@@ -57,23 +49,14 @@ enum Part {
 /// Runs the parts and prints their tables.
 pub(crate) fn run(options: &Options) -> Result<()> {
     let &Options { rounds, seconds, members, .. } = options;
-    if options.write && (seconds < SECONDS || members < MEMBERS) {
+    if options.selection.write && (seconds < SECONDS || members < MEMBERS) {
         bail!(
             "the goals are for loads of {SECONDS} s and {MEMBERS} members; raise --seconds and --members, or omit --write"
         );
     }
-    let (binary, time) = (binary(options.binary.as_ref())?, Duration::from_secs(seconds));
+    let (binary, time) = (options.selection.binary()?, Duration::from_secs(seconds));
     let scale = Scale { rounds, time, keys: members, binary, package: None };
-    for part in if options.only.is_empty() { Part::value_variants() } else { &options.only } {
-        let began = Instant::now();
-        let tables = part.measure(&scale)?;
-        let text = scale.describe(began.elapsed())? + &tables;
-        println!("{text}");
-        if options.write {
-            part.section().write(&text)?;
-        }
-    }
-    Ok(())
+    options.selection.run(Some(rounds), |part| part.measure(&scale))
 }
 
 impl Part {
@@ -89,7 +72,9 @@ impl Part {
             Self::Bullmq => tables::loads(&run_all(vec![bullmq::compare(scale)?])?),
         })
     }
+}
 
+impl Parts for Part {
     fn section(self) -> Section {
         let begin = match self {
             Self::Commands => "<!-- written by cargo xtask bench-types --only commands --write -->\n",
@@ -98,17 +83,5 @@ impl Part {
             Self::Bullmq => "<!-- written by cargo xtask bench-types --only bullmq --write -->\n",
         };
         Section { document: "docs/reference/benchmarks.md", begin }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn manual_has_a_section_for_each_part() {
-        for part in Part::value_variants() {
-            part.section().read().expect("a long run can write its results");
-        }
     }
 }

@@ -2,21 +2,18 @@
 
 use anyhow::Result;
 
+use super::loads;
 use crate::comparison::{Comparison, Results, Round, run_all};
 use crate::generator;
 use crate::peer::{Redis, Server, Setup};
-use crate::protocol::VALUE_BYTES;
 use crate::scale::Scale;
-use crate::speed::fill;
 use crate::table::{cells, table};
 
-/// The commands and their pipelines, in the order of redis-benchmark.
-const LOADS: [(&str, usize); 4] = [("SET", 1), ("SET", 16), ("GET", 1), ("GET", 16)];
-/// The systems, and the goal for each load.
+/// The systems, and the goal for each load: `GET` without and with pipelines, and then `SET`.
 const SETUPS: [(&str, Setup, [f64; 4]); 3] = [
     ("one node, `cache`", Setup::Cache, [0.95, 0.8, 0.95, 0.8]),
-    ("one node, `default`", Setup::Disk, [0.95, 1.0, 0.95, 0.8]),
-    ("three nodes, `default`", Setup::CopiesOnDisk, [1.3, 0.9, 1.5, 1.5]),
+    ("one node, `default`", Setup::Disk, [0.95, 0.8, 0.95, 1.0]),
+    ("three nodes, `default`", Setup::CopiesOnDisk, [1.5, 1.5, 1.3, 0.9]),
 ];
 
 /// Returns the table. The rows furthest from their goals come first.
@@ -36,25 +33,16 @@ pub(super) fn measure(scale: &Scale) -> Result<String> {
     Ok(table(&head, lines.collect()))
 }
 
-/// The arguments of redis-benchmark for a load.
-pub(super) fn arguments(command: &str, pipeline: usize, keys: u32) -> String {
-    format!("-t {command} -d {VALUE_BYTES} -r {keys} -P {pipeline}")
-}
-
 fn compare(scale: &Scale, title: &'static str, setup: Setup, keys: u32) -> Comparison {
     let time = scale.time;
     let work = move |server: &mut Server<'_>| {
-        fill(server, &mut server.clients(keys)?)?;
-        server.processes.wait_until_quiet()?;
-        let send = |(command, pipeline)| {
-            generator::measure(server, command, &arguments(command, pipeline, keys), time)
-        };
-        Ok(Round { samples: LOADS.into_iter().map(send).collect::<Result<_>>()?, figures: Vec::new() })
+        let samples = loads::run(server, keys, time, generator::measure_now)?;
+        Ok(Round { samples, figures: Vec::new() })
     };
     Comparison {
         name: title,
         title,
-        loads: LOADS.map(|(command, pipeline)| format!("`{command}`, pipelines of {pipeline}")).into(),
+        loads: loads::names(),
         peers: scale.beside(Redis::valkey(setup), setup),
         rounds: scale.rounds,
         work: Box::new(work),

@@ -3,16 +3,13 @@
 use anyhow::Result;
 
 use super::confined::Group;
-use super::goals::arguments;
+use super::loads;
 use crate::comparison::{Comparison, Results, Round, run_all};
 use crate::generator;
 use crate::peer::{Peer, Redis, Server, Setup, Slipring, Surface};
 use crate::protocol::{KEY_BYTES, VALUE_BYTES};
 use crate::scale::Scale;
-use crate::speed::fill;
 
-/// `GET` comes first, because redis-benchmark writes one value again and again, and the store would compress it.
-const LOADS: [(&str, usize); 4] = [("GET", 1), ("GET", 16), ("SET", 1), ("SET", 16)];
 /// The memory of the confined node for each key of the scale: 256 MB for a million.
 const MEMORY_BYTES: u64 = 256;
 /// Its data is so many times as large.
@@ -35,17 +32,12 @@ pub(super) fn beyond_memory(scale: &Scale) -> Result<String> {
 fn measure(scale: &Scale, title: &'static str, peers: Vec<Box<dyn Peer>>, keys: u32) -> Result<String> {
     let time = scale.time;
     let work = move |server: &mut Server<'_>| {
-        fill(server, &mut server.clients(keys)?)?;
-        server.processes.wait_until_quiet()?;
-        let send = |(command, pipeline)| {
-            generator::measure_latencies(server, command, &arguments(command, pipeline, keys), time)
-        };
-        let samples = LOADS.into_iter().map(send).collect::<Result<_>>()?;
+        let samples = loads::run(server, keys, time, generator::measure_latencies)?;
         let memory =
             (format!("MB of resident memory with {keys} keys"), server.processes.resident_bytes()? / 1e6);
         Ok(Round { samples, figures: vec![memory] })
     };
-    let loads = LOADS.map(|(command, pipeline)| format!("`{command}`, pipelines of {pipeline}")).into();
+    let loads = loads::names();
     let comparison =
         Comparison { name: "large", title, loads, peers, rounds: scale.rounds, work: Box::new(work) };
     Ok(run_all(vec![comparison])?.iter().map(Results::markdown).collect())

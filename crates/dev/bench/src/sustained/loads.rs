@@ -1,0 +1,41 @@
+//! The four loads of redis-benchmark that a system gets, and their order.
+
+use std::time::Duration;
+
+use anyhow::Result;
+
+use crate::peer::Server;
+use crate::protocol::VALUE_BYTES;
+use crate::sample::Sample;
+use crate::speed::fill;
+
+/// `GET` comes first, because redis-benchmark writes one value again and again, and the store would compress it.
+const LOADS: [(&str, usize); 4] = [("GET", 1), ("GET", 16), ("SET", 1), ("SET", 16)];
+/// A store merges its files once after 10 s without a write. A sustained load has no such pause, so that merge stays outside of
+/// all loads: it comes before the reads, and the writes follow each other in one turn.
+const PAUSE: Duration = Duration::from_secs(12);
+
+/// Sends a command with some arguments of redis-benchmark for some time.
+type Send = fn(&Server<'_>, &str, &str, Duration) -> Result<Sample>;
+
+pub(super) fn names() -> Vec<String> {
+    LOADS.map(|(command, pipeline)| format!("`{command}`, pipelines of {pipeline}")).into()
+}
+
+/// Writes all keys, and then measures each load.
+pub(super) fn run(server: &mut Server<'_>, keys: u32, time: Duration, send: Send) -> Result<Vec<Sample>> {
+    fill(server, &mut server.clients(keys)?)?;
+    if server.name().starts_with("Slipring") {
+        std::thread::sleep(PAUSE);
+    }
+    server.processes.wait_until_quiet()?;
+    let mut samples = Vec::new();
+    for load @ (command, pipeline) in LOADS {
+        if load != ("SET", 16) {
+            server.let_others_run();
+        }
+        let line = format!("-t {command} -d {VALUE_BYTES} -r {keys} -P {pipeline}");
+        samples.push(send(server, command, &line, time)?);
+    }
+    Ok(samples)
+}

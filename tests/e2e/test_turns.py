@@ -1,5 +1,6 @@
 """Commands of a pipeline share messages and writes to the disk, and keep the promises of single commands."""
 
+import itertools
 import json
 import os
 import random
@@ -7,6 +8,7 @@ import re
 import signal
 import socket
 import subprocess
+import threading
 import time
 from http.client import HTTPConnection
 
@@ -347,3 +349,37 @@ def test_space_of_many_pipelines_returns_in_a_pause(tmp_path):
         wait_until("the space is free", lambda: megabytes() < 8)
     finally:
         node.kill()
+
+
+@pytest.mark.parametrize("preset", ["durable", "strong"])
+def test_commands_on_hot_keys_run_at_most_once_while_nodes_fail(fresh, preset):
+    fresh.wait_until_three_vote()
+    bucket, numbers, replies = hot_bucket(fresh, "faults", preset), itertools.count(), {}
+    keys = KEYS[:6]
+
+    def are_all_done():
+        """Adds each power of four to new counters, so that each sum shows the commands that it contains."""
+        turn = next(numbers)
+        commands = [("INCRBY", f"{key}:{turn}", 1 << bit) for key in keys for bit in range(0, 60, 2)]
+        with bucket.pipeline(transaction=False) as pipe:
+            [pipe.execute_command(*command) for command in commands]
+            answers = pipe.execute(raise_on_error=False)
+        for (_, key, bit), answer in zip(commands, answers):
+            replies.setdefault(key, []).append((bit, answer))
+        return all(isinstance(answer, int) for answer in answers)
+
+    for node, fault in zip(fresh.nodes[1:], [signal.SIGKILL, signal.SIGSTOP]):
+        blow = threading.Timer(0.2, node.process.send_signal, [fault])
+        blow.start()
+        while blow.is_alive():
+            are_all_done()
+        wait_until("two nodes serve all keys", are_all_done)
+        node.process.send_signal(signal.SIGCONT)
+        are_all_done()
+        node.kill()
+        node.start()
+        fresh.wait_until_whole()
+    for key, answers in replies.items():
+        done = sum(bit for bit, answer in answers if isinstance(answer, int))
+        unknown = sum(bit for bit, answer in answers if "UNKNOWN" in str(answer))
+        assert int(answered(lambda key=key: bucket.get(key)) or 0) & ~unknown == done, (key, answers)

@@ -189,7 +189,7 @@ def test_a_node_answers_while_its_disk_hangs(start, disk, tmp_path, workers):
     hangs = tmp_path / "hangs"
     node = start({**disk.environment(HANGS=hangs), "SLIPRING_WORKERS": workers, "SLIPRING_DISK_CACHE": "1MiB"})
     acknowledged, fill = [], random.Random(1).randbytes(1_000_000)
-    # The first 64 MB leave the memory.
+    # The first keys leave the memory.
     write_until_refused(node, "default", acknowledged, fill, count=140)
     hangs.touch()
     answers = []
@@ -211,13 +211,17 @@ def test_a_node_answers_while_its_disk_hangs(start, disk, tmp_path, workers):
             assert ask("GET", "/healthz")[0] == 200
         wait_until("the node knows that its disk hangs", lambda: ask("GET", "/readyz")[0] == 503)
         assert ask("PUT", "/v1/kv/cache/key", b"later")[0] < 300
-        assert set(answers) <= {503}, "the disk does not hang"
+        # The store may have the first and the last record of a file in its cache of blocks.
+        assert set(answers) <= {200, 503} and answers.count(200) <= 2, "the disk does not hang"
     finally:
         hangs.unlink()
     for user in users:
         user.join()
-    # Writes that have waited for their whole time limit are refused.
-    assert {200, 204} <= set(answers) <= {200, 204, 503}, answers
+    # Writes that have waited for their whole time limit are refused. After a merge, all of them may have waited to read a filter.
+    assert {200} <= set(answers) <= {200, 204, 503}, answers
+    wait_until("the disk takes writes again", lambda: ask("PUT", "/v1/kv/default/later", b"later")[0] == 204)
+    written = [ask("GET", f"/v1/kv/default/key:{key}")[0] for key in range(200, 208)]
+    assert written.count(200) == answers.count(204), (written, answers)
     node.kill()
 
 

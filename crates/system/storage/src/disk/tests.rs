@@ -78,7 +78,7 @@ fn second_sync_waits_until_the_first_one_has_ended() {
 }
 
 #[test]
-fn overfull_table_grows_at_a_pace_and_never_to_twice_its_size() {
+fn full_table_grows_at_a_pace_up_to_twice_its_size() {
     let folder = tempfile::tempdir().expect("a folder");
     let engine = DiskEngine::open(folder.path()).expect("opened");
     let records = Arc::clone(&engine.opened().expect("it is open").records);
@@ -91,7 +91,7 @@ fn overfull_table_grows_at_a_pace_and_never_to_twice_its_size() {
     let began = std::time::Instant::now();
     while is_behind_at(135) {
         assert!(began.elapsed() < Duration::from_secs(30), "writers still wait");
-        std::thread::sleep(BEHIND_REST);
+        std::thread::sleep(super::BEHIND_REST);
     }
     assert!(is_behind_at(201));
 }

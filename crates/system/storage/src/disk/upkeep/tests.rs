@@ -179,7 +179,7 @@ fn growing_store_keeps_most_records_in_its_last_level() {
 }
 
 #[test]
-fn overwrites_need_little_more_than_twice_the_room_of_the_records() {
+fn overwrites_need_about_twice_the_room_of_the_records() {
     const RECORD_BYTES: usize = 1_000;
     // As in a store of some hundred megabytes, the tables in memory are large against the store.
     let sizes = Sizes { table: 1 << 20, file_max: 1 << 20, spare: 1 << 16, ..TINY };

@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use anyhow::Result;
 
+use crate::load::{Clients, Length, Load};
 use crate::peer::Server;
-use crate::protocol::VALUE_BYTES;
+use crate::protocol::{Operation, VALUE_BYTES};
 use crate::sample::Sample;
-use crate::speed::fill;
 
 /// `GET` comes first, because redis-benchmark writes one value again and again, and the store would compress it.
 const LOADS: [(&str, usize); 4] = [("GET", 1), ("GET", 16), ("SET", 1), ("SET", 16)];
@@ -22,9 +22,14 @@ pub(super) fn names() -> Vec<String> {
     LOADS.map(|(command, pipeline)| format!("`{command}`, pipelines of {pipeline}")).into()
 }
 
+/// Writes all keys. With longer pipelines, some writes would reach their time limit while a large store merges.
+pub(super) fn fill(clients: &mut Clients) -> Result<()> {
+    clients.run(Load { operation: Operation::Set, pipeline: 16, length: Length::EachKey }).map(drop)
+}
+
 /// Writes all keys, and then measures each load.
 pub(super) fn run(server: &mut Server<'_>, keys: u32, time: Duration, send: Send) -> Result<Vec<Sample>> {
-    fill(server, &mut server.clients(keys)?)?;
+    fill(&mut server.clients(keys)?)?;
     if server.name().starts_with("Slipring") {
         std::thread::sleep(PAUSE);
     }

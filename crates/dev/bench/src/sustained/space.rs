@@ -4,13 +4,13 @@ use std::time::{Duration, Instant};
 
 use anyhow::Result;
 
+use super::loads::fill;
 use crate::comparison::{Comparison, Round, run_all};
 use crate::load::{Length, Load};
 use crate::peer::{Redis, Server, Setup, Surface, disk_bytes};
 use crate::protocol::{KEY_BYTES, Operation, VALUE_BYTES};
 use crate::sample::Spread;
 use crate::scale::Scale;
-use crate::speed::fill;
 use crate::table::{cells, figures, table};
 
 const INTERVAL: Duration = Duration::from_millis(50);
@@ -47,7 +47,7 @@ fn live_bytes(keys: u32) -> f64 {
 
 fn overwrite(server: &mut Server<'_>, keys: u32, time: Duration) -> Result<Round> {
     let (empty, mut clients, folder) = (server.disk_bytes(), server.clients(keys)?, server.folder());
-    fill(server, &mut clients)?;
+    fill(&mut clients)?;
     let (began, mut ratios) = (Instant::now(), Vec::new());
     let done = std::thread::scope(|scope| {
         scope.spawn(|| {

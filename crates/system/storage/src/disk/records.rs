@@ -34,9 +34,9 @@ pub(super) const SEALED_LOG: &str = "sealed-log";
 const EMPTIED_SHARE: u64 = 64;
 /// After a change of the store, the thread waits so often, and so long each time, for readers of the earlier tables.
 const READER_RESTS: (u32, Duration) = (20, Duration::from_millis(1));
-/// From so many times its size on, a table grows at a pace: after this time, it may have used half of its further room.
-const PACED: f64 = 1.25;
-const PACE: Duration = Duration::from_millis(700);
+/// From so many times its size on, a table grows with the root of the time. It has twice its size after the longest usual merge.
+const PACED: f64 = 1.4;
+const PACE: Duration = Duration::from_secs(30);
 
 /// The open files, and the records in memory.
 pub(super) struct Records {
@@ -223,7 +223,7 @@ impl Records {
     pub(super) fn is_behind(&self) -> bool {
         self.has_grown_to(PACED) && {
             let waited = self.paced_since.lock().get_or_insert_with(Instant::now).elapsed();
-            let part = waited.div_duration_f64(waited + PACE);
+            let part = waited.div_duration_f64(PACE).min(1.0).sqrt();
             self.has_grown_to(PACED + (2.0 - PACED) * part)
         }
     }

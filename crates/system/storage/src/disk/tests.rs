@@ -89,7 +89,7 @@ fn full_table_grows_at_a_pace_up_to_twice_its_size() {
     };
     assert!(!is_behind_at(120) && is_behind_at(190));
     let began = std::time::Instant::now();
-    while is_behind_at(135) {
+    while is_behind_at(145) {
         assert!(began.elapsed() < Duration::from_secs(30), "writers still wait");
         std::thread::sleep(super::BEHIND_REST);
     }

@@ -189,8 +189,28 @@ def test_a_node_answers_while_its_disk_hangs(start, disk, tmp_path, workers):
     hangs = tmp_path / "hangs"
     node = start({**disk.environment(HANGS=hangs), "SLIPRING_WORKERS": workers, "SLIPRING_DISK_CACHE": "1MiB"})
     acknowledged, fill = [], random.Random(1).randbytes(1_000_000)
-    # The first keys leave the memory.
-    write_until_refused(node, "default", acknowledged, fill, count=140)
+
+    def write_up_to(count, value):
+        """A write that waits too long for a merge is refused without an effect, and is sent again."""
+        refusal = write_until_refused(node, "default", acknowledged, value, count)
+        assert refusal is None or b"nothing was done" in refusal[1], refusal
+        return len(acknowledged) == count
+
+    # The first keys leave the tables in memory, and are too large for the cache of blocks.
+    wait_until("the large keys are written", lambda: write_up_to(8, fill * 7))
+    wait_until("the other keys are written", lambda: write_up_to(108, fill))
+    # A merge replaces the files, and with them their blocks and filters in memory.
+    seen = []
+
+    def are_files_still():
+        time.sleep(0.5)
+        seen.append({path.name: path.stat().st_size for path in node.data.glob("data/records/keyspaces/*/tables/*")})
+        return seen[-1] and seen[-3:] == [seen[-1]] * 3
+
+    wait_until("the merges have ended", are_files_still, is_passing=lambda error: isinstance(error, FileNotFoundError))
+    assert {connect(node)("GET", f"/v1/kv/default/key:{key}")[0] for key in acknowledged} == {200}
+    # The writes then find their filters in memory, and wait for the log.
+    assert {connect(node)("GET", f"/v1/kv/default/key:{key}")[0] for key in range(200, 208)} == {404}
     hangs.touch()
     answers = []
 
@@ -211,14 +231,13 @@ def test_a_node_answers_while_its_disk_hangs(start, disk, tmp_path, workers):
             assert ask("GET", "/healthz")[0] == 200
         wait_until("the node knows that its disk hangs", lambda: ask("GET", "/readyz")[0] == 503)
         assert ask("PUT", "/v1/kv/cache/key", b"later")[0] < 300
-        # The store may have the first and the last record of a file in its cache of blocks.
-        assert set(answers) <= {200, 503} and answers.count(200) <= 2, "the disk does not hang"
+        assert set(answers) <= {503}, "the disk does not hang"
     finally:
         hangs.unlink()
     for user in users:
         user.join()
-    # Writes that have waited for their whole time limit are refused. After a merge, all of them may have waited to read a filter.
-    assert {200} <= set(answers) <= {200, 204, 503}, answers
+    # Writes that have waited for their whole time limit are refused.
+    assert {200, 204} <= set(answers) <= {200, 204, 503}, answers
     wait_until("the disk takes writes again", lambda: ask("PUT", "/v1/kv/default/later", b"later")[0] == 204)
     written = [ask("GET", f"/v1/kv/default/key:{key}")[0] for key in range(200, 208)]
     assert written.count(200) == answers.count(204), (written, answers)

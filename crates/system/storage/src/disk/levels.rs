@@ -26,7 +26,7 @@ const FILES: u64 = 1024;
 /// The library overlooks all tables behind one that is fifty times as large as the files that it writes.
 const LARGEST_SHARE: u64 = 40;
 /// The levels above the last one may have so many tenths of its size, and the log so many. With the result of one merge, a
-/// store then takes less than three times the bytes of its keys and values.
+/// store then takes about three times the bytes of its keys and values.
 const UPPER_TENTHS: u64 = 4;
 const LOG_TENTHS: u64 = 3;
 /// The library ends a block of records at this size.

@@ -19,6 +19,8 @@ use tokio::sync::watch;
 
 /// The time that a confirmation has after the founder has waited for dials.
 const CONFIRMED_WITHIN: Duration = Duration::from_secs(3);
+/// The wait for dials has so many parts. A process that stands still answers no dial, and loses only one part.
+const PARTS: u32 = 8;
 
 /// A member of another cluster that dials this node's address.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -56,13 +58,13 @@ impl Rivals {
     /// The first confirmed rival that dials within a time.
     pub(crate) async fn first(&self, within: Duration) -> Option<Rival> {
         let mut known = self.known.subscribe();
-        let confirmed = known.wait_for(|known| known.confirmed.is_some());
-        // A dial from within that time may still need its confirmation.
-        if tokio::time::timeout(within, confirmed).await.is_err() {
-            // `self` keeps the sender, so the channel stays open. Further dials must not delay this node.
-            let confirmed = known.wait_for(|known| !known.is_asking);
-            let _ = tokio::time::timeout(CONFIRMED_WITHIN, confirmed).await;
+        for _ in 0..PARTS {
+            // `self` keeps the sender, so the channel stays open.
+            let confirmed = known.wait_for(|known| known.confirmed.is_some());
+            let _ = tokio::time::timeout(within / PARTS, confirmed).await;
         }
+        // A dial from within that time may still need its confirmation. Further dials must not delay this node.
+        let _ = tokio::time::timeout(CONFIRMED_WITHIN, known.wait_for(|known| !known.is_asking)).await;
         self.confirmed()
     }
 
@@ -136,6 +138,18 @@ mod tests {
         assert_eq!(found, Some(rival()), "the founder waits for an open confirmation");
         assert!(!rivals.begin());
         assert_eq!(rivals.first(wait).await, Some(rival()));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn pause_of_the_process_does_not_end_the_wait() {
+        let rivals = Rivals::default();
+        let dial_after_pause = async {
+            tokio::time::advance(Duration::from_secs(5)).await;
+            tokio::time::sleep(Duration::from_millis(300)).await;
+            rivals.end(Some(rival()));
+        };
+        let (found, ()) = tokio::join!(rivals.first(Duration::from_millis(800)), dial_after_pause);
+        assert_eq!(found, Some(rival()));
     }
 
     #[test]

@@ -193,4 +193,4 @@ def test_dead_nodes_are_not_given_up_with_the_last_shards():
 
 def test_demo_reads_a_file_after_two_nodes_are_destroyed():
     shown = slipring("demo", "--blobs", "--mebibytes", "70", "--exit").stdout
-    assert "1.50 times the file" in shown and "2+2" in shown and "returned every byte" in shown
+    assert "1.50 times the file" in shown and "2+2" in shown and "returned every byte" in shown, shown

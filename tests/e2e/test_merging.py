@@ -236,6 +236,42 @@ def test_replica_serves_no_part_of_an_evicted_key(fresh, replicas):
     assert lacking == {"none", "earlier", "all"}
 
 
+HASH, COUNTER = (["HSET", "old", 1], ["HGET", "old"]), (["INCRBY", 7], ["GET"])
+ENDINGS = {
+    "hash, DEL": (*HASH, [["DEL"]], NO_STRING),
+    "hash, DEL and HSET": (*HASH, [["DEL"], ["HSET", "new", 1]], NO_STRING),
+    "hash, SET and DEL": (*HASH, [["SET", "new"], ["DEL"]], NO_STRING),
+    "counter, DEL": (*COUNTER, [["DEL"]], NO_STRING),
+    "counter, SET": (*COUNTER, [["SET", 5]], b"5"),
+}
+
+
+@pytest.mark.parametrize(("write", "read", "ending", "new"), ENDINGS.values(), ids=ENDINGS)
+def test_new_coordinator_ends_a_key_that_it_has_evicted(fresh, write, read, ending, new):
+    """Reads keep the keys on one node, and the other node evicts them. It has then forgotten the writes of the third one."""
+    number = create(fresh, "small", "--preset", "cache", "--set", "max_bytes=1MiB", "--set", "replicas=3")
+    forgetting, keeping = (Wire(node.redis_port, number) for node in fresh.nodes[:2])
+
+    def each(wire, name, *words):
+        return [ask_until_done(wire, name, key, *words) for key in range(60)]
+
+    each(keeping, *write)
+    wait_until("a replica has all keys", lambda: NO_STRING not in each(keeping, *read))
+    assert fresh.nodes[2].terminate() == 0
+    for filler in range(300):
+        assert ask_until_done(keeping, "SET", f"filler:{filler}", "x" * 10_000) == OK
+        if filler % 10 == 0:
+            each(keeping, *read)
+    assert each(forgetting, *read).count(NO_STRING) > 10 + each(keeping, *read).count(NO_STRING)
+    for words in ending:
+        each(forgetting, *words)
+
+    def is_ended():
+        return all(reply in (new, NO_STRING) for wire in (keeping, forgetting) for reply in each(wire, *read))
+
+    wait_until("no node has an old value", is_ended, timeout=SOON)
+
+
 def test_long_members_work_and_move_with_their_key(cluster):
     wire, members = Wire(cluster.nodes[0].redis_port), [b"x" * size for size in (4000, 4001, 5000, 2**20)]
     for score, member in enumerate(members):

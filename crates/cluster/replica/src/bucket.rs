@@ -300,8 +300,14 @@ impl Bucket {
         if partition.floors.epoch > 0 && Headers::default().is_dead(self, key, cell)? {
             return Ok(None);
         }
-        let mut outcome = Ok(Merged::UNCHANGED);
-        self.read(position, key, &mut |record| outcome = partition.merge(record, cell))?;
+        let (mut outcome, mut is_overlooked) = (Ok(Merged::UNCHANGED), false);
+        self.read(position, key, &mut |record| match self.is_overlooked(key, record, cell) {
+            true => is_overlooked = true,
+            false => outcome = partition.merge(record, cell),
+        })?;
+        if is_overlooked {
+            self.evict_overlooked(partition, position)?;
+        }
         let merged = self.noting(position, key, outcome)?;
         let winning = merged.is_overtaken.then(|| Bytes::copy_from_slice(&partition.scratch));
         self.note_conflict(key, &merged, partition);

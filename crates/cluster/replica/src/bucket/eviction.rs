@@ -346,7 +346,12 @@ impl Evictor {
     }
 
     /// Removes the records of a key, or its header and the next of its cells.
-    fn evict(&self, bucket: &Bucket, partition: &mut Partition, position: Position) -> Result<(), Error> {
+    pub(super) fn evict(
+        &self,
+        bucket: &Bucket,
+        partition: &mut Partition,
+        position: Position,
+    ) -> Result<(), Error> {
         let (mut batch, mut keys) = (Batch::default(), 0);
         let mut remove = |batch: &mut Batch, position, name: &[u8], record: Option<&[u8]>| {
             if let Some(cell) = bucket.decode(position, name, record) {

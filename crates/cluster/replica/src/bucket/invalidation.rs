@@ -1,15 +1,20 @@
-//! Repair in a cache that has evicted keys.
+//! Repair and replication in a cache that has evicted keys.
 //!
 //! Such a cache cannot tell a key that it never had from one with an evicted value that was newer than those of other replicas.
 //! So repair never gives it a key that it lacks, and the other replicas remove theirs.
+//!
+//! It also forgets the members and increments that other coordinators gave to an evicted key. Its deletion or its new value
+//! would not cover them, so the replicas that still have them evict the key.
 
 use std::sync::atomic::Ordering;
 
-use slipring_model::{Error, Position};
+use slipring_model::{Error, Position, record_name};
+use slipring_service::{Cell, Content, PlainCell};
 
 use super::batch::Batch;
+use super::eviction::Evictor;
 use super::live::Counts;
-use super::{Bucket, Locked, Refusal};
+use super::{Bucket, Locked, Partition, Refusal};
 use crate::failure::stored;
 
 impl Bucket {
@@ -40,6 +45,24 @@ impl Bucket {
         self.merge_in(Locked { partition: &mut partition, batch: None }, position, key, cell).map(|_| true)
     }
 
+    /// Whether this is a cache, and a cell that arrives deletes or replaces its key without knowing all writes in the record.
+    #[inline]
+    pub(super) fn is_overlooked(&self, name: &[u8], record: Option<&[u8]>, arrived: &[u8]) -> bool {
+        // Of two strings, the later one wins anyway.
+        let record = record.filter(|record| self.evictor.is_some() && PlainCell::of(record).is_none());
+        record.is_some_and(|record| !record_name::is_cell(name) && overlooks(arrived, record))
+    }
+
+    /// Evicts such a key. The caller drops the cell that has arrived, so that two replicas never swap their versions.
+    pub(super) fn evict_overlooked(
+        &self,
+        partition: &mut Partition,
+        position: Position,
+    ) -> Result<(), Error> {
+        let evict = |evictor: &Evictor| evictor.evict(self, partition, *position.of_cells().start());
+        self.evictor.as_deref().map_or(Ok(()), evict)
+    }
+
     /// Removes all records of a key from a cache. Returns whether there were any. Other buckets keep theirs.
     pub fn invalidate(&self, position: Position) -> Result<bool, Error> {
         if self.evictor.is_none() {
@@ -60,4 +83,20 @@ impl Bucket {
         }
         self.store_batch(&mut *partition, &batch).map(|()| !batch.is_empty())
     }
+}
+
+/// Whether members or increments of `ours` would outlast a deletion or a new value in `theirs`.
+fn overlooks(theirs: &[u8], ours: &[u8]) -> bool {
+    let (Ok(theirs), Ok(ours)) = (Cell::decode(theirs), Cell::decode(ours)) else { return false };
+    if theirs.context.descends(&ours.context) || ours.context.descends(&theirs.context) {
+        return false;
+    }
+    let has_unseen = |cell: &Cell<'_>, by: &Cell<'_>, is_sum: bool| {
+        let mut unseen = cell.siblings.iter().filter(|sibling| !by.context.covers(sibling.dot));
+        unseen.any(|sibling| matches!(sibling.content, Content::Sum(_)) == is_sum)
+    };
+    let ends_collection = ours.cleared().filter(|_| !ours.is_bare()).is_some_and(|cleared| {
+        !theirs.has_value() || theirs.cleared().is_some_and(|more| !cleared.descends(&more))
+    });
+    ends_collection || has_unseen(&ours, &theirs, true) && has_unseen(&theirs, &ours, false)
 }

@@ -343,8 +343,8 @@ pub(super) fn merge(bucket: &Bucket, position: Position, bundle: &[u8], epoch: u
     let mut guard = bucket.enter(position)?;
     let partition = &mut *guard;
     partition.admit(epoch)?;
-    if bucket.has_forgotten() {
-        drop_evicted(bucket, position, &mut cells)?;
+    if bucket.evictor.is_some() {
+        drop_evicted(bucket, partition, position, &mut cells)?;
     }
     let (mut batch, mut headers) = (Batch::default(), Headers::default());
     for (key, cell) in &cells {
@@ -365,14 +365,18 @@ pub(super) fn merge(bucket: &Bucket, position: Position, bundle: &[u8], epoch: u
 /// Drops the changes of collections that this cache has evicted. It would otherwise have only some of their members.
 fn drop_evicted(
     bucket: &Bucket,
+    partition: &mut Partition,
     position: Position,
     cells: &mut BTreeMap<Bytes, Bytes>,
 ) -> Result<(), Error> {
     let mut evicted = BTreeSet::new();
     for (name, cell) in cells.iter().filter(|(name, _)| !record_name::is_cell(name)) {
-        if Cell::decode(cell).is_ok_and(|header| is_continued(&header))
-            && record_beside(bucket, position, name)?.is_none()
-        {
+        let record = record_beside(bucket, position, name)?;
+        let is_missing = record.is_none() && bucket.has_forgotten();
+        if bucket.is_overlooked(name, record.as_deref(), cell) {
+            bucket.evict_overlooked(partition, Position::of(name))?;
+            evicted.insert(name.clone());
+        } else if is_missing && Cell::decode(cell).is_ok_and(|header| is_continued(&header)) {
             evicted.insert(name.clone());
         }
     }

@@ -268,8 +268,9 @@ impl Writing<'_> {
         let Some(change) = key.of_merging_header(cells) else { return Ok(()) };
         let kind = key.header.map_or(Kind::String, |header| header.kind);
         let is_clearing = matches!(change, Change::Clear { .. });
-        if is_clearing && may_lack_keys && self.partition.counter > 0 {
-            // Other replicas may have members that this one has written and evicted.
+        if is_clearing && may_lack_keys {
+            // Other replicas may have members that this one has evicted. A clearing that covers no write would add to them.
+            self.partition.counter = self.partition.counter.max(1);
             header.context.add(Dot { actor: self.address.actor, counter: self.partition.counter });
         }
         let cleared =

@@ -10,7 +10,7 @@ use std::time::Duration;
 use futures::StreamExt;
 use futures::future::join_all;
 use parking_lot::Mutex;
-use slipring_catalog::{Coding, Extent, ExtentId, Request, ShardId};
+use slipring_catalog::{Coding, Extent, ExtentId, Request, ShardId, Totals};
 use slipring_erasure::{Candidates, Code, EXTENT_BYTES, Health, Member, Plan};
 use slipring_model::{BucketId, Error, NodeId};
 use slipring_ring::NodeState;
@@ -77,32 +77,32 @@ impl Surveyor {
 
     /// The last surveys of the buckets that this node leads.
     pub(crate) fn censuses(&self) -> Vec<Census> {
-        let led = self.site.led();
-        if led.is_empty() {
-            return Vec::new();
-        }
-        let (basis, surveys) = (self.basis(), self.surveys.lock());
-        let census = |(id, bucket)| match surveys.get(&id) {
-            Some(survey) => Census { is_current: survey.basis == basis, ..survey.census.clone() },
-            None => Census { bucket, ..Census::default() },
-        };
-        led.into_iter().map(census).collect()
+        self.site.led().into_iter().map(|bucket| self.census(bucket, None)).collect()
     }
 
     /// As [`Surveyor::censuses`], with the present numbers of blobs.
     pub(crate) async fn latest(&self) -> Vec<Census> {
-        let mut censuses = self.censuses();
+        let mut censuses = Vec::new();
         for (bucket, name) in self.site.led() {
             let totals = BlobBucket(Records { site: Arc::clone(&self.site), bucket }).totals().await;
-            let changes = self.surveys.lock().get(&bucket).map(|survey| survey.changes);
-            if let (Some(census), Ok(totals)) =
-                (censuses.iter_mut().find(|census| census.bucket == name), totals)
-            {
-                (census.blobs, census.bytes, census.has_all_writes) =
-                    (totals.blobs, totals.bytes, changes == Some(totals.changes));
-            }
+            censuses.push(self.census((bucket, name), totals.ok()));
         }
         censuses
+    }
+
+    /// The survey is read once, so that its numbers and its verdict on `totals` belong together.
+    fn census(&self, (id, bucket): (BucketId, String), totals: Option<Totals>) -> Census {
+        let (basis, surveys) = (self.basis(), self.surveys.lock());
+        let survey = surveys.get(&id);
+        let mut census = match survey {
+            Some(survey) => Census { is_current: survey.basis == basis, ..survey.census.clone() },
+            None => Census { bucket, ..Census::default() },
+        };
+        if let Some(Totals { blobs, bytes, changes, .. }) = totals {
+            (census.blobs, census.bytes) = (blobs, bytes);
+            census.has_all_writes = survey.is_some_and(|survey| survey.changes == changes);
+        }
+        census
     }
 
     pub(crate) async fn run(self: Arc<Self>) {

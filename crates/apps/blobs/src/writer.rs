@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use slipring_catalog::{
-    Answer, Attributes, Body, Coding, Condition, ExtentId, Id, Info, Request, Shard, Written,
+    Answer, Attributes, Body, Coding, Condition, ExtentId, Id, Info, Refusal, Request, Shard, Written,
 };
 use slipring_erasure::{Candidates, Content, EXTENT_BYTES, Hash, Health, Member, PIECE_BYTES};
 use slipring_model::{Error, ErrorKind, NodeId};
@@ -26,7 +26,11 @@ const TOUCH_INTERVAL: Duration = Duration::from_secs(60);
 /// Two batches of six shards.
 const MEMORY_BYTES: usize = 2 * 6 * BATCH_STRIPES * PIECE_BYTES;
 /// The attempts to replace the shards that have failed during an upload.
-const MENDS_MAX: usize = 4;
+const MENDS_MAX: usize = 5;
+/// The leader of the bucket mends in the background, so it gets so many times the duration of the writer's attempt.
+const LEADER_SLOWER: u32 = 4;
+/// The pause between two looks at its result.
+const MOVE_PAUSE: Duration = Duration::from_millis(100);
 
 /// An upload under way. If it is dropped before its end, it leaves nothing.
 pub struct Writer {
@@ -224,8 +228,8 @@ impl Writer {
     async fn mend(&mut self) -> Result<(), BlobError> {
         let (extent, mut failure) = (self.extent(), self.too_few().into());
         // The leader of the bucket may mend the extent at the same time, and the later plan wins.
-        for _ in 0..=MENDS_MAX {
-            let coding = self.records.coding(extent).await?.ok_or(slipring_catalog::Refusal::Abandoned)?;
+        for attempt in 0..=MENDS_MAX {
+            let coding = self.records.coding(extent).await?.ok_or(Refusal::Abandoned)?;
             if coding.shards.iter().all(|shard| !shard.is_damaged) {
                 return Ok(());
             }
@@ -235,8 +239,13 @@ impl Writer {
                 (self.members(), coding.shards.iter().map(health).collect());
             members.retain(|member| member.accepts || shards.contains(&(member.node, Health::Good)));
             let plan = Candidates::of(&extent.to_bytes(), &members).replan(coding.code, &shards);
-            let Some(plan) = plan.filter(|plan| plan.code.parity() > 0) else { break };
+            let Some(plan) = plan.filter(|plan| plan.code.parity() > 0 && attempt < MENDS_MAX) else { break };
+            let began = Instant::now();
             if let Err(error) = mover::run(&self.records, (extent, &coding), &plan, Pace::Full).await {
+                if error == Refusal::Outdated.into() {
+                    // A new plan would defeat that of the leader in turn, and neither would ever end.
+                    self.wait_for_move(&coding, LEADER_SLOWER * began.elapsed()).await?;
+                }
                 // The blob is not acknowledged, so even shards that are lost mean only that the upload has failed.
                 failure = Error::unavailable(format!(
                     "a shard of the blob has failed, and so has its repair ({error}); nothing was changed"
@@ -245,6 +254,15 @@ impl Writer {
             }
         }
         Err(failure)
+    }
+
+    /// Waits until the last extent has other shards than `old`, or for at most `patience`.
+    async fn wait_for_move(&self, old: &Coding, patience: Duration) -> Result<(), Error> {
+        let (end, is_old) = (Instant::now() + patience, |coding: Coding| coding.ids().eq(old.ids()));
+        while Instant::now() < end && self.records.coding(self.extent()).await?.is_some_and(is_old) {
+            tokio::time::sleep(MOVE_PAUSE).await;
+        }
+        Ok(())
     }
 
     fn extent(&self) -> ExtentId {

@@ -230,7 +230,8 @@ def test_replica_serves_no_part_of_an_evicted_key(fresh, replicas):
     # Other replicas now run the commands of this node, with the keys that they have kept.
     assert fresh.nodes[2].terminate() == 0
     wires.pop()
-    work(200)
+    # A gap needs two evictions of one key after the change of its coordinator.
+    work(2500)
     for key in written:
         check(key)
     assert lacking == {"none", "earlier", "all"}

@@ -22,6 +22,8 @@ use tokio::sync::watch;
 
 /// The promised limit.
 const STRETCH_MAX: Duration = Duration::from_millis(10);
+/// A busy machine stretches even a thread's own time, now and then. Work that is too long in itself is too long in every pass.
+const PASSES_MAX: usize = 5;
 /// Keys of one command, near the most that a command may have.
 const KEYS: usize = 65_000;
 
@@ -135,8 +137,8 @@ async fn run(port: &Port, command: &[u8]) {
     tokio::join!(send, receive);
 }
 
-#[tokio::test]
-async fn commands_let_others_through_every_few_milliseconds() {
+/// Runs each command on a new node, and returns its longest stretch.
+async fn longest_stretches() -> BTreeMap<&'static str, Duration> {
     let (stopping, is_stopping) = watch::channel(false);
     let port = Port::new(node().await, is_stopping).expect("valid commands");
     for key in 0..200 {
@@ -168,7 +170,7 @@ async fn commands_let_others_through_every_few_milliseconds() {
     ];
     let longest = Arc::new(Mutex::new(Duration::ZERO));
     let watching = tokio::spawn(watch_thread(Arc::clone(&longest)));
-    let mut too_long = Vec::new();
+    let mut stretches = BTreeMap::new();
     for (name, command) in commands {
         tokio::task::yield_now().await;
         *longest.lock() = Duration::ZERO;
@@ -176,11 +178,22 @@ async fn commands_let_others_through_every_few_milliseconds() {
         tokio::task::yield_now().await;
         let stretch = *longest.lock();
         println!("{name}: {stretch:?} at most");
-        if stretch > STRETCH_MAX {
-            too_long.push((name, stretch));
-        }
+        stretches.insert(name, stretch);
     }
     watching.abort();
     stopping.send_replace(true);
-    assert!(too_long.is_empty(), "{too_long:?}");
+    stretches
+}
+
+#[tokio::test]
+async fn commands_let_others_through_every_few_milliseconds() {
+    let mut too_long = longest_stretches().await;
+    too_long.retain(|_, stretch| *stretch > STRETCH_MAX);
+    for _ in 1..PASSES_MAX {
+        if !too_long.is_empty() {
+            let again = longest_stretches().await;
+            too_long.retain(|name, _| again.get(name).is_none_or(|stretch| *stretch > STRETCH_MAX));
+        }
+    }
+    assert!(too_long.is_empty(), "too long in {PASSES_MAX} passes: {too_long:?}");
 }

@@ -373,3 +373,11 @@ fn table_is_rebuilt_after_the_other_replicas_return() {
         assert_eq!(report.verdict, Ok(()), "{report}");
     }
 }
+
+#[test]
+fn plan_leaves_a_second_copy_for_a_damaged_table() {
+    // In this seed, one of three hosts leaves and another one is drained. A damaged only copy could never move.
+    let report = run(1441, &Options::default());
+    assert_eq!(report.verdict, Ok(()), "{report}");
+    assert_eq!(report.counts.get("hosts that left"), Some(&1), "{report}");
+}

@@ -135,9 +135,18 @@ pub(super) fn sicken_disks(plan: &mut Plan, draw: Draw) {
             Respread { .. } | LoseMajority { .. } | LoseDirectory { .. } | RollBack { .. } | FlipBits { .. }
         )
     });
+    let loses_copies = loses_copies || hosts_with_data(plan, draw) < 2;
     match rng.u8(..8) {
         0 => plan.add(at_ms, Fault::HangDisk { host, for_ms: rng.u64(500..4_000) }),
         1 if !loses_copies => plan.add(at_ms, Fault::DamageTable { host }),
         _ => {}
     }
+}
+
+/// How many of the first hosts are neither drained nor leave. A partition can come down to as few copies.
+fn hosts_with_data(plan: &Plan, draw: Draw) -> usize {
+    let is_emptied = |this: usize| {
+        plan.has(|fault| matches!(fault, Fault::Drain { host, .. } | Fault::Leave { host } if *host == this))
+    };
+    (0..draw.hosts).filter(|host| !is_emptied(*host)).count()
 }

@@ -67,6 +67,42 @@ fn merge_returns_a_winner_unknown_to_the_other_replica() {
 }
 
 #[test]
+fn only_a_cache_evicts_a_key_with_overlooked_writes() {
+    let put = Change::Put { value: "text".into(), expires_at: None, seen: None };
+    let collection = Change::Clear { value: Some("header".into()), expires_at: None };
+    let (add, remove, end) = (Change::Add(7), Change::Remove { seen: None }, Change::End);
+    let cases = [
+        (&add, &put, true),
+        (&add, &remove, true),
+        (&collection, &end, true),
+        (&add, &add, false),
+        (&put, &put, false),
+        (&put, &add, false),
+        (&put, &remove, false),
+    ];
+    let is_kept = |policy, cells: [&Cell<'_>; 2]| {
+        let name = "bucket".parse().expect("a name");
+        let bucket =
+            Bucket::open(BucketId(1), name, policy, Arc::new(MemoryEngine::new()), 1).expect("a bucket");
+        for cell in cells {
+            let mut bytes = Vec::new();
+            cell.encode(&mut bytes);
+            bucket.merge(Position::of(b"k"), b"k", &bytes, 1).expect("merged");
+        }
+        bucket.cell(Position::of(b"k"), b"k").expect("read").is_some()
+    };
+    let (here, there) = (Dot { actor: HERE, counter: 1 }, Dot { actor: THERE, counter: 1 });
+    for (first, second, is_overlooked) in cases {
+        let ours = Cell::default().changed(first, here, Timestamp(1));
+        let unaware = Cell::default().changed(second, there, Timestamp(2));
+        let aware = ours.clone().changed(second, there, Timestamp(2));
+        assert_eq!(is_kept(BucketPolicy::cache(), [&ours, &unaware]), !is_overlooked, "{first:?} {second:?}");
+        assert!(is_kept(BucketPolicy::cache(), [&ours, &aware]), "{first:?} {second:?}");
+        assert!(is_kept(BucketPolicy::durable(), [&ours, &unaware]), "{first:?} {second:?}");
+    }
+}
+
+#[test]
 fn latest_timestamp_is_accepted_and_later_ones_are_refused() {
     let bucket = bucket();
     for stamp in [Timestamp::LATEST.0 + 1, u64::MAX] {

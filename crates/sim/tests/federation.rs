@@ -38,6 +38,12 @@ fn newcomer_learns_its_seat_after_a_kill_and_a_rotation() {
 }
 
 #[test]
+fn refused_newcomer_gets_no_seat_from_another_request() {
+    // The newcomer stands still. One of its two requests fails to reach it, and the other one succeeds after the pause.
+    kept(run(48, None));
+}
+
+#[test]
 fn name_of_a_dead_proposer_ends_stored_or_free() {
     let report = kept(run_dying_proposers(0));
     for outcome in ["names that a dead proposer left free", "names stored for a dead proposer"] {

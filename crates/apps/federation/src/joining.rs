@@ -19,6 +19,7 @@ use crate::limits::CLUSTERS_MAX;
 use crate::membership::{check_operator, joined};
 use crate::message::{self, Answer, Question};
 use crate::passport::Passport;
+use crate::redemption::{check_inviter, ended_ms, forbidden, is_refusal, redeem, refuse, unsettled};
 use crate::remote::{ANSWER_TIME, ask, first_link};
 use crate::roster::{Profile, Roster};
 use crate::state::{Issued, Place, Standing, State, own_nodes};
@@ -32,6 +33,7 @@ const ADDRESSES_MAX: usize = 3;
 const LIFE_MAX: Duration = Duration::from_hours(30 * 24);
 /// The time for the answer to a request to join.
 const JOIN_TIME: Duration = Duration::from_secs(9);
+const ENDED: &str = "the invitation has ended";
 
 impl Federation {
     /// Returns a token with which one other cluster can join within `life`.
@@ -53,6 +55,7 @@ impl Federation {
                 expires_ms: node.wall_ms() + life.as_millis() as u64,
                 used_by: None,
                 ended_ms: None,
+                refused: Vec::new(),
             };
             let mut nodes = own_nodes(node);
             nodes.sort_by_key(|one| (one.id != node.id(), !node.is_connected(one.id)));
@@ -135,7 +138,7 @@ impl Federation {
         secret: [u8; 32],
         profile: &Profile,
     ) -> Result<Answer, Error> {
-        let (hash, now_ms) = (sha256(&secret), self.node().wall_ms());
+        let hash = sha256(&secret);
         let (state, _) = self.store.load().await?.ok_or_else(|| forbidden("is not known here"))?;
         // The answer to an earlier attempt may be lost. That seat stays valid, also if a rotation has ended the invitation.
         let is_seated = |member: &Member| {
@@ -146,7 +149,26 @@ impl Federation {
             return Ok(Answer::Joined { member, roster: state.shared_roster(self.node()) });
         }
         self.check_settled(&state, hash, profile.join).await?;
-        redeem(&mut State::clone(&state), hash, profile.join, now_ms)?;
+        match self.give_seat(&state, (from, passport), hash, profile).await {
+            // Another request of the attempt may be under way, so a refusal must bind that one too.
+            Err(error) if is_refusal(&error) && ended_ms(&state, hash, profile.join).is_none() => {
+                let now_ms = self.node().wall_ms();
+                let is_final = self.store.update(|state| Ok(refuse(state, hash, profile.join, now_ms))).await;
+                Err(if is_final == Ok(true) { error } else { unsettled(&error.message) })
+            }
+            answer => answer,
+        }
+    }
+
+    async fn give_seat(
+        &self,
+        state: &State,
+        (from, passport): (NodeId, &Passport),
+        hash: [u8; 32],
+        profile: &Profile,
+    ) -> Result<Answer, Error> {
+        let now_ms = self.node().wall_ms();
+        redeem(&mut state.clone(), hash, profile.join, now_ms)?;
         let is_proven = passport.check(profile.cluster, from, profile.authority) == Some(profile.authority);
         if !is_proven || !profile.is_valid() || profile.cluster == self.node().cluster() {
             return Err(Error::new(
@@ -155,10 +177,10 @@ impl Federation {
             ));
         }
         check_room(state.roster(), profile)?;
-        self.reach_back(profile, &state, hash).await?;
-        // If a rotation has come between, the next request gets the answer.
+        self.reach_back(profile, state, hash).await?;
+        // If the invitation has ended in between, the next request gets the answer.
         let redeemed = |state: &mut State| match ended_ms(state, hash, profile.join) {
-            Some(_) => Err(unsettled()),
+            Some(_) => Err(unsettled(ENDED)),
             None => redeem(state, hash, profile.join, now_ms),
         };
         self.store.update(redeemed).await?;
@@ -178,13 +200,17 @@ impl Federation {
         Ok(Answer::Joined { member: joined(&roster, profile).ok_or_else(outdated)?, roster })
     }
 
-    /// Fails while an attempt may still get a seat, although a rotation has ended its invitation. After a refusal the newcomer would stop
-    /// asking, and never learn of that seat.
+    /// Fails while an attempt may still get a seat, although its invitation has ended. After a refusal the newcomer would stop asking,
+    /// and never learn of that seat.
     async fn check_settled(&self, state: &State, hash: [u8; 32], attempt: u64) -> Result<(), Error> {
         let Some(ended_ms) = ended_ms(state, hash, attempt) else { return Ok(()) };
         let may_propose = self.node().wall_ms() < ended_ms + JOIN_TIME.as_millis() as u64;
         let next = self.store.record(&state.roster().next_name()).await?;
-        if may_propose || next.reserved().or(next.decided()).is_some() { Err(unsettled()) } else { Ok(()) }
+        if may_propose || next.reserved().or(next.decided()).is_some() {
+            Err(unsettled(ENDED))
+        } else {
+            Ok(())
+        }
     }
 
     /// A link to a node that has proven to be of the inviting cluster.
@@ -233,9 +259,7 @@ impl Federation {
             {
                 self.store.update(|now| begin_life(now, state.join, member, &roster)).await
             }
-            Err(error)
-                if matches!(error.kind, ErrorKind::Forbidden | ErrorKind::Invalid | ErrorKind::Conflict) =>
-            {
+            Err(error) if is_refusal(&error) => {
                 tracing::warn!(reason = %error.message, "this cluster cannot join the federation");
                 self.store.update(|now| Ok(now.joining.take_if(|_| now.join == state.join))).await?;
                 return Err(Error::new(
@@ -267,43 +291,6 @@ fn begin_life(state: &mut State, attempt: u64, member: Member, roster: &Roster) 
     }
 }
 
-fn redeem(state: &mut State, hash: [u8; 32], attempt: u64, now_ms: u64) -> Result<(), Error> {
-    let can_invite = check_inviter(state);
-    let issued = state.place.invitations.iter_mut().find(|issued| issued.hash == hash);
-    let issued = issued
-        .filter(|issued| issued.ended_ms.is_none())
-        .ok_or_else(|| forbidden("is not known here, or a rotation of the authority has ended it"))?;
-    can_invite.map_err(|_| forbidden("is from a cluster that is leaving its federation"))?;
-    match issued.used_by {
-        Some(user) if user != attempt => return Err(forbidden("was used already")),
-        None if issued.expires_ms <= now_ms => return Err(forbidden("has expired")),
-        _ => issued.used_by = Some(attempt),
-    }
-    Ok(())
-}
-
-/// The time at which a rotation has ended an invitation that this attempt has used.
-fn ended_ms(state: &State, hash: [u8; 32], attempt: u64) -> Option<u64> {
-    let is_it = |issued: &&Issued| issued.hash == hash && issued.used_by == Some(attempt);
-    state.place.invitations.iter().find(is_it)?.ended_ms
-}
-
-fn unsettled() -> Error {
-    Error::unavailable(
-        "a rotation of the authority has ended the invitation, but an earlier request may still succeed",
-    )
-}
-
-fn check_inviter(state: &State) -> Result<(), Error> {
-    state.voting_seat()?;
-    match state.joining.is_some() || state.place.is_leaving {
-        true => Err(conflict(
-            "this cluster is joining or leaving a federation; nothing was changed: wait for the end",
-        )),
-        false => Ok(()),
-    }
-}
-
 fn check_newcomer(state: &State, token: &str) -> Result<(), Error> {
     if state.place.standing == Standing::Voting && state.others().next().is_some() {
         return Err(conflict(
@@ -325,13 +312,6 @@ fn check_room(roster: &Roster, newcomer: &Profile) -> Result<(), Error> {
         true => Ok(()),
         false => Err(conflict(format!("a federation has at most {CLUSTERS_MAX} clusters: remove one first"))),
     }
-}
-
-fn forbidden(problem: &str) -> Error {
-    Error::new(
-        ErrorKind::Forbidden,
-        format!("the invitation {problem}: make a new one with `slipring federation invite`"),
-    )
 }
 
 fn conflict(message: impl Into<Cow<'static, str>>) -> Error {

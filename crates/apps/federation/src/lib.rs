@@ -25,6 +25,7 @@ mod metrics;
 mod names;
 mod passport;
 mod proposals;
+mod redemption;
 mod redis;
 mod remote;
 mod roster;

@@ -60,8 +60,11 @@ pub(crate) struct Issued {
     pub(crate) expires_ms: u64,
     /// The attempt to join that has used it.
     pub(crate) used_by: Option<u64>,
-    /// The time of the rotation that has ended it after its use.
+    /// The time at which a rotation or a refusal has ended it after its use.
     pub(crate) ended_ms: Option<u64>,
+    /// The latest attempts that were refused before its use.
+    #[serde(default)]
+    pub(crate) refused: Vec<u64>,
 }
 
 impl State {

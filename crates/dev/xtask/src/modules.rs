@@ -29,7 +29,7 @@ const MODULES: &[(&str, &str)] = &[
     ("acceptor", "claim keys record gate request service tests"),
     (
         "federation",
-        "limits metrics roster passport invitation state store log message greeting remote lanes proposals federation names listing redis membership joining catch_up sweep data_links witness session upkeep status install",
+        "limits metrics roster passport invitation state store log message greeting remote lanes proposals federation names listing redis membership redemption joining catch_up sweep data_links witness session upkeep status install",
     ),
     (
         "bootstrap",

@@ -57,6 +57,7 @@ fn check_with_tools(steps: &mut Steps) -> &mut Steps {
         .run("format", || cargo(&["fmt", "--all", "--", "--check"]))
         .run("lints of other languages", lint::other_languages)
         .run("licences and duplicates", lint::libraries)
+        .run("crate packages", crate_packages)
         .run("book", book::run)
 }
 
@@ -122,7 +123,6 @@ pub(crate) fn full(steps: &mut Steps) -> &mut Steps {
             .run("program outside the checkout", install::as_library)
             .run("docs", docs)
             .run("lints of other workspaces", lint::other_workspaces)
-            .run("crate packages", crate_packages)
             .run("fuzz targets", || fuzz::build().map(drop));
     };
     steps.beside(background, |steps| {

@@ -40,9 +40,9 @@ struct System<'s> {
 pub(super) fn measure(binary: &str, before: &str, keys: u32, rounds: u32, time: Duration) -> Result<String> {
     let no_exchanges = &["--exchange-interval-ms", "3600000"];
     let mut systems = [
-        System { name: "before, without exchanges", binary: before, flags: no_exchanges, has_purge: false },
+        System { name: "older, without exchanges", binary: before, flags: no_exchanges, has_purge: false },
         System { name: "Slipring with tree and purge", binary, flags: &[], has_purge: true },
-        System { name: "before, with its exchanges", binary: before, flags: &[], has_purge: false },
+        System { name: "older, with its exchanges", binary: before, flags: &[], has_purge: false },
     ]
     .map(|system| (system, Vec::new()));
     let progress = bar("writes:", u64::from(rounds) * systems.len() as u64)?;
@@ -76,7 +76,7 @@ pub(super) fn measure(binary: &str, before: &str, keys: u32, rounds: u32, time: 
     let worst = ratios.fold(0.0, f64::max);
     Ok(format!(
         "\n{keys} keys, {CONNECTIONS} connections, loads of {} s, rounds: {rounds}.\n\n\
-         - Tree and purge in the worst load: {:+.1} %, under {:.0} %: {}.\n{}",
+         - Above the older binary in the worst load: {:+.1} %, under {:.0} %: {}.\n{}",
         time.as_secs(),
         (worst - 1.0) * 100.0,
         (RATIO_MAX - 1.0) * 100.0,

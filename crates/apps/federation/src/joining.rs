@@ -153,8 +153,14 @@ impl Federation {
             // Another request of the attempt may be under way, so a refusal must bind that one too.
             Err(error) if is_refusal(&error) && ended_ms(&state, hash, profile.join).is_none() => {
                 let now_ms = self.node().wall_ms();
-                let is_final = self.store.update(|state| Ok(refuse(state, hash, profile.join, now_ms))).await;
-                Err(if is_final == Ok(true) { error } else { unsettled(&error.message) })
+                match self.store.update(|state| Ok(refuse(state, hash, profile.join, now_ms))).await {
+                    Ok(true) => return Err(error),
+                    Ok(false) => {}
+                    Err(cause) => {
+                        tracing::warn!(reason = %cause.message, "cannot store the refusal of a newcomer");
+                    }
+                }
+                Err(unsettled(&error.message))
             }
             answer => answer,
         }

@@ -118,6 +118,13 @@ mod tests {
     }
 
     #[test]
+    fn stored_invitation_without_refusals_opens() {
+        let stored =
+            serde_json::json!({ "hash": HASH, "expires_ms": EXPIRES_MS, "used_by": null, "ended_ms": null });
+        assert_eq!(serde_json::from_value(stored).ok(), inviter().place.invitations.pop());
+    }
+
+    #[test]
     fn invitation_remembers_only_the_latest_refusals() {
         let mut state = inviter();
         assert!((0..100).all(|attempt| refuse(&mut state, HASH, attempt, 5)));

@@ -34,12 +34,19 @@ def small_disk(node):
     subprocess.run(["umount", "-l", node.data], check=True)
 
 
+def own_group(root):
+    """The control group of the tests in version 1. Below it, their own limit holds for the node too."""
+    groups = pathlib.Path("/proc/self/cgroup").read_text()
+    own = root / groups.partition(":memory:/")[2].partition("\n")[0]
+    return own if own.is_dir() else root
+
+
 @pytest.fixture
 def confine(node, tmp_path):
     """Makes the next starts of the node run in a control group with so many MiB."""
     root = pathlib.Path("/sys/fs/cgroup")
     is_old = (root / "memory").is_dir()
-    group = (root / "memory" if is_old else root) / f"slipring-test-{os.getpid()}"
+    group = (own_group(root / "memory") if is_old else root) / f"slipring-test-{os.getpid()}"
     limit = group / ("memory.limit_in_bytes" if is_old else "memory.max")
     try:
         group.mkdir()

@@ -10,8 +10,9 @@ pub(super) struct Group(PathBuf);
 impl Group {
     pub(super) fn create(bytes: u64) -> Result<Self> {
         let (root, limit) = match Path::new("/sys/fs/cgroup/memory") {
-            version_1 if version_1.is_dir() => (version_1, "memory.limit_in_bytes"),
-            _ => (Path::new("/sys/fs/cgroup"), "memory.max"),
+            version_1 if version_1.is_dir() => (own_group(version_1), "memory.limit_in_bytes"),
+            // In version 2, a group with processes cannot limit the groups below it.
+            _ => (PathBuf::from("/sys/fs/cgroup"), "memory.max"),
         };
         let folder = root.join(format!("slipring-bench-{}", std::process::id()));
         let refusal = || {
@@ -35,4 +36,12 @@ impl Drop for Group {
         // An empty group that stays behind limits nothing.
         let _ = std::fs::remove_dir(&self.0);
     }
+}
+
+/// The group of this process in version 1. Below it, the limit of the caller holds for the node too.
+fn own_group(root: &Path) -> PathBuf {
+    let groups = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
+    let own = groups.lines().find_map(|line| line.split_once(":memory:/")).map(|(_, path)| root.join(path));
+    // Inside a container, the visible root is that group.
+    own.filter(|folder| folder.is_dir()).unwrap_or_else(|| root.to_owned())
 }

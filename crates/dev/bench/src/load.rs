@@ -7,7 +7,7 @@ use std::io::{ErrorKind, Read, Write};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use mio::net::TcpStream;
 use mio::{Events, Interest, Poll, Token};
 
@@ -42,7 +42,7 @@ pub(crate) struct Load {
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Length {
-    /// One request for each key, in order.
+    /// One request for each key, in order. A batch with a refusal is sent again.
     EachKey,
     /// Random keys for this time.
     For(Duration),
@@ -71,6 +71,8 @@ pub(crate) struct Clients {
 struct Share {
     keys: Vec<u32>,
     next: usize,
+    /// The keys of refused batches.
+    again: Vec<u32>,
 }
 
 struct Connection {
@@ -82,8 +84,8 @@ struct Connection {
     output: Vec<u8>,
     sent: usize,
     asked: Instant,
-    /// The requests of the current batch, and the answers that it still lacks.
-    batch: usize,
+    /// The keys of the current batch, and the answers that it still lacks.
+    batch: Vec<u32>,
     missing: usize,
 }
 
@@ -139,9 +141,13 @@ impl Clients {
                 if connection.missing > 0 && connection.progress()? {
                     done.latencies.push(connection.asked.elapsed());
                     let refused = connection.dialect.take_refused();
-                    done.operations += connection.batch - refused;
+                    done.operations += connection.batch.len() - refused;
                     done.refused += refused;
                     let share = self.shares.get_mut(connection.share).context("each port has keys")?;
+                    if refused > 0 && matches!(load.length, Length::EachKey) {
+                        ensure!(done.refused <= done.operations, "the server refuses most requests");
+                        share.again.append(&mut connection.batch);
+                    }
                     busy -= usize::from(!connection.ask(share, load, began)?);
                 }
             }
@@ -197,10 +203,10 @@ impl Share {
     /// The key of the next request, or nothing at the end of the load.
     fn next(&mut self, length: Length) -> Option<u32> {
         match length {
-            Length::EachKey => {
+            Length::EachKey => self.again.pop().or_else(|| {
                 self.next += 1;
                 self.keys.get(self.next - 1).copied()
-            }
+            }),
             Length::For(_) => fastrand::choice(&self.keys).copied(),
         }
     }
@@ -222,7 +228,7 @@ impl Connection {
             output: Vec::new(),
             sent: 0,
             asked: Instant::now(),
-            batch: 0,
+            batch: Vec::new(),
             missing: 0,
         })
     }
@@ -230,19 +236,19 @@ impl Connection {
     /// Sends the next batch. Returns false if the load has ended.
     fn ask(&mut self, share: &mut Share, load: Load, began: Instant) -> Result<bool> {
         self.asked = Instant::now();
-        self.batch = 0;
+        self.batch.clear();
         if matches!(load.length, Length::For(time) if self.asked - began >= time) {
             return Ok(false);
         }
-        while self.batch < load.pipeline {
+        while self.batch.len() < load.pipeline {
             let Some(key) = share.next(load.length) else { break };
             self.dialect.ask(load.operation, key, &mut self.output);
-            self.batch += 1;
+            self.batch.push(key);
         }
-        if self.batch == 0 {
+        if self.batch.is_empty() {
             return Ok(false);
         }
-        self.missing = self.batch + self.dialect.end_batch(load.operation, &mut self.output);
+        self.missing = self.batch.len() + self.dialect.end_batch(load.operation, &mut self.output);
         self.send()?;
         Ok(true)
     }
@@ -304,6 +310,12 @@ impl Connection {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn refused_keys_come_again_before_the_next_one() {
+        let mut share = Share { keys: vec![1, 2, 3], next: 2, again: vec![1, 2] };
+        assert_eq!(Vec::from_iter(std::iter::from_fn(|| share.next(Length::EachKey))), [2, 1, 3]);
+    }
 
     #[test]
     fn each_key_belongs_to_the_port_of_its_slot() {

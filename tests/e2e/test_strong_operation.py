@@ -3,6 +3,7 @@
 import contextlib
 import signal
 import threading
+import time
 
 import pytest
 import redis
@@ -128,6 +129,8 @@ def test_replica_that_fell_out_of_the_log_fetches_pages(fresh):
     away.kill()
     answered(lambda: db.get("{a}gone"))
     db.delete("{a}gone")
+    # A leader keeps its log for a follower until that one has been silent for a second.
+    time.sleep(2)
     for step in range(12):
         db.set("{a}large", bytes([step]) * MIB)
     away.start()

@@ -183,7 +183,8 @@ mod tests {
         }
 
         fn request(&self, rng: &mut fastrand::Rng) -> (Bytes, Request) {
-            (rng.u8(..8).to_string().into(), Request::set(rng.u64(..).to_string().into()))
+            // With few keys, a later write would hide most that a replica has missed.
+            (rng.u16(..).to_string().into(), Request::set(rng.u64(..).to_string().into()))
         }
 
         fn last_requests(&self) -> Vec<(Bytes, Request)> {
@@ -210,7 +211,8 @@ mod tests {
         let mut simulation = Simulation::of(Blind).seeds(0..10);
         assert!(simulation.first_failure().is_none());
         simulation.options.mutant = Some(Mutant::SkipExchange);
-        let failure = simulation.first_failure().expect("replicas that never compare");
+        // Hints repair all copies in about nine of ten runs.
+        let failure = simulation.seeds(0..100).first_failure().expect("replicas that never compare");
         assert!(failure.verdict.is_err_and(|violation| violation.checker == "convergence"));
     }
 }

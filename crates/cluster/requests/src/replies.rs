@@ -22,6 +22,8 @@ use slipring_service::Access;
 
 /// The interval between two checks of the timers. All timeouts of requests have this resolution.
 const TICK: Duration = Duration::from_millis(10);
+/// The further rest while no request has a timer. It ends, because a shared turn may have lost its first connection.
+const IDLE_REST: Duration = Duration::from_millis(100);
 
 /// The kind of request that a reply belongs to.
 enum Waiting {
@@ -268,6 +270,14 @@ impl Requests {
         loop {
             tokio::time::sleep(TICK).await;
             self.tick();
+            if !self.load.is_queueing() {
+                tokio::select! {
+                    biased;
+                    () = self.in_flight.in_use() => {}
+                    () = self.batches.in_use() => {}
+                    () = tokio::time::sleep(IDLE_REST) => {}
+                }
+            }
         }
     }
 

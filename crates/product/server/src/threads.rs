@@ -113,6 +113,12 @@ impl Spare {
         }
     }
 
+    /// Whether this thread rests and all others wait for work. None is stuck then, and a probe would only wake one.
+    fn are_others_idle(&self, runtime: &Handle) -> bool {
+        let is_resting = *self.state.lock() == State::Resting;
+        is_resting && progress(runtime).iter().filter(|thread| !thread.is_parked()).count() == 1
+    }
+
     /// Releases the spare thread, or lets it rest soon. Returns `false` once the runtime ends.
     fn set_needed(&self, is_needed: bool) -> bool {
         let mut state = self.state.lock();
@@ -143,7 +149,7 @@ fn watch(runtime: &Handle, spare: &Spare) {
         let is_still_stuck = needed_for > 0 && progress(runtime).into_iter().zip(before).any(is_stuck);
         let has_run = probe.is_finished();
         needed_for = if !has_run || is_still_stuck { CALM_INTERVALS } else { needed_for.saturating_sub(1) };
-        if has_run {
+        if has_run && !spare.are_others_idle(runtime) {
             probe = runtime.spawn(async {});
         }
     }

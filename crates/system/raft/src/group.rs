@@ -38,7 +38,7 @@ const ENTRIES_KEPT: u64 = 200;
 /// How the group keeps time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Settings {
-    /// Between two heartbeats of the leader, in milliseconds.
+    /// Between two heartbeats of the leader, in milliseconds. Every member wakes five times in this time.
     pub heartbeat_ms: u64,
     /// Without a heartbeat for this long, drawn between the two, members elect another leader; milliseconds.
     pub election_ms: (u64, u64),
@@ -50,7 +50,7 @@ pub struct Settings {
 
 impl Default for Settings {
     fn default() -> Self {
-        Self { heartbeat_ms: 100, election_ms: (500, 1_000), snapshot_every: 500, seed: 0 }
+        Self { heartbeat_ms: 200, election_ms: (500, 1_000), snapshot_every: 500, seed: 0 }
     }
 }
 

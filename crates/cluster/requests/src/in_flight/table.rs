@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use foldhash::fast::FixedState;
 use parking_lot::{Mutex, MutexGuard};
 use slipring_model::Moment;
+use tokio::sync::Notify;
 
 const SHARDS: usize = 16;
 /// The distance between the ids of one table. Questions have the odd ids, and two tables share the even ones.
@@ -34,6 +35,7 @@ pub(crate) struct Table<E> {
     first_id: u64,
     inserted: AtomicU64,
     requests: AtomicUsize,
+    first_entry: Notify,
 }
 
 struct Shard<E> {
@@ -59,6 +61,7 @@ impl<E> Table<E> {
             first_id: (incarnation << 40) + ID_STEP + 2 * number,
             inserted: AtomicU64::new(0),
             requests: AtomicUsize::new(0),
+            first_entry: Notify::new(),
         }
     }
 
@@ -72,6 +75,13 @@ impl<E> Table<E> {
         self.requests.load(Ordering::Relaxed)
     }
 
+    /// Waits until the table has an entry. May also return for an entry that is gone.
+    pub(crate) async fn in_use(&self) {
+        if self.len() == 0 {
+            self.first_entry.notified().await;
+        }
+    }
+
     /// Adds the entry of one request with its deadline. Returns the id of the entry.
     pub(crate) fn insert(&self, entry: E, deadline: Moment) -> u64 {
         self.insert_for(1, entry, deadline)
@@ -80,7 +90,9 @@ impl<E> Table<E> {
     /// Adds an entry that so many requests share, at least one.
     pub(crate) fn insert_for(&self, requests: usize, entry: E, deadline: Moment) -> u64 {
         let id = self.first_id + ID_STEP * self.inserted.fetch_add(1, Ordering::Relaxed);
-        self.requests.fetch_add(requests, Ordering::Relaxed);
+        if self.requests.fetch_add(requests, Ordering::Relaxed) == 0 {
+            self.first_entry.notify_one();
+        }
         let slot = Box::new(Slot { entry, requests, hedge: NEVER, deadline });
         let mut shard = self.shard(id);
         shard.slots.insert(id, slot);
@@ -171,6 +183,9 @@ impl<E> Shard<E> {
 
 #[cfg(test)]
 mod tests {
+    use std::pin::pin;
+    use std::task::{Context, Waker};
+
     use super::*;
 
     #[test]
@@ -186,6 +201,18 @@ mod tests {
         let due = requests.due(Moment(50));
         assert_eq!(due, ids[30..].iter().map(|id| (*id, Timer::Hedge)).collect::<Vec<_>>());
         assert_eq!([99, 100, 101].map(|now| requests.due(Moment(now)).len()), [0, 10, 0]);
+    }
+
+    #[test]
+    fn table_is_in_use_from_its_first_entry_to_its_last() {
+        let (table, context) = (Table::new(0, 1), &mut Context::from_waker(Waker::noop()));
+        for _ in 0..2 {
+            let mut in_use = pin!(table.in_use());
+            assert!(in_use.as_mut().poll(context).is_pending());
+            let id = table.insert((), Moment(1));
+            assert!(in_use.poll(context).is_ready() && pin!(table.in_use()).poll(context).is_ready());
+            table.remove(id);
+        }
     }
 
     #[test]

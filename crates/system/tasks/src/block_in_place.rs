@@ -1,5 +1,7 @@
 //! Runs blocking work so that the other tasks of the same thread go on.
 
+use std::cell::Cell;
+use std::marker::PhantomData;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
@@ -36,6 +38,11 @@ static SLOWNESS: Slowness = Slowness(AtomicU8::new(0));
 
 /// Whether a thread works on a large value while another one runs its tasks.
 static IS_APART: AtomicBool = AtomicBool::new(false);
+
+thread_local! {
+    /// During a [`DiskSeries`] of this thread: whether other threads can take all its tasks already.
+    static ARE_TASKS_FREE: Cell<Option<bool>> = const { Cell::new(None) };
+}
 
 /// Runs work on a value of this size. Work on a large value blocks no other task of the thread.
 ///
@@ -110,11 +117,34 @@ pub fn access_disk<R>(access: impl FnOnce() -> R) -> R {
         return block_in_place(access);
     }
     let _at_disk = AtDisk;
-    if is_one_of_many_workers() {
+    if ARE_TASKS_FREE.get() != Some(true) && is_one_of_many_workers() {
         // No other thread can take the task that this one woke last, even if the disk hangs. An empty task takes its place.
         drop(tokio::spawn(async {}));
+        ARE_TASKS_FREE.set(ARE_TASKS_FREE.get().map(|_| true));
     }
     access()
+}
+
+/// While this exists, [`access_disk`] frees the tasks of the thread only once. That wakes an idle thread, which costs more than most accesses.
+///
+/// So a task that is woken during the series may wait for as long as the disk hangs. Only tasks that need the disk may be woken.
+pub struct DiskSeries(PhantomData<*const ()>);
+
+impl DiskSeries {
+    /// Begins a series on this thread.
+    #[must_use]
+    #[inline]
+    pub fn begin() -> Self {
+        ARE_TASKS_FREE.set(Some(false));
+        Self(PhantomData)
+    }
+}
+
+impl Drop for DiskSeries {
+    #[inline]
+    fn drop(&mut self) {
+        ARE_TASKS_FREE.set(None);
+    }
 }
 
 /// A score that slow accesses raise and fast ones lower. Two threads may lose an update, which only delays a change.
@@ -185,6 +215,30 @@ mod tests {
         assert!(run_for(LARGE_BYTES, || (second(), is_apart()).1), "the end of a second one changes nothing");
         let panicked = std::panic::catch_unwind(|| run_for(LARGE_BYTES, || panic!("planted")));
         assert!(panicked.is_err() && !is_apart());
+    }
+
+    #[test]
+    fn series_of_accesses_frees_the_tasks_once() {
+        let runtime =
+            tokio::runtime::Builder::new_multi_thread().worker_threads(1).build().expect("a runtime");
+        let counts = runtime.spawn(async {
+            // The only worker runs this task, so each empty one stays alive.
+            let empty_tasks = || {
+                let alive = || Handle::current().metrics().num_alive_tasks();
+                let before = alive();
+                for _ in 0..3 {
+                    SLOWNESS.0.store(0, Ordering::Relaxed);
+                    access_disk(|| ());
+                }
+                alive() - before
+            };
+            let in_series = || {
+                let _series = DiskSeries::begin();
+                empty_tasks()
+            };
+            [empty_tasks(), in_series(), in_series(), empty_tasks()]
+        });
+        assert_eq!(runtime.block_on(counts).expect("no panic"), [3, 1, 1, 3]);
     }
 
     #[test]

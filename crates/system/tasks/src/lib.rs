@@ -9,7 +9,7 @@ mod log_limit;
 mod tasks;
 
 pub use block_in_place::{
-    BLOCKED_MAX, LARGE_BYTES, access_disk, block_in_place, is_crowded, limit_blocked, run_for,
+    BLOCKED_MAX, DiskSeries, LARGE_BYTES, access_disk, block_in_place, is_crowded, limit_blocked, run_for,
 };
 pub use company::Company;
 pub use incidents::{IncidentCounts, Registry};

@@ -10,6 +10,7 @@ use parking_lot::MutexGuard;
 use slipring_model::bucket::EngineKind;
 use slipring_model::{Error, Mutant, PartitionId, Position};
 use slipring_service::{Cells, Context};
+use slipring_tasks::DiskSeries;
 
 use super::batch::Batch;
 use super::store::Held;
@@ -29,7 +30,7 @@ pub struct Writer<'b> {
 }
 
 impl<'b> Writer<'b> {
-    /// Calls `change` for each item in order. It may change one key, at the position of the item.
+    /// Calls `change` for each item in order. It may change one key, at the position of the item, and must wake no task.
     ///
     /// Returns the results once the changes are stored. If the engine refuses a batch, all its items have that error.
     pub fn change_all<I, R>(
@@ -37,6 +38,7 @@ impl<'b> Writer<'b> {
         items: impl ExactSizeIterator<Item = (Position, I)>,
         mut change: impl FnMut(&mut Self, Position, I) -> Result<R, Refusal>,
     ) -> Vec<Result<R, Refusal>> {
+        let _series = DiskSeries::begin();
         // In memory a batch saves nothing.
         let size =
             if bucket.policy.engine == EngineKind::Disk { items.len().min(BATCH_CHANGES_MAX) } else { 1 };

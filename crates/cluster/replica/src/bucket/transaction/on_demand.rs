@@ -9,6 +9,7 @@ use bytes::Bytes;
 use slipring_model::{Dot, Error, Position, Timestamp, limits, record_name};
 use slipring_service::keyspace::{Header, Index, Indexer, KeyChange, Member, Outcome, Source, undeclared};
 use slipring_service::{Cell, Cells, Change, Context, Kind, Rules, Scope, value_of};
+use slipring_tasks::DiskSeries;
 
 use super::super::moves::Refusal;
 use super::super::partition::Edit;
@@ -47,7 +48,7 @@ struct Reader<'r> {
     check_time: &'r dyn Fn() -> Result<(), Error>,
 }
 
-/// Runs a transaction, and stores all its changes or none. The returned cell is a bundle with all changed cells.
+/// Runs a transaction, and stores all its changes or none. The returned cell is a bundle with all changed cells. `run` must wake no task.
 ///
 /// # Errors
 /// `Stale` also if a key needs a summary that is not ready.
@@ -59,6 +60,7 @@ pub fn execute_on_demand(
     run: impl FnOnce(&dyn Source, Context) -> Result<Outcome, Error>,
 ) -> Result<Executed<Result<(), Error>>, Refusal> {
     let unchanged = |response| Executed { response, cell: None, is_changed: false, overwrite: None };
+    let _series = DiskSeries::begin();
     bucket.make_room_for_summaries();
     let mut guard = bucket.enter(address.position)?;
     let partition = &mut *guard;

@@ -109,16 +109,15 @@ impl Clients {
 
     /// Sends the load, and waits for all answers. Fails if the server refuses a request.
     pub(crate) fn run(&mut self, load: Load) -> Result<Done> {
-        match self.run_with_refusals(load)? {
-            Done { refused: refused @ 1.., .. } => {
-                bail!("the server was overloaded, and refused {refused} requests")
-            }
-            done => Ok(done),
-        }
+        self.send(load, false)
     }
 
     /// Sends the load, and waits for all answers.
     pub(crate) fn run_with_refusals(&mut self, load: Load) -> Result<Done> {
+        self.send(load, true)
+    }
+
+    fn send(&mut self, load: Load, may_refuse: bool) -> Result<Done> {
         let began = Instant::now();
         let mut done = Done::default();
         self.shares.iter_mut().for_each(|share| share.next = 0);
@@ -141,6 +140,7 @@ impl Clients {
                 if connection.missing > 0 && connection.progress()? {
                     done.latencies.push(connection.asked.elapsed());
                     let refused = connection.dialect.take_refused();
+                    ensure!(may_refuse || refused == 0, "the server was overloaded, and refused a request");
                     done.operations += connection.batch.len() - refused;
                     done.refused += refused;
                     let share = self.shares.get_mut(connection.share).context("each port has keys")?;
@@ -309,12 +309,41 @@ impl Connection {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
+
     use super::*;
 
+    /// Writes eight keys in pairs to a server that refuses its third request. Also returns the keys that the server has taken.
+    fn fill(run: fn(&mut Clients, Load) -> Result<Done>) -> (Result<Done>, BTreeSet<Vec<u8>>) {
+        let listener = std::net::TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a port");
+        let ports = vec![listener.local_addr().expect("an address").port()];
+        let server = std::thread::spawn(move || {
+            let (mut stream, _) = listener.accept().expect("a client");
+            let (mut request, mut taken) = ([0; 144], BTreeSet::new());
+            for number in 1.. {
+                if stream.read_exact(&mut request).is_err() {
+                    break;
+                }
+                taken.extend((number != 3).then(|| request[18..34].to_vec()));
+                let answer = if number == 3 { "-OVERLOADED try again\r\n" } else { "+OK\r\n" };
+                stream.write_all(answer.as_bytes()).expect("the client waits");
+            }
+            taken
+        });
+        let protocol = Protocol::Redis { database: 0, replicas: 0 };
+        let endpoint = Endpoint { hosts: Vec::new(), protocol, ports, slots: None };
+        let load = Load { operation: Operation::Set, pipeline: 2, length: Length::EachKey };
+        let done = run(&mut Clients::open(&endpoint, 1, 8).expect("a connection"), load);
+        (done, server.join().expect("no panic"))
+    }
+
     #[test]
-    fn refused_keys_come_again_before_the_next_one() {
-        let mut share = Share { keys: vec![1, 2, 3], next: 2, again: vec![1, 2] };
-        assert_eq!(Vec::from_iter(std::iter::from_fn(|| share.next(Length::EachKey))), [2, 1, 3]);
+    fn refused_batch_is_sent_again_or_ends_the_load() {
+        let (done, taken) = fill(Clients::run_with_refusals);
+        assert_eq!(done.ok().map(|done| (done.operations, done.refused)), Some((9, 1)));
+        assert_eq!(taken, (0..8).map(|key| key_text(key).to_vec()).collect());
+        let (done, taken) = fill(Clients::run);
+        assert_eq!((done.is_err(), taken.len()), (true, 3));
     }
 
     #[test]

@@ -78,6 +78,13 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     if options.write { SECTION.write(&text) } else { Ok(()) }
 }
 
+/// Sends the loads of the table to Slipring, and lets its nodes end by themselves.
+pub(crate) fn train(binary: &str) -> Result<()> {
+    let mut servers = Servers::start(System::Slipring, binary)?;
+    row(&servers, 1)?;
+    servers.processes.stop()
+}
+
 fn row(servers: &Servers, rounds: u8) -> Result<String> {
     let mut row = format!("| {} |", servers.title);
     for (load, time_unit, rate_unit) in [(LARGE, 1e3, LARGE.bytes as f64 / 1e6), (SMALL, 1e6, 1.0)] {

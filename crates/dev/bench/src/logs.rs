@@ -45,23 +45,29 @@ pub(crate) struct Options {
 /// Measures each number of connections, and prints the table.
 pub(crate) fn run(options: &Options) -> Result<()> {
     let binary = binary(options.binary.as_ref())?;
+    let text = measure(&binary, &options.connections, Duration::from_secs(options.seconds))?;
+    if options.write { SECTION.write(&text) } else { Ok(()) }
+}
+
+/// Prints the table row by row, and returns it.
+pub(crate) fn measure(binary: &str, connections: &[usize], time: Duration) -> Result<String> {
     let (folder, mut processes) =
         (tempfile::Builder::new().prefix("slipring-bench-log-").tempdir()?, Processes::default());
-    let nodes = start_cluster(std::slice::from_ref(&binary), folder.path(), 3, &mut processes)?;
+    let nodes = start_cluster(&[binary.to_owned()], folder.path(), 3, &mut processes)?;
     let first = nodes.first().context("three were started")?;
-    output(&binary, &["log", "enable", "--node", &first.http])?;
+    output(binary, &["log", "enable", "--node", &first.http])?;
     nodes
         .iter()
         .try_for_each(|node| nodes::wait_until_over(|| nodes::has_all_voters(node, "audit-logs", 1, 3)))?;
     let ports: Vec<u16> = nodes.iter().map(|node| nodes::port(&node.http)).collect::<Result<_>>()?;
-    let length = Length::For(Duration::from_secs(options.seconds));
+    let length = Length::For(time);
     let mut text = format!("{} processors, one round.\n\n{COLUMNS}", std::thread::available_parallelism()?);
     print!("{text}");
     let mut appended = 0;
     let over_grpc = Protocol::LogCalls { log: LOG, entries: CALL_ENTRIES };
     for (name, protocol, entries) in [("HTTP", Protocol::Log(LOG), 1), ("gRPC", over_grpc, CALL_ENTRIES)] {
         let endpoint = Endpoint { protocol, ports: ports.clone(), hosts: Vec::new(), slots: None };
-        for &connections in &options.connections {
+        for &connections in connections {
             // An append has no key, but the generator needs one for each port.
             let mut clients = Clients::open(&endpoint, connections, 3)?;
             let (before, done) =
@@ -79,12 +85,12 @@ pub(crate) fn run(options: &Options) -> Result<()> {
         }
     }
     let verified: Value =
-        serde_json::from_str(&output(&binary, &["log", "verify", LOG, "--json", "--node", &first.http])?)?;
+        serde_json::from_str(&output(binary, &["log", "verify", LOG, "--json", "--node", &first.http])?)?;
     ensure!(
         verified.get("size") == Some(&appended.into()),
         "{appended} entries were appended, and the log has {verified}"
     );
-    if options.write { SECTION.write(&text) } else { Ok(()) }
+    processes.stop().map(|()| text)
 }
 
 #[cfg(test)]

@@ -53,15 +53,7 @@ struct Federation {
 /// Runs the loads and prints their table.
 pub(crate) fn run(options: &Options) -> Result<()> {
     let (binary, time) = (binary(options.binary.as_ref())?, Duration::from_secs(options.seconds));
-    let peer = |(name, nodes_each)| Box::new(Federation { name, nodes_each, binary: binary.clone() }) as _;
-    let comparison = Comparison {
-        name: "names",
-        title: "Uncontested names. The ratio compares the processor time with that of single nodes",
-        loads: CLIENTS.iter().map(|clients| format!("{clients} clients")).collect(),
-        peers: [("Slipring (3 × 1 node)", 1), ("Slipring (3 × 3 nodes)", 3)].map(peer).into(),
-        rounds: options.rounds,
-        work: Box::new(move |server| take_names(server, time)),
-    };
+    let comparison = compare(&binary, options.rounds, time);
     let style = ProgressStyle::with_template("{elapsed_precise} {bar:30} {pos}/{len} {msg}")?;
     let progress = ProgressBar::new(comparison.steps()).with_style(style);
     let results = comparison.run(&progress)?;
@@ -71,6 +63,19 @@ pub(crate) fn run(options: &Options) -> Result<()> {
         format!("{processors} processors, {rounds} rounds, loads of {seconds} s.\n{}", results.markdown());
     println!("{text}");
     if options.write { SECTION.write(&text) } else { Ok(()) }
+}
+
+/// The loads for a small and a larger federation, in this order.
+pub(crate) fn compare(binary: &str, rounds: u32, time: Duration) -> Comparison {
+    let peer = |(name, nodes_each)| Box::new(Federation { name, nodes_each, binary: binary.to_owned() }) as _;
+    Comparison {
+        name: "names",
+        title: "Uncontested names. The ratio compares the processor time with that of single nodes",
+        loads: CLIENTS.iter().map(|clients| format!("{clients} clients")).collect(),
+        peers: [("Slipring (3 × 1 node)", 1), ("Slipring (3 × 3 nodes)", 3)].map(peer).into(),
+        rounds,
+        work: Box::new(move |server| take_names(server, time)),
+    }
 }
 
 fn take_names(server: &mut Server<'_>, time: Duration) -> Result<Round> {

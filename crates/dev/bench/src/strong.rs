@@ -2,7 +2,7 @@
 //!
 //! Each load is one long turn, so that it contains the syncs, compactions and truncations of logs that it causes.
 
-mod parts;
+pub(crate) mod parts;
 mod queues;
 mod targets;
 

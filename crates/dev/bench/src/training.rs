@@ -7,16 +7,18 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 
 use crate::comparison::{Comparison, Round};
-use crate::parts;
 use crate::peer::{Server, Setup, Surface};
 use crate::scale::Scale;
 use crate::speed::{Extra, Speed};
+use crate::{blobs, logs, names, parts, strong, types};
 use xtask::shell::output;
 
 /// So many keys do not fit into one table of the disk engine.
 const KEYS: u32 = 600_000;
+/// The length of loads with few requests a second, such as those that wait for a sync.
+const LONGER: Duration = Duration::from_secs(2);
 /// Commands that no part sends. redis-benchmark replaces each `#` with a random number.
-const COMMANDS: [&str; 10] = [
+const COMMANDS: [&str; 16] = [
     "SET key:# value EX 100",
     "SET key:# value NX",
     "MSET key:# one key:# two",
@@ -26,6 +28,12 @@ const COMMANDS: [&str; 10] = [
     "INCR counter:#",
     "EXISTS counter:#",
     "APPEND text:# more",
+    "HSET hash:# one 1 two 2",
+    "HGET hash:# one",
+    "HGETALL hash:#",
+    "ZADD scores # member:#",
+    "ZRANGE scores 0 9",
+    "SISMEMBER set member:#",
     "PING",
 ];
 
@@ -42,6 +50,13 @@ pub(crate) fn run(binary: &str) -> Result<()> {
     // The first of these kills its node, the second mostly waits, and the third is no usual load.
     parts.retain(|part| !["disk", "space", "overload"].contains(&part.name));
     parts.extend([disk(&scale), commands(&scale)]);
+    let longer = Scale { time: LONGER, binary: binary.to_owned(), package: None, ..scale };
+    parts.extend(strong::parts::all(&longer).into_iter().filter(|part| part.name != "memory"));
+    parts.extend(types::commands::all(&longer));
+    let mut names = names::compare(binary, 1, LONGER);
+    // Nine nodes that count their branches would overload a small machine.
+    names.peers.truncate(1);
+    parts.push(names);
     for Comparison { name, peers, work, .. } in parts {
         for mut peer in peers.into_iter().filter(|peer| peer.name().starts_with("Slipring")) {
             println!("training: {name}, {}", peer.name());
@@ -51,7 +66,9 @@ pub(crate) fn run(binary: &str) -> Result<()> {
             server.processes.stop()?;
         }
     }
-    Ok(())
+    println!("training: audit logs and blobs");
+    logs::measure(binary, &[50], LONGER)?;
+    blobs::train(binary)
 }
 
 fn disk(scale: &Scale) -> Comparison {
@@ -61,7 +78,9 @@ fn disk(scale: &Scale) -> Comparison {
 }
 
 fn commands(scale: &Scale) -> Comparison {
-    let peers = [Setup::Disk, Setup::CopiesOnDisk].map(|setup| scale.slipring(setup, Surface::Redis)).into();
+    let peers = [Setup::Disk, Setup::CopiesOnDisk, Setup::SyncedDisk]
+        .map(|setup| scale.slipring(setup, Surface::Redis))
+        .into();
     Comparison {
         name: "commands",
         title: "",

@@ -1,7 +1,7 @@
 //! Collections and scripts on one node: against Valkey, and with very large keys.
 
 mod bullmq;
-mod commands;
+pub(crate) mod commands;
 mod kinds;
 mod large;
 mod memory;

@@ -37,7 +37,7 @@ const MODULES: &[(&str, &str)] = &[
     ),
     (
         "bench",
-        "binary cluster document selection processes protobuf grpc+protocol load sample client nats nodes cost peer generator scale comparison table goals speed space security overload applications parts plot+report compare hit_rates instructions moving scaling strong training distance regions names logs types sustained convergence import backup blobs",
+        "binary cluster document selection processes protobuf grpc+protocol load sample client nats nodes cost peer generator scale comparison table goals speed space security overload applications parts plot+report compare hit_rates instructions moving scaling strong distance regions names logs types sustained convergence import backup blobs training",
     ),
     ("clients", "clients load quotas"),
     ("code-speed", ""),

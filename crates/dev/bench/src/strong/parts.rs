@@ -27,7 +27,7 @@ const STRONG: Setup = Setup::Strong { shards: 1 };
 const IDLE_KEYS: u32 = 10_000;
 
 /// All parts.
-pub(super) fn all(scale: &Scale) -> Vec<Comparison> {
+pub(crate) fn all(scale: &Scale) -> Vec<Comparison> {
     vec![etcd(scale), redis(scale), queues(scale), idle(scale), memory(scale)]
 }
 

@@ -33,7 +33,7 @@ const PIPELINES: [usize; 2] = [1, 16];
 const PUSHED: usize = 1000;
 
 /// One comparison for each kind of bucket.
-pub(super) fn all(scale: &Scale) -> Vec<Comparison> {
+pub(crate) fn all(scale: &Scale) -> Vec<Comparison> {
     let strong = [IN_ALL_BUCKETS, IN_STRONG_BUCKETS].concat();
     vec![
         compare(scale, "strong", Setup::SyncedDisk, &strong),

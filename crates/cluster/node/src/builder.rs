@@ -123,7 +123,8 @@ impl Node {
             services: ServiceTable::default(),
             built_in: Vec::new(),
             on_start: Vec::new(),
-            group: slipring_consensus::Settings::default(),
+            // Fewer heartbeats let an idle node sleep. The default of the type stays, because programs combine it with short elections.
+            group: slipring_consensus::Settings { heartbeat_ms: 200, ..Default::default() },
             datagrams: None,
             secret: None,
             clients: ClientLimits::default(),

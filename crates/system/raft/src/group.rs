@@ -50,7 +50,7 @@ pub struct Settings {
 
 impl Default for Settings {
     fn default() -> Self {
-        Self { heartbeat_ms: 200, election_ms: (500, 1_000), snapshot_every: 500, seed: 0 }
+        Self { heartbeat_ms: 100, election_ms: (500, 1_000), snapshot_every: 500, seed: 0 }
     }
 }
 

@@ -96,7 +96,7 @@ async fn members_without_a_vote_get_few_heartbeats_and_all_news() {
     courier.1.lock().clear();
     tokio::time::sleep(Duration::from_secs(10)).await;
     let calls = courier.1.lock().clone();
-    assert!(calls[&node(2)] >= 45 && calls[&node(3)] >= 45, "voters: {calls:?}");
+    assert!(calls[&node(2)] >= 90 && calls[&node(3)] >= 90, "voters: {calls:?}");
     assert!((9..=12).contains(&calls[&node(4)]), "no voter: {calls:?}");
     leader.propose(plain("news"), PATIENCE).await.expect("no fault").expect("no refusal");
     tokio::time::sleep(Duration::from_millis(150)).await;

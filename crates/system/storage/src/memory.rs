@@ -62,13 +62,6 @@ impl MemoryEngine {
         self.limit.store(bytes, Ordering::Relaxed);
     }
 
-    /// Applies one write. Returns whether it has changed the bytes in use.
-    pub(crate) fn apply_one(&self, write: &Write<'_>) -> bool {
-        let (more, less) = self.shard_for(write).map_or((0, 0), |shard| change(&mut shard.lock(), write));
-        self.count((more, less));
-        more != less
-    }
-
     fn judge(&self, growth: u64, limit: u64) -> Room {
         let used = self.used.load(Ordering::Relaxed);
         let creeps = growth <= CREEP_BYTES && used <= limit.saturating_add(limit / CREEP_SHARE);
@@ -152,7 +145,10 @@ impl Engine for MemoryEngine {
 
     fn apply(&self, writes: &[Write<'_>]) -> Result<(), Error> {
         match writes {
-            [write] => _ = self.apply_one(write),
+            [write] => self
+                .shard_for(write)
+                .into_iter()
+                .for_each(|shard| self.count(change(&mut shard.lock(), write))),
             _ => self.apply_together(writes),
         }
         Ok(())

@@ -92,7 +92,7 @@ impl Cache {
         let empty = new_index(self.first_bytes, &self.dropped);
         empty.set_capacity(self.index.load().capacity());
         self.has_been_full.store(false, Ordering::Relaxed);
-        self.index.swap(Arc::new(empty)).drain().for_each(|(place, _)| _ = self.store(place, None));
+        self.index.swap(Arc::new(empty)).drain().for_each(|(place, _)| self.store(place, None));
     }
 
     /// Calls `with` and returns `true` if the cache has the record.
@@ -119,14 +119,14 @@ impl Cache {
         let (place, index) = ((at.bucket, at.position), self.index.load());
         let Some(record) = record.filter(|record| record.len() <= RECORD_BYTES_MAX) else {
             index.remove(&place);
-            self.store(place, None);
-            return;
+            return self.store(place, None);
         };
         let mut copy = SmallVec::<[u8; USUAL_BYTES]>::new();
         [&length_of(at.key), at.key, record].into_iter().for_each(|part| copy.extend_from_slice(part));
-        // The index knows an earlier copy of this length, or has dropped it. A removal of this copy follows then.
-        if self.store(place, Some(&copy)) {
-            index.insert(place, copy.len() as u32);
+        self.store(place, Some(&copy));
+        let bytes = copy.len() as u32;
+        if index.peek(&place) != Some(bytes) {
+            index.insert(place, bytes);
             self.remove_dropped();
         }
     }
@@ -139,9 +139,9 @@ impl Cache {
         }
     }
 
-    /// Returns whether the copy is new or gone, or has another length.
-    fn store(&self, (bucket, position): Place, record: Option<&[u8]>) -> bool {
-        self.copies.apply_one(&Write { at: RecordKey { bucket, position, key: &[] }, record })
+    fn store(&self, (bucket, position): Place, record: Option<&[u8]>) {
+        let at = RecordKey { bucket, position, key: &[] };
+        self.copies.apply(&[Write { at, record }]).expect("memory takes every write");
     }
 }
 

@@ -7,6 +7,8 @@ pub(crate) mod cache;
 pub(crate) mod damaged_table;
 pub(crate) mod hints;
 pub(crate) mod hung_disk;
+#[cfg(test)]
+mod idle_timer;
 pub(crate) mod late_write;
 #[cfg(test)]
 mod lost_volume;

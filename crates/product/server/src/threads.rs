@@ -212,6 +212,20 @@ mod tests {
         }
     }
 
+    #[test]
+    fn idle_workers_get_no_probe() {
+        let (threads, began) = (Threads::start(1).expect("threads"), Instant::now());
+        let stay_asleep = || {
+            let before = progress(threads.runtime.handle());
+            std::thread::sleep(INTERVAL * 20);
+            before == progress(threads.runtime.handle())
+        };
+        wait_until_resting(&threads);
+        while !stay_asleep() {
+            assert!(began.elapsed() < PATIENCE, "an idle worker keeps waking");
+        }
+    }
+
     struct Report(mpsc::Sender<()>);
 
     impl Wake for Report {

@@ -208,6 +208,7 @@ mod tests {
 
     #[test]
     fn different_replicas_are_found_without_reads() {
+        Simulation::of(Blind).seeds(0..10).run();
         // The host has acknowledged the writes that it loses, so no hint brings them back.
         let loss = crate::Fault::Kill { host: 0, down_ms: 500, loses_power: true };
         let plan = Plan { faults: vec![(2_000, loss)] };

@@ -18,6 +18,7 @@ use slipring_security::Secret;
 
 use crate::ballast::Ballast;
 use crate::files::{DATA, FIRST_START, META, OWNER, make_directory, sync_entries, write};
+use crate::lock::Lock;
 use crate::private::restrict;
 use crate::seal::{self, Seal};
 use crate::{DiskEngine, Error, MetaStore, Migrated, format, migration};
@@ -36,8 +37,7 @@ pub struct DataDir {
     path: PathBuf,
     /// The keys of a sealed directory.
     seal: Option<Arc<Seal>>,
-    /// Holds the lock. The system releases it when the process ends for any reason.
-    _lock: File,
+    _lock: Lock,
 }
 
 impl DataDir {
@@ -74,8 +74,8 @@ impl DataDir {
         [path, &lock_path, &path.join(META), &path.join(DATA)].into_iter().try_for_each(check_writable)?;
         let lock = OpenOptions::new().write(true).create(true).truncate(false).mode(0o600).open(&lock_path);
         let lock = lock.map_err(|error| Error::io(&lock_path, &error))?;
-        match lock.try_lock() {
-            Ok(()) => {
+        match Lock::take(lock) {
+            Ok(lock) => {
                 // Another process may have held the lock during the first check.
                 let is_named = format::check(path)?;
                 let mut directory = Self { path: path.to_owned(), seal: None, _lock: lock };

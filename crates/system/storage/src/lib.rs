@@ -13,6 +13,7 @@ pub mod faults;
 mod files;
 mod format;
 mod journal;
+mod lock;
 mod machine_memory;
 mod manifest;
 mod mark;

@@ -2,27 +2,24 @@
 //!
 //! Invariant: a failed sync is never repeated. The system may have dropped the bytes, and would report success the next time.
 
-use std::fs::{File, OpenOptions, TryLockError};
+use std::fs::{OpenOptions, TryLockError};
 use std::io;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
-use std::time::Duration;
 
 use redb::StorageBackend;
 use redb::backends::FileBackend;
 
 use crate::Error;
 use crate::ballast::Ballast;
-
-/// The number of attempts to lock the file, and the pause between them.
-const LOCK_ATTEMPTS: u32 = 50;
-const LOCK_REST: Duration = Duration::from_millis(10);
+use crate::lock::Lock;
 
 /// A file locked by this process.
 #[derive(Debug)]
 pub(crate) struct MetaFile<F = FileBackend> {
     file: F,
     ballast: Ballast,
+    _lock: Lock,
 }
 
 impl MetaFile {
@@ -31,7 +28,8 @@ impl MetaFile {
         let file =
             OpenOptions::new().read(true).write(true).create(true).truncate(false).mode(0o600).open(path);
         let file = file.map_err(|error| Error::io(path, &error))?;
-        lock(&file).map_err(|error| match error {
+        let shared = file.try_clone().map_err(|error| Error::io(path, &error))?;
+        let lock = Lock::take(shared).map_err(|error| match error {
             TryLockError::WouldBlock => Error::InUse { place: path.display().to_string() },
             TryLockError::Error(error) => Error::io(path, &error),
         })?;
@@ -40,7 +38,7 @@ impl MetaFile {
         let _ = rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed);
         let file = FileBackend::new(file)
             .map_err(|error| Error::Io { place: path.display().to_string(), detail: error.to_string() })?;
-        Ok(Self { file, ballast: Ballast::of(path.parent().unwrap_or(Path::new("."))) })
+        Ok(Self { file, ballast: Ballast::of(path.parent().unwrap_or(Path::new("."))), _lock: lock })
     }
 }
 
@@ -51,18 +49,6 @@ impl<F> MetaFile<F> {
             written => written,
         }
     }
-}
-
-/// Locks a file. A child process that is just starting inherits the locks for a moment, so one refusal is not
-/// final.
-fn lock(file: &File) -> Result<(), TryLockError> {
-    for _ in 0..LOCK_ATTEMPTS {
-        match file.try_lock() {
-            Err(TryLockError::WouldBlock) => std::thread::sleep(LOCK_REST),
-            locked => return locked,
-        }
-    }
-    file.try_lock()
 }
 
 impl<F: StorageBackend> StorageBackend for MetaFile<F> {
@@ -142,7 +128,9 @@ mod tests {
         let ballast = Ballast::of(folder.path());
         ballast.keep();
         let file = FailsOnce(InMemoryBackend::new(), Arc::clone(&fails));
-        let store = MetaStore::with_backend(MetaFile { file, ballast: ballast.clone() }).expect("opened");
+        let lock = Lock::take(tempfile::tempfile().expect("a file")).expect("locked");
+        let store = MetaStore::with_backend(MetaFile { file, ballast: ballast.clone(), _lock: lock })
+            .expect("opened");
         store.put(&[("vote", b"1")]).expect("committed");
         fails.store(true, Ordering::Relaxed);
         assert!(matches!(store.put(&[("vote", b"2")]), Err(Error::Full { .. })));

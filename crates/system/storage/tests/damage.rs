@@ -265,6 +265,19 @@ fn a_directory_belongs_to_one_process_at_a_time() {
 }
 
 #[test]
+fn directory_opens_again_while_programs_start() {
+    let folder = folder();
+    drop(begin(folder.path()));
+    std::thread::scope(|scope| {
+        let starts = scope.spawn(|| (0..30).try_for_each(|_| start(folder.path(), b"one")));
+        while !starts.is_finished() {
+            Command::new("true").status().expect("a process");
+        }
+        assert_eq!(starts.join().expect("no panic"), Ok(()));
+    });
+}
+
+#[test]
 fn missing_records_of_a_used_directory_are_reported() {
     for gone in ["data", "data/records"] {
         let folder = tempfile::tempdir().expect("a folder");

@@ -19,6 +19,7 @@ use super::sealed::Intake;
 use super::snapshot::Snapshot;
 use super::tables::piece_of;
 use crate::files::sync_folders;
+use crate::lock::Lock;
 use crate::mark::Mark;
 use crate::open_files::tables_of_process;
 use crate::private::restrict;
@@ -36,7 +37,7 @@ const VERSION_BYTES: u64 = 4;
 /// The tree of the records. The store closes when this is dropped.
 pub(super) struct Store {
     pub(super) tree: AnyTree,
-    _lock: File,
+    _lock: Lock,
     seal: Option<Arc<Seal>>,
 }
 
@@ -173,14 +174,13 @@ pub(super) fn last_batch(dir: &Path, records: &Keyspace) -> Result<u64, Error> {
 }
 
 /// Takes the lock that an open keyspace has.
-fn lock(dir: &Path) -> Result<File, Error> {
+fn lock(dir: &Path) -> Result<Lock, Error> {
     let path = dir.join(RECORDS).join(LOCK);
     let file = File::open(&path).map_err(|error| Error::io(&path, &error))?;
-    match file.try_lock() {
-        Ok(()) => Ok(file),
-        Err(TryLockError::WouldBlock) => Err(failure(dir, fjall::Error::Locked)),
-        Err(TryLockError::Error(error)) => Err(Error::io(&path, &error)),
-    }
+    Lock::take(file).map_err(|error| match error {
+        TryLockError::WouldBlock => failure(dir, fjall::Error::Locked),
+        TryLockError::Error(error) => Error::io(&path, &error),
+    })
 }
 
 /// The options for new tables. Each table describes its own form, so they may change between releases.

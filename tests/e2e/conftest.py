@@ -7,6 +7,7 @@ import random
 import re
 import resource
 import shutil
+import signal
 import socket
 import subprocess
 import tempfile
@@ -102,6 +103,17 @@ def answered(ask):
     """The reply to a command. Repeats the command while too few replicas answer."""
     is_refusal = lambda error: isinstance(error, redis.ResponseError) and str(error).startswith("NOREPLICAS ")
     return wait_until("enough replicas answer", lambda: (ask(),), is_passing=is_refusal)[0]
+
+
+def freeze(process):
+    """Pauses a process, and waits until each of its threads has stopped. Some threads run on for a moment after the signal."""
+    process.send_signal(signal.SIGSTOP)
+    tasks = pathlib.Path(f"/proc/{process.pid}/task")
+
+    def states():
+        return {(task / "stat").read_text().rpartition(")")[2].split()[0] for task in tasks.iterdir()}
+
+    wait_until("the process has stopped", lambda: states() == {"T"})
 
 
 def free_port():

@@ -20,7 +20,7 @@ import backups
 import blobs
 import regions
 import strong
-from conftest import ROOT, Cluster, free_port, slipring, wait_until
+from conftest import ROOT, Cluster, free_port, freeze, slipring, wait_until
 from operated import certify, hang_up, metric, metrics, running, wait_for_line
 from test_clocks import WrongCluster
 from test_extremes import slow_disk
@@ -144,7 +144,7 @@ def test_paused_replica_fires_the_alerts_of_requests():
 
         def write_during_a_pause():
             cluster.wait_until_whole()
-            paused.process.send_signal(signal.SIGSTOP)
+            freeze(paused.process)
             with ThreadPoolExecutor(80) as pool:
                 list(pool.map(lambda key: attempt(node, "SET", key, 1), range(80)))
             paused.process.send_signal(signal.SIGCONT)
@@ -266,7 +266,7 @@ def test_shard_without_a_majority_fires_its_alert():
 
 def change_memory(node, old, new):
     """Replaces some bytes everywhere in the memory of a node, as a bad chip would."""
-    node.process.send_signal(signal.SIGSTOP)
+    freeze(node.process)
     process = Path(f"/proc/{node.process.pid}")
     with (process / "mem").open("r+b", buffering=0) as memory:
         for line in (process / "maps").read_text().splitlines():

@@ -13,7 +13,7 @@ import pytest
 import backups
 import blobs
 from blobs import IMPATIENT, MIB, ask, content, shards
-from conftest import BINARY, COMMAND_TIMEOUT, Cluster, slipring, wait_until
+from conftest import BINARY, COMMAND_TIMEOUT, Cluster, freeze, slipring, wait_until
 from operated import metric
 from test_room import SmallDisks
 
@@ -114,7 +114,7 @@ def test_paused_holder_delays_neither_reads_nor_writes_for_long(fresh):
     node, paused = fresh.nodes[0], fresh.nodes[2]
     blobs.put(node, "before", content(8 * MIB))
     slipring("ok-to-stop", "--wait", node=node)
-    paused.process.send_signal(signal.SIGSTOP)
+    freeze(paused.process)
     assert blobs.get(node, "before") == content(8 * MIB)
     blobs.put(node, "during", content(8 * MIB, 1))
     paused.process.send_signal(signal.SIGCONT)

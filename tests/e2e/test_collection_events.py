@@ -10,6 +10,7 @@ from collections import defaultdict
 import pytest
 
 import strong
+from conftest import freeze
 from test_key_events import select
 from test_merging import KEY, MERGING, is_for_quorum
 from test_types import is_comparable, together
@@ -95,7 +96,7 @@ def test_time_that_passes_before_its_command_runs_is_an_expiry(cluster, text):
     assert side.wire.ask("SET", f"{tag}k", 1) == OK
     # The command waits for a quorum, which takes longer than the life of the value.
     for node in others:
-        node.process.send_signal(signal.SIGSTOP)
+        freeze(node.process)
     threading.Timer(0.3, lambda: [node.process.send_signal(signal.SIGCONT) for node in others]).start()
     assert side.wire.ask(*(tag + word if word == "k" else word for word in text.split())) in (1, b"1")
     assert side.wire.ask("EXISTS", f"{tag}k") == 0 and side.wire.ask("SET", f"{tag}k", 2) == OK

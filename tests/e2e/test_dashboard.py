@@ -13,7 +13,7 @@ import pytest
 import redis
 
 import blobs
-from conftest import BINARY, PATIENCE, ROOT, Cluster, http, slipring, wait_until
+from conftest import BINARY, PATIENCE, ROOT, Cluster, freeze, http, slipring, wait_until
 from cutting import CuttableCluster
 from dashboard import new_page
 from operated import running
@@ -203,7 +203,7 @@ def test_lost_majority_and_hanging_node_are_reported(page):
         told = page.wait_for("The bucket orders has 1 shard without a leader", "#banner")
         assert "Requests may fail" in told and "slipring recover" in told and "keys in: default" in told
         page.wait_for("no leader")
-        own.process.send_signal(signal.SIGSTOP)
+        freeze(own.process)
         page.wait_for("This node does not answer", "#banner")
 
 

@@ -11,7 +11,7 @@ import pytest
 import redis
 
 import load
-from conftest import PATIENCE, ROOT, Cluster, Node, is_passing, wait_until
+from conftest import PATIENCE, ROOT, Cluster, Node, freeze, is_passing, wait_until
 
 # An answer to another client takes at most so many seconds, also on a busy machine. Without this limit it would wait for the
 # end of the load, or never arrive.
@@ -198,7 +198,7 @@ def test_writes_go_on_beside_a_silent_node():
         writers = [Writer(cluster.nodes[index % 2], [f"{index}:{number}" for number in range(10)]) for index in range(8)]
         before = cluster.nodes[0].resident_bytes()
         wait_until("all write", lambda: all(writer.stored for writer in writers))
-        silent.send_signal(signal.SIGSTOP)
+        freeze(silent)
         time.sleep(5)
         steady = time.monotonic()
         time.sleep(3)

@@ -8,7 +8,7 @@ import time
 import pytest
 import redis
 
-from conftest import PATIENCE, Node, answered, slipring, wait_until
+from conftest import PATIENCE, Node, answered, freeze, slipring, wait_until
 
 SECONDS = 30
 FAULTS_MIN, WRITES_MIN = 6, 1000
@@ -102,7 +102,7 @@ def break_nodes(cluster, is_enough):
     while passed() < SECONDS or not is_enough(faults) and passed() < SECONDS + PATIENCE:
         victim = chance.choice(cluster.nodes)
         if chance.random() < 0.3:
-            victim.process.send_signal(signal.SIGSTOP)
+            freeze(victim.process)
             time.sleep(chance.uniform(0.2, 3))
             victim.process.send_signal(signal.SIGCONT)
         else:

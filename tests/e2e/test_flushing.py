@@ -8,7 +8,7 @@ import time
 import pytest
 import redis
 
-from conftest import Cluster, answered, http, is_passing, wait_until
+from conftest import Cluster, answered, freeze, http, is_passing, wait_until
 
 CACHE, DURABLE = 1, 0
 
@@ -108,7 +108,7 @@ def test_keys_that_one_replica_lacks_go_as_well(fresh):
     first, second = fresh.nodes[0], fresh.nodes[1]
     fill(client(first), [f"old-{number}" for number in range(300)])
     wait_until("all are stored", lambda: client(second).dbsize() == 300)
-    os.kill(first.process.pid, signal.SIGSTOP)
+    freeze(first.process)
     try:
         for number in range(300):
             answered(lambda: wait_until("it is acknowledged", lambda: client(second).set(f"new-{number}", "v")))

@@ -8,7 +8,7 @@ import time
 import pytest
 import redis
 
-from conftest import free_port, http, slipring, wait_until
+from conftest import free_port, freeze, http, slipring, wait_until
 from test_forming import SMALL, ends_with, nodes, status  # noqa: F401 (a fixture)
 
 META = "meta.redb"
@@ -144,7 +144,7 @@ def test_a_founder_behind_a_cut_is_quiet_once_its_cluster_sees_it(three):
     founder.kill()
     shutil.rmtree(founder.data)
     for node in others:
-        node.process.send_signal(signal.SIGSTOP)
+        freeze(node.process)
     try:
         founder.start()
     finally:

@@ -5,7 +5,6 @@ No client has the protos: each learns the services by reflection.
 
 import base64
 import json
-import pathlib
 import random
 import signal
 import socket
@@ -19,7 +18,7 @@ from google.protobuf.descriptor_pool import DescriptorPool
 from google.protobuf.message_factory import GetMessageClass
 from grpc_reflection.v1alpha.proto_reflection_descriptor_database import ProtoReflectionDescriptorDatabase
 
-from conftest import COMMAND_TIMEOUT, PATIENCE, ROOT, Node, http, wait_until
+from conftest import COMMAND_TIMEOUT, PATIENCE, ROOT, Node, freeze, http, wait_until
 
 GRPCURL = ROOT / "target" / "tools" / "bin" / "grpcurl"
 WATCH_TIMEOUT = 5 * PATIENCE
@@ -469,7 +468,7 @@ def test_an_outcome_that_is_not_known_is_called_so_and_a_refusal_too(fresh):
         """The errors of two calls with a short time limit, below the node's own limit and before it notices the loss of its peers."""
         began = time.monotonic()
         for node in (b, c):
-            freeze(node)
+            freeze(node.process)
         refusal = refused(client, "Kv/Put", key=b"k", value=b"maybe", options={"timeout_ms": 200})
         called = [
             call_by_curl(a, method, "--http2-prior-knowledge", "-H", f"grpc-timeout: {time}", body=body)[2]
@@ -511,14 +510,6 @@ def test_an_outcome_that_is_not_known_is_called_so_and_a_refusal_too(fresh):
 def await_status(watch, wanted):
     """Waits for a status that a watch may tell after others."""
     next(answer for answer in watch if answer.status == wanted)
-
-
-def freeze(node):
-    """Pauses a process, and waits until each of its threads has stopped."""
-    node.process.send_signal(signal.SIGSTOP)
-    tasks = pathlib.Path(f"/proc/{node.process.pid}/task")
-    states = lambda: {(task / "stat").read_text().rpartition(")")[2].split()[0] for task in tasks.iterdir()}
-    wait_until("the process has stopped", lambda: states() == {"T"})
 
 
 def refused_at_last(client, kind, method, **fields):

@@ -2,7 +2,6 @@
 
 import json
 import os
-import pathlib
 import signal
 import socket
 import time
@@ -10,7 +9,7 @@ import time
 import pytest
 import redis
 
-from conftest import PATIENCE, Cluster, Node, answered, http, slipring, wait_until
+from conftest import PATIENCE, Cluster, Node, answered, freeze, http, slipring, wait_until
 from test_extremes import slow_disk
 
 KEYS = [f"key:{number}" for number in range(120)]
@@ -56,8 +55,7 @@ def test_paused_node_runs_no_write_from_its_sockets(fresh):
     with resp, socket.create_connection((host, port), PATIENCE) as web:
         resp.sendall(b"PING\r\n")
         assert resp.recv(64) == b"+PONG\r\n"
-        paused.process.send_signal(signal.SIGSTOP)
-        wait_until("the process stands", lambda: " T " in pathlib.Path(f"/proc/{paused.process.pid}/stat").read_text())
+        freeze(paused.process)
         resp.sendall(b"".join(f"SET {key} older\r\n".encode() for key in KEYS))
         put = f"PUT /v1/kv/default/{KEYS[0]} HTTP/1.1\r\nHost: {paused.http}\r\nContent-Length: 5\r\n\r\nolder"
         web.sendall(put.encode())
@@ -204,7 +202,7 @@ def test_full_cache_serves_no_replaced_value(fresh):
     away, writer = fresh.nodes[2], client(fresh.nodes[0], db=2)
     set_all(writer, "first")
     wait_until_ok_to_stop(fresh)
-    away.process.send_signal(signal.SIGSTOP)
+    freeze(away.process)
     wait_until("the node is away", lambda: not all(node["is_connected"] for node in fresh.status()["nodes"]))
     set_all(writer, "second", KEYS[::2])
     assert not any(isinstance(reply, Exception) for reply in each(writer, "DEL", keys=KEYS[1::2]))

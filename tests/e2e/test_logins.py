@@ -7,7 +7,7 @@ import socket
 import pytest
 import redis
 
-from conftest import PATIENCE, Cluster, Node, wait_until
+from conftest import PATIENCE, Cluster, Node, freeze, wait_until
 
 
 class Line:
@@ -128,7 +128,7 @@ def test_change_is_unknown_while_a_member_is_silent():
         cluster.wait_until_three_vote()
         first, _, last = cluster.nodes
         admin = redis.Redis(port=first.redis_port)
-        last.process.send_signal(signal.SIGSTOP)
+        freeze(last.process)
 
         def is_stored():
             with pytest.raises(redis.ResponseError) as raised:

@@ -11,7 +11,7 @@ import time
 
 import pytest
 
-from conftest import Cluster, Node, http, slipring, wait_until
+from conftest import Cluster, Node, freeze, http, slipring, wait_until
 
 LOCAL = ("--membership", "local")
 
@@ -106,7 +106,7 @@ def test_a_pause_is_seen_moves_nothing_and_is_over_when_it_ends(four):
     victim = next(node for node in four if identity(node) == status(node)["layout_leader"])
     others = [node for node in four if node is not victim]
     is_where_it_was = lambda: placement(others) == before
-    victim.process.send_signal(signal.SIGSTOP)
+    freeze(victim.process)
     wait_until_seen(others, victim, ("suspected", "down"))
     assert is_where_it_was()
     wait_until_seen(others, victim, ("down",))

@@ -8,7 +8,7 @@ import threading
 
 import pytest
 import redis
-from conftest import Cluster, http, slipring, wait_until
+from conftest import Cluster, freeze, http, slipring, wait_until
 from redis.crc import key_slot
 
 # All values are for the paused node: 64 MB. The buffers of the system take no more than SENT_MAX of them.
@@ -53,7 +53,7 @@ def check(cluster):
     paused, port = cluster.nodes[1].process, cluster.nodes[0].redis_port
     replies = {}
     writers = [threading.Thread(target=lambda key=key: replies.update({key: write(port, bucket, key)})) for key in keys]
-    paused.send_signal(signal.SIGSTOP)
+    freeze(paused)
     try:
         [writer.start() for writer in writers]
         [writer.join() for writer in writers]

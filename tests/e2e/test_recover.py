@@ -8,7 +8,7 @@ import pytest
 import redis
 from redis.crc import key_slot
 
-from conftest import Cluster, http, is_passing, slipring, wait_until
+from conftest import Cluster, freeze, http, is_passing, slipring, wait_until
 from test_faults import verdict
 from test_membership import identity
 from test_moving import assert_filled, fill, layout
@@ -197,7 +197,7 @@ def test_two_of_three_voters_are_lost_for_good(four):
     # They must not lead those that went on without them.
     epoch = layout(four)["epoch"]
     for node in four.nodes:
-        node.process.send_signal(signal.SIGSTOP)
+        freeze(node.process)
     for _ in range(4):
         for node in lost:
             node.kill()

@@ -14,7 +14,7 @@ from http.client import HTTPConnection
 
 import pytest
 import redis
-from conftest import PATIENCE, Cluster, Node, answered, http, slipring, wait_until
+from conftest import PATIENCE, Cluster, Node, answered, freeze, http, slipring, wait_until
 from test_grpc import Client as GrpcClient
 
 KEYS = [f"turn:{number}" for number in range(600)]
@@ -180,7 +180,7 @@ def test_commands_of_a_pipeline_are_counted_and_logged_each(cluster):
 
 def together(node, connections, command_of):
     """Sends one command on each connection while the node is paused, so that all are ready at once."""
-    node.process.send_signal(signal.SIGSTOP)
+    freeze(node.process)
     try:
         for number, connection in enumerate(connections):
             connection.sendall(command_of(number).encode() + b"\r\n")
@@ -214,7 +214,7 @@ def test_connections_without_pipelines_share_groups(cluster, connections):
 def in_few_groups(cluster, send, receive, count=48):
     """Sends requests to a paused node, and returns their answers. Most of them must have run in groups."""
     node, before = cluster.nodes[0], groups_of(cluster.nodes)
-    node.process.send_signal(signal.SIGSTOP)
+    freeze(node.process)
     try:
         sent = [send(number) for number in range(count)]
         # A client may send in another thread.
@@ -290,7 +290,7 @@ def test_only_copy_answers_each_of_many_ready_connections(tmp_path):
         # The first connection may lead the prefetch, and is killed before it runs again.
         for _ in range(5):
             (first, killer, *readers), (doomed, _, *ids) = readers, ids
-            node.process.send_signal(signal.SIGSTOP)
+            freeze(node.process)
             first.send_command("GET", KEYS[0])
             killer.send_command("CLIENT", "KILL", "ID", doomed)
             [reader.send_command("GET", key) for reader, key in zip(readers, KEYS)]
@@ -311,7 +311,7 @@ def test_groups_go_on_without_one_replica_and_repair_it(cluster):
     first, second, third = cluster.nodes
     cluster.wait_until_three_vote()
     write_all(first, "old")
-    third.process.send_signal(signal.SIGSTOP)
+    freeze(third.process)
     check_all(first, "old")
     third.kill()
     wait_until("two replicas take the writes", lambda: write_all(first, "new"), is_passing=is_lost_write)

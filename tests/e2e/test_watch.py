@@ -4,14 +4,13 @@ import contextlib
 import http.client as http_client
 import itertools
 import json
-import signal
 import subprocess
 
 import grpc
 import pytest
 import redis
 
-from conftest import BINARY, PATIENCE, http, slipring, wait_until
+from conftest import BINARY, PATIENCE, freeze, http, slipring, wait_until
 from strong_clients import delete, get, put, shards, strong_cluster, txn, wait_until_led
 from test_grpc import Client, Refusal, is_unchanged
 
@@ -243,6 +242,6 @@ def test_stream_outlasts_a_silent_leader():
         with events(follower, "default/k") as stream:
             txn(follower, put("k", "before"))
             assert changes(stream, 1)[0]["value"] == "before"
-            cluster.nodes[leader].process.send_signal(signal.SIGSTOP)
+            freeze(cluster.nodes[leader].process)
             wait_until("another node leads", lambda: redis.Redis(port=follower.redis_port).set("k", "after"))
             assert changes(stream, 1)[0].get("value") == "after"

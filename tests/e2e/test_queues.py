@@ -144,9 +144,12 @@ def test_grpc_moves_the_largest_batch(cluster):
     one("Queues/Acknowledge", queue="large", receipts=rest)
     assert grpc_refused(one, "Queues/Acknowledge", queue="large", receipts=[first]).code == grpc.StatusCode.ABORTED
     assert Queue(cluster.nodes[2], "large").receive()[0]["body"] == "\0" * BODY_BYTES_MAX
-    assert [(stats.leased, stats.acknowledged) for stats in other("Queues/List").queues if stats.name == "large"] == [
-        (1, 127)
-    ]
+    # A page may be empty although more follow.
+    pages = [other("Queues/List")]
+    while pages[-1].cursor:
+        pages.append(other("Queues/List", cursor=pages[-1].cursor))
+    listed = [stats for page in pages for stats in page.queues if stats.name == "large"]
+    assert [(stats.leased, stats.acknowledged) for stats in listed] == [(1, 127)]
     one("Queues/Delete", queue="large")
     assert not other("Queues/Receive", queue="large", wait_ms=60_000, timeout=1.2).messages, "before the deadline"
     one.close()
@@ -182,7 +185,10 @@ def test_rights_apply_also_during_a_wait(cluster):
     admin.execute_command("ACL", "SETUSER", "worker", "on", ">secret", "+@read", "+@write", "~team:*")
     login = {"Authorization": f"Basic {base64.b64encode(b'worker:secret').decode()}"}
     assert field("body", queue.receive(headers=login)) == ["1"]
-    assert field("name", done(node, "GET", "/v1/queues", headers=login)["queues"]) == ["team:jobs"]
+    pages = [done(node, "GET", "/v1/queues", headers=login)]
+    while pages[-1]["cursor"] != "0":
+        pages.append(done(node, "GET", f"/v1/queues?cursor={pages[-1]['cursor']}", headers=login))
+    assert [name for page in pages for name in field("name", page["queues"])] == ["team:jobs"]
     Queue(node, "other").refused(403, "receive", headers=login, wait_ms=60_000)
     waiter = Waiter(node, queue.path("receive"), f"Authorization: {login['Authorization']}", wait_ms=60_000)
     admin.execute_command("ACL", "SETUSER", "worker", "off")

@@ -95,7 +95,8 @@ def test_expired_key_has_one_event(cluster):
         wait_until("all keys expire", lambda: all("expired" in names(side, f"brief{number}") for number in range(20)))
     time.sleep(0.5)
     for side in events:
-        assert all(names(side, f"brief{number}") == ["set", "expire", "expired"] for number in range(1, 20))
+        for number in range(1, 20):
+            assert names(side, f"brief{number}") == ["set", "expire", "expired"], number
         assert names(side, "brief0")[-2:] == ["expired", "set"]
 
 

@@ -287,6 +287,7 @@ impl Replica {
                 Effect::Send { to, envelope, entries } => self.outbox.push((to, envelope, entries)),
                 Effect::SaveVote => self.is_state_changed = true,
                 Effect::Save(entry) => {
+                    self.raft.excuse_silence(apply::ticks_for(&entry));
                     batch.entry(&entry);
                     self.tail.push_back(entry);
                 }

@@ -125,6 +125,8 @@ pub struct Raft {
     syncing: Option<Durable>,
     /// The ticks until the next election.
     timer: u32,
+    /// For so many ticks, the silence of other replicas does not count.
+    excused_ticks: u32,
     aim: Aim,
     absent: Absent,
     health: Health,
@@ -146,6 +148,7 @@ impl Raft {
             synced: Durable { vote: None, index: 0 },
             syncing: None,
             timer: 0,
+            excused_ticks: 0,
             aim: Aim::default(),
             absent: Absent::default(),
             health: Health::default(),
@@ -215,6 +218,11 @@ impl Raft {
     pub fn note_applied(&mut self) {
         assert!(self.applied < self.commit, "only committed entries are applied");
         self.applied += 1;
+    }
+
+    /// Notes that the replicas may need so many ticks for a large entry, and send nothing then.
+    pub fn excuse_silence(&mut self, ticks: u32) {
+        self.excused_ticks = self.excused_ticks.max(ticks);
     }
 
     /// Forgets the entries up to an index, as far as they are applied.

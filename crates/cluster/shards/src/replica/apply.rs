@@ -3,8 +3,9 @@
 //! Invariant: the changes of an entry and the note that it is applied are one batch.
 
 use slipring_model::{Error, limits};
-use slipring_replica::Refusal;
-use slipring_shard::{Body, EntryId};
+use slipring_replica::{Refusal, changes};
+use slipring_shard::{Body, Entry, EntryId};
+use slipring_tasks::block_in_place;
 
 use super::{Replica, Scene};
 use crate::job::{Answers, Job};
@@ -19,6 +20,20 @@ const TAIL_BYTES: u64 = 128 * 1024;
 const LOG_BYTES_MIN: u64 = 4 * 1024 * 1024;
 /// A leader keeps up to so many bytes for a follower that is slow and still answers.
 const LOG_BYTES_MAX: u64 = 4 * limits::SHARD_LOG_BYTES;
+/// A replica on a busy machine may apply only so many changes in a tick.
+const CHANGES_PER_TICK: usize = 1000;
+/// The most ticks by which a large entry delays the election after a leader has fallen silent.
+const ENTRY_TICKS_MAX: usize = 100;
+
+/// The ticks that a replica may need to apply an entry. An entry cannot be applied in pieces, with heartbeats between them.
+pub(super) fn ticks_for(entry: &Entry) -> u32 {
+    match &entry.body {
+        Body::Changes { changes, .. } if changes.len() >= CHANGES_PER_TICK => {
+            (changes::each(changes).count() / CHANGES_PER_TICK).min(ENTRY_TICKS_MAX) as u32
+        }
+        _ => 0,
+    }
+}
 
 impl Replica {
     /// Returns whether more entries wait.
@@ -63,7 +78,10 @@ impl Replica {
                 &[]
             }
         };
-        scene.bucket.apply(changes, &batch.writes())?;
+        let (ticks, apply) = (ticks_for(&entry), || scene.bucket.apply(changes, &batch.writes()));
+        if ticks > 0 { block_in_place(apply) } else { apply() }?;
+        // The followers hear of the commit only after this step.
+        self.raft.excuse_silence(ticks);
         scene.local.stores.syncer.mark_dirty();
         self.kept_from = kept_from;
         self.raft.note_applied();

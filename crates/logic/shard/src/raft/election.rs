@@ -12,8 +12,13 @@ use crate::voters::Member;
 
 impl Raft {
     pub(super) fn ticked(&mut self, effects: &mut Vec<Effect>) {
+        let is_excused = self.excused_ticks > 0 && self.leader().is_some();
+        self.excused_ticks = self.excused_ticks.saturating_sub(1);
         if let Role::Leader(_) = self.role {
-            return self.tick_leader();
+            return self.tick_leader(is_excused);
+        }
+        if is_excused {
+            return;
         }
         self.timer = self.timer.saturating_sub(1);
         if let Role::Follower(following) = &mut self.role {

@@ -144,11 +144,11 @@ impl Raft {
         }
     }
 
-    pub(super) fn tick_leader(&mut self) {
+    pub(super) fn tick_leader(&mut self, is_excused: bool) {
         let Role::Leader(leading) = &mut self.role else { return };
         leading.round += 1;
         leading.ticks = leading.ticks.saturating_add(1);
-        leading.silent_ticks += 1;
+        leading.silent_ticks += u32::from(!is_excused);
         leading.has_asked_successor = false;
         for peer in leading.peers.values_mut() {
             peer.silent_ticks = peer.silent_ticks.saturating_add(1);

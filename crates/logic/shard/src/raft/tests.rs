@@ -83,6 +83,30 @@ fn broken_connection_shortens_the_election() {
 }
 
 #[test]
+fn large_entry_delays_an_election_by_its_ticks() {
+    let mut group = Group::found(3, &[0, 1, 2]);
+    group.run(5);
+    (0..3).for_each(|at| group.raft(at).excuse_silence(30));
+    group.cut.insert(0);
+    group.run(35);
+    assert!((0..3).all(|at| group.raft(at).leader() == Some(node(0))));
+    group.run(20);
+    assert_eq!(group.raft(0).leader(), None);
+    assert!(group.leader().is_some());
+}
+
+#[test]
+fn large_entry_excuses_no_broken_connection() {
+    let mut group = Group::found(3, &[0, 1, 2]);
+    group.run(5);
+    (0..3).for_each(|at| group.raft(at).excuse_silence(30));
+    group.cut.insert(0);
+    [1, 2].into_iter().for_each(|at| group.input(at, Input::Disconnected(node(0))));
+    group.run(4);
+    assert!([1, 2].into_iter().any(|at| group.raft(at).leads_since().is_some()));
+}
+
+#[test]
 fn majority_of_lost_logs_elects_no_leader() {
     let mut group = Group::found(4, &[0, 1, 2]);
     group.run(5);

@@ -192,6 +192,10 @@ impl Shard {
         if !(is_allowed || is_stuck()) || !local.peering.may_serve() {
             return None;
         }
+        // A leader would send no heartbeats during the read.
+        if request.is_large() && self.queues.lock().is_led_by(local.me) {
+            return None;
+        }
         let slot = lock_unless_crowded(&self.slot)
             .filter(|slot| slot.is_only_copy || is_allowed && slot.is_readable)?;
         let view = local.view();

@@ -24,6 +24,9 @@ use crate::operation::{Channel, Operation, Recipient, after_run};
 use crate::requests::Requests;
 use crate::target::Target;
 
+/// So many steps take some milliseconds.
+const MANY_STEPS: usize = 1000;
+
 /// Brings requests to the leaders of shards.
 pub trait ShardRouter: Send + Sync {
     /// Takes a request, and answers it by its deadline. With `is_local`, this node's own replica may answer a read.
@@ -220,10 +223,16 @@ impl ShardRequest {
             && self.steps.iter().any(|step| step.search().is_some() || step.query().is_some())
     }
 
-    /// Whether it finds its keys while it runs. Only such a request can run for long.
+    /// Whether it finds its keys while it runs. Then its time is not known before.
     #[must_use]
     pub fn is_on_demand(&self) -> bool {
         self.steps.iter().any(|step| step.is_on_demand())
+    }
+
+    /// Whether it names so many keys that it runs for long.
+    #[must_use]
+    pub fn is_large(&self) -> bool {
+        self.steps.len() >= MANY_STEPS
     }
 
     /// Runs the request on a draft. It may run again, and then the last run counts.

@@ -2,6 +2,7 @@
 //!
 //! Such a request first runs like any other. If it needs more than a moment, it begins again on a thread without other tasks, and the
 //! timer of the shard sends the heartbeats. The first attempt has had no effect, because changes join the draft only at the end.
+//! A request that names many keys has no first attempt.
 
 use std::cell::Cell;
 use std::time::Duration;
@@ -36,22 +37,32 @@ impl Replica {
         scene: &Scene<'_>,
         mut run: impl FnMut(&dyn Fn() -> Result<(), Error>) -> Result<R, Error>,
     ) -> Result<R, Error> {
-        let (local, queues) = (scene.local, &scene.shard.queues);
+        let local = scene.local;
         let (began, is_long) = (local.now(), Cell::new(false));
         let first = run(&|| check_moment(local, began).inspect_err(|_| is_long.set(true)));
         if !is_long.get() {
             return first;
         }
-        // The requests behind this one keep half of their time.
-        let limit = local.timeouts.request / 2;
-        let (heartbeat, followers) = (Body::Raft(self.raft.heartbeat()), self.raft.followers().collect());
-        queues.lock().busy = Some(Box::new(Busy { heartbeat, followers, until: began.after(limit + GRACE) }));
+        let limit = limit(local);
         let check_time =
             || if local.now().since(began) < limit { Ok(()) } else { Err(too_long(scene, limit)) };
-        let result = block_in_place(|| run(&check_time));
+        self.run_apart(scene, || run(&check_time))
+    }
+
+    /// Calls `run` on a thread without other tasks, while the timer sends the heartbeats.
+    pub(super) fn run_apart<R>(&self, scene: &Scene<'_>, run: impl FnOnce() -> R) -> R {
+        let (queues, until) = (&scene.shard.queues, scene.local.now().after(limit(scene.local) + GRACE));
+        let (heartbeat, followers) = (Body::Raft(self.raft.heartbeat()), self.raft.followers().collect());
+        queues.lock().busy = Some(Box::new(Busy { heartbeat, followers, until }));
+        let result = block_in_place(run);
         queues.lock().busy = None;
         result
     }
+}
+
+/// The time of one request. Those behind it keep half of theirs.
+fn limit(local: &LocalNode) -> Duration {
+    local.timeouts.request / 2
 }
 
 fn too_long(scene: &Scene<'_>, limit: Duration) -> Error {

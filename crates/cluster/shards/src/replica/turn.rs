@@ -24,7 +24,7 @@ use crate::queues::{Leader, Proof};
 const TURN_JOBS_MAX: usize = 1024;
 /// A turn ends once it has changed so many bytes, or has read so many.
 const TURN_BYTES: (usize, usize) = (1024 * 1024, 4 * 1024 * 1024);
-/// A turn with scripts or collections also ends after this time.
+/// A turn with scripts, collections or large requests also ends after this time.
 const TURN_TIME: Duration = Duration::from_millis(10);
 /// The time of a shard waits for the agreed time if it is ahead by less than so many milliseconds. A larger lead was a wrong clock.
 const LEAD_MS_MAX: u64 = 10_000;
@@ -95,7 +95,8 @@ impl Replica {
             && let Some(job) = jobs.pop_front()
         {
             let Some(job) = self.admit(scene, job, &earlier, answers) else { continue };
-            let may_be_long = matches!(&job.task, Task::Request(request) if request.is_on_demand());
+            let may_be_long =
+                matches!(&job.task, Task::Request(request) if request.is_on_demand() || request.is_large());
             self.run(scene, (job, is_of_reads), &mut draft, &mut sorted, answers);
             if may_be_long && scene.local.now().since(began) > TURN_TIME {
                 break;
@@ -199,6 +200,9 @@ impl Replica {
                 match request.is_on_demand() {
                     true => {
                         self.run_long(scene, |check_time| request.run(on, draft, &deleted_at, check_time))
+                    }
+                    false if request.is_large() => {
+                        self.run_apart(scene, || request.run(on, draft, &deleted_at, &|| Ok(())))
                     }
                     false => request.run(on, draft, &deleted_at, &|| Ok(())),
                 }

@@ -121,7 +121,12 @@ impl Parser {
             self.expected = usize::try_from(count).unwrap_or(0);
             self.at = at;
             if self.expected > limits::COMMAND_ARGUMENTS_MAX {
-                return Err(ProtocolError("Protocol error: invalid multibulk length".into()));
+                return Err(over_limit(
+                    "invalid multibulk length",
+                    "a command",
+                    limits::COMMAND_ARGUMENTS_MAX,
+                    "arguments",
+                ));
             }
         }
         while self.found.len() < self.expected {
@@ -164,16 +169,28 @@ fn bulk(buffer: &[u8], at: usize) -> Result<Progress<(usize, usize)>, ProtocolEr
         Progress::Done(line) => line,
         Progress::Needs(needed) => return Ok(Progress::Needs(needed)),
     };
-    let length = usize::try_from(length).ok().filter(|length| *length <= limits::VALUE_BYTES_MAX);
-    let end = start + length.ok_or_else(|| ProtocolError("Protocol error: invalid bulk length".into()))?;
+    let length =
+        usize::try_from(length).map_err(|_| ProtocolError("Protocol error: invalid bulk length".into()))?;
+    if length > limits::VALUE_BYTES_MAX {
+        return Err(over_limit("invalid bulk length", "an argument", limits::VALUE_BYTES_MAX, "bytes"));
+    }
+    let end = start + length;
     if end + 2 > COMMAND_BYTES_MAX {
-        return Err(ProtocolError("Protocol error: too big mbulk count string".into()));
+        return Err(over_limit("too big mbulk count string", "a command", COMMAND_BYTES_MAX, "bytes"));
     }
     match buffer.get(end..end + 2) {
         None => Ok(Progress::Needs(end + 2)),
         Some(b"\r\n") => Ok(Progress::Done((start, end))),
         Some(_) => Err(ProtocolError("Protocol error: a bulk string must end with CRLF".into())),
     }
+}
+
+/// The error for a size that Redis may take. It begins with the words of Redis, which clients know.
+#[cold]
+fn over_limit(words: &str, subject: &str, limit: usize, unit: &str) -> ProtocolError {
+    ProtocolError(
+        format!("Protocol error: {words}: {subject} has at most {limit} {unit}; send it in parts").into(),
+    )
 }
 
 /// Parses a line with a decimal number. Returns the number, and the start of the next line.
@@ -286,8 +303,14 @@ mod tests {
 
     #[test]
     fn invalid_length_is_refused_at_once() {
-        assert_eq!(refused(b"*99999999\r\n"), "Protocol error: invalid multibulk length");
-        assert_eq!(refused(b"*1\r\n$99999999999\r\n"), "Protocol error: invalid bulk length");
+        assert_eq!(
+            refused(b"*65537\r\n"),
+            "Protocol error: invalid multibulk length: a command has at most 65536 arguments; send it in parts"
+        );
+        assert_eq!(
+            refused(b"*1\r\n$99999999999\r\n"),
+            "Protocol error: invalid bulk length: an argument has at most 16777216 bytes; send it in parts"
+        );
         assert_eq!(refused(b"*1\r\n$-1\r\n"), "Protocol error: invalid bulk length");
         assert_eq!(refused(b"*1\r\n:1\r\n"), "Protocol error: expected '$', got ':'");
         assert_eq!(refused(b"*01\r\n"), "Protocol error: invalid multibulk length");

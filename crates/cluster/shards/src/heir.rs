@@ -12,7 +12,7 @@ use futures::future::try_join_all;
 use slipring_model::{Error, NodeId};
 use slipring_replica::View;
 use slipring_ring::NodeState;
-use slipring_shard::EntryId;
+use slipring_shard::{EntryId, Member};
 use slipring_wire::OwnShard;
 
 use crate::message::Body;
@@ -26,9 +26,7 @@ pub(crate) async fn look(shard: Arc<Shard>) -> Result<(), Error> {
     let (me, Some(before)) = (site.local.me, shard.candidate()) else { return Ok(()) };
     let is_stranded =
         matches!(*shard.report.lock(), Report::Open { is_stranded: true, .. }) && before.0.is_whole;
-    if !site.local.peering.may_serve()
-        || !is_stranded && (can_lead(&before.0) || !may_lack_voters(&shard, &view))
-    {
+    if !site.local.peering.may_serve() || !is_stranded && !may_lack_voters(&shard, &view) {
         return Ok(());
     }
     let question = Body::Report { epoch: view.epoch() };
@@ -41,6 +39,11 @@ pub(crate) async fn look(shard: Arc<Shard>) -> Result<(), Error> {
     let own = (shard.heard(), Some((me, before.clone())));
     let (heard, all): (Vec<EntryId>, Vec<_>) = try_join_all(asked).await?.into_iter().chain([own]).unzip();
     let all: Vec<_> = all.into_iter().flatten().collect();
+    // A replica that was away may count on voters that have left the shard since.
+    let has_replica = |member: &Member| all.iter().any(|(node, _)| *node == member.node);
+    let is_stranded = is_stranded
+        || can_lead(&before.0)
+            && !shard.with(|replica, _| Ok(replica.raft.log().voters().is_quorum(has_replica)))?;
     let heir = all.iter().max_by_key(|(node, (own, last_term))| (own.is_whole, *last_term, own.last, *node));
     let may_go_on = |(node, (own, _)): &(NodeId, (OwnShard, u64))| {
         can_lead(own) && (!is_stranded || own.leader == Some(*node))

@@ -59,7 +59,7 @@ impl Voters {
     ///
     /// Absent voters still count against it. The others alone would meet every majority of these voters, but not one of later
     /// voters that this replica has missed.
-    pub(crate) fn is_quorum(&self, agrees: impl Fn(&Member) -> bool) -> bool {
+    pub fn is_quorum(&self, agrees: impl Fn(&Member) -> bool) -> bool {
         self.count(agrees) >= self.majority()
     }
 

@@ -168,7 +168,9 @@ fn step(shard: &Shard, is_synced: bool) -> Result<Option<Stepped>, Error> {
     if is_left && replica.raft.log().voters().epoch <= view.epoch() {
         return Ok(None);
     }
-    let stepped = replica.step(&scene, is_synced)?;
+    let stepped = replica.step(&scene, is_synced);
+    shard.queues.lock().busy = None;
+    let stepped = stepped?;
     publish(shard, &mut slot);
     Ok(Some(stepped))
 }

@@ -49,14 +49,13 @@ impl Replica {
         self.run_apart(scene, || run(&check_time))
     }
 
-    /// Calls `run` on a thread without other tasks, while the timer sends the heartbeats.
+    /// Calls `run` on a thread without other tasks, while the timer sends the heartbeats. It does so until the step ends,
+    /// because the entry of such a request also needs long to be stored.
     pub(super) fn run_apart<R>(&self, scene: &Scene<'_>, run: impl FnOnce() -> R) -> R {
         let (queues, until) = (&scene.shard.queues, scene.local.now().after(limit(scene.local) + GRACE));
         let (heartbeat, followers) = (Body::Raft(self.raft.heartbeat()), self.raft.followers().collect());
         queues.lock().busy = Some(Box::new(Busy { heartbeat, followers, until }));
-        let result = block_in_place(run);
-        queues.lock().busy = None;
-        result
+        block_in_place(run)
     }
 }
 

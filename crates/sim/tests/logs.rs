@@ -8,6 +8,10 @@ fn kept(seed: u64, options: &Options) -> Report {
     report
 }
 
+fn with_plan(json: &str) -> Options {
+    Options { plan: Some(serde_json::from_str(json).expect("a plan")), hosts: Some(3), ..Options::default() }
+}
+
 #[test]
 fn log_keeps_its_promises_under_faults() {
     let reports: Vec<Report> = (0..4).map(|seed| kept(seed, &Options::default())).collect();
@@ -27,8 +31,18 @@ fn log_keeps_its_promises_under_faults() {
 
 #[test]
 fn log_gets_a_new_origin_after_a_forced_recovery() {
-    let plan =
-        serde_json::from_str(include_str!("../plans/recovered_has_missed_a_term.json")).expect("a plan");
-    let report = kept(442, &Options { plan: Some(plan), hosts: Some(3), ..Options::default() });
+    let report = kept(442, &with_plan(include_str!("../plans/recovered_has_missed_a_term.json")));
     assert_eq!(report.counts.get("new origins"), Some(&1), "{report}");
+}
+
+#[test]
+fn damaged_leader_leaves_its_followers_their_records() {
+    let report = kept(742, &with_plan(include_str!("../plans/leader_with_damaged_log_and_records.json")));
+    assert_eq!(report.counts.get("damaged logs"), Some(&1), "{report}");
+}
+
+#[test]
+fn survivor_waits_for_no_voter_that_has_left() {
+    let report = kept(892, &with_plan(include_str!("../plans/voter_has_left_behind_a_cut.json")));
+    assert_eq!(report.counts.get("majorities recovered"), Some(&1), "{report}");
 }

@@ -334,7 +334,7 @@ impl Replica {
             && index > self.raft.log().base().index
         {
             tracing::warn!(shard = %scene.shard.id, index, "an applied entry is damaged, so the log begins after it");
-            self.raft.compact(index);
+            self.raft.skip_damage(index);
         }
         found.ok().flatten()
     }

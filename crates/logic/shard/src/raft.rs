@@ -127,6 +127,8 @@ pub struct Raft {
     timer: u32,
     /// For so many ticks, the silence of other replicas does not count.
     excused_ticks: u32,
+    /// Whether the log begins at its base because an earlier entry is damaged.
+    is_cut_by_damage: bool,
     aim: Aim,
     absent: Absent,
     health: Health,
@@ -149,6 +151,7 @@ impl Raft {
             syncing: None,
             timer: 0,
             excused_ticks: 0,
+            is_cut_by_damage: false,
             aim: Aim::default(),
             absent: Absent::default(),
             health: Health::default(),
@@ -228,6 +231,13 @@ impl Raft {
     /// Forgets the entries up to an index, as far as they are applied.
     pub fn compact(&mut self, index: u64) {
         self.log.compact(index.min(self.applied));
+        self.is_cut_by_damage = false;
+    }
+
+    /// As [`Raft::compact`], for entries that cannot be read.
+    pub fn skip_damage(&mut self, index: u64) {
+        self.compact(index);
+        self.is_cut_by_damage = true;
     }
 
     /// Whether its voters have no majority left. Only a look at all replicas can tell whether that is true of the group.
@@ -364,7 +374,7 @@ impl Raft {
     fn restart(&mut self, base: Base, effects: &mut Vec<Effect>) {
         effects.push(Effect::Restart { last: self.log.last().index });
         (self.commit, self.applied) = (base.id.index, base.id.index);
-        self.log = Log::new(base);
+        (self.log, self.is_cut_by_damage) = (Log::new(base), false);
         self.forget_synced(0);
     }
 

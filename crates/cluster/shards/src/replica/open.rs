@@ -36,8 +36,15 @@ impl Replica {
         }
         let seed = u64::from_le_bytes(scene.local.peering.own.entropy.bytes());
         let is_whole = state.missing.is_none() && applied.id.index >= state.whole_at;
+        // A log that has begun again has no entry at its base.
+        let is_damaged = log.base().index > applied.kept_from + 1;
+        let mut raft =
+            Raft::new(Member { node: scene.local.me, life }, (state.vote, log, applied.id.index), seed);
+        if is_damaged {
+            raft.skip_damage(0);
+        }
         Ok(Self {
-            raft: Raft::new(Member { node: scene.local.me, life }, (state.vote, log, applied.id.index), seed),
+            raft,
             store,
             effects: Vec::new(),
             outbox: Vec::new(),

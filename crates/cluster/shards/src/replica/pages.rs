@@ -110,7 +110,7 @@ impl Replica {
         }
         let ((log, positions), mut batch) = (self.store.places(), self.store.batch());
         if overlap(part.within(log), &positions).is_some() {
-            self.raft.compact(u64::MAX);
+            self.raft.skip_damage(u64::MAX);
             self.tail.iter().for_each(|entry| batch.entry(entry));
             batch.applied(&self.applied());
         }

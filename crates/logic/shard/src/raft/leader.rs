@@ -174,6 +174,7 @@ impl Raft {
         effects: &mut Vec<Effect>,
     ) {
         let (last, base) = (self.log.last().index, self.log.base().index);
+        let is_spared = health.is_whole && self.spares(from);
         let Role::Leader(leading) = &mut self.role else { return };
         let Some(peer) = leading.peers.get_mut(&from.node) else { return };
         if peer.life.replace(from.life).is_some_and(|life| life != from.life) {
@@ -187,11 +188,25 @@ impl Raft {
         }
         (peer.is_streaming, peer.must_probe) = (is_accepted, !is_accepted && index >= base);
         // A restart costs the follower its records, so only a leader that has them all may ask for it.
-        if peer.next <= base && self.health.is_whole && health.has_room {
+        if peer.next <= base && self.health.is_whole && health.has_room && !is_spared {
             (peer.next, peer.is_streaming) = (self.applied + 1, false);
             let ((id, totals), voters) = (self.applied(), self.log.voters_at(self.applied).clone());
             self.send(from.node, Message::Restart(Base { id, totals, voters }), effects);
         }
+    }
+
+    /// Whether a voter keeps its records for now, even if it needs entries that this leader cannot read.
+    ///
+    /// The leader's records may be damaged too, and then the voter could never fetch them. A voter that is away has the entries.
+    fn spares(&self, follower: Member) -> bool {
+        let (Role::Leader(leading), true) = (&self.role, self.is_cut_by_damage) else { return false };
+        let is_away = |member: &Member| {
+            ![self.me, follower].contains(member)
+                && !self.absent.has(member)
+                && leading.peer(member).is_none_or(|peer| peer.silent_ticks >= SILENT_TICKS)
+        };
+        let voters = &self.log.voters().members;
+        voters.contains(&follower) && voters.iter().any(is_away)
     }
 
     /// Commits entries and confirms rounds. After this, the owner can add the next entry to the messages of the same flush.

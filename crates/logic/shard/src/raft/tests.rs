@@ -106,6 +106,38 @@ fn large_entry_excuses_no_broken_connection() {
     assert!([1, 2].into_iter().any(|at| group.raft(at).leads_since().is_some()));
 }
 
+/// Node 0 leads and cannot read an entry. Node 1 has that entry and is away, and node 2 lacks it.
+fn group_with_a_damaged_leader() -> Group {
+    let mut group = Group::found(6, &[0, 1, 2]);
+    group.run(5);
+    group.cut.insert(2);
+    group.propose(0).expect("the leader accepts changes");
+    group.run(2);
+    group.cut.insert(1);
+    group.run(SILENT_TICKS as usize - 1);
+    group.raft(0).skip_damage(u64::MAX);
+    group.cut.remove(&2);
+    group.run(50);
+    assert_eq!(group.restarts, 0);
+    group
+}
+
+#[test]
+fn damaged_leader_takes_no_records_while_a_voter_is_away() {
+    let mut group = group_with_a_damaged_leader();
+    group.cut.clear();
+    group.run(50);
+    assert_eq!(group.raft(2).applied(), group.raft(0).applied());
+}
+
+#[test]
+fn damaged_leader_waits_for_no_voter_that_is_given_up() {
+    let mut group = group_with_a_damaged_leader();
+    group.aim_at(Aim { lost: [node(1)].into(), ..group.aim.clone() });
+    group.run(50);
+    assert_eq!((group.restarts, group.leader()), (1, Some(0)));
+}
+
 #[test]
 fn majority_of_lost_logs_elects_no_leader() {
     let mut group = Group::found(4, &[0, 1, 2]);

@@ -148,6 +148,7 @@ async fn longest_stretches() -> BTreeMap<&'static str, Duration> {
     let pattern = |text: String| command([b"KEYS".to_vec(), text.into_bytes()].into_iter());
     let plain = |words: &str| command(words.split(' ').map(|word| word.as_bytes().to_vec()));
     let set_large = command([b"SET".to_vec(), b"large".to_vec(), vec![b'v'; 2_000_000]].into_iter());
+    let ranges = [&b"*["[..], &b"\0-\xff".repeat(1300), b"]b"].concat();
     let commands = [
         ("MSET", keyed("MSET", KEYS / 2, true)),
         ("MGET", keyed("MGET", KEYS, false)),
@@ -156,6 +157,8 @@ async fn longest_stretches() -> BTreeMap<&'static str, Duration> {
         ("KEYS with stars", pattern("*a".repeat(2000) + "b")),
         ("KEYS with a class", pattern(format!("*[{}]", "b".repeat(4000)))),
         ("KEYS with gaps", pattern(format!("*{}*b", "?".repeat(4000)))),
+        ("KEYS with negations", pattern(format!("*{}*b", "[^b]".repeat(1000)))),
+        ("KEYS with ranges", command([b"KEYS".to_vec(), ranges].into_iter())),
         ("SCAN", plain("SCAN 0 COUNT 1000000 MATCH *a*a*a*b")),
         ("COMMAND", plain("COMMAND")),
         ("DBSIZE", plain("DBSIZE")),
@@ -174,10 +177,11 @@ async fn longest_stretches() -> BTreeMap<&'static str, Duration> {
     for (name, command) in commands {
         tokio::task::yield_now().await;
         *longest.lock() = Duration::ZERO;
+        let began = worked();
         run(&port, &command).await;
         tokio::task::yield_now().await;
         let stretch = *longest.lock();
-        println!("{name}: {stretch:?} at most");
+        println!("{name}: {stretch:?} at most, of {:?}", worked() - began);
         stretches.insert(name, stretch);
     }
     watching.abort();

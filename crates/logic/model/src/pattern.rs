@@ -7,6 +7,7 @@
 //! Invariant: one byte of a text costs at most `PATTERN_BYTES_MAX / 64 + 1` steps.
 
 use std::fmt;
+use std::ops::RangeInclusive;
 
 use crate::limits;
 
@@ -41,7 +42,7 @@ impl std::error::Error for TooLong {}
 /// An element of a pattern, which matches one byte.
 enum Element {
     Byte(u8),
-    Class(Box<[bool; BYTES]>),
+    Class { listed: Vec<RangeInclusive<u8>>, is_negated: bool },
 }
 
 impl Pattern {
@@ -67,16 +68,21 @@ impl Pattern {
         }
         let words = elements.len() / BITS + 1;
         stars.truncate(words);
-        let mut behind = vec![0; BYTES * words];
+        let (mut behind, mut negated) = (vec![0; BYTES * words], vec![0; words]);
         for (index, element) in elements.iter().enumerate() {
-            let mut add = |byte: usize| set(&mut behind, byte * words * BITS + index + 1);
+            let mut add = |byte: u8| set(&mut behind, usize::from(byte) * words * BITS + index + 1);
             match element {
-                Element::Byte(byte) => add(usize::from(*byte)),
-                Element::Class(class) => {
-                    class.iter().enumerate().filter(|(_, is_in)| **is_in).for_each(|(byte, _)| add(byte));
+                Element::Byte(byte) => add(*byte),
+                Element::Class { listed, is_negated } => {
+                    listed.iter().cloned().flatten().for_each(add);
+                    if *is_negated {
+                        set(&mut negated, index + 1);
+                    }
                 }
             }
         }
+        // One step negates 64 elements. Bit by bit, a long pattern of `?` would hold its thread for milliseconds.
+        behind.iter_mut().zip(negated.iter().cycle()).for_each(|(word, negated)| *word ^= negated);
         Ok(Self { elements: elements.len(), behind, stars, places: vec![0; words] })
     }
 
@@ -125,7 +131,7 @@ fn is_set(bits: &[u64], at: usize) -> bool {
 /// The element at `at`, which must not be a star, and the position of the next one.
 fn element(pattern: &[u8], at: usize) -> (Element, usize) {
     match (pattern.get(at).copied().unwrap_or_default(), pattern.get(at + 1)) {
-        (b'?', _) => (Element::Class(Box::new([true; BYTES])), at + 1),
+        (b'?', _) => (Element::Class { listed: Vec::new(), is_negated: true }, at + 1),
         (b'\\', Some(escaped)) => (Element::Byte(*escaped), at + 2),
         (b'[', _) => class(pattern, at + 1),
         (byte, _) => (Element::Byte(byte), at + 1),
@@ -136,10 +142,8 @@ fn element(pattern: &[u8], at: usize) -> (Element, usize) {
 fn class(pattern: &[u8], mut at: usize) -> (Element, usize) {
     let is_negated = pattern.get(at) == Some(&b'^');
     at += usize::from(is_negated);
-    let mut class = [false; BYTES];
-    let mut add = |from: u8, to: u8| {
-        class.iter_mut().take(usize::from(to) + 1).skip(usize::from(from)).for_each(|is_in| *is_in = true);
-    };
+    let mut listed = Vec::new();
+    let mut add = |from: u8, to: u8| listed.push(from..=to);
     let next = loop {
         match (pattern.get(at), pattern.get(at + 1), pattern.get(at + 2)) {
             (None, ..) => break at,
@@ -158,8 +162,7 @@ fn class(pattern: &[u8], mut at: usize) -> (Element, usize) {
             }
         }
     };
-    class.iter_mut().for_each(|is_in| *is_in = *is_in != is_negated);
-    (Element::Class(Box::new(class)), next)
+    (Element::Class { listed, is_negated }, next)
 }
 
 #[cfg(test)]
@@ -266,7 +269,7 @@ mod tests {
 
         #[test]
         fn patterns_of_several_words_match_as_a_plain_matcher_says(
-            parts in prop::collection::vec(prop::sample::select(&["a", "*", "?", "[ab]", "ab", "b"][..]), 60..140),
+            parts in prop::collection::vec(prop::sample::select(&["a", "*", "?", "[ab]", "[^a]", "ab", "b"][..]), 60..140),
             text in prop::collection::vec(prop::sample::select(&b"ab"[..]), 50..160),
         ) {
             let pattern = parts.concat().into_bytes();

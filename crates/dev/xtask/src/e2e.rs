@@ -3,6 +3,8 @@
 use std::path::Path;
 
 use anyhow::{Context, Result};
+use rustix::fs::{StatVfsMountFlags, statvfs};
+use tempfile::TempDir;
 use xtask::shell::{self, root, tests_by_line};
 use xtask::steps::Tally;
 use xtask::tools;
@@ -15,6 +17,10 @@ pub(crate) const BINARY: &str = "SLIPRING_BINARY";
 const REQUIREMENTS: &str = "tests/e2e/requirements.txt";
 /// Several processes run the tests, each one whole files. The tests wait more than they compute.
 const TOGETHER: [&str; 4] = ["-n", "4", "--dist", "loadfile"];
+/// A file system in memory.
+const MEMORY: &str = "/dev/shm";
+/// More than twice the bytes that the files of the quick tests need.
+const MEMORY_BYTES_MIN: u64 = 8 << 30;
 
 /// The tests of a run.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -61,8 +67,19 @@ pub(crate) fn run(
     };
     let arguments: Vec<String> = arguments.iter().cloned().chain(slow).collect();
     let mut failures = Failures::default();
-    let tally = pytest(binary, &arguments, &[], &mut |line| failures.read(line))?;
-    failures.run_again(tally, flaky, |name| run_with(binary, &[name.to_owned()], &[]))
+    // The quick tests run beside the compiler. Its writes can delay a sync on the same disk beyond the time limits of a node.
+    let folder = if selection == Selection::Quick { folder_in_memory() } else { None };
+    let variable = folder.as_ref().and_then(|folder| Some(("TMPDIR", folder.path().to_str()?)));
+    let tally = pytest(binary, &arguments, variable.as_slice(), &mut |line| failures.read(line))?;
+    failures.run_again(tally, flaky, |name| run_with(binary, &[name.to_owned()], variable.as_slice()))
+}
+
+/// A folder in memory, if the system has room for it and runs programs from there.
+fn folder_in_memory() -> Option<TempDir> {
+    let memory = statvfs(MEMORY).ok()?;
+    let has_room = memory.f_bavail.saturating_mul(memory.f_frsize) >= MEMORY_BYTES_MIN;
+    let runs_programs = !memory.f_flag.contains(StatVfsMountFlags::NOEXEC);
+    (has_room && runs_programs).then(|| TempDir::with_prefix_in("e2e", MEMORY).ok())?
 }
 
 /// Runs some tests once, with some variables set.

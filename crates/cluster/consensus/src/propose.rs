@@ -59,7 +59,7 @@ impl LayoutGroup {
             result(
                 proposed,
                 "the layout group has no leader: a majority of its voters must be up to change the layout",
-                "the layout group did not confirm the change in time; it may have happened",
+                "the layout group did not confirm the change in time; it may have happened, so check before you repeat it",
             )
         })
     }

@@ -302,6 +302,16 @@ mod tests {
     }
 
     #[test]
+    fn long_command_is_refused_before_its_last_argument() {
+        let head = format!("${}\r\n", limits::VALUE_BYTES_MAX).into_bytes();
+        let argument = [&head[..], &vec![b'v'; limits::VALUE_BYTES_MAX], b"\r\n"].concat();
+        assert_eq!(
+            refused(&[&b"*4\r\n"[..], &argument, &argument, &argument, &head].concat()),
+            "Protocol error: too big mbulk count string: a command has at most 67108864 bytes; send it in parts"
+        );
+    }
+
+    #[test]
     fn invalid_length_is_refused_at_once() {
         assert_eq!(
             refused(b"*65537\r\n"),

@@ -1,7 +1,8 @@
 //! A shard that can never elect a leader again gets a new first voter, its heir: the replica with the most data.
 //!
-//! That is so if the operator has given up half of its voters, if one of two has lost its log, or if no voter with all records is
-//! left. In all other cases the shard waits, because a replica that is away may have acknowledged writes.
+//! That is so if the operator has given up half of its voters, if one of two has lost its log, if no voter with all records is
+//! left, or if too many of the voters that the heir knows have left the shard. In all other cases the shard waits, because a
+//! replica that is away may have acknowledged writes.
 //!
 //! Invariant: every node that is not given up must answer first. The voters that one replica knows may be out of date.
 

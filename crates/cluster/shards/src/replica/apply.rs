@@ -28,6 +28,7 @@ const ENTRY_TICKS_MAX: usize = 100;
 /// The ticks that a replica may need to apply an entry. An entry cannot be applied in pieces, with heartbeats between them.
 pub(super) fn ticks_for(entry: &Entry) -> u32 {
     match &entry.body {
+        // A change has at least one byte, so the changes of a short entry need no count.
         Body::Changes { changes, .. } if changes.len() >= CHANGES_PER_TICK => {
             (changes::each(changes).count() / CHANGES_PER_TICK).min(ENTRY_TICKS_MAX) as u32
         }

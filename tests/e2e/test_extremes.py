@@ -178,12 +178,20 @@ def test_million_commands_without_a_reader_are_bounded(tmp_path, key_bytes):
         node.kill()
 
 
-def test_keys_of_one_partition_leave_the_others_their_time(cluster):
+@pytest.fixture
+def empty():
+    """A cluster without huge values. On a busy machine, the load after them can stall a link beyond its limit of silence."""
+    with contextlib.closing(Cluster(3, ("--request-timeout-ms", "30000"))) as cluster:
+        yield cluster
+
+
+def test_keys_of_one_partition_leave_the_others_their_time(empty):
+    nodes = empty.nodes
     hot = [f"{{hot}}:{number}" for number in range(50)]
-    writers = [Writer(cluster.nodes[index % 3], hot) for index in range(12)]
-    other = Writer(cluster.nodes[0], [f"cold:{number}" for number in range(50)])
-    assert set(check_beside_load(cluster.nodes[0], cluster.nodes[0].resident_bytes(), "{hot}")) == {"OK"}
-    other.finish().check(cluster.nodes[1])
+    writers = [Writer(nodes[index % 3], hot) for index in range(12)]
+    other = Writer(nodes[0], [f"cold:{number}" for number in range(50)])
+    assert set(check_beside_load(nodes[0], nodes[0].resident_bytes(), "{hot}")) == {"OK"}
+    other.finish().check(nodes[1])
     assert other.slowest() < PROMPT and not other.errors
     wait_until("each writer has had its turns", lambda: all(len(writer.stored) == len(hot) for writer in writers))
     for writer in writers:

@@ -277,6 +277,17 @@ mod tests {
         }
     }
 
+    /// A long random pattern rarely matches a random text, so this one is made to.
+    #[test]
+    fn class_is_negated_at_each_place_of_a_long_pattern() {
+        for place in 0..3 * BITS {
+            let around = |middle: &str| format!("{}{middle}aaa", "a".repeat(place)).into_bytes();
+            assert!(matches(&around("[^a]"), &around("b")), "{place}");
+            assert!(!matches(&around("[^a]"), &around("a")), "{place}");
+            assert!(matches(&around("?"), &around("b")), "{place}");
+        }
+    }
+
     #[test]
     fn patterns_have_a_limit() {
         let read = |bytes: usize| Pattern::read(&vec![b'a'; bytes]);

@@ -33,7 +33,7 @@ pub(crate) fn run() -> Result<()> {
 }
 
 /// All Markdown files of the repository, also new ones, as paths from its root.
-pub(crate) fn pages() -> Result<Vec<String>> {
+fn pages() -> Result<Vec<String>> {
     let files = output("git", &["ls-files", "-z", "--cached", "--others", "--exclude-standard", "*.md"])?;
     Ok(files.split_terminator('\0').filter(|file| root().join(file).exists()).map(str::to_owned).collect())
 }

@@ -23,7 +23,6 @@ mod suite;
 mod tidy;
 mod upgrade;
 mod web;
-mod wording;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -77,7 +76,7 @@ enum Task {
     Sim(Passed),
     /// Check everything that needs no test: format, lints, licences, the manual, and all of `tidy`.
     Check,
-    /// Check the source files without a build: dependencies of crates and modules, circles of files, wording, sizes.
+    /// Check the source files without a build: dependencies of crates and modules, circles of files, module headers.
     Tidy,
     /// Build the manual in target/book, and check all links and anchors. Installs missing tools.
     Book,

@@ -158,7 +158,7 @@ const MODULES: &[(&str, &str)] = &[
     ),
     (
         "xtask",
-        "steps shell tools build crates edges flaky fuzz processes tidy circles web clients+e2e histories kube sources mutants sbom package book wording modules lint apps install upgrade suite",
+        "steps shell tools build crates edges flaky fuzz processes tidy circles web clients+e2e histories kube sources mutants sbom package book modules lint apps install upgrade suite",
     ),
 ];
 

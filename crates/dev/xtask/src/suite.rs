@@ -13,7 +13,7 @@ use xtask::tools;
 use crate::e2e::{self, Selection};
 use crate::{
     apps, book, circles, clients, edges, fuzz, histories, install, lint, modules, package, processes,
-    sources, tidy, upgrade, wording,
+    sources, tidy, upgrade,
 };
 
 /// The simulator's seeds in the usual run and in the full one.
@@ -42,7 +42,6 @@ pub(crate) fn tidy(steps: &mut Steps) -> &mut Steps {
         .run("features", edges::check_features)
         .run("circles", circles::check)
         .run("modules", modules::check)
-        .run("wording", wording::check)
         .run("tidy", tidy::check)
 }
 

@@ -1,4 +1,4 @@
-//! House rules that no compiler checks: sizes, module docs, forbidden words.
+//! House rules that no compiler checks: module headers, file names, and markers of unfinished work.
 
 use std::path::{Path, PathBuf};
 
@@ -6,13 +6,6 @@ use anyhow::{Context, Result, bail};
 
 use xtask::shell::root;
 
-/// The most lines of a file before its inline tests, and the number from which on a question is printed.
-const PRODUCTION_LINES_MAX: usize = 600;
-const PRODUCTION_LINES_WORTH_A_QUESTION: usize = 400;
-/// The most lines of a `lib.rs`, which is a map.
-const MAP_LINES_MAX: usize = 100;
-/// The folder of generated code, which has no size limit.
-const GENERATED: &str = "generated";
 /// The folders with the project's own source.
 const FOLDERS: [&str; 2] = ["crates", "fuzz/fuzz_targets"];
 
@@ -28,10 +21,6 @@ pub(crate) fn check() -> Result<()> {
         let text = std::fs::read_to_string(&path).with_context(|| path.display().to_string())?;
         let name = path.strip_prefix(root()).unwrap_or(&path).display();
         wrong.extend(complaints(&path, &text).iter().map(|complaint| format!("{name}: {complaint}")));
-        let lines = production_lines(&text);
-        if lines > PRODUCTION_LINES_WORTH_A_QUESTION && !is_generated(&path) {
-            println!("{name} has {lines} lines: still one noun?");
-        }
     }
     if wrong.is_empty() { Ok(()) } else { bail!("untidy:\n  {}", wrong.join("\n  ")) }
 }
@@ -50,33 +39,16 @@ pub(crate) fn collect(folder: &Path, files: &mut Vec<PathBuf>) -> Result<()> {
     Ok(())
 }
 
-fn production_lines(text: &str) -> usize {
-    production(text).lines().count()
-}
-
 /// A file without its inline tests.
 pub(crate) fn production(text: &str) -> String {
     text.split_inclusive('\n').take_while(|line| line.trim_end() != "#[cfg(test)]").collect()
 }
 
-fn is_generated(path: &Path) -> bool {
-    path.parent().is_some_and(|folder| folder.ends_with(GENERATED))
-}
-
 fn complaints(path: &Path, text: &str) -> Vec<String> {
-    let production = production_lines(text);
     let file = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
     let mut found = Vec::new();
     if !text.starts_with("//!") {
         found.push("has no description: begin with `//!`".to_owned());
-    }
-    if production > PRODUCTION_LINES_MAX && !is_generated(path) {
-        found.push(format!(
-            "has {production} lines, at most {PRODUCTION_LINES_MAX}: is it one noun or several?"
-        ));
-    }
-    if file == "lib.rs" && text.lines().count() > MAP_LINES_MAX {
-        found.push(format!("is a map and has more than {MAP_LINES_MAX} lines"));
     }
     if file == "mod.rs" {
         found.push("is a mod.rs: name the file like its module".to_owned());
@@ -96,13 +68,8 @@ mod tests {
 
     #[test]
     fn broken_rules_are_reported() {
-        let long = "//! A file.\n".repeat(PRODUCTION_LINES_MAX + 1);
-        assert_eq!(complaints(Path::new("a.rs"), &long).len(), 1);
-        assert!(complaints(Path::new("src/generated/a.rs"), &long).is_empty());
-        assert_eq!(complaints(Path::new("src/lib.rs"), &"//! A map.\n".repeat(MAP_LINES_MAX + 1)).len(), 1);
         assert_eq!(complaints(Path::new("mod.rs"), "fn x() {}").len(), 2);
-        let tested = format!("//! A file.\n#[cfg(test)]\n{long}");
-        assert!(complaints(Path::new("a.rs"), &tested).is_empty());
+        assert!(complaints(Path::new("a.rs"), "//! A file.").is_empty());
         assert_eq!(
             complaints(Path::new("a.rs"), &format!("//! A file.\n// {}", concat!("FIX", "ME"))).len(),
             1

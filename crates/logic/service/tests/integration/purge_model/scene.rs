@@ -15,8 +15,8 @@ use slipring_model::{Floor, Floors, Mutant};
 use slipring_service::Change;
 use stateright::{Checker, HasDiscoveries, Model, Property};
 
-use crate::record::Record;
-use crate::replica::{Replica, numbers};
+use super::record::Record;
+use super::replica::{Replica, numbers};
 
 pub(crate) const NO_RETURN: &str = "no deleted value returns";
 const NO_LOSS: &str = "no live write is lost";

@@ -1,8 +1,6 @@
 //! A service of one's own in a real node: its requests arrive as Rust values, as JSON over HTTP, and as Redis commands.
 
-#[path = "services/own_bucket.rs"]
 mod own_bucket;
-#[path = "services/permissions.rs"]
 mod permissions;
 
 use std::collections::BTreeMap;

@@ -189,7 +189,7 @@ fn missing_folder_is_reported() {
 /// all of them.
 fn change_in_a_process_of_its_own(original: &Path, file: &Path, places: &[usize]) -> Vec<(usize, String)> {
     let mut process = Command::new(std::env::current_exe().expect("this test"))
-        .args(["--exact", "child_changes_the_requested_bytes", "--nocapture"])
+        .args(["--exact", "damage::child_changes_the_requested_bytes", "--nocapture"])
         .env(FOLDER, original)
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
@@ -407,7 +407,7 @@ fn store_with_an_unfinished_version_is_created_again() {
 
 #[test]
 fn parsers_are_for_the_locked_versions_of_the_store() {
-    let lock = include_str!("../../../../Cargo.lock");
+    let lock = include_str!("../../../../../Cargo.lock");
     for (name, version) in [("fjall", "3.1.13"), ("lsm-tree", "3.1.10")] {
         let locked = format!("name = \"{name}\"\nversion = \"{version}\"\n");
         assert!(lock.contains(&locked), "compare journal.rs and manifest.rs with the new files of {name}");

@@ -14,8 +14,8 @@ use slipring_consensus::{Courier, CourierError, LayoutGroup, Settings};
 use slipring_model::{BucketPolicy, NodeId};
 use slipring_ring::Command;
 
-const FOUNDED: &str = include_str!("../testdata/founded-in-json.txt");
-const RECOVERED: &str = include_str!("../testdata/recovered-in-json.txt");
+const FOUNDED: &str = include_str!("../../testdata/founded-in-json.txt");
+const RECOVERED: &str = include_str!("../../testdata/recovered-in-json.txt");
 const ENTRIES: TableDefinition<'_, u64, &[u8]> = TableDefinition::new("layout group entries");
 const RECORDS: TableDefinition<'_, &str, &[u8]> = TableDefinition::new("layout group state");
 const PATIENCE: Duration = Duration::from_secs(10);

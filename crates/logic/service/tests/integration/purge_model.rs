@@ -1,13 +1,10 @@
 //! The purge of traces changes no value of a key in any state of some small scenes, and each mistake does.
 
 #[cfg(test)]
-#[path = "purge_model/record.rs"]
 mod record;
 #[cfg(test)]
-#[path = "purge_model/replica.rs"]
 mod replica;
 #[cfg(test)]
-#[path = "purge_model/scene.rs"]
 mod scene;
 
 use bytes::Bytes;

@@ -24,8 +24,10 @@ fn strong_seed_gives_the_same_trace_twice() {
 
 #[test]
 fn faults_reach_leaders_logs_and_watchers() {
-    let plans =
-        [include_str!("../plans/leaders_die_with_slow_disks.json"), include_str!("../plans/lost_log.json")];
+    let plans = [
+        include_str!("../../plans/leaders_die_with_slow_disks.json"),
+        include_str!("../../plans/lost_log.json"),
+    ];
     let mut counts: BTreeMap<&str, u64> = BTreeMap::new();
     for (name, times) in plans.into_iter().flat_map(|plan| kept(1, &with_plan(plan, 3)).counts) {
         *counts.entry(name).or_default() += times;
@@ -43,24 +45,24 @@ fn faults_reach_leaders_logs_and_watchers() {
 
 #[test]
 fn survivor_with_an_old_term_is_followed() {
-    let report = kept(11, &with_plan(include_str!("../plans/stale_replica_is_left.json"), 5));
+    let report = kept(11, &with_plan(include_str!("../../plans/stale_replica_is_left.json"), 5));
     assert_eq!(report.counts.get("directories lost"), Some(&2));
 }
 
 #[test]
 fn heir_that_loses_its_power_serves_again() {
-    let report = kept(108, &with_plan(include_str!("../plans/heir_loses_power.json"), 2));
+    let report = kept(108, &with_plan(include_str!("../../plans/heir_loses_power.json"), 2));
     assert_eq!((report.counts.get("logs lost"), report.counts.get("power losses")), (Some(&1), Some(&1)));
 }
 
 #[test]
 fn damaged_leader_waits_for_a_successor() {
-    let report = kept(351, &with_plan(include_str!("../plans/damaged_leader_is_alone.json"), 3));
+    let report = kept(351, &with_plan(include_str!("../../plans/damaged_leader_is_alone.json"), 3));
     assert!(report.counts.contains_key("pages fetched"), "{report}");
 }
 
 #[test]
 fn recovery_continues_after_the_terms_of_lost_voters() {
-    let report = kept(442, &with_plan(include_str!("../plans/recovered_has_missed_a_term.json"), 3));
+    let report = kept(442, &with_plan(include_str!("../../plans/recovered_has_missed_a_term.json"), 3));
     assert_eq!(report.counts.get("majorities recovered"), Some(&1));
 }

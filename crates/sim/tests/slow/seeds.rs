@@ -86,7 +86,7 @@ fn disks_that_do_not_sync_are_caught() {
 #[test]
 fn host_that_slept_for_an_hour_breaks_no_promise() {
     // It wakes as a replica of partitions that have moved away, and with requests that are an hour old.
-    let plan = serde_json::from_str(include_str!("../plans/sleeper.json")).expect("a plan");
+    let plan = serde_json::from_str(include_str!("../../plans/sleeper.json")).expect("a plan");
     let report = run(1, &Options { plan: Some(plan), ..Options::default() });
     assert_eq!(report.verdict, Ok(()), "{report}");
     let times = |name| report.counts.get(name).copied().unwrap_or(0);
@@ -95,7 +95,7 @@ fn host_that_slept_for_an_hour_breaks_no_promise() {
 
 #[test]
 fn promises_are_kept_while_partitions_are_split() {
-    let plan: Plan = serde_json::from_str(include_str!("../plans/splits.json")).expect("a plan");
+    let plan: Plan = serde_json::from_str(include_str!("../../plans/splits.json")).expect("a plan");
     for seed in 0..4 {
         let report = run(seed, &Options { plan: Some(plan.clone()), ..Options::default() });
         assert_eq!(report.verdict, Ok(()), "{report}");
@@ -106,7 +106,7 @@ fn promises_are_kept_while_partitions_are_split() {
 
 #[test]
 fn promises_are_kept_while_buckets_are_cleared() {
-    let plan: Plan = serde_json::from_str(include_str!("../plans/clears.json")).expect("a plan");
+    let plan: Plan = serde_json::from_str(include_str!("../../plans/clears.json")).expect("a plan");
     for seed in 0..4 {
         let report = run(seed, &Options { plan: Some(plan.clone()), ..Options::default() });
         assert_eq!(report.verdict, Ok(()), "{report}");
@@ -118,11 +118,11 @@ fn promises_are_kept_while_buckets_are_cleared() {
 #[test]
 fn promises_are_kept_for_pipelines() {
     let plans = [
-        include_str!("../plans/pipelines.json"),
-        include_str!("../plans/pipelines_while_disks_fail.json"),
-        include_str!("../plans/wrong_clocks.json"),
-        include_str!("../plans/splits.json"),
-        include_str!("../plans/disks_fill.json"),
+        include_str!("../../plans/pipelines.json"),
+        include_str!("../../plans/pipelines_while_disks_fail.json"),
+        include_str!("../../plans/wrong_clocks.json"),
+        include_str!("../../plans/splits.json"),
+        include_str!("../../plans/disks_fill.json"),
     ];
     for (plan, seed) in plans.into_iter().cycle().zip(0..10) {
         let mut plan: Plan = serde_json::from_str(plan).expect("a plan");
@@ -135,7 +135,7 @@ fn promises_are_kept_for_pipelines() {
 
 #[test]
 fn increments_in_transactions_happen_once() {
-    let plan: Plan = serde_json::from_str(include_str!("../plans/transactions.json")).expect("a plan");
+    let plan: Plan = serde_json::from_str(include_str!("../../plans/transactions.json")).expect("a plan");
     for seed in 0..4 {
         let report = run(seed, &Options { plan: Some(plan.clone()), ..Options::default() });
         assert_eq!(report.verdict, Ok(()), "{report}");
@@ -146,7 +146,7 @@ fn increments_in_transactions_happen_once() {
 #[test]
 fn host_that_slept_through_two_splits_breaks_no_promise() {
     // It wakes with requests and copies of partitions that have become four each, some of them on other hosts.
-    let plan = serde_json::from_str(include_str!("../plans/sleeps_through_splits.json")).expect("a plan");
+    let plan = serde_json::from_str(include_str!("../../plans/sleeps_through_splits.json")).expect("a plan");
     let report = run(1, &Options { plan: Some(plan), ..Options::default() });
     assert_eq!(report.verdict, Ok(()), "{report}");
     let times = |name| report.counts.get(name).copied().unwrap_or(0);
@@ -155,7 +155,7 @@ fn host_that_slept_through_two_splits_breaks_no_promise() {
 
 #[test]
 fn promises_are_kept_while_copies_come_and_go() {
-    let plan: Plan = serde_json::from_str(include_str!("../plans/copies.json")).expect("a plan");
+    let plan: Plan = serde_json::from_str(include_str!("../../plans/copies.json")).expect("a plan");
     for (hosts, seed) in [(5, 1), (5, 2), (3, 3)] {
         let report =
             run(seed, &Options { plan: Some(plan.clone()), hosts: Some(hosts), ..Options::default() });
@@ -166,7 +166,8 @@ fn promises_are_kept_while_copies_come_and_go() {
 
 #[test]
 fn host_removes_copies_that_ended_while_it_was_down() {
-    let plan = serde_json::from_str(include_str!("../plans/copies_while_one_is_away.json")).expect("a plan");
+    let plan =
+        serde_json::from_str(include_str!("../../plans/copies_while_one_is_away.json")).expect("a plan");
     for seed in 0..3 {
         let report = run(seed, &Options { plan: Some(Plan::clone(&plan)), ..Options::default() });
         assert_eq!(report.verdict, Ok(()), "{report}");
@@ -176,7 +177,7 @@ fn host_removes_copies_that_ended_while_it_was_down() {
 #[test]
 fn member_never_restarts_with_an_older_layout() {
     // Found by seed 972: it went back to the layout of the founding, which had fewer buckets.
-    let plan = serde_json::from_str(include_str!("../plans/dies_after_joining.json")).expect("a plan");
+    let plan = serde_json::from_str(include_str!("../../plans/dies_after_joining.json")).expect("a plan");
     let report = run(972, &Options { plan: Some(plan), ..Options::default() });
     assert_eq!(report.verdict, Ok(()), "{report}");
 }
@@ -184,7 +185,7 @@ fn member_never_restarts_with_an_older_layout() {
 #[test]
 fn copy_that_returns_and_leaves_during_its_removal_is_removed() {
     // Found by seed 936: a node noted a copy as removed that it had received again during the removal.
-    let plan = serde_json::from_str(include_str!("../plans/given_back_while_wiped.json")).expect("a plan");
+    let plan = serde_json::from_str(include_str!("../../plans/given_back_while_wiped.json")).expect("a plan");
     let report = run(936, &Options { plan: Some(plan), ..Options::default() });
     assert_eq!(report.verdict, Ok(()), "{report}");
 }
@@ -193,7 +194,7 @@ fn copy_that_returns_and_leaves_during_its_removal_is_removed() {
 fn node_with_wrong_clock_behind_slow_way_ends_no_value_early() {
     // Found by seed 437: half the way from another clock was more than the time that was left.
     let plan =
-        serde_json::from_str(include_str!("../plans/clock_jumps_behind_a_slow_way.json")).expect("a plan");
+        serde_json::from_str(include_str!("../../plans/clock_jumps_behind_a_slow_way.json")).expect("a plan");
     let report = run(437, &Options { plan: Some(plan), ..Options::default() });
     assert_eq!(report.verdict, Ok(()), "{report}");
 }
@@ -201,7 +202,8 @@ fn node_with_wrong_clock_behind_slow_way_ends_no_value_early() {
 #[test]
 fn member_follows_recovered_node_that_it_did_not_know() {
     // Found by seed 413: the recovered node had joined while this one was away, so its layout knew no such member.
-    let plan = serde_json::from_str(include_str!("../plans/recovered_after_joining.json")).expect("a plan");
+    let plan =
+        serde_json::from_str(include_str!("../../plans/recovered_after_joining.json")).expect("a plan");
     let report = run(413, &Options { plan: Some(plan), ..Options::default() });
     assert_eq!(report.verdict, Ok(()), "{report}");
 }
@@ -209,7 +211,7 @@ fn member_follows_recovered_node_that_it_did_not_know() {
 #[test]
 fn node_that_recovered_layout_lacks_learns_of_that() {
     // Found by seed 1266: the node never votes, so it sent nothing to the layout group, and waited without end.
-    let json = include_str!("../plans/joined_while_recovered_was_away.json");
+    let json = include_str!("../../plans/joined_while_recovered_was_away.json");
     let report =
         run(1266, &Options { plan: serde_json::from_str(json).expect("a plan"), ..Options::default() });
     assert_eq!(report.verdict, Ok(()), "{report}");
@@ -218,7 +220,7 @@ fn node_that_recovered_layout_lacks_learns_of_that() {
 
 #[test]
 fn messages_of_strangers_have_no_effect() {
-    let counts = kept(include_str!("../plans/strangers.json"), 3, 0..4);
+    let counts = kept(include_str!("../../plans/strangers.json"), 3, 0..4);
     assert!(counts.get("messages of strangers").is_some_and(|times| *times > 1_000), "{counts:?}");
 }
 
@@ -231,7 +233,7 @@ fn nodes_that_trust_strangers_are_caught() {
 
 #[test]
 fn relocated_hosts_find_each_other() {
-    let counts = kept(include_str!("../plans/all_relocated.json"), 3, 0..3);
+    let counts = kept(include_str!("../../plans/all_relocated.json"), 3, 0..3);
     assert_eq!(counts.get("hosts relocated"), Some(&12), "{counts:?}");
 }
 
@@ -267,7 +269,7 @@ fn rotations_keep_every_promise_under_other_faults() {
 #[test]
 fn rotation_that_one_host_misses_repeats_exactly() {
     let plan =
-        serde_json::from_str(include_str!("../plans/rotation_while_one_is_away.json")).expect("a plan");
+        serde_json::from_str(include_str!("../../plans/rotation_while_one_is_away.json")).expect("a plan");
     let options = Options { plan: Some(plan), ..Options::default() };
     let (first, second) = (run(0, &options), run(0, &options));
     assert_eq!(first.verdict, Ok(()), "{first}");
@@ -276,7 +278,7 @@ fn rotation_that_one_host_misses_repeats_exactly() {
 
 #[test]
 fn member_that_reaches_only_followers_learns_the_authority() {
-    let counts = kept(include_str!("../plans/rotation_behind_a_cut.json"), 3, 0..1);
+    let counts = kept(include_str!("../../plans/rotation_behind_a_cut.json"), 3, 0..1);
     assert_eq!(counts.get("authorities replaced"), Some(&1), "{counts:?}");
 }
 
@@ -298,7 +300,7 @@ fn kept(plan: &str, hosts: usize, seeds: Range<u64>) -> BTreeMap<&'static str, u
 #[test]
 fn loss_of_most_voters_loses_no_write_that_has_a_copy_left() {
     // The lost hosts come back with their disks, and learn that they are members no longer.
-    let counts = kept(include_str!("../plans/voters_come_back.json"), 3, 0..3);
+    let counts = kept(include_str!("../../plans/voters_come_back.json"), 3, 0..3);
     for name in ["majorities lost", "majorities recovered without a loss", "majorities back"] {
         assert_eq!(counts.get(name), Some(&3), "{name} in {counts:?}");
     }
@@ -308,7 +310,7 @@ fn loss_of_most_voters_loses_no_write_that_has_a_copy_left() {
 #[test]
 fn lost_voters_are_given_up_if_the_others_can_decide() {
     // Found by seed 269: a voter had not finished its start, so one voter fewer was lost than most of them.
-    kept(include_str!("../plans/voter_still_starting.json"), 5, 269..270);
+    kept(include_str!("../../plans/voter_still_starting.json"), 5, 269..270);
 }
 
 #[test]
@@ -324,7 +326,7 @@ fn unsynced_data_stays_excused_after_its_host_is_lost() {
 #[test]
 fn lost_voters_with_a_leader_of_their_own_are_kept_out() {
     // They come back while the others stand still, and elect a leader.
-    let counts = kept(include_str!("../plans/voters_elect_first.json"), 3, 0..3);
+    let counts = kept(include_str!("../../plans/voters_elect_first.json"), 3, 0..3);
     assert!(counts.get("hosts kept out").is_some_and(|times| *times >= 6), "{counts:?}");
 }
 

@@ -7,7 +7,7 @@ use std::hash::{Hash, Hasher};
 use slipring_model::{Actor, Dot, Floors, Timestamp};
 use slipring_service::Change;
 
-use crate::record::Record;
+use super::record::Record;
 
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Replica {

@@ -31,18 +31,18 @@ fn log_keeps_its_promises_under_faults() {
 
 #[test]
 fn log_gets_a_new_origin_after_a_forced_recovery() {
-    let report = kept(442, &with_plan(include_str!("../plans/recovered_has_missed_a_term.json")));
+    let report = kept(442, &with_plan(include_str!("../../plans/recovered_has_missed_a_term.json")));
     assert_eq!(report.counts.get("new origins"), Some(&1), "{report}");
 }
 
 #[test]
 fn damaged_leader_leaves_its_followers_their_records() {
-    let report = kept(742, &with_plan(include_str!("../plans/leader_with_damaged_log_and_records.json")));
+    let report = kept(742, &with_plan(include_str!("../../plans/leader_with_damaged_log_and_records.json")));
     assert_eq!(report.counts.get("damaged logs"), Some(&1), "{report}");
 }
 
 #[test]
 fn survivor_waits_for_no_voter_that_has_left() {
-    let report = kept(892, &with_plan(include_str!("../plans/voter_has_left_behind_a_cut.json")));
+    let report = kept(892, &with_plan(include_str!("../../plans/voter_has_left_behind_a_cut.json")));
     assert_eq!(report.counts.get("majorities recovered"), Some(&1), "{report}");
 }

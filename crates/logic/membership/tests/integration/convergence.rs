@@ -1,7 +1,7 @@
 //! Clusters on simulated time: joins, deaths, returns, shutdowns, and faults that must do no harm.
 #![allow(clippy::unwrap_used, clippy::indexing_slicing, reason = "a test may fail loudly")]
 
-#[path = "../simulation/world.rs"]
+#[path = "../../simulation/world.rs"]
 mod world;
 
 use std::time::Duration;

@@ -1,0 +1,4 @@
+//! The Redis port of a single node, with connections in memory.
+
+mod streams;
+mod stretches;

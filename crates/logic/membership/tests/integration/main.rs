@@ -1,0 +1,4 @@
+//! Gossip in simulated clusters, and with random input.
+
+mod convergence;
+mod properties;

@@ -1,0 +1,9 @@
+//! The simulations of the usual test run. Longer ones are in `tests/slow`.
+
+mod blobs;
+mod checkers;
+mod federation;
+mod logs;
+mod mutants;
+mod pure;
+mod strong;

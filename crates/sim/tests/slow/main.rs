@@ -1,0 +1,5 @@
+//! Simulations that take too long for the usual test run.
+
+mod forming;
+mod health;
+mod seeds;

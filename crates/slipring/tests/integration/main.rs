@@ -1,0 +1,9 @@
+//! The library and the binary, through their public interfaces.
+
+mod cells;
+mod collections;
+#[cfg(feature = "server")]
+mod commands;
+mod compatibility;
+mod services;
+mod strong;

@@ -1,0 +1,5 @@
+//! Transports with real connections on loopback.
+
+mod addresses;
+mod clusters;
+mod proofs;

@@ -36,6 +36,23 @@ use xtask::steps::{Steps, Tally};
 /// The test that writes the list of Redis commands in docs/reference/redis-commands.md, if a variable is set.
 const PAGES: [&str; 5] = ["test", SAME_FEATURES, "--package=slipring", "--test", "compatibility"];
 
+/// Released names of benchmarks. They are hidden, and `slipring-bench` interprets them.
+const BENCH_ALIASES: [&str; 13] = [
+    "bench-cache",
+    "bench-convergence",
+    "bench-instructions",
+    "bench-backup",
+    "bench-blobs",
+    "bench-import",
+    "bench-log",
+    "bench-moving",
+    "bench-names",
+    "bench-scaling",
+    "bench-strong",
+    "bench-sustained",
+    "bench-types",
+];
+
 /// Builds, checks and measures Slipring.
 #[derive(Parser)]
 struct Cli {
@@ -112,34 +129,8 @@ enum Task {
     Processes(processes::Options),
     /// Record clients of a strong bucket under kills, pauses and cuts, and check their history twice. Arguments go to pytest.
     Histories(Passed),
-    /// Compare Slipring with Redis, Valkey, memcached and etcd.
+    /// Measure Slipring, alone or against other binaries and stores; see `cargo xtask bench --help`.
     Bench(Passed),
-    /// Compare the share of reads that a full cache answers with that of Redis.
-    BenchCache(Passed),
-    /// Measure the purge of deleted keys, the repair of differing keys, their cost for a write, and the lag between regions.
-    BenchConvergence(Passed),
-    /// Count the server's instructions per request, and compare them with docs/develop/instructions.md.
-    BenchInstructions(Passed),
-    /// Measure the time and the memory of backups and restores, the size of an increment, and the latency of clients beside them.
-    BenchBackup(Passed),
-    /// Compare the S3 port with MinIO and Garage, and measure the memory for a very large object.
-    BenchBlobs(Passed),
-    /// Measure the time and the memory of imports and exports, beside the time in which Redis loads the same file.
-    BenchImport(Passed),
-    /// Measure the appends to an audit log on three nodes, each with its signed proof.
-    BenchLog(Passed),
-    /// Add a fourth node to three that hold many keys. Measures the move and its effect on clients.
-    BenchMoving(Passed),
-    /// Measure unique names over three clusters with 50 ms between them.
-    BenchNames(Passed),
-    /// Measure the cost of nodes without clients in clusters of several sizes.
-    BenchScaling(Passed),
-    /// Compare strong buckets with etcd, Redis and NATS JetStream.
-    BenchStrong(Passed),
-    /// Compare the built-in buckets with Valkey under long loads of redis-benchmark.
-    BenchSustained(Passed),
-    /// Compare collections, scripts and BullMQ with Valkey, and measure very large keys.
-    BenchTypes(Passed),
     /// Start nodes on this machine and leave them running until Ctrl-C.
     Cluster(Passed),
     /// Package a release: an archive with the binary, its manual and its service, a list of libraries, and checksums.
@@ -151,6 +142,10 @@ enum Task {
 }
 
 fn main() -> ExitCode {
+    let arguments: Vec<String> = std::env::args().skip(1).collect();
+    if arguments.first().is_some_and(|task| BENCH_ALIASES.contains(&task.as_str())) {
+        return exit_code(suite::program("slipring-bench", &words(&arguments)));
+    }
     let mut steps = Steps::default();
     let done = match Cli::parse().task {
         Task::Test { full: false, only } => return suite::usual(&mut Steps::only(only)).finish(),
@@ -171,22 +166,13 @@ fn main() -> ExitCode {
         Task::Processes(options) => build::release().and_then(|binary| processes::run(&options, &binary)),
         Task::Histories(passed) => with_test_binary(|binary| histories::run(binary, &passed.arguments)),
         Task::Bench(passed) => bench("bench", &passed),
-        Task::BenchCache(passed) => bench("bench-cache", &passed),
-        Task::BenchConvergence(passed) => bench("bench-convergence", &passed),
-        Task::BenchInstructions(passed) => bench("bench-instructions", &passed),
-        Task::BenchBackup(passed) => bench("bench-backup", &passed),
-        Task::BenchBlobs(passed) => bench("bench-blobs", &passed),
-        Task::BenchImport(passed) => bench("bench-import", &passed),
-        Task::BenchLog(passed) => bench("bench-log", &passed),
-        Task::BenchMoving(passed) => bench("bench-moving", &passed),
-        Task::BenchNames(passed) => bench("bench-names", &passed),
-        Task::BenchScaling(passed) => bench("bench-scaling", &passed),
-        Task::BenchStrong(passed) => bench("bench-strong", &passed),
-        Task::BenchSustained(passed) => bench("bench-sustained", &passed),
-        Task::BenchTypes(passed) => bench("bench-types", &passed),
         Task::Cluster(passed) => bench("cluster", &passed),
         Task::Package { binary } => package::run(binary).map(drop),
     };
+    exit_code(done)
+}
+
+fn exit_code(done: Result<()>) -> ExitCode {
     match done {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {

@@ -7,6 +7,9 @@
 //! A mutant affects only the thread that plants it, so simulated clusters on other threads stay correct.
 
 /// One deliberate bug.
+///
+/// This enum is frozen, because programs may match all its variants. A new planted bug goes into a private or
+/// `#[non_exhaustive]` successor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Mutant {
     /// A replica acknowledges a cell that it does not store.

@@ -1,6 +1,9 @@
 //! Deliberate bugs, which the model must find. Without the feature `mutants`, each check is the constant `false`.
 
 /// One deliberate bug.
+///
+/// This enum is frozen, because programs may match all its variants. A new planted bug goes into a private or
+/// `#[non_exhaustive]` successor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mutant {
     /// The fast votes of a majority are a decision.

@@ -23,6 +23,9 @@ const USERS_MAX: usize = 1_000;
 const RULES_BYTES_MAX: usize = 64 * 1024;
 
 /// One change to the layout. A repeated command is harmless.
+///
+/// This enum is frozen, because programs may match all its variants. A new layout command goes into a private or
+/// `#[non_exhaustive]` successor.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Command {
     /// A node joins. Partitions begin to move to it until it holds its share.

@@ -1,5 +1,6 @@
 //! The methods for the program that runs a node: its own metrics, and secrets that change.
 
+use futures::future::BoxFuture;
 use prometheus_client::registry::Registry;
 use slipring_peering::ClusterSecret;
 
@@ -16,4 +17,12 @@ impl Node {
     pub fn replace_secret(&self, secret: &ClusterSecret) -> bool {
         self.running.local.peering.gossip.replace_keys(secret.keyring(self.cluster()))
     }
+}
+
+/// [`Node::status`] as JSON, with the release number of this node and of each member as `version`.
+///
+/// Only gateways need it. A method of `Node` would be part of the library.
+#[must_use]
+pub fn status_json(node: &Node) -> BoxFuture<'_, serde_json::Value> {
+    Box::pin(async { node.running.versioned_status().await.to_json() })
 }

@@ -46,6 +46,7 @@ pub mod backup {
 pub use builder::{Builder, TransportFactory};
 pub use conflicts::{CONFLICTS_LISTED_MAX, Conflict, ConflictPage};
 pub use explain::{CopyReport, Explanation, Version};
+pub use host::status_json;
 pub use key_usage::{HotKeyReport, LargeKeyPage};
 pub use node::{Force, Node};
 pub use plan::Proposal;

@@ -6,6 +6,7 @@ use std::sync::{Arc, Weak};
 use parking_lot::RwLock;
 use prometheus_client::encoding::text::encode;
 use prometheus_client::metrics::counter::Counter;
+use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 use slipring_accounts::Accounts;
@@ -23,6 +24,9 @@ use crate::application::Application;
 use crate::service_table::ServiceTable;
 use crate::settings::Settings;
 use crate::write_observers::WriteObservers;
+
+/// The number of this release.
+pub(crate) const VERSION: &str = env!("CARGO_PKG_VERSION");
 
 /// A node that belongs to its cluster: one field for each part.
 pub(crate) struct Running {
@@ -90,6 +94,14 @@ impl NodeMetrics {
         let failed_logins = Counter::default();
         let help = "Logins of clients with a wrong name, password or token";
         registry.register("failed_logins", help, failed_logins.clone());
+        // A gauge, because Prometheus' classic text format does not have the type `info`.
+        let build_info = Family::<[(&str, &str); 1], Gauge>::default();
+        build_info.get_or_create(&[("version", VERSION)]).set(1);
+        registry.register(
+            "build_info",
+            "Always 1. The label is the number of the node's release",
+            build_info,
+        );
         slipring_transport::PeerIncident::register(&mut registry);
         slipring_discovery::SourceIncident::register(&mut registry);
         Self {

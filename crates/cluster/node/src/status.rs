@@ -1,16 +1,18 @@
 //! The status of a node and its cluster, for people and for tools.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
 use slipring_model::{ClusterId, Moment, NodeId, PartitionId, Versions};
 use slipring_peering::{GossipStatus, MemberStatus};
 use slipring_repair::Wholeness;
 use slipring_ring::{Addresses, NodeState};
-use slipring_wire::{GroupPlace, OwnStatus};
+use slipring_wire::{GroupPlace, OwnStatus, StatusReport};
 
-use crate::running::Running;
+use crate::running::{Running, VERSION};
 use crate::shard_status::{self, ShardStatus};
 
 /// The time that a peer has to report its status.
@@ -115,13 +117,49 @@ pub struct BucketStatus {
     pub shards: Vec<ShardStatus>,
 }
 
+/// A [`Status`] with the release numbers, for which that frozen struct has no fields.
+pub(crate) struct VersionedStatus {
+    status: Status,
+    /// Lacks the members that did not answer, or that run a release before 0.1.3.
+    versions: BTreeMap<NodeId, String>,
+}
+
+impl VersionedStatus {
+    /// The status as JSON, with a `version` for the reporting node and for each member.
+    pub(crate) fn to_json(&self) -> Value {
+        let mut json = serde_json::to_value(&self.status).expect("a status is plain data");
+        let set_version = |object: &mut Value, node: NodeId| {
+            let fields = object.as_object_mut().expect("a struct becomes an object");
+            fields.insert("version".to_owned(), self.versions.get(&node).cloned().into());
+        };
+        set_version(&mut json, self.status.node);
+        let members = json.get_mut("nodes").and_then(Value::as_array_mut).expect("a status lists its nodes");
+        for (object, member) in members.iter_mut().zip(&self.status.nodes) {
+            set_version(object, member.id);
+        }
+        json
+    }
+}
+
 impl Running {
     /// The state of the cluster as this node sees it. Each member reports its own part.
     pub(crate) async fn status(&self) -> Status {
+        self.versioned_status().await.status
+    }
+
+    pub(crate) async fn versioned_status(&self) -> VersionedStatus {
         let (local, peering) = (&self.local, &self.local.peering);
         let view = local.view();
-        let own =
+        let reports =
             futures::future::join_all(view.layout.nodes().keys().map(|node| self.status_of(*node))).await;
+        let mut versions = BTreeMap::from([(local.me, VERSION.to_owned())]);
+        let mut own = Vec::new();
+        for (node, report) in view.layout.nodes().keys().zip(reports) {
+            if let Some(version) = report.as_ref().and_then(|report| report.version.clone()) {
+                versions.insert(*node, version);
+            }
+            own.push(report.map(|report| report.own));
+        }
         let group = local.routing.group().status();
         let told = view.layout.nodes().keys().copied().zip(&own).collect();
         let wholeness = Wholeness::of(&view.layout, &told, &group);
@@ -148,7 +186,7 @@ impl Running {
                 copies: bucket.places.iter().map(|place| place.quorum.n).min().unwrap_or(0),
                 shards: shards.remove(&bucket.bucket.id).unwrap_or_default(),
             });
-        Status {
+        let status = Status {
             cluster: view.layout.cluster(),
             node: local.me,
             epoch: view.epoch(),
@@ -164,14 +202,19 @@ impl Running {
             is_open: self.accounts.are_open(),
             rival: peering.dispute(),
             clocks_agree: clocks.is_agreed,
-        }
+        };
+        VersionedStatus { status, versions }
     }
 
-    async fn status_of(&self, node: NodeId) -> Option<OwnStatus> {
+    async fn status_of(&self, node: NodeId) -> Option<StatusReport> {
         if node == self.local.me {
-            return Some(self.own_status());
+            return Some(self.own_report());
         }
         self.local.peering.status_of(node, STATUS_TIMEOUT).await
+    }
+
+    fn own_report(&self) -> StatusReport {
+        StatusReport { own: self.own_status(), version: Some(VERSION.to_owned()) }
     }
 
     fn own_status(&self) -> OwnStatus {
@@ -217,7 +260,7 @@ impl Running {
     }
 
     pub(crate) fn own_status_json(&self) -> Bytes {
-        serde_json::to_vec(&self.own_status()).expect("a status is plain data").into()
+        serde_json::to_vec(&self.own_report()).expect("a status is plain data").into()
     }
 
     /// Checks that this node can serve clients now, and has the writes that it missed before its start.

@@ -9,7 +9,7 @@ use slipring_model::{Moment, NodeId};
 use slipring_ring::Layout;
 use slipring_tasks::{Tasks, warn_limited};
 use slipring_transport::{SendError, Transport};
-use slipring_wire::{Message, OwnStatus, Question, Reply, Request, StoreRooms, Unanswered};
+use slipring_wire::{Message, Question, Reply, Request, StatusReport, StoreRooms, Unanswered};
 use tokio::sync::watch;
 
 use crate::authority::Standing;
@@ -149,7 +149,7 @@ impl Peering {
     }
 
     /// The status that a peer reports of itself; `None` if none comes in time.
-    pub async fn status_of(&self, peer: NodeId, patience: Duration) -> Option<OwnStatus> {
+    pub async fn status_of(&self, peer: NodeId, patience: Duration) -> Option<StatusReport> {
         read_status(&self.request(peer, Request::Status, patience).await?)
     }
 
@@ -254,7 +254,7 @@ impl Peering {
 }
 
 /// The code of an async function is compiled again in each crate that awaits it, and this parser is large.
-fn read_status(reply: &Reply) -> Option<OwnStatus> {
+fn read_status(reply: &Reply) -> Option<StatusReport> {
     let Reply::Status(json) = reply else { return None };
     serde_json::from_slice(json).ok()
 }

@@ -15,7 +15,7 @@ pub(super) async fn alive() -> &'static str {
 }
 
 pub(super) async fn cluster(State(node): State<Node>) -> impl IntoResponse {
-    Json(node.status().await)
+    Json(slipring_node::status_json(&node).await)
 }
 
 /// Whether one node may be stopped now.

@@ -35,5 +35,5 @@ pub use request::{
 pub use sorted::{
     BatchRequest, BulkRequest, CopyRequest, MemberRequest, NewcomerRequest, RangeRequest, Sorted,
 };
-pub use status::{GroupPlace, OwnLag, OwnLoad, OwnShard, OwnStatus};
+pub use status::{GroupPlace, OwnLag, OwnLoad, OwnShard, OwnStatus, StatusReport};
 pub use usage::{HotKey, LargeKey, MeasureKeys, MeasuredKeys, SampleKeys, most_used};

@@ -3,6 +3,18 @@
 use serde::{Deserialize, Serialize};
 use slipring_model::{NodeId, Space};
 
+/// The body of a status reply: one JSON object with the fields of [`OwnStatus`] and those that were added later.
+///
+/// Programs can build an `OwnStatus`, so new fields go here. Earlier releases ignore them.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct StatusReport {
+    /// The fields of release 0.1.2.
+    #[serde(flatten)]
+    pub own: OwnStatus,
+    /// The number of the node's release. `None` before 0.1.3.
+    pub version: Option<String>,
+}
+
 /// The part of the status that only the node itself knows.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct OwnStatus {

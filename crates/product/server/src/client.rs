@@ -65,6 +65,8 @@ pub(crate) use watch::Watching;
 const UNHEARD_MS: u64 = 30_000;
 /// The most nodes that one line names.
 const NAMED_MAX: usize = 8;
+/// Stands for the releases whose status contains no release number.
+const UNNUMBERED: &str = "0.1.2 or earlier";
 
 /// A client of one node.
 pub(crate) struct Client {
@@ -203,8 +205,10 @@ impl Client {
             "primaries",
             "keys",
             "hints",
+            "version",
         ])
         .optional(&[
+            "version",
             "redis cluster",
             "start",
             "primaries",
@@ -215,7 +219,7 @@ impl Client {
             "layout group",
             "redis",
         ]);
-        for node in &status.nodes {
+        for (index, node) in status.nodes.iter().enumerate() {
             let own = |value: fn(&slipring_node::OwnStatus) -> u64| {
                 node.own.as_ref().map_or_else(|| "?".to_owned(), |own| value(own).to_string())
             };
@@ -234,6 +238,7 @@ impl Client {
                 own(|own| own.primaries),
                 own(|own| own.keys),
                 own(|own| own.hints),
+                at(&answer, &format!("/nodes/{index}/version")).as_str().unwrap_or("?").to_owned(),
             ];
             table.add_row(row);
         }
@@ -241,6 +246,7 @@ impl Client {
         if self.is_json {
             Ok(())
         } else {
+            explain!("this node runs slipring {}", at(&answer, "/version").as_str().unwrap_or(UNNUMBERED));
             tell(&status)
                 .and_then(|()| backups::tell_troubles(self))
                 .and_then(|()| blobs::tell(self, &status))

@@ -156,7 +156,7 @@ impl Logins {
             if let Some(is_right) = self.known(&tag) {
                 return Some((is_right, Duration::ZERO));
             }
-            let is_right = hashes.iter().any(|known| !known.is_slow() && known.is_of(password)) || {
+            let is_right = hashes.iter().any(|known| !known.is_slow() && known.accepts(password)) || {
                 let _passes = (by_place.enter(&place).await, by_address.enter(address).await);
                 self.run_in_turn(slow_test(hashes, password)).await?
             };
@@ -226,7 +226,7 @@ fn slow_test(hashes: &[Password], password: &[u8]) -> impl FnOnce() -> bool + us
         if slow.is_empty() {
             Password::pretend(&password);
         }
-        slow.iter().any(|known| known.is_of(&password))
+        slow.iter().any(|known| known.accepts(&password))
     }
 }
 

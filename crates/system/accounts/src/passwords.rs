@@ -106,6 +106,21 @@ impl Password {
         }
     }
 
+    /// Whether this is the hash of a password, with or without a byte order mark before it.
+    ///
+    /// Release 0.1.1 took the mark of a file as part of the password, and later releases drop it. The hash and the
+    /// client may each come from either release.
+    pub(crate) fn accepts(&self, password: &[u8]) -> bool {
+        const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
+        if self.is_of(password) {
+            return true;
+        }
+        match password.strip_prefix(BYTE_ORDER_MARK) {
+            Some(unmarked) => self.is_of(unmarked),
+            None => self.is_of(&[BYTE_ORDER_MARK, password].concat()),
+        }
+    }
+
     /// Whether this is the given hash, or belongs to the password with that SHA-256 hash. May take long.
     pub(crate) fn is_named_by(&self, hash: &str) -> bool {
         let by_salt = || {
@@ -119,7 +134,7 @@ impl Password {
     /// Takes as long as a test, so that the time does not tell whether a user exists.
     pub(crate) fn pretend(password: &[u8]) {
         if let Some(hash) = &*DECOY {
-            hash.is_of(password);
+            hash.accepts(password);
         }
     }
 }

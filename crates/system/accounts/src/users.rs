@@ -136,7 +136,7 @@ impl User {
             }
             Some(b'>') => self.add_password(Password::hash(rest)?),
             Some(b'#') => self.add_password(Password::read(rest)?),
-            Some(b'<') => self.remove_password(|known| known.is_of(rest.as_bytes())),
+            Some(b'<') => self.remove_password(|known| known.accepts(rest.as_bytes())),
             Some(b'!') => self.remove_password(|known| known.is_named_by(rest)),
             Some(b'(') => {
                 let mut selector = Selector::default();

@@ -8,6 +8,7 @@ use serde::Deserialize;
 use serde_json::value::RawValue;
 use slipring_http::{Failure, JsonBody, KeyPath, bucket_of, parse_json};
 use slipring_node::{CallOptions, Node};
+use slipring_tasks::warn_limited;
 
 use super::{Target, typed};
 use crate::kv::Expiry;
@@ -45,7 +46,7 @@ pub(super) async fn write(
             "the body must be {{\"value\": JSON, \"duration\": \"30s\"}}: {error}; nothing was changed"
         ))
     })?;
-    check_unit(entry.duration.get())?;
+    warn_of_missing_unit(entry.duration.get());
     let ttl_ms = milliseconds(entry.duration.get()).ok_or_else(|| {
         Failure::invalid(
             "duration must be above 0: a number of nanoseconds, or a number with a unit such as \"30s\"; nothing was \
@@ -82,14 +83,14 @@ fn target<'n>(node: &'n Node, key: Bytes, headers: &HeaderMap) -> Result<Target<
     Ok(Target { node, bucket: BUCKET, key, options })
 }
 
-/// Refuses a number without a unit that is too small to mean nanoseconds: the value would expire before any read.
-fn check_unit(duration: &str) -> Result<(), Failure> {
-    match duration.trim_matches('"').parse::<u64>() {
-        Ok(number @ 1..MILLISECOND) => Err(Failure::invalid(format!(
-            "duration {number} has no unit, so it means {number} nanoseconds, and the value would expire at once; \
-             nothing was changed: add a unit, such as \"{number}s\" or \"{number}ms\""
-        ))),
-        _ => Ok(()),
+/// Warns of a number that is probably not meant as nanoseconds. It is valid, because a client may compute the time
+/// that remains until a deadline.
+fn warn_of_missing_unit(duration: &str) {
+    if let Ok(nanoseconds @ 1..MILLISECOND) = duration.trim_matches('"').parse::<u64>() {
+        warn_limited!(
+            nanoseconds,
+            "a value in /cache expires at once, because a duration without a unit means nanoseconds; add a unit, as in 30s"
+        );
     }
 }
 

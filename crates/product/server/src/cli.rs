@@ -109,7 +109,7 @@ enum Command {
     Put {
         #[command(flatten)]
         key: Key,
-        /// The value, or - to read it from the input.
+        /// The value, or - to read it from the input. After --, a - is the value itself if the input is a terminal or /dev/null.
         value: String,
         /// The time to live, in milliseconds or with units.
         #[arg(long, alias = "ttl", value_name = "TIME", value_parser = MILLISECONDS)]
@@ -408,7 +408,9 @@ fn run(cli: Cli, matches: &ArgMatches) -> anyhow::Result<bool> {
         Command::Status => client.status()?,
         Command::Top(options) => top::run(&options, node, cli.json)?,
         Command::Get { key } => return client.get(&key),
-        Command::Put { key, value, ttl_ms, change } => return client.put(&key, &value, ttl_ms, &change),
+        Command::Put { key, value, ttl_ms, change } => {
+            return client.put(&key, &arguments::value_to_put(value)?, ttl_ms, &change);
+        }
         Command::Del { key, change } => return client.delete(&key, &change),
         Command::Explain(explaining) => explaining.run(&client)?,
         Command::Conflicts(command) => command.run(&client)?,
@@ -469,7 +471,8 @@ impl Cli {
     fn prepare(&self, matches: &ArgMatches) -> anyhow::Result<()> {
         if matches!(self.command, Command::Start { .. } | Command::Join { .. } | Command::Config { .. }) {
             arguments::note_unknown_variables(&Self::command());
-            return arguments::check_for_node(matches);
+            arguments::note_client_flags(matches);
+            return Ok(());
         }
         self.login.apply()?;
         if self.node.split(',').any(http::is_secure) { self.tls.apply() } else { Ok(()) }

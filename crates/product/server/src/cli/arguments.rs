@@ -1,10 +1,16 @@
 //! Rules for the flags and variables of all commands.
 
 use std::collections::BTreeSet;
+use std::fs::File;
+use std::io::Read;
+use std::os::fd::AsFd;
+use std::os::unix::fs::FileTypeExt;
 
+use anyhow::Context;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::parser::ValueSource;
 use clap::{Arg, ArgMatches, Command};
+use slipring_model::limits::VALUE_BYTES_MAX;
 
 use crate::output::note;
 use crate::settings::{counts_if_empty, suggestion};
@@ -47,14 +53,41 @@ pub(super) fn parse(command: &Command) -> ArgMatches {
     })
 }
 
-/// Refuses flags of clients for a node, which would otherwise serve without the protection that they seem to give.
-pub(super) fn check_for_node(matches: &ArgMatches) -> anyhow::Result<()> {
-    match OF_CLIENTS.iter().find(|(id, ..)| matches.value_source(id) == Some(ValueSource::CommandLine)) {
-        Some((_, flag, right)) => {
-            anyhow::bail!("{flag} is an option of client commands; for a node, use {right}")
+/// Warns of client flags for a node, because they seem to protect it. Release 0.1.1 ignored them, so they are no error.
+pub(super) fn note_client_flags(matches: &ArgMatches) {
+    for (id, flag, right) in OF_CLIENTS {
+        if matches.value_source(id) == Some(ValueSource::CommandLine) {
+            note!(
+                "slipring: {flag} is an option of client commands, and does NOT protect this node; use {right}"
+            );
         }
-        None => Ok(()),
     }
+}
+
+/// The bytes that the value argument of `put` stands for. `-` stands for the input.
+pub(super) fn value_to_put(argument: String) -> anyhow::Result<Vec<u8>> {
+    if argument != "-" || is_dash_literal() {
+        return Ok(argument.into_bytes());
+    }
+    let mut bytes = Vec::new();
+    std::io::stdin()
+        .take(VALUE_BYTES_MAX as u64 + 1)
+        .read_to_end(&mut bytes)
+        .context("cannot read the input")?;
+    anyhow::ensure!(
+        bytes.len() <= VALUE_BYTES_MAX,
+        "the input has more than {VALUE_BYTES_MAX} bytes; nothing was written"
+    );
+    Ok(bytes)
+}
+
+/// After `--`, release 0.1.1 stored the dash and 0.1.2 stored the input. A program that means the input supplies a
+/// pipe or a file, so a terminal or `/dev/null` shows that it means the dash.
+fn is_dash_literal() -> bool {
+    let last_escaped = std::env::args_os().skip_while(|argument| argument != "--").last();
+    let input = std::io::stdin().as_fd().try_clone_to_owned().and_then(|input| File::from(input).metadata());
+    last_escaped.is_some_and(|argument| argument == "-")
+        && input.is_ok_and(|input| input.file_type().is_char_device())
 }
 
 /// Reports variables that look like settings, and have no effect. `command` must not be prepared.

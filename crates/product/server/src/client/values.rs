@@ -1,10 +1,9 @@
 //! Commands for values: read, write, delete.
 
-use std::io::{IsTerminal, Read};
+use std::io::IsTerminal;
 
 use anyhow::{Context, bail};
 use serde_json::json;
-use slipring_model::limits::VALUE_BYTES_MAX;
 
 use crate::output::{self, note, say};
 
@@ -68,24 +67,12 @@ impl Client {
     pub(crate) fn put(
         &self,
         key: &Key,
-        value: &str,
+        value: &[u8],
         ttl_ms: Option<u64>,
         change: &Change,
     ) -> anyhow::Result<bool> {
         let path = key.path(&[("ttl_ms", ttl_ms), change.write_acks()]);
-        let mut bytes = value.as_bytes().to_vec();
-        if value == "-" {
-            bytes.clear();
-            std::io::stdin()
-                .take(VALUE_BYTES_MAX as u64 + 1)
-                .read_to_end(&mut bytes)
-                .context("cannot read the input")?;
-            anyhow::ensure!(
-                bytes.len() <= VALUE_BYTES_MAX,
-                "the input has more than {VALUE_BYTES_MAX} bytes; nothing was written"
-            );
-        }
-        self.change_value("PUT", &path, &bytes, change)
+        self.change_value("PUT", &path, value, change)
     }
 
     pub(crate) fn delete(&self, key: &Key, change: &Change) -> anyhow::Result<bool> {

@@ -3,6 +3,7 @@
 //! The record has each path that a program can name, and the signature of each item that it can reach from there: through a
 //! result, a field or a `Deref`. Signatures name types without their paths, so an item may move between modules and crates.
 
+mod future;
 mod signature;
 mod tree;
 
@@ -86,11 +87,69 @@ mod tests {
         assert_eq!(entries(source), expected.map(signature::tight));
     }
 
+    fn keeps_all_entries(before: &str, after: &str) -> bool {
+        let offered = entries(after);
+        entries(before).iter().all(|entry| offered.contains(entry))
+    }
+
     #[test]
-    fn only_a_new_required_method_changes_a_trait() {
-        let before = entries("pub trait S { fn a(&self); }");
-        let keeps_all = |source| before.iter().all(|entry| entries(source).contains(entry));
-        assert!(keeps_all("pub trait S { fn a(&self); fn b(&self) {} }"));
-        assert!(!keeps_all("pub trait S { fn a(&self); fn b(&self); }"));
+    fn additions_that_break_programs_change_an_entry() {
+        for (before, after) in [
+            ("pub enum E { A }", "pub enum E { A, B }"),
+            ("pub enum E { A }", "pub enum E { A, #[doc(hidden)] B }"),
+            ("pub enum E { A }", "#[non_exhaustive] pub enum E { A }"),
+            ("pub enum E { A }", "pub enum E { #[non_exhaustive] A }"),
+            ("pub enum E { A { a: u8 } }", "pub enum E { A { a: u8, b: u8 } }"),
+            ("#[non_exhaustive] pub enum E { A(u8) }", "#[non_exhaustive] pub enum E { A(u8, u8) }"),
+            ("pub struct S { pub a: u8 }", "pub struct S { pub a: u8, pub b: u8 }"),
+            ("pub struct S { pub a: u8 }", "pub struct S { pub a: u8, pub(crate) b: u8 }"),
+            ("pub struct S { pub a: u8 }", "#[non_exhaustive] pub struct S { pub a: u8 }"),
+            ("pub struct S(pub u8);", "pub struct S(pub u8, pub u8);"),
+            ("pub struct S;", "pub struct S(u8);"),
+            ("pub trait T { fn a(); }", "pub trait T { fn a(); fn b(); }"),
+            ("pub trait T { fn a() {} }", "pub trait T { fn a(); }"),
+        ] {
+            assert!(!keeps_all_entries(before, after), "{after}");
+        }
+    }
+
+    #[test]
+    fn compatible_additions_keep_all_entries() {
+        for (before, after) in [
+            ("#[non_exhaustive] pub enum E { A }", "#[non_exhaustive] pub enum E { A, B }"),
+            ("pub enum E { #[non_exhaustive] A {} }", "pub enum E { #[non_exhaustive] A { a: u8 } }"),
+            ("pub(crate) enum E { A }", "pub(crate) enum E { A, B }"),
+            ("pub struct S { a: u8 }", "pub struct S { a: u8, pub b: u8 }"),
+            ("#[non_exhaustive] pub struct S {}", "#[non_exhaustive] pub struct S { pub a: u8 }"),
+            ("pub trait T { fn a(); }", "pub trait T { fn a(); fn b() {} }"),
+        ] {
+            assert!(keeps_all_entries(before, after), "{after}");
+        }
+    }
+
+    #[test]
+    fn send_future_replaces_an_async_function_but_not_the_reverse() {
+        let method = |signature: &str| format!("pub struct S; impl S {{ pub {signature} {{}} }}");
+        for (plain, future) in [
+            ("async fn f() -> u8", "fn f() -> impl Future<Output = u8> + Send"),
+            ("async fn f() -> u8", "fn f() -> Pin<Box<dyn Future<Output = u8> + Send>>"),
+            ("async fn f(&self)", "fn f(&self) -> futures::future::BoxFuture<'_, ()>"),
+            ("async fn f(&self, a: &A<'_>)", "fn f<'a>(&'a self, a: &'a A<'a>) -> BoxFuture<'a, ()>"),
+        ] {
+            assert!(keeps_all_entries(&method(plain), &method(future)), "{future}");
+            assert!(!keeps_all_entries(&method(future), &method(plain)), "{future}");
+        }
+    }
+
+    #[test]
+    fn other_futures_do_not_replace_an_async_function() {
+        for (before, after) in [
+            ("pub async fn f() {}", "pub fn f() -> Pin<Box<dyn Future<Output = ()>>> {}"),
+            ("pub async fn f() {}", "pub fn f() -> BoxFuture<'static, u8> {}"),
+            ("pub async fn f(a: &A) {}", "pub fn f(a: &'static A) -> BoxFuture<'static, ()> {}"),
+            ("pub trait T { async fn f(); }", "pub trait T { fn f() -> BoxFuture<'static, ()>; }"),
+        ] {
+            assert!(!keeps_all_entries(before, after), "{after}");
+        }
     }
 }

@@ -27,7 +27,8 @@ enum Task {
     Generate,
     /// Fail if generated code or a generated page is out of date, or if the offer differs from the record.
     Check { binary: PathBuf },
-    /// Add new entries to the record. No entry is ever removed. For this checkout, also write the generated pages.
+    /// Add new entries to the record. No entry is ever removed. For this checkout, fail if an entry is gone, and also
+    /// write the generated pages.
     Add {
         binary: PathBuf,
         /// The source of the binary, if it is not this checkout.
@@ -36,19 +37,23 @@ enum Task {
 }
 
 fn main() -> Result<()> {
+    let folder = root().join("tests/offered");
     match Task::parse() {
         Task::Generate => proto::write(),
         Task::Check { binary } => {
             proto::check()?;
             let node = Node::start(&binary)?;
-            record::check(&offered(&binary, &node, &root())?)?;
+            record::check(&offered(&binary, &node, &root())?, &folder)?;
             pages::check(&pages::generate(&binary, &node)?)
         }
         Task::Add { binary, checkout } => {
-            let (node, is_own) = (Node::start(&binary)?, checkout.is_none());
-            offered(&binary, &node, &checkout.unwrap_or_else(root))?.iter().try_for_each(Record::add)?;
-            let pages = if is_own { pages::generate(&binary, &node)? } else { Vec::new() };
-            pages.iter().try_for_each(Page::write)
+            let node = Node::start(&binary)?;
+            if let Some(checkout) = checkout {
+                // An earlier release lacks the entries of later ones.
+                return offered(&binary, &node, &checkout)?.iter().try_for_each(|record| record.add(&folder));
+            }
+            record::update(&offered(&binary, &node, &root())?, &folder)?;
+            pages::generate(&binary, &node)?.iter().try_for_each(Page::write)
         }
     }
 }

@@ -3,10 +3,15 @@
 //! A line names an entry with its meaning, such as its type or its default. So an entry that changes is one that is gone.
 
 use std::collections::BTreeSet;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
-use anyhow::{Context, Result, bail};
-use xtask::shell::root;
+use anyhow::{Context, Result, ensure};
+
+const HOW_TO_RESTORE: &str = "\
+Programs rely on each entry of tests/offered: restore those that are gone. `cargo xtask fix` does not accept their loss.
+Released enums are frozen, and so are the fields of structs and variants that programs can build or destructure. They \
+cannot become #[non_exhaustive] either. Put new planted bugs, faults, layout commands and other additions into a private \
+or #[non_exhaustive] successor. Give a new method of a trait a default.";
 
 /// The entries that an interface offers now.
 pub(crate) struct Record {
@@ -15,58 +20,89 @@ pub(crate) struct Record {
 }
 
 impl Record {
-    /// Adds the entries to the file.
-    pub(crate) fn add(&self) -> Result<()> {
-        let known = if self.path().exists() { self.recorded()? } else { BTreeSet::new() };
-        let lines: String = known.union(&self.entries).map(|entry| format!("{entry}\n")).collect();
-        Ok(std::fs::write(self.path(), lines)?)
+    /// Adds the entries to the file in `folder`.
+    pub(crate) fn add(&self, folder: &Path) -> Result<()> {
+        let lines: String =
+            self.recorded(folder)?.union(&self.entries).map(|entry| format!("{entry}\n")).collect();
+        Ok(std::fs::write(self.path(folder), lines)?)
     }
 
-    fn recorded(&self) -> Result<BTreeSet<String>> {
-        let text = std::fs::read_to_string(self.path()).with_context(|| self.path().display().to_string())?;
+    fn recorded(&self, folder: &Path) -> Result<BTreeSet<String>> {
+        let path = self.path(folder);
+        let text = std::fs::read_to_string(&path).with_context(|| path.display().to_string())?;
         Ok(text.lines().map(str::to_owned).collect())
     }
 
-    fn differences(&self, recorded: &BTreeSet<String>) -> Vec<String> {
-        let gone = recorded
-            .difference(&self.entries)
-            .map(|entry| format!("gone or changed in {}: {entry}", self.name));
-        let new = self.entries.difference(recorded).map(|entry| format!("new in {}: {entry}", self.name));
-        gone.chain(new).collect()
-    }
-
-    fn path(&self) -> PathBuf {
-        root().join("tests/offered").join(self.name).with_extension("txt")
+    fn path(&self, folder: &Path) -> PathBuf {
+        folder.join(self.name).with_extension("txt")
     }
 }
 
 /// Fails if an entry of a record is not offered, or if an offered one is not recorded.
-pub(crate) fn check(records: &[Record]) -> Result<()> {
-    let mut differences = Vec::new();
+pub(crate) fn check(records: &[Record], folder: &Path) -> Result<()> {
+    let new = additions(records, folder)?;
+    ensure!(new.is_empty(), "{}\n`cargo xtask fix` records new entries in tests/offered", new.join("\n"));
+    Ok(())
+}
+
+/// Records the new entries. If an entry is gone, fails and writes nothing, so that no part of a break is recorded.
+pub(crate) fn update(records: &[Record], folder: &Path) -> Result<()> {
+    additions(records, folder)?;
+    records.iter().try_for_each(|record| record.add(folder))
+}
+
+/// A line for each entry that is not recorded yet. Fails if a recorded entry is gone.
+fn additions(records: &[Record], folder: &Path) -> Result<Vec<String>> {
+    let mut new = Vec::new();
+    let mut gone = Vec::new();
     for record in records {
-        differences.extend(record.differences(&record.recorded()?));
+        let recorded = record.recorded(folder)?;
+        let name = record.name;
+        new.extend(record.entries.difference(&recorded).map(|entry| format!("new in {name}: {entry}")));
+        gone.extend(
+            recorded.difference(&record.entries).map(|entry| format!("gone or changed in {name}: {entry}")),
+        );
     }
-    if differences.is_empty() {
-        return Ok(());
-    }
-    bail!(
-        "{}\nPrograms rely on each entry of tests/offered: restore those that are gone. `cargo xtask fix` records the new ones",
-        differences.join("\n")
-    )
+    ensure!(gone.is_empty(), "{}\n{HOW_TO_RESTORE}", [new, gone].concat().join("\n"));
+    Ok(new)
 }
 
 #[cfg(test)]
 mod tests {
+    use tempfile::TempDir;
+
     use super::*;
 
+    const RELEASED: &str = "E has exactly the variants (A)";
+
+    fn released() -> TempDir {
+        let folder = tempfile::tempdir().expect("a folder");
+        std::fs::write(folder.path().join("library.txt"), RELEASED).expect("written");
+        folder
+    }
+
+    fn library(entries: &[&str]) -> [Record; 1] {
+        [Record { name: "library", entries: entries.iter().copied().map(str::to_owned).collect() }]
+    }
+
     #[test]
-    fn changed_entry_is_gone_and_new() {
-        let set = |lines: [&str; 2]| BTreeSet::from(lines.map(str::to_owned));
-        let record = Record { name: "commands", entries: set(["--data", "--port default 2"]) };
-        assert_eq!(record.differences(&record.entries), [""; 0]);
-        assert_eq!(
-            record.differences(&set(["--data", "--port default 1"])),
-            ["gone or changed in commands: --port default 1", "new in commands: --port default 2"]
-        );
+    fn new_entry_passes_after_an_update() {
+        let folder = released();
+        let grown = library(&[RELEASED, "x::f"]);
+        assert!(check(&grown, folder.path()).is_err());
+        update(&grown, folder.path()).expect("nothing is gone");
+        check(&grown, folder.path()).expect("all is recorded");
+    }
+
+    #[test]
+    fn update_does_not_accept_a_changed_entry() {
+        let folder = released();
+        let changed = library(&["E has exactly the variants (A, B)"]);
+        for result in [update(&changed, folder.path()), check(&changed, folder.path())] {
+            let message = result.expect_err("an entry is gone").to_string();
+            assert!(message.contains(&format!("gone or changed in library: {RELEASED}")), "{message}");
+            assert!(message.contains("successor"), "{message}");
+        }
+        check(&library(&[RELEASED]), folder.path()).expect("the file is unchanged");
     }
 }

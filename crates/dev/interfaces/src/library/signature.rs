@@ -1,8 +1,16 @@
 //! The lines of one item: all of it that a program can rely on, without names of parameters and without paths.
+//!
+//! If programs can rely on a list being complete, one line has the whole list: the variants of an exhaustive enum, the
+//! fields of a struct that they can build, the required items of a trait. An addition then changes that line.
 
 use quote::{ToTokens, quote};
 use syn::visit_mut::{self, VisitMut};
-use syn::{Attribute, Field, FnArg, ImplItem, Item, ItemImpl, ItemTrait, Signature, TraitItem, Visibility};
+use syn::{
+    Attribute, Field, FnArg, ImplItem, Item, ItemEnum, ItemImpl, ItemStruct, ItemTrait, Signature, TraitItem,
+    Visibility,
+};
+
+use super::future;
 
 /// The lines of an item, and the paths that they name.
 #[derive(Default)]
@@ -15,23 +23,8 @@ pub(super) struct Described {
 pub(super) fn of(item: &Item) -> Described {
     let mut described = Described::default();
     match item.clone() {
-        Item::Struct(item) => {
-            described.add_type(&item.ident, "a struct", &item.attrs);
-            let fields = item.fields.into_iter().enumerate().filter(|(_, field)| is_public(&field.vis));
-            fields.for_each(|(index, field)| described.add_field(&item.ident.to_string(), index, field));
-        }
-        Item::Enum(item) => {
-            described.add_type(&item.ident, "an enum", &item.attrs);
-            for variant in item.variants {
-                let name = format!("{}::{}", item.ident, variant.ident);
-                described.lines.push(format!("{name} is a variant with {} fields", variant.fields.len()));
-                variant
-                    .fields
-                    .into_iter()
-                    .enumerate()
-                    .for_each(|(index, field)| described.add_field(&name, index, field));
-            }
-        }
+        Item::Struct(item) => described.add_struct(item),
+        Item::Enum(item) => described.add_enum(item),
         Item::Trait(item) => described.add_trait(item),
         Item::Impl(item) => described.add_impl(item),
         Item::Fn(item) => described.add_function("", item.sig),
@@ -45,6 +38,43 @@ pub(super) fn of(item: &Item) -> Described {
 }
 
 impl Described {
+    fn add_struct(&mut self, item: ItemStruct) {
+        self.add_type(&item.ident, "a struct", &item.attrs);
+        if is_exhaustive(&item.attrs) && item.fields.iter().all(|field| is_public(&field.vis)) {
+            let names = item.fields.members().map(|member| member.to_token_stream().to_string());
+            self.add_complete_list(&item.ident, "fields", names.collect());
+        }
+        for (index, field) in item.fields.into_iter().enumerate() {
+            if is_public(&field.vis) {
+                self.add_field(&item.ident.to_string(), index, field);
+            }
+        }
+    }
+
+    fn add_enum(&mut self, item: ItemEnum) {
+        self.add_type(&item.ident, "an enum", &item.attrs);
+        if is_exhaustive(&item.attrs) {
+            let names = item.variants.iter().map(|variant| variant.ident.to_string());
+            self.add_complete_list(&item.ident, "variants", names.collect());
+        }
+        for variant in item.variants {
+            let name = format!("{}::{}", item.ident, variant.ident);
+            if is_exhaustive(&variant.attrs) {
+                self.lines.push(format!("{name} is a variant with {} fields", variant.fields.len()));
+            } else {
+                self.lines.push(format!("{name} is a non-exhaustive variant"));
+            }
+            for (index, field) in variant.fields.into_iter().enumerate() {
+                self.add_field(&name, index, field);
+            }
+        }
+    }
+
+    fn add_complete_list(&mut self, owner: &syn::Ident, kind: &str, mut names: Vec<String>) {
+        names.sort();
+        self.lines.push(format!("{owner} has exactly the {kind} ({})", names.join(", ")));
+    }
+
     fn add_type(&mut self, name: &syn::Ident, kind: &str, attributes: &[Attribute]) {
         self.lines.push(format!("{name} is {kind}"));
         for derive in attributes.iter().filter(|attribute| attribute.path().is_ident("derive")) {
@@ -68,7 +98,15 @@ impl Described {
         self.lines.push(format!("{name}: {}", kind.to_token_stream()));
     }
 
-    fn add_function(&mut self, owner: &str, mut signature: Signature) {
+    /// Adds a function that programs call, and do not implement.
+    fn add_function(&mut self, owner: &str, signature: Signature) {
+        if let Some(replaced) = future::as_async(&signature) {
+            self.add_signature(owner, replaced);
+        }
+        self.add_signature(owner, signature);
+    }
+
+    fn add_signature(&mut self, owner: &str, mut signature: Signature) {
         self.visit_signature_mut(&mut signature);
         let Signature { asyncness, ident, generics, inputs, output, .. } = &signature;
         let inputs = inputs.iter().map(|input| match input {
@@ -90,7 +128,7 @@ impl Described {
             match member {
                 TraitItem::Fn(member) => {
                     required.extend(member.default.is_none().then(|| member.sig.ident.to_string()));
-                    self.add_function(&format!("{name}::"), member.sig);
+                    self.add_signature(&format!("{name}::"), member.sig);
                 }
                 TraitItem::Const(member) => {
                     required.extend(member.default.is_none().then(|| member.ident.to_string()));
@@ -149,13 +187,17 @@ impl VisitMut for Described {
         visit_mut::visit_path_mut(self, path);
     }
 
-    /// Lists such as that of all mutants may grow.
+    /// Lists such as that of all hunts may grow.
     fn visit_type_array_mut(&mut self, array: &mut syn::TypeArray) {
         if array.elem.to_token_stream().to_string() != "u8" {
             array.len = syn::parse_quote!(_);
         }
         visit_mut::visit_type_array_mut(self, array);
     }
+}
+
+fn is_exhaustive(attributes: &[Attribute]) -> bool {
+    !attributes.iter().any(|attribute| attribute.path().is_ident("non_exhaustive"))
 }
 
 fn is_public(visibility: &Visibility) -> bool {

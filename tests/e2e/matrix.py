@@ -23,9 +23,12 @@ import json
 import os
 import pathlib
 import queue
+import shutil
 import subprocess
 import sys
 import threading
+
+import pytest
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 SOURCES = ROOT / "tests" / "clients"
@@ -84,6 +87,8 @@ class Program:
 
     def __init__(self, name, mode, addresses, database=0, variables=None):
         client = CLIENTS[name]
+        if name.startswith("go-") and not shutil.which(client.command[0]):
+            pytest.skip(f"{name} is not installed; `cargo xtask clients` needs Go 1.21 or later for it")
         command = [*client.command, mode, ",".join(addresses), str(database)]
         self.process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True,
                                         env={**os.environ, **client.variables, **(variables or {})})

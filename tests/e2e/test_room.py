@@ -1,5 +1,6 @@
 """Disks and memory that are full: reads and deletions go on, growth is refused, and writes go on once there is room."""
 
+import os
 import random
 import shutil
 import subprocess
@@ -19,6 +20,8 @@ SLACK_SHARE, SLACK_BYTES = 16, 320 * MIB
 
 
 def small_disk(data):
+    if os.geteuid() != 0:
+        pytest.skip("mounts need root")
     data.mkdir(mode=0o700)
     subprocess.run(["mount", "-t", "tmpfs", "-o", f"size={DISK_MIB}m,mode=700", "slipring-test", data], check=True)
 

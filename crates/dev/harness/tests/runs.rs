@@ -1,5 +1,6 @@
 //! Whole runs on real processes: every kind of fault, and losses that the rules must report.
 
+use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
 use std::time::Duration;
@@ -124,7 +125,9 @@ fn loss_of_data_in_memory_is_reported() {
 #[test]
 fn nodes_in_namespaces_keep_every_promise() {
     if let Some(reason) = namespaces_missing() {
-        println!("not run: nodes cannot have network namespaces here: {reason}");
+        // The test harness would hide the output of `println!`.
+        let line = format!("test skipped: nodes cannot have network namespaces here: {reason}\n");
+        std::io::stdout().write_all(line.as_bytes()).expect("written");
         return;
     }
     let faults = [

@@ -6,7 +6,7 @@ use std::path::Path;
 
 use anyhow::{Context, Result};
 use xtask::shell::{root, run_in, run_with};
-use xtask::steps::Tally;
+use xtask::tally::Tally;
 use xtask::tools;
 
 use crate::{e2e, lint};
@@ -21,6 +21,7 @@ const TESTS: &str = "tests/e2e/applications.py";
 /// Installs missing libraries, and runs the tests. `arguments` go to pytest.
 pub(crate) fn run(binary: &Path, arguments: &[String]) -> Result<Tally> {
     tools::apps()?;
+    tools::recent_go()?;
     python()?;
     node()?;
     go()?;

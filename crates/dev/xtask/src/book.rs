@@ -6,23 +6,33 @@
 //! Invariant: no check uses the network. Links to other sites are not checked.
 
 use anyhow::{Context, Result, bail};
-use xtask::shell::{output, root, run_with};
+use xtask::shell::{root, run_with, words};
 use xtask::tools;
+
+use crate::git;
 
 /// The source and the output, as `book.toml` names them.
 const SOURCE: &str = "docs/";
 const OUTPUT: &str = "target/book";
 const SUMMARY: &str = "SUMMARY.md";
 
+/// As [`run`], but compiles the tools if no package has them.
+pub(crate) fn run_on_request() -> Result<()> {
+    tools::LYCHEE.install_or_compile()?;
+    tools::MDBOOK.install_or_compile()?;
+    run()
+}
+
 /// Builds the book. Fails if it lacks a page, or if a link or an anchor leads nowhere.
 pub(crate) fn run() -> Result<()> {
-    let pages = pages()?;
+    let mut pages = git::files()?;
+    pages.retain(|file| file.ends_with(".md"));
     let summary = std::fs::read_to_string(root().join(SOURCE).join(SUMMARY)).context(SUMMARY)?;
     let unlisted = unlisted(&pages, &summary);
     if !unlisted.is_empty() {
         bail!("the book lacks these pages; add them to {SOURCE}{SUMMARY}: {}", unlisted.join(", "));
     }
-    check_links(&pages.iter().map(String::as_str).collect::<Vec<_>>())?;
+    check_links(&words(&pages))?;
     run_with(&tools::MDBOOK.install()?, &["build"], &[])?;
     // A web view lists the files of a folder, but the book does not.
     check_links(&["--index-files=index.html", &format!("{OUTPUT}/**/*.html")]).context(
@@ -30,12 +40,6 @@ pub(crate) fn run() -> Result<()> {
     )?;
     println!("the book is in {}", root().join(OUTPUT).join("index.html").display());
     Ok(())
-}
-
-/// All Markdown files of the repository, also new ones, as paths from its root.
-fn pages() -> Result<Vec<String>> {
-    let files = output("git", &["ls-files", "-z", "--cached", "--others", "--exclude-standard", "*.md"])?;
-    Ok(files.split_terminator('\0').filter(|file| root().join(file).exists()).map(str::to_owned).collect())
 }
 
 /// The pages of the manual without a link in the summary. mdBook would leave them out without a message.

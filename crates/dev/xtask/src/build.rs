@@ -7,17 +7,45 @@ use std::path::PathBuf;
 
 use anyhow::Result;
 
-use crate::shell::{cargo, root, run_with};
+use crate::shell::{cargo, root, run_with, words};
+use crate::workspace;
 
 /// Beside this package, any other one gets the features of the whole workspace.
 pub const SAME_FEATURES: &str = "--package=slipring-features";
+/// The package and the program of the simulator.
+pub const SIMULATOR: &str = "slipring-sim";
+/// Every build with the simulator enables its command line, so that the simulator is compiled once.
+pub const SIMULATOR_CLI: &str = "--features=slipring-sim/cli";
 /// Replaces the flags of `.cargo/config.toml` by none.
 pub const NO_FLAGS: (&str, &str) = ("CARGO_ENCODED_RUSTFLAGS", "");
 
+/// The options of Cargo that select packages with the features of the shared build.
+pub fn select(names: &[&str]) -> Result<Vec<String>> {
+    let mut options = vec![SAME_FEATURES.to_owned()];
+    options.extend(names.iter().map(|name| format!("--package={name}")));
+    let packages = workspace::packages()?;
+    let mut selected = packages.iter().filter(|package| names.contains(&package.name.as_str()));
+    // Cargo accepts only features of the selected packages and of their direct dependencies.
+    if selected.any(|package| package.name == SIMULATOR || package.uses(SIMULATOR)) {
+        options.push(SIMULATOR_CLI.to_owned());
+    }
+    Ok(options)
+}
+
 /// Builds a program as the tests have it. Its package has the same name. Returns its path.
 pub fn for_tests(program: &str) -> Result<PathBuf> {
-    cargo(&["build", SAME_FEATURES, "--package", program, "--bin", program])?;
+    program_of(program, program)
+}
+
+/// As [`for_tests`], for any program of a package.
+pub fn program_of(package: &str, program: &str) -> Result<PathBuf> {
+    cargo(&[vec!["build", "--bin", program], words(&select(&[package])?)].concat())?;
     Ok(path_for_tests(program))
+}
+
+/// Builds a program with [`for_tests`], and runs it.
+pub fn run(program: &str, arguments: &[&str]) -> Result<()> {
+    run_with(&for_tests(program)?.to_string_lossy(), arguments, &[])
 }
 
 /// The path of a program that [`for_tests`] builds.

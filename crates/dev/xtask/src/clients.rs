@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result};
 
 use xtask::shell::{root, run_in, run_with};
-use xtask::steps::Tally;
+use xtask::tally::Tally;
 use xtask::tools;
 
 use crate::e2e;
@@ -26,8 +26,10 @@ const EXPORTER: (&str, &str) = ("redis_exporter", "github.com/oliver006/redis_ex
 /// Builds every program and runs the tests with each.
 pub(crate) fn run(binary: &Path, arguments: &[String]) -> Result<Tally> {
     e2e::prepare()?;
-    go(GO_LATEST)?;
-    exporter()?;
+    if tools::recent_go().is_ok() {
+        go(GO_LATEST)?;
+        exporter()?;
+    }
     rust()?;
     tools::java()?;
     java()?;
@@ -38,7 +40,10 @@ pub(crate) fn run(binary: &Path, arguments: &[String]) -> Result<Tally> {
 /// Builds the programs that are ready in seconds, which `cargo xtask test` runs.
 pub(crate) fn build_usual() -> Result<()> {
     tools::clients()?;
-    go(GO_USUAL)?;
+    match tools::recent_go() {
+        Ok(()) => go(GO_USUAL)?,
+        Err(error) => println!("tests of go-redis are skipped: {error}"),
+    }
     node()
 }
 

@@ -6,7 +6,7 @@ use anyhow::{Context, Result};
 use rustix::fs::{StatVfsMountFlags, statvfs};
 use tempfile::TempDir;
 use xtask::shell::{self, root, tests_by_line};
-use xtask::steps::Tally;
+use xtask::tally::Tally;
 use xtask::tools;
 
 use crate::flaky::Failures;
@@ -23,7 +23,7 @@ const MEMORY: &str = "/dev/shm";
 const MEMORY_BYTES_MIN: u64 = 8 << 30;
 
 /// The tests of a run.
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Selection {
     /// All but those in `tests/e2e/slow.txt`.
     Quick,
@@ -50,10 +50,7 @@ pub(crate) fn prepare() -> Result<()> {
     Ok(())
 }
 
-/// Runs the tests on a binary.
-///
-/// If only one or two tests fail, each runs once more, alone. `flaky` receives a line for each that then
-/// passes.
+/// Runs the tests of this checkout on a binary, with [`Pytest::run_with_retry`].
 pub(crate) fn run(
     binary: &Path,
     selection: Selection,
@@ -66,12 +63,18 @@ pub(crate) fn run(
         Selection::All => None,
     };
     let arguments: Vec<String> = arguments.iter().cloned().chain(slow).collect();
-    let mut failures = Failures::default();
     // The quick tests run beside the compiler. Its writes can delay a sync on the same disk beyond the time limits of a node.
     let folder = if selection == Selection::Quick { folder_in_memory() } else { None };
     let variable = folder.as_ref().and_then(|folder| Some(("TMPDIR", folder.path().to_str()?)));
-    let tally = pytest(binary, &arguments, variable.as_slice(), &mut |line| failures.read(line))?;
-    failures.run_again(tally, flaky, |name| run_with(binary, &[name.to_owned()], variable.as_slice()))
+    Pytest { checkout: &root(), binary, variables: variable.as_slice() }.run_with_retry(&arguments, flaky)
+}
+
+/// The arguments of pytest that spread these files over several processes.
+pub(crate) fn in_parallel(mut files: Vec<String>) -> Vec<String> {
+    if files.len() > 1 {
+        files.extend(TOGETHER.map(str::to_owned));
+    }
+    files
 }
 
 /// A folder in memory, if the system has room for it and runs programs from there.
@@ -84,24 +87,36 @@ fn folder_in_memory() -> Option<TempDir> {
 
 /// Runs some tests once, with some variables set.
 pub(crate) fn run_with(binary: &Path, arguments: &[String], variables: &[(&str, &str)]) -> Result<Tally> {
-    pytest(binary, arguments, variables, &mut |_| {})
+    Pytest { checkout: &root(), binary, variables }.run(arguments, &mut |_| {})
 }
 
-fn pytest(
-    binary: &Path,
-    arguments: &[String],
-    variables: &[(&str, &str)],
-    each: &mut dyn FnMut(&str),
-) -> Result<Tally> {
-    let mut line = vec!["-m", "pytest", "-q", "-rfE", "--durations=10", "-p", "no:cacheprovider"];
-    if !arguments.iter().any(|argument| argument.starts_with("tests/")) {
-        line.push("tests/e2e");
-        line.extend(TOGETHER);
+/// The setting in which pytest runs.
+pub(crate) struct Pytest<'a> {
+    /// The folder that contains `tests/e2e`.
+    pub(crate) checkout: &'a Path,
+    pub(crate) binary: &'a Path,
+    pub(crate) variables: &'a [(&'a str, &'a str)],
+}
+
+impl Pytest<'_> {
+    /// Runs tests. If only one or two fail, each runs once more, alone. `flaky` receives a line for each that then passes.
+    pub(crate) fn run_with_retry(&self, arguments: &[String], flaky: &mut Vec<String>) -> Result<Tally> {
+        let mut failures = Failures::default();
+        let tally = self.run(arguments, &mut |line| failures.read(line))?;
+        failures.run_again(tally, flaky, |name| self.run(&[name.to_owned()], &mut |_| {}))
     }
-    line.extend(arguments.iter().map(String::as_str));
-    let binary = binary.to_str().context("the path of the binary is not text")?;
-    let variables = [&[("PYTHONUNBUFFERED", "1"), (BINARY, binary)], variables].concat();
-    tests_by_line(&environment()?, &line, &variables, each)
+
+    fn run(&self, arguments: &[String], each: &mut dyn FnMut(&str)) -> Result<Tally> {
+        let mut line = vec!["-m", "pytest", "-q", "-rfEsx", "--durations=10", "-p", "no:cacheprovider"];
+        if !arguments.iter().any(|argument| argument.starts_with("tests/")) {
+            line.push("tests/e2e");
+            line.extend(TOGETHER);
+        }
+        line.extend(arguments.iter().map(String::as_str));
+        let binary = self.binary.to_str().context("the path of the binary is not text")?;
+        let variables = [&[("PYTHONUNBUFFERED", "1"), (BINARY, binary)], self.variables].concat();
+        tests_by_line(self.checkout, &environment()?, &line, &variables, each)
+    }
 }
 
 /// The path of a Python interpreter with the requirements of the tests.

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use anyhow::Result;
 
 use xtask::shell::root;
-use xtask::steps::Tally;
+use xtask::tally::Tally;
 
 /// The most failed tests that run again. If more fail, the tree is at fault and not the machine.
 const AGAIN_MAX: usize = 2;
@@ -92,20 +92,23 @@ mod tests {
         let found = failures(&["FAILED a.py::shaky - x", "FAILED a.py::broken - y"]);
         let mut flaky = Vec::new();
         let alone = |name: &str| match name {
-            "a.py::shaky" => Ok(Tally { passed: 1, failed: 0 }),
-            _ => Ok(Tally { passed: 0, failed: 1 }),
+            "a.py::shaky" => Ok(Tally::new(1, 0)),
+            _ => Ok(Tally::new(0, 1)),
         };
-        let tally = found.run_again(Tally { passed: 8, failed: 2 }, &mut flaky, alone).expect("it runs");
-        assert_eq!((tally, flaky), (Tally { passed: 9, failed: 1 }, vec!["FLAKY a.py::shaky".to_owned()]));
+        let tally = found.run_again(Tally::new(8, 2), &mut flaky, alone).expect("it runs");
+        assert_eq!((tally, flaky), (Tally::new(9, 1), vec!["FLAKY a.py::shaky".to_owned()]));
     }
 
     #[test]
     fn many_failures_and_unnamed_ones_run_no_more() {
         let never = |_: &str| panic!("it must not run");
         let three = failures(&["FAILED a.py::1 - x", "FAILED a.py::2 - x", "FAILED a.py::3 - x"]);
-        let whole = Tally { passed: 1, failed: 3 };
-        assert_eq!(three.run_again(whole, &mut Vec::new(), never).expect("no run"), whole);
-        let unnamed = Tally { passed: 1, failed: 1 };
-        assert_eq!(failures(&[]).run_again(unnamed, &mut Vec::new(), never).expect("no run"), unnamed);
+        let whole = Tally::new(1, 3);
+        assert_eq!(three.run_again(whole.clone(), &mut Vec::new(), never).expect("no run"), whole);
+        let unnamed = Tally::new(1, 1);
+        assert_eq!(
+            failures(&[]).run_again(unnamed.clone(), &mut Vec::new(), never).expect("no run"),
+            unnamed
+        );
     }
 }

@@ -10,7 +10,7 @@ use std::process::{Child, Command};
 use anyhow::{Context, Result, bail};
 
 use xtask::shell::{output, root};
-use xtask::steps::Tally;
+use xtask::tally::Tally;
 
 /// The usual seconds for each target.
 pub(crate) const SECONDS: u64 = 60;

@@ -3,9 +3,9 @@
 use std::path::Path;
 
 use anyhow::Result;
-use xtask::build::{self, SAME_FEATURES};
-use xtask::shell::{cargo, root, run_in};
-use xtask::steps::Tally;
+use xtask::build;
+use xtask::shell::{root, run_in};
+use xtask::tally::Tally;
 use xtask::tools;
 
 use crate::e2e;
@@ -16,8 +16,7 @@ const OWN_CHECKER: &str = "slipring-history";
 
 /// Runs the tests. `arguments` go to pytest.
 pub(crate) fn run(binary: &Path, arguments: &[String]) -> Result<Tally> {
-    cargo(&["build", SAME_FEATURES, "--package=slipring-harness", "--bin", OWN_CHECKER])?;
-    let own = build::path_for_tests(OWN_CHECKER).to_string_lossy().into_owned();
+    let own = build::program_of("slipring-harness", OWN_CHECKER)?.to_string_lossy().into_owned();
     let porcupine = root().join("target/tools/bin/porcupine").to_string_lossy().into_owned();
     tools::go()?;
     run_in(&root().join("tests/porcupine"), "go", &["build", "-o", &porcupine, "."], &[])?;

@@ -7,19 +7,33 @@ use tempfile::TempDir;
 use xtask::build::{NO_FLAGS, plain_target};
 use xtask::shell::{cargo, output, root, run_in};
 
+use crate::git;
+
 const PREFIX: &str = "target/installed";
 /// The line of the README that a program needs, with `URL` for the address of the repository.
 const DEPENDENCY: &str = "slipring = { git = \"URL\"";
 
 /// Installs the binary with Cargo from a git repository that has the current tree, and runs its demonstration.
+/// Does nothing if the installed binary was built from the same files.
 pub(crate) fn from_git() -> Result<()> {
-    let (repository, prefix) = (repository()?, root().join(PREFIX));
-    let (url, place) = (url(&repository), format!("--root={}", prefix.display()));
+    let prefix = root().join(PREFIX);
+    let stamp = prefix.join("tree");
+    let tree = git::snapshot(&root())?.tree;
+    if installed().exists() && std::fs::read_to_string(&stamp).is_ok_and(|built| built == tree) {
+        return Ok(());
+    }
+    // An interrupted run must not leave a new binary beside the old stamp.
+    std::fs::create_dir_all(&prefix)?;
+    std::fs::write(&stamp, "")?;
+    let repository = repository()?;
+    let url = url(&repository);
+    let place = format!("--root={}", prefix.display());
     // Cargo believes that the sources from a repository never change, so it would install the crates of an earlier run.
     cargo(&["clean", "--workspace", "--release", &plain_target()])?;
     let line = ["install", "--locked", "--force", "--git", &url, "slipring", &place, &plain_target()];
     run_in(tempfile::tempdir()?.path(), "cargo", &line, &[NO_FLAGS])?;
-    demonstrate(&installed())
+    demonstrate(&installed())?;
+    Ok(std::fs::write(stamp, tree)?)
 }
 
 /// The binary that [`from_git`] installs.

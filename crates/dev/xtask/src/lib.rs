@@ -3,4 +3,6 @@
 pub mod build;
 pub mod shell;
 pub mod steps;
+pub mod tally;
 pub mod tools;
+pub mod workspace;

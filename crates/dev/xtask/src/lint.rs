@@ -1,68 +1,116 @@
 //! Linters for all languages of the repository, and the check of licences and duplicates.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 
 use anyhow::{Result, bail};
-use xtask::build::{NO_FLAGS, plain_target};
-use xtask::shell::{output, root, run_in, run_with};
-use xtask::tools;
+use xtask::build::{NO_FLAGS, SIMULATOR_CLI, plain_target};
+use xtask::shell::{output, root, run_in, run_with, words};
+use xtask::{tools, workspace};
 
-use crate::{e2e, web};
+use crate::{e2e, git, web};
 
 /// The step for applications lints these folders, because their linters need its installations.
 const LINTED_WITH_APPS: [&str; 2] = ["tests/apps/go", "tests/apps/node"];
 
 /// The files that no linter checks, one in each line.
 const EXEMPT: &str = "tests/unlinted.txt";
-/// The endings of source files in languages for which no linter is set up here.
-const WITHOUT_LINTER: [&str; 8] = ["cc", "cjs", "cpp", "h", "java", "jsx", "mjs", "ts"];
 /// Workspaces of their own. They need libraries that nothing else compiles.
 const OTHER_WORKSPACES: [&str; 2] = ["fuzz/Cargo.toml", "tests/clients/redis-rs/Cargo.toml"];
+/// All targets but the integration tests. `--benches` includes the unit tests of libraries and programs.
+///
+/// `--all-targets` and `--tests` omit the slow tests, and make Cargo ignore a `--test` that names them.
+const TARGETS: [&str; 5] = ["--workspace", "--lib", "--bins", "--examples", "--benches"];
 
-/// Runs Clippy on every target and feature. It runs without compiler flags, so it also fails if a crate needs one.
+/// Runs Clippy on every target that needs no optional library.
 pub(crate) fn rust() -> Result<()> {
-    // The first option omits the slow tests, which their manifests keep out of `cargo test`.
-    ["--all-targets", "--test=*"].iter().try_for_each(|targets| clippy("--workspace", targets))
+    let tests = workspace::packages()?.into_iter().flat_map(|package| package.tests);
+    let tests: BTreeSet<String> = tests.filter(|test| !test.needs_features).map(|test| test.name).collect();
+    let mut options = TARGETS.to_vec();
+    options.push(SIMULATOR_CLI);
+    options.extend(tests.iter().flat_map(|name| ["--test", name]));
+    clippy(&options)
+}
+
+/// Runs Clippy on every target, with the large libraries of the optional discovery sources.
+pub(crate) fn rust_with_all_features() -> Result<()> {
+    clippy(&[&TARGETS[..], &["--test=*", "--all-features"]].concat())
 }
 
 /// Runs Clippy on the fuzz targets and on the test client.
 pub(crate) fn other_workspaces() -> Result<()> {
-    OTHER_WORKSPACES
-        .iter()
-        .try_for_each(|manifest| clippy(&format!("--manifest-path={manifest}"), "--all-targets"))
+    for manifest in OTHER_WORKSPACES {
+        clippy(&["--manifest-path", manifest, "--all-targets", "--all-features"])?;
+    }
+    Ok(())
 }
 
-fn clippy(packages: &str, targets: &str) -> Result<()> {
-    let line = ["clippy", packages, targets, "--all-features", &plain_target(), "--", "-D", "warnings"];
-    run_with("cargo", &line, &[NO_FLAGS])
+/// Clippy runs without compiler flags, so it also fails if a crate needs one.
+fn clippy(options: &[&str]) -> Result<()> {
+    run_with(
+        "cargo",
+        &[&["clippy", &plain_target()], options, &["--", "-D", "warnings"]].concat(),
+        &[NO_FLAGS],
+    )
 }
 
-/// Checks Python, C, Go, web pages and shell scripts. Fails on a file in a language without a linter.
-pub(crate) fn other_languages() -> Result<()> {
-    let exempt = std::fs::read_to_string(root().join(EXEMPT))?;
-    let files = output("git", &["ls-files", "--cached", "--others", "--exclude-standard"])?;
-    let is_of_apps = |file: &str| LINTED_WITH_APPS.iter().any(|folder| Path::new(file).starts_with(folder));
-    let is_checked = |file: &&str| {
-        !exempt.lines().any(|line| line == *file) && !is_of_apps(file) && root().join(file).exists()
-    };
-    let of = |endings: &[&str]| -> Vec<&str> {
-        let has_ending = |file: &&str| {
-            Path::new(file).extension().is_some_and(|own| endings.iter().any(|one| own == *one))
-        };
-        files.lines().filter(has_ending).filter(is_checked).collect()
-    };
-    if let [file, ..] = of(&WITHOUT_LINTER)[..] {
-        bail!(
-            "no linter checks {file}: add the usual one for its language, and its type checker, to lint.rs"
-        );
+/// A language other than Rust.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Language {
+    Shell,
+    C,
+    Go,
+    Web,
+    Python,
+    /// No linter is set up for it, so each of its files is an error.
+    Unsupported,
+}
+
+impl Language {
+    pub(crate) const ALL: [Self; 6] =
+        [Self::Shell, Self::C, Self::Go, Self::Web, Self::Python, Self::Unsupported];
+
+    /// The language of a path from the root.
+    pub(crate) fn of(file: &str) -> Option<Self> {
+        if file == ".ci/run" {
+            return Some(Self::Shell);
+        }
+        match Path::new(file).extension()?.to_str()? {
+            "sh" => Some(Self::Shell),
+            "c" => Some(Self::C),
+            "go" => Some(Self::Go),
+            "css" | "html" | "js" => Some(Self::Web),
+            "py" => Some(Self::Python),
+            "cc" | "cjs" | "cpp" | "h" | "java" | "jsx" | "mjs" | "ts" => Some(Self::Unsupported),
+            _ => None,
+        }
     }
-    run_with(&tools::SHELLCHECK.install()?, &[&[".ci/run"], &of(&["sh"])[..]].concat(), &[])?;
-    for file in of(&["c"]) {
-        run_with("cc", &["-fsyntax-only", "-Wall", "-Wextra", "-Wpedantic", "-Werror", file], &[])?;
+
+    /// Checks all files in this language.
+    pub(crate) fn lint(self) -> Result<()> {
+        let exempt = std::fs::read_to_string(root().join(EXEMPT))?;
+        let mut files = git::files()?;
+        files.retain(|file| Self::of(file) == Some(self));
+        files.retain(|file| !exempt.lines().any(|line| line == file));
+        files.retain(|file| !LINTED_WITH_APPS.iter().any(|folder| Path::new(file).starts_with(folder)));
+        if files.is_empty() {
+            return Ok(());
+        }
+        let files = words(&files);
+        match self {
+            Self::Shell => run_with(&tools::SHELLCHECK.install()?, &files, &[]),
+            Self::C => {
+                let options = vec!["-fsyntax-only", "-Wall", "-Wextra", "-Wpedantic", "-Werror"];
+                run_with("cc", &[options, files].concat(), &[])
+            }
+            Self::Go => go(&files),
+            Self::Web => web::lint(&files),
+            Self::Python => python(&files),
+            Self::Unsupported => {
+                bail!("no linter checks {files:?}: add the usual linter and type checker to lint.rs")
+            }
+        }
     }
-    go(&of(&["go"]))?;
-    web::lint(&of(&["css", "html", "js"]))?;
-    python(&of(&["py"]))
 }
 
 /// Checks the format of each file, and vets its package.
@@ -101,4 +149,22 @@ fn python(files: &[&str]) -> Result<()> {
 pub(crate) fn libraries() -> Result<()> {
     let line = ["--workspace", "--all-features", "check", "--hide-inclusion-graph", "licenses", "bans"];
     run_with(&tools::CARGO_DENY.install()?, &line, &[])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_manifest_hides_its_unit_tests_from_clippy() -> Result<()> {
+        for package in workspace::packages()? {
+            let manifest = std::fs::read_to_string(root().join(package.folder).join("Cargo.toml"))?;
+            assert!(
+                !manifest.contains("bench = false"),
+                "`--benches` would omit a target of {}",
+                package.name
+            );
+        }
+        Ok(())
+    }
 }

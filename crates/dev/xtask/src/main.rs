@@ -2,13 +2,16 @@
 
 mod apps;
 mod book;
+mod changed;
 mod circles;
 mod clients;
 mod crates;
 mod e2e;
 mod edges;
 mod flaky;
+mod full;
 mod fuzz;
+mod git;
 mod histories;
 mod install;
 mod kube;
@@ -16,25 +19,34 @@ mod lint;
 mod modules;
 mod mutants;
 mod package;
+mod parts;
 mod processes;
+mod release;
+mod runs;
 mod sbom;
+mod simulation;
 mod sources;
+mod step;
+mod subjects;
 mod suite;
 mod tidy;
-mod upgrade;
 mod web;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use anyhow::Result;
 use clap::{Args, Parser, Subcommand};
 use xtask::build::{self, NO_FLAGS, SAME_FEATURES, plain_target};
-use xtask::shell::{cargo, run_with};
-use xtask::steps::{Steps, Tally};
+use xtask::shell::{cargo, run_with, words};
+use xtask::tally::Tally;
 
 /// The test that writes the list of Redis commands in docs/reference/redis-commands.md, if a variable is set.
-const PAGES: [&str; 5] = ["test", SAME_FEATURES, "--package=slipring", "--test", "compatibility"];
+const PAGES: [&str; 6] =
+    ["test", SAME_FEATURES, "--package=slipring", "--test", "integration", "compatibility::"];
+/// The beginnings of the options with which `cargo test` selects targets.
+const TARGET_OPTIONS: [&str; 7] =
+    ["--lib", "--bin", "--test", "--doc", "--example", "--bench", "--all-targets"];
 
 /// Released names of benchmarks. They are hidden, and `slipring-bench` interprets them.
 const BENCH_ALIASES: [&str; 13] = [
@@ -71,15 +83,7 @@ struct Passed {
 #[derive(Subcommand)]
 enum Task {
     /// Run lints, unit tests, the simulator and end-to-end tests. Installs missing tools.
-    Test {
-        /// Then run all that is slow: release build, installation, packages, 2,000 seeds, process storms, upgrade, all clients,
-        /// all sources, fuzzing.
-        #[arg(long)]
-        full: bool,
-        /// Run only the steps with this text in their names. May be repeated.
-        #[arg(long, value_name = "TEXT")]
-        only: Vec<String>,
-    },
+    Test(runs::Options),
     /// Run the unit tests of one crate, such as `requests`. Further arguments go to `cargo test`.
     Unit {
         /// The name of the package, with or without `slipring-`.
@@ -89,6 +93,8 @@ enum Task {
     },
     /// Test real processes with real clients. Arguments go to pytest.
     E2e(Passed),
+    /// Run the end-to-end tests of the last release on the current binary. Arguments go to pytest.
+    LastRelease(Passed),
     /// Run simulated clusters; see `cargo xtask sim --help`.
     Sim(Passed),
     /// Check everything that needs no test: format, lints, licences, the manual, and all of `tidy`.
@@ -108,7 +114,7 @@ enum Task {
     /// Upgrade nodes from a release to the current tree, one by one, under load. Builds both.
     Upgrade {
         /// The commit of the release, in any form that git accepts.
-        #[arg(default_value = upgrade::LAST_RELEASE)]
+        #[arg(default_value = release::LAST_RELEASE.commit)]
         before: String,
     },
     /// Run every fuzz target.
@@ -144,23 +150,26 @@ enum Task {
 fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     if arguments.first().is_some_and(|task| BENCH_ALIASES.contains(&task.as_str())) {
-        return exit_code(suite::program("slipring-bench", &words(&arguments)));
+        return exit_code(build::run("slipring-bench", &words(&arguments)));
     }
-    let mut steps = Steps::default();
     let done = match Cli::parse().task {
-        Task::Test { full: false, only } => return suite::usual(&mut Steps::only(only)).finish(),
-        Task::Test { full: true, only } => return suite::full(&mut Steps::only(only)).finish(),
-        Task::Check => return suite::check(&mut steps).finish(),
-        Task::Tidy => return suite::tidy(&mut steps).finish(),
+        Task::Test(options) => return runs::run(&options).unwrap_or_else(|error| exit_code(Err(error))),
+        Task::Check => return runs::run_plan(&suite::lints()),
+        Task::Tidy => return runs::run_plan(&suite::TIDY),
         Task::Unit { name, arguments } => unit(&name, &arguments),
-        Task::E2e(passed) => end_to_end(&passed.arguments),
-        Task::Sim(passed) => suite::program("slipring-sim", &words(&passed.arguments)),
-        Task::Book => book::run(),
+        Task::E2e(passed) => {
+            end_to_end(|binary, flaky| e2e::run(binary, e2e::Selection::All, &passed.arguments, flaky))
+        }
+        Task::LastRelease(passed) => {
+            end_to_end(|binary, flaky| release::end_to_end(binary, &passed.arguments, flaky))
+        }
+        Task::Sim(passed) => build::run("slipring-sim", &words(&passed.arguments)),
+        Task::Book => book::run_on_request(),
         Task::Fix => fix(),
         Task::Clients(passed) => with_test_binary(|binary| clients::run(binary, &passed.arguments)),
         Task::Apps(passed) => with_test_binary(|binary| apps::run(binary, &passed.arguments)),
         Task::Sources => sources::run().and_then(Tally::verdict),
-        Task::Upgrade { before } => with_test_binary(|binary| upgrade::run(&before, binary)),
+        Task::Upgrade { before } => with_test_binary(|binary| release::upgrade(&before, binary)),
         Task::Fuzz { seconds, seed } => fuzz::run(seconds, seed).and_then(Tally::verdict),
         Task::Mutants { packages } => mutants::run(&packages),
         Task::Processes(options) => build::release().and_then(|binary| processes::run(&options, &binary)),
@@ -185,19 +194,28 @@ fn exit_code(done: Result<()>) -> ExitCode {
 fn unit(name: &str, arguments: &[String]) -> Result<()> {
     let is_whole = name.starts_with("slipring") || name == "xtask";
     let package = if is_whole { name.to_owned() } else { format!("slipring-{name}") };
-    suite::unit(&[&[SAME_FEATURES, "--package", &package], &words(arguments)[..]].concat())?.verdict()
+    let mut arguments = words(arguments);
+    let mut options = arguments.iter().take_while(|argument| **argument != "--");
+    if !options.any(|option| TARGET_OPTIONS.iter().any(|start| option.starts_with(start))) {
+        // By default Cargo compiles the crate a second time, to look for examples in its docs.
+        arguments.insert(0, "--tests");
+    }
+    step::test_packages(&[&package], &arguments)?.verdict()
 }
 
-fn end_to_end(arguments: &[String]) -> Result<()> {
+/// Installs the tools of end-to-end tests, runs some, and names the flaky ones.
+fn end_to_end(run: impl FnOnce(&Path, &mut Vec<String>) -> Result<Tally>) -> Result<()> {
     let mut flaky = Vec::new();
     e2e::prepare()?;
-    let done = with_test_binary(|binary| e2e::run(binary, e2e::Selection::All, arguments, &mut flaky));
-    flaky.iter().for_each(|line| println!("{line}"));
+    let done = with_test_binary(|binary| run(binary, &mut flaky));
+    for line in flaky {
+        println!("{line}");
+    }
     done
 }
 
 /// Runs tests on the binary that `SLIPRING_BINARY` names, or else on a build for tests.
-fn with_test_binary(run: impl FnOnce(&std::path::Path) -> Result<Tally>) -> Result<()> {
+fn with_test_binary(run: impl FnOnce(&Path) -> Result<Tally>) -> Result<()> {
     let binary = match std::env::var_os(e2e::BINARY) {
         Some(path) => std::path::absolute(path)?,
         None => build::for_tests("slipring")?,
@@ -206,12 +224,12 @@ fn with_test_binary(run: impl FnOnce(&std::path::Path) -> Result<Tally>) -> Resu
 }
 
 fn bench(task: &str, passed: &Passed) -> Result<()> {
-    suite::program("slipring-bench", &[&[task], &words(&passed.arguments)[..]].concat())
+    build::run("slipring-bench", &[&[task], &words(&passed.arguments)[..]].concat())
 }
 
 fn fix() -> Result<()> {
-    suite::program("slipring-interfaces", &["generate"])?;
-    suite::interfaces("add")?;
+    build::run("slipring-interfaces", &["generate"])?;
+    step::interfaces("add")?;
     run_with("cargo", &PAGES, &[("SLIPRING_WRITE_PAGES", "1")])?;
     let targets = ["--workspace", "--all-targets", "--all-features", &plain_target()];
     run_with(
@@ -220,8 +238,4 @@ fn fix() -> Result<()> {
         &[NO_FLAGS],
     )?;
     cargo(&["fmt", "--all"])
-}
-
-fn words(arguments: &[String]) -> Vec<&str> {
-    arguments.iter().map(String::as_str).collect()
 }

@@ -37,7 +37,7 @@ const MODULES: &[(&str, &str)] = &[
     ),
     (
         "bench",
-        "binary cluster document selection processes protobuf grpc+protocol load sample client nats nodes cost peer generator scale comparison table goals speed space security overload applications parts plot+report compare hit_rates instructions moving scaling strong distance regions names logs types sustained convergence import backup blobs training",
+        "figures processes syncs protobuf client template grpc+protocol load nats s3 cluster nodes distance regions setup confined system measure scenarios table report driver training",
     ),
     ("clients", "clients load quotas"),
     ("code-speed", ""),
@@ -158,7 +158,7 @@ const MODULES: &[(&str, &str)] = &[
     ),
     (
         "xtask",
-        "steps shell tools build crates edges flaky fuzz processes tidy circles web clients+e2e histories kube sources mutants sbom package book modules lint apps install upgrade suite",
+        "tally steps shell tools workspace build git crates edges flaky fuzz processes tidy circles web clients+e2e histories kube sources mutants sbom package book modules lint apps install subjects release simulation step suite parts full changed runs",
     ),
 ];
 

@@ -6,7 +6,10 @@ use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, bail};
 
-use crate::steps::Tally;
+use crate::tally::{Tally, TallyReader};
+
+/// Debian installs dnsmasq here, and leaves the folder out of the search path of users other than root.
+const SYSTEM_PROGRAMS: &str = "/usr/sbin";
 
 /// The root of the workspace.
 pub fn root() -> PathBuf {
@@ -42,26 +45,28 @@ pub fn run_in(folder: &Path, program: &str, arguments: &[&str], variables: &[(&s
 ///
 /// A program that fails without counting a failure, because it did not even build, counts as one.
 pub fn tests(program: &str, arguments: &[&str], variables: &[(&str, &str)]) -> Result<Tally> {
-    tests_by_line(program, arguments, variables, &mut |_| {})
+    tests_by_line(&root(), program, arguments, variables, &mut |_| {})
 }
 
-/// As [`tests`]; `each` gets every line of the output.
+/// As [`tests`], in another folder. `each` gets every line of the output.
 pub fn tests_by_line(
+    folder: &Path,
     program: &str,
     arguments: &[&str],
     variables: &[(&str, &str)],
     each: &mut dyn FnMut(&str),
 ) -> Result<Tally> {
     let (line, mut command) = prepare(program, arguments, variables);
-    let child = command.stdout(Stdio::piped()).spawn();
+    let child = command.current_dir(folder).stdout(Stdio::piped()).spawn();
     let mut child = child.with_context(|| format!("{program} cannot be run; is it installed?"))?;
-    let mut tally = Tally::default();
+    let mut reader = TallyReader::default();
     for bytes in BufReader::new(child.stdout.take().expect("it was asked for")).split(b'\n') {
         let text = String::from_utf8_lossy(&bytes?).into_owned();
         println!("{text}");
         each(&text);
-        tally = tally.plus(Tally::read(&text).unwrap_or_default());
+        reader.read(&text);
     }
+    let mut tally = reader.finish();
     let status = child.wait()?;
     if !status.success() && tally.failed == 0 {
         println!("`{line}` failed: {status}");
@@ -72,7 +77,7 @@ pub fn tests_by_line(
 
 /// The output of a program.
 pub fn output(program: &str, arguments: &[&str]) -> Result<String> {
-    let output = Command::new(program).args(arguments).current_dir(root()).output();
+    let output = command(program).args(arguments).current_dir(root()).output();
     let output = output.with_context(|| format!("{program} cannot be run; is it installed?"))?;
     if !output.status.success() {
         bail!("`{program} {}` failed: {}", arguments.join(" "), String::from_utf8_lossy(&output.stderr));
@@ -80,10 +85,26 @@ pub fn output(program: &str, arguments: &[&str]) -> Result<String> {
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
+/// Borrows owned arguments.
+pub fn words(arguments: &[String]) -> Vec<&str> {
+    arguments.iter().map(String::as_str).collect()
+}
+
+/// A command that also finds the programs in [`SYSTEM_PROGRAMS`], as do its children.
+pub(crate) fn command(program: &str) -> Command {
+    let mut command = Command::new(program);
+    if let Ok(path) = std::env::var("PATH")
+        && !path.split(':').any(|folder| folder == SYSTEM_PROGRAMS)
+    {
+        command.env("PATH", format!("{path}:{SYSTEM_PROGRAMS}"));
+    }
+    command
+}
+
 fn prepare(program: &str, arguments: &[&str], variables: &[(&str, &str)]) -> (String, Command) {
     let line = format!("{program} {}", arguments.join(" "));
     println!("> {line}");
-    let mut command = Command::new(program);
+    let mut command = command(program);
     command.args(arguments).envs(variables.iter().copied()).current_dir(root());
     (line, command)
 }

@@ -5,7 +5,7 @@ use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 use xtask::shell::tests;
-use xtask::steps::Tally;
+use xtask::tally::Tally;
 use xtask::tools;
 
 use crate::kube::{self, ApiServer};
@@ -33,9 +33,9 @@ pub(crate) fn run() -> Result<Tally> {
     let mut line = [&packages[..], &["--features", &features, "--no-fail-fast", "--lib"]].concat();
     line.extend(SOURCES.iter().flat_map(|source| ["--test", source]));
     line.extend(["--test", "sources"]);
-    let tally = tests("cargo", &line, &variables)?;
+    let mut tally = tests("cargo", &line, &variables)?;
     if let ApiServer::Missing { why } = apiserver {
-        println!("NOT run: the tests against a real kube-apiserver, for none can be had: {why}");
+        tally.skip(1, &format!("kube-apiserver is not installed: {why}"));
     }
     Ok(tally)
 }

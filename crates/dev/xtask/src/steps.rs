@@ -3,60 +3,16 @@
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-use anyhow::{Result, bail};
+use anyhow::Result;
+
+use crate::tally::{MissingTool, Tally, is_ci};
 
 const LOWEST_PRIORITY: i32 = 19;
+/// The unit of times in `/proc`.
+const TICKS_PER_SECOND: f64 = 100.0;
 
-/// The numbers of passed and failed tests.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Tally {
-    /// The tests that passed.
-    pub passed: u64,
-    /// The tests that failed.
-    pub failed: u64,
-}
-
-impl Tally {
-    /// The sum of both.
-    pub fn plus(self, other: Self) -> Self {
-        Self { passed: self.passed + other.passed, failed: self.failed + other.failed }
-    }
-
-    /// An error if any test failed.
-    pub fn verdict(self) -> Result<()> {
-        if self.failed > 0 {
-            bail!("{} passed, {} failed", self.passed, self.failed);
-        }
-        Ok(())
-    }
-
-    /// Reads the closing line of a suite, as cargo and pytest write it; `None` for any other line.
-    pub fn read(line: &str) -> Option<Self> {
-        let plain = line.trim_matches(|letter| letter == '=' || letter == ' ');
-        let is_cargo = plain.starts_with("test result: ");
-        let is_pytest = plain.starts_with(|letter: char| letter.is_ascii_digit()) && plain.contains(" in ");
-        if !is_cargo && !is_pytest {
-            return None;
-        }
-        let words: Vec<&str> = plain.split_whitespace().collect();
-        let mut tally = Self::default();
-        let mut is_found = false;
-        for pair in words.windows(2) {
-            let [number, outcome] = pair else { continue };
-            let Ok(number) = number.parse::<u64>() else { continue };
-            match outcome.trim_end_matches([',', ';']) {
-                "passed" => tally.passed += number,
-                "failed" | "error" | "errors" => tally.failed += number,
-                _ => continue,
-            }
-            is_found = true;
-        }
-        is_found.then_some(tally)
-    }
-}
-
-struct Step {
-    name: &'static str,
+struct StepResult {
+    name: String,
     took: Duration,
     tally: Tally,
 }
@@ -64,7 +20,7 @@ struct Step {
 /// Steps that have run, and lines to print at the end.
 pub struct Steps {
     began: Instant,
-    steps: Vec<Step>,
+    steps: Vec<StepResult>,
     notes: Vec<String>,
     /// If there are any, only steps with one of these texts in their names run.
     only: Vec<String>,
@@ -83,26 +39,32 @@ impl Steps {
         Self { began: Instant::now(), steps: Vec::new(), notes: Vec::new(), only: texts }
     }
 
-    /// Runs a step that counts as one test.
-    pub fn run(&mut self, name: &'static str, step: impl FnOnce() -> Result<()>) -> &mut Self {
-        self.count(name, || step().map(|()| Tally { passed: 1, failed: 0 }))
-    }
-
-    /// Runs a step that counts its own tests. An error counts as one more failure.
-    pub fn count(&mut self, name: &'static str, step: impl FnOnce() -> Result<Tally>) -> &mut Self {
+    /// Runs a step. An error counts as one failed test, and a [`MissingTool`] as one skipped test.
+    pub fn count(&mut self, name: &str, step: impl FnOnce() -> Result<Tally>) {
         if !self.only.is_empty() && !self.only.iter().any(|text| name.contains(text)) {
-            return self;
+            return;
         }
         println!("\n== {name}");
         let began = Instant::now();
         let tally = step().unwrap_or_else(|error| {
             println!("{name}: {error:#}");
-            Tally { passed: 0, failed: 1 }
+            let mut tally = Tally::default();
+            match error.downcast_ref() {
+                Some(MissingTool(reason)) => tally.skip(1, &format!("{name}: {reason}")),
+                None => tally.failed = 1,
+            }
+            tally
         });
-        let took = began.elapsed();
-        println!("== {name}: {} passed, {} failed, {:.1} s", tally.passed, tally.failed, took.as_secs_f64());
-        self.steps.push(Step { name, took, tally });
-        self
+        self.record(name, began.elapsed(), tally);
+    }
+
+    /// Adds the result of a step that has run.
+    pub fn record(&mut self, name: &str, took: Duration, mut tally: Tally) {
+        if is_ci() {
+            self.note(tally.reject_missing_tools());
+        }
+        println!("== {name}: {tally}, {:.1} s", took.as_secs_f64());
+        self.steps.push(StepResult { name: name.to_owned(), took, tally });
     }
 
     /// Runs two sequences at once. The first one gets the processors only while the second one waits.
@@ -128,70 +90,100 @@ impl Steps {
         self.notes.append(&mut others.notes);
     }
 
-    /// Notes how long all steps so far have taken.
-    pub fn note_time(&mut self, name: &str) -> &mut Self {
-        self.note(vec![format!("{:>7.1} s  of them for {name}", self.began.elapsed().as_secs_f64())])
-    }
-
     /// Adds lines to print after the table of steps.
-    pub fn note(&mut self, lines: Vec<String>) -> &mut Self {
+    pub fn note(&mut self, lines: Vec<String>) {
         self.notes.extend(lines);
-        self
     }
 
-    /// Prints the time and the result of each step, then the notes. The last line is the sum.
+    /// The lines that [`Self::note`] has added.
+    pub fn into_notes(self) -> Vec<String> {
+        self.notes
+    }
+
+    /// The outcomes of all steps so far.
+    pub fn sum(&self) -> Tally {
+        let mut sum = Tally::default();
+        for step in &self.steps {
+            sum.add(&step.tally);
+        }
+        sum
+    }
+
+    /// Prints the time and the result of each step, the reasons of skips, and the notes. The last line is the sum.
     pub fn finish(&self) -> ExitCode {
         println!();
-        let mut sum = Tally::default();
-        for Step { name, took, tally } in &self.steps {
-            let word = if tally.failed == 0 { "ok" } else { "FAILED" };
-            println!("{:>7.1} s  {word:<6}  {:>4} passed  {name}", took.as_secs_f64(), tally.passed);
-            sum = sum.plus(*tally);
+        for StepResult { name, took, tally } in &self.steps {
+            let word = match tally {
+                Tally { failed: 1.., .. } => "FAILED",
+                Tally { passed: 0, skips, .. } if !skips.is_empty() => "skipped",
+                _ => "ok",
+            };
+            println!("{:>7.1} s  {word:<7}  {:>4} passed  {name}", took.as_secs_f64(), tally.passed);
         }
         println!("{:>7.1} s  in all", self.began.elapsed().as_secs_f64());
-        self.notes.iter().for_each(|note| println!("{note}"));
-        println!("{} passed, {} failed", sum.passed, sum.failed);
-        if sum.failed == 0 && sum.passed > 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+        if let Some(seconds) =
+            std::fs::read_to_string("/proc/self/stat").ok().and_then(|stat| cpu_seconds(&stat))
+        {
+            println!("{seconds:>7.1} s  of CPU time");
+        }
+        let sum = self.sum();
+        for (reason, count) in &sum.skips {
+            println!("{count:>4} skipped: {reason}");
+        }
+        for note in &self.notes {
+            println!("{note}");
+        }
+        println!("{sum}");
+        // A mistyped `--only` selects no step, and must not look like a success.
+        if sum.failed == 0 && sum != Tally::default() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
     }
+}
+
+/// The user and system time of a process and of its finished descendants: fields 14 to 17 in proc_pid_stat(5).
+fn cpu_seconds(stat: &str) -> Option<f64> {
+    // The second field is the name of the program, which may contain spaces.
+    let (_, from_third) = stat.rsplit_once(") ")?;
+    let ticks: Option<f64> =
+        from_third.split(' ').skip(11).take(4).map(|field| field.parse::<f64>().ok()).sum();
+    Some(ticks? / TICKS_PER_SECOND)
 }
 
 #[cfg(test)]
 mod tests {
+    use anyhow::bail;
+
     use super::*;
 
     #[test]
     fn failure_in_the_background_counts() {
         let mut steps = Steps::default();
         steps.beside(
-            |steps| _ = steps.run("bad", || bail!("planted")),
-            |steps| _ = steps.run("good", || Ok(())),
+            |steps| steps.count("bad", || bail!("planted")),
+            |steps| steps.count("good", || Ok(Tally::new(1, 0))),
         );
-        let failures: Vec<_> = steps.steps.iter().map(|step| (step.name, step.tally.failed)).collect();
-        assert_eq!(failures, [("good", 0), ("bad", 1)]);
-    }
-
-    #[test]
-    fn closing_lines_are_read_and_others_are_not() {
-        let read = |line| Tally::read(line).map(|tally| (tally.passed, tally.failed));
-        let cargo = "test result: FAILED. 12 passed; 3 failed; 0 ignored; 0 measured; 1 filtered out; finished in 0.1s";
-        assert_eq!(read(cargo), Some((12, 3)));
-        assert_eq!(read("41 passed in 101.52s (0:01:41)"), Some((41, 0)));
-        assert_eq!(read("== 1 failed, 39 passed, 2 skipped, 1 error in 9.10s =="), Some((39, 2)));
-        assert_eq!(read("2 skipped in 0.01s"), None);
-        assert_eq!(read("running 3 tests"), None);
-        assert_eq!(read("test a_write_that_failed_passed ... ok"), None);
+        assert_eq!(steps.sum(), Tally::new(1, 1));
     }
 
     #[test]
     fn a_step_that_fails_does_not_stop_the_next_and_is_counted() {
         let mut steps = Steps::default();
-        let mut has_run = false;
-        steps.run("one", || bail!("no")).run("two", || {
-            has_run = true;
-            Ok(())
-        });
-        assert!(has_run);
-        assert_eq!(steps.steps.iter().map(|step| step.tally.failed).sum::<u64>(), 1);
+        steps.count("one", || bail!("no"));
+        steps.count("two", || Ok(Tally::new(2, 0)));
+        assert_eq!(steps.sum(), Tally::new(2, 1));
         assert_eq!(steps.finish(), ExitCode::FAILURE);
+    }
+
+    #[test]
+    fn step_without_its_tool_is_skipped_except_in_ci() {
+        let mut steps = Steps::default();
+        steps.count("book", || bail!(MissingTool("no mdbook".to_owned())));
+        let expected =
+            if is_ci() { "0 passed, 1 failed, 0 skipped" } else { "0 passed, 0 failed, 1 skipped" };
+        assert_eq!(steps.sum().to_string(), expected);
+    }
+
+    #[test]
+    fn cpu_time_includes_child_processes() {
+        assert_eq!(cpu_seconds("7 (a) b) R 1 7 7 0 -1 4 9 9 9 9 100 200 300 450 20 0"), Some(10.5));
     }
 }

@@ -4,11 +4,12 @@
 //! installs the package, that server is stopped, because tests start their own on their own ports.
 
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 
 use anyhow::{Context, Result, bail};
 
-use crate::shell::{output, root, run_in, run_with};
+use crate::shell::{command, output, root, run_in, run_with};
+use crate::tally::{MissingTool, is_ci};
 
 /// A command that succeeds if the tool is installed, and the Debian package of the tool.
 const TOOLS: &[(&[&str], &str)] = &[
@@ -17,9 +18,12 @@ const TOOLS: &[(&[&str], &str)] = &[
     (&["redis-benchmark", "--version"], "redis-tools"),
     (&["dnsmasq", "--version"], "dnsmasq-base"),
     (&["curl", "--version"], "curl"),
+    (&["openssl", "version"], "openssl"),
+    (&["kill", "-l"], "procps"),
     (&["ip", "-Version"], "iproute2"),
     (&["faketime", "--version"], "faketime"),
     (&["promtool", "--version"], "prometheus"),
+    (&["shellcheck", "--version"], "shellcheck"),
     (&["cc", "--version"], "gcc"),
     (&["c++", "--version"], "g++"),
     (&["python3", "-c", "import venv, ensurepip"], "python3-venv"),
@@ -27,6 +31,9 @@ const TOOLS: &[(&[&str], &str)] = &[
 
 /// The browser for the tests of the dashboard and the explorer.
 const BROWSER: &[(&[&str], &str)] = &[(&["chromium", "--version"], "chromium")];
+
+/// Checks the service file. Only CI installs it, because the package changes more of a system than a test should.
+const SYSTEMD: &[(&[&str], &str)] = &[(&["systemd-analyze", "--version"], "systemd")];
 
 /// The servers for the tests of discovery's optional sources.
 const SERVERS: &[(&[&str], &str)] = &[
@@ -68,7 +75,7 @@ const MUTANTS_VERSION: &str = "27.1.0";
 const GRPCURL: &str = "github.com/fullstorydev/grpcurl/cmd/grpcurl@v1.9.3";
 const GRPCURL_FORGE: &str = "grpcurl=1.9.3";
 
-/// Installs grpcurl into `target/tools/bin` if it is missing. Without micromamba and Go, its tests are skipped.
+/// Installs grpcurl into `target/tools/bin` if it is missing. Without micromamba or a recent Go, its tests are skipped.
 pub fn grpcurl() -> Result<()> {
     let folder = root().join("target/tools/bin");
     if folder.join("grpcurl").exists() {
@@ -80,10 +87,7 @@ pub fn grpcurl() -> Result<()> {
         std::fs::copy(package.join("bin/grpcurl"), folder.join("grpcurl"))?;
         return Ok(());
     }
-    if !succeeds(&["go", "version"]) {
-        println!("grpcurl is not tested: there is no Go to build it with");
-        return Ok(());
-    }
+    recent_go()?;
     let folder = folder.to_str().context("the path of the workspace is not text")?;
     run_with("go", &["install", GRPCURL], &[("GOBIN", folder)])
 }
@@ -154,6 +158,10 @@ pub const MEMCACHED: Program = Program { name: "memcached", package: "memcached"
 pub const ETCD: Program = Program { name: "etcd", package: "etcd-server", forge: None };
 /// NATS.
 pub const NATS: Program = Program { name: "nats-server", package: "nats-server", forge: None };
+/// Kvrocks, which only conda-forge has.
+pub const KVROCKS: Program = Program { name: "kvrocks", package: "kvrocks", forge: Some("kvrocks") };
+/// Counts the syncs of a benchmark.
+pub const PERF: Program = Program { name: "perf", package: "linux-perf", forge: None };
 /// Counts instructions.
 pub const VALGRIND: Program = Program { name: "valgrind", package: "valgrind", forge: None };
 /// The linter for shell scripts.
@@ -243,18 +251,34 @@ pub const MDBOOK: RustProgram = RustProgram { name: "mdbook", version: "0.5.2" }
 pub const LYCHEE: RustProgram = RustProgram { name: "lychee", version: "0.23.0" };
 
 impl RustProgram {
-    /// Installs the program if it is missing, and returns its path. Without micromamba, Cargo compiles it.
+    /// Installs the program if it is missing, and returns its path. Without micromamba, it fails with [`MissingTool`].
     pub fn install(&self) -> Result<String> {
         let Self { name, version } = *self;
-        let folder = root().join("target/tools").join(name);
-        let program = folder.join("bin").join(name);
-        if !program.exists() && has_forge() {
-            forge(&folder, &[&format!("{name}={version}")])?;
-        } else if !program.exists() {
-            let place = format!("--root={}", folder.display());
-            run_with("cargo", &["install", name, "--locked", "--version", version, &place], &[])?;
+        let program = self.folder().join("bin").join(name);
+        if !program.exists() {
+            if !has_forge() {
+                bail!(MissingTool(format!(
+                    "{name} is not installed; it comes from conda-forge, with micromamba"
+                )));
+            }
+            forge(&self.folder(), &[&format!("{name}={version}")])?;
         }
         Ok(program.to_str().context("the path of the workspace is not text")?.to_owned())
+    }
+
+    /// Installs the program if it is missing. Without micromamba, Cargo compiles it, which takes many minutes.
+    pub fn install_or_compile(&self) -> Result<()> {
+        match self.install() {
+            Err(error) if error.is::<MissingTool>() => {
+                let place = format!("--root={}", self.folder().display());
+                run_with("cargo", &["install", self.name, "--locked", "--version", self.version, &place], &[])
+            }
+            installed => installed.map(drop),
+        }
+    }
+
+    fn folder(&self) -> PathBuf {
+        root().join("target/tools").join(self.name)
     }
 }
 
@@ -269,11 +293,15 @@ pub fn mutants() -> Result<()> {
 /// Installs missing tools.
 pub fn install() -> Result<()> {
     components()?;
-    packages(TOOLS)?;
+    // One list, so that a user without root learns all missing packages at once.
+    packages(&[TOOLS, GO, NODE].concat())?;
     if let Err(error) = packages(BROWSER) {
         println!("the dashboard and the explorer are not tested: {error:#}");
     }
-    grpcurl()
+    if is_ci() {
+        packages(SYSTEMD)?;
+    }
+    Ok(())
 }
 
 /// Installs missing servers.
@@ -284,6 +312,16 @@ pub fn servers() -> Result<()> {
 /// Installs Go if it is missing.
 pub fn go() -> Result<()> {
     packages(GO)
+}
+
+/// Fails with [`MissingTool`] unless Go can build current libraries. Debian 12 has Go 1.19.
+pub fn recent_go() -> Result<()> {
+    // Go lists a tag for each version that it includes. From 1.21 on, it fetches the version that a module requires.
+    let tags = output("go", &["list", "-f", "{{context.ReleaseTags}}", "runtime"]).unwrap_or_default();
+    if !tags.contains("go1.21") {
+        bail!(MissingTool("Go 1.21 or later is not installed".to_owned()));
+    }
+    Ok(())
 }
 
 /// Installs Node.js if it is missing.
@@ -352,7 +390,7 @@ fn packages(tools: &[(&[&str], &'static str)]) -> Result<()> {
     if !succeeds(&["apt-get", "--version"]) {
         bail!("please install these, by the names Debian gives them: {list}");
     }
-    as_root(&["apt-get", "update", "-qq"])?;
+    as_root(&["apt-get", "update", "-qq"]).with_context(|| format!("run as root: apt-get install {list}"))?;
     let mut line = vec!["apt-get", "install", "-y", "-qq", "--no-install-recommends"];
     line.extend(&missing);
     as_root(&line)?;
@@ -369,7 +407,7 @@ fn packages(tools: &[(&[&str], &'static str)]) -> Result<()> {
 /// Whether a program exists and succeeds. Its output is hidden.
 pub fn succeeds(line: &[&str]) -> bool {
     let Some((program, arguments)) = line.split_first() else { return false };
-    let status = Command::new(program).args(arguments).stdout(Stdio::null()).stderr(Stdio::null()).status();
+    let status = command(program).args(arguments).stdout(Stdio::null()).stderr(Stdio::null()).status();
     status.is_ok_and(|status| status.success())
 }
 

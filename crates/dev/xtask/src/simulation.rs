@@ -1,0 +1,45 @@
+//! The kinds of simulator runs, and how many seeds each test run gives them.
+
+use std::ops::Range;
+
+use anyhow::Result;
+use xtask::build::{self, SIMULATOR};
+
+/// One kind of simulator run.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Scenario {
+    pub(crate) name: &'static str,
+    flags: &'static [&'static str],
+    /// The seeds of the usual run. It is 0 if the simulator's own tests run the first seeds.
+    pub(crate) usual_seeds: u64,
+    /// The seeds of the full run, including those of the usual run.
+    pub(crate) seeds: u64,
+    /// The most seeds in one part of the full run.
+    seeds_per_part: u64,
+}
+
+#[rustfmt::skip]
+pub(crate) const SCENARIOS: &[Scenario] = &[
+    Scenario { name: "quorum", flags: &[], usual_seeds: 64, seeds: 2000, seeds_per_part: 250 },
+    Scenario { name: "strong", flags: &["--strong"], usual_seeds: 24, seeds: 1000, seeds_per_part: 250 },
+    Scenario { name: "federation", flags: &["--federation"], usual_seeds: 0, seeds: 1000, seeds_per_part: 250 },
+    Scenario { name: "global", flags: &["--global"], usual_seeds: 0, seeds: 100, seeds_per_part: 100 },
+    Scenario { name: "blobs", flags: &["--blobs"], usual_seeds: 0, seeds: 1000, seeds_per_part: 250 },
+    Scenario { name: "logs", flags: &["--logs"], usual_seeds: 0, seeds: 1000, seeds_per_part: 250 },
+    Scenario { name: "collections", flags: &["--collections"], usual_seeds: 0, seeds: 200, seeds_per_part: 200 },
+    Scenario { name: "lists", flags: &["--collections", "--strong"], usual_seeds: 0, seeds: 200, seeds_per_part: 200 },
+];
+
+impl Scenario {
+    /// The seeds that the full run adds, in one range for each part.
+    pub(crate) fn further_seeds(&self) -> impl Iterator<Item = Range<u64>> {
+        let starts = (self.usual_seeds..self.seeds).step_by(self.seeds_per_part as usize);
+        starts.map(|start| start..self.seeds.min(start + self.seeds_per_part))
+    }
+
+    pub(crate) fn run(&self, seeds: &Range<u64>) -> Result<()> {
+        let first = seeds.start.to_string();
+        let count = (seeds.end - seeds.start).to_string();
+        build::run(SIMULATOR, &[&["--from", &first, "--seeds", &count], self.flags].concat())
+    }
+}

@@ -1,0 +1,107 @@
+//! The end-to-end files, grouped by subject. Each subject is small enough for one part of the full run.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use anyhow::Result;
+
+/// The folder of the end-to-end tests.
+pub(crate) const FOLDER: &str = "tests/e2e";
+/// The subject of the files that the table lacks, such as a release's file that has been renamed since.
+const DEFAULT: &str = "http";
+
+/// Each subject with its files, without `test_` and `.py`.
+const SUBJECTS: &[(&str, &str)] = &[
+    (
+        "redis",
+        "batches blocking channels collection_events commands differential event_delivery key_events many_keys \
+         merging random_scripts redis_reports scan scripts server_state tracking transactions turns types",
+    ),
+    ("clients", "announced cli clients cluster_clients command_line matrix programs progress_bars views"),
+    (
+        "http",
+        "acks compatibility_routes envoy features grpc http input limiter locks logs partial_writes queues releases",
+    ),
+    ("forming", "addresses discovery forming founding membership recover"),
+    ("rebalancing", "copies moving placing recovering replace_self replacing returning rolling splitting"),
+    ("replication", "clocks conflicts exchanges expiry faults flushing half_alive history order purge"),
+    ("strong", "conditional_transactions failover strong strong_disks strong_operation watch"),
+    ("federation", "federation global names"),
+    ("storage", "bounds formats room sealed storage"),
+    ("overload", "connection_rate connections extremes hangs hostile limits overload pipelines quotas"),
+    ("security", "browsers forged_gossip join_tokens logins origins reloading tls users"),
+    ("backups", "backup backup_changes backup_s3 import live_import"),
+    ("blobs", "blob_faults blobs s3 s3_input s3_programs"),
+    ("monitoring", "alerts dashboard explorer incidents key_usage monitoring otlp traces"),
+    ("packaging", "chart_settings containers first_day kubernetes packaging"),
+];
+
+/// The source of each Python module in [`FOLDER`], by its name.
+pub(crate) type Modules = BTreeMap<String, String>;
+
+/// The names of all subjects.
+pub(crate) fn all() -> impl Iterator<Item = &'static str> {
+    SUBJECTS.iter().map(|(subject, _)| *subject)
+}
+
+/// Reads the modules of a checkout or of an unpacked release.
+pub(crate) fn modules(checkout: &Path) -> Result<Modules> {
+    let mut modules = Modules::new();
+    for entry in std::fs::read_dir(checkout.join(FOLDER))? {
+        let entry = entry?;
+        if let Some(name) = entry.file_name().to_string_lossy().strip_suffix(".py") {
+            modules.insert(name.to_owned(), std::fs::read_to_string(entry.path())?);
+        }
+    }
+    Ok(modules)
+}
+
+/// Whether pytest collects a module by itself.
+pub(crate) fn is_test(module: &str) -> bool {
+    module.starts_with("test_")
+}
+
+/// The path of a module, from the root.
+pub(crate) fn path(module: &str) -> String {
+    format!("{FOLDER}/{module}.py")
+}
+
+/// The paths of the test files of a subject.
+pub(crate) fn files(subject: &str, modules: &Modules) -> Vec<String> {
+    let tests = modules.keys().filter(|module| is_test(module));
+    tests
+        .filter(|module| subject_of(module).unwrap_or(DEFAULT) == subject)
+        .map(|module| path(module))
+        .collect()
+}
+
+fn subject_of(module: &str) -> Option<&'static str> {
+    let topic = module.strip_prefix("test_")?;
+    let (subject, _) = SUBJECTS.iter().find(|(_, topics)| topics.split(' ').any(|listed| listed == topic))?;
+    Some(subject)
+}
+
+#[cfg(test)]
+mod tests {
+    use xtask::shell::root;
+
+    use super::*;
+
+    #[test]
+    fn table_lists_each_test_file_once() -> Result<()> {
+        let mut unlisted = modules(&root())?;
+        for topic in SUBJECTS.iter().flat_map(|(_, topics)| topics.split(' ')) {
+            assert!(unlisted.remove(&format!("test_{topic}")).is_some(), "{topic} is gone or listed twice");
+        }
+        let unlisted: Vec<_> = unlisted.keys().filter(|module| is_test(module)).collect();
+        assert!(unlisted.is_empty(), "add to a subject in subjects.rs: {unlisted:?}");
+        Ok(())
+    }
+
+    #[test]
+    fn unlisted_file_still_runs_once() {
+        let modules = Modules::from([("test_renamed".to_owned(), String::new())]);
+        let selected: Vec<_> = all().flat_map(|subject| files(subject, &modules)).collect();
+        assert_eq!(selected, ["tests/e2e/test_renamed.py"]);
+    }
+}

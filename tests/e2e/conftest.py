@@ -12,6 +12,7 @@ import socket
 import subprocess
 import tempfile
 import time
+from http.client import HTTPConnection, HTTPException
 
 import pytest
 import redis
@@ -31,6 +32,11 @@ FAILED_BEFORE = {}
 # The time limit in seconds. Only a failing test waits so long, so it can be long enough for a busy machine.
 PATIENCE = 240
 COMMAND_TIMEOUT = 300
+# The seconds between two polls. The pause grows, because polls take CPU time from the nodes that a test waits for.
+POLL_MIN = 0.02
+POLL_MAX = 0.2
+# A node may answer a longer body before it has read all of it. curl copes with that, and http.client does not.
+PLAIN_BODY_MAX = 16 * 1024
 # The seconds until Redis Cluster clients work again after a node has stopped. On an idle machine, ten are enough.
 SOON = 30
 # Lets data move faster. All processes share one machine, and no test measures latency.
@@ -63,9 +69,17 @@ def pytest_collection_modifyitems(config, items):
         return
     slow = {line for line in SLOW.read_text().splitlines() if line and not line.startswith("#")}
     names = {item: f"{item.path.name}::{item.originalname}" for item in items}
-    if unknown := slow - set(names.values()):
+    # A run of some files cannot judge the lines about the other files.
+    other_files = {path.name for path in SLOW.parent.glob("test_*.py")} - {item.path.name for item in items}
+    if unknown := {name for name in slow - set(names.values()) if name.partition("::")[0] not in other_files}:
         raise pytest.UsageError(f"{SLOW} names tests that do not exist: {sorted(unknown)}")
     items[:] = [item for item in items if (names[item] in slow) == (config.getoption("--slow") == "only")]
+
+
+def pytest_sessionfinish(session, exitstatus):
+    """Some files have only slow tests or only quick ones, so `--slow` may leave nothing to run."""
+    if session.config.getoption("--slow") and exitstatus == pytest.ExitCode.NO_TESTS_COLLECTED:
+        session.exitstatus = pytest.ExitCode.OK
 
 
 def pytest_terminal_summary(terminalreporter):
@@ -86,6 +100,7 @@ def is_passing(error):
 def wait_until(condition, is_so, timeout=PATIENCE, is_passing=is_passing):
     """Waits for a condition; a test never waits for time alone."""
     deadline, last = time.monotonic() + timeout, None
+    pause = POLL_MIN
     while time.monotonic() < deadline:
         try:
             found = is_so()
@@ -95,7 +110,8 @@ def wait_until(condition, is_so, timeout=PATIENCE, is_passing=is_passing):
             found, last = None, error
         if found:
             return found
-        time.sleep(0.02)
+        time.sleep(pause)
+        pause = min(pause * 1.1, POLL_MAX)
     raise AssertionError(f"waited {timeout} s in vain until {condition}; the last error: {last}")
 
 
@@ -289,8 +305,30 @@ class Cluster:
         shutil.rmtree(self.folder, ignore_errors=True)
 
 
+def plain_http(node, method, path, data):
+    """Sends the request that curl would send, without the cost of a process."""
+    connection = HTTPConnection(node.http, timeout=COMMAND_TIMEOUT)
+    try:
+        connection.putrequest(method, path, skip_accept_encoding=True)
+        connection.putheader("Accept", "*/*")
+        if data is not None:
+            is_value = path.startswith("/v1/kv/")
+            connection.putheader("Content-Type", "application/x-www-form-urlencoded" if is_value else "application/json")
+            connection.putheader("Content-Length", len(data))
+        connection.endheaders(data)
+        response = connection.getresponse()
+        return response.status, response.read(), {name.lower(): value.lower() for name, value in response.getheaders()}
+    except HTTPException as error:
+        raise OSError(f"no complete response: {error!r}") from error
+    finally:
+        connection.close()
+
+
 def http(node, method, path, *arguments, data=None):
-    """Sends a request with curl. Returns status, body and headers."""
+    """Sends a request, with curl if it has `arguments` for curl or is unusual. Returns status, body and headers."""
+    is_plain_path = re.fullmatch(r"[-\w/?&=%:,.]{1,1000}", path, re.ASCII) and "/." not in path
+    if not arguments and is_plain_path and len(data or b"") <= PLAIN_BODY_MAX:
+        return plain_http(node, method, path, data)
     command = ["curl", "-s", "-i", "-X", method, f"http://{node.http}{path}", *arguments]
     if data is not None:
         is_typed = path.startswith("/v1/kv/") or any(argument.lower().startswith("content-type:") for argument in arguments)

@@ -60,6 +60,7 @@ enum Reader {
 /// The beginnings of paths, and their readers. Every matching row applies.
 const READERS: &[(&str, &[Reader])] = &[
     (".cargo/mutants.toml", &[]),
+    ("CHANGELOG.md", &[Reader::Module("test_releases")]),
     ("README.md", &[Reader::Module("test_first_day")]),
     ("biome.json", &[Reader::Step(Step::Lint(Language::Web))]),
     ("book.toml", &[Reader::Step(Step::Book)]),
@@ -79,7 +80,7 @@ const READERS: &[(&str, &[Reader])] = &[
     ("docs/start/", &[Reader::Module("test_first_day")]),
     ("docs/use/library.md", &[Reader::Step(Step::DocExamples)]),
     ("fuzz/", &[Reader::Step(Step::Tidy), Reader::Step(Step::ClippyOtherWorkspaces), Reader::Part("fuzz")]),
-    ("packaging/", &[Reader::Module("packagers"), Reader::Package("xtask")]),
+    ("packaging/", &[Reader::Module("packagers"), Reader::Module("test_releases"), Reader::Package("xtask")]),
     (
         "proto/",
         &[Reader::Step(Step::Interfaces), Reader::Module("test_grpc"), Reader::Module("test_browsers")],

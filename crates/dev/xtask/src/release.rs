@@ -95,6 +95,8 @@ fn corrected<'l>(list: &'l str, modules: &Modules) -> Result<BTreeMap<&'l str, &
         let (name, reason) = line.split_once(" # ").with_context(malformed)?;
         let name = name.trim_end();
         let (module, test) = name.split_once(".py::").with_context(malformed)?;
+        // Only pytest knows the cases of a test, so the plugin checks those.
+        let test = test.split('[').next().unwrap_or(test);
         let is_defined = modules.get(module).is_some_and(|source| source.contains(&format!("def {test}(")));
         ensure!(
             is_defined && test.starts_with("test_"),
@@ -116,6 +118,7 @@ mod tests {
         let reasons =
             corrected("# A comment.\n\ntest_a.py::test_one  # why\n", &modules).expect("it is valid");
         assert_eq!(reasons, BTreeMap::from([("test_a.py::test_one", "why")]));
+        assert!(corrected("test_a.py::test_one[a b]  # why", &modules).is_ok());
         for line in [
             "test_a.py::test_one",
             "test_a.py::test_one  # ",

@@ -23,9 +23,12 @@ def test_short_help_has_one_screen_and_the_long_one_headings():
 
 
 @pytest.mark.parametrize(("flag", "right"), [("--cert", "--tls-cert"), ("--password-file", "--initial-password-file")])
-def test_node_refuses_the_flags_of_clients(tmp_path, flag, right):
+def test_flags_of_clients_do_not_count_as_protection_of_a_node(tmp_path, flag, right):
     for arguments in (("start", flag, "x"), (flag, "x", "join", "localhost"), ("config", flag, "x")):
-        assert right in run(*arguments, "--data", tmp_path / "data", code=1)[1]
+        exposed = ("--bind", "0.0.0.0", "--advertise", "127.0.0.1")
+        messages = run(*arguments, *exposed, "--data", tmp_path / "data", code=1)[1]
+        assert f"does NOT protect this node; use {right}" in messages
+        assert "without encryption" in messages
     assert not (tmp_path / "data").exists()
 
 

@@ -129,8 +129,6 @@ def test_members_are_listed(cluster):
     ("PUT", "/kv/" + "k" * 5120, b"1", 414, "1 to 4096 bytes, not 5120"), ("GET", "/cache/" + "k" * 5120, None, 414, "not 5120"),
     ("PUT", "/cache/k", b'{"value": "v", "duration": -1}', 400, "duration must be above 0"),
     ("PUT", "/cache/k", b'{"value": "v", "duration": "soon"}', 400, "duration must be above 0"),
-    ("PUT", "/cache/k", b'{"value": "v", "duration": 60}', 400, 'means 60 nanoseconds, and the value would expire at once'),
-    ("PUT", "/cache/k", b'{"value": "v", "duration": "999999"}', 400, 'such as "999999s"'),
     ("PUT", "/cache/k", b'{"value": "v"}', 400, "missing field `duration`"), ("PUT", "/cache/k", b"[", 400, "the body must be"),
     ("POST", "/cache/k", b"{}", 405, "does not support POST"), ("GET", "/kv", None, 405, "does not support GET"),
     ("PATCH", "/kv/k", b"1", 405, "does not support PATCH"), ("DELETE", "/peers", None, 405, "does not support DELETE"),

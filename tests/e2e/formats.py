@@ -4,6 +4,8 @@
 
 runs the binary of a release, and packs its directories into `tests/formats/FORMAT.tar.xz`. An archive never changes
 afterwards. `test_formats.py` opens them all with the current binary.
+
+These archives contain what every release can write. `releases.py` writes archives with all other kinds of data.
 """
 
 import json
@@ -16,6 +18,7 @@ import time
 import redis
 
 from conftest import ROOT, Node, answered, http, wait_until
+from operated import ask
 
 ARCHIVES = ROOT / "tests" / "formats"
 # The directories of an archive: how many nodes wrote them, and how the nodes ended.
@@ -67,6 +70,13 @@ def get(node, path):
 
 def put(node, path, value, *arguments):
     wait_until(f"{path} is written", lambda: http(node, "PUT", path, *arguments, data=value)[0] < 300)
+
+
+def start(nodes):
+    for node in [node.launch() for node in nodes]:
+        node.wait()
+    for node in nodes:
+        wait_until("the cluster is whole", lambda node=node: ask(node, "GET", "/readyz?whole=true")[0] == 200)
 
 
 def values_of(case):
@@ -159,10 +169,15 @@ def pack(format_number, binary):
         cases = [*CASES, *([SEALED] if format_number >= 1 else [])]
         for case in cases:
             write(pathlib.Path(folder), format_number, case, binary)
-        # The file `reserve` only occupies space, and a node creates it again.
-        omitted = [f"--exclude={name}" for name in ("log-?", "ready-?", "reserve")]
-        options = ["--sparse", "--owner=0", "--group=0", "--numeric-owner", *omitted]
-        subprocess.run(["tar", "-cJf", archive, "-C", folder, *options, *cases], check=True)
+        compress(folder, cases, archive)
+
+
+def compress(folder, cases, archive):
+    # The file `reserve` only occupies space, and a node creates it again.
+    omitted = [f"--exclude={name}" for name in ("log-?", "ready-?", "reserve")]
+    options = ["--sparse", "--owner=0", "--group=0", "--numeric-owner", *omitted]
+    # The large dictionary finds the records that replicas share.
+    subprocess.run(["tar", "-I", "xz -9", "-cf", archive, "-C", folder, *options, *cases], check=True)
 
 
 if __name__ == "__main__":

@@ -1,6 +1,7 @@
 """The directories that releases have written open, whole. A directory that cannot be opened stays as it is."""
 
 import contextlib
+import gzip
 import hashlib
 import json
 import os
@@ -11,10 +12,27 @@ from functools import partial
 
 import pytest
 
+import stored_keys
+from backups import backup
 from conftest import BINARY, COMMAND_TIMEOUT, keep_logs, slipring, wait_until
-from formats import ARCHIVES, CASES, SEALED, check, client, get, nodes_of
+from formats import ARCHIVES, CASES, SEALED, check, client, get, nodes_of, start
 from operated import metric
-from purging import OFTEN, wait_until_purged
+from purging import OFTEN, explain, states, wait_until_purged
+from releases import (
+    RELEASES,
+    TABLES,
+    UNAPPLIED,
+    WAL,
+    Case,
+    conflicts,
+    contains,
+    start_degraded,
+    wait_until_absent,
+    wait_until_equal,
+    wait_until_witnessed,
+    wal_writes,
+)
+from stored_services import Functions, Names, call
 
 FORMATS = sorted(int(path.name.split(".")[0]) for path in ARCHIVES.glob("*.tar.xz"))
 STORED = [(number, case) for number in FORMATS for case in [*CASES, *([SEALED] if number >= 1 else [])]]
@@ -37,13 +55,6 @@ def unpack(tmp_path):
         node.kill()
         keep_logs(node.folder)
     shutil.rmtree(tmp_path, ignore_errors=True)
-
-
-def start(nodes):
-    for node in [node.launch() for node in nodes]:
-        node.wait()
-    for node in nodes:
-        wait_until("the cluster is whole", lambda node=node: get(node, "/readyz?whole=true")[0] == 200)
 
 
 def content(folder):
@@ -162,3 +173,169 @@ def test_migration_waits_for_room_and_for_a_writable_disk(unpack):
         start([node])
         check(node, "killed")
         node.kill()
+
+
+@pytest.fixture(scope="module", params=sorted(path.name.removesuffix(".tar.xz") for path in RELEASES.glob("*.tar.xz")))
+def release(request, tmp_path_factory):
+    """The unpacked archive of a release."""
+    folder = tmp_path_factory.mktemp("release")
+    subprocess.run(["tar", "-xf", RELEASES / f"{request.param}.tar.xz", "-C", folder], check=True)
+    yield folder
+    shutil.rmtree(folder)
+
+
+@pytest.fixture
+def open_case(release, tmp_path):
+    """Copies a case of a release, and returns it. Its nodes are killed after the test."""
+    with contextlib.ExitStack() as stack:
+
+        def open_case(name, model="expected.json"):
+            subprocess.run(["cp", "-a", release / name, tmp_path], check=True)
+            stack.callback(shutil.rmtree, tmp_path / name)
+            stack.callback(keep_logs, tmp_path / name)
+            case = stack.enter_context(Case(tmp_path / name))
+            case.load(model)
+            return case
+
+        yield open_case
+
+
+def test_archive_contains_unfinished_work(open_case):
+    """The files themselves show the unapplied entry, the missed writes, and data that is only in a WAL or a table."""
+    case = open_case("regions")
+    first, second, stale, west = case.nodes
+    raft_log = case.expected["services"]["Buckets"]["strong"]["number"] | 1 << 31
+    for node in (first, second):
+        # Applying the entry would have written its value to the bucket itself.
+        assert [write.bucket for write in wal_writes(node) if UNAPPLIED.encode() in write.record] == [raft_log]
+        assert contains(node, WAL, "missed by a replica")
+        assert contains(node, WAL, "undelivered from east")
+        assert not contains(node, WAL, "undelivered from west")
+    assert not contains(stale, WAL, "missed by a replica")
+    assert contains(west, WAL, "undelivered from west")
+    assert not contains(west, WAL, "undelivered from east")
+    for node in case.nodes:
+        # The WAL reaches back to before the outage, so no table has the values above.
+        assert contains(node, WAL, "only in the WAL")
+        assert not contains(node, TABLES, "only in the WAL")
+        assert contains(node, TABLES, "Palermo")
+        assert not contains(node, WAL, "Palermo")
+
+
+@pytest.mark.parametrize("name", ["stopped", "sealed"])
+def test_node_of_a_release_keeps_every_kind_of_data(open_case, name):
+    case = open_case(name)
+    [node] = case.nodes
+    start([node])
+    case.check(node)
+    case.change(node)
+    node.kill()
+    start([node])
+    case.check(node)
+
+
+def test_regions_of_a_release_keep_every_kind_of_data(open_case):
+    case = open_case("regions")
+    first, second, stale, west = case.nodes
+    model = case.expected["keys"]
+
+    # While the outage lasts, the other nodes cannot replace anything that these two have lost.
+    start_degraded(first, second)
+    merged = model["world"]
+    model["world"] = case.expected["world_in_east"]
+    case.check(first)
+    assert conflicts(first).items() >= case.expected["conflicts"].items()
+    assert any(copy["hints_for"] for copy in explain(first, "sum:plain")["replicas"])
+    for bucket in ("default", "world"):
+        for key in ("flushed:deleted", "recent:deleted", "recent:string"):
+            assert states(first, key, bucket) == ["deleted", "deleted", "unknown"]
+
+    # The returning nodes still have keys and members that were deleted.
+    start([stale, west])
+    model["world"] = merged
+    case.converge()
+    wait_until("all hints are delivered", lambda: not any(metric(node, "hints_waiting") for node in case.nodes))
+    for bucket in model:
+        wait_until_equal(partial(case.key_differences, stale, bucket, is_local=True))
+    assert Names(west, case.expected).read() == case.expected["services"]["Names"]
+
+    stored_keys.count(case.keys(west, "world"))
+    case.converge()
+    call(first, "POST", f"/v1/conflicts/{case.expected['conflicts']['loser']}/restore")
+    model["world"]["conflict"]["value"] = "loser"
+    case.change(stale)
+    wait_until_witnessed(first)
+    assert call(west, "GET", "/v1/logs")["witness_key"] == case.expected["witness_key"]
+
+    case.kill()
+    case.set_purge_interval(OFTEN)
+    start(case.nodes)
+    for bucket in ("default", "world"):
+        for key in ("flushed:deleted", "recent:string", "recent:set"):
+            wait_until_absent(first, key, bucket)
+    case.check(second)
+    case.converge()
+
+
+def restore(case, *options):
+    [node] = case.nodes
+    start([node])
+    backup("restore", case.folder / "target", "--backup", case.expected["backup"], *options, node=node)
+    return node
+
+
+@pytest.mark.parametrize("model", ["expected-full.json", "expected.json"], ids=["full", "increment"])
+def test_backup_of_a_release_is_restored(open_case, model):
+    case = open_case("backup", model)
+    assert len(backup("verify", case.folder / "target")["good"]) == 2
+    # The functions are in the backup. Their restore has a test of its own.
+    records = b"".join(gzip.decompress(path.read_bytes()) for path in case.folder.glob("target/data/*/*"))
+    for library in case.expected["services"].pop("Functions").values():
+        assert library["code"].encode() in records
+    node = restore(case)
+    case.check(node)
+    # The saved cluster was in a federation, and takes no new name without the other region.
+    slipring("federation", "leave", "--force", node=node)
+    case.change(node)
+    node.kill()
+    start([node])
+    case.check(node)
+
+
+def test_backup_of_a_release_restores_functions(open_case, request):
+    case = open_case("backup")
+    functions = Functions(restore(case, "--bucket", "strong"), case.expected)
+    found = functions.read()
+    request.applymarker(pytest.mark.xfail(strict=True, reason="a restore drops the functions that its backup contains"))
+    assert found == functions.state
+
+
+def test_comparison_finds_each_loss(open_case):
+    case = open_case("stopped")
+    [node] = case.nodes
+    start([node])
+    losses = {
+        "default/geo": ["DEL", "geo"],
+        "default/doomed": ["SET", "doomed", "back again"],
+        "default/huge/value": ["SETRANGE", "huge", 500_000, "!"],
+        "default/large:hash/value/member 0599": ["HDEL", "large:hash", "member 0599"],
+        "default/small:hash/fields_expire_at_ms": ["HPERSIST", "small:hash", "FIELDS", 1, "expiring"],
+        "world/sum:fields/value/plain": ["HINCRBY", "sum:fields", "plain", -5],
+        "world/large:set/value/member 0300": ["SADD", "large:set", "member 0300"],
+        "world/expiring:set/expires_at_ms": ["PERSIST", "expiring:set"],
+        "sharded/geo/value/Palermo": ["ZINCRBY", "geo", 1, "Palermo"],
+        "strong/large:list/value": ["RPOP", "large:list"],
+        "strong/large:stream/groups/workers/pending/7-99": ["XACK", "large:stream", "workers", "7-99"],
+    }
+    for path, command in losses.items():
+        case.keys(node, path.split("/")[0]).run(*command)
+    case.keys(node, "strong").run("FUNCTION", "DELETE", "shop")
+    deletions = {
+        "Blobs/coded": "/v1/blobs/blobs/coded",
+        "Limits/window": "/v1/limits/window",
+        "Siblings/values": "/v1/kv/shared/cart",
+        "Users/reader": "/v1/users/reader",
+    }
+    for route in deletions.values():
+        call(node, "DELETE", route)
+    assert set(case.differences(node)) == {*losses, *deletions, "Functions/shop"}

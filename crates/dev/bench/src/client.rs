@@ -2,11 +2,12 @@
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
+use std::time::Duration;
 
 use anyhow::{Result, bail};
 
-use crate::load::Endpoint;
-use crate::protocol::Protocol;
+/// The time limit of a reply. Saving or counting ten million keys fits.
+const PATIENCE: Duration = Duration::from_secs(300);
 
 /// A connection to a server under measurement.
 pub(crate) struct Client {
@@ -31,18 +32,13 @@ impl Client {
     pub(crate) fn connect_to(address: SocketAddr) -> Result<Self> {
         let stream = TcpStream::connect(address)?;
         stream.set_nodelay(true)?;
+        stream.set_read_timeout(Some(PATIENCE))?;
         Ok(Self { stream: BufReader::with_capacity(64 * 1024, stream), text: Vec::new() })
     }
 
-    /// Connects to the first port of a system and selects its data.
-    pub(crate) fn open(endpoint: &Endpoint) -> Result<Self> {
-        let (Protocol::Redis { database, .. }, Some(port)) = (endpoint.protocol, endpoint.ports.first())
-        else {
-            bail!("this system has no port for Redis clients");
-        };
-        let mut client = Self::connect(*port)?;
-        client.ask(&["SELECT", &database.to_string()])?;
-        Ok(client)
+    /// The last reply, or its last element.
+    pub(crate) fn last_text(&self) -> &[u8] {
+        &self.text
     }
 
     /// Runs one command. Returns whether its reply has a value.

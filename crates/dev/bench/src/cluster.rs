@@ -17,7 +17,7 @@ const START_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Starts the nodes, prints their addresses, and waits until all of them have ended.
 pub(crate) fn run(nodes: usize) -> Result<()> {
-    let program = [crate::binary::binary(None)?];
+    let program = [xtask::build::release()?.display().to_string()];
     let folder = root().join("target").join(format!("cluster-{}", std::process::id()));
     std::fs::create_dir_all(&folder)?;
     let mut running: Vec<Child> = Vec::new();

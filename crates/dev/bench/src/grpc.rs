@@ -9,7 +9,8 @@ use std::net::TcpStream;
 use anyhow::{Context, Result, bail};
 
 use crate::protobuf::add_bytes;
-use crate::protocol::{Dialect, Message, Operation, VALUE_BYTES, key_text, random_value};
+use crate::protocol::{Dialect, Message, Operation, key_text, random_value};
+use crate::template::VALUE_BYTES;
 
 /// The start of a connection: the largest window for each call, then for the connection.
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\
@@ -72,7 +73,10 @@ impl Calls {
             stream.read_exact(&mut payload)?;
             let message =
                 self.read(&[&head[..], &payload].concat(), &mut output).with_context(|| path.to_owned())?;
-            if message.is_some_and(|message| message.is_answer) {
+            if let Some(Message { is_answer: true, error, .. }) = message {
+                if let Some(error) = error {
+                    bail!("{path}: {error}");
+                }
                 return Ok(response.split_off(PREFIX_BYTES));
             }
             if kind == DATA {
@@ -120,7 +124,7 @@ impl Dialect for Calls {
         }
         let (path, wanted) = match operation {
             Operation::Get => (self.service.get, VALUE_BYTES),
-            Operation::Set => (self.service.set, PREFIX_BYTES),
+            _ => (self.service.set, PREFIX_BYTES),
         };
         self.start(path, &message, wanted, output);
     }
@@ -138,10 +142,9 @@ impl Dialect for Calls {
         }
         let is_answer = kind == HEADERS && flags & END != 0;
         // A call that fails has no message, and a key without a value has a short one.
-        if is_answer && self.received < self.wanted {
-            bail!("a call failed, or a key has no value: {}", String::from_utf8_lossy(payload));
-        }
-        Ok(Some(Message { bytes: HEAD_BYTES + length, is_answer }))
+        let has_failed = is_answer && self.received < self.wanted;
+        let error = has_failed.then(|| "a call failed, or a key has no value".to_owned());
+        Ok(Some(Message { bytes: HEAD_BYTES + length, is_answer, error }))
     }
 }
 
@@ -201,7 +204,7 @@ mod tests {
         output.clear();
         let mut trailers = Vec::new();
         frame(&mut trailers, (HEADERS, END | END_HEADERS), 1, b"status");
-        assert!(calls.read(&trailers, &mut output).is_err());
+        assert!(calls.read(&trailers, &mut output).unwrap().unwrap().error.is_some());
         let mut data = Vec::new();
         frame(&mut data, (DATA, 0), 1, &[0; 5]);
         assert_eq!(calls.read(&data, &mut output).unwrap().map(|one| one.is_answer), Some(false));

@@ -4,13 +4,14 @@
 //! is that of its batch.
 
 use std::io::{ErrorKind, Read, Write};
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{Ipv4Addr, SocketAddr};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use mio::net::TcpStream;
 use mio::{Events, Interest, Poll, Token};
 
+use crate::client::Client;
 use crate::protocol::{Dialect, Operation, Protocol, key_text};
 
 /// The connections of most measurements.
@@ -19,15 +20,15 @@ pub(crate) const CONNECTIONS: usize = 50;
 pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
 /// The input that a connection can hold. The answers to the largest batch fit.
 const INPUT_BYTES: usize = 64 * 1024;
+/// A load that repeats failed requests gives up when they outnumber the successes by this many.
+const EXCESS_ERRORS_MAX: usize = 10_000;
 /// The hash slots of a Redis Cluster.
 pub(crate) const SLOTS: usize = 16_384;
 
 /// The ports of a system, and their protocol.
 pub(crate) struct Endpoint {
     pub(crate) protocol: Protocol,
-    pub(crate) ports: Vec<u16>,
-    /// The host of each port. Empty if all are on 127.0.0.1.
-    pub(crate) hosts: Vec<IpAddr>,
+    pub(crate) addresses: Vec<SocketAddr>,
     /// For clients of a Redis Cluster: the port for each slot. Otherwise every port accepts every key.
     pub(crate) slots: Option<Vec<u16>>,
 }
@@ -42,7 +43,7 @@ pub(crate) struct Load {
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Length {
-    /// One request for each key, in order. A batch with a refusal is sent again.
+    /// One request for each key, in order. A batch with an error is sent again.
     EachKey,
     /// Random keys for this time.
     For(Duration),
@@ -53,7 +54,8 @@ pub(crate) enum Length {
 pub(crate) struct Done {
     /// The requests that have succeeded.
     pub(crate) operations: usize,
-    pub(crate) refused: usize,
+    pub(crate) errors: usize,
+    pub(crate) first_error: Option<String>,
     pub(crate) seconds: f64,
     /// The latencies of all batches, sorted.
     pub(crate) latencies: Vec<Duration>,
@@ -65,13 +67,14 @@ pub(crate) struct Clients {
     connections: Vec<Connection>,
     /// The keys of each port.
     shares: Vec<Share>,
+    keys: u32,
 }
 
 #[derive(Default)]
 struct Share {
     keys: Vec<u32>,
     next: usize,
-    /// The keys of refused batches.
+    /// The keys of batches with an error.
     again: Vec<u32>,
 }
 
@@ -87,37 +90,35 @@ struct Connection {
     /// The keys of the current batch, and the answers that it still lacks.
     batch: Vec<u32>,
     missing: usize,
+    errors: Vec<String>,
 }
 
 impl Clients {
     /// Opens connections to all ports, in turns.
-    pub(crate) fn open(endpoint: &Endpoint, connections: usize, keys: u32) -> Result<Self> {
+    pub(crate) fn open(endpoint: &Endpoint, count: usize, keys: u32) -> Result<Self> {
         let poll = Poll::new()?;
-        let connections = (0..connections).zip((0..endpoint.ports.len()).cycle());
-        let connections = connections
-            .map(|(index, share)| {
-                let port = *endpoint.ports.get(share).context("a system has a port")?;
-                let host = endpoint.hosts.get(share).copied().unwrap_or(Ipv4Addr::LOCALHOST.into());
-                let mut connection = Connection::open(endpoint.protocol, (host, port).into(), share)?;
-                let interest = Interest::READABLE | Interest::WRITABLE;
-                poll.registry().register(&mut connection.stream, Token(index), interest)?;
-                Ok(connection)
-            })
-            .collect::<Result<_>>()?;
-        Ok(Self { poll, connections, shares: endpoint.shares(keys) })
+        let mut connections = Vec::new();
+        for (share, address) in endpoint.addresses.iter().enumerate().cycle().take(count) {
+            let mut connection = Connection::open(endpoint.protocol, *address, share)?;
+            let interest = Interest::READABLE | Interest::WRITABLE;
+            poll.registry().register(&mut connection.stream, Token(connections.len()), interest)?;
+            connections.push(connection);
+        }
+        Ok(Self { poll, connections, shares: endpoint.shares(keys), keys })
     }
 
-    /// Sends the load, and waits for all answers. Fails if the server refuses a request.
+    /// As [`Self::run`], for a measurement that a single error would spoil.
+    pub(crate) fn run_without_errors(&mut self, load: Load) -> Result<Done> {
+        let done = self.run(load)?;
+        ensure!(done.errors == 0, "a request has failed: {}", done.first_error.unwrap_or_default());
+        Ok(done)
+    }
+
+    /// Sends the load, and waits for all answers. Counts error replies, and fails if a connection breaks.
     pub(crate) fn run(&mut self, load: Load) -> Result<Done> {
-        self.send(load, false)
-    }
-
-    /// Sends the load, and waits for all answers.
-    pub(crate) fn run_with_refusals(&mut self, load: Load) -> Result<Done> {
-        self.send(load, true)
-    }
-
-    fn send(&mut self, load: Load, may_refuse: bool) -> Result<Done> {
+        for connection in &mut self.connections {
+            connection.dialect.prepare(load.operation, self.keys)?;
+        }
         let began = Instant::now();
         let mut done = Done::default();
         self.shares.iter_mut().for_each(|share| share.next = 0);
@@ -139,13 +140,17 @@ impl Clients {
                 let connection = self.connections.get_mut(event.token().0).context("it is registered")?;
                 if connection.missing > 0 && connection.progress()? {
                     done.latencies.push(connection.asked.elapsed());
-                    let refused = connection.dialect.take_refused();
-                    ensure!(may_refuse || refused == 0, "the server was overloaded, and refused a request");
-                    done.operations += connection.batch.len() - refused;
-                    done.refused += refused;
+                    let errors = connection.errors.len().min(connection.batch.len());
+                    done.operations += connection.batch.len() - errors;
+                    done.errors += errors;
+                    done.first_error = done.first_error.or(connection.errors.drain(..).next());
                     let share = self.shares.get_mut(connection.share).context("each port has keys")?;
-                    if refused > 0 && matches!(load.length, Length::EachKey) {
-                        ensure!(done.refused <= done.operations, "the server refuses most requests");
+                    if errors > 0 && matches!(load.length, Length::EachKey) {
+                        ensure!(
+                            done.errors <= done.operations + EXCESS_ERRORS_MAX,
+                            "most requests fail: {}",
+                            done.first_error.unwrap_or_default()
+                        );
                         share.again.append(&mut connection.batch);
                     }
                     busy -= usize::from(!connection.ask(share, load, began)?);
@@ -162,29 +167,49 @@ impl Done {
     /// Adds the result of another piece of the same load.
     pub(crate) fn add(&mut self, other: Self) {
         self.operations += other.operations;
-        self.refused += other.refused;
+        self.errors += other.errors;
+        self.first_error = self.first_error.take().or(other.first_error);
         self.seconds += other.seconds;
         self.latencies.extend(other.latencies);
         self.latencies.sort();
     }
 
-    /// The latency in microseconds that this share of the requests does not exceed.
-    pub(crate) fn latency_us(&self, share: f64) -> f64 {
+    /// The latency in milliseconds that this share of the requests does not exceed.
+    pub(crate) fn latency_ms(&self, share: f64) -> f64 {
         let at = ((self.latencies.len() as f64 * share) as usize).min(self.latencies.len().saturating_sub(1));
-        self.latencies.get(at).map_or(f64::NAN, |latency| latency.as_secs_f64() * 1e6)
+        self.latencies.get(at).map_or(f64::NAN, |latency| latency.as_secs_f64() * 1e3)
     }
 }
 
 impl Endpoint {
+    pub(crate) fn local(protocol: Protocol, ports: &[u16]) -> Self {
+        let addresses = ports.iter().map(|port| (Ipv4Addr::LOCALHOST, *port).into()).collect();
+        Self { protocol, addresses, slots: None }
+    }
+
+    pub(crate) fn first(&self) -> Result<SocketAddr> {
+        self.addresses.first().copied().context("this system has no port for the load")
+    }
+
+    /// Connects to the first port, and selects the measured data.
+    pub(crate) fn client(&self) -> Result<Client> {
+        let Protocol::Redis { database, .. } = self.protocol else {
+            bail!("this system has no port for Redis clients");
+        };
+        let mut client = Client::connect_to(self.first()?)?;
+        client.ask(&["SELECT", &database.to_string()])?;
+        Ok(client)
+    }
+
     /// Divides the keys between the ports.
     fn shares(&self, keys: u32) -> Vec<Share> {
-        let mut shares: Vec<Share> = self.ports.iter().map(|_| Share::default()).collect();
+        let mut shares: Vec<Share> = self.addresses.iter().map(|_| Share::default()).collect();
         for key in 0..keys {
             let owner = self.slots.as_ref().and_then(|slots| {
                 let port = slots.get(slot(&key_text(key)))?;
-                self.ports.iter().position(|one| one == port)
+                self.addresses.iter().position(|address| address.port() == *port)
             });
-            let owner = owner.unwrap_or(key as usize % self.ports.len());
+            let owner = owner.unwrap_or(key as usize % self.addresses.len());
             if let Some(share) = shares.get_mut(owner) {
                 share.keys.push(key);
             }
@@ -230,6 +255,7 @@ impl Connection {
             asked: Instant::now(),
             batch: Vec::new(),
             missing: 0,
+            errors: Vec::new(),
         })
     }
 
@@ -285,6 +311,9 @@ impl Connection {
             self.dialect.read(input.get(taken..).unwrap_or_default(), &mut self.output)?
         {
             taken += message.bytes;
+            if let Some(error) = message.error {
+                self.errors.push(error);
+            }
             self.missing = self.missing.saturating_sub(usize::from(message.is_answer));
         }
         self.input.copy_within(taken..self.filled, 0);
@@ -330,28 +359,28 @@ mod tests {
             }
             taken
         });
-        let protocol = Protocol::Redis { database: 0, replicas: 0 };
-        let endpoint = Endpoint { hosts: Vec::new(), protocol, ports, slots: None };
+        let endpoint = Endpoint::local(Protocol::RESP, &ports);
         let load = Load { operation: Operation::Set, pipeline: 2, length: Length::EachKey };
         let done = run(&mut Clients::open(&endpoint, 1, 8).expect("a connection"), load);
         (done, server.join().expect("no panic"))
     }
 
     #[test]
-    fn refused_batch_is_sent_again_or_ends_the_load() {
-        let (done, taken) = fill(Clients::run_with_refusals);
-        assert_eq!(done.ok().map(|done| (done.operations, done.refused)), Some((9, 1)));
-        assert_eq!(taken, (0..8).map(|key| key_text(key).to_vec()).collect());
+    fn an_error_is_counted_and_its_batch_is_sent_again() {
         let (done, taken) = fill(Clients::run);
-        assert_eq!((done.is_err(), taken.len()), (true, 3));
+        let done = done.unwrap();
+        assert_eq!(done.operations, 9);
+        assert_eq!(done.errors, 1);
+        assert_eq!(done.first_error.as_deref(), Some("OVERLOADED try again"));
+        assert_eq!(taken, (0..8).map(|key| key_text(key).to_vec()).collect());
+        assert!(fill(Clients::run_without_errors).0.is_err());
     }
 
     #[test]
     fn each_key_belongs_to_the_port_of_its_slot() {
         assert_eq!(slot(b"foo"), 12_182);
-        let protocol = Protocol::Redis { database: 0, replicas: 0 };
         let slots = (0..SLOTS).map(|slot| if slot < 8_000 { 1 } else { 2 }).collect();
-        let cluster = Endpoint { hosts: Vec::new(), protocol, ports: vec![1, 2], slots: Some(slots) };
+        let cluster = Endpoint { slots: Some(slots), ..Endpoint::local(Protocol::RESP, &[1, 2]) };
         let shares = cluster.shares(1000);
         let is_low = |key: &u32| slot(&key_text(*key)) < 8_000;
         assert!(shares[0].keys.iter().all(is_low) && !shares[1].keys.iter().any(is_low));

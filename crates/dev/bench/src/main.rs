@@ -1,92 +1,59 @@
-//! Benchmarks of real nodes. `cargo xtask` runs each of them under the same name.
+//! Benchmarks of real nodes, which `cargo xtask bench` runs.
+//!
+//! `table` lists the rows. For each row, `driver` starts one `system` after the other, runs a load (`measure`) or one of the
+//! `scenarios` on it, and gives the `figures` to `report`.
 
-mod applications;
-mod backup;
-mod binary;
-mod blobs;
 mod client;
 mod cluster;
-mod compare;
-mod comparison;
-mod convergence;
-mod cost;
+mod confined;
 mod distance;
-mod document;
-mod generator;
-mod goals;
+mod driver;
+mod figures;
 mod grpc;
-mod hit_rates;
-mod import;
-mod instructions;
 mod load;
-mod logs;
-mod moving;
-mod names;
+mod measure;
 mod nats;
 mod nodes;
-mod overload;
-mod parts;
-mod peer;
-mod plot;
 mod processes;
 mod protobuf;
 mod protocol;
 mod regions;
 mod report;
-mod sample;
-mod scale;
-mod scaling;
-mod security;
-mod selection;
-mod space;
-mod speed;
-mod strong;
-mod sustained;
+mod s3;
+mod scenarios;
+mod setup;
+mod syncs;
+mod system;
 mod table;
+mod template;
 mod training;
-mod types;
 
 use anyhow::Result;
 use clap::Parser;
+
+/// Released names of commands, and the groups of rows that each measures.
+const ALIASES: [(&str, &str); 13] = [
+    ("bench-backup", "backup"),
+    ("bench-blobs", "blobs"),
+    ("bench-cache", "hit-rate"),
+    ("bench-convergence", "convergence"),
+    ("bench-import", "import"),
+    ("bench-instructions", "instructions"),
+    ("bench-log", "log"),
+    ("bench-moving", "moving"),
+    ("bench-names", "names"),
+    ("bench-scaling", "scaling"),
+    ("bench-strong", "raft queues idle memory/strong3 memory/synced3"),
+    ("bench-sustained", "cache quorum quorum3 ten-million beyond-memory space"),
+    ("bench-types", "types hashes large-key large-key-events bullmq"),
+];
 
 /// Measures Slipring.
 #[derive(Parser)]
 #[command(bin_name = "cargo xtask")]
 enum Task {
-    /// Compare Slipring with Redis, Valkey, memcached and etcd: throughput, latency, processor time, memory and disk space.
-    /// Installs missing servers.
-    Bench(compare::Options),
-    /// Compare the share of reads that a full cache answers with that of Redis, on recent and on frequent keys.
-    BenchCache(hit_rates::Options),
-    /// Measure the purge of deleted keys, the repair of differing keys, their cost for a write, and the lag between regions.
-    BenchConvergence(convergence::Options),
-    /// Count the server's instructions per request, and compare them with docs/develop/instructions.md. Other work on the machine
-    /// matters little. Installs valgrind if it is missing.
-    BenchInstructions(instructions::Options),
-    /// Measure the time and the memory of backups and restores, the size of an increment, and the latency of clients beside them.
-    BenchBackup(backup::Options),
-    /// Compare the S3 port with MinIO and Garage, and measure the memory for a very large object. Installs missing servers.
-    BenchBlobs(blobs::Options),
-    /// Measure the time and the memory of imports and exports, beside the time in which Redis loads the same file.
-    BenchImport(import::Options),
-    /// Measure the appends to an audit log on three nodes, each with its signed proof.
-    BenchLog(logs::Options),
-    /// Add a fourth node to three that hold many keys. Measures the move and its effect on clients.
-    BenchMoving(moving::Options),
-    /// Measure unique names over three clusters with 50 ms between them.
-    BenchNames(names::Options),
-    /// Measure the cost of nodes without clients in clusters of several sizes.
-    BenchScaling {
-        /// The numbers of nodes.
-        #[arg(default_values_t = [3, 10, 20])]
-        nodes: Vec<usize>,
-    },
-    /// Compare strong buckets with etcd, Redis and NATS JetStream, and measure idle shards and memory. Installs missing servers.
-    BenchStrong(strong::Options),
-    /// Compare the built-in buckets with Valkey under long loads of redis-benchmark. Installs missing programs.
-    BenchSustained(sustained::Options),
-    /// Compare collections, scripts and BullMQ with Valkey, and measure very large keys. Installs missing programs.
-    BenchTypes(types::Options),
+    /// Measure rows of the benchmark table on Slipring and its peers, in turns. Installs missing programs.
+    Bench(driver::Options),
     /// Start nodes on this machine and leave them running until Ctrl-C.
     Cluster {
         /// The number of nodes.
@@ -101,22 +68,33 @@ enum Task {
 }
 
 fn main() -> Result<()> {
-    match Task::parse() {
-        Task::Bench(options) => compare::run(&options),
-        Task::BenchCache(options) => hit_rates::run(&options),
-        Task::BenchConvergence(options) => convergence::run(&options),
-        Task::BenchInstructions(options) => instructions::run(&options),
-        Task::BenchBackup(options) => backup::run(&options),
-        Task::BenchBlobs(options) => blobs::run(&options),
-        Task::BenchImport(options) => import::run(&options),
-        Task::BenchLog(options) => logs::run(&options),
-        Task::BenchMoving(options) => moving::run(&options),
-        Task::BenchNames(options) => names::run(&options),
-        Task::BenchScaling { nodes } => scaling::run(nodes),
-        Task::BenchStrong(options) => strong::run(&options),
-        Task::BenchSustained(options) => sustained::run(&options),
-        Task::BenchTypes(options) => types::run(&options),
+    match Task::parse_from(expand_alias(std::env::args().collect())) {
+        Task::Bench(options) => driver::run(&options),
         Task::Cluster { nodes } => cluster::run(nodes),
         Task::Train { binary } => training::run(&binary),
+    }
+}
+
+fn expand_alias(mut arguments: Vec<String>) -> Vec<String> {
+    let task = arguments.get(1).map(String::as_str);
+    if let Some((_, groups)) = ALIASES.iter().find(|(alias, _)| Some(*alias) == task) {
+        let words = std::iter::once("bench").chain(groups.split(' '));
+        arguments.splice(1..2, words.map(str::to_owned));
+    }
+    arguments
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_alias_selects_rows_and_keeps_its_options() {
+        for (alias, _) in ALIASES {
+            let line = expand_alias(["xtask", alias, "--list"].map(str::to_owned).into());
+            assert_eq!(line[1], "bench");
+            assert_eq!(line[line.len() - 1], "--list");
+            assert!(!table::select(&line[2..line.len() - 1]).unwrap().is_empty());
+        }
     }
 }

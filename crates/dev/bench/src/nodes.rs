@@ -17,9 +17,9 @@ const PATIENCE: Duration = Duration::from_secs(900);
 
 /// The addresses and the directory of a running node.
 pub(crate) struct Node {
-    pub(crate) redis_port: u16,
-    pub(crate) redis_cluster_port: u16,
-    pub(crate) http: String,
+    pub(crate) redis: SocketAddr,
+    pub(crate) redis_cluster: SocketAddr,
+    pub(crate) http: SocketAddr,
     /// `None` if the node serves no S3.
     pub(crate) s3: Option<String>,
     pub(crate) peer: String,
@@ -30,53 +30,12 @@ pub(crate) struct Node {
 }
 
 impl Node {
-    pub(crate) fn redis_address(&self) -> Result<SocketAddr> {
-        Ok((self.http.parse::<SocketAddr>()?.ip(), self.redis_port).into())
+    pub(crate) fn url(&self) -> String {
+        format!("http://{}", self.http)
     }
-}
-
-/// Starts `count` nodes of one cluster, and waits until each has its data.
-pub(crate) fn start_cluster(
-    program: &[String],
-    folder: &Path,
-    count: usize,
-    processes: &mut Processes,
-) -> Result<Vec<Node>> {
-    start_cluster_with(program, folder, count, &[], processes)
-}
-
-/// As [`start_cluster`], with the same flags for each node.
-pub(crate) fn start_cluster_with(
-    program: &[String],
-    folder: &Path,
-    count: usize,
-    flags: &[&str],
-    processes: &mut Processes,
-) -> Result<Vec<Node>> {
-    let mut nodes = Vec::<Node>::new();
-    for index in 1..=count {
-        let join = nodes.first().into_iter().flat_map(|seed| ["--join", &seed.peer]);
-        let flags: Vec<&str> = join.chain(flags.iter().copied()).collect();
-        nodes.push(start_with(program, folder, index, &flags, processes)?);
-    }
-    if count > 1 {
-        wait_until_settled(&nodes)?;
-    }
-    Ok(nodes)
 }
 
 pub(crate) fn start(
-    program: &[String],
-    folder: &Path,
-    index: usize,
-    seed: Option<&Node>,
-    processes: &mut Processes,
-) -> Result<Node> {
-    let join: Vec<&str> = seed.iter().flat_map(|seed| ["--join", &seed.peer]).collect();
-    start_with(program, folder, index, &join, processes)
-}
-
-pub(crate) fn start_with(
     program: &[String],
     folder: &Path,
     index: usize,
@@ -88,9 +47,9 @@ pub(crate) fn start_with(
     let text =
         |name: &str| addresses.get(name).and_then(Value::as_str).map(str::to_owned).context("an address");
     Ok(Node {
-        redis_port: port(&text("redis")?)?,
-        redis_cluster_port: port(&text("redis_cluster")?)?,
-        http: text("http")?,
+        redis: text("redis")?.parse()?,
+        redis_cluster: text("redis_cluster")?.parse()?,
+        http: text("http")?.parse()?,
         s3: text("s3").ok(),
         peer: text("peer")?,
         peer_listens: text("peer_listens").or_else(|_| text("peer"))?,
@@ -122,7 +81,7 @@ pub(crate) fn wait_until_over(is_over: impl Fn() -> Result<bool>) -> Result<()> 
 
 pub(crate) fn is_settled(nodes: &[Node]) -> Result<bool> {
     for node in nodes {
-        let status: Value = serde_json::from_str(&http(node, "/v1/cluster")?)?;
+        let status: Value = serde_json::from_str(&http(node.http, "/v1/cluster")?)?;
         let is_moving = status.get("moving").and_then(Value::as_u64) != Some(0);
         let members = status.get("nodes").and_then(Value::as_array).map_or(0, Vec::len);
         if is_moving || members != nodes.len() {
@@ -137,7 +96,7 @@ pub(crate) fn has_all_voters(node: &Node, name: &str, shards: u8, voters: usize)
     fn list<'v>(value: &'v Value, name: &str) -> impl Iterator<Item = &'v Value> + use<'v> {
         value.get(name).and_then(Value::as_array).into_iter().flatten()
     }
-    let status: Value = serde_json::from_str(&http(node, "/v1/cluster")?)?;
+    let status: Value = serde_json::from_str(&http(node.http, "/v1/cluster")?)?;
     let is_voter = |replica: &&Value| replica.get("is_voter") == Some(&Value::Bool(true));
     let is_ready = |shard: &&Value| {
         shard.get("leader").is_some_and(|leader| !leader.is_null())
@@ -149,7 +108,7 @@ pub(crate) fn has_all_voters(node: &Node, name: &str, shards: u8, voters: usize)
 
 /// The status of each bucket that a node knows.
 pub(crate) fn buckets(node: &Node) -> Result<Vec<Value>> {
-    let status: Value = serde_json::from_str(&http(node, "/v1/cluster")?)?;
+    let status: Value = serde_json::from_str(&http(node.http, "/v1/cluster")?)?;
     status.get("buckets").and_then(Value::as_array).cloned().context("the status has no buckets")
 }
 
@@ -157,13 +116,16 @@ pub(crate) fn buckets(node: &Node) -> Result<Vec<Value>> {
 pub(crate) fn metric<'n>(nodes: impl IntoIterator<Item = &'n Node>, name: &str) -> Result<f64> {
     let mut sum = 0.0;
     for node in nodes {
-        let text = http(node, "/metrics")?;
+        let text = http(node.http, "/metrics")?;
         let line = text.lines().find_map(|line| line.strip_prefix(name)?.trim().parse::<f64>().ok());
         sum += line.with_context(|| format!("no {name} among the metrics"))?;
     }
     Ok(sum)
 }
 
-pub(crate) fn http(node: &Node, path: &str) -> Result<String> {
-    xtask::shell::output("curl", &["-sf", &format!("http://{}{path}", node.http)])
+/// The body of a `GET`.
+pub(crate) fn http(address: SocketAddr, path: &str) -> Result<String> {
+    let request =
+        ureq::get(format!("http://{address}{path}")).config().proxy(None).timeout_global(Some(PATIENCE));
+    Ok(request.build().call()?.body_mut().read_to_string()?)
 }

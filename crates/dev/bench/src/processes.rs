@@ -1,18 +1,18 @@
-//! The processes of a measured system: their time on processors, their memory, and their end.
+//! The processes of a measured system: their CPU time, their writes, their memory, and their end.
 
 use std::collections::BTreeMap;
 use std::process::Child;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, ensure};
 
 /// Up to three processes are quiet if they use less than this share of one processor during an interval.
 const QUIET_SHARE: f64 = 0.2;
 const QUIET_INTERVAL: Duration = Duration::from_millis(200);
-/// The interval after a load. It is short, because it counts as a part of that load.
-const BACKGROUND_INTERVAL: Duration = Duration::from_millis(10);
-/// Work after writes can pause for less than this: a store waits for its disk, and Redis begins a rewrite up to 100 ms late.
-const WRITES_INTERVAL: Duration = Duration::from_millis(110);
+/// The time limit for a server to become ready, and the bounds of the pause between two attempts.
+const READY_PATIENCE: Duration = Duration::from_secs(120);
+const RETRY_PAUSE_MIN: Duration = Duration::from_millis(5);
+const RETRY_PAUSE_MAX: Duration = Duration::from_millis(250);
 /// The longest wait for processes that are not quiet.
 const QUIET_PATIENCE: Duration = Duration::from_secs(30);
 /// The unit of the times in `/proc/PID/stat`.
@@ -63,53 +63,33 @@ impl Processes {
         }
     }
 
-    /// The scheduler's own account of each thread. The clock ticks in `/proc/PID/stat` are too coarse for short runs.
-    pub(crate) fn times(&self) -> Result<Times> {
-        let mut times = BTreeMap::new();
-        for id in self.ids() {
-            let threads = threads_of(id);
-            if threads.is_empty() {
-                bail!("a measured process ended, or this system has no /proc/PID/task/TID/schedstat");
-            }
-            times.extend(threads.into_iter().map(|(thread, time)| (Worker::Thread(thread), time)));
-            times.insert(Worker::ChildrenOf(id), time_of_children(id));
-        }
-        Ok(Times(times))
+    pub(crate) fn cpu_seconds(&self) -> Result<f64> {
+        self.ids().map(cpu_seconds).sum()
     }
 
-    /// The seconds of each process and its children on processors so far, in steps of 10 ms.
-    ///
-    /// Long loads need this account, because it keeps the time of threads that have ended.
-    pub(crate) fn seconds(&self) -> Result<Vec<f64>> {
-        let seconds = |id: u32| {
-            let stat = std::fs::read_to_string(format!("/proc/{id}/stat"))?;
-            Ok((time_in(&stat, OWN_TIME_FIELD) + time_of_children(id)) as f64 / 1e9)
-        };
-        self.ids().map(seconds).collect()
+    /// The bytes that the processes and their children have caused to be written to the disk, in whole pages.
+    pub(crate) fn written_bytes(&self) -> Result<f64> {
+        let mut bytes = 0.0;
+        for id in self.ids() {
+            // The account of a process includes a child only after that child has ended.
+            bytes += children_of(id).into_iter().flat_map(written_bytes).sum::<f64>();
+            bytes += written_bytes(id)?;
+        }
+        Ok(bytes)
     }
 
     /// Waits until the processes are almost idle, for a limited time.
     pub(crate) fn wait_until_quiet(&self) -> Result<()> {
-        self.wait_for_quiet(QUIET_INTERVAL).map(drop)
-    }
-
-    /// The times at the end of the work that a load has begun, such as a compaction after writes.
-    pub(crate) fn times_after_background(&self, has_written: bool) -> Result<Times> {
-        self.wait_for_quiet(BACKGROUND_INTERVAL)?;
-        if has_written { self.wait_for_quiet(WRITES_INTERVAL) } else { self.times() }
-    }
-
-    /// Returns the times before the first quiet interval.
-    fn wait_for_quiet(&self, interval: Duration) -> Result<Times> {
-        let (began, share) = (Instant::now(), QUIET_SHARE * self.0.len().div_ceil(3).max(1) as f64);
+        let began = Instant::now();
+        let share = QUIET_SHARE * self.0.len().div_ceil(3) as f64;
         while began.elapsed() < QUIET_PATIENCE {
-            let before = self.times()?;
-            std::thread::sleep(interval);
-            if self.times()?.since(&before) < share * interval.as_secs_f64() {
-                return Ok(before);
+            let before = Times::of(self.ids())?;
+            std::thread::sleep(QUIET_INTERVAL);
+            if Times::of(self.ids())?.since(&before) < share * QUIET_INTERVAL.as_secs_f64() {
+                break;
             }
         }
-        self.times()
+        Ok(())
     }
 
     /// The memory in use.
@@ -125,6 +105,18 @@ impl Drop for Processes {
 }
 
 impl Times {
+    /// The scheduler's own account of each thread. The ticks of [`cpu_seconds`] are too coarse for idle processes.
+    pub(crate) fn of(processes: impl IntoIterator<Item = u32>) -> Result<Self> {
+        let mut times = BTreeMap::new();
+        for id in processes {
+            let threads = threads_of(id);
+            ensure!(!threads.is_empty(), "process {id} has ended, or this system has no /proc/PID/schedstat");
+            times.extend(threads.into_iter().map(|(thread, time)| (Worker::Thread(thread), time)));
+            times.insert(Worker::ChildrenOf(id), time_of_children(id));
+        }
+        Ok(Self(times))
+    }
+
     /// The seconds since an earlier look. A thread that has ended since counts as idle, so no time is negative.
     pub(crate) fn since(&self, earlier: &Self) -> f64 {
         let spent = self
@@ -158,36 +150,70 @@ fn time_in(stat: &str, field: usize) -> u64 {
     times.flat_map(str::parse::<u64>).sum::<u64>() * TICK_NS
 }
 
+fn children_of(process: u32) -> Vec<u32> {
+    let lists: String = of_each_thread(process, "children").map(|(_, list)| list + " ").collect();
+    lists.split_whitespace().flat_map(str::parse).collect()
+}
+
 /// The time of all children of a process, also of those that have ended.
 fn time_of_children(process: u32) -> u64 {
     let stat = std::fs::read_to_string(format!("/proc/{process}/stat")).unwrap_or_default();
-    let mut time = time_in(&stat, ENDED_CHILDREN_TIME_FIELD);
-    for (_, children) in of_each_thread(process, "children") {
-        let threads = children.split_whitespace().flat_map(str::parse).flat_map(threads_of);
-        time += threads.map(|(_, time)| time).sum::<u64>();
-    }
-    time
+    let running = children_of(process).into_iter().flat_map(threads_of).map(|(_, time)| time);
+    time_in(&stat, ENDED_CHILDREN_TIME_FIELD) + running.sum::<u64>()
+}
+
+/// The CPU time of a process and its children so far, in steps of 10 ms. It includes threads that have ended.
+fn cpu_seconds(process: u32) -> Result<f64> {
+    let stat = std::fs::read_to_string(format!("/proc/{process}/stat"))?;
+    Ok((time_in(&stat, OWN_TIME_FIELD) + time_of_children(process)) as f64 / 1e9)
+}
+
+/// The CPU time of this program and of the clients that it has run to their end. The running children are servers.
+pub(crate) fn client_cpu_seconds() -> Result<f64> {
+    let stat = std::fs::read_to_string("/proc/self/stat")?;
+    Ok((time_in(&stat, OWN_TIME_FIELD) + time_in(&stat, ENDED_CHILDREN_TIME_FIELD)) as f64 / 1e9)
+}
+
+fn written_bytes(process: u32) -> Result<f64> {
+    number_in(process, "io", "write_bytes:")
 }
 
 /// The memory that one process uses.
 pub(crate) fn resident_bytes(process: u32) -> Result<f64> {
-    status_bytes(process, "VmRSS:")
+    Ok(number_in(process, "status", "VmRSS:")? * 1024.0)
 }
 
 /// The most memory that one process has used so far.
 pub(crate) fn peak_bytes(process: u32) -> Result<f64> {
-    status_bytes(process, "VmHWM:")
+    Ok(number_in(process, "status", "VmHWM:")? * 1024.0)
 }
 
-fn status_bytes(process: u32, field: &str) -> Result<f64> {
-    let status = std::fs::read_to_string(format!("/proc/{process}/status"))?;
-    let line = status.lines().find_map(|line| line.strip_prefix(field));
-    let kilobytes: f64 = line
-        .with_context(|| format!("/proc/PID/status has no {field}"))?
-        .trim_end_matches("kB")
-        .trim()
-        .parse()?;
-    Ok(kilobytes * 1024.0)
+fn number_in(process: u32, file: &str, field: &str) -> Result<f64> {
+    let path = format!("/proc/{process}/{file}");
+    let text = std::fs::read_to_string(&path).with_context(|| path.clone())?;
+    let number = text.lines().find_map(|line| line.strip_prefix(field)?.split_whitespace().next());
+    Ok(number.with_context(|| format!("{path} has no {field}"))?.parse()?)
+}
+
+/// Repeats a step until it succeeds, for a limited time.
+pub(crate) fn retry<T>(mut step: impl FnMut() -> Result<T>) -> Result<T> {
+    let began = Instant::now();
+    loop {
+        let result = step();
+        if result.is_ok() || began.elapsed() > READY_PATIENCE {
+            return result;
+        }
+        // Some waits are measured, so the pause stays a small share of the wait.
+        std::thread::sleep((began.elapsed() / 50).clamp(RETRY_PAUSE_MIN, RETRY_PAUSE_MAX));
+    }
+}
+
+/// Waits until `is_ready` succeeds and returns true.
+pub(crate) fn wait_until(mut is_ready: impl FnMut() -> Result<bool>) -> Result<()> {
+    retry(|| {
+        ensure!(is_ready()?, "it is not ready after {READY_PATIENCE:?}");
+        Ok(())
+    })
 }
 
 #[cfg(test)]

@@ -1,28 +1,44 @@
 //! The protocols of the measured systems, as one connection of the load generator speaks them.
 
-use std::fmt;
 use std::io::{Read, Write};
 use std::net::TcpStream;
 
-use anyhow::{Result, bail};
+use anyhow::{Context, Result, bail};
 
 use crate::grpc::{Appends, Calls, Service};
+use crate::template::{Template, VALUE_BYTES, write_digits};
 
-/// The length of each value.
-pub(crate) const VALUE_BYTES: usize = 100;
 /// The length of each key.
 pub(crate) const KEY_BYTES: usize = 16;
 
 /// An operation on one key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Operation {
+    /// Reads a key, in any protocol.
     Get,
+    /// Gives a key a random value, in any protocol.
     Set,
+    /// The [`Template`] of a Redis command that only reads.
+    Read(&'static str),
+    /// The [`Template`] of any other Redis command.
+    Write(&'static str),
 }
 
-impl fmt::Display for Operation {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(if *self == Self::Get { "GET" } else { "SET" })
+impl Operation {
+    pub(crate) fn command(self) -> &'static str {
+        match self {
+            Self::Get => "GET key:{key}",
+            Self::Set => "SET key:{key} {value}",
+            Self::Read(command) | Self::Write(command) => command,
+        }
+    }
+
+    pub(crate) fn name(self) -> &'static str {
+        self.command().split(' ').next().unwrap_or_default()
+    }
+
+    pub(crate) fn is_read(self) -> bool {
+        matches!(self, Self::Get | Self::Read(_))
     }
 }
 
@@ -53,10 +69,20 @@ pub(crate) struct Message {
     pub(crate) bytes: usize,
     /// Whether it completes the answer to an operation.
     pub(crate) is_answer: bool,
+    /// Why the operation has failed. A read that finds no value fails too, because it would cost the server less.
+    pub(crate) error: Option<String>,
 }
 
 /// The client's side of one connection.
 pub(crate) trait Dialect {
+    /// Begins a load on this number of keys.
+    fn prepare(&mut self, operation: Operation, _keys: u32) -> Result<()> {
+        match operation {
+            Operation::Get | Operation::Set => Ok(()),
+            _ => bail!("{} needs the Redis protocol", operation.name()),
+        }
+    }
+
     /// Adds the request for an operation to `output`.
     fn ask(&mut self, operation: Operation, key: u32, output: &mut Vec<u8>);
 
@@ -65,17 +91,13 @@ pub(crate) trait Dialect {
         0
     }
 
-    /// The requests that the server has refused for overload since the last call.
-    fn take_refused(&mut self) -> usize {
-        0
-    }
-
-    /// Reads the message at the start of `input`, or returns nothing if a part is missing. Fails on an error of the
-    /// server, and on a read without a value.
+    /// Reads the message at the start of `input`, or returns nothing if a part is missing.
     fn read(&mut self, input: &[u8], output: &mut Vec<u8>) -> Result<Option<Message>>;
 }
 
 impl Protocol {
+    pub(crate) const RESP: Self = Self::Redis { database: 0, replicas: 0 };
+
     /// The most requests in one batch.
     pub(crate) fn pipeline_max(self) -> usize {
         match self {
@@ -101,7 +123,7 @@ impl Protocol {
                         bail!("SELECT {database} was refused");
                     }
                 }
-                Box::new(Redis { replicas, refused: 0 })
+                Box::new(Redis { replicas, template: Template::default() })
             }
             Self::Memcached => Box::<Memcached>::default(),
             Self::Http { bucket } => Box::new(Http::Bucket(bucket)),
@@ -115,12 +137,9 @@ impl Protocol {
 }
 
 /// The text of a key: `key:` and twelve digits.
-pub(crate) fn key_text(mut key: u32) -> [u8; KEY_BYTES] {
+pub(crate) fn key_text(key: u32) -> [u8; KEY_BYTES] {
     let mut text = *b"key:000000000000";
-    for digit in text.iter_mut().rev().take(10) {
-        *digit = b'0' + (key % 10) as u8;
-        key /= 10;
-    }
+    write_digits(key, &mut text);
     text
 }
 
@@ -131,51 +150,48 @@ pub(crate) fn random_value() -> [u8; VALUE_BYTES] {
     value
 }
 
+#[derive(Default)]
 struct Redis {
     replicas: u8,
-    refused: usize,
+    template: Template,
 }
 
 impl Dialect for Redis {
-    fn ask(&mut self, operation: Operation, key: u32, output: &mut Vec<u8>) {
-        match operation {
-            Operation::Get => output.extend_from_slice(b"*2\r\n$3\r\nGET\r\n$16\r\n"),
-            Operation::Set => output.extend_from_slice(b"*3\r\n$3\r\nSET\r\n$16\r\n"),
-        }
-        output.extend_from_slice(&key_text(key));
-        if operation == Operation::Set {
-            output.extend_from_slice(b"\r\n$100\r\n");
-            output.extend_from_slice(&random_value());
-        }
-        output.extend_from_slice(b"\r\n");
+    fn prepare(&mut self, operation: Operation, keys: u32) -> Result<()> {
+        self.template = Template::new(operation.command(), keys);
+        Ok(())
+    }
+
+    fn ask(&mut self, _: Operation, key: u32, output: &mut Vec<u8>) {
+        self.template.write(key, output);
     }
 
     fn end_batch(&mut self, operation: Operation, output: &mut Vec<u8>) -> usize {
-        if operation == Operation::Get || self.replicas == 0 {
+        if operation.is_read() || self.replicas == 0 {
             return 0;
         }
         output.extend_from_slice(format!("WAIT {} 0\r\n", self.replicas).as_bytes());
         1
     }
 
-    fn take_refused(&mut self) -> usize {
-        std::mem::take(&mut self.refused)
-    }
-
     fn read(&mut self, input: &[u8], _output: &mut Vec<u8>) -> Result<Option<Message>> {
-        let Some((line, end)) = line(input) else { return Ok(None) };
-        let bytes = match line.split_first() {
-            Some((b'+', _)) => end,
-            Some((b'-', error)) if error.starts_with(b"OVERLOADED ") => {
-                self.refused += 1;
-                end
+        let mut bytes = 0;
+        let mut error = None;
+        let mut missing = 1;
+        while missing > 0 {
+            let Some((line, end)) = input.get(bytes..).and_then(line) else { return Ok(None) };
+            bytes += end;
+            missing -= 1;
+            match line {
+                [b'+' | b':', ..] => {}
+                [b'-', text @ ..] => error = Some(String::from_utf8_lossy(text).into_owned()),
+                b"$-1" | b"*-1" | b"*0" => error = Some("the reply has no value".to_owned()),
+                [b'$', length @ ..] => bytes += number(length).context("a string has no length")? + 2,
+                [b'*', length @ ..] => missing += number(length).context("an array has no length")?,
+                _ => bail!("an unexpected reply: {}", String::from_utf8_lossy(line)),
             }
-            // The answer to WAIT.
-            Some((b':', count)) if number(count) >= Some(usize::from(self.replicas)) => end,
-            Some((b'$', length)) if number(length).is_some() => end + number(length).unwrap_or_default() + 2,
-            _ => bail!("an unexpected reply: {}", String::from_utf8_lossy(line)),
-        };
-        Ok((input.len() >= bytes).then_some(Message { bytes, is_answer: true }))
+        }
+        Ok((input.len() >= bytes).then_some(Message { bytes, is_answer: true, error }))
     }
 }
 
@@ -191,7 +207,7 @@ impl Dialect for Memcached {
         match operation {
             Operation::Get if self.missing == 0 => output.extend_from_slice(b"get "),
             Operation::Get => output.push(b' '),
-            Operation::Set => output.extend_from_slice(b"set "),
+            _ => output.extend_from_slice(b"set "),
         }
         output.extend_from_slice(&key_text(key));
         if operation == Operation::Get {
@@ -224,7 +240,7 @@ impl Dialect for Memcached {
             return Ok(None);
         }
         self.missing = self.missing.saturating_sub(usize::from(is_value));
-        Ok(Some(Message { bytes, is_answer: true }))
+        Ok(Some(Message { bytes, is_answer: true, error: None }))
     }
 }
 
@@ -238,8 +254,8 @@ impl Dialect for Http {
     fn ask(&mut self, operation: Operation, key: u32, output: &mut Vec<u8>) {
         let method: &[u8] = match (operation, &self) {
             (Operation::Get, _) => b"GET",
-            (Operation::Set, Self::Log(_)) => b"POST",
-            (Operation::Set, _) => b"PUT",
+            (_, Self::Log(_)) => b"POST",
+            _ => b"PUT",
         };
         output.extend_from_slice(method);
         match self {
@@ -260,12 +276,11 @@ impl Dialect for Http {
     }
 
     fn read(&mut self, input: &[u8], _output: &mut Vec<u8>) -> Result<Option<Message>> {
-        let (mut rest, mut head, mut body) = (input, 0, 0);
+        let mut rest = input;
+        let mut head = 0;
+        let mut body = 0;
         loop {
             let Some((line, end)) = line(rest) else { return Ok(None) };
-            if head == 0 && !line.starts_with(b"HTTP/1.1 2") {
-                bail!("an unexpected response: {}", String::from_utf8_lossy(input));
-            }
             head += end;
             if line.is_empty() {
                 break;
@@ -275,14 +290,17 @@ impl Dialect for Http {
             rest = rest.get(end..).unwrap_or_default();
         }
         let bytes = head + body;
-        Ok((input.len() >= bytes).then_some(Message { bytes, is_answer: true }))
+        let Some(content) = input.get(head..bytes) else { return Ok(None) };
+        let has_failed = !input.starts_with(b"HTTP/1.1 2");
+        let error = has_failed.then(|| String::from_utf8_lossy(content).into_owned());
+        Ok(Some(Message { bytes, is_answer: true, error }))
     }
 }
 
 /// The first line without its end, and its length with it.
 fn line(input: &[u8]) -> Option<(&[u8], usize)> {
-    let end = input.windows(2).position(|two| two == b"\r\n")?;
-    Some((input.get(..end)?, end + 2))
+    let end = input.iter().position(|byte| *byte == b'\n')?;
+    Some((input.get(..end.saturating_sub(1))?, end + 1))
 }
 
 fn number(text: &[u8]) -> Option<usize> {
@@ -303,14 +321,17 @@ mod tests {
             assert_eq!(read(dialect, &answer[..length]).unwrap(), None, "{length}");
         }
         let more = [answer, b"+OK"].concat();
-        assert_eq!(read(dialect, &more).unwrap(), Some(Message { bytes: answer.len(), is_answer: true }));
+        assert_eq!(
+            read(dialect, &more).unwrap(),
+            Some(Message { bytes: answer.len(), is_answer: true, error: None })
+        );
     }
 
     #[test]
     fn answers_are_read_when_they_are_complete() {
         let value = "v".repeat(VALUE_BYTES);
-        check(&mut Redis { replicas: 0, refused: 0 }, format!("$100\r\n{value}\r\n").as_bytes());
-        check(&mut Redis { replicas: 1, refused: 0 }, b":1\r\n");
+        check(&mut Redis::default(), format!("$100\r\n{value}\r\n").as_bytes());
+        check(&mut Redis::default(), b"*2\r\n*1\r\n$2\r\n\r\n\r\n:1\r\n");
         check(&mut Memcached { missing: 2 }, format!("VALUE key 0 100\r\n{value}\r\n").as_bytes());
         check(&mut Memcached::default(), b"END\r\n");
         let head = "HTTP/1.1 200 OK\r\nContent-Length: 100\r\n\r\n";
@@ -318,12 +339,21 @@ mod tests {
     }
 
     #[test]
-    fn missing_values_and_errors_end_a_measurement() {
-        for answer in ["$-1\r\n", "-ERR no\r\n", ":0\r\n"] {
-            assert!(read(&mut Redis { replicas: 1, refused: 0 }, answer.as_bytes()).is_err(), "{answer}");
+    fn missing_values_and_error_replies_are_no_success() {
+        for answer in ["$-1\r\n", "-ERR no\r\n", "*0\r\n"] {
+            assert!(
+                read(&mut Redis::default(), answer.as_bytes()).unwrap().unwrap().error.is_some(),
+                "{answer}"
+            );
         }
         assert!(read(&mut Memcached { missing: 1 }, b"END\r\n").is_err());
-        assert!(read(&mut Http::Bucket("default"), b"HTTP/1.1 404 Not Found\r\n\r\n").is_err());
+        assert!(
+            read(&mut Http::Bucket("default"), b"HTTP/1.1 404 Not Found\r\n\r\n")
+                .unwrap()
+                .unwrap()
+                .error
+                .is_some()
+        );
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! Clusters behind proxies, and a federation of them with a distance between its clusters.
 
 use std::net::Ipv4Addr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
@@ -10,8 +10,7 @@ use xtask::shell::output;
 
 use crate::distance::Proxy;
 use crate::nodes::{self, Node};
-use crate::peer::wait_until;
-use crate::processes::Processes;
+use crate::processes::{Processes, wait_until};
 
 /// The round trip between two regions.
 pub(crate) const ROUND_TRIP: Duration = Duration::from_millis(50);
@@ -19,25 +18,26 @@ pub(crate) const ROUND_TRIP: Duration = Duration::from_millis(50);
 const CLUSTERS: u8 = 3;
 
 /// A cluster on a loopback address of its own, by which the proxies know its nodes.
-pub(crate) struct Region<'r> {
+pub(crate) struct Region {
     pub(crate) nodes: Vec<Node>,
     /// One for each node, also for a node that is stopped.
     proxies: Vec<Proxy>,
     number: u8,
-    binary: &'r str,
-    folder: &'r Path,
+    /// The words that run a node, of which the binary is the last.
+    program: Vec<String>,
+    folder: PathBuf,
 }
 
 /// Starts three clusters, and waits until each node has links to all of them.
-pub(crate) fn start_federation<'r>(
-    binary: &'r str,
-    folder: &'r Path,
+pub(crate) fn start_federation(
+    program: &[String],
+    folder: &Path,
     nodes_each: usize,
     processes: &mut Processes,
-) -> Result<Vec<Region<'r>>> {
+) -> Result<Vec<Region>> {
     let mut regions = Vec::new();
     for number in 0..CLUSTERS {
-        regions.push(Region::start(binary, folder, number, nodes_each, processes)?);
+        regions.push(Region::start(program, folder, number, nodes_each, processes)?);
         if let [first, .., last] = regions.as_slice() {
             last.command(&["federation", "join", first.command(&["federation", "invite"])?.trim()])?;
             let mut all = regions.iter().flat_map(|region| &region.nodes);
@@ -47,16 +47,22 @@ pub(crate) fn start_federation<'r>(
     Ok(regions)
 }
 
-impl<'r> Region<'r> {
+impl Region {
     /// Starts a cluster, and waits until each node has its data.
     pub(crate) fn start(
-        binary: &'r str,
-        folder: &'r Path,
+        program: &[String],
+        folder: &Path,
         number: u8,
         count: usize,
         processes: &mut Processes,
     ) -> Result<Self> {
-        let mut region = Self { nodes: Vec::new(), proxies: Vec::new(), number, binary, folder };
+        let mut region = Self {
+            nodes: Vec::new(),
+            proxies: Vec::new(),
+            number,
+            program: program.to_vec(),
+            folder: folder.to_owned(),
+        };
         for _ in 0..count {
             region.proxies.push(Proxy::start(region.host().into(), ROUND_TRIP)?);
             region.start_next(processes)?;
@@ -71,7 +77,7 @@ impl<'r> Region<'r> {
         let mut flags = vec!["--bind", &bind, "--advertise", &advertised];
         flags.extend(self.nodes.first().into_iter().flat_map(|seed| ["--join", &seed.peer]));
         let index = usize::from(self.number) * 10 + self.nodes.len();
-        let node = nodes::start_with(&[self.binary.to_owned()], self.folder, index, &flags, processes)?;
+        let node = nodes::start(&self.program, &self.folder, index, &flags, processes)?;
         proxy.pass_to((self.host(), nodes::port(&node.peer_listens)?).into());
         self.nodes.push(node);
         Ok(())
@@ -92,8 +98,8 @@ impl<'r> Region<'r> {
 
     /// Runs a command of the binary on the first node. Returns its output.
     pub(crate) fn command(&self, arguments: &[&str]) -> Result<String> {
-        let url = format!("http://{}", self.first()?.http);
-        output(self.binary, &[arguments, &["--node", &url]].concat())
+        let url = self.first()?.url();
+        output(self.program.last().context("there is a binary")?, &[arguments, &["--node", &url]].concat())
     }
 
     pub(crate) fn first(&self) -> Result<&Node> {
@@ -107,7 +113,7 @@ impl<'r> Region<'r> {
 
 /// Whether a node has links to so many clusters, and no change is under way.
 fn is_linked(node: &Node, clusters: usize) -> Result<bool> {
-    let status: Value = serde_json::from_str(&nodes::http(node, "/v1/federation")?)?;
+    let status: Value = serde_json::from_str(&nodes::http(node.http, "/v1/federation")?)?;
     let is_set = |value: &Value, field| value.get(field) == Some(&Value::Bool(true));
     let all = status.get("clusters").and_then(Value::as_array).into_iter().flatten();
     let linked = all.filter(|cluster| is_set(cluster, "is_connected")).count();

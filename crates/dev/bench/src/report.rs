@@ -1,175 +1,219 @@
-//! The results as text: one table for each part, and the generated sections of the manual.
+//! The results as Markdown tables that are also aligned for a terminal.
+//!
+//! A ratio divides two figures of the same round, so the drift between rounds cancels out.
 
-use anyhow::Result;
+use crate::figures::{CPU, Figures, Spread};
+use crate::system::System;
+use crate::table::Row;
 
-use crate::comparison::{Results, Round};
-use crate::document::Section;
-use crate::plot;
-use crate::sample::Spread;
-use xtask::shell::root;
-
-/// The places of the summary and of the parts, and the folder of the plots.
-const SUMMARY: Section = Section { document: "docs/reference/benchmarks.md", begin: BEGIN };
-const PARTS: Section = Section { document: "docs/reference/comparison.md", begin: BEGIN };
-const PLOTS: &str = "docs/reference/benchmarks";
-const BEGIN: &str = "<!-- written by cargo xtask bench --write -->\n";
-
-const HEAD: &str = "\
-| | | op/s | us/op | ratio | p50 us | p99 us | p99.9 us |
-|---|---|--:|--:|--:|--:|--:|--:|
-";
-
-/// One load on all systems.
-pub(crate) struct Row<'r> {
-    pub(crate) load: &'r str,
-    pub(crate) cells: Vec<Cell<'r>>,
+/// The results of one row. Peers come before the binaries of Slipring.
+pub(crate) struct Results {
+    pub(crate) row: String,
+    pub(crate) columns: Vec<Column>,
 }
 
-/// One load on one system.
-pub(crate) struct Cell<'r> {
-    pub(crate) system: &'r str,
-    pub(crate) per_second: Spread,
-    pub(crate) cpu_us: Spread,
-    /// The processor time against that of the first system in the same round.
-    pub(crate) ratio: Spread,
-    pub(crate) latencies_us: Vec<Option<Spread>>,
+/// The results of one system.
+pub(crate) struct Column {
+    pub(crate) system: String,
+    is_peer: bool,
+    pub(crate) rounds: Vec<Figures>,
+    /// Why the later rounds are missing.
+    pub(crate) failure: Option<String>,
+}
+
+struct Ratio<'r> {
+    own: &'r Column,
+    baseline: &'r Column,
+}
+
+impl Column {
+    pub(crate) fn new(system: &System) -> Self {
+        Self {
+            system: system.name.clone(),
+            is_peer: system.peer.is_some(),
+            rounds: Vec::new(),
+            failure: None,
+        }
+    }
+
+    fn spread(&self, figure: &str) -> Option<Spread> {
+        Spread::of(self.rounds.iter().filter_map(|round| round.get(figure)))
+    }
+}
+
+impl Ratio<'_> {
+    fn title(&self) -> String {
+        format!("{} / {}", self.own.system, self.baseline.system)
+    }
+
+    fn spread(&self, figure: &str) -> Option<Spread> {
+        let pairs = self.own.rounds.iter().zip(&self.baseline.rounds);
+        let ratios = pairs.filter_map(|(own, baseline)| Some(own.get(figure)? / baseline.get(figure)?));
+        Spread::of(ratios.filter(|ratio| ratio.is_finite()))
+    }
 }
 
 impl Results {
-    /// All loads. Those in which Slipring needs the most processor time, compared with the first system, come first.
-    pub(crate) fn rows(&self) -> Vec<Row<'_>> {
-        let mut rows: Vec<Row<'_>> = self
-            .loads
-            .iter()
-            .enumerate()
-            .map(|(index, load)| Row { load, cells: self.cells(index) })
-            .collect();
-        rows.sort_by(|a, b| b.ratio().total_cmp(&a.ratio()));
-        rows
-    }
-
-    fn cells(&self, load: usize) -> Vec<Cell<'_>> {
-        let mut cells: Vec<Cell<'_>> = Vec::new();
-        for (system, rounds) in &self.systems {
-            let samples = || rounds.iter().filter_map(|round| round.samples.get(load));
-            let Some(cpu_us) = Spread::of(samples().map(|sample| sample.cpu_us)) else { continue };
-            let Some(per_second) = Spread::of(samples().map(|sample| sample.per_second)) else { continue };
-            let latency = |index: usize| {
-                Spread::of(samples().filter_map(|sample| sample.latencies_us?.get(index).copied()))
-            };
-            let firsts = self.systems.iter().take(1).flat_map(|(_, rounds)| rounds);
-            let pairs = samples().zip(firsts.filter_map(|round| round.samples.get(load)));
-            let Some(ratio) = Spread::of(pairs.map(|(own, first)| own.cpu_us / first.cpu_us)) else {
-                continue;
-            };
-            let latencies_us = (0..3).map(latency).collect();
-            cells.push(Cell { system, per_second, cpu_us, ratio, latencies_us });
+    /// Each binary of Slipring against each system before it.
+    fn ratios(&self) -> Vec<Ratio<'_>> {
+        let mut ratios = Vec::new();
+        for (index, own) in self.columns.iter().enumerate().filter(|(_, column)| !column.is_peer) {
+            ratios.extend(self.columns.iter().take(index).map(|baseline| Ratio { own, baseline }));
         }
-        cells
+        ratios
     }
 
-    /// The table of this part with its title, other figures and notes, in Markdown.
+    fn turns(&self) -> impl Iterator<Item = &Figures> {
+        self.columns.iter().flat_map(|column| &column.rounds)
+    }
+
+    fn cpu_ratio(&self, title: &str) -> Option<Spread> {
+        self.ratios().iter().find(|ratio| ratio.title() == title)?.spread(CPU)
+    }
+
     pub(crate) fn markdown(&self) -> String {
-        let mut text = format!("\n{}:\n\n", self.title);
-        if !self.loads.is_empty() {
-            text += HEAD;
+        let ratios = self.ratios();
+        let systems = self.columns.iter().map(|column| column.system.clone());
+        let mut lines = vec![line("", systems.chain(ratios.iter().map(Ratio::title)))];
+        for figure in distinct(self.turns().flat_map(Figures::names)) {
+            let values = self.columns.iter().map(|column| column.spread(figure));
+            let quotients = ratios.iter().map(|ratio| ratio.spread(figure));
+            lines.push(line(figure, values.chain(quotients).map(cell)));
         }
-        for Row { load, cells } in self.rows() {
-            for (index, cell) in cells.iter().enumerate() {
-                let load = if index == 0 { load } else { "" };
-                text += &format!(
-                    "| {load} | {} | {} | {} | {} |",
-                    cell.system, cell.per_second, cell.cpu_us, cell.ratio
-                );
-                for latency in &cell.latencies_us {
-                    text += &latency.map_or(" |".to_owned(), |latency| format!(" {latency} |"));
-                }
-                text.push('\n');
+        let mut text = aligned(&lines);
+        for Column { system, rounds, failure, .. } in &self.columns {
+            for note in distinct(rounds.iter().flat_map(|round| &round.notes)) {
+                text += &format!("\n- {system}: {note}\n");
+            }
+            if let Some(failure) = failure {
+                text += &format!("\n- {system} FAILED: {failure}\n");
             }
         }
-        let lines: Vec<String> = self.figures().into_iter().chain(self.notes.iter().cloned()).collect();
-        if !self.loads.is_empty() && !lines.is_empty() {
-            text.push('\n');
-        }
-        text + &lines.iter().map(|line| format!("- {line}\n")).collect::<String>()
+        text
     }
+}
 
-    /// A line for each other figure, with the values of all systems.
-    fn figures(&self) -> Vec<String> {
-        let first = self.systems.first().and_then(|(_, rounds)| rounds.first());
-        let names = first.into_iter().flat_map(|round| &round.figures).map(|(name, _)| name);
-        let line = |name: &String| {
-            let value =
-                |round: &Round| round.figures.iter().find(|(one, _)| one == name).map(|(_, value)| *value);
-            let values = self.systems.iter().filter_map(|(system, rounds)| {
-                Some(format!("{system} {}", Spread::of(rounds.iter().filter_map(value))?))
-            });
-            format!("{name}: {}", values.collect::<Vec<_>>().join(", "))
+/// The CPU ratios of all rows with their median and their maximum, and the errors of all turns.
+pub(crate) fn summary(all: &[Results]) -> String {
+    let ratios = all.iter().flat_map(Results::ratios).filter(|ratio| ratio.spread(CPU).is_some());
+    let titles = distinct(ratios.map(|ratio| ratio.title()));
+    let headings = titles.iter().map(|title| format!("CPU, {title}"));
+    let mut lines = vec![line("row", headings.chain(["errors".to_owned()]))];
+    for results in all {
+        let errors = if results.columns.iter().any(|column| column.failure.is_some()) {
+            "FAILED".to_owned()
+        } else {
+            results.turns().map(Figures::errors).sum::<usize>().to_string()
         };
-        names.map(line).collect()
+        let cells = titles.iter().map(|title| cell(results.cpu_ratio(title)));
+        lines.push(line(&results.row, cells.chain([errors])));
     }
-}
-
-impl Row<'_> {
-    /// The highest processor time of Slipring against the first system.
-    fn ratio(&self) -> f64 {
-        let ours = self.cells.iter().filter(|cell| cell.system.starts_with("Slipring"));
-        ours.map(|cell| cell.ratio.median).fold(0.0, f64::max)
-    }
-}
-
-/// Replaces the generated sections of the manual, and the plots.
-pub(crate) fn write(head: &str, results: &[Results]) -> Result<()> {
-    let mut section = String::new();
-    std::fs::create_dir_all(root().join(PLOTS))?;
-    for part in results {
-        section += &format!("\n## {}\n{}", part.name, part.markdown());
-        let rows = part.rows();
-        if !rows.is_empty() {
-            let file = format!("{}.svg", part.name);
-            std::fs::write(root().join(PLOTS).join(&file), plot::svg(&rows))?;
-            section += &format!("\n![Processor time per operation: {}](benchmarks/{file})\n", part.name);
+    let mut text = format!("\n## Summary\n\n{}\n", aligned(&lines));
+    for title in titles {
+        let medians = all.iter().filter_map(|results| Some(results.cpu_ratio(&title)?.median));
+        if let Some(Spread { median, max, .. }) = Spread::of(medians) {
+            text += &format!("- CPU, {title}: median {median:.2}, worst {max:.2}\n");
         }
     }
-    SUMMARY.write(&format!("{head}\n"))?;
-    PARTS.write(&section)
+    text
+}
+
+/// The text of `--list`.
+pub(crate) fn list(rows: &[Row]) -> String {
+    let mut text =
+        format!("{:37} {:>8} {:>7} {:>6}  {:22}  load\n", "row", "keys", "seconds", "rounds", "peers");
+    for Row { name, about, size, rounds, peers, is_long, .. } in rows {
+        let mark = if *is_long { "long" } else { "" };
+        let peers = Vec::from_iter(peers.iter().map(|peer| peer.name())).join(",");
+        let seconds = size.time.as_secs();
+        text += &format!("{name:32} {mark:4} {:8} {seconds:7} {rounds:6}  {peers:22}  {about}\n", size.keys);
+    }
+    text + "\n50x16 means 50 connections with pipelines of 16. A long row takes more than a minute.\n"
+}
+
+fn cell(spread: Option<Spread>) -> String {
+    spread.map(|spread| spread.to_string()).unwrap_or_default()
+}
+
+fn line(name: &str, cells: impl Iterator<Item = String>) -> Vec<String> {
+    std::iter::once(name.to_owned()).chain(cells).collect()
+}
+
+/// Removes repetitions, and keeps the order.
+fn distinct<T: PartialEq>(items: impl Iterator<Item = T>) -> Vec<T> {
+    let mut seen = Vec::new();
+    for item in items {
+        if !seen.contains(&item) {
+            seen.push(item);
+        }
+    }
+    seen
+}
+
+/// A table whose first line is the heading.
+fn aligned(lines: &[Vec<String>]) -> String {
+    let width_of = |column| {
+        let cells = lines.iter().filter_map(|line| line.get(column));
+        cells.map(|cell: &String| cell.chars().count()).max().unwrap_or_default()
+    };
+    let mut text = String::new();
+    for (number, line) in lines.iter().enumerate() {
+        for (column, cell) in line.iter().enumerate() {
+            let width = width_of(column);
+            text += &format!("| {cell:width$} ");
+        }
+        text += "|\n";
+        if number == 0 {
+            text.extend((0..line.len()).map(|column| format!("|{}", "-".repeat(width_of(column) + 2))));
+            text += "|\n";
+        }
+    }
+    text
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::sample::Sample;
+    use crate::figures::ERRORS;
 
-    fn round(cpu: [f64; 2]) -> Round {
-        let sample = |cpu_us| Sample { per_second: 10.0, cpu_us, latencies_us: None };
-        Round { samples: cpu.map(sample).to_vec(), figures: vec![("bytes".to_owned(), cpu[0])] }
+    fn column(system: &str, cpu: [f64; 3]) -> Column {
+        let round = |value| {
+            let mut figures = Figures::default();
+            figures.add(CPU, value);
+            figures
+        };
+        Column {
+            system: system.to_owned(),
+            is_peer: system == "peer",
+            rounds: cpu.map(round).into(),
+            failure: None,
+        }
     }
 
     #[test]
-    fn the_worst_load_comes_first() {
-        let results = Results {
-            name: "a",
-            title: "A",
-            loads: vec!["GET".to_owned(), "SET".to_owned()],
-            systems: vec![
-                ("Redis 7".to_owned(), vec![round([2.0, 2.0]), round([2.0, 2.0]), round([2.0, 4.0])]),
-                ("Slipring 1".to_owned(), vec![round([1.0, 4.0]), round([1.0, 6.0]), round([1.0, 5.0])]),
-            ],
-            notes: vec!["x was not measured: it is broken".to_owned()],
+    fn ratios_pair_the_turns_of_one_round() {
+        let columns =
+            vec![column("peer", [2.0, 2.0, 4.0]), column("A", [4.0, 6.0, 5.0]), column("B", [2.0, 3.0, 2.5])];
+        let text = Results { row: String::new(), columns }.markdown();
+        let lines: Vec<Vec<&str>> =
+            text.lines().map(|line| line.split('|').map(str::trim).collect()).collect();
+        assert_eq!(lines[0][5..8], ["A / peer", "B / peer", "B / A"]);
+        assert_eq!(lines[2][5], "2.00 (1.25–3.00)");
+        assert_eq!(lines[2][7], "0.50");
+    }
+
+    #[test]
+    fn the_summary_shows_the_errors_of_a_single_turn_and_the_worst_row() {
+        let results = |cpu| Results {
+            row: String::new(),
+            columns: vec![column("peer", [1.0; 3]), column("A", [cpu; 3])],
         };
-        let text = results.markdown();
-        let lines: Vec<&str> = text.lines().skip(5).collect();
-        assert_eq!(
-            lines,
-            [
-                "| SET | Redis 7 | 10.0 | 2.00 (2.00–4.00) | 1.00 | | | |",
-                "|  | Slipring 1 | 10.0 | 5.00 (4.00–6.00) | 2.00 (1.25–3.00) | | | |",
-                "| GET | Redis 7 | 10.0 | 2.00 | 1.00 | | | |",
-                "|  | Slipring 1 | 10.0 | 1.00 | 0.50 | | | |",
-                "",
-                "- bytes: Redis 7 2.00, Slipring 1 1.00",
-                "- x was not measured: it is broken",
-            ]
-        );
+        let mut all = [2.0, 9.0, 3.0].map(results);
+        all[0].columns[1].rounds[2].add(ERRORS, 17.0);
+        all[1].columns[0].failure = Some("it has crashed".to_owned());
+        let text = summary(&all);
+        for expected in ["| 17 ", "| FAILED ", "median 3.00, worst 9.00"] {
+            assert!(text.contains(expected), "{text}");
+        }
     }
 }

@@ -1,19 +1,479 @@
-//! Tables in Markdown, with the worst rows first.
+//! The table of all rows. A name is `group/load`, and `50x16` at its end means 50 connections with pipelines of 16.
+//!
+//! A row that is not marked as long takes under a minute with one binary and its first peer.
 
-use crate::comparison::Round;
-use crate::sample::Spread;
+use std::time::Duration;
 
-/// One figure of each round.
-pub(crate) fn figures(rounds: &[Round], index: usize) -> impl Iterator<Item = f64> {
-    rounds.iter().filter_map(move |round| Some(round.figures.get(index)?.1))
+use anyhow::{Result, ensure};
+
+use crate::figures::Figures;
+use crate::load::CONNECTIONS;
+use crate::measure::{CONCURRENT, PIPELINED, SINGLE, Shape, fill, timed_load};
+use crate::protocol::Operation::{self, Get, Read, Set, Write};
+use crate::scenarios::hit_rates::Pattern;
+use crate::scenarios::{
+    applications, blobs, footprint, hit_rates, idle, instructions, lag, large_keys, moving, purge, queues,
+    repair, transfer,
+};
+use crate::setup::{Access, Setup, Size, Storage, Variant};
+use crate::system::{Peer, Server};
+
+const CACHE: Setup = Setup::new(Storage::Cache, 1);
+const SMALL_CACHE: Setup = Setup::new(Storage::SmallCache, 1);
+const MEMORY: Setup = Setup::new(Storage::Memory, 1);
+const MEMORY_3: Setup = Setup::new(Storage::Memory, 3);
+const QUORUM: Setup = Setup::new(Storage::Quorum, 1);
+const QUORUM_3: Setup = Setup::new(Storage::Quorum, 3);
+const SYNCED_3: Setup = Setup::new(Storage::SyncedQuorum, 3).through(Access::AllNodes);
+const STRONG: Setup = Setup::new(Storage::Strong, 1);
+const STRONG_3: Setup = Setup::new(Storage::Strong, 3);
+
+const VALKEY_OR_REDIS: &[Peer] = &[Peer::Valkey, Peer::Redis];
+const ON_DISK: &[Peer] = &[Peer::Valkey, Peer::Redis, Peer::Kvrocks];
+const IN_MEMORY: &[Peer] = &[Peer::Valkey, Peer::Redis, Peer::Memcached];
+
+const MILLION: u32 = 1_000_000;
+const BOTH: &[Shape] = &[CONCURRENT, PIPELINED];
+
+// `template` explains the placeholders. Values of 96 digits compress, as text does; those of `Set` are random bytes.
+const SET: Operation = Write("SET k:{key} {n}{n}{n}{n}{n}{n}{n}{n}");
+const GET: Operation = Read("GET k:{key}");
+const HSET: Operation = Write("HSET h:{key} a {n} b {n} c {n}");
+const HGETALL: Operation = Read("HGETALL h:{key}");
+const ZADD: Operation = Write("ZADD z {n} m:{key}");
+const LPUSH: Operation = Write("LPUSH l {n}{n}{n}{n}{n}{n}{n}{n}");
+const XADD: Operation = Write("XADD x MAXLEN ~ 100000 * f {n}{n}{n}{n}{n}{n}{n}{n}");
+const EVAL: Operation = Write(
+    "EVAL \"local n = redis.call('INCR', KEYS[1]) redis.call('EXPIRE', KEYS[1], 600) return n\" 1 e:{key}",
+);
+
+/// Loads of single commands.
+fn loads(table: &mut Table) {
+    for group in
+        [Group::new("strong", STRONG).peers(ON_DISK), Group::new("strong3", STRONG_3).peers(VALKEY_OR_REDIS)]
+    {
+        table.load(group, SET, SET, &[SINGLE, CONCURRENT, PIPELINED]);
+        table.load(group, SET, GET, &[CONCURRENT]);
+        table.load(group, SET, HSET, BOTH);
+        // Filling the sorted set takes the time of a round.
+        table.load(group.rounds(group.rounds - 1), Write("ZADD z {key} m:{key}"), ZADD, BOTH);
+        table.load(group, SET, LPUSH, &[CONCURRENT]);
+        table.load(group, SET, XADD, &[CONCURRENT]);
+        table.load(group, SET, EVAL, &[CONCURRENT]);
+    }
+
+    let quorum = Group::new("quorum", QUORUM).peers(ON_DISK).keys(MILLION).seconds(10).rounds(1);
+    table.load(quorum, SET, SET, BOTH);
+    table.load(quorum, SET, GET, BOTH);
+    table.load(quorum, SET, HSET, &[PIPELINED]);
+    table.load(quorum.keys(100_000), HSET, HGETALL, &[PIPELINED]);
+    table.load(quorum, SET, EVAL, &[PIPELINED]);
+
+    let quorum_3 = Group::new("quorum3", QUORUM_3).peers(VALKEY_OR_REDIS);
+    for group in [quorum_3, Group::new("ten-million", QUORUM).peers(ON_DISK).keys(10 * MILLION).long()] {
+        table.load(group, SET, SET, BOTH);
+        table.load(group, SET, GET, BOTH);
+    }
+    for group in [
+        Group::new("cache", CACHE).peers(IN_MEMORY).keys(MILLION).rounds(2),
+        Group::new("in-memory3", MEMORY_3).peers(VALKEY_OR_REDIS),
+        Group::new("slots", QUORUM_3.through(Access::BySlot)).peers(VALKEY_OR_REDIS),
+        Group::new("disk-key", QUORUM.with(Variant::DiskKey)).peers(VALKEY_OR_REDIS),
+    ] {
+        table.load(group, Set, Set, BOTH);
+        table.load(group, Set, Get, BOTH);
+    }
+    table.load(
+        Group::new("eviction", SMALL_CACHE).peers(VALKEY_OR_REDIS).keys(300_000),
+        Set,
+        Set,
+        &[PIPELINED],
+    );
+    table.load(
+        Group::new("limiter", MEMORY).keys(10_000),
+        Set,
+        Write("CL.THROTTLE limit:{key} 99 100 60"),
+        BOTH,
+    );
+
+    let of_64 = |pipeline| Shape { connections: 64, pipeline };
+    for group in [
+        Group::new("http", QUORUM_3.through(Access::Http)),
+        Group::new("grpc", QUORUM_3.through(Access::Grpc)),
+        Group::new("raft/grpc", STRONG_3.through(Access::Grpc)).peers(&[Peer::Etcd]),
+        Group::new("raft/resp", STRONG_3.through(Access::AllNodes)).peers(&[Peer::Etcd]),
+    ] {
+        table.load(group.keys(10_000), Set, Set, &[of_64(1)]);
+        table.load(group.keys(10_000), Set, Get, &[of_64(1)]);
+    }
+    let waiting =
+        Group::new("raft/wait", STRONG_3.through(Access::AllNodes)).peers(&[Peer::Redis, Peer::Valkey]);
+    table.load(waiting, Set, Set, &[of_64(16), of_64(100)]);
 }
 
-pub(crate) fn cells(spreads: impl IntoIterator<Item = Spread>) -> String {
-    spreads.into_iter().map(|spread| format!(" {spread} |")).collect()
+/// Commands on one collection, and scripts.
+fn collections(table: &mut Table) {
+    let strong = Group::new("types/strong", STRONG).peers(ON_DISK);
+    for group in [strong, Group::new("types/quorum", QUORUM).peers(ON_DISK)] {
+        table.load(group, SET, Write("HSET hash element:{key} xxx"), BOTH);
+        table.load(group, SET, Write("SADD set element:{key}"), BOTH);
+        table.load(group, SET, Write("ZADD zset {n} element:{key}"), BOTH);
+        for &shape in BOTH {
+            let work = move |server: &mut Server, size| applications::cached_script(server, shape, size);
+            table.add(group, &load_name("evalsha", shape), "EVALSHA of a script with one SET", work);
+        }
+    }
+    let push = Write("LPUSH list xxx");
+    table.load(strong, push, push, BOTH);
+    table.load(strong, push, Read("LRANGE list 0 99"), BOTH);
+    // The list must outlast the pops of the fastest system.
+    let push_ten = Write("LPUSH list xxx xxx xxx xxx xxx xxx xxx xxx xxx xxx");
+    table.load(strong.keys(MILLION).long(), push_ten, Write("RPOP list"), BOTH);
+    table.load(strong, SET, Write("XADD stream * myfield xxx"), BOTH);
+
+    let events = Group::new("large-key-events", CACHE).keys(MILLION).long();
+    for (bucket, setup, kinds) in
+        [("strong", STRONG, large_keys::STRONG), ("quorum", QUORUM, large_keys::QUORUM)]
+    {
+        let group = Group::new("large-key", setup).keys(MILLION).long().seconds(2);
+        for kind in kinds {
+            let name = format!("{bucket}/{}", kind.key);
+            table.add(group, &name, "commands on one large key", |server, size| {
+                large_keys::commands(server, kind, size)
+            });
+        }
+        let about = "another client's waits during the first use and the deletion of large keys";
+        table.add(events.on(setup), bucket, about, |server, size| {
+            large_keys::restart_and_delete(server, kinds, size)
+        });
+    }
+    table.add(
+        events,
+        "cache",
+        "another client's waits during the eviction of a large key",
+        large_keys::evict,
+    );
 }
 
-/// The lines with the highest numbers come first.
-pub(crate) fn table(head: &str, mut lines: Vec<(f64, String)>) -> String {
-    lines.sort_by(|a, b| b.0.total_cmp(&a.0));
-    lines.iter().fold(format!("\n{head}\n"), |text, (_, line)| text + line + "\n")
+/// Loads with clients of their own.
+fn services(table: &mut Table) {
+    let group = Group::new("bullmq", STRONG).peers(VALKEY_OR_REDIS);
+    table.add(group, "jobs", "BullMQ adds, processes and removes a job", applications::bullmq);
+
+    let group = Group::new("tls", QUORUM.with(Variant::Tls)).peers(VALKEY_OR_REDIS).rounds(1);
+    for &shape in BOTH {
+        let about = "SET and GET of a limited user over TLS, from redis-benchmark";
+        table.add(group, &load_name("user", shape), about, move |server, size| {
+            applications::tls(server, shape, size)
+        });
+    }
+    for subscribers in [10, 100] {
+        let group = Group::new("publish", MEMORY).peers(VALKEY_OR_REDIS);
+        let work = move |server: &mut Server, size| applications::publish(server, subscribers, size);
+        table.add(group, &format!("to-{subscribers}"), "PUBLISH to subscribers, in pipelines of 16", work);
+    }
+    for batch in [1, 16, 100] {
+        let group = Group::new("queues", STRONG_3.through(Access::Grpc)).peers(&[Peer::Nats]);
+        let about = "a message is sent, received and acknowledged";
+        table.add(group, &format!("batch-{batch}"), about, move |server, size| {
+            queues::measure(server, batch, size)
+        });
+    }
+    for nodes in [1, 3] {
+        for clients in [3, 9, 900] {
+            let group = Group::new("names", federation(nodes)).seconds(10).rounds(1);
+            let work = move |server: &mut Server, size| applications::names(server, clients, size);
+            table.add(
+                group,
+                &format!("3x{nodes}/clients-{clients}"),
+                "unique names in three clusters, 50 ms apart",
+                work,
+            );
+        }
+    }
+    for (protocol, access) in [("http", Access::Http), ("grpc", Access::Grpc)] {
+        for clients in [1, 50, 300] {
+            let group = Group::new("log", QUORUM_3.through(access)).seconds(10).rounds(1);
+            let work = move |server: &mut Server, size| applications::audit_log(server, clients, size);
+            table.add(
+                group,
+                &format!("{protocol}/clients-{clients}"),
+                "an entry of an audit log, with its proof",
+                work,
+            );
+        }
+    }
+    let alone = Group::new("blobs", Setup::new(Storage::Quorum, 6).through(Access::S3)).seconds(3).rounds(1);
+    let group = alone.peers(&[Peer::Minio, Peer::Garage]);
+    table.add(group, "large", "S3 objects of 64 MB, from one client", blobs::large);
+    table.add(group, "small", "S3 objects of 4 kB, from eight clients", blobs::small);
+    table.add(
+        alone.keys(5_000).long(),
+        "memory",
+        "peak memory for one object; --keys is its size in MB",
+        blobs::memory,
+    );
+    table.add(
+        alone.on(CACHE),
+        "erasure-code",
+        "the erasure code of this source tree, on one CPU",
+        blobs::erasure_code,
+    );
+}
+
+/// Memory, disk space, idle nodes and instructions.
+fn resources(table: &mut Table) {
+    let group = Group::new("memory", MEMORY).keys(MILLION).rounds(1);
+    let about = "memory and disk space for a key of 16 bytes with a value of 100";
+    table.add(group.peers(IN_MEMORY), "in-memory", about, footprint::strings);
+    table.add(group.on(STRONG_3.through(Access::AllNodes)).long(), "strong3", about, footprint::strings);
+    table.add(group.on(SYNCED_3).long(), "synced3", about, footprint::strings);
+    for (bucket, setup) in [("strong", STRONG), ("quorum", QUORUM), ("cache", CACHE)] {
+        let group = Group::new("hashes", setup).peers(VALKEY_OR_REDIS).keys(200_000).long();
+        table.add(group, bucket, "memory and disk space for a hash of ten fields", footprint::hashes);
+    }
+    let group = Group::new("space", QUORUM).peers(VALKEY_OR_REDIS).keys(MILLION).long().seconds(30);
+    table.add(
+        group,
+        "overwrites",
+        "disk space under overwrites, at rest, and after FLUSHALL",
+        footprint::overwrites,
+    );
+    let group = Group::new("beyond-memory", QUORUM.with(Variant::Confined)).keys(22_068_966).long();
+    table.add(group, "quorum", "ten times as much data as memory; needs root", footprint::beyond_memory);
+    let group = Group::new("overload", QUORUM_3).long();
+    table.add(group, "quorum3", "pipelines of 100 SETs from up to 4,000 connections", applications::overload);
+
+    for (name, pattern) in [
+        ("window", Pattern::Window),
+        ("latest", Pattern::Latest),
+        ("zipf-0.99", Pattern::Zipf(0.99)),
+        ("zipf-0.7", Pattern::Zipf(0.7)),
+    ] {
+        let group = Group::new("hit-rate", SMALL_CACHE).long().seconds(80);
+        let about = "hits of a full cache, and of Redis with as many keys";
+        table.add(group, name, about, move |server, size| hit_rates::measure(server, pattern, size));
+    }
+    for (name, setup) in
+        [("node", QUORUM), ("synced3", SYNCED_3), ("64-shards", Setup::new(Storage::Sharded(64), 3))]
+    {
+        let group = Group::new("idle", setup).keys(10_000).seconds(10).rounds(1);
+        table.add(group, name, "nodes without clients, after some writes", idle::after_writes);
+    }
+    for nodes in [3, 10, 20] {
+        let group = Group::new("scaling", Setup::new(Storage::Quorum, nodes)).long().seconds(15);
+        table.add(group, &format!("nodes-{nodes}"), "empty nodes without clients", idle::empty);
+    }
+
+    let mut count =
+        |name, setup: Setup, keys, operations: &'static [Operation], pipelines: &'static [usize]| {
+            let group =
+                Group::new("instructions", setup.with(Variant::Callgrind)).keys(keys).long().seconds(3);
+            let work = |server: &mut Server, size| instructions::measure(server, operations, pipelines, size);
+            table.add(group, name, "instructions and allocations for a request, under valgrind", work);
+        };
+    count("in-memory", MEMORY, 20_000, &[Get, Set], &[1, 16]);
+    count("quorum", QUORUM, 20_000, &[Get, Set], &[16]);
+    count("in-memory3", MEMORY_3, 20_000, &[Get, Set], &[100]);
+    count("strong", STRONG, 5_000, &[Get, Set], &[16]);
+    count("types/quorum", QUORUM, 2_000, &[HSET, ZADD, EVAL], &[16]);
+    count("types/strong", STRONG, 2_000, &[HSET, ZADD, LPUSH, XADD, EVAL], &[16]);
+}
+
+/// The work of operators, and that of the nodes in the background.
+fn maintenance(table: &mut Table) {
+    for (bucket, setup) in [("quorum", QUORUM), ("strong", STRONG)] {
+        let group = Group::new("restart", setup).peers(ON_DISK).keys(MILLION).rounds(1);
+        table.add(group, bucket, "the time from kill -9 to the first read", transfer::restart);
+        let group = Group::new("import", setup).peers(&[Peer::Redis]).keys(MILLION).long();
+        table.add(
+            group,
+            bucket,
+            "import and export of an RDB file, which Redis loads at its start",
+            transfer::import,
+        );
+        let group =
+            Group::new("backup", Setup::new(setup.storage, 3).through(Access::AllNodes)).keys(MILLION).long();
+        table.add(
+            group,
+            bucket,
+            "full and incremental backup, restore, and reads meanwhile",
+            transfer::backup,
+        );
+    }
+    let group = Group::new("moving", QUORUM_3).keys(MILLION).long();
+    table.add(group, "quorum3", "a join, and the latency during a drain and a repair", moving::measure);
+
+    let group = Group::new("convergence", QUORUM_3.through(Access::AllNodes)).long();
+    let large = group.keys(10 * MILLION);
+    table.add(
+        large.seconds(300),
+        "purge",
+        "disk space and memory after all keys are deleted",
+        purge::measure,
+    );
+    table.add(
+        large.on(QUORUM_3.with(Variant::Proxied)),
+        "repair",
+        "anti-entropy for 1,000 keys",
+        repair::measure,
+    );
+    table.add(group.seconds(16).rounds(3), "writes", "SET while tombstones are purged", purge::writes);
+    for nodes in [1, 3] {
+        let about = "lag of a global bucket at 10,000 writes a second";
+        table.add(group.on(federation(nodes)).seconds(30), &format!("lag-3x{nodes}"), about, lag::measure);
+    }
+}
+
+fn federation(nodes_each: usize) -> Setup {
+    Setup::new(Storage::Quorum, nodes_each).with(Variant::Federation)
+}
+
+pub(crate) struct Row {
+    pub(crate) name: String,
+    pub(crate) about: &'static str,
+    pub(crate) setup: Setup,
+    /// The peers that can run the row. The first is the default.
+    pub(crate) peers: &'static [Peer],
+    pub(crate) size: Size,
+    pub(crate) rounds: u16,
+    pub(crate) is_long: bool,
+    /// One turn on a system that has just started.
+    pub(crate) work: Box<dyn Fn(&mut Server, Size) -> Result<Figures>>,
+}
+
+/// All rows, with those of a group side by side.
+pub(crate) fn rows() -> Vec<Row> {
+    let mut table = Table(Vec::new());
+    loads(&mut table);
+    collections(&mut table);
+    services(&mut table);
+    resources(&mut table);
+    maintenance(&mut table);
+    table.0.sort_by(|a, b| a.name.split('/').next().cmp(&b.name.split('/').next()));
+    table.0
+}
+
+/// The rows that any of the names selects. Fails if a name selects none.
+pub(crate) fn select(names: &[impl AsRef<str>]) -> Result<Vec<Row>> {
+    let mut rows = rows();
+    for name in names.iter().map(AsRef::as_ref) {
+        let is_known = rows.iter().any(|row| row.is_selected_by(name));
+        ensure!(is_known, "there is no row or group {name:?}; see `cargo xtask bench --list`");
+    }
+    rows.retain(|row| names.iter().any(|name| row.is_selected_by(name.as_ref())));
+    Ok(rows)
+}
+
+impl Row {
+    fn is_selected_by(&self, name: &str) -> bool {
+        let Some(rest) = self.name.strip_prefix(name) else { return false };
+        rest.is_empty() || rest.starts_with('/') || (name.contains('/') && rest.starts_with('-'))
+    }
+}
+
+struct Table(Vec<Row>);
+
+impl Table {
+    fn add(
+        &mut self,
+        group: Group,
+        name: &str,
+        about: &'static str,
+        work: impl Fn(&mut Server, Size) -> Result<Figures> + 'static,
+    ) {
+        let Group { setup, peers, size, rounds, is_long, .. } = group;
+        let name = format!("{}/{name}", group.name);
+        self.0.push(Row { name, about, setup, peers, size, rounds, is_long, work: Box::new(work) });
+    }
+
+    /// Adds a row for each shape. It runs `prefill` once for each key, and then measures `operation` on random keys.
+    fn load(&mut self, group: Group, prefill: Operation, operation: Operation, shapes: &[Shape]) {
+        for &shape in shapes {
+            self.add(group, &load_name(operation.name(), shape), operation.command(), move |server, size| {
+                fill(server, prefill, CONNECTIONS, size.keys)?;
+                timed_load(server, operation, shape, size)
+            });
+        }
+    }
+}
+
+fn load_name(command: &str, shape: Shape) -> String {
+    format!("{}-{}x{}", command.to_lowercase(), shape.connections, shape.pipeline)
+}
+
+/// What the rows of a group share.
+#[derive(Clone, Copy)]
+struct Group {
+    name: &'static str,
+    setup: Setup,
+    peers: &'static [Peer],
+    size: Size,
+    rounds: u16,
+    is_long: bool,
+}
+
+impl Group {
+    fn new(name: &'static str, setup: Setup) -> Self {
+        // A cluster takes some seconds of each turn to form.
+        let rounds = if setup.nodes == 1 { 3 } else { 2 };
+        let size = Size { keys: 100_000, time: Duration::from_secs(5) };
+        Self { name, setup, peers: &[], size, rounds, is_long: false }
+    }
+
+    fn on(self, setup: Setup) -> Self {
+        Self { setup, ..self }
+    }
+
+    fn peers(self, peers: &'static [Peer]) -> Self {
+        Self { peers, ..self }
+    }
+
+    fn keys(self, keys: u32) -> Self {
+        Self { size: Size { keys, ..self.size }, ..self }
+    }
+
+    fn seconds(self, seconds: u64) -> Self {
+        Self { size: Size { time: Duration::from_secs(seconds), ..self.size }, ..self }
+    }
+
+    fn rounds(self, rounds: u16) -> Self {
+        Self { rounds, ..self }
+    }
+
+    /// Long rows have one round with loads of 10 s.
+    fn long(self) -> Self {
+        Self { is_long: true, ..self.seconds(10).rounds(1) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_select_whole_words() {
+        assert_eq!(select(&["strong"]).unwrap().len(), 11);
+        assert_eq!(select(&["strong/set", "strong/set-1x1"]).unwrap().len(), 3);
+        assert!(select(&["strong", "stron"]).is_err());
+        for row in rows() {
+            assert_eq!(select(&[&row.name]).unwrap().len(), 1, "{}", row.name);
+        }
+    }
+
+    #[test]
+    fn the_commands_of_the_manual_select_rows() {
+        for page in [
+            "reference/benchmarks.md",
+            "reference/comparison.md",
+            "reference/scaling.md",
+            "develop/instructions.md",
+        ] {
+            let text = std::fs::read_to_string(xtask::shell::root().join("docs").join(page)).unwrap();
+            let commands = text.lines().filter_map(|line| line.strip_prefix("    cargo xtask bench "));
+            let names = commands
+                .flat_map(|line| line.split_whitespace().take_while(|word| !word.starts_with(['-', '#'])));
+            assert!(!select(&Vec::from_iter(names)).expect(page).is_empty(), "{page}");
+        }
+    }
 }

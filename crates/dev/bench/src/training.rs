@@ -1,102 +1,85 @@
-//! The load that shows the compiler which code is hot: the parts of the benchmark, and other common commands.
+//! The load that shows the compiler which code is hot: rows of the benchmark, and other common commands.
 //!
 //! The compiler makes all other code small rather than fast. So add each new kind of request here.
 
+use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
 
-use crate::comparison::{Comparison, Round};
-use crate::peer::{Server, Setup, Surface};
-use crate::scale::Scale;
-use crate::speed::{Extra, Speed};
-use crate::{blobs, logs, names, parts, strong, types};
-use xtask::shell::output;
+use crate::load::{Clients, Length, Load};
+use crate::protocol::Operation;
+use crate::setup::{Setup, Size, Storage};
+use crate::system::System;
+use crate::table;
 
-/// So many keys do not fit into one table of the disk engine.
-const KEYS: u32 = 600_000;
-/// The length of loads with few requests a second, such as those that wait for a sync.
-const LONGER: Duration = Duration::from_secs(2);
-/// Commands that no part sends. redis-benchmark replaces each `#` with a random number.
+/// No row here may kill a node, because a node writes its counts when it stops.
+const ROWS: &str = "strong strong3/set strong3/get quorum quorum3 cache in-memory3 slots disk-key tls limiter publish http grpc \
+    raft types queues names/3x1 log/http/clients-50 log/grpc/clients-50 blobs/large blobs/small idle/64-shards";
+const SIZE: Size = Size { keys: 20_000, time: Duration::from_secs(1) };
+
+/// These rows also run with more keys than one table of the disk engine or a small cache holds.
+const LARGE_ROWS: &str = "quorum/set-50x16 quorum/get-50x16 cache/get-50x16 eviction";
+const LARGE_SIZE: Size = Size { keys: 600_000, ..SIZE };
+
+/// Commands that the rows do not send to each kind of bucket.
 const COMMANDS: [&str; 16] = [
-    "SET key:# value EX 100",
-    "SET key:# value NX",
-    "MSET key:# one key:# two",
-    "MGET key:# key:#",
-    "EXPIRE key:# 100",
-    "DEL key:#",
-    "INCR counter:#",
-    "EXISTS counter:#",
-    "APPEND text:# more",
-    "HSET hash:# one 1 two 2",
-    "HGET hash:# one",
-    "HGETALL hash:#",
-    "ZADD scores # member:#",
+    "SET key:{n} value EX 100",
+    "SET key:{n} value NX",
+    "MSET key:{n} one key:{n} two",
+    "MGET key:{n} key:{n}",
+    "EXPIRE key:{n} 100",
+    "DEL key:{n}",
+    "INCR counter:{n}",
+    "EXISTS counter:{n}",
+    "APPEND text:{n} more",
+    "HSET hash:{n} one 1 two 2",
+    "HGET hash:{n} one",
+    "HGETALL hash:{n}",
+    "ZADD scores {n} member:{n}",
     "ZRANGE scores 0 9",
-    "SISMEMBER set member:#",
+    "SISMEMBER set member:{n}",
     "PING",
 ];
+const COMMAND_KEYS: u32 = 2_000;
+const COMMAND_TIME: Duration = Duration::from_millis(250);
 
-/// Sends the load to nodes of this binary. Each node ends by itself, because it writes its counts only then.
+/// Sends the load to nodes of this binary.
 pub(crate) fn run(binary: &str) -> Result<()> {
-    let scale = Scale {
-        rounds: 1,
-        time: Duration::from_millis(300),
-        keys: KEYS,
-        binary: binary.to_owned(),
-        package: None,
-    };
-    let mut parts = parts::all(&scale);
-    // The first of these kills its node, the second mostly waits, and the third is no usual load.
-    parts.retain(|part| !["disk", "space", "overload"].contains(&part.name));
-    parts.extend([disk(&scale), commands(&scale)]);
-    let longer = Scale { time: LONGER, binary: binary.to_owned(), package: None, ..scale };
-    parts.extend(strong::parts::all(&longer).into_iter().filter(|part| part.name != "memory"));
-    parts.extend(types::commands::all(&longer));
-    let mut names = names::compare(binary, 1, LONGER);
-    // Nine nodes that count their branches would overload a small machine.
-    names.peers.truncate(1);
-    parts.push(names);
-    for Comparison { name, peers, work, .. } in parts {
-        for mut peer in peers.into_iter().filter(|peer| peer.name().starts_with("Slipring")) {
-            println!("training: {name}, {}", peer.name());
-            peer.install()?;
-            let mut server = Server::start(&*peer)?;
-            work(&mut server)?;
+    let system = System::slipring("slipring".to_owned(), Path::new(binary), Vec::new())?;
+    println!("training: common commands");
+    for setup in
+        [Setup::new(Storage::Quorum, 1), Setup::new(Storage::Quorum, 3), Setup::new(Storage::Strong, 1)]
+    {
+        let mut server = system.start(setup)?;
+        let mut clients = Clients::open(&server.endpoint, 10, COMMAND_KEYS)?;
+        for command in COMMANDS {
+            let load =
+                Load { operation: Operation::Write(command), pipeline: 4, length: Length::For(COMMAND_TIME) };
+            clients.run(load).context(command)?;
+        }
+        drop(clients);
+        server.processes.stop()?;
+    }
+    for (names, size) in [(ROWS, SIZE), (LARGE_ROWS, LARGE_SIZE)] {
+        for row in table::select(&Vec::from_iter(names.split(' ')))? {
+            println!("training: {}", row.name);
+            let mut server = system.start(row.setup)?;
+            (row.work)(&mut server, size).context(row.name)?;
             server.processes.stop()?;
         }
     }
-    println!("training: audit logs and blobs");
-    logs::measure(binary, &[50], LONGER)?;
-    blobs::train(binary)
+    Ok(())
 }
 
-fn disk(scale: &Scale) -> Comparison {
-    let peers = vec![scale.slipring(Setup::Disk, Surface::Redis)];
-    Speed { name: "disk", title: "", peers, keys: KEYS, pipelines: &[1, 16], extra: Extra::None }
-        .compare(scale)
-}
+#[cfg(test)]
+mod tests {
+    use super::*;
 
-fn commands(scale: &Scale) -> Comparison {
-    let peers = [Setup::Disk, Setup::CopiesOnDisk, Setup::SyncedDisk]
-        .map(|setup| scale.slipring(setup, Surface::Redis))
-        .into();
-    Comparison {
-        name: "commands",
-        title: "",
-        loads: Vec::new(),
-        peers,
-        rounds: 1,
-        work: Box::new(send_commands),
+    #[test]
+    fn the_table_has_the_rows_of_the_training() {
+        for name in ROWS.split(' ').chain(LARGE_ROWS.split(' ')) {
+            assert!(table::select(&[name]).is_ok(), "{name}");
+        }
     }
-}
-
-fn send_commands(server: &mut Server<'_>) -> Result<Round> {
-    let port = server.endpoint.ports.first().context("a system has a port")?;
-    for command in COMMANDS {
-        let line =
-            format!("-q -p {port} -c 10 -P 4 -r 2000 -n 6000 {}", command.replace('#', "__rand_int__"));
-        output("redis-benchmark", &line.split(' ').collect::<Vec<_>>())?;
-    }
-    Ok(Round::default())
 }

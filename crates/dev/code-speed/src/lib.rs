@@ -10,31 +10,29 @@ use reed_solomon_simd::engine::{DefaultEngine, Engine, NoSimd};
 use reed_solomon_simd::rate::{DefaultRateEncoder, RateEncoder};
 
 const PIECE_BYTES: usize = 64 * 1024;
-const TURN: Duration = Duration::from_secs(1);
-const TURNS: usize = 10;
 
-/// A sentence with both speeds.
+/// The MB a second that one CPU encodes with vector instructions.
 ///
 /// # Errors
-/// The library refuses the code.
-pub fn compare() -> Result<String> {
-    let (mut vector, mut scalar) = (Vec::new(), Vec::new());
-    for _ in 0..TURNS {
-        vector.push(megabytes_per_second(DefaultEngine::new())?);
-        scalar.push(megabytes_per_second(NoSimd::new())?);
-    }
-    let [vector, scalar] = [vector, scalar].map(|turns| turns.iter().sum::<f64>() / TURNS as f64);
-    Ok(format!(
-        "\nOne processor encodes stripes of 4+2 at {vector:.0} MB/s with vector instructions, and at {scalar:.0} MB/s without.\n"
-    ))
+/// The library rejects the code.
+pub fn vector(time: Duration) -> Result<f64> {
+    megabytes_per_second(DefaultEngine::new(), time)
 }
 
-fn megabytes_per_second(engine: impl Engine) -> Result<f64> {
+/// The MB a second that one CPU encodes without vector instructions.
+///
+/// # Errors
+/// The library rejects the code.
+pub fn scalar(time: Duration) -> Result<f64> {
+    megabytes_per_second(NoSimd::new(), time)
+}
+
+fn megabytes_per_second(engine: impl Engine, time: Duration) -> Result<f64> {
     let (mut encoder, mut stripe) =
         (DefaultRateEncoder::new(4, 2, PIECE_BYTES, engine, None)?, vec![0; 4 * PIECE_BYTES]);
     fastrand::fill(&mut stripe);
     let (began, mut bytes) = (Instant::now(), 0);
-    while began.elapsed() < TURN {
+    while began.elapsed() < time {
         stripe.chunks(PIECE_BYTES).try_for_each(|piece| encoder.add_original_shard(piece))?;
         black_box(encoder.encode()?.recovery(0));
         bytes += stripe.len();

@@ -1,0 +1,16 @@
+//! The work of rows that are more than one command on random keys. Each scenario gets a fresh server, and returns figures.
+
+pub(crate) mod applications;
+pub(crate) mod blobs;
+pub(crate) mod footprint;
+pub(crate) mod hit_rates;
+pub(crate) mod idle;
+pub(crate) mod instructions;
+pub(crate) mod lag;
+pub(crate) mod large_keys;
+pub(crate) mod moving;
+mod pipeline;
+pub(crate) mod purge;
+pub(crate) mod queues;
+pub(crate) mod repair;
+pub(crate) mod transfer;

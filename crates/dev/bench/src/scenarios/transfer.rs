@@ -1,0 +1,133 @@
+//! Data on its way out of a node and back in: restarts, imports, exports, backups and restores.
+
+use std::path::Path;
+use std::process::{Command, Stdio};
+use std::time::{Duration, Instant};
+
+use anyhow::{Result, ensure};
+
+use super::pipeline::{Pipeline, for_each_key, name, set};
+use crate::client::Client;
+use crate::figures::{ERRORS, Figures};
+use crate::load::{CONNECTIONS, Clients, Done, Length, Load};
+use crate::measure::{fill, while_repeating};
+use crate::processes::{peak_bytes, wait_until};
+use crate::protocol::Operation;
+use crate::setup::{Setup, Size, Storage};
+use crate::system::{Peer, Server, disk_bytes};
+
+/// Writes the keys from `ARGV[1]` to `ARGV[2]`. Of ten keys, one is a hash with five fields, and one expires.
+const FILL: &str = "for n = tonumber(ARGV[1]), tonumber(ARGV[2]) do \
+    local key, text = 'key:' .. n, redis.sha1hex(n) \
+    if n % 10 == 0 then redis.call('HSET', key, 'a', text, 'b', n, 'c', n, 'd', 'x', 'e', 'y') \
+    elseif n % 10 == 1 then redis.call('SET', key, text, 'EX', 86400) \
+    else redis.call('SET', key, text) end end return 0";
+const FILL_KEYS: u32 = 100_000;
+/// One key in this many changes before the incremental backup.
+const CHANGED_SHARE: usize = 100;
+/// The clients that read during backups, and the pairs of their loads.
+const READERS: usize = 6;
+const READ_ROUNDS: usize = 2;
+/// The interval between two looks at the memory of a command.
+const INTERVAL: Duration = Duration::from_millis(5);
+
+pub(crate) fn restart(server: &mut Server, size: Size) -> Result<Figures> {
+    fill(server, Operation::Set, CONNECTIONS, size.keys)?;
+    let starting = server.restart()?;
+    let began = Instant::now();
+    wait_until(|| server.endpoint.client()?.ask(&["GET", &name(0)]))?;
+    let mut figures = Figures::default();
+    figures.add("first read, s", starting + began.elapsed().as_secs_f64());
+    Ok(figures)
+}
+
+pub(crate) fn import(server: &mut Server, size: Size) -> Result<Figures> {
+    // Redis would not load the RDB file if it had an append-only file, so this process has none.
+    let mut source = Peer::Redis.install()?.start(Setup::new(Storage::Memory, 1))?;
+    let mut client = source.endpoint.client()?;
+    for first in (1..=size.keys).step_by(FILL_KEYS as usize) {
+        let last = size.keys.min(first + FILL_KEYS - 1);
+        client.ask(&["EVAL", FILL, "0", &first.to_string(), &last.to_string()])?;
+    }
+    client.ask(&["SAVE"])?;
+    let file = Path::new(&client.text(&["CONFIG", "GET", "dir"])?).join("dump.rdb");
+    let mut figures = Figures::default();
+    if server.system.peer.is_some() {
+        figures.add("import: s", source.restart()?);
+        expect_keys(&mut source.endpoint.client()?, size.keys)?;
+        return Ok(figures);
+    }
+    source.processes.kill();
+    figures.add_step("import", timed_command(server, &["import"], &file)?);
+    expect_keys(&mut server.endpoint.client()?, size.keys)?;
+    figures.add_step("export", timed_command(server, &["export"], &server.folder().join("export.rdb"))?);
+    Ok(figures)
+}
+
+pub(crate) fn backup(server: &mut Server, size: Size) -> Result<Figures> {
+    let target = server.folder().join("backups");
+    let mut figures = Figures::default();
+    for_each_key(&server.nodes, size.keys, set)?;
+    figures.add_step("full backup", timed_command(server, &["backup", "create"], &target)?);
+    let full_bytes = disk_bytes(&target) as f64;
+    figures.add("full backup: size, MB", full_bytes / 1e6);
+
+    let mut pipeline = Pipeline::new(server.first_node()?, 0);
+    for keys in Vec::from_iter((0..size.keys).step_by(CHANGED_SHARE)).chunks(200) {
+        pipeline.run(keys.iter().copied().map(set))?;
+    }
+    figures.add_step("increment", timed_command(server, &["backup", "create"], &target)?);
+    figures.add("increment: size, %", (disk_bytes(&target) as f64 / full_bytes - 1.0) * 100.0);
+    figures.add_step("GET", reads_during_backups(server, size)?);
+
+    let restore = ["backup", "restore", "--bucket", "default", "--as", "copy"];
+    figures.add_step("restore", timed_command(server, &restore, &target)?);
+    let mut client = server.endpoint.client()?;
+    client.ask(&["SELECT", "2"])?;
+    expect_keys(&mut client, size.keys)?;
+    Ok(figures)
+}
+
+fn reads_during_backups(server: &Server, size: Size) -> Result<Figures> {
+    let target = format!("{}/more-backups", server.folder().display());
+    let back_up = || server.command(&["backup", "create", "--full", &target]).map(drop);
+    let mut clients = Clients::open(&server.endpoint, READERS, size.keys)?;
+    let load = Load { operation: Operation::Get, pipeline: 1, length: Length::For(size.time) };
+    let mut alone = Done::default();
+    let mut during = Done::default();
+    for _ in 0..READ_ROUNDS {
+        alone.add(clients.run(load)?);
+        during.add(while_repeating(Duration::ZERO, back_up, || clients.run(load))?);
+    }
+    let mut figures = Figures::default();
+    figures.add("p99 alone, ms", alone.latency_ms(0.99));
+    figures.add("p99 during backups, ms", during.latency_ms(0.99));
+    figures.add(ERRORS, (alone.errors + during.errors) as f64);
+    Ok(figures)
+}
+
+fn expect_keys(client: &mut Client, keys: u32) -> Result<()> {
+    let stored = client.text(&["DBSIZE"])?;
+    ensure!(stored == keys.to_string(), "only {stored} of {keys} keys have arrived");
+    Ok(())
+}
+
+/// The duration and the peak memory of a client command on a quiet cluster.
+fn timed_command(server: &Server, words: &[&str], path: &Path) -> Result<Figures> {
+    server.processes.wait_until_quiet()?;
+    let mut command = Command::new(&server.system.program);
+    command.args(words).args(["--node", &server.first_node()?.url()]).arg(path);
+    let began = Instant::now();
+    let mut child = command.stdout(Stdio::null()).spawn()?;
+    let mut bytes = 0.0;
+    while child.try_wait()?.is_none() {
+        // A process that has just ended has no such figure.
+        bytes = peak_bytes(child.id()).unwrap_or(bytes);
+        std::thread::sleep(INTERVAL);
+    }
+    ensure!(child.wait()?.success(), "`slipring {}` has failed", words.join(" "));
+    let mut figures = Figures::default();
+    figures.add("s", began.elapsed().as_secs_f64());
+    figures.add("memory of the command, MB", bytes / 1e6);
+    Ok(figures)
+}

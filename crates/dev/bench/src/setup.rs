@@ -1,0 +1,99 @@
+//! What a row asks of each system: its processes, its durability and its protocol, and the size of the measurement.
+
+use std::time::Duration;
+
+/// The memory limit of [`Storage::SmallCache`].
+pub(crate) const SMALL_CACHE_BYTES: usize = 16_000_000;
+/// The memory limit of [`Variant::Confined`].
+pub(crate) const CONFINED_BYTES: u64 = 256_000_000;
+
+#[derive(Clone, Copy)]
+pub(crate) struct Setup {
+    pub(crate) storage: Storage,
+    /// The nodes of one cluster. Redis has a primary, and its other processes are replicas.
+    pub(crate) nodes: usize,
+    pub(crate) access: Access,
+    pub(crate) variant: Variant,
+}
+
+/// Slipring's bucket. Each peer gets the nearest durability that it offers.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Storage {
+    /// A quorum bucket in memory.
+    Memory,
+    /// The built-in bucket `cache`.
+    Cache,
+    /// A cache that must evict.
+    SmallCache,
+    /// The built-in bucket `default`. A power loss may lose the last second.
+    Quorum,
+    /// A quorum bucket that syncs before it replies.
+    SyncedQuorum,
+    /// A strong bucket `default`, with one shard.
+    Strong,
+    /// A strong bucket with this number of shards.
+    Sharded(u8),
+}
+
+/// How clients reach the data.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Access {
+    /// RESP on the first node. Replicas of Redis are asynchronous.
+    FirstNode,
+    /// RESP on every node that accepts writes. Redis gets a `WAIT 1` after each pipeline of writes.
+    AllNodes,
+    /// Each key has one copy, and clients of Redis Cluster ask its node.
+    BySlot,
+    Http,
+    Grpc,
+    S3,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Variant {
+    Plain,
+    /// Clients connect with TLS.
+    Tls,
+    /// The files are encrypted.
+    DiskKey,
+    /// The nodes run under valgrind.
+    Callgrind,
+    /// A control group limits the memory, including the page cache.
+    Confined,
+    /// Proxies count the bytes between the nodes.
+    Proxied,
+    /// Three linked clusters, with a delay between them.
+    Federation,
+}
+
+#[derive(Clone, Copy)]
+pub(crate) struct Size {
+    /// The number of keys, or of members in a collection.
+    pub(crate) keys: u32,
+    /// The duration of one load.
+    pub(crate) time: Duration,
+}
+
+impl Setup {
+    pub(crate) const fn new(storage: Storage, nodes: usize) -> Self {
+        Self { storage, nodes, access: Access::FirstNode, variant: Variant::Plain }
+    }
+
+    pub(crate) const fn through(self, access: Access) -> Self {
+        Self { access, ..self }
+    }
+
+    pub(crate) const fn with(self, variant: Variant) -> Self {
+        Self { variant, ..self }
+    }
+}
+
+impl Storage {
+    pub(crate) fn is_synced(self) -> bool {
+        matches!(self, Self::SyncedQuorum | Self::Strong | Self::Sharded(_))
+    }
+
+    pub(crate) fn is_on_disk(self) -> bool {
+        self == Self::Quorum || self.is_synced()
+    }
+}

@@ -1,0 +1,180 @@
+//! Slipring's nodes and bucket for each setup.
+
+use anyhow::{Context, Result};
+use serde_json::Value;
+use xtask::shell::output;
+use xtask::tools;
+
+use super::Server;
+use super::redis::slot_ports;
+use crate::confined::Group;
+use crate::grpc::Service;
+use crate::load::Endpoint;
+use crate::nodes::{self, Node};
+use crate::processes::{retry, wait_until};
+use crate::protocol::Protocol;
+use crate::regions::{Region, start_federation};
+use crate::s3::Bucket;
+use crate::setup::{Access, CONFINED_BYTES, SMALL_CACHE_BYTES, Storage, Variant};
+
+/// The bucket of setups that no built-in bucket fits.
+const BUCKET: &str = "bench";
+const KV: Service =
+    Service { get: "/slipring.v1.Kv/Get", set: "/slipring.v1.Kv/Put", bucket: Some("default") };
+
+/// These settings make counts repeatable: one thread for requests, no hedged reads, and no background work that depends on time.
+const CALLGRIND: [&str; 11] = [
+    "SLIPRING_WORKERS=1",
+    "SLIPRING_REQUEST_TIMEOUT_MS=60000",
+    "SLIPRING_HEDGE_MS=60000",
+    "SLIPRING_EXCHANGE_INTERVAL_MS=3600000",
+    "SLIPRING_EXPIRY_INTERVAL_MS=3600000",
+    "SLIPRING_MEMBERSHIP=wan",
+    "valgrind",
+    "--quiet",
+    "--tool=callgrind",
+    "--instr-atstart=no",
+    "--compress-strings=no",
+];
+
+pub(super) fn start(server: &mut Server) -> Result<()> {
+    let count = server.setup.nodes;
+    if matches!(server.setup.variant, Variant::Federation | Variant::Proxied) {
+        let program = command_line(server)?;
+        let folder = server.folder.path();
+        server.regions = match server.setup.variant {
+            Variant::Federation => start_federation(&program, folder, count, &mut server.processes)?,
+            _ => vec![Region::start(&program, folder, 0, count, &mut server.processes)?],
+        };
+        return Ok(());
+    }
+    for _ in 0..count {
+        server.add_node()?;
+    }
+    if count > 1 {
+        nodes::wait_until_settled(&server.nodes)?;
+    }
+    let resp = Protocol::Redis { database: prepare_bucket(server)?, replicas: 0 };
+    let on_all = |protocol, port: fn(&Node) -> u16| {
+        Endpoint::local(protocol, &Vec::from_iter(server.nodes.iter().map(port)))
+    };
+    match server.setup.access {
+        Access::FirstNode => server.endpoint = Endpoint::local(resp, &[server.first_node()?.redis.port()]),
+        Access::AllNodes => server.endpoint = on_all(resp, |node| node.redis.port()),
+        Access::Http => {
+            server.endpoint = on_all(Protocol::Http { bucket: "default" }, |node| node.http.port())
+        }
+        Access::Grpc => server.endpoint = on_all(Protocol::Grpc(&KV), |node| node.http.port()),
+        Access::BySlot => {
+            server.command(&["bucket", "set", "default", "--replicas", "1", "--force", "--wait"])?;
+            server.endpoint = on_all(resp, |node| node.redis_cluster.port());
+            server.endpoint.slots = Some(retry(|| slot_ports(server.endpoint.first()?.port()))?);
+        }
+        Access::S3 => server.s3_bucket = Some(create_s3_bucket(server)?),
+    }
+    Ok(())
+}
+
+impl Server {
+    /// Starts a node of Slipring, which joins the others.
+    pub(crate) fn add_node(&mut self) -> Result<()> {
+        let program = command_line(self)?;
+        let mut flags = Vec::new();
+        if let Some(seed) = self.nodes.first() {
+            flags.extend(["--join", &seed.peer]);
+        }
+        if self.setup.storage == Storage::Strong {
+            flags.extend(["--default-preset", "strong"]);
+        }
+        if self.setup.access == Access::S3 {
+            flags.extend(["--s3-port", "0"]);
+        }
+        let node =
+            nodes::start(&program, self.folder.path(), self.nodes.len() + 1, &flags, &mut self.processes)?;
+        self.nodes.push(node);
+        Ok(())
+    }
+
+    pub(crate) fn first_node(&self) -> Result<&Node> {
+        self.nodes.first().context("this system has no node of Slipring")
+    }
+
+    /// Runs a client command of Slipring on the first node. Returns its output.
+    pub(crate) fn command(&self, arguments: &[&str]) -> Result<String> {
+        output(&self.system.program, &[arguments, &["--node", &self.first_node()?.url()]].concat())
+    }
+
+    /// Waits until each shard of a strong bucket has a leader and all its voters.
+    pub(crate) fn wait_for_voters(&self, bucket: &str, shards: u8) -> Result<()> {
+        for node in &self.nodes {
+            wait_until(|| nodes::has_all_voters(node, bucket, shards, self.nodes.len()))?;
+        }
+        Ok(())
+    }
+}
+
+/// Prepares what the variant needs. Returns the words that run a node, of which the binary is the last.
+fn command_line(server: &mut Server) -> Result<Vec<String>> {
+    let mut words = vec!["env".to_owned()];
+    words.extend_from_slice(&server.system.variables);
+    match server.setup.variant {
+        Variant::Plain | Variant::Proxied | Variant::Federation => {}
+        Variant::Tls => {
+            let [certificate, key] = server.certify()?;
+            words.push(format!("SLIPRING_TLS_CERT={certificate}"));
+            words.push(format!("SLIPRING_TLS_KEY={key}"));
+        }
+        Variant::DiskKey => {
+            let key = format!("{}/disk.key", server.folder().display());
+            output("openssl", &["rand", "-base64", "-out", &key, "32"])?;
+            words.push(format!("SLIPRING_DISK_KEY_FILE={key}"));
+        }
+        Variant::Callgrind => {
+            tools::VALGRIND.install()?;
+            let dumps = server.folder().join("callgrind");
+            std::fs::create_dir_all(&dumps)?;
+            words.extend(CALLGRIND.map(str::to_owned));
+            words.push(format!("--callgrind-out-file={}/%p", dumps.display()));
+        }
+        Variant::Confined => words.extend(server.group.insert(Group::create(CONFINED_BYTES)?).wrapper()),
+    }
+    words.push(server.system.program.clone());
+    Ok(words)
+}
+
+/// Returns the argument of `SELECT`.
+fn prepare_bucket(server: &Server) -> Result<u16> {
+    match server.setup.storage {
+        Storage::Quorum => Ok(0),
+        Storage::Cache => Ok(1),
+        Storage::Strong => server.wait_for_voters("default", 1).map(|()| 0),
+        Storage::Memory => create_bucket(server, "durable", &["engine=memory", "durability=none"]),
+        Storage::SmallCache => create_bucket(server, "cache", &[&format!("max_bytes={SMALL_CACHE_BYTES}")]),
+        Storage::SyncedQuorum => create_bucket(server, "durable", &["durability=fsync"]),
+        Storage::Sharded(shards) => {
+            let number = create_bucket(server, "strong", &[&format!("shards={shards}")])?;
+            server.wait_for_voters(BUCKET, shards)?;
+            Ok(number)
+        }
+    }
+}
+
+/// Returns the number of the bucket when all nodes know it.
+fn create_bucket(server: &Server, preset: &str, settings: &[&str]) -> Result<u16> {
+    let mut line = vec!["bucket", "create", BUCKET, "--json", "--preset", preset];
+    line.extend(settings.iter().flat_map(|setting| ["--set", setting]));
+    let bucket: Value = serde_json::from_str(&server.command(&line)?)?;
+    for node in &server.nodes {
+        wait_until(|| Ok(nodes::http(node.http, "/v1/buckets")?.contains(BUCKET)))?;
+    }
+    Ok(bucket.get("number").and_then(Value::as_u64).context("a bucket has a number")?.try_into()?)
+}
+
+fn create_s3_bucket(server: &Server) -> Result<Bucket> {
+    let key: Value = serde_json::from_str(&server.command(&["user", "key", "default", "--json"])?)?;
+    let field = |name| key.get(name).and_then(Value::as_str).context("the command prints the key");
+    let address = server.first_node()?.s3.as_deref().context("the node serves no S3")?;
+    let bucket = Bucket::new(address, field("access_key_id")?, field("secret_access_key")?)?;
+    bucket.create()?;
+    Ok(bucket)
+}

@@ -7,7 +7,7 @@ use crate::federation::global;
 use crate::guest::GuestFactory;
 use crate::limits::periods;
 use crate::report::Report;
-use crate::run::{Options, find_failure_with};
+use crate::run::{Options, run_with};
 use crate::strong::run_strong;
 use crate::{channels, collections, fields, limits, logs, pairs};
 
@@ -20,6 +20,8 @@ pub struct Hunt {
     pub seeds: u64,
     /// The first of these seeds. If few seeds show a mistake, it is close to one of them.
     first: u64,
+    /// The seed that last caught the mutant, which runs before the others. The test `mutants_are_caught` prints it.
+    last_catch: u64,
     /// A plan that shows the mistake, as JSON; needed if the plans of seeds rarely do.
     plan: Option<&'static str>,
     /// Other clients than those of the key-value service.
@@ -141,12 +143,26 @@ pub const HUNTS: [Hunt; 97] = [
 ];
 
 const fn hunt(mutant: Mutant, seeds: u64, plan: Option<&'static str>) -> Hunt {
-    Hunt { mutant, seeds, first: 0, plan, guests: None, drill: None, is_strong: false, clusters: None }
+    Hunt {
+        mutant,
+        seeds,
+        first: 0,
+        last_catch: 0,
+        plan,
+        guests: None,
+        drill: None,
+        is_strong: false,
+        clusters: None,
+    }
 }
 
 impl Hunt {
     const fn from(self, first: u64) -> Self {
-        Self { first, ..self }
+        Self { first, ..self }.caught_at(first)
+    }
+
+    const fn caught_at(self, last_catch: u64) -> Self {
+        Self { last_catch, ..self }
     }
 
     const fn with(self, guests: fn() -> GuestFactory) -> Self {
@@ -165,31 +181,47 @@ impl Hunt {
         Self { is_strong: true, ..self }
     }
 
-    /// The first run that catches the mutant; `None` when it survives.
+    /// All seeds of the hunt, beginning with the last catch. A change of the nodes can move the catch to any other seed.
+    fn seeds_in_order(&self) -> impl Iterator<Item = u64> {
+        let others = (self.first..self.first + self.seeds).filter(|seed| *seed != self.last_catch);
+        std::iter::once(self.last_catch).chain(others)
+    }
+
+    /// The first run that catches the mutant; `None` when it survives. The seed that last caught it runs first.
     #[must_use]
     pub fn run(&self) -> Option<Report> {
         let plan = self.plan.map(|json| serde_json::from_str(json).expect("the plan is one of ours"));
         let has_files = Some(self.mutant == Mutant::ServeReplaced);
         let options = Options { mutant: Some(self.mutant), plan, has_files, ..Options::default() };
-        let seeds = self.first..self.first + self.seeds;
-        if let Some(drill) = self.drill {
-            return seeds
-                .map(|seed| drills::run(drill, seed, options.mutant))
-                .find(|report| report.verdict.is_err());
-        }
-        if let Some(run) = self.clusters {
-            return seeds.map(|seed| run(seed, options.mutant)).find(|report| report.verdict.is_err());
-        }
-        if self.is_strong {
-            return seeds.map(|seed| run_strong(seed, &options)).find(|report| report.verdict.is_err());
-        }
-        find_failure_with(seeds, &options, self.guests.map(|guests| guests()).as_ref())
+        let guests = self.guests.map(|guests| guests());
+        let run_seed = |seed| {
+            if let Some(drill) = self.drill {
+                drills::run(drill, seed, options.mutant)
+            } else if let Some(run) = self.clusters {
+                run(seed, options.mutant)
+            } else if self.is_strong {
+                run_strong(seed, &options)
+            } else {
+                run_with(seed, &options, guests.as_ref())
+            }
+        };
+        self.seeds_in_order().map(run_seed).find(|report| report.verdict.is_err())
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn hunt_begins_at_its_last_catch_and_tries_each_seed_once() {
+        for hunt in HUNTS {
+            let mut seeds: Vec<u64> = hunt.seeds_in_order().collect();
+            assert_eq!(seeds[0], hunt.last_catch);
+            seeds.sort_unstable();
+            assert!(seeds.into_iter().eq(hunt.first..hunt.first + hunt.seeds), "{:?}", hunt.mutant);
+        }
+    }
 
     #[test]
     fn every_mutant_is_listed_with_a_valid_plan() {

@@ -11,6 +11,8 @@ pub(crate) mod hung_disk;
 mod idle_timer;
 pub(crate) mod late_write;
 #[cfg(test)]
+mod latency;
+#[cfg(test)]
 mod lost_volume;
 pub(crate) mod purge;
 

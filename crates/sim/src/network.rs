@@ -140,6 +140,12 @@ impl Network {
         Self { state: Mutex::new(state), journal }
     }
 
+    /// Sets the longest delay of a packet without faults, which the seed chooses otherwise.
+    #[cfg(test)]
+    pub(crate) fn limit_delay(&self, delay_ms: u64) {
+        self.state.lock().delay_ms = delay_ms;
+    }
+
     /// Whether two hosts are connected and answer each other in time.
     pub(crate) fn are_in_touch(&self, a: usize, b: usize) -> bool {
         let mut state = self.state.lock();

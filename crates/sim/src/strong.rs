@@ -8,6 +8,8 @@
 
 mod accounts;
 mod clients;
+#[cfg(test)]
+mod latency;
 mod watchers;
 
 use std::ops::Range;

@@ -1,5 +1,8 @@
 //! Time slices: long work pauses from time to time, so that other connections on its thread are served.
 
+#[cfg(test)]
+mod tests;
+
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -29,6 +32,10 @@ impl TimeSlice {
     }
 
     pub(crate) fn is_over(&self, now: Instant) -> bool {
+        #[cfg(test)]
+        if tests::PAUSES_AT_EVERY_STEP.get() {
+            return true;
+        }
         now >= self.until
     }
 

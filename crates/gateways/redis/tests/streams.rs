@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use slipring_kv::KV;
 use slipring_model::{ClusterId, NodeId};
-use slipring_node::{ClientLimits, DiskWaits, Entropy, Node, Settings};
+use slipring_node::{ClientLimits, Clock, DiskWaits, Entropy, Node, Settings};
 use slipring_redis::{Port, View};
 use slipring_ring::Addresses;
 use slipring_storage::faults::FaultyFile;
@@ -16,10 +16,21 @@ use slipring_transport::{AskError, SendError, Transport};
 use slipring_wire::{Hello, Message, Reply, Request};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 use tokio::sync::watch;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 /// The time limit for a reply on the clock of the test, which advances only while all tasks wait.
 const PATIENCE: Duration = Duration::from_secs(5);
+
+/// A wall clock that follows the clock of the test.
+struct TestClock {
+    began: Instant,
+}
+
+impl Clock for TestClock {
+    fn wall_ms(&self) -> u64 {
+        1_800_000_000_000 + self.began.elapsed().as_millis() as u64
+    }
+}
 
 /// A transport of a node that knows no other.
 struct NoPeers;
@@ -73,6 +84,7 @@ async fn port_of(limits: ClientLimits) -> (Port, watch::Sender<bool>) {
     let builder = builder
         .service(&KV)
         .clients(limits)
+        .clock(Arc::new(TestClock { began: Instant::now() }))
         .entropy(Entropy::seeded(1))
         .disk_waits(DiskWaits::Inline { delay_ms: Default::default() });
     let node = builder.start().await.expect("a node alone starts");
@@ -190,4 +202,40 @@ async fn client_that_reads_last_is_answered_up_to_its_share() {
         sends_all_first(&port, memory_bytes / 2).await,
         "the memory of the other connection is free again"
     );
+}
+
+#[tokio::test(start_paused = true)]
+async fn first_start_waits_for_no_other_node() {
+    let began = Instant::now();
+    let (port, _stopping) = port().await;
+    exchange(&mut connect(&port, 64), "SET k v\r\n", "+OK\r\n").await;
+    assert!(began.elapsed() < Duration::from_secs(1), "{:?}", began.elapsed());
+}
+
+#[tokio::test(start_paused = true)]
+async fn silent_connection_ends_at_its_timeout() {
+    let silence = Duration::from_secs(2);
+    let (port, _stopping) =
+        port_of(ClientLimits { redis_silence: Some(silence), ..ClientLimits::default() }).await;
+    let mut stream = connect(&port, 64);
+    for _ in 0..4 {
+        tokio::time::sleep(silence / 2).await;
+        exchange(&mut stream, "PING\r\n", "+PONG\r\n").await;
+    }
+    let began = Instant::now();
+    assert_eq!(rest(&mut stream).await, "");
+    assert_eq!(began.elapsed(), silence);
+}
+
+#[tokio::test(start_paused = true)]
+async fn expired_values_are_dropped_within_three_seconds() {
+    let (port, _stopping) = port().await;
+    let mut stream = connect(&port, 1024);
+    for key in 0..2_000 {
+        exchange(&mut stream, &format!("SET {key} v PX 500\r\n"), "+OK\r\n").await;
+    }
+    tokio::time::sleep(Duration::from_millis(500 + 3_000)).await;
+    stream.write_all(b"INFO stats\r\nQUIT\r\n").await.expect("the other end reads");
+    let stats = rest(&mut stream).await;
+    assert!(stats.contains("expired_keys:2000\r\n"), "{stats}");
 }

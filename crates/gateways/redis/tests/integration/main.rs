@@ -1,4 +1,0 @@
-//! The Redis port of a single node, with connections in memory.
-
-mod streams;
-mod stretches;

@@ -245,8 +245,11 @@ mod tests {
         }
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn full_port_replaces_idle_connections_and_reports_health() {
+        // The paused clock stands still while a blocking task runs, so no response can have waited for a timeout.
+        let (_running, ended) = std::sync::mpsc::channel::<()>();
+        let watchdog = tokio::task::spawn_blocking(move || ended.recv_timeout(Duration::from_secs(120)));
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.expect("a free port");
         let port = listener.local_addr().expect("it is bound");
         let (entered, mut has_entered) = watch::channel(0);
@@ -288,7 +291,11 @@ mod tests {
             one.read_exact(&mut answer).await.expect("answered");
             assert_eq!(&answer, b"HTTP/1.1 200");
         };
-        tokio::time::timeout(Duration::from_secs(9), asking).await.expect("before the half bodies time out");
+        tokio::select! {
+            biased;
+            _ = watchdog => panic!("the port does not respond while its clock stands still"),
+            () = asking => {}
+        }
         drop((silent, busy));
         stopping.send_replace(true);
         serving.await.expect("no panic");

@@ -274,6 +274,17 @@ mod tests {
         assert_eq!((logins.busy(), logins.failed(), all.is_ok()), (1, 0, true));
     }
 
+    #[tokio::test(start_paused = true)]
+    async fn repeated_wrong_password_is_hashed_once() {
+        let logins = Logins::new();
+        let own = [Password::hash("right").expect("a hash")];
+        let guess = || logins.test(("ada", Some(&own)), b"guess", "a");
+        assert_eq!(guess().await, Err(LoginError::Wrong));
+        // From here on, a login that needs a hash fails as `Busy`.
+        logins.testing.close();
+        assert_eq!(guess().await, Err(LoginError::Wrong));
+    }
+
     #[tokio::test]
     async fn changed_password_ends_the_known_login() {
         let logins = Logins::new();

@@ -9,12 +9,13 @@ mod process;
 
 use std::fmt::Write as _;
 use std::process::Command;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use expect::{expect, expect_that, sources};
 use port::free_port;
 use process::{Process, text};
 use slipring_discovery::Discovery;
+use tokio::time::Instant;
 
 /// A dnsmasq that serves the hosts in a file and asks no other server.
 struct Dns {
@@ -126,7 +127,7 @@ async fn last_answer_stays_until_a_dead_server_returns() {
     expect(&found, &["10.0.0.2:1"]).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn missing_server_delays_only_the_first_answer() {
     let dead = free_port();
     let found = sources(&format!("dns://peers.test:1?server=127.0.0.1:{dead} 10.0.0.5:1"));
@@ -136,7 +137,7 @@ async fn missing_server_delays_only_the_first_answer() {
     assert!(began.elapsed() < Duration::from_secs(8));
     let again = Instant::now();
     assert_eq!(found.candidates().await, ["10.0.0.5:1"]);
-    assert!(again.elapsed() < Duration::from_secs(1));
+    assert_eq!(again.elapsed(), Duration::ZERO);
 }
 
 #[tokio::test]

@@ -71,10 +71,10 @@ async fn announced_address_is_found_until_it_is_withdrawn() {
     expect(&watcher, &["10.0.0.1:1", "[fd00::1]:2"]).await;
     // A node finds itself too.
     expect(&first, &["10.0.0.1:1", "[fd00::1]:2"]).await;
-    let began = Instant::now();
     second.withdraw().await;
+    // The very next listing lacks the address, so its removal has not waited for the end of the lease.
+    assert_eq!(sources(&etcd.source("ring/blue")).candidates().await, ["10.0.0.1:1"]);
     expect(&watcher, &["10.0.0.1:1"]).await;
-    assert!(began.elapsed() < Duration::from_secs(2), "well before the lease is over");
 }
 
 #[tokio::test]

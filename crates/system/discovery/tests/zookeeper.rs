@@ -20,6 +20,7 @@ use expect::{expect, sources};
 use slipring_discovery::Discovery;
 use way::Way;
 use zookeeper::ZooKeeper;
+use zookeeper_client::{Acls, Client, CreateMode};
 
 /// The session timeout that the source requests.
 const SESSION: Duration = Duration::from_secs(10);
@@ -42,10 +43,10 @@ async fn announced_address_is_found_until_it_is_withdrawn() {
     // A node finds itself too. Entries under the path that are not addresses are left out.
     expect(&first, &["10.0.0.1:1", "[fd00::1]:2"]).await;
     expect(&sources(&server.source("ring")), &["10.0.0.3:3"]).await;
-    let began = Instant::now();
     second.withdraw().await;
+    // The very next listing lacks the address, so its removal has not waited for the end of the session.
+    assert_eq!(sources(&server.source("ring/blue")).candidates().await, ["10.0.0.1:1"]);
     expect(&watcher, &["10.0.0.1:1"]).await;
-    assert!(began.elapsed() < Duration::from_secs(2), "well before the session is over");
 }
 
 #[tokio::test]
@@ -71,24 +72,35 @@ async fn address_expires_with_its_session_and_returns_with_a_new_one() {
 async fn entry_of_an_earlier_start_is_replaced_and_stays() {
     let server = ZooKeeper::start();
     let watcher = sources(&server.source("ring"));
-    let way = Way::to(server.port).await;
-    let killed = announced(&format!("zookeeper://127.0.0.1:{}/ring", way.port), "10.0.0.1:1");
-    expect(&watcher, &["10.0.0.1:1"]).await;
-    // Cut first, because a session that is closed properly would remove its node.
-    way.cut();
-    drop(killed);
+    let _other = announced(&server.source("ring"), "10.0.0.2:1");
+    expect(&watcher, &["10.0.0.2:1"]).await;
+    // The session of the earlier start lasts until the test ends it, so the replacement cannot wait for its expiry.
+    let address = format!("127.0.0.1:{}", server.port);
+    let earlier = Client::connect(&address).await.expect("a session");
+    let ephemeral = CreateMode::Ephemeral.with_acls(Acls::anyone_all());
+    let entry = "/ring/10.0.0.1:1";
+    earlier.create(entry, &[], &ephemeral).await.expect("created");
+    // This entry disappears with the earlier session.
+    earlier.create("/ring/10.0.0.9:1", &[], &ephemeral).await.expect("created");
+    expect(&watcher, &["10.0.0.1:1", "10.0.0.2:1", "10.0.0.9:1"]).await;
+
+    let observer = Client::connect(&address).await.expect("a session");
     let _again = announced(&server.source("ring"), "10.0.0.1:1");
-    let until = Instant::now() + SESSION + SESSION / 2;
-    let mut gone = Duration::ZERO;
-    while Instant::now() < until {
-        let began = Instant::now();
-        tokio::time::sleep(Duration::from_millis(50)).await;
-        if watcher.candidates().await.is_empty() {
-            gone += began.elapsed();
+    let replacing = async {
+        loop {
+            match observer.check_stat(entry).await.expect("an answer") {
+                Some(stat) if stat.ephemeral_owner != earlier.session_id().0 => return stat,
+                _ => tokio::time::sleep(Duration::from_millis(20)).await,
+            }
         }
-    }
-    assert!(gone < Duration::from_secs(1), "the address was gone for {gone:?}");
-    expect(&watcher, &["10.0.0.1:1"]).await;
+    };
+    let replaced = tokio::time::timeout(Duration::from_secs(60), replacing).await.expect("it is replaced");
+    drop(earlier);
+    expect(&watcher, &["10.0.0.1:1", "10.0.0.2:1"]).await;
+    // Renewals must leave the entry alone too. One that was created again would have another transaction id.
+    tokio::time::sleep(SESSION / 2).await;
+    let kept = observer.check_stat(entry).await.expect("an answer");
+    assert_eq!(kept.map(|stat| stat.czxid), Some(replaced.czxid));
 }
 
 #[tokio::test]

@@ -201,10 +201,10 @@ async fn recorded_proofs_are_refused_on_another_connection() {
     for _ in 0..3 {
         let mut replay = TcpStream::connect(&node.address).await.expect("it listens");
         replay.write_all(&overheard).await.expect("it takes bytes");
+        replay.read_u8().await.expect("it was greeted");
         let mut answer = Vec::new();
         // Either the connection is closed, or its stream has ended and the connection closes soon.
         let _ = tokio::time::timeout(Duration::from_secs(1), replay.read_to_end(&mut answer)).await;
-        assert!(!answer.is_empty(), "it was greeted");
     }
     assert_eq!(node.seen.connected.lock().len(), 1);
     assert_eq!(node.seen.messages.lock().len(), 1);
@@ -229,10 +229,16 @@ async fn silent_connections_keep_no_member_out_and_end_in_time() {
     }
     meet(&member, &node);
     wait_until("the member is connected", || member.transport.is_connected(node.node)).await;
-    for stranger in &mut silent {
-        let mut rest = Vec::new();
-        let ended = tokio::time::timeout(Duration::from_secs(8), stranger.read_to_end(&mut rest)).await;
-        assert!(ended.is_ok(), "a silent connection stays open");
+    tokio::time::pause();
+    tokio::time::sleep(Duration::from_secs(8)).await;
+    // Blocking reads keep the node from running, so it must have closed each connection by now.
+    for stranger in silent {
+        let mut stranger = stranger.into_std().expect("a socket");
+        stranger.set_nonblocking(false).expect("set");
+        stranger.set_read_timeout(Some(Duration::from_secs(60))).expect("set");
+        if let Err(error) = std::io::copy(&mut stranger, &mut std::io::sink()) {
+            assert_eq!(error.kind(), std::io::ErrorKind::ConnectionReset, "a silent connection stays open");
+        }
     }
 }
 

@@ -2,6 +2,7 @@
 
 import collections
 import json
+import select
 import selectors
 import socket
 import subprocess
@@ -13,10 +14,14 @@ VALUE = b"v" * 100
 PIPELINES_MAX = 2
 
 
-def start(nodes, connections, size, rate, seconds, prefix="load"):
-    """Starts a load on some nodes with pipelines of `size` writes. `result` returns its outcome."""
+def start(nodes, connections, size, rate, seconds, prefix="load", until_result=False):
+    """Starts a load on some nodes with pipelines of `size` writes. `result` returns its outcome.
+
+    With `until_result`, the load continues after its `seconds` until `result` is called.
+    """
     arguments = json.dumps([[node.redis_port for node in nodes], connections, size, rate, seconds, prefix])
-    return subprocess.Popen([sys.executable, __file__, arguments], stdout=subprocess.PIPE)
+    stdin = subprocess.PIPE if until_result else subprocess.DEVNULL
+    return subprocess.Popen([sys.executable, __file__, arguments], stdin=stdin, stdout=subprocess.PIPE)
 
 
 def result(load):
@@ -27,11 +32,19 @@ class Connection:
     def __init__(self, port, name, size):
         self.socket = socket.create_connection(("127.0.0.1", port), timeout=30)
         self.socket.setblocking(False)
+        self.port = port
         self.size, self.unsent, self.rest = size, b"", b""
         # For each pipeline the time at which it was due, and the number of its replies.
         self.sent = collections.deque()
         keys = [f"{name}:{index}".encode() for index in range(size)]
         self.pipeline = b"".join(b"*3\r\n$3\r\nSET\r\n$%d\r\n%s\r\n$%d\r\n%s\r\n" % (len(k), k, len(VALUE), VALUE) for k in keys)
+
+    def reconnect(self):
+        self.socket.close()
+        self.socket = socket.create_connection(("127.0.0.1", self.port), timeout=30)
+        self.socket.setblocking(False)
+        self.unsent = self.rest = b""
+        self.sent.clear()
 
     def send(self, due=None):
         """Sends a pipeline that is due, or the rest of earlier ones. Returns whether it was accepted."""
@@ -43,7 +56,8 @@ class Connection:
         if self.unsent:
             try:
                 self.unsent = self.unsent[self.socket.send(self.unsent):]
-            except BlockingIOError:
+            except (BlockingIOError, ConnectionError):
+                # The next read notices a closed connection.
                 pass
         return True
 
@@ -69,6 +83,10 @@ class Connection:
                 self.sent.popleft()
 
 
+def is_input_closed():
+    return bool(select.select([sys.stdin], [], [], 0)[0])
+
+
 def run(ports, connections, size, rate, seconds, prefix):
     """Sends `rate` writes per second. With the rate 0, each connection sends a pipeline after the replies to the last."""
     clients = [Connection(ports[n % len(ports)], f"{prefix}:{n}", size) for n in range(connections)]
@@ -77,7 +95,7 @@ def run(ports, connections, size, rate, seconds, prefix):
         poll.register(client.socket, selectors.EVENT_READ, client)
     counts, times, pipelines = collections.Counter(), [], 0
     began = time.monotonic()
-    while (now := time.monotonic()) < began + seconds:
+    while (now := time.monotonic()) < began + seconds or not is_input_closed():
         if rate:
             while pipelines * size < (now - began) * rate:
                 due = began + pipelines * size / rate
@@ -89,13 +107,20 @@ def run(ports, connections, size, rate, seconds, prefix):
                 if not client.sent:
                     client.send(now)
         for key, _ in poll.select(0.001):
-            key.data.receive(counts, times)
+            client = key.data
+            try:
+                client.receive(counts, times)
+            except ConnectionError:
+                counts["closed"] += 1
+                poll.unregister(client.socket)
+                client.reconnect()
+                poll.register(client.socket, selectors.EVENT_READ, client)
         for client in clients:
             if client.unsent:
                 client.send()
     times.sort()
     at = lambda share: round(times[int((len(times) - 1) * share)] * 1000, 1) if times else None
-    return {"per_second": round(counts["OK"] / seconds), "p50_ms": at(0.5), "p99_ms": at(0.99), "replies": dict(counts)}
+    return {"per_second": round(counts["OK"] / (now - began)), "p50_ms": at(0.5), "p99_ms": at(0.99), "replies": dict(counts)}
 
 
 if __name__ == "__main__":

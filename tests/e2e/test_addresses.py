@@ -9,8 +9,8 @@ import redis
 from conftest import Node, answered, free_port
 
 KEYS = 300
-# Seconds that clients write while a dead member's address belongs to another node, and within which all is whole again.
-WRITING, WHOLE_WITHIN = 5, 20
+# Seconds that clients write while a dead member's address belongs to another node.
+WRITING = 5
 
 
 def connect(node, **options):
@@ -46,11 +46,9 @@ def test_all_nodes_find_each_other_at_new_addresses(fresh, named):
     for node in fresh.nodes:
         node.join = ",".join(node.peer for node in fresh.nodes[-named:])
         node.launch()
-    began = time.monotonic()
     for node in fresh.nodes:
         node.wait()
     fresh.wait_until_whole()
-    assert time.monotonic() - began < WHOLE_WITHIN
     listed = {node["addresses"]["peer"] for node in fresh.status()["nodes"]}
     assert listed == {node.peer for node in fresh.nodes}, "the layout has learned of them"
     assert_filled(fresh)

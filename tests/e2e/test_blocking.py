@@ -63,7 +63,7 @@ def test_change_on_another_node_ends_the_wait(connect, waiting, waking, reply):
     assert [wire.read(), wire.read()] == [reply, ("+", "PONG")]
 
 
-def test_wake_ups_need_no_retry_on_any_node(connect):
+def test_clients_wake_each_other_on_every_node(connect):
     def echo(wire):
         for _ in range(100):
             wire.ask("LPUSH", "pong", wire.ask("BRPOP", "ping", 0)[1])
@@ -71,11 +71,10 @@ def test_wake_ups_need_no_retry_on_any_node(connect):
     with ThreadPoolExecutor() as pool:
         for node in range(3):
             done, wire = pool.submit(echo, connect(node)), connect(node + 1)
-            # With one attempt a second, these would take minutes.
-            deadline = time.monotonic() + 30
+            # `crates/sim/src/strong/latency.rs` asserts that a wake-up precedes the retry after a second.
             for turn in range(100):
                 wire.ask("LPUSH", "ping", turn)
-                assert wire.ask("BRPOP", "pong", 0) == [b"pong", b"%d" % turn] and time.monotonic() < deadline
+                assert wire.ask("BRPOP", "pong", 0) == [b"pong", b"%d" % turn]
             done.result()
 
 

@@ -115,12 +115,16 @@ def test_five_seconds_last_five_seconds_through_a_wrong_clock(offset, by_ms):
         cluster.jump(2, offset, by_ms)
         began = time.monotonic()
         client(cluster.nodes[2]).set("short", "v", ex=5)
-        lasted = {}
-        while len(lasted) < 3 and time.monotonic() < began + 60:
-            for node in cluster.nodes:
+        written = time.monotonic()
+        holding = list(cluster.nodes)
+        while holding:
+            for node in list(holding):
+                asked = time.monotonic()
                 if client(node).get("short") is None:
-                    lasted.setdefault(node.index, time.monotonic() - began)
-        assert sorted(lasted) == [0, 1, 2] and all(4 < seconds < 8 for seconds in lasted.values()), lasted
+                    assert time.monotonic() > began + 4, f"node {node.index} has dropped the value early"
+                    holding.remove(node)
+                else:
+                    assert asked < written + 8, f"node {node.index} returns the value to a read that began after its expiry"
         status = slipring("status", node=cluster.nodes[0]).stdout
         assert "OFF" in status and "check its time service (NTP)" in status, status
         assert abs(metric(cluster.nodes[0], "slipring_clock_offset_seconds") - by_ms / 1_000) < 2
@@ -146,8 +150,8 @@ def test_two_nodes_that_disagree_refuse_times_to_live():
             assert client(node).get("k") is None
         assert "refuse writes with a time to live" in slipring("status", node=cluster.nodes[0]).stdout
         cluster.jump(1, "+0", 0)
-        wait_until("a time to live is taken again", lambda: client(cluster.nodes[1]).set("k", "v", ex=100), is_passing=is_passing)
-        assert 90 < client(cluster.nodes[0]).ttl("k") <= 100
+        wait_until("a time to live is taken again", lambda: client(cluster.nodes[1]).set("k", "v", ex=3_600), is_passing=is_passing)
+        assert 3_000 < client(cluster.nodes[0]).ttl("k") <= 3_600
     finally:
         cluster.close()
 

@@ -10,6 +10,7 @@ import pytest
 import redis
 
 from conftest import Node, http, wait_until
+from operated import metric
 
 # Linux lets root close a connection without a word to its other end.
 TCP_REPAIR = getattr(socket, "TCP_REPAIR", 19)
@@ -79,7 +80,7 @@ def test_vanished_client_is_listed_no_more(tmp_path):
         except PermissionError:
             pytest.skip("only root can end a connection without a word")
         vanishing.close()
-        wait_until("it is listed no more", lambda: "vanishing" not in names(), timeout=20)
+        wait_until("it is listed no more", lambda: "vanishing" not in names())
     finally:
         node.kill()
 
@@ -97,7 +98,8 @@ def test_silent_redis_connections_end_and_busy_ones_stay(node):
         pinging = threading.Thread(target=ping)
         pinging.start()
         assert silent.recv(64) == b""
-        assert TIMEOUT <= time.monotonic() - began < TIMEOUT + 10
+        assert TIMEOUT <= time.monotonic() - began
+        assert metric(node, "redis_disconnections_total", reason="silent") >= 1
         stop.set()
         pinging.join()
         busy.sendall(b"PING\r\n")

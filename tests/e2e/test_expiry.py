@@ -6,7 +6,7 @@ import time
 import pytest
 import redis
 
-from conftest import Cluster, http, wait_until
+from conftest import PATIENCE, Cluster, http, wait_until
 
 
 def client(node, db=0):
@@ -89,21 +89,23 @@ def test_dropping_keeps_up_with_writers_of_short_lives(cluster):
     writer = wait_until("the bucket is known", lambda: client(cluster.nodes[0], 1).ping() and client(cluster.nodes[0], 1))
     before = sum(dropped(node) for node in cluster.nodes)
     began, number, written = time.monotonic(), 0, []
-    while time.monotonic() < began + 7:
-        pipe = writer.pipeline(transaction=False)
-        for _ in range(200):
-            pipe.set(f"s:{number}", "0123456789012345678901234567890123456789", px=500)
-            number += 1
-        pipe.execute()
-        written.append((time.monotonic(), number))
-    now = time.monotonic()
-    gone = sum(dropped(node) for node in cluster.nodes) - before
-    count = writer.dbsize()
-    # Two copies of each, and one second for the current sweep.
-    droppable = 2 * max(so_far for at, so_far in written if at < now - 3.5)
-    recent = number - max(so_far for at, so_far in written if at < now - 1.5)
-    assert droppable > 2_000
-    assert gone > 0.9 * droppable, f"{gone} of {droppable} were dropped, {number} written"
-    assert count <= recent, f"{count} keys are counted, {recent} were written in the last 1.5 s"
+    gone = droppable = 0
+    while droppable <= 2_000 or gone <= 0.9 * droppable:
+        assert time.monotonic() < began + PATIENCE, f"{gone} of {droppable} were dropped, {number} written"
+        ends = time.monotonic() + 7
+        while time.monotonic() < ends:
+            pipe = writer.pipeline(transaction=False)
+            for _ in range(200):
+                pipe.set(f"s:{number}", "0123456789012345678901234567890123456789", px=500)
+                number += 1
+            pipe.execute()
+            written.append((time.monotonic(), number))
+        now = time.monotonic()
+        gone = sum(dropped(node) for node in cluster.nodes) - before
+        count = writer.dbsize()
+        # Two copies of each, and one second for the current sweep.
+        droppable = 2 * max((so_far for at, so_far in written if at < now - 3.5), default=0)
+        recent = number - max((so_far for at, so_far in written if at < now - 1.5), default=0)
+        assert count <= recent, f"{count} keys are counted, {recent} were written in the last 1.5 s"
     wait_until("all are dropped", lambda: sum(dropped(node) for node in cluster.nodes) - before >= 2 * number)
     assert writer.dbsize() == 0

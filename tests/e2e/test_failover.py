@@ -1,6 +1,7 @@
 """The time for which a strong bucket accepts no write after its leader has stopped.
 
-The times depend on the machine, so the test prints them, and fails only far beyond their goals.
+The times depend on the machine, so this test prints them, and checks that writes resume and each counts once.
+`crates/sim/src/strong/latency.rs` asserts the goals on the simulated clock.
 """
 
 import concurrent.futures
@@ -10,7 +11,7 @@ import time
 
 import redis
 
-from conftest import SOON, is_passing, wait_until
+from conftest import is_passing, wait_until
 from strong import client, create, leader, wait_until_whole
 
 
@@ -60,4 +61,3 @@ def test_writes_resume_after_the_leader_stops(fresh, record_property):
         record_property(
             "figure", f"writes pause for {pause * 1000:.0f} ms after {name} of the leader (goal: {goal_ms})"
         )
-        assert pause < SOON

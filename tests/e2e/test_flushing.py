@@ -9,6 +9,7 @@ import pytest
 import redis
 
 from conftest import Cluster, answered, freeze, http, is_passing, wait_until
+from operated import metric
 
 CACHE, DURABLE = 1, 0
 
@@ -27,6 +28,10 @@ def fill(through, names, **options):
 def left(nodes, db=DURABLE):
     """Every key that any node still shows."""
     return sorted({key for node in nodes for key in client(node, db).scan_iter(count=1000)})
+
+
+def requests(cluster):
+    return sum(metric(node, f"requests_{kind}_total") for node in cluster.nodes for kind in ("alone", "coordinated"))
 
 
 def create_cache(cluster):
@@ -52,15 +57,14 @@ def test_flushdb_empties_a_bucket_fast_and_leaves_the_others(cluster, db):
     fill(through, [f"short-{number}" for number in range(500)], px=1)
     fill(through, [f"ends-{number}" for number in range(500)], ex=1000)
     through.incr("counter")
-    began = time.monotonic()
+    filled = requests(cluster)
     assert through.flushdb() is True
-    took = time.monotonic() - began
+    flushed = requests(cluster)
     # Each node counts its own copy. One of three copies may still lack the last deletions.
     wait_until("no key is counted", lambda: [client(node, db).dbsize() for node in cluster.nodes] == [0] * 3)
     assert left(cluster.nodes, db) == [] and through.get("key-7") is None
     assert others.get("other") is not None
-    # It was half a minute when each key was deleted by itself; a machine that is busy may take some time.
-    assert took < 10, f"it took {took:.1f} s"
+    assert filled >= 30_000 and flushed - filled < 1_000, "a flush deletes whole pages, with no request for each key"
     assert through.incr("counter") == 1, "a counter begins again"
     assert through.set("key-7", "again") and client(cluster.nodes[2], db).get("key-7") == "again"
     through.flushall()

@@ -3,7 +3,6 @@
 import shutil
 import signal
 import subprocess
-import time
 
 import pytest
 import redis
@@ -12,8 +11,6 @@ from conftest import free_port, freeze, http, slipring, wait_until
 from test_forming import SMALL, ends_with, nodes, status  # noqa: F401 (a fixture)
 
 META = "meta.redb"
-# The time limit in seconds for a start that waits for no other node.
-FIRST_START_SECONDS = 10
 
 
 def connect(node):
@@ -180,9 +177,8 @@ def test_the_first_command_on_an_empty_machine_is_one_command(nodes):  # noqa: F
     node = nodes()
     # A file system of its own may have this folder.
     (node.data / "lost+found").mkdir(parents=True)
-    began = time.monotonic()
     node.start()
-    assert time.monotonic() - began < FIRST_START_SECONDS
+    assert "waiting: " not in said(node)
     cluster = status(node)["cluster"]
     assert f"founded a new cluster {cluster}" in said(node) and f"founded a new cluster cluster={cluster[:8]}" in said(node)
     node.kill()

@@ -7,7 +7,7 @@ from urllib.request import urlopen
 import pytest
 import redis
 
-from conftest import http, slipring, wait_until
+from conftest import PATIENCE, http, slipring, wait_until
 from strong import client, create, leader
 from test_differential import differences, random_commands
 
@@ -116,13 +116,13 @@ def test_exec_fails_after_a_change_of_a_watched_key(db, cluster, number, change)
     other = client(cluster.nodes[1], number, single_connection_client=True)
     with other.pubsub() as listener:
         listener.subscribe("news")
-        listener.get_message(timeout=5)
+        listener.get_message(timeout=PATIENCE)
         send(db, "SET a 1", "WATCH a new")
         send(other, *change)
         assert send(db, "MULTI", "SET b 1", "PUBLISH news early", "EXEC", "GET b")[-2:] == [None, None]
         replies = send(db, "WATCH a new", "MULTI", "SET b 1", "PUBLISH news late", "EXEC")
         assert replies[-1] == ["OK", 1]
-        assert listener.get_message(timeout=5)["data"] == b"late"
+        assert listener.get_message(timeout=PATIENCE)["data"] == b"late"
 
 
 def test_watch_ends_as_in_redis(db):

@@ -3,10 +3,10 @@
 import base64
 import json
 import os
-import pathlib
 import socket
 import subprocess
 import threading
+import time
 
 import grpc
 import pytest
@@ -333,22 +333,17 @@ def test_expired_token_ends_open_connections(secured):
     assert stream.wait(timeout=60) is not None, "a subscription ends with its token"
 
 
-def processor_seconds(node):
-    fields = pathlib.Path(f"/proc/{node.process.pid}/stat").read_text().rsplit(")", 1)[1].split()
-    return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
-
-
 def test_failing_logins_cost_little(secured):
     node = secured.nodes[0]
     assert client(node).ping()
-    before = processor_seconds(node)
+    deadline = time.monotonic() + COMMAND_TIMEOUT
     with socket.create_connection(("127.0.0.1", node.redis_port), timeout=COMMAND_TIMEOUT) as guessing:
         replies = guessing.makefile("rb")
         for _ in range(100):
             guessing.sendall(b"AUTH admin guess\r\n" * 100)
             told = [replies.readline() for _ in range(100)]
             assert all(line.startswith(b"-WRONGPASS") for line in told)
-    assert processor_seconds(node) - before < 10, "a test of each password would take minutes"
+            assert time.monotonic() < deadline, "each hashed guess delays its reply by 8 s, so these would take a day"
     assert client(node).ping(), "a known login still works"
     metrics = curl(node, ADMIN, "GET", "/metrics")[1].decode()
     assert int(metrics.split("slipring_failed_logins_total ")[1].split()[0]) >= 10_000

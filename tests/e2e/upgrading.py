@@ -3,6 +3,7 @@
 Run by `cargo xtask upgrade`, which builds both.
 """
 
+import contextlib
 import json
 import os
 import pathlib
@@ -10,6 +11,8 @@ import pathlib
 import pytest
 import redis
 
+import stored_keys
+import strong
 from conftest import PATIENCE, Cluster, Node, answered, http, slipring, wait_until
 from test_history import History
 
@@ -115,3 +118,23 @@ def test_upgraded_nodes_may_go_back_until_the_last_one_is_upgraded(earlier):
     buckets = slipring("bucket", "list", node=first).stdout
     assert f"by-{first.index}" in buckets and f"by-{second.index}" in buckets
     slipring("bucket", "create", "afterwards", node=last)
+
+
+def test_both_builds_read_and_change_all_types_during_an_upgrade():
+    with contextlib.closing(Earlier(3, ("--request-timeout-ms", "30000"))) as cluster:
+        strong.create(cluster, "strong", "shards=4")
+        models = {"default": {}, "strong": {}}
+        for bucket, model in models.items():
+            keys = stored_keys.Keys(stored_keys.connect(cluster.nodes[0], bucket), model)
+            stored_keys.fill(keys, "small", stored_keys.SMALL, bucket == "strong")
+            stored_keys.fill(keys, "large", stored_keys.LARGE, bucket == "strong")
+            stored_keys.fill_edge_cases(keys, bucket == "strong")
+            stored_keys.count(keys)
+        for upgraded in cluster.nodes:
+            renew(upgraded, cluster)
+            for bucket, model in models.items():
+                connections = [stored_keys.connect(node, bucket) for node in cluster.nodes]
+                # The middle node writes once as the earlier build, and then as this one.
+                stored_keys.change(stored_keys.Keys(connections[1], model), f"after node {upgraded.index}")
+                for connection in connections:
+                    assert answered(lambda: stored_keys.read(connection)) == model

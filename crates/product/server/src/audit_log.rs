@@ -5,10 +5,9 @@ use std::io::{self, Write};
 use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
+use slipring_client::output::note;
 use slipring_tasks::LogLimit;
 use tracing_subscriber::fmt::MakeWriter;
-
-use crate::output::note;
 
 /// The size from which on a new file begins. The last one is kept.
 const BYTES_MAX: u64 = 16 << 20;

@@ -9,7 +9,7 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 use slipring_security::{TlsFiles, Validity};
 
-use crate::tls::PortTls;
+use crate::port_tls::PortTls;
 
 const DAY_S: i64 = 24 * 3_600;
 /// Warnings begin with the last fifth of a certificate's life, when a tool should have renewed it, and at most so early.

@@ -11,6 +11,10 @@ use anyhow::Context;
 use clap::parser::ValueSource;
 use clap::{ArgMatches, CommandFactory, FromArgMatches, Parser, Subcommand};
 use clap_complete::Shell;
+use slipring_client::credentials;
+use slipring_client::grammar::{FILE, MILLISECONDS, seconds_in};
+use slipring_client::output::{self, note, say};
+use slipring_client::tls;
 
 use slipring_model::copies;
 use slipring_ring::NodeState;
@@ -19,15 +23,12 @@ use crate::client::{
     self, Admission, Change, Changes, Client, Health, Key, Limit, NewToken, Override, UserCommand, Users,
     Waiting,
 };
-use crate::credentials;
 use crate::demo;
 use crate::disk_key::KeyCommand;
-use crate::grammar::{FILE, MILLISECONDS, seconds_in};
-use crate::output::{self, note, say};
 use crate::recover;
 use crate::reload::Configuration;
 use crate::settings::{Origin, Place, Sources};
-use crate::{http, inputs, shell, start, tls, top, transfer};
+use crate::{http, inputs, shell, start, top, transfer};
 
 /// A peer-to-peer data store: replicated keys without a master, for Redis, HTTP and gRPC clients.
 #[derive(Parser)]

@@ -31,14 +31,14 @@ use anyhow::{Context, bail};
 use serde_json::{Value, json};
 use slipring_apps::blobs::SERVICE as BLOBS;
 use slipring_backup::time;
+use slipring_client::local::LocalNode;
+use slipring_client::output::{explain, say};
 use slipring_model::Room;
 use slipring_model::copies::ON_ALL_NODES;
 use slipring_node::{NodeStatus, Status};
 use slipring_ring::NodeState;
 
 use crate::http::HttpPort;
-use crate::local::LocalNode;
-use crate::output::{explain, say};
 use crate::table::Table;
 
 pub(crate) use crate::table::table;

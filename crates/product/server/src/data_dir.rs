@@ -3,10 +3,10 @@
 use std::time::{Duration, Instant};
 
 use indicatif::{ProgressBar, ProgressStyle};
+use slipring_client::output::note;
 use slipring_storage::{DataDir, FORMAT, Migrated};
 
 use crate::disk_key;
-use crate::output::note;
 use crate::settings::Settings;
 
 /// Without a terminal, the time between two lines about the progress.

@@ -13,9 +13,9 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, bail};
 use clap::Args;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
+use slipring_client::output::{note, say};
 
 use crate::client::table;
-use crate::output::{note, say};
 use cluster::Cluster;
 use load::{Outcome, Tally};
 

@@ -6,11 +6,11 @@ use anyhow::{Context, bail};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use clap::{ArgMatches, Subcommand};
+use slipring_client::grammar::FILE;
+use slipring_client::output::say;
 use slipring_security::{Secret, read_small};
 use slipring_storage::DataDir;
 
-use crate::grammar::FILE;
-use crate::output::say;
 use crate::owner::Owner;
 use crate::settings::{Place, Settings};
 

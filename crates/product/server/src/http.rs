@@ -9,6 +9,8 @@ use std::time::Duration;
 use anyhow::{Context, anyhow, bail};
 use http::{Request, Response};
 use rustls::ClientConfig;
+use slipring_client::local::{LocalNode, Question};
+use slipring_client::{credentials, tls};
 use slipring_discovery::http::{Limits, NoResponse, send_over};
 use slipring_input::address::{self, HTTP_PORT, Url};
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -17,9 +19,6 @@ use tokio::runtime::Runtime;
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
-
-use crate::local::{LocalNode, Question};
-use crate::{credentials, tls};
 
 pub(crate) use events::{Events, Subscribed};
 

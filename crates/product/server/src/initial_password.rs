@@ -3,10 +3,9 @@
 use std::path::Path;
 use std::time::Duration;
 
+use slipring_client::credentials::read_secret;
 use slipring_node::Node;
 use slipring_node::accounts::{Caller, DEFAULT_USER, with_caller};
-
-use crate::credentials::read_secret;
 
 /// The rest between two attempts.
 const REST: Duration = Duration::from_millis(200);

@@ -1,9 +1,9 @@
 //! The token of a node that starts: from its settings, or the one of this user for nodes on loopback.
 
 use anyhow::{Context, bail};
+use slipring_client::output::note;
 use slipring_security::{Token, local_folder, local_token, read_small_text};
 
-use crate::output::note;
 use crate::settings::Settings;
 
 /// The largest file with a token.

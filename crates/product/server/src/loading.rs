@@ -12,7 +12,7 @@ use tokio::sync::oneshot;
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::{sleep, timeout};
 
-use crate::tls::PortTls;
+use crate::port_tls::PortTls;
 
 /// Clients do not notice a shorter start: their connections wait in the queue of the system.
 const SILENCE: Duration = Duration::from_secs(1);

@@ -2,13 +2,13 @@
 
 use std::io::IsTerminal;
 
+use slipring_client::output::{note, visible};
 use tracing_subscriber::field::MakeExt;
 use tracing_subscriber::filter::{LevelFilter, Targets};
 use tracing_subscriber::prelude::*;
 use tracing_subscriber::{Registry, fmt, reload};
 
 use crate::audit_log::AuditLog;
-use crate::output::{note, visible};
 use crate::settings::Settings;
 
 /// The beginnings of the names of all modules that log.

@@ -9,8 +9,7 @@ use std::path::{Path, PathBuf};
 
 use rustix::fs::{Dir, FileType, Gid, Mode, OFlags, Uid, fchown, fstat, open, openat};
 use rustix::io::Result;
-
-use crate::output::note;
+use slipring_client::output::note;
 
 /// A data directory has fewer levels.
 const DEPTH_MAX: u32 = 16;

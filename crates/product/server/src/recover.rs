@@ -4,13 +4,13 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use serde_json::json;
+use slipring_client::credentials::new_password;
+use slipring_client::output::say;
 use slipring_model::NodeId;
 use slipring_node::{Node, Remains};
 use slipring_storage::{DataDir, MetaStore};
 
 use crate::client::table;
-use crate::credentials::new_password;
-use crate::output::say;
 use crate::owner::Owner;
 use crate::settings::Settings;
 

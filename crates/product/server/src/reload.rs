@@ -21,8 +21,8 @@ use tokio::task::JoinHandle;
 
 use crate::certificate::{Certificate, CertificateMetrics};
 use crate::log::Log;
+use crate::port_tls::PortTls;
 use crate::settings::{Origin, Settings, Sources};
-use crate::tls::PortTls;
 
 /// The interval of the checks whether the files for TLS have changed.
 const INTERVAL: Duration = Duration::from_secs(2);

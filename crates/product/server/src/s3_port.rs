@@ -9,7 +9,7 @@ use tokio::net::TcpListener;
 use tokio::sync::watch;
 
 use crate::open_files::Connections;
-use crate::tls::PortTls;
+use crate::port_tls::PortTls;
 
 /// The most connections. Each may have a large buffer.
 const CONNECTIONS_MAX: usize = 1_024;

@@ -13,13 +13,13 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use bytes::Bytes;
+use slipring_client::connection::Reply;
+use slipring_client::output::note;
+use slipring_client::{credentials, tls};
 use slipring_input::text;
 use slipring_resp::{Command, words};
 
 use crate::client::Client;
-use crate::connection::Reply;
-use crate::output::note;
-use crate::{credentials, tls};
 use format::Format;
 pub(crate) use nodes::addresses;
 use nodes::{Nodes, is_queued, name_of};

@@ -10,6 +10,8 @@ use clap::Args;
 use slipring_apps::blobs;
 use slipring_apps::envoy::Domains;
 use slipring_apps::federation::Federation;
+use slipring_client::local::Description;
+use slipring_client::output::{note, say};
 use slipring_discovery::{Discovery, Sources};
 use slipring_http::Hosts;
 use slipring_node::security::ClientListener;
@@ -30,18 +32,17 @@ use crate::initial_password;
 use crate::inputs::{self, Inputs};
 use crate::join_token;
 use crate::loading::Loading;
-use crate::local::{self, Description, Gateways};
+use crate::local_socket::{self, Gateways};
 use crate::open_files::{self, Connections};
-use crate::output::{note, say};
 use crate::owner::Owner;
 use crate::panics;
+use crate::port_tls::{self, PortTls};
 use crate::ports;
 use crate::reachable::{self, GuardedSources};
 use crate::reload::{Configuration, Reload, Resize};
 use crate::s3_port::S3Port;
 use crate::settings::{Origin, Settings};
 use crate::threads::Threads;
-use crate::tls::{self, PortTls};
 
 /// The time limit for the cluster's agreement to a start, and the interval of checks.
 const AGREEMENT_PATIENCE: Duration = Duration::from_secs(5);
@@ -220,9 +221,9 @@ fn of_cluster(
     names.sort();
     names.dedup();
     let certificate = Arc::new(node.client_certificate(names));
-    let file = settings.data.join(tls::AUTHORITY_FILE);
-    helpers.push(tokio::spawn(tls::keep_authority(Arc::clone(&certificate), file)));
-    tls::issued(&certificate)
+    let file = settings.data.join(port_tls::AUTHORITY_FILE);
+    helpers.push(tokio::spawn(port_tls::keep_authority(Arc::clone(&certificate), file)));
+    port_tls::issued(&certificate)
 }
 
 /// Starts the tasks beside the ports.
@@ -279,7 +280,11 @@ fn serve_clients(
     let http = slipring_http::serve_with_local(http, local, node.clone(), routes, hosts, stopping.clone());
     Ok([
         tokio::spawn(async { _ = tokio::join!(http, s3) }),
-        tokio::spawn(local::serve(node.clone(), about, Gateways { http: to_http, redis: plain.clone() })),
+        tokio::spawn(local_socket::serve(
+            node.clone(),
+            about,
+            Gateways { http: to_http, redis: plain.clone() },
+        )),
         tokio::spawn(slipring_redis::serve(listen(redis, &tls.redis), plain)),
         tokio::spawn(slipring_redis::serve(listen(redis_cluster, &tls.redis), cluster)),
     ])

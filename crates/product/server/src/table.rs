@@ -5,8 +5,7 @@
 use std::fmt;
 
 use comfy_table::{ColumnConstraint, ContentArrangement};
-
-use crate::output::{self, visible};
+use slipring_client::output::{self, visible};
 
 /// A table with a head.
 pub(crate) struct Table {

@@ -10,12 +10,12 @@ use std::time::{Duration, Instant};
 use anyhow::Context;
 use indicatif::HumanBytes;
 use serde::Serialize;
+use slipring_client::output::{say, visible, wrapped};
+use slipring_client::tls;
 use slipring_model::NodeId;
 use slipring_node::{NodeStatus, Status};
 
 use crate::client::{Client, table};
-use crate::output::{say, visible, wrapped};
-use crate::tls;
 use durations::Durations;
 use screen::Screen;
 

@@ -1,25 +1,18 @@
-//! `slipring import` and `slipring export`: keys move between buckets and files, or come from a running Redis.
-//!
-//! Both are ordinary clients of the Redis port, with the rights of their user. The crate `interchange` has the formats.
+//! Connects import and export to the node that `--node` names.
 
-mod progress;
-mod report;
-mod server;
+use serde_json::Value;
+use slipring_transfer::Cluster;
+pub(crate) use slipring_transfer::{Export, Import};
 
-mod buckets;
-mod fetch;
-mod pipeline;
+use crate::client::Client;
+use crate::shell;
 
-mod file;
-mod loader;
+impl Cluster for Client {
+    fn bucket_list(&self) -> anyhow::Result<Vec<Value>> {
+        Client::bucket_list(self)
+    }
 
-mod compare;
-mod feed;
-mod follow;
-mod interrupts;
-
-mod export;
-mod import;
-
-pub(crate) use export::Export;
-pub(crate) use import::Import;
+    fn redis_addresses(&self, given: Vec<String>) -> anyhow::Result<Vec<String>> {
+        shell::addresses(given, self)
+    }
+}

@@ -25,7 +25,7 @@ const FILES: &[Stated] = &[
     ("system/security/src/pem_files.rs", "BYTES_MAX", "each file with certificates or a key for TLS"),
     ("product/server/src/settings.rs", "KEY_FILE_BYTES_MAX", "`--cluster-key-file`"),
     ("product/server/src/join_token.rs", "FILE_BYTES_MAX", "`--token-file`"),
-    ("product/server/src/credentials.rs", "SECRET_BYTES_MAX", "each file with a password or the token of a user"),
+    ("product/client/src/credentials.rs", "SECRET_BYTES_MAX", "each file with a password or the token of a user"),
     ("product/server/src/disk_key.rs", "FILE_BYTES_MAX", "`--disk-key-file`"),
     ("system/discovery/src/resolv_conf.rs", "BYTES_MAX", "`/etc/resolv.conf`; later bytes are ignored"),
 ];

@@ -10,9 +10,9 @@ use anyhow::Context;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::parser::ValueSource;
 use clap::{Arg, ArgMatches, Command};
+use slipring_client::output::note;
 use slipring_model::limits::VALUE_BYTES_MAX;
 
-use crate::output::note;
 use crate::settings::{counts_if_empty, suggestion};
 
 const PREFIX: &str = "SLIPRING_";

@@ -11,11 +11,11 @@ use clap::{Args, Subcommand};
 use indicatif::{HumanBytes, ProgressBar, ProgressFinish, ProgressStyle};
 use serde_json::{Value, json};
 use slipring_backup::{Archive, Error, Progress, Restored, Selection, Summary, Target};
+use slipring_client::grammar::{FILE, LIFE};
+use slipring_client::output::{explain, note, say};
 
 use super::{Client, table, time};
 use crate::disk_key;
-use crate::grammar::{FILE, LIFE};
-use crate::output::{explain, note, say};
 use remote::Remote;
 pub(super) use state::tell_troubles;
 

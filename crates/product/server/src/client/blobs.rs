@@ -12,9 +12,9 @@ use clap::{Args, Subcommand};
 use indicatif::{HumanBytes, ProgressBar, ProgressFinish, ProgressStyle};
 use serde_json::{Value, json};
 use slipring_apps::blobs::{DEFAULT_BUCKET, Hash, NAME_BYTES_MAX};
+use slipring_client::output::{note, say, visible};
 
 use super::{Answer, Client, at, escape, plain};
-use crate::output::{note, say, visible};
 
 pub(super) use status::tell;
 

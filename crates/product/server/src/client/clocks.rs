@@ -1,9 +1,8 @@
 //! The state of the nodes' clocks in `status`.
 
 use anyhow::Result;
+use slipring_client::output::explain;
 use slipring_node::{NodeStatus, Status};
-
-use crate::output::explain;
 
 /// The tolerated deviation of a clock from the agreed time, in milliseconds.
 const OFF_MS: u64 = 500;

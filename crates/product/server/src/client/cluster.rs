@@ -2,11 +2,10 @@
 
 use anyhow::Context;
 use serde_json::Value;
+use slipring_client::output::visible;
 use slipring_model::NodeId;
 use slipring_node::Status;
 use slipring_ring::Addresses;
-
-use crate::output::visible;
 
 use super::Client;
 

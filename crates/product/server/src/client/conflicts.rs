@@ -5,9 +5,9 @@ use base64::Engine;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use clap::Subcommand;
 use serde_json::Value;
+use slipring_client::output::{explain, note, say, visible};
 
 use super::{Client, at, escape, few, plain, table, time};
-use crate::output::{explain, note, say, visible};
 
 /// The most characters of a value in a list.
 const SHOWN_CHARS_MAX: usize = 40;

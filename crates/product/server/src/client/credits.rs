@@ -2,9 +2,9 @@
 
 use serde_json::Value;
 use slipring_apps::blobs::{CREDITS_LOG, Ledger, standings};
+use slipring_client::output::{explain, say};
 
 use super::{Client, at, logs, plain, table};
-use crate::output::{explain, say};
 
 impl Client {
     pub(crate) fn credits(&self, verify: bool) -> anyhow::Result<()> {

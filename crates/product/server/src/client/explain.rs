@@ -1,10 +1,10 @@
 //! The command that shows the copies of a key.
 
 use anyhow::Context;
+use slipring_client::output::{explain, say};
 use slipring_node::{CopyReport, Explanation, Version};
 
 use super::{Client, escape, table, time};
-use crate::output::{explain, say};
 
 #[derive(clap::Args)]
 pub(crate) struct Explaining {

@@ -7,10 +7,10 @@ use anyhow::{Context, bail};
 use clap::{Args, Subcommand};
 use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::{Value, json};
+use slipring_client::grammar::{LIFE, SECONDS};
+use slipring_client::output::{explain, note, say};
 
 use super::{Client, at, lags, plain, table};
-use crate::grammar::{LIFE, SECONDS};
-use crate::output::{explain, note, say};
 
 /// The interval of checks while a change is under way.
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);

@@ -4,11 +4,10 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use serde_json::json;
+use slipring_client::grammar::{FOLDER, seconds_in};
+use slipring_client::local::{self, Question};
+use slipring_client::output::say;
 use slipring_storage::DataDir;
-
-use crate::grammar::{FOLDER, seconds_in};
-use crate::local::{self, Question};
-use crate::output::say;
 
 use super::Client;
 

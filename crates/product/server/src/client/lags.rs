@@ -1,9 +1,9 @@
 //! The global buckets in the status of a federation.
 
 use serde_json::Value;
+use slipring_client::output::{explain, say};
 
 use super::{at, plain, table};
-use crate::output::{explain, say};
 
 /// The compared copies of partitions, and all that must be compared. Buckets with a problem do not count, as they make no progress.
 pub(super) fn progress(status: &Value) -> (u64, u64) {

@@ -1,8 +1,7 @@
 //! The command `slipring limit`.
 
 use serde_json::{Value, json};
-
-use crate::output::say;
+use slipring_client::output::say;
 
 use super::{Client, at, escape};
 

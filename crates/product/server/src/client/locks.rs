@@ -15,9 +15,8 @@ use anyhow::{Context, anyhow, ensure};
 use rustix::process::Signal;
 use serde_json::json;
 use slipring_apps::lock::{Holding, TTL_MS_DEFAULT};
-
-use crate::grammar::SPAN;
-use crate::output::{note, say};
+use slipring_client::grammar::SPAN;
+use slipring_client::output::{note, say};
 
 use super::long_poll::query;
 use super::{Answer, Client, at, escape};

@@ -10,10 +10,10 @@ use serde_json::json;
 use slipring_apps::logs::tlog::bundle::ENTRY_BYTES_MAX;
 use slipring_apps::logs::tlog::{ConsistencyProof, InclusionProof};
 use slipring_apps::logs::{BUCKET_LOG_PREFIX, CLUSTER_LOG};
+use slipring_client::output::{note, say};
 use slipring_http::bytes_field;
 
 use super::{Answer, Client, at, escape, plain, table};
-use crate::output::{note, say};
 
 pub(super) use verify::read_verified;
 

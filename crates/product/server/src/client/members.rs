@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use anyhow::bail;
+use slipring_client::credentials;
 use slipring_input::address::{self, HTTP_PORT};
 use slipring_model::ClusterId;
 use slipring_ring::Layout;
 
 use crate::client::{Client, is_local};
-use crate::credentials;
 use crate::http::{HttpPort, is_secure};
 
 /// The time limit for the layout. A node answers from its memory.

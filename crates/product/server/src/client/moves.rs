@@ -6,11 +6,10 @@ use anyhow::{Context, bail};
 use indicatif::{ProgressBar, ProgressStyle};
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
+use slipring_client::output::say;
 use slipring_model::copies;
 use slipring_node::Proposal;
 use slipring_ring::{Layout, NodeState};
-
-use crate::output::say;
 
 use super::{Client, Waiting, escape, table};
 

@@ -8,10 +8,10 @@ use anyhow::{Context, bail, ensure};
 use clap::Subcommand;
 use serde_json::Value;
 use slipring_apps::names::VALUE_BYTES_MAX;
+use slipring_client::output::{note, say, visible};
 use slipring_security::Secret;
 
 use super::{Answer, Client, at, escape, plain, table};
-use crate::output::{note, say, visible};
 
 /// The time in which a node must report that it is ready.
 const PROBE_TIME: Duration = Duration::from_secs(2);

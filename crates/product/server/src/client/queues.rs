@@ -5,10 +5,9 @@ use std::io::{IsTerminal, Read};
 use anyhow::{Context, ensure};
 use serde_json::{Value, json};
 use slipring_apps::queue::limits::{BATCH_MAX, BODY_BYTES_MAX};
+use slipring_client::grammar::SPAN;
+use slipring_client::output::{self, note, say};
 use slipring_http::base64;
-
-use crate::grammar::SPAN;
-use crate::output::{self, note, say};
 
 use super::long_poll::query;
 use super::{Answer, Client, at, escape, plain, table};

@@ -3,10 +3,9 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
+use slipring_client::grammar::SECONDS;
+use slipring_client::output::{explain, note, say};
 use slipring_node::Wholeness;
-
-use crate::grammar::SECONDS;
-use crate::output::{explain, note, say};
 
 use super::Client;
 

@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 
 use indicatif::BinaryBytes;
+use slipring_client::output::{explain, say};
 use slipring_model::NodeId;
 use slipring_node::{BucketStatus, ShardStatus, Status};
 
 use super::{few, table, titled};
-use crate::output::{explain, say};
 
 /// The most shards that get a row each. Beyond it, the shards of each bucket share a row.
 const ROWS_MAX: usize = 16;

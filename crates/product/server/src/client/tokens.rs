@@ -5,11 +5,11 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, bail};
 use clap::{Args, ValueEnum};
 use serde_json::{Value, json};
+use slipring_client::grammar::LIFE;
+use slipring_client::output::say;
 use slipring_security::{Secret, Token};
 
 use super::{Client, at, plain, table};
-use crate::grammar::LIFE;
-use crate::output::say;
 
 /// The time limit for the replacement of the authority, and the interval of checks.
 const REPLACED_WITHIN: Duration = Duration::from_secs(60);

@@ -5,11 +5,11 @@ use std::path::PathBuf;
 use anyhow::bail;
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
+use slipring_client::credentials::new_password;
+use slipring_client::grammar::{FILE, LIFE};
+use slipring_client::output::say;
 
 use super::{Client, at, escape, plain, table};
-use crate::credentials::new_password;
-use crate::grammar::{FILE, LIFE};
-use crate::output::say;
 
 #[derive(Subcommand)]
 pub(crate) enum UserCommand {

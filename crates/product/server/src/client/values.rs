@@ -4,8 +4,7 @@ use std::io::IsTerminal;
 
 use anyhow::{Context, bail};
 use serde_json::json;
-
-use crate::output::{self, note, say};
+use slipring_client::output::{self, note, say};
 
 use super::{Client, at, escape};
 

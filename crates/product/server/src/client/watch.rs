@@ -6,12 +6,12 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, anyhow};
 use serde_json::Value;
+use slipring_client::output::{self, harmless, note, visible};
 use slipring_http::base64;
 
 use super::members::Members;
 use super::{Answer, Client, at, escape, plain};
 use crate::http::{Events, HttpPort, Subscribed};
-use crate::output::{self, harmless, note, visible};
 
 /// A node reports its progress every second, and waits about five for a new leader. A longer silence is a failure.
 const SILENCE_MAX: Duration = Duration::from_secs(10);

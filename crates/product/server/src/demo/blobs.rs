@@ -8,11 +8,11 @@ use std::time::{Duration, Instant};
 use anyhow::{bail, ensure};
 use indicatif::HumanBytes;
 use slipring_apps::blobs::{BlobStatus, Census, DEFAULT_BUCKET};
+use slipring_client::output::{note, say};
 
 use super::cluster::Cluster;
 use super::{Options, bar};
 use crate::client::{BlobCommand, Client, NamedBlob, table};
-use crate::output::{note, say};
 
 pub(super) const NODES: u8 = 6;
 const MEBIBYTE: usize = 1 << 20;

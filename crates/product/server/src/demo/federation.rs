@@ -6,12 +6,12 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, bail, ensure};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
+use slipring_client::output::{note, say};
 
 use super::cluster::Cluster;
 use super::{Options, bar};
 use crate::client::table;
 use crate::http::HttpPort;
-use crate::output::{note, say};
 
 const REGIONS: [&str; 3] = ["europe", "america", "asia"];
 /// The region that is killed.

@@ -9,8 +9,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
-
-use crate::connection::{Connection, Reply};
+use slipring_client::connection::{Connection, Reply};
 
 const WRITERS: usize = 4;
 const PIPELINE: usize = 50;

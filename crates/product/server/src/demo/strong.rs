@@ -6,13 +6,13 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, bail, ensure};
 use indicatif::ProgressBar;
 use parking_lot::Mutex;
+use slipring_client::output::{note, say};
 use slipring_node::ShardStatus;
 
 use super::bank::{ACCOUNTS, Audit, BUCKET, Bank, SUM, Transfer};
 use super::cluster::Cluster;
 use super::{Options, bar};
 use crate::client::table;
-use crate::output::{note, say};
 
 const CLIENTS: usize = 4;
 /// The time limit for each step, and for a pause between two transfers.

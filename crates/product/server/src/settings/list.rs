@@ -5,15 +5,15 @@ use std::path::PathBuf;
 
 use clap::{ArgMatches, Args};
 use serde::Serialize;
+use slipring_client::byte_size::ByteSize;
+use slipring_client::grammar::{
+    ADDRESS, FILE, FOLDER, HOST, MILLISECONDS, PORT, RATE, SECONDS, SHARE, SIZE, SWITCH, TEXT, WORD, number,
+};
 use slipring_input::Problem;
 use slipring_model::limits;
 
 use super::values::{
     EXPECTED, Expected, OPTIONAL_PORT, OptionalPort, Origin, TOKEN, TokenText, gather, with_default,
-};
-use crate::byte_size::ByteSize;
-use crate::grammar::{
-    ADDRESS, FILE, FOLDER, HOST, MILLISECONDS, PORT, RATE, SECONDS, SHARE, SIZE, SWITCH, TEXT, WORD, number,
 };
 
 macro_rules! settings {

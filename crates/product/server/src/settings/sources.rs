@@ -4,10 +4,10 @@ use std::path::PathBuf;
 
 use clap::parser::ValueSource;
 use clap::{ArgAction, ArgMatches, Args};
+use slipring_client::grammar::{FILE, FOLDER};
 
 use super::list::Layer;
 use super::{Origin, Settings, file, variables};
-use crate::grammar::{FILE, FOLDER};
 
 /// The flags of a command that needs all settings.
 #[derive(Args, Clone, Debug, Default)]

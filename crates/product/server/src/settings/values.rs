@@ -6,10 +6,9 @@ use clap::ArgMatches;
 use clap::parser::ValueSource;
 use serde::Serialize;
 use serde_json::Value;
+use slipring_client::grammar::{Grammar, PORT};
 use slipring_input::{Problem, number};
 use slipring_model::limits;
-
-use crate::grammar::{Grammar, PORT};
 
 pub(super) const TOKEN: Grammar<TokenText> =
     Grammar { placeholder: "TOKEN", read: |text| Ok(TokenText(text.trim().to_owned())) };

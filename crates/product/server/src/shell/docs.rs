@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use crate::connection::Reply;
-use crate::output::visible;
+use slipring_client::connection::Reply;
+use slipring_client::output::visible;
 
 /// The commands by their names in capital letters, such as `GET` and `CLIENT LIST`.
 #[derive(Debug, Default)]

@@ -3,9 +3,8 @@
 use std::fmt::Write as _;
 
 use serde_json::{Map, Value, json};
-
-use crate::connection::Reply;
-use crate::output::{self, harmless, visible};
+use slipring_client::connection::Reply;
+use slipring_client::output::{self, harmless, visible};
 
 /// A format of replies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

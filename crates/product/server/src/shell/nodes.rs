@@ -11,12 +11,12 @@ use std::time::Duration;
 use anyhow::bail;
 use bytes::Bytes;
 use parking_lot::Mutex;
+use slipring_client::connection::{Closer, Connection, LOCAL, Reply};
+use slipring_client::output::visible;
 use slipring_resp::Command;
 use slipring_ring::Addresses;
 
 use crate::client::Client;
-use crate::connection::{Closer, Connection, LOCAL, Reply};
-use crate::output::visible;
 
 /// The most nodes that one error names.
 const NAMED_MAX: usize = 3;

@@ -12,10 +12,9 @@ use rustyline::hint::{Hint, Hinter};
 use rustyline::history::FileHistory;
 use rustyline::validate::Validator;
 use rustyline::{CompletionType, Config, Context, Editor, Helper};
+use slipring_client::output::{note, say};
 use slipring_resp::Command;
 use tokio::signal::unix::{SignalKind, signal};
-
-use crate::output::{note, say};
 
 use super::docs::Docs;
 use super::nodes::{Running, name_of};

@@ -2,9 +2,8 @@
 
 use anyhow::{anyhow, bail};
 use percent_encoding::percent_decode_str;
+use slipring_client::grammar::PORT;
 use slipring_input::address::{self, REDIS_PORT};
-
-use crate::grammar::PORT;
 
 /// The options.
 #[derive(clap::Args)]

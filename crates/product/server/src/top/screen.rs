@@ -7,8 +7,7 @@ use rustix::io::Errno;
 use rustix::termios::{
     LocalModes, OptionalActions, SpecialCodeIndex, Termios, tcgetattr, tcgetwinsize, tcsetattr,
 };
-
-use crate::output;
+use slipring_client::output;
 
 /// Switches to the second page of the terminal, hides the cursor, and cuts long lines.
 const OPEN: &[u8] = b"\x1b[?1049h\x1b[?25l\x1b[?7l";

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use humantime::format_duration;
 use serde_json::Value;
+use slipring_client::output::{explain, note, say};
 
 use crate::client::{Client, at, plain, time};
-use crate::output::{explain, note, say};
 
 pub(super) fn show(client: &Client, state: &Value) -> anyhow::Result<()> {
     if client.is_json {

@@ -5,11 +5,11 @@ use std::collections::BTreeSet;
 use anyhow::{Context, ensure};
 use serde_json::json;
 use slipring_apps::blobs::{Content, Hash};
+use slipring_client::output::{note, say};
 use slipring_http::base64;
 use slipring_security::Secret;
 
 use crate::client::{Client, at};
-use crate::output::{note, say};
 
 /// The loss for which the command states its chance.
 const LOSS: f64 = 0.01;

@@ -5,10 +5,10 @@ use std::time::{Duration, Instant};
 use anyhow::Context;
 use indicatif::HumanBytes;
 use slipring_apps::blobs::{BlobStatus, Census};
+use slipring_client::output::{explain, say};
 use slipring_node::Status;
 
 use crate::client::{BLOBS, Client, Waiting, table};
-use crate::output::{explain, say};
 
 const INTERVAL: Duration = Duration::from_millis(250);
 

@@ -13,13 +13,13 @@ use slipring_apps::logs::tlog::{
     Checkpoint, ConsistencyProof, Frontier, InclusionProof, SignedCheckpoint, TEXT_BYTES_MAX, TILE_WIDTH,
     Tile, VerifierKey, bundle, leaf_hash,
 };
+use slipring_client::grammar::FILE;
+use slipring_client::output::{note, visible};
 use slipring_http::bytes_field;
 use slipring_security::read_small_text;
 
 use super::super::{Client, at, plain};
 use super::{bytes, entry_of, path, print, text};
-use crate::grammar::FILE;
-use crate::output::{note, visible};
 
 #[derive(Args)]
 pub(crate) struct Verifying {

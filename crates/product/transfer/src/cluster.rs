@@ -1,0 +1,12 @@
+//! What a transfer asks the HTTP port before it begins.
+
+use serde_json::Value;
+
+/// The cluster that keys are imported into, or exported from.
+pub trait Cluster {
+    /// The buckets, as `GET /v1/buckets` describes them.
+    fn bucket_list(&self) -> anyhow::Result<Vec<Value>>;
+
+    /// The Redis addresses of the nodes, beginning with those that the user has given.
+    fn redis_addresses(&self, given: Vec<String>) -> anyhow::Result<Vec<String>>;
+}

@@ -1,0 +1,192 @@
+//! A running source and its buckets side by side: copies keys, and finds those that differ.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use slipring_formats::rdb::Record;
+use slipring_interchange::{Bucket, Digest, Item, Misfit};
+use slipring_model::limits::KEY_BYTES_MAX;
+
+use crate::buckets::Buckets;
+use crate::fetch::{Fetched, Fetcher, Scan, on};
+use crate::loader::Loader;
+use crate::pipeline::Pipeline;
+use crate::progress::{Progress, now_ms};
+use crate::report::{Report, Sample};
+
+/// The source, and the buckets that should equal it.
+pub(crate) struct Mirror<'m> {
+    pub(crate) source: Fetcher,
+    pub(crate) target: Fetcher,
+    pub(crate) pipeline: Pipeline,
+    pub(crate) buckets: &'m Buckets,
+    pub(crate) progress: &'m Progress,
+}
+
+/// The result of a pass over both sides. The report describes the source.
+#[derive(Default)]
+pub(crate) struct Comparison {
+    pub(crate) report: Report,
+    pub(crate) differences: Sample,
+}
+
+/// The action for a key that differs.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Remedy {
+    Copy,
+    Report,
+}
+
+impl Mirror<'_> {
+    /// Reads the whole source through a scan, and writes it unless this is a check.
+    pub(crate) fn scan(&mut self, is_check: bool) -> anyhow::Result<Report> {
+        self.begin(if is_check { "checking" } else { "importing" })?;
+        let mut loader = Loader::new(self.buckets, (!is_check).then_some(&mut self.pipeline));
+        for (database, _) in self.buckets.all() {
+            let mut scan = Scan::new();
+            while let Some(keys) = scan.next(&mut self.source.server, database)? {
+                self.source.fetch(database, &keys, &mut |fetched| loader.take_fetched(database, fetched))?;
+                self.progress.0.inc(keys.len() as u64);
+            }
+        }
+        self.source
+            .libraries(0)?
+            .into_iter()
+            .try_for_each(|code| loader.take(Item::Record(Record::Library(code))))?;
+        let mut report = loader.finish()?;
+        self.note_other_databases(&mut report)?;
+        Ok(report)
+    }
+
+    /// Gives keys the state that they have in the source now.
+    pub(crate) fn copy(&mut self, database: u32, keys: &[Bytes]) -> anyhow::Result<Report> {
+        let mut loader = Loader::new(self.buckets, Some(&mut self.pipeline));
+        loader.mirrors = true;
+        self.source.fetch(database, keys, &mut |fetched| loader.take_fetched(database, fetched))?;
+        loader.finish()
+    }
+
+    pub(crate) fn copy_libraries(&mut self) -> anyhow::Result<Report> {
+        let mut loader = Loader::new(self.buckets, Some(&mut self.pipeline));
+        self.source
+            .libraries(0)?
+            .into_iter()
+            .try_for_each(|code| loader.take(Item::Record(Record::Library(code))))?;
+        loader.finish()
+    }
+
+    /// Compares each key of either side.
+    pub(crate) fn compare(&mut self, remedy: Remedy) -> anyhow::Result<Comparison> {
+        self.begin("comparing")?;
+        let mut found = Comparison::default();
+        for (database, bucket) in self.buckets.all() {
+            let mut scan = Scan::new();
+            while let Some(keys) = scan.next(&mut self.source.server, database)? {
+                let differing = self.differing((database, bucket), &keys, &mut found.report)?;
+                self.settle((database, bucket), &differing, remedy, &mut found.differences)?;
+                self.progress.0.inc(keys.len() as u64);
+            }
+            let mut scan = Scan::new();
+            while let Some(keys) = scan.next(&mut self.target.server, bucket.number)? {
+                let questions: Vec<_> = keys.iter().map(|key| on("EXISTS", key)).collect();
+                let answers = keys.into_iter().zip(self.source.server.ask_all(database, &questions)?);
+                let extra: Vec<Bytes> =
+                    answers.filter(|(_, exists)| exists.count() == Some(0)).map(|(key, _)| key).collect();
+                self.settle((database, bucket), &extra, remedy, &mut found.differences)?;
+            }
+        }
+        self.note_other_databases(&mut found.report)?;
+        Ok(found)
+    }
+
+    /// The number of keys in the databases that have a bucket.
+    pub(crate) fn source_key_count(&mut self) -> anyhow::Result<u64> {
+        self.buckets.all().map(|(database, _)| self.source.server.key_count(database)).sum()
+    }
+
+    fn begin(&mut self, action: &'static str) -> anyhow::Result<()> {
+        self.source_key_count().map(|count| self.progress.keys(action, count))
+    }
+
+    fn settle(
+        &mut self,
+        place: (u32, &Bucket),
+        keys: &[Bytes],
+        remedy: Remedy,
+        differences: &mut Sample,
+    ) -> anyhow::Result<()> {
+        if remedy == Remedy::Copy {
+            keys.iter().for_each(|key| differences.add(key));
+            return self.copy(place.0, keys).map(drop);
+        }
+        // A key may have expired between the reads of its two copies.
+        self.differing(place, keys, &mut Report::default())?.iter().for_each(|key| differences.add(key));
+        Ok(())
+    }
+
+    /// A key that does not fit must be absent from its bucket.
+    fn differing(
+        &mut self,
+        (database, bucket): (u32, &Bucket),
+        keys: &[Bytes],
+        report: &mut Report,
+    ) -> anyhow::Result<Vec<Bytes>> {
+        let now_ms = now_ms();
+        let wanted = digests(&mut self.source, (database, bucket), keys, now_ms)?;
+        let storable: Vec<Bytes> = keys.iter().filter(|key| key.len() <= KEY_BYTES_MAX).cloned().collect();
+        let stored = digests(&mut self.target, (bucket.number, bucket), &storable, now_ms)?;
+        let mut differing = Vec::new();
+        for (key, wanted) in wanted {
+            let wanted = wanted.map_err(|misfit| report.reject(misfit, &key)).unwrap_or_default();
+            report.keys += u64::from(wanted != Digest::default());
+            let stored = stored.get(&key).map_or(Some(Digest::default()), |stored| stored.clone().ok());
+            if !stored.is_some_and(|stored| stored.matches(&wanted, self.source.tolerance_ms())) {
+                differing.push(key);
+            }
+        }
+        Ok(differing)
+    }
+
+    /// INFO has a line such as `db3:keys=7,expires=0` for each database with keys.
+    fn note_other_databases(&mut self, report: &mut Report) -> anyhow::Result<()> {
+        for (name, value) in self.source.server.info("keyspace")? {
+            let database = name.strip_prefix("db").and_then(|number| number.parse().ok());
+            let count = value.split(['=', ',']).nth(1).and_then(|count| count.parse().ok());
+            if let (Some(Err(misfit)), Some(count)) =
+                (database.map(|database| self.buckets.of(database)), count)
+                && !self.buckets.ignores_others
+            {
+                report.unfit.entry(misfit).or_default().count = count;
+            }
+        }
+        Ok(())
+    }
+}
+
+fn digests(
+    fetcher: &mut Fetcher,
+    (database, bucket): (u32, &Bucket),
+    keys: &[Bytes],
+    now_ms: u64,
+) -> anyhow::Result<BTreeMap<Bytes, Result<Digest, Misfit>>> {
+    let mut digests = BTreeMap::new();
+    fetcher.fetch(database, keys, &mut |fetched| {
+        match fetched {
+            Fetched::Record(Record::Piece(piece)) => {
+                let entry = digests.entry(piece.key.clone()).or_insert(Ok(Digest::default()));
+                match (bucket.check_piece(&piece), entry) {
+                    (Ok(()), Ok(digest)) => digest.add(&piece, now_ms),
+                    (Err(misfit), entry) => *entry = Err(misfit),
+                    (Ok(()), Err(_)) => {}
+                }
+            }
+            Fetched::Record(Record::Skipped { key, reason, .. }) => {
+                drop(digests.insert(key, Err(reason.into())))
+            }
+            Fetched::Absent(key) => drop(digests.insert(key, Ok(Digest::default()))),
+            Fetched::Record(Record::Library(_)) => {}
+        }
+        Ok(())
+    })?;
+    Ok(digests)
+}

@@ -1,0 +1,222 @@
+//! Reads keys from a server, which may be Redis or a node.
+//!
+//! A small key comes at once, through DUMP. A large one comes in pages, so that it neither stops its server nor fills the memory.
+
+mod groups;
+mod pages;
+
+use anyhow::Context;
+use bytes::Bytes;
+use slipring_client::connection::Reply;
+use slipring_formats::rdb::{self, Piece, Record, Skip};
+use slipring_interchange::{Command, command};
+use slipring_model::limits::VALUE_BYTES_MAX;
+
+use crate::progress::now_ms;
+use crate::server::Server;
+
+/// The most elements of a key that comes through DUMP, and the most memory of its value.
+const SMALL_ELEMENTS_MAX: u64 = 1000;
+const SMALL_BYTES_MAX: usize = 64 << 20;
+/// The most bytes of payloads that one request asks for, because the server holds them until they are read.
+const DUMPS_BYTES_MAX: u64 = 8 << 20;
+/// A guess for the bytes of an element.
+const ELEMENT_BYTES: u64 = 256;
+/// The keys of one page of a scan.
+pub(crate) const PAGE_KEYS: usize = 500;
+/// The inexactness of an expiry that comes from PTTL.
+const RELATIVE_TOLERANCE_MS: u64 = 5000;
+
+/// The state of a key.
+pub(crate) enum Fetched {
+    Record(Record),
+    Absent(Bytes),
+}
+
+pub(crate) type Each<'e> = &'e mut dyn FnMut(Fetched) -> anyhow::Result<()>;
+
+/// A reader of keys.
+pub(crate) struct Fetcher {
+    pub(crate) server: Server,
+    /// Whether the server has PEXPIRETIME, as from Redis 7.0 on.
+    has_absolute_times: bool,
+}
+
+/// A key with its type and its number of elements or bytes.
+struct Measured<'k> {
+    key: &'k Bytes,
+    kind: String,
+    size: u64,
+}
+
+/// The place of a scan. It has ended if this is `None`.
+pub(crate) struct Scan(Option<Bytes>);
+
+impl Scan {
+    pub(crate) fn new() -> Self {
+        Self(Some("0".into()))
+    }
+
+    /// The next page of keys.
+    pub(crate) fn next(&mut self, server: &mut Server, database: u32) -> anyhow::Result<Option<Vec<Bytes>>> {
+        let Some(cursor) = &self.0 else { return Ok(None) };
+        let reply = server.ask(database, command([&"SCAN", cursor, &"COUNT", &PAGE_KEYS.to_string()]))?;
+        let keys;
+        (self.0, keys) = scanned(reply)?;
+        Ok(Some(keys))
+    }
+}
+
+impl Fetcher {
+    pub(crate) fn new(mut server: Server) -> anyhow::Result<Self> {
+        let has_absolute_times = !is_unknown(&server.try_ask(0, command([&"PEXPIRETIME", &""]))?);
+        Ok(Self { server, has_absolute_times })
+    }
+
+    /// The most by which a fetched expiry differs from the true one.
+    pub(crate) fn tolerance_ms(&self) -> u64 {
+        if self.has_absolute_times { 0 } else { RELATIVE_TOLERANCE_MS }
+    }
+
+    /// Gives the state of each key to `each`, in any order. A large key that changes during the read may mix its states.
+    pub(crate) fn fetch(&mut self, database: u32, keys: &[Bytes], each: Each) -> anyhow::Result<()> {
+        let (mut small, mut large) = (Vec::new(), Vec::new());
+        for measured in self.measure(database, keys)? {
+            let skipped =
+                |reason| Fetched::Record(Record::Skipped { database, key: measured.key.clone(), reason });
+            match measured.kind.as_str() {
+                "none" => each(Fetched::Absent(measured.key.clone()))?,
+                kind if size_command(kind).is_none() => {
+                    each(skipped(Skip::Type(kind.escape_debug().collect())))?
+                }
+                "string" if measured.size > VALUE_BYTES_MAX as u64 => {
+                    each(skipped(Skip::TooLong(measured.size as usize)))?
+                }
+                kind if kind == "string" || measured.size <= SMALL_ELEMENTS_MAX => small.push(measured),
+                _ => large.push(measured),
+            }
+        }
+        while !small.is_empty() {
+            let mut bytes = 0;
+            let fitting = small.iter().take_while(|one| {
+                bytes += one.size * if one.kind == "string" { 1 } else { ELEMENT_BYTES };
+                bytes <= DUMPS_BYTES_MAX
+            });
+            let rest = small.split_off(fitting.count().max(1));
+            large.extend(self.dump(database, std::mem::replace(&mut small, rest), each)?);
+        }
+        for Measured { key, kind, size } in large {
+            let expiry = self.server.ask(database, self.expiry_command(key))?;
+            match expiry_in(&expiry, self.has_absolute_times) {
+                Some(expires_at) => {
+                    pages::read(&mut self.server, (database, key, expires_at), (&kind, size), each)?
+                }
+                None => each(Fetched::Absent(key.clone()))?,
+            }
+        }
+        Ok(())
+    }
+
+    /// The code of all libraries. A server or a bucket without functions has none.
+    pub(crate) fn libraries(&mut self, database: u32) -> anyhow::Result<Vec<Bytes>> {
+        let reply = match self.server.try_ask(database, command([&"FUNCTION", &"LIST", &"WITHCODE"]))? {
+            reply if reply.is_error("NOPERM") => {
+                anyhow::bail!("{} refuses FUNCTION LIST: {}", self.server.address(), reply.text())
+            }
+            reply => reply,
+        };
+        let code =
+            |library: Reply| library.fields().into_iter().find(|(name, _)| name.text() == "library_code");
+        Ok(reply.items().into_iter().filter_map(code).map(|(_, code)| code.bytes()).collect())
+    }
+
+    fn measure<'k>(&mut self, database: u32, keys: &'k [Bytes]) -> anyhow::Result<Vec<Measured<'k>>> {
+        let kinds =
+            self.server.ask_all(database, &keys.iter().map(|key| on("TYPE", key)).collect::<Vec<_>>())?;
+        let mut measured: Vec<_> =
+            keys.iter().zip(kinds).map(|(key, kind)| Measured { key, kind: kind.text(), size: 0 }).collect();
+        let commands: Vec<_> =
+            measured.iter().filter_map(|one| Some(on(size_command(&one.kind)?, one.key))).collect();
+        let mut sized = measured.iter_mut().filter(|one| size_command(&one.kind).is_some());
+        self.server.ask_each(database, &commands, &mut |reply| {
+            // After an error, the key has a new type, which DUMP does not need to know.
+            sized.next().into_iter().for_each(|one| one.size = reply.count().unwrap_or(0));
+            Ok(())
+        })?;
+        Ok(measured)
+    }
+
+    /// Returns the keys that need pages: their payload is refused, too large, or of an unknown version.
+    fn dump<'k>(
+        &mut self,
+        database: u32,
+        keys: Vec<Measured<'k>>,
+        each: Each,
+    ) -> anyhow::Result<Vec<Measured<'k>>> {
+        let commands: Vec<_> =
+            keys.iter().flat_map(|one| [on("DUMP", one.key), self.expiry_command(one.key)]).collect();
+        let (mut keys, mut payload, mut left, is_absolute) =
+            (keys.into_iter(), None, Vec::new(), self.has_absolute_times);
+        self.server.ask_each(database, &commands, &mut |reply| {
+            let Some(dumped) = payload.take() else {
+                payload = Some(reply);
+                return Ok(());
+            };
+            let measured = keys.next().context("a reply has no key")?;
+            let key = measured.key.clone();
+            match (dumped, expiry_in(&reply, is_absolute)) {
+                _ if matches!(reply, Reply::Error(_)) => left.push(measured),
+                (Reply::Nil, _) | (_, None) => each(Fetched::Absent(key))?,
+                (Reply::Text(payload), Some(expires_at))
+                    if let Ok(value) = rdb::restore(&payload, SMALL_BYTES_MAX) =>
+                {
+                    each(Fetched::Record(Record::Piece(Piece::whole(database, key, value, expires_at))))?;
+                }
+                _ => left.push(measured),
+            }
+            Ok(())
+        })?;
+        Ok(left)
+    }
+
+    fn expiry_command(&self, key: &Bytes) -> Command {
+        on(if self.has_absolute_times { "PEXPIRETIME" } else { "PTTL" }, key)
+    }
+}
+
+/// A command with one key.
+pub(crate) fn on(name: &'static str, key: &Bytes) -> Command {
+    vec![name.into(), key.clone()]
+}
+
+fn size_command(kind: &str) -> Option<&'static str> {
+    let commands = [
+        ("string", "STRLEN"),
+        ("list", "LLEN"),
+        ("set", "SCARD"),
+        ("zset", "ZCARD"),
+        ("hash", "HLEN"),
+        ("stream", "XLEN"),
+    ];
+    commands.into_iter().find(|(own, _)| *own == kind).map(|(_, name)| name)
+}
+
+/// The expiry of a key or a field. `None` if it does not exist.
+fn expiry_in(reply: &Reply, is_absolute: bool) -> Option<Option<u64>> {
+    (*reply != Reply::Integer(-2))
+        .then(|| reply.count().map(|ms| if is_absolute { ms } else { ms + now_ms() }))
+}
+
+fn is_unknown(reply: &Reply) -> bool {
+    matches!(reply, Reply::Error(text) if text.starts_with(b"ERR unknown command"))
+}
+
+/// The next cursor, unless the scan has ended, and the words of the page.
+fn scanned(reply: Reply) -> anyhow::Result<(Option<Bytes>, Vec<Bytes>)> {
+    let [cursor, page] = reply.items().try_into().ok().context("the reply to a scan is damaged")?;
+    Ok((Some(cursor.bytes()).filter(|cursor| cursor != "0"), words(page)))
+}
+
+fn words(reply: Reply) -> Vec<Bytes> {
+    reply.items().into_iter().map(Reply::bytes).collect()
+}

@@ -1,0 +1,281 @@
+//! Keeps buckets equal to a running source, from its first copy until the operator switches over.
+//!
+//! The feed names the changed keys, and the follower copies the present state of each. Without a feed, or after a gap in it, the
+//! follower compares all keys and copies those that differ. So no write is applied twice, whichever connection breaks.
+
+use std::io::{self, BufWriter, Write};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, bail};
+use bytes::Bytes;
+use serde_json::json;
+use slipring_client::output::{self, note};
+use slipring_interchange::Changes;
+
+use crate::compare::{Comparison, Mirror, Remedy};
+use crate::feed::{Feed, Position};
+use crate::fetch::PAGE_KEYS;
+use crate::file::{BUFFER_BYTES, Files, temporary};
+use crate::interrupts::{Interrupts, Phase};
+use crate::loader::Loader;
+use crate::report::{Report, counted};
+use crate::server::Lost;
+
+/// The pause while nothing has changed, and that after a failure or a comparison of all keys.
+const IDLE_PAUSE: Duration = Duration::from_millis(20);
+const LONG_PAUSE: Duration = Duration::from_secs(1);
+
+/// The import from a running source.
+pub(crate) struct Follower<'f> {
+    mirror: Mirror<'f>,
+    interrupts: &'f Interrupts,
+    is_json: bool,
+    /// The source's snapshot, until it is loaded.
+    snapshot: Option<Files>,
+    /// `None` if the follower uses scans.
+    feed: Option<Feed>,
+    /// The changes that were taken from a feed and are not copied yet.
+    pending: Changes,
+    /// The time since which the source has failed.
+    lost_since: Option<Instant>,
+    has_unfit: bool,
+}
+
+impl<'f> Follower<'f> {
+    /// Connects as a replica if that is wanted and allowed, and receives the snapshot.
+    pub(crate) fn connect(
+        mirror: Mirror<'f>,
+        interrupts: &'f Interrupts,
+        uses_scan: bool,
+        is_json: bool,
+    ) -> anyhow::Result<Self> {
+        let pending = Changes::default();
+        let mut follower = Self {
+            mirror,
+            interrupts,
+            is_json,
+            snapshot: None,
+            feed: None,
+            pending,
+            lost_since: None,
+            has_unfit: false,
+        };
+        if !uses_scan {
+            follower.persist(Self::receive_snapshot)?;
+        }
+        Ok(follower)
+    }
+
+    /// Reads the whole source, and writes nothing.
+    pub(crate) fn check(&mut self) -> anyhow::Result<Report> {
+        self.persist(|follower| follower.read_all(true))
+    }
+
+    /// Copies the source, and follows it until a signal unless `is_once`. Then compares both sides.
+    pub(crate) fn run(&mut self, is_once: bool) -> anyhow::Result<Comparison> {
+        let first = self.persist(|follower| follower.read_all(false))?;
+        (self.snapshot, self.has_unfit) = (None, !first.unfit.is_empty());
+        self.interrupts.enter(if is_once { Phase::Finishing } else { Phase::Following });
+        if !is_once {
+            let advice = "to switch over, stop the writers of the source, and then press Ctrl-C";
+            self.announce(
+                "following",
+                &format!("copied {}; following the source\n{advice}", first.summary()),
+            )?;
+        }
+        while self.interrupts.phase() == Phase::Following {
+            self.persist(Self::round)?;
+        }
+        self.persist(Self::catch_up)?;
+        let libraries = self.persist(|follower| follower.mirror.copy_libraries())?;
+        self.feed = None;
+        self.interrupts.enter(Phase::Comparing);
+        self.announce("comparing", "the cluster has all changes; comparing it with the source")?;
+        let mut found = self.persist(|follower| follower.mirror.compare(Remedy::Report))?;
+        found.report.libraries = libraries.libraries;
+        found.report.unfit.extend(libraries.unfit);
+        Ok(found)
+    }
+
+    /// Repeats an action until the source does not fail during it. Only while it follows, the import waits without a limit.
+    fn persist<T>(&mut self, mut action: impl FnMut(&mut Self) -> anyhow::Result<T>) -> anyhow::Result<T> {
+        loop {
+            let error = match self.reconnect().and_then(|()| action(self)) {
+                Err(error) if error.is::<Lost>() => error,
+                done => return done.inspect(|_| self.lost_since = None),
+            };
+            if self.lost_since.is_none() {
+                self.announce("reconnecting", &format!("lost the source: {error:#}; connecting again"))?;
+            }
+            let lost_for = self.lost_since.get_or_insert_with(Instant::now).elapsed();
+            if self.interrupts.phase() != Phase::Following && lost_for > self.mirror.source.server.limit {
+                return Err(error.context(format!("the source has failed for {} s", lost_for.as_secs())));
+            }
+            self.mirror.progress.waiting("waiting for the source");
+            std::thread::sleep(LONG_PAUSE);
+        }
+    }
+
+    /// After a failure, checks that the source has data, and replaces a feed that has ended.
+    fn reconnect(&mut self) -> anyhow::Result<()> {
+        if self.lost_since.is_none() {
+            return Ok(());
+        }
+        if self.mirror.source_key_count()? == 0 && self.interrupts.phase() != Phase::Checking {
+            let mut counts = self
+                .mirror
+                .buckets
+                .all()
+                .map(|(_, bucket)| self.mirror.target.server.key_count(bucket.number));
+            if counts.try_fold(0, |sum, count| count.map(|count| sum + count))? > 0 {
+                bail!("the source has returned without any key, so the import has stopped");
+            }
+        }
+        if let Some(position) = self.ended_feed() {
+            self.mirror.progress.waiting("waiting for the source");
+            // A comparison of all keys replaces a new snapshot, because it also finds the deleted keys.
+            self.open_feed(Some(&position), &mut io::sink())?;
+        }
+        if self.feed.is_none() {
+            self.pending.note_everything();
+        }
+        self.announce("reconnected", "the source has returned")
+    }
+
+    /// Takes the last changes and the position of a feed that has failed.
+    fn ended_feed(&mut self) -> Option<Position> {
+        let mut received = self.feed.as_ref()?.received.lock();
+        received.failure.as_ref()?;
+        self.pending.merge(&std::mem::take(&mut received.changes));
+        Some(received.position.clone())
+    }
+
+    fn receive_snapshot(&mut self) -> anyhow::Result<()> {
+        self.mirror.progress.waiting("waiting for the snapshot");
+        let mut spool = BufWriter::with_capacity(BUFFER_BYTES, temporary()?);
+        self.open_feed(None, &mut spool)?;
+        let file = spool.into_inner().map_err(io::IntoInnerError::into_error);
+        let file = file.context("cannot write the snapshot to a temporary file in TMPDIR")?;
+        self.snapshot = self
+            .feed
+            .is_some()
+            .then(|| Files::of("the snapshot of the source".to_owned(), file))
+            .transpose()?;
+        Ok(())
+    }
+
+    fn open_feed(&mut self, earlier: Option<&Position>, snapshot: &mut dyn Write) -> anyhow::Result<()> {
+        let opened = Feed::open(&self.mirror.source.server, earlier, snapshot, self.mirror.progress)?;
+        if let Err(refusal) = &opened {
+            self.announce(
+                "scanning",
+                &format!("the source refuses PSYNC, so the import uses SCAN: {refusal}"),
+            )?;
+        }
+        self.feed = opened.ok();
+        Ok(())
+    }
+
+    fn read_all(&mut self, is_check: bool) -> anyhow::Result<Report> {
+        let Some(snapshot) = &self.snapshot else { return self.mirror.scan(is_check) };
+        let mut loader = Loader::new(self.mirror.buckets, (!is_check).then_some(&mut self.mirror.pipeline));
+        let action = if is_check { "checking" } else { "importing" };
+        snapshot.read((self.mirror.progress, action), &mut |item| loader.take(item))?;
+        loader.finish()
+    }
+
+    /// Copies the changes so far, and pauses if there are no more.
+    fn round(&mut self) -> anyhow::Result<()> {
+        let began = Instant::now();
+        let copied = self.copy_changes()?;
+        let text = format!(
+            "following: the last round copied {} in {} ms",
+            counted(copied, "key", "keys"),
+            began.elapsed().as_millis()
+        );
+        self.mirror.progress.waiting(text);
+        match &self.feed {
+            None => std::thread::sleep(LONG_PAUSE),
+            Some(_) if copied == 0 => std::thread::sleep(IDLE_PAUSE),
+            Some(_) => {}
+        }
+        Ok(())
+    }
+
+    /// Copies each write that the source has acknowledged before this call.
+    fn catch_up(&mut self) -> anyhow::Result<()> {
+        self.mirror.progress.waiting("copying the last changes");
+        if let Some(feed) = &self.feed {
+            let info = self.mirror.source.server.info("replication")?;
+            match info
+                .iter()
+                .find(|(name, _)| name == "master_repl_offset")
+                .and_then(|(_, value)| value.parse().ok())
+            {
+                Some(goal) => {
+                    while Some(feed.received.lock())
+                        .is_some_and(|now| now.position.offset < goal && now.failure.is_none())
+                    {
+                        std::thread::sleep(IDLE_PAUSE);
+                    }
+                }
+                None => self.pending.note_everything(),
+            }
+        }
+        self.copy_changes().map(drop)
+    }
+
+    /// Returns the number of copied keys. After a failure, the changes are still pending.
+    fn copy_changes(&mut self) -> anyhow::Result<u64> {
+        let offset = self.take_changes()?;
+        let mut copied = self.pending.keys.len() as u64;
+        if self.pending.is_everything {
+            copied = self.mirror.compare(Remedy::Copy)?.differences.count;
+        }
+        for (database, _) in self.mirror.buckets.all() {
+            let keys: Vec<Bytes> = self
+                .pending
+                .keys
+                .iter()
+                .filter(|(own, _)| own.is_none_or(|own| own == database))
+                .map(|(_, key)| key.clone())
+                .collect();
+            for page in keys.chunks(PAGE_KEYS) {
+                let report = self.mirror.copy(database, page)?;
+                if !report.unfit.is_empty() && !std::mem::replace(&mut self.has_unfit, true) {
+                    self.announce("unfit", &format!("a changed key does not fit:{}", report.unfit_lines()))?;
+                }
+            }
+        }
+        if self.pending.has_libraries {
+            self.mirror.copy_libraries()?;
+        }
+        self.pending = Changes::default();
+        self.feed.iter().for_each(|feed| feed.received.lock().copied_offset = offset);
+        Ok(copied)
+    }
+
+    /// Moves the changes of the feed to `pending`, and returns their offset. A later write names its key again.
+    fn take_changes(&mut self) -> anyhow::Result<u64> {
+        let Some(feed) = &self.feed else {
+            self.pending.note_everything();
+            return Ok(0);
+        };
+        let mut received = feed.received.lock();
+        if let Some(failure) = &received.failure {
+            return Err(Lost(failure.clone()).into());
+        }
+        let (changes, offset) = (std::mem::take(&mut received.changes), received.position.offset);
+        drop(received);
+        self.pending.merge(&changes);
+        Ok(offset)
+    }
+
+    fn announce(&self, event: &str, text: &str) -> anyhow::Result<()> {
+        if self.is_json {
+            return output::line(format_args!("{}", json!({ "event": event, "message": text })));
+        }
+        self.mirror.progress.0.suspend(|| note!("{text}"));
+        Ok(())
+    }
+}

@@ -1,0 +1,34 @@
+//! `slipring import` and `slipring export`: keys move between buckets and files, or come from a running Redis.
+//!
+//! Both are ordinary clients of the Redis port, with the rights of their user. The crate `interchange` has the formats.
+//! Each key passes through this crate, so it is compiled with optimization, unlike the other commands.
+
+#![deny(
+    clippy::print_stdout,
+    clippy::print_stderr,
+    reason = "they panic if the output is closed; `output` does not"
+)]
+
+mod cluster;
+mod progress;
+mod report;
+mod server;
+
+mod buckets;
+mod fetch;
+mod pipeline;
+
+mod file;
+mod loader;
+
+mod compare;
+mod feed;
+mod follow;
+mod interrupts;
+
+mod export;
+mod import;
+
+pub use cluster::Cluster;
+pub use export::Export;
+pub use import::Import;

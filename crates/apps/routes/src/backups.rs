@@ -7,7 +7,7 @@ use axum::routing::{delete, get, post, put};
 use axum::{Json, Router};
 use serde::Deserialize;
 use serde_json::{Value, json};
-use slipring_http::{Failure, JsonBody, Routes, grpc, parse_json};
+use slipring_http::{erased, Failure, JsonBody, Routes, grpc, parse_json};
 use slipring_model::limits;
 use slipring_node::Node;
 use slipring_node::accounts::{Right, check};
@@ -20,10 +20,10 @@ const KEEP_DEFAULT: u32 = 2;
 
 pub(crate) fn routes() -> Routes {
     let http = Router::new()
-        .route("/v1/backups", get(state))
-        .route("/v1/backups/restores", delete(abandon))
-        .route("/v1/backups/schedule", put(schedule).delete(end_schedule))
-        .route("/v1/backups/steps", post(step).layer(DefaultBodyLimit::max(limits::FRAME_BYTES_MAX)));
+        .route("/v1/backups", get(erased(state)))
+        .route("/v1/backups/restores", delete(erased(abandon)))
+        .route("/v1/backups/schedule", put(erased(schedule)).delete(erased(end_schedule)))
+        .route("/v1/backups/steps", post(erased(step)).layer(DefaultBodyLimit::max(limits::FRAME_BYTES_MAX)));
     Routes { http, openapi: OPENAPI, grpc: grpc::Services::default() }
 }
 

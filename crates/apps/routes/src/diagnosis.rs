@@ -6,7 +6,7 @@ use axum::response::Json;
 use axum::routing::{get, post};
 use serde::Deserialize;
 use serde_json::{Value, json};
-use slipring_http::{Failure, JsonBody, KeyPath, Parameters, Routes, bucket_of, bytes_field, grpc};
+use slipring_http::{erased, Failure, JsonBody, KeyPath, Parameters, Routes, bucket_of, bytes_field, grpc};
 use slipring_node::{Conflict, Explanation, Node};
 
 /// The description of the routes, in OpenAPI 3.1.
@@ -15,10 +15,10 @@ const LIMIT_DEFAULT: usize = 100;
 
 pub(crate) fn routes() -> Routes {
     let http = Router::new()
-        .route("/v1/conflicts", get(list))
-        .route("/v1/conflicts/{id}", get(show))
-        .route("/v1/conflicts/{id}/restore", post(restore))
-        .route("/v1/explain/{bucket}/{*key}", get(explain));
+        .route("/v1/conflicts", get(erased(list)))
+        .route("/v1/conflicts/{id}", get(erased(show)))
+        .route("/v1/conflicts/{id}/restore", post(erased(restore)))
+        .route("/v1/explain/{bucket}/{*key}", get(erased(explain)));
     Routes { http, openapi: OPENAPI, grpc: grpc::Services::default() }
 }
 

@@ -14,14 +14,14 @@ use std::time::Duration;
 
 use axum::Router;
 use slipring_http::Routes;
-use slipring_http::grpc::{Deadline, Services, failed};
+use slipring_http::grpc::{described, Deadline, Services, failed};
 use slipring_node::Node;
 use slipring_tasks::warn_limited;
 use tonic::{Request, Response, Status};
 
 use check::{Check, Kind};
 use generated::v3::rate_limit_response::{Code, DescriptorStatus};
-use generated::v3::rate_limit_service_server::{RateLimitService, RateLimitServiceServer};
+use generated::v3::RateLimitService;
 use generated::v3::{RateLimitRequest, RateLimitResponse};
 use metrics::{Decisions, Outcome};
 
@@ -31,7 +31,7 @@ pub use domain::{Domain, Domains};
 #[must_use]
 pub fn routes(node: &Node, domains: impl Into<Domains>) -> Routes {
     let limits = Limits { node: node.clone(), domains: domains.into(), decisions: Decisions::of(node) };
-    let grpc = Services::described(generated::DESCRIPTORS).with(RateLimitServiceServer::new(limits));
+    let grpc = described(generated::DESCRIPTORS, vec![limits.into_table()]);
     Routes { http: Router::new(), openapi: r#"{ "paths": {} }"#, grpc }
 }
 

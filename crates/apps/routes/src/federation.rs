@@ -11,7 +11,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use slipring_federation::CLUSTERS_MAX;
 pub use slipring_federation::{ClusterStatus, Federation, FederationStatus, Lag, RemoteNode, check_region};
-use slipring_http::{Failure, JsonBody, Routes, grpc};
+use slipring_http::{erased, Failure, JsonBody, Routes, grpc};
 use slipring_node::Node;
 
 use crate::body::{self, Bounded};
@@ -26,11 +26,11 @@ type Answer = Result<(StatusCode, Json<Value>), Failure>;
 #[must_use]
 pub fn routes() -> Routes {
     let http = Router::new()
-        .route("/v1/federation", get(status))
-        .route("/v1/federation/invitations", post(invite))
-        .route("/v1/federation/join", post(join))
-        .route("/v1/federation/leave", post(leave))
-        .route("/v1/federation/remove", post(remove));
+        .route("/v1/federation", get(erased(status)))
+        .route("/v1/federation/invitations", post(erased(invite)))
+        .route("/v1/federation/join", post(erased(join)))
+        .route("/v1/federation/leave", post(erased(leave)))
+        .route("/v1/federation/remove", post(erased(remove)));
     Routes { http, openapi: OPENAPI, grpc: grpc::Services::default() }
 }
 

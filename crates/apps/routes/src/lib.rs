@@ -75,7 +75,7 @@ mod tests {
         for (document, source) in ROUTES {
             let document: serde_json::Value = serde_json::from_str(document).expect("JSON");
             let described = document["paths"].as_object().expect("paths").keys();
-            let routed = source.split(".route(\"").skip(1).filter_map(|text| text.split('"').next());
+            let routed = source.split(".route(").skip(1).filter_map(|text| text.split('"').nth(1));
             let routed: Vec<String> = routed.map(|path| path.replace("{*", "{")).collect();
             assert!(!routed.is_empty() && described.eq(routed.iter()), "{routed:?}");
         }

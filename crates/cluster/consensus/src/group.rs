@@ -6,6 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use slipring_tasks::Opaque;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use redb::Database;
@@ -20,7 +21,7 @@ use crate::members;
 /// This node's member of the layout group; clones are handles on the same one.
 #[derive(Clone)]
 pub struct LayoutGroup {
-    pub(crate) group: Arc<Group<LayoutMachine>>,
+    pub(crate) group: Opaque<Group<LayoutMachine>>,
     layouts: watch::Receiver<Option<Arc<Layout>>>,
 }
 
@@ -69,7 +70,7 @@ impl LayoutGroup {
             let (machine, layouts) = LayoutMachine::new();
             let group = Arc::new(Group::resume(store(&database), machine, settings, me, courier).await?);
             tokio::spawn(group.with_own_draws(members::follow(Arc::clone(&group), layouts.clone())));
-            Ok(Self { group, layouts })
+            Ok(Self { group: group.into(), layouts })
         })
     }
 

@@ -18,7 +18,7 @@ use slipring_replica::View;
 use slipring_requests::{Call, CallOptions, Durations, Transaction};
 use slipring_ring::{Addresses, Applied, Changes, Command, Layout, Spread, objection, objection_to_force};
 use slipring_service::Service;
-use slipring_tasks::block_in_place;
+use slipring_tasks::{Opaque, block_in_place};
 use slipring_traces::Traces;
 use slipring_wire::Request;
 use tokio::sync::watch;
@@ -53,12 +53,12 @@ pub enum Force {
 /// A handle for a running node. Clones refer to the same node.
 #[derive(Clone)]
 pub struct Node {
-    pub(crate) running: Arc<Running>,
+    pub(crate) running: Opaque<Running>,
 }
 
 impl Node {
     pub(crate) fn new(running: Arc<Running>) -> Self {
-        Self { running }
+        Self { running: running.into() }
     }
 
     /// This node's id.

@@ -3,6 +3,8 @@
 //! They are committed so that a build of Slipring needs neither protoc nor a build script. `fix` writes them,
 //! and `check` fails if they differ from the protos.
 
+mod service_traits;
+
 use std::collections::BTreeSet;
 use std::fs;
 use std::io::Write;
@@ -14,6 +16,7 @@ use prost::Message;
 use prost_types::field_descriptor_proto::Label;
 use prost_types::{DescriptorProto, EnumDescriptorProto};
 
+use service_traits::ServiceTraits;
 use xtask::shell::root;
 
 /// The lines of the generated files after the first one.
@@ -145,13 +148,12 @@ fn generate_part(package: &str, names: &[&str]) -> Result<(Vec<u8>, Vec<u8>)> {
     compiler.include_source_info(true).include_imports(true).open_files(&paths)?;
     let mut descriptors = compiler.file_descriptor_set();
     let folder = tempfile::tempdir()?;
-    let mut settings = tonic_prost_build::configure()
-        .build_client(false)
-        .build_transport(false)
-        .bytes(".")
-        .out_dir(folder.path());
-    if !names.contains(&"options") {
-        settings = settings.extern_path(SHARED.0, SHARED.1);
+    let is_in_gateway = names.contains(&"options");
+    let gateway = if is_in_gateway { "crate::grpc::method_table" } else { "::slipring_http::grpc" };
+    let mut settings = prost_build::Config::new();
+    settings.bytes(["."]).out_dir(folder.path()).service_generator(Box::new(ServiceTraits { gateway }));
+    if !is_in_gateway {
+        settings.extern_path(SHARED.0, SHARED.1);
     }
     settings.compile_fds(descriptors.clone())?;
     let code = fs::read_to_string(folder.path().join(format!("{package}.rs")))?;

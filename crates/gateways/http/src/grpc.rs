@@ -14,6 +14,7 @@ mod failure;
 mod filter;
 mod generated;
 mod health;
+mod method_table;
 mod services;
 mod shapes;
 mod watches;
@@ -30,7 +31,6 @@ use slipring_node::Node;
 use tokio::sync::watch;
 use tonic::server::NamedService;
 use tonic::{Code, Status};
-use tonic_health::pb::health_server::HealthServer;
 use tower::Service;
 
 use crate::measured::measure_grpc;
@@ -42,13 +42,9 @@ pub use deadline::Deadline;
 pub(crate) use failure::KIND;
 pub use failure::{UNCHANGED, failed, invalid, refused, wrong_response};
 pub(crate) use filter::{forbidden, is_grpc, overloaded, unauthenticated};
-use generated::DESCRIPTORS;
+use generated::{DESCRIPTORS, v1};
+pub use method_table::MethodTable;
 pub use generated::v1::Options;
-use generated::v1::buckets_server::BucketsServer;
-use generated::v1::channels_server::ChannelsServer;
-use generated::v1::cluster_server::ClusterServer;
-use generated::v1::services_server::ServicesServer;
-use generated::v1::watches_server::WatchesServer;
 
 /// The most bytes of a message beside its value: the key, the context, the bucket's name and framing.
 const BYTES_BESIDE_VALUE_MAX: usize = 64 * 1024;
@@ -88,31 +84,42 @@ impl Services {
     }
 }
 
+/// The services of an application. `descriptors` is an encoded `FileDescriptorSet` with all of them.
+#[must_use]
+pub fn described(descriptors: &'static [u8], tables: Vec<MethodTable>) -> Services {
+    let mut services = Services::described(descriptors);
+    for table in tables {
+        services.names.push(table.name);
+        services.router = services.router.merge(table.into_router());
+    }
+    services
+}
+
 /// The services of this crate.
 fn own(node: &Node, stopping: watch::Receiver<bool>) -> Services {
-    let services = ServicesServer::new(services::Services(node.clone()))
-        .max_decoding_message_size(REQUEST_BYTES_MAX)
-        .max_encoding_message_size(RESPONSE_BYTES_MAX);
+    let services = v1::ServicesService::into_table(services::Services(node.clone()))
+        .request_bytes_max(REQUEST_BYTES_MAX)
+        .response_bytes_max(RESPONSE_BYTES_MAX);
     let buckets =
-        BucketsServer::new(buckets::Buckets(node.clone())).max_decoding_message_size(BYTES_BESIDE_VALUE_MAX);
+        v1::BucketsService::into_table(buckets::Buckets(node.clone())).request_bytes_max(BYTES_BESIDE_VALUE_MAX);
     let cluster =
-        ClusterServer::new(cluster::Cluster(node.clone())).max_decoding_message_size(BYTES_BESIDE_VALUE_MAX);
+        v1::ClusterService::into_table(cluster::Cluster(node.clone())).request_bytes_max(BYTES_BESIDE_VALUE_MAX);
     let channels =
-        ChannelsServer::new(channels::Channels(node.clone())).max_decoding_message_size(REQUEST_BYTES_MAX);
-    let watches = WatchesServer::new(watches::Watches(WatchPages { node: node.clone(), stopping }))
-        .max_decoding_message_size(BYTES_BESIDE_VALUE_MAX);
-    Services::described(DESCRIPTORS).with(services).with(buckets).with(channels).with(cluster).with(watches)
+        v1::ChannelsService::into_table(channels::Channels(node.clone())).request_bytes_max(REQUEST_BYTES_MAX);
+    let watches = v1::WatchesService::into_table(watches::Watches(WatchPages { node: node.clone(), stopping }))
+        .request_bytes_max(BYTES_BESIDE_VALUE_MAX);
+    described(DESCRIPTORS, vec![services, buckets, channels, cluster, watches])
 }
 
 /// All gRPC routes. The health service reports `NOT_SERVING` once `stopping` holds `true`.
 pub(crate) fn router(node: &Node, mut services: Vec<Services>, stopping: watch::Receiver<bool>) -> Router {
     services.push(own(node, stopping.clone()));
     let names = services.iter().flat_map(|services| services.names.iter().copied()).collect();
-    let health = HealthServer::new(health::Health::new(node.clone(), names, stopping))
-        .max_decoding_message_size(BYTES_BESIDE_VALUE_MAX);
+    let health = health::Health::new(node.clone(), names, stopping).into_table()
+        .request_bytes_max(BYTES_BESIDE_VALUE_MAX);
     let reflections = reflections(&services);
     let shapes = Arc::new(shapes::Shapes::of(services.iter().map(|services| services.descriptors)));
-    let router = Router::new().route_service(&path(&health), health);
+    let router = health.into_router();
     services
         .into_iter()
         .fold(router, |router, services| router.merge(services.router))

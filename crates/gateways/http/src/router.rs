@@ -11,6 +11,7 @@ use slipring_model::limits;
 use slipring_node::Node;
 use tokio::sync::watch::Receiver;
 
+use super::handler::erased;
 use super::measured::measure_http;
 use super::openapi::Description;
 use super::routes::Routes;
@@ -48,47 +49,47 @@ fn http_router(
     let check = || from_fn_with_state(Arc::clone(&description), parameters::check);
     // These routes need no memory for clients, so a node reports its health even if that memory is full.
     let health = Router::new()
-        .route("/health", get(status::alive))
-        .route("/healthz", get(status::alive))
-        .route("/readyz", get(status::ready))
+        .route("/health", get(erased(status::alive)))
+        .route("/healthz", get(erased(status::alive)))
+        .route("/readyz", get(erased(status::ready)))
         .merge(
-            Router::new().route("/metrics", get(status::metrics)).route_layer(from_fn(access::check_cluster)),
+            Router::new().route("/metrics", get(erased(status::metrics))).route_layer(from_fn(access::check_cluster)),
         )
         .route_layer(check());
     let openapi = description.text.clone();
     let cluster = Router::new()
-        .route("/v1/authority", get(tokens::authority))
-        .route("/v1/authority/replace", post(tokens::replace_authority))
-        .route("/v1/buckets", get(buckets::list).post(buckets::create))
-        .route("/v1/buckets/{bucket}", get(buckets::show).patch(buckets::change).delete(buckets::delete))
-        .route("/v1/cluster", get(status::cluster))
-        .route("/v1/cluster/hot-keys", get(key_usage::hot))
-        .route("/v1/cluster/key-counts", get(key_usage::counts))
-        .route("/v1/cluster/large-keys/{bucket}", get(key_usage::large))
-        .route("/v1/cluster/ok-to-stop", get(status::ok_to_stop))
-        .route("/v1/join-tokens", get(tokens::list).post(tokens::create))
-        .route("/v1/join-tokens/{token}", delete(tokens::revoke))
-        .route("/v1/layout", get(layout::show))
-        .route("/v1/layout/changes", post(layout::commit))
-        .route("/v1/layout/moves", get(layout::moves))
-        .route("/v1/layout/partitions/{bucket}", get(layout::partitions))
-        .route("/v1/layout/plan", post(layout::plan))
-        .route("/v1/layout/revert", post(layout::revert))
+        .route("/v1/authority", get(erased(tokens::authority)))
+        .route("/v1/authority/replace", post(erased(tokens::replace_authority)))
+        .route("/v1/buckets", get(erased(buckets::list)).post(erased(buckets::create)))
+        .route("/v1/buckets/{bucket}", get(erased(buckets::show)).patch(erased(buckets::change)).delete(erased(buckets::delete)))
+        .route("/v1/cluster", get(erased(status::cluster)))
+        .route("/v1/cluster/hot-keys", get(erased(key_usage::hot)))
+        .route("/v1/cluster/key-counts", get(erased(key_usage::counts)))
+        .route("/v1/cluster/large-keys/{bucket}", get(erased(key_usage::large)))
+        .route("/v1/cluster/ok-to-stop", get(erased(status::ok_to_stop)))
+        .route("/v1/join-tokens", get(erased(tokens::list)).post(erased(tokens::create)))
+        .route("/v1/join-tokens/{token}", delete(erased(tokens::revoke)))
+        .route("/v1/layout", get(erased(layout::show)))
+        .route("/v1/layout/changes", post(erased(layout::commit)))
+        .route("/v1/layout/moves", get(erased(layout::moves)))
+        .route("/v1/layout/partitions/{bucket}", get(erased(layout::partitions)))
+        .route("/v1/layout/plan", post(erased(layout::plan)))
+        .route("/v1/layout/revert", post(erased(layout::revert)))
         .route("/v1/registry/{name}", registry::routes())
         .route_layer(from_fn(access::check_cluster));
     // The functions that these routes use check the caller.
     let own = Router::new()
-        .route("/", get(dashboard::page))
-        .route("/dashboard/{*key}", get(dashboard::file))
-        .route("/explorer", get(explorer::show))
-        .route("/v1/audit", get(users::history))
-        .route("/v1/channels/{*key}", get(channels::subscribe).post(channels::publish))
-        .route("/v1/services/{service}/{bucket}/{*key}", post(services::call))
-        .route("/v1/tokens/{id}", delete(users::revoke_token))
-        .route("/v1/users", get(users::list))
-        .route("/v1/users/{name}", put(users::set).delete(users::delete))
-        .route("/v1/users/{name}/keys", post(users::create_access_key))
-        .route("/v1/users/{name}/tokens", post(users::create_token))
+        .route("/", get(erased(dashboard::page)))
+        .route("/dashboard/{*key}", get(erased(dashboard::file)))
+        .route("/explorer", get(erased(explorer::show)))
+        .route("/v1/audit", get(erased(users::history)))
+        .route("/v1/channels/{*key}", get(erased(channels::subscribe)).post(erased(channels::publish)))
+        .route("/v1/services/{service}/{bucket}/{*key}", post(erased(services::call)))
+        .route("/v1/tokens/{id}", delete(erased(users::revoke_token)))
+        .route("/v1/users", get(erased(users::list)))
+        .route("/v1/users/{name}", put(erased(users::set)).delete(erased(users::delete)))
+        .route("/v1/users/{name}/keys", post(erased(users::create_access_key)))
+        .route("/v1/users/{name}/tokens", post(erased(users::create_token)))
         .route("/v1/watch/{bucket}", get(watch::bucket).with_state(pages.clone()))
         .route("/v1/watch/{bucket}/{*key}", get(watch::keys).with_state(pages))
         .route("/openapi.json", get(|| async { ([("content-type", "application/json")], openapi) }))
@@ -113,9 +114,9 @@ mod tests {
         let described: Vec<String> = document["paths"].as_object().expect("paths").keys().cloned().collect();
         let source = include_str!("router.rs");
         let mut routed: Vec<String> = source
-            .split(".route(\"")
+            .split(concat!(".route", "("))
             .skip(1)
-            .filter_map(|rest| rest.split('"').next())
+            .filter_map(|rest| rest.split('"').nth(1))
             .map(|path| path.replace("{*", "{"))
             .collect();
         routed.sort();

@@ -34,12 +34,17 @@ macro_rules! incidents {
             /// Counts a case, and writes it to the log unless this reason has had too many lines.
             $visibility fn note(self, detail: impl ::std::fmt::Display) {
                 self.count();
+                self.log(&detail);
+            }
+
+            // Not generic, because the events of all reasons are much code.
+            fn log(self, detail: &dyn ::std::fmt::Display) {
                 match self {
                     $(Self::$variant => {
                         static LIMIT: $crate::LogLimit = $crate::LogLimit::new();
                         if let Some(left_out) = LIMIT.admit() {
                             let left_out = Some(left_out).filter(|lines| *lines > 0);
-                            let detail = $crate::IncidentCounts::shorten(&detail);
+                            let detail = $crate::IncidentCounts::shorten(detail);
                             ::tracing::event!(::tracing::Level::$level, reason = $label, detail, left_out, $sentence);
                         }
                     })+

@@ -6,6 +6,7 @@ mod incidents;
 mod let_others_run;
 mod lock;
 mod log_limit;
+mod opaque;
 mod tasks;
 
 pub use block_in_place::{
@@ -16,4 +17,5 @@ pub use incidents::{IncidentCounts, Registry};
 pub use let_others_run::let_others_run;
 pub use lock::{lock, lock_shared, lock_unless_crowded};
 pub use log_limit::LogLimit;
+pub use opaque::Opaque;
 pub use tasks::Tasks;

@@ -16,10 +16,9 @@ const PERIOD: Duration = Duration::from_secs(10);
 macro_rules! warn_limited {
     ($($line:tt)+) => {{
         static LIMIT: $crate::LogLimit = $crate::LogLimit::new();
-        match LIMIT.admit() {
-            Some(0) => ::tracing::warn!($($line)+),
-            Some(left_out) => ::tracing::warn!(left_out, $($line)+),
-            None => {}
+        if let Some(left_out) = LIMIT.admit() {
+            let left_out = (left_out > 0).then_some(left_out);
+            ::tracing::warn!(left_out, $($line)+);
         }
     }};
 }

@@ -4,7 +4,7 @@ mod generated;
 mod scan;
 
 use bytes::Bytes;
-use slipring_http::grpc::{
+use slipring_http::grpc::{described, 
     self, Call, Deadline, REQUEST_BYTES_MAX, RESPONSE_BYTES_MAX, Services, invalid, refused, wrong_response,
 };
 use slipring_model::limits;
@@ -14,24 +14,21 @@ use tonic::{Code, Request, Response, Status};
 
 use super::KV;
 use generated::v1;
-use generated::v1::kv_server::KvServer;
 use scan::Pages;
 use slipring_kv::{Condition, Expiry, Precondition, Request as KvRequest, Response as KvResponse, Tags};
 
 /// The service, with its descriptors.
 pub(super) fn services(node: &Node) -> Services {
-    let kv = KvServer::new(Kv(node.clone()))
-        .max_decoding_message_size(REQUEST_BYTES_MAX)
-        .max_encoding_message_size(RESPONSE_BYTES_MAX);
-    Services::described(generated::DESCRIPTORS).with(kv)
+    let kv = v1::KvService::into_table(Kv(node.clone()))
+        .request_bytes_max(REQUEST_BYTES_MAX)
+        .response_bytes_max(RESPONSE_BYTES_MAX);
+    described(generated::DESCRIPTORS, vec![kv])
 }
 
 struct Kv(Node);
 
 #[tonic::async_trait]
-impl v1::kv_server::Kv for Kv {
-    type ScanStream = Pages;
-
+impl v1::KvService for Kv {
     async fn get(&self, request: Request<v1::GetRequest>) -> Result<Response<v1::GetResponse>, Status> {
         let (metadata, _, v1::GetRequest { bucket, key, options }) = request.into_parts();
         match self.call(&metadata, (&bucket, key), options, KvRequest::GetAll).await? {

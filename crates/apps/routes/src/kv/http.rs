@@ -12,7 +12,7 @@ use axum::response::{IntoResponse, Json, Response};
 use axum::routing::get;
 use serde::Deserialize;
 use serde_json::json;
-use slipring_http::{Failure, KeyEncoding, KeyPath, Options, Parameters, base64, bucket_of, milliseconds};
+use slipring_http::{erased, Failure, KeyEncoding, KeyPath, Options, Parameters, base64, bucket_of, milliseconds};
 use slipring_model::{Cursor, limits};
 use slipring_node::Node;
 
@@ -24,8 +24,8 @@ pub(super) const OPENAPI: &str = include_str!("http/openapi.json");
 
 pub(super) fn router() -> Router<Node> {
     Router::new()
-        .route("/v1/kv/{bucket}", get(list))
-        .route("/v1/kv/{bucket}/{*key}", get(read).put(write).delete(delete))
+        .route("/v1/kv/{bucket}", get(erased(list)))
+        .route("/v1/kv/{bucket}/{*key}", get(erased(read)).put(erased(write)).delete(erased(delete)))
 }
 
 /// The query parameters of a list of keys.

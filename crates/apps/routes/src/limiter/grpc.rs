@@ -2,7 +2,7 @@
 
 mod generated;
 
-use slipring_http::grpc::{Call, Deadline, Services, bucket_of, failed, invalid};
+use slipring_http::grpc::{described, Call, Deadline, Services, bucket_of, failed, invalid};
 use slipring_model::BucketId;
 use slipring_node::Node;
 use slipring_service::Service;
@@ -10,17 +10,16 @@ use tonic::{Request, Response, Status};
 
 use super::{DecidedBy, Decision, LIMITER, Limiter, Question, Rate, Request as LimiterRequest, Rule, decide};
 use generated::v1;
-use generated::v1::limits_server::LimitsServer;
 
 /// The service, with its descriptors.
 pub(super) fn services(node: &Node) -> Services {
-    Services::described(generated::DESCRIPTORS).with(LimitsServer::new(Limits(node.clone())))
+    described(generated::DESCRIPTORS, vec![v1::LimitsService::into_table(Limits(node.clone()))])
 }
 
 struct Limits(Node);
 
 #[tonic::async_trait]
-impl v1::limits_server::Limits for Limits {
+impl v1::LimitsService for Limits {
     async fn take(&self, request: Request<v1::TakeRequest>) -> Result<Response<v1::TakeResponse>, Status> {
         let deadline = Deadline::of(request.metadata())?;
         let asked = request.into_inner();

@@ -9,7 +9,7 @@ use axum::response::{IntoResponse, Json, Response};
 use axum::routing::post;
 use serde::Deserialize;
 use serde_json::json;
-use slipring_http::{Failure, JsonBody, KeyPath, Parameters, bucket_of};
+use slipring_http::{erased, Failure, JsonBody, KeyPath, Parameters, bucket_of};
 use slipring_model::BucketId;
 use slipring_node::{CallOptions, Node};
 use slipring_service::Service;
@@ -20,7 +20,7 @@ use super::{DecidedBy, Decision, LIMITER, Limiter, Question, Rate, Request, Rule
 pub(super) const OPENAPI: &str = include_str!("http/openapi.json");
 
 pub(super) fn router() -> Router<Node> {
-    Router::new().route("/v1/limits/{*key}", post(take).delete(reset))
+    Router::new().route("/v1/limits/{*key}", post(erased(take)).delete(erased(reset)))
 }
 
 /// The query parameters.

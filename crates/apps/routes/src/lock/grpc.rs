@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use slipring_http::MayWait;
-use slipring_http::grpc::{Deadline, Services, failed};
+use slipring_http::grpc::{described, Deadline, Services, failed};
 use slipring_lock::{Holding, Locks, TTL_MS_DEFAULT};
 use slipring_node::Node;
 use tonic::{Request, Response, Status};
@@ -15,17 +15,16 @@ use super::handle::Lock;
 use crate::target::{Target, grpc_bucket};
 use crate::waiting;
 use generated::v1;
-use generated::v1::locks_server::LocksServer;
 
 /// The service, with its descriptors.
 pub(super) fn services(node: &Node) -> Services {
-    Services::described(generated::DESCRIPTORS).with(LocksServer::new(Methods(node.clone())))
+    described(generated::DESCRIPTORS, vec![v1::LocksService::into_table(Methods(node.clone()))])
 }
 
 struct Methods(Node);
 
 #[tonic::async_trait]
-impl v1::locks_server::Locks for Methods {
+impl v1::LocksService for Methods {
     async fn acquire(
         &self,
         request: Request<v1::AcquireLockRequest>,

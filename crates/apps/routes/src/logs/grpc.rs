@@ -2,7 +2,7 @@
 
 mod generated;
 
-use slipring_http::grpc::{Services, failed, refused};
+use slipring_http::grpc::{described, Services, failed, refused};
 use slipring_logs::tlog::InclusionProof;
 use slipring_logs::{BATCH_ENTRIES_MAX, Log, Logs};
 use slipring_node::Node;
@@ -10,17 +10,16 @@ use tonic::{Code, Request, Response, Status};
 
 use super::{NO_ENTRY, NO_LOG, NOT_WITNESSED};
 use generated::v1;
-use generated::v1::logs_server::LogsServer;
 
 /// The service, with its descriptors.
 pub(super) fn services(node: &Node) -> Services {
-    Services::described(generated::DESCRIPTORS).with(LogsServer::new(Methods(node.clone())))
+    described(generated::DESCRIPTORS, vec![v1::LogsService::into_table(Methods(node.clone()))])
 }
 
 struct Methods(Node);
 
 #[tonic::async_trait]
-impl v1::logs_server::Logs for Methods {
+impl v1::LogsService for Methods {
     async fn append(
         &self,
         request: Request<v1::AppendLogRequest>,

@@ -12,7 +12,7 @@ use axum::routing::{get, post};
 use futures::{StreamExt, stream};
 use serde::Deserialize;
 use serde_json::{Value, json};
-use slipring_http::{Failure, JsonBody, Parameters, RawBody, base64};
+use slipring_http::{erased, Failure, JsonBody, Parameters, RawBody, base64};
 use slipring_logs::tlog::{Tile, bundle};
 use slipring_logs::{Log, LogStatus, Logs};
 use slipring_model::{Error, ErrorKind};
@@ -28,16 +28,16 @@ const TILE_CACHING: &str = "private, max-age=86400, immutable";
 
 pub(super) fn router() -> Router<Node> {
     Router::new()
-        .route("/v1/logs", get(list))
-        .route("/v1/logs/{log}", get(status))
-        .route("/v1/logs/{log}/checkpoint", get(checkpoint))
-        .route("/v1/logs/{log}/consistency/{size}", get(consistency))
-        .route("/v1/logs/{log}/disable", post(disable))
-        .route("/v1/logs/{log}/enable", post(enable))
-        .route("/v1/logs/{log}/entries", post(append))
-        .route("/v1/logs/{log}/entries/{index}", get(entry))
-        .route("/v1/logs/{log}/proof/{index}", get(proof))
-        .route("/v1/logs/{log}/tile/{*key}", get(tile))
+        .route("/v1/logs", get(erased(list)))
+        .route("/v1/logs/{log}", get(erased(status)))
+        .route("/v1/logs/{log}/checkpoint", get(erased(checkpoint)))
+        .route("/v1/logs/{log}/consistency/{size}", get(erased(consistency)))
+        .route("/v1/logs/{log}/disable", post(erased(disable)))
+        .route("/v1/logs/{log}/enable", post(erased(enable)))
+        .route("/v1/logs/{log}/entries", post(erased(append)))
+        .route("/v1/logs/{log}/entries/{index}", get(erased(entry)))
+        .route("/v1/logs/{log}/proof/{index}", get(erased(proof)))
+        .route("/v1/logs/{log}/tile/{*key}", get(erased(tile)))
 }
 
 #[derive(Deserialize)]

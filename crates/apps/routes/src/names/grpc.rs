@@ -3,22 +3,21 @@
 mod generated;
 
 use slipring_federation::{Federation, Inspection, LIST_NAMES_DEFAULT, Listed, Names, Owner, Put, Reading};
-use slipring_http::grpc::{Services, failed, refused};
+use slipring_http::grpc::{described, Services, failed, refused};
 use slipring_node::Node;
 use tonic::{Code, Request, Response, Status};
 
 use generated::v1;
-use generated::v1::names_server::NamesServer;
 
 /// The service, with its descriptors.
 pub(super) fn services(node: &Node) -> Services {
-    Services::described(generated::DESCRIPTORS).with(NamesServer::new(Methods(node.clone())))
+    described(generated::DESCRIPTORS, vec![v1::NamesService::into_table(Methods(node.clone()))])
 }
 
 struct Methods(Node);
 
 #[tonic::async_trait]
-impl v1::names_server::Names for Methods {
+impl v1::NamesService for Methods {
     async fn put(
         &self,
         request: Request<v1::PutNameRequest>,

@@ -12,7 +12,7 @@ use serde_json::{Map, Value, json};
 use slipring_federation::{
     Federation, LIST_NAMES_DEFAULT, Listed, Names, Owner, Put, Reading, VALUE_BYTES_MAX,
 };
-use slipring_http::{Failure, KeyEncoding, KeyPath, Parameters, base64, bytes_field};
+use slipring_http::{erased, Failure, KeyEncoding, KeyPath, Parameters, base64, bytes_field};
 use slipring_node::Node;
 
 /// The description of the routes, in OpenAPI 3.1.
@@ -20,11 +20,11 @@ pub(super) const OPENAPI: &str = include_str!("http/openapi.json");
 
 pub(super) fn router() -> Router<Node> {
     Router::new()
-        .route("/local/proposed/{*key}", get(proposed))
-        .route("/local/stored/{*key}", get(stored))
-        .route("/store/{*key}", get(read_raw).put(put_raw))
-        .route("/v1/names", get(list))
-        .route("/v1/names/{*key}", get(read).put(put))
+        .route("/local/proposed/{*key}", get(erased(proposed)))
+        .route("/local/stored/{*key}", get(erased(stored)))
+        .route("/store/{*key}", get(erased(read_raw)).put(erased(put_raw)))
+        .route("/v1/names", get(erased(list)))
+        .route("/v1/names/{*key}", get(erased(read)).put(erased(put)))
 }
 
 #[derive(Deserialize)]

@@ -5,7 +5,7 @@ mod generated;
 use std::time::Duration;
 
 use slipring_http::MayWait;
-use slipring_http::grpc::{self, Deadline, REQUEST_BYTES_MAX, Services, failed};
+use slipring_http::grpc::{described, self, Deadline, REQUEST_BYTES_MAX, Services, failed};
 use slipring_node::Node;
 use slipring_queue::limits::{BATCH_MAX, LEASE_MS_DEFAULT};
 use slipring_queue::{Message, Queues, Receipt, Stats};
@@ -17,12 +17,11 @@ use super::message::{NewMessage, Sent};
 use crate::target::{Target, grpc_bucket};
 use crate::waiting;
 use generated::v1;
-use generated::v1::queues_server::QueuesServer;
 
 /// The service, with its descriptors.
 pub(super) fn services(node: &Node) -> Services {
-    let queues = QueuesServer::new(Methods(node.clone())).max_decoding_message_size(REQUEST_BYTES_MAX);
-    Services::described(generated::DESCRIPTORS).with(queues)
+    let queues = v1::QueuesService::into_table(Methods(node.clone())).request_bytes_max(REQUEST_BYTES_MAX);
+    described(generated::DESCRIPTORS, vec![queues])
 }
 
 struct Methods(Node);
@@ -30,7 +29,7 @@ struct Methods(Node);
 type Answer<T> = Result<Response<T>, Status>;
 
 #[tonic::async_trait]
-impl v1::queues_server::Queues for Methods {
+impl v1::QueuesService for Methods {
     async fn send(&self, request: Request<v1::SendRequest>) -> Answer<v1::SendResponse> {
         let (deadline, asked) = parts(request)?;
         let queue = self.open(deadline, &asked.bucket, asked.queue).await?;

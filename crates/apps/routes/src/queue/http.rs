@@ -11,7 +11,7 @@ use axum::routing::{get, post};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use slipring_http::{Failure, JsonBody, MayWait, Parameters, base64};
+use slipring_http::{erased, Failure, JsonBody, MayWait, Parameters, base64};
 use slipring_input::field;
 use slipring_model::Error;
 use slipring_node::Node;
@@ -31,14 +31,14 @@ const RECEIPTS: &str = r#"{"receipts": ["RECEIPT"]}"#;
 
 pub(super) fn router() -> Router<Node> {
     Router::new()
-        .route("/v1/queues", get(list))
-        .route("/v1/queues/{name}", get(stats).delete(delete))
-        .route("/v1/queues/{name}/acknowledge", post(acknowledge))
-        .route("/v1/queues/{name}/extend", post(extend))
-        .route("/v1/queues/{name}/receive", post(receive))
-        .route("/v1/queues/{name}/redrive", post(redrive))
-        .route("/v1/queues/{name}/release", post(release))
-        .route("/v1/queues/{name}/send", post(send))
+        .route("/v1/queues", get(erased(list)))
+        .route("/v1/queues/{name}", get(erased(stats)).delete(erased(delete)))
+        .route("/v1/queues/{name}/acknowledge", post(erased(acknowledge)))
+        .route("/v1/queues/{name}/extend", post(erased(extend)))
+        .route("/v1/queues/{name}/receive", post(erased(receive)))
+        .route("/v1/queues/{name}/redrive", post(erased(redrive)))
+        .route("/v1/queues/{name}/release", post(erased(release)))
+        .route("/v1/queues/{name}/send", post(erased(send)))
 }
 
 /// The query parameters. The port allows `cursor` only for the list.

@@ -2,26 +2,25 @@
 
 mod generated;
 
-use slipring_http::grpc::{Call, REQUEST_BYTES_MAX, RESPONSE_BYTES_MAX, Services, invalid, refused};
+use slipring_http::grpc::{described, Call, REQUEST_BYTES_MAX, RESPONSE_BYTES_MAX, Services, invalid, refused};
 use slipring_node::Node;
 use slipring_txn::{Action, Condition, Operation, Refusal, Reply, Request as TxnRequest, TXN, Test, Txn};
 use tonic::{Code, Request, Response, Status};
 
 use generated::v1;
-use generated::v1::transactions_server::TransactionsServer;
 
 /// The service, with its descriptors.
 pub(super) fn services(node: &Node) -> Services {
-    let transactions = TransactionsServer::new(Transactions(node.clone()))
-        .max_decoding_message_size(REQUEST_BYTES_MAX)
-        .max_encoding_message_size(RESPONSE_BYTES_MAX);
-    Services::described(generated::DESCRIPTORS).with(transactions)
+    let transactions = v1::TransactionsService::into_table(Transactions(node.clone()))
+        .request_bytes_max(REQUEST_BYTES_MAX)
+        .response_bytes_max(RESPONSE_BYTES_MAX);
+    described(generated::DESCRIPTORS, vec![transactions])
 }
 
 struct Transactions(Node);
 
 #[tonic::async_trait]
-impl v1::transactions_server::Transactions for Transactions {
+impl v1::TransactionsService for Transactions {
     async fn run(&self, request: Request<v1::TxnRequest>) -> Result<Response<v1::TxnResponse>, Status> {
         let (metadata, _, asked) = request.into_parts();
         let txn = Txn {

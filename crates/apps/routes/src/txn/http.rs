@@ -7,7 +7,7 @@ use axum::extract::{Path, State};
 use axum::response::{IntoResponse, Json, Response};
 use axum::routing::post;
 use serde_json::{Map, Value, json};
-use slipring_http::{Failure, JsonBody, Options, bucket_of, bytes_field};
+use slipring_http::{erased, Failure, JsonBody, Options, bucket_of, bytes_field};
 use slipring_model::Error;
 use slipring_node::Node;
 use slipring_tasks::run_for;
@@ -17,7 +17,7 @@ use slipring_txn::{Found, Outcome, Reply, Request, TXN};
 pub(super) const OPENAPI: &str = include_str!("http/openapi.json");
 
 pub(super) fn router() -> Router<Node> {
-    Router::new().route("/v1/txn/{bucket}", post(run))
+    Router::new().route("/v1/txn/{bucket}", post(erased(run)))
 }
 
 async fn run(

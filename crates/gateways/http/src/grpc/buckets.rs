@@ -21,7 +21,7 @@ const LATE: &str =
 pub(super) struct Buckets(pub(super) Node);
 
 #[tonic::async_trait]
-impl v1::buckets_server::Buckets for Buckets {
+impl v1::BucketsService for Buckets {
     async fn create(
         &self,
         request: Request<v1::CreateBucketRequest>,

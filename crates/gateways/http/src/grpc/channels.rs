@@ -12,9 +12,7 @@ use crate::disconnection::Disconnection;
 pub(super) struct Channels(pub(super) Node);
 
 #[tonic::async_trait]
-impl v1::channels_server::Channels for Channels {
-    type SubscribeStream = BoxStream<'static, Result<v1::Message, Status>>;
-
+impl v1::ChannelsService for Channels {
     async fn publish(
         &self,
         request: Request<v1::PublishRequest>,
@@ -29,7 +27,7 @@ impl v1::channels_server::Channels for Channels {
     async fn subscribe(
         &self,
         request: Request<v1::SubscribeRequest>,
-    ) -> Result<Response<Self::SubscribeStream>, Status> {
+    ) -> Result<Response<BoxStream<'static, Result<v1::Message, Status>>>, Status> {
         let v1::SubscribeRequest { channels, patterns } = request.into_inner();
         let of_kind = |kind, names: Vec<_>| names.into_iter().map(move |name| Topic { kind, name });
         let topics = of_kind(TopicKind::Channel, channels).chain(of_kind(TopicKind::Pattern, patterns));

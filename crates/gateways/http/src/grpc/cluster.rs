@@ -16,7 +16,7 @@ use super::generated::v1;
 pub(super) struct Cluster(pub(super) Node);
 
 #[tonic::async_trait]
-impl v1::cluster_server::Cluster for Cluster {
+impl v1::ClusterService for Cluster {
     async fn status(
         &self,
         request: Request<v1::StatusRequest>,

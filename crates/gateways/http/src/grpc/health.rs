@@ -11,6 +11,7 @@ use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse, health_server};
 
 use super::failure::refused;
+use super::method_table::MethodTable;
 
 /// The interval between two checks for a client that watches.
 const LOOK_INTERVAL: Duration = Duration::from_millis(250);
@@ -27,6 +28,14 @@ impl Health {
     /// The health of the node, and of the services with these names.
     pub(super) fn new(node: Node, services: Arc<[&'static str]>, stopping: watch::Receiver<bool>) -> Self {
         Self { node, services, stopping }
+    }
+
+    pub(super) fn into_table(self) -> MethodTable {
+        let service = Arc::new(self);
+        let mut table = MethodTable::new(health_server::SERVICE_NAME);
+        table.unary("Check", &service, |health, request| health_server::Health::check(health, request));
+        table.streaming("Watch", &service, |health, request| health_server::Health::watch(health, request));
+        table
     }
 
     fn now(&self, service: &str) -> ServingStatus {

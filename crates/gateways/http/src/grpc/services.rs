@@ -13,7 +13,7 @@ const DEFAULT: &str = "default";
 pub(super) struct Services(pub(super) Node);
 
 #[tonic::async_trait]
-impl v1::services_server::Services for Services {
+impl v1::ServicesService for Services {
     async fn call(&self, request: Request<v1::CallRequest>) -> Result<Response<v1::CallResponse>, Status> {
         let (metadata, _, message) = request.into_parts();
         let v1::CallRequest { service, bucket, key, request, options } = message;

@@ -83,272 +83,36 @@ pub struct GetLockResponse {
     #[prost(message, optional, tag = "1")]
     pub holding: ::core::option::Option<LockHolding>,
 }
-/// Generated server implementations.
-pub mod locks_server {
-    #![allow(unused_variables, dead_code, missing_docs, clippy::wildcard_imports, clippy::let_unit_value)]
-    use tonic::codegen::*;
-    /// Generated trait containing gRPC methods that should be implemented for use with LocksServer.
-    #[async_trait]
-    pub trait Locks: std::marker::Send + std::marker::Sync + 'static {
-        /// Takes a lock, and waits for it if the request says so. A lock that stays held is no error: `acquired` is false.
-        async fn acquire(
-            &self,
-            request: tonic::Request<super::AcquireLockRequest>,
-        ) -> std::result::Result<tonic::Response<super::AcquireLockResponse>, tonic::Status>;
-        /// Gives a lease a new end. `ABORTED` if the lease has ended: stop the work, and acquire the lock again.
-        async fn renew(
-            &self,
-            request: tonic::Request<super::RenewLockRequest>,
-        ) -> std::result::Result<tonic::Response<super::RenewLockResponse>, tonic::Status>;
-        /// Frees a lock. `ABORTED` if the lease has ended.
-        async fn release(
-            &self,
-            request: tonic::Request<super::ReleaseLockRequest>,
-        ) -> std::result::Result<tonic::Response<super::ReleaseLockResponse>, tonic::Status>;
-        /// Returns the holder of a lock.
-        async fn get(
-            &self,
-            request: tonic::Request<super::GetLockRequest>,
-        ) -> std::result::Result<tonic::Response<super::GetLockResponse>, tonic::Status>;
-    }
-    /// Gives a lock to one holder at a time. Errors have metadata as those of `slipring.v1.Kv`.
-    #[derive(Debug)]
-    pub struct LocksServer<T> {
-        inner: Arc<T>,
-        accept_compression_encodings: EnabledCompressionEncodings,
-        send_compression_encodings: EnabledCompressionEncodings,
-        max_decoding_message_size: Option<usize>,
-        max_encoding_message_size: Option<usize>,
-    }
-    impl<T> LocksServer<T> {
-        pub fn new(inner: T) -> Self {
-            Self::from_arc(Arc::new(inner))
-        }
-        pub fn from_arc(inner: Arc<T>) -> Self {
-            Self {
-                inner,
-                accept_compression_encodings: Default::default(),
-                send_compression_encodings: Default::default(),
-                max_decoding_message_size: None,
-                max_encoding_message_size: None,
-            }
-        }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> InterceptedService<Self, F>
-        where
-            F: tonic::service::Interceptor,
-        {
-            InterceptedService::new(Self::new(inner), interceptor)
-        }
-        /// Enable decompressing requests with the given encoding.
-        #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.accept_compression_encodings.enable(encoding);
-            self
-        }
-        /// Compress responses with the given encoding, if the client supports it.
-        #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.send_compression_encodings.enable(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.max_decoding_message_size = Some(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.max_encoding_message_size = Some(limit);
-            self
-        }
-    }
-    impl<T, B> tonic::codegen::Service<http::Request<B>> for LocksServer<T>
-    where
-        T: Locks,
-        B: Body + std::marker::Send + 'static,
-        B::Error: Into<StdError> + std::marker::Send + 'static,
-    {
-        type Response = http::Response<tonic::body::Body>;
-        type Error = std::convert::Infallible;
-        type Future = BoxFuture<Self::Response, Self::Error>;
-        fn poll_ready(&mut self, _cx: &mut Context<'_>) -> Poll<std::result::Result<(), Self::Error>> {
-            Poll::Ready(Ok(()))
-        }
-        fn call(&mut self, req: http::Request<B>) -> Self::Future {
-            match req.uri().path() {
-                "/slipring.v1.Locks/Acquire" => {
-                    #[allow(non_camel_case_types)]
-                    struct AcquireSvc<T: Locks>(pub Arc<T>);
-                    impl<T: Locks> tonic::server::UnaryService<super::AcquireLockRequest> for AcquireSvc<T> {
-                        type Response = super::AcquireLockResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::AcquireLockRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Locks>::acquire(&inner, request).await };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = AcquireSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/slipring.v1.Locks/Renew" => {
-                    #[allow(non_camel_case_types)]
-                    struct RenewSvc<T: Locks>(pub Arc<T>);
-                    impl<T: Locks> tonic::server::UnaryService<super::RenewLockRequest> for RenewSvc<T> {
-                        type Response = super::RenewLockResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
-                        fn call(&mut self, request: tonic::Request<super::RenewLockRequest>) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Locks>::renew(&inner, request).await };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = RenewSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/slipring.v1.Locks/Release" => {
-                    #[allow(non_camel_case_types)]
-                    struct ReleaseSvc<T: Locks>(pub Arc<T>);
-                    impl<T: Locks> tonic::server::UnaryService<super::ReleaseLockRequest> for ReleaseSvc<T> {
-                        type Response = super::ReleaseLockResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ReleaseLockRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Locks>::release(&inner, request).await };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ReleaseSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/slipring.v1.Locks/Get" => {
-                    #[allow(non_camel_case_types)]
-                    struct GetSvc<T: Locks>(pub Arc<T>);
-                    impl<T: Locks> tonic::server::UnaryService<super::GetLockRequest> for GetSvc<T> {
-                        type Response = super::GetLockResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
-                        fn call(&mut self, request: tonic::Request<super::GetLockRequest>) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Locks>::get(&inner, request).await };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = GetSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                _ => Box::pin(async move {
-                    let mut response = http::Response::new(tonic::body::Body::default());
-                    let headers = response.headers_mut();
-                    headers.insert(tonic::Status::GRPC_STATUS, (tonic::Code::Unimplemented as i32).into());
-                    headers.insert(http::header::CONTENT_TYPE, tonic::metadata::GRPC_CONTENT_TYPE);
-                    Ok(response)
-                }),
-            }
-        }
-    }
-    impl<T> Clone for LocksServer<T> {
-        fn clone(&self) -> Self {
-            let inner = self.inner.clone();
-            Self {
-                inner,
-                accept_compression_encodings: self.accept_compression_encodings,
-                send_compression_encodings: self.send_compression_encodings,
-                max_decoding_message_size: self.max_decoding_message_size,
-                max_encoding_message_size: self.max_encoding_message_size,
-            }
-        }
-    }
-    /// Generated gRPC service name
-    pub const SERVICE_NAME: &str = "slipring.v1.Locks";
-    impl<T> tonic::server::NamedService for LocksServer<T> {
-        const NAME: &'static str = SERVICE_NAME;
+/// Gives a lock to one holder at a time. Errors have metadata as those of `slipring.v1.Kv`.
+#[tonic::async_trait]
+pub trait LocksService: Sized + Send + Sync + 'static {
+    /// Takes a lock, and waits for it if the request says so. A lock that stays held is no error: `acquired` is false.
+    async fn acquire(
+        &self,
+        request: tonic::Request<AcquireLockRequest>,
+    ) -> Result<tonic::Response<AcquireLockResponse>, tonic::Status>;
+    /// Gives a lease a new end. `ABORTED` if the lease has ended: stop the work, and acquire the lock again.
+    async fn renew(
+        &self,
+        request: tonic::Request<RenewLockRequest>,
+    ) -> Result<tonic::Response<RenewLockResponse>, tonic::Status>;
+    /// Frees a lock. `ABORTED` if the lease has ended.
+    async fn release(
+        &self,
+        request: tonic::Request<ReleaseLockRequest>,
+    ) -> Result<tonic::Response<ReleaseLockResponse>, tonic::Status>;
+    /// Returns the holder of a lock.
+    async fn get(
+        &self,
+        request: tonic::Request<GetLockRequest>,
+    ) -> Result<tonic::Response<GetLockResponse>, tonic::Status>;
+    fn into_table(self) -> ::slipring_http::grpc::MethodTable {
+        let service = std::sync::Arc::new(self);
+        let mut table = ::slipring_http::grpc::MethodTable::new("slipring.v1.Locks");
+        table.unary("Acquire", &service, |service, request| service.acquire(request));
+        table.unary("Renew", &service, |service, request| service.renew(request));
+        table.unary("Release", &service, |service, request| service.release(request));
+        table.unary("Get", &service, |service, request| service.get(request));
+        table
     }
 }

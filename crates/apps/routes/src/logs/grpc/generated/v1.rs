@@ -90,308 +90,42 @@ pub struct ProveLogConsistencyRequest {
     #[prost(uint64, tag = "2")]
     pub old_size: u64,
 }
-/// Generated server implementations.
-pub mod logs_server {
-    #![allow(unused_variables, dead_code, missing_docs, clippy::wildcard_imports, clippy::let_unit_value)]
-    use tonic::codegen::*;
-    /// Generated trait containing gRPC methods that should be implemented for use with LogsServer.
-    #[async_trait]
-    pub trait Logs: std::marker::Send + std::marker::Sync + 'static {
-        /// Appends entries in a row, all or none. The first append creates the log.
-        async fn append(
-            &self,
-            request: tonic::Request<super::AppendLogRequest>,
-        ) -> std::result::Result<tonic::Response<super::AppendLogResponse>, tonic::Status>;
-        /// Returns entries from an index on.
-        async fn read(
-            &self,
-            request: tonic::Request<super::ReadLogRequest>,
-        ) -> std::result::Result<tonic::Response<super::ReadLogResponse>, tonic::Status>;
-        /// Returns the present checkpoint and the key.
-        async fn status(
-            &self,
-            request: tonic::Request<super::LogStatusRequest>,
-        ) -> std::result::Result<tonic::Response<super::LogStatusResponse>, tonic::Status>;
-        /// Proves that the log has an entry.
-        async fn prove(
-            &self,
-            request: tonic::Request<super::ProveLogRequest>,
-        ) -> std::result::Result<tonic::Response<super::LogProof>, tonic::Status>;
-        /// Proves that the log has only grown since an earlier size.
-        async fn prove_consistency(
-            &self,
-            request: tonic::Request<super::ProveLogConsistencyRequest>,
-        ) -> std::result::Result<tonic::Response<super::LogProof>, tonic::Status>;
-    }
-    /// Appends to logs and reads them. A missing log or entry is NOT_FOUND. Errors have metadata as those of `slipring.v1.Kv`.
-    #[derive(Debug)]
-    pub struct LogsServer<T> {
-        inner: Arc<T>,
-        accept_compression_encodings: EnabledCompressionEncodings,
-        send_compression_encodings: EnabledCompressionEncodings,
-        max_decoding_message_size: Option<usize>,
-        max_encoding_message_size: Option<usize>,
-    }
-    impl<T> LogsServer<T> {
-        pub fn new(inner: T) -> Self {
-            Self::from_arc(Arc::new(inner))
-        }
-        pub fn from_arc(inner: Arc<T>) -> Self {
-            Self {
-                inner,
-                accept_compression_encodings: Default::default(),
-                send_compression_encodings: Default::default(),
-                max_decoding_message_size: None,
-                max_encoding_message_size: None,
-            }
-        }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> InterceptedService<Self, F>
-        where
-            F: tonic::service::Interceptor,
-        {
-            InterceptedService::new(Self::new(inner), interceptor)
-        }
-        /// Enable decompressing requests with the given encoding.
-        #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.accept_compression_encodings.enable(encoding);
-            self
-        }
-        /// Compress responses with the given encoding, if the client supports it.
-        #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.send_compression_encodings.enable(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.max_decoding_message_size = Some(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.max_encoding_message_size = Some(limit);
-            self
-        }
-    }
-    impl<T, B> tonic::codegen::Service<http::Request<B>> for LogsServer<T>
-    where
-        T: Logs,
-        B: Body + std::marker::Send + 'static,
-        B::Error: Into<StdError> + std::marker::Send + 'static,
-    {
-        type Response = http::Response<tonic::body::Body>;
-        type Error = std::convert::Infallible;
-        type Future = BoxFuture<Self::Response, Self::Error>;
-        fn poll_ready(&mut self, _cx: &mut Context<'_>) -> Poll<std::result::Result<(), Self::Error>> {
-            Poll::Ready(Ok(()))
-        }
-        fn call(&mut self, req: http::Request<B>) -> Self::Future {
-            match req.uri().path() {
-                "/slipring.v1.Logs/Append" => {
-                    #[allow(non_camel_case_types)]
-                    struct AppendSvc<T: Logs>(pub Arc<T>);
-                    impl<T: Logs> tonic::server::UnaryService<super::AppendLogRequest> for AppendSvc<T> {
-                        type Response = super::AppendLogResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
-                        fn call(&mut self, request: tonic::Request<super::AppendLogRequest>) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Logs>::append(&inner, request).await };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = AppendSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/slipring.v1.Logs/Read" => {
-                    #[allow(non_camel_case_types)]
-                    struct ReadSvc<T: Logs>(pub Arc<T>);
-                    impl<T: Logs> tonic::server::UnaryService<super::ReadLogRequest> for ReadSvc<T> {
-                        type Response = super::ReadLogResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
-                        fn call(&mut self, request: tonic::Request<super::ReadLogRequest>) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Logs>::read(&inner, request).await };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ReadSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/slipring.v1.Logs/Status" => {
-                    #[allow(non_camel_case_types)]
-                    struct StatusSvc<T: Logs>(pub Arc<T>);
-                    impl<T: Logs> tonic::server::UnaryService<super::LogStatusRequest> for StatusSvc<T> {
-                        type Response = super::LogStatusResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
-                        fn call(&mut self, request: tonic::Request<super::LogStatusRequest>) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Logs>::status(&inner, request).await };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = StatusSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/slipring.v1.Logs/Prove" => {
-                    #[allow(non_camel_case_types)]
-                    struct ProveSvc<T: Logs>(pub Arc<T>);
-                    impl<T: Logs> tonic::server::UnaryService<super::ProveLogRequest> for ProveSvc<T> {
-                        type Response = super::LogProof;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
-                        fn call(&mut self, request: tonic::Request<super::ProveLogRequest>) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Logs>::prove(&inner, request).await };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ProveSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/slipring.v1.Logs/ProveConsistency" => {
-                    #[allow(non_camel_case_types)]
-                    struct ProveConsistencySvc<T: Logs>(pub Arc<T>);
-                    impl<T: Logs> tonic::server::UnaryService<super::ProveLogConsistencyRequest> for ProveConsistencySvc<T> {
-                        type Response = super::LogProof;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ProveLogConsistencyRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Logs>::prove_consistency(&inner, request).await };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ProveConsistencySvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                _ => Box::pin(async move {
-                    let mut response = http::Response::new(tonic::body::Body::default());
-                    let headers = response.headers_mut();
-                    headers.insert(tonic::Status::GRPC_STATUS, (tonic::Code::Unimplemented as i32).into());
-                    headers.insert(http::header::CONTENT_TYPE, tonic::metadata::GRPC_CONTENT_TYPE);
-                    Ok(response)
-                }),
-            }
-        }
-    }
-    impl<T> Clone for LogsServer<T> {
-        fn clone(&self) -> Self {
-            let inner = self.inner.clone();
-            Self {
-                inner,
-                accept_compression_encodings: self.accept_compression_encodings,
-                send_compression_encodings: self.send_compression_encodings,
-                max_decoding_message_size: self.max_decoding_message_size,
-                max_encoding_message_size: self.max_encoding_message_size,
-            }
-        }
-    }
-    /// Generated gRPC service name
-    pub const SERVICE_NAME: &str = "slipring.v1.Logs";
-    impl<T> tonic::server::NamedService for LogsServer<T> {
-        const NAME: &'static str = SERVICE_NAME;
+/// Appends to logs and reads them. A missing log or entry is NOT_FOUND. Errors have metadata as those of `slipring.v1.Kv`.
+#[tonic::async_trait]
+pub trait LogsService: Sized + Send + Sync + 'static {
+    /// Appends entries in a row, all or none. The first append creates the log.
+    async fn append(
+        &self,
+        request: tonic::Request<AppendLogRequest>,
+    ) -> Result<tonic::Response<AppendLogResponse>, tonic::Status>;
+    /// Returns entries from an index on.
+    async fn read(
+        &self,
+        request: tonic::Request<ReadLogRequest>,
+    ) -> Result<tonic::Response<ReadLogResponse>, tonic::Status>;
+    /// Returns the present checkpoint and the key.
+    async fn status(
+        &self,
+        request: tonic::Request<LogStatusRequest>,
+    ) -> Result<tonic::Response<LogStatusResponse>, tonic::Status>;
+    /// Proves that the log has an entry.
+    async fn prove(
+        &self,
+        request: tonic::Request<ProveLogRequest>,
+    ) -> Result<tonic::Response<LogProof>, tonic::Status>;
+    /// Proves that the log has only grown since an earlier size.
+    async fn prove_consistency(
+        &self,
+        request: tonic::Request<ProveLogConsistencyRequest>,
+    ) -> Result<tonic::Response<LogProof>, tonic::Status>;
+    fn into_table(self) -> ::slipring_http::grpc::MethodTable {
+        let service = std::sync::Arc::new(self);
+        let mut table = ::slipring_http::grpc::MethodTable::new("slipring.v1.Logs");
+        table.unary("Append", &service, |service, request| service.append(request));
+        table.unary("Read", &service, |service, request| service.read(request));
+        table.unary("Status", &service, |service, request| service.status(request));
+        table.unary("Prove", &service, |service, request| service.prove(request));
+        table.unary("ProveConsistency", &service, |service, request| service.prove_consistency(request));
+        table
     }
 }

@@ -160,269 +160,36 @@ impl NameState {
         }
     }
 }
-/// Generated server implementations.
-pub mod names_server {
-    #![allow(unused_variables, dead_code, missing_docs, clippy::wildcard_imports, clippy::let_unit_value)]
-    use tonic::codegen::*;
-    /// Generated trait containing gRPC methods that should be implemented for use with NamesServer.
-    #[async_trait]
-    pub trait Names: std::marker::Send + std::marker::Sync + 'static {
-        /// Takes a name. A name that another request has is no error: `outcome` tells it.
-        async fn put(
-            &self,
-            request: tonic::Request<super::PutNameRequest>,
-        ) -> std::result::Result<tonic::Response<super::PutNameResponse>, tonic::Status>;
-        /// Returns the owner of a name.
-        async fn get(
-            &self,
-            request: tonic::Request<super::GetNameRequest>,
-        ) -> std::result::Result<tonic::Response<super::GetNameResponse>, tonic::Status>;
-        /// Returns the state of a name in this cluster.
-        async fn inspect(
-            &self,
-            request: tonic::Request<super::InspectNameRequest>,
-        ) -> std::result::Result<tonic::Response<super::InspectNameResponse>, tonic::Status>;
-        /// Returns one page of the names that this cluster knows.
-        async fn list(
-            &self,
-            request: tonic::Request<super::ListNamesRequest>,
-        ) -> std::result::Result<tonic::Response<super::ListNamesResponse>, tonic::Status>;
-    }
-    /// Gives each name to one request, for good. Errors have metadata as those of `slipring.v1.Kv`.
-    #[derive(Debug)]
-    pub struct NamesServer<T> {
-        inner: Arc<T>,
-        accept_compression_encodings: EnabledCompressionEncodings,
-        send_compression_encodings: EnabledCompressionEncodings,
-        max_decoding_message_size: Option<usize>,
-        max_encoding_message_size: Option<usize>,
-    }
-    impl<T> NamesServer<T> {
-        pub fn new(inner: T) -> Self {
-            Self::from_arc(Arc::new(inner))
-        }
-        pub fn from_arc(inner: Arc<T>) -> Self {
-            Self {
-                inner,
-                accept_compression_encodings: Default::default(),
-                send_compression_encodings: Default::default(),
-                max_decoding_message_size: None,
-                max_encoding_message_size: None,
-            }
-        }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> InterceptedService<Self, F>
-        where
-            F: tonic::service::Interceptor,
-        {
-            InterceptedService::new(Self::new(inner), interceptor)
-        }
-        /// Enable decompressing requests with the given encoding.
-        #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.accept_compression_encodings.enable(encoding);
-            self
-        }
-        /// Compress responses with the given encoding, if the client supports it.
-        #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.send_compression_encodings.enable(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.max_decoding_message_size = Some(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.max_encoding_message_size = Some(limit);
-            self
-        }
-    }
-    impl<T, B> tonic::codegen::Service<http::Request<B>> for NamesServer<T>
-    where
-        T: Names,
-        B: Body + std::marker::Send + 'static,
-        B::Error: Into<StdError> + std::marker::Send + 'static,
-    {
-        type Response = http::Response<tonic::body::Body>;
-        type Error = std::convert::Infallible;
-        type Future = BoxFuture<Self::Response, Self::Error>;
-        fn poll_ready(&mut self, _cx: &mut Context<'_>) -> Poll<std::result::Result<(), Self::Error>> {
-            Poll::Ready(Ok(()))
-        }
-        fn call(&mut self, req: http::Request<B>) -> Self::Future {
-            match req.uri().path() {
-                "/slipring.v1.Names/Put" => {
-                    #[allow(non_camel_case_types)]
-                    struct PutSvc<T: Names>(pub Arc<T>);
-                    impl<T: Names> tonic::server::UnaryService<super::PutNameRequest> for PutSvc<T> {
-                        type Response = super::PutNameResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
-                        fn call(&mut self, request: tonic::Request<super::PutNameRequest>) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Names>::put(&inner, request).await };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = PutSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/slipring.v1.Names/Get" => {
-                    #[allow(non_camel_case_types)]
-                    struct GetSvc<T: Names>(pub Arc<T>);
-                    impl<T: Names> tonic::server::UnaryService<super::GetNameRequest> for GetSvc<T> {
-                        type Response = super::GetNameResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
-                        fn call(&mut self, request: tonic::Request<super::GetNameRequest>) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Names>::get(&inner, request).await };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = GetSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/slipring.v1.Names/Inspect" => {
-                    #[allow(non_camel_case_types)]
-                    struct InspectSvc<T: Names>(pub Arc<T>);
-                    impl<T: Names> tonic::server::UnaryService<super::InspectNameRequest> for InspectSvc<T> {
-                        type Response = super::InspectNameResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::InspectNameRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Names>::inspect(&inner, request).await };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = InspectSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/slipring.v1.Names/List" => {
-                    #[allow(non_camel_case_types)]
-                    struct ListSvc<T: Names>(pub Arc<T>);
-                    impl<T: Names> tonic::server::UnaryService<super::ListNamesRequest> for ListSvc<T> {
-                        type Response = super::ListNamesResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
-                        fn call(&mut self, request: tonic::Request<super::ListNamesRequest>) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Names>::list(&inner, request).await };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ListSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                _ => Box::pin(async move {
-                    let mut response = http::Response::new(tonic::body::Body::default());
-                    let headers = response.headers_mut();
-                    headers.insert(tonic::Status::GRPC_STATUS, (tonic::Code::Unimplemented as i32).into());
-                    headers.insert(http::header::CONTENT_TYPE, tonic::metadata::GRPC_CONTENT_TYPE);
-                    Ok(response)
-                }),
-            }
-        }
-    }
-    impl<T> Clone for NamesServer<T> {
-        fn clone(&self) -> Self {
-            let inner = self.inner.clone();
-            Self {
-                inner,
-                accept_compression_encodings: self.accept_compression_encodings,
-                send_compression_encodings: self.send_compression_encodings,
-                max_decoding_message_size: self.max_decoding_message_size,
-                max_encoding_message_size: self.max_encoding_message_size,
-            }
-        }
-    }
-    /// Generated gRPC service name
-    pub const SERVICE_NAME: &str = "slipring.v1.Names";
-    impl<T> tonic::server::NamedService for NamesServer<T> {
-        const NAME: &'static str = SERVICE_NAME;
+/// Gives each name to one request, for good. Errors have metadata as those of `slipring.v1.Kv`.
+#[tonic::async_trait]
+pub trait NamesService: Sized + Send + Sync + 'static {
+    /// Takes a name. A name that another request has is no error: `outcome` tells it.
+    async fn put(
+        &self,
+        request: tonic::Request<PutNameRequest>,
+    ) -> Result<tonic::Response<PutNameResponse>, tonic::Status>;
+    /// Returns the owner of a name.
+    async fn get(
+        &self,
+        request: tonic::Request<GetNameRequest>,
+    ) -> Result<tonic::Response<GetNameResponse>, tonic::Status>;
+    /// Returns the state of a name in this cluster.
+    async fn inspect(
+        &self,
+        request: tonic::Request<InspectNameRequest>,
+    ) -> Result<tonic::Response<InspectNameResponse>, tonic::Status>;
+    /// Returns one page of the names that this cluster knows.
+    async fn list(
+        &self,
+        request: tonic::Request<ListNamesRequest>,
+    ) -> Result<tonic::Response<ListNamesResponse>, tonic::Status>;
+    fn into_table(self) -> ::slipring_http::grpc::MethodTable {
+        let service = std::sync::Arc::new(self);
+        let mut table = ::slipring_http::grpc::MethodTable::new("slipring.v1.Names");
+        table.unary("Put", &service, |service, request| service.put(request));
+        table.unary("Get", &service, |service, request| service.get(request));
+        table.unary("Inspect", &service, |service, request| service.inspect(request));
+        table.unary("List", &service, |service, request| service.list(request));
+        table
     }
 }

@@ -201,479 +201,69 @@ pub struct DeleteQueueRequest {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DeleteQueueResponse {}
-/// Generated server implementations.
-pub mod queues_server {
-    #![allow(unused_variables, dead_code, missing_docs, clippy::wildcard_imports, clippy::let_unit_value)]
-    use tonic::codegen::*;
-    /// Generated trait containing gRPC methods that should be implemented for use with QueuesServer.
-    #[async_trait]
-    pub trait Queues: std::marker::Send + std::marker::Sync + 'static {
-        /// Adds messages. The first one creates the queue.
-        async fn send(
-            &self,
-            request: tonic::Request<super::SendRequest>,
-        ) -> std::result::Result<tonic::Response<super::SendResponse>, tonic::Status>;
-        /// Leases the first visible messages, and waits for one if the request says so.
-        async fn receive(
-            &self,
-            request: tonic::Request<super::ReceiveRequest>,
-        ) -> std::result::Result<tonic::Response<super::ReceiveResponse>, tonic::Status>;
-        /// Deletes received messages.
-        async fn acknowledge(
-            &self,
-            request: tonic::Request<super::AcknowledgeRequest>,
-        ) -> std::result::Result<tonic::Response<super::AcknowledgeResponse>, tonic::Status>;
-        /// Gives leases that still run a new end.
-        async fn extend(
-            &self,
-            request: tonic::Request<super::ExtendRequest>,
-        ) -> std::result::Result<tonic::Response<super::ExtendResponse>, tonic::Status>;
-        /// Ends attempts as failed. A message without another attempt becomes a dead letter.
-        async fn release(
-            &self,
-            request: tonic::Request<super::ReleaseMessagesRequest>,
-        ) -> std::result::Result<tonic::Response<super::ReleaseMessagesResponse>, tonic::Status>;
-        /// Sends the oldest dead letters back to their queue, with all their attempts.
-        async fn redrive(
-            &self,
-            request: tonic::Request<super::RedriveRequest>,
-        ) -> std::result::Result<tonic::Response<super::RedriveResponse>, tonic::Status>;
-        /// Returns the counters of a queue. All are 0 if it does not exist.
-        async fn get_stats(
-            &self,
-            request: tonic::Request<super::GetQueueStatsRequest>,
-        ) -> std::result::Result<tonic::Response<super::QueueStats>, tonic::Status>;
-        /// Returns one page of the queues of a bucket.
-        async fn list(
-            &self,
-            request: tonic::Request<super::ListQueuesRequest>,
-        ) -> std::result::Result<tonic::Response<super::ListQueuesResponse>, tonic::Status>;
-        /// Deletes a queue with all its messages.
-        async fn delete(
-            &self,
-            request: tonic::Request<super::DeleteQueueRequest>,
-        ) -> std::result::Result<tonic::Response<super::DeleteQueueResponse>, tonic::Status>;
-    }
-    /// Passes each message to one receiver at a time, until a receiver acknowledges it.
-    ///
-    /// A request has 1 to 128 messages or receipts, and changes all of them or none. Errors have metadata as those of
-    /// `slipring.v1.Kv`. A stale receipt is `ABORTED`, and a full queue is `RESOURCE_EXHAUSTED`.
-    #[derive(Debug)]
-    pub struct QueuesServer<T> {
-        inner: Arc<T>,
-        accept_compression_encodings: EnabledCompressionEncodings,
-        send_compression_encodings: EnabledCompressionEncodings,
-        max_decoding_message_size: Option<usize>,
-        max_encoding_message_size: Option<usize>,
-    }
-    impl<T> QueuesServer<T> {
-        pub fn new(inner: T) -> Self {
-            Self::from_arc(Arc::new(inner))
-        }
-        pub fn from_arc(inner: Arc<T>) -> Self {
-            Self {
-                inner,
-                accept_compression_encodings: Default::default(),
-                send_compression_encodings: Default::default(),
-                max_decoding_message_size: None,
-                max_encoding_message_size: None,
-            }
-        }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> InterceptedService<Self, F>
-        where
-            F: tonic::service::Interceptor,
-        {
-            InterceptedService::new(Self::new(inner), interceptor)
-        }
-        /// Enable decompressing requests with the given encoding.
-        #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.accept_compression_encodings.enable(encoding);
-            self
-        }
-        /// Compress responses with the given encoding, if the client supports it.
-        #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.send_compression_encodings.enable(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.max_decoding_message_size = Some(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.max_encoding_message_size = Some(limit);
-            self
-        }
-    }
-    impl<T, B> tonic::codegen::Service<http::Request<B>> for QueuesServer<T>
-    where
-        T: Queues,
-        B: Body + std::marker::Send + 'static,
-        B::Error: Into<StdError> + std::marker::Send + 'static,
-    {
-        type Response = http::Response<tonic::body::Body>;
-        type Error = std::convert::Infallible;
-        type Future = BoxFuture<Self::Response, Self::Error>;
-        fn poll_ready(&mut self, _cx: &mut Context<'_>) -> Poll<std::result::Result<(), Self::Error>> {
-            Poll::Ready(Ok(()))
-        }
-        fn call(&mut self, req: http::Request<B>) -> Self::Future {
-            match req.uri().path() {
-                "/slipring.v1.Queues/Send" => {
-                    #[allow(non_camel_case_types)]
-                    struct SendSvc<T: Queues>(pub Arc<T>);
-                    impl<T: Queues> tonic::server::UnaryService<super::SendRequest> for SendSvc<T> {
-                        type Response = super::SendResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
-                        fn call(&mut self, request: tonic::Request<super::SendRequest>) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Queues>::send(&inner, request).await };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = SendSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/slipring.v1.Queues/Receive" => {
-                    #[allow(non_camel_case_types)]
-                    struct ReceiveSvc<T: Queues>(pub Arc<T>);
-                    impl<T: Queues> tonic::server::UnaryService<super::ReceiveRequest> for ReceiveSvc<T> {
-                        type Response = super::ReceiveResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
-                        fn call(&mut self, request: tonic::Request<super::ReceiveRequest>) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Queues>::receive(&inner, request).await };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ReceiveSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/slipring.v1.Queues/Acknowledge" => {
-                    #[allow(non_camel_case_types)]
-                    struct AcknowledgeSvc<T: Queues>(pub Arc<T>);
-                    impl<T: Queues> tonic::server::UnaryService<super::AcknowledgeRequest> for AcknowledgeSvc<T> {
-                        type Response = super::AcknowledgeResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::AcknowledgeRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Queues>::acknowledge(&inner, request).await };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = AcknowledgeSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/slipring.v1.Queues/Extend" => {
-                    #[allow(non_camel_case_types)]
-                    struct ExtendSvc<T: Queues>(pub Arc<T>);
-                    impl<T: Queues> tonic::server::UnaryService<super::ExtendRequest> for ExtendSvc<T> {
-                        type Response = super::ExtendResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
-                        fn call(&mut self, request: tonic::Request<super::ExtendRequest>) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Queues>::extend(&inner, request).await };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ExtendSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/slipring.v1.Queues/Release" => {
-                    #[allow(non_camel_case_types)]
-                    struct ReleaseSvc<T: Queues>(pub Arc<T>);
-                    impl<T: Queues> tonic::server::UnaryService<super::ReleaseMessagesRequest> for ReleaseSvc<T> {
-                        type Response = super::ReleaseMessagesResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ReleaseMessagesRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Queues>::release(&inner, request).await };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ReleaseSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/slipring.v1.Queues/Redrive" => {
-                    #[allow(non_camel_case_types)]
-                    struct RedriveSvc<T: Queues>(pub Arc<T>);
-                    impl<T: Queues> tonic::server::UnaryService<super::RedriveRequest> for RedriveSvc<T> {
-                        type Response = super::RedriveResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
-                        fn call(&mut self, request: tonic::Request<super::RedriveRequest>) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Queues>::redrive(&inner, request).await };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = RedriveSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/slipring.v1.Queues/GetStats" => {
-                    #[allow(non_camel_case_types)]
-                    struct GetStatsSvc<T: Queues>(pub Arc<T>);
-                    impl<T: Queues> tonic::server::UnaryService<super::GetQueueStatsRequest> for GetStatsSvc<T> {
-                        type Response = super::QueueStats;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::GetQueueStatsRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Queues>::get_stats(&inner, request).await };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = GetStatsSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/slipring.v1.Queues/List" => {
-                    #[allow(non_camel_case_types)]
-                    struct ListSvc<T: Queues>(pub Arc<T>);
-                    impl<T: Queues> tonic::server::UnaryService<super::ListQueuesRequest> for ListSvc<T> {
-                        type Response = super::ListQueuesResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ListQueuesRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Queues>::list(&inner, request).await };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ListSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/slipring.v1.Queues/Delete" => {
-                    #[allow(non_camel_case_types)]
-                    struct DeleteSvc<T: Queues>(pub Arc<T>);
-                    impl<T: Queues> tonic::server::UnaryService<super::DeleteQueueRequest> for DeleteSvc<T> {
-                        type Response = super::DeleteQueueResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::DeleteQueueRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Queues>::delete(&inner, request).await };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = DeleteSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                _ => Box::pin(async move {
-                    let mut response = http::Response::new(tonic::body::Body::default());
-                    let headers = response.headers_mut();
-                    headers.insert(tonic::Status::GRPC_STATUS, (tonic::Code::Unimplemented as i32).into());
-                    headers.insert(http::header::CONTENT_TYPE, tonic::metadata::GRPC_CONTENT_TYPE);
-                    Ok(response)
-                }),
-            }
-        }
-    }
-    impl<T> Clone for QueuesServer<T> {
-        fn clone(&self) -> Self {
-            let inner = self.inner.clone();
-            Self {
-                inner,
-                accept_compression_encodings: self.accept_compression_encodings,
-                send_compression_encodings: self.send_compression_encodings,
-                max_decoding_message_size: self.max_decoding_message_size,
-                max_encoding_message_size: self.max_encoding_message_size,
-            }
-        }
-    }
-    /// Generated gRPC service name
-    pub const SERVICE_NAME: &str = "slipring.v1.Queues";
-    impl<T> tonic::server::NamedService for QueuesServer<T> {
-        const NAME: &'static str = SERVICE_NAME;
+/// Passes each message to one receiver at a time, until a receiver acknowledges it.
+///
+/// A request has 1 to 128 messages or receipts, and changes all of them or none. Errors have metadata as those of
+/// `slipring.v1.Kv`. A stale receipt is `ABORTED`, and a full queue is `RESOURCE_EXHAUSTED`.
+#[tonic::async_trait]
+pub trait QueuesService: Sized + Send + Sync + 'static {
+    /// Adds messages. The first one creates the queue.
+    async fn send(
+        &self,
+        request: tonic::Request<SendRequest>,
+    ) -> Result<tonic::Response<SendResponse>, tonic::Status>;
+    /// Leases the first visible messages, and waits for one if the request says so.
+    async fn receive(
+        &self,
+        request: tonic::Request<ReceiveRequest>,
+    ) -> Result<tonic::Response<ReceiveResponse>, tonic::Status>;
+    /// Deletes received messages.
+    async fn acknowledge(
+        &self,
+        request: tonic::Request<AcknowledgeRequest>,
+    ) -> Result<tonic::Response<AcknowledgeResponse>, tonic::Status>;
+    /// Gives leases that still run a new end.
+    async fn extend(
+        &self,
+        request: tonic::Request<ExtendRequest>,
+    ) -> Result<tonic::Response<ExtendResponse>, tonic::Status>;
+    /// Ends attempts as failed. A message without another attempt becomes a dead letter.
+    async fn release(
+        &self,
+        request: tonic::Request<ReleaseMessagesRequest>,
+    ) -> Result<tonic::Response<ReleaseMessagesResponse>, tonic::Status>;
+    /// Sends the oldest dead letters back to their queue, with all their attempts.
+    async fn redrive(
+        &self,
+        request: tonic::Request<RedriveRequest>,
+    ) -> Result<tonic::Response<RedriveResponse>, tonic::Status>;
+    /// Returns the counters of a queue. All are 0 if it does not exist.
+    async fn get_stats(
+        &self,
+        request: tonic::Request<GetQueueStatsRequest>,
+    ) -> Result<tonic::Response<QueueStats>, tonic::Status>;
+    /// Returns one page of the queues of a bucket.
+    async fn list(
+        &self,
+        request: tonic::Request<ListQueuesRequest>,
+    ) -> Result<tonic::Response<ListQueuesResponse>, tonic::Status>;
+    /// Deletes a queue with all its messages.
+    async fn delete(
+        &self,
+        request: tonic::Request<DeleteQueueRequest>,
+    ) -> Result<tonic::Response<DeleteQueueResponse>, tonic::Status>;
+    fn into_table(self) -> ::slipring_http::grpc::MethodTable {
+        let service = std::sync::Arc::new(self);
+        let mut table = ::slipring_http::grpc::MethodTable::new("slipring.v1.Queues");
+        table.unary("Send", &service, |service, request| service.send(request));
+        table.unary("Receive", &service, |service, request| service.receive(request));
+        table.unary("Acknowledge", &service, |service, request| service.acknowledge(request));
+        table.unary("Extend", &service, |service, request| service.extend(request));
+        table.unary("Release", &service, |service, request| service.release(request));
+        table.unary("Redrive", &service, |service, request| service.redrive(request));
+        table.unary("GetStats", &service, |service, request| service.get_stats(request));
+        table.unary("List", &service, |service, request| service.list(request));
+        table.unary("Delete", &service, |service, request| service.delete(request));
+        table
     }
 }

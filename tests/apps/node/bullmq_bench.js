@@ -1,4 +1,4 @@
-// The load of `cargo xtask bench-types --only bullmq`: adds and processes jobs, and prints their number and the seconds.
+// The load of `cargo xtask bench bullmq`: adds and processes jobs, and prints their number and the seconds.
 // The arguments are the port and the seconds during which jobs are added.
 const { Queue, Worker } = require("bullmq");
 const { address, range, run, sleep, waitUntil } = require("./workload");

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use futures::future::BoxFuture;
 use slipring_catalog::{Answer, CATALOG, Call, Coding, Extent, ExtentId, KEY, Refusal, Request, ShardId};
 use slipring_model::{BucketId, Error};
 use slipring_node::CallOptions;
@@ -32,11 +33,13 @@ pub(crate) enum Damage {
 
 impl Records {
     /// The answer, which may be a refusal.
-    pub(crate) async fn ask(&self, request: Request) -> Result<Answer, Error> {
-        with_all_rights(|| {
-            self.site.node.call(&CATALOG, self.bucket, KEY, Call(request), CallOptions::default())
+    pub(crate) fn ask(&self, request: Request) -> BoxFuture<'_, Result<Answer, Error>> {
+        Box::pin(async move {
+            with_all_rights(|| {
+                self.site.node.call(&CATALOG, self.bucket, KEY, Call(request), CallOptions::default())
+            })
+            .await
         })
-        .await
     }
 
     pub(crate) async fn call(&self, request: Request) -> Result<Answer, BlobError> {

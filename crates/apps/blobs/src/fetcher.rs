@@ -6,7 +6,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::future::join_all;
+use futures::future::{BoxFuture, join_all};
 use slipring_catalog::{Coding, ExtentId};
 use slipring_erasure::Table;
 use slipring_model::{Error, ErrorKind};
@@ -44,29 +44,38 @@ impl Fetcher {
     }
 
     /// The first chunks of a range, at least one, and the table that proves them.
-    pub(crate) async fn chunks(&mut self, wanted: Range<usize>) -> Result<(Vec<Bytes>, Table), Error> {
-        for _ in 0..MOVES_MAX {
-            self.met_silence = false;
-            if let Some(found) = self.attempt(wanted.clone()).await {
-                return Ok(found);
+    pub(crate) fn chunks(
+        &mut self,
+        wanted: Range<usize>,
+    ) -> BoxFuture<'_, Result<(Vec<Bytes>, Table), Error>> {
+        Box::pin(async move {
+            for _ in 0..MOVES_MAX {
+                self.met_silence = false;
+                if let Some(found) = self.attempt(wanted.clone()).await {
+                    return Ok(found);
+                }
+                let coding = self.records.coding(self.id).await?.ok_or_else(deleted)?;
+                if coding.ids().eq(self.coding.ids()) {
+                    break;
+                }
+                (self.coding, self.table) = (coding, None);
             }
-            let coding = self.records.coding(self.id).await?.ok_or_else(deleted)?;
-            if coding.ids().eq(self.coding.ids()) {
-                break;
-            }
-            (self.coding, self.table) = (coding, None);
-        }
-        let (ExtentId { stream, index }, code) = (self.id, self.coding.code);
-        let problem =
-            format!("fewer than {} of the {} shards of extent {stream}-{index}", code.data(), code.shards());
-        let error = match self.met_silence {
-            true => Error::unavailable(format!("{problem} can be read; start the nodes that are down")),
-            false => {
-                Error::new(ErrorKind::Corrupt, format!("{problem} are whole; restore the blob from a backup"))
-            }
-        };
-        Incident::Unreadable.note(&error);
-        Err(error)
+            let (ExtentId { stream, index }, code) = (self.id, self.coding.code);
+            let problem = format!(
+                "fewer than {} of the {} shards of extent {stream}-{index}",
+                code.data(),
+                code.shards()
+            );
+            let error = match self.met_silence {
+                true => Error::unavailable(format!("{problem} can be read; start the nodes that are down")),
+                false => Error::new(
+                    ErrorKind::Corrupt,
+                    format!("{problem} are whole; restore the blob from a backup"),
+                ),
+            };
+            Incident::Unreadable.note(&error);
+            Err(error)
+        })
     }
 
     async fn attempt(&mut self, wanted: Range<usize>) -> Option<(Vec<Bytes>, Table)> {

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::future::join_all;
+use futures::future::{BoxFuture, join_all};
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use slipring_catalog::{Catalog, ExtentId, ShardId};
@@ -34,23 +34,26 @@ impl Peers {
     }
 
     /// The error `Unavailable` means that the node is silent, or cannot answer now.
-    pub(crate) async fn send(
-        &self,
+    pub(crate) fn send<'a>(
+        &'a self,
         to: NodeId,
-        question: &Question,
+        question: &'a Question,
         data: Bytes,
         patience: Duration,
-    ) -> Result<Bytes, Error> {
-        let began = Instant::now();
-        let answer = self.node.ask_application((to, Catalog::NAME), (encode(question), data), patience).await;
-        match &answer {
-            Err(error) if error.kind == ErrorKind::Unavailable && began.elapsed() >= patience => {
-                self.silent_until.lock().insert(to, Instant::now() + SUSPICION);
+    ) -> BoxFuture<'a, Result<Bytes, Error>> {
+        Box::pin(async move {
+            let began = Instant::now();
+            let answer =
+                self.node.ask_application((to, Catalog::NAME), (encode(question), data), patience).await;
+            match &answer {
+                Err(error) if error.kind == ErrorKind::Unavailable && began.elapsed() >= patience => {
+                    self.silent_until.lock().insert(to, Instant::now() + SUSPICION);
+                }
+                Err(_) => {}
+                Ok(_) => drop(self.silent_until.lock().remove(&to)),
             }
-            Err(_) => {}
-            Ok(_) => drop(self.silent_until.lock().remove(&to)),
-        }
-        answer
+            answer
+        })
     }
 
     pub(crate) async fn ask<A: DeserializeOwned>(

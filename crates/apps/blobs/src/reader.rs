@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 use std::ops::Range;
 
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use slipring_catalog::{Body, ExtentId, Info};
 use slipring_erasure::{Content, Hash, PIECE_BYTES};
 use slipring_model::{Error, ErrorKind};
@@ -118,36 +119,39 @@ impl Reader {
         Ok(next)
     }
 
-    async fn fetch(&mut self) -> Result<(), Error> {
-        let Some((id, content, range)) = self.extents.front_mut() else { return Ok(()) };
-        let node = &self.records.site.node;
-        node.note_serving();
-        // A read that has begun keeps its memory, so that it does not fail halfway.
-        if self.fetcher.is_none() && !self.memory.try_set(MEMORY_BYTES.min(range.end - range.start) as usize)
-        {
-            return Err(node.client_memory().refusal());
-        }
-        let fetcher = match &mut self.fetcher {
-            Some(fetcher) if fetcher.id == *id => fetcher,
-            other => other.insert(Fetcher::open(&self.records, *id).await?),
-        };
-        let (start, end) = (range.start as usize, range.end as usize);
-        let (chunks, table) = fetcher.chunks(start / PIECE_BYTES..end.div_ceil(PIECE_BYTES)).await?;
-        if table.content() != *content {
-            return Err(Error::new(
-                ErrorKind::Corrupt,
-                "an extent does not belong to its blob; please report this bug",
-            ));
-        }
-        for chunk in chunks {
-            let from = range.start as usize % PIECE_BYTES;
-            let part = chunk.slice(from..chunk.len().min(from + (range.end - range.start) as usize));
-            range.start += part.len() as u64;
-            self.ready.push_back(part);
-        }
-        if range.start == range.end {
-            self.extents.pop_front();
-        }
-        Ok(())
+    fn fetch(&mut self) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(async move {
+            let Some((id, content, range)) = self.extents.front_mut() else { return Ok(()) };
+            let node = &self.records.site.node;
+            node.note_serving();
+            // A read that has begun keeps its memory, so that it does not fail halfway.
+            if self.fetcher.is_none()
+                && !self.memory.try_set(MEMORY_BYTES.min(range.end - range.start) as usize)
+            {
+                return Err(node.client_memory().refusal());
+            }
+            let fetcher = match &mut self.fetcher {
+                Some(fetcher) if fetcher.id == *id => fetcher,
+                other => other.insert(Fetcher::open(&self.records, *id).await?),
+            };
+            let (start, end) = (range.start as usize, range.end as usize);
+            let (chunks, table) = fetcher.chunks(start / PIECE_BYTES..end.div_ceil(PIECE_BYTES)).await?;
+            if table.content() != *content {
+                return Err(Error::new(
+                    ErrorKind::Corrupt,
+                    "an extent does not belong to its blob; please report this bug",
+                ));
+            }
+            for chunk in chunks {
+                let from = range.start as usize % PIECE_BYTES;
+                let part = chunk.slice(from..chunk.len().min(from + (range.end - range.start) as usize));
+                range.start += part.len() as u64;
+                self.ready.push_back(part);
+            }
+            if range.start == range.end {
+                self.extents.pop_front();
+            }
+            Ok(())
+        })
     }
 }

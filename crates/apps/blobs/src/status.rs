@@ -1,6 +1,6 @@
 //! The state of the blobs, for people and for tools.
 
-use futures::future::join_all;
+use futures::future::{BoxFuture, join_all};
 use serde::{Deserialize, Serialize};
 use slipring_erasure::Code;
 use slipring_model::NodeId;
@@ -80,39 +80,44 @@ pub(crate) struct Report {
     pub(crate) censuses: Vec<Census>,
 }
 
-pub(crate) async fn gather(site: &Site) -> BlobStatus {
-    let (layout, members) = (site.node.layout(), site.peers.members());
-    let ask = async |node: &NodeId| {
-        let answer =
-            site.peers.send(*node, &Question::Report, bytes::Bytes::new(), SHORT_PATIENCE).await.ok()?;
-        serde_json::from_slice::<Report>(&answer).ok()
-    };
-    let (mut censuses, mut nodes) = (Vec::new(), Vec::new());
-    for ((id, entry), report) in layout.nodes().iter().zip(join_all(layout.nodes().keys().map(ask)).await) {
-        let (is_up, addresses) = (report.is_some(), &entry.addresses);
-        let Report { usage, refusal, censuses: own } = report.unwrap_or_default();
-        let is_distrusted = members.iter().any(|member| member.node == *id && !member.accepts);
-        let refusal = match refusal {
-            _ if !is_up => Some("the node does not answer".to_owned()),
-            None if is_distrusted => Some("the node has lost its reputation".to_owned()),
-            refusal => refusal,
+pub(crate) fn gather(site: &Site) -> BoxFuture<'_, BlobStatus> {
+    Box::pin(async move {
+        let (layout, members) = (site.node.layout(), site.peers.members());
+        let ask = async |node: &NodeId| {
+            let answer =
+                site.peers.send(*node, &Question::Report, bytes::Bytes::new(), SHORT_PATIENCE).await.ok()?;
+            serde_json::from_slice::<Report>(&answer).ok()
         };
-        let name = if addresses.name.is_empty() { &addresses.peer } else { &addresses.name };
-        nodes.push(NodeBlobs {
-            id: *id,
-            name: name.clone(),
-            is_up,
-            shards: usage.files,
-            bytes: usage.bytes,
-            refusal,
-        });
-        censuses.extend(own);
-    }
-    let census = |(_, bucket): (_, String)| {
-        let told =
-            censuses.iter().filter(|census| census.bucket == bucket).max_by_key(|census| census.is_current);
-        told.cloned().unwrap_or(Census { bucket, ..Census::default() })
-    };
-    let code = Code::for_nodes(nodes.iter().filter(|node| node.refusal.is_none()).count()).to_string();
-    BlobStatus { code, buckets: site.buckets().into_iter().map(census).collect(), nodes }
+        let (mut censuses, mut nodes) = (Vec::new(), Vec::new());
+        for ((id, entry), report) in layout.nodes().iter().zip(join_all(layout.nodes().keys().map(ask)).await)
+        {
+            let (is_up, addresses) = (report.is_some(), &entry.addresses);
+            let Report { usage, refusal, censuses: own } = report.unwrap_or_default();
+            let is_distrusted = members.iter().any(|member| member.node == *id && !member.accepts);
+            let refusal = match refusal {
+                _ if !is_up => Some("the node does not answer".to_owned()),
+                None if is_distrusted => Some("the node has lost its reputation".to_owned()),
+                refusal => refusal,
+            };
+            let name = if addresses.name.is_empty() { &addresses.peer } else { &addresses.name };
+            nodes.push(NodeBlobs {
+                id: *id,
+                name: name.clone(),
+                is_up,
+                shards: usage.files,
+                bytes: usage.bytes,
+                refusal,
+            });
+            censuses.extend(own);
+        }
+        let census = |(_, bucket): (_, String)| {
+            let told = censuses
+                .iter()
+                .filter(|census| census.bucket == bucket)
+                .max_by_key(|census| census.is_current);
+            told.cloned().unwrap_or(Census { bucket, ..Census::default() })
+        };
+        let code = Code::for_nodes(nodes.iter().filter(|node| node.refusal.is_none()).count()).to_string();
+        BlobStatus { code, buckets: site.buckets().into_iter().map(census).collect(), nodes }
+    })
 }

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use slipring_catalog::{
     Answer, Attributes, Body, Coding, Condition, ExtentId, Id, Info, Refusal, Request, Shard, Written,
 };
@@ -132,10 +133,12 @@ impl Writer {
     }
 
     /// Ends an extent before it is full, as the end of a part did.
-    pub(crate) async fn end_extent(&mut self) -> Result<(), BlobError> {
-        let inline = std::mem::take(&mut self.inline);
-        self.encode(&inline).await?;
-        self.seal().await
+    pub(crate) fn end_extent(&mut self) -> BoxFuture<'_, Result<(), BlobError>> {
+        Box::pin(async move {
+            let inline = std::mem::take(&mut self.inline);
+            self.encode(&inline).await?;
+            self.seal().await
+        })
     }
 
     /// The root of the blob, if no extent is open.
@@ -201,28 +204,30 @@ impl Writer {
     }
 
     /// Ends the open extent. Shards that have failed on the way are rebuilt from the others.
-    async fn seal(&mut self) -> Result<(), BlobError> {
-        let Some((sender, parity)) = self.open.take() else { return Ok(()) };
-        let (table, targets) = sender.finish().await?;
-        let targets: Vec<_> = targets.into_iter().flatten().collect();
-        let failures: Vec<_> = targets.iter().filter_map(|target| target.failure.clone()).collect();
-        check_enough(&failures, parity)?;
-        let shards =
-            targets.iter().map(|target| Shard { id: target.id, is_damaged: target.failure.is_some() });
-        let coding = Coding {
-            content: table.content(),
-            code: table.shape.code,
-            parity: table.parity(),
-            shards: shards.collect(),
-        };
-        self.records.switch(self.extent(), coding.ids().collect(), coding).await?;
-        if !failures.is_empty() {
-            self.refusals
-                .extend(targets.into_iter().filter_map(|target| Some((target.id.node, target.failure?))));
-            self.mend().await?;
-        }
-        self.extents.push(table.content());
-        Ok(())
+    fn seal(&mut self) -> BoxFuture<'_, Result<(), BlobError>> {
+        Box::pin(async move {
+            let Some((sender, parity)) = self.open.take() else { return Ok(()) };
+            let (table, targets) = sender.finish().await?;
+            let targets: Vec<_> = targets.into_iter().flatten().collect();
+            let failures: Vec<_> = targets.iter().filter_map(|target| target.failure.clone()).collect();
+            check_enough(&failures, parity)?;
+            let shards =
+                targets.iter().map(|target| Shard { id: target.id, is_damaged: target.failure.is_some() });
+            let coding = Coding {
+                content: table.content(),
+                code: table.shape.code,
+                parity: table.parity(),
+                shards: shards.collect(),
+            };
+            self.records.switch(self.extent(), coding.ids().collect(), coding).await?;
+            if !failures.is_empty() {
+                self.refusals
+                    .extend(targets.into_iter().filter_map(|target| Some((target.id.node, target.failure?))));
+                self.mend().await?;
+            }
+            self.extents.push(table.content());
+            Ok(())
+        })
     }
 
     async fn mend(&mut self) -> Result<(), BlobError> {

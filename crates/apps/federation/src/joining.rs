@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use slipring_model::{AuthorityId, ClusterId, Error, ErrorKind, NodeId};
 use slipring_names::Member;
 use slipring_node::ClusterLink;
@@ -41,45 +42,52 @@ impl Federation {
     /// # Errors
     /// `Invalid`: `life` is not 1 second to 30 days. `Conflict`: this cluster is joining another federation.
     pub async fn invite(self: &Arc<Self>, life: Duration) -> Result<String, Error> {
-        check_operator("invite a cluster to the federation")?;
-        if !(Duration::from_secs(1)..=LIFE_MAX).contains(&life) {
-            return Err(Error::new(
-                ErrorKind::Invalid,
-                "an invitation lasts 1 second to 30 days; nothing was changed",
-            ));
-        }
-        let inviting = self.detach(async move |federation| {
-            let (node, secret) = (federation.node(), federation.node().random());
-            let issued = Issued {
-                hash: sha256(&secret),
-                expires_ms: node.wall_ms() + life.as_millis() as u64,
-                used_by: None,
-                ended_ms: None,
-                refused: Vec::new(),
-            };
-            let mut nodes = own_nodes(node);
-            nodes.sort_by_key(|one| (one.id != node.id(), !node.is_connected(one.id)));
-            let addresses: Vec<String> = nodes.into_iter().take(ADDRESSES_MAX).map(|one| one.peer).collect();
-            federation.store.open().await?;
-            let issue = |state: &mut State| {
-                check_inviter(state)?;
-                state.follow_authority(node);
-                state.passport(node)?;
-                let invitations = &mut state.place.invitations;
-                invitations.push(issued.clone());
-                invitations.drain(..invitations.len().saturating_sub(INVITATIONS_MAX));
-                let (federation, authority) = (state.seat().federation, state.profile(node).authority.0);
-                Ok(Invitation {
-                    federation,
-                    cluster: node.cluster().0,
-                    authority,
-                    secret,
-                    addresses: addresses.clone(),
-                })
-            };
-            Ok(federation.store.update(issue).await?.to_string())
-        });
-        inviting.await
+        self.create_invitation(life).await
+    }
+
+    fn create_invitation(self: &Arc<Self>, life: Duration) -> BoxFuture<'_, Result<String, Error>> {
+        Box::pin(async move {
+            check_operator("invite a cluster to the federation")?;
+            if !(Duration::from_secs(1)..=LIFE_MAX).contains(&life) {
+                return Err(Error::new(
+                    ErrorKind::Invalid,
+                    "an invitation lasts 1 second to 30 days; nothing was changed",
+                ));
+            }
+            let inviting = self.detach(async move |federation| {
+                let (node, secret) = (federation.node(), federation.node().random());
+                let issued = Issued {
+                    hash: sha256(&secret),
+                    expires_ms: node.wall_ms() + life.as_millis() as u64,
+                    used_by: None,
+                    ended_ms: None,
+                    refused: Vec::new(),
+                };
+                let mut nodes = own_nodes(node);
+                nodes.sort_by_key(|one| (one.id != node.id(), !node.is_connected(one.id)));
+                let addresses: Vec<String> =
+                    nodes.into_iter().take(ADDRESSES_MAX).map(|one| one.peer).collect();
+                federation.store.open().await?;
+                let issue = |state: &mut State| {
+                    check_inviter(state)?;
+                    state.follow_authority(node);
+                    state.passport(node)?;
+                    let invitations = &mut state.place.invitations;
+                    invitations.push(issued.clone());
+                    invitations.drain(..invitations.len().saturating_sub(INVITATIONS_MAX));
+                    let (federation, authority) = (state.seat().federation, state.profile(node).authority.0);
+                    Ok(Invitation {
+                        federation,
+                        cluster: node.cluster().0,
+                        authority,
+                        secret,
+                        addresses: addresses.clone(),
+                    })
+                };
+                Ok(federation.store.update(issue).await?.to_string())
+            });
+            inviting.await
+        })
     }
 
     /// Joins the federation of the cluster that made a token. Returns when this cluster votes there. It then gets the federation's
@@ -91,37 +99,43 @@ impl Federation {
     /// - `Unavailable`: the inviting cluster cannot be reached.
     /// - `OutcomeUnknown`: the cluster goes on trying by itself.
     pub async fn join(self: &Arc<Self>, token: &str) -> Result<(), Error> {
-        check_operator("join a federation")?;
-        let invitation: Invitation = token.parse()?;
-        if invitation.cluster == self.node().cluster().0 {
-            let message = "this cluster has made the invitation itself; nothing was changed: use it on the other cluster";
-            return Err(Error::new(ErrorKind::Invalid, message));
-        }
-        let joining = self.detach(async move |federation| {
-            let (node, token) = (federation.node(), invitation.to_string());
-            let id = u64::from_le_bytes(node.random());
-            check_newcomer(&federation.store.open().await?.0, &token)?;
-            let link = federation.reach(&invitation).await.map_err(|error| {
-                let advice =
-                    "nothing was changed: the peer ports of both clusters must be open to each other";
-                Error::new(
-                    error.kind,
-                    format!("the inviting cluster cannot be used at {}; {advice}", error.message),
-                )
-            })?;
-            let begin = |state: &mut State| {
-                check_newcomer(state, &token)?;
-                state.follow_authority(node);
-                state.passport(node)?;
-                if state.joining.is_none() {
-                    (state.joining, state.join) = (Some(token.clone()), id);
-                }
-                Ok(state.clone())
-            };
-            let state = federation.store.update(begin).await?;
-            federation.ask_to_join(&state, &invitation, link.as_ref()).await
-        });
-        joining.await
+        self.begin_joining(token).await
+    }
+
+    fn begin_joining<'a>(self: &'a Arc<Self>, token: &'a str) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(async move {
+            check_operator("join a federation")?;
+            let invitation: Invitation = token.parse()?;
+            if invitation.cluster == self.node().cluster().0 {
+                let message = "this cluster has made the invitation itself; nothing was changed: use it on the other cluster";
+                return Err(Error::new(ErrorKind::Invalid, message));
+            }
+            let joining = self.detach(async move |federation| {
+                let (node, token) = (federation.node(), invitation.to_string());
+                let id = u64::from_le_bytes(node.random());
+                check_newcomer(&federation.store.open().await?.0, &token)?;
+                let link = federation.reach(&invitation).await.map_err(|error| {
+                    let advice =
+                        "nothing was changed: the peer ports of both clusters must be open to each other";
+                    Error::new(
+                        error.kind,
+                        format!("the inviting cluster cannot be used at {}; {advice}", error.message),
+                    )
+                })?;
+                let begin = |state: &mut State| {
+                    check_newcomer(state, &token)?;
+                    state.follow_authority(node);
+                    state.passport(node)?;
+                    if state.joining.is_none() {
+                        (state.joining, state.join) = (Some(token.clone()), id);
+                    }
+                    Ok(state.clone())
+                };
+                let state = federation.store.update(begin).await?;
+                federation.ask_to_join(&state, &invitation, link.as_ref()).await
+            });
+            joining.await
+        })
     }
 
     /// Goes on with an attempt that had no answer.

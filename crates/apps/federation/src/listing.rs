@@ -1,6 +1,7 @@
 //! Lists of names for clients, in the order of this cluster's log.
 
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use slipring_acceptor::{RESERVED, Record};
 use slipring_model::Error;
 use slipring_node::accounts::{Right, check, sees};
@@ -45,14 +46,20 @@ impl Names {
     /// # Errors
     /// `Invalid`: `count` is not 1 to [`LIST_NAMES_MAX`]. `Unavailable`: too few nodes answer.
     pub async fn list(&self, listed: Listed, cursor: u64, count: usize) -> Result<Listing, Error> {
-        check(Right::List, Some(self.bucket()), &[], &[])?;
-        if !(1..=LIST_NAMES_MAX).contains(&count) {
-            return Err(invalid(&format!("a page has 1 to {LIST_NAMES_MAX} names")));
-        }
-        let listing = self.0.detach(async move |federation| federation.list(listed, cursor, count).await);
-        let (mut listing, bucket) = (listing.await.map_err(without_effect)?, self.bucket());
-        listing.names.retain(|name| sees(bucket, name));
-        Ok(listing)
+        self.list_page(listed, cursor, count).await
+    }
+
+    fn list_page(&self, listed: Listed, cursor: u64, count: usize) -> BoxFuture<'_, Result<Listing, Error>> {
+        Box::pin(async move {
+            check(Right::List, Some(self.bucket()), &[], &[])?;
+            if !(1..=LIST_NAMES_MAX).contains(&count) {
+                return Err(invalid(&format!("a page has 1 to {LIST_NAMES_MAX} names")));
+            }
+            let listing = self.0.detach(async move |federation| federation.list(listed, cursor, count).await);
+            let (mut listing, bucket) = (listing.await.map_err(without_effect)?, self.bucket());
+            listing.names.retain(|name| sees(bucket, name));
+            Ok(listing)
+        })
     }
 }
 

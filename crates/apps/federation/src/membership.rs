@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use slipring_acceptor::Claim;
 use slipring_model::{Error, ErrorKind};
 use slipring_names::Member;
@@ -29,25 +30,31 @@ impl Federation {
     /// # Errors
     /// `Conflict`: the cluster stands alone already, or only it has some writes of a global bucket. `Unavailable`: too few clusters answer.
     pub async fn leave(self: &Arc<Self>, force: bool) -> Result<(), Error> {
-        check_operator(if force { "leave the federation by force" } else { "leave the federation" })?;
-        let leaving = self.detach(async move |federation| {
-            let (state, _) = federation.store.load().await?.ok_or_else(is_alone)?;
-            let (seat, has_others) = (state.seat(), state.others().next().is_some());
-            if !has_others && state.joining.is_none() {
-                return Err(is_alone());
-            }
-            if force || !has_others || state.place.standing != Standing::Voting {
-                return federation.stand_alone(&state).await;
-            }
-            federation.check_handed_over().await?;
-            federation.store.update_as(seat, |state| state.place.is_leaving = true).await?;
-            let changed = federation.change(|_| Ok(BTreeSet::from([seat.member])), None).await;
-            if changed.as_ref().is_err_and(|error| error.kind != ErrorKind::OutcomeUnknown) {
-                federation.store.update_as(seat, |state| state.place.is_leaving = false).await?;
-            }
-            changed
-        });
-        leaving.await
+        self.begin_leaving(force).await
+    }
+
+    fn begin_leaving(self: &Arc<Self>, force: bool) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(async move {
+            check_operator(if force { "leave the federation by force" } else { "leave the federation" })?;
+            let leaving = self.detach(async move |federation| {
+                let (state, _) = federation.store.load().await?.ok_or_else(is_alone)?;
+                let (seat, has_others) = (state.seat(), state.others().next().is_some());
+                if !has_others && state.joining.is_none() {
+                    return Err(is_alone());
+                }
+                if force || !has_others || state.place.standing != Standing::Voting {
+                    return federation.stand_alone(&state).await;
+                }
+                federation.check_handed_over().await?;
+                federation.store.update_as(seat, |state| state.place.is_leaving = true).await?;
+                let changed = federation.change(|_| Ok(BTreeSet::from([seat.member])), None).await;
+                if changed.as_ref().is_err_and(|error| error.kind != ErrorKind::OutcomeUnknown) {
+                    federation.store.update_as(seat, |state| state.place.is_leaving = false).await?;
+                }
+                changed
+            });
+            leaving.await
+        })
     }
 
     /// Begins to remove other clusters. Each is named by its region, or by the beginning of its id.
@@ -57,9 +64,18 @@ impl Federation {
     /// # Errors
     /// `Invalid`: a name fits no member, or several. `Unavailable`: too few clusters answer.
     pub async fn remove(self: &Arc<Self>, clusters: Vec<String>, force: bool) -> Result<(), Error> {
-        let by_force = if force { " by force" } else { "" };
-        check_operator(&format!("remove from the federation{by_force}: {:.200}", clusters.join(", ")))?;
-        let removing = self.detach(async move |federation| {
+        self.begin_removing(clusters, force).await
+    }
+
+    fn begin_removing(
+        self: &Arc<Self>,
+        clusters: Vec<String>,
+        force: bool,
+    ) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(async move {
+            let by_force = if force { " by force" } else { "" };
+            check_operator(&format!("remove from the federation{by_force}: {:.200}", clusters.join(", ")))?;
+            let removing = self.detach(async move |federation| {
             let (state, _) = federation.store.load().await?.ok_or_else(is_alone)?;
             let mut members = BTreeSet::new();
             for name in &clusters {
@@ -75,7 +91,8 @@ impl Federation {
             }
             federation.stand_alone(&state).await
         });
-        removing.await
+            removing.await
+        })
     }
 
     pub(crate) async fn stand_alone(&self, state: &State) -> Result<(), Error> {

@@ -242,20 +242,22 @@ impl Federation {
         Ok(self.judge(state, claim, &decided))
     }
 
-    async fn read(&self, name: &Bytes, reading: Reading) -> Result<Option<Owner>, Error> {
-        let deadline = Instant::now() + DECISION_TIME;
-        let Some(state) = self.known_state().await? else { return Ok(None) };
-        let record = self.store.record(name).await?;
-        if reading == Reading::Local || record.decided().is_some() {
-            return Ok(record.decided().map(|claim| self.owner(&state, claim)));
-        }
-        let verified = self.verify(&state, name, &record, deadline).await;
-        match self.store.copy().filter(|now| now.seat() != state.seat()) {
-            Some(now) if verified.is_err() => {
-                self.verify(&now, name, &self.store.record(name).await?, deadline).await
+    fn read<'a>(&'a self, name: &'a Bytes, reading: Reading) -> BoxFuture<'a, Result<Option<Owner>, Error>> {
+        Box::pin(async move {
+            let deadline = Instant::now() + DECISION_TIME;
+            let Some(state) = self.known_state().await? else { return Ok(None) };
+            let record = self.store.record(name).await?;
+            if reading == Reading::Local || record.decided().is_some() {
+                return Ok(record.decided().map(|claim| self.owner(&state, claim)));
             }
-            _ => verified,
-        }
+            let verified = self.verify(&state, name, &record, deadline).await;
+            match self.store.copy().filter(|now| now.seat() != state.seat()) {
+                Some(now) if verified.is_err() => {
+                    self.verify(&now, name, &self.store.record(name).await?, deadline).await
+                }
+                _ => verified,
+            }
+        })
     }
 
     async fn verify(
@@ -288,11 +290,13 @@ impl Federation {
     }
 
     /// The copy of the document, or else the document.
-    pub(crate) async fn known_state(&self) -> Result<Option<Arc<State>>, Error> {
-        match self.store.copy() {
-            Some(state) => Ok(Some(state)),
-            None => Ok(self.store.load().await?.map(|(state, _)| state)),
-        }
+    pub(crate) fn known_state(&self) -> BoxFuture<'_, Result<Option<Arc<State>>, Error>> {
+        Box::pin(async move {
+            match self.store.copy() {
+                Some(state) => Ok(Some(state)),
+                None => Ok(self.store.load().await?.map(|(state, _)| state)),
+            }
+        })
     }
 
     fn judge(&self, state: &State, own: &Claim, decided: &Claim) -> Put {

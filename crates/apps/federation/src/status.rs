@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use futures::future::BoxFuture;
 use serde::Serialize;
 use slipring_model::{ClusterId, Error, ErrorKind};
 use slipring_names::Member;
@@ -95,19 +96,26 @@ impl Federation {
     /// # Errors
     /// `Forbidden`: the caller may not see the cluster. `Unavailable`: this node has never read the bucket of names.
     pub async fn status(self: &Arc<Self>) -> Result<FederationStatus, Error> {
-        check(Right::Observe, None, &[], &[])?;
-        let reading = self.detach(async |federation| {
-            let (state, progress) = match federation.store.load().await {
-                Ok(None) => (None, Some(Default::default())),
-                Ok(Some((state, progress))) => (Some(state), Some(progress)),
-                Err(error) => (Some(federation.store.copy().ok_or(error)?), None),
-            };
-            let (names, lost_names) = progress.map(|progress| (progress.stored, progress.lost)).unzip();
-            let status = federation.describe(state);
-            let global_buckets = if status.clusters.len() > 1 { federation.lags().await } else { Vec::new() };
-            Ok(FederationStatus { names, lost_names, global_buckets, ..status })
-        });
-        reading.await
+        self.collect_status().await
+    }
+
+    fn collect_status(self: &Arc<Self>) -> BoxFuture<'_, Result<FederationStatus, Error>> {
+        Box::pin(async move {
+            check(Right::Observe, None, &[], &[])?;
+            let reading = self.detach(async |federation| {
+                let (state, progress) = match federation.store.load().await {
+                    Ok(None) => (None, Some(Default::default())),
+                    Ok(Some((state, progress))) => (Some(state), Some(progress)),
+                    Err(error) => (Some(federation.store.copy().ok_or(error)?), None),
+                };
+                let (names, lost_names) = progress.map(|progress| (progress.stored, progress.lost)).unzip();
+                let status = federation.describe(state);
+                let global_buckets =
+                    if status.clusters.len() > 1 { federation.lags().await } else { Vec::new() };
+                Ok(FederationStatus { names, lost_names, global_buckets, ..status })
+            });
+            reading.await
+        })
     }
 
     /// The clusters as this node last read them. It asks no other node.

@@ -6,6 +6,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use slipring_acceptor::{
     ACCEPTOR, Acceptor, Answer, Ask, Call, Claim, GATE, Progress, Record, Request, Seat,
@@ -80,20 +81,22 @@ impl Store {
     }
 
     /// The present document and counters. `None` if the cluster has none yet.
-    pub(crate) async fn load(&self) -> Result<Option<(Arc<State>, Progress)>, Error> {
-        let Some(bucket) = self.bucket() else {
-            self.state.send_if_modified(|copy| copy.take().is_some());
-            return Ok(None);
-        };
-        let (Answer::State(bytes), progress) = self.call(bucket, Request::Load).await? else {
-            return Err(wrong_answer());
-        };
-        if bytes.is_empty() {
-            return Ok(None);
-        }
-        let state = Arc::new(serde_json::from_slice(&bytes).map_err(|_| unreadable())?);
-        self.keep(bucket, progress.version, &state);
-        Ok(Some((state, progress)))
+    pub(crate) fn load(&self) -> BoxFuture<'_, Result<Option<(Arc<State>, Progress)>, Error>> {
+        Box::pin(async move {
+            let Some(bucket) = self.bucket() else {
+                self.state.send_if_modified(|copy| copy.take().is_some());
+                return Ok(None);
+            };
+            let (Answer::State(bytes), progress) = self.call(bucket, Request::Load).await? else {
+                return Err(wrong_answer());
+            };
+            if bytes.is_empty() {
+                return Ok(None);
+            }
+            let state = Arc::new(serde_json::from_slice(&bytes).map_err(|_| unreadable())?);
+            self.keep(bucket, progress.version, &state);
+            Ok(Some((state, progress)))
+        })
     }
 
     /// As [`Store::load`], but creates the bucket and the document if they are missing.
@@ -173,19 +176,23 @@ impl Store {
         Ok(records)
     }
 
-    pub(crate) async fn record(&self, name: &Bytes) -> Result<Record, Error> {
-        self.first_records(std::slice::from_ref(name)).await?.pop().ok_or_else(wrong_answer)
+    pub(crate) fn record<'a>(&'a self, name: &'a Bytes) -> BoxFuture<'a, Result<Record, Error>> {
+        Box::pin(async move {
+            self.first_records(std::slice::from_ref(name)).await?.pop().ok_or_else(wrong_answer)
+        })
     }
 
     /// Returns `false` if the document has another version.
-    async fn save(&self, bucket: BucketId, version: u64, state: State) -> Result<bool, Error> {
-        let bytes = serde_json::to_vec(&state).expect("the document is plain data").into();
-        let (answer, progress) =
-            self.call(bucket, Request::Save { version, state: bytes, terms: state.terms() }).await?;
-        if answer == Answer::Done {
-            self.keep(bucket, progress.version, &Arc::new(state));
-        }
-        Ok(answer == Answer::Done)
+    fn save(&self, bucket: BucketId, version: u64, state: State) -> BoxFuture<'_, Result<bool, Error>> {
+        Box::pin(async move {
+            let bytes = serde_json::to_vec(&state).expect("the document is plain data").into();
+            let (answer, progress) =
+                self.call(bucket, Request::Save { version, state: bytes, terms: state.terms() }).await?;
+            if answer == Answer::Done {
+                self.keep(bucket, progress.version, &Arc::new(state));
+            }
+            Ok(answer == Answer::Done)
+        })
     }
 
     fn keep(&self, bucket: BucketId, version: u64, state: &Arc<State>) {
@@ -204,18 +211,20 @@ impl Store {
         self.call(self.bucket().ok_or_else(missing)?, request).await
     }
 
-    async fn call(&self, bucket: BucketId, request: Request) -> Result<(Answer, Progress), Error> {
-        for _ in 0..ATTEMPTS_MAX {
-            let call = Call { page: self.known.lock().page, request: request.clone() };
-            let reply = self.node.call(&ACCEPTOR, bucket, GATE, call, CallOptions::default()).await?;
-            self.note(bucket, reply.progress);
-            match reply.answer {
-                Answer::WrongPage => {}
-                Answer::Unreadable => return Err(unreadable()),
-                answer => return Ok((answer, reply.progress)),
+    fn call(&self, bucket: BucketId, request: Request) -> BoxFuture<'_, Result<(Answer, Progress), Error>> {
+        Box::pin(async move {
+            for _ in 0..ATTEMPTS_MAX {
+                let call = Call { page: self.known.lock().page, request: request.clone() };
+                let reply = self.node.call(&ACCEPTOR, bucket, GATE, call, CallOptions::default()).await?;
+                self.note(bucket, reply.progress);
+                match reply.answer {
+                    Answer::WrongPage => {}
+                    Answer::Unreadable => return Err(unreadable()),
+                    answer => return Ok((answer, reply.progress)),
+                }
             }
-        }
-        Err(busy())
+            Err(busy())
+        })
     }
 
     fn note(&self, bucket: BucketId, progress: Progress) {

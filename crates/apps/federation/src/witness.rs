@@ -2,6 +2,7 @@
 
 use std::sync::{Arc, Weak};
 
+use futures::future::BoxFuture;
 use slipring_model::{ClusterId, Error};
 use slipring_names::Member;
 use slipring_node::Node;
@@ -36,24 +37,26 @@ impl Witnesses {
     }
 
     /// Asks the witness of a member. The question takes the second link, so that a slow witness delays no vote.
-    pub async fn ask(&self, member: u32, question: String) -> Result<String, Error> {
-        let state = self
-            .0
-            .store
-            .copy()
-            .filter(|state| state.is_linked(state.seat(), Member(member)))
-            .ok_or_else(outdated)?;
-        match self
-            .0
-            .proposals
-            .remotes
-            .get(state.seat(), Member(member))
-            .ask_long(&Question::Witness(question))
-            .await?
-        {
-            Answer::Witness(answer) => Ok(answer),
-            _ => Err(message::unexpected()),
-        }
+    pub fn ask(&self, member: u32, question: String) -> BoxFuture<'_, Result<String, Error>> {
+        Box::pin(async move {
+            let state = self
+                .0
+                .store
+                .copy()
+                .filter(|state| state.is_linked(state.seat(), Member(member)))
+                .ok_or_else(outdated)?;
+            match self
+                .0
+                .proposals
+                .remotes
+                .get(state.seat(), Member(member))
+                .ask_long(&Question::Witness(question))
+                .await?
+            {
+                Answer::Witness(answer) => Ok(answer),
+                _ => Err(message::unexpected()),
+            }
+        })
     }
 }
 

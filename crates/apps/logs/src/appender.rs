@@ -8,6 +8,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use slipring_logstore::{Answer, Era, Reply, Request};
 use slipring_model::{Error, ErrorKind, Mutant};
@@ -57,23 +58,29 @@ impl Appender {
     }
 
     /// The entries must fit into one batch.
-    pub(crate) async fn append(
-        self: &Arc<Self>,
-        log: &str,
+    pub(crate) fn append<'a>(
+        self: &'a Arc<Self>,
+        log: &'a str,
         entries: Entries,
-    ) -> Result<Vec<InclusionProof>, Error> {
-        let bytes = entries.bundle.len() + entries.leaves.len() * size_of::<Hash>() + OVERHEAD_BYTES;
-        let memory =
-            Arc::clone(&self.memory).try_acquire_many_owned(bytes as u32).map_err(|_| overloaded())?;
-        let (client, answer) = oneshot::channel();
-        self.enqueue(log, Waiting { entries, since: Instant::now(), client, _memory: memory });
-        let stopped =
-            |_| Error::new(ErrorKind::OutcomeUnknown, "the node stopped before the append was answered");
-        let (committed, indices) = answer.await.map_err(stopped)??;
-        let prove = |index| {
-            Some(InclusionProof::new(index, committed.extension.prove(index)?, committed.checkpoint.clone()))
-        };
-        indices.map(prove).collect::<Option<_>>().ok_or_else(wrong_answer)
+    ) -> BoxFuture<'a, Result<Vec<InclusionProof>, Error>> {
+        Box::pin(async move {
+            let bytes = entries.bundle.len() + entries.leaves.len() * size_of::<Hash>() + OVERHEAD_BYTES;
+            let memory =
+                Arc::clone(&self.memory).try_acquire_many_owned(bytes as u32).map_err(|_| overloaded())?;
+            let (client, answer) = oneshot::channel();
+            self.enqueue(log, Waiting { entries, since: Instant::now(), client, _memory: memory });
+            let stopped =
+                |_| Error::new(ErrorKind::OutcomeUnknown, "the node stopped before the append was answered");
+            let (committed, indices) = answer.await.map_err(stopped)??;
+            let prove = |index| {
+                Some(InclusionProof::new(
+                    index,
+                    committed.extension.prove(index)?,
+                    committed.checkpoint.clone(),
+                ))
+            };
+            indices.map(prove).collect::<Option<_>>().ok_or_else(wrong_answer)
+        })
     }
 
     fn enqueue(self: &Arc<Self>, log: &str, waiting: Waiting) {

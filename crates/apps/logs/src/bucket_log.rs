@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use futures::future::{join_all, try_join_all};
+use futures::future::{BoxFuture, join_all, try_join_all};
 use futures::stream::{FuturesUnordered, StreamExt};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -55,45 +55,49 @@ struct Follower<'f> {
 }
 
 /// Logs each change of a bucket after this call. Does nothing if that is so already.
-pub(crate) async fn enable(store: &Store, name: &str) -> Result<(), Error> {
-    let bucket = store.node.bucket_named(name).ok_or_else(|| invalid("there is no such bucket"))?;
-    let (from, cluster) = (revisions(&store.node, bucket).await?, store.node.cluster());
-    let mut orders = read_orders(store).await?;
-    match orders.value.get(name).filter(|order| (order.cluster, order.bucket) == (cluster, bucket)) {
-        Some(Order { until: None, .. }) => return Ok(()),
-        Some(_) => {
-            return Err(Error::new(
-                ErrorKind::Conflict,
-                "the log is still ending; nothing was done: try again in a moment",
-            ));
+pub(crate) fn enable<'a>(store: &'a Store, name: &'a str) -> BoxFuture<'a, Result<(), Error>> {
+    Box::pin(async move {
+        let bucket = store.node.bucket_named(name).ok_or_else(|| invalid("there is no such bucket"))?;
+        let (from, cluster) = (revisions(&store.node, bucket).await?, store.node.cluster());
+        let mut orders = read_orders(store).await?;
+        match orders.value.get(name).filter(|order| (order.cluster, order.bucket) == (cluster, bucket)) {
+            Some(Order { until: None, .. }) => return Ok(()),
+            Some(_) => {
+                return Err(Error::new(
+                    ErrorKind::Conflict,
+                    "the log is still ending; nothing was done: try again in a moment",
+                ));
+            }
+            None if orders.value.len() >= FOLLOWED_BUCKETS_MAX => {
+                return Err(invalid(format!(
+                    "at most {FOLLOWED_BUCKETS_MAX} buckets can have a log, so disable another one"
+                )));
+            }
+            None => {}
         }
-        None if orders.value.len() >= FOLLOWED_BUCKETS_MAX => {
-            return Err(invalid(format!(
-                "at most {FOLLOWED_BUCKETS_MAX} buckets can have a log, so disable another one"
-            )));
-        }
-        None => {}
-    }
-    let mut changed = orders.value.clone();
-    changed.insert(
-        name.to_owned(),
-        Order { id: u64::from_le_bytes(store.node.random()), cluster, bucket, from, until: None },
-    );
-    // The append creates the log, so it exists when the call returns.
-    orders.append(store, &log_of(name), &[], changed).await
+        let mut changed = orders.value.clone();
+        changed.insert(
+            name.to_owned(),
+            Order { id: u64::from_le_bytes(store.node.random()), cluster, bucket, from, until: None },
+        );
+        // The append creates the log, so it exists when the call returns.
+        orders.append(store, &log_of(name), &[], changed).await
+    })
 }
 
 /// Ends the log of a bucket, after all changes before this call.
-pub(crate) async fn disable(store: &Store, name: &str) -> Result<(), Error> {
-    let mut orders = read_orders(store).await?;
-    let mut changed = orders.value.clone();
-    let Some(order) =
-        changed.get_mut(name).filter(|order| order.until.is_none() && !is_gone(&store.node, order))
-    else {
-        return Ok(());
-    };
-    order.until = Some(revisions(&store.node, order.bucket).await?);
-    orders.write(store, changed).await
+pub(crate) fn disable<'a>(store: &'a Store, name: &'a str) -> BoxFuture<'a, Result<(), Error>> {
+    Box::pin(async move {
+        let mut orders = read_orders(store).await?;
+        let mut changed = orders.value.clone();
+        let Some(order) =
+            changed.get_mut(name).filter(|order| order.until.is_none() && !is_gone(&store.node, order))
+        else {
+            return Ok(());
+        };
+        order.until = Some(revisions(&store.node, order.bucket).await?);
+        orders.write(store, changed).await
+    })
 }
 
 /// Runs on the leader of the logs.

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use futures::future::join_all;
+use futures::future::{BoxFuture, join_all};
 use futures::{StreamExt, stream};
 use serde::{Deserialize, Serialize};
 use slipring_federation::Witnesses;
@@ -46,15 +46,17 @@ struct Progress {
 }
 
 /// The latest checkpoint of a log with the signatures of witnesses, and their keys. Its origin may be an earlier one.
-pub(crate) async fn latest(
-    store: &Store,
-    log: &str,
-) -> Result<Option<(SignedCheckpoint, Vec<VerifierKey>)>, Error> {
-    let Cosigned { checkpoint, keys } = read(store, log).await?.value;
-    Ok(checkpoint
-        .parse()
-        .ok()
-        .map(|checkpoint| (checkpoint, keys.iter().filter_map(|key| key.parse().ok()).collect())))
+pub(crate) fn latest<'a>(
+    store: &'a Store,
+    log: &'a str,
+) -> BoxFuture<'a, Result<Option<(SignedCheckpoint, Vec<VerifierKey>)>, Error>> {
+    Box::pin(async move {
+        let Cosigned { checkpoint, keys } = read(store, log).await?.value;
+        Ok(checkpoint
+            .parse()
+            .ok()
+            .map(|checkpoint| (checkpoint, keys.iter().filter_map(|key| key.parse().ok()).collect())))
+    })
 }
 
 /// Runs on the leader of the logs.

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use slipring_logstore::{Answer, Call, Era, LOG_STORE, LogStore, Query, Reply, Request};
 use slipring_model::{BucketId, BucketPolicy, ClusterId, Error, ErrorKind};
@@ -58,39 +59,50 @@ impl Store {
     }
 
     /// Runs a request without a check of the caller's rights. A read without the bucket finds nothing, and a write creates it.
-    pub(crate) async fn call(&self, request: Request) -> Result<Reply, Error> {
-        let nothing = |answer| Ok(Reply { answer, era: None, is_renewed: false, appends: 0 });
-        // Until a cluster has its authority, its members may have different secrets.
-        self.node.layout().trust().ok_or_else(no_authority)?;
-        let bucket = match (self.bucket(), &request) {
-            (Some(bucket), _) => bucket,
-            (None, Request::Append { .. } | Request::ChangeNote(_)) => self.create().await?,
-            (None, Request::Read(..)) => return nothing(Answer::NoLog),
-            (None, Request::List) => return nothing(Answer::Logs(Vec::new())),
-            (None, Request::ReadNote(_)) => return nothing(Answer::Bytes(Bytes::new())),
-        };
-        let (key, call) =
-            (Bytes::from_static(b"logs"), Call { fresh_id: u64::from_le_bytes(self.node.random()), request });
-        let reply =
-            with_all_rights(|| self.node.call(&LOG_STORE, bucket, key, call, CallOptions::default())).await?;
-        if reply.is_renewed {
-            Incident::Renewed
-                .note("their bucket was restored or recovered; `slipring log key LOG` shows a new key");
-        }
-        Ok(reply)
+    pub(crate) fn call(&self, request: Request) -> BoxFuture<'_, Result<Reply, Error>> {
+        Box::pin(async move {
+            let nothing = |answer| Ok(Reply { answer, era: None, is_renewed: false, appends: 0 });
+            // Until a cluster has its authority, its members may have different secrets.
+            self.node.layout().trust().ok_or_else(no_authority)?;
+            let bucket = match (self.bucket(), &request) {
+                (Some(bucket), _) => bucket,
+                (None, Request::Append { .. } | Request::ChangeNote(_)) => self.create().await?,
+                (None, Request::Read(..)) => return nothing(Answer::NoLog),
+                (None, Request::List) => return nothing(Answer::Logs(Vec::new())),
+                (None, Request::ReadNote(_)) => return nothing(Answer::Bytes(Bytes::new())),
+            };
+            let (key, call) = (
+                Bytes::from_static(b"logs"),
+                Call { fresh_id: u64::from_le_bytes(self.node.random()), request },
+            );
+            let reply =
+                with_all_rights(|| self.node.call(&LOG_STORE, bucket, key, call, CallOptions::default()))
+                    .await?;
+            if reply.is_renewed {
+                Incident::Renewed
+                    .note("their bucket was restored or recovered; `slipring log key LOG` shows a new key");
+            }
+            Ok(reply)
+        })
     }
 
     /// Reads and signs a tree. `None` if there is no such log, or the query reaches beyond its end.
-    pub(crate) async fn tree(&self, log: &str, query: Query) -> Result<Option<Signed>, Error> {
-        match self.call(Request::Read(log.to_owned(), query)).await? {
-            Reply { answer: Answer::Tree { size, root, proof }, era: Some(era), .. } => {
-                let signer = self.signer(log, era)?;
-                self.metrics.signed.inc();
-                Ok(Some(Signed { checkpoint: signer.sign(size, root), proof, signer, era }))
+    pub(crate) fn tree<'a>(
+        &'a self,
+        log: &'a str,
+        query: Query,
+    ) -> BoxFuture<'a, Result<Option<Signed>, Error>> {
+        Box::pin(async move {
+            match self.call(Request::Read(log.to_owned(), query)).await? {
+                Reply { answer: Answer::Tree { size, root, proof }, era: Some(era), .. } => {
+                    let signer = self.signer(log, era)?;
+                    self.metrics.signed.inc();
+                    Ok(Some(Signed { checkpoint: signer.sign(size, root), proof, signer, era }))
+                }
+                Reply { answer: Answer::NoLog | Answer::TooShort(_), .. } => Ok(None),
+                _ => Err(wrong_answer()),
             }
-            Reply { answer: Answer::NoLog | Answer::TooShort(_), .. } => Ok(None),
-            _ => Err(wrong_answer()),
-        }
+        })
     }
 
     pub(crate) fn signer(&self, log: &str, era: Era) -> Result<Arc<Signer>, Error> {
@@ -113,21 +125,23 @@ impl Store {
         self.node.cluster_secret(&format!("audit log {name}")).ok_or_else(no_authority)
     }
 
-    async fn create(&self) -> Result<BucketId, Error> {
-        let policy = BucketPolicy { service: LogStore::NAME.to_owned(), ..BucketPolicy::strong() };
-        self.node.create_application_bucket(BUCKET, policy).await.map_err(|error| match error.kind {
-            ErrorKind::OutcomeUnknown => {
-                Error::unavailable("the bucket of the logs is not ready; nothing was done: try again")
-            }
-            _ => error,
-        })?;
-        self.bucket().ok_or_else(|| {
+    fn create(&self) -> BoxFuture<'_, Result<BucketId, Error>> {
+        Box::pin(async move {
+            let policy = BucketPolicy { service: LogStore::NAME.to_owned(), ..BucketPolicy::strong() };
+            self.node.create_application_bucket(BUCKET, policy).await.map_err(|error| match error.kind {
+                ErrorKind::OutcomeUnknown => {
+                    Error::unavailable("the bucket of the logs is not ready; nothing was done: try again")
+                }
+                _ => error,
+            })?;
+            self.bucket().ok_or_else(|| {
             let message = format!(
                 "the bucket \"{BUCKET}\" has another use; nothing was done: create one for the logs with `slipring bucket \
                  create NAME --preset strong --set service={}`",
                 LogStore::NAME
             );
             Error::new(ErrorKind::Conflict, message)
+        })
         })
     }
 }

@@ -7,7 +7,7 @@ use axum::routing::{delete, get, post, put};
 use axum::{Json, Router};
 use serde::Deserialize;
 use serde_json::{Value, json};
-use slipring_http::{erased, Failure, JsonBody, Routes, grpc, parse_json};
+use slipring_http::{Failure, JsonBody, Routes, erased, grpc, parse_json};
 use slipring_model::limits;
 use slipring_node::Node;
 use slipring_node::accounts::{Right, check};

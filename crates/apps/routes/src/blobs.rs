@@ -16,7 +16,7 @@ pub use slipring_blobs::{
     Listing, NAME_BYTES_MAX, NodeBlobs, PARTS_MAX, Part, Reader, Sample, Settings, ShardFiles, Standing,
     Tally, Upload, UploadId, Writer, install,
 };
-use slipring_http::{erased, Failure, KeyEncoding, Parameters, Routes, base64, grpc};
+use slipring_http::{Failure, KeyEncoding, Parameters, Routes, base64, erased, grpc};
 use slipring_node::Node;
 use slipring_node::accounts::{Right, check};
 
@@ -27,7 +27,10 @@ pub(crate) fn routes() -> Routes {
     let http = Router::new()
         .route("/v1/blobs", get(erased(status)))
         .route("/v1/blobs/{bucket}", get(erased(list)).put(erased(create)).delete(erased(delete)))
-        .route("/v1/blobs/{bucket}/{*key}", get(erased(content::get)).put(erased(content::put)).delete(erased(content::delete)))
+        .route(
+            "/v1/blobs/{bucket}/{*key}",
+            get(erased(content::get)).put(erased(content::put)).delete(erased(content::delete)),
+        )
         .route("/v1/credits", get(erased(credits)));
     Routes { http, openapi: OPENAPI, grpc: grpc::Services::default() }
 }

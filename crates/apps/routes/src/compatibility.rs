@@ -12,7 +12,7 @@ use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use serde_json::value::RawValue;
-use slipring_http::{erased, Failure, Routes, bucket_of, grpc, parse_json};
+use slipring_http::{Failure, Routes, bucket_of, erased, grpc, parse_json};
 use slipring_node::{CallOptions, Node};
 
 use crate::kv::{Condition, Expiry, KV, Request, Response as Outcome};
@@ -24,10 +24,16 @@ const OPENAPI: &str = include_str!("compatibility/openapi.json");
 pub(crate) fn routes() -> Routes {
     let http = Router::new()
         .route("/cache/members", get(erased(members::of_cache)))
-        .route("/cache/{*key}", get(erased(cache::read)).put(erased(cache::write)).delete(erased(cache::delete)))
+        .route(
+            "/cache/{*key}",
+            get(erased(cache::read)).put(erased(cache::write)).delete(erased(cache::delete)),
+        )
         .route("/clusters", get(erased(members::clusters)))
         .route("/kv", post(erased(kv::create)))
-        .route("/kv/{*key}", get(erased(kv::read)).post(erased(kv::write)).put(erased(kv::write)).delete(erased(kv::delete)))
+        .route(
+            "/kv/{*key}",
+            get(erased(kv::read)).post(erased(kv::write)).put(erased(kv::write)).delete(erased(kv::delete)),
+        )
         .route("/peers", get(erased(members::peers)));
     Routes { http, openapi: OPENAPI, grpc: grpc::Services::default() }
 }

@@ -6,7 +6,7 @@ use axum::response::Json;
 use axum::routing::{get, post};
 use serde::Deserialize;
 use serde_json::{Value, json};
-use slipring_http::{erased, Failure, JsonBody, KeyPath, Parameters, Routes, bucket_of, bytes_field, grpc};
+use slipring_http::{Failure, JsonBody, KeyPath, Parameters, Routes, bucket_of, bytes_field, erased, grpc};
 use slipring_node::{Conflict, Explanation, Node};
 
 /// The description of the routes, in OpenAPI 3.1.

@@ -14,14 +14,14 @@ use std::time::Duration;
 
 use axum::Router;
 use slipring_http::Routes;
-use slipring_http::grpc::{described, Deadline, Services, failed};
+use slipring_http::grpc::{Deadline, Services, described, failed};
 use slipring_node::Node;
 use slipring_tasks::warn_limited;
 use tonic::{Request, Response, Status};
 
 use check::{Check, Kind};
-use generated::v3::rate_limit_response::{Code, DescriptorStatus};
 use generated::v3::RateLimitService;
+use generated::v3::rate_limit_response::{Code, DescriptorStatus};
 use generated::v3::{RateLimitRequest, RateLimitResponse};
 use metrics::{Decisions, Outcome};
 

@@ -11,7 +11,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use slipring_federation::CLUSTERS_MAX;
 pub use slipring_federation::{ClusterStatus, Federation, FederationStatus, Lag, RemoteNode, check_region};
-use slipring_http::{erased, Failure, JsonBody, Routes, grpc};
+use slipring_http::{Failure, JsonBody, Routes, erased, grpc};
 use slipring_node::Node;
 
 use crate::body::{self, Bounded};

@@ -5,6 +5,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 use slipring_consensus::{LayoutGroup, PROPOSAL_PATIENCE};
 use slipring_model::{ClusterId, Error, ErrorKind, NodeId, Signature, StorageId, TokenId, Versions};
@@ -73,27 +74,31 @@ impl Bootstrap {
     ///
     /// # Errors
     /// The request names another node than its sender `asker`, or the node cannot be admitted.
-    pub async fn admit_node(
-        &self,
-        group: &LayoutGroup,
+    pub fn admit_node<'a>(
+        &'a self,
+        group: &'a LayoutGroup,
         asker: NodeId,
-        descriptor: &Bytes,
+        descriptor: &'a Bytes,
         is_open: bool,
-    ) -> Result<Reply, Error> {
-        let descriptor: Descriptor = serde_json::from_slice(descriptor).map_err(|error| {
-            Error::new(ErrorKind::Invalid, format!("the request to join cannot be read: {error}"))
-        })?;
-        if descriptor.node != asker {
-            let message =
-                format!("node {} asked to admit another node; a node can ask only for itself", asker.short());
-            return Err(Error::new(ErrorKind::Invalid, message));
-        }
-        if descriptor.needs_users && is_open {
-            return Err(Error::new(ErrorKind::Conflict, StartError::NoUsers.to_string()));
-        }
-        let admission = self.admit(group, &descriptor).await?;
-        let bytes = serde_json::to_vec(&admission).expect("an admission is plain data");
-        Ok(Reply::Joined(bytes.into()))
+    ) -> BoxFuture<'a, Result<Reply, Error>> {
+        Box::pin(async move {
+            let descriptor: Descriptor = serde_json::from_slice(descriptor).map_err(|error| {
+                Error::new(ErrorKind::Invalid, format!("the request to join cannot be read: {error}"))
+            })?;
+            if descriptor.node != asker {
+                let message = format!(
+                    "node {} asked to admit another node; a node can ask only for itself",
+                    asker.short()
+                );
+                return Err(Error::new(ErrorKind::Invalid, message));
+            }
+            if descriptor.needs_users && is_open {
+                return Err(Error::new(ErrorKind::Conflict, StartError::NoUsers.to_string()));
+            }
+            let admission = self.admit(group, &descriptor).await?;
+            let bytes = serde_json::to_vec(&admission).expect("an admission is plain data");
+            Ok(Reply::Joined(bytes.into()))
+        })
     }
 
     async fn admit(&self, group: &LayoutGroup, descriptor: &Descriptor) -> Result<Admission, Error> {

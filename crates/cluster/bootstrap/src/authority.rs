@@ -7,6 +7,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use slipring_consensus::{LayoutGroup, PROPOSAL_PATIENCE};
 use slipring_model::{Mutant, NodeId};
 use slipring_peering::{NodeTrust, Peering, opens};
@@ -29,24 +30,26 @@ const CONNECTION_CHECKS: u32 = 20;
 const CONNECTION_REST: Duration = Duration::from_millis(50);
 
 /// Runs until the node stops.
-pub async fn run(peering: Arc<Peering>, group: LayoutGroup) {
-    loop {
-        tokio::time::sleep(INTERVAL).await;
-        let Some(layout) = peering.layout().filter(|_| group.is_leader()) else { continue };
-        let Some(change) = next_change(&peering, &layout) else { continue };
-        if !matches!(change, TrustChange::Begin(_)) && !all_follow(&peering, &layout).await {
-            continue;
+pub fn run(peering: Arc<Peering>, group: LayoutGroup) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        loop {
+            tokio::time::sleep(INTERVAL).await;
+            let Some(layout) = peering.layout().filter(|_| group.is_leader()) else { continue };
+            let Some(change) = next_change(&peering, &layout) else { continue };
+            if !matches!(change, TrustChange::Begin(_)) && !all_follow(&peering, &layout).await {
+                continue;
+            }
+            let step = match &change {
+                TrustChange::Begin(_) => "the cluster gets an authority for its certificates",
+                TrustChange::Sign(_) => "all members trust the next authority, and it signs from now on",
+                _ => "all members have new certificates, and trust the former authority no more",
+            };
+            tracing::info!("{step}");
+            if let Err(error) = group.propose_leading(Command::Trust(change), PROPOSAL_PATIENCE).await {
+                tracing::debug!(%error, "the authority could not be changed yet");
+            }
         }
-        let step = match &change {
-            TrustChange::Begin(_) => "the cluster gets an authority for its certificates",
-            TrustChange::Sign(_) => "all members trust the next authority, and it signs from now on",
-            _ => "all members have new certificates, and trust the former authority no more",
-        };
-        tracing::info!("{step}");
-        if let Err(error) = group.propose_leading(Command::Trust(change), PROPOSAL_PATIENCE).await {
-            tracing::debug!(%error, "the authority could not be changed yet");
-        }
-    }
+    })
 }
 
 /// The next step to a cluster with one authority.

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use slipring_consensus::LayoutGroup;
 use slipring_discovery::{Discovery, StaticSeeds};
 use slipring_membership::{ClusterKey, Keyring};
@@ -124,35 +125,37 @@ impl Bootstrap {
     ///
     /// # Errors
     /// [`StartError`]. While no node answers, joining is retried without a limit.
-    pub async fn enter(
-        &self,
-        disk: &dyn Engine,
-        seeds: &dyn Discovery,
+    pub fn enter<'a>(
+        &'a self,
+        disk: &'a dyn Engine,
+        seeds: &'a dyn Discovery,
         founding: Founding,
         group: slipring_consensus::Settings,
-    ) -> Result<Joined, StartError> {
-        let membership = match self.membership {
-            Some(membership) => membership,
-            None => {
-                check_no_records(disk)?;
-                self.first_membership(seeds, &founding).await?
+    ) -> BoxFuture<'a, Result<Joined, StartError>> {
+        Box::pin(async move {
+            let membership = match self.membership {
+                Some(membership) => membership,
+                None => {
+                    check_no_records(disk)?;
+                    self.first_membership(seeds, &founding).await?
+                }
+            };
+            let known = Membership::admitted_to(&self.meta)?.ok_or(StartError::DamagedIdentity)?;
+            let trust = &self.peering.own.trust;
+            trust.set_seal(Membership::seal(&self.meta, self.secret.as_ref())?);
+            trust.follow(&known);
+            self.introductions.enter(Phase::Member(membership.cluster));
+            if self.wanted.replace_self {
+                self.report_rival();
             }
-        };
-        let known = Membership::admitted_to(&self.meta)?.ok_or(StartError::DamagedIdentity)?;
-        let trust = &self.peering.own.trust;
-        trust.set_seal(Membership::seal(&self.meta, self.secret.as_ref())?);
-        trust.follow(&known);
-        self.introductions.enter(Phase::Member(membership.cluster));
-        if self.wanted.replace_self {
-            self.report_rival();
-        }
-        self.peering.transport().set_cluster(membership.cluster);
-        let group = self.start_group(membership, &known, group).await?;
-        let agreed = group.layout().borrow().clone();
-        // A recently admitted member may have applied only the beginning of the log.
-        let layout =
-            agreed.filter(|agreed| agreed.epoch() > known.epoch()).unwrap_or_else(|| Arc::new(known));
-        Ok(Joined { group, keys: self.keys(&layout)?, layout })
+            self.peering.transport().set_cluster(membership.cluster);
+            let group = self.start_group(membership, &known, group).await?;
+            let agreed = group.layout().borrow().clone();
+            // A recently admitted member may have applied only the beginning of the log.
+            let layout =
+                agreed.filter(|agreed| agreed.epoch() > known.epoch()).unwrap_or_else(|| Arc::new(known));
+            Ok(Joined { group, keys: self.keys(&layout)?, layout })
+        })
     }
 
     /// Whether this start of the node founded the cluster with this layout.

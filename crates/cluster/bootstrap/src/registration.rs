@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use slipring_consensus::{LayoutGroup, PROPOSAL_PATIENCE, ProposeError};
 use slipring_peering::Peering;
 use slipring_ring::{Command, Refused};
@@ -11,34 +12,38 @@ use slipring_ring::{Command, Refused};
 const REST: Duration = Duration::from_millis(100);
 
 /// Registers this start with its incarnation and addresses. Repeats this until the cluster agrees.
-pub async fn register(peering: Arc<Peering>, group: LayoutGroup) {
-    let own = &peering.own;
-    let command = Command::UpdateNode {
-        node: own.id,
-        storage: own.storage,
-        incarnation: own.incarnation,
-        boot: own.boot,
-        addresses: own.addresses.clone(),
-        versions: own.versions,
-        signature: own.sign_start(),
-    };
-    let mut last = None;
-    loop {
-        match group.propose(command.clone(), PROPOSAL_PATIENCE).await {
-            Ok(_) => return peering.starts.agree(),
-            Err(ProposeError::Unavailable(_) | ProposeError::Unknown(_)) => {}
-            Err(ProposeError::Refused(refused)) => {
-                if is_refused_here(&peering, &command) {
-                    return peering.tasks.fail(format!("the cluster refused this start: {refused}"));
+pub fn register(peering: Arc<Peering>, group: LayoutGroup) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        let own = &peering.own;
+        let command = Command::UpdateNode {
+            node: own.id,
+            storage: own.storage,
+            incarnation: own.incarnation,
+            boot: own.boot,
+            addresses: own.addresses.clone(),
+            versions: own.versions,
+            signature: own.sign_start(),
+        };
+        let mut last = None;
+        loop {
+            match group.propose(command.clone(), PROPOSAL_PATIENCE).await {
+                Ok(_) => return peering.starts.agree(),
+                Err(ProposeError::Unavailable(_) | ProposeError::Unknown(_)) => {}
+                Err(ProposeError::Refused(refused)) => {
+                    if is_refused_here(&peering, &command) {
+                        return peering.tasks.fail(format!("the cluster refused this start: {refused}"));
+                    }
+                    if last.as_ref() != Some(&refused) {
+                        tracing::error!(
+                            "a member refuses this start, so this node answers no client: {refused}"
+                        );
+                    }
+                    last = Some(refused);
                 }
-                if last.as_ref() != Some(&refused) {
-                    tracing::error!("a member refuses this start, so this node answers no client: {refused}");
-                }
-                last = Some(refused);
             }
+            tokio::time::sleep(REST).await;
         }
-        tokio::time::sleep(REST).await;
-    }
+    })
 }
 
 /// Whether this node's own layout refuses its start. The refusal of another member could be wrong.

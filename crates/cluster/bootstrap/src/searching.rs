@@ -8,6 +8,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use slipring_discovery::{Discovery, StaticSeeds};
 use slipring_membership::founding::Standing;
 use slipring_model::{Mutant, NodeId};
@@ -28,41 +29,44 @@ const REST_WITH_MAJORITY: Duration = Duration::from_secs(60);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Searches whenever members have been missing for a while, until the node stops.
-pub async fn run(bootstrap: Arc<Bootstrap>, sources: Arc<dyn Discovery>) {
-    let peering = &bootstrap.peering;
-    let (mut search_at, mut rest) = (None, RESTS.0);
-    loop {
-        tokio::time::sleep(INTERVAL).await;
-        let Some(layout) = peering.layout() else { continue };
-        let (reached, missed) = divide(&layout, peering.own.id, |node| peering.is_reachable(node));
-        if missed.is_empty() || Mutant::NeverSearch.is_planted() {
-            (search_at, rest) = (None, RESTS.0);
-            continue;
+pub fn run(bootstrap: Arc<Bootstrap>, sources: Arc<dyn Discovery>) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        let peering = &bootstrap.peering;
+        let (mut search_at, mut rest) = (None, RESTS.0);
+        loop {
+            tokio::time::sleep(INTERVAL).await;
+            let Some(layout) = peering.layout() else { continue };
+            let (reached, missed) = divide(&layout, peering.own.id, |node| peering.is_reachable(node));
+            if missed.is_empty() || Mutant::NeverSearch.is_planted() {
+                (search_at, rest) = (None, RESTS.0);
+                continue;
+            }
+            let now = peering.now();
+            if now < *search_at.get_or_insert(now.after(PATIENCE)) {
+                continue;
+            }
+            let reports = reports_of(peering, &reached).await;
+            // A connection outlasts its authority. So a member with a later layout does not confirm the authority of this node.
+            let is_ahead =
+                |node: &NodeId| reports.iter().any(|(by, told)| by == node && told.epoch > layout.epoch());
+            let confirming: Vec<NodeId> = reached.iter().copied().filter(|node| !is_ahead(node)).collect();
+            let mut addresses = addresses_in(reports, &missed);
+            addresses.extend(sources.candidates().await);
+            if bootstrap.wanted.protection != Protection::Open {
+                // Members refuse the connections of this node if it has missed a change of their authority, but not its questions.
+                let known = missed.iter().filter_map(|node| layout.nodes().get(node));
+                addresses.extend(known.map(|entry| entry.addresses.peer.clone()));
+            }
+            addresses.sort();
+            addresses.dedup();
+            search(&bootstrap, &layout, addresses, reaches_voters(&layout, peering.own.id, &confirming))
+                .await;
+            let has_majority = reached.len() + 1 > missed.len();
+            let longest = if has_majority { REST_WITH_MAJORITY } else { RESTS.1 };
+            search_at = Some(peering.now().after(rest.min(longest)));
+            rest = (rest * 2).min(longest);
         }
-        let now = peering.now();
-        if now < *search_at.get_or_insert(now.after(PATIENCE)) {
-            continue;
-        }
-        let reports = reports_of(peering, &reached).await;
-        // A connection outlasts its authority. So a member with a later layout does not confirm the authority of this node.
-        let is_ahead =
-            |node: &NodeId| reports.iter().any(|(by, told)| by == node && told.epoch > layout.epoch());
-        let confirming: Vec<NodeId> = reached.iter().copied().filter(|node| !is_ahead(node)).collect();
-        let mut addresses = addresses_in(reports, &missed);
-        addresses.extend(sources.candidates().await);
-        if bootstrap.wanted.protection != Protection::Open {
-            // Members refuse the connections of this node if it has missed a change of their authority, but not its questions.
-            let known = missed.iter().filter_map(|node| layout.nodes().get(node));
-            addresses.extend(known.map(|entry| entry.addresses.peer.clone()));
-        }
-        addresses.sort();
-        addresses.dedup();
-        search(&bootstrap, &layout, addresses, reaches_voters(&layout, peering.own.id, &confirming)).await;
-        let has_majority = reached.len() + 1 > missed.len();
-        let longest = if has_majority { REST_WITH_MAJORITY } else { RESTS.1 };
-        search_at = Some(peering.now().after(rest.min(longest)));
-        rest = (rest * 2).min(longest);
-    }
+    })
 }
 
 /// Asks reachable members for the members in their layouts. Silent ones are left out.

@@ -9,6 +9,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use slipring_consensus::{LayoutGroup, PROPOSAL_PATIENCE};
 use slipring_model::{Error, NodeId};
 use slipring_peering::MemberState;
@@ -159,27 +160,29 @@ impl Bootstrap {
 }
 
 /// Completes the succession of this node, if it has one. Ends when the succession is complete.
-pub async fn run(bootstrap: Arc<Bootstrap>, group: LayoutGroup) {
-    let fail =
-        |error| bootstrap.peering.tasks.fail(format!("cannot use the record of replace_self: {error}"));
-    let succession = match bootstrap.succession() {
-        Ok(Some(succession)) => succession,
-        Ok(None) => return,
-        Err(error) => return fail(error),
-    };
-    let mut last = None;
-    while let Err(delay) = bootstrap.succeed(&group, &succession).await {
-        let is_new = last.as_ref() != Some(&delay);
-        match &delay {
-            Delay::Passing(why) if is_new => tracing::info!("this node waits to replace a member: {why}"),
-            Delay::Objection(why) if is_new => {
-                tracing::warn!("this node stays a spare and replaces no member yet: {why}");
+pub fn run(bootstrap: Arc<Bootstrap>, group: LayoutGroup) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        let fail =
+            |error| bootstrap.peering.tasks.fail(format!("cannot use the record of replace_self: {error}"));
+        let succession = match bootstrap.succession() {
+            Ok(Some(succession)) => succession,
+            Ok(None) => return,
+            Err(error) => return fail(error),
+        };
+        let mut last = None;
+        while let Err(delay) = bootstrap.succeed(&group, &succession).await {
+            let is_new = last.as_ref() != Some(&delay);
+            match &delay {
+                Delay::Passing(why) if is_new => tracing::info!("this node waits to replace a member: {why}"),
+                Delay::Objection(why) if is_new => {
+                    tracing::warn!("this node stays a spare and replaces no member yet: {why}");
+                }
+                Delay::Passing(_) | Delay::Objection(_) => {}
             }
-            Delay::Passing(_) | Delay::Objection(_) => {}
+            let rest = if matches!(delay, Delay::Objection(_)) { REST_AFTER_OBJECTION } else { REST };
+            last = Some(delay);
+            tokio::time::sleep(rest).await;
         }
-        let rest = if matches!(delay, Delay::Objection(_)) { REST_AFTER_OBJECTION } else { REST };
-        last = Some(delay);
-        tokio::time::sleep(rest).await;
-    }
-    bootstrap.store_succession(None).unwrap_or_else(fail);
+        bootstrap.store_succession(None).unwrap_or_else(fail);
+    })
 }

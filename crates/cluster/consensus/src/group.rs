@@ -6,13 +6,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use slipring_tasks::Opaque;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use redb::Database;
 use slipring_model::NodeId;
 use slipring_raft::{AnswerError, Courier, Error, Group, GroupStatus, LAYOUT_GROUP, Settings, Store};
 use slipring_ring::Layout;
+use slipring_tasks::Opaque;
 use tokio::sync::watch;
 
 use crate::machine::LayoutMachine;

@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 use slipring_accounts::{Right, check, current_caller};
 use slipring_model::{BucketId, Error, ErrorKind, Position};
@@ -68,46 +69,58 @@ impl Node {
     /// `Forbidden`: the caller is no administrator. Others are those of the step.
     #[doc(hidden)]
     pub async fn backup_step(&self, question: &[u8]) -> Result<Bytes, Error> {
-        check_administrator()?;
-        let unknown = |_| {
-            Error::new(ErrorKind::Invalid, "the node cannot read the request; use its release of slipring")
-        };
-        let (epoch, step) = run_for(question.len(), || postcard::from_bytes(question)).map_err(unknown)?;
-        self.reach(epoch).await?;
-        if self.running.local.view().level < PURGE_LEVEL {
-            return Err(Error::new(
-                ErrorKind::Invalid,
-                "some members run a release without backups; upgrade them",
-            ));
-        }
-        let (quorum, shards) = (self.running.repair.backup(), &self.running.shards);
-        Ok(match step {
-            Step::Catalogue => encode(&serde_json::to_string(&self.catalogue().await?).expect("plain data")),
-            Step::Page(bucket, from) => encode(&quorum.page(self.existing(bucket)?, from).await?),
-            Step::Mark(bucket, shard) => {
-                let now_ms = self.wall_ms();
-                encode(&(shards.backup(bucket, shard)?.mark().await?, now_ms))
+        self.take_backup_step(question).await
+    }
+
+    fn take_backup_step<'a>(&'a self, question: &'a [u8]) -> BoxFuture<'a, Result<Bytes, Error>> {
+        Box::pin(async move {
+            check_administrator()?;
+            let unknown = |_| {
+                Error::new(
+                    ErrorKind::Invalid,
+                    "the node cannot read the request; use its release of slipring",
+                )
+            };
+            let (epoch, step) =
+                run_for(question.len(), || postcard::from_bytes(question)).map_err(unknown)?;
+            self.reach(epoch).await?;
+            if self.running.local.view().level < PURGE_LEVEL {
+                return Err(Error::new(
+                    ErrorKind::Invalid,
+                    "some members run a release without backups; upgrade them",
+                ));
             }
-            Step::ShardPage(bucket, shard, from, index) => {
-                encode(&shards.backup(bucket, shard)?.page(from, index).await?)
-            }
-            Step::Log(bucket, shard, after) => encode(&shards.backup(bucket, shard)?.log(after).await?),
-            Step::Count(bucket) => encode(&self.count(bucket, &Region::whole()).await?),
-            Step::Change(change) => {
-                let change = serde_json::from_str(&change)
-                    .map_err(|error| Error::new(ErrorKind::Invalid, error.to_string()))?;
-                encode(&self.change_backups(change).await?)
-            }
-            Step::Load(bucket, records, revision) => {
-                encode(&self.load(self.existing(bucket)?, &records, revision).await?)
-            }
-            Step::Application(service, question, data) => {
-                self.running.answer_application(ToApplication { service, question, data }).await?
-            }
-            Step::Finish(buckets, users) => {
-                self.users().add_missing(users).await?;
-                encode(&self.commit(Command::Backup(BackupChange::End(buckets))).await.map(|_| ())?)
-            }
+            let (quorum, shards) = (self.running.repair.backup(), &self.running.shards);
+            Ok(match step {
+                Step::Catalogue => {
+                    encode(&serde_json::to_string(&self.catalogue().await?).expect("plain data"))
+                }
+                Step::Page(bucket, from) => encode(&quorum.page(self.existing(bucket)?, from).await?),
+                Step::Mark(bucket, shard) => {
+                    let now_ms = self.wall_ms();
+                    encode(&(shards.backup(bucket, shard)?.mark().await?, now_ms))
+                }
+                Step::ShardPage(bucket, shard, from, index) => {
+                    encode(&shards.backup(bucket, shard)?.page(from, index).await?)
+                }
+                Step::Log(bucket, shard, after) => encode(&shards.backup(bucket, shard)?.log(after).await?),
+                Step::Count(bucket) => encode(&self.count(bucket, &Region::whole()).await?),
+                Step::Change(change) => {
+                    let change = serde_json::from_str(&change)
+                        .map_err(|error| Error::new(ErrorKind::Invalid, error.to_string()))?;
+                    encode(&self.change_backups(change).await?)
+                }
+                Step::Load(bucket, records, revision) => {
+                    encode(&self.load(self.existing(bucket)?, &records, revision).await?)
+                }
+                Step::Application(service, question, data) => {
+                    self.running.answer_application(ToApplication { service, question, data }).await?
+                }
+                Step::Finish(buckets, users) => {
+                    self.users().add_missing(users).await?;
+                    encode(&self.commit(Command::Backup(BackupChange::End(buckets))).await.map(|_| ())?)
+                }
+            })
         })
     }
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use futures::future::join_all;
+use futures::future::{BoxFuture, join_all};
 use slipring_accounts::{AUDIT, KeyUse, Right, check, current_caller};
 use slipring_model::{BucketId, Error, ErrorKind, NodeId, Position, record_name};
 use slipring_wire::{ListConflicts, LostValue, Restore, Unanswered, Winner};
@@ -137,24 +137,28 @@ impl Node {
     }
 
     /// The values of all nodes, the latest write first, and the nodes without an answer.
-    async fn ask_journals(&self, question: ListConflicts) -> (Vec<LostValue>, Vec<NodeId>) {
-        let (local, view) = (&self.running.local, self.running.local.view());
-        let ask = async |node: NodeId| match node == local.me {
-            true => self.running.repair.journal().list(question.clone()).await.map_err(|_| node),
-            false => {
-                local.peering.ask(node, question.clone(), local.timeouts.request * 4).await.map_err(|_| node)
+    fn ask_journals(&self, question: ListConflicts) -> BoxFuture<'_, (Vec<LostValue>, Vec<NodeId>)> {
+        Box::pin(async move {
+            let (local, view) = (&self.running.local, self.running.local.view());
+            let ask = async |node: NodeId| match node == local.me {
+                true => self.running.repair.journal().list(question.clone()).await.map_err(|_| node),
+                false => local
+                    .peering
+                    .ask(node, question.clone(), local.timeouts.request * 4)
+                    .await
+                    .map_err(|_| node),
+            };
+            let (mut all, mut silent) = (BTreeMap::new(), Vec::new());
+            for answer in join_all(view.layout.nodes().keys().copied().map(ask)).await {
+                let values = answer.unwrap_or_else(|node| {
+                    silent.push(node);
+                    Vec::new()
+                });
+                let values = values.into_iter().filter(|lost| view.bucket(lost.bucket).is_some());
+                all.extend(values.map(|lost| ((lost.written_ms, lost.id), lost)));
             }
-        };
-        let (mut all, mut silent) = (BTreeMap::new(), Vec::new());
-        for answer in join_all(view.layout.nodes().keys().copied().map(ask)).await {
-            let values = answer.unwrap_or_else(|node| {
-                silent.push(node);
-                Vec::new()
-            });
-            let values = values.into_iter().filter(|lost| view.bucket(lost.bucket).is_some());
-            all.extend(values.map(|lost| ((lost.written_ms, lost.id), lost)));
-        }
-        (all.into_values().rev().collect(), silent)
+            (all.into_values().rev().collect(), silent)
+        })
     }
 }
 

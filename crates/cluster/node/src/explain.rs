@@ -3,7 +3,7 @@
 use std::fmt;
 
 use bytes::Bytes;
-use futures::future::join_all;
+use futures::future::{BoxFuture, join_all};
 use serde::{Deserialize, Serialize};
 use slipring_accounts::{KeyUse, Right, check};
 use slipring_model::{BucketId, Dot, Error, ErrorKind, Floors, NodeId, Position, limits, record_name};
@@ -90,49 +90,66 @@ impl Node {
     /// # Errors
     /// `Forbidden`: the caller may not read the key. `Invalid`: there is no such bucket, or the key is too long.
     pub async fn explain(&self, bucket: BucketId, key: &[u8]) -> Result<Explanation, Error> {
-        check(Right::Read, Some(bucket), &[(key, KeyUse::READS)], &[])?;
-        let invalid = |message: &'static str| Error::new(ErrorKind::Invalid, message);
-        if key.len() > limits::KEY_BYTES_MAX {
-            return Err(invalid("a key has at most 4096 bytes"));
-        }
-        let (local, view) = (&self.running.local, self.running.local.view());
-        let name = Bytes::copy_from_slice(&record_name::of_key(key));
-        let position = Position::of(&name);
-        let (known, place) =
-            view.place(bucket, position).ok_or_else(|| invalid("there is no such bucket"))?;
-        let policy = &known.bucket.policy;
-        let floors = slipring_ring::is_purged(policy).then_some(place.floors);
-        // A shard follows the replicas of one partition.
-        let of_shard = |shard| view.layout.shards().find(|(id, number, _)| (*id, *number) == (bucket, shard));
-        let shard = policy.shards().map(|shards| position.shard(shards));
-        let holders =
-            shard.and_then(of_shard).and_then(|(.., (_, at))| known.places.get(at.index())).unwrap_or(place);
-        let ask = async |node: NodeId| {
-            let question = Inspect { bucket, name: name.clone() };
-            let copy = match node == local.me {
-                true => self.running.repair.inspect(question).await,
-                false => local
-                    .peering
-                    .ask(node, question, local.timeouts.request * 2)
-                    .await
-                    .map_err(|why| why.or("it does not answer")),
+        self.collect_explanation(bucket, key).await
+    }
+
+    fn collect_explanation<'a>(
+        &'a self,
+        bucket: BucketId,
+        key: &'a [u8],
+    ) -> BoxFuture<'a, Result<Explanation, Error>> {
+        Box::pin(async move {
+            check(Right::Read, Some(bucket), &[(key, KeyUse::READS)], &[])?;
+            let invalid = |message: &'static str| Error::new(ErrorKind::Invalid, message);
+            if key.len() > limits::KEY_BYTES_MAX {
+                return Err(invalid("a key has at most 4096 bytes"));
+            }
+            let (local, view) = (&self.running.local, self.running.local.view());
+            let name = Bytes::copy_from_slice(&record_name::of_key(key));
+            let position = Position::of(&name);
+            let (known, place) =
+                view.place(bucket, position).ok_or_else(|| invalid("there is no such bucket"))?;
+            let policy = &known.bucket.policy;
+            let floors = slipring_ring::is_purged(policy).then_some(place.floors);
+            // A shard follows the replicas of one partition.
+            let of_shard =
+                |shard| view.layout.shards().find(|(id, number, _)| (*id, *number) == (bucket, shard));
+            let shard = policy.shards().map(|shards| position.shard(shards));
+            let holders = shard
+                .and_then(of_shard)
+                .and_then(|(.., (_, at))| known.places.get(at.index()))
+                .unwrap_or(place);
+            let ask = async |node: NodeId| {
+                let question = Inspect { bucket, name: name.clone() };
+                let copy = match node == local.me {
+                    true => self.running.repair.inspect(question).await,
+                    false => local
+                        .peering
+                        .ask(node, question, local.timeouts.request * 2)
+                        .await
+                        .map_err(|why| why.or("it does not answer")),
+                };
+                CopyReport {
+                    is_next: !holders.is_held_by(node),
+                    ..report(node, copy, floors, self.wall_ms())
+                }
             };
-            CopyReport { is_next: !holders.is_held_by(node), ..report(node, copy, floors, self.wall_ms()) }
-        };
-        let replicas = join_all(holders.members().map(ask)).await;
-        let state = |copy: &CopyReport| copy.problem.is_none().then(|| (copy.context.clone(), copy.members));
-        Ok(Explanation {
-            bucket: known.bucket.name.to_string(),
-            is_global: policy.is_global(),
-            position: format!("{:016x}", position.0),
-            slot: position.slot().0,
-            partition: position.partition(view.bits).0,
-            shard,
-            epoch: view.epoch(),
-            agree: replicas
-                .iter()
-                .all(|copy| state(copy).is_some() && replicas.first().and_then(state) == state(copy)),
-            replicas,
+            let replicas = join_all(holders.members().map(ask)).await;
+            let state =
+                |copy: &CopyReport| copy.problem.is_none().then(|| (copy.context.clone(), copy.members));
+            Ok(Explanation {
+                bucket: known.bucket.name.to_string(),
+                is_global: policy.is_global(),
+                position: format!("{:016x}", position.0),
+                slot: position.slot().0,
+                partition: position.partition(view.bits).0,
+                shard,
+                epoch: view.epoch(),
+                agree: replicas
+                    .iter()
+                    .all(|copy| state(copy).is_some() && replicas.first().and_then(state) == state(copy)),
+                replicas,
+            })
         })
     }
 }

@@ -1,25 +1,33 @@
 //! Changes of the layout that clients ask for: each goes to the audit log, and with its author to the history.
 
+use futures::future::BoxFuture;
 use slipring_accounts::{AUDIT, DEFAULT_USER, current_caller};
 use slipring_model::Error;
 use slipring_requests::Routing;
 use slipring_ring::{Applied, Author, BackupChange, Change, Changes, Command, NodeChange, TrustChange};
 
 /// Proposes a command to the layout group, with its author if a client asks for it.
-pub(crate) async fn propose(routing: &Routing, command: Command, at_ms: u64) -> Result<Applied, Error> {
-    let Some(caller) = current_caller() else { return Ok(routing.propose(command).await?) };
-    let (user, address) = (caller.name().to_owned(), caller.address().to_owned());
-    let change = describe(&command);
-    let author = Author { user: user.clone(), address: address.clone(), at_ms, change: change.clone() };
-    let signed = Command::By { author, command: Box::new(command.clone()) };
-    // An author must not raise the level that an ordinary change needs: members from format 0 may not have started yet.
-    let adds_nothing = signed.level() == command.level() || routing.load().layout.has_used(signed.level());
-    let proposed = routing.propose(if adds_nothing { signed } else { command }).await;
-    match &proposed {
-        Ok(_) => tracing::info!(target: AUDIT, user, address, change, result = "done"),
-        Err(error) => tracing::warn!(target: AUDIT, user, address, change, result = %error),
-    }
-    Ok(proposed?)
+pub(crate) fn propose(
+    routing: &Routing,
+    command: Command,
+    at_ms: u64,
+) -> BoxFuture<'_, Result<Applied, Error>> {
+    Box::pin(async move {
+        let Some(caller) = current_caller() else { return Ok(routing.propose(command).await?) };
+        let (user, address) = (caller.name().to_owned(), caller.address().to_owned());
+        let change = describe(&command);
+        let author = Author { user: user.clone(), address: address.clone(), at_ms, change: change.clone() };
+        let signed = Command::By { author, command: Box::new(command.clone()) };
+        // An author must not raise the level that an ordinary change needs: members from format 0 may not have started yet.
+        let adds_nothing =
+            signed.level() == command.level() || routing.load().layout.has_used(signed.level());
+        let proposed = routing.propose(if adds_nothing { signed } else { command }).await;
+        match &proposed {
+            Ok(_) => tracing::info!(target: AUDIT, user, address, change, result = "done"),
+            Err(error) => tracing::warn!(target: AUDIT, user, address, change, result = %error),
+        }
+        Ok(proposed?)
+    })
 }
 
 /// A command in words, without passwords.

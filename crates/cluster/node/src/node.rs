@@ -162,24 +162,26 @@ impl Node {
     }
 
     /// Like [`Node::propose`], for work that needs no permission of the caller.
-    pub(crate) async fn commit(&self, command: Command) -> Result<Applied, Error> {
-        if let Command::CreateBucket { policy, .. } = &command {
-            self.running.requests.check_policy(policy)?;
-        }
-        let deleted = match &command {
-            Command::DeleteBucket { name } => self.bucket_named(&name.to_string()),
-            _ => None,
-        };
-        let routing = &self.running.local.routing;
-        let applied = history::propose(routing, command, self.wall_ms()).await?;
-        let mut epochs = routing.epochs();
-        let is_known = epochs.wait_for(|_| is_known(&routing.load(), applied, deleted));
-        if tokio::time::timeout(PROPOSAL_PATIENCE, is_known).await.is_err() {
-            let message = "the change is made, but this node does not work with it yet: try again, or see \
+    pub(crate) fn commit(&self, command: Command) -> BoxFuture<'_, Result<Applied, Error>> {
+        Box::pin(async move {
+            if let Command::CreateBucket { policy, .. } = &command {
+                self.running.requests.check_policy(policy)?;
+            }
+            let deleted = match &command {
+                Command::DeleteBucket { name } => self.bucket_named(&name.to_string()),
+                _ => None,
+            };
+            let routing = &self.running.local.routing;
+            let applied = history::propose(routing, command, self.wall_ms()).await?;
+            let mut epochs = routing.epochs();
+            let is_known = epochs.wait_for(|_| is_known(&routing.load(), applied, deleted));
+            if tokio::time::timeout(PROPOSAL_PATIENCE, is_known).await.is_err() {
+                let message = "the change is made, but this node does not work with it yet: try again, or see \
                            `slipring status`";
-            return Err(Error::new(ErrorKind::OutcomeUnknown, message));
-        }
-        Ok(applied)
+                return Err(Error::new(ErrorKind::OutcomeUnknown, message));
+            }
+            Ok(applied)
+        })
     }
 
     /// Changes roles of nodes and numbers of copies. Without force, it refuses changes that remove copies or
@@ -375,7 +377,7 @@ impl Node {
 
     /// The state of the cluster as this node sees it. Each member reports its own part.
     pub async fn status(&self) -> Status {
-        self.running.status().await
+        self.running.versioned_status().await.status
     }
 
     /// The layout group as this node sees it.

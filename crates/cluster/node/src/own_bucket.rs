@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::FutureExt;
+use futures::future::BoxFuture;
 use slipring_accounts::{Right, check};
 use slipring_consensus::PROPOSAL_PATIENCE;
 use slipring_model::{BucketId, BucketPolicy, Error, ErrorKind};
@@ -67,31 +68,43 @@ impl Node {
     }
 
     /// Creates a bucket, unless one has its name. Returns when all members know it.
-    pub(crate) async fn create_once(&self, name: &str, policy: BucketPolicy) -> Result<BucketId, Error> {
-        // Workers often start together, and a proposal of each would keep the layout group busy beyond their patience. The wait
-        // has a limit, or requests would fail one after the other while the group has no majority.
-        let _turn = tokio::time::timeout(PROPOSAL_PATIENCE, self.running.creating.lock()).await;
-        if let Some(bucket) = self.bucket_named(name) {
-            return Ok(bucket);
-        }
-        let invalid = |error| Error::new(ErrorKind::Invalid, format!("the bucket \"{name}\": {error}"));
-        self.commit(Command::CreateBucket { name: name.parse().map_err(invalid)?, policy }).await?;
-        // A member that does not know the bucket yet would refuse the request.
-        self.await_members().await;
-        self.bucket_named(name)
-            .ok_or_else(|| Error::unavailable("the bucket was deleted again; nothing was done"))
+    pub(crate) fn create_once<'a>(
+        &'a self,
+        name: &'a str,
+        policy: BucketPolicy,
+    ) -> BoxFuture<'a, Result<BucketId, Error>> {
+        Box::pin(async move {
+            // Workers often start together, and a proposal of each would keep the layout group busy beyond their patience. The wait
+            // has a limit, or requests would fail one after the other while the group has no majority.
+            let _turn = tokio::time::timeout(PROPOSAL_PATIENCE, self.running.creating.lock()).await;
+            if let Some(bucket) = self.bucket_named(name) {
+                return Ok(bucket);
+            }
+            let invalid = |error| Error::new(ErrorKind::Invalid, format!("the bucket \"{name}\": {error}"));
+            self.commit(Command::CreateBucket { name: name.parse().map_err(invalid)?, policy }).await?;
+            // A member that does not know the bucket yet would refuse the request.
+            self.await_members().await;
+            self.bucket_named(name)
+                .ok_or_else(|| Error::unavailable("the bucket was deleted again; nothing was done"))
+        })
     }
 
     /// Waits a short time until all members that answer have the layout of this node.
     #[doc(hidden)]
     pub async fn await_members(&self) {
-        for _ in 0..CHECKS_MAX {
-            let status = self.status().await;
-            if status.nodes.iter().flat_map(|node| &node.own).all(|own| own.epoch >= status.epoch) {
-                break;
+        self.poll_members().await
+    }
+
+    fn poll_members(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            for _ in 0..CHECKS_MAX {
+                let status = self.status().await;
+                if status.nodes.iter().flat_map(|node| &node.own).all(|own| own.epoch >= status.epoch) {
+                    break;
+                }
+                tokio::time::sleep(CHECK_REST).await;
             }
-            tokio::time::sleep(CHECK_REST).await;
-        }
+        })
     }
 
     /// The name of the bucket in which a Redis command runs, if it is not the selected one.

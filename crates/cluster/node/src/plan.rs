@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 use slipring_model::{Error, NodeId, Position};
 use slipring_replica::{Bucket, stored};
@@ -13,7 +14,7 @@ use slipring_tasks::block_in_place;
 /// The number of records in the sample.
 const SAMPLE: usize = 256;
 /// The processor time of the receiving node for one record, and the bytes that cost one microsecond. Both are rough
-/// values, measured with `cargo xtask bench-moving`.
+/// values, measured with `cargo xtask bench moving`.
 const RECORD_COST: Duration = Duration::from_micros(13);
 const BYTES_PER_MICROSECOND: u64 = 100;
 
@@ -69,35 +70,41 @@ impl Amount {
 ///
 /// # Errors
 /// `Conflict`: the changes would be refused.
-pub(crate) async fn plan(local: &LocalNode, ranges: &Ranges, changes: &Changes) -> Result<Proposal, Error> {
-    let view = local.view();
-    let plan = block_in_place(|| view.layout.plan(changes))?;
-    // A bucket that gets its own table leaves the shared one.
-    let next = block_in_place(|| view.layout.with(changes))?;
-    let mut of_table: BTreeMap<TableId, Amount> = BTreeMap::new();
-    for bucket in view.buckets() {
-        let Some(table) = next.table_of(bucket.bucket.id) else { continue };
-        let counted = ranges.count(bucket.bucket.id, &Region::whole(), Counted::Keys).await;
-        let records = counted.unwrap_or(0);
-        let amount = Amount { records, bytes: records.saturating_mul(record_bytes(&bucket.bucket)?) };
-        let all = of_table.entry(table).or_default();
-        *all = all.plus(amount);
-    }
-    let taken = copies_taken(&plan);
-    let mut by_node: BTreeMap<NodeId, Amount> = BTreeMap::new();
-    for ((node, table), copies) in &taken {
-        let all = of_table.get(table).copied().unwrap_or_default();
-        let amount = by_node.entry(*node).or_default();
-        *amount = amount.plus(all.parts(*copies, u64::from(view.layout.partition_count())));
-    }
-    let slowest = by_node.values().map(|amount| amount.cost()).max().unwrap_or_default();
-    Ok(Proposal {
-        plan,
-        copies: taken.values().sum(),
-        bytes: by_node.values().map(|amount| amount.bytes).sum(),
-        seconds: whole_seconds(slowest),
-        seconds_beside_clients: whole_seconds(local.stores.budget.stretched(slowest)),
-        objection: block_in_place(|| objection(&view.layout, changes, |node| local.peering.is_up(node)))?,
+pub(crate) fn plan<'a>(
+    local: &'a LocalNode,
+    ranges: &'a Ranges,
+    changes: &'a Changes,
+) -> BoxFuture<'a, Result<Proposal, Error>> {
+    Box::pin(async move {
+        let view = local.view();
+        let plan = block_in_place(|| view.layout.plan(changes))?;
+        // A bucket that gets its own table leaves the shared one.
+        let next = block_in_place(|| view.layout.with(changes))?;
+        let mut of_table: BTreeMap<TableId, Amount> = BTreeMap::new();
+        for bucket in view.buckets() {
+            let Some(table) = next.table_of(bucket.bucket.id) else { continue };
+            let counted = ranges.count(bucket.bucket.id, &Region::whole(), Counted::Keys).await;
+            let records = counted.unwrap_or(0);
+            let amount = Amount { records, bytes: records.saturating_mul(record_bytes(&bucket.bucket)?) };
+            let all = of_table.entry(table).or_default();
+            *all = all.plus(amount);
+        }
+        let taken = copies_taken(&plan);
+        let mut by_node: BTreeMap<NodeId, Amount> = BTreeMap::new();
+        for ((node, table), copies) in &taken {
+            let all = of_table.get(table).copied().unwrap_or_default();
+            let amount = by_node.entry(*node).or_default();
+            *amount = amount.plus(all.parts(*copies, u64::from(view.layout.partition_count())));
+        }
+        let slowest = by_node.values().map(|amount| amount.cost()).max().unwrap_or_default();
+        Ok(Proposal {
+            plan,
+            copies: taken.values().sum(),
+            bytes: by_node.values().map(|amount| amount.bytes).sum(),
+            seconds: whole_seconds(slowest),
+            seconds_beside_clients: whole_seconds(local.stores.budget.stretched(slowest)),
+            objection: block_in_place(|| objection(&view.layout, changes, |node| local.peering.is_up(node)))?,
+        })
     })
 }
 

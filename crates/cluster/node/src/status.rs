@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use slipring_model::{ClusterId, Moment, NodeId, PartitionId, Versions};
@@ -119,7 +120,7 @@ pub struct BucketStatus {
 
 /// A [`Status`] with the release numbers, for which that frozen struct has no fields.
 pub(crate) struct VersionedStatus {
-    status: Status,
+    pub(crate) status: Status,
     /// Lacks the members that did not answer, or that run a release before 0.1.3.
     versions: BTreeMap<NodeId, String>,
 }
@@ -143,67 +144,68 @@ impl VersionedStatus {
 
 impl Running {
     /// The state of the cluster as this node sees it. Each member reports its own part.
-    pub(crate) async fn status(&self) -> Status {
-        self.versioned_status().await.status
-    }
-
-    pub(crate) async fn versioned_status(&self) -> VersionedStatus {
-        let (local, peering) = (&self.local, &self.local.peering);
-        let view = local.view();
-        let reports =
-            futures::future::join_all(view.layout.nodes().keys().map(|node| self.status_of(*node))).await;
-        let mut versions = BTreeMap::from([(local.me, VERSION.to_owned())]);
-        let mut own = Vec::new();
-        for (node, report) in view.layout.nodes().keys().zip(reports) {
-            if let Some(version) = report.as_ref().and_then(|report| report.version.clone()) {
-                versions.insert(*node, version);
+    pub(crate) fn versioned_status(&self) -> BoxFuture<'_, VersionedStatus> {
+        Box::pin(async move {
+            let (local, peering) = (&self.local, &self.local.peering);
+            let view = local.view();
+            let reports =
+                futures::future::join_all(view.layout.nodes().keys().map(|node| self.status_of(*node))).await;
+            let mut versions = BTreeMap::from([(local.me, VERSION.to_owned())]);
+            let mut own = Vec::new();
+            for (node, report) in view.layout.nodes().keys().zip(reports) {
+                if let Some(version) = report.as_ref().and_then(|report| report.version.clone()) {
+                    versions.insert(*node, version);
+                }
+                own.push(report.map(|report| report.own));
             }
-            own.push(report.map(|report| report.own));
-        }
-        let group = local.routing.group().status();
-        let told = view.layout.nodes().keys().copied().zip(&own).collect();
-        let wholeness = Wholeness::of(&view.layout, &told, &group);
-        let mut shards = shard_status::of_all(&view.layout, &told);
-        let (now, clocks) = (local.now(), peering.time.judgement());
-        let nodes = view.layout.nodes().iter().zip(own).map(|((id, entry), own)| NodeStatus {
-            id: *id,
-            addresses: entry.addresses.clone(),
-            zone: entry.role.zone.clone(),
-            weight: entry.role.weight,
-            state: entry.role.state,
-            incarnation: entry.incarnation,
-            versions: entry.versions,
-            is_connected: peering.is_reachable(*id),
-            seen: peering.gossip.member(*id, now),
-            clock_ahead_ms: clocks.ahead_ms.get(id).copied(),
-            own,
-        });
-        let buckets =
-            view.layout.buckets().values().zip(view.buckets()).map(|(entry, bucket)| BucketStatus {
-                number: bucket.bucket.id.0,
-                name: bucket.bucket.name.to_string(),
-                policy: entry.policy.clone(),
-                copies: bucket.places.iter().map(|place| place.quorum.n).min().unwrap_or(0),
-                shards: shards.remove(&bucket.bucket.id).unwrap_or_default(),
+            let group = local.routing.group().status();
+            let told = view.layout.nodes().keys().copied().zip(&own).collect();
+            let wholeness = Wholeness::of(&view.layout, &told, &group);
+            let mut shards = shard_status::of_all(&view.layout, &told);
+            let (now, clocks) = (local.now(), peering.time.judgement());
+            let nodes = view.layout.nodes().iter().zip(own).map(|((id, entry), own)| NodeStatus {
+                id: *id,
+                addresses: entry.addresses.clone(),
+                zone: entry.role.zone.clone(),
+                weight: entry.role.weight,
+                state: entry.role.state,
+                incarnation: entry.incarnation,
+                versions: entry.versions,
+                is_connected: peering.is_reachable(*id),
+                seen: peering.gossip.member(*id, now),
+                clock_ahead_ms: clocks.ahead_ms.get(id).copied(),
+                own,
             });
-        let status = Status {
-            cluster: view.layout.cluster(),
-            node: local.me,
-            epoch: view.epoch(),
-            level: view.layout.level(),
-            partitions: view.layout.partition_count(),
-            nodes: nodes.collect(),
-            buckets: buckets.collect(),
-            moving: view.layout.moves().count() as u64,
-            under_replicated: view.layout.under_replicated() as u64,
-            layout_group: LayoutGroupStatus { layout_leader: group.deciding(), layout_voters: group.voters },
-            gossip: peering.gossip.status(),
-            wholeness,
-            is_open: self.accounts.are_open(),
-            rival: peering.dispute(),
-            clocks_agree: clocks.is_agreed,
-        };
-        VersionedStatus { status, versions }
+            let buckets =
+                view.layout.buckets().values().zip(view.buckets()).map(|(entry, bucket)| BucketStatus {
+                    number: bucket.bucket.id.0,
+                    name: bucket.bucket.name.to_string(),
+                    policy: entry.policy.clone(),
+                    copies: bucket.places.iter().map(|place| place.quorum.n).min().unwrap_or(0),
+                    shards: shards.remove(&bucket.bucket.id).unwrap_or_default(),
+                });
+            let status = Status {
+                cluster: view.layout.cluster(),
+                node: local.me,
+                epoch: view.epoch(),
+                level: view.layout.level(),
+                partitions: view.layout.partition_count(),
+                nodes: nodes.collect(),
+                buckets: buckets.collect(),
+                moving: view.layout.moves().count() as u64,
+                under_replicated: view.layout.under_replicated() as u64,
+                layout_group: LayoutGroupStatus {
+                    layout_leader: group.deciding(),
+                    layout_voters: group.voters,
+                },
+                gossip: peering.gossip.status(),
+                wholeness,
+                is_open: self.accounts.are_open(),
+                rival: peering.dispute(),
+                clocks_agree: clocks.is_agreed,
+            };
+            VersionedStatus { status, versions }
+        })
     }
 
     async fn status_of(&self, node: NodeId) -> Option<StatusReport> {

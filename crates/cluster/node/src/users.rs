@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::join_all;
+use futures::future::{BoxFuture, join_all};
 use slipring_accounts::{
     DEFAULT_USER, LastAdministrator, Right, TokenLimits, User, check, is_redis_command, is_user_name, keeper,
 };
@@ -197,21 +197,24 @@ impl Users<'_> {
     }
 
     /// Waits until every member works with the users that this node has.
-    async fn confirm(&self) -> Result<(), Error> {
-        let layout = self.0.layout();
-        let members = layout.nodes().iter().filter(|(_, entry)| entry.role.state != NodeState::Lost);
-        let peers: Vec<NodeId> = members.map(|(node, _)| *node).filter(|node| *node != self.0.id()).collect();
-        let answers = join_all(peers.iter().map(|peer| self.reaches(*peer, layout.epoch()))).await;
-        let Some((late, _)) = peers.iter().zip(answers).find(|(_, has_reached)| !has_reached) else {
-            return Ok(());
-        };
-        let late = late.short();
-        warn_limited!(node = %late, "a member has not confirmed a change of users");
-        let message = format!(
-            "the change is stored, but node {late} has not confirmed it, and may use the earlier users until it reaches the \
+    fn confirm(&self) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(async move {
+            let layout = self.0.layout();
+            let members = layout.nodes().iter().filter(|(_, entry)| entry.role.state != NodeState::Lost);
+            let peers: Vec<NodeId> =
+                members.map(|(node, _)| *node).filter(|node| *node != self.0.id()).collect();
+            let answers = join_all(peers.iter().map(|peer| self.reaches(*peer, layout.epoch()))).await;
+            let Some((late, _)) = peers.iter().zip(answers).find(|(_, has_reached)| !has_reached) else {
+                return Ok(());
+            };
+            let late = late.short();
+            warn_limited!(node = %late, "a member has not confirmed a change of users");
+            let message = format!(
+                "the change is stored, but node {late} has not confirmed it, and may use the earlier users until it reaches the \
              cluster again; see `slipring status`"
-        );
-        Err(Error::new(ErrorKind::OutcomeUnknown, message))
+            );
+            Err(Error::new(ErrorKind::OutcomeUnknown, message))
+        })
     }
 
     /// Waits until a peer works with the layout of an epoch. Returns `false` if it does not say so in time.
@@ -271,25 +274,28 @@ impl Users<'_> {
 
     /// Commits the new rules of a user, or its deletion. Returns `false` if other clients have changed `users` since, so that
     /// the caller should try again.
-    async fn commit(
-        &self,
-        users: &BTreeMap<String, String>,
-        name: &str,
+    fn commit<'a>(
+        &'a self,
+        users: &'a BTreeMap<String, String>,
+        name: &'a str,
         changed: Option<(String, User)>,
-        attempts: &mut usize,
-    ) -> Result<bool, Error> {
-        let (rules, user) = changed.unzip();
-        let keeper = keeper(users, name, user).map_err(|LastAdministrator| invalid(LAST_ADMINISTRATOR))?;
-        let keeper = keeper.map(|name| Keeper { rules: users.get(&name).cloned(), name });
-        let before = users.get(name).cloned();
-        match self.0.commit(Command::SetUser { name: name.to_owned(), rules, before, keeper }).await {
-            Err(error) if error.kind == ErrorKind::Conflict && *attempts < ATTEMPTS_MAX => {
-                *attempts += 1;
-                tokio::time::sleep(REST).await;
-                if self.0.layout().users() == users { Err(error) } else { Ok(false) }
+        attempts: &'a mut usize,
+    ) -> BoxFuture<'a, Result<bool, Error>> {
+        Box::pin(async move {
+            let (rules, user) = changed.unzip();
+            let keeper =
+                keeper(users, name, user).map_err(|LastAdministrator| invalid(LAST_ADMINISTRATOR))?;
+            let keeper = keeper.map(|name| Keeper { rules: users.get(&name).cloned(), name });
+            let before = users.get(name).cloned();
+            match self.0.commit(Command::SetUser { name: name.to_owned(), rules, before, keeper }).await {
+                Err(error) if error.kind == ErrorKind::Conflict && *attempts < ATTEMPTS_MAX => {
+                    *attempts += 1;
+                    tokio::time::sleep(REST).await;
+                    if self.0.layout().users() == users { Err(error) } else { Ok(false) }
+                }
+                done => done.map(|_| true),
             }
-            done => done.map(|_| true),
-        }
+        })
     }
 }
 

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use slipring_model::NodeId;
 use slipring_ring::{NodeEntry, NodeState};
 use slipring_wire::{Reply, Request};
@@ -16,21 +17,23 @@ const ROUNDS: (Duration, Duration) = (Duration::from_secs(1), Duration::from_mil
 const PATIENCE: Duration = Duration::from_secs(1);
 
 /// Compares clocks until the node stops.
-pub async fn run(peering: Arc<Peering>) {
-    let time = &peering.time;
-    let mut agreed_since = None;
-    loop {
-        let round = if time.is_compared() { ROUNDS.0 } else { ROUNDS.1 };
-        let questions = begin_round(&peering).into_iter().map(|peer| ask(&peering, peer));
-        tokio::join!(futures::future::join_all(questions), tokio::time::sleep(round));
-        if peering.starts.is_agreed() {
-            let since = *agreed_since.get_or_insert(time.now());
-            let is_over = time.now().since(since) >= PATIENCE;
-            if is_over || time.knows_majority() {
-                time.finish_comparison();
+pub fn run(peering: Arc<Peering>) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        let time = &peering.time;
+        let mut agreed_since = None;
+        loop {
+            let round = if time.is_compared() { ROUNDS.0 } else { ROUNDS.1 };
+            let questions = begin_round(&peering).into_iter().map(|peer| ask(&peering, peer));
+            tokio::join!(futures::future::join_all(questions), tokio::time::sleep(round));
+            if peering.starts.is_agreed() {
+                let since = *agreed_since.get_or_insert(time.now());
+                let is_over = time.now().since(since) >= PATIENCE;
+                if is_over || time.knows_majority() {
+                    time.finish_comparison();
+                }
             }
         }
-    }
+    })
 }
 
 /// Reads this node's own clock. Returns the members to ask now.

@@ -1,9 +1,11 @@
 //! The connections to other nodes: messages, questions and answers, and the conclusions about a peer from its replies.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use prometheus_client::registry::Registry;
 use slipring_model::{Moment, NodeId};
 use slipring_ring::Layout;
@@ -140,27 +142,41 @@ impl Peering {
     }
 
     /// Sends a request to a peer and waits for the reply; `None` if none comes in time.
-    pub async fn request(&self, to: NodeId, request: Request, patience: Duration) -> Option<Reply> {
-        let question = self.questions.open(to);
-        if !self.send(to, Message::request(question.id, request)) {
-            return None;
-        }
-        question.answer(patience).await
+    pub fn request(
+        &self,
+        to: NodeId,
+        request: Request,
+        patience: Duration,
+    ) -> Pin<Box<dyn Future<Output = Option<Reply>> + Send + Sync + '_>> {
+        Box::pin(async move {
+            let question = self.questions.open(to);
+            if !self.send(to, Message::request(question.id, request)) {
+                return None;
+            }
+            question.answer(patience).await
+        })
     }
 
     /// The status that a peer reports of itself; `None` if none comes in time.
-    pub async fn status_of(&self, peer: NodeId, patience: Duration) -> Option<StatusReport> {
-        read_status(&self.request(peer, Request::Status, patience).await?)
+    pub fn status_of(&self, peer: NodeId, patience: Duration) -> BoxFuture<'_, Option<StatusReport>> {
+        Box::pin(async move { read_status(&self.request(peer, Request::Status, patience).await?) })
     }
 
     /// Sends a request over the connection to a peer, or to the peer's address if there is no connection.
-    pub async fn request_anyhow(&self, to: NodeId, request: Request, patience: Duration) -> Option<Reply> {
-        if self.transport.is_connected(to) {
-            return self.request(to, request, patience).await;
-        }
-        let address = self.address_of(to)?;
-        let (hello, reply) = self.transport.ask(address, request, patience).await.ok()?;
-        (hello.node == to).then_some(reply)
+    pub fn request_anyhow(
+        &self,
+        to: NodeId,
+        request: Request,
+        patience: Duration,
+    ) -> BoxFuture<'_, Option<Reply>> {
+        Box::pin(async move {
+            if self.transport.is_connected(to) {
+                return self.request(to, request, patience).await;
+            }
+            let address = self.address_of(to)?;
+            let (hello, reply) = self.transport.ask(address, request, patience).await.ok()?;
+            (hello.node == to).then_some(reply)
+        })
     }
 
     /// Passes a reply to the question that waits for it.

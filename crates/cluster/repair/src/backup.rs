@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::{join_all, try_join_all};
+use futures::future::{BoxFuture, join_all, try_join_all};
 use slipring_model::{BucketId, Error, ErrorKind, Mutant, NodeId, Position};
 use slipring_replica::{BucketView, CellAddress, Class, PIECE_RECORDS, Place, Refusal, View, keys_of};
 use slipring_requests::LocalNode;
@@ -36,107 +36,122 @@ impl Backup {
     ///
     /// # Errors
     /// `Unavailable`: too few replicas of a partition answer.
-    pub async fn page(&self, bucket: BucketId, from: Position) -> Result<SavedPage, Error> {
-        let (began, mut page, mut bytes) =
-            (Instant::now(), SavedPage { records: Vec::new(), next: Some(from) }, 0);
-        // The last part may be one large record, and both must fit a response.
-        while let Some(from) = page.next.filter(|_| bytes < PAGE_BYTES / 2 && began.elapsed() < PAGE_TIME) {
-            let question = |epoch| Save { bucket, epoch, from };
-            let mut part = self.on_replica((bucket, from), question, |save| self.save(save)).await?;
-            bytes += part.records.iter().map(SavedRecord::bytes).sum::<usize>();
-            page.records.append(&mut part.records);
-            page.next = part.next;
-        }
-        Ok(page)
+    pub fn page(&self, bucket: BucketId, from: Position) -> BoxFuture<'_, Result<SavedPage, Error>> {
+        Box::pin(async move {
+            let (began, mut page, mut bytes) =
+                (Instant::now(), SavedPage { records: Vec::new(), next: Some(from) }, 0);
+            // The last part may be one large record, and both must fit a response.
+            while let Some(from) = page.next.filter(|_| bytes < PAGE_BYTES / 2 && began.elapsed() < PAGE_TIME)
+            {
+                let question = |epoch| Save { bucket, epoch, from };
+                let mut part = self.on_replica((bucket, from), question, |save| self.save(save)).await?;
+                bytes += part.records.iter().map(SavedRecord::bytes).sum::<usize>();
+                page.records.append(&mut part.records);
+                page.next = part.next;
+            }
+            Ok(page)
+        })
     }
 
     /// Writes records of any partitions. Each cell follows its header.
     ///
     /// # Errors
     /// Some records have no write quorum. The caller may send all again.
-    pub async fn fill(&self, bucket: BucketId, records: &[SavedRecord]) -> Result<(), Error> {
-        let bits = self.local.view().bits;
-        let position = |record: &SavedRecord| Position::of(&record.name);
-        let fill = async |records: &[SavedRecord]| {
-            let Some(first) = records.first() else { return Ok(0) };
-            let question = |epoch| Load { bucket, epoch, records: records.to_vec() };
-            self.on_replica((bucket, position(first)), question, |load| self.load(load)).await
-        };
-        let runs =
-            records.chunk_by(|one, next| position(one).partition(bits) == position(next).partition(bits));
-        try_join_all(runs.map(fill).collect::<Vec<_>>()).await.map(drop)
+    pub fn fill<'a>(
+        &'a self,
+        bucket: BucketId,
+        records: &'a [SavedRecord],
+    ) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(async move {
+            let bits = self.local.view().bits;
+            let position = |record: &SavedRecord| Position::of(&record.name);
+            let fill = async |records: &[SavedRecord]| {
+                let Some(first) = records.first() else { return Ok(0) };
+                let question = |epoch| Load { bucket, epoch, records: records.to_vec() };
+                self.on_replica((bucket, position(first)), question, |load| self.load(load)).await
+            };
+            let runs =
+                records.chunk_by(|one, next| position(one).partition(bits) == position(next).partition(bits));
+            try_join_all(runs.map(fill).collect::<Vec<_>>()).await.map(drop)
+        })
     }
 
     /// The next records of this node's copy.
     ///
     /// # Errors
     /// `Unavailable`: it has no such copy, or too few other replicas answer.
-    pub async fn save(&self, Save { bucket, epoch, from }: Save) -> Result<SavedPage, Error> {
-        let view = self.view_of(epoch).await?;
-        let (known, place) = self.held(&view, bucket, from)?;
-        if !Mutant::SaveOneCopy.is_planted() {
-            self.catch_up(&view, known, place).await?;
-        }
-        let (end, began) = (from.partition(view.bits).end(view.bits), Instant::now());
-        let (mut records, mut next, mut bytes) = (Vec::new(), Some(from), 0);
-        while let Some(from) = next.filter(|_| bytes < PAGE_BYTES && began.elapsed() < PAGE_TIME) {
-            let (mut some, rest) =
-                self.local.stores.budget.run(Class::Asked, || known.bucket.save_some(from..=end)).await?;
-            bytes += some.iter().map(SavedRecord::bytes).sum::<usize>();
-            records.append(&mut some);
-            next = rest;
-        }
-        // A node that has lost the partition during the read may have removed some records.
-        if self.held(&self.local.view(), bucket, from)?.1.mine != place.mine {
-            return Err(moving());
-        }
-        Ok(SavedPage { records, next: next.or(end.0.checked_add(1).map(Position)) })
+    pub fn save(&self, Save { bucket, epoch, from }: Save) -> BoxFuture<'_, Result<SavedPage, Error>> {
+        Box::pin(async move {
+            let view = self.view_of(epoch).await?;
+            let (known, place) = self.held(&view, bucket, from)?;
+            if !Mutant::SaveOneCopy.is_planted() {
+                self.catch_up(&view, known, place).await?;
+            }
+            let (end, began) = (from.partition(view.bits).end(view.bits), Instant::now());
+            let (mut records, mut next, mut bytes) = (Vec::new(), Some(from), 0);
+            while let Some(from) = next.filter(|_| bytes < PAGE_BYTES && began.elapsed() < PAGE_TIME) {
+                let (mut some, rest) =
+                    self.local.stores.budget.run(Class::Asked, || known.bucket.save_some(from..=end)).await?;
+                bytes += some.iter().map(SavedRecord::bytes).sum::<usize>();
+                records.append(&mut some);
+                next = rest;
+            }
+            // A node that has lost the partition during the read may have removed some records.
+            if self.held(&self.local.view(), bucket, from)?.1.mine != place.mine {
+                return Err(moving());
+            }
+            Ok(SavedPage { records, next: next.or(end.0.checked_add(1).map(Position)) })
+        })
     }
 
     /// Writes records on this node, and then on a write quorum. Returns their number.
     ///
     /// # Errors
     /// `Conflict`: no restore fills the bucket. `Unavailable` or `Overloaded`: some records may be written.
-    pub async fn load(&self, Load { bucket, epoch, records }: Load) -> Result<u64, Error> {
-        let (local, view) = (&self.local, self.view_of(epoch).await?);
-        if !view.layout.backups().restores.contains_key(&bucket) {
-            return Err(Error::new(ErrorKind::Conflict, "the restore has ended, or its bucket was deleted"));
-        }
-        let position = records.first().map_or(Position(0), |first| Position::of(&first.name));
-        let (known, place) = self.held(&view, bucket, position)?;
-        if records
-            .iter()
-            .any(|record| Position::of(&record.name).partition(view.bits) != position.partition(view.bits))
-        {
-            return Err(moving());
-        }
-        let (actor, mut cells) = (local.actor(known, place.mine.ok_or_else(moving)?), Vec::new());
-        let others = local.room_of_others(&known.bucket.policy, || place.write_quorums(None));
-        for keys in keys_of(&records)?.chunks(PIECE_RECORDS) {
-            let load = || {
-                let (time, is_alone) = (&local.peering.time, false);
-                let address = CellAddress {
-                    position,
-                    key: &[],
-                    actor,
-                    is_alone,
-                    others,
-                    wall_ms: &|| Some(time.wall_ms()),
+    pub fn load(&self, Load { bucket, epoch, records }: Load) -> BoxFuture<'_, Result<u64, Error>> {
+        Box::pin(async move {
+            let (local, view) = (&self.local, self.view_of(epoch).await?);
+            if !view.layout.backups().restores.contains_key(&bucket) {
+                return Err(Error::new(
+                    ErrorKind::Conflict,
+                    "the restore has ended, or its bucket was deleted",
+                ));
+            }
+            let position = records.first().map_or(Position(0), |first| Position::of(&first.name));
+            let (known, place) = self.held(&view, bucket, position)?;
+            if records.iter().any(|record| {
+                Position::of(&record.name).partition(view.bits) != position.partition(view.bits)
+            }) {
+                return Err(moving());
+            }
+            let (actor, mut cells) = (local.actor(known, place.mine.ok_or_else(moving)?), Vec::new());
+            let others = local.room_of_others(&known.bucket.policy, || place.write_quorums(None));
+            for keys in keys_of(&records)?.chunks(PIECE_RECORDS) {
+                let load = || {
+                    let (time, is_alone) = (&local.peering.time, false);
+                    let address = CellAddress {
+                        position,
+                        key: &[],
+                        actor,
+                        is_alone,
+                        others,
+                        wall_ms: &|| Some(time.wall_ms()),
+                    };
+                    known.bucket.load(keys, &address, (time.agreed_ms(), view.epoch()))
                 };
-                known.bucket.load(keys, &address, (time.agreed_ms(), view.epoch()))
-            };
-            match local.stores.budget.run(Class::Asked, load).await {
-                Ok(mut loaded) => cells.append(&mut loaded),
-                Err(Refusal::Stale) => return Err(moving()),
-                Err(Refusal::Failed(error)) => return Err(error),
+                match local.stores.budget.run(Class::Asked, load).await {
+                    Ok(mut loaded) => cells.append(&mut loaded),
+                    Err(Refusal::Stale) => return Err(moving()),
+                    Err(Refusal::Failed(error)) => return Err(error),
+                }
             }
-        }
-        match spread((local, &self.hints), &view, bucket, cells).await? {
-            0 => Ok(records.len() as u64),
-            _ => {
-                Err(Error::unavailable("too few replicas have stored some keys: they are away, or lack room"))
+            match spread((local, &self.hints), &view, bucket, cells).await? {
+                0 => Ok(records.len() as u64),
+                _ => Err(Error::unavailable(
+                    "too few replicas have stored some keys: they are away, or lack room",
+                )),
             }
-        }
+        })
     }
 
     /// Fetches the writes that this node lacks.

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::StreamExt;
+use futures::future::BoxFuture;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
@@ -137,57 +138,68 @@ impl Journal {
     ///
     /// # Errors
     /// `Unavailable`: the node serves no copy, or its disk has failed.
-    pub async fn list(&self, question: ListConflicts) -> Result<Vec<LostValue>, Error> {
-        self.local.peering.check_may_serve()?;
-        let (limit, mut all) = ((question.limit as usize).min(LISTED_MAX), Vec::new());
-        for log in &self.logs {
-            let read = || {
-                let mut log = lock(log);
-                while log.load()? {}
-                log.find(
-                    &question,
-                    limit,
-                    if question.id.is_some() { usize::MAX } else { LISTED_VALUE_BYTES },
-                )
-            };
-            all.extend(self.local.stores.budget.run(Class::Asked, read).await?);
-        }
-        all.sort_by_key(|lost| std::cmp::Reverse((lost.written_ms, lost.id)));
-        all.truncate(limit);
-        Ok(all)
+    pub fn list(&self, question: ListConflicts) -> BoxFuture<'_, Result<Vec<LostValue>, Error>> {
+        Box::pin(async move {
+            self.local.peering.check_may_serve()?;
+            let (limit, mut all) = ((question.limit as usize).min(LISTED_MAX), Vec::new());
+            for log in &self.logs {
+                let read = || {
+                    let mut log = lock(log);
+                    while log.load()? {}
+                    log.find(
+                        &question,
+                        limit,
+                        if question.id.is_some() { usize::MAX } else { LISTED_VALUE_BYTES },
+                    )
+                };
+                all.extend(self.local.stores.budget.run(Class::Asked, read).await?);
+            }
+            all.sort_by_key(|lost| std::cmp::Reverse((lost.written_ms, lost.id)));
+            all.truncate(limit);
+            Ok(all)
+        })
     }
 
     /// Writes a value again, and keeps the one that it replaces. Returns the number of those.
     ///
     /// # Errors
     /// Those of a write.
-    pub async fn restore(&self, requests: &Arc<Requests>, Restore(lost): Restore) -> Result<u64, Error> {
-        let bucket = Arc::clone(&self.local.view().bucket(lost.bucket).ok_or_else(unknown_bucket)?.bucket);
-        let replaced =
-            restore(requests, (lost.bucket, &lost.name), lost.value.clone(), lost.expires_at).await?;
-        let Some(Replaced { value, expires_at }) = replaced.filter(|old| old.value != lost.value) else {
-            return Ok(0);
-        };
-        let (now_ms, id) =
-            (self.local.peering.time.agreed_ms(), u64::from_le_bytes(self.local.peering.own.entropy.bytes()));
-        let (length, winner) = (value.len() as u64, Winner::Restore);
-        let old = LostValue {
-            id,
-            value,
-            length,
-            expires_at,
-            written_ms: now_ms,
-            kept_ms: now_ms,
-            winner_ms: now_ms,
-            winner,
-            ..lost
-        };
-        // The write is done, so its client must not get an error.
-        let kept = self.keep(&bucket, &old);
-        Ok(kept
-            .inspect_err(|error| warn_limited!(%error, "a replaced value could not be kept"))
-            .is_ok()
-            .into())
+    pub fn restore<'a>(
+        &'a self,
+        requests: &'a Arc<Requests>,
+        Restore(lost): Restore,
+    ) -> BoxFuture<'a, Result<u64, Error>> {
+        Box::pin(async move {
+            let bucket =
+                Arc::clone(&self.local.view().bucket(lost.bucket).ok_or_else(unknown_bucket)?.bucket);
+            let replaced =
+                restore(requests, (lost.bucket, &lost.name), lost.value.clone(), lost.expires_at).await?;
+            let Some(Replaced { value, expires_at }) = replaced.filter(|old| old.value != lost.value) else {
+                return Ok(0);
+            };
+            let (now_ms, id) = (
+                self.local.peering.time.agreed_ms(),
+                u64::from_le_bytes(self.local.peering.own.entropy.bytes()),
+            );
+            let (length, winner) = (value.len() as u64, Winner::Restore);
+            let old = LostValue {
+                id,
+                value,
+                length,
+                expires_at,
+                written_ms: now_ms,
+                kept_ms: now_ms,
+                winner_ms: now_ms,
+                winner,
+                ..lost
+            };
+            // The write is done, so its client must not get an error.
+            let kept = self.keep(&bucket, &old);
+            Ok(kept
+                .inspect_err(|error| warn_limited!(%error, "a replaced value could not be kept"))
+                .is_ok()
+                .into())
+        })
     }
 }
 

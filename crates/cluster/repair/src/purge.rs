@@ -12,6 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use slipring_model::{BucketId, Error, Mutant, NodeId, PartitionId};
 use slipring_replica::{Backlog, BucketView, Class, Place, View};
@@ -125,27 +126,29 @@ impl Purge {
     ///
     /// # Errors
     /// `Unavailable`: the node serves no copy, has another layout, or its disk has failed.
-    pub async fn survey(&self, Survey { epoch, plausible, syncs }: Survey) -> Result<Stocks, Error> {
-        let view = self.view_of(epoch).await?;
-        if syncs && !Mutant::ConfirmBeforeSync.is_planted() {
-            self.local.stores.syncer.mark_dirty();
-            self.local.stores.next_sync().await?;
-        }
-        let is_damaged = self.local.stores.disk.has_damaged_table();
-        let stock = |view: &BucketView| {
-            let mut stock =
-                Stock { troubles: view.bucket.troubles().filter(|_| !is_damaged), ..Stock::default() };
-            for (partition, _) in held(view) {
-                let (latest, wants_round) = view.bucket.stock(partition);
-                stock.ahead.extend((latest > plausible).then_some(partition.0));
-                (stock.latest, stock.wants_round) =
-                    (stock.latest.max(latest), stock.wants_round || wants_round);
+    pub fn survey(&self, Survey { epoch, plausible, syncs }: Survey) -> BoxFuture<'_, Result<Stocks, Error>> {
+        Box::pin(async move {
+            let view = self.view_of(epoch).await?;
+            if syncs && !Mutant::ConfirmBeforeSync.is_planted() {
+                self.local.stores.syncer.mark_dirty();
+                self.local.stores.next_sync().await?;
             }
-            (view.bucket.id, stock)
-        };
-        Ok(Stocks {
-            expired_ms: self.local.peering.time.drop_ms(),
-            buckets: purged(&view).map(stock).collect(),
+            let is_damaged = self.local.stores.disk.has_damaged_table();
+            let stock = |view: &BucketView| {
+                let mut stock =
+                    Stock { troubles: view.bucket.troubles().filter(|_| !is_damaged), ..Stock::default() };
+                for (partition, _) in held(view) {
+                    let (latest, wants_round) = view.bucket.stock(partition);
+                    stock.ahead.extend((latest > plausible).then_some(partition.0));
+                    (stock.latest, stock.wants_round) =
+                        (stock.latest.max(latest), stock.wants_round || wants_round);
+                }
+                (view.bucket.id, stock)
+            };
+            Ok(Stocks {
+                expired_ms: self.local.peering.time.drop_ms(),
+                buckets: purged(&view).map(stock).collect(),
+            })
         })
     }
 
@@ -153,32 +156,34 @@ impl Purge {
     ///
     /// # Errors
     /// `Unavailable`: as for [`Purge::survey`], or the node still works for an earlier round.
-    pub async fn confirm(
-        &self,
-        requests: &Arc<Requests>,
+    pub fn confirm<'a>(
+        &'a self,
+        requests: &'a Arc<Requests>,
         Confirm { epoch, bucket, peers }: Confirm,
-    ) -> Result<Vec<NodeId>, Error> {
-        let (view, local) = (self.view_of(epoch).await?, &self.local);
-        let bucket = view.bucket(bucket).ok_or_else(unknown_bucket)?;
-        let [of_local, of_global] = &self.confirming;
-        let turn = if bucket.bucket.policy.is_global() { of_global } else { of_local }.try_lock();
-        let _turn = turn.map_err(|_| Error::unavailable("this node still works for an earlier round"))?;
-        // A trace that only some replicas have removed would look like a difference.
-        self.remove_traces(bucket).await?;
-        for (partition, _) in held(bucket).filter(|(_, place)| place.alone().is_none()) {
-            // After a start, only the reading for the tree finds dead cells.
-            let range = partition.start(view.bits)..=partition.end(view.bits);
-            bucket.bucket.sum(&range, (&local.stores.budget, Class::Upkeep)).await?;
-        }
-        self.sweeper.sweep(&view, bucket, requests).await?;
-        let mut complete = Vec::new();
-        for peer in peers {
-            let is_shared = |place: &Place| place.is_held_by_both(local.me, peer);
-            if self.exchange.exchange(&view, (peer, Class::Upkeep), bucket, is_shared).await? {
-                complete.push(peer);
+    ) -> BoxFuture<'a, Result<Vec<NodeId>, Error>> {
+        Box::pin(async move {
+            let (view, local) = (self.view_of(epoch).await?, &self.local);
+            let bucket = view.bucket(bucket).ok_or_else(unknown_bucket)?;
+            let [of_local, of_global] = &self.confirming;
+            let turn = if bucket.bucket.policy.is_global() { of_global } else { of_local }.try_lock();
+            let _turn = turn.map_err(|_| Error::unavailable("this node still works for an earlier round"))?;
+            // A trace that only some replicas have removed would look like a difference.
+            self.remove_traces(bucket).await?;
+            for (partition, _) in held(bucket).filter(|(_, place)| place.alone().is_none()) {
+                // After a start, only the reading for the tree finds dead cells.
+                let range = partition.start(view.bits)..=partition.end(view.bits);
+                bucket.bucket.sum(&range, (&local.stores.budget, Class::Upkeep)).await?;
             }
-        }
-        Ok(complete)
+            self.sweeper.sweep(&view, bucket, requests).await?;
+            let mut complete = Vec::new();
+            for peer in peers {
+                let is_shared = |place: &Place| place.is_held_by_both(local.me, peer);
+                if self.exchange.exchange(&view, (peer, Class::Upkeep), bucket, is_shared).await? {
+                    complete.push(peer);
+                }
+            }
+            Ok(complete)
+        })
     }
 
     /// The view of this epoch or of later rounds, once the fences of this epoch are in force.

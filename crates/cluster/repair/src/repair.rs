@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use prometheus_client::registry::Registry;
 use slipring_model::{Error, NodeId};
 use slipring_replica::{Class, Outline, View};
@@ -176,15 +177,24 @@ impl Repair {
     ///
     /// # Errors
     /// The node serves no copy, or the record is damaged.
-    pub async fn inspect(&self, Inspect { bucket, name }: Inspect) -> Result<Inspected, Error> {
-        let (local, view) = (&self.local, self.local.view());
-        local.peering.check_may_serve()?;
-        let bucket = view.bucket(bucket).ok_or_else(unknown_bucket)?;
-        let read = || bucket.bucket.outline(&name, local.peering.time.agreed_ms());
-        let Outline { cell, lengths, members, removed_members, has_more } =
-            local.stores.budget.run(Class::Asked, read).await?;
-        let hints_for = self.hints.targets_of(bucket, &name);
-        Ok(Inspected { cell: cell.map(Into::into), lengths, members, removed_members, has_more, hints_for })
+    pub fn inspect(&self, Inspect { bucket, name }: Inspect) -> BoxFuture<'_, Result<Inspected, Error>> {
+        Box::pin(async move {
+            let (local, view) = (&self.local, self.local.view());
+            local.peering.check_may_serve()?;
+            let bucket = view.bucket(bucket).ok_or_else(unknown_bucket)?;
+            let read = || bucket.bucket.outline(&name, local.peering.time.agreed_ms());
+            let Outline { cell, lengths, members, removed_members, has_more } =
+                local.stores.budget.run(Class::Asked, read).await?;
+            let hints_for = self.hints.targets_of(bucket, &name);
+            Ok(Inspected {
+                cell: cell.map(Into::into),
+                lengths,
+                members,
+                removed_members,
+                has_more,
+                hints_for,
+            })
+        })
     }
 
     /// The number of hints on this node.
@@ -270,37 +280,45 @@ impl Repair {
     ///
     /// # Errors
     /// `Unavailable`: this node cannot compare them now.
-    pub async fn sums(&self, ranges: Sums) -> Result<Reply, Error> {
-        self.local.peering.check_may_serve()?;
-        self.exchange.sums(ranges).await.map(Reply::Sums)
+    pub fn sums(&self, ranges: Sums) -> BoxFuture<'_, Result<Reply, Error>> {
+        Box::pin(async move {
+            self.local.peering.check_may_serve()?;
+            self.exchange.sums(ranges).await.map(Reply::Sums)
+        })
     }
 
     /// Compares a page of a peer with this node's copy.
     ///
     /// # Errors
     /// `Unavailable`: this node cannot compare it now.
-    pub async fn compare_page(&self, page: Digests) -> Result<Reply, Error> {
-        self.local.peering.check_may_serve()?;
-        self.in_turn(|| self.exchange.compare_page(page).map(Reply::Digests)).await
+    pub fn compare_page(&self, page: Digests) -> BoxFuture<'_, Result<Reply, Error>> {
+        Box::pin(async move {
+            self.local.peering.check_may_serve()?;
+            self.in_turn(|| self.exchange.compare_page(page).map(Reply::Digests)).await
+        })
     }
 
     /// Removes keys from a cache for a peer.
     ///
     /// # Errors
     /// `Unavailable`: this node cannot do it now.
-    pub async fn invalidate(&self, keys: Invalidate) -> Result<Reply, Error> {
-        self.local.peering.check_may_serve()?;
-        self.in_turn(|| self.exchange.invalidate(&keys).map(Reply::Count)).await
+    pub fn invalidate(&self, keys: Invalidate) -> BoxFuture<'_, Result<Reply, Error>> {
+        Box::pin(async move {
+            self.local.peering.check_may_serve()?;
+            self.in_turn(|| self.exchange.invalidate(&keys).map(Reply::Count)).await
+        })
     }
 
     /// Hands a page of a partition over to a peer.
     ///
     /// # Errors
     /// This node has no such copy, or a record of the page is damaged.
-    pub async fn hand_over(&self, pull: Pull) -> Result<Reply, Error> {
-        self.local.peering.check_may_serve()?;
-        self.moves.wait_for_layout(&pull).await?;
-        self.in_turn(|| self.moves.hand_over(pull)).await
+    pub fn hand_over(&self, pull: Pull) -> BoxFuture<'_, Result<Reply, Error>> {
+        Box::pin(async move {
+            self.local.peering.check_may_serve()?;
+            self.moves.wait_for_layout(&pull).await?;
+            self.in_turn(|| self.moves.hand_over(pull)).await
+        })
     }
 
     /// Does a piece of background work for a peer. Returns an error if its turn does not come before the peer gives up.

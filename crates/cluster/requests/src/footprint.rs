@@ -19,6 +19,8 @@ use crate::transaction::{Transaction, name_of};
 /// Runs one request of a service on a key of a bucket.
 ///
 /// The answer is ready at once if this node alone can answer. Otherwise the request continues even if the call is dropped.
+// Not inlined, so a crate reuses the copy that one of its dependencies has compiled for the same service.
+#[inline(never)]
 pub fn call<S: Service>(
     requests: &Arc<Requests>,
     service: &'static S,

@@ -5,6 +5,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 use slipring_model::{BucketId, Error, ErrorKind, Position, Quorum, record_name};
 use slipring_service::{Access, Cells, Context, Footprint, Kind, Rules, Service};
@@ -92,28 +93,36 @@ impl Service for OwnWrites {
 ///
 /// # Errors
 /// As any write.
-pub async fn clear_ended(requests: &Arc<Requests>, bucket: BucketId, name: Bytes) -> Result<(), Error> {
-    start(requests, (bucket, name), None)?.await.map(drop)
+pub fn clear_ended(
+    requests: &Arc<Requests>,
+    bucket: BucketId,
+    name: Bytes,
+) -> BoxFuture<'_, Result<(), Error>> {
+    Box::pin(async move { start(requests, (bucket, name), None)?.await.map(drop) })
 }
 
 /// Writes a value to the record with this name. Returns the value that it has replaced.
 ///
 /// # Errors
 /// `Conflict` if the key has become another type, and those of any write.
-pub async fn restore(
-    requests: &Arc<Requests>,
-    (bucket, name): (BucketId, &Bytes),
+pub fn restore<'a>(
+    requests: &'a Arc<Requests>,
+    (bucket, name): (BucketId, &'a Bytes),
     value: Bytes,
     expires_at: Option<u64>,
-) -> Result<Option<Replaced>, Error> {
-    let (header, subkey) = record_name::split(name);
-    let is_kv = requests.local.view().bucket(bucket).is_some_and(|known| known.bucket.policy.service == "kv");
-    // The subkey of a member begins with the kind of its collection.
-    let kind = subkey.filter(|_| is_kv).and_then(<[u8]>::first).copied().unwrap_or(Kind::String as u8);
-    let restored = Restored { subkey: subkey.map(Bytes::copy_from_slice), value, expires_at, kind };
-    let message = "the key is gone or has another type now; nothing was done: write the value with a client";
-    let replaced = start(requests, (bucket, Bytes::copy_from_slice(header)), Some(restored))?.await?;
-    replaced.map_err(|()| Error::new(ErrorKind::Conflict, message))
+) -> BoxFuture<'a, Result<Option<Replaced>, Error>> {
+    Box::pin(async move {
+        let (header, subkey) = record_name::split(name);
+        let is_kv =
+            requests.local.view().bucket(bucket).is_some_and(|known| known.bucket.policy.service == "kv");
+        // The subkey of a member begins with the kind of its collection.
+        let kind = subkey.filter(|_| is_kv).and_then(<[u8]>::first).copied().unwrap_or(Kind::String as u8);
+        let restored = Restored { subkey: subkey.map(Bytes::copy_from_slice), value, expires_at, kind };
+        let message =
+            "the key is gone or has another type now; nothing was done: write the value with a client";
+        let replaced = start(requests, (bucket, Bytes::copy_from_slice(header)), Some(restored))?.await?;
+        replaced.map_err(|()| Error::new(ErrorKind::Conflict, message))
+    })
 }
 
 fn start(

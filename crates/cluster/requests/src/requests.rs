@@ -73,6 +73,11 @@ pub struct Requests {
     pub(crate) summarizing: tokio::sync::Mutex<()>,
 }
 
+/// Whether a service needs a strong bucket. Its requests then need no code for the other kinds.
+const fn runs_only_in_shards<S: Service>() -> bool {
+    matches!(S::NEEDS, Consistency::Linearizable) && S::INDEXER.is_none()
+}
+
 impl Requests {
     /// Accepts requests of these services, within the limits on clients.
     #[must_use]
@@ -153,7 +158,7 @@ impl Requests {
         if key.len() > limits::KEY_BYTES_MAX {
             check_key(&record_name::key_of(key))?;
         }
-        if S::NEEDS == Consistency::Linearizable && !policy.is_strong() && S::INDEXER.is_none() {
+        if runs_only_in_shards::<S>() && !policy.is_strong() {
             return Err(needs_strong(&target.bucket.bucket.name, &format!("the service \"{}\"", S::NAME)));
         }
         if policy.service != S::NAME
@@ -190,6 +195,9 @@ impl Requests {
         (key, request): (&Bytes, &S::Request),
         answer: &mut Option<S::Response>,
     ) -> Result<(), Error> {
+        if const { runs_only_in_shards::<S>() } {
+            return Ok(());
+        }
         let access = service.access(request);
         if !self.can_answer_now(target, access) {
             return Ok(());

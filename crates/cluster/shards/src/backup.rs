@@ -6,6 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 use slipring_model::{Error, ErrorKind, Position};
 use slipring_replica::{Class, PIECE_RECORDS, changes};
@@ -43,47 +44,54 @@ impl ShardBackup {
     ///
     /// # Errors
     /// `Unavailable`: the shard has no leader.
-    pub async fn mark(&self) -> Result<LogMark, Error> {
-        let revision = chores::revision(&self.0).await?;
-        let (mark, _) = self.ask_log(None).await?;
-        // A former leader may have answered.
-        Some(mark).filter(|mark| mark.revision >= revision).ok_or_else(no_leader)
+    pub fn mark(&self) -> BoxFuture<'_, Result<LogMark, Error>> {
+        Box::pin(async move {
+            let revision = chores::revision(&self.0).await?;
+            let (mark, _) = self.ask_log(None).await?;
+            // A former leader may have answered.
+            Some(mark).filter(|mark| mark.revision >= revision).ok_or_else(no_leader)
+        })
     }
 
     /// The next records, in a state that is not before the entry at `index`. Also returns an index that they are not newer than.
     ///
     /// # Errors
     /// `Unavailable`: the shard has no leader.
-    pub async fn page(&self, from: Position, index: u64) -> Result<(SavedPage, u64), Error> {
-        let (shard, site) = (&self.0, &self.0.site);
-        match shard.leader().ok_or_else(no_leader)?.node {
-            node if node == site.local.me => save(Arc::clone(shard), from, index).await,
-            node => site.ask((node, shard.id), &Body::Save { from, applied: index }, PATIENCE).await,
-        }
+    pub fn page(&self, from: Position, index: u64) -> BoxFuture<'_, Result<(SavedPage, u64), Error>> {
+        Box::pin(async move {
+            let (shard, site) = (&self.0, &self.0.site);
+            match shard.leader().ok_or_else(no_leader)?.node {
+                node if node == site.local.me => save(Arc::clone(shard), from, index).await,
+                node => site.ask((node, shard.id), &Body::Save { from, applied: index }, PATIENCE).await,
+            }
+        })
     }
 
     /// The next entries after a mark. There is at least one.
     ///
     /// # Errors
     /// `Conflict`: the log does not have that mark. `Unavailable`: the shard has no leader.
-    pub async fn log(&self, after: LogMark) -> Result<Vec<SavedEntry>, Error> {
-        let (_, entries) = self.ask_log(Some(after)).await?;
-        let convert = |entry: Entry| {
-            let bytes: &[u8] =
-                if let EntryBody::Changes { changes, .. } = &entry.body { changes } else { &[] };
-            let stored = changes::each(bytes).filter(|change| !change.is_blank());
-            let records = stored.map(|change| saved(change.name, change.record)).collect::<Result<_, _>>()?;
-            Ok(SavedEntry { mark: mark_of((entry.id, entry.totals)), records })
-        };
-        entries.into_iter().map(convert).collect()
+    pub fn log(&self, after: LogMark) -> BoxFuture<'_, Result<Vec<SavedEntry>, Error>> {
+        Box::pin(async move {
+            let (_, entries) = self.ask_log(Some(after)).await?;
+            let convert = |entry: Entry| {
+                let bytes: &[u8] =
+                    if let EntryBody::Changes { changes, .. } = &entry.body { changes } else { &[] };
+                let stored = changes::each(bytes).filter(|change| !change.is_blank());
+                let records =
+                    stored.map(|change| saved(change.name, change.record)).collect::<Result<_, _>>()?;
+                Ok(SavedEntry { mark: mark_of((entry.id, entry.totals)), records })
+            };
+            entries.into_iter().map(convert).collect()
+        })
     }
 
     /// Writes records, and raises the revision to at least this one. Each cell follows its header.
     ///
     /// # Errors
     /// Those of a write. The caller may send the records again.
-    pub async fn load(&self, records: Vec<SavedRecord>, revision: u64) -> Result<(), Error> {
-        chores::run(&self.0, Chore::Load { records, revision }).await.map(drop)
+    pub fn load(&self, records: Vec<SavedRecord>, revision: u64) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(async move { chores::run(&self.0, Chore::Load { records, revision }).await.map(drop) })
     }
 
     async fn ask_log(&self, after: Option<LogMark>) -> Result<(LogMark, Vec<Entry>), Error> {

@@ -6,7 +6,7 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use futures::future::{join_all, try_join_all};
+use futures::future::{BoxFuture, join_all, try_join_all};
 use prometheus_client::registry::Registry;
 use slipring_model::{BucketId, Error, ErrorKind, Moment, NodeId, PartitionId, Position};
 use slipring_replica::View;
@@ -152,9 +152,12 @@ impl Shards {
     ///
     /// # Errors
     /// `Invalid`: the bucket is not strong. `Unavailable`: the shard has no leader.
-    pub async fn revision(&self, bucket: BucketId, position: Position) -> Result<u64, Error> {
-        let all = self.of(bucket)?;
-        chores::revision(all.get(usize::from(position.shard(all.len() as u8))).ok_or_else(no_bucket)?).await
+    pub fn revision(&self, bucket: BucketId, position: Position) -> BoxFuture<'_, Result<u64, Error>> {
+        Box::pin(async move {
+            let all = self.of(bucket)?;
+            chores::revision(all.get(usize::from(position.shard(all.len() as u8))).ok_or_else(no_bucket)?)
+                .await
+        })
     }
 
     /// Returns once this node knows a leader with every acknowledged write, for each shard of a region. Does nothing for a quorum
@@ -162,35 +165,45 @@ impl Shards {
     ///
     /// # Errors
     /// `Unavailable`: a shard has no leader.
-    pub async fn confirm_leaders(&self, bucket: BucketId, region: &Region) -> Result<(), Error> {
-        let all = self.of(bucket).unwrap_or_default();
-        let within = all.iter().filter(|shard| region.within(&shard.id.range()).next().is_some());
-        try_join_all(within.map(|shard| chores::revision(shard))).await.map(drop)
+    pub fn confirm_leaders<'a>(
+        &'a self,
+        bucket: BucketId,
+        region: &'a Region,
+    ) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(async move {
+            let all = self.of(bucket).unwrap_or_default();
+            let within = all.iter().filter(|shard| region.within(&shard.id.range()).next().is_some());
+            try_join_all(within.map(|shard| chores::revision(shard))).await.map(drop)
+        })
     }
 
     /// Deletes every key of a region that was acknowledged before the call. Returns their number.
     ///
     /// # Errors
     /// `Unavailable`: nothing was done. `OutcomeUnknown`: some keys may be gone.
-    pub async fn clear(&self, bucket: BucketId, region: &Region) -> Result<u64, Error> {
-        self.confirm_leaders(bucket, region).await?;
-        let mut deleted = 0;
-        for shard in self.of(bucket)? {
-            for range in region.within(&shard.id.range()).collect::<Vec<_>>() {
-                chores::clear(&shard, range, &mut deleted).await?;
+    pub fn clear<'a>(&'a self, bucket: BucketId, region: &'a Region) -> BoxFuture<'a, Result<u64, Error>> {
+        Box::pin(async move {
+            self.confirm_leaders(bucket, region).await?;
+            let mut deleted = 0;
+            for shard in self.of(bucket)? {
+                for range in region.within(&shard.id.range()).collect::<Vec<_>>() {
+                    chores::clear(&shard, range, &mut deleted).await?;
+                }
             }
-        }
-        Ok(deleted)
+            Ok(deleted)
+        })
     }
 
     /// Begins a watch.
     ///
     /// # Errors
     /// `Invalid`: the bucket is not strong, or the keys are in several shards. `Forbidden`. `Unavailable`.
-    pub async fn watch(&self, bucket: BucketId, watched: Watched) -> Result<Watch, Error> {
-        let all = self.of(bucket)?;
-        let shard = all.get(usize::from(watched.shard(all.len() as u8)?)).ok_or_else(no_bucket)?;
-        Watch::begin(Arc::clone(shard), watched).await
+    pub fn watch(&self, bucket: BucketId, watched: Watched) -> BoxFuture<'_, Result<Watch, Error>> {
+        Box::pin(async move {
+            let all = self.of(bucket)?;
+            let shard = all.get(usize::from(watched.shard(all.len() as u8)?)).ok_or_else(no_bucket)?;
+            Watch::begin(Arc::clone(shard), watched).await
+        })
     }
 
     /// A shard of a bucket, for a backup or a restore.
@@ -291,20 +304,22 @@ impl Shards {
     }
 
     /// Gives the lead of all shards to other replicas, because this node stops.
-    pub async fn hand_over(&self) {
-        self.site.is_stopping.store(true, Ordering::Relaxed);
-        let (buckets, me) = (self.buckets.load_full(), self.site.local.me);
-        let hand_over = async |shard: &Arc<Shard>| {
-            let can_hand_over = matches!(*shard.report.lock(), Report::Open { can_hand_over: true, .. });
-            shard.post(Event::Tick);
-            // The successor may need the vote of this node, and its first entry may need this disk.
-            while can_hand_over && shard.leader().is_none_or(|leader| leader.node == me) {
-                sleep(TICK / 50).await;
-            }
-        };
-        let _late =
-            tokio::time::timeout(HAND_OVER_PATIENCE, join_all(buckets.values().flatten().map(hand_over)))
-                .await;
+    pub fn hand_over(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            self.site.is_stopping.store(true, Ordering::Relaxed);
+            let (buckets, me) = (self.buckets.load_full(), self.site.local.me);
+            let hand_over = async |shard: &Arc<Shard>| {
+                let can_hand_over = matches!(*shard.report.lock(), Report::Open { can_hand_over: true, .. });
+                shard.post(Event::Tick);
+                // The successor may need the vote of this node, and its first entry may need this disk.
+                while can_hand_over && shard.leader().is_none_or(|leader| leader.node == me) {
+                    sleep(TICK / 50).await;
+                }
+            };
+            let _late =
+                tokio::time::timeout(HAND_OVER_PATIENCE, join_all(buckets.values().flatten().map(hand_over)))
+                    .await;
+        })
     }
 
     /// Answers all requests that are left, and refuses later ones.

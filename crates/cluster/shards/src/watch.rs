@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 use slipring_accounts::{Caller, KeyUse, Right, check, current_caller};
 use slipring_model::{Error, ErrorKind, Position, Slot, limits, record_name};
@@ -161,12 +162,14 @@ impl Watch {
         Ok(changes)
     }
 
-    async fn ask(&self) -> Result<Changes, Error> {
-        let (site, after, filter) = (&self.shard.site, self.revision, self.filter.clone());
-        match self.shard.leader().ok_or_else(no_leader)?.node {
-            node if node == site.local.me => serve(Arc::clone(&self.shard), after, filter).await,
-            node => site.ask((node, self.shard.id), &Body::Changes { after, filter }, 2 * WAIT).await,
-        }
+    fn ask(&self) -> BoxFuture<'_, Result<Changes, Error>> {
+        Box::pin(async move {
+            let (site, after, filter) = (&self.shard.site, self.revision, self.filter.clone());
+            match self.shard.leader().ok_or_else(no_leader)?.node {
+                node if node == site.local.me => serve(Arc::clone(&self.shard), after, filter).await,
+                node => site.ask((node, self.shard.id), &Body::Changes { after, filter }, 2 * WAIT).await,
+            }
+        })
     }
 }
 

@@ -42,9 +42,9 @@ pub use deadline::Deadline;
 pub(crate) use failure::KIND;
 pub use failure::{UNCHANGED, failed, invalid, refused, wrong_response};
 pub(crate) use filter::{forbidden, is_grpc, overloaded, unauthenticated};
+pub use generated::v1::Options;
 use generated::{DESCRIPTORS, v1};
 pub use method_table::MethodTable;
-pub use generated::v1::Options;
 
 /// The most bytes of a message beside its value: the key, the context, the bucket's name and framing.
 const BYTES_BESIDE_VALUE_MAX: usize = 64 * 1024;
@@ -100,14 +100,15 @@ fn own(node: &Node, stopping: watch::Receiver<bool>) -> Services {
     let services = v1::ServicesService::into_table(services::Services(node.clone()))
         .request_bytes_max(REQUEST_BYTES_MAX)
         .response_bytes_max(RESPONSE_BYTES_MAX);
-    let buckets =
-        v1::BucketsService::into_table(buckets::Buckets(node.clone())).request_bytes_max(BYTES_BESIDE_VALUE_MAX);
-    let cluster =
-        v1::ClusterService::into_table(cluster::Cluster(node.clone())).request_bytes_max(BYTES_BESIDE_VALUE_MAX);
-    let channels =
-        v1::ChannelsService::into_table(channels::Channels(node.clone())).request_bytes_max(REQUEST_BYTES_MAX);
-    let watches = v1::WatchesService::into_table(watches::Watches(WatchPages { node: node.clone(), stopping }))
+    let buckets = v1::BucketsService::into_table(buckets::Buckets(node.clone()))
         .request_bytes_max(BYTES_BESIDE_VALUE_MAX);
+    let cluster = v1::ClusterService::into_table(cluster::Cluster(node.clone()))
+        .request_bytes_max(BYTES_BESIDE_VALUE_MAX);
+    let channels = v1::ChannelsService::into_table(channels::Channels(node.clone()))
+        .request_bytes_max(REQUEST_BYTES_MAX);
+    let watches =
+        v1::WatchesService::into_table(watches::Watches(WatchPages { node: node.clone(), stopping }))
+            .request_bytes_max(BYTES_BESIDE_VALUE_MAX);
     described(DESCRIPTORS, vec![services, buckets, channels, cluster, watches])
 }
 
@@ -115,7 +116,8 @@ fn own(node: &Node, stopping: watch::Receiver<bool>) -> Services {
 pub(crate) fn router(node: &Node, mut services: Vec<Services>, stopping: watch::Receiver<bool>) -> Router {
     services.push(own(node, stopping.clone()));
     let names = services.iter().flat_map(|services| services.names.iter().copied()).collect();
-    let health = health::Health::new(node.clone(), names, stopping).into_table()
+    let health = health::Health::new(node.clone(), names, stopping)
+        .into_table()
         .request_bytes_max(BYTES_BESIDE_VALUE_MAX);
     let reflections = reflections(&services);
     let shapes = Arc::new(shapes::Shapes::of(services.iter().map(|services| services.descriptors)));

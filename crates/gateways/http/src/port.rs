@@ -151,7 +151,7 @@ impl Port {
             client,
             stopping: self.stopping.clone(),
         };
-        tokio::spawn(async move {
+        slipring_tasks::spawn(async move {
             let stream = tokio::select! {
                 stream = begin(stream, tls) => stream,
                 reason = open.connection.must_close() => return reason.note(client),

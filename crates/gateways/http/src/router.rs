@@ -53,7 +53,9 @@ fn http_router(
         .route("/healthz", get(erased(status::alive)))
         .route("/readyz", get(erased(status::ready)))
         .merge(
-            Router::new().route("/metrics", get(erased(status::metrics))).route_layer(from_fn(access::check_cluster)),
+            Router::new()
+                .route("/metrics", get(erased(status::metrics)))
+                .route_layer(from_fn(access::check_cluster)),
         )
         .route_layer(check());
     let openapi = description.text.clone();
@@ -61,7 +63,10 @@ fn http_router(
         .route("/v1/authority", get(erased(tokens::authority)))
         .route("/v1/authority/replace", post(erased(tokens::replace_authority)))
         .route("/v1/buckets", get(erased(buckets::list)).post(erased(buckets::create)))
-        .route("/v1/buckets/{bucket}", get(erased(buckets::show)).patch(erased(buckets::change)).delete(erased(buckets::delete)))
+        .route(
+            "/v1/buckets/{bucket}",
+            get(erased(buckets::show)).patch(erased(buckets::change)).delete(erased(buckets::delete)),
+        )
         .route("/v1/cluster", get(erased(status::cluster)))
         .route("/v1/cluster/hot-keys", get(erased(key_usage::hot)))
         .route("/v1/cluster/key-counts", get(erased(key_usage::counts)))

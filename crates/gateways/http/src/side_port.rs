@@ -133,7 +133,7 @@ fn open(shared: &Arc<Shared>, stream: TcpStream, client: IpAddr, watcher: Watche
             note_broken(client, &error);
         }
     };
-    tokio::spawn(async move {
+    slipring_tasks::spawn(async move {
         tokio::select! {
             () = serving => {}
             reason = open.connection.must_close() => reason.note(client),

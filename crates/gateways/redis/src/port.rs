@@ -82,7 +82,7 @@ impl Port {
         let Some(registration) = self.server.clients.register(ends.into()) else { return Err(stream) };
         let client = Arc::clone(&registration.client);
         let session = Session::new(self.node.clone(), Arc::clone(&self.server), registration, self.view);
-        client.served_by(tokio::spawn(run(stream, session, self.stopping.clone())).abort_handle());
+        client.served_by(slipring_tasks::spawn(run(stream, session, self.stopping.clone())).abort_handle());
         Ok(())
     }
 
@@ -135,7 +135,7 @@ async fn accept(listener: ClientListener, port: Port) {
             let (peer, local) = (address.to_string(), stream.local_addr()?.to_string());
             let ends = Ends { peer, local, file: file_number(&stream) };
             let Some(tls) = &listener.tls else { return Ok(port.open(stream, ends)) };
-            tokio::spawn(open_with_tls((Arc::clone(tls), stream), ends, port.clone()));
+            slipring_tasks::spawn(open_with_tls((Arc::clone(tls), stream), ends, port.clone()));
             Ok(Ok(()))
         });
         match entered {

@@ -11,6 +11,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
+use futures::future::BoxFuture;
 use rustls::ServerConfig;
 use rustls::crypto::aws_lc_rs;
 use rustls::server::{ResolvesServerCert, WebPkiClientVerifier};
@@ -170,31 +171,37 @@ impl ClientTls {
     ///
     /// # Errors
     /// The client is refused, or the handshake fails. [`TlsRefusal`] has counted it.
-    pub async fn accept(&self, mut stream: TcpStream, refusal: &str) -> io::Result<ClientStream> {
-        let client = stream.peer_addr()?;
-        let mut first = [0];
-        match timeout(HANDSHAKE_TIME, stream.peek(&mut first)).await {
-            // The probes of load balancers only connect. They are no refusals.
-            Ok(Ok(0)) => return Err(io::ErrorKind::UnexpectedEof.into()),
-            Ok(Err(error)) => return Err(error),
-            Err(late) if !self.is_optional => {
-                TlsRefusal::Late.note(client);
-                return Err(late.into());
+    pub fn accept<'a>(
+        &'a self,
+        mut stream: TcpStream,
+        refusal: &'a str,
+    ) -> BoxFuture<'a, io::Result<ClientStream>> {
+        Box::pin(async move {
+            let client = stream.peer_addr()?;
+            let mut first = [0];
+            match timeout(HANDSHAKE_TIME, stream.peek(&mut first)).await {
+                // The probes of load balancers only connect. They are no refusals.
+                Ok(Ok(0)) => return Err(io::ErrorKind::UnexpectedEof.into()),
+                Ok(Err(error)) => return Err(error),
+                Err(late) if !self.is_optional => {
+                    TlsRefusal::Late.note(client);
+                    return Err(late.into());
+                }
+                Ok(Ok(_)) | Err(_) => {}
             }
-            Ok(Ok(_)) | Err(_) => {}
-        }
-        if first == [HANDSHAKE] {
-            return self.shake_hands(stream).await.inspect_err(|error| match error.kind() {
-                io::ErrorKind::TimedOut => TlsRefusal::Late.note(client),
-                _ => TlsRefusal::Handshake.note(format_args!("{client}: {error}")),
-            });
-        }
-        if self.is_optional {
-            return Ok(ClientStream::Plain(stream));
-        }
-        TlsRefusal::Plain.note(client);
-        stream.write_all(refusal.as_bytes()).await?;
-        Err(io::Error::other("the client did not use TLS"))
+            if first == [HANDSHAKE] {
+                return self.shake_hands(stream).await.inspect_err(|error| match error.kind() {
+                    io::ErrorKind::TimedOut => TlsRefusal::Late.note(client),
+                    _ => TlsRefusal::Handshake.note(format_args!("{client}: {error}")),
+                });
+            }
+            if self.is_optional {
+                return Ok(ClientStream::Plain(stream));
+            }
+            TlsRefusal::Plain.note(client);
+            stream.write_all(refusal.as_bytes()).await?;
+            Err(io::Error::other("the client did not use TLS"))
+        })
     }
 
     async fn shake_hands(&self, stream: TcpStream) -> io::Result<ClientStream> {

@@ -55,11 +55,23 @@ pub fn run_for<R>(bytes: usize, work: impl FnOnce() -> R) -> R {
 
 #[cold]
 fn run_large<R>(work: impl FnOnce() -> R) -> R {
+    run_erased(work, run_apart)
+}
+
+fn run_apart(work: &mut dyn FnMut()) {
     if IS_APART.swap(true, Ordering::Relaxed) {
         return work();
     }
     let _apart = Apart;
-    block_in_place(work)
+    hand_off_tasks(work);
+}
+
+/// Lets `runner` call `work` once. The runner is not generic, so its code is compiled once for all callers.
+fn run_erased<R>(work: impl FnOnce() -> R, runner: fn(&mut dyn FnMut())) -> R {
+    let mut work = Some(work);
+    let mut result = None;
+    runner(&mut || result = work.take().map(|work| work()));
+    result.expect("the runner calls the work once")
 }
 
 /// Lets the next large value have a thread apart, also after a panic.
@@ -76,6 +88,10 @@ impl Drop for Apart {
 ///
 /// In a runtime with one thread, as in simulations, the work runs directly.
 pub fn block_in_place<R>(work: impl FnOnce() -> R) -> R {
+    run_erased(work, hand_off_tasks)
+}
+
+fn hand_off_tasks(work: &mut dyn FnMut()) {
     if is_one_of_many_workers() {
         BLOCKED.fetch_add(1, Ordering::Relaxed);
         let _blocked = Blocked;
@@ -83,6 +99,11 @@ pub fn block_in_place<R>(work: impl FnOnce() -> R) -> R {
     } else {
         work()
     }
+}
+
+// Inside a generic function, each caller would compile a task type of its own.
+fn spawn_empty_task() {
+    drop(tokio::spawn(async {}));
 }
 
 /// Whether this thread runs tasks, and other threads can take them. A program that embeds a node may call it from a thread of
@@ -119,7 +140,7 @@ pub fn access_disk<R>(access: impl FnOnce() -> R) -> R {
     let _at_disk = AtDisk;
     if ARE_TASKS_FREE.get() != Some(true) && is_one_of_many_workers() {
         // No other thread can take the task that this one woke last, even if the disk hangs. An empty task takes its place.
-        drop(tokio::spawn(async {}));
+        spawn_empty_task();
         ARE_TASKS_FREE.set(ARE_TASKS_FREE.get().map(|_| true));
     }
     access()

@@ -18,4 +18,4 @@ pub use let_others_run::let_others_run;
 pub use lock::{lock, lock_shared, lock_unless_crowded};
 pub use log_limit::LogLimit;
 pub use opaque::Opaque;
-pub use tasks::Tasks;
+pub use tasks::{Tasks, spawn};

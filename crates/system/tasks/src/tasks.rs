@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::registry::Registry;
 use tokio::sync::watch;
-use tokio::task::AbortHandle;
+use tokio::task::{AbortHandle, JoinHandle};
 
 /// The tasks of one node, and the reason why the node stopped. Clones share both.
 #[derive(Clone, Default)]
@@ -109,6 +109,17 @@ impl Tasks {
     pub fn stop(&self) {
         self.0.workers.lock().drain(..).for_each(|worker| worker.abort());
     }
+}
+
+/// As [`tokio::spawn`], for a task whose panic must not stop the node, such as that of a connection.
+///
+/// The task is boxed, so that the runtime's code for it is compiled once.
+pub fn spawn(task: impl Future<Output = ()> + Send + 'static) -> JoinHandle<()> {
+    spawn_boxed(Box::pin(task))
+}
+
+fn spawn_boxed(task: BoxFuture<'static, ()>) -> JoinHandle<()> {
+    tokio::spawn(task)
 }
 
 /// The message of a panic.

@@ -134,7 +134,7 @@ impl TcpTransport {
             reporting: Mutex::default(),
             stopping: watch::Sender::new(false),
         });
-        tokio::spawn(server::run(Arc::clone(&shared), listener));
+        slipring_tasks::spawn(server::run(Arc::clone(&shared), listener));
         Self(shared)
     }
 }
@@ -285,7 +285,7 @@ impl Transport for TcpTransport {
             }
             if peer.dialler.is_none() {
                 let dialler = client::keep_dialling(Arc::clone(&self.0), node, Arc::clone(&peer.hastened));
-                peer.dialler = Some(tokio::spawn(dialler));
+                peer.dialler = Some(slipring_tasks::spawn(dialler));
             }
         }
     }

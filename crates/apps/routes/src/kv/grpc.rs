@@ -4,8 +4,9 @@ mod generated;
 mod scan;
 
 use bytes::Bytes;
-use slipring_http::grpc::{described, 
-    self, Call, Deadline, REQUEST_BYTES_MAX, RESPONSE_BYTES_MAX, Services, invalid, refused, wrong_response,
+use slipring_http::grpc::{
+    self, Call, Deadline, REQUEST_BYTES_MAX, RESPONSE_BYTES_MAX, Services, described, invalid, refused,
+    wrong_response,
 };
 use slipring_model::limits;
 use slipring_node::Node;

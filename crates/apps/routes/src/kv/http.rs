@@ -12,7 +12,9 @@ use axum::response::{IntoResponse, Json, Response};
 use axum::routing::get;
 use serde::Deserialize;
 use serde_json::json;
-use slipring_http::{erased, Failure, KeyEncoding, KeyPath, Options, Parameters, base64, bucket_of, milliseconds};
+use slipring_http::{
+    Failure, KeyEncoding, KeyPath, Options, Parameters, base64, bucket_of, erased, milliseconds,
+};
 use slipring_model::{Cursor, limits};
 use slipring_node::Node;
 

@@ -2,7 +2,7 @@
 
 mod generated;
 
-use slipring_http::grpc::{described, Call, Deadline, Services, bucket_of, failed, invalid};
+use slipring_http::grpc::{Call, Deadline, Services, bucket_of, described, failed, invalid};
 use slipring_model::BucketId;
 use slipring_node::Node;
 use slipring_service::Service;

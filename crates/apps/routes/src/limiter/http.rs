@@ -9,7 +9,7 @@ use axum::response::{IntoResponse, Json, Response};
 use axum::routing::post;
 use serde::Deserialize;
 use serde_json::json;
-use slipring_http::{erased, Failure, JsonBody, KeyPath, Parameters, bucket_of};
+use slipring_http::{Failure, JsonBody, KeyPath, Parameters, bucket_of, erased};
 use slipring_model::BucketId;
 use slipring_node::{CallOptions, Node};
 use slipring_service::Service;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use slipring_http::MayWait;
-use slipring_http::grpc::{described, Deadline, Services, failed};
+use slipring_http::grpc::{Deadline, Services, described, failed};
 use slipring_lock::{Holding, Locks, TTL_MS_DEFAULT};
 use slipring_node::Node;
 use tonic::{Request, Response, Status};

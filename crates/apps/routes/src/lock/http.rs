@@ -9,7 +9,7 @@ use axum::response::{IntoResponse, Json, Response};
 use axum::routing::post;
 use serde::Deserialize;
 use serde_json::{Value, json};
-use slipring_http::{erased, Failure, JsonBody, KeyPath, MayWait, Parameters};
+use slipring_http::{Failure, JsonBody, KeyPath, MayWait, Parameters, erased};
 use slipring_input::field;
 use slipring_lock::{Locks, TTL_MS_DEFAULT};
 use slipring_node::Node;
@@ -22,7 +22,10 @@ use crate::target::http_bucket;
 pub(super) const OPENAPI: &str = include_str!("http/openapi.json");
 
 pub(super) fn router() -> Router<Node> {
-    Router::new().route("/v1/locks/{*key}", post(erased(acquire)).put(erased(renew)).delete(erased(release)).get(erased(inspect)))
+    Router::new().route(
+        "/v1/locks/{*key}",
+        post(erased(acquire)).put(erased(renew)).delete(erased(release)).get(erased(inspect)),
+    )
 }
 
 /// The query parameters. The port allows `token` only for a release.

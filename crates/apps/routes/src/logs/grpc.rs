@@ -2,7 +2,7 @@
 
 mod generated;
 
-use slipring_http::grpc::{described, Services, failed, refused};
+use slipring_http::grpc::{Services, described, failed, refused};
 use slipring_logs::tlog::InclusionProof;
 use slipring_logs::{BATCH_ENTRIES_MAX, Log, Logs};
 use slipring_node::Node;

@@ -12,7 +12,7 @@ use axum::routing::{get, post};
 use futures::{StreamExt, stream};
 use serde::Deserialize;
 use serde_json::{Value, json};
-use slipring_http::{erased, Failure, JsonBody, Parameters, RawBody, base64};
+use slipring_http::{Failure, JsonBody, Parameters, RawBody, base64, erased};
 use slipring_logs::tlog::{Tile, bundle};
 use slipring_logs::{Log, LogStatus, Logs};
 use slipring_model::{Error, ErrorKind};

@@ -3,7 +3,7 @@
 mod generated;
 
 use slipring_federation::{Federation, Inspection, LIST_NAMES_DEFAULT, Listed, Names, Owner, Put, Reading};
-use slipring_http::grpc::{described, Services, failed, refused};
+use slipring_http::grpc::{Services, described, failed, refused};
 use slipring_node::Node;
 use tonic::{Code, Request, Response, Status};
 

@@ -12,7 +12,7 @@ use serde_json::{Map, Value, json};
 use slipring_federation::{
     Federation, LIST_NAMES_DEFAULT, Listed, Names, Owner, Put, Reading, VALUE_BYTES_MAX,
 };
-use slipring_http::{erased, Failure, KeyEncoding, KeyPath, Parameters, base64, bytes_field};
+use slipring_http::{Failure, KeyEncoding, KeyPath, Parameters, base64, bytes_field, erased};
 use slipring_node::Node;
 
 /// The description of the routes, in OpenAPI 3.1.

@@ -5,7 +5,7 @@ mod generated;
 use std::time::Duration;
 
 use slipring_http::MayWait;
-use slipring_http::grpc::{described, self, Deadline, REQUEST_BYTES_MAX, Services, failed};
+use slipring_http::grpc::{self, Deadline, REQUEST_BYTES_MAX, Services, described, failed};
 use slipring_node::Node;
 use slipring_queue::limits::{BATCH_MAX, LEASE_MS_DEFAULT};
 use slipring_queue::{Message, Queues, Receipt, Stats};

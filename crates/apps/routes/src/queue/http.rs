@@ -11,7 +11,7 @@ use axum::routing::{get, post};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use slipring_http::{erased, Failure, JsonBody, MayWait, Parameters, base64};
+use slipring_http::{Failure, JsonBody, MayWait, Parameters, base64, erased};
 use slipring_input::field;
 use slipring_model::Error;
 use slipring_node::Node;

@@ -2,7 +2,9 @@
 
 mod generated;
 
-use slipring_http::grpc::{described, Call, REQUEST_BYTES_MAX, RESPONSE_BYTES_MAX, Services, invalid, refused};
+use slipring_http::grpc::{
+    Call, REQUEST_BYTES_MAX, RESPONSE_BYTES_MAX, Services, described, invalid, refused,
+};
 use slipring_node::Node;
 use slipring_txn::{Action, Condition, Operation, Refusal, Reply, Request as TxnRequest, TXN, Test, Txn};
 use tonic::{Code, Request, Response, Status};

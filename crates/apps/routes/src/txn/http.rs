@@ -7,7 +7,7 @@ use axum::extract::{Path, State};
 use axum::response::{IntoResponse, Json, Response};
 use axum::routing::post;
 use serde_json::{Map, Value, json};
-use slipring_http::{erased, Failure, JsonBody, Options, bucket_of, bytes_field};
+use slipring_http::{Failure, JsonBody, Options, bucket_of, bytes_field, erased};
 use slipring_model::Error;
 use slipring_node::Node;
 use slipring_tasks::run_for;

@@ -119,21 +119,23 @@ impl Global {
     ///
     /// # Errors
     /// `Unavailable`: the node serves no copy, or has another layout.
-    pub async fn compare_for_round(
+    pub fn compare_for_round(
         &self,
         CompareClusters { epoch, bucket, clusters }: CompareClusters,
-    ) -> Result<u64, Error> {
-        self.purge.view_of(epoch).await?;
-        let mut failed = 0;
-        for member in clusters {
-            let neighbour =
-                self.neighbours.lock().get(&member).cloned().filter(|neighbour| neighbour.has_heard());
-            let Some(neighbour) = neighbour else { return Ok(1) };
-            let ranges =
-                self.ranges(&neighbour, bucket, |place| place.replicas.first() == Some(&self.local.me));
-            failed += u64::from(self.compare(&neighbour, bucket, &ranges, false).await.is_err());
-        }
-        Ok(failed)
+    ) -> BoxFuture<'_, Result<u64, Error>> {
+        Box::pin(async move {
+            self.purge.view_of(epoch).await?;
+            let mut failed = 0;
+            for member in clusters {
+                let neighbour =
+                    self.neighbours.lock().get(&member).cloned().filter(|neighbour| neighbour.has_heard());
+                let Some(neighbour) = neighbour else { return Ok(1) };
+                let ranges =
+                    self.ranges(&neighbour, bucket, |place| place.replicas.first() == Some(&self.local.me));
+                failed += u64::from(self.compare(&neighbour, bucket, &ranges, false).await.is_err());
+            }
+            Ok(failed)
+        })
     }
 
     /// Some partitions, in parts that each lie within one partition of the other cluster too.

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use futures::future::try_join_all;
+use futures::future::{BoxFuture, try_join_all};
 use slipring_model::{BucketId, Error, NodeId, Position};
 use slipring_replica::{Class, View};
 use slipring_requests::Requests;
@@ -23,13 +23,19 @@ impl Global {
     ///
     /// # Errors
     /// `Unavailable`: this node serves no copy, so the asker should choose another one.
-    pub async fn answer(&self, requests: &Arc<Requests>, question: &[u8]) -> Result<Bytes, Error> {
-        self.local.peering.check_may_serve().inspect_err(|_| _ = self.metrics.refused.inc())?;
-        Ok(self.try_to_answer(requests, question).await.unwrap_or_else(|error| {
-            self.metrics.refused.inc();
-            tracing::debug!(%error, "a question of another cluster is refused");
-            message::encode(&Err::<(), _>(error))
-        }))
+    pub fn answer<'a>(
+        &'a self,
+        requests: &'a Arc<Requests>,
+        question: &'a [u8],
+    ) -> BoxFuture<'a, Result<Bytes, Error>> {
+        Box::pin(async move {
+            self.local.peering.check_may_serve().inspect_err(|_| _ = self.metrics.refused.inc())?;
+            Ok(self.try_to_answer(requests, question).await.unwrap_or_else(|error| {
+                self.metrics.refused.inc();
+                tracing::debug!(%error, "a question of another cluster is refused");
+                message::encode(&Err::<(), _>(error))
+            }))
+        })
     }
 
     async fn try_to_answer(&self, requests: &Arc<Requests>, question: &[u8]) -> Result<Bytes, Error> {

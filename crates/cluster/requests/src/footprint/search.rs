@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::StreamExt;
+use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use slipring_model::{BucketId, Error, ErrorKind, NodeId, Position, limits};
 use slipring_replica::{first_of, is_damage};
@@ -87,54 +88,56 @@ pub(crate) fn check_limit(search: &Search) -> Result<(), Error> {
 }
 
 /// Asks a quorum of replicas for the first cells of a key.
-async fn find(
-    requests: &Arc<Requests>,
-    (bucket, key): (BucketId, &Bytes),
-    search: &Search,
+fn find<'a>(
+    requests: &'a Arc<Requests>,
+    (bucket, key): (BucketId, &'a Bytes),
+    search: &'a Search,
     read_acks: Option<u8>,
-) -> Result<Found, Error> {
-    let (local, view) = (&requests.local, requests.local.view());
-    let place = Target::of(&view, bucket, Position::of(key))?.place;
-    let needed = place.read_quorums(read_acks);
-    let first = First { bucket, epoch: view.epoch(), key: key.clone(), search: search.clone() };
-    let ask = async |node: NodeId| {
-        let answer = if node == local.me {
-            first_here(requests, &first).await
-        } else {
-            let silent = "a replica did not answer the search in time; try again";
-            let asked = local.peering.ask(node, first.clone(), local.timeouts.request).await;
-            asked.map_err(|unanswered| unanswered.or(silent))
+) -> BoxFuture<'a, Result<Found, Error>> {
+    Box::pin(async move {
+        let (local, view) = (&requests.local, requests.local.view());
+        let place = Target::of(&view, bucket, Position::of(key))?.place;
+        let needed = place.read_quorums(read_acks);
+        let first = First { bucket, epoch: view.epoch(), key: key.clone(), search: search.clone() };
+        let ask = async |node: NodeId| {
+            let answer = if node == local.me {
+                first_here(requests, &first).await
+            } else {
+                let silent = "a replica did not answer the search in time; try again";
+                let asked = local.peering.ask(node, first.clone(), local.timeouts.request).await;
+                asked.map_err(|unanswered| unanswered.or(silent))
+            };
+            (node, answer)
         };
-        (node, answer)
-    };
-    let mut answers: FuturesUnordered<_> = place.members().map(ask).collect();
-    let (mut found, mut answered, mut refusal) = (Found::default(), Vec::new(), None::<Error>);
-    while let Some((node, answer)) = answers.next().await {
-        let Places { places, is_whole } = match answer {
-            Ok(answer) => answer,
-            Err(error) => {
-                refusal = refusal.filter(|earlier| !is_damage(earlier)).or(Some(error));
-                continue;
+        let mut answers: FuturesUnordered<_> = place.members().map(ask).collect();
+        let (mut found, mut answered, mut refusal) = (Found::default(), Vec::new(), None::<Error>);
+        while let Some((node, answer)) = answers.next().await {
+            let Places { places, is_whole } = match answer {
+                Ok(answer) => answer,
+                Err(error) => {
+                    refusal = refusal.filter(|earlier| !is_damage(earlier)).or(Some(error));
+                    continue;
+                }
+            };
+            answered.push(node);
+            if let Some(last) = places.last().filter(|_| !is_whole) {
+                found.until = Some(found.until.map_or_else(|| last.clone(), |until| until.min(last.clone())));
             }
-        };
-        answered.push(node);
-        if let Some(last) = places.last().filter(|_| !is_whole) {
-            found.until = Some(found.until.map_or_else(|| last.clone(), |until| until.min(last.clone())));
+            found.subkeys.extend(places.into_iter().map(|(_, subkey)| subkey));
+            if needed.is_met(|node| answered.contains(&node)) {
+                found.subkeys.sort_unstable();
+                found.subkeys.dedup();
+                return Ok(found);
+            }
         }
-        found.subkeys.extend(places.into_iter().map(|(_, subkey)| subkey));
-        if needed.is_met(|node| answered.contains(&node)) {
-            found.subkeys.sort_unstable();
-            found.subkeys.dedup();
-            return Ok(found);
+        let is_reachable = |node| node == local.me || local.peering.is_reachable(node);
+        if !needed.is_met(is_reachable) {
+            return Err(unreachable(needed.shortfall(is_reachable)));
         }
-    }
-    let is_reachable = |node| node == local.me || local.peering.is_reachable(node);
-    if !needed.is_met(is_reachable) {
-        return Err(unreachable(needed.shortfall(is_reachable)));
-    }
-    // A damaged copy is repaired from the others. So the client hears of damage only if all replicas report it.
-    let refusal = refusal.filter(|error| !is_damage(error) || answered.is_empty());
-    Err(refusal.unwrap_or_else(|| too_few(needed.shortfall(|node| answered.contains(&node)))))
+        // A damaged copy is repaired from the others. So the client hears of damage only if all replicas report it.
+        let refusal = refusal.filter(|error| !is_damage(error) || answered.is_empty());
+        Err(refusal.unwrap_or_else(|| too_few(needed.shortfall(|node| answered.contains(&node)))))
+    })
 }
 
 /// Returns the first cells in this node's copy of a key.
@@ -142,22 +145,25 @@ async fn find(
 /// # Errors
 /// - `Unavailable`: this node has no valid copy for the layout of the request, or it is still reading the cells of a large key.
 /// - `Invalid`: the key has too many cells.
-pub async fn first_here(requests: &Requests, first: &First) -> Result<Places, Error> {
-    let (local, position) = (&requests.local, Position::of(&first.key));
-    local.peering.check_may_serve()?;
-    let deadline = local.now().after(local.timeouts.request);
-    while local.now() < deadline {
-        if let Some((places, is_whole)) = look(requests, first, position)? {
-            let now = local.routing.load();
-            let is_valid =
-                now.place(first.bucket, position).is_some_and(|(_, place)| place.still_counts(first.epoch));
-            return if is_valid { Ok(Places { places, is_whole }) } else { Err(moving()) };
+pub fn first_here<'a>(requests: &'a Requests, first: &'a First) -> BoxFuture<'a, Result<Places, Error>> {
+    Box::pin(async move {
+        let (local, position) = (&requests.local, Position::of(&first.key));
+        local.peering.check_may_serve()?;
+        let deadline = local.now().after(local.timeouts.request);
+        while local.now() < deadline {
+            if let Some((places, is_whole)) = look(requests, first, position)? {
+                let now = local.routing.load();
+                let is_valid = now
+                    .place(first.bucket, position)
+                    .is_some_and(|(_, place)| place.still_counts(first.epoch));
+                return if is_valid { Ok(Places { places, is_whole }) } else { Err(moving()) };
+            }
+            tokio::task::yield_now().await;
         }
-        tokio::task::yield_now().await;
-    }
-    Err(Error::unavailable(
-        "a replica still reads the cells of this large key for the first search; try again",
-    ))
+        Err(Error::unavailable(
+            "a replica still reads the cells of this large key for the first search; try again",
+        ))
+    })
 }
 
 /// Reads on in this node's copy. Returns the places, and whether no other cells follow, once all cells were read.

@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::StreamExt;
+use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use slipring_model::{BucketId, Error, Moment, Mutant, NodeId, Position, record_name};
 use slipring_peering::Peering;
@@ -246,19 +247,24 @@ fn differences<'s>(
 ///
 /// # Errors
 /// This node has no valid copy for the layout of the request, or a cell is damaged.
-pub async fn compare_here(requests: &Requests, compare: &Compare) -> Result<Option<Slices>, Error> {
-    requests.local.peering.check_may_serve()?;
-    for (index, (key, digest)) in (0..).zip(&compare.keys) {
-        let look = |bucket: &Bucket| bucket.compare_key(key, Some(*digest), None);
-        let compared = requests.summarized((compare.bucket, key), look).await?;
-        if !requests.still_holds(compare.epoch, (compare.bucket, Position::of(key))) {
-            return Err(moving());
+pub fn compare_here<'a>(
+    requests: &'a Requests,
+    compare: &'a Compare,
+) -> BoxFuture<'a, Result<Option<Slices>, Error>> {
+    Box::pin(async move {
+        requests.local.peering.check_may_serve()?;
+        for (index, (key, digest)) in (0..).zip(&compare.keys) {
+            let look = |bucket: &Bucket| bucket.compare_key(key, Some(*digest), None);
+            let compared = requests.summarized((compare.bucket, key), look).await?;
+            if !requests.still_holds(compare.epoch, (compare.bucket, Position::of(key))) {
+                return Err(moving());
+            }
+            if let Compared::Slices(slices) = compared {
+                return Ok(Some(Slices { index, slices }));
+            }
         }
-        if let Compared::Slices(slices) = compared {
-            return Ok(Some(Slices { index, slices }));
-        }
-    }
-    Ok(None)
+        Ok(None)
+    })
 }
 
 fn still_reading() -> Error {

@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::StreamExt;
+use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use slipring_model::{BucketId, Error, ErrorKind, Mutant, NodeId, Position};
 use slipring_replica::{BucketView, Clearing, Place, Refusal};
@@ -61,22 +62,24 @@ impl Ranges {
     /// # Errors
     /// `Unavailable`: too few replicas of a partition can be reached; nothing was done. `OutcomeUnknown`: replicas were
     /// lost during the clearing; some keys may be gone.
-    pub async fn clear(&self, bucket: BucketId, region: &Region) -> Result<u64, Error> {
-        let view = self.local.view();
-        let pieces = region.pieces(view.bits, Position(0), usize::MAX);
-        for piece in &pieces {
-            let (_, place) = place_of(&view, bucket, *piece.start())?;
-            self.check_quorums(place)?;
-        }
-        let mut waiting =
-            pieces.into_iter().map(|piece| self.clear_range(bucket, *piece.start(), *piece.end()));
-        let mut under_way: FuturesUnordered<_> = waiting.by_ref().take(PARTITIONS_AT_ONCE).collect();
-        let mut count = 0;
-        while let Some(cleared) = under_way.next().await {
-            count += cleared?;
-            under_way.extend(waiting.next());
-        }
-        Ok(count)
+    pub fn clear<'a>(&'a self, bucket: BucketId, region: &'a Region) -> BoxFuture<'a, Result<u64, Error>> {
+        Box::pin(async move {
+            let view = self.local.view();
+            let pieces = region.pieces(view.bits, Position(0), usize::MAX);
+            for piece in &pieces {
+                let (_, place) = place_of(&view, bucket, *piece.start())?;
+                self.check_quorums(place)?;
+            }
+            let mut waiting =
+                pieces.into_iter().map(|piece| self.clear_range(bucket, *piece.start(), *piece.end()));
+            let mut under_way: FuturesUnordered<_> = waiting.by_ref().take(PARTITIONS_AT_ONCE).collect();
+            let mut count = 0;
+            while let Some(cleared) = under_way.next().await {
+                count += cleared?;
+                under_way.extend(waiting.next());
+            }
+            Ok(count)
+        })
     }
 
     /// Clears a range, page by page. Returns the number of deleted keys.
@@ -139,45 +142,50 @@ impl Ranges {
     ///
     /// # Errors
     /// `Unavailable`: nothing was done, or only a part of the page.
-    pub async fn clear_here(&self, &Clear { bucket, from, to, deadline }: &Clear) -> Result<Cleared, Error> {
-        let local = &self.local;
-        local.peering.check_may_serve()?;
-        local.stores.budget.serves();
-        let view = local.view();
-        let (bucket, place) = place_of(&view, bucket, from)?;
-        let assignment = place.mine.filter(|_| place.is_held_by(local.me));
-        let assignment =
-            assignment.ok_or_else(|| Error::unavailable("this node does not hold the whole partition"))?;
-        self.check_quorums(place)?;
-        let (end, behind) = within_partition(from, to, view.bits);
-        let is_in_time = || deadline.is_none_or(|deadline| local.now() < deadline);
-        let wall_ms = || is_in_time().then(|| local.peering.time.wall_ms());
-        let clearing = || Clearing {
-            actor: local.actor(bucket, assignment),
-            is_alone: place.alone().is_some(),
-            others: local.room_of_others(&bucket.bucket.policy, || place.write_quorums(None)),
-            wall_ms: &wall_ms,
-            epoch: view.epoch(),
-        };
-        let page = bucket.bucket.clear_some(from..=end, &clearing())?;
-        self.local.stores.syncer.mark_dirty();
-        let range = from..=page.next.map_or(end, |next| Position(next.0 - 1));
-        let next = page.next.or(behind);
-        if place.alone().is_some() {
-            self.local.stores.durable(&bucket.bucket).await?;
-            return Ok(Cleared { count: page.count, next });
-        }
-        let cells = page.cells.into_iter().map(|(key, cell)| ((Position::of(&key), key), cell)).collect();
-        let mut round = Round { bucket, place, epoch: view.epoch(), range, cells };
-        let told = self.send_round(&round).await?;
-        if told.keys.is_empty() || Mutant::ClearOneReplica.is_planted() {
-            return Ok(Cleared { count: page.count, next: told.next.or(next) });
-        }
-        let more = bucket.bucket.clear_told(from, &told.keys, &clearing())?;
-        self.local.stores.syncer.mark_dirty();
-        round.cells.extend(more.cells.into_iter().map(|(key, cell)| ((Position::of(&key), key), cell)));
-        self.send_round(&round).await?;
-        Ok(Cleared { count: page.count + more.count, next: told.next.or(next) })
+    pub fn clear_here<'a>(
+        &'a self,
+        &Clear { bucket, from, to, deadline }: &'a Clear,
+    ) -> BoxFuture<'a, Result<Cleared, Error>> {
+        Box::pin(async move {
+            let local = &self.local;
+            local.peering.check_may_serve()?;
+            local.stores.budget.serves();
+            let view = local.view();
+            let (bucket, place) = place_of(&view, bucket, from)?;
+            let assignment = place.mine.filter(|_| place.is_held_by(local.me));
+            let assignment = assignment
+                .ok_or_else(|| Error::unavailable("this node does not hold the whole partition"))?;
+            self.check_quorums(place)?;
+            let (end, behind) = within_partition(from, to, view.bits);
+            let is_in_time = || deadline.is_none_or(|deadline| local.now() < deadline);
+            let wall_ms = || is_in_time().then(|| local.peering.time.wall_ms());
+            let clearing = || Clearing {
+                actor: local.actor(bucket, assignment),
+                is_alone: place.alone().is_some(),
+                others: local.room_of_others(&bucket.bucket.policy, || place.write_quorums(None)),
+                wall_ms: &wall_ms,
+                epoch: view.epoch(),
+            };
+            let page = bucket.bucket.clear_some(from..=end, &clearing())?;
+            self.local.stores.syncer.mark_dirty();
+            let range = from..=page.next.map_or(end, |next| Position(next.0 - 1));
+            let next = page.next.or(behind);
+            if place.alone().is_some() {
+                self.local.stores.durable(&bucket.bucket).await?;
+                return Ok(Cleared { count: page.count, next });
+            }
+            let cells = page.cells.into_iter().map(|(key, cell)| ((Position::of(&key), key), cell)).collect();
+            let mut round = Round { bucket, place, epoch: view.epoch(), range, cells };
+            let told = self.send_round(&round).await?;
+            if told.keys.is_empty() || Mutant::ClearOneReplica.is_planted() {
+                return Ok(Cleared { count: page.count, next: told.next.or(next) });
+            }
+            let more = bucket.bucket.clear_told(from, &told.keys, &clearing())?;
+            self.local.stores.syncer.mark_dirty();
+            round.cells.extend(more.cells.into_iter().map(|(key, cell)| ((Position::of(&key), key), cell)));
+            self.send_round(&round).await?;
+            Ok(Cleared { count: page.count + more.count, next: told.next.or(next) })
+        })
     }
 
     /// Sends the cells of a page to the other replicas. Returns their replies once enough replicas have stored the
@@ -243,34 +251,36 @@ impl Ranges {
     }
 
     /// Stores the page of a peer that clears a range. The reply has the keys of the range that still have a value.
-    pub async fn merge_cleared(&self, request: MergeCleared) -> Reply {
-        let MergeCleared { bucket, epoch, from, to, cells } = request;
-        let local = &self.local;
-        if let Err(error) = local.peering.check_may_serve() {
-            return error.into();
-        }
-        if must_wait(local, bucket, epoch, from)
-            && !local.routing.at_least(epoch, local.timeouts.request).await
-        {
-            return unknown_layout().into();
-        }
-        local.stores.budget.serves();
-        let view = local.view();
-        let merged = place_of(&view, bucket, from).map_err(Refusal::from).and_then(|(bucket, place)| {
-            if place.mine.is_none() || to > from.partition(view.bits).end(view.bits) {
-                return Err(Refusal::Stale);
+    pub fn merge_cleared(&self, request: MergeCleared) -> BoxFuture<'_, Reply> {
+        Box::pin(async move {
+            let MergeCleared { bucket, epoch, from, to, cells } = request;
+            let local = &self.local;
+            if let Err(error) = local.peering.check_may_serve() {
+                return error.into();
             }
-            Ok((bucket, bucket.bucket.merge_cleared(from..=to, &cells, epoch)?))
-        });
-        let (bucket, page) = match merged {
-            Ok(merged) => merged,
-            Err(refusal) => return refused(local, refusal),
-        };
-        local.stores.syncer.mark_dirty();
-        match local.stores.durable(&bucket.bucket).await {
-            Ok(()) => Reply::StillThere(Page { cells: page.cells, next: page.next }),
-            Err(error) => error.into(),
-        }
+            if must_wait(local, bucket, epoch, from)
+                && !local.routing.at_least(epoch, local.timeouts.request).await
+            {
+                return unknown_layout().into();
+            }
+            local.stores.budget.serves();
+            let view = local.view();
+            let merged = place_of(&view, bucket, from).map_err(Refusal::from).and_then(|(bucket, place)| {
+                if place.mine.is_none() || to > from.partition(view.bits).end(view.bits) {
+                    return Err(Refusal::Stale);
+                }
+                Ok((bucket, bucket.bucket.merge_cleared(from..=to, &cells, epoch)?))
+            });
+            let (bucket, page) = match merged {
+                Ok(merged) => merged,
+                Err(refusal) => return refused(local, refusal),
+            };
+            local.stores.syncer.mark_dirty();
+            match local.stores.durable(&bucket.bucket).await {
+                Ok(()) => Reply::StillThere(Page { cells: page.cells, next: page.next }),
+                Err(error) => error.into(),
+            }
+        })
     }
 
     /// Whether enough replicas of a partition can be reached for reads and for writes.

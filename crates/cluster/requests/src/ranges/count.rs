@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use slipring_model::{BucketId, Error, ErrorKind, NodeId, PartitionId, limits};
 use slipring_wire::Count;
 
@@ -27,17 +28,24 @@ impl Ranges {
     ///
     /// # Errors
     /// `Unavailable`: no replica of a partition answers.
-    pub async fn count(&self, bucket: BucketId, region: &Region, counted: Counted) -> Result<u64, Error> {
-        let deadline = self.local.now().after(self.local.timeouts.request);
-        loop {
-            let counts = self.counts_by_replica(bucket, region, counted)?;
-            match self.sum(counts).await {
-                Err(Error { kind: ErrorKind::Unavailable, .. }) if self.local.now() < deadline => {
-                    tokio::time::sleep(COUNT_AGAIN_AFTER).await;
+    pub fn count<'a>(
+        &'a self,
+        bucket: BucketId,
+        region: &'a Region,
+        counted: Counted,
+    ) -> BoxFuture<'a, Result<u64, Error>> {
+        Box::pin(async move {
+            let deadline = self.local.now().after(self.local.timeouts.request);
+            loop {
+                let counts = self.counts_by_replica(bucket, region, counted)?;
+                match self.sum(counts).await {
+                    Err(Error { kind: ErrorKind::Unavailable, .. }) if self.local.now() < deadline => {
+                        tokio::time::sleep(COUNT_AGAIN_AFTER).await;
+                    }
+                    total => return total,
                 }
-                total => return total,
             }
-        }
+        })
     }
 
     /// The question for each replica that supplies numbers.

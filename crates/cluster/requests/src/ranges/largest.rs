@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use slipring_model::{BucketId, Error, Position, record_name};
 use slipring_replica::Class;
 use slipring_wire::{LargeKey, MeasureKeys, MeasuredKeys};
@@ -36,61 +37,67 @@ impl Ranges {
     ///
     /// # Errors
     /// `Unavailable`: no replica of a partition answers. Continue with the same position.
-    pub async fn largest(&self, bucket: BucketId, from: Position) -> Result<MeasuredKeys, Error> {
-        let (local, deadline) = (&self.local, self.local.now().after(PAGE_TIME));
-        let mut page = MeasuredKeys { next: Some(from), ..MeasuredKeys::default() };
-        while let Some(at) = page.next.filter(|at| *at == from || local.now() < deadline) {
-            let question = MeasureKeys { bucket, from: at };
-            let part = match self.source(&local.view(), bucket, at)? {
-                node if node == local.me => self.largest_here(question).await?,
-                node => {
-                    let silent = "a replica did not measure its keys in time; continue with the same cursor";
-                    local.peering.ask(node, question, ANSWER_TIME).await.map_err(|why| why.or(silent))?
-                }
-            };
-            (page.count, page.next) =
-                (page.count.saturating_add(part.count), part.next.filter(|next| *next > at));
-            part.keys.into_iter().for_each(|key| page.offer(key));
-        }
-        Ok(page)
+    pub fn largest(&self, bucket: BucketId, from: Position) -> BoxFuture<'_, Result<MeasuredKeys, Error>> {
+        Box::pin(async move {
+            let (local, deadline) = (&self.local, self.local.now().after(PAGE_TIME));
+            let mut page = MeasuredKeys { next: Some(from), ..MeasuredKeys::default() };
+            while let Some(at) = page.next.filter(|at| *at == from || local.now() < deadline) {
+                let question = MeasureKeys { bucket, from: at };
+                let part = match self.source(&local.view(), bucket, at)? {
+                    node if node == local.me => self.largest_here(question).await?,
+                    node => {
+                        let silent =
+                            "a replica did not measure its keys in time; continue with the same cursor";
+                        local.peering.ask(node, question, ANSWER_TIME).await.map_err(|why| why.or(silent))?
+                    }
+                };
+                (page.count, page.next) =
+                    (page.count.saturating_add(part.count), part.next.filter(|next| *next > at));
+                part.keys.into_iter().for_each(|key| page.offer(key));
+            }
+            Ok(page)
+        })
     }
 
     /// The largest keys of this node's copy of one partition, or of a part of it.
     ///
     /// # Errors
     /// `Unavailable`: this node may not serve, or has no such copy.
-    pub async fn largest_here(
+    pub fn largest_here(
         &self,
         MeasureKeys { bucket, from }: MeasureKeys,
-    ) -> Result<MeasuredKeys, Error> {
-        let (local, view, began) = (&self.local, self.local.view(), self.local.now());
-        local.peering.check_may_serve()?;
-        let (known, _) = place_of(&view, bucket, from)?;
-        let (mut sums, mut at, mut end) = (Sums::default(), from, from.partition(view.bits).end(view.bits));
-        let is_partial = loop {
-            let now_ms = local.peering.time.agreed_ms();
-            let piece = || {
-                known.bucket.sizes((at, end), now_ms, |position, name, bytes, has_value| {
-                    sums.add(position, name, bytes, has_value);
-                })
+    ) -> BoxFuture<'_, Result<MeasuredKeys, Error>> {
+        Box::pin(async move {
+            let (local, view, began) = (&self.local, self.local.view(), self.local.now());
+            local.peering.check_may_serve()?;
+            let (known, _) = place_of(&view, bucket, from)?;
+            let (mut sums, mut at, mut end) =
+                (Sums::default(), from, from.partition(view.bits).end(view.bits));
+            let is_partial = loop {
+                let now_ms = local.peering.time.agreed_ms();
+                let piece = || {
+                    known.bucket.sizes((at, end), now_ms, |position, name, bytes, has_value| {
+                        sums.add(position, name, bytes, has_value);
+                    })
+                };
+                let Some(next) = local.stores.budget.run(Class::Asked, piece).await? else { break false };
+                let took = local.now().since(began);
+                if took >= PAGE_TIME {
+                    end = sums.stretch_end.unwrap_or(end);
+                }
+                if next > end || took >= STRETCH_TIME_MAX {
+                    break next <= end;
+                }
+                at = next;
             };
-            let Some(next) = local.stores.budget.run(Class::Asked, piece).await? else { break false };
-            let took = local.now().since(began);
-            if took >= PAGE_TIME {
-                end = sums.stretch_end.unwrap_or(end);
+            // A node removes its records after a move, so only this late check shows that none was missing.
+            let now = local.view();
+            if now.bits != view.bits || !self.is_whole(&now, bucket, from) {
+                return Err(Error::unavailable("a partition has just moved; continue with the same cursor"));
             }
-            if next > end || took >= STRETCH_TIME_MAX {
-                break next <= end;
-            }
-            at = next;
-        };
-        // A node removes its records after a move, so only this late check shows that none was missing.
-        let now = local.view();
-        if now.bits != view.bits || !self.is_whole(&now, bucket, from) {
-            return Err(Error::unavailable("a partition has just moved; continue with the same cursor"));
-        }
-        sums.close(is_partial);
-        Ok(MeasuredKeys { next: end.0.checked_add(1).map(Position), ..sums.page })
+            sums.close(is_partial);
+            Ok(MeasuredKeys { next: end.0.checked_add(1).map(Position), ..sums.page })
+        })
     }
 }
 

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::StreamExt;
+use futures::future::BoxFuture;
 use slipring_model::{BucketId, Cursor, Error, ErrorKind, Position, limits, record_name};
 use slipring_replica::{BucketView, View};
 use slipring_wire::{Keys, Scan};
@@ -60,24 +61,26 @@ impl Ranges {
     ///
     /// # Errors
     /// `Unavailable`: no replica of a partition answers. Continue with the same cursor.
-    pub async fn scan(
-        &self,
+    pub fn scan<'a>(
+        &'a self,
         bucket: BucketId,
-        region: &Region,
+        region: &'a Region,
         cursor: Cursor,
         count: usize,
-    ) -> Result<ScanPage, Error> {
-        let deadline = self.local.now().after(self.local.timeouts.request);
-        for _ in 1..ATTEMPTS {
-            match self.page(bucket, region, cursor, count).await {
-                // Since the view was taken, a partition may have moved or been split.
-                Err(error) if error.kind == ErrorKind::Unavailable && self.local.now() < deadline => {
-                    tokio::time::sleep(AGAIN_AFTER).await;
+    ) -> BoxFuture<'a, Result<ScanPage, Error>> {
+        Box::pin(async move {
+            let deadline = self.local.now().after(self.local.timeouts.request);
+            for _ in 1..ATTEMPTS {
+                match self.page(bucket, region, cursor, count).await {
+                    // Since the view was taken, a partition may have moved or been split.
+                    Err(error) if error.kind == ErrorKind::Unavailable && self.local.now() < deadline => {
+                        tokio::time::sleep(AGAIN_AFTER).await;
+                    }
+                    page => return page,
                 }
-                page => return page,
             }
-        }
-        self.page(bucket, region, cursor, count).await
+            self.page(bucket, region, cursor, count).await
+        })
     }
 
     async fn page(

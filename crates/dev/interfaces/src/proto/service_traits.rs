@@ -13,9 +13,15 @@ impl ServiceGenerator for ServiceTraits {
         let mut rows = String::new();
         for method in &service.methods {
             let prost_build::Method { name, proto_name, input_type, output_type, .. } = method;
-            assert!(!method.client_streaming, "{proto_name}: the port receives one whole request for each call");
+            assert!(
+                !method.client_streaming,
+                "{proto_name}: the port receives one whole request for each call"
+            );
             let (kind, response) = if method.server_streaming {
-                ("streaming", format!("futures::stream::BoxStream<'static, Result<{output_type}, tonic::Status>>"))
+                (
+                    "streaming",
+                    format!("futures::stream::BoxStream<'static, Result<{output_type}, tonic::Status>>"),
+                )
             } else {
                 ("unary", output_type.clone())
             };
@@ -24,7 +30,9 @@ impl ServiceGenerator for ServiceTraits {
                 "async fn {name}(&self, request: tonic::Request<{input_type}>) \
                  -> Result<tonic::Response<{response}>, tonic::Status>;\n"
             );
-            rows += &format!("table.{kind}({proto_name:?}, &service, |service, request| service.{name}(request));");
+            rows += &format!(
+                "table.{kind}({proto_name:?}, &service, |service, request| service.{name}(request));"
+            );
         }
         let gateway = self.gateway;
         let name = service.name.trim_end_matches("Service");

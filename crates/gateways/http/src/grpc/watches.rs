@@ -15,7 +15,10 @@ pub(super) struct Watches(pub(super) WatchPages);
 
 #[tonic::async_trait]
 impl v1::WatchesService for Watches {
-    async fn watch(&self, request: Request<v1::WatchRequest>) -> Result<Response<BoxStream<'static, Result<v1::WatchResponse, Status>>>, Status> {
+    async fn watch(
+        &self,
+        request: Request<v1::WatchRequest>,
+    ) -> Result<Response<BoxStream<'static, Result<v1::WatchResponse, Status>>>, Status> {
         let (deadline, memory) = (Deadline::of(request.metadata())?, request.extensions().get().cloned());
         let v1::WatchRequest { bucket, key, prefix: is_prefix, after, shard } = request.into_inner();
         let asked = Asked { bucket: bucket_of(&self.0.node, &bucket)?, key, is_prefix, after, shard, memory };

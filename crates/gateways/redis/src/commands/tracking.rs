@@ -144,7 +144,7 @@ fn begin(session: &mut Session, options: Options) {
     redirect.iter().for_each(|client| client.activity.tracking.is_target.store(true, Relaxed));
     let receiver = redirect.as_ref().map(Arc::downgrade);
     if session.server.tracking.add(listener, session.node.client_memory(), prefixes, receiver) {
-        tokio::spawn(watch_changes(Arc::downgrade(&session.server), session.node.clone()));
+        slipring_tasks::spawn(watch_changes(Arc::downgrade(&session.server), session.node.clone()));
     }
     session.pushes.tracking = Some(mode);
     session.note_tracking(Some(mode), redirect.map_or(0, |client| client.id));

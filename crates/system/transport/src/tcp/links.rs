@@ -69,7 +69,7 @@ pub(super) async fn open(shared: &Shared, mut secured: Secured) -> Result<Arc<dy
     secured.incoming.allow(FRAME_BYTES_MAX);
     let (node, (questions, asked)) = (secured.node(), mpsc::channel(QUESTIONS_MAX));
     let mut stopping = shared.stopping.subscribe();
-    tokio::spawn(async move {
+    slipring_tasks::spawn(async move {
         let waiting = Mutex::default();
         // The askers learn of the end when their senders are dropped.
         tokio::select! {

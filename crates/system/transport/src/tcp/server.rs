@@ -34,7 +34,9 @@ pub(super) async fn run(shared: Arc<Shared>, listener: TcpListener) {
 async fn accept(shared: &Arc<Shared>, listener: TcpListener) {
     loop {
         match listener.accept().await {
-            Ok((stream, source)) => drop(tokio::spawn(greet(Arc::clone(shared), stream, source.ip()))),
+            Ok((stream, source)) => {
+                drop(slipring_tasks::spawn(greet(Arc::clone(shared), stream, source.ip())))
+            }
             Err(error) => {
                 PeerIncident::NotAccepted.note(error);
                 sleep(ACCEPT_REST).await;

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use axum::Router;
 use slipring_http::Routes;
-use slipring_http::grpc::{Deadline, Services, described, failed};
+use slipring_http::grpc::{Deadline, failed, services_of};
 use slipring_node::Node;
 use slipring_tasks::warn_limited;
 use tonic::{Request, Response, Status};
@@ -31,7 +31,7 @@ pub use domain::{Domain, Domains};
 #[must_use]
 pub fn routes(node: &Node, domains: impl Into<Domains>) -> Routes {
     let limits = Limits { node: node.clone(), domains: domains.into(), decisions: Decisions::of(node) };
-    let grpc = described(generated::DESCRIPTORS, vec![limits.into_table()]);
+    let grpc = services_of(generated::DESCRIPTORS, vec![limits.into_table()]);
     Routes { http: Router::new(), openapi: r#"{ "paths": {} }"#, grpc }
 }
 

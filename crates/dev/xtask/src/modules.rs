@@ -39,6 +39,7 @@ const MODULES: &[(&str, &str)] = &[
         "bench",
         "figures processes syncs protobuf client template grpc+protocol load nats s3 cluster nodes distance regions setup confined system measure scenarios table report driver training",
     ),
+    ("client", "byte_size grammar output local credentials tls connection"),
     ("clients", "clients load quotas"),
     ("code-speed", ""),
     ("features", ""),
@@ -72,6 +73,10 @@ const MODULES: &[(&str, &str)] = &[
     ),
     ("lock", "request value service tests"),
     ("queue", "limits header receipt refusal record request queue service tests"),
+    (
+        "transfer",
+        "cluster progress report server buckets fetch pipeline file loader compare feed interrupts follow export import",
+    ),
     ("traces", "sampler traces"),
     ("channels", "counts peers demand hub channels inbox key_events"),
     ("consensus", "machine members group propose recover"),
@@ -81,7 +86,7 @@ const MODULES: &[(&str, &str)] = &[
     ),
     (
         "http",
-        "base64 bytes_field watch_pages body disconnection connections failure decoded cors hosts openapi bodies explorer dashboard grpc+measured access json memory parameters call_options stream error_format refusal guard registry routes status users policy layout+buckets key_usage tokens key_path watch channels services router port side_port",
+        "base64 handler bytes_field watch_pages body disconnection connections failure decoded cors hosts openapi bodies explorer dashboard grpc+measured access json memory parameters call_options stream error_format refusal guard registry routes status users policy layout+buckets key_usage tokens key_path watch channels services router port side_port",
     ),
     (
         "harness",
@@ -127,7 +132,7 @@ const MODULES: &[(&str, &str)] = &[
     ("samples", "layouts"),
     (
         "server",
-        "byte_size grammar give_back limit_files machine_memory open_files output audit_log table owner panics local threads credentials initial_password tls certificate http connection announced+settings log reload join_token disk_key data_dir inputs ports s3_port loading reachable client demo shell top transfer recover start cli",
+        "give_back limit_files machine_memory open_files audit_log table owner panics local_socket threads initial_password port_tls certificate http announced+settings log reload join_token disk_key data_dir inputs ports s3_port loading reachable client demo shell top transfer recover start cli",
     ),
     ("shard", "voters log message raft"),
     (
@@ -149,7 +154,7 @@ const MODULES: &[(&str, &str)] = &[
         "storage",
         "files ballast disk_space engine faults journal lock machine_memory manifest memory open_files private seal sealed_file error format meta_check meta_file mark meta watched disk migration data_dir",
     ),
-    ("tasks", "block_in_place company let_others_run lock log_limit incidents tasks"),
+    ("tasks", "block_in_place company let_others_run lock log_limit opaque incidents tasks"),
     ("telemetry", "incident messages collector variables config connection delivery spans metrics export"),
     ("transport", "cluster_link identity incident keepalive link transport tcp"),
     (

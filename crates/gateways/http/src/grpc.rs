@@ -86,7 +86,7 @@ impl Services {
 
 /// The services of an application. `descriptors` is an encoded `FileDescriptorSet` with all of them.
 #[must_use]
-pub fn described(descriptors: &'static [u8], tables: Vec<MethodTable>) -> Services {
+pub fn services_of(descriptors: &'static [u8], tables: Vec<MethodTable>) -> Services {
     let mut services = Services::described(descriptors);
     for table in tables {
         services.names.push(table.name);
@@ -109,7 +109,7 @@ fn own(node: &Node, stopping: watch::Receiver<bool>) -> Services {
     let watches =
         v1::WatchesService::into_table(watches::Watches(WatchPages { node: node.clone(), stopping }))
             .request_bytes_max(BYTES_BESIDE_VALUE_MAX);
-    described(DESCRIPTORS, vec![services, buckets, channels, cluster, watches])
+    services_of(DESCRIPTORS, vec![services, buckets, channels, cluster, watches])
 }
 
 /// All gRPC routes. The health service reports `NOT_SERVING` once `stopping` holds `true`.

@@ -5,7 +5,7 @@ mod scan;
 
 use bytes::Bytes;
 use slipring_http::grpc::{
-    self, Call, Deadline, REQUEST_BYTES_MAX, RESPONSE_BYTES_MAX, Services, described, invalid, refused,
+    self, Call, Deadline, REQUEST_BYTES_MAX, RESPONSE_BYTES_MAX, Services, invalid, refused, services_of,
     wrong_response,
 };
 use slipring_model::limits;
@@ -23,7 +23,7 @@ pub(super) fn services(node: &Node) -> Services {
     let kv = v1::KvService::into_table(Kv(node.clone()))
         .request_bytes_max(REQUEST_BYTES_MAX)
         .response_bytes_max(RESPONSE_BYTES_MAX);
-    described(generated::DESCRIPTORS, vec![kv])
+    services_of(generated::DESCRIPTORS, vec![kv])
 }
 
 struct Kv(Node);

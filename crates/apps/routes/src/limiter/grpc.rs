@@ -2,7 +2,7 @@
 
 mod generated;
 
-use slipring_http::grpc::{Call, Deadline, Services, bucket_of, described, failed, invalid};
+use slipring_http::grpc::{Call, Deadline, Services, bucket_of, failed, invalid, services_of};
 use slipring_model::BucketId;
 use slipring_node::Node;
 use slipring_service::Service;
@@ -13,7 +13,7 @@ use generated::v1;
 
 /// The service, with its descriptors.
 pub(super) fn services(node: &Node) -> Services {
-    described(generated::DESCRIPTORS, vec![v1::LimitsService::into_table(Limits(node.clone()))])
+    services_of(generated::DESCRIPTORS, vec![v1::LimitsService::into_table(Limits(node.clone()))])
 }
 
 struct Limits(Node);

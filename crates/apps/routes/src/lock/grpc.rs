@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use slipring_http::MayWait;
-use slipring_http::grpc::{Deadline, Services, described, failed};
+use slipring_http::grpc::{Deadline, Services, failed, services_of};
 use slipring_lock::{Holding, Locks, TTL_MS_DEFAULT};
 use slipring_node::Node;
 use tonic::{Request, Response, Status};
@@ -18,7 +18,7 @@ use generated::v1;
 
 /// The service, with its descriptors.
 pub(super) fn services(node: &Node) -> Services {
-    described(generated::DESCRIPTORS, vec![v1::LocksService::into_table(Methods(node.clone()))])
+    services_of(generated::DESCRIPTORS, vec![v1::LocksService::into_table(Methods(node.clone()))])
 }
 
 struct Methods(Node);

@@ -2,7 +2,7 @@
 
 mod generated;
 
-use slipring_http::grpc::{Services, described, failed, refused};
+use slipring_http::grpc::{Services, failed, refused, services_of};
 use slipring_logs::tlog::InclusionProof;
 use slipring_logs::{BATCH_ENTRIES_MAX, Log, Logs};
 use slipring_node::Node;
@@ -13,7 +13,7 @@ use generated::v1;
 
 /// The service, with its descriptors.
 pub(super) fn services(node: &Node) -> Services {
-    described(generated::DESCRIPTORS, vec![v1::LogsService::into_table(Methods(node.clone()))])
+    services_of(generated::DESCRIPTORS, vec![v1::LogsService::into_table(Methods(node.clone()))])
 }
 
 struct Methods(Node);

@@ -3,7 +3,7 @@
 mod generated;
 
 use slipring_federation::{Federation, Inspection, LIST_NAMES_DEFAULT, Listed, Names, Owner, Put, Reading};
-use slipring_http::grpc::{Services, described, failed, refused};
+use slipring_http::grpc::{Services, failed, refused, services_of};
 use slipring_node::Node;
 use tonic::{Code, Request, Response, Status};
 
@@ -11,7 +11,7 @@ use generated::v1;
 
 /// The service, with its descriptors.
 pub(super) fn services(node: &Node) -> Services {
-    described(generated::DESCRIPTORS, vec![v1::NamesService::into_table(Methods(node.clone()))])
+    services_of(generated::DESCRIPTORS, vec![v1::NamesService::into_table(Methods(node.clone()))])
 }
 
 struct Methods(Node);

@@ -5,7 +5,7 @@ mod generated;
 use std::time::Duration;
 
 use slipring_http::MayWait;
-use slipring_http::grpc::{self, Deadline, REQUEST_BYTES_MAX, Services, described, failed};
+use slipring_http::grpc::{self, Deadline, REQUEST_BYTES_MAX, Services, failed, services_of};
 use slipring_node::Node;
 use slipring_queue::limits::{BATCH_MAX, LEASE_MS_DEFAULT};
 use slipring_queue::{Message, Queues, Receipt, Stats};
@@ -21,7 +21,7 @@ use generated::v1;
 /// The service, with its descriptors.
 pub(super) fn services(node: &Node) -> Services {
     let queues = v1::QueuesService::into_table(Methods(node.clone())).request_bytes_max(REQUEST_BYTES_MAX);
-    described(generated::DESCRIPTORS, vec![queues])
+    services_of(generated::DESCRIPTORS, vec![queues])
 }
 
 struct Methods(Node);

@@ -3,7 +3,7 @@
 mod generated;
 
 use slipring_http::grpc::{
-    Call, REQUEST_BYTES_MAX, RESPONSE_BYTES_MAX, Services, described, invalid, refused,
+    Call, REQUEST_BYTES_MAX, RESPONSE_BYTES_MAX, Services, invalid, refused, services_of,
 };
 use slipring_node::Node;
 use slipring_txn::{Action, Condition, Operation, Refusal, Reply, Request as TxnRequest, TXN, Test, Txn};
@@ -16,7 +16,7 @@ pub(super) fn services(node: &Node) -> Services {
     let transactions = v1::TransactionsService::into_table(Transactions(node.clone()))
         .request_bytes_max(REQUEST_BYTES_MAX)
         .response_bytes_max(RESPONSE_BYTES_MAX);
-    described(generated::DESCRIPTORS, vec![transactions])
+    services_of(generated::DESCRIPTORS, vec![transactions])
 }
 
 struct Transactions(Node);

@@ -215,7 +215,8 @@ fn of_cluster(
     helpers: &mut Vec<JoinHandle<()>>,
 ) -> anyhow::Result<PortTls> {
     let Addresses { peer, redis, http, redis_cluster, .. } = node.addresses();
-    let hosts = [peer, redis, http, redis_cluster].map(|address| tls::host_in(address).to_owned());
+    let hosts =
+        [peer, redis, http, redis_cluster].map(|address| slipring_client::tls::host_in(address).to_owned());
     let always = ["localhost", "127.0.0.1", "::1"].map(str::to_owned);
     let mut names: Vec<String> = always.into_iter().chain(hosts).chain(settings.http_host.clone()).collect();
     names.sort();

@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use futures::future::BoxFuture;
 use slipring_catalog::{Answer, CATALOG, Call, Coding, Extent, ExtentId, KEY, Refusal, Request, ShardId};
 use slipring_model::{BucketId, Error};
 use slipring_node::CallOptions;
 use slipring_node::accounts::with_all_rights;
+use slipring_tasks::Boxed;
 
 use crate::error::{BlobError, wrong_answer};
 use crate::files::FileId;
@@ -33,8 +33,8 @@ pub(crate) enum Damage {
 
 impl Records {
     /// The answer, which may be a refusal.
-    pub(crate) fn ask(&self, request: Request) -> BoxFuture<'_, Result<Answer, Error>> {
-        Box::pin(async move {
+    pub(crate) fn ask(&self, request: Request) -> Boxed<'_, Result<Answer, Error>> {
+        Boxed::new(async move {
             with_all_rights(|| {
                 self.site.node.call(&CATALOG, self.bucket, KEY, Call(request), CallOptions::default())
             })

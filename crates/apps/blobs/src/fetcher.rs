@@ -6,10 +6,11 @@ use std::ops::Range;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::future::{BoxFuture, join_all};
+use futures::future::join_all;
 use slipring_catalog::{Coding, ExtentId};
 use slipring_erasure::Table;
 use slipring_model::{Error, ErrorKind};
+use slipring_tasks::Boxed;
 
 use crate::catalog::{Damage, Records};
 use crate::limits::{BATCH_STRIPES, PATIENCE, SHORT_PATIENCE};
@@ -44,11 +45,8 @@ impl Fetcher {
     }
 
     /// The first chunks of a range, at least one, and the table that proves them.
-    pub(crate) fn chunks(
-        &mut self,
-        wanted: Range<usize>,
-    ) -> BoxFuture<'_, Result<(Vec<Bytes>, Table), Error>> {
-        Box::pin(async move {
+    pub(crate) fn chunks(&mut self, wanted: Range<usize>) -> Boxed<'_, Result<(Vec<Bytes>, Table), Error>> {
+        Boxed::new(async move {
             for _ in 0..MOVES_MAX {
                 self.met_silence = false;
                 if let Some(found) = self.attempt(wanted.clone()).await {

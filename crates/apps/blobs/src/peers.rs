@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::future::{BoxFuture, join_all};
+use futures::future::join_all;
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use slipring_catalog::{Catalog, ExtentId, ShardId};
@@ -12,6 +12,7 @@ use slipring_erasure::Member;
 use slipring_model::{BucketId, Error, ErrorKind, NodeId};
 use slipring_node::Node;
 use slipring_service::Service;
+use slipring_tasks::Boxed;
 use tokio::time::Instant;
 
 use crate::files::FileId;
@@ -40,8 +41,8 @@ impl Peers {
         question: &'a Question,
         data: Bytes,
         patience: Duration,
-    ) -> BoxFuture<'a, Result<Bytes, Error>> {
-        Box::pin(async move {
+    ) -> Boxed<'a, Result<Bytes, Error>> {
+        Boxed::new(async move {
             let began = Instant::now();
             let answer =
                 self.node.ask_application((to, Catalog::NAME), (encode(question), data), patience).await;

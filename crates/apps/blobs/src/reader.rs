@@ -4,11 +4,11 @@ use std::collections::VecDeque;
 use std::ops::Range;
 
 use bytes::Bytes;
-use futures::future::BoxFuture;
 use slipring_catalog::{Body, ExtentId, Info};
 use slipring_erasure::{Content, Hash, PIECE_BYTES};
 use slipring_model::{Error, ErrorKind};
 use slipring_node::Held;
+use slipring_tasks::Boxed;
 
 use crate::catalog::Records;
 use crate::error::BlobError;
@@ -119,8 +119,8 @@ impl Reader {
         Ok(next)
     }
 
-    fn fetch(&mut self) -> BoxFuture<'_, Result<(), Error>> {
-        Box::pin(async move {
+    fn fetch(&mut self) -> Boxed<'_, Result<(), Error>> {
+        Boxed::new(async move {
             let Some((id, content, range)) = self.extents.front_mut() else { return Ok(()) };
             let node = &self.records.site.node;
             node.note_serving();

@@ -1,9 +1,10 @@
 //! The state of the blobs, for people and for tools.
 
-use futures::future::{BoxFuture, join_all};
+use futures::future::join_all;
 use serde::{Deserialize, Serialize};
 use slipring_erasure::Code;
 use slipring_model::NodeId;
+use slipring_tasks::Boxed;
 use std::collections::BTreeMap;
 
 use crate::holder::Usage;
@@ -80,8 +81,8 @@ pub(crate) struct Report {
     pub(crate) censuses: Vec<Census>,
 }
 
-pub(crate) fn gather(site: &Site) -> BoxFuture<'_, BlobStatus> {
-    Box::pin(async move {
+pub(crate) fn gather(site: &Site) -> Boxed<'_, BlobStatus> {
+    Boxed::new(async move {
         let (layout, members) = (site.node.layout(), site.peers.members());
         let ask = async |node: &NodeId| {
             let answer =

@@ -6,13 +6,13 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::future::BoxFuture;
 use slipring_catalog::{
     Answer, Attributes, Body, Coding, Condition, ExtentId, Id, Info, Refusal, Request, Shard, Written,
 };
 use slipring_erasure::{Candidates, Content, EXTENT_BYTES, Hash, Health, Member, PIECE_BYTES};
 use slipring_model::{Error, ErrorKind, NodeId};
 use slipring_node::Held;
+use slipring_tasks::Boxed;
 use tokio::time::Instant;
 
 use crate::catalog::Records;
@@ -133,8 +133,8 @@ impl Writer {
     }
 
     /// Ends an extent before it is full, as the end of a part did.
-    pub(crate) fn end_extent(&mut self) -> BoxFuture<'_, Result<(), BlobError>> {
-        Box::pin(async move {
+    pub(crate) fn end_extent(&mut self) -> Boxed<'_, Result<(), BlobError>> {
+        Boxed::new(async move {
             let inline = std::mem::take(&mut self.inline);
             self.encode(&inline).await?;
             self.seal().await
@@ -204,8 +204,8 @@ impl Writer {
     }
 
     /// Ends the open extent. Shards that have failed on the way are rebuilt from the others.
-    fn seal(&mut self) -> BoxFuture<'_, Result<(), BlobError>> {
-        Box::pin(async move {
+    fn seal(&mut self) -> Boxed<'_, Result<(), BlobError>> {
+        Boxed::new(async move {
             let Some((sender, parity)) = self.open.take() else { return Ok(()) };
             let (table, targets) = sender.finish().await?;
             let targets: Vec<_> = targets.into_iter().flatten().collect();

@@ -8,11 +8,11 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::BoxFuture;
 use slipring_model::{AuthorityId, ClusterId, Error, ErrorKind, NodeId};
 use slipring_names::Member;
 use slipring_node::ClusterLink;
 use slipring_node::security::sha256;
+use slipring_tasks::Boxed;
 
 use crate::federation::Federation;
 use crate::invitation::Invitation;
@@ -45,8 +45,8 @@ impl Federation {
         self.create_invitation(life).await
     }
 
-    fn create_invitation(self: &Arc<Self>, life: Duration) -> BoxFuture<'_, Result<String, Error>> {
-        Box::pin(async move {
+    fn create_invitation(self: &Arc<Self>, life: Duration) -> Boxed<'_, Result<String, Error>> {
+        Boxed::new(async move {
             check_operator("invite a cluster to the federation")?;
             if !(Duration::from_secs(1)..=LIFE_MAX).contains(&life) {
                 return Err(Error::new(
@@ -102,8 +102,8 @@ impl Federation {
         self.begin_joining(token).await
     }
 
-    fn begin_joining<'a>(self: &'a Arc<Self>, token: &'a str) -> BoxFuture<'a, Result<(), Error>> {
-        Box::pin(async move {
+    fn begin_joining<'a>(self: &'a Arc<Self>, token: &'a str) -> Boxed<'a, Result<(), Error>> {
+        Boxed::new(async move {
             check_operator("join a federation")?;
             let invitation: Invitation = token.parse()?;
             if invitation.cluster == self.node().cluster().0 {

@@ -1,10 +1,10 @@
 //! Lists of names for clients, in the order of this cluster's log.
 
 use bytes::Bytes;
-use futures::future::BoxFuture;
 use slipring_acceptor::{RESERVED, Record};
 use slipring_model::Error;
 use slipring_node::accounts::{Right, check, sees};
+use slipring_tasks::Boxed;
 
 use crate::federation::Federation;
 use crate::limits::LIST_NAMES_MAX;
@@ -49,8 +49,8 @@ impl Names {
         self.list_page(listed, cursor, count).await
     }
 
-    fn list_page(&self, listed: Listed, cursor: u64, count: usize) -> BoxFuture<'_, Result<Listing, Error>> {
-        Box::pin(async move {
+    fn list_page(&self, listed: Listed, cursor: u64, count: usize) -> Boxed<'_, Result<Listing, Error>> {
+        Boxed::new(async move {
             check(Right::List, Some(self.bucket()), &[], &[])?;
             if !(1..=LIST_NAMES_MAX).contains(&count) {
                 return Err(invalid(&format!("a page has 1 to {LIST_NAMES_MAX} names")));

@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::BoxFuture;
 use slipring_acceptor::Claim;
 use slipring_model::{Error, ErrorKind};
 use slipring_names::Member;
 use slipring_node::accounts::{AUDIT, Right, check, current_caller};
+use slipring_tasks::Boxed;
 use tokio::time::{Instant, sleep};
 
 use crate::federation::Federation;
@@ -33,8 +33,8 @@ impl Federation {
         self.begin_leaving(force).await
     }
 
-    fn begin_leaving(self: &Arc<Self>, force: bool) -> BoxFuture<'_, Result<(), Error>> {
-        Box::pin(async move {
+    fn begin_leaving(self: &Arc<Self>, force: bool) -> Boxed<'_, Result<(), Error>> {
+        Boxed::new(async move {
             check_operator(if force { "leave the federation by force" } else { "leave the federation" })?;
             let leaving = self.detach(async move |federation| {
                 let (state, _) = federation.store.load().await?.ok_or_else(is_alone)?;
@@ -67,12 +67,8 @@ impl Federation {
         self.begin_removing(clusters, force).await
     }
 
-    fn begin_removing(
-        self: &Arc<Self>,
-        clusters: Vec<String>,
-        force: bool,
-    ) -> BoxFuture<'_, Result<(), Error>> {
-        Box::pin(async move {
+    fn begin_removing(self: &Arc<Self>, clusters: Vec<String>, force: bool) -> Boxed<'_, Result<(), Error>> {
+        Boxed::new(async move {
             let by_force = if force { " by force" } else { "" };
             check_operator(&format!("remove from the federation{by_force}: {:.200}", clusters.join(", ")))?;
             let removing = self.detach(async move |federation| {

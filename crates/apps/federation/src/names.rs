@@ -12,6 +12,7 @@ use slipring_model::{BucketId, ClusterId, Error, ErrorKind, NodeId, limits};
 use slipring_names::{Goal, Outcome};
 use slipring_node::accounts::{KeyUse, Right, check};
 use slipring_node::security::sha256;
+use slipring_tasks::Boxed;
 use tokio::time::Instant;
 
 use crate::federation::Federation;
@@ -242,8 +243,8 @@ impl Federation {
         Ok(self.judge(state, claim, &decided))
     }
 
-    fn read<'a>(&'a self, name: &'a Bytes, reading: Reading) -> BoxFuture<'a, Result<Option<Owner>, Error>> {
-        Box::pin(async move {
+    fn read<'a>(&'a self, name: &'a Bytes, reading: Reading) -> Boxed<'a, Result<Option<Owner>, Error>> {
+        Boxed::new(async move {
             let deadline = Instant::now() + DECISION_TIME;
             let Some(state) = self.known_state().await? else { return Ok(None) };
             let record = self.store.record(name).await?;
@@ -290,8 +291,8 @@ impl Federation {
     }
 
     /// The copy of the document, or else the document.
-    pub(crate) fn known_state(&self) -> BoxFuture<'_, Result<Option<Arc<State>>, Error>> {
-        Box::pin(async move {
+    pub(crate) fn known_state(&self) -> Boxed<'_, Result<Option<Arc<State>>, Error>> {
+        Boxed::new(async move {
             match self.store.copy() {
                 Some(state) => Ok(Some(state)),
                 None => Ok(self.store.load().await?.map(|(state, _)| state)),

@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use futures::future::BoxFuture;
 use serde::Serialize;
 use slipring_model::{ClusterId, Error, ErrorKind};
 use slipring_names::Member;
 use slipring_node::accounts::{Right, check};
+use slipring_tasks::Boxed;
 
 use crate::federation::Federation;
 use crate::roster::{Profile, RemoteNode};
@@ -99,8 +99,8 @@ impl Federation {
         self.collect_status().await
     }
 
-    fn collect_status(self: &Arc<Self>) -> BoxFuture<'_, Result<FederationStatus, Error>> {
-        Box::pin(async move {
+    fn collect_status(self: &Arc<Self>) -> Boxed<'_, Result<FederationStatus, Error>> {
+        Boxed::new(async move {
             check(Right::Observe, None, &[], &[])?;
             let reading = self.detach(async |federation| {
                 let (state, progress) = match federation.store.load().await {

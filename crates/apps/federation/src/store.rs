@@ -6,7 +6,6 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use slipring_acceptor::{
     ACCEPTOR, Acceptor, Answer, Ask, Call, Claim, GATE, Progress, Record, Request, Seat,
@@ -15,6 +14,7 @@ use slipring_model::{BucketId, BucketPolicy, Error, ErrorKind};
 use slipring_names::Response;
 use slipring_node::{CallOptions, Node};
 use slipring_service::Service;
+use slipring_tasks::Boxed;
 use tokio::sync::{Notify, watch};
 
 use crate::limits::BATCH_NAMES_MAX;
@@ -81,8 +81,8 @@ impl Store {
     }
 
     /// The present document and counters. `None` if the cluster has none yet.
-    pub(crate) fn load(&self) -> BoxFuture<'_, Result<Option<(Arc<State>, Progress)>, Error>> {
-        Box::pin(async move {
+    pub(crate) fn load(&self) -> Boxed<'_, Result<Option<(Arc<State>, Progress)>, Error>> {
+        Boxed::new(async move {
             let Some(bucket) = self.bucket() else {
                 self.state.send_if_modified(|copy| copy.take().is_some());
                 return Ok(None);
@@ -176,15 +176,15 @@ impl Store {
         Ok(records)
     }
 
-    pub(crate) fn record<'a>(&'a self, name: &'a Bytes) -> BoxFuture<'a, Result<Record, Error>> {
-        Box::pin(async move {
+    pub(crate) fn record<'a>(&'a self, name: &'a Bytes) -> Boxed<'a, Result<Record, Error>> {
+        Boxed::new(async move {
             self.first_records(std::slice::from_ref(name)).await?.pop().ok_or_else(wrong_answer)
         })
     }
 
     /// Returns `false` if the document has another version.
-    fn save(&self, bucket: BucketId, version: u64, state: State) -> BoxFuture<'_, Result<bool, Error>> {
-        Box::pin(async move {
+    fn save(&self, bucket: BucketId, version: u64, state: State) -> Boxed<'_, Result<bool, Error>> {
+        Boxed::new(async move {
             let bytes = serde_json::to_vec(&state).expect("the document is plain data").into();
             let (answer, progress) =
                 self.call(bucket, Request::Save { version, state: bytes, terms: state.terms() }).await?;
@@ -211,8 +211,8 @@ impl Store {
         self.call(self.bucket().ok_or_else(missing)?, request).await
     }
 
-    fn call(&self, bucket: BucketId, request: Request) -> BoxFuture<'_, Result<(Answer, Progress), Error>> {
-        Box::pin(async move {
+    fn call(&self, bucket: BucketId, request: Request) -> Boxed<'_, Result<(Answer, Progress), Error>> {
+        Boxed::new(async move {
             for _ in 0..ATTEMPTS_MAX {
                 let call = Call { page: self.known.lock().page, request: request.clone() };
                 let reply = self.node.call(&ACCEPTOR, bucket, GATE, call, CallOptions::default()).await?;

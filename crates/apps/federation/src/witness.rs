@@ -2,10 +2,10 @@
 
 use std::sync::{Arc, Weak};
 
-use futures::future::BoxFuture;
 use slipring_model::{ClusterId, Error};
 use slipring_names::Member;
 use slipring_node::Node;
+use slipring_tasks::Boxed;
 
 use crate::federation::{Federation, Witness};
 use crate::message::{self, Answer, Question};
@@ -37,8 +37,8 @@ impl Witnesses {
     }
 
     /// Asks the witness of a member. The question takes the second link, so that a slow witness delays no vote.
-    pub fn ask(&self, member: u32, question: String) -> BoxFuture<'_, Result<String, Error>> {
-        Box::pin(async move {
+    pub fn ask(&self, member: u32, question: String) -> Boxed<'_, Result<String, Error>> {
+        Boxed::new(async move {
             let state = self
                 .0
                 .store

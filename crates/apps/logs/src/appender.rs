@@ -8,10 +8,10 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use slipring_logstore::{Answer, Era, Reply, Request};
 use slipring_model::{Error, ErrorKind, Mutant};
+use slipring_tasks::Boxed;
 use slipring_tlog::{Extension, Frontier, Hash, InclusionProof, SignedCheckpoint};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio::time::Instant;
@@ -62,8 +62,8 @@ impl Appender {
         self: &'a Arc<Self>,
         log: &'a str,
         entries: Entries,
-    ) -> BoxFuture<'a, Result<Vec<InclusionProof>, Error>> {
-        Box::pin(async move {
+    ) -> Boxed<'a, Result<Vec<InclusionProof>, Error>> {
+        Boxed::new(async move {
             let bytes = entries.bundle.len() + entries.leaves.len() * size_of::<Hash>() + OVERHEAD_BYTES;
             let memory =
                 Arc::clone(&self.memory).try_acquire_many_owned(bytes as u32).map_err(|_| overloaded())?;

@@ -9,12 +9,13 @@ use std::collections::BTreeMap;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use futures::future::{BoxFuture, join_all, try_join_all};
+use futures::future::{join_all, try_join_all};
 use futures::stream::{FuturesUnordered, StreamExt};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use slipring_model::{BucketId, ClusterId, Error, ErrorKind};
 use slipring_node::{Changed, Node, Watch, Watched};
+use slipring_tasks::Boxed;
 use slipring_tlog::sha256;
 use tokio::time::sleep;
 
@@ -55,8 +56,8 @@ struct Follower<'f> {
 }
 
 /// Logs each change of a bucket after this call. Does nothing if that is so already.
-pub(crate) fn enable<'a>(store: &'a Store, name: &'a str) -> BoxFuture<'a, Result<(), Error>> {
-    Box::pin(async move {
+pub(crate) fn enable<'a>(store: &'a Store, name: &'a str) -> Boxed<'a, Result<(), Error>> {
+    Boxed::new(async move {
         let bucket = store.node.bucket_named(name).ok_or_else(|| invalid("there is no such bucket"))?;
         let (from, cluster) = (revisions(&store.node, bucket).await?, store.node.cluster());
         let mut orders = read_orders(store).await?;
@@ -86,8 +87,8 @@ pub(crate) fn enable<'a>(store: &'a Store, name: &'a str) -> BoxFuture<'a, Resul
 }
 
 /// Ends the log of a bucket, after all changes before this call.
-pub(crate) fn disable<'a>(store: &'a Store, name: &'a str) -> BoxFuture<'a, Result<(), Error>> {
-    Box::pin(async move {
+pub(crate) fn disable<'a>(store: &'a Store, name: &'a str) -> Boxed<'a, Result<(), Error>> {
+    Boxed::new(async move {
         let mut orders = read_orders(store).await?;
         let mut changed = orders.value.clone();
         let Some(order) =

@@ -5,12 +5,13 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use futures::future::{BoxFuture, join_all};
+use futures::future::join_all;
 use futures::{StreamExt, stream};
 use serde::{Deserialize, Serialize};
 use slipring_federation::Witnesses;
 use slipring_logstore::{Answer, Query, Request};
 use slipring_model::{Error, ErrorKind};
+use slipring_tasks::Boxed;
 use slipring_tlog::{ConsistencyProof, SignedCheckpoint, VerifierKey};
 use tokio::time::{sleep, timeout};
 
@@ -49,8 +50,8 @@ struct Progress {
 pub(crate) fn latest<'a>(
     store: &'a Store,
     log: &'a str,
-) -> BoxFuture<'a, Result<Option<(SignedCheckpoint, Vec<VerifierKey>)>, Error>> {
-    Box::pin(async move {
+) -> Boxed<'a, Result<Option<(SignedCheckpoint, Vec<VerifierKey>)>, Error>> {
+    Boxed::new(async move {
         let Cosigned { checkpoint, keys } = read(store, log).await?.value;
         Ok(checkpoint
             .parse()

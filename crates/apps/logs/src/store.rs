@@ -8,7 +8,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use slipring_logstore::{Answer, Call, Era, LOG_STORE, LogStore, Query, Reply, Request};
 use slipring_model::{BucketId, BucketPolicy, ClusterId, Error, ErrorKind};
@@ -16,6 +15,7 @@ use slipring_node::accounts::with_all_rights;
 use slipring_node::security::Secret;
 use slipring_node::{CallOptions, Node};
 use slipring_service::Service;
+use slipring_tasks::Boxed;
 use slipring_tlog::{Hash, SignedCheckpoint, Signer};
 
 use crate::metrics::{Incident, Metrics};
@@ -59,8 +59,8 @@ impl Store {
     }
 
     /// Runs a request without a check of the caller's rights. A read without the bucket finds nothing, and a write creates it.
-    pub(crate) fn call(&self, request: Request) -> BoxFuture<'_, Result<Reply, Error>> {
-        Box::pin(async move {
+    pub(crate) fn call(&self, request: Request) -> Boxed<'_, Result<Reply, Error>> {
+        Boxed::new(async move {
             let nothing = |answer| Ok(Reply { answer, era: None, is_renewed: false, appends: 0 });
             // Until a cluster has its authority, its members may have different secrets.
             self.node.layout().trust().ok_or_else(no_authority)?;
@@ -87,12 +87,8 @@ impl Store {
     }
 
     /// Reads and signs a tree. `None` if there is no such log, or the query reaches beyond its end.
-    pub(crate) fn tree<'a>(
-        &'a self,
-        log: &'a str,
-        query: Query,
-    ) -> BoxFuture<'a, Result<Option<Signed>, Error>> {
-        Box::pin(async move {
+    pub(crate) fn tree<'a>(&'a self, log: &'a str, query: Query) -> Boxed<'a, Result<Option<Signed>, Error>> {
+        Boxed::new(async move {
             match self.call(Request::Read(log.to_owned(), query)).await? {
                 Reply { answer: Answer::Tree { size, root, proof }, era: Some(era), .. } => {
                     let signer = self.signer(log, era)?;
@@ -125,8 +121,8 @@ impl Store {
         self.node.cluster_secret(&format!("audit log {name}")).ok_or_else(no_authority)
     }
 
-    fn create(&self) -> BoxFuture<'_, Result<BucketId, Error>> {
-        Box::pin(async move {
+    fn create(&self) -> Boxed<'_, Result<BucketId, Error>> {
+        Boxed::new(async move {
             let policy = BucketPolicy { service: LogStore::NAME.to_owned(), ..BucketPolicy::strong() };
             self.node.create_application_bucket(BUCKET, policy).await.map_err(|error| match error.kind {
                 ErrorKind::OutcomeUnknown => {

@@ -5,12 +5,12 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use futures::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 use slipring_consensus::{LayoutGroup, PROPOSAL_PATIENCE};
 use slipring_model::{ClusterId, Error, ErrorKind, NodeId, Signature, StorageId, TokenId, Versions};
 use slipring_ring::{Addresses, Command, Layout, NodeEntry, NodeState, Role, Trust};
 use slipring_security::{Distrust, Secret};
+use slipring_tasks::Boxed;
 use slipring_wire::Reply;
 
 use crate::bootstrap::{Bootstrap, Protection};
@@ -80,8 +80,8 @@ impl Bootstrap {
         asker: NodeId,
         descriptor: &'a Bytes,
         is_open: bool,
-    ) -> BoxFuture<'a, Result<Reply, Error>> {
-        Box::pin(async move {
+    ) -> Boxed<'a, Result<Reply, Error>> {
+        Boxed::new(async move {
             let descriptor: Descriptor = serde_json::from_slice(descriptor).map_err(|error| {
                 Error::new(ErrorKind::Invalid, format!("the request to join cannot be read: {error}"))
             })?;

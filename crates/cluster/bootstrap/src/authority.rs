@@ -7,13 +7,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::BoxFuture;
 use slipring_consensus::{LayoutGroup, PROPOSAL_PATIENCE};
 use slipring_model::{Mutant, NodeId};
 use slipring_peering::{NodeTrust, Peering, opens};
 use slipring_ring::{Command, Layout, NodeState, SealedAuthority, TRUST_LEVEL, TrustChange};
 use slipring_security::{Authority, Secret};
 use slipring_storage::MetaStore;
+use slipring_tasks::Boxed;
 use slipring_wire::WhichMembers;
 
 use crate::bootstrap::Bootstrap;
@@ -30,8 +30,8 @@ const CONNECTION_CHECKS: u32 = 20;
 const CONNECTION_REST: Duration = Duration::from_millis(50);
 
 /// Runs until the node stops.
-pub fn run(peering: Arc<Peering>, group: LayoutGroup) -> BoxFuture<'static, ()> {
-    Box::pin(async move {
+pub fn run(peering: Arc<Peering>, group: LayoutGroup) -> Boxed<'static, ()> {
+    Boxed::new(async move {
         loop {
             tokio::time::sleep(INTERVAL).await;
             let Some(layout) = peering.layout().filter(|_| group.is_leader()) else { continue };

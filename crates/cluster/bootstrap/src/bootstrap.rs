@@ -8,7 +8,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::future::BoxFuture;
 use slipring_consensus::LayoutGroup;
 use slipring_discovery::{Discovery, StaticSeeds};
 use slipring_membership::{ClusterKey, Keyring};
@@ -17,6 +16,7 @@ use slipring_peering::{ClusterSecret, Peering};
 use slipring_ring::{Layout, SealedAuthority, TokenEntry, Trust};
 use slipring_security::Secret;
 use slipring_storage::{Engine, MetaStore};
+use slipring_tasks::Boxed;
 use slipring_wire::Reply;
 
 use crate::courier::PeerCourier;
@@ -131,8 +131,8 @@ impl Bootstrap {
         seeds: &'a dyn Discovery,
         founding: Founding,
         group: slipring_consensus::Settings,
-    ) -> BoxFuture<'a, Result<Joined, StartError>> {
-        Box::pin(async move {
+    ) -> Boxed<'a, Result<Joined, StartError>> {
+        Boxed::new(async move {
             let membership = match self.membership {
                 Some(membership) => membership,
                 None => {

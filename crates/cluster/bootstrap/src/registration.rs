@@ -3,17 +3,17 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::BoxFuture;
 use slipring_consensus::{LayoutGroup, PROPOSAL_PATIENCE, ProposeError};
 use slipring_peering::Peering;
 use slipring_ring::{Command, Refused};
+use slipring_tasks::Boxed;
 
 /// The rest before the next attempt to register.
 const REST: Duration = Duration::from_millis(100);
 
 /// Registers this start with its incarnation and addresses. Repeats this until the cluster agrees.
-pub fn register(peering: Arc<Peering>, group: LayoutGroup) -> BoxFuture<'static, ()> {
-    Box::pin(async move {
+pub fn register(peering: Arc<Peering>, group: LayoutGroup) -> Boxed<'static, ()> {
+    Boxed::new(async move {
         let own = &peering.own;
         let command = Command::UpdateNode {
             node: own.id,

@@ -8,12 +8,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::BoxFuture;
 use slipring_discovery::{Discovery, StaticSeeds};
 use slipring_membership::founding::Standing;
 use slipring_model::{Mutant, NodeId};
 use slipring_peering::Peering;
 use slipring_ring::{Layout, NodeEntry, NodeState};
+use slipring_tasks::Boxed;
 use slipring_wire::{Members, WhichMembers};
 
 use crate::bootstrap::{Bootstrap, Protection};
@@ -29,8 +29,8 @@ const REST_WITH_MAJORITY: Duration = Duration::from_secs(60);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Searches whenever members have been missing for a while, until the node stops.
-pub fn run(bootstrap: Arc<Bootstrap>, sources: Arc<dyn Discovery>) -> BoxFuture<'static, ()> {
-    Box::pin(async move {
+pub fn run(bootstrap: Arc<Bootstrap>, sources: Arc<dyn Discovery>) -> Boxed<'static, ()> {
+    Boxed::new(async move {
         let peering = &bootstrap.peering;
         let (mut search_at, mut rest) = (None, RESTS.0);
         loop {

@@ -9,7 +9,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::BoxFuture;
 use slipring_consensus::{LayoutGroup, PROPOSAL_PATIENCE};
 use slipring_model::{Error, NodeId};
 use slipring_peering::MemberState;
@@ -17,7 +16,7 @@ use slipring_ring::{
     Change, Changes, Layout, NodeEntry, NodeState, Role, Succession, giving_up_failed_successors,
     objection_to_succession, predecessors,
 };
-use slipring_tasks::block_in_place;
+use slipring_tasks::{Boxed, block_in_place};
 
 use crate::bootstrap::{Bootstrap, DEFAULT_ZONE};
 use crate::error::StartError;
@@ -160,8 +159,8 @@ impl Bootstrap {
 }
 
 /// Completes the succession of this node, if it has one. Ends when the succession is complete.
-pub fn run(bootstrap: Arc<Bootstrap>, group: LayoutGroup) -> BoxFuture<'static, ()> {
-    Box::pin(async move {
+pub fn run(bootstrap: Arc<Bootstrap>, group: LayoutGroup) -> Boxed<'static, ()> {
+    Boxed::new(async move {
         let fail =
             |error| bootstrap.peering.tasks.fail(format!("cannot use the record of replace_self: {error}"));
         let succession = match bootstrap.succession() {

@@ -5,7 +5,6 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use futures::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 use slipring_accounts::{Right, check, current_caller};
 use slipring_model::{BucketId, Error, ErrorKind, Position};
@@ -13,7 +12,7 @@ use slipring_requests::Region;
 use slipring_ring::{BackupChange, Backups, BucketEntry, Command, PURGE_LEVEL};
 use slipring_service::SavedRecord;
 use slipring_shards::LogMark;
-use slipring_tasks::run_for;
+use slipring_tasks::{Boxed, run_for};
 use slipring_wire::ToApplication;
 
 use crate::node::Node;
@@ -72,8 +71,8 @@ impl Node {
         self.take_backup_step(question).await
     }
 
-    fn take_backup_step<'a>(&'a self, question: &'a [u8]) -> BoxFuture<'a, Result<Bytes, Error>> {
-        Box::pin(async move {
+    fn take_backup_step<'a>(&'a self, question: &'a [u8]) -> Boxed<'a, Result<Bytes, Error>> {
+        Boxed::new(async move {
             check_administrator()?;
             let unknown = |_| {
                 Error::new(

@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use futures::future::{BoxFuture, join_all};
+use futures::future::join_all;
 use slipring_accounts::{AUDIT, KeyUse, Right, check, current_caller};
 use slipring_model::{BucketId, Error, ErrorKind, NodeId, Position, record_name};
+use slipring_tasks::Boxed;
 use slipring_wire::{ListConflicts, LostValue, Restore, Unanswered, Winner};
 
 use crate::node::Node;
@@ -137,8 +138,8 @@ impl Node {
     }
 
     /// The values of all nodes, the latest write first, and the nodes without an answer.
-    fn ask_journals(&self, question: ListConflicts) -> BoxFuture<'_, (Vec<LostValue>, Vec<NodeId>)> {
-        Box::pin(async move {
+    fn ask_journals(&self, question: ListConflicts) -> Boxed<'_, (Vec<LostValue>, Vec<NodeId>)> {
+        Boxed::new(async move {
             let (local, view) = (&self.running.local, self.running.local.view());
             let ask = async |node: NodeId| match node == local.me {
                 true => self.running.repair.journal().list(question.clone()).await.map_err(|_| node),

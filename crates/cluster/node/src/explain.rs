@@ -3,11 +3,12 @@
 use std::fmt;
 
 use bytes::Bytes;
-use futures::future::{BoxFuture, join_all};
+use futures::future::join_all;
 use serde::{Deserialize, Serialize};
 use slipring_accounts::{KeyUse, Right, check};
 use slipring_model::{BucketId, Dot, Error, ErrorKind, Floors, NodeId, Position, limits, record_name};
 use slipring_service::{Cell, Content, Sibling};
+use slipring_tasks::Boxed;
 use slipring_wire::{Inspect, Inspected};
 
 use crate::node::Node;
@@ -97,8 +98,8 @@ impl Node {
         &'a self,
         bucket: BucketId,
         key: &'a [u8],
-    ) -> BoxFuture<'a, Result<Explanation, Error>> {
-        Box::pin(async move {
+    ) -> Boxed<'a, Result<Explanation, Error>> {
+        Boxed::new(async move {
             check(Right::Read, Some(bucket), &[(key, KeyUse::READS)], &[])?;
             let invalid = |message: &'static str| Error::new(ErrorKind::Invalid, message);
             if key.len() > limits::KEY_BYTES_MAX {

@@ -1,18 +1,14 @@
 //! Changes of the layout that clients ask for: each goes to the audit log, and with its author to the history.
 
-use futures::future::BoxFuture;
 use slipring_accounts::{AUDIT, DEFAULT_USER, current_caller};
 use slipring_model::Error;
 use slipring_requests::Routing;
 use slipring_ring::{Applied, Author, BackupChange, Change, Changes, Command, NodeChange, TrustChange};
+use slipring_tasks::Boxed;
 
 /// Proposes a command to the layout group, with its author if a client asks for it.
-pub(crate) fn propose(
-    routing: &Routing,
-    command: Command,
-    at_ms: u64,
-) -> BoxFuture<'_, Result<Applied, Error>> {
-    Box::pin(async move {
+pub(crate) fn propose(routing: &Routing, command: Command, at_ms: u64) -> Boxed<'_, Result<Applied, Error>> {
+    Boxed::new(async move {
         let Some(caller) = current_caller() else { return Ok(routing.propose(command).await?) };
         let (user, address) = (caller.name().to_owned(), caller.address().to_owned());
         let change = describe(&command);

@@ -18,7 +18,7 @@ use slipring_replica::View;
 use slipring_requests::{Call, CallOptions, Durations, Transaction};
 use slipring_ring::{Addresses, Applied, Changes, Command, Layout, Spread, objection, objection_to_force};
 use slipring_service::Service;
-use slipring_tasks::{Opaque, block_in_place};
+use slipring_tasks::{Boxed, Opaque, block_in_place};
 use slipring_traces::Traces;
 use slipring_wire::Request;
 use tokio::sync::watch;
@@ -162,8 +162,8 @@ impl Node {
     }
 
     /// Like [`Node::propose`], for work that needs no permission of the caller.
-    pub(crate) fn commit(&self, command: Command) -> BoxFuture<'_, Result<Applied, Error>> {
-        Box::pin(async move {
+    pub(crate) fn commit(&self, command: Command) -> Boxed<'_, Result<Applied, Error>> {
+        Boxed::new(async move {
             if let Command::CreateBucket { policy, .. } = &command {
                 self.running.requests.check_policy(policy)?;
             }

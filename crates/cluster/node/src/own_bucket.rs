@@ -7,13 +7,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::FutureExt;
-use futures::future::BoxFuture;
 use slipring_accounts::{Right, check};
 use slipring_consensus::PROPOSAL_PATIENCE;
 use slipring_model::{BucketId, BucketPolicy, Error, ErrorKind};
 use slipring_requests::{CallOptions, Mailbox, Turn};
 use slipring_ring::Command;
 use slipring_service::Service;
+use slipring_tasks::Boxed;
 use tokio::sync::oneshot;
 
 use crate::node::Node;
@@ -72,8 +72,8 @@ impl Node {
         &'a self,
         name: &'a str,
         policy: BucketPolicy,
-    ) -> BoxFuture<'a, Result<BucketId, Error>> {
-        Box::pin(async move {
+    ) -> Boxed<'a, Result<BucketId, Error>> {
+        Boxed::new(async move {
             // Workers often start together, and a proposal of each would keep the layout group busy beyond their patience. The wait
             // has a limit, or requests would fail one after the other while the group has no majority.
             let _turn = tokio::time::timeout(PROPOSAL_PATIENCE, self.running.creating.lock()).await;
@@ -95,8 +95,8 @@ impl Node {
         self.poll_members().await
     }
 
-    fn poll_members(&self) -> BoxFuture<'_, ()> {
-        Box::pin(async move {
+    fn poll_members(&self) -> Boxed<'_, ()> {
+        Boxed::new(async move {
             for _ in 0..CHECKS_MAX {
                 let status = self.status().await;
                 if status.nodes.iter().flat_map(|node| &node.own).all(|own| own.epoch >= status.epoch) {

@@ -3,13 +3,12 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use futures::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 use slipring_model::{Error, NodeId, Position};
 use slipring_replica::{Bucket, stored};
 use slipring_requests::{Counted, LocalNode, Ranges, Region};
 use slipring_ring::{Changes, Layout, Plan, TableId, objection};
-use slipring_tasks::block_in_place;
+use slipring_tasks::{Boxed, block_in_place};
 
 /// The number of records in the sample.
 const SAMPLE: usize = 256;
@@ -74,8 +73,8 @@ pub(crate) fn plan<'a>(
     local: &'a LocalNode,
     ranges: &'a Ranges,
     changes: &'a Changes,
-) -> BoxFuture<'a, Result<Proposal, Error>> {
-    Box::pin(async move {
+) -> Boxed<'a, Result<Proposal, Error>> {
+    Boxed::new(async move {
         let view = local.view();
         let plan = block_in_place(|| view.layout.plan(changes))?;
         // A bucket that gets its own table leaves the shared one.

@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use slipring_model::{ClusterId, Moment, NodeId, PartitionId, Versions};
 use slipring_peering::{GossipStatus, MemberStatus};
 use slipring_repair::Wholeness;
 use slipring_ring::{Addresses, NodeState};
+use slipring_tasks::Boxed;
 use slipring_wire::{GroupPlace, OwnStatus, StatusReport};
 
 use crate::running::{Running, VERSION};
@@ -144,8 +144,8 @@ impl VersionedStatus {
 
 impl Running {
     /// The state of the cluster as this node sees it. Each member reports its own part.
-    pub(crate) fn versioned_status(&self) -> BoxFuture<'_, VersionedStatus> {
-        Box::pin(async move {
+    pub(crate) fn versioned_status(&self) -> Boxed<'_, VersionedStatus> {
+        Boxed::new(async move {
             let (local, peering) = (&self.local, &self.local.peering);
             let view = local.view();
             let reports =

@@ -6,14 +6,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::{BoxFuture, join_all};
+use futures::future::join_all;
 use slipring_accounts::{
     DEFAULT_USER, LastAdministrator, Right, TokenLimits, User, check, is_redis_command, is_user_name, keeper,
 };
 use slipring_model::{Error, ErrorKind, NodeId};
 use slipring_peering::MemberState;
 use slipring_ring::{Command, Keeper, NodeState, Record};
-use slipring_tasks::warn_limited;
+use slipring_tasks::{Boxed, warn_limited};
 use slipring_wire::WhichMembers;
 use tokio::time::Instant;
 
@@ -197,8 +197,8 @@ impl Users<'_> {
     }
 
     /// Waits until every member works with the users that this node has.
-    fn confirm(&self) -> BoxFuture<'_, Result<(), Error>> {
-        Box::pin(async move {
+    fn confirm(&self) -> Boxed<'_, Result<(), Error>> {
+        Boxed::new(async move {
             let layout = self.0.layout();
             let members = layout.nodes().iter().filter(|(_, entry)| entry.role.state != NodeState::Lost);
             let peers: Vec<NodeId> =
@@ -280,8 +280,8 @@ impl Users<'_> {
         name: &'a str,
         changed: Option<(String, User)>,
         attempts: &'a mut usize,
-    ) -> BoxFuture<'a, Result<bool, Error>> {
-        Box::pin(async move {
+    ) -> Boxed<'a, Result<bool, Error>> {
+        Boxed::new(async move {
             let (rules, user) = changed.unzip();
             let keeper =
                 keeper(users, name, user).map_err(|LastAdministrator| invalid(LAST_ADMINISTRATOR))?;

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::BoxFuture;
 use slipring_model::NodeId;
 use slipring_ring::{NodeEntry, NodeState};
+use slipring_tasks::Boxed;
 use slipring_wire::{Reply, Request};
 
 use crate::clocks::{ANSWER_TIMEOUT, Input};
@@ -17,8 +17,8 @@ const ROUNDS: (Duration, Duration) = (Duration::from_secs(1), Duration::from_mil
 const PATIENCE: Duration = Duration::from_secs(1);
 
 /// Compares clocks until the node stops.
-pub fn run(peering: Arc<Peering>) -> BoxFuture<'static, ()> {
-    Box::pin(async move {
+pub fn run(peering: Arc<Peering>) -> Boxed<'static, ()> {
+    Boxed::new(async move {
         let time = &peering.time;
         let mut agreed_since = None;
         loop {

@@ -1,15 +1,13 @@
 //! The connections to other nodes: messages, questions and answers, and the conclusions about a peer from its replies.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::BoxFuture;
 use prometheus_client::registry::Registry;
 use slipring_model::{Moment, NodeId};
 use slipring_ring::Layout;
-use slipring_tasks::{Tasks, warn_limited};
+use slipring_tasks::{Boxed, Tasks, warn_limited};
 use slipring_transport::{SendError, Transport};
 use slipring_wire::{Message, Question, Reply, Request, StatusReport, StoreRooms, Unanswered};
 use tokio::sync::watch;
@@ -142,13 +140,8 @@ impl Peering {
     }
 
     /// Sends a request to a peer and waits for the reply; `None` if none comes in time.
-    pub fn request(
-        &self,
-        to: NodeId,
-        request: Request,
-        patience: Duration,
-    ) -> Pin<Box<dyn Future<Output = Option<Reply>> + Send + Sync + '_>> {
-        Box::pin(async move {
+    pub fn request(&self, to: NodeId, request: Request, patience: Duration) -> Boxed<'_, Option<Reply>> {
+        Boxed::new(async move {
             let question = self.questions.open(to);
             if !self.send(to, Message::request(question.id, request)) {
                 return None;
@@ -158,8 +151,8 @@ impl Peering {
     }
 
     /// The status that a peer reports of itself; `None` if none comes in time.
-    pub fn status_of(&self, peer: NodeId, patience: Duration) -> BoxFuture<'_, Option<StatusReport>> {
-        Box::pin(async move { read_status(&self.request(peer, Request::Status, patience).await?) })
+    pub fn status_of(&self, peer: NodeId, patience: Duration) -> Boxed<'_, Option<StatusReport>> {
+        Boxed::new(async move { read_status(&self.request(peer, Request::Status, patience).await?) })
     }
 
     /// Sends a request over the connection to a peer, or to the peer's address if there is no connection.
@@ -168,8 +161,8 @@ impl Peering {
         to: NodeId,
         request: Request,
         patience: Duration,
-    ) -> BoxFuture<'_, Option<Reply>> {
-        Box::pin(async move {
+    ) -> Boxed<'_, Option<Reply>> {
+        Boxed::new(async move {
             if self.transport.is_connected(to) {
                 return self.request(to, request, patience).await;
             }

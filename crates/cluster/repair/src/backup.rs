@@ -11,6 +11,7 @@ use slipring_model::{BucketId, Error, ErrorKind, Mutant, NodeId, Position};
 use slipring_replica::{BucketView, CellAddress, Class, PIECE_RECORDS, Place, Refusal, View, keys_of};
 use slipring_requests::LocalNode;
 use slipring_service::SavedRecord;
+use slipring_tasks::Boxed;
 use slipring_wire::{Load, Question, Save, SavedPage};
 use tokio::time::Instant;
 
@@ -36,8 +37,8 @@ impl Backup {
     ///
     /// # Errors
     /// `Unavailable`: too few replicas of a partition answer.
-    pub fn page(&self, bucket: BucketId, from: Position) -> BoxFuture<'_, Result<SavedPage, Error>> {
-        Box::pin(async move {
+    pub fn page(&self, bucket: BucketId, from: Position) -> Boxed<'_, Result<SavedPage, Error>> {
+        Boxed::new(async move {
             let (began, mut page, mut bytes) =
                 (Instant::now(), SavedPage { records: Vec::new(), next: Some(from) }, 0);
             // The last part may be one large record, and both must fit a response.
@@ -57,12 +58,8 @@ impl Backup {
     ///
     /// # Errors
     /// Some records have no write quorum. The caller may send all again.
-    pub fn fill<'a>(
-        &'a self,
-        bucket: BucketId,
-        records: &'a [SavedRecord],
-    ) -> BoxFuture<'a, Result<(), Error>> {
-        Box::pin(async move {
+    pub fn fill<'a>(&'a self, bucket: BucketId, records: &'a [SavedRecord]) -> Boxed<'a, Result<(), Error>> {
+        Boxed::new(async move {
             let bits = self.local.view().bits;
             let position = |record: &SavedRecord| Position::of(&record.name);
             let fill = async |records: &[SavedRecord]| {

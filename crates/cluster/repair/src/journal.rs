@@ -11,7 +11,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::StreamExt;
-use futures::future::BoxFuture;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
@@ -20,7 +19,7 @@ use slipring_model::{BucketId, Dot, Error, record_name};
 use slipring_replica::{Bucket, Class, PIECE_RECORDS, View};
 use slipring_requests::{LocalNode, Replaced, Requests, clear_ended, restore};
 use slipring_service::{Cell, Content, Rules};
-use slipring_tasks::{lock, warn_limited};
+use slipring_tasks::{Boxed, lock, warn_limited};
 use slipring_wire::{ListConflicts, LostValue, Restore, Winner};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -138,8 +137,8 @@ impl Journal {
     ///
     /// # Errors
     /// `Unavailable`: the node serves no copy, or its disk has failed.
-    pub fn list(&self, question: ListConflicts) -> BoxFuture<'_, Result<Vec<LostValue>, Error>> {
-        Box::pin(async move {
+    pub fn list(&self, question: ListConflicts) -> Boxed<'_, Result<Vec<LostValue>, Error>> {
+        Boxed::new(async move {
             self.local.peering.check_may_serve()?;
             let (limit, mut all) = ((question.limit as usize).min(LISTED_MAX), Vec::new());
             for log in &self.logs {
@@ -168,8 +167,8 @@ impl Journal {
         &'a self,
         requests: &'a Arc<Requests>,
         Restore(lost): Restore,
-    ) -> BoxFuture<'a, Result<u64, Error>> {
-        Box::pin(async move {
+    ) -> Boxed<'a, Result<u64, Error>> {
+        Boxed::new(async move {
             let bucket =
                 Arc::clone(&self.local.view().bucket(lost.bucket).ok_or_else(unknown_bucket)?.bucket);
             let replaced =

@@ -9,6 +9,7 @@ use slipring_model::{Error, NodeId};
 use slipring_replica::{Class, Outline, View};
 use slipring_requests::{HintSink, LocalNode, Requests};
 use slipring_shards::Shards;
+use slipring_tasks::Boxed;
 use slipring_wire::{Digests, Inspect, Inspected, Invalidate, Pull, Reply, Roots, Sums};
 
 use crate::backup::Backup;
@@ -280,8 +281,8 @@ impl Repair {
     ///
     /// # Errors
     /// `Unavailable`: this node cannot compare them now.
-    pub fn sums(&self, ranges: Sums) -> BoxFuture<'_, Result<Reply, Error>> {
-        Box::pin(async move {
+    pub fn sums(&self, ranges: Sums) -> Boxed<'_, Result<Reply, Error>> {
+        Boxed::new(async move {
             self.local.peering.check_may_serve()?;
             self.exchange.sums(ranges).await.map(Reply::Sums)
         })
@@ -291,8 +292,8 @@ impl Repair {
     ///
     /// # Errors
     /// `Unavailable`: this node cannot compare it now.
-    pub fn compare_page(&self, page: Digests) -> BoxFuture<'_, Result<Reply, Error>> {
-        Box::pin(async move {
+    pub fn compare_page(&self, page: Digests) -> Boxed<'_, Result<Reply, Error>> {
+        Boxed::new(async move {
             self.local.peering.check_may_serve()?;
             self.in_turn(|| self.exchange.compare_page(page).map(Reply::Digests)).await
         })
@@ -302,8 +303,8 @@ impl Repair {
     ///
     /// # Errors
     /// `Unavailable`: this node cannot do it now.
-    pub fn invalidate(&self, keys: Invalidate) -> BoxFuture<'_, Result<Reply, Error>> {
-        Box::pin(async move {
+    pub fn invalidate(&self, keys: Invalidate) -> Boxed<'_, Result<Reply, Error>> {
+        Boxed::new(async move {
             self.local.peering.check_may_serve()?;
             self.in_turn(|| self.exchange.invalidate(&keys).map(Reply::Count)).await
         })
@@ -313,8 +314,8 @@ impl Repair {
     ///
     /// # Errors
     /// This node has no such copy, or a record of the page is damaged.
-    pub fn hand_over(&self, pull: Pull) -> BoxFuture<'_, Result<Reply, Error>> {
-        Box::pin(async move {
+    pub fn hand_over(&self, pull: Pull) -> Boxed<'_, Result<Reply, Error>> {
+        Boxed::new(async move {
             self.local.peering.check_may_serve()?;
             self.moves.wait_for_layout(&pull).await?;
             self.in_turn(|| self.moves.hand_over(pull)).await

@@ -5,10 +5,10 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use futures::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 use slipring_model::{BucketId, Error, ErrorKind, Position, Quorum, record_name};
 use slipring_service::{Access, Cells, Context, Footprint, Kind, Rules, Service};
+use slipring_tasks::Boxed;
 use tokio::sync::oneshot;
 
 use crate::call::{Call, CallOptions, Pending};
@@ -93,12 +93,8 @@ impl Service for OwnWrites {
 ///
 /// # Errors
 /// As any write.
-pub fn clear_ended(
-    requests: &Arc<Requests>,
-    bucket: BucketId,
-    name: Bytes,
-) -> BoxFuture<'_, Result<(), Error>> {
-    Box::pin(async move { start(requests, (bucket, name), None)?.await.map(drop) })
+pub fn clear_ended(requests: &Arc<Requests>, bucket: BucketId, name: Bytes) -> Boxed<'_, Result<(), Error>> {
+    Boxed::new(async move { start(requests, (bucket, name), None)?.await.map(drop) })
 }
 
 /// Writes a value to the record with this name. Returns the value that it has replaced.
@@ -110,8 +106,8 @@ pub fn restore<'a>(
     (bucket, name): (BucketId, &'a Bytes),
     value: Bytes,
     expires_at: Option<u64>,
-) -> BoxFuture<'a, Result<Option<Replaced>, Error>> {
-    Box::pin(async move {
+) -> Boxed<'a, Result<Option<Replaced>, Error>> {
+    Boxed::new(async move {
         let (header, subkey) = record_name::split(name);
         let is_kv =
             requests.local.view().bucket(bucket).is_some_and(|known| known.bucket.policy.service == "kv");

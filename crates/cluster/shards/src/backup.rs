@@ -6,12 +6,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 use slipring_model::{Error, ErrorKind, Position};
 use slipring_replica::{Class, PIECE_RECORDS, changes};
 use slipring_service::{Cell, SavedRecord};
 use slipring_shard::{Body as EntryBody, Entry};
+use slipring_tasks::Boxed;
 use slipring_wire::SavedPage;
 use tokio::time::Instant;
 
@@ -44,8 +44,8 @@ impl ShardBackup {
     ///
     /// # Errors
     /// `Unavailable`: the shard has no leader.
-    pub fn mark(&self) -> BoxFuture<'_, Result<LogMark, Error>> {
-        Box::pin(async move {
+    pub fn mark(&self) -> Boxed<'_, Result<LogMark, Error>> {
+        Boxed::new(async move {
             let revision = chores::revision(&self.0).await?;
             let (mark, _) = self.ask_log(None).await?;
             // A former leader may have answered.
@@ -57,8 +57,8 @@ impl ShardBackup {
     ///
     /// # Errors
     /// `Unavailable`: the shard has no leader.
-    pub fn page(&self, from: Position, index: u64) -> BoxFuture<'_, Result<(SavedPage, u64), Error>> {
-        Box::pin(async move {
+    pub fn page(&self, from: Position, index: u64) -> Boxed<'_, Result<(SavedPage, u64), Error>> {
+        Boxed::new(async move {
             let (shard, site) = (&self.0, &self.0.site);
             match shard.leader().ok_or_else(no_leader)?.node {
                 node if node == site.local.me => save(Arc::clone(shard), from, index).await,
@@ -71,8 +71,8 @@ impl ShardBackup {
     ///
     /// # Errors
     /// `Conflict`: the log does not have that mark. `Unavailable`: the shard has no leader.
-    pub fn log(&self, after: LogMark) -> BoxFuture<'_, Result<Vec<SavedEntry>, Error>> {
-        Box::pin(async move {
+    pub fn log(&self, after: LogMark) -> Boxed<'_, Result<Vec<SavedEntry>, Error>> {
+        Boxed::new(async move {
             let (_, entries) = self.ask_log(Some(after)).await?;
             let convert = |entry: Entry| {
                 let bytes: &[u8] =
@@ -90,8 +90,8 @@ impl ShardBackup {
     ///
     /// # Errors
     /// Those of a write. The caller may send the records again.
-    pub fn load(&self, records: Vec<SavedRecord>, revision: u64) -> BoxFuture<'_, Result<(), Error>> {
-        Box::pin(async move { chores::run(&self.0, Chore::Load { records, revision }).await.map(drop) })
+    pub fn load(&self, records: Vec<SavedRecord>, revision: u64) -> Boxed<'_, Result<(), Error>> {
+        Boxed::new(async move { chores::run(&self.0, Chore::Load { records, revision }).await.map(drop) })
     }
 
     async fn ask_log(&self, after: Option<LogMark>) -> Result<(LogMark, Vec<Entry>), Error> {

@@ -6,7 +6,7 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use futures::future::{BoxFuture, join_all, try_join_all};
+use futures::future::{join_all, try_join_all};
 use prometheus_client::registry::Registry;
 use slipring_model::{BucketId, Error, ErrorKind, Moment, NodeId, PartitionId, Position};
 use slipring_replica::View;
@@ -14,7 +14,7 @@ use slipring_requests::{LocalNode, Region, Requests, ShardLeaders, ShardRequest,
 use slipring_ring::MoveId;
 use slipring_service::keyspace::Waiter;
 use slipring_storage::Unreadable;
-use slipring_tasks::warn_limited;
+use slipring_tasks::{Boxed, warn_limited};
 use slipring_wire::OwnShard;
 use tokio::sync::Notify;
 use tokio::time::sleep;
@@ -152,8 +152,8 @@ impl Shards {
     ///
     /// # Errors
     /// `Invalid`: the bucket is not strong. `Unavailable`: the shard has no leader.
-    pub fn revision(&self, bucket: BucketId, position: Position) -> BoxFuture<'_, Result<u64, Error>> {
-        Box::pin(async move {
+    pub fn revision(&self, bucket: BucketId, position: Position) -> Boxed<'_, Result<u64, Error>> {
+        Boxed::new(async move {
             let all = self.of(bucket)?;
             chores::revision(all.get(usize::from(position.shard(all.len() as u8))).ok_or_else(no_bucket)?)
                 .await
@@ -169,8 +169,8 @@ impl Shards {
         &'a self,
         bucket: BucketId,
         region: &'a Region,
-    ) -> BoxFuture<'a, Result<(), Error>> {
-        Box::pin(async move {
+    ) -> Boxed<'a, Result<(), Error>> {
+        Boxed::new(async move {
             let all = self.of(bucket).unwrap_or_default();
             let within = all.iter().filter(|shard| region.within(&shard.id.range()).next().is_some());
             try_join_all(within.map(|shard| chores::revision(shard))).await.map(drop)
@@ -181,8 +181,8 @@ impl Shards {
     ///
     /// # Errors
     /// `Unavailable`: nothing was done. `OutcomeUnknown`: some keys may be gone.
-    pub fn clear<'a>(&'a self, bucket: BucketId, region: &'a Region) -> BoxFuture<'a, Result<u64, Error>> {
-        Box::pin(async move {
+    pub fn clear<'a>(&'a self, bucket: BucketId, region: &'a Region) -> Boxed<'a, Result<u64, Error>> {
+        Boxed::new(async move {
             self.confirm_leaders(bucket, region).await?;
             let mut deleted = 0;
             for shard in self.of(bucket)? {
@@ -198,8 +198,8 @@ impl Shards {
     ///
     /// # Errors
     /// `Invalid`: the bucket is not strong, or the keys are in several shards. `Forbidden`. `Unavailable`.
-    pub fn watch(&self, bucket: BucketId, watched: Watched) -> BoxFuture<'_, Result<Watch, Error>> {
-        Box::pin(async move {
+    pub fn watch(&self, bucket: BucketId, watched: Watched) -> Boxed<'_, Result<Watch, Error>> {
+        Boxed::new(async move {
             let all = self.of(bucket)?;
             let shard = all.get(usize::from(watched.shard(all.len() as u8)?)).ok_or_else(no_bucket)?;
             Watch::begin(Arc::clone(shard), watched).await
@@ -304,8 +304,8 @@ impl Shards {
     }
 
     /// Gives the lead of all shards to other replicas, because this node stops.
-    pub fn hand_over(&self) -> BoxFuture<'_, ()> {
-        Box::pin(async move {
+    pub fn hand_over(&self) -> Boxed<'_, ()> {
+        Boxed::new(async move {
             self.site.is_stopping.store(true, Ordering::Relaxed);
             let (buckets, me) = (self.buckets.load_full(), self.site.local.me);
             let hand_over = async |shard: &Arc<Shard>| {

@@ -9,13 +9,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 use slipring_accounts::{Caller, KeyUse, Right, check, current_caller};
 use slipring_model::{Error, ErrorKind, Position, Slot, limits, record_name};
 use slipring_replica::changes;
 use slipring_service::{Cell, Kind};
 use slipring_shard::{Body as EntryBody, Entry};
+use slipring_tasks::Boxed;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::forward::find_leader;
@@ -162,8 +162,8 @@ impl Watch {
         Ok(changes)
     }
 
-    fn ask(&self) -> BoxFuture<'_, Result<Changes, Error>> {
-        Box::pin(async move {
+    fn ask(&self) -> Boxed<'_, Result<Changes, Error>> {
+        Boxed::new(async move {
             let (site, after, filter) = (&self.shard.site, self.revision, self.filter.clone());
             match self.shard.leader().ok_or_else(no_leader)?.node {
                 node if node == site.local.me => serve(Arc::clone(&self.shard), after, filter).await,

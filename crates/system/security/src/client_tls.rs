@@ -11,11 +11,11 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use futures::future::BoxFuture;
 use rustls::ServerConfig;
 use rustls::crypto::aws_lc_rs;
 use rustls::server::{ResolvesServerCert, WebPkiClientVerifier};
 use rustls::sign::SingleCertAndKey;
+use slipring_tasks::Boxed;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadBuf};
 use tokio::net::{TcpListener, TcpStream, UnixStream};
 use tokio::sync::Semaphore;
@@ -175,8 +175,8 @@ impl ClientTls {
         &'a self,
         mut stream: TcpStream,
         refusal: &'a str,
-    ) -> BoxFuture<'a, io::Result<ClientStream>> {
-        Box::pin(async move {
+    ) -> Boxed<'a, io::Result<ClientStream>> {
+        Boxed::new(async move {
             let client = stream.peer_addr()?;
             let mut first = [0];
             match timeout(HANDSHAKE_TIME, stream.peek(&mut first)).await {

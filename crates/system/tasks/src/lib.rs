@@ -1,6 +1,7 @@
 //! The tasks of one node: background workers that stop the node when they panic, blocking work, and limits for log lines.
 
 mod block_in_place;
+mod boxed;
 mod company;
 mod incidents;
 mod let_others_run;
@@ -12,6 +13,7 @@ mod tasks;
 pub use block_in_place::{
     BLOCKED_MAX, DiskSeries, LARGE_BYTES, access_disk, block_in_place, is_crowded, limit_blocked, run_for,
 };
+pub use boxed::Boxed;
 pub use company::Company;
 pub use incidents::{IncidentCounts, Registry};
 pub use let_others_run::let_others_run;

@@ -4,11 +4,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use futures::future::{BoxFuture, try_join_all};
+use futures::future::try_join_all;
 use slipring_model::{BucketId, Error, NodeId, Position};
 use slipring_replica::{Class, View};
 use slipring_requests::Requests;
 use slipring_ring::Kinship;
+use slipring_tasks::Boxed;
 use slipring_wire::{Differences, Digests, Sums};
 
 use super::Global;
@@ -27,8 +28,8 @@ impl Global {
         &'a self,
         requests: &'a Arc<Requests>,
         question: &'a [u8],
-    ) -> BoxFuture<'a, Result<Bytes, Error>> {
-        Box::pin(async move {
+    ) -> Boxed<'a, Result<Bytes, Error>> {
+        Boxed::new(async move {
             self.local.peering.check_may_serve().inspect_err(|_| _ = self.metrics.refused.inc())?;
             Ok(self.try_to_answer(requests, question).await.unwrap_or_else(|error| {
                 self.metrics.refused.inc();

@@ -10,11 +10,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::StreamExt;
-use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use slipring_model::{BucketId, Error, ErrorKind, NodeId, Position, limits};
 use slipring_replica::{first_of, is_damage};
 use slipring_service::{Access, Found, Place, Search, Service};
+use slipring_tasks::Boxed;
 use slipring_wire::{First, Places};
 use tokio::sync::oneshot;
 
@@ -93,8 +93,8 @@ fn find<'a>(
     (bucket, key): (BucketId, &'a Bytes),
     search: &'a Search,
     read_acks: Option<u8>,
-) -> BoxFuture<'a, Result<Found, Error>> {
-    Box::pin(async move {
+) -> Boxed<'a, Result<Found, Error>> {
+    Boxed::new(async move {
         let (local, view) = (&requests.local, requests.local.view());
         let place = Target::of(&view, bucket, Position::of(key))?.place;
         let needed = place.read_quorums(read_acks);
@@ -145,8 +145,8 @@ fn find<'a>(
 /// # Errors
 /// - `Unavailable`: this node has no valid copy for the layout of the request, or it is still reading the cells of a large key.
 /// - `Invalid`: the key has too many cells.
-pub fn first_here<'a>(requests: &'a Requests, first: &'a First) -> BoxFuture<'a, Result<Places, Error>> {
-    Box::pin(async move {
+pub fn first_here<'a>(requests: &'a Requests, first: &'a First) -> Boxed<'a, Result<Places, Error>> {
+    Boxed::new(async move {
         let (local, position) = (&requests.local, Position::of(&first.key));
         local.peering.check_may_serve()?;
         let deadline = local.now().after(local.timeouts.request);

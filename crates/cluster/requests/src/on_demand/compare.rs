@@ -9,13 +9,13 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::StreamExt;
-use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use slipring_model::{BucketId, Error, Moment, Mutant, NodeId, Position, record_name};
 use slipring_peering::Peering;
 use slipring_replica::{Bucket, Compared, first_of, is_damage, transaction};
 use slipring_service::keyspace::{HEADER_SLICE, Indexer, Slice, slice_name};
 use slipring_service::{Access, Cells, Context, Rules, Scope, Search};
+use slipring_tasks::Boxed;
 use slipring_wire::{Compare, Slices};
 use tokio::sync::oneshot;
 
@@ -250,8 +250,8 @@ fn differences<'s>(
 pub fn compare_here<'a>(
     requests: &'a Requests,
     compare: &'a Compare,
-) -> BoxFuture<'a, Result<Option<Slices>, Error>> {
-    Box::pin(async move {
+) -> Boxed<'a, Result<Option<Slices>, Error>> {
+    Boxed::new(async move {
         requests.local.peering.check_may_serve()?;
         for (index, (key, digest)) in (0..).zip(&compare.keys) {
             let look = |bucket: &Bucket| bucket.compare_key(key, Some(*digest), None);

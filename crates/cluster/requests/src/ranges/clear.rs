@@ -19,6 +19,7 @@ use futures::stream::FuturesUnordered;
 use slipring_model::{BucketId, Error, ErrorKind, Mutant, NodeId, Position};
 use slipring_replica::{BucketView, Clearing, Place, Refusal};
 use slipring_replication::{Quorums, Shortfall};
+use slipring_tasks::Boxed;
 use slipring_wire::{Clear, Cleared, MergeCleared, Page, Reply, Unanswered};
 
 use super::{Ranges, Region, place_of, within_partition};
@@ -62,8 +63,8 @@ impl Ranges {
     /// # Errors
     /// `Unavailable`: too few replicas of a partition can be reached; nothing was done. `OutcomeUnknown`: replicas were
     /// lost during the clearing; some keys may be gone.
-    pub fn clear<'a>(&'a self, bucket: BucketId, region: &'a Region) -> BoxFuture<'a, Result<u64, Error>> {
-        Box::pin(async move {
+    pub fn clear<'a>(&'a self, bucket: BucketId, region: &'a Region) -> Boxed<'a, Result<u64, Error>> {
+        Boxed::new(async move {
             let view = self.local.view();
             let pieces = region.pieces(view.bits, Position(0), usize::MAX);
             for piece in &pieces {
@@ -251,8 +252,8 @@ impl Ranges {
     }
 
     /// Stores the page of a peer that clears a range. The reply has the keys of the range that still have a value.
-    pub fn merge_cleared(&self, request: MergeCleared) -> BoxFuture<'_, Reply> {
-        Box::pin(async move {
+    pub fn merge_cleared(&self, request: MergeCleared) -> Boxed<'_, Reply> {
+        Boxed::new(async move {
             let MergeCleared { bucket, epoch, from, to, cells } = request;
             let local = &self.local;
             if let Err(error) = local.peering.check_may_serve() {

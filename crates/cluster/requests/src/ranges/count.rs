@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use futures::future::BoxFuture;
 use slipring_model::{BucketId, Error, ErrorKind, NodeId, PartitionId, limits};
+use slipring_tasks::Boxed;
 use slipring_wire::Count;
 
 use super::{Ranges, Region};
@@ -33,8 +33,8 @@ impl Ranges {
         bucket: BucketId,
         region: &'a Region,
         counted: Counted,
-    ) -> BoxFuture<'a, Result<u64, Error>> {
-        Box::pin(async move {
+    ) -> Boxed<'a, Result<u64, Error>> {
+        Boxed::new(async move {
             let deadline = self.local.now().after(self.local.timeouts.request);
             loop {
                 let counts = self.counts_by_replica(bucket, region, counted)?;

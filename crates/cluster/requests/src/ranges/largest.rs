@@ -11,6 +11,7 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use slipring_model::{BucketId, Error, Position, record_name};
 use slipring_replica::Class;
+use slipring_tasks::Boxed;
 use slipring_wire::{LargeKey, MeasureKeys, MeasuredKeys};
 
 use super::{Ranges, place_of};
@@ -37,8 +38,8 @@ impl Ranges {
     ///
     /// # Errors
     /// `Unavailable`: no replica of a partition answers. Continue with the same position.
-    pub fn largest(&self, bucket: BucketId, from: Position) -> BoxFuture<'_, Result<MeasuredKeys, Error>> {
-        Box::pin(async move {
+    pub fn largest(&self, bucket: BucketId, from: Position) -> Boxed<'_, Result<MeasuredKeys, Error>> {
+        Boxed::new(async move {
             let (local, deadline) = (&self.local, self.local.now().after(PAGE_TIME));
             let mut page = MeasuredKeys { next: Some(from), ..MeasuredKeys::default() };
             while let Some(at) = page.next.filter(|at| *at == from || local.now() < deadline) {

@@ -10,9 +10,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::StreamExt;
-use futures::future::BoxFuture;
 use slipring_model::{BucketId, Cursor, Error, ErrorKind, Position, limits, record_name};
 use slipring_replica::{BucketView, View};
+use slipring_tasks::Boxed;
 use slipring_wire::{Keys, Scan};
 
 use super::{Ranges, Region, place_of, within_partition};
@@ -67,8 +67,8 @@ impl Ranges {
         region: &'a Region,
         cursor: Cursor,
         count: usize,
-    ) -> BoxFuture<'a, Result<ScanPage, Error>> {
-        Box::pin(async move {
+    ) -> Boxed<'a, Result<ScanPage, Error>> {
+        Boxed::new(async move {
             let deadline = self.local.now().after(self.local.timeouts.request);
             for _ in 1..ATTEMPTS {
                 match self.page(bucket, region, cursor, count).await {

@@ -91,10 +91,10 @@ def test_small_duration_means_nanoseconds(node, duration):
 @pytest.mark.parametrize(
     ("arguments", "source", "stored"),
     [
-        ("-- dash -", {"stdin": subprocess.DEVNULL}, b"-"),
+        ("-- dash -", {"stdin": subprocess.DEVNULL}, b""),
         ("-- dash -", {"input": b"piped"}, b"piped"),
-        ("-- dash -", {"input": b""}, b""),
-        ("dash -- -", {"stdin": subprocess.DEVNULL}, b"-"),
+        ("-- dash -", {"input": b"-"}, b"-"),
+        ("dash -- -", {"stdin": subprocess.DEVNULL}, b""),
         ("dash -", {"stdin": subprocess.DEVNULL}, b""),
     ],
 )

@@ -110,7 +110,7 @@ enum Command {
     Put {
         #[command(flatten)]
         key: Key,
-        /// The value, or - to read it from the input. After --, a - is the value itself if the input is a terminal or /dev/null.
+        /// The value, or - to read it from the input.
         value: String,
         /// The time to live, in milliseconds or with units.
         #[arg(long, alias = "ttl", value_name = "TIME", value_parser = MILLISECONDS)]

@@ -1,10 +1,7 @@
 //! Rules for the flags and variables of all commands.
 
 use std::collections::BTreeSet;
-use std::fs::File;
 use std::io::Read;
-use std::os::fd::AsFd;
-use std::os::unix::fs::FileTypeExt;
 
 use anyhow::Context;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
@@ -66,7 +63,7 @@ pub(super) fn note_client_flags(matches: &ArgMatches) {
 
 /// The bytes that the value argument of `put` stands for. `-` stands for the input.
 pub(super) fn value_to_put(argument: String) -> anyhow::Result<Vec<u8>> {
-    if argument != "-" || is_dash_literal() {
+    if argument != "-" {
         return Ok(argument.into_bytes());
     }
     let mut bytes = Vec::new();
@@ -79,15 +76,6 @@ pub(super) fn value_to_put(argument: String) -> anyhow::Result<Vec<u8>> {
         "the input has more than {VALUE_BYTES_MAX} bytes; nothing was written"
     );
     Ok(bytes)
-}
-
-/// After `--`, release 0.1.1 stored the dash and 0.1.2 stored the input. A program that means the input supplies a
-/// pipe or a file, so a terminal or `/dev/null` shows that it means the dash.
-fn is_dash_literal() -> bool {
-    let last_escaped = std::env::args_os().skip_while(|argument| argument != "--").last();
-    let input = std::io::stdin().as_fd().try_clone_to_owned().and_then(|input| File::from(input).metadata());
-    last_escaped.is_some_and(|argument| argument == "-")
-        && input.is_ok_and(|input| input.file_type().is_char_device())
 }
 
 /// Reports variables that look like settings, and have no effect. `command` must not be prepared.

@@ -37,8 +37,8 @@ def test_status_reports_the_release_of_each_member(cluster, node):
         return [member["version"] for member in cluster.status()["nodes"]]
 
     def in_table():
-        rows = slipring("status", node=node).stdout.splitlines()[1:4]
-        return [row.split()[-1] for row in rows]
+        rows = slipring("status", node=node).stdout.splitlines()
+        return [row.strip("│ ").split()[-1] for row in rows if "127.0.0.1:" in row]
 
     # On a busy machine, a member can miss the timeout of one status request.
     wait_until("each member reports its release", lambda: in_json() == in_table() == [VERSION] * 3)
@@ -98,7 +98,7 @@ def test_small_duration_means_nanoseconds(node, duration):
         ("dash -", {"stdin": subprocess.DEVNULL}, b""),
     ],
 )
-def test_put_stores_an_escaped_dash_unless_it_has_input(node, arguments, source, stored):
+def test_put_reads_its_input_also_for_an_escaped_dash(node, arguments, source, stored):
     command = [BINARY, "put", "--node", node.http, *arguments.split()]
     subprocess.run(command, **source, timeout=COMMAND_TIMEOUT, check=True)
     assert redis.Redis(port=node.redis_port).get("dash") == stored

@@ -98,7 +98,7 @@ const MODULES: &[(&str, &str)] = &[
     ),
     (
         "model",
-        "causality cursor identity key_events limits copies mutant outcome parts pattern record_name position quorum room time floor trace versions bucket",
+        "bug causality cursor identity key_events limits copies mutant outcome parts pattern record_name position quorum room time floor trace versions bucket",
     ),
     ("names", "mutant members message register proposer"),
     (

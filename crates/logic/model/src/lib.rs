@@ -3,6 +3,7 @@
 //! Pure: no sockets, files, threads, clocks or randomness. Every other crate uses these types.
 
 pub mod bucket;
+mod bug;
 mod causality;
 pub mod copies;
 mod cursor;
@@ -23,6 +24,7 @@ mod trace;
 mod versions;
 
 pub use bucket::{BucketId, BucketName, BucketPolicy};
+pub use bug::Bug;
 pub use causality::{Actor, Dot, VersionVector};
 pub use cursor::Cursor;
 pub use floor::{Floor, Floors};

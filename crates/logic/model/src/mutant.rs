@@ -8,8 +8,7 @@
 
 /// One deliberate bug.
 ///
-/// This enum is frozen, because programs may match all its variants. A new planted bug goes into a private or
-/// `#[non_exhaustive]` successor.
+/// This enum is frozen, because programs may match all its variants. A new planted bug goes into [`Bug`](crate::Bug).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Mutant {
     /// A replica acknowledges a cell that it does not store.

@@ -1,0 +1,47 @@
+//! Planted bugs. This enum succeeds [`Mutant`](crate::Mutant), which is frozen, and works in the same way.
+
+/// One deliberate bug, which a checker must catch.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[non_exhaustive]
+pub enum Bug {
+    /// The removal of the last visible member also removes members that are still on their way.
+    LastRemovalClears,
+    /// A region frees an expired key before the other regions have delivered their renewals.
+    ExpireBeforeDelivery,
+    /// A change of a TTL stores the value again.
+    TtlRewritesValue,
+    /// The deletion of a key forgets the sums of its members.
+    ClearWithoutBaselines,
+    /// A write that meets a new layout moves to a second coordinator.
+    SecondCoordinator,
+    /// The fastest clock of all regions raises the timestamps of every key.
+    SpreadFastestClock,
+}
+
+#[cfg(feature = "mutants")]
+thread_local! {
+    static PLANTED: std::cell::Cell<Option<Bug>> = const { std::cell::Cell::new(None) };
+}
+
+impl Bug {
+    /// Whether this thread has planted it.
+    #[cfg(feature = "mutants")]
+    #[must_use]
+    pub fn is_planted(self) -> bool {
+        PLANTED.get() == Some(self)
+    }
+
+    /// Whether this thread has planted it: never.
+    #[cfg(not(feature = "mutants"))]
+    #[must_use]
+    #[inline]
+    pub const fn is_planted(self) -> bool {
+        false
+    }
+
+    /// Plants a bug on this thread, in place of the one before.
+    #[cfg(feature = "mutants")]
+    pub fn plant(bug: Option<Self>) {
+        PLANTED.set(bug);
+    }
+}

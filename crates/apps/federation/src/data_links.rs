@@ -1,5 +1,6 @@
 //! The way of global buckets to the other clusters. The node decides the questions, and the federation proves the members.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -46,6 +47,14 @@ impl OtherClusters for Federation {
             }
         }
         .boxed()
+    }
+
+    fn upgraded_members(&self) -> BTreeSet<u32> {
+        let Some(state) = self.store.copy() else { return BTreeSet::new() };
+        let profiles = &state.roster().profiles;
+        let is_upgraded =
+            |member: &Member| profiles.get(member).is_some_and(|profile| profile.requires_intents);
+        state.others().filter(is_upgraded).map(|member| member.0).collect()
     }
 }
 

@@ -197,6 +197,7 @@ impl Federation {
             ));
         }
         check_room(state.roster(), profile)?;
+        self.check_release(profile)?;
         self.reach_back(profile, state, hash).await?;
         // If the invitation has ended in between, the next request gets the answer.
         let redeemed = |state: &mut State| match ended_ms(state, hash, profile.join) {
@@ -218,6 +219,20 @@ impl Federation {
         self.change(former, Some(profile)).await?;
         let roster = self.store.copy().ok_or_else(outdated)?.shared_roster(self.node());
         Ok(Answer::Joined { member: joined(&roster, profile).ok_or_else(outdated)?, roster })
+    }
+
+    /// Checks that a newcomer can read the cells of all global buckets.
+    fn check_release(&self, newcomer: &Profile) -> Result<(), Error> {
+        let layout = self.node().layout();
+        for (bucket, entry) in layout.buckets() {
+            if entry.policy.is_global() && layout.merges_by_intent(*bucket) && !newcomer.requires_intents {
+                return Err(conflict(format!(
+                    "the global bucket {} needs release 0.1.3 or later: upgrade all nodes of the joining cluster, and join again",
+                    entry.name
+                )));
+            }
+        }
+        Ok(())
     }
 
     /// Fails while an attempt may still get a seat, although its invitation has ended. After a refusal the newcomer would stop asking,

@@ -34,6 +34,9 @@ pub(crate) struct Profile {
     /// Its latest known authority. No earlier one counts.
     pub(crate) authority: AuthorityId,
     pub(crate) nodes: Vec<RemoteNode>,
+    /// Whether all its nodes can read cells that merge by intent, now and in the future.
+    #[serde(default)]
+    pub(crate) requires_intents: bool,
 }
 
 /// A node of a cluster of the federation.
@@ -126,7 +129,14 @@ mod tests {
 
     fn profile(number: u8) -> Profile {
         let (cluster, authority) = (ClusterId([number; 16]), AuthorityId([number; 32]));
-        Profile { cluster, join: 0, region: String::new(), authority, nodes: Vec::new() }
+        Profile {
+            cluster,
+            join: 0,
+            region: String::new(),
+            authority,
+            nodes: Vec::new(),
+            requires_intents: true,
+        }
     }
 
     #[test]

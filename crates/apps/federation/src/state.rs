@@ -151,6 +151,7 @@ impl State {
             region: self.region.clone(),
             authority,
             nodes: own_nodes(node),
+            requires_intents: node.layout().requires_intents(),
         }
     }
 

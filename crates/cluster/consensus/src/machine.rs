@@ -5,7 +5,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 use slipring_model::Versions;
 use slipring_raft::Machine;
-use slipring_ring::{Applied, Command, Layout, Refused};
+use slipring_ring::{Applied, Command, Layout, Proposal, Refused};
 use tokio::sync::watch;
 
 /// The result of a layout command.
@@ -38,16 +38,17 @@ impl LayoutMachine {
 }
 
 impl Machine for LayoutMachine {
-    type Command = Command;
+    type Command = Proposal;
     type Outcome = Outcome;
     type Snapshot = Layout;
 
     /// A node serves on its last layout as soon as it starts, and some commands take long to apply again.
     const IS_STORED_PER_BATCH: bool = true;
 
-    fn apply(&mut self, index: u64, command: Command) -> Outcome {
+    fn apply(&mut self, index: u64, proposal: Proposal) -> Outcome {
         let none = || Err(Refused::Impossible("the cluster has no layout yet".to_owned()));
-        let applied = self.layout.as_mut().map_or_else(none, |layout| layout.apply(index, &command));
+        let applied =
+            self.layout.as_mut().map_or_else(none, |layout| layout.apply_proposal(index, &proposal));
         applied.map_or_else(Outcome::Refused, Outcome::Applied)
     }
 
@@ -71,16 +72,20 @@ impl Machine for LayoutMachine {
     }
 
     /// A second deletion would find nothing to delete.
-    fn is_repeatable(command: &Command) -> bool {
-        !matches!(command.bare(), Command::DeleteBucket { .. })
+    fn is_repeatable(proposal: &Proposal) -> bool {
+        match proposal {
+            Proposal::Command(command) => !matches!(command.bare(), Command::DeleteBucket { .. }),
+            Proposal::Amendment(_) => true,
+        }
     }
 
     /// Members of earlier releases cannot read every command, and could not go on if one were in the log.
-    fn is_guarded(command: &Command) -> bool {
-        command.level() > Versions::UNANNOUNCED.newest
+    fn is_guarded(proposal: &Proposal) -> bool {
+        proposal.level() > Versions::UNANNOUNCED.newest
     }
 
-    fn check(&self, command: &Command) -> Result<(), Outcome> {
-        self.layout.as_ref().map_or(Ok(()), |layout| layout.check(command)).map_err(Outcome::Refused)
+    fn check(&self, proposal: &Proposal) -> Result<(), Outcome> {
+        let Some(mut layout) = self.layout.clone() else { return Ok(()) };
+        layout.apply_proposal(u64::MAX, proposal).map(drop).map_err(Outcome::Refused)
     }
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use slipring_model::{Error, ErrorKind};
-use slipring_ring::{Applied, Command, Refused};
+use slipring_ring::{Applied, Command, Proposal, Refused};
 use thiserror::Error as ThisError;
 
 use crate::group::LayoutGroup;
@@ -50,12 +50,24 @@ impl LayoutGroup {
         command: Command,
         patience: Duration,
     ) -> BoxFuture<'_, Result<Applied, ProposeError>> {
+        self.submit(Proposal::Command(command), patience)
+    }
+
+    /// As [`LayoutGroup::propose`], for any proposal.
+    ///
+    /// # Errors
+    /// [`ProposeError`].
+    pub fn submit(
+        &self,
+        proposal: Proposal,
+        patience: Duration,
+    ) -> BoxFuture<'_, Result<Applied, ProposeError>> {
         Box::pin(async move {
             // Members of an older release could not read it.
             if let Some(layout) = self.layout().borrow().as_ref() {
-                layout.can_read(&command)?;
+                layout.check_level(proposal.level())?;
             }
-            let proposed = self.group.propose(command, patience).await;
+            let proposed = self.group.propose(proposal, patience).await;
             result(
                 proposed,
                 "the layout group has no leader: a majority of its voters must be up to change the layout",
@@ -74,7 +86,7 @@ impl LayoutGroup {
         patience: Duration,
     ) -> BoxFuture<'_, Result<Applied, ProposeError>> {
         Box::pin(async move {
-            let proposed = self.group.propose_leading(command, patience).await;
+            let proposed = self.group.propose_leading(Proposal::Command(command), patience).await;
             result(
                 proposed,
                 "this node no longer leads the layout group",

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use redb::Database;
 use slipring_model::NodeId;
 use slipring_raft::{EntryId, Error, Stopped};
-use slipring_ring::{Command, Layout, giving_up};
+use slipring_ring::{Command, Layout, Proposal, giving_up};
 
 use crate::group::{LayoutGroup, store};
 use crate::machine::LayoutMachine;
@@ -56,7 +56,7 @@ impl LayoutGroup {
             let command = Command::Change { changes, expected_epoch: None };
             let refused = |refused| Error(format!("the nodes cannot be given up: {refused}"));
             layout.check(&command).map_err(refused)?;
-            Ok(Some(command))
+            Ok(Some(Proposal::Command(command)))
         })?;
         recovered.layout().cloned().ok_or_else(no_layout)
     }

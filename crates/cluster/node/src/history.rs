@@ -2,14 +2,22 @@
 
 use slipring_accounts::{AUDIT, DEFAULT_USER, current_caller};
 use slipring_model::Error;
+use slipring_repair::Global;
 use slipring_requests::Routing;
 use slipring_ring::{Applied, Author, BackupChange, Change, Changes, Command, NodeChange, TrustChange};
 use slipring_tasks::Boxed;
 
 /// Proposes a command to the layout group, with its author if a client asks for it.
-pub(crate) fn propose(routing: &Routing, command: Command, at_ms: u64) -> Boxed<'_, Result<Applied, Error>> {
+pub(crate) fn propose<'a>(
+    routing: &'a Routing,
+    global: &'a Global,
+    command: Command,
+    at_ms: u64,
+) -> Boxed<'a, Result<Applied, Error>> {
     Boxed::new(async move {
-        let Some(caller) = current_caller() else { return Ok(routing.propose(command).await?) };
+        let Some(caller) = current_caller() else {
+            return Ok(routing.submit(global.proposal_for(command).await).await?);
+        };
         let (user, address) = (caller.name().to_owned(), caller.address().to_owned());
         let change = describe(&command);
         let author = Author { user: user.clone(), address: address.clone(), at_ms, change: change.clone() };
@@ -17,7 +25,8 @@ pub(crate) fn propose(routing: &Routing, command: Command, at_ms: u64) -> Boxed<
         // An author must not raise the level that an ordinary change needs: members from format 0 may not have started yet.
         let adds_nothing =
             signed.level() == command.level() || routing.load().layout.has_used(signed.level());
-        let proposed = routing.propose(if adds_nothing { signed } else { command }).await;
+        let proposal = global.proposal_for(if adds_nothing { signed } else { command }).await;
+        let proposed = routing.submit(proposal).await;
         match &proposed {
             Ok(_) => tracing::info!(target: AUDIT, user, address, change, result = "done"),
             Err(error) => tracing::warn!(target: AUDIT, user, address, change, result = %error),

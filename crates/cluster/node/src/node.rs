@@ -172,7 +172,8 @@ impl Node {
                 _ => None,
             };
             let routing = &self.running.local.routing;
-            let applied = history::propose(routing, command, self.wall_ms()).await?;
+            let applied =
+                history::propose(routing, self.running.repair.global(), command, self.wall_ms()).await?;
             let mut epochs = routing.epochs();
             let is_known = epochs.wait_for(|_| is_known(&routing.load(), applied, deleted));
             if tokio::time::timeout(PROPOSAL_PATIENCE, is_known).await.is_err() {

@@ -2,7 +2,7 @@
 //!
 //! Each node keeps a `Neighbour` for each other cluster, with one lane for each bucket. `catalogue.rs` learns the buckets of that
 //! cluster. `send.rs` sends this node's writes, and `compare.rs` finds those that were lost. `serve.rs` answers for the whole of
-//! this cluster. `rounds.rs` runs the purge over all clusters.
+//! this cluster. `rounds.rs` runs the purge over all clusters. `upgrade.rs` keeps new cells away from earlier releases.
 //!
 //! Invariant: a cell travels with the round of the purge after which it was read. A cluster with a later round refuses it.
 
@@ -14,8 +14,9 @@ mod neighbour;
 mod rounds;
 mod send;
 mod serve;
+mod upgrade;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
@@ -28,6 +29,7 @@ use prometheus_client::registry::Registry;
 use slipring_model::{Error, Moment};
 use slipring_replica::{BucketView, View};
 use slipring_requests::{LocalNode, Requests};
+use slipring_ring::Seat;
 use slipring_wire::OwnLag;
 use tokio::time::{sleep, timeout};
 
@@ -57,6 +59,11 @@ pub trait OtherClusters: Send + Sync {
         question: Bytes,
         is_long: bool,
     ) -> BoxFuture<'static, Result<Bytes, Error>>;
+
+    /// The other members that are known to require protocol version 13 or later.
+    fn upgraded_members(&self) -> BTreeSet<u32> {
+        BTreeSet::new()
+    }
 }
 
 /// The members of a federation.
@@ -70,6 +77,13 @@ pub struct Membership {
     pub own: u32,
     /// The numbers of the others, each with a name for people.
     pub others: BTreeMap<u32, String>,
+}
+
+impl Membership {
+    /// This membership, as the layout names it.
+    fn layout_seat(&self) -> Seat {
+        Seat { id: self.seat, last_member: self.others.keys().copied().fold(self.own, u32::max) }
+    }
 }
 
 /// The work of one node on global buckets.
@@ -132,6 +146,7 @@ impl Global {
         tokio::join!(
             self.follow_members(&requests, interval),
             self.pass_notes_on(),
+            self.follow_upgrades(),
             self.run_rounds(&requests, interval)
         );
     }
@@ -167,6 +182,17 @@ impl Global {
                 std::future::pending::<()>().await;
             };
             drop(timeout(INTERVAL / 5, working).await);
+        }
+    }
+
+    async fn follow_upgrades(&self) {
+        loop {
+            sleep(INTERVAL).await;
+            if self.local.routing.group().is_leader()
+                && let Err(error) = self.upgrade_buckets().await
+            {
+                tracing::debug!(%error, "a global bucket keeps the earlier merge rules");
+            }
         }
     }
 

@@ -4,7 +4,7 @@
 //! step. `hints` delivers single keys, and `heal` replaces damaged records. `moves` takes partitions over and removes
 //! old ones. `upkeep` counts keys, scrubs records and drops expired values. `purge` removes their traces and those of
 //! deletions. `journal` keeps the values that lose a conflict. `global` does the work of all these between clusters.
-//! `deleted` removes deleted buckets.
+//! `deleted` removes deleted buckets. `upgrade` ends a rolling upgrade.
 
 mod backup;
 mod deleted;
@@ -23,6 +23,7 @@ mod replacement;
 mod room;
 mod spread;
 mod sweep;
+mod upgrade;
 mod upkeep;
 mod watchdog;
 mod wholeness;

@@ -22,7 +22,7 @@ use crate::metrics::RepairMetrics;
 use crate::moves::{HeldPartitions, Moves};
 use crate::purge::Purge;
 use crate::sweep::Sweeper;
-use crate::{deleted, heal, rebuild, replacement, room, upkeep, watchdog};
+use crate::{deleted, heal, rebuild, replacement, room, upgrade, upkeep, watchdog};
 
 /// How long a piece of background work for a peer may wait for its turn, in request timeouts.
 const PATIENCE_TIMEOUTS: u32 = 4;
@@ -130,6 +130,7 @@ impl Repair {
             "rounds of the purge",
             Arc::clone(&self.purge).run_rounds(Arc::clone(requests), intervals.purge),
         );
+        tasks.run("end of the upgrade", upgrade::run(local()));
         self.moves.start();
         tasks.run("removal of deleted buckets", deleted::run(local()));
         tasks.run("room", room::run(local(), Arc::clone(&self.in_step)));

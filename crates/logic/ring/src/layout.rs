@@ -16,6 +16,7 @@ mod keepers;
 mod losses;
 mod node;
 mod packed;
+mod proposal;
 mod purges;
 mod replacement;
 mod shards;
@@ -39,6 +40,7 @@ pub use global::{GlobalChange, Kinship, Lineage, Seat};
 pub use history::{Author, Record};
 pub use losses::giving_up;
 pub use node::{Addresses, NodeEntry, NodeState, Role, is_older, start_statement};
+pub use proposal::{Amendment, INTENTS_LEVEL, Proposal};
 pub use purges::{LEVEL as PURGE_LEVEL, Round, is_purged};
 pub use spread::{Spread, TableId};
 pub use table::{Holders, Move, MoveId, Replica};
@@ -150,7 +152,8 @@ impl Layout {
         if cache.level() > founder.1.versions.newest {
             cache.on_full = OnFull::Refuse;
         }
-        let floor = cache.level();
+        // A new cluster has no earlier release to go back to, so its first write already merges by intent.
+        let floor = if founder.1.versions.newest >= INTENTS_LEVEL { INTENTS_LEVEL } else { cache.level() };
         let cache = BucketEntry::new(name("cache"), cache);
         let mut layout = Self {
             epoch: 1,

@@ -13,6 +13,7 @@ pub use layout::{
     PURGE_LEVEL, Plan, PlannedMove, Record, Refused, Replica, Role, Round, SealedAuthority, Seat, Spread,
     TRUST_LEVEL, TableId, TokenEntry, Trust, TrustChange, giving_up, is_older, is_purged, start_statement,
 };
+pub use layout::{Amendment, INTENTS_LEVEL, Proposal};
 #[doc(hidden)]
 pub use layout::{BackupChange, BackupSchedule, Backups, FailedBackup, Restoring, TakenBackup};
 pub use objections::{may_cost_writes, objection, objection_to_force};

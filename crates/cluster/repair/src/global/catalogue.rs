@@ -5,12 +5,13 @@
 use slipring_model::{BucketName, BucketPolicy, Error};
 use slipring_replica::{BucketView, View};
 use slipring_requests::Requests;
-use slipring_ring::{Applied, Command, GlobalChange, Kinship, Seat};
+use slipring_ring::{Applied, Command, GlobalChange, Kinship, Proposal};
 use slipring_tasks::warn_limited;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::message::{Catalogue, Named, Offer, Question};
+use super::message::{Catalogue, Named, Offer, OfferedPolicy, Question};
 use super::neighbour::{Heard, Neighbour};
+use super::upgrade::needs_upgrade;
 use super::{Global, INTERVAL, Membership, globals};
 
 /// Smaller differences between the clocks of two clusters count as none, in milliseconds.
@@ -21,8 +22,15 @@ impl Global {
     pub(super) fn catalogue(&self, asker: u32, theirs: Vec<Named>) -> Result<Catalogue, Error> {
         let members = self.members()?;
         let view = self.local.view();
+        let mut upgraded = self.clusters()?.upgraded_members();
+        upgraded.insert(members.own);
         let offer = |bucket: &BucketView| {
-            let policy = serde_json::to_string(&view.layout.buckets().get(&bucket.bucket.id)?.policy).ok()?;
+            let policy = view.layout.buckets().get(&bucket.bucket.id)?.policy.clone();
+            let offered = match view.layout.merges_by_intent(bucket.bucket.id) {
+                true => OfferedPolicy::WithIntents { policy, upgraded: upgraded.clone() },
+                false => OfferedPolicy::Plain(policy),
+            };
+            let policy = serde_json::to_string(&offered).ok()?;
             Some(Offer { bucket: named(&view, bucket)?, policy, floors: bucket.places.first()?.floors })
         };
         let is_deleted =
@@ -113,8 +121,12 @@ impl Global {
         requests: &Requests,
     ) -> Result<(), Error> {
         let (Offer { bucket: (name, lineage), floors, .. }, view) = (offer, self.local.view());
-        let policy: BucketPolicy = serde_json::from_str(&offer.policy)
+        let offered: OfferedPolicy = serde_json::from_str(&offer.policy)
             .map_err(|_| Error::unavailable("its policy is from a newer release: upgrade this cluster"))?;
+        let (policy, upgraded) = match offered {
+            OfferedPolicy::WithIntents { policy, upgraded } => (policy, Some(upgraded)),
+            OfferedPolicy::Plain(policy) => (policy, None),
+        };
         match view.layout.deleted_global(neighbour.seat, name, *lineage) {
             Some(last) if neighbour.member <= last => return Ok(()),
             Some(_) => return Err(conflict(name, "was deleted here before that cluster joined with a copy")),
@@ -122,14 +134,10 @@ impl Global {
         }
         let Some((bucket, entry)) = view.layout.bucket_named(&name.to_string()) else {
             requests.check_policy(&policy)?;
-            return self
-                .change(GlobalChange::Create {
-                    name: name.clone(),
-                    policy,
-                    lineage: *lineage,
-                    floors: *floors,
-                })
-                .await;
+            let create =
+                GlobalChange::Create { name: name.clone(), policy, lineage: *lineage, floors: *floors };
+            let proposal = self.creation(Command::Global(create), &upgraded.unwrap_or_default()).await;
+            return self.submit(proposal).await;
         };
         let own =
             view.layout.lineage(bucket).ok_or_else(|| conflict(name, "is local here and global there"))?;
@@ -137,9 +145,15 @@ impl Global {
         if meaning(&entry.policy) != meaning(&policy) {
             return Err(conflict(name, "has another service or on_conflict there"));
         }
+        if let Some(upgraded) = &upgraded {
+            self.upgrade_bucket(bucket, upgraded).await?;
+        }
         // The answer says nothing about a later state, or about a bucket that the question did not name.
         if before.layout.lineage(bucket) != Some(own) {
             return Ok(());
+        }
+        if upgraded.is_none() && before.layout.merges_by_intent(bucket) {
+            return Err(needs_upgrade("every cluster"));
         }
         let follow = GlobalChange::Follow { bucket, lineage: *lineage, sealed: floors.sealed };
         match own.to(*lineage) {
@@ -156,10 +170,7 @@ impl Global {
 
     /// Lets the layout name this cluster's membership.
     pub(super) fn note_seat(&self, members: &Membership) {
-        let seat = Seat {
-            id: members.seat,
-            last_member: members.others.keys().copied().fold(members.own, u32::max),
-        };
+        let seat = members.layout_seat();
         let local = self.local.clone();
         if local.routing.group().is_leader() && local.view().layout.lacks_seat(seat) {
             self.local.peering.tasks.spawn("seat in the federation", async move {
@@ -169,10 +180,14 @@ impl Global {
         }
     }
 
-    /// Changes the layout, and waits until this node works with the change.
     pub(super) async fn change(&self, change: GlobalChange) -> Result<(), Error> {
+        self.submit(Proposal::Command(Command::Global(change))).await
+    }
+
+    /// Changes the layout, and waits until this node works with the change.
+    pub(super) async fn submit(&self, proposal: Proposal) -> Result<(), Error> {
         let routing = &self.local.routing;
-        if let Applied::Changed { epoch } = routing.propose(Command::Global(change)).await? {
+        if let Applied::Changed { epoch } = routing.submit(proposal).await? {
             routing.at_least(epoch, self.local.timeouts.request).await;
         }
         Ok(())

@@ -251,7 +251,7 @@ impl Cluster<'_> {
             let entries = received.beside(page.into_iter().map(|entry| (entry.key, entry.digest)).collect());
             let question = Question::Page(named.clone(), (from, to), entries);
             let Differences { missing, cells, next: more } =
-                neighbour.ask(global.clusters()?, &question).await?;
+                global.exchange_cells(neighbour, &named.0, question).await?;
             global.metrics.exchanged.inc_by((missing.len() + cells.len()) as u64);
             if !received.note(from, more, &cells) {
                 return Ok(false);

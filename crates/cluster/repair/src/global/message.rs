@@ -1,9 +1,11 @@
 //! The questions between clusters about global buckets, and their answers, in postcard. New variants must come at the end.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use slipring_model::{BucketName, Error, Floors, Position};
+use slipring_model::{BucketName, BucketPolicy, Error, Floors, Position};
 use slipring_ring::Lineage;
 
 /// A bucket, as the sender has it.
@@ -23,6 +25,8 @@ pub(super) enum Question {
     Page(Named, (Position, Position), Vec<(Bytes, u64)>),
     /// Asks for a step of a round of the purge, under an epoch of the members.
     Prepare(Named, u64, Step),
+    /// An encoded `Store` or `Page` from a cluster in which the bucket merges by intent. Since protocol version 13.
+    WithIntents(Bytes),
 }
 
 /// The work of a cluster before it reports its readiness.
@@ -49,9 +53,22 @@ pub(super) struct Catalogue {
 #[derive(Serialize, Deserialize)]
 pub(super) struct Offer {
     pub(super) bucket: Named,
-    /// In JSON, so that it can get new fields.
+    /// An [`OfferedPolicy`] in JSON, so that it can get new fields.
     pub(super) policy: String,
     pub(super) floors: Floors,
+}
+
+/// The policy of an offered bucket.
+#[derive(Serialize, Deserialize)]
+#[serde(untagged)]
+pub(super) enum OfferedPolicy {
+    /// The bucket merges by intent. An earlier release cannot read this form, and asks its operator for an upgrade.
+    WithIntents {
+        policy: BucketPolicy,
+        /// The members that the sender knows to be upgraded. The receiver may be cut off from some of them.
+        upgraded: BTreeSet<u32>,
+    },
+    Plain(BucketPolicy),
 }
 
 pub(super) fn encode(message: &impl Serialize) -> Bytes {

@@ -115,6 +115,6 @@ impl Global {
         if records.is_empty() {
             return Ok(0);
         }
-        neighbour.ask(self.clusters()?, &Question::Store(named, records)).await
+        self.exchange_cells(neighbour, &named.0, Question::Store(named.clone(), records)).await
     }
 }

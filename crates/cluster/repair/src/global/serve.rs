@@ -14,6 +14,7 @@ use slipring_wire::{Differences, Digests, Sums};
 
 use super::Global;
 use super::message::{self, Named, Question};
+use super::upgrade::needs_upgrade;
 use crate::exchange::{RANGES_MAX, unknown_bucket};
 use crate::spread::spread;
 
@@ -41,7 +42,18 @@ impl Global {
 
     async fn try_to_answer(&self, requests: &Arc<Requests>, question: &[u8]) -> Result<Bytes, Error> {
         let view = self.local.view();
-        match message::decode(question)? {
+        let (question, has_intents) = match message::decode::<Question>(question)? {
+            Question::WithIntents(inner) => (message::decode(&inner)?, true),
+            question => (question, false),
+        };
+        if let Question::Store(named, _) | Question::Page(named, ..) = &question {
+            self.check_seat(&view)?;
+            if view.layout.merges_by_intent(self.admit(&view, named)?) != has_intents {
+                return Err(needs_upgrade("every cluster"));
+            }
+        }
+        match question {
+            Question::WithIntents(_) => Err(Error::unavailable("the question is malformed")),
             Question::Catalogue(member, theirs) => answer(self.catalogue(member, theirs)?),
             Question::Store(named, records) => {
                 answer(spread((&self.local, &self.hints), &view, self.admit(&view, &named)?, records).await?)

@@ -6,7 +6,7 @@ use std::time::Duration;
 use arc_swap::{ArcSwap, Guard};
 use slipring_consensus::{LayoutGroup, PROPOSAL_PATIENCE, ProposeError};
 use slipring_replica::View;
-use slipring_ring::{Applied, Command};
+use slipring_ring::{Applied, Command, Proposal};
 use tokio::sync::watch;
 
 /// The layout of this node, as requests see it.
@@ -70,6 +70,14 @@ impl Routing {
     /// # Errors
     /// [`ProposeError`].
     pub async fn propose(&self, command: Command) -> Result<Applied, ProposeError> {
-        self.group.propose(command, PROPOSAL_PATIENCE).await
+        self.submit(Proposal::Command(command)).await
+    }
+
+    /// As [`Routing::propose`], for any proposal.
+    ///
+    /// # Errors
+    /// [`ProposeError`].
+    pub async fn submit(&self, proposal: Proposal) -> Result<Applied, ProposeError> {
+        self.group.submit(proposal, PROPOSAL_PATIENCE).await
     }
 }

@@ -24,8 +24,8 @@ const RULES_BYTES_MAX: usize = 64 * 1024;
 
 /// One change to the layout. A repeated command is harmless.
 ///
-/// This enum is frozen, because programs may match all its variants. A new layout command goes into a private or
-/// `#[non_exhaustive]` successor.
+/// This enum is frozen, because programs may match all its variants. A new layout command goes into its successor,
+/// `Amendment`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Command {
     /// A node joins. Partitions begin to move to it until it holds its share.
@@ -314,14 +314,23 @@ impl Layout {
     /// [`Refused`]: nothing changes except the version that members must support, because the command is in
     /// the log.
     pub fn apply(&mut self, index: u64, command: &Command) -> Result<Applied, Refused> {
-        self.can_read(command)?;
+        self.apply_at_level(command.level(), |next| next.run(index, command))
+    }
+
+    /// Makes a change that needs a protocol version, either wholly or not at all.
+    pub(super) fn apply_at_level(
+        &mut self,
+        level: u8,
+        change: impl FnOnce(&mut Self) -> Result<Applied, Refused>,
+    ) -> Result<Applied, Refused> {
+        self.check_level(level)?;
         let before = self.epoch;
         let mut next = self.clone();
-        let applied = next.run(index, command);
+        let applied = change(&mut next);
         if applied.is_ok() {
             *self = next;
         }
-        self.raise_floor(command.level(), before);
+        self.raise_floor(level, before);
         applied
     }
 
@@ -333,7 +342,7 @@ impl Layout {
         self.clone().apply(u64::MAX, command).map(drop)
     }
 
-    fn run(&mut self, index: u64, command: &Command) -> Result<Applied, Refused> {
+    pub(super) fn run(&mut self, index: u64, command: &Command) -> Result<Applied, Refused> {
         match command {
             Command::AddNode { node, entry } => {
                 if self.trust.is_some() && !self.nodes.contains_key(node) {
@@ -434,7 +443,16 @@ impl Layout {
     /// # Errors
     /// [`Refused::Level`].
     pub fn can_read(&self, command: &Command) -> Result<(), Refused> {
-        let (needed, level) = (command.level(), self.level());
+        self.check_level(command.level())
+    }
+
+    /// Checks that every member supports a protocol version.
+    ///
+    /// # Errors
+    /// [`Refused::Level`].
+    #[doc(hidden)]
+    pub fn check_level(&self, needed: u8) -> Result<(), Refused> {
+        let level = self.level();
         if level < needed { Err(Refused::Level { needed, level }) } else { Ok(()) }
     }
 

@@ -5,7 +5,7 @@
 //!
 //! Invariant: all partitions of a global bucket have the same floors, in every cluster with the same round.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 use slipring_model::{BucketId, BucketName, BucketPolicy, Floor, Floors};
@@ -90,6 +90,12 @@ pub(super) struct Globals {
     /// Each with the last member of its time.
     deleted: Vec<(BucketName, Lineage, u32)>,
     seat: Option<Seat>,
+    /// The buckets that merge by intent.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub(super) with_intents: BTreeSet<BucketId>,
+    /// Whether the other clusters have removed this cluster.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) is_removed: bool,
 }
 
 impl Globals {
@@ -180,11 +186,12 @@ impl Layout {
     /// Remembers a bucket that is about to be deleted, if it is global.
     pub(super) fn note_deletion(&mut self, bucket: BucketId, name: &BucketName) {
         let lineage = self.lineage(bucket);
-        let Globals { lineages, tags, deleted, seat } = &mut self.globals;
+        let Globals { lineages, tags, deleted, seat, with_intents, .. } = &mut self.globals;
         deleted.extend(lineage.map(|lineage| (name.clone(), lineage, seat.unwrap_or_default().last_member)));
         deleted.drain(..deleted.len().saturating_sub(DELETIONS_KEPT));
         lineages.remove(&bucket);
         tags.remove(&bucket);
+        with_intents.remove(&bucket);
     }
 
     pub(super) fn change_global(&mut self, index: u64, change: &GlobalChange) -> Result<Applied, Refused> {

@@ -1,0 +1,279 @@
+//! The entries of the layout group's log: a [`Command`], or one of the changes that came after that enum was frozen.
+//!
+//! Invariant: a proposal that contains a command has the bytes of that command, so earlier releases share the log.
+
+use std::fmt;
+
+use serde::de::value::{EnumAccessDeserializer, StringDeserializer};
+use serde::de::{DeserializeSeed, EnumAccess, VariantAccess, Visitor};
+use serde::{Deserialize, Deserializer, Serialize};
+use slipring_model::BucketId;
+
+use super::{Applied, Command, Layout, Refused};
+
+/// The first protocol version whose cells merge by intent. Earlier releases cannot read these cells.
+pub const INTENTS_LEVEL: u8 = 13;
+
+/// Any change to the layout.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub enum Proposal {
+    /// A change of protocol version 13 or later.
+    Amendment(Amendment),
+    /// A change of an earlier version.
+    #[serde(untagged)]
+    Command(Command),
+}
+
+/// The successor of [`Command`]. A repeated amendment is harmless.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum Amendment {
+    /// Makes [`INTENTS_LEVEL`] the cluster's minimum, so that its local buckets merge by intent.
+    RequireIntents,
+    /// Lets a global bucket merge by intent, because every cluster requires [`INTENTS_LEVEL`].
+    UseIntents {
+        /// The bucket.
+        bucket: BucketId,
+        /// An epoch from before the proposer checked the clusters. A cluster that has joined since then voids the check.
+        expected_epoch: u64,
+    },
+    /// Applies a command. If that creates a global bucket, the bucket merges by intent from its first write.
+    CreateWithIntents(Command),
+    /// Records whether the other clusters have removed this cluster from their federation.
+    SetRemoved(bool),
+}
+
+impl Proposal {
+    /// The first protocol version with this proposal.
+    #[must_use]
+    pub fn level(&self) -> u8 {
+        match self {
+            Self::Amendment(_) => INTENTS_LEVEL,
+            Self::Command(command) => command.level(),
+        }
+    }
+}
+
+impl Layout {
+    /// Whether [`INTENTS_LEVEL`] is the cluster's minimum. From then on, no node of an earlier release can join or start.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn requires_intents(&self) -> bool {
+        self.has_used(INTENTS_LEVEL)
+    }
+
+    /// Whether every node that may ever get a cell of this bucket supports [`INTENTS_LEVEL`]. Once true, it stays true.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn merges_by_intent(&self, bucket: BucketId) -> bool {
+        match self.buckets.get(&bucket) {
+            Some(entry) if entry.policy.is_global() => self.globals.with_intents.contains(&bucket),
+            Some(_) => self.requires_intents(),
+            None => false,
+        }
+    }
+
+    /// Whether the other clusters have removed this cluster, so that its writes to global buckets would reach none of them.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn is_removed_from_federation(&self) -> bool {
+        self.globals.is_removed
+    }
+
+    /// As [`Layout::apply`], for any proposal.
+    ///
+    /// # Errors
+    /// As for [`Layout::apply`].
+    #[doc(hidden)]
+    pub fn apply_proposal(&mut self, index: u64, proposal: &Proposal) -> Result<Applied, Refused> {
+        match proposal {
+            Proposal::Command(command) => self.apply(index, command),
+            Proposal::Amendment(amendment) => {
+                self.apply_at_level(proposal.level(), |next| next.amend(index, amendment))
+            }
+        }
+    }
+
+    fn amend(&mut self, index: u64, amendment: &Amendment) -> Result<Applied, Refused> {
+        let is_changed = match amendment {
+            // The level of the proposal raises the minimum.
+            Amendment::RequireIntents => !self.requires_intents(),
+            Amendment::UseIntents { bucket, .. } if self.merges_by_intent(*bucket) => false,
+            Amendment::UseIntents { bucket, expected_epoch } => {
+                self.check_epoch(Some(*expected_epoch))?;
+                self.use_intents(*bucket)
+            }
+            Amendment::CreateWithIntents(command) => {
+                let first_new = BucketId(self.next_bucket);
+                let applied = self.run(index, command)?;
+                if let Some((&created, _)) = self.buckets.range(first_new..).next() {
+                    self.use_intents(created);
+                }
+                return Ok(applied);
+            }
+            Amendment::SetRemoved(is_removed) => {
+                std::mem::replace(&mut self.globals.is_removed, *is_removed) != *is_removed
+            }
+        };
+        self.epoch += u64::from(is_changed);
+        Ok(Applied::Changed { epoch: self.epoch })
+    }
+
+    /// Returns whether the layout has changed.
+    fn use_intents(&mut self, bucket: BucketId) -> bool {
+        self.lineage(bucket).is_some() && self.globals.with_intents.insert(bucket)
+    }
+}
+
+// The derived code for an untagged variant buffers its input, and then reads ids as if the format were text.
+impl<'de> Deserialize<'de> for Proposal {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_enum("Proposal", &[], ProposalVisitor)
+    }
+}
+
+struct ProposalVisitor;
+
+impl<'de> Visitor<'de> for ProposalVisitor {
+    type Value = Proposal;
+
+    fn expecting(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str("a change to the layout")
+    }
+
+    fn visit_enum<A: EnumAccess<'de>>(self, access: A) -> Result<Proposal, A::Error> {
+        let (name, content) = access.variant::<String>()?;
+        if name == "Amendment" {
+            return content.newtype_variant().map(Proposal::Amendment);
+        }
+        Command::deserialize(EnumAccessDeserializer::new(NamedVariant { name, content }))
+            .map(Proposal::Command)
+    }
+}
+
+/// A variant whose name has been read already.
+struct NamedVariant<V> {
+    name: String,
+    content: V,
+}
+
+impl<'de, V: VariantAccess<'de>> EnumAccess<'de> for NamedVariant<V> {
+    type Error = V::Error;
+    type Variant = V;
+
+    fn variant_seed<S: DeserializeSeed<'de>>(self, seed: S) -> Result<(S::Value, V), V::Error> {
+        let name = seed.deserialize(StringDeserializer::<V::Error>::new(self.name))?;
+        Ok((name, self.content))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use slipring_model::{BucketPolicy, ClusterId, Versions};
+
+    use super::super::tests::{entry, node};
+    use super::super::{GlobalChange, NodeEntry, Seat};
+    use super::*;
+
+    const DEFAULT: BucketId = BucketId(0);
+    const GLOBAL: BucketId = BucketId(2);
+
+    fn entry_at(number: u8, newest: u8) -> NodeEntry {
+        NodeEntry { versions: Versions { oldest: 11, newest }, ..entry(number, "a") }
+    }
+
+    fn founded(newest: u8) -> Layout {
+        Layout::found(ClusterId([1; 16]), 2, (node(1), entry_at(1, newest)))
+    }
+
+    fn start(incarnation: u64, newest: u8) -> Command {
+        let NodeEntry { storage, addresses, versions, .. } = entry_at(1, newest);
+        Command::UpdateNode {
+            node: node(1),
+            storage,
+            incarnation,
+            boot: 1,
+            addresses,
+            versions,
+            signature: None,
+        }
+    }
+
+    fn creation() -> Command {
+        Command::CreateBucket {
+            name: "logins".parse().expect("a name"),
+            policy: BucketPolicy::durable().global(),
+        }
+    }
+
+    fn amend(layout: &mut Layout, amendment: Amendment) -> Result<Applied, Refused> {
+        layout.apply_proposal(9, &Proposal::Amendment(amendment))
+    }
+
+    #[test]
+    fn commands_keep_their_bytes() {
+        for command in
+            [Command::Revert, start(7, 12), creation(), Command::Global(GlobalChange::Delete(GLOBAL))]
+        {
+            let bytes = rmp_serde::to_vec_named(&command).expect("plain data");
+            let proposal = Proposal::Command(command);
+            assert_eq!(rmp_serde::to_vec_named(&proposal).expect("plain data"), bytes);
+            assert_eq!(rmp_serde::from_slice::<Proposal>(&bytes).expect("a proposal"), proposal);
+        }
+        for amendment in [Amendment::RequireIntents, Amendment::CreateWithIntents(creation())] {
+            let proposal = Proposal::Amendment(amendment);
+            let bytes = rmp_serde::to_vec_named(&proposal).expect("plain data");
+            assert_eq!(rmp_serde::from_slice::<Proposal>(&bytes).expect("a proposal"), proposal);
+        }
+    }
+
+    #[test]
+    fn new_cluster_merges_by_intent_and_refuses_earlier_releases() {
+        let mut layout = founded(13);
+        assert!(layout.merges_by_intent(DEFAULT));
+        let join = Command::AddNode { node: node(2), entry: entry_at(2, 12) };
+        assert_eq!(layout.apply(9, &join), Err(Refused::TooOld { floor: 13, newest: 12 }));
+    }
+
+    #[test]
+    fn upgraded_cluster_cannot_go_back() {
+        let mut layout = founded(12);
+        assert_eq!(
+            amend(&mut layout, Amendment::RequireIntents),
+            Err(Refused::Level { needed: 13, level: 12 })
+        );
+        layout.apply(9, &start(7, 13)).expect("an upgrade");
+        assert!(!layout.merges_by_intent(DEFAULT));
+        amend(&mut layout, Amendment::RequireIntents).expect("all members support it");
+        assert!(layout.merges_by_intent(DEFAULT));
+        assert_eq!(layout.apply(9, &start(8, 12)), Err(Refused::TooOld { floor: 13, newest: 12 }));
+    }
+
+    #[test]
+    fn only_a_new_global_bucket_begins_with_intents() {
+        let mut layout = founded(13);
+        amend(&mut layout, Amendment::CreateWithIntents(creation())).expect("created");
+        assert!(layout.merges_by_intent(GLOBAL));
+
+        let mut layout = founded(13);
+        layout.apply(9, &creation()).expect("created");
+        amend(&mut layout, Amendment::CreateWithIntents(creation())).expect("it exists");
+        assert!(!layout.merges_by_intent(GLOBAL));
+    }
+
+    #[test]
+    fn cluster_that_joins_voids_the_check_of_a_global_bucket() {
+        let mut layout = founded(13);
+        layout.apply(9, &creation()).expect("created");
+        let checked =
+            |layout: &Layout| Amendment::UseIntents { bucket: GLOBAL, expected_epoch: layout.epoch() };
+        let early = checked(&layout);
+        layout
+            .apply(9, &Command::Global(GlobalChange::Seat(Seat { id: 1, last_member: 2 })))
+            .expect("a seat");
+        assert!(amend(&mut layout, early).is_err());
+        let late = checked(&layout);
+        amend(&mut layout, late).expect("nothing came between");
+        assert!(layout.merges_by_intent(GLOBAL));
+    }
+}

@@ -164,6 +164,7 @@ fn report(node: NodeId, copy: Result<Inspected, Error>, floors: Option<Floors>, 
     let state = match winner {
         _ if problem.is_some() => "unknown",
         _ if has_value => "value",
+        _ if cell.siblings.iter().any(|sibling| matches!(sibling.content, Content::Sum(_))) => "expired",
         Some(winner) if winner.content == Content::Tombstone => "deleted",
         Some(_) => "expired",
         None => "absent",
@@ -174,6 +175,7 @@ fn report(node: NodeId, copy: Result<Inspected, Error>, floors: Option<Floors>, 
     let version = |(sibling, bytes): (&Sibling<'_>, &u64)| Version {
         dot: dot(sibling.dot),
         content: match sibling.content {
+            _ if sibling.is_ttl() => "ttl",
             Content::Register(_) => "value",
             Content::Sum(_) => "increments",
             Content::Tombstone => "tombstone",
@@ -182,8 +184,11 @@ fn report(node: NodeId, copy: Result<Inspected, Error>, floors: Option<Floors>, 
         .to_owned(),
         bytes: *bytes,
         written_ms: sibling.stamp.unix_ms(),
-        expires_at: sibling.expires_at,
-        is_latest: Some(sibling.dot) == cell.winner(),
+        expires_at: match sibling.content {
+            Content::Tombstone => sibling.expires_at,
+            _ => cell.deadline_of(sibling),
+        },
+        is_latest: sibling.is_ttl() || Some(sibling.dot) == cell.winner(),
     };
     CopyReport {
         node,

@@ -18,7 +18,7 @@ use slipring_model::bucket::EngineKind;
 use slipring_model::{BucketId, Dot, Error, record_name};
 use slipring_replica::{Bucket, Class, PIECE_RECORDS, View};
 use slipring_requests::{LocalNode, Replaced, Requests, clear_ended, restore};
-use slipring_service::{Cell, Content, Rules};
+use slipring_service::{Cell, Content, Rules, Sibling};
 use slipring_tasks::{Boxed, lock, warn_limited};
 use slipring_wire::{ListConflicts, LostValue, Restore, Winner};
 use xxhash_rust::xxh3::xxh3_64;
@@ -105,9 +105,16 @@ impl Journal {
                 continue;
             };
             self.dropped.inc_by(taken.dropped);
+            let mut searched = BTreeSet::new();
             for some in taken.notes.chunks(PIECE_RECORDS) {
                 let keep = |(name, record): &(Bytes, Bytes)| {
-                    let (lost, has_ended) = judge(bucket.id, name, record, rules, now_ms);
+                    let (mut lost, has_ended) = judge(bucket.id, name, record, rules, now_ms);
+                    if !record_name::is_cell(name) && searched.insert(name.clone()) {
+                        match displaced(bucket, name, record, now_ms) {
+                            Ok(members) => lost.extend(members),
+                            Err(_) => _ = self.dropped.inc(),
+                        }
+                    }
                     // Another service may still read the losers.
                     let has_ended = has_ended
                         && bucket.policy.service == "kv"
@@ -211,29 +218,63 @@ fn judge(
     now_ms: u64,
 ) -> (Vec<LostValue>, bool) {
     let Ok(cell) = Cell::decode(record) else { return Default::default() };
-    let Some(winner) = cell.siblings.iter().find(|sibling| Some(sibling.dot) == cell.winner()) else {
-        return Default::default();
-    };
+    let Some(defeat) = Defeat::by(&cell, bucket, now_ms) else { return Default::default() };
     let is_member = record_name::is_cell(name);
     let judge = || {
         // The header of a collection has no value of a user.
         let losers = cell.discarded(rules).filter(|(loser, _)| is_member || !loser.is_of_collection());
-        let lost = losers.map(|(loser, value)| LostValue {
-            id: id_of(bucket, name, loser.dot),
-            bucket,
-            name: name.clone(),
-            value: Bytes::copy_from_slice(value),
-            length: value.len() as u64,
-            written_ms: loser.stamp.unix_ms(),
-            expires_at: loser.expires_at,
-            kept_ms: now_ms,
-            winner_ms: winner.stamp.unix_ms(),
-            winner: if winner.content == Content::Tombstone { Winner::Deletion } else { Winner::Value },
-        });
+        let increments = cell.hidden_increments();
+        let losers = losers.chain(increments.iter().map(|(last, sum)| (*last, &sum[..])));
+        let lost = losers.map(|(loser, value)| defeat.of(name, loser, value, cell.deadline_of(loser)));
         (lost.collect(), !is_member && cell.has_only_losers(Some(rules)))
     };
     // A service that panics must not end the node. Its reads report it.
     std::panic::catch_unwind(std::panic::AssertUnwindSafe(judge)).unwrap_or_default()
+}
+
+/// The members of a collection that has lost against the type in a header.
+fn displaced(bucket: &Bucket, name: &Bytes, record: &[u8], now_ms: u64) -> Result<Vec<LostValue>, Error> {
+    let header = Cell::decode(record).unwrap_or_default();
+    let Some(defeat) = Defeat::by(&header, bucket.id, now_ms) else { return Ok(Vec::new()) };
+    let cleared = header.cleared().unwrap_or_default();
+    let lost = |(name, record): &(Bytes, Vec<u8>)| {
+        let cell = Cell::decode(record).ok()?.after(&cleared);
+        let value = cell.value(now_ms)?;
+        let last = cell.siblings.iter().max_by_key(|sibling| sibling.stamp)?;
+        Some(defeat.of(name, last, &value.bytes, value.expires_at))
+    };
+    Ok(bucket.displaced_members(name, &header)?.iter().filter_map(lost).collect())
+}
+
+/// The write against which some values have lost.
+struct Defeat {
+    bucket: BucketId,
+    winner: Winner,
+    winner_ms: u64,
+    now_ms: u64,
+}
+
+impl Defeat {
+    fn by(cell: &Cell<'_>, bucket: BucketId, now_ms: u64) -> Option<Self> {
+        let sibling = cell.siblings.iter().find(|sibling| Some(sibling.dot) == cell.winner())?;
+        let winner = if sibling.content == Content::Tombstone { Winner::Deletion } else { Winner::Value };
+        Some(Self { bucket, winner, winner_ms: sibling.stamp.unix_ms(), now_ms })
+    }
+
+    fn of(&self, name: &Bytes, loser: &Sibling<'_>, value: &[u8], expires_at: Option<u64>) -> LostValue {
+        LostValue {
+            id: id_of(self.bucket, name, loser.dot),
+            bucket: self.bucket,
+            name: name.clone(),
+            value: Bytes::copy_from_slice(value),
+            length: value.len() as u64,
+            written_ms: loser.stamp.unix_ms(),
+            expires_at,
+            kept_ms: self.now_ms,
+            winner_ms: self.winner_ms,
+            winner: self.winner,
+        }
+    }
 }
 
 fn id_of(bucket: BucketId, name: &[u8], Dot { actor, counter }: Dot) -> u64 {

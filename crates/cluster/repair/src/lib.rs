@@ -10,6 +10,7 @@ mod backup;
 mod deleted;
 mod exchange;
 mod global;
+mod headers;
 mod heal;
 mod hints;
 mod in_step;

@@ -122,6 +122,11 @@ impl Repair {
             "expiry",
             upkeep::drop_expired(in_step, intervals.expiry, expired, move || global.clock_lead_ms()),
         );
+        let global = Arc::clone(&self.global);
+        tasks.run(
+            "repair of headers",
+            crate::headers::run(local(), Arc::clone(requests), move || global.clock_lead_ms()),
+        );
         tasks.run("conflict journal", Arc::clone(&self.journal).run(Arc::clone(requests)));
         tasks.run("global buckets", Arc::clone(&self.global).run(Arc::clone(requests), intervals.purge));
         tasks.run("sweep", Arc::clone(&self.sweeper).run(Arc::clone(requests)));

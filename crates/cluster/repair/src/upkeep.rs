@@ -78,12 +78,12 @@ pub(crate) async fn drop_expired(
         for bucket in view.quorum_buckets() {
             let evicted = bucket.bucket.take_evicted_names(view.layout.key_events().has(EventClass::Evicted));
             publish(local, &view, bucket, evicted, (EventClass::Evicted, "evicted")).await;
-            // The end of a collection spreads like a deletion, so it must wait for the slowest clocks.
+            // A value is alive in another cluster until its clocks have passed the deadline too.
             let delay_ms = if bucket.bucket.policy.is_global() { clock_lead_ms() } else { 0 };
             if let Err(error) = drop_expired_of(&in_step, &view, (bucket, delay_ms), &dropped).await {
                 warn_limited!(bucket = %bucket.bucket.name, %error, "expired values could not be dropped");
             }
-            if let Err(error) = announce_expired(local, &view, bucket).await {
+            if let Err(error) = announce_expired(&in_step, &view, bucket, delay_ms).await {
                 tracing::warn!(bucket = %bucket.bucket.name, %error, "expired values could not be reported");
             }
         }
@@ -115,31 +115,55 @@ async fn drop_expired_of(
         let piece = local.stores.budget.run(Class::Expiry(backlog), piece).await?;
         dropped.inc_by(piece.count as u64);
         next = piece.next;
-        // An older copy may have expired although the key was written again, or its event was published without this node.
-        let saw_end = |(name, end_ms): &(Bytes, u64)| {
-            let place = view.place(bucket.bucket.id, Position::of(name));
-            place.is_some_and(|(_, place)| in_step.saw_end(place, *end_ms))
-        };
-        let expired = expired.into_iter().filter(saw_end).map(|(name, _)| name).collect();
+        let expired = witnessed(in_step, view, bucket, expired);
         publish(local, view, bucket, expired, (EventClass::Expired, "expired")).await;
     }
     Ok(())
 }
 
-/// Publishes `expired` while a single node removes nothing, because it doubts its clock after a restart. Reads already
-/// treat these values as expired.
-async fn announce_expired(local: &LocalNode, view: &View, bucket: &BucketView) -> Result<(), Error> {
+/// The keys whose expiry this node has seen while it was in step. An older copy may have expired although the key was written again,
+/// or its event was published without this node.
+fn witnessed(in_step: &InStep, view: &View, bucket: &BucketView, expired: Vec<(Bytes, u64)>) -> Vec<Bytes> {
+    let saw_end = |(name, end_ms): &(Bytes, u64)| {
+        let place = view.place(bucket.bucket.id, Position::of(name));
+        place.is_some_and(|(_, place)| in_step.saw_end(place, *end_ms))
+    };
+    expired.into_iter().filter(saw_end).map(|(name, _)| name).collect()
+}
+
+/// Reports values that have expired for reads, but must stay for now: a global bucket waits for the renewals of other clusters, and a
+/// single node doubts its clock after a restart.
+async fn announce_expired(
+    in_step: &InStep,
+    view: &View,
+    bucket: &BucketView,
+    delay_ms: u64,
+) -> Result<(), Error> {
+    let local = &in_step.local;
     let time = &local.peering.time;
-    let is_due = view.layout.nodes().len() == 1 && time.drop_ms().is_none() && bucket.bucket.is_counted();
-    if !is_due || !view.layout.key_events().has(EventClass::Expired) {
-        return Ok(());
-    }
-    let until_ms = time.agreed_ms().saturating_sub(EVENT_DELAY_MS);
+    let wants_events = view.layout.key_events().has(EventClass::Expired);
+    let doubts_clock = view.layout.nodes().len() == 1 && time.drop_ms().is_none();
+    let until_ms = match bucket.bucket.policy.is_global() {
+        _ if !bucket.bucket.is_counted() => return Ok(()),
+        _ if doubts_clock && wants_events => time.agreed_ms().saturating_sub(EVENT_DELAY_MS),
+        true => drop_times(local, delay_ms).drop_ms,
+        false => return Ok(()),
+    };
     let mut next = Some(PartitionId(0));
     while let Some(from) = next {
-        let names;
-        (names, next) =
-            local.stores.budget.run(Class::Upkeep, || bucket.bucket.announce_some(from, until_ms)).await?;
+        let mut expired = Vec::new();
+        let note = &mut |name: &[u8], end_ms: u64| {
+            expired.extend(wants_events.then(|| (Bytes::copy_from_slice(name), end_ms)));
+        };
+        next = local
+            .stores
+            .budget
+            .run(Class::Asked, || bucket.bucket.announce_some(from, until_ms, note))
+            .await?;
+        let names = match doubts_clock {
+            true => expired.into_iter().map(|(name, _)| name).collect(),
+            false => witnessed(in_step, view, bucket, expired),
+        };
         publish(local, view, bucket, names, (EventClass::Expired, "expired")).await;
     }
     Ok(())

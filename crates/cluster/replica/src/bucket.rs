@@ -11,6 +11,7 @@ mod draft;
 mod ends;
 mod eviction;
 mod execution;
+mod existence;
 mod inspect;
 mod invalidation;
 mod large;
@@ -49,6 +50,7 @@ use slipring_model::{
 };
 use slipring_replication::PageEntry;
 use slipring_ring::is_purged;
+use slipring_service::keyspace::Intent;
 use slipring_service::{Bundle, Cell, Cells, Context, InvalidCell, with_cell};
 use slipring_storage::{Engine, RecordKey, hint_all};
 use slipring_tasks::{lock, lock_unless_crowded};
@@ -71,7 +73,7 @@ pub use moves::{Refusal, Wiped};
 pub use notes::{Notes, Taken};
 use orders::Orders;
 pub use orders::first_of;
-use partition::{Merged, Partition, decode, not_a_cell};
+use partition::{Edit, Merged, Partition, decode, not_a_cell};
 pub use shard::ShardPage;
 pub use summaries::Compared;
 use traces::Traces;
@@ -95,6 +97,8 @@ pub struct Bucket {
     pub written: Option<Arc<Notes>>,
     /// The cells in which a value has lost, if the bucket has a conflict journal.
     pub conflicts: Option<Arc<Notes>>,
+    /// The keys whose header may disagree with their members.
+    pub doubted: Arc<Notes>,
     bits: u8,
     partitions: Box<[Mutex<Partition>]>,
     /// The numbers of keys with a value. Expired values count until the node removes them.
@@ -155,6 +159,7 @@ impl Bucket {
             engine,
             written,
             conflicts,
+            doubted: Arc::default(),
             bits,
             partitions,
             live,
@@ -215,11 +220,14 @@ impl Bucket {
                 if may_lack_keys {
                     cells.expect_other_keys();
                 }
+                cells.expect_late_writes(partition.merges(address.is_alone));
                 response = run.take().map(|run| run(&context, &mut cells));
                 if let Some(made) = cells.header_change() {
                     let Some(wall_ms) = (address.wall_ms)() else { return is_late = true };
-                    let overwrite = is_overwrite(made).then(|| partition.next_dot(address.actor));
-                    let edit = address.edit(made, partition.next_stamp(wall_ms, cell));
+                    let intent = cells.stated_intent();
+                    let overwrite = (is_overwrite(made) && intent.is_none_or(Intent::is_overwrite))
+                        .then(|| partition.next_dot(address.actor));
+                    let edit = Edit { intent, ..address.edit(made, partition.next_stamp(wall_ms, cell)) };
                     change = Some((partition.change(record, cell, &edit), overwrite));
                 }
             });
@@ -297,20 +305,22 @@ impl Bucket {
         key: &[u8],
         cell: &[u8],
     ) -> Result<Option<Bytes>, Refusal> {
-        if partition.floors.epoch > 0 && Headers::default().is_dead(self, key, cell)? {
+        let mut headers = Headers::default();
+        if partition.floors.epoch > 0 && headers.is_dead(self, key, cell)? {
             return Ok(None);
         }
+        let header = headers.of_member(self, key)?;
         let (mut outcome, mut is_overlooked) = (Ok(Merged::UNCHANGED), false);
         self.read(position, key, &mut |record| match self.is_overlooked(key, record, cell) {
             true => is_overlooked = true,
-            false => outcome = partition.merge(record, cell),
+            false => outcome = partition.merge(record, cell, header),
         })?;
         if is_overlooked {
             self.evict_overlooked(partition, position)?;
         }
         let merged = self.noting(position, key, outcome)?;
         let winning = merged.is_overtaken.then(|| Bytes::copy_from_slice(&partition.scratch));
-        self.note_conflict(key, &merged, partition);
+        self.note_merged(key, header, &merged, partition);
         if let Some(difference) = merged.difference {
             self.store_one(Locked { partition, batch }, self.at(position, key), &difference, None)?;
             partition.tidy();

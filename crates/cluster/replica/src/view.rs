@@ -135,6 +135,7 @@ impl View {
     /// requests. `incarnation` is that of this node.
     pub fn raise_fences(&self, incarnation: u64) {
         for view @ BucketView { bucket, places, .. } in self.buckets() {
+            bucket.use_intents(self.layout.merges_by_intent(bucket.id));
             for (partition, place) in (0..).map(PartitionId).zip(places) {
                 let retired = self.retired(view, (partition, place), incarnation).unwrap_or_default();
                 bucket.raise(partition, place.mine.map(|_| place.since), (place.floors, retired));

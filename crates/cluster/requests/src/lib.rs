@@ -48,7 +48,7 @@ pub use metrics::durations::{DURATION_BUCKETS, Durations, Gateway, RequestGroup,
 pub use on_demand::compare::compare_here;
 pub use operation::events::EventSink;
 pub use operation::services::Services;
-pub use own_writes::{Replaced, clear_ended, restore};
+pub use own_writes::{Replaced, clear_ended, reconcile, restore};
 pub use ranges::{Counted, Ranges, Region, ScanPage, ShardLeaders};
 pub use requests::strong::{Progress, ShardRequest, ShardRouter, needs_strong};
 pub use requests::{HintSink, Requests};

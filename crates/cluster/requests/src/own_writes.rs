@@ -1,17 +1,21 @@
-//! The writes that a node makes itself, in a bucket of any service: it clears keys that have ended, and restores lost values.
+//! The writes that a node makes itself, in a bucket of any service: it clears keys that have ended, repairs headers, and restores lost values.
 //!
 //! They never run on another node, so this node must have a copy.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use slipring_model::{BucketId, Error, ErrorKind, Position, Quorum, record_name};
+use slipring_replica::transaction::Uses;
+use slipring_service::keyspace::Keyspace;
 use slipring_service::{Access, Cells, Context, Footprint, Kind, Rules, Service};
 use slipring_tasks::Boxed;
 use tokio::sync::oneshot;
 
 use crate::call::{Call, CallOptions, Pending};
+use crate::operation::needs::OnDemand;
 use crate::operation::together::Together;
 use crate::operation::{Client, Operation, Typed};
 use crate::requests::Requests;
@@ -70,7 +74,10 @@ impl Service for OwnWrites {
         write.rules.into_iter().for_each(|rules| cells.follow(rules));
         let Some(Restored { subkey, value, expires_at, kind }) = write.restored else {
             let has_only_losers = write.is_kv && !context.keeps_siblings && cells.has_only_losers();
-            if cells.value().is_none() && (cells.siblings().next().is_none() || has_only_losers) {
+            if cells.value().is_none()
+                && !cells.is_emptied()
+                && (cells.siblings().next().is_none() || has_only_losers)
+            {
                 cells.end();
             }
             return Ok(None);
@@ -87,6 +94,52 @@ impl Service for OwnWrites {
         }
         Ok(replaced)
     }
+}
+
+/// The request of a transaction that only makes a header agree with its members. The replica does that work.
+struct Reconciliation;
+
+impl Service for Reconciliation {
+    type Request = ();
+    type Response = ();
+
+    const NAME: &'static str = "reconciliation";
+    const IS_ON_DEMAND: bool = true;
+
+    fn access(&self, (): &()) -> Access {
+        Access::ReadModifyWrite
+    }
+
+    fn execute(&self, _: &Context, (): (), _: &mut Cells<'_>) {}
+
+    fn execute_on_demand(&self, (): &(), _: &Keyspace<'_>) -> Result<(), Error> {
+        Ok(())
+    }
+}
+
+/// Makes the header `name` say whether a quorum has members of its key. `clock_lead_ms` is the time by which another cluster is behind.
+///
+/// # Errors
+/// As any write.
+pub fn reconcile(
+    requests: &Arc<Requests>,
+    bucket: BucketId,
+    name: Bytes,
+    clock_lead_ms: u64,
+) -> Boxed<'_, Result<(), Error>> {
+    Boxed::new(async move {
+        let view = requests.local.view();
+        let target = Target::of(&view, bucket, Position::of(&name))?;
+        let rules = requests.rules(&target.bucket.bucket.policy.service)?;
+        let names = BTreeSet::from([name.clone()]);
+        let uses = Uses { whole: names.clone(), names, reconciles: true, clock_lead_ms, ..Uses::default() };
+        let (client, answer) = oneshot::channel();
+        let step = Typed::new(&Reconciliation, (name, ()), Client::Here(client), None);
+        let mut transaction = Together::new(vec![Box::new(step)], false, None);
+        transaction.on_demand = Some(OnDemand { uses, indexer: |_, _, _| Ok(()), rules });
+        run_here(requests, target, Box::new(transaction))?;
+        Call::Pending(Pending::new(answer)).await
+    })
 }
 
 /// Clears a key if a quorum has no value of it. `name` is that of its header.
@@ -126,12 +179,8 @@ fn start(
     (bucket, name): (BucketId, Bytes),
     restored: Option<Restored>,
 ) -> Result<Call<<OwnWrites as Service>::Response>, Error> {
-    requests.local.peering.check_may_serve()?;
     let view = requests.local.view();
     let target = Target::of(&view, bucket, Position::of(&name))?;
-    // One of these replicas has each acknowledged write, even if the bucket asks fewer for a read.
-    let Quorum { n, r, w } = target.place.quorum;
-    let read_acks = r.max(n + 1 - w.min(n));
     let service = &target.bucket.bucket.policy.service;
     let rules = requests.rules(service).ok();
     let write = OwnWrite { rules, is_kv: rules.is_some() && service == "kv", restored };
@@ -141,7 +190,20 @@ fn start(
     if !matches!(footprint, Footprint::Header) {
         operation = Box::new(Together::new(vec![operation], false, None));
     }
+    run_here(requests, target, operation)?;
+    Ok(Call::Pending(Pending::new(answer)))
+}
+
+fn run_here(
+    requests: &Arc<Requests>,
+    target: Target<'_>,
+    operation: Box<dyn Operation>,
+) -> Result<(), Error> {
+    requests.local.peering.check_may_serve()?;
+    // One of these replicas has each acknowledged write, even if the bucket asks fewer for a read.
+    let Quorum { n, r, w } = target.place.quorum;
+    let read_acks = r.max(n + 1 - w.min(n));
     let options = CallOptions { read_acks: Some(read_acks), stays_here: true, ..CallOptions::default() };
     requests.coordinate(target, requests.work(target, operation, options, requests.local.now()));
-    Ok(Call::Pending(Pending::new(answer)))
+    Ok(())
 }

@@ -153,6 +153,9 @@ impl Executor {
                 let spec = catalogue.find(&words);
                 match spec.typed {
                     Some(typed) => slipring_types::key_uses(typed, &words),
+                    None if matches!(spec.name, "del" | "unlink") => {
+                        keys(spec, &words).map(using(Members::Replaced)).collect()
+                    }
                     None => keys(spec, &words).map(using(Members::Named(Vec::new()))).collect(),
                 }
             }

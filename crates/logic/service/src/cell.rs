@@ -1,15 +1,15 @@
 //! One stored, versioned value: its concurrent siblings and its causal context.
 //!
 //! A write supersedes the siblings that its coordinator held. Siblings that the coordinator had not seen
-//! remain. Counters are siblings too: each actor keeps one running sum, so concurrent increments on different
-//! replicas add up. A register or tombstone that replaces sums records them as its baselines. If such a sum
-//! grows concurrently, only the growth counts. If several baselines name one sum, its dot decides which is
-//! the latest, not a clock.
+//! remain. Increments (`sums`) and changes of the TTL (`ttl`) are siblings too, and supersede only their own kind.
 //!
 //! Invariant: `context` covers the dot of every sibling; merging is commutative, associative, idempotent.
 //! Source: Preguiça et al., "Dotted Version Vectors" (2010); Shapiro et al., CRDT report (2011), PN-counter.
 
+mod amount;
+mod clearing;
 mod codec;
+mod intent;
 mod kind;
 mod notes;
 mod plain;
@@ -17,14 +17,18 @@ mod resolve;
 mod retired;
 mod saved;
 mod siblings;
+mod sums;
 mod traces;
+mod ttl;
 
 use std::borrow::Cow;
-use std::cmp::Reverse;
 
 use slipring_model::{Dot, Mutant, Timestamp, VersionVector};
 
+pub use amount::{score_of, sortable_score};
 pub use codec::InvalidCell;
+pub(crate) use intent::Presence;
+pub use intent::{Intent, Write};
 pub use kind::Kind;
 pub use plain::{PlainCell, with_cell};
 pub use resolve::{Value, ValueKind, integer};
@@ -33,7 +37,11 @@ pub use saved::{SavedRecord, SavedWrite};
 pub use siblings::Siblings;
 
 use crate::Change;
-use notes::Note;
+use notes::{Note, Role};
+use sums::latest;
+
+/// The value of a collection's header, unless a cache must know that its write has created the key.
+pub(crate) const CONTINUED: &[u8] = &[1];
 
 /// A cell. Borrows its bytes from the buffer that it was decoded from.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -51,7 +59,7 @@ pub struct Sibling<'a> {
     pub dot: Dot,
     /// The time of the write, used to choose among concurrent ones.
     pub stamp: Timestamp,
-    /// The Unix time in milliseconds at which the value expires.
+    /// The Unix time in milliseconds at which the value expires, as its author knew it. See [`Cell::deadline_of`].
     pub expires_at: Option<u64>,
     /// The written content.
     pub content: Content<'a>,
@@ -76,6 +84,39 @@ pub enum Content<'a> {
     Expired,
 }
 
+impl Sibling<'_> {
+    /// A tombstone without baselines.
+    fn new(dot: Dot, stamp: Timestamp, cleared: Option<Box<VersionVector>>) -> Self {
+        Self { dot, stamp, expires_at: None, content: Content::Tombstone, baselines: Vec::new(), cleared }
+    }
+
+    /// Adds what another replica has learned about the same write: a role, or later baselines.
+    fn join(&mut self, other: &Self) {
+        match (self.is(Role::Buried), other.is(Role::Buried)) {
+            _ if self.baselines == other.baselines => {}
+            (true, false) => {}
+            (false, true) => self.clone_from(other),
+            _ => {
+                let dropped = self.note(Note::Dropped);
+                let mut other = other.clone();
+                other.set_note(Note::Dropped, dropped);
+                self.set_note(Note::Dropped, dropped);
+                if self.baselines == other.baselines {
+                    return;
+                }
+                // Both replicas must arrive at the same order, because digests depend on it.
+                let mut joined = latest(self.carried().chain(other.carried()));
+                for note in Note::SHARED {
+                    let greater = if self.notes(note).lt(other.notes(note)) { &other } else { &*self };
+                    joined.extend(greater.notes(note).map(|value| note.of(value)));
+                }
+                self.baselines = joined;
+                self.set_note(Note::Dropped, dropped);
+            }
+        }
+    }
+}
+
 impl<'a> Cell<'a> {
     /// Merges two cells. A sibling survives if the other cell holds it too or has not seen it.
     #[must_use]
@@ -96,13 +137,56 @@ impl<'a> Cell<'a> {
             })
             .cloned()
             .collect();
+        let has_roles = self.has_roles() || other.has_roles();
+        let baselines = has_roles.then(|| self.baselines().chain(other.baselines()).collect());
         let mut siblings = self.siblings;
         siblings.retain(|sibling| survives(sibling, &other));
         from_other.into_iter().for_each(|sibling| siblings.push(sibling));
         siblings.sort_by_key(|sibling| sibling.dot);
         let mut context = self.context;
         context.join(&other.context);
-        Self { siblings, context }
+        let mut merged = Self { siblings, context };
+        if let Some(baselines) = baselines {
+            merged.join_siblings(&other);
+            merged.keep_baselines(baselines, None);
+        }
+        merged
+    }
+
+    fn join_siblings(&mut self, other: &Self) {
+        let twin = |dot| other.siblings.iter().find(|twin| twin.dot == dot);
+        for sibling in self.siblings.iter_mut() {
+            if let Some(twin) = twin(sibling.dot) {
+                sibling.join(twin);
+            }
+        }
+        // A renewal travels with the value that it saw, so a replica that has dropped this value gets it back.
+        let renewed: Vec<Dot> = self
+            .siblings
+            .iter()
+            .filter(|sibling| self.lacks_bytes(sibling))
+            .map(|sibling| sibling.dot)
+            .collect();
+        for sibling in self.siblings.iter_mut().filter(|sibling| renewed.contains(&sibling.dot)) {
+            sibling.content = match twin(sibling.dot).map(|twin| &twin.content) {
+                Some(register @ Content::Register(_)) => register.clone(),
+                // These headers have no bytes of a user.
+                _ if sibling.cleared.is_some() && sibling.has_kind() => Content::Register(CONTINUED.into()),
+                _ if sibling.cleared.is_some() && sibling.is(Role::Placeholder) => {
+                    Content::Register(Cow::default())
+                }
+                _ => continue,
+            };
+            sibling.set_note(Note::Dropped, None);
+        }
+    }
+
+    /// Puts a new write in place of some siblings.
+    fn replace(&mut self, is_replaced: impl Fn(&Sibling<'_>) -> bool, sibling: Sibling<'a>) {
+        self.context.add(sibling.dot);
+        self.siblings.retain(|old| !is_replaced(old));
+        self.siblings.push(sibling);
+        self.siblings.sort_by_key(|sibling| sibling.dot);
     }
 
     /// One cell for each actor with a sibling, which knows nothing of the other such actors. Their merge is this cell.
@@ -130,6 +214,7 @@ impl<'a> Cell<'a> {
     pub fn replaces(&self, older: &Cell<'_>) -> bool {
         self.context.descends(&older.context)
             && self.siblings.iter().all(|sibling| !older.context.covers(sibling.dot))
+            && !(self.has_exact_sums() && older.baselines().next().is_some())
             && !Mutant::AddOnMerge.is_planted()
     }
 
@@ -149,7 +234,7 @@ impl<'a> Cell<'a> {
                 self.superseded(seen.as_ref(), content, *expires_at, dot, stamp)
             }
             Change::Remove { seen } => self.superseded(seen.as_ref(), Content::Tombstone, None, dot, stamp),
-            Change::Add(delta) => self.increased(*delta, (dot, stamp), false),
+            Change::Add(delta) => self.increased(*delta, dot, stamp, false),
             Change::Clear { value, expires_at } => {
                 let value = value.as_ref().map(|value| Content::Register(Cow::Borrowed(value)));
                 self.cleared_by(value.unwrap_or(Content::Tombstone), *expires_at, dot, stamp)
@@ -166,45 +251,13 @@ impl<'a> Cell<'a> {
 
     /// The header after a clearing of its key: one sibling, which covers all cells.
     fn cleared_by(self, content: Content<'a>, expires_at: Option<u64>, dot: Dot, stamp: Timestamp) -> Self {
-        let cleared = Some(Box::new(self.context.clone()));
+        let mut cleared = self.cleared().unwrap_or_default();
+        cleared.join(&self.context);
+        let cleared = Some(cleared);
         let mut cell = self.superseded(None, content, expires_at, dot, stamp);
+        cell.siblings.retain(|sibling| sibling.dot == dot);
         cell.siblings.iter_mut().for_each(|sibling| sibling.cleared.clone_from(&cleared));
         cell
-    }
-
-    /// The same header, in which the write `dot` says that the key has cells with subkeys. A later deletion then clears them.
-    ///
-    /// Older writes stay as they are, because a dot names the same content on every replica.
-    #[must_use]
-    pub fn with_cells(mut self, dot: Dot) -> Self {
-        for sibling in self.siblings.iter_mut().filter(|sibling| sibling.dot == dot) {
-            sibling.cleared.get_or_insert_default();
-        }
-        self
-    }
-
-    /// All writes that clearings of the key had seen, if this is the header of a key with subkeys.
-    #[must_use]
-    #[inline]
-    pub fn cleared(&self) -> Option<Box<VersionVector>> {
-        let mut cleared = self.siblings.iter().filter_map(|sibling| sibling.cleared.as_ref());
-        let mut all = cleared.next()?.clone();
-        cleared.for_each(|more| all.join(more));
-        Some(all)
-    }
-
-    /// Whether the key of this header was cleared after all these writes to one of its cells.
-    #[must_use]
-    pub fn has_cleared(&self, writes: &[Dot]) -> bool {
-        let cleared = self.siblings.iter().filter_map(|sibling| sibling.cleared.as_ref());
-        writes.iter().all(|write| cleared.clone().any(|cleared| cleared.covers(*write)))
-    }
-
-    /// The same cell without the writes that a clearing of its key had seen.
-    #[must_use]
-    pub fn after(mut self, cleared: &VersionVector) -> Self {
-        self.siblings.retain(|sibling| !cleared.covers(sibling.dot) || Mutant::ForgetClearing.is_planted());
-        self
     }
 
     /// Whether only deletions and expired values are left.
@@ -226,20 +279,6 @@ impl<'a> Cell<'a> {
         self
     }
 
-    /// The same cell without the bytes of values that expired by `now_ms`; `None` if none has.
-    #[must_use]
-    pub fn expired(mut self, now_ms: u64) -> Option<Self> {
-        let mut dropped = false;
-        for sibling in self.siblings.iter_mut() {
-            let is_over = sibling.expires_at.is_some_and(|at| at <= now_ms);
-            if is_over && matches!(sibling.content, Content::Register(_)) {
-                sibling.content = Content::Expired;
-                dropped = true;
-            }
-        }
-        dropped.then_some(self)
-    }
-
     /// Replaces the siblings that `seen` covers by one new sibling; all of them if `seen` is absent.
     fn superseded(
         mut self,
@@ -249,78 +288,20 @@ impl<'a> Cell<'a> {
         dot: Dot,
         stamp: Timestamp,
     ) -> Self {
-        let mut baselines = self.sums();
+        let mut baselines = latest(self.siblings.iter().flat_map(Sibling::replaced));
         if seen.is_none() {
             // These sums can grow no more.
             baselines.retain(|(sum, _)| !self.context.covers(Dot::all_until(sum.actor)));
         }
         let sibling = Sibling { dot, stamp, expires_at, content, baselines, cleared: self.cleared() };
-        match seen {
-            None => self.siblings = Siblings::one(sibling),
-            Some(seen) => {
-                self.siblings.retain(|sibling| !seen.covers(sibling.dot));
-                self.siblings.push(sibling);
-                self.siblings.sort_by_key(|sibling| sibling.dot);
-            }
-        }
-        self.context.add(dot);
+        // A new header leaves the cells of its key, so they must still keep the key alive if it loses against a deletion.
+        let keeps_cells = sibling.cleared.is_some() && sibling.content != Content::Tombstone;
+        let is_replaced = |old: &Sibling<'_>| {
+            seen.is_none_or(|seen| seen.covers(old.dot)) && !(keeps_cells && old.is(Role::Placeholder))
+        };
+        self.replace(is_replaced, sibling);
         self
     }
-
-    /// Raises the running sum of the dot's actor. Sums wrap around, because only their growth matters.
-    ///
-    /// With `may_begin`, a sum that was replaced begins again at 0. Otherwise it goes on from its baseline.
-    fn increased(self, delta: i64, (dot, stamp): (Dot, Timestamp), may_begin: bool) -> Self {
-        let own = self.siblings.iter().find_map(|sibling| match sibling.content {
-            Content::Sum(sum) if sibling.dot.actor == dot.actor => Some((sum, sibling.note(Note::Origin))),
-            _ => None,
-        });
-        let (before, origin) = own.unwrap_or_else(|| match may_begin {
-            true => (0, Some(dot.counter.cast_signed())),
-            false => (
-                self.sums().iter().find(|(last, _)| last.actor == dot.actor).map_or(0, |(_, sum)| *sum),
-                None,
-            ),
-        });
-        let baselines = origin.into_iter().map(|first| Note::Origin.of(first)).collect();
-        let cleared = self.cleared();
-        let mut siblings = self.siblings;
-        siblings.retain(|sibling| {
-            !(sibling.dot.actor == dot.actor && matches!(sibling.content, Content::Sum(_)))
-        });
-        let content = Content::Sum(before.wrapping_add(delta));
-        siblings.push(Sibling { dot, stamp, expires_at: None, content, baselines, cleared });
-        siblings.sort_by_key(|sibling| sibling.dot);
-        let mut context = self.context;
-        context.add(dot);
-        Self { siblings, context }
-    }
-
-    /// The latest known running sum of every actor that ever incremented this cell, in actor order.
-    fn sums(&self) -> Vec<(Dot, i64)> {
-        let counts = |sibling: &Sibling<'_>| {
-            matches!(sibling.content, Content::Sum(_)) || !sibling.baselines.is_empty()
-        };
-        if !self.siblings.iter().any(counts) {
-            return Vec::new();
-        }
-        let own = self.siblings.iter().filter_map(|sibling| match sibling.content {
-            Content::Sum(sum) => Some((sibling.dot, sum)),
-            _ => None,
-        });
-        latest(own.chain(self.baselines()))
-    }
-}
-
-/// The sum with the latest dot of each actor, in actor order.
-fn latest(sums: impl Iterator<Item = (Dot, i64)>) -> Vec<(Dot, i64)> {
-    let mut sums: Vec<(Dot, i64)> = sums.collect();
-    if sums.len() < 2 {
-        return sums;
-    }
-    sums.sort_unstable_by_key(|(dot, _)| (dot.actor, Reverse(dot.counter)));
-    sums.dedup_by_key(|(dot, _)| dot.actor);
-    sums
 }
 
 #[cfg(test)]

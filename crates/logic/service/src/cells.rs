@@ -3,12 +3,12 @@
 mod others;
 mod platform;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use slipring_model::{Actor, Dot, VersionVector};
 
-use crate::cell::{Cell, Kind, Value, ValueKind};
+use crate::cell::{Cell, Content, Intent, Kind, Value, ValueKind};
 use crate::order::{Rules, value_of};
 use crate::query::{Cursor, Queried};
 use others::Others;
@@ -59,8 +59,12 @@ pub struct Cells<'c> {
     /// The context that a change builds on, if it is shorter than that of the cell.
     shortened: Option<&'c VersionVector>,
     change: Option<Change>,
+    /// Absent if the change implies it.
+    intent: Option<Box<Intent>>,
     /// Whether other replicas may have keys that this one has evicted.
     is_partial: bool,
+    /// Whether writes of other replicas may still arrive, and give the key a value again.
+    pub(crate) has_late_writes: bool,
     /// Absent for requests on the header alone.
     beside: Option<Box<Beside<'c>>>,
     rules: Option<&'static dyn Rules>,
@@ -74,6 +78,8 @@ struct Beside<'c> {
     first: Vec<&'c Bytes>,
     queried: Option<Queried>,
     changes: BTreeMap<Bytes, Change>,
+    /// The subkeys of the changes that set only a TTL.
+    renewed: BTreeSet<Bytes>,
     /// Whether the request has written a cell since it last deleted the key. The key then exists.
     has_written: bool,
     others: Others<'c>,
@@ -90,7 +96,9 @@ impl<'c> Cells<'c> {
             next: None,
             shortened: None,
             change: None,
+            intent: None,
             is_partial: false,
+            has_late_writes: false,
             beside: None,
             rules: None,
         }
@@ -101,7 +109,13 @@ impl<'c> Cells<'c> {
     }
 
     fn queried(&self) -> Option<&Queried> {
-        self.value().and(self.beside.as_ref()?.queried.as_ref())
+        self.beside.as_ref()?.queried.as_ref().filter(|_| self.shows_cells())
+    }
+
+    /// Whether the cells of the key count.
+    fn shows_cells(&self) -> bool {
+        self.value().is_some()
+            || self.cell.is_emptied_at(self.now_ms) && self.cell.member_kind() == Kind::String
     }
 
     /// The number of cells with a sort key, if the request has a [`Query`](crate::Query); otherwise 0. An expired cell counts until the
@@ -171,10 +185,16 @@ impl<'c> Cells<'c> {
         self.cell.values(self.now_ms)
     }
 
-    /// The number of siblings of any kind.
+    /// The number of concurrent values, deletions and running sums.
     #[must_use]
     pub fn sibling_count(&self) -> usize {
-        self.cell.siblings.len()
+        self.cell.concurrent_writes()
+    }
+
+    /// Whether concurrent values or deletions compete for the key. Increments do not, because they add up.
+    #[must_use]
+    pub fn has_conflict(&self) -> bool {
+        self.cell.candidates() > 1
     }
 
     /// All writes that this cell has seen: the causal context for a client.
@@ -219,7 +239,8 @@ impl<'c> Cells<'c> {
     pub fn at(&self, subkey: &[u8]) -> Option<Value<'c>> {
         let cell = self.subcells().and_then(|cells| cells.get(subkey));
         let cell = cell.expect("a request reads only subkeys in its footprint");
-        self.value().and_then(|_| value_of(cell, self.now_ms, self.rules.map(|rules| rules as &dyn Rules)))
+        value_of(cell, self.now_ms, self.rules.map(|rules| rules as &dyn Rules))
+            .filter(|_| self.shows_cells())
     }
 
     /// Every concurrent value at a subkey, in the order of their dots.
@@ -230,14 +251,14 @@ impl<'c> Cells<'c> {
         let cell = self.subcells().and_then(|cells| cells.get(subkey));
         let cell = cell.expect("a request reads only subkeys in its footprint");
         cell.values(self.now_ms).filter({
-            let exists = self.value().is_some();
+            let exists = self.shows_cells();
             move |_| exists
         })
     }
 
     /// The cells in the footprint that have a value, by subkey.
     pub fn all(&self) -> impl Iterator<Item = (&'c Bytes, Value<'c>)> + use<'c> {
-        let (cells, now_ms) = (self.subcells().filter(|_| self.value().is_some()), self.now_ms);
+        let (cells, now_ms) = (self.subcells().filter(|_| self.shows_cells()), self.now_ms);
         let rules = self.rules.map(|rules| rules as &dyn Rules);
         cells
             .into_iter()
@@ -251,15 +272,37 @@ impl<'c> Cells<'c> {
     pub fn put_at(&mut self, subkey: impl Into<Bytes>, value: impl Into<Bytes>, expires_at: Option<u64>) {
         let change = Change::Put { value: value.into(), expires_at, seen: None };
         let beside = self.beside.get_or_insert_default();
-        beside.changes.insert(subkey.into(), change);
+        let subkey = subkey.into();
+        beside.renewed.remove(&subkey);
+        beside.changes.insert(subkey, change);
         beside.has_written = true;
+    }
+
+    /// As [`Cells::expire`], for the value at a subkey.
+    ///
+    /// # Panics
+    /// As [`Cells::at`].
+    pub fn expire_at(&mut self, subkey: impl Into<Bytes>, expires_at: Option<u64>) {
+        let subkey = subkey.into();
+        let stored = self.at(&subkey).filter(|_| !self.is_deleted());
+        let beside = self.beside.get_or_insert_default();
+        match (beside.changes.get_mut(&subkey), stored) {
+            (Some(Change::Put { expires_at: written, .. }), _) => *written = expires_at,
+            (None, Some(stored)) => {
+                let value = stored.bytes.into_owned().into();
+                beside.renewed.insert(subkey.clone());
+                beside.changes.insert(subkey, Change::Put { value, expires_at, seen: None });
+            }
+            _ => {}
+        }
     }
 
     /// Deletes the value at a subkey. The key stays, even without any other value.
     pub fn remove_at(&mut self, subkey: impl Into<Bytes>) {
         let subkey = subkey.into();
         let cell = self.subcells().and_then(|cells| cells.get(&subkey));
-        let changes = &mut self.beside.get_or_insert_default().changes;
+        let Beside { changes, renewed, .. } = &mut **self.beside.get_or_insert_default();
+        renewed.remove(&subkey);
         if cell.is_none_or(|cell| !cell.siblings.is_empty()) {
             changes.insert(subkey, Change::Remove { seen: None });
         } else {
@@ -269,6 +312,9 @@ impl<'c> Cells<'c> {
 
     /// Deletes the key with all its cells. Cells that other replicas write at the same time remain. If the request also writes
     /// cells, they replace the key.
+    ///
+    /// With [`Footprint::All`](crate::Footprint::All), it removes only the cells that the request sees. Otherwise it may also remove
+    /// earlier writes that are still on their way from another replica.
     pub fn clear(&mut self) {
         self.delete(Change::Clear { value: None, expires_at: None });
     }
@@ -281,6 +327,7 @@ impl<'c> Cells<'c> {
     /// Replaces all changes of this key by a deletion.
     fn delete(&mut self, deletion: Change) {
         self.withdraw_cells();
+        self.intent = None;
         self.change = (!self.cell.siblings.is_empty()).then_some(deletion);
     }
 
@@ -303,6 +350,7 @@ impl<'c> Cells<'c> {
 
     #[inline]
     fn write(&mut self, value: Bytes, expires_at: Option<u64>, seen: Option<VersionVector>) {
+        self.intent = None;
         self.change = Some(match self.has_old_cells() {
             true => Change::Clear { value: Some(value), expires_at },
             false => Change::Put { value, expires_at, seen },
@@ -312,7 +360,7 @@ impl<'c> Cells<'c> {
     /// Whether the key is gone or is a collection, and may leave cells. They must not return with a new header.
     #[inline]
     fn has_old_cells(&self) -> bool {
-        let is_gone = || self.value().is_none() || self.cell.kind() != Kind::String;
+        let is_gone = || !self.shows_cells() || self.cell.kind() != Kind::String;
         matches!(self.change, Some(Change::Clear { .. } | Change::End))
             || self.cell.cleared().is_some() && is_gone()
     }
@@ -326,8 +374,57 @@ impl<'c> Cells<'c> {
         if self.change.is_none() && !has_cells && !self.cell.is_expired(self.now_ms) {
             self.change = Some(Change::Add(delta));
         } else {
+            let intent = self.intent_with_increment();
             self.add_in_order(delta);
+            self.intent = Some(intent);
         }
+    }
+
+    /// Writes a decimal number that is the result of an increment. Unlike values of [`Cells::put`], concurrent ones add up.
+    ///
+    /// An existing value keeps its TTL, and a new one expires at `expires_at`.
+    pub fn put_sum(&mut self, sum: impl Into<Bytes>, expires_at: Option<u64>) {
+        let intent = self.intent_with_increment();
+        self.rewrite(sum.into(), self.pending().map_or(expires_at, |(_, kept)| kept), intent);
+    }
+
+    /// Sets the Unix millisecond at which the key expires, if it has a value. `None` keeps it for good.
+    ///
+    /// Unlike a [`Cells::put`] of the same value, this undoes no concurrent write or deletion. Of concurrent TTLs, the longest wins.
+    pub fn expire(&mut self, expires_at: Option<u64>) {
+        if let Some((value, _)) = self.pending() {
+            self.rewrite(value, expires_at, Box::new(self.intent().then(Intent::ttl())));
+        }
+    }
+
+    fn rewrite(&mut self, value: Bytes, expires_at: Option<u64>, intent: Box<Intent>) {
+        let seen = match &mut self.change {
+            Some(Change::Put { seen, .. } | Change::Remove { seen }) => seen.take(),
+            _ => None,
+        };
+        self.write(value, expires_at, seen);
+        self.intent = Some(intent);
+    }
+
+    /// The value and its expiry, as the changes of the request have left them.
+    fn pending(&self) -> Option<(Bytes, Option<u64>)> {
+        match &self.change {
+            None => self.value().map(|value| (value.bytes.into_owned().into(), value.expires_at)),
+            Some(
+                Change::Put { value, expires_at, .. } | Change::Clear { value: Some(value), expires_at },
+            ) => Some((value.clone(), *expires_at)),
+            Some(Change::Add(delta)) => {
+                let sum = self.integer().ok()?.unwrap_or(0).wrapping_add(*delta);
+                Some((sum.to_string().into(), self.value().and_then(|value| value.expires_at)))
+            }
+            Some(_) => None,
+        }
+    }
+
+    fn intent_with_increment(&self) -> Box<Intent> {
+        let before = self.pending().map(|(value, _)| value).filter(|value| !value.is_empty());
+        let increment = Intent { creates: self.value().is_none(), ..Intent::increment(before) };
+        Box::new(self.intent().then(increment))
     }
 
     /// Adds to the value as the earlier changes of the request have left it.
@@ -359,11 +456,20 @@ impl<'c> Cells<'c> {
         }
     }
 
-    /// Deletes a key without a value on the other replicas, if this one may have evicted it. Otherwise, nothing happens.
+    /// Deletes a key without a value on the other replicas, if this one may have evicted it or missed its renewal. Otherwise, nothing
+    /// happens.
     pub fn bury(&mut self) {
         if self.is_partial && self.cell.context.is_empty() && self.change.is_none() {
             self.change = Some(Change::Remove { seen: None });
+        } else if self.has_late_writes && self.change.is_none() && self.may_be_renewed() {
+            self.remove();
         }
+    }
+
+    fn may_be_renewed(&self) -> bool {
+        self.value().is_none()
+            && self.cell.is_expired(self.now_ms)
+            && self.cell.siblings.iter().any(|sibling| sibling.content != Content::Tombstone)
     }
 
     /// Deletes the siblings that the deleting client has seen. The others remain.
@@ -419,6 +525,7 @@ impl<'c> Cells<'c> {
     /// Withdraws all changes.
     pub fn withdraw(&mut self) {
         self.change = None;
+        self.intent = None;
         self.withdraw_cells();
         self.beside.iter_mut().flat_map(|beside| beside.others.values_mut()).for_each(Self::withdraw);
     }
@@ -426,6 +533,7 @@ impl<'c> Cells<'c> {
     fn withdraw_cells(&mut self) {
         if let Some(beside) = &mut self.beside {
             beside.changes.clear();
+            beside.renewed.clear();
             beside.has_written = false;
         }
     }

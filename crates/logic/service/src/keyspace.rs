@@ -20,9 +20,10 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use slipring_model::{Error, ErrorKind, EventClass, NodeId, Position, limits, record_name};
 
+pub use crate::cell::{Intent, Write, score_of, sortable_score};
 pub use changes::{KeyChange, Outcome};
 pub use index::{Index, Indexer, Member};
-pub use members::{KeyUse, MemberChange, Members, is_continued};
+pub use members::{KeyUse, MemberChange, Members, Removal, is_continued, revival};
 pub use summary::{HEADER_SLICE, Slice, Summary, slice_name, slice_of_name};
 
 use crate::{Cell, Context, KeyEvent, Kind};
@@ -153,8 +154,9 @@ struct Entry {
     is_cleared: bool,
     changed: BTreeMap<u64, Option<Bytes>>,
     cached: BTreeMap<u64, Bytes>,
-    /// The sum of the increments, if a string has had no other change.
-    added: Option<i64>,
+    /// Whether a command has deleted the key itself, and not only its last member.
+    is_deleted: bool,
+    intent: Intent,
     members: BTreeMap<Bytes, MemberChange>,
 }
 
@@ -173,21 +175,26 @@ impl<'s> Keyspace<'s> {
 
     /// Writes a header. The pages stay. A past expiry deletes the key.
     pub fn put(&self, key: &Bytes, header: Header) -> Result<(), Error> {
+        let intent = if header.kind == Kind::String { Intent::overwrite() } else { Intent::default() };
+        self.put_with(key, header, intent)
+    }
+
+    /// As [`Keyspace::put`], for a command that names only a part of the header.
+    pub fn put_with(&self, key: &Bytes, header: Header, mut intent: Intent) -> Result<(), Error> {
         if header.expires_at.is_some_and(|at| at <= self.context.now_ms) {
             return self.remove(key).map(drop);
         }
         let (expires_at, written_at_ms) = (header.expires_at, self.context.now_ms);
-        let before = self.change(key, |entry| entry.header.replace(Header { written_at_ms, ..header }))?;
+        let before = self.change(key, |entry| {
+            if self.merges {
+                intent.creates = entry.header.is_none();
+                entry.intent = std::mem::take(&mut entry.intent).then(intent);
+            }
+            entry.header.replace(Header { written_at_ms, ..header })
+        })?;
         self.state.borrow_mut().outcome.sets_expiry |=
             expires_at.is_some() && before.is_none_or(|before| before.expires_at != expires_at);
         Ok(())
-    }
-
-    /// Writes a string that is the result of an increment.
-    pub fn put_sum(&self, key: &Bytes, header: Header, delta: i64) -> Result<(), Error> {
-        let before = self.with_entry(key, |entry| if entry.is_changed { entry.added } else { Some(0) })?;
-        self.put(key, header)?;
-        self.with_entry(key, |entry| entry.added = before.map(|sum| sum.wrapping_add(delta)))
     }
 
     /// Notes the change of a member, if keys merge. The caller must also write the header.
@@ -206,12 +213,26 @@ impl<'s> Keyspace<'s> {
 
     /// Deletes a key with its pages. Returns whether it had a value.
     pub fn remove(&self, key: &Bytes) -> Result<bool, Error> {
+        self.end_key(key, true)
+    }
+
+    /// As [`Keyspace::remove`], for a collection that has lost its last member.
+    pub fn remove_empty(&self, key: &Bytes) -> Result<bool, Error> {
+        self.end_key(key, false)
+    }
+
+    fn end_key(&self, key: &Bytes, is_deleted: bool) -> Result<bool, Error> {
         if self.get(key)?.is_none() {
             // Another replica of a cache may still have the key.
             return if self.merges { self.change(key, |_| false) } else { Ok(false) };
         }
-        let pages = self
-            .change(key, |entry| std::mem::replace(entry, Entry { is_cleared: true, ..Entry::default() }))?;
+        let pages = self.change(key, |entry| {
+            let is_deleted = is_deleted || entry.is_deleted;
+            std::mem::replace(
+                entry,
+                Entry { is_cleared: true, is_deleted, intent: Intent::overwrite(), ..Entry::default() },
+            )
+        })?;
         self.state.borrow_mut().changed_bytes -=
             pages.changed.values().map(|page| page_bytes(key, page)).sum::<usize>();
         Ok(true)
@@ -343,7 +364,7 @@ impl<'s> Keyspace<'s> {
         };
         let (before, result, after) = self.with_entry(key, |entry| {
             let (before, result) = (if entry.is_changed { bytes(entry) } else { 0 }, change(entry));
-            (entry.is_changed, entry.added) = (true, None);
+            entry.is_changed = true;
             (before, result, bytes(entry))
         })?;
         self.count_change(before, after).map(|()| result)

@@ -8,8 +8,12 @@ impl<'a> Cell<'a> {
     #[doc(hidden)]
     pub fn losers(&self) -> impl Iterator<Item = &Sibling<'a>> {
         let winner = self.base().filter(|_| self.siblings.len() > 1);
-        let differs =
-            move |sibling: &Sibling<'_>| winner.is_some_and(|winner| winner.content != sibling.content);
+        let differs = move |sibling: &Sibling<'_>| {
+            sibling.is_candidate()
+                && winner.is_some_and(|winner| {
+                    winner.content != sibling.content || winner.kind() != sibling.kind()
+                })
+        };
         self.siblings
             .iter()
             .filter(move |sibling| matches!(sibling.content, Content::Register(_)) && differs(sibling))

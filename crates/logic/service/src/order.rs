@@ -5,7 +5,7 @@ use std::borrow::Cow;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::cell::{Cell, Value, ValueKind};
+use crate::cell::{Cell, Content, Value, ValueKind};
 
 /// The place of a cell in the order of its key: the sort key, and the subkey.
 pub type Place = (Bytes, Bytes);
@@ -46,7 +46,7 @@ pub trait Rules: Send + Sync {
 #[must_use]
 #[inline]
 pub fn value_of<'c>(cell: &'c Cell<'_>, now_ms: u64, rules: Option<&dyn Rules>) -> Option<Value<'c>> {
-    match rules.filter(|_| cell.siblings.len() > 1) {
+    match rules.filter(|_| cell.siblings.len() > 1 && cell.candidates() > 1) {
         None => cell.value(now_ms),
         Some(rules) => merged_value(cell, now_ms, rules),
     }
@@ -61,7 +61,10 @@ fn merged_value<'c>(cell: &'c Cell<'_>, now_ms: u64, rules: &dyn Rules) -> Optio
     for value in values {
         merged = rules.merged(&merged, value).unwrap_or(merged);
     }
-    let expires_at = latest.and_then(|value| value.expires_at);
+    // The longest TTL wins, as it does among concurrent changes of a TTL.
+    let registers = cell.siblings.iter().filter(|sibling| matches!(sibling.content, Content::Register(_)));
+    let expires_at =
+        registers.map(|sibling| cell.deadline_of(sibling)).try_fold(0, |last, at| Some(at?.max(last)));
     Some(Value { bytes: Cow::Owned(merged), expires_at, kind: ValueKind::Register })
 }
 

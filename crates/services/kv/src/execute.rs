@@ -53,8 +53,8 @@ pub(crate) fn execute(context: &Context, request: Request, cells: &mut Cells<'_>
         Request::Expire { at, only, .. } => expire(at, only, cells),
         Request::GetAndExpire { expiry, .. } => get_and_expire(expiry, cells),
         Request::Persist => match found(cells) {
-            Some(Found { value, expires_at: Some(_) }) => {
-                cells.put(value, None);
+            Some(Found { expires_at: Some(_), .. }) => {
+                cells.expire(None);
                 Response::Written { done: true, previous: None }
             }
             _ => Response::Written { done: false, previous: None },
@@ -68,7 +68,7 @@ pub(crate) fn execute(context: &Context, request: Request, cells: &mut Cells<'_>
         Request::Age => age(context, cells),
         Request::Bits { operations } => change_bits(context, &operations, cells),
         // A copy of one sibling would lose the others.
-        Request::CopyTo { .. } if context.keeps_siblings && cells.sibling_count() > 1 => Response::Conflict,
+        Request::CopyTo { .. } if context.keeps_siblings && cells.has_conflict() => Response::Conflict,
         Request::CopyTo { key, condition, moves } => copy_to(&key, &condition, moves, cells),
         Request::Combine { operation, keys } => combine(context, operation, &keys, cells),
         Request::GetWith { keys } => get_with(&keys, cells),
@@ -105,7 +105,7 @@ fn all(context: &Context, cells: &Cells<'_>) -> Response {
     let found = found(cells);
     let expires_at = found.as_ref().and_then(|found| found.expires_at);
     let mut values: Vec<Bytes> = Vec::new();
-    if context.keeps_siblings {
+    if context.keeps_siblings && cells.has_conflict() {
         values.extend(cells.siblings().map(Bytes::copy_from_slice));
     }
     if values.is_empty() {
@@ -149,7 +149,8 @@ pub(crate) fn having_seen(context: &Context, seen: &[u8], cells: &Cells<'_>) -> 
 fn delete(context: &Context, seen: Option<Bytes>, cells: &mut Cells<'_>) -> Response {
     let done = cells.value().is_some();
     match seen {
-        None if done => cells.remove(),
+        // An emptied key may have members that arrived a moment ago.
+        None if done || cells.is_emptied() => cells.remove(),
         None => cells.bury(),
         Some(seen) => match having_seen(context, &seen, cells) {
             Some(seen) => cells.remove_having_seen(seen),
@@ -163,8 +164,7 @@ fn add(context: &Context, delta: i64, cells: &mut Cells<'_>) -> Response {
     let Ok(before) = cells.integer() else { return Response::NotANumber };
     let Some(after) = before.unwrap_or(0).checked_add(delta) else { return Response::Overflow };
     match fresh_expiry(context) {
-        // A counter cannot expire. In a bucket with a time to live, a new counter is stored as an ordinary value first.
-        Some(expires_at) if before.is_none() => cells.put(delta.to_string(), Some(expires_at)),
+        Some(expires_at) if before.is_none() => cells.put_sum(delta.to_string(), Some(expires_at)),
         _ => cells.add(delta),
     }
     Response::Integer(after)
@@ -179,7 +179,7 @@ fn add_decimal(context: &Context, delta: &[u8], cells: &mut Cells<'_>) -> Respon
         Err(NoSum::Overflow) => Response::Overflow,
         Ok(sum) => {
             let value = Bytes::from(sum);
-            cells.put(value.clone(), expires_at);
+            cells.put_sum(value.clone(), expires_at);
             Response::Value(Some(Found { value, expires_at }))
         }
     }
@@ -213,13 +213,11 @@ fn splice(context: &Context, cells: &mut Cells<'_>, offset: Option<u64>, part: &
 
 fn get_and_expire(expiry: Expiry, cells: &mut Cells<'_>) -> Response {
     let found = found(cells);
-    if let Some(found) = &found
-        && expiry != Expiry::Keep
-    {
+    if found.is_some() && expiry != Expiry::Keep {
         let at = if let Expiry::At(at) = expiry { Some(at) } else { None };
         match at {
             Some(PAST) => cells.remove(),
-            at => cells.put(found.value.clone(), at),
+            at => cells.expire(at),
         }
     }
     Response::Value(found)
@@ -231,7 +229,7 @@ fn replace(
     only: &Precondition,
     cells: &mut Cells<'_>,
 ) -> Response {
-    if context.keeps_siblings && cells.sibling_count() > 1 {
+    if context.keeps_siblings && cells.has_conflict() {
         return Response::Conflict;
     }
     // The change must replace exactly the value that it returns.
@@ -341,7 +339,7 @@ fn change_bits(context: &Context, operations: &[BitOperation], cells: &mut Cells
 }
 
 fn expire(at: u64, only: ExpireIf, cells: &mut Cells<'_>) -> Response {
-    let Some(Found { value, expires_at }) = found(cells) else {
+    let Some(expires_at) = cells.value().map(|value| value.expires_at) else {
         return Response::Written { done: false, previous: None };
     };
     let is_refused = (only.none && expires_at.is_some())
@@ -352,7 +350,7 @@ fn expire(at: u64, only: ExpireIf, cells: &mut Cells<'_>) -> Response {
         if at == PAST {
             cells.remove();
         } else {
-            cells.put(value, Some(at));
+            cells.expire(Some(at));
         }
     }
     Response::Written { done: !is_refused, previous: None }

@@ -11,11 +11,10 @@ use std::ops::Range;
 use bytes::Bytes;
 use slipring_model::Error;
 use slipring_service::Kind;
-use slipring_service::keyspace::Keyspace;
+use slipring_service::keyspace::{Intent, Keyspace};
 
 use crate::encoding::{fields, join_number, record, split_number};
 use crate::fault::Done;
-use crate::members::is_short;
 use crate::pages::Pages;
 use crate::table::Table;
 use crate::tree::Tree;
@@ -91,17 +90,21 @@ impl<'k> Hash<'k> {
     }
 
     /// Writes a field that is the result of an increment.
-    pub(crate) fn put_sum(
+    pub(crate) fn put_sum(&mut self, name: &[u8], sum: &[u8], before: Option<Field>) -> Result<(), Error> {
+        self.put(name, sum, before.as_ref().and_then(|field| field.expires_at))?;
+        self.pages.note_intent(sum, Intent::increment(before.map(|field| field.value)));
+        Ok(())
+    }
+
+    /// Changes only the expiry of a field.
+    pub(crate) fn expire(
         &mut self,
         name: &[u8],
-        sum: i64,
-        delta: i64,
+        field: &Field,
         expires_at: Option<u64>,
     ) -> Result<(), Error> {
-        self.put(name, sum.to_string().as_bytes(), expires_at)?;
-        if let Some((_, change)) = self.pages.members.last_mut().filter(|_| is_short(name)) {
-            change.added = Some(delta);
-        }
+        self.put(name, &field.value, expires_at)?;
+        self.pages.note_intent(&field.value, Intent::ttl());
         Ok(())
     }
 

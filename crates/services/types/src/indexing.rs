@@ -97,10 +97,9 @@ pub fn key_uses(command: &Command, words: &[Bytes]) -> Vec<KeyUse> {
         ("zadd" | "zincrby", _) => Members::Named(each_last(Kind::SortedSet, 2)),
         ("geoadd", _) => Members::Named(each_last(Kind::SortedSet, 3)),
         ("zrem", _) => Members::Removed(each(Kind::SortedSet, 1)),
-        ("type" | "restore" | "pfadd" | "pfcount" | "pfmerge", _) | ("copy" | "rename" | "renamenx", 2) => {
-            Members::Named(Vec::new())
-        }
-        _ if flags & OW != 0 => Members::Named(Vec::new()),
+        ("type" | "pfadd" | "pfcount" | "pfmerge", _) => Members::Named(Vec::new()),
+        ("restore", _) | ("copy" | "rename" | "renamenx", 2) => Members::Replaced,
+        _ if flags & OW != 0 => Members::Replaced,
         _ => Members::All,
     };
     let key_use = |(at, flags)| Some(KeyUse { key: words.get(at).cloned()?, members: members(at, flags) });

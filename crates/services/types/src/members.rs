@@ -6,7 +6,7 @@
 use bytes::Bytes;
 use slipring_model::{Error, ErrorKind};
 use slipring_service::Kind;
-use slipring_service::keyspace::{Member, MemberChange, damaged};
+use slipring_service::keyspace::{Intent, Member, MemberChange, damaged, score_of};
 
 use crate::encoding::{fields, record};
 
@@ -42,12 +42,7 @@ pub(crate) fn cell(
         true => Bytes::copy_from_slice(value),
         false => record(&[member.len() as u64], &[member, value].concat()).into(),
     });
-    (subkey(kind, member), MemberChange { value, expires_at, added: None })
-}
-
-/// Whether the cell of a field has only its value, so that increments can add up in it.
-pub(crate) fn is_short(member: &[u8]) -> bool {
-    member.len() <= SHORT_BYTES_MAX
+    (subkey(kind, member), MemberChange { value, expires_at, intent: Intent::overwrite() })
 }
 
 /// The member in a cell, and its value.
@@ -75,9 +70,4 @@ pub fn shown_member(subkey: &[u8], value: &[u8]) -> Option<(Vec<u8>, Vec<u8>)> {
         member.to_vec(),
         score.map_or_else(|| value.to_vec(), |score| score_of(score).to_string().into_bytes()),
     ))
-}
-
-/// The score with this place in the order of scores.
-pub(crate) fn score_of(number: u64) -> f64 {
-    f64::from_bits(if number >> 63 == 1 { number ^ 1 << 63 } else { !number })
 }

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use slipring_kv::WRONG_TYPE;
 use slipring_model::{Error, EventClass};
 use slipring_service::Kind;
-use slipring_service::keyspace::{Header, Keyspace, MemberChange, damaged};
+use slipring_service::keyspace::{Header, Intent, Keyspace, MemberChange, damaged};
 
 use crate::encoding::{fields, record};
 use crate::fault::Done;
@@ -63,6 +63,13 @@ impl<'k> Pages<'k> {
         }
     }
 
+    /// Notes that the last write of a member, which has left `value`, was no overwrite.
+    pub(crate) fn note_intent(&mut self, value: &[u8], intent: Intent) {
+        if let Some((_, MemberChange { value: Some(stored), intent: noted, .. })) = self.members.last_mut() {
+            *noted = intent.behind(stored.len() - value.len());
+        }
+    }
+
     pub(crate) fn get(&self, number: u64) -> Result<Bytes, Error> {
         match self.changed.get(&number) {
             Some(page) => self.keys.step().and_then(|()| page.clone().ok_or_else(damaged)),
@@ -88,7 +95,7 @@ impl<'k> Pages<'k> {
         let members = std::mem::take(&mut self.members);
         let existed = std::mem::replace(&mut self.exists, rest.is_some());
         let Some(rest) = rest else {
-            if keys.remove(key)? {
+            if keys.remove_empty(key)? {
                 self.note(event);
                 keys.note(key, EventClass::Generic, "del");
             }

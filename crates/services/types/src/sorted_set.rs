@@ -5,7 +5,7 @@ use std::ops::Range;
 use bytes::Bytes;
 use slipring_model::Error;
 use slipring_service::Kind;
-use slipring_service::keyspace::Keyspace;
+use slipring_service::keyspace::{Intent, Keyspace, score_of, sortable_score};
 
 use crate::encoding::{join_number, split_number};
 use crate::fault::Done;
@@ -74,6 +74,14 @@ impl<'k> SortedSet<'k> {
         Ok(())
     }
 
+    /// As [`SortedSet::put`], for a score that is the result of an increment.
+    pub(crate) fn put_sum(&mut self, member: &[u8], score: f64, before: Option<f64>) -> Result<(), Error> {
+        self.put(member, score, before)?;
+        let before = before.map(|before| Bytes::copy_from_slice(&stored(before)));
+        self.pages.note_intent(&stored(score), Intent::increment(before));
+        Ok(())
+    }
+
     /// Fills an empty set. The members must differ.
     pub(crate) fn fill(&mut self, members: &[Scored]) -> Result<(), Error> {
         members
@@ -128,7 +136,7 @@ impl<'k> SortedSet<'k> {
 
     /// The number of members with a lower score, or with at most this one.
     pub(crate) fn rank_of_score(&self, score: f64, is_included: bool) -> Result<usize, Error> {
-        self.order.rank(&self.pages, &(sortable(score) + u64::from(is_included)).to_be_bytes())
+        self.order.rank(&self.pages, &(sortable_score(score) + u64::from(is_included)).to_be_bytes())
     }
 
     /// Visits members with their scores, until the visitor returns `false`.
@@ -153,20 +161,14 @@ impl<'k> SortedSet<'k> {
 
 /// The score at the beginning of a place, or in the table.
 pub(crate) fn score_in(bytes: &[u8]) -> f64 {
-    crate::members::score_of(split_number(bytes).0)
+    score_of(split_number(bytes).0)
 }
 
 /// The bytes of a score in the table, and in the cell of a member.
 pub(crate) fn stored(score: f64) -> [u8; 8] {
-    sortable(score).to_be_bytes()
-}
-
-/// A number in the order of the scores. Both zeros have the same one.
-fn sortable(score: f64) -> u64 {
-    let bits = (score + 0.0).to_bits();
-    if bits >> 63 == 0 { bits | 1 << 63 } else { !bits }
+    sortable_score(score).to_be_bytes()
 }
 
 fn place(score: f64, member: &[u8]) -> Vec<u8> {
-    join_number(sortable(score), member)
+    join_number(sortable_score(score), member)
 }

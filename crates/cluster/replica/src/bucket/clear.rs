@@ -151,8 +151,8 @@ impl Bucket {
             }
             before = Some((position, key));
             let mut outcome = Err(not_a_cell());
-            self.read(position, key, &mut |record| outcome = partition.merge(record, cell))?;
-            self.add_merged(partition, &mut batch, position, key, outcome)?;
+            self.read(position, key, &mut |record| outcome = partition.merge(record, cell, None))?;
+            self.add_merged(partition, &mut batch, key, None, outcome)?;
         }
         self.store_batch(partition, &batch)?;
         self.still_there(range)
@@ -220,6 +220,7 @@ impl Partition {
         let change = if cell.cleared().is_some() { &CLEARING } else { &DELETION };
         let edit = Edit {
             change,
+            intent: None,
             actor,
             stamp: self.next_stamp(wall_ms, cell),
             is_alone,

@@ -3,6 +3,8 @@
 //! They are dead: no request sees them. So the pages for other replicas leave them out, and each replica removes its
 //! own ones in the background. The cells of an expired key live until a clearing covers them. Otherwise a replica that has
 //! missed a longer time to live could remove them.
+//!
+//! A dead cell that other replicas may still need is *buried* instead: it becomes a tombstone, which travels and waits for the purge.
 
 use bytes::Bytes;
 use slipring_model::limits::{SCAN_PIECE_BYTES, SCAN_PIECE_RECORDS};
@@ -11,7 +13,7 @@ use slipring_replication::PageEntry;
 use slipring_service::{Cell, Content};
 
 use super::batch::Batch;
-use super::live::Counts;
+use super::live::{Counts, Difference};
 use super::{Bucket, decode};
 use crate::failure::stored;
 
@@ -31,12 +33,36 @@ pub(super) struct Found {
     pub(super) counts: Counts,
     /// The surviving writes of a cell.
     writes: Vec<Dot>,
+    /// Those among them that are no tombstones.
+    values: Vec<Dot>,
+    has_counted: bool,
+    is_buried: bool,
+}
+
+/// The state of some cells under their headers.
+#[derive(Default)]
+pub(super) struct Verdicts {
+    /// The dead cells, in record order.
+    pub(super) dead: Vec<Found>,
+    /// The cells with dead values beside a living tombstone or TTL.
+    half_dead: Vec<Found>,
+    /// The headers of keys that have living cells but no value.
+    ended: Vec<Bytes>,
 }
 
 impl Found {
     pub(super) fn of(position: Position, name: &[u8], cell: &Cell<'_>) -> Self {
         let writes = cell.siblings.iter().map(|sibling| sibling.dot).collect();
-        Self { position, name: Bytes::copy_from_slice(name), counts: Counts::of(cell), writes }
+        let values = cell.siblings.iter().filter(|sibling| sibling.content != Content::Tombstone);
+        Self {
+            position,
+            name: Bytes::copy_from_slice(name),
+            counts: Counts::of(cell),
+            writes,
+            values: values.map(|sibling| sibling.dot).collect(),
+            has_counted: cell.has_counted(),
+            is_buried: cell.is_buried(),
+        }
     }
 }
 
@@ -55,12 +81,26 @@ impl Headers {
         Ok(self.0.as_ref().and_then(|(name, record)| Some((name, record.as_ref()?))))
     }
 
+    /// The record of the header, if `name` is that of a cell.
+    #[inline]
+    pub(super) fn of_member(&mut self, bucket: &Bucket, name: &[u8]) -> Result<Option<&[u8]>, Error> {
+        if !record_name::is_cell(name) {
+            return Ok(None);
+        }
+        Ok(self.of(bucket, name)?.map(|(_, record)| &record[..]))
+    }
+
+    /// Uses a header that is about to be stored.
+    pub(super) fn set(&mut self, name: &Bytes, record: &[u8]) {
+        self.0 = Some((name.clone(), Some(Bytes::copy_from_slice(record))));
+    }
+
     /// Whether a cell that arrives is dead. Once stored, it could outlive the purge of its header.
     pub(super) fn is_dead(&mut self, bucket: &Bucket, name: &[u8], cell: &[u8]) -> Result<bool, Error> {
         let header = if record_name::is_cell(name) { self.of(bucket, name)? } else { None };
         let (Some((_, header)), Ok(cell)) = (header, Cell::decode(cell)) else { return Ok(false) };
         let writes: Vec<Dot> = cell.siblings.iter().map(|sibling| sibling.dot).collect();
-        Ok(decode(Some(header))?.has_cleared(&writes))
+        Ok(decode(Some(header))?.has_cleared(&writes) && !cell.is_buried())
     }
 }
 
@@ -70,8 +110,8 @@ pub(super) fn take_out(
     page: &mut Vec<PageEntry<Bytes>>,
     cells: Vec<Found>,
 ) -> Result<(), Error> {
-    let (dead, ended) = dead_among(bucket, cells)?;
-    if let Some(name) = dead.first().map(|cell| &cell.name).or(ended.first()) {
+    let Verdicts { dead, half_dead, ended } = dead_among(bucket, cells)?;
+    if let Some(name) = dead.first().or(half_dead.first()).map(|cell| &cell.name).or(ended.first()) {
         bucket.partition(Position::of(name)).has_dead_cells = true;
     }
     let mut dead = dead.iter().peekable();
@@ -121,11 +161,21 @@ pub fn sweep_some(bucket: &Bucket, from: Position, is_alone: impl Fn() -> bool) 
     };
     bucket.engine.scan(bucket.id, from..=end, None, visit).map_err(stored)?;
     let (mut batch, mut bare) = (Batch::default(), Batch::default());
-    let (dead, mut ended) = dead_among(bucket, cells)?;
+    let Verdicts { dead, half_dead, mut ended } = dead_among(bucket, cells)?;
     expired.retain(|name| !ended.contains(name));
     ended.extend(expired);
+    let merges = partition.merges(is_alone);
+    let mut owners = Headers::default();
     for cell in dead {
-        batch.remove(cell.position, &cell.name, cell.counts);
+        // Another replica may still be raising one of its sums.
+        if merges && cell.has_counted {
+            bury(bucket, &mut owners, &cell, &mut batch)?;
+        } else {
+            batch.remove(cell.position, &cell.name, cell.counts);
+        }
+    }
+    for cell in half_dead.iter().filter(|_| partition.uses_intents) {
+        bury(bucket, &mut owners, cell, &mut batch)?;
     }
     partition.has_dead_cells |= !ended.is_empty();
     bucket.store_batch(&mut *partition, &batch)?;
@@ -140,24 +190,46 @@ pub fn sweep_some(bucket: &Bucket, from: Position, is_alone: impl Fn() -> bool) 
     Ok(Swept { ended, next })
 }
 
-/// The dead ones of some cells in record order, and the headers of keys that have other cells but no value.
-pub(super) fn dead_among(bucket: &Bucket, cells: Vec<Found>) -> Result<(Vec<Found>, Vec<Bytes>), Error> {
-    let (mut dead, mut ended, mut headers) = (Vec::new(), Vec::new(), Headers::default());
-    for cell in cells {
+fn bury(bucket: &Bucket, headers: &mut Headers, cell: &Found, batch: &mut Batch) -> Result<(), Error> {
+    let header = decode(headers.of_member(bucket, &cell.name)?)?;
+    let stored = bucket.cell(cell.position, &cell.name)?;
+    let buried = decode(stored.as_deref())?.buried(&header);
+    let mut record = Vec::new();
+    buried.encode(&mut record);
+    let difference = Difference::between(stored.as_deref(), cell.counts, &buried);
+    batch.add_record(cell.position, &cell.name, &difference, Some(&record));
+    Ok(())
+}
+
+/// Judges some cells by their headers.
+pub(super) fn dead_among(bucket: &Bucket, cells: Vec<Found>) -> Result<Verdicts, Error> {
+    let mut verdicts = Verdicts::default();
+    let mut headers = Headers::default();
+    for cell in cells.into_iter().filter(|cell| !cell.is_buried) {
         let Some((name, record)) = headers.of(bucket, &cell.name)? else { continue };
         let header = decode(Some(record))?;
         let is_mistaken =
             Mutant::BuryLater.is_planted() && header.cleared().is_some_and(|seen| !seen.is_empty());
         if header.has_cleared(&cell.writes) || is_mistaken {
-            dead.push(cell);
-        } else if header.is_bare()
-            && cell.writes.iter().all(|write| header.context.covers(*write))
-            && ended.last() != Some(name)
-        {
-            ended.push(name.clone());
+            verdicts.dead.push(cell);
+            continue;
+        }
+        if header.is_emptied() {
+            if cell.counts.is_live {
+                bucket.doubt_key(name);
+            }
+        } else if header.is_bare() && is_announced(&cell, &header) && verdicts.ended.last() != Some(name) {
+            verdicts.ended.push(name.clone());
+        }
+        if !cell.values.is_empty() && header.has_cleared(&cell.values) {
+            verdicts.half_dead.push(cell);
         }
     }
-    Ok((dead, ended))
+    Ok(verdicts)
+}
+
+fn is_announced(cell: &Found, header: &Cell<'_>) -> bool {
+    cell.writes.iter().all(|write| header.context.covers(*write))
 }
 
 /// Whether a header has expired, and no clearing has followed. The purge removes only cleared ones.

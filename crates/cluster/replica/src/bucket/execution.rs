@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use slipring_model::{Actor, Dot, Position, Room, Timestamp};
+use slipring_service::keyspace::Write;
 use slipring_service::{Change, Kind};
 
 use super::partition::Edit;
@@ -33,6 +34,7 @@ impl CellAddress<'_> {
     pub(super) fn edit<'e>(&self, change: &'e Change, stamp: Timestamp) -> Edit<'e> {
         Edit {
             change,
+            intent: None,
             actor: self.actor,
             stamp,
             is_alone: self.is_alone,
@@ -40,6 +42,11 @@ impl CellAddress<'_> {
             is_member: false,
             kind: Kind::String,
         }
+    }
+
+    /// A change with an intent by this actor.
+    pub(super) fn write<'e>(&self, write: &'e Write, stamp: Timestamp) -> Edit<'e> {
+        Edit { intent: Some(&write.intent), ..self.edit(&write.change, stamp) }
     }
 }
 

@@ -118,6 +118,7 @@ impl Bucket {
             policy: self.policy.clone(),
             engine: self.engine.clone(),
             written: self.written.clone(),
+            doubted: self.doubted.clone(),
             conflicts: self.conflicts.clone(),
             bits,
             partitions: partitions.collect(),

@@ -1,6 +1,7 @@
 //! The state of one partition, and the changes of a cell under its lock.
 
 use slipring_model::{Actor, Dot, Error, ErrorKind, Floors, Mutant, Position, Timestamp};
+use slipring_service::keyspace::Intent;
 use slipring_service::{Cell, Change, Kind, PlainCell, Retired};
 
 use super::ends::Ends;
@@ -33,6 +34,10 @@ pub(super) struct Partition {
     pub(super) crowded: Timestamp,
     /// Whether its bucket has a purge.
     pub(super) keeps_traces: bool,
+    /// Whether all replicas read the siblings that an [`Intent`] leaves.
+    pub(super) uses_intents: bool,
+    /// Whether expired values wait for a round of the purge.
+    pub(super) awaits_floor: bool,
     pub(super) traces: Traces,
     /// Present from the first exchange on.
     pub(super) tree: Option<Tree>,
@@ -52,6 +57,8 @@ pub(super) struct Partition {
 #[derive(Clone, Copy)]
 pub(super) struct Edit<'e> {
     pub(super) change: &'e Change,
+    /// Absent if the change implies it.
+    pub(super) intent: Option<&'e Intent>,
     pub(super) actor: Actor,
     /// The timestamp of a new write.
     pub(super) stamp: Timestamp,
@@ -72,13 +79,22 @@ pub(super) struct Merged {
     pub(super) is_overtaken: bool,
     /// Whether a value loses that the stored cell did not have as a loser.
     pub(super) has_new_loser: bool,
+    /// Whether the cell is a header that may be wrong about the existence of members.
+    pub(super) may_disagree: bool,
 }
 
 impl Merged {
-    pub(super) const UNCHANGED: Self = Self { difference: None, is_overtaken: false, has_new_loser: false };
+    pub(super) const UNCHANGED: Self =
+        Self { difference: None, is_overtaken: false, has_new_loser: false, may_disagree: false };
 }
 
 impl Partition {
+    /// Whether a write must merge with concurrent ones by its intent.
+    #[inline]
+    pub(super) fn merges(&self, is_alone: bool) -> bool {
+        self.uses_intents && !is_alone
+    }
+
     /// The dot of the next change.
     #[inline]
     pub(super) fn next_dot(&self, actor: Actor) -> Dot {
@@ -106,19 +122,38 @@ impl Partition {
         let is_clearing = matches!(change, Change::Clear { .. } | Change::End);
         self.has_dead_cells |= is_clearing && !cell.context.is_empty();
         self.scratch.clear();
+        let names_parts =
+            edit.intent.map_or(matches!(change, Change::Add(_)), |intent| !intent.is_overwrite());
+        let follows_intent = names_parts && (self.merges(is_alone) || cell.has_roles());
         if !has_cells
+            && !follows_intent
             && kind == Kind::String
             && cell.encode_overwritten(change, (dot, stamp), &mut self.scratch)
             && let Change::Put { expires_at, .. } = change
         {
             return Difference::to_value(record, was, *expires_at);
         }
-        let changed = match self.floors.epoch {
-            0 => cell.clone().changed(change, dot, stamp),
-            _ => cell.clone().changed_above(change, dot, (stamp, written)),
+        let mut changed = if follows_intent {
+            let increment = Intent::increment(None);
+            let intent = edit.intent.unwrap_or(&increment);
+            let (changed, last) = cell.clone().updated(change, intent, kind, dot, stamp);
+            self.counter = self.counter.max(last.counter);
+            self.has_dead_cells |= intent.clears_members();
+            changed
+        } else {
+            let changed = match self.floors.epoch {
+                0 => cell.clone().changed(change, dot, stamp),
+                _ => cell.clone().changed_above(change, dot, (stamp, written)),
+            };
+            let changed = changed.with_kind(dot, kind);
+            if has_cells { changed.with_cells(dot) } else { changed }
         };
-        let changed = changed.with_kind(dot, kind);
-        let changed = if has_cells { changed.with_cells(dot) } else { changed };
+        if edit.is_member
+            && self.merges(is_alone)
+            && let Ok(stored) = decode(record)
+        {
+            changed.keep_cleared_sums(&stored, cell, Dot { counter: self.counter, ..dot });
+        }
         changed.encode(&mut self.scratch);
         let is_last = is_alone || Mutant::DropTombstone.is_planted();
         // The cells of a deleted key are dead only as long as its header says so.
@@ -173,7 +208,14 @@ impl Partition {
     }
 
     /// Merges a cell into a record. Leaves the merged cell in `scratch`, and returns how it differs from the old one.
-    pub(super) fn merge(&mut self, record: Option<&[u8]>, received: &[u8]) -> Result<Merged, Error> {
+    ///
+    /// `header` is the stored header, if the record is a member.
+    pub(super) fn merge(
+        &mut self,
+        record: Option<&[u8]>,
+        received: &[u8],
+        header: Option<&[u8]>,
+    ) -> Result<Merged, Error> {
         if let Some(theirs) = PlainCell::of(received).filter(|_| !Mutant::RestampOnReplay.is_planted())
             && theirs.expires_at.is_none_or(|at| at > self.floors.seen.expired_ms)
             && let Some(was) = replaced_by(record, &theirs, self.tree.is_some())
@@ -196,25 +238,39 @@ impl Partition {
             return Ok(Merged::UNCHANGED);
         }
         self.scratch.clear();
-        let (merged, is_overtaken) = if theirs.replaces(&ours) && !Mutant::RestampOnReplay.is_planted() {
+        let mut is_corrected = false;
+        let (merged, is_overtaken) = if header.is_some() && (theirs.has_exact_sums() || ours.has_exact_sums())
+        {
+            let cleared = decode(header).ok().and_then(|header| header.cleared()).unwrap_or_default();
+            let merged;
+            (merged, is_corrected) = ours.merge_member(theirs, self.floors.seen, &cleared);
+            merged.encode(&mut self.scratch);
+            (merged, false)
+        } else if theirs.replaces(&ours) && !Mutant::RestampOnReplay.is_planted() {
             self.scratch.extend_from_slice(received);
             (theirs, false)
         } else {
             let seen = theirs.context.clone();
             let merged = ours.merge_above(theirs, self.floors.seen);
             merged.encode(&mut self.scratch);
-            let is_overtaken = merged.winner().is_some_and(|dot| !seen.covers(dot));
+            let is_overtaken =
+                merged.winner().is_some_and(|dot| !seen.covers(dot)) || merged.has_foreign_ttl();
             (merged, is_overtaken)
         };
         // The timestamp of the next write must be later than all timestamps that this partition has seen.
         self.last_stamp = self.last_stamp.max(merged.last_stamp());
         if let Some(seen) = merged.cleared() {
-            self.has_dead_cells |= merged.is_bare() || !seen.is_empty() && Some(seen) != cleared;
+            self.has_dead_cells |=
+                merged.is_bare() && !merged.is_emptied() || !seen.is_empty() && Some(seen) != cleared;
         }
         let is_changed = record != Some(self.scratch.as_slice());
         let difference = is_changed.then(|| Difference::between(record, was, &merged));
-        let has_new_loser = merged.losers().any(|loser| !lost.contains(&loser.dot));
-        Ok(Merged { difference, is_overtaken, has_new_loser })
+        let has_new_loser = merged.losers().any(|loser| !lost.contains(&loser.dot))
+            || is_changed && merged.hidden_increments().is_some();
+        let may_disagree = merged.is_emptied() || merged.kind() != Kind::String && merged.cleared().is_some();
+        // The cluster that has sent the sum still counts increments that are deleted.
+        self.has_own_change |= is_changed && is_corrected;
+        Ok(Merged { difference, is_overtaken, has_new_loser, may_disagree })
     }
 
     /// The counts of a cell that is replaced.

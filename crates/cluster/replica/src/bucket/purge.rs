@@ -48,7 +48,8 @@ impl Bucket {
     /// The latest stamp of a partition, and whether a round of the purge would let it remove something.
     pub fn stock(&self, id: PartitionId) -> (Timestamp, bool) {
         let partition = self.partition(id.start(self.bits));
-        let wants_round = self.traces(id) > 0 || partition.crowded > partition.floors.seen.stamp;
+        let wants_round =
+            self.traces(id) > 0 || partition.awaits_floor || partition.crowded > partition.floors.seen.stamp;
         (partition.last_stamp.max(partition.traces.latest), wants_round)
     }
 
@@ -92,6 +93,10 @@ impl Bucket {
             positions.last().filter(|last| **last < end).map(|last| Position(last.0 + 1))
         };
         self.store_batch(partition, &piece.batch)?;
+        // The tombstones are the last sign that a header may have outlived its members.
+        for (_, name, _) in piece.batch.records().filter(|(_, name, _)| record_name::is_cell(name)) {
+            self.doubt_key(name);
+        }
         let mut headers = Batch::default();
         for (header, end) in piece.headers {
             if has_cells(self, &header)? {

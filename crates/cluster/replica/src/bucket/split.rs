@@ -21,6 +21,7 @@ impl Partition {
             draws: self.draws,
             last_stamp: self.last_stamp,
             floors: self.floors,
+            uses_intents: self.uses_intents,
             may_fold: self.may_fold,
             keeps_traces: self.keeps_traces,
             traces: self.traces.within(id.start(bits), id.end(bits), bits),

@@ -145,25 +145,18 @@ impl Bucket {
         writes.iter().for_each(|write| held.partition(id(write)).has_own_change = false);
     }
 
-    /// Notes the merged cell in `partition.scratch`, if a value has just lost in it.
-    #[inline]
-    pub(super) fn note_conflict(&self, name: &[u8], merged: &Merged, partition: &Partition) {
-        if let Some(conflicts) = self.conflicts.as_ref().filter(|_| merged.has_new_loser) {
-            conflicts.add(name, &partition.scratch);
-        }
-    }
-
     /// Adds the merged cell in `partition.scratch` to a batch, if it differs from the stored one.
     pub(super) fn add_merged(
         &self,
         partition: &mut Partition,
         batch: &mut Batch,
-        position: Position,
         key: &[u8],
+        header: Option<&[u8]>,
         merged: Result<Merged, Error>,
     ) -> Result<(), Error> {
+        let position = Position::of(key);
         let merged = self.noting(position, key, merged)?;
-        self.note_conflict(key, &merged, partition);
+        self.note_merged(key, header, &merged, partition);
         let Some(difference) = merged.difference else { return Ok(()) };
         self.check_room(key, partition.scratch.len(), &difference, None).inspect_err(|_| partition.tidy())?;
         batch.add_record(position, key, &difference, partition.record(&difference));

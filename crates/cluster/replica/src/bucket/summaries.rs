@@ -248,6 +248,7 @@ impl Bucket {
 fn has_no_cells(header: &Cell<'_>) -> bool {
     header.cleared().is_none()
         || header.siblings.iter().all(|sibling| matches!(sibling.content, Content::Tombstone))
+            && !header.is_emptied()
 }
 
 fn bytes_max() -> usize {

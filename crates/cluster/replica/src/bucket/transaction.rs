@@ -7,12 +7,14 @@
 
 mod on_demand;
 pub(super) mod records;
+mod removal;
+mod writing;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use slipring_model::{Dot, Error, ErrorKind, Mutant, Position, Timestamp, limits, record_name};
-use slipring_service::keyspace::is_continued;
+use slipring_service::keyspace::{Write, is_continued};
 use slipring_service::{
     Bundle, Cell, Cells, Change, Context, Kind, Queried, Query, Rules, Scope, Subcells, digest_of,
 };
@@ -201,15 +203,17 @@ impl Partition {
         let shortened = self.retired.shorten(&header.context);
         let cells = Cells::new(&header, context.now_ms).before(next).shortened(shortened.as_ref());
         let mut cells = cells.beside(&beside).with_others(&others);
+        let merges = self.merges(address.is_alone);
+        cells.expect_late_writes(merges);
         let response = (step.run)(context, &mut cells);
         if response.is_err() {
             return Ok((response, Vec::new()));
         }
-        let changes_of_others = cells.take_changes_of_others();
+        let changes_of_others = cells.take_writes_of_others();
         if changes_of_others.iter().any(|(name, _)| *name == step.key) {
             return Ok((Err(own_key_twice()), Vec::new()));
         }
-        let (change, changes) = cells.into_changes();
+        let (change, changes) = cells.into_writes(merges && step.scope.whole.contains(&step.key));
         let mut made = Vec::with_capacity(changes.len() + changes_of_others.len() + 1);
         let mut make = |name: Bytes, cell: &Cell<'_>, edit: Edit<'_>| {
             let difference = match record_name::is_cell(&name) {
@@ -219,14 +223,15 @@ impl Partition {
             made.push((name, self.record(&difference).map(<[u8]>::to_vec), difference));
         };
         // A restored member leaves its collection as it is.
-        let kind = if !changes.is_empty() && matches!(change, Some(Change::Put { .. })) {
+        let kind = if !changes.is_empty() && matches!(change, Some(Write { change: Change::Put { .. }, .. }))
+        {
             header.kind()
         } else {
             Kind::String
         };
-        let edit = |change| Edit { kind, ..address.edit(change, stamp) };
+        let edit = |change| Edit { kind, ..address.write(change, stamp) };
         for (name, change) in changes_of_others {
-            make(name.clone(), &decode(record(&name))?, address.edit(&change, stamp));
+            make(name.clone(), &decode(record(&name))?, address.write(&change, stamp));
         }
         for (subkey, change) in &changes {
             if subkey.len() > limits::SUBKEY_BYTES_MAX {
@@ -355,8 +360,18 @@ pub(super) fn merge(bucket: &Bucket, position: Position, bundle: &[u8], epoch: u
         if record.is_none() && partition.floors.epoch > 0 && headers.is_dead(bucket, key, cell)? {
             continue;
         }
-        let merged = partition.merge(record.as_deref(), cell);
-        bucket.add_merged(partition, &mut batch, Position::of(key), key, merged)?;
+        let header = headers.of_member(bucket, key)?;
+        let merged = partition.merge(record.as_deref(), cell, header).map(|mut merged| {
+            // A header that replaces the stored one has come together with its members.
+            merged.may_disagree &=
+                partition.scratch != *cell || !merged.difference.as_ref().is_some_and(|new| new.is.is_live);
+            merged
+        });
+        if !record_name::is_cell(key) && merged.as_ref().is_ok_and(|merged| merged.difference.is_some()) {
+            headers.set(key, &partition.scratch);
+        }
+        let header = headers.of_member(bucket, key)?;
+        bucket.add_merged(partition, &mut batch, key, header, merged)?;
     }
     bucket.store_batch(partition, &batch)?;
     Ok(())

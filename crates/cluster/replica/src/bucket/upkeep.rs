@@ -2,8 +2,7 @@
 //!
 //! The work goes page by page. Each page takes its time from the background budget.
 
-use bytes::Bytes;
-use slipring_model::{Error, Mutant, PartitionId, Position, record_name};
+use slipring_model::{Bug, Error, Mutant, PartitionId, Position, record_name};
 use slipring_tasks::lock;
 
 use super::batch::{Batch, Effect};
@@ -65,13 +64,15 @@ impl Bucket {
                 break;
             }
             let mut guard = lock(part);
+            guard.awaits_floor = self.policy.is_global() && guard.ends.is_due(times.drop_ms);
             if guard.is_over || !guard.ends.is_due(times.now_ms) {
                 continue;
             }
             let Some(is_alone) = is_alone(partition) else { continue };
             let limit = PIECE_RECORDS - piece.count;
-            let taken = guard.ends.take_passed(limit, times.drop_ms);
-            let done = self.drop_at(&mut guard, &taken, (times.drop_ms, is_alone), note);
+            let drop_ms = self.safe_drop_ms(&guard, times.drop_ms);
+            let taken = guard.ends.take_passed(limit, drop_ms);
+            let done = self.drop_at(&mut guard, &taken, (drop_ms, is_alone), note);
             let is_reading = self.read_ends(&mut guard, partition, times.now_ms);
             // After a failure, read the partition again to find the entries that were taken.
             piece.count += done.inspect_err(|_| guard.ends.doubt())?;
@@ -83,8 +84,16 @@ impl Bucket {
         Ok(piece)
     }
 
-    /// Returns the names of some keys that have expired at `until_ms`, and the partition of the next piece if there may be more.
-    /// Removes nothing. Each key is returned once, and [`Self::drop_some`] does not report it again.
+    /// The time up to which values may go. Another cluster may have renewed a value, until the purge shows that its writes have arrived.
+    fn safe_drop_ms(&self, partition: &Partition, drop_ms: u64) -> u64 {
+        match self.policy.is_global() && !Bug::ExpireBeforeDelivery.is_planted() {
+            true => drop_ms.min(partition.floors.seen.expired_ms),
+            false => drop_ms,
+        }
+    }
+
+    /// Gives `note` some keys that have expired at `until_ms`. Returns the partition of the next piece if there may be more.
+    /// Removes nothing. Each key is noted once, and [`Self::drop_some`] does not report it again.
     ///
     /// # Errors
     /// The engine cannot be read.
@@ -92,34 +101,40 @@ impl Bucket {
         &self,
         from: PartitionId,
         until_ms: u64,
-    ) -> Result<(Vec<Bytes>, Option<PartitionId>), Error> {
-        let (mut names, mut room) = (Vec::new(), PIECE_RECORDS);
+        note: &mut dyn FnMut(&[u8], u64),
+    ) -> Result<Option<PartitionId>, Error> {
+        let mut room = PIECE_RECORDS;
         for partition in (from.0..1 << self.bits).map(PartitionId) {
             let mut guard = self.partition(partition.start(self.bits));
             for (end, at) in guard.ends.announce(room, until_ms) {
                 let visit = &mut |position, name: &[u8], found: Option<&[u8]>| {
                     let has_ended =
                         self.decode(position, name, found).is_some_and(|cell| cell.first_end() == Some(end));
-                    names.extend(
-                        (has_ended && !record_name::is_cell(name)).then(|| Bytes::copy_from_slice(name)),
-                    );
+                    if has_ended && record_name::is_cell(name) {
+                        self.doubt_key(name);
+                    } else if has_ended {
+                        note(name, end);
+                    }
                     true
                 };
                 self.engine.scan(self.id, Position(at)..=Position(at), None, visit).map_err(stored)?;
                 room -= 1;
             }
             if room == 0 {
-                return Ok((names, Some(partition)));
+                return Ok(Some(partition));
             }
         }
-        Ok((names, None))
+        Ok(None)
     }
 
     /// The number of expired values in the partitions that this node holds, and if there are any, the number of their keys.
     pub fn backlog(&self, drop_ms: u64, is_mine: impl Fn(PartitionId) -> bool) -> Backlog {
         let mine = || (0..1 << self.bits).map(PartitionId).filter(|partition| is_mine(*partition));
-        let ends = |partition: PartitionId| self.partition(partition.start(self.bits));
-        let due = mine().map(|at| ends(at).ends.passed_up_to(BACKLOG_COUNTED, drop_ms) as u64).sum();
+        let due_in = |id: PartitionId| {
+            let partition = self.partition(id.start(self.bits));
+            partition.ends.passed_up_to(BACKLOG_COUNTED, self.safe_drop_ms(&partition, drop_ms)) as u64
+        };
+        let due = mine().map(due_in).sum();
         let kept = if due == 0 { 0 } else { mine().map(|at| self.live.keys(at, self.bits)).sum() };
         Backlog { due, kept }
     }
@@ -144,6 +159,9 @@ impl Bucket {
                 let was = Counts::of(&cell);
                 match cell.expired(drop_ms) {
                     Some(expired) => {
+                        if record_name::is_cell(key) {
+                            self.doubt_key(key);
+                        }
                         let has_cells = expired.cleared().is_some();
                         have_cells_died |= has_cells;
                         let is_kept = !is_last || !expired.is_spent() || has_cells;

@@ -12,7 +12,7 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use slipring_model::{BucketId, Error, Moment, Mutant, NodeId, Position, record_name};
 use slipring_peering::Peering;
-use slipring_replica::{Bucket, Compared, first_of, is_damage, transaction};
+use slipring_replica::{Bucket, Compared, first_of, is_damage};
 use slipring_service::keyspace::{HEADER_SLICE, Indexer, Slice, slice_name};
 use slipring_service::{Access, Cells, Context, Rules, Scope, Search};
 use slipring_tasks::Boxed;
@@ -59,14 +59,11 @@ impl WholeKeys {
             });
         }
         let OnDemand { uses, indexer, .. } = transaction.on_demand.as_mut()?;
-        for header in uses.shrinking.clone() {
-            if transaction::keeps_a_member(bucket, &header, uses, now_ms) != Ok(true) {
-                uses.whole.insert(header);
-            }
-        }
+        uses.widen(bucket, now_ms);
+        let indexer = Some(*indexer).filter(|_| !uses.reconciles);
         let has_others = uses.names.iter().any(|name| !uses.whole.contains(record_name::split(name).0));
         let headers: Vec<Bytes> = uses.whole.iter().cloned().collect();
-        (!headers.is_empty()).then_some(Self { headers, indexer: Some(*indexer), rules: None, has_others })
+        (!headers.is_empty()).then_some(Self { headers, indexer, rules: None, has_others })
     }
 }
 

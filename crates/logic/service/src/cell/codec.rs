@@ -10,6 +10,7 @@ use std::fmt;
 use slipring_model::{Actor, Dot, Timestamp, VersionVector};
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::notes::Note;
 use super::{Cell, Content, Sibling, Siblings};
 use crate::Change;
 
@@ -104,6 +105,18 @@ impl<'a> Cell<'a> {
     /// Dots identify writes permanently, so the contents are not hashed. An expired value keeps its digest.
     #[must_use]
     pub fn digest(&self) -> u64 {
+        if self.siblings.iter().all(|sibling| sibling.dropped_at().is_none()) {
+            return self.digest_of_versions();
+        }
+        let mut shared = self.clone();
+        // Repair must bring back a value that was dropped before its renewal arrived.
+        for (sibling, own) in shared.siblings.iter_mut().zip(self.siblings.iter()) {
+            sibling.set_note(Note::Dropped, self.lacks_bytes(own).then_some(0));
+        }
+        shared.digest_of_versions()
+    }
+
+    fn digest_of_versions(&self) -> u64 {
         let mut short = Skeleton { bytes: [0; SKELETON_BYTES], length: 0 };
         self.encode_parts(&mut short, false);
         short.bytes.get(..short.length).map_or_else(|| self.long_digest(), xxh3_64)

@@ -51,6 +51,10 @@ impl Sibling<'_> {
     pub(crate) fn has_kind(&self) -> bool {
         self.note(Note::Kind).is_some()
     }
+
+    pub(crate) fn kind(&self) -> Kind {
+        Kind::with_number(self.note(Note::Kind).unwrap_or(0))
+    }
 }
 
 impl Cell<'_> {
@@ -62,7 +66,7 @@ impl Cell<'_> {
             return Kind::String;
         }
         let base = self.base().filter(|base| matches!(base.content, Content::Register(_)));
-        Kind::with_number(base.and_then(|base| base.note(Note::Kind)).unwrap_or(0))
+        base.map_or(Kind::String, Sibling::kind)
     }
 
     /// The same header, in which the write `dot` has a kind.

@@ -7,13 +7,14 @@ use std::borrow::Cow;
 
 use slipring_model::{Dot, Mutant};
 
-use super::notes::Note;
-use super::{Cell, Content, Sibling};
+use super::amount::Amount;
+use super::notes::Role;
+use super::{Cell, Content, Kind, Sibling};
 
 /// The value of a cell at one instant.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Value<'c> {
-    /// The bytes; a decimal integer if increments are part of the value.
+    /// The bytes; a decimal number if increments are part of the value.
     pub bytes: Cow<'c, [u8]>,
     /// The Unix time in milliseconds at which the value expires.
     pub expires_at: Option<u64>,
@@ -24,7 +25,7 @@ pub struct Value<'c> {
 /// Whether the value is the content of one write or a sum of increments.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ValueKind {
-    /// The bytes of one write.
+    /// The bytes of one write, or a sum that is no 64-bit integer.
     Register,
     /// A number: the register beneath, if there is one, plus all increments.
     Counter(i64),
@@ -37,7 +38,7 @@ impl Cell<'_> {
     pub fn value(&self, now_ms: u64) -> Option<Value<'_>> {
         match self.only_register() {
             Some((only, bytes)) => {
-                only.expires_at.is_none_or(|at| at > now_ms).then(|| register(bytes, only))
+                only.expires_at.is_none_or(|at| at > now_ms).then(|| register(bytes, only.expires_at))
             }
             None => self.resolved(now_ms),
         }
@@ -53,28 +54,74 @@ impl Cell<'_> {
     }
 
     fn resolved(&self, now_ms: u64) -> Option<Value<'_>> {
-        let base = self.base();
-        let sums = self.grown();
-        let is_over = base.is_some_and(|base| base.expires_at.is_some_and(|at| at <= now_ms));
-        match (base.map(|base| (base, &base.content)), sums) {
-            _ if is_over => None,
-            (Some((_, Content::Expired)), _) => None,
-            (Some((base, Content::Register(bytes))), None) => Some(register(bytes, base)),
-            (Some((base, Content::Register(bytes))), Some(sum)) => Some(
-                integer(bytes)
-                    .map_or_else(|| register(bytes, base), |start| counter(start, sum, base.expires_at)),
-            ),
-            (_, Some(sum)) => Some(counter(0, sum, None)),
-            (_, None) => None,
+        let expires_at = self.deadline();
+        if expires_at.is_some_and(|at| at <= now_ms) || !self.has_value() {
+            return None;
         }
+        let Some(mut total) = self.total() else {
+            return self
+                .winning_bytes()
+                .or_else(|| self.placeholder())
+                .map(|bytes| register(bytes, expires_at));
+        };
+        if !self.has_exact_sums() {
+            total = total.wrapped();
+        }
+        let prefix = self.placeholder().unwrap_or_default();
+        let mut bytes = total.to_bytes(self.kind_of_sums());
+        bytes.splice(..0, prefix.iter().copied());
+        let kind = match total {
+            Amount::Integer(total) if prefix.is_empty() && self.kind_of_sums() != Kind::SortedSet => {
+                ValueKind::Counter(total)
+            }
+            _ => ValueKind::Register,
+        };
+        Some(Value { bytes: Cow::Owned(bytes), expires_at, kind })
+    }
+
+    fn winning_bytes(&self) -> Option<&[u8]> {
+        self.base().filter(|base| base.is_candidate())?.bytes()
+    }
+
+    fn placeholder(&self) -> Option<&[u8]> {
+        self.siblings.iter().filter(|sibling| sibling.is(Role::Placeholder)).find_map(Sibling::bytes)
+    }
+
+    /// The winning number plus all increments. `None` without sums, and under a value that is no number.
+    pub(super) fn total(&self) -> Option<Amount> {
+        let grown = self.grown()?;
+        let Some(bytes) = self.winning_bytes() else { return Some(grown) };
+        let start = if self.has_exact_sums() {
+            Amount::parse(bytes.strip_prefix(self.placeholder().unwrap_or_default())?, self.kind_of_sums())?
+        } else {
+            Amount::Integer(integer(bytes)?)
+        };
+        Some(start + grown)
+    }
+
+    /// The increments that a concurrent value hides because it is no number: the latest of them, and their sum as a value.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn hidden_increments(&self) -> Option<(&Sibling<'_>, Vec<u8>)> {
+        let last = self.sums().max_by_key(|sum| (sum.stamp, sum.dot))?;
+        self.winning_bytes().filter(|_| self.total().is_none())?;
+        let sum = self.grown().filter(|sum| *sum != Amount::ZERO)?.to_bytes(self.kind_of_sums());
+        Some((last, [self.placeholder().unwrap_or_default(), &sum].concat()))
     }
 
     /// Whether the cell has a value, or an expired one with its bytes still stored.
     #[must_use]
     #[inline]
     pub fn has_value(&self) -> bool {
-        let is_dropped = || self.base().is_some_and(|base| matches!(base.content, Content::Expired));
-        self.only_register().is_some() || !self.is_bare() && !is_dropped()
+        self.only_register().is_some() || !self.is_bare() && self.has_undropped_value()
+    }
+
+    fn has_undropped_value(&self) -> bool {
+        let has_sum = || self.sums().any(|sum| !self.is_dropped(sum));
+        match self.base().filter(|base| base.content == Content::Expired) {
+            Some(base) => self.lacks_bytes(base) && (has_sum() || self.placeholder().is_some()),
+            None => self.siblings.iter().any(|sibling| sibling.bytes().is_some()) || has_sum(),
+        }
     }
 
     /// Whether only deletions, expired values, and increments of those are left.
@@ -84,35 +131,40 @@ impl Cell<'_> {
         !self.has_value() && !contents.any(|content| matches!(content, Content::Register(_)))
     }
 
-    /// The Unix time in milliseconds at which the first of the values expires.
-    #[must_use]
-    #[inline]
-    pub fn first_end(&self) -> Option<u64> {
-        let is_kept = |sibling: &&Sibling<'_>| matches!(sibling.content, Content::Register(_));
-        self.siblings.iter().filter(is_kept).filter_map(|sibling| sibling.expires_at).min()
-    }
-
     /// Every surviving register at `now_ms`, for buckets in which clients resolve conflicts.
     pub fn values(&self, now_ms: u64) -> impl Iterator<Item = &[u8]> {
-        self.siblings.iter().filter_map(move |sibling| match &sibling.content {
-            Content::Register(bytes) if sibling.expires_at.is_none_or(|at| at > now_ms) => {
-                Some(bytes.as_ref())
-            }
-            _ => None,
-        })
+        let counts = move |sibling: &&Sibling<'_>| {
+            (sibling.is_candidate() || self.winner() == Some(sibling.dot))
+                && self.deadline_of(sibling).is_none_or(|at| at > now_ms)
+        };
+        self.siblings.iter().filter(counts).filter_map(Sibling::bytes)
+    }
+
+    /// The number of registers and deletions that compete for the value.
+    pub(crate) fn candidates(&self) -> usize {
+        self.siblings.iter().filter(|sibling| sibling.is_candidate()).count()
+    }
+
+    /// The number of siblings without TTLs and placeholders, but at least 1 unless the cell is empty.
+    pub(crate) fn concurrent_writes(&self) -> usize {
+        (self.candidates() + self.sums().count()).max(self.siblings.len().min(1))
     }
 
     /// The register or tombstone that wins among the siblings.
     pub(crate) fn base(&self) -> Option<&Sibling<'_>> {
-        let is_base = |sibling: &&Sibling<'_>| !matches!(sibling.content, Content::Sum(_));
-        let bases = self.siblings.iter().filter(is_base);
-        let order = |sibling: &&Sibling<'_>| (sibling.stamp, sibling.dot);
-        let latest = bases.clone().max_by_key(order)?;
-        if latest.content != Content::Tombstone || Mutant::RemovalWins.is_planted() {
-            return Some(latest);
+        let order = |sibling: &&Sibling<'_>| (!sibling.is(Role::Emptied), sibling.stamp, sibling.dot);
+        let latest = self.siblings.iter().filter(|sibling| sibling.is_candidate()).max_by_key(order);
+        if latest
+            .is_some_and(|latest| latest.content != Content::Tombstone || Mutant::RemovalWins.is_planted())
+        {
+            return latest;
         }
-        let additions = bases.filter(|base| base.content != Content::Tombstone && base.has_kind());
-        additions.max_by_key(order).or(Some(latest))
+        let is_addition = |sibling: &&Sibling<'_>| {
+            sibling.is_candidate() && sibling.content != Content::Tombstone && sibling.has_kind()
+        };
+        let placeholder =
+            || self.siblings.iter().filter(|sibling| sibling.is(Role::Placeholder)).max_by_key(order);
+        self.siblings.iter().filter(is_addition).max_by_key(order).or_else(placeholder).or(latest)
     }
 
     /// The write of the register or tombstone that wins among the siblings.
@@ -125,48 +177,24 @@ impl Cell<'_> {
     /// the only sibling replaced it.
     #[must_use]
     pub fn is_after(&self, write: Dot) -> bool {
-        let is_base = |sibling: &&Sibling<'_>| !matches!(sibling.content, Content::Sum(_));
-        let mut bases = self.siblings.iter().filter(is_base).map(|base| base.dot);
-        self.winner() == Some(write)
-            || self.context.covers(write) && bases.clone().count() == 1 && bases.all(|base| base != write)
-    }
-
-    /// Whether the latest value has expired at `now_ms`.
-    pub(crate) fn is_expired(&self, now_ms: u64) -> bool {
-        let is_over = |base: &Sibling<'_>| {
-            matches!(base.content, Content::Expired) || base.expires_at.is_some_and(|at| at <= now_ms)
-        };
-        self.base().is_some_and(is_over)
-    }
-
-    /// The growth of the running sums beyond their recorded baselines; `None` if there are no sums.
-    ///
-    /// A baseline of a losing register counts as well: the writes that this register replaced came before it,
-    /// and so before the winner.
-    fn grown(&self) -> Option<i64> {
-        let mut total = None;
-        for sibling in self.siblings.iter() {
-            if let Content::Sum(sum) = sibling.content {
-                let first = sibling.note(Note::Origin).unwrap_or(0).cast_unsigned();
-                let notes = self
-                    .baselines()
-                    .filter(|(dot, _)| dot.actor == sibling.dot.actor && dot.counter >= first);
-                let noted = notes.max_by_key(|(dot, _)| dot.counter).map_or(0, |(_, sum)| sum);
-                total = Some(total.unwrap_or(0_i64).wrapping_add(sum.wrapping_sub(noted)));
-            }
+        if self.winner() == Some(write) {
+            return !self.has_foreign_ttl();
         }
-        total
+        self.context.covers(write)
+            && self.candidates() == 1
+            && self.siblings.iter().all(|sibling| sibling.dot != write)
+    }
+}
+
+impl Sibling<'_> {
+    fn bytes(&self) -> Option<&[u8]> {
+        if let Content::Register(bytes) = &self.content { Some(bytes) } else { None }
     }
 }
 
 #[inline]
-fn register<'c>(bytes: &'c [u8], base: &Sibling<'_>) -> Value<'c> {
-    Value { bytes: Cow::Borrowed(bytes), expires_at: base.expires_at, kind: ValueKind::Register }
-}
-
-fn counter<'c>(start: i64, sum: i64, expires_at: Option<u64>) -> Value<'c> {
-    let total = start.wrapping_add(sum);
-    Value { bytes: Cow::Owned(total.to_string().into_bytes()), expires_at, kind: ValueKind::Counter(total) }
+fn register(bytes: &[u8], expires_at: Option<u64>) -> Value<'_> {
+    Value { bytes: Cow::Borrowed(bytes), expires_at, kind: ValueKind::Register }
 }
 
 /// Parses a canonical decimal integer, as Redis accepts it: no sign but `-`, no leading zeros, no spaces.

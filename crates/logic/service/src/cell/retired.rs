@@ -9,7 +9,8 @@ use std::borrow::Cow;
 
 use slipring_model::{Actor, Dot, Floors, Timestamp, VersionVector};
 
-use super::{Cell, Content, Sibling, integer, latest};
+use super::notes::{Note, Role};
+use super::{Cell, Content, Sibling, latest};
 
 /// The retired actors of one partition.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -53,31 +54,32 @@ impl Retired {
     /// `None` if any of them is above the floor, or the cell is no plain counter.
     #[must_use]
     pub fn fold<'c>(&self, cell: &Cell<'c>, dot: Dot) -> Option<Cell<'c>> {
-        let stays = |sibling: &Sibling<'_>| {
-            matches!(sibling.content, Content::Sum(_)) && !self.has(sibling.dot.actor)
-        };
+        let stays =
+            |sibling: &Sibling<'_>| sibling.is_ttl() || sibling.is_sum() && !self.has(sibling.dot.actor);
         let mut old = cell.clone();
         old.siblings.retain(|sibling| !stays(sibling));
         let is_plain = |sibling: &Sibling<'_>| sibling.cleared.is_none() && !sibling.has_kind();
-        let base = old.base().map(|base| &base.content);
-        let is_number = !matches!(base, Some(Content::Register(bytes)) if integer(bytes).is_none());
+        let is_number = old.total().is_some();
         // Two floors at the highest stamp may have different lists.
         let is_under = old.last_stamp() <= self.stamp && self.stamp < Floors::STAMP_MAX;
         let total = old.value(0).filter(|_| is_under && is_number && cell.siblings.iter().all(is_plain))?;
-        let register = Sibling {
+        let mut register = Sibling {
             dot,
             stamp: self.stamp,
             expires_at: total.expires_at,
             content: Content::Register(Cow::Owned(total.bytes.into_owned())),
-            baselines: latest(cell.baselines().filter(|(sum, _)| !self.has(sum.actor))),
+            baselines: latest(cell.baselines().filter(|sum| !self.has(sum.dot.actor))),
             cleared: None,
         };
+        if cell.has_roles() {
+            // A TTL of its own would undo a concurrent change of the TTL.
+            register.expires_at = cell.deadline();
+            register.set_note(Note::Role, Some(Role::Value as i64));
+        }
         let mut folded = cell.clone();
-        folded.siblings.retain(stays);
-        folded.siblings.push(register);
-        folded.siblings.sort_by_key(|sibling| sibling.dot);
-        folded.context.add(dot);
-        Some(folded)
+        folded.replace(|sibling| !stays(sibling), register);
+        let read = |cell: &Cell<'_>| cell.value(0).map(|value| (value.bytes.into_owned(), value.expires_at));
+        (read(&folded) == read(cell)).then_some(folded)
     }
 }
 
@@ -90,7 +92,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::Change;
+    use crate::{Change, integer};
 
     static ADD: Change = Change::Add(1);
     static SET: Change =

@@ -6,8 +6,8 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use slipring_model::{Actor, Dot, VersionVector};
 
-use super::notes::Note;
-use super::{Cell, Content, Kind, Sibling, ValueKind};
+use super::notes::Role;
+use super::{Cell, Content, Kind, Sibling};
 use crate::Change;
 
 /// The bytes that a record or a value takes besides its own, about.
@@ -52,7 +52,7 @@ impl SavedRecord {
         let name = Bytes::copy_from_slice(name);
         // No value has expired at time 0. A restore leaves out those that have expired by then.
         let writes = match cell.value(0) {
-            Some(sum) if sum.kind != ValueKind::Register => {
+            Some(sum) if cell.total().is_some() || cell.base().is_some_and(|base| !base.is_candidate()) => {
                 let value = Some(sum.bytes.into_owned().into());
                 vec![SavedWrite { value, expires_at: sum.expires_at, kind: cell.kind() as u8 }]
             }
@@ -103,17 +103,17 @@ impl SavedRecord {
 
 /// Losers are kept, because services and clients may read them.
 fn writes_of(cell: &Cell<'_>) -> Vec<SavedWrite> {
-    let is_write = |sibling: &&Sibling<'_>| !matches!(sibling.content, Content::Sum(_));
+    let is_write = |sibling: &&Sibling<'_>| sibling.is_candidate() && !sibling.is(Role::Emptied);
     let mut siblings: Vec<&Sibling<'_>> = cell.siblings.iter().filter(is_write).collect();
     siblings.sort_by_key(|sibling| (sibling.stamp, sibling.dot));
     let saved = |sibling: &Sibling<'_>| {
         let (value, expires_at) = match &sibling.content {
-            Content::Register(bytes) => (Some(Bytes::copy_from_slice(bytes)), sibling.expires_at),
+            Content::Register(bytes) => (Some(Bytes::copy_from_slice(bytes)), cell.deadline_of(sibling)),
             // A deletion in its place would lose against an earlier write to a collection.
             Content::Expired => (Some(Bytes::new()), Some(0)),
             _ => (None, None),
         };
-        SavedWrite { value, expires_at, kind: Kind::with_number(sibling.note(Note::Kind).unwrap_or(0)) as u8 }
+        SavedWrite { value, expires_at, kind: sibling.kind() as u8 }
     };
     siblings.into_iter().map(saved).collect()
 }

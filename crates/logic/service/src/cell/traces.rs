@@ -13,16 +13,12 @@ impl<'a> Cell<'a> {
     #[must_use]
     #[doc(hidden)]
     pub fn end(&self) -> Option<Floor> {
-        let is_deleted = self.base()?.content == Content::Tombstone;
+        self.siblings.first()?;
         let mut expired_ms = 0;
-        for sibling in self.siblings.iter() {
-            match sibling.content {
-                Content::Tombstone => {}
-                // Increments end with the value beneath them.
-                Content::Sum(_) if is_deleted => return None,
-                Content::Sum(_) => {}
-                Content::Register(_) | Content::Expired => expired_ms = expired_ms.max(sibling.expires_at?),
-            }
+        for sibling in self.siblings.iter().filter(|sibling| sibling.content != Content::Tombstone) {
+            // Bytes that no replica has any more must not keep the cell for good.
+            let lost_at = || sibling.dropped_at().filter(|_| sibling.content == Content::Expired);
+            expired_ms = expired_ms.max(self.deadline_of(sibling).or_else(lost_at)?);
         }
         Some(Floor { stamp: self.last_write(), expired_ms })
     }
@@ -42,7 +38,8 @@ impl<'a> Cell<'a> {
     #[inline]
     #[doc(hidden)]
     pub fn gives_way_to(&self, other: &Cell<'_>, seen: Floor) -> bool {
-        self.is_under(seen) && other.last_write() > seen.stamp
+        // A replica buries cells by itself, so the others may still lack their baselines.
+        self.is_under(seen) && other.last_write() > seen.stamp && !self.is_buried()
     }
 
     /// As [`Cell::merge`], if all replicas have `seen`.
@@ -66,16 +63,14 @@ impl<'a> Cell<'a> {
         (stamp, written): (Timestamp, Timestamp),
     ) -> Self {
         match change {
-            Change::Add(delta) => {
-                self.increased(*delta, (dot, stamp), !Mutant::SumWithoutOrigin.is_planted())
-            }
+            Change::Add(delta) => self.increased(*delta, dot, stamp, !Mutant::SumWithoutOrigin.is_planted()),
             _ if stamp == written => self.changed(change, dot, stamp),
             _ => self.changed(change, dot, stamp).with_note(dot, Note::Written, written.0.cast_signed()),
         }
     }
 
     /// The time of the last write.
-    fn last_write(&self) -> Timestamp {
+    pub(super) fn last_write(&self) -> Timestamp {
         let noted = self.siblings.iter().filter_map(|sibling| sibling.note(Note::Written));
         noted.map(|stamp| Timestamp(stamp.cast_unsigned())).fold(self.last_stamp(), Timestamp::max)
     }

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use slipring_model::record_name;
 
 use super::{Cells, Change, Subcells};
-use crate::cell::Kind;
+use crate::cell::{Kind, Write};
 
 /// The cells of other keys, by the names of their headers.
 pub(super) type Others<'c> = BTreeMap<Bytes, Cells<'c>>;
@@ -47,8 +47,14 @@ impl<'c> Cells<'c> {
     /// Takes the changes of other keys, by the names of their headers.
     #[doc(hidden)]
     pub fn take_changes_of_others(&mut self) -> Vec<(Bytes, Change)> {
+        self.take_writes_of_others().into_iter().map(|(name, write)| (name, write.change)).collect()
+    }
+
+    /// As [`Cells::take_changes_of_others`], with the intents.
+    #[doc(hidden)]
+    pub fn take_writes_of_others(&mut self) -> Vec<(Bytes, Write)> {
         let others = self.beside.as_mut().map(|beside| take(&mut beside.others)).unwrap_or_default();
-        others.into_iter().filter_map(|(name, cells)| Some((name, cells.into_change()?))).collect()
+        others.into_iter().filter_map(|(name, cells)| Some((name, cells.into_write()?))).collect()
     }
 }
 

@@ -5,10 +5,10 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use slipring_model::{Dot, VersionVector};
+use slipring_model::{Bug, Dot, VersionVector};
 
 use super::{Beside, Cells, Change, Subcells};
-use crate::cell::{Value, ValueKind};
+use crate::cell::{Intent, Presence, Value, ValueKind, Write};
 use crate::order::{Place, Rules, Search};
 use crate::query::Queried;
 
@@ -87,6 +87,13 @@ impl<'c> Cells<'c> {
         self.is_partial = true;
     }
 
+    /// Notes whether other replicas write the key concurrently.
+    #[inline]
+    #[doc(hidden)]
+    pub fn expect_late_writes(&mut self, has_late_writes: bool) {
+        self.has_late_writes = has_late_writes;
+    }
+
     /// The change of the header, if there is one.
     ///
     /// # Panics
@@ -108,6 +115,84 @@ impl<'c> Cells<'c> {
         self.change
     }
 
+    /// The intent of the header's change, unless the change implies it.
+    #[must_use]
+    #[inline]
+    #[doc(hidden)]
+    pub fn stated_intent(&self) -> Option<&Intent> {
+        self.intent.as_deref()
+    }
+
+    pub(super) fn intent(&self) -> Intent {
+        match (self.stated_intent(), &self.change) {
+            (Some(intent), _) => intent.clone(),
+            (None, None) => Intent::default(),
+            (None, Some(Change::Add(_))) => {
+                let before = self.value().map(|value| Bytes::from(value.bytes.into_owned()));
+                Intent { creates: before.is_none(), ..Intent::increment(before) }
+            }
+            (None, Some(_)) => Intent::overwrite(),
+        }
+    }
+
+    /// As [`Cells::into_change`], with the intent.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn into_write(self) -> Option<Write> {
+        let intent = self.intent();
+        Some(Write { change: self.into_change()?, intent })
+    }
+
+    /// See [`Cell::is_emptied`](crate::Cell::is_emptied).
+    #[must_use]
+    #[doc(hidden)]
+    pub fn is_emptied(&self) -> bool {
+        self.cell.is_emptied()
+    }
+
+    /// As [`Cells::into_changes`], with the intents. With `removes_singly`, the request has all cells, and a deletion covers only those.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn into_writes(mut self, removes_singly: bool) -> (Option<Write>, BTreeMap<Bytes, Write>) {
+        let mut intent = self.intent();
+        let is_absent = match &self.change {
+            Some(Change::Remove { .. } | Change::Clear { value: None, .. } | Change::End) => true,
+            Some(_) => false,
+            None => self.value().is_none(),
+        };
+        let is_clearing =
+            matches!(self.change, Some(Change::Clear { .. })) && !Bug::LastRemovalClears.is_planted();
+        let removed = self.subcells().filter(|_| removes_singly && is_clearing && self.shows_cells());
+        let renewed =
+            self.beside.as_mut().map(|beside| std::mem::take(&mut beside.renewed)).unwrap_or_default();
+        if self.beside.as_ref().is_some_and(|beside| beside.has_written) {
+            if is_absent {
+                intent = Intent { creates: true, ..Intent::default() };
+            }
+            intent.presence = Some(Presence::Added);
+        }
+        let (mut header, mut changes) = self.into_changes();
+        if let Some(cells) = removed {
+            for (subkey, _) in cells.iter().filter(|(_, cell)| cell.has_value()) {
+                changes.entry(subkey.clone()).or_insert(Change::Remove { seen: None });
+            }
+            header = Some(match header {
+                Some(Change::Clear { value: Some(value), expires_at }) => {
+                    Change::Put { value, expires_at, seen: None }
+                }
+                _ => {
+                    intent = Intent::presence(Presence::Emptied);
+                    Change::Remove { seen: None }
+                }
+            });
+        }
+        let with_intent = |(subkey, change)| {
+            let intent = if renewed.contains(&subkey) { Intent::ttl() } else { Intent::overwrite() };
+            (subkey, Write { change, intent })
+        };
+        (header.map(|change| Write { change, intent }), changes.into_iter().map(with_intent).collect())
+    }
+
     /// The change of the header, and the changes of cells by subkey.
     ///
     /// A change of a cell also renews the header. So a key that is cleared at the same time keeps its new cells, and the
@@ -118,14 +203,19 @@ impl<'c> Cells<'c> {
         let Some(beside) = self.beside.take() else { return (self.change, BTreeMap::new()) };
         let Beside { mut changes, has_written, .. } = *beside;
         let value = self.value();
-        if value.is_none() || self.is_deleted() {
+        let shows_cells = self.shows_cells();
+        if !shows_cells || self.is_deleted() {
             // No old cell is left to delete, and a deletion must not create the key.
             changes.retain(|_, change| !matches!(change, Change::Remove { .. }));
         }
         if changes.is_empty() && !has_written {
             return (self.change, changes);
         }
-        let begin = |value, expires_at| Change::Clear { value: Some(value), expires_at };
+        let keeps_cells = shows_cells && !self.is_deleted();
+        let begin = |value, expires_at| match keeps_cells {
+            true => Change::Put { value, expires_at, seen: None },
+            false => Change::Clear { value: Some(value), expires_at },
+        };
         let header = match (self.change, value) {
             (Some(Change::Remove { .. } | Change::Clear { value: None, .. } | Change::End), _)
             | (None, None) => begin(Bytes::new(), None),

@@ -5,7 +5,9 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use slipring_model::EventClass;
 
-use super::{Entry, Header, Keyspace, MemberChange, State, Wait, name_of, own_record_name, page_name};
+use super::{
+    Entry, Header, Intent, Keyspace, MemberChange, State, Wait, name_of, own_record_name, page_name,
+};
 use crate::{Cell, Change, KeyEvent, Kind};
 
 /// All effects of a transaction.
@@ -32,8 +34,11 @@ pub struct KeyChange {
     pub pages: Vec<(Bytes, Option<Bytes>)>,
     /// The changed members by their subkeys, if keys merge.
     pub members: BTreeMap<Bytes, MemberChange>,
-    pub(super) is_cleared: bool,
-    pub(super) added: Option<i64>,
+    /// Whether the stored pages or members are gone.
+    pub is_cleared: bool,
+    /// Whether a command has deleted the key itself, and not only its last member.
+    pub is_deleted: bool,
+    pub(super) intent: Intent,
 }
 
 impl Keyspace<'_> {
@@ -77,13 +82,14 @@ impl Keyspace<'_> {
 
 impl Entry {
     fn into_change(self, key: &Bytes, merges: bool) -> KeyChange {
-        let (name, Self { header, changed, members, is_cleared, added, .. }) = (name_of(key), self);
+        let (name, Self { header, changed, members, is_cleared, is_deleted, intent, .. }) =
+            (name_of(key), self);
         let pages = changed
             .into_iter()
             .filter(|_| !merges)
             .map(|(number, page)| (page_name(&name, number), page))
             .collect();
-        KeyChange { name, header, pages, members, is_cleared, added }
+        KeyChange { name, header, pages, members, is_cleared, is_deleted, intent }
     }
 }
 

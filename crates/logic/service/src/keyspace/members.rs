@@ -6,13 +6,14 @@
 //! Source: Bieniusa et al., "An optimized conflict-free replicated set" (2012).
 
 use bytes::Bytes;
+use slipring_model::VersionVector;
 
 use super::KeyChange;
+use crate::cell::{CONTINUED, Intent, Presence, Write};
 use crate::{Cell, Cells, Change, Kind};
 
-/// The value of a header after the write that has created its key, and after any later one.
+/// The value of a header after the write that has created its key, in a cache.
 const CREATED: &[u8] = &[];
-const CONTINUED: &[u8] = &[1];
 
 /// A key that a request uses.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -30,62 +31,142 @@ pub enum Members {
     Named(Vec<Bytes>),
     /// Those with these subkeys, and whether there is any other.
     Removed(Vec<Bytes>),
+    /// None, but the command may delete or replace the key.
+    Replaced,
     /// All.
     All,
 }
 
 /// The change of one member.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MemberChange {
     /// The new value of its cell; `None` if the member is removed.
     pub value: Option<Bytes>,
     /// The Unix time in milliseconds at which the member expires.
     pub expires_at: Option<u64>,
-    /// The sum of the increments, if the value has had no other change.
-    pub added: Option<i64>,
+    /// The parts of the member that the commands name.
+    pub intent: Intent,
+}
+
+/// The way in which a request ends the members that its key had.
+pub enum Removal {
+    /// The header clears them.
+    Clearing,
+    /// Each member that the replica holds gets a tombstone.
+    Singly {
+        /// Whether another member is known to be on its way, so that the key stays.
+        awaits_member: bool,
+    },
+    /// There are too many for that. The header clears these writes, which the members of the replica have seen.
+    Held(VersionVector),
 }
 
 impl MemberChange {
-    /// The effect of an earlier change and this one.
-    pub(super) fn after(self, earlier: Option<&Self>) -> Self {
-        let before = earlier.map_or(Some(0), |earlier| earlier.added);
-        Self { added: before.zip(self.added).map(|(sum, delta)| sum.wrapping_add(delta)), ..self }
+    /// The removal of a member.
+    #[must_use]
+    pub fn removal() -> Self {
+        Self { value: None, expires_at: None, intent: Intent::overwrite() }
     }
 
-    /// The change of the member's cell, if it needs one.
+    /// The effect of an earlier change and this one.
     #[must_use]
-    pub fn of_cell(self, cell: &Cell<'_>, now_ms: u64) -> Option<Change> {
-        match (self.value, self.added) {
-            (None, _) => cell.has_value().then_some(Change::Remove { seen: None }),
-            (Some(_), Some(delta)) if !cell.is_expired(now_ms) => Some(Change::Add(delta)),
-            (Some(value), _) => Some(Change::Put { value, expires_at: self.expires_at, seen: None }),
-        }
+    pub fn after(self, earlier: Option<&Self>) -> Self {
+        let Some(earlier) = earlier else { return self };
+        Self { intent: earlier.intent.clone().then(self.intent), ..self }
+    }
+
+    /// The write to the member's cell, if it needs one.
+    #[must_use]
+    pub fn of_cell(self, cell: &Cell<'_>, kind: Kind, now_ms: u64) -> Option<Write> {
+        let Self { value, expires_at, mut intent } = self;
+        let Some(value) = value else {
+            return cell.has_value().then_some(Write { change: Change::Remove { seen: None }, intent });
+        };
+        intent.creates = intent.increment.is_some() && cell.value(now_ms).is_none();
+        let change = match intent.delta(&value, expires_at) {
+            Some(delta) if kind == Kind::Hash && !cell.is_expired(now_ms) => Change::Add(delta),
+            _ => Change::Put { value, expires_at, seen: None },
+        };
+        Some(Write { change, intent })
+    }
+
+    fn writes_value(&self) -> bool {
+        self.value.is_some() && (self.intent.overwrites || self.intent.increment.is_some())
     }
 }
 
 impl KeyChange {
-    /// The change of the header in a quorum bucket, if it needs one. `stored` is the header so far.
+    /// The end of a key that has no member left.
     #[must_use]
-    pub fn of_merging_header(&self, mut stored: Cells<'_>) -> Option<Change> {
-        let Some(header) = &self.header else {
-            if stored.value().is_some() {
-                stored.remove()
-            } else {
-                stored.bury()
-            }
-            return stored.into_change();
-        };
-        let expires_at = header.expires_at;
-        match (header.kind, self.added) {
-            (Kind::String, Some(delta)) => stored.add(delta),
-            (Kind::String, None) => stored.put(header.value.clone(), expires_at),
-            (kind, _) if self.is_cleared || stored.kind() != kind => {
-                return Some(Change::Clear { value: Some(CREATED.into()), expires_at });
-            }
-            _ => return Some(Change::Put { value: CONTINUED.into(), expires_at, seen: None }),
-        }
-        stored.into_change()
+    pub fn emptied(name: Bytes) -> Self {
+        Self { name, is_cleared: true, intent: Intent::overwrite(), ..Self::default() }
     }
+
+    /// The write to the header in a quorum bucket, if it needs one. `stored` is the header so far, and `cells` a view of it.
+    #[must_use]
+    pub fn of_merging_header(
+        &self,
+        stored: &Cell<'_>,
+        mut cells: Cells<'_>,
+        removal: Removal,
+        now_ms: u64,
+    ) -> Option<Write> {
+        let mut intent = self.intent.clone();
+        let change = match &self.header {
+            None if matches!(removal, Removal::Clearing) => {
+                // A request that has found no member under a header must leave those that are on their way.
+                let was_found = cells.value().is_some() && (self.is_cleared || !cells.has_late_writes);
+                if was_found || self.is_deleted && stored.is_emptied() {
+                    cells.remove();
+                } else {
+                    cells.bury();
+                }
+                return cells.into_write();
+            }
+            None => {
+                let stays = matches!(removal, Removal::Singly { awaits_member: true });
+                let is_singly = matches!(removal, Removal::Singly { .. });
+                if is_singly && self.members.is_empty() && (stays || stored.is_emptied()) {
+                    return None;
+                }
+                intent = if stays { Intent::default() } else { Intent::presence(Presence::Emptied) };
+                Change::Remove { seen: None }
+            }
+            Some(header) if header.kind == Kind::String => {
+                match intent.delta(&header.value, header.expires_at) {
+                    Some(delta) if cells.kind() == Kind::String => cells.add(delta),
+                    _ => cells.put(header.value.clone(), header.expires_at),
+                }
+                cells.into_change()?
+            }
+            Some(header) => {
+                let expires_at = header.expires_at;
+                let has_members = cells.value().is_some() || stored.is_emptied_at(now_ms);
+                if self.members.values().any(MemberChange::writes_value) {
+                    intent.presence = Some(Presence::Added);
+                } else if stored.is_emptied() {
+                    intent.presence = Some(Presence::Found);
+                }
+                let clears = self.is_cleared && matches!(removal, Removal::Clearing);
+                if clears || !has_members || stored.member_kind() != header.kind {
+                    Change::Clear { value: Some(CREATED.into()), expires_at }
+                } else {
+                    Change::Put { value: CONTINUED.into(), expires_at, seen: None }
+                }
+            }
+        };
+        if let Removal::Held(held) = removal {
+            intent.clears = Some(Box::new(held));
+        }
+        Some(Write { change, intent })
+    }
+}
+
+/// The write that gives an emptied header its value back, because a member is left.
+#[must_use]
+pub fn revival(header: &Cell<'_>) -> Write {
+    let change = Change::Put { value: CONTINUED.into(), expires_at: header.deadline(), seen: None };
+    Write { change, intent: Intent::presence(Presence::Found) }
 }
 
 /// Whether a header is that of a collection with members from earlier writes.

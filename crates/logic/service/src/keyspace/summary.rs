@@ -36,6 +36,10 @@ pub struct Summary {
     kind: Kind,
     cleared: Box<VersionVector>,
     slices: BTreeMap<u16, Slice>,
+    /// The number of cells with a value, in each slice that has any.
+    occupied: BTreeMap<u16, usize>,
+    /// All writes that the cells have seen, also cells that are purged by now.
+    held: VersionVector,
     digest: u64,
     index: Option<Index>,
     /// The members that wait for [`Summary::flush`].
@@ -46,15 +50,24 @@ impl Summary {
     /// The summary of a key without cells. Without an indexer, it has only digests.
     #[must_use]
     pub fn new(header: &Cell<'_>, indexer: Option<Indexer>) -> Self {
-        let (kind, cleared) = (header.kind(), header.cleared().unwrap_or_default());
+        let (kind, cleared) = (header.member_kind(), header.cleared().unwrap_or_default());
         let index = indexer.map(|indexer| Index::new(kind, indexer));
-        Self { kind, cleared, slices: BTreeMap::new(), digest: 0, index, pending: Vec::new() }
+        Self {
+            kind,
+            cleared,
+            slices: BTreeMap::new(),
+            occupied: BTreeMap::new(),
+            held: VersionVector::default(),
+            digest: 0,
+            index,
+            pending: Vec::new(),
+        }
     }
 
     /// Whether the summary still holds under a new header.
     #[must_use]
     pub fn holds_under(&self, header: &Cell<'_>) -> bool {
-        header.kind() == self.kind && header.cleared().unwrap_or_default() == self.cleared
+        header.member_kind() == self.kind && header.cleared().unwrap_or_default() == self.cleared
     }
 
     /// Notes the change of a cell. A default cell stands for an absent one. Each comes with the length of its record.
@@ -78,6 +91,15 @@ impl Summary {
             self.slices.remove(&number);
         }
         self.digest = self.digest.wrapping_add(difference);
+        self.held.join(&after.0.context);
+        match (before.0.has_value(), after.0.has_value()) {
+            (false, true) => *self.occupied.entry(number).or_default() += 1,
+            (true, false) => match self.occupied.get_mut(&number) {
+                Some(count @ 2..) => *count -= 1,
+                _ => _ = self.occupied.remove(&number),
+            },
+            _ => {}
+        }
         if self.index.is_some() {
             let [before, after] = [before, after].map(|(cell, _)| Member::of(self.kind, subkey, &cell, 0));
             if before != after {
@@ -114,6 +136,29 @@ impl Summary {
         slices
     }
 
+    /// Ranges of positions that contain all cells with a value. They skip the slices of tombstones, of which a queue has thousands.
+    #[must_use]
+    pub fn occupied(&self, header: Position) -> Vec<RangeInclusive<Position>> {
+        let mut ranges: Vec<RangeInclusive<Position>> = Vec::new();
+        let mut previous = None;
+        for number in self.occupied.keys().copied() {
+            let range = positions_of(header, number);
+            let follows = self.slices.range(..number).next_back().map(|(before, _)| *before) == previous;
+            match ranges.last_mut().filter(|_| follows) {
+                Some(last) => *last = *last.start()..=*range.end(),
+                None => ranges.push(range),
+            }
+            previous = Some(number);
+        }
+        ranges
+    }
+
+    /// All writes that the cells have seen.
+    #[must_use]
+    pub fn held(&self) -> &VersionVector {
+        &self.held
+    }
+
     /// Its memory.
     #[must_use]
     pub fn bytes(&self) -> usize {
@@ -135,6 +180,10 @@ pub fn slice_of_name(name: &[u8]) -> (&[u8], RangeInclusive<Position>) {
     let Some(number) = number.and_then(|number| number.try_into().ok()).map(u16::from_be_bytes) else {
         return (header, all);
     };
-    let first = all.start().0 | u64::from(number % HEADER_SLICE) << SLICE_BITS;
-    (header, Position(first)..=Position(first | ((1 << SLICE_BITS) - 1)))
+    (header, positions_of(*all.start(), number))
+}
+
+fn positions_of(header: Position, number: u16) -> RangeInclusive<Position> {
+    let first = header.of_cells().start().0 | u64::from(number % HEADER_SLICE) << SLICE_BITS;
+    Position(first)..=Position(first | ((1 << SLICE_BITS) - 1))
 }

@@ -116,7 +116,7 @@ fn expire(call: &mut Call<'_>, unit_ms: u64, is_relative: bool) -> Done {
             }
             Some(field) => {
                 event = Some("hexpire");
-                hash.put(name, &field.value, Some(at)).map(|_| 1)?
+                hash.expire(name, &field, Some(at)).map(|()| 1)?
             }
         });
     }
@@ -136,7 +136,7 @@ fn persist(call: &mut Call<'_>) -> Done {
             Some(field) if field.expires_at.is_none() => LASTING,
             Some(field) => {
                 is_changed = true;
-                hash.put(name, &field.value, None).map(|_| 1)?
+                hash.expire(name, &field, None).map(|()| 1)?
             }
         });
     }

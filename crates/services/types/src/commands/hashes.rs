@@ -135,7 +135,7 @@ fn increment(call: &mut Call<'_>) -> Done {
         .map_or(Some(0), |field| integer(&field.value))
         .ok_or("ERR hash value is not an integer")?;
     let sum = before.checked_add(delta).ok_or("ERR increment or decrement would overflow")?;
-    hash.put_sum(call.word(2), sum, delta, field.and_then(|field| field.expires_at))?;
+    hash.put_sum(call.word(2), sum.to_string().as_bytes(), field)?;
     call.out.integer(sum);
     Ok(hash.save("hincrby")?)
 }
@@ -153,7 +153,7 @@ fn add_decimal(call: &mut Call<'_>) -> Done {
                 NoSum::Overflow => "ERR increment would produce NaN or Infinity",
             }
         })?;
-    hash.put(call.word(2), sum.as_bytes(), field.and_then(|field| field.expires_at))?;
+    hash.put_sum(call.word(2), sum.as_bytes(), field)?;
     call.out.bulk(sum.as_bytes())?;
     Ok(hash.save("hincrbyfloat")?)
 }

@@ -137,7 +137,11 @@ pub(super) fn add(call: &mut Call<'_>, options: Adding, members: &[(&Bytes, f64)
             continue;
         }
         last = Some(score);
-        set.put(member, score, before)?;
+        if options.is_increment {
+            set.put_sum(member, score, before)?;
+        } else {
+            set.put(member, score, before)?;
+        }
         (added, changed) =
             (added + usize::from(before.is_none()), changed + usize::from(before != Some(score)));
     }

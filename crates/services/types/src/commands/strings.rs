@@ -9,7 +9,7 @@ use std::sync::LazyLock;
 use bytes::Bytes;
 use slipring_kv::{KV, Kv, Request};
 use slipring_model::{Actor, Dot, Timestamp, record_name};
-use slipring_service::keyspace::{Header, Keyspace};
+use slipring_service::keyspace::{Header, Intent, Keyspace, Write};
 use slipring_service::redis_flags::{ALL_OR_NONE, ALL_SUCCEEDED, GENERIC, MULTI_SHARD, SUM};
 use slipring_service::{
     Cell, Cells, Change, Footprint, Kind, Lookup, RedisCall, RedisCommand, RedisReply, RedisRequest, Service,
@@ -75,7 +75,7 @@ pub(super) fn set_expiry(keys: &Keyspace<'_>, key: &Bytes, expires_at: Option<u6
             hash.expires_at = expires_at;
             hash.save("")?;
         }
-        Some(header) => keys.put(key, Header { expires_at, ..header })?,
+        Some(header) => keys.put_with(key, Header { expires_at, ..header }, Intent::ttl())?,
         None => {}
     }
     Ok(())
@@ -128,7 +128,7 @@ impl Shown {
         if self.is_disguised { cell } else { cell.with_kind(DOT, header.kind) }
     }
 
-    fn apply(&self, keys: &Keyspace<'_>, change: Change) -> Done {
+    fn apply(&self, keys: &Keyspace<'_>, Write { change, intent }: Write) -> Done {
         let (value, expires_at) = match change {
             Change::Put { expires_at, .. } if self.is_disguised => {
                 return set_expiry(keys, &self.key, expires_at);
@@ -139,11 +139,7 @@ impl Shown {
             Change::Add(delta) => {
                 let Header { value, expires_at, .. } = self.header.clone().unwrap_or_default();
                 let value = integer(&value).unwrap_or(0).wrapping_add(delta).to_string().into();
-                return Ok(keys.put_sum(
-                    &self.key,
-                    Header { value, expires_at, ..Header::default() },
-                    delta,
-                )?);
+                (value, expires_at)
             }
             Change::Remove { .. } | Change::Clear { .. } | Change::End => {
                 return Ok(keys.remove(&self.key).map(drop)?);
@@ -152,7 +148,7 @@ impl Shown {
         if self.header.as_ref().is_some_and(|header| header.kind != Kind::String) {
             keys.remove(&self.key)?;
         }
-        Ok(keys.put(&self.key, Header { value, expires_at, ..Header::default() })?)
+        Ok(keys.put_with(&self.key, Header { value, expires_at, ..Header::default() }, intent)?)
     }
 }
 
@@ -194,6 +190,6 @@ fn run_one(
         Some(Lookup::Missing) => effects.misses += 1,
         None => {}
     }
-    cells.into_change().map_or(Ok(()), |change| own.apply(keys, change))?;
+    cells.into_write().map_or(Ok(()), |write| own.apply(keys, write))?;
     Ok(reply(response))
 }

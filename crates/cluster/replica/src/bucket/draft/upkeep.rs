@@ -52,7 +52,7 @@ impl Draft<'_> {
                 spent.push(name.clone());
             }
         }
-        spent.extend(dead_cells::dead_among(self.bucket, cells)?.0.into_iter().map(|cell| cell.name));
+        spent.extend(dead_cells::dead_among(self.bucket, cells)?.dead.into_iter().map(|cell| cell.name));
         // The stored records say nothing about a key that this draft has changed.
         spent.retain(|name| {
             !self.latest.contains_key(name) && !self.latest.contains_key(record_name::split(name).0)

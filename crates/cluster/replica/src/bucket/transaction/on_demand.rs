@@ -2,21 +2,23 @@
 //!
 //! A request that names its members sees an index of only those. Any other sees the index in the summary of its key.
 
-use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use slipring_model::{Dot, Error, Position, Timestamp, limits, record_name};
-use slipring_service::keyspace::{Header, Index, Indexer, KeyChange, Member, Outcome, Source, undeclared};
-use slipring_service::{Cell, Cells, Change, Context, Kind, Rules, Scope, value_of};
+use slipring_model::{Error, Position, limits, record_name};
+use slipring_service::keyspace::{
+    Header, Index, Indexer, KeyUse, Member, Members, Outcome, Source, undeclared,
+};
+use slipring_service::{Cell, Cells, Context, Kind, Rules, Scope, value_of};
 use slipring_tasks::DiskSeries;
 
 use super::super::moves::Refusal;
-use super::super::partition::Edit;
 use super::super::{Bucket, CellAddress, Executed, Partition, decode};
-use super::records::{Records, Touched, record_beside, touch};
+use super::records::{Records, Touched, touch};
+use super::removal::SINGLE_REMOVALS_MAX;
 use super::store_touched;
-use crate::failure::{stored, too_late};
+use super::writing::Writing;
+use crate::failure::stored;
 
 /// The records that such a transaction uses.
 #[derive(Clone, Debug, Default)]
@@ -27,6 +29,46 @@ pub struct Uses {
     pub whole: BTreeSet<Bytes>,
     /// The headers of keys that lose named members. They are deleted with the last one.
     pub shrinking: BTreeSet<Bytes>,
+    /// The headers of keys that it may delete after it has read named members.
+    pub replaced: BTreeSet<Bytes>,
+    /// Whether its only work is to make the header of its key agree with the members.
+    pub reconciles: bool,
+    /// For that work: the time by which the slowest cluster is behind. A field counts until it has expired there too.
+    pub clock_lead_ms: u64,
+}
+
+impl Uses {
+    /// Adds a key of the next command.
+    pub fn add(&mut self, KeyUse { key, members }: KeyUse) {
+        let header = Bytes::from(record_name::of_key(&key).into_owned());
+        match &members {
+            Members::All => _ = self.whole.insert(header.clone()),
+            Members::Removed(_) => _ = self.shrinking.insert(header.clone()),
+            Members::Replaced if self.names_member_of(&header) => _ = self.replaced.insert(header.clone()),
+            Members::Replaced | Members::Named(_) => {}
+        }
+        if let Members::Named(subkeys) | Members::Removed(subkeys) = members {
+            self.names.extend(subkeys.iter().map(|subkey| record_name::of_cell(&header, subkey).into()));
+        }
+        self.names.insert(header);
+    }
+
+    fn names_member_of(&self, header: &[u8]) -> bool {
+        let start = Bytes::from(record_name::of_cell(header, &[]));
+        self.names.range(start.clone()..).next().is_some_and(|name| name.starts_with(&start))
+    }
+
+    /// Asks for all members of the keys that may end, judging by this node's copy.
+    pub fn widen(&mut self, bucket: &Bucket, now_ms: u64) {
+        for header in self.shrinking.clone() {
+            if keeps_a_member(bucket, &header, self, now_ms) != Ok(true) {
+                self.whole.insert(header);
+            }
+        }
+        // The deletion of a huge key must not wait for its summary.
+        let is_small = |header: &&Bytes| bucket.has_more_cells(header, SINGLE_REMOVALS_MAX) != Ok(true);
+        self.whole.extend(self.replaced.iter().filter(is_small).cloned());
+    }
 }
 
 /// The parts of a service that such a transaction needs.
@@ -80,34 +122,45 @@ pub fn execute_on_demand(
             Other::NoneFound => return Err(Refusal::Stale),
         }
     }
+    // A member may have arrived after its key was emptied. The key exists then, and keeps its TTL.
+    for header in uses.names.difference(&whole).filter(|name| !record_name::is_cell(name)) {
+        if partition.merges(address.is_alone)
+            && decode(records.get(header).and_then(|touched| touched.record.as_deref()))?.is_emptied()
+            && let Other::Member(name, record) = other_member(bucket, header, uses, context.now_ms)?
+        {
+            records.insert(name, Touched { record: Some(record), difference: None });
+        }
+    }
     for header in &whole {
-        if !bucket.summarize(partition, header, Some(runner.indexer))? {
+        if !bucket.summarize(partition, header, Some(runner.indexer).filter(|_| !uses.reconciles))? {
             return Err(Refusal::Stale);
         }
     }
     context.random = partition.draw(address.actor);
     let ran =
         with_reader((partition, &records, &whole), runner, context.now_ms, |reader| run(reader, context));
-    whole.iter().for_each(|header| partition.summaries.release(header));
-    let outcome = match ran {
-        Ok(outcome) if outcome.changes.is_empty() => return Ok(unchanged(Ok(()))),
-        Ok(outcome) => outcome,
-        Err(error) => return Ok(unchanged(Err(error))),
-    };
-    for key in &outcome.changes {
-        for name in key.members.keys().map(|subkey| Bytes::from(record_name::of_cell(&key.name, subkey))) {
-            if let Entry::Vacant(entry) = records.entry(name) {
-                let record = record_beside(bucket, address.position, entry.key())?;
-                entry.insert(Touched { record, difference: None });
-            }
+    let written = ran.map(|outcome| {
+        let now_ms = context.now_ms;
+        let mut writing = Writing {
+            bucket,
+            partition,
+            records: &mut records,
+            address,
+            whole: &whole,
+            rules: runner.rules,
+            now_ms,
+        };
+        match uses.reconciles {
+            true => writing.reconcile(&key, now_ms.saturating_sub(uses.clock_lead_ms)),
+            false => writing.change_keys(outcome.changes),
         }
-    }
-    let stamp = partition.shared_stamp(bucket, &records, (address.wall_ms)().ok_or_else(too_late)?)?;
-    let mut writing =
-        Writing { bucket, partition, records: &mut records, address, stamp, now_ms: context.now_ms };
-    let written = outcome.changes.into_iter().try_for_each(|key| writing.change_key(key, runner.rules));
+    });
+    whole.iter().for_each(|header| partition.summaries.release(header));
     partition.tidy();
-    written?;
+    match written {
+        Ok(written) => written?,
+        Err(error) => return Ok(unchanged(Err(error))),
+    }
     records.retain(|_, touched| touched.difference.is_some());
     if records.is_empty() {
         return Ok(unchanged(Ok(())));
@@ -137,7 +190,8 @@ fn other_member(bucket: &Bucket, header: &Bytes, uses: &Uses, now_ms: u64) -> Re
     let position = Position::of(header);
     let record = bucket.cell(position, header)?;
     let cell = bucket.noting(position, header, decode(record.as_deref()))?;
-    let (kind, cleared) = (Cells::new(&cell, now_ms).kind(), cell.cleared().unwrap_or_default());
+    let kind = if cell.is_emptied_at(now_ms) { cell.member_kind() } else { Cells::new(&cell, now_ms).kind() };
+    let cleared = cell.cleared().unwrap_or_default();
     if kind == Kind::String {
         return Ok(Other::NoCollection);
     }
@@ -174,11 +228,16 @@ fn with_reader<R>(
             expires_at: value.expires_at,
             written_at_ms: cell.last_stamp().unix_ms(),
         });
+        let is_emptied = cell.is_emptied_at(now_ms) && cell.member_kind() != Kind::String;
+        let emptied =
+            || Header { kind: cell.member_kind(), expires_at: cell.deadline(), ..Header::default() };
+        let header = header.or_else(|| is_emptied.then(emptied));
         expired.extend(Cells::new(&cell, now_ms).has_just_expired().then_some(name));
-        let is_partial = header.is_some() && cell.kind() != Kind::String && !whole.contains(name);
+        let is_partial = header.is_some() && cell.member_kind() != Kind::String && !whole.contains(name);
         let named =
             is_partial.then(|| index_of_named(records, (name, &cell), indexer, now_ms)).transpose()?;
-        keys.push((name, header, named));
+        let is_absent = is_emptied && named.as_ref().is_some_and(|index| index.root().is_empty());
+        keys.push((name, header.filter(|_| !is_absent), named));
     }
     let mut reader = Reader { keys: BTreeMap::new(), expired, check_time };
     for (name, header, named) in &keys {
@@ -204,7 +263,7 @@ fn index_of_named(
     now_ms: u64,
 ) -> Result<Index, Error> {
     let (kind, cleared, start) =
-        (header.kind(), header.cleared().unwrap_or_default(), record_name::of_cell(name, &[]));
+        (header.member_kind(), header.cleared().unwrap_or_default(), record_name::of_cell(name, &[]));
     let mut members = Vec::new();
     for (name, touched) in records.range(Bytes::from(start.clone())..) {
         let Some(subkey) = name.strip_prefix(&start[..]) else { break };
@@ -244,69 +303,5 @@ impl Source for Reader<'_> {
 
     fn check_time(&self) -> Result<(), Error> {
         (self.check_time)()
-    }
-}
-
-/// Turns the changes of keys into records.
-struct Writing<'w> {
-    bucket: &'w Bucket,
-    partition: &'w mut Partition,
-    records: &'w mut Records,
-    address: &'w CellAddress<'w>,
-    stamp: Timestamp,
-    now_ms: u64,
-}
-
-impl Writing<'_> {
-    fn change_key(&mut self, key: KeyChange, rules: &'static dyn Rules) -> Result<(), Error> {
-        let record = self.take(&key.name);
-        let (mut header, may_lack_keys) =
-            (decode(record.as_deref())?, self.bucket.may_lack_keys(self.address));
-        let mut cells = Cells::new(&header, self.now_ms);
-        cells.follow(rules);
-        if may_lack_keys {
-            cells.expect_other_keys();
-        }
-        let Some(change) = key.of_merging_header(cells) else { return Ok(()) };
-        let kind = key.header.map_or(Kind::String, |header| header.kind);
-        let is_clearing = matches!(change, Change::Clear { .. });
-        if is_clearing && may_lack_keys {
-            // Other replicas may have members that this one has evicted. A clearing that covers no write would add to them.
-            self.partition.counter = self.partition.counter.max(1);
-            header.context.add(Dot { actor: self.address.actor, counter: self.partition.counter });
-        }
-        let cleared =
-            if is_clearing { header.context.clone() } else { *header.cleared().unwrap_or_default() };
-        for (subkey, member) in key.members {
-            let name = Bytes::from(record_name::of_cell(&key.name, &subkey));
-            let record = self.take(&name);
-            let cell = decode(record.as_deref())?.after(&cleared);
-            if let Some(change) = member.of_cell(&cell, self.now_ms) {
-                let kind = if matches!(change, Change::Put { .. }) { kind } else { Kind::String };
-                self.edit(
-                    name,
-                    record.as_deref(),
-                    &cell,
-                    &Edit { kind, ..self.address.edit(&change, self.stamp) },
-                );
-            }
-        }
-        // The header comes last, so that its context covers the cells.
-        let edit = Edit { has_cells: kind != Kind::String, kind, ..self.address.edit(&change, self.stamp) };
-        self.edit(key.name, record.as_deref(), &header, &edit);
-        Ok(())
-    }
-
-    fn take(&mut self, name: &Bytes) -> Option<Vec<u8>> {
-        self.records.remove(name).and_then(|touched| touched.record)
-    }
-
-    fn edit(&mut self, name: Bytes, record: Option<&[u8]>, cell: &Cell<'_>, edit: &Edit<'_>) {
-        let difference = match record_name::is_cell(&name) {
-            true => self.partition.change_member(record, cell, edit),
-            false => self.partition.change(record, cell, edit),
-        };
-        let record = self.partition.record(&difference).map(<[u8]>::to_vec);
-        self.records.insert(name, Touched { record, difference: Some(difference) });
     }
 }

@@ -1,0 +1,72 @@
+//! Repairs the headers of collections that a merge or an expiry has left wrong about the existence of members.
+//!
+//! The notes are in memory. After a restart, the purge and the sweep find such keys again.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::StreamExt;
+use slipring_model::{BucketId, Error, ErrorKind};
+use slipring_replica::{Class, PIECE_RECORDS, View};
+use slipring_requests::{LocalNode, Requests, reconcile};
+
+use crate::upkeep::is_first_up;
+
+/// Most doubts end by themselves within this time, when the other records of their write arrive.
+const INTERVAL: Duration = Duration::from_millis(200);
+const REPAIRS_AT_ONCE: usize = 16;
+/// The most keys that wait for another attempt.
+const RETRIES_MAX: usize = 10_000;
+
+/// A bucket, and the name of a header in it.
+type Key = (BucketId, Bytes);
+
+/// Runs until the node stops. `clock_lead_ms` is the time by which another cluster is behind.
+pub(crate) async fn run(local: LocalNode, requests: Arc<Requests>, clock_lead_ms: impl Fn() -> u64) {
+    let mut doubted: BTreeSet<Key> = BTreeSet::new();
+    loop {
+        tokio::time::sleep(INTERVAL).await;
+        let view = local.view();
+        for bucket in view.quorum_buckets().map(|view| &view.bucket) {
+            doubted.extend(bucket.doubted.take().notes.into_iter().map(|(name, _)| (bucket.id, name)));
+        }
+        // Every replica comes to the same doubt, and one repair is enough.
+        let keys = std::mem::take(&mut doubted).into_iter();
+        let keys: Vec<Key> =
+            keys.filter(|(bucket, name)| is_first_up(&local, &view, *bucket, name)).collect();
+        for piece in keys.chunks(PIECE_RECORDS) {
+            let failed = repair(&local, &requests, &view, piece, clock_lead_ms()).await;
+            doubted.extend(failed.into_iter().take(RETRIES_MAX - doubted.len()));
+        }
+        if !doubted.is_empty() {
+            tokio::time::sleep(local.timeouts.request).await;
+        }
+    }
+}
+
+/// Returns the keys that need another attempt.
+async fn repair(
+    local: &LocalNode,
+    requests: &Arc<Requests>,
+    view: &View,
+    keys: &[Key],
+    lead_ms: u64,
+) -> Vec<Key> {
+    let suspect = |key: &Key| {
+        let bucket = &view.bucket(key.0)?.bucket;
+        let lead_ms = if bucket.policy.is_global() { lead_ms } else { 0 };
+        let expired_ms = local.peering.time.agreed_ms().saturating_sub(lead_ms);
+        bucket.may_disagree(&key.1, expired_ms).ok()?.then(|| (key.clone(), lead_ms))
+    };
+    let look = || Ok::<Vec<_>, Error>(keys.iter().filter_map(suspect).collect());
+    let suspects = local.stores.budget.run(Class::Asked, look).await.unwrap_or_default();
+    let attempt = async |(key, lead_ms): (Key, u64)| {
+        let error = reconcile(requests, key.0, key.1.clone(), lead_ms).await.err()?;
+        tracing::debug!(%error, "the header of a collection could not be repaired yet");
+        (error.kind != ErrorKind::Invalid).then_some(key)
+    };
+    let attempts = futures::stream::iter(suspects).map(attempt).buffer_unordered(REPAIRS_AT_ONCE);
+    attempts.filter_map(std::future::ready).collect().await
+}

@@ -1,0 +1,138 @@
+//! A collection exists while it has a member. Its header repeats that fact for commands that read no members.
+//!
+//! A merge or an expiry can make the two disagree. The replica then notes the key as *doubted*, and a background transaction writes the
+//! header again. That write removes no member, so a mistake loses nothing.
+
+use bytes::Bytes;
+use slipring_model::limits::SCAN_PIECE_RECORDS;
+use slipring_model::{Error, Position, record_name};
+use slipring_service::{Cell, Kind};
+
+use super::transaction::records::cells_of;
+use super::{Bucket, Merged, Partition, decode};
+use crate::failure::stored;
+
+impl Bucket {
+    /// Lets writes store their intents from now on. Every node that may receive them must read them.
+    pub fn use_intents(&self, is_allowed: bool) {
+        for partition in &self.partitions {
+            let mut partition = slipring_tasks::lock(partition);
+            partition.uses_intents = is_allowed && partition.keeps_traces;
+        }
+    }
+
+    /// Notes that the header of a record's key may disagree with its members.
+    pub(super) fn doubt_key(&self, name: &[u8]) {
+        self.doubted.add(record_name::split(name).0, &[]);
+    }
+
+    /// Notes the work that the merged cell in `partition.scratch` leaves. `header` is the stored header of a member.
+    #[inline]
+    pub(super) fn note_merged(
+        &self,
+        name: &[u8],
+        header: Option<&[u8]>,
+        merged: &Merged,
+        partition: &Partition,
+    ) {
+        if let Some(conflicts) = self.conflicts.as_ref().filter(|_| merged.has_new_loser) {
+            conflicts.add(name, &partition.scratch);
+        }
+        let Some(difference) = &merged.difference else { return };
+        if merged.may_disagree {
+            self.doubt_key(name);
+        }
+        if let Some(header) = header {
+            self.note_member(name, header, difference.is.is_live);
+        }
+    }
+
+    fn note_member(&self, name: &[u8], record: &[u8], is_live: bool) {
+        let Ok(header) = Cell::decode(record) else { return };
+        let (key, subkey) = record_name::split(name);
+        if !is_live || header.is_emptied() {
+            self.doubt_key(name);
+        } else if let Some(conflicts) = &self.conflicts
+            && !is_of_kind(subkey, header.kind())
+            && header.has_value()
+            && self.policy.service == "kv"
+        {
+            conflicts.add(key, record);
+        }
+    }
+
+    /// Whether a header may disagree with the members in this copy. Members that expire after `expired_ms` still count.
+    ///
+    /// # Errors
+    /// The header is damaged, or the engine has failed.
+    pub fn may_disagree(&self, name: &[u8], expired_ms: u64) -> Result<bool, Error> {
+        let position = Position::of(name);
+        let record = self.cell(position, name)?;
+        let header = decode(record.as_deref())?;
+        let is_emptied = header.is_emptied();
+        let kind = header.kind();
+        // The key of another service stays without any cell.
+        if !is_emptied && (kind == Kind::String || header.value(expired_ms).is_none()) {
+            return Ok(false);
+        }
+        let cleared = header.cleared().unwrap_or_default();
+        let mut has_member = false;
+        let mut visited = 0;
+        let visit = &mut |_, cell_name: &[u8], record: Option<&[u8]>| {
+            visited += 1;
+            if let (key, subkey @ Some(_)) = record_name::split(cell_name)
+                && key == name
+                && let Ok(cell) = decode(record)
+            {
+                let cell = cell.after(&cleared);
+                has_member = match is_emptied {
+                    true => cell.has_value(),
+                    false => is_of_kind(subkey, kind) && cell.value(expired_ms).is_some(),
+                };
+            }
+            !has_member && visited < SCAN_PIECE_RECORDS
+        };
+        self.engine.scan(self.id, position.of_cells(), None, visit).map_err(stored)?;
+        Ok(has_member == is_emptied || !has_member && visited == SCAN_PIECE_RECORDS)
+    }
+
+    /// Whether this copy of a key has more than so many cells.
+    ///
+    /// # Errors
+    /// The engine has failed.
+    pub fn has_more_cells(&self, header: &[u8], count: usize) -> Result<bool, Error> {
+        let mut visited = 0;
+        let visit = &mut |_, _: &[u8], _: Option<&[u8]>| {
+            visited += 1;
+            visited <= count
+        };
+        self.engine.scan(self.id, Position::of(header).of_cells(), None, visit).map_err(stored)?;
+        Ok(visited > count)
+    }
+
+    /// The names and cells of the members of a collection that has lost against another type.
+    ///
+    /// # Errors
+    /// A record is damaged, or the key has more than 20 MiB.
+    pub fn displaced_members(&self, name: &Bytes, header: &Cell<'_>) -> Result<Vec<(Bytes, Vec<u8>)>, Error> {
+        if self.policy.service != "kv" || header.cleared().is_none() || header.value(0).is_none() {
+            return Ok(Vec::new());
+        }
+        let mut cells = cells_of(self, name, &mut 0)?;
+        cells.retain(|(name, record)| {
+            !is_of_kind(record_name::split(name).1, header.kind())
+                && Cell::decode(record).is_ok_and(|cell| is_announced(&cell, header))
+        });
+        Ok(cells)
+    }
+}
+
+/// Whether a subkey names a member of a collection of this kind.
+pub(super) fn is_of_kind(subkey: Option<&[u8]>, kind: Kind) -> bool {
+    subkey.and_then(<[u8]>::first) == Some(&(kind as u8))
+}
+
+/// Whether the header has seen the writes of a cell. If not, a header of the cell's own kind is still on its way.
+pub(super) fn is_announced(cell: &Cell<'_>, header: &Cell<'_>) -> bool {
+    cell.siblings.iter().all(|sibling| header.context.covers(sibling.dot))
+}

@@ -79,6 +79,7 @@ const READERS: &[(&str, &[Reader])] = &[
     ("docs/reference/settings.md", &[Reader::Step(Step::Interfaces)]),
     ("docs/start/", &[Reader::Module("test_first_day")]),
     ("docs/use/library.md", &[Reader::Step(Step::DocExamples)]),
+    ("docs/use/merging.md", &[Reader::Package("slipring-merges")]),
     ("fuzz/", &[Reader::Step(Step::Tidy), Reader::Step(Step::ClippyOtherWorkspaces), Reader::Part("fuzz")]),
     ("packaging/", &[Reader::Module("packagers"), Reader::Module("test_releases"), Reader::Package("xtask")]),
     (

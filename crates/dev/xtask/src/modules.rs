@@ -101,6 +101,8 @@ const MODULES: &[(&str, &str)] = &[
         "bug causality cursor identity key_events limits copies mutant outcome parts pattern record_name position quorum room time floor trace versions bucket",
     ),
     ("names", "mutant members message register proposer"),
+    ("oracle", "entry commands history cases table bounds"),
+    ("merges", "case replica custom redis run search tests"),
     (
         "node",
         "added_metrics write_observers history plan settings service_table application running adopt shard_status status+wholeness inbox node applications keys key_usage explain conflicts gateways host tokens own_bucket users backups administrator builder+start",
@@ -148,7 +150,7 @@ const MODULES: &[(&str, &str)] = &[
     ("service", "cell order losers query bundle codec redis key_event keyspace contract cells"),
     (
         "sim",
-        "bin history journal plan violation check network pure report workload guest host ledger shrink world operator supervisor faults recovery run time forming drills pairs kit fields limits channels strong collections logs federation blobs hunt",
+        "bin history journal plan violation check network pure report workload guest host ledger shrink world operator supervisor faults recovery run time forming drills pairs kit fields limits channels strong collections logs federation merging blobs hunt",
     ),
     (
         "storage",

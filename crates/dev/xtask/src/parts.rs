@@ -112,7 +112,7 @@ mod tests {
             });
             assert!(seeds.eq(0..expected.seeds), "{}", expected.name);
         }
-        assert!(SCENARIOS.iter().map(|scenario| scenario.seeds).sum::<u64>() >= 6500);
+        assert!(SCENARIOS.iter().map(|scenario| scenario.seeds).sum::<u64>() >= 7000);
     }
 
     #[test]

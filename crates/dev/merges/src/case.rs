@@ -1,0 +1,94 @@
+//! A history as a list of steps. Any sublist is a valid history too, which makes shrinking simple.
+
+use std::fmt;
+
+use slipring_oracle::{Record, Settings};
+
+/// A bucket and what happens to it.
+#[derive(Clone)]
+pub struct Case {
+    pub(crate) replicas: usize,
+    pub(crate) is_global: bool,
+    pub(crate) settings: Settings,
+    pub(crate) steps: Vec<Step>,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) enum Step {
+    /// A replica runs a request.
+    Run(usize, &'static str),
+    /// Delivers the current copies of some records.
+    Send {
+        from: usize,
+        to: usize,
+        part: Part,
+    },
+    /// As `Send`, but the copies stay in the network.
+    Delay {
+        from: usize,
+        to: usize,
+        part: Part,
+    },
+    /// Delivers the most recently delayed record.
+    Arrive,
+    /// All replicas send all records to each other at the same time.
+    Exchange,
+    Wait {
+        seconds: u64,
+    },
+    /// A replica does its background work.
+    Sweep(usize),
+    /// One round of the tombstone purge.
+    Purge,
+}
+
+/// A selection of records.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Part {
+    All,
+    Headers,
+    Members,
+    /// The members whose names begin with this character.
+    Member(char),
+}
+
+impl Part {
+    pub(crate) fn contains(self, record: &Record) -> bool {
+        match (self, &record.member) {
+            (Self::All, _) | (Self::Headers, None) | (Self::Members, Some(_)) => true,
+            (Self::Member(first), Some(member)) => member.name.starts_with(first),
+            _ => false,
+        }
+    }
+}
+
+impl Case {
+    /// Two regions of a global bucket.
+    pub(crate) fn new(steps: Vec<Step>) -> Self {
+        Self { replicas: 2, is_global: true, settings: Settings::default(), steps }
+    }
+
+    pub(crate) fn requests(&self) -> impl Iterator<Item = &'static str> {
+        self.steps.iter().filter_map(|step| match step {
+            Step::Run(_, request) => Some(*request),
+            _ => None,
+        })
+    }
+}
+
+impl fmt::Display for Case {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} {}", self.replicas, if self.is_global { "regions" } else { "replicas" })?;
+        if let Some(ttl_ms) = self.settings.default_ttl_ms {
+            write!(f, " with a default TTL of {ttl_ms} ms")?;
+        }
+        for step in &self.steps {
+            match step {
+                Step::Run(at, request) => write!(f, "\n  {at} runs {request}")?,
+                Step::Send { from, to, part } => write!(f, "\n  {from} sends {part:?} to {to}")?,
+                step => write!(f, "\n  {step:?}")?,
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,183 @@
+//! One real bucket, with the calls that a node makes around it.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use slipring_kv::KV;
+use slipring_model::{
+    Actor, BucketId, BucketPolicy, Error, Floors, PartitionId, Position, Room, record_name,
+};
+use slipring_replica::transaction::{self, Runner, Step, Uses};
+use slipring_replica::{Bucket, CellAddress, Clearing, DropTimes, dead_cells};
+use slipring_service::keyspace::Keyspace;
+use slipring_service::{Cell, Cells, Context, Retired, Scope};
+use slipring_storage::MemoryEngine;
+
+use crate::case::Case;
+
+const BITS: u8 = 1;
+
+pub(crate) struct Replica {
+    pub(crate) bucket: Bucket,
+    pub(crate) context: Context,
+    actor: Actor,
+    epoch: u64,
+}
+
+/// The real name of a key. All keys share a hash tag, so that transactions can use them together.
+pub(crate) fn tagged(key: &str) -> Bytes {
+    format!("{{t}}{key}").into()
+}
+
+/// The partition of that hash tag.
+pub(crate) fn partition() -> PartitionId {
+    Position::of(&tagged("k")).partition(BITS)
+}
+
+impl Replica {
+    pub(crate) fn new(case: &Case, number: usize) -> Self {
+        let policy = if case.is_global { BucketPolicy::durable().global() } else { BucketPolicy::durable() };
+        let name = "default".parse().expect("a valid name");
+        let bucket = Bucket::open(BucketId(0), name, policy, Arc::new(MemoryEngine::new()), BITS)
+            .expect("an empty engine");
+        //NEW bucket.use_intents(true);
+        let default_ttl_ms = case.settings.default_ttl_ms;
+        let context = Context { now_ms: 0, random: 0, default_ttl_ms, keeps_siblings: false };
+        Self { bucket, context, actor: Actor { assignment: number as u64 + 1, incarnation: 1 }, epoch: 0 }
+    }
+
+    fn at<R>(&self, key: &Bytes, run: impl FnOnce(&CellAddress<'_>) -> R) -> R {
+        run(&CellAddress {
+            position: Position::of(key),
+            key,
+            actor: self.actor,
+            is_alone: false,
+            others: Room::Ample,
+            wall_ms: &|| Some(self.context.now_ms),
+        })
+    }
+
+    /// Runs a request of a service on the header of a key.
+    pub(crate) fn on_header<R>(&self, key: &Bytes, run: impl FnOnce(&Context, &mut Cells<'_>) -> R) -> R {
+        let executed = self.at(key, |address| self.bucket.execute(address, self.context, self.epoch, run));
+        executed.expect("the replica admits the request").response
+    }
+
+    /// Runs a transaction of a service.
+    pub(crate) fn on_cells(&self, key: &Bytes, steps: Vec<Step<'_>>) {
+        let executed = self.at(key, |address| {
+            transaction::execute(&self.bucket, address, self.context, self.epoch, (steps, false))
+        });
+        executed.expect("the replica admits the request").response.expect("the request is valid");
+    }
+
+    /// Runs a transaction on collections.
+    pub(crate) fn on_keyspace(
+        &self,
+        mut uses: Uses,
+        run: &mut dyn FnMut(&Keyspace<'_>) -> Result<(), Error>,
+    ) {
+        for header in uses.shrinking.clone() {
+            if transaction::keeps_a_member(&self.bucket, &header, &uses, self.context.now_ms) != Ok(true) {
+                uses.whole.insert(header);
+            }
+        }
+        let runner = Runner { indexer: slipring_types::index, rules: &KV, check_time: &|| Ok(()) };
+        for header in &uses.whole {
+            while self.bucket.digest_of_key(header, Some(runner.indexer)).expect("no damage").is_none() {}
+        }
+        let executed = self.at(
+            uses.names.iter().find(|name| !record_name::is_cell(name)).expect("a request has a key"),
+            |address| {
+                transaction::execute_on_demand(
+                    &self.bucket,
+                    address,
+                    (self.context, self.epoch),
+                    (&uses, runner),
+                    |source, context| {
+                        let keys = Keyspace::new(source, context, false);
+                        run(&keys).map(|()| keys.finish())
+                    },
+                )
+            },
+        );
+        executed.expect("the replica admits the request").response.expect("the request is valid");
+    }
+
+    pub(crate) fn flush(&self) {
+        let wall_ms = &|| Some(self.context.now_ms);
+        let clearing =
+            Clearing { actor: self.actor, is_alone: false, others: Room::Ample, wall_ms, epoch: self.epoch };
+        let mut next = Some(partition().start(BITS));
+        while let Some(from) = next {
+            next = self.bucket.clear_some(from..=partition().end(BITS), &clearing).expect("no damage").next;
+        }
+    }
+
+    pub(crate) fn merge(&self, name: &[u8], cell: &[u8]) {
+        self.bucket.merge(Position::of(name), name, cell, self.epoch).expect("the cell is valid");
+    }
+
+    /// Takes the values that wait for the conflict journal, each with the name of its record.
+    pub(crate) fn take_losers(&self) -> Vec<(Bytes, Vec<u8>)> {
+        let mut losers = Vec::new();
+        for (name, record) in self.bucket.conflicts.as_ref().expect("the bucket has a journal").take().notes {
+            let cell = Cell::decode(&record).expect("the note is a cell");
+            for (_, value) in cell.discarded(&KV) {
+                let member = record_name::split(&name)
+                    .1
+                    .and_then(|subkey| slipring_types::shown_member(subkey, value));
+                losers.push((name.clone(), member.map_or_else(|| value.to_vec(), |(_, value)| value)));
+            }
+        }
+        losers
+    }
+
+    /// Makes the header of a collection agree with its members.
+    pub(crate) fn repair(&self, key: &Bytes) {
+        let names = BTreeSet::from([key.clone()]);
+        self.on_keyspace(
+            Uses { whole: names.clone(), names, /*NEW reconciles: true, */ ..Uses::default() },
+            &mut |_| Ok(()),
+        );
+    }
+
+    pub(crate) fn drop_expired(&self) {
+        let times = DropTimes { now_ms: self.context.now_ms, drop_ms: self.context.now_ms };
+        let mut next = Some(partition());
+        while let Some(from) = next {
+            next =
+                self.bucket.drop_some(from, times, |_| Some(false), &mut |_, _| {}).expect("no damage").next;
+        }
+    }
+
+    /// Removes dead members, and clears the keys that have ended.
+    pub(crate) fn sweep(&self) {
+        let mut next = Some(partition().start(BITS));
+        while let Some(from) = next {
+            let swept = dead_cells::sweep_some(&self.bucket, from, || false).expect("no damage");
+            for key in swept.ended {
+                let run = Box::new(|_: &Context, cells: &mut Cells<'_>| {
+                    cells.follow(&KV);
+                    if cells.value().is_none()
+                        && (cells.siblings().next().is_none() || cells.has_only_losers())
+                    {
+                        cells.end();
+                    }
+                    Ok(())
+                });
+                self.on_cells(&key, vec![Step { key: key.clone(), scope: Scope::default(), run }]);
+            }
+            next = swept.next;
+        }
+    }
+
+    pub(crate) fn purge(&mut self, floors: Floors) {
+        self.epoch = floors.epoch;
+        self.bucket.raise(partition(), Some(floors.epoch), (floors, Retired::default()));
+        while self.bucket.is_purge_due(partition()) {
+            self.bucket.purge_some(partition()).expect("no damage");
+        }
+    }
+}

@@ -1,0 +1,108 @@
+//! The usual run: known losses, the main pairs, some sequences, and the completeness of the oracle and the manual.
+
+use std::collections::BTreeSet;
+
+use slipring_kv::KV;
+use slipring_oracle::cases::REDIS;
+use slipring_oracle::table;
+use slipring_service::Service;
+use slipring_service::redis_flags::{BLOCKING, WRITE};
+use slipring_types::{COMMANDS, Group};
+
+use crate::case::Step::{self, Exchange, Run, Sweep, Wait};
+use crate::case::{Case, Part};
+use crate::search::{Breadth, check, pairs, schedules, sequence};
+
+const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../..");
+const HEADER_ARRIVES: Step = Step::Send { from: 0, to: 1, part: Part::Headers };
+
+fn check_after(start: &'static str, steps: &[Step]) {
+    check([Case::new([&[Run(0, start), Exchange], steps, &[Exchange]].concat())]);
+}
+
+#[test]
+fn last_removal_keeps_unseen_members() {
+    check_after("SADD k a", &[Run(0, "SADD k b"), HEADER_ARRIVES, Run(1, "SREM k a")]);
+}
+
+#[test]
+fn late_renewal_keeps_all_fields() {
+    check_after("HSET k a 5; EXPIRE k 200", &[Run(0, "EXPIRE k 300"), Wait { seconds: 250 }, Sweep(1)]);
+}
+
+#[test]
+fn renewal_keeps_a_key_deleted() {
+    check_after("SET k 5", &[Run(0, "DEL k"), Run(1, "EXPIRE k 300")]);
+}
+
+#[test]
+fn deletion_keeps_only_unseen_increments() {
+    check_after("HINCRBY k a 5", &[Run(1, "HGET k a; DEL k"), Run(0, "HINCRBY k a 1")]);
+}
+
+#[test]
+fn score_keeps_concurrent_increments() {
+    check_after("DEL k", &[Run(0, "ZINCRBY k 100 a"), Run(1, "ZINCRBY k 1 a")]);
+}
+
+#[test]
+fn sum_keeps_its_digits_beyond_64_bits() {
+    check_after(
+        "SET k 9223372036854775806",
+        &[Run(0, "INCR k"), Run(1, "INCR k"), Exchange, Run(0, "INCR k")],
+    );
+}
+
+#[test]
+fn main_pairs_agree_with_the_oracle() {
+    check(pairs(Breadth::Main));
+}
+
+#[test]
+fn sequences_agree_with_the_oracle() {
+    check((0..1_000).map(sequence));
+}
+
+/// The check of pairs runs every case, and fails if the oracle cannot interpret it.
+#[test]
+fn every_writing_command_has_a_rule() {
+    // Another test compares this record with the command table of a node. It adds the gateway's own commands.
+    let offered = std::fs::read_to_string(format!("{ROOT}/tests/offered/redis.txt")).unwrap();
+    let mut writing: BTreeSet<&str> =
+        offered.lines().filter_map(|line| Some(line.split_once(": write")?.0)).collect();
+    assert!(writing.contains("flushdb"));
+    writing.extend(
+        KV.redis_commands().iter().filter(|command| command.flags & WRITE != 0).map(|command| command.name),
+    );
+    for (group, commands) in COMMANDS {
+        for command in commands.iter().filter(|command| command.flags & WRITE != 0) {
+            let needs_strong_bucket =
+                matches!(group, Group::List | Group::Stream) || command.flags & BLOCKING != 0;
+            if needs_strong_bucket {
+                writing.remove(command.name);
+            } else {
+                writing.insert(command.name);
+            }
+        }
+    }
+    // Functions and the list that `SORT` stores need a strong bucket too. The limiter is a service with the rules of `Cells`.
+    writing.retain(|name| !name.starts_with("function|") && !["sort", "cl.throttle"].contains(name));
+    for request in REDIS.iter().flat_map(|family| [family.requests, family.variants].concat()) {
+        writing.remove(request.split(' ').next().unwrap().to_lowercase().as_str());
+    }
+    assert!(writing.is_empty(), "add {writing:?} to cases.rs and commands.rs in crates/logic/oracle");
+}
+
+#[test]
+fn replicas_follow_the_table() {
+    check(
+        table::ROWS.iter().flat_map(|[start, earlier, later]| schedules(start, earlier, later, Breadth::All)),
+    );
+}
+
+#[test]
+fn manual_contains_the_table() {
+    let page = std::fs::read_to_string(format!("{ROOT}/docs/use/merging.md")).unwrap();
+    let table = format!("\n\n{}\n", table::markdown());
+    assert!(page.contains(&table), "replace the table in docs/use/merging.md with:{table}");
+}

@@ -1,7 +1,7 @@
 //! Runs in which Redis clients use collections and scripts: those that are `merging` in a quorum bucket, and lists and streams, which
 //! are `ordered`, in a strong one.
 
-mod console;
+pub(crate) mod console;
 mod merging;
 mod ordered;
 

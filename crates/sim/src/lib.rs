@@ -32,6 +32,7 @@ pub mod kit;
 mod ledger;
 mod limits;
 pub mod logs;
+pub mod merging;
 mod network;
 mod operator;
 mod pairs;

@@ -45,6 +45,9 @@ struct Cli {
     /// Run several clusters that share a global bucket. These runs draw their faults as they go.
     #[arg(long, conflicts_with_all = ["federation", "collections", "strong", "plan", "hosts", "figures"])]
     global: bool,
+    /// Let the oracle judge concurrent writes: in a quorum bucket for even seeds, and in a global bucket for odd seeds.
+    #[arg(long, conflicts_with_all = ["federation", "global", "blobs", "logs", "collections", "strong", "plan", "hosts", "mutant", "figures"])]
+    merging: bool,
     /// Let the clients use an audit log, under the faults of --strong.
     #[arg(long, conflicts_with_all = ["federation", "global", "collections", "strong", "figures"])]
     logs: bool,
@@ -84,6 +87,7 @@ impl Cli {
             (true, _) => slipring_sim::federation::run(seed, None),
             _ if self.blobs => slipring_sim::blobs::run(seed, options.mutant),
             _ if self.global => slipring_sim::federation::global::run(seed, options.mutant),
+            _ if self.merging => slipring_sim::merging::run(seed, None),
             _ if self.logs => slipring_sim::logs::run(seed, options),
             _ if self.collections => slipring_sim::collections::run(seed, self.strong, options),
             (_, true) => run_strong(seed, options),
@@ -167,6 +171,7 @@ fn many(cli: &Cli, options: &Options) -> Sum {
         _ if cli.global => {
             slipring_sim::federation::global::run_all(seeds, cli.threads, options.mutant, each)
         }
+        _ if cli.merging => slipring_sim::merging::run_all(seeds, cli.threads, each),
         _ if cli.logs => slipring_sim::logs::run_all(seeds, cli.threads, options, each),
         _ if cli.collections => {
             slipring_sim::collections::run_all(seeds, cli.threads, (cli.strong, options), each)
@@ -249,7 +254,12 @@ fn write_figures(path: &Path, sum: &Sum) -> Result<(), String> {
 
 /// Writes the story and the plan of a failing run, shrunk, and prints how to replay it.
 fn tell(report: &Report, options: &Options, cli: &Cli) -> Result<(), String> {
-    let kinds = [("federation", cli.federation), ("global", cli.global), ("blobs", cli.blobs)];
+    let kinds = [
+        ("federation", cli.federation),
+        ("global", cli.global),
+        ("blobs", cli.blobs),
+        ("merging", cli.merging),
+    ];
     if let Some((kind, _)) = kinds.into_iter().find(|(_, is_chosen)| *is_chosen) {
         println!("\n{report}\n  replay: cargo xtask sim --{kind} --seed {} --trace", report.seed);
         return Ok(());

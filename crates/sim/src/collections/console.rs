@@ -4,6 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use slipring_model::BucketId;
 
 use crate::guest::{BUCKET, GuestClient};
 use crate::journal::Journal;
@@ -11,47 +12,51 @@ use crate::violation::Violation;
 use crate::workload::redis::Redis;
 
 /// All commands of a run, in the order in which they were sent.
-pub(super) type Log = Arc<Mutex<Vec<Exchange>>>;
+pub(crate) type Log = Arc<Mutex<Vec<Exchange>>>;
 
 /// One command and its reply.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Exchange {
-    pub(super) client: String,
-    pub(super) words: Vec<String>,
-    pub(super) asked_ms: u64,
+pub(crate) struct Exchange {
+    pub(crate) client: String,
+    pub(crate) words: Vec<String>,
+    pub(crate) asked_ms: u64,
     /// The time, and the strings and numbers of the reply or its error. `None` if the connection has ended first.
-    pub(super) answer: Option<(u64, Result<Vec<String>, String>)>,
+    pub(crate) answer: Option<(u64, Result<Vec<String>, String>)>,
     /// Whether it was sent after all faults.
-    pub(super) is_last: bool,
+    pub(crate) is_last: bool,
 }
 
 impl Exchange {
-    pub(super) fn word(&self, at: usize) -> &str {
+    pub(crate) fn word(&self, at: usize) -> &str {
         self.words.get(at).map_or("", String::as_str)
     }
 
     /// The time and the content of a reply that is no error.
-    pub(super) fn done(&self) -> Option<(u64, &[String])> {
+    pub(crate) fn done(&self) -> Option<(u64, &[String])> {
         self.answer.as_ref().and_then(|(at_ms, reply)| Some((*at_ms, reply.as_deref().ok()?)))
     }
 
     /// The first number of such a reply.
-    pub(super) fn number(&self) -> Option<usize> {
+    pub(crate) fn number(&self) -> Option<usize> {
         self.done().map(|(_, reply)| reply.first().and_then(|number| number.parse().ok()).unwrap_or(0))
     }
 
     /// Whether it was acknowledged before another command was sent.
-    pub(super) fn precedes(&self, later: &Self) -> bool {
+    pub(crate) fn precedes(&self, later: &Self) -> bool {
         self.done().is_some_and(|(at_ms, _)| at_ms < later.asked_ms)
     }
 
-    /// Whether it may have had its effect when another command was answered.
-    pub(super) fn may_precede(&self, other: &Self) -> bool {
-        let is_refused = matches!(&self.answer, Some((_, Err(error))) if !error.starts_with("UNKNOWN"));
-        !is_refused && other.done().is_none_or(|(at_ms, _)| self.asked_ms <= at_ms)
+    /// Whether it has certainly had no effect.
+    pub(crate) fn is_rejected(&self) -> bool {
+        matches!(&self.answer, Some((_, Err(error))) if !error.starts_with("UNKNOWN"))
     }
 
-    pub(super) fn check_error(&self) -> Result<(), Violation> {
+    /// Whether it may have had its effect when another command was answered.
+    pub(crate) fn may_precede(&self, other: &Self) -> bool {
+        !self.is_rejected() && other.done().is_none_or(|(at_ms, _)| self.asked_ms <= at_ms)
+    }
+
+    pub(crate) fn check_error(&self) -> Result<(), Violation> {
         match &self.answer {
             Some((_, Err(error)))
                 if !["NOREPLICAS", "OVERLOADED", "UNKNOWN"].iter().any(|code| error.starts_with(code)) =>
@@ -76,19 +81,21 @@ impl fmt::Display for Exchange {
     }
 }
 
-pub(super) struct Console {
+pub(crate) struct Console {
     redis: Redis,
+    pub(crate) bucket: BucketId,
     name: String,
     journal: Arc<Journal>,
-    pub(super) log: Log,
+    pub(crate) log: Log,
     is_last: bool,
 }
 
 impl Console {
-    pub(super) fn new(client: &GuestClient, log: &Log, is_last: bool) -> Self {
+    pub(crate) fn new(client: &GuestClient, log: &Log, is_last: bool) -> Self {
         let redis = Redis::new(client.node.clone(), client.name.clone(), Arc::clone(&client.workload));
         Self {
             redis,
+            bucket: BUCKET,
             name: client.name.clone(),
             journal: Arc::clone(&client.journal),
             log: Arc::clone(log),
@@ -96,17 +103,17 @@ impl Console {
         }
     }
 
-    pub(super) fn now_ms(&self) -> u64 {
+    pub(crate) fn now_ms(&self) -> u64 {
         self.journal.now_ms()
     }
 
     /// A word that no other client makes, and this one only once.
-    pub(super) fn fresh(&self) -> String {
+    pub(crate) fn fresh(&self) -> String {
         format!("{}.{}", self.name, self.log.lock().len())
     }
 
     /// Sends a command. Returns its reply, unless that is an error.
-    pub(super) async fn ask(&mut self, words: &[impl AsRef<str> + Sync]) -> Option<Vec<String>> {
+    pub(crate) async fn ask(&mut self, words: &[impl AsRef<str> + Sync]) -> Option<Vec<String>> {
         let words: Vec<&str> = words.iter().map(AsRef::as_ref).collect();
         let (client, asked_ms, is_last) = (self.name.clone(), self.journal.now_ms(), self.is_last);
         let mut exchange = Exchange {
@@ -121,7 +128,7 @@ impl Console {
             log.push(exchange.clone());
             log.len() - 1
         };
-        let reply = self.redis.ask_any(BUCKET, &words).await;
+        let reply = self.redis.ask_any(self.bucket, &words).await;
         exchange.answer = reply.clone().map(|reply| (self.journal.now_ms(), reply));
         self.journal.note(format_args!("{exchange}"));
         *self.log.lock().get_mut(index).expect("it was added") = exchange;

@@ -31,6 +31,8 @@ pub(super) struct Clients {
     answers: Mutex<Answers>,
     /// If present, the clients use a global bucket instead of names.
     regions: Option<Arc<Regions>>,
+    /// If present, its clients run instead.
+    guest: Option<Arc<dyn Guest>>,
 }
 
 /// Each request has a value of its own, which is also its id.
@@ -47,6 +49,10 @@ struct Answers {
 impl Clients {
     pub(super) fn of_regions(regions: Arc<Regions>) -> Self {
         Self { regions: Some(regions), ..Self::default() }
+    }
+
+    pub(super) fn of_guest(guest: Arc<dyn Guest>) -> Self {
+        Self { guest: Some(guest), ..Self::default() }
     }
 
     pub(super) fn open(&self) {
@@ -165,10 +171,11 @@ impl Guest for Clients {
         BucketPolicy::strong()
     }
 
-    fn work(
-        self: Arc<Self>,
-        GuestClient { node, name: client, mut rng, journal, .. }: GuestClient,
-    ) -> BoxFuture<'static, ()> {
+    fn work(self: Arc<Self>, client: GuestClient) -> BoxFuture<'static, ()> {
+        if let Some(guest) = &self.guest {
+            return Arc::clone(guest).work(client);
+        }
+        let GuestClient { node, name: client, mut rng, journal, .. } = client;
         async move {
             let Ok(federation) = Federation::of(&node) else { return };
             for number in (0_u64..).take_while(|_| self.is_open()) {
@@ -217,7 +224,7 @@ impl Guest for Clients {
     }
 
     fn requests(&self) -> usize {
-        self.answers.lock().requests
+        self.guest.as_ref().map_or_else(|| self.answers.lock().requests, |guest| guest.requests())
     }
 
     fn check(&self) -> Result<(), Violation> {

@@ -39,6 +39,16 @@ impl<'w> Clusters<'w> {
         course: impl FnOnce(&mut Clusters<'_>) -> Result<(), Violation>,
     ) -> Report {
         let sizes = if seed % 4 == 3 { [3, 3, 1, 1] } else { [3, 1, 1, 1] };
+        Self::run_sized(seed, &sizes, clients, course)
+    }
+
+    /// As [`Self::run`], with this many hosts in each of at least three clusters.
+    pub(super) fn run_sized(
+        seed: u64,
+        sizes: &[usize],
+        clients: Clients,
+        course: impl FnOnce(&mut Clusters<'_>) -> Result<(), Violation>,
+    ) -> Report {
         let (hosts, clients) = (sizes.iter().sum(), Arc::new(clients));
         let world = World::new(seed, Size { founders: hosts, hosts }, Some(Arc::clone(&clients) as _));
         run_world(world, Plan::default(), |world, _| {
@@ -52,9 +62,8 @@ impl<'w> Clusters<'w> {
         })
     }
 
-    fn new(world: &'w mut World, sizes: [usize; 4], clients: Arc<Clients>) -> Self {
-        let ranges =
-            sizes.into_iter().scan(0, |next, size| Some(std::mem::replace(next, *next + size)..*next));
+    fn new(world: &'w mut World, sizes: &[usize], clients: Arc<Clients>) -> Self {
+        let ranges = sizes.iter().scan(0, |next, size| Some(std::mem::replace(next, *next + size)..*next));
         Self { world, clients, hosts: ranges.collect() }
     }
 

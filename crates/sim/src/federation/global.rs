@@ -7,15 +7,17 @@ use std::sync::Arc;
 use bytes::Bytes;
 use slipring_kv::{Expiry, Request};
 use slipring_model::bucket::Durability;
-use slipring_model::{BucketPolicy, Error, Mutant, Position};
+use slipring_model::{BucketId, BucketPolicy, Error, Mutant, Position};
 use slipring_node::Node;
 use slipring_ring::Command;
 use slipring_service::Cell;
 
 use super::clients::Clients;
 use super::clusters::{Clusters, SETTLING_MS};
-use super::regions::{BUCKET, EXPIRING, Regions, call, set};
+pub(crate) use super::regions::EXPIRING;
+use super::regions::{BUCKET, Regions, call, set};
 use super::storm;
+use crate::guest::{Guest, GuestClient};
 use crate::journal::EPOCH_MS;
 use crate::report::Report;
 use crate::run::{records, run_each};
@@ -48,6 +50,47 @@ pub fn run(seed: u64, mutant: Option<Mutant>) -> Report {
 /// Runs many seeds on this many threads. Calls `each` with every report, in no order.
 pub fn run_all(seeds: Range<u64>, threads: usize, mutant: Option<Mutant>, each: impl FnMut(Report) + Send) {
     run_each(seeds, threads, |seed| run(seed, mutant), each);
+}
+
+/// Runs the clients of a guest in three regions. Its last requests follow the purge.
+pub(crate) fn run_guest(seed: u64, guest: &Arc<dyn Guest>, storm_ms: u64) -> Report {
+    let sizes = if seed % 4 == 3 { [3, 1, 1] } else { [1, 1, 1] };
+    Clusters::run_sized(seed, &sizes, Clients::of_guest(Arc::clone(guest)), |clusters| {
+        act(clusters, 0, |node| async move { node.propose(creation()).await })?;
+        settle(clusters)?;
+        clusters.clients.open();
+        storm::reorder(clusters, storm_ms)?;
+        // In some runs, the first region stays away until it could have freed the keys that others renew meanwhile.
+        let is_cut = seed.is_multiple_of(3);
+        if is_cut {
+            for (from, to) in clusters.ways(|from, to| (from == 0) != (to == 0)) {
+                clusters.world.network.block(from, to);
+            }
+        }
+        clusters.clients.close();
+        guest.close();
+        clusters.run_for(if is_cut { 8_000 } else { 1_000 })?;
+        clusters.heal()?;
+        settle(clusters)?;
+        for cluster in 0..sizes.len() {
+            let workload = Arc::clone(&clusters.world.workload);
+            let guest = Arc::clone(guest);
+            act(clusters, cluster, |node| async move {
+                let client = GuestClient::new(node, format!("reader-{cluster}"), seed, workload);
+                guest
+                    .finish(client)
+                    .await
+                    .then_some(())
+                    .ok_or_else(|| Error::unavailable("a last request failed"))
+            })?;
+        }
+        guest.check()
+    })
+}
+
+/// The number of the global bucket in the cluster of a node.
+pub(crate) fn bucket_of(node: &Node) -> Option<BucketId> {
+    node.bucket_named(BUCKET)
 }
 
 /// A cluster is cut off for many rounds, while both sides delete a key and lose their notes. The tombstones must wait for it.
@@ -188,7 +231,7 @@ fn settled(clusters: &mut Clusters<'_>) -> Result<Values, Violation> {
         }
     }
     // After a start, a single node drops no expired value for ten minutes.
-    match first.1.keys().find(|key| !first.0.contains_key(*key) && !key.starts_with(EXPIRING)) {
+    match first.1.keys().find(|key| !first.0.contains_key(*key) && !key.contains(EXPIRING)) {
         Some(key) => Err(Violation::new("purge", format!("{key} has no value, and is still stored"))),
         None => Ok(first.0),
     }

@@ -17,7 +17,7 @@ use crate::violation::Violation;
 
 pub(super) const BUCKET: &str = "everywhere";
 /// The begin of the keys that may expire.
-pub(super) const EXPIRING: &str = "expiring";
+pub(crate) const EXPIRING: &str = "expiring";
 
 #[derive(Default)]
 pub(super) struct Regions(Mutex<Known>);

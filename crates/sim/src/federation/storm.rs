@@ -35,14 +35,7 @@ pub(super) fn rage(clusters: &mut Clusters<'_>, may_remove: bool) -> Result<(), 
     // Some runs have few faults, so that fast rounds meet changes of the members.
     let one_in = storm.rng.u32(30..150);
     for _ in 0..STORM_MS / STEP_MS {
-        let now_ms = clusters.world.journal.now_ms();
-        for (_, remedy) in storm.remedies.extract_if(.., |(due_ms, _)| *due_ms <= now_ms) {
-            match remedy {
-                Remedy::Start(host) => clusters.start(host),
-                Remedy::Resume(host) => clusters.world.resume(host),
-                Remedy::Unblock(from, to) => clusters.world.network.unblock(from, to),
-            }
-        }
+        storm.end_faults(clusters);
         if storm.rng.u32(..one_in) == 0 {
             storm.strike(clusters);
         }
@@ -55,7 +48,35 @@ pub(super) fn rage(clusters: &mut Clusters<'_>, may_remove: bool) -> Result<(), 
     Ok(())
 }
 
+/// Runs a storm without operators, in which the ways between clusters differ in length. So a write often overtakes one that it has seen.
+pub(super) fn reorder(clusters: &mut Clusters<'_>, storm_ms: u64) -> Result<(), Violation> {
+    let rng = Rng::with_seed(clusters.world.seed);
+    let mut storm = Storm { rng, remedies: Vec::new(), invitations: Arc::default() };
+    for (from, to) in clusters.ways(|from, to| from != to) {
+        clusters.world.network.slow(from, to, if storm.rng.u8(..4) == 0 { 200 } else { 15 });
+    }
+    for _ in 0..storm_ms / STEP_MS {
+        storm.end_faults(clusters);
+        if storm.rng.u32(..100) == 0 {
+            storm.strike(clusters);
+        }
+        clusters.run_for(STEP_MS)?;
+    }
+    Ok(())
+}
+
 impl Storm {
+    fn end_faults(&mut self, clusters: &mut Clusters<'_>) {
+        let now_ms = clusters.world.journal.now_ms();
+        for (_, remedy) in self.remedies.extract_if(.., |(due_ms, _)| *due_ms <= now_ms) {
+            match remedy {
+                Remedy::Start(host) => clusters.start(host),
+                Remedy::Resume(host) => clusters.world.resume(host),
+                Remedy::Unblock(from, to) => clusters.world.network.unblock(from, to),
+            }
+        }
+    }
+
     fn strike(&mut self, clusters: &mut Clusters<'_>) {
         let end_ms = clusters.world.journal.now_ms() + self.rng.u64(100..LASTING_MS_MAX);
         let [cluster, other] = [(); 2].map(|()| self.rng.usize(..clusters.hosts.len()));

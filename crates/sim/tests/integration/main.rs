@@ -4,6 +4,7 @@ mod blobs;
 mod checkers;
 mod federation;
 mod logs;
+mod merging;
 mod mutants;
 mod pure;
 mod strong;

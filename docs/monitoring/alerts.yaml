@@ -153,7 +153,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "the cluster of {{ $labels.instance }} was removed from its federation, or has lost votes"
-          description: "It takes no names. Let it join again with a new invitation."
+          description: "It takes no names, and rejects writes to global buckets. Let it join again with a new invitation."
       - alert: SlipringGlobalBucketLags
         expr: max by (job, bucket, cluster) (slipring_global_lag_seconds) > 60
         for: 5m
@@ -175,6 +175,13 @@ groups:
         annotations:
           summary: "tombstones of the bucket {{ $labels.bucket }} have waited two hours for cluster {{ $labels.cluster }}"
           description: "Deleted keys keep their space in all clusters. Repair that cluster, or remove it from the federation."
+      - alert: SlipringGlobalExpiryHeldUp
+        expr: max by (job, bucket) (slipring_global_expiry_wait_seconds) > 3600
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "expired values of the bucket {{ $labels.bucket }} have kept their space for {{ $value | humanizeDuration }}"
+          description: "A cluster or a node is away, or the clocks of the clusters differ. `slipring federation status` shows the clusters."
       - alert: SlipringDiskHung
         expr: slipring_disk_hung == 1
         labels: {severity: critical}

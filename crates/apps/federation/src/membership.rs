@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use slipring_acceptor::Claim;
+use slipring_acceptor::{Claim, Seat};
 use slipring_model::{Error, ErrorKind};
 use slipring_names::Member;
 use slipring_node::accounts::{AUDIT, Right, check, current_caller};
@@ -85,10 +85,26 @@ impl Federation {
                                all, and then invite the surviving ones again";
                 return Err(Error::new(ErrorKind::Invalid, message));
             }
-            federation.stand_alone(&state).await
+            federation.force_out(&state).await
         });
             removing.await
         })
+    }
+
+    /// Stands alone without the agreement of the others.
+    async fn force_out(&self, state: &State) -> Result<(), Error> {
+        // Several others may still be a working majority, which one cluster must not stop.
+        let others: Vec<Member> = state.others().collect();
+        let forced_out = match (state.voting_seat(), others.as_slice()) {
+            (Ok(seat), &[member]) => Some(Seat { member, ..seat }),
+            _ => None,
+        };
+        let federation = u64::from_le_bytes(self.node().random());
+        let stand_alone = |state: &mut State| {
+            state.stand_alone(federation);
+            state.forced_out = forced_out;
+        };
+        self.store.update_as(state.seat(), stand_alone).await
     }
 
     pub(crate) async fn stand_alone(&self, state: &State) -> Result<(), Error> {

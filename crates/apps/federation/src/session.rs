@@ -111,7 +111,9 @@ impl Session {
         let (store, Seat { federation, member }) = (&self.federation.store, theirs.from);
         let was_member = |state: &Arc<State>| {
             let roster = state.roster();
-            roster.federation == federation && member < roster.next_member && !roster.has(member)
+            let is_removed =
+                roster.federation == federation && member < roster.next_member && !roster.has(member);
+            is_removed || state.forced_out == Some(theirs.from)
         };
         match store.copy().filter(was_member) {
             Some(state) => Ok(Answer::Removed {

@@ -28,6 +28,9 @@ pub(crate) struct State {
     /// All names on the pages before this one are decided.
     pub(crate) finished: u64,
     pub(crate) place: Place,
+    /// The seat of the only other member, after this cluster has removed it by force. It learns that when it returns.
+    #[serde(default)]
+    pub(crate) forced_out: Option<Seat>,
 }
 
 /// The part of the document that ends with the membership.
@@ -79,6 +82,7 @@ impl State {
             submitted: None,
             finished: 0,
             place,
+            forced_out: None,
         }
     }
 
@@ -109,6 +113,11 @@ impl State {
             "this cluster {problem}, so it decides no names; nothing was done: use another cluster, and let this one join \
              again with a new invitation"
         )))
+    }
+
+    /// Whether this cluster has lost its links to the others without asking to leave.
+    pub(crate) fn is_excluded(&self) -> bool {
+        self.place.standing != Standing::Voting && !self.place.is_leaving
     }
 
     /// The other members.

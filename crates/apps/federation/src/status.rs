@@ -40,6 +40,8 @@ pub struct FederationStatus {
     pub is_learning: bool,
     /// The lag of each global bucket towards each other cluster.
     pub global_buckets: Vec<Lag>,
+    /// For each global bucket: the time for which its oldest expired value has kept its space on the node that reports.
+    pub expiry_wait_seconds: BTreeMap<String, u64>,
 }
 
 /// The writes of this cluster in one global bucket that another cluster may lack, over all nodes that answer.
@@ -112,7 +114,8 @@ impl Federation {
                 let status = federation.describe(state);
                 let global_buckets =
                     if status.clusters.len() > 1 { federation.lags().await } else { Vec::new() };
-                Ok(FederationStatus { names, lost_names, global_buckets, ..status })
+                let expiry_wait_seconds = federation.expiry_waits();
+                Ok(FederationStatus { names, lost_names, global_buckets, expiry_wait_seconds, ..status })
             });
             reading.await
         })
@@ -142,6 +145,12 @@ impl Federation {
              federation status` shows no lag, or leave with --force"
         );
         Err(Error::new(ErrorKind::Conflict, message))
+    }
+
+    fn expiry_waits(&self) -> BTreeMap<String, u64> {
+        let layout = self.node().layout();
+        let global = layout.buckets().iter().filter(|(_, entry)| entry.policy.is_global());
+        global.map(|(id, entry)| (entry.name.to_string(), self.node().expiry_wait(*id).as_secs())).collect()
     }
 
     async fn lags(&self) -> Vec<Lag> {
@@ -179,6 +188,7 @@ impl Federation {
         FederationStatus {
             is_learning: state.place.standing == Standing::Voting && clusters.iter().any(is_new),
             global_buckets: Vec::new(),
+            expiry_wait_seconds: BTreeMap::new(),
             state: match state.place.standing {
                 _ if state.joining.is_some() => "joining",
                 _ if state.place.is_leaving => "leaving",

@@ -124,11 +124,23 @@ impl Store {
             let (before, progress) = self.load().await?.ok_or_else(missing)?;
             let mut state = State::clone(&before);
             let result = change(&mut state)?;
+            let changes_exclusion = state.is_excluded() != before.is_excluded();
             if state == *before || self.save(bucket, progress.version, state).await? {
+                if changes_exclusion {
+                    self.publish_exclusion().await;
+                }
                 return Ok(result);
             }
         }
         Err(busy())
+    }
+
+    /// Lets the global buckets reject writes exactly while this cluster is excluded. The upkeep repeats a failed attempt.
+    pub(crate) async fn publish_exclusion(&self) {
+        let is_excluded = self.copy().is_some_and(|state| state.is_excluded());
+        if let Err(error) = self.node.set_excluded(is_excluded).await {
+            tracing::debug!(%error, is_excluded, "the layout does not record the standing of this cluster yet");
+        }
     }
 
     /// As [`Store::update`], unless the cluster has another seat.

@@ -47,6 +47,7 @@ impl Federation {
         loop {
             if let Ok(loaded) = self.store.load().await {
                 metrics.stored.set(loaded.map_or(0, |(_, progress)| progress.stored as i64));
+                self.store.publish_exclusion().await;
             }
             let copy = self.store.copy();
             let voting = copy.as_ref().filter(|state| state.place.standing == Standing::Voting);

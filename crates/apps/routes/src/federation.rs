@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use axum::Router;
-use axum::extract::State;
+use axum::extract::{Path, State};
 use axum::http::StatusCode;
 use axum::response::Json;
 use axum::routing::{get, post};
@@ -11,7 +11,8 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use slipring_federation::CLUSTERS_MAX;
 pub use slipring_federation::{ClusterStatus, Federation, FederationStatus, Lag, RemoteNode, check_region};
-use slipring_http::{Failure, JsonBody, Routes, erased, grpc};
+use slipring_http::{Failure, JsonBody, Parameters, Routes, base64, erased, grpc};
+use slipring_model::Position;
 use slipring_node::Node;
 
 use crate::body::{self, Bounded};
@@ -30,7 +31,8 @@ pub fn routes() -> Routes {
         .route("/v1/federation/invitations", post(erased(invite)))
         .route("/v1/federation/join", post(erased(join)))
         .route("/v1/federation/leave", post(erased(leave)))
-        .route("/v1/federation/remove", post(erased(remove)));
+        .route("/v1/federation/remove", post(erased(remove)))
+        .route("/v1/federation/unsent/{bucket}", get(erased(unsent)));
     Routes { http, openapi: OPENAPI, grpc: grpc::Services::default() }
 }
 
@@ -60,6 +62,12 @@ struct Removal {
     clusters: Bounded<String, CLUSTERS_MAX>,
     #[serde(default)]
     force: bool,
+}
+
+#[derive(Deserialize)]
+struct UnsentQuery {
+    #[serde(default)]
+    cursor: u64,
 }
 
 async fn status(State(node): State<Node>) -> Result<Json<FederationStatus>, Failure> {
@@ -92,6 +100,19 @@ async fn remove(State(node): State<Node>, body: JsonBody) -> Answer {
     }
     Federation::of(&node)?.remove(clusters, force).await?;
     Ok(accepted())
+}
+
+async fn unsent(
+    State(node): State<Node>,
+    Path(name): Path<String>,
+    Parameters(query): Parameters<UnsentQuery>,
+) -> Result<Json<Value>, Failure> {
+    let bucket = node.bucket_named(&name).ok_or_else(|| Failure::invalid("there is no such bucket"))?;
+    let page = node.unsent_keys(bucket, Position(query.cursor)).await?;
+    let keys: Vec<String> = page.keys.iter().map(|key| base64::encode(key)).collect();
+    // Many readers of JSON would round a number of 64 bits.
+    let cursor = page.next.map(|next| next.0.to_string());
+    Ok(Json(json!({ "keys_base64": keys, "cursor": cursor })))
 }
 
 fn accepted() -> (StatusCode, Json<Value>) {

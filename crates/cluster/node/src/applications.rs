@@ -7,8 +7,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use slipring_model::{AuthorityId, BucketId, BucketPolicy, Error, ErrorKind, NodeId};
-use slipring_repair::OtherClusters;
+use slipring_accounts::{KeyUse, Right, check};
+use slipring_model::{AuthorityId, BucketId, BucketPolicy, Error, ErrorKind, NodeId, Position};
+use slipring_repair::{OtherClusters, UnsentKeys};
 use slipring_replica::Class;
 use slipring_ring::{Command, SealedAuthority};
 use slipring_security::Secret;
@@ -180,6 +181,36 @@ impl Node {
     #[doc(hidden)]
     pub fn has_heard_cluster(&self, member: u32) -> bool {
         self.running.repair.global().has_heard(member)
+    }
+
+    /// Records whether this cluster is excluded from its federation, and so rejects writes to global buckets.
+    ///
+    /// # Errors
+    /// The layout group has not agreed.
+    #[doc(hidden)]
+    pub async fn set_excluded(&self, is_excluded: bool) -> Result<(), Error> {
+        self.running.repair.global().set_excluded(is_excluded).await
+    }
+
+    /// The time for which the oldest expired value of a global bucket has kept its space on this node.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn expiry_wait(&self, bucket: BucketId) -> Duration {
+        self.running.repair.global().expiry_wait(bucket)
+    }
+
+    /// One page of the keys of a global bucket with writes that other clusters may lack. It contains only keys that the caller may
+    /// read.
+    ///
+    /// # Errors
+    /// `Forbidden`: the caller may not read the bucket. `Invalid`: the bucket is not global. `Unavailable`: too few replicas answer.
+    #[doc(hidden)]
+    pub async fn unsent_keys(&self, bucket: BucketId, from: Position) -> Result<UnsentKeys, Error> {
+        check(Right::Read, Some(bucket), &[], &[])?;
+        self.check_no_application(bucket)?;
+        let mut page = self.running.repair.global().unsent_keys(bucket, from).await?;
+        page.keys.retain(|key| check(Right::Read, Some(bucket), &[(key, KeyUse::READS)], &[]).is_ok());
+        Ok(page)
     }
 
     /// Refuses work on many keys of an application's bucket, because its keys are not those of clients.

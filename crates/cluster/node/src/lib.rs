@@ -66,7 +66,7 @@ pub use slipring_peering::{
 };
 pub use slipring_repair::Wholeness;
 #[doc(hidden)]
-pub use slipring_repair::{Membership, OtherClusters};
+pub use slipring_repair::{Membership, OtherClusters, UnsentKeys};
 pub use slipring_replica::DiskWaits;
 pub use slipring_requests::{
     Arrival, Call, CallOptions, DURATION_BUCKETS, Durations, Gateway, Mailbox, Pending, Region, RequestGroup,

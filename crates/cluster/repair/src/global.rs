@@ -3,6 +3,7 @@
 //! Each node keeps a `Neighbour` for each other cluster, with one lane for each bucket. `catalogue.rs` learns the buckets of that
 //! cluster. `send.rs` sends this node's writes, and `compare.rs` finds those that were lost. `serve.rs` answers for the whole of
 //! this cluster. `rounds.rs` runs the purge over all clusters. `upgrade.rs` keeps new cells away from earlier releases.
+//! `unsent.rs` finds the writes that a removed cluster may not have sent.
 //!
 //! Invariant: a cell travels with the round of the purge after which it was read. A cluster with a later round refuses it.
 
@@ -14,6 +15,7 @@ mod neighbour;
 mod rounds;
 mod send;
 mod serve;
+mod unsent;
 mod upgrade;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -26,18 +28,20 @@ use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 use parking_lot::Mutex;
 use prometheus_client::registry::Registry;
-use slipring_model::{Error, Moment};
+use slipring_model::{BucketId, Error, Moment};
 use slipring_replica::{BucketView, View};
 use slipring_requests::{LocalNode, Requests};
-use slipring_ring::Seat;
+use slipring_ring::{Amendment, Proposal, Seat};
+use slipring_tasks::Boxed;
 use slipring_wire::OwnLag;
 use tokio::time::{sleep, timeout};
 
 use crate::exchange::Exchange;
 use crate::hints::Hints;
-use crate::purge::Purge;
+use crate::purge::{Purge, held};
 use metrics::Metrics;
 use neighbour::Neighbour;
+pub use unsent::UnsentKeys;
 
 /// The interval between two looks at the members, and at the buckets of each.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -124,6 +128,31 @@ impl Global {
         self.neighbours.lock().get(&member).is_some_and(|neighbour| neighbour.has_heard())
     }
 
+    /// The time since the oldest expired value of a bucket has expired, among the values that this node still stores.
+    #[must_use]
+    pub fn expiry_wait(&self, bucket: BucketId) -> Duration {
+        let view = self.local.view();
+        let Some(known) = view.bucket(bucket) else { return Duration::ZERO };
+        let earliest_ms =
+            held(known).filter_map(|(partition, _)| known.bucket.earliest_expiry_ms(partition)).min();
+        let now_ms = self.local.peering.time.agreed_ms();
+        Duration::from_millis(now_ms.saturating_sub(earliest_ms.unwrap_or(now_ms)))
+    }
+
+    /// Records in the layout whether this cluster is excluded from its federation. Its nodes then reject writes to global buckets,
+    /// also right after a restart.
+    ///
+    /// # Errors
+    /// The layout group has not agreed, or a member runs an earlier release.
+    pub fn set_excluded(&self, is_excluded: bool) -> Boxed<'_, Result<(), Error>> {
+        Boxed::new(async move {
+            if self.local.view().layout.is_excluded_from_federation() == is_excluded {
+                return Ok(());
+            }
+            self.submit(Proposal::Amendment(Amendment::SetExcluded(is_excluded))).await
+        })
+    }
+
     /// The milliseconds by which the slowest clocks of another cluster are behind.
     pub(crate) fn clock_lead_ms(&self) -> u64 {
         let has_heard_all =
@@ -139,6 +168,14 @@ impl Global {
         let lags =
             |neighbour: &Arc<Neighbour>| (neighbour.title.lock().clone(), neighbour.lags(self.local.now()));
         self.metrics.refresh(self.neighbours().iter().map(lags));
+        self.metrics.expiry_waits.clear();
+        for BucketView { bucket, .. } in globals(&self.local.view()) {
+            let labels = [("bucket", bucket.name.to_string())];
+            self.metrics
+                .expiry_waits
+                .get_or_create(&labels)
+                .set(self.expiry_wait(bucket.id).as_secs() as i64);
+        }
     }
 
     /// Runs until the node stops. `interval` is that of the purge, and of comparisons.

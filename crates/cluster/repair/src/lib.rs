@@ -31,7 +31,7 @@ mod wholeness;
 
 pub use backup::Backup;
 pub use exchange::LEAF_RECORDS;
-pub use global::{Global, Membership, OtherClusters};
+pub use global::{Global, Membership, OtherClusters, UnsentKeys};
 pub use journal::Journal;
 pub use moves::HeldPartitions;
 pub use purge::Purge;

@@ -199,7 +199,7 @@ fn purged(view: &View) -> impl Iterator<Item = &BucketView> {
     view.buckets().filter(|bucket| is_purged(&bucket.bucket.policy))
 }
 
-fn held(bucket: &BucketView) -> impl Iterator<Item = (PartitionId, &Place)> {
+pub(crate) fn held(bucket: &BucketView) -> impl Iterator<Item = (PartitionId, &Place)> {
     (0..).map(PartitionId).zip(&bucket.places).filter(|(_, place)| place.mine.is_some())
 }
 

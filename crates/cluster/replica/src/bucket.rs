@@ -145,6 +145,7 @@ impl Bucket {
                 traces: Traces::new(bits),
                 may_fold,
                 keeps_traces,
+                is_global: policy.is_global(),
                 ..Partition::default()
             })
         };

@@ -102,7 +102,7 @@ impl Client {
         Ok(Answer { status: response.status().as_u16(), body: response.into_body() })
     }
 
-    fn ask_json(&self, method: &str, path: &str, body: Option<&[u8]>) -> anyhow::Result<Value> {
+    pub(crate) fn ask_json(&self, method: &str, path: &str, body: Option<&[u8]>) -> anyhow::Result<Value> {
         self.ask(method, path, body)?.json()
     }
 

@@ -1,11 +1,21 @@
 //! Connects import and export to the node that `--node` names.
 
+use anyhow::Context;
+use bytes::Bytes;
+use serde::Deserialize;
 use serde_json::Value;
+use slipring_http::base64;
 use slipring_transfer::Cluster;
 pub(crate) use slipring_transfer::{Export, Import};
 
 use crate::client::Client;
 use crate::shell;
+
+#[derive(Deserialize)]
+struct UnsentPage {
+    keys_base64: Vec<String>,
+    cursor: Option<String>,
+}
 
 impl Cluster for Client {
     fn bucket_list(&self) -> anyhow::Result<Vec<Value>> {
@@ -14,5 +24,22 @@ impl Cluster for Client {
 
     fn redis_addresses(&self, given: Vec<String>) -> anyhow::Result<Vec<String>> {
         shell::addresses(given, self)
+    }
+
+    fn unsent_keys(
+        &self,
+        bucket: &str,
+        each: &mut dyn FnMut(&[Bytes]) -> anyhow::Result<()>,
+    ) -> anyhow::Result<()> {
+        let mut next = Some("0".to_owned());
+        while let Some(cursor) = next {
+            let path = format!("/v1/federation/unsent/{bucket}?cursor={cursor}");
+            let page: UnsentPage = serde_json::from_value(self.ask_json("GET", &path, None)?)?;
+            let keys: Option<Vec<Bytes>> =
+                page.keys_base64.iter().map(|key| base64::decode(key.as_bytes()).map(Bytes::from)).collect();
+            each(&keys.context("the node has sent a key that is not base64")?)?;
+            next = page.cursor;
+        }
+        Ok(())
     }
 }

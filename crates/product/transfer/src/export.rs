@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
+use bytes::Bytes;
 use slipring_client::output::{harmless, note, say};
 use slipring_formats::rdb::{FileWriter, Piece, Record, Value};
 use slipring_interchange::{json, quoted};
@@ -37,6 +38,10 @@ pub struct Export {
     /// The Redis address of a node. May be repeated. By default, the node at --node tells the addresses of all nodes.
     #[arg(long, value_name = "ADDR")]
     redis: Vec<String>,
+    /// Only the keys of a global bucket with writes of this cluster that other clusters may lack, as after its removal from the
+    /// federation. A deleted key appears as an empty string that expired in 1970.
+    #[arg(long)]
+    unsent: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
@@ -45,6 +50,13 @@ enum Format {
     Json,
     /// A snapshot that Redis loads.
     Rdb,
+}
+
+/// The keys of a bucket that are exported.
+#[derive(Clone, Copy)]
+enum Selection<'c> {
+    All,
+    Unsent(&'c dyn Cluster),
 }
 
 /// The writer of a format.
@@ -60,10 +72,16 @@ impl Export {
     pub fn run(&self, client: &dyn Cluster, limit: Duration, is_json: bool) -> anyhow::Result<()> {
         let (began, buckets) = (Instant::now(), Buckets::find(client, &self.bucket, None)?);
         let mut fetcher = Fetcher::new(Server::cluster(client, &self.redis, limit)?)?;
+        let selection = if self.unsent { Selection::Unsent(client) } else { Selection::All };
         let mut write = |file: &File| {
             let mut sink = Sink::new(file, self.format())?;
-            let report =
-                export(&mut fetcher, &buckets, &mut sink, &Progress::new(is_json || file.is_terminal()))?;
+            let report = export(
+                &mut fetcher,
+                &buckets,
+                selection,
+                &mut sink,
+                &Progress::new(is_json || file.is_terminal()),
+            )?;
             sink.finish().map(|()| report)
         };
         if self.file == Path::new("-") {
@@ -136,6 +154,7 @@ impl<'f> Sink<'f> {
 fn export(
     fetcher: &mut Fetcher,
     buckets: &Buckets,
+    selection: Selection,
     sink: &mut Sink,
     progress: &Progress,
 ) -> anyhow::Result<Report> {
@@ -146,9 +165,8 @@ fn export(
         (Report { libraries: libraries.len() as u64, ..Report::default() }, false);
     libraries.into_iter().try_for_each(|code| sink.write(Record::Library(code)))?;
     for (database, bucket) in buckets.all() {
-        let mut scan = Scan::new();
-        while let Some(keys) = scan.next(&mut fetcher.server, bucket.number)? {
-            fetcher.fetch(bucket.number, &keys, &mut |fetched| match fetched {
+        let mut write_page = |fetcher: &mut Fetcher, keys: &[Bytes]| {
+            fetcher.fetch(bucket.number, keys, &mut |fetched| match fetched {
                 Fetched::Record(Record::Piece(piece)) => {
                     report.keys += u64::from(piece.is_last);
                     has_expiring_fields |=
@@ -156,9 +174,25 @@ fn export(
                     Ok(sink.write(Record::Piece(Piece { database, ..piece }))?)
                 }
                 Fetched::Record(other) => Ok(sink.write(other)?),
+                Fetched::Absent(key) if matches!(selection, Selection::Unsent(_)) => {
+                    report.keys += 1;
+                    Ok(sink.write(deleted(database, key))?)
+                }
                 Fetched::Absent(_) => Ok(()),
             })?;
             progress.0.inc(keys.len() as u64);
+            anyhow::Ok(())
+        };
+        match selection {
+            Selection::All => {
+                let mut scan = Scan::new();
+                while let Some(keys) = scan.next(&mut fetcher.server, bucket.number)? {
+                    write_page(fetcher, &keys)?;
+                }
+            }
+            Selection::Unsent(cluster) => {
+                cluster.unsent_keys(&bucket.name, &mut |keys| write_page(fetcher, keys))?
+            }
         }
     }
     if has_expiring_fields && matches!(sink, Sink::Rdb(_)) {
@@ -169,8 +203,20 @@ fn export(
     Ok(report)
 }
 
+/// The record of a deleted key. Neither format has deletions, but both have expired keys.
+fn deleted(database: u32, key: Bytes) -> Record {
+    Record::Piece(Piece {
+        database,
+        key,
+        value: Value::String(Bytes::new()),
+        expires_at: Some(1),
+        is_first: true,
+        is_last: true,
+    })
+}
+
 /// Redis has one set of libraries for all databases.
-fn libraries(fetcher: &mut Fetcher, buckets: &Buckets) -> anyhow::Result<Vec<bytes::Bytes>> {
+fn libraries(fetcher: &mut Fetcher, buckets: &Buckets) -> anyhow::Result<Vec<Bytes>> {
     let header = |code: &[u8]| code.split(|byte| *byte == b'\n').next().unwrap_or_default().to_vec();
     let mut all = std::collections::BTreeMap::new();
     for (_, bucket) in buckets.all().filter(|(_, bucket)| bucket.shards.is_some()) {

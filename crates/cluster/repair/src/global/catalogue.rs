@@ -108,6 +108,8 @@ impl Global {
         neighbour.heard.send_replace(Some(Heard {
             bits,
             clock_ahead_ms: if is_clear { ahead_ms } else { 0 },
+            clock_ms: catalogue.now_ms,
+            received_at: self.local.now(),
             missing: problems,
         }));
         Ok(())

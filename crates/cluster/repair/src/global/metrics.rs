@@ -17,6 +17,7 @@ pub(super) struct Metrics {
     pub(super) overflowed: Counter,
     pub(super) refused: Counter,
     pub(super) rounds: Counter,
+    pub(super) expiry_waits: Family<[(&'static str, String); 1], Gauge>,
     seconds: Family<Labels, Gauge<f64, AtomicU64>>,
     keys: Family<Labels, Gauge>,
     problems: Family<Labels, Gauge>,
@@ -66,6 +67,9 @@ impl Metrics {
         registry.register("global_blocked", help, metrics.problems.clone());
         let help = "Whether another cluster holds up the purge of a bucket, on the node that leads its rounds: 0 or 1";
         registry.register("global_purge_waits_for", help, metrics.purge_waits.clone());
+        let help =
+            "The time for which the oldest expired value of a global bucket has kept its space on this node";
+        registry.register("global_expiry_wait_seconds", help, metrics.expiry_waits.clone());
         metrics
     }
 

@@ -40,6 +40,9 @@ pub(super) struct Neighbour {
 pub(super) struct Heard {
     pub(super) bits: u8,
     pub(super) clock_ahead_ms: i64,
+    /// Its time in the catalogue, in Unix milliseconds.
+    pub(super) clock_ms: u64,
+    pub(super) received_at: Moment,
     /// Its buckets that this cluster does not have, with the reasons.
     pub(super) missing: Vec<(BucketName, String)>,
 }
@@ -114,6 +117,13 @@ impl Neighbour {
 
     pub(super) fn clock_ahead_ms(&self) -> i64 {
         self.heard.borrow().as_ref().map_or(0, |heard| heard.clock_ahead_ms)
+    }
+
+    /// A Unix millisecond that the clocks of the cluster have reached. `None` before its first catalogue.
+    pub(super) fn clock_ms(&self, now: Moment) -> Option<u64> {
+        let heard = self.heard.borrow();
+        let heard = heard.as_ref()?;
+        Some(heard.clock_ms.saturating_add(now.since(heard.received_at).as_millis() as u64))
     }
 
     pub(super) fn lags(&self, now: Moment) -> Vec<OwnLag> {

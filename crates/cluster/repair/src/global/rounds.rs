@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
-use slipring_model::{BucketId, Error, Floor, Mutant, NodeId};
+use slipring_model::{BucketId, Bug, Error, Floor, Mutant, NodeId, Timestamp};
 use slipring_replica::View;
 use slipring_requests::Requests;
 use slipring_ring::{GlobalChange, Lineage};
@@ -35,10 +35,10 @@ impl Global {
                     Some(members) => self.round(requests, members, bucket).await.err().unwrap_or_default(),
                     None => Vec::new(),
                 };
-                let has_traces = self.purge.waiting_in(bucket) > 0;
+                let is_waiting = self.purge.waiting_in(bucket) > 0 || !self.expiry_wait(bucket).is_zero();
                 for neighbour in self.neighbours() {
                     neighbour.with_lane(bucket, |lane| {
-                        lane.holds_up_purge = has_traces && slow.contains(&neighbour.member)
+                        lane.holds_up_purge = is_waiting && slow.contains(&neighbour.member)
                     });
                 }
             }
@@ -71,10 +71,7 @@ impl Global {
         if first.iter().zip(&last).any(|(first, last)| first.token != last.token) {
             return Ok(());
         }
-        let floors = || last.iter().map(|ready| ready.floor);
-        let (stamp, expired_ms) =
-            (floors().map(|floor| floor.stamp).max(), floors().map(|floor| floor.expired_ms).min());
-        let sealed = Floor { stamp: stamp.unwrap_or_default(), expired_ms: expired_ms.unwrap_or(0) };
+        let sealed = floor_to_seal(&last, self.clocks_ms(members));
         let next = named.1.next(u64::from_le_bytes(self.local.peering.own.entropy.bytes()));
         let lineage = Lineage { is_fence: last.iter().any(|ready| ready.has_start), ..next };
         match self.change(GlobalChange::Follow { bucket, lineage, sealed }).await {
@@ -82,6 +79,14 @@ impl Global {
             Err(error) => tracing::debug!(%error, "the layout group has not agreed on a round of the purge"),
         }
         Ok(())
+    }
+
+    /// The time of each cluster, in Unix milliseconds. An unknown clock counts as the slowest.
+    fn clocks_ms(&self, members: &Membership) -> Vec<u64> {
+        let neighbours = self.neighbours.lock();
+        let clock_ms = |member| neighbours.get(member)?.clock_ms(self.local.now());
+        let others = members.others.keys().map(|member| clock_ms(member).unwrap_or(0));
+        others.chain([self.local.peering.time.agreed_ms()]).collect()
     }
 
     async fn prepare_all(
@@ -160,6 +165,22 @@ impl Global {
             .filter(|members| members.epoch == epoch)
             .ok_or_else(other_members)
     }
+}
+
+/// The floor that a round seals, given the readiness and the time of each cluster.
+fn floor_to_seal(clusters: &[Readiness], mut clocks_ms: Vec<u64>) -> Floor {
+    // All later writes get timestamps above the floor, so it stops at a time that a majority of the clusters has reached. A lower
+    // floor is always safe: the tombstones above it wait for a later round.
+    clocks_ms.sort_unstable();
+    let majority_ms = clocks_ms.iter().nth_back(clocks_ms.len() / 2).copied().unwrap_or(0);
+    let mut stamp = clusters.iter().map(|ready| ready.floor.stamp).max().unwrap_or_default();
+    if !Bug::SpreadFastestClock.is_planted() {
+        stamp = stamp.min(Timestamp::from_unix_ms(majority_ms));
+    }
+    // Every cluster has passed this time, so none can still renew a TTL that ended before it. The next round delivers the
+    // renewals that were made in time, and only then does this floor count as seen.
+    let expired_ms = clusters.iter().map(|ready| ready.floor.expired_ms).min().unwrap_or(0);
+    Floor { stamp, expired_ms }
 }
 
 fn other_members() -> Error {

@@ -116,8 +116,13 @@ impl Global {
     }
 
     async fn page_here(&self, view: &View, page: Digests) -> Result<Differences, Error> {
+        self.page_on(self.replica_of(view, page.bucket, page.from)?, page).await
+    }
+
+    /// Compares a page with one replica.
+    pub(super) async fn page_on(&self, replica: NodeId, page: Digests) -> Result<Differences, Error> {
         let local = &self.local;
-        match self.replica_of(view, page.bucket, page.from)? {
+        match replica {
             node if node == local.me => {
                 local.stores.budget.run(Class::Asked, || self.exchange.compare_page(page)).await
             }

@@ -91,6 +91,11 @@ impl Ends {
         self.soonest.range(..=(now_ms, u64::MAX)).take(limit).count()
     }
 
+    /// The earliest expiry time that is remembered.
+    pub(super) fn earliest_ms(&self) -> Option<u64> {
+        self.soonest.first().map(|(end, _)| *end)
+    }
+
     /// Removes up to `limit` entries that have passed at `now_ms`, the earliest first, and returns their positions.
     pub(super) fn take_passed(&mut self, limit: usize, now_ms: u64) -> Vec<Position> {
         let mut taken = Vec::new();

@@ -1,5 +1,7 @@
 //! Notes that a write leaves under the lock of its partition, for a worker that runs later.
 
+use std::sync::atomic::{AtomicBool, Ordering};
+
 use bytes::Bytes;
 use parking_lot::Mutex;
 use slipring_model::limits;
@@ -15,6 +17,8 @@ const NOTE_BYTES: usize = 64;
 pub struct Notes {
     waiting: Mutex<Taken>,
     wake: Notify,
+    /// Whether the worker has nowhere to deliver further writes.
+    is_closed: AtomicBool,
 }
 
 /// The notes since the last look.
@@ -28,6 +32,14 @@ pub struct Taken {
 }
 
 impl Notes {
+    pub(crate) fn set_closed(&self, is_closed: bool) {
+        self.is_closed.store(is_closed, Ordering::Relaxed);
+    }
+
+    pub(super) fn is_closed(&self) -> bool {
+        self.is_closed.load(Ordering::Relaxed)
+    }
+
     pub(super) fn add(&self, name: &[u8], bytes: &[u8]) {
         let (mut waiting, size) = (self.waiting.lock(), name.len() + bytes.len() + NOTE_BYTES);
         if waiting.bytes == 0 {

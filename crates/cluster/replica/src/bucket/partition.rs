@@ -1,6 +1,6 @@
 //! The state of one partition, and the changes of a cell under its lock.
 
-use slipring_model::{Actor, Dot, Error, ErrorKind, Floors, Mutant, Position, Timestamp};
+use slipring_model::{Actor, Bug, Dot, Error, ErrorKind, Floors, Mutant, Position, Timestamp};
 use slipring_service::keyspace::Intent;
 use slipring_service::{Cell, Change, Kind, PlainCell, Retired};
 
@@ -38,6 +38,8 @@ pub(super) struct Partition {
     pub(super) uses_intents: bool,
     /// Whether expired values wait for a round of the purge.
     pub(super) awaits_floor: bool,
+    /// Whether other clusters write to its bucket too.
+    pub(super) is_global: bool,
     pub(super) traces: Traces,
     /// Present from the first exchange on.
     pub(super) tree: Option<Tree>,
@@ -104,7 +106,19 @@ impl Partition {
     /// The timestamp of the next write to a cell.
     #[inline]
     pub(super) fn next_stamp(&self, wall_ms: u64, cell: &Cell<'_>) -> Timestamp {
-        Timestamp::next(wall_ms, self.last_stamp, cell.last_stamp())
+        Timestamp::next(wall_ms, self.stamp_floor(), cell.last_stamp())
+    }
+
+    /// The timestamp that every new write must exceed, whatever its key.
+    ///
+    /// In a global bucket, `last_stamp` may come from the wrong clock of another cluster, which must not reach further keys.
+    #[inline]
+    pub(super) fn stamp_floor(&self) -> Timestamp {
+        if self.is_global && !Bug::SpreadFastestClock.is_planted() {
+            self.floors.sealed.stamp
+        } else {
+            self.last_stamp
+        }
     }
 
     /// Turns a change into a record. Every write of this node begins here, alone, in a transaction or in a clearing.
@@ -257,7 +271,7 @@ impl Partition {
                 merged.winner().is_some_and(|dot| !seen.covers(dot)) || merged.has_foreign_ttl();
             (merged, is_overtaken)
         };
-        // The timestamp of the next write must be later than all timestamps that this partition has seen.
+        // In a local bucket, the next write must be later than all timestamps that this partition has seen.
         self.last_stamp = self.last_stamp.max(merged.last_stamp());
         if let Some(seen) = merged.cleared() {
             self.has_dead_cells |=

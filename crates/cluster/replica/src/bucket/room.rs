@@ -58,6 +58,19 @@ impl Bucket {
         self.evictor.as_ref().map_or(Ok(()), |evictor| evictor.evict_some(self))
     }
 
+    /// Checks that a new write to a global bucket can ever reach the other clusters.
+    fn check_deliverable(&self) -> Result<(), Error> {
+        if self.written.as_ref().is_some_and(|written| written.is_closed()) {
+            return Err(Error::unavailable(format!(
+                "this cluster was removed from its federation or has lost its votes, so no other cluster would get the write; \
+                 nothing was done: use another cluster; here, run `slipring export --unsent --bucket {}`, and then \
+                 `slipring federation join` or `leave`",
+                self.name
+            )));
+        }
+        Ok(())
+    }
+
     /// Checks that a change may be stored: there is room, or the change removes bytes.
     ///
     /// `others` is the room of the other replicas, for a write of a client. A copy has none, and may use a little more room.
@@ -68,6 +81,9 @@ impl Bucket {
         difference: &Difference,
         others: Option<Room>,
     ) -> Result<(), Error> {
+        if others.is_some() {
+            self.check_deliverable()?;
+        }
         let growth = match difference {
             Difference { is_kept: false, .. } => 0,
             Difference { before: 0, .. } => key.len() + after + RECORD_BYTES,

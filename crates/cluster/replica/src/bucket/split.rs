@@ -24,6 +24,7 @@ impl Partition {
             uses_intents: self.uses_intents,
             may_fold: self.may_fold,
             keeps_traces: self.keeps_traces,
+            is_global: self.is_global,
             traces: self.traces.within(id.start(bits), id.end(bits), bits),
             has_dead_cells: self.has_dead_cells,
             ends: self.ends.within(id.start(bits), id.end(bits), bits),

@@ -133,12 +133,12 @@ fn execute_in(
 impl Partition {
     /// The timestamp for all changes of a transaction on these records.
     fn shared_stamp(&self, bucket: &Bucket, records: &Records, wall_ms: u64) -> Result<Timestamp, Error> {
-        let mut last = self.last_stamp;
+        let mut last = Timestamp::default();
         for (name, touched) in records {
             let cell = decode(touched.record.as_deref());
             last = last.max(bucket.noting(Position::of(name), name, cell)?.last_stamp());
         }
-        Ok(Timestamp::next(wall_ms, self.last_stamp, last))
+        Ok(Timestamp::next(wall_ms, self.stamp_floor(), last))
     }
 
     /// Runs the requests in order. Returns whether each of them has changed something, or the error of the first one that failed.

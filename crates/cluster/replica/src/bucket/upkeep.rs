@@ -139,6 +139,11 @@ impl Bucket {
         Backlog { due, kept }
     }
 
+    /// The earliest expiry time among the stored values of a partition, in Unix milliseconds.
+    pub fn earliest_expiry_ms(&self, partition: PartitionId) -> Option<u64> {
+        self.partition(partition.start(self.bits)).ends.earliest_ms()
+    }
+
     /// Removes the values that have expired at some positions.
     fn drop_at(
         &self,

@@ -93,9 +93,9 @@ pub(super) struct Globals {
     /// The buckets that merge by intent.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub(super) with_intents: BTreeSet<BucketId>,
-    /// Whether the other clusters have removed this cluster.
+    /// Whether this cluster was removed from its federation, or has lost its votes there.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub(super) is_removed: bool,
+    pub(super) is_excluded: bool,
 }
 
 impl Globals {

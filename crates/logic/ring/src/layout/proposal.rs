@@ -39,8 +39,8 @@ pub enum Amendment {
     },
     /// Applies a command. If that creates a global bucket, the bucket merges by intent from its first write.
     CreateWithIntents(Command),
-    /// Records whether the other clusters have removed this cluster from their federation.
-    SetRemoved(bool),
+    /// Records whether this cluster was removed from its federation, or has lost its votes there.
+    SetExcluded(bool),
 }
 
 impl Proposal {
@@ -73,11 +73,11 @@ impl Layout {
         }
     }
 
-    /// Whether the other clusters have removed this cluster, so that its writes to global buckets would reach none of them.
+    /// Whether this cluster was removed or has lost its votes, so that its writes to global buckets would reach no other.
     #[must_use]
     #[doc(hidden)]
-    pub fn is_removed_from_federation(&self) -> bool {
-        self.globals.is_removed
+    pub fn is_excluded_from_federation(&self) -> bool {
+        self.globals.is_excluded
     }
 
     /// As [`Layout::apply`], for any proposal.
@@ -111,8 +111,8 @@ impl Layout {
                 }
                 return Ok(applied);
             }
-            Amendment::SetRemoved(is_removed) => {
-                std::mem::replace(&mut self.globals.is_removed, *is_removed) != *is_removed
+            Amendment::SetExcluded(is_excluded) => {
+                std::mem::replace(&mut self.globals.is_excluded, *is_excluded) != *is_excluded
             }
         };
         self.epoch += u64::from(is_changed);

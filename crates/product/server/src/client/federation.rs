@@ -188,6 +188,7 @@ fn show(client: &Client, status: &Value) -> anyhow::Result<()> {
         );
     }
     lags::tell(status)?;
+    lags::tell_expiry_waits(status)?;
     advise(status, clusters.len())
 }
 
@@ -209,6 +210,11 @@ fn advise(status: &Value, clusters: usize) -> anyhow::Result<()> {
             );
         }
         _ => {}
+    }
+    if matches!(at(status, "/state").as_str(), Some("removed" | "lost_votes")) {
+        explain!(
+            "until then its global buckets reject writes; `slipring export --unsent --bucket NAME` saves the unsent ones"
+        );
     }
     if let Some(lost @ 1..) = at(status, "/lost_names").as_u64() {
         explain!(

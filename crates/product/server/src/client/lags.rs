@@ -5,6 +5,9 @@ use slipring_client::output::{explain, say};
 
 use super::{at, plain, table};
 
+/// Expired values usually wait for two or three rounds of the purge. The status reports a wait from this length on.
+const LONG_EXPIRY_WAIT_S: u64 = 300;
+
 /// The compared copies of partitions, and all that must be compared. Buckets with a problem do not count, as they make no progress.
 pub(super) fn progress(status: &Value) -> (u64, u64) {
     let sum = |field| {
@@ -59,6 +62,19 @@ pub(super) fn tell(status: &Value) -> anyhow::Result<()> {
         explain!(
             "the clocks of cluster {cluster} are {seconds} s {side}, so values expire at different times: synchronise the clocks"
         );
+    }
+    Ok(())
+}
+
+/// Prints the buckets whose expired values have kept their space for long.
+pub(super) fn tell_expiry_waits(status: &Value) -> anyhow::Result<()> {
+    for (bucket, seconds) in at(status, "/expiry_wait_seconds").as_object().into_iter().flatten() {
+        if let Some(seconds @ LONG_EXPIRY_WAIT_S..) = seconds.as_u64() {
+            explain!(
+                "expired values of bucket {bucket} have kept their space for {seconds} s, because another cluster may have \
+                 renewed them: check that all clusters and their nodes are up, and that their clocks agree"
+            );
+        }
     }
     Ok(())
 }

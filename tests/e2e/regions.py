@@ -3,6 +3,7 @@
 import contextlib
 import http.client
 import json
+import math
 import pathlib
 import queue
 import shutil
@@ -22,6 +23,7 @@ class DistantLinks(Links):
     def __init__(self, round_trip):
         super().__init__()
         self.delay = round_trip / 2
+        self.bytes_per_second = math.inf
 
     def carry(self, link, source, sink):
         is_far = link[0] // PER_CLUSTER != link[1] // PER_CLUSTER
@@ -36,7 +38,7 @@ class DistantLinks(Links):
         threading.Thread(target=receive, daemon=True).start()
         with contextlib.suppress(OSError):
             for due, data in iter(pieces.get, None):
-                time.sleep(max(0, due - time.monotonic()))
+                time.sleep(max(0, due - time.monotonic()) + is_far * len(data) / self.bytes_per_second)
                 self.wait_until_open(link)
                 sink.sendall(data)
         with contextlib.suppress(OSError):

@@ -19,6 +19,7 @@ import yaml
 import backups
 import blobs
 import regions
+import test_global
 import strong
 from conftest import ROOT, Cluster, free_port, freeze, slipring, wait_until
 from operated import certify, hang_up, metric, metrics, running, wait_for_line
@@ -332,6 +333,18 @@ def test_global_bucket_of_an_absent_cluster_fires_its_alerts():
         wait_until("the lag is a minute", lambda: metric(a.node, "global_lag_seconds", **labels) > 61, timeout=90)
         history.read(125)
         history.check("ClusterAway", "GlobalBucketLags", "GlobalBucketBlocked", "GlobalPurgeHeldUp")
+
+
+def test_expired_value_that_waits_for_a_slower_clock_fires_its_alert():
+    with regions.regions(1, 1, prepare=test_global.prepare_clock) as members:
+        behind, _ = test_global.spread(members, "shared")
+        ahead = members[1].node
+        wait_until("it sends", lambda: "sends" in slipring("federation", "status", node=ahead).stdout)
+        history = History(ahead)
+        behind.set("key", "v", ex=600)
+        wait_until("it waits", lambda: metric(ahead, "global_expiry_wait_seconds", bucket="shared") > 3600)
+        history.read(12)
+        history.check("GlobalExpiryHeldUp")
 
 
 @pytest.mark.feature_37

@@ -4,6 +4,7 @@ import collections
 import concurrent.futures
 import contextlib
 import json
+import math
 import random
 import re
 import subprocess
@@ -14,7 +15,7 @@ import pytest
 import redis
 
 from conftest import is_passing, slipring, wait_until
-from operated import metrics
+from operated import metric, metrics
 from purging import OFTEN, client, create, described, explain, states, tombstones, wait_until_purged
 from regions import cut_off, regions, wait_until_linked
 from test_clocks import HOURS, library
@@ -397,13 +398,14 @@ def test_cluster_from_an_old_copy_brings_nothing_back():
         wait_until_purged(nodes_of(members), "stays", bucket=BUCKET)
 
 
-def test_clocks_two_hours_apart_lose_nothing():
-    def prepare_clock(region, node):
-        prepare(region, node)
-        if region == "r1":
-            monotonic = {"DONT_FAKE_MONOTONIC": "1", "FAKETIME_DONT_FAKE_MONOTONIC": "1"}
-            node.environment = {"LD_PRELOAD": library(), "FAKETIME": "+2h", **monotonic}
+def prepare_clock(region, node):
+    prepare(region, node)
+    if region == "r1":
+        monotonic = {"DONT_FAKE_MONOTONIC": "1", "FAKETIME_DONT_FAKE_MONOTONIC": "1"}
+        node.environment = {"LD_PRELOAD": library(), "FAKETIME": "+2h", **monotonic}
 
+
+def test_clocks_two_hours_apart_lose_nothing():
     with regions(1, 1, prepare=prepare_clock) as members:
         a, b = members
         behind, ahead = clients = spread(members, BUCKET)
@@ -415,14 +417,21 @@ def test_clocks_two_hours_apart_lose_nothing():
         wait_until("r0 has the writes", lambda: behind.exists("replaced", "deleted", "count") == 3)
         assert behind.set("replaced", "behind") and behind.delete("deleted") == 1 and behind.incr("count") == 2
         wait_until("r1 has the deletion", lambda: not ahead.exists("deleted"))
-        for member in members:
-            wait_until("it is purged", lambda member=member: states(member.node, "deleted", BUCKET) == ["absent"])
+        # These share a partition with a key of r1, whose clock must reach neither them nor the purge.
+        assert behind.set("{deleted}own", "v") and behind.delete("{deleted}own") == 1
+        wait_until("it is purged", lambda: all(states(m.node, "{deleted}own", BUCKET) == ["absent"] for m in members))
+        assert behind.set("{deleted}later", "v")
+        [write] = explain(a.node, "{deleted}later", BUCKET)["replicas"][0]["versions"]
+        assert write["written_ms"] < behind.pexpiretime("hour")
+        assert states(a.node, "deleted", BUCKET) == ["deleted"]
         assert behind.set("deleted", "again") and behind.get("deleted") == b"again"
         expected = [b"behind", b"again", b"2"]
         wait_until("all converge", lambda: all(e.mget("replaced", "deleted", "count") == expected for e in clients))
         # By the clocks of r1, these have expired. That must not remove them from r0.
         assert behind.hgetall("hash") == {b"field": b"v"}
         assert behind.get("hour") == b"v" and 3000 < behind.ttl("hour") <= 3600
+        assert metric(b.node, "global_expiry_wait_seconds", bucket=BUCKET) >= 3000
+        assert f"expired values of bucket {BUCKET}" in slipring("federation", "status", node=b.node).stdout
 
 
 def test_region_without_room_catches_up_when_it_has_some():
@@ -484,3 +493,90 @@ def test_cluster_loses_no_write_by_leaving_and_joining_again():
         wait_until("it is reported", lambda: "was deleted here" in slipring("federation", "status", node=a.node).stdout)
         assert scan(far) == {"unsent": b"v", "alone": b"v"}
         assert BUCKET not in slipring("bucket", "list", node=a.node).stdout
+
+
+def test_link_that_is_slower_than_the_writes_overflows_the_queue_and_loses_nothing():
+    with regions(1, 1, prepare=prepare) as members:
+        a, b = members
+        near, far = spread(members, BUCKET)
+        near.set("deleted", "v")
+        wait_for_scans([far], {"deleted": b"v"})
+        a.links.bytes_per_second = 100_000
+        # The queue holds names, so long ones fill it soon.
+        batches = []
+        while not metric(a.node, "global_overflowed_total"):
+            assert len(batches) < 200, "the queue has no limit"
+            batches.append([f"{len(batches)}:{number}".ljust(4000, "-") for number in range(200)])
+            assert near.mset(dict.fromkeys(batches[-1], "v")) and near.incr("count")
+        assert near.delete("deleted") == 1 and lag(a, b)["lag_keys"] > 8000
+        a.links.bytes_per_second = math.inf
+        wait_until("no lag is left", lambda: lag(a, b)["lag_seconds"] == 0)
+        assert all(far.exists(*keys) == len(keys) for keys in batches)
+        assert far.mget("count", "deleted") == [b"%d" % len(batches), None]
+
+
+def is_rejected(ours, *command):
+    try:
+        ours.execute_command(*command)
+    except redis.ResponseError as error:
+        return "was removed from its federation" in str(error) and "export --unsent" in str(error)
+    return False
+
+
+def test_removed_region_rejects_writes_and_exports_its_unsent_ones(tmp_path):
+    with regions(1, 1, 3, prepare=prepare) as members:
+        a, b, c = members
+        near, _, far = spread(members, BUCKET)
+        assert far.mset({"sent": "v", "deleted": "v", "purged": "v"}) and far.delete("purged")
+        wait_until_purged(nodes_of(members), "purged", bucket=BUCKET)
+        near.set("foreign", "v")
+        wait_for_scans([far], {"foreign": b"v"}, "foreign")
+        unsent = {f"{{one}}{number}": b"v" for number in range(3000)}
+        fields = {b"%d" % number: b"v" * 1000 for number in range(3000)}
+        with cut_off(c, members):
+            assert far.mset(unsent) and far.hset("hash", mapping=fields) and far.sadd("set", "m")
+            assert far.delete("deleted")
+            for node in c.nodes:
+                node.terminate()
+        slipring("federation", "remove", "r2", node=a.node)
+        wait_until_linked([a, b])
+        c.start()
+        for ours in (client(node, BUCKET) for node in c.nodes):
+            wait_until("it rejects writes", lambda ours=ours: is_rejected(ours, "SET", "{one}0", "v"))
+        for command in ("INCR n", "DEL sent", "EXPIRE sent 9", "HSET hash f v", "SPOP set", "MSET a 1 b 2", "FLUSHDB"):
+            assert is_rejected(far, *command.split()), command
+        assert is_rejected(far, "EVAL", "return redis.call('SET', KEYS[1], 1)", 1, "sent")
+        assert far.get("sent") == b"v" and client(c.node).set("local", "v")
+        assert "global buckets reject writes" in slipring("federation", "status", node=c.node).stdout
+
+        file = tmp_path / "unsent.json"
+        slipring("export", "--unsent", "--bucket", BUCKET, file, node=c.node)
+        lines = [json.loads(line) for line in file.read_text().splitlines()]
+        assert sorted(line["key"] for line in lines if "more" not in line) == sorted(
+            [*unsent, "hash", "set", "deleted"]
+        )
+        assert [line["key"] for line in lines if line.get("expires_at_ms") == 1] == ["deleted"]
+        slipring("import", "--merge", "--bucket", BUCKET, file, node=a.node)
+        assert near.exists(*unsent) == len(unsent) and near.hgetall("hash") == fields
+        assert near.get("deleted") == b"v"
+        assert "only a global bucket" in slipring("export", "--unsent", node=c.node, check=False).stderr
+
+        slipring("federation", "join", a.invite(), node=c.node)
+        assert client(c.node, BUCKET).set("joined", "v")
+
+
+def test_region_that_was_forced_out_rejects_writes_until_it_leaves():
+    with regions(1, 1, prepare=prepare) as members:
+        a, b = members
+        near, far = spread(members, BUCKET)
+        b.kill()
+        slipring("federation", "remove", "r1", "--force", node=a.node)
+        b.start()
+        wait_until("it rejects writes", lambda: is_rejected(far, "SET", "key", "v"))
+        assert near.set("key", "v")
+        a.kill()
+        b.kill()
+        b.start()
+        assert is_rejected(client(b.node, BUCKET), "SET", "key", "v")
+        slipring("federation", "leave", node=b.node)
+        assert far.set("key", "alone")

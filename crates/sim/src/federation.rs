@@ -3,6 +3,7 @@
 //! Three clusters form a federation, and a fourth may join it. One or two of them have three nodes, so representatives fail over.
 
 mod clients;
+pub mod clocks;
 mod clusters;
 pub mod global;
 mod regions;

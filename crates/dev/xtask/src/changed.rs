@@ -103,6 +103,7 @@ const READERS: &[(&str, &[Reader])] = &[
     // These two check that each file has a subject, and that each feature has a test.
     ("tests/e2e/test_", &[Reader::Package("xtask"), Reader::Module("test_features")]),
     ("tests/e2e/upgrading.py", &[Reader::Part("upgrade")]),
+    ("tests/e2e/upgrading_regions.py", &[Reader::Part("upgrade")]),
     ("tests/formats/", &[Reader::Module("formats"), Reader::Module("test_backup")]),
     ("tests/logcheck/", &[Reader::Module("audit_logs")]),
     ("tests/offered/", &[Reader::Step(Step::Interfaces)]),

@@ -31,7 +31,11 @@ const SHARED: [&str; 4] = ["clients", "dashboard", "e2e-logs", "tools"];
 pub(crate) fn upgrade(revision: &str, binary: &Path) -> Result<Tally> {
     let before = build(revision)?;
     let variables = [("SLIPRING_BINARY_BEFORE", &*before.to_string_lossy())];
-    e2e::run_with(binary, &["tests/e2e/upgrading.py".to_owned()], &variables)
+    e2e::run_with(
+        binary,
+        &["tests/e2e/upgrading.py", "tests/e2e/upgrading_regions.py"].map(str::to_owned),
+        &variables,
+    )
 }
 
 /// Runs the end-to-end tests of the last release on `binary`. `arguments` go to pytest.

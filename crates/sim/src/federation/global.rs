@@ -135,12 +135,16 @@ pub fn run_return(seed: u64) -> Report {
         act(clusters, 0, |_| async move { federation.remove(vec![away], false).await })?;
         clusters.heal()?;
         act(clusters, 1, |node| async move { call(&node, "gone", Request::Delete { seen: None }).await })?;
-        act(clusters, 2, |node| async move { call(&node, "unsent", set("v", Expiry::Default)).await })?;
+        let late =
+            act(clusters, 2, |node| async move { call(&node, "late", set("v", Expiry::Default)).await });
+        if late.is_ok() {
+            return Err(Violation::new("removed", "a removed cluster has acknowledged a write".to_owned()));
+        }
         expect_keys(&settle(clusters)?, &["stays"])?;
         clusters.admit(2)?;
         clusters.run_for(5_000)?;
         expect_keys(&copy_of(clusters, 0)?.0, &["stays"])?;
-        expect_keys(&copy_of(clusters, 2)?.0, &["gone", "stays", "unsent"])?;
+        expect_keys(&copy_of(clusters, 2)?.0, &["gone", "stays"])?;
         let lags =
             clusters.status(clusters.host_of(2)).map(|status| status.global_buckets).unwrap_or_default();
         if !lags
@@ -266,7 +270,7 @@ fn copy_of(clusters: &Clusters<'_>, cluster: usize) -> Result<(Values, BTreeMap<
 }
 
 /// Runs a request on the first host of a cluster, where it must succeed.
-fn act<T: Send + 'static, F: Future<Output = Result<T, Error>> + Send + 'static>(
+pub(super) fn act<T: Send + 'static, F: Future<Output = Result<T, Error>> + Send + 'static>(
     clusters: &mut Clusters<'_>,
     cluster: usize,
     request: impl FnOnce(Node) -> F,
@@ -283,7 +287,7 @@ fn node(clusters: &Clusters<'_>, host: usize) -> Result<Node, Violation> {
 }
 
 /// Hosts lose power, so each write is synced.
-fn creation() -> Command {
+pub(super) fn creation() -> Command {
     let policy = BucketPolicy { durability: Durability::Fsync, ..BucketPolicy::durable() }.global();
     Command::CreateBucket { name: BUCKET.parse().expect("a name"), policy }
 }

@@ -2,8 +2,11 @@
 
 use std::collections::BTreeSet;
 
+use slipring_model::Bug;
 use slipring_sim::Report;
-use slipring_sim::federation::{Mutant, global, run, run_dying_proposers, run_lost_notice, run_stranger};
+use slipring_sim::federation::{
+    Mutant, clocks, global, run, run_dying_proposers, run_lost_notice, run_stranger,
+};
 
 fn kept(report: Report) -> Report {
     assert_eq!(report.verdict, Ok(()), "{}", report.story());
@@ -82,4 +85,24 @@ fn tombstones_wait_for_a_cluster_that_is_cut_off() {
 fn returning_cluster_stays_apart_until_it_is_filled_again() {
     let report = global::run_return(0);
     assert!(report.verdict.is_ok(), "{report}");
+}
+
+#[test]
+fn wrong_clock_of_a_region_reaches_no_other_key_and_stops_no_purge() {
+    // The wrong region leads the purge in the first run, and follows in the second.
+    for seed in 0..2 {
+        kept(clocks::run_fast_clock(seed, None));
+        kept(clocks::run_slow_clock(seed));
+    }
+}
+
+#[test]
+fn spreading_the_fastest_clock_is_caught() {
+    let report = clocks::run_fast_clock(1, Some(Bug::SpreadFastestClock));
+    assert_eq!(report.verdict.map_err(|violation| violation.checker), Err("own_clock"));
+}
+
+#[test]
+fn region_that_was_away_for_a_month_catches_up() {
+    kept(clocks::run_month_away(0));
 }

@@ -122,6 +122,7 @@ impl Running {
         // A change of a user has ended once requests use the new view.
         self.adopt_users(layout);
         self.shards.adopt(&view);
+        self.requests.adopt(&view);
         local.routing.replace(Arc::clone(&view));
         view.raise_fences(local.peering.own.incarnation);
         drop(turn);

@@ -111,6 +111,7 @@ impl Inbox for Receiver {
         if let Present::Running(node) = node
             && is_known
         {
+            node.requests.peer_connected(peer.node);
             node.repair.peer_connected(peer.node);
             node.channels.peer_connected(peer.node);
         }
@@ -315,6 +316,7 @@ impl Running {
                 peering.health.stops(from, peering.now());
                 Reply::Done
             }
+            MemberRequest::Claim(claim) => return self.requests.serve_claim(from, id, claim),
             MemberRequest::Moves => self.repair.taken_over(),
             MemberRequest::Clock => {
                 Reply::Clock { wall_us: peering.time.wall_us(), uptime: Some(peering.now()) }

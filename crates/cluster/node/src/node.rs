@@ -513,6 +513,7 @@ impl Node {
         futures::future::join_all(goodbyes).await;
         // Peers have forwarded requests until they received the goodbye.
         finished().await;
+        self.running.requests.resign(deadline.since(local.now())).await;
         leaving.await;
         local.routing.group().shutdown().await;
         peering.tasks.stop();

@@ -82,6 +82,7 @@ pub fn may_ask(standing: Standing, request: &Request) -> bool {
         | Request::StoreMany(_)
         | Request::Execute(_)
         | Request::ExecuteMany(_)
+        | Request::Claim(_)
         | Request::Scan(_)
         | Request::Count(_)
         | Request::Clear(_)

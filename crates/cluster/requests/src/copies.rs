@@ -168,6 +168,21 @@ pub(crate) fn must_wait(local: &LocalNode, bucket: BucketId, epoch: u64, positio
     epoch > view.epoch() && !is_held()
 }
 
+/// Waits for the layout `epoch` if [`must_wait`] says so.
+pub(crate) async fn wait_for_copy(
+    local: &LocalNode,
+    bucket: BucketId,
+    epoch: u64,
+    position: Position,
+) -> Result<(), Error> {
+    if must_wait(local, bucket, epoch, position)
+        && !local.routing.at_least(epoch, local.timeouts.request).await
+    {
+        return Err(unknown_layout());
+    }
+    Ok(())
+}
+
 /// The reply to a coordinator if this node's copy refuses a request.
 pub(crate) fn refused(local: &LocalNode, refusal: Refusal) -> Reply {
     match refusal {

@@ -2,8 +2,10 @@
 
 pub(crate) mod table;
 
+use std::sync::Arc;
+
 use bytes::Bytes;
-use slipring_model::{BucketId, Dot, Moment, Mutant, NodeId, Position};
+use slipring_model::{BucketId, Bug, Dot, Moment, Mutant, NodeId, Position};
 use slipring_peering::{PeerDeadline, Peering};
 use slipring_replication::{ReadCoordinator, WriteCoordinator};
 use slipring_service::Access;
@@ -11,6 +13,7 @@ use smallvec::SmallVec;
 
 use crate::batching::members::Members;
 use crate::operation::Operation;
+use crate::tenures::Tenure;
 use slipring_clients::Held;
 use slipring_traces::Trace;
 use table::Table;
@@ -32,6 +35,18 @@ pub(crate) struct Terms {
     pub(crate) stays_here: bool,
     /// Whether any replica may coordinate the request, and not only the first healthy one.
     pub(crate) is_free: bool,
+    pub(crate) origin: Origin,
+}
+
+/// The sender of a request.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Origin {
+    /// A client of this node.
+    Client,
+    /// A peer that has chosen this node as the coordinator.
+    Peer,
+    /// This node itself.
+    Node,
 }
 
 /// One request of a client, on any node.
@@ -49,9 +64,27 @@ pub(crate) struct Work {
     pub(crate) lacks_service: bool,
     /// Present if the request is traced.
     pub(crate) trace: Option<Box<Trace>>,
+    /// Present once this node may coordinate the write.
+    pub(crate) tenure: Option<Arc<Tenure>>,
+}
+
+impl Work {
+    /// Whether the request must wait until no other node coordinates its key.
+    pub(crate) fn needs_tenure(&self) -> bool {
+        // Such a client wants an answer without a wait for any other replica.
+        let asks_one_copy = self.read_acks == Some(1) && self.write_acks == Some(1);
+        self.terms.needs_tenure() && !asks_one_copy && !self.operation.is_read()
+    }
 }
 
 impl Terms {
+    /// Whether requests with these terms must wait until no other node coordinates their keys.
+    #[inline]
+    pub(crate) fn needs_tenure(&self) -> bool {
+        let has_chosen_coordinator = self.origin == Origin::Client && self.stays_here;
+        self.access != Access::Read && !has_chosen_coordinator && !Bug::SecondCoordinator.is_planted()
+    }
+
     /// Whether a request with other terms can join a batch with these.
     #[inline]
     pub(crate) fn admit(&self, other: &Self) -> bool {
@@ -86,6 +119,7 @@ impl Terms {
             is_overloaded: false,
             lacks_service: false,
             trace,
+            tenure: None,
         }
     }
 }
@@ -108,6 +142,8 @@ pub(crate) enum Entry {
     Write(Box<WriteEntry>),
     /// Requests that another node coordinates.
     Forward(Forward),
+    /// A write that waits until this node has the tenure of its partition.
+    Parked(Work),
 }
 
 /// A request, or a batch of them, in one message to the coordinator.
@@ -147,6 +183,7 @@ impl Entry {
             Self::Read { asked, .. } => asked.as_slice(),
             Self::Write(write) => write.asked.as_slice(),
             Self::Forward(forward) => std::slice::from_ref(&forward.to),
+            Self::Parked(_) => &[],
         };
         let trusted = if Mutant::TrustUnaskedReply.is_planted() { asked.first() } else { None };
         asked.iter().find(|node| **node == from).or(trusted).copied()
@@ -180,6 +217,8 @@ pub(crate) struct WriteEntry {
     pub(crate) operation: Option<Box<dyn Operation>>,
     /// Taken with the operation.
     pub(crate) trace: Option<Box<Trace>>,
+    /// Makes the next coordinator wait for this write.
+    pub(crate) _tenure: Option<Arc<Tenure>>,
 }
 
 /// A write that replaces the whole value without reading it, so it may run more than once.

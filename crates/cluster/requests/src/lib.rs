@@ -2,13 +2,16 @@
 //!
 //! Reading order: `requests` accepts a request, and `execution` is the only place that runs a service. `read` and
 //! `write` drive the quorum machines, and `replies` passes the answers of peers to them. `copies` and `ranges` are the
-//! replica's side. `local_node` has the layout that all of them use.
+//! replica's side. `local_node` has the layout that all of them use. `tenures` and `claims` give the writes of a
+//! partition one coordinator at a time.
 //!
 //! `batching` lets requests that arrive together share their messages. Requests for strong buckets leave through `requests::strong`.
 
+mod absences;
 mod acks;
 mod batching;
 mod call;
+mod claims;
 mod copies;
 mod durability;
 mod execution;
@@ -27,6 +30,7 @@ mod read;
 mod replies;
 mod requests;
 mod target;
+mod tenures;
 mod transaction;
 mod write;
 

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use slipring_model::bucket::{OnConflict, OnFull};
-use slipring_model::{Actor, BucketPolicy, Moment, Mutant, NodeId, Room};
+use slipring_model::{Actor, BucketPolicy, Bug, Error, ErrorKind, Moment, Mutant, NodeId, Room};
 use slipring_peering::Peering;
 use slipring_replica::{BucketView, Place, Stores, View};
 use slipring_replication::Quorums;
@@ -24,6 +24,13 @@ pub struct Timeouts {
     pub request: Duration,
     /// The time after which a read asks one more replica.
     pub hedge: Duration,
+}
+
+impl Timeouts {
+    /// The time in which healthy nodes learn a layout or grant a claim. A coordinator that waits so long does not yet count as late.
+    pub(crate) fn transition(&self) -> Duration {
+        self.request / 5
+    }
 }
 
 /// One node: its id, its stores, its peers and its layout. Clones share them.
@@ -57,6 +64,16 @@ impl LocalNode {
     #[must_use]
     pub fn view(&self) -> Arc<View> {
         self.routing.current()
+    }
+
+    /// Whether a layout after `epoch` explains an error. A replica that has that layout refuses the request, perhaps before this
+    /// node has learned the layout, so this waits a moment for it.
+    pub(crate) async fn is_layout_change(&self, error: &Error, epoch: u64, deadline: Moment) -> bool {
+        let patience = deadline.since(self.now()).min(self.timeouts.transition());
+        error.kind == ErrorKind::Unavailable
+            && !patience.is_zero()
+            && !Bug::SecondCoordinator.is_planted()
+            && self.routing.at_least(epoch + 1, patience).await
     }
 
     /// The actor of this node's changes under an assignment.

@@ -15,6 +15,7 @@ use slipring_tasks::Boxed;
 use tokio::sync::oneshot;
 
 use crate::call::{Call, CallOptions, Pending};
+use crate::in_flight::Origin;
 use crate::operation::needs::OnDemand;
 use crate::operation::together::Together;
 use crate::operation::{Client, Operation, Typed};
@@ -204,6 +205,8 @@ fn run_here(
     let Quorum { n, r, w } = target.place.quorum;
     let read_acks = r.max(n + 1 - w.min(n));
     let options = CallOptions { read_acks: Some(read_acks), stays_here: true, ..CallOptions::default() };
-    requests.coordinate(target, requests.work(target, operation, options, requests.local.now()));
+    let mut work = requests.work(target, operation, options, requests.local.now());
+    work.terms.origin = Origin::Node;
+    requests.coordinate(target, work);
     Ok(())
 }

@@ -18,7 +18,9 @@ use slipring_clients::counted;
 
 impl Requests {
     /// Coordinates a request on this node.
-    pub(crate) fn coordinate(self: &Arc<Self>, target: Target<'_>, mut work: Work) {
+    pub(crate) fn coordinate(self: &Arc<Self>, target: Target<'_>, work: Work) {
+        // The tenure comes before the quorum read, so that the read sees every write of the previous coordinator.
+        let Some(mut work) = self.with_tenure(target, work) else { return };
         if let Some(trace) = &mut work.trace {
             trace.coordinate(&self.local.traces);
         }

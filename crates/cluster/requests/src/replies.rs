@@ -31,6 +31,8 @@ enum Waiting {
     Write,
     /// The request is over, because another node has coordinated it.
     Forward,
+    /// The request has asked no peer yet.
+    Parked,
 }
 
 impl Requests {
@@ -51,7 +53,7 @@ impl Requests {
         }
         let is_stale = matches!(reply, Reply::Stale { .. });
         let waiting = self.in_flight.with(id, |entry| match (entry.asked(from), &*entry) {
-            (None, _) => (None, false),
+            (None, _) | (_, Entry::Parked(_)) => (None, false),
             (Some(asked), Entry::Read { .. }) => (Some((Waiting::Read, asked)), is_stale),
             (Some(asked), Entry::Write(_)) => (Some((Waiting::Write, asked)), false),
             (Some(asked), Entry::Forward(_)) => (Some((Waiting::Forward, asked)), true),
@@ -59,7 +61,7 @@ impl Requests {
         let metrics = &self.local.peering.metrics;
         match waiting {
             None => drop(metrics.replies_late.inc()),
-            Some((None, _)) => metrics.note_unasked(from),
+            Some((None | Some((Waiting::Parked, _)), _)) => metrics.note_unasked(from),
             Some((Some((Waiting::Read, from)), entry)) => self.read_replied(id, from, reply, entry),
             Some((Some((Waiting::Write, from)), _)) => self.write_replied(id, from, reply),
             Some((Some((Waiting::Forward, _)), entry)) => {
@@ -237,11 +239,13 @@ impl Requests {
     /// Fails the parts of requests that were sent to a lost peer. A request that was never sent to the peer goes to
     /// another node.
     pub fn peer_lost(self: &Arc<Self>, peer: NodeId, unsent: &BTreeSet<u64>) {
+        self.absences.note_gone(peer, &self.local.view().layout);
         for id in self.in_flight.ids() {
             let waiting = self.in_flight.with(id, |entry| match entry {
                 Entry::Read { .. } => (Waiting::Read, false),
                 Entry::Write(_) => (Waiting::Write, false),
                 Entry::Forward(forward) => (Waiting::Forward, forward.to == peer),
+                Entry::Parked(_) => (Waiting::Parked, false),
             });
             match waiting {
                 Some((Waiting::Read, _)) => self.drive_read(id, ReadInput::Failed { from: peer }),
@@ -283,6 +287,7 @@ impl Requests {
 
     fn tick(self: &Arc<Self>) {
         self.load.tick(self.local.now(), self.local.timeouts.request);
+        self.tenures.tick(self.local.now());
         // A connection that has ended may have left its batches in a shared turn.
         self.shared_turns.all().for_each(|shared| start::start_abandoned(self, shared));
         let mut late = Vec::new();
@@ -314,10 +319,12 @@ impl Requests {
             Entry::Read { .. } => (Waiting::Read, false),
             Entry::Write(_) => (Waiting::Write, false),
             Entry::Forward(_) => (Waiting::Forward, true),
+            Entry::Parked(_) => (Waiting::Parked, false),
         });
         match waiting? {
             (Waiting::Read, _) => self.drive_read(id, ReadInput::DeadlinePassed),
             (Waiting::Write, _) => self.drive_write(id, WriteInput::DeadlinePassed),
+            (Waiting::Parked, _) => self.reject_parked(id),
             (Waiting::Forward, entry) => return entry.map(|entry| (id, entry)),
         }
         None

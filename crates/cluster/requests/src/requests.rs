@@ -1,7 +1,7 @@
 //! Requests of clients: this node answers each one alone, coordinates it, or forwards it to its coordinator.
 //!
-//! A read runs on this node if it is a replica. A change runs on the first healthy replica of its key. So, without
-//! failures, all changes of a key run on one node, and each sees the previous ones.
+//! A read runs on this node if it is a replica. A change runs on the first healthy replica of its key. While nodes
+//! disagree on that replica, the candidates take turns (`claims`). So, without failures, each change sees the previous ones.
 
 pub(crate) mod strong;
 
@@ -18,6 +18,7 @@ use slipring_wire::{Execute, Message, Request};
 use smallvec::SmallVec;
 use tokio::sync::oneshot;
 
+use crate::absences::Absences;
 use crate::acks::check_acks;
 use crate::batching::batch::Batch;
 use crate::batching::members::Members;
@@ -27,7 +28,7 @@ use crate::execution::Demands;
 use crate::failure::unsent;
 use crate::hot_keys::HotKeys;
 use crate::in_flight::table::Table;
-use crate::in_flight::{Entry, Forward, Forwarded, InFlight, Nodes, Terms, Work};
+use crate::in_flight::{Entry, Forward, Forwarded, InFlight, Nodes, Origin, Terms, Work};
 use crate::local_node::LocalNode;
 use crate::local_node::arrival::Arrival;
 use crate::metrics::RequestMetrics;
@@ -35,6 +36,7 @@ use crate::operation::events::{Events, events_of};
 use crate::operation::services::Services;
 use crate::operation::{Client, Operation, Typed, encoded};
 use crate::target::Target;
+use crate::tenures::Tenures;
 use slipring_clients::Quotas;
 use slipring_clients::{ClientLimits, Clients};
 use slipring_clients::{Load, Waiting};
@@ -69,6 +71,8 @@ pub struct Requests {
     pub(crate) batches: Table<Batch>,
     pub(crate) shared_turns: SharedTurns,
     pub(crate) load: Load,
+    pub(crate) tenures: Tenures,
+    pub(crate) absences: Absences,
     /// Large keys are read into their summaries by one task at a time, so that other tasks wait for one piece at most.
     pub(crate) summarizing: tokio::sync::Mutex<()>,
 }
@@ -90,6 +94,8 @@ impl Requests {
         let incarnation = local.peering.own.incarnation;
         let clients = Clients::new(limits);
         Self {
+            tenures: Tenures::new(local.me, local.view()),
+            absences: Absences::default(),
             local,
             quotas: Quotas::new(clients.limits.user, &clients.memory),
             clients,
@@ -181,7 +187,11 @@ impl Requests {
         let waits_for_disk = access != Access::Read && policy.durability == Durability::Fsync;
         // The only copy in memory is as good as ever while the disk hangs.
         let may_serve = || peering.may_serve() || policy.engine == EngineKind::Memory && peering.is_agreed();
-        target.place.alone().is_some() && !waits_for_disk && may_serve()
+        let is_alone = match access {
+            Access::Read => target.place.alone().is_some(),
+            _ => self.tenures.is_uncontested(target.place),
+        };
+        is_alone && !waits_for_disk && may_serve()
     }
 
     /// Runs a request if this node alone can answer it now. Only then it stores the response.
@@ -262,7 +272,15 @@ impl Requests {
         let limit = self.local.timeouts.request;
         let deadline = began.after(options.deadline.map_or(limit, |asked| asked.min(limit)));
         let (stays_here, is_read) = (options.stays_here, access == Access::Read);
-        Terms { bucket, access, began, deadline, stays_here, is_free: stays_here || is_read }
+        Terms {
+            bucket,
+            access,
+            began,
+            deadline,
+            stays_here,
+            is_free: stays_here || is_read,
+            origin: Origin::Client,
+        }
     }
 
     /// Wraps a request as work. Its time limit counts from `began`.
@@ -340,7 +358,9 @@ impl Requests {
         let LocalNode { me, peering, .. } = &self.local;
         let policy = &bucket.bucket.policy;
         let may_serve = peering.may_serve();
-        if place.is_held_by(*me) && may_serve && terms.is_free && !tried.contains(me) {
+        // A peer that chooses a next replica may already know that the move has ended.
+        let has_copy = place.is_held_by(*me) || terms.origin == Origin::Peer && place.mine.is_some();
+        if has_copy && may_serve && terms.is_free && !tried.contains(me) {
             return Some(*me);
         }
         let is_up = |node: NodeId| if node == *me { may_serve } else { peering.is_reachable(node) };
@@ -356,6 +376,8 @@ impl Requests {
     }
 
     pub(crate) fn forward(self: &Arc<Self>, mut work: Work, to: NodeId, mut tried: Nodes, epoch: u64) {
+        // The claim of the other coordinator would wait for this request.
+        work.tenure = None;
         let now = self.local.now();
         let Some(deadline) = work.terms.deadline_for(&self.local.peering, to, now) else {
             return self.forward_when_timed(work, to, tried);

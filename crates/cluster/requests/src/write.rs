@@ -82,6 +82,7 @@ impl Requests {
             overwrite: overwrite.map(|dot| Overwrite { dot, deadline, runs: 1 }),
             operation: Some(work.operation),
             trace: work.trace,
+            _tenure: work.tenure,
         };
         self.launch(bucket, Box::new(entry), deadline);
     }
@@ -299,6 +300,7 @@ mod tests {
                 overwrite: None,
                 operation: None,
                 trace: None,
+                _tenure: None,
             };
             let mut effects = Vec::new();
             regroup(&view, &mut entry, &mut effects);

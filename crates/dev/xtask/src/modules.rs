@@ -127,7 +127,7 @@ const MODULES: &[(&str, &str)] = &[
     ("replication", "exchange hint quorums read tree unsent write"),
     (
         "requests",
-        "failure target hot_keys metrics operation+batching/list local_node call batching/mailbox in_flight+batching/members batching/batch batching/forming batching/prefetch batching/shared acks execution+requests+strong+on_demand copies batching/replica read write batching/write batching/read batching/forward batching/start durability ranges replies permission transaction footprint batching own_writes",
+        "absences tenures failure target hot_keys metrics operation+batching/list local_node call batching/mailbox in_flight+batching/members batching/batch batching/forming batching/prefetch batching/shared acks execution+requests+strong+on_demand copies claims batching/replica read write batching/write batching/read batching/forward batching/start durability ranges replies permission transaction footprint batching own_writes",
     ),
     ("resp", "parse"),
     ("ring", "placement layout objections succession"),
@@ -161,7 +161,7 @@ const MODULES: &[(&str, &str)] = &[
     ("transport", "cluster_link identity incident keepalive link transport tcp"),
     (
         "wire",
-        "frame greeting backup batch inspect usage publish purge reply request sorted message question status",
+        "frame greeting backup batch claim inspect usage publish purge reply request sorted message question status",
     ),
     (
         "xtask",

@@ -5,6 +5,7 @@
 
 mod backup;
 mod batch;
+mod claim;
 mod frame;
 mod greeting;
 mod inspect;
@@ -20,6 +21,7 @@ mod usage;
 
 pub use backup::{Load, Save, SavedPage};
 pub use batch::{Ack, DigestMany, ExecuteMany, Packed, Packer, StoreMany};
+pub use claim::Claim;
 pub use frame::{DecodeError, Frame, PROTOCOL_VERSION, PROTOCOL_VERSIONS};
 pub use greeting::{Greeting, Hello};
 pub use inspect::{Inspect, Inspected, ListConflicts, LostValue, Restore, Winner};

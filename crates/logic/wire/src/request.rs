@@ -10,6 +10,7 @@ use slipring_service::{SavedRecord, Scope, Search};
 
 use crate::backup::{Load, Save};
 use crate::batch::{DigestMany, ExecuteMany, StoreMany};
+use crate::claim::Claim;
 use crate::inspect::{Inspect, ListConflicts, Restore};
 use crate::publish::{Publish, SkipEvents, Subscribed};
 use crate::purge::{CompareClusters, Confirm, Survey};
@@ -106,6 +107,8 @@ pub enum Request {
     MeasureKeys(MeasureKeys),
     /// A question of an application to itself on another node. Since version 12.
     Application(ToApplication),
+    /// Leave the writes of a partition to the sender. The reply is `Done`. Since version 13.
+    Claim(Claim),
 }
 
 /// A question to an application, opaque here.
@@ -178,6 +181,7 @@ impl Request {
             Self::Application(ToApplication { question, data, .. }) => question.len() + data.len(),
             Self::Load(Load { records, .. }) => records.iter().map(SavedRecord::bytes).sum(),
             Self::Scan(_)
+            | Self::Claim(_)
             | Self::Save(_)
             | Self::Survey(_)
             | Self::SampleKeys(_)

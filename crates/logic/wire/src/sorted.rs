@@ -4,6 +4,7 @@ use bytes::Bytes;
 
 use crate::backup::{Load, Save};
 use crate::batch::{DigestMany, ExecuteMany, StoreMany};
+use crate::claim::Claim;
 use crate::inspect::{Inspect, ListConflicts, Restore};
 use crate::publish::{Publish, SkipEvents, Subscribed};
 use crate::purge::{CompareClusters, Confirm, Survey};
@@ -137,6 +138,8 @@ pub enum MemberRequest {
     Subscribed(Subscribed),
     /// See [`Request::SkipEvents`].
     SkipEvents(SkipEvents),
+    /// See [`Request::Claim`].
+    Claim(Claim),
 }
 
 /// Requests of nodes that are no peers yet.
@@ -195,6 +198,7 @@ impl Request {
             Self::Publish(message) => Sorted::Member(MemberRequest::Publish(message)),
             Self::Subscribed(which) => Sorted::Member(MemberRequest::Subscribed(which)),
             Self::SkipEvents(skip) => Sorted::Member(MemberRequest::SkipEvents(skip)),
+            Self::Claim(claim) => Sorted::Member(MemberRequest::Claim(claim)),
             Self::Join(descriptor) => Sorted::Newcomer(NewcomerRequest::Join(descriptor)),
             Self::Introduce(introduction) => Sorted::Newcomer(NewcomerRequest::Introduce(introduction)),
         }

@@ -274,6 +274,7 @@ fn questions() -> Vec<Request> {
         Request::ListConflicts(wire::ListConflicts { limit: u32::MAX, ..Default::default() }),
         Request::SampleKeys(wire::SampleKeys),
         Request::MeasureKeys(wire::MeasureKeys { bucket, from }),
+        Request::Claim(wire::Claim { bucket, epoch: 0, bits: 0, partition: 0, ticket: 1 }),
         Request::Layout(words),
         Request::Join(Bytes::from_static(b"{}")),
         Request::Introduce(Bytes::from_static(b"{}")),

@@ -11,6 +11,7 @@ use slipring_wire::{DigestMany, StoreMany};
 
 use crate::batching::members::Members;
 use crate::in_flight::Nodes;
+use crate::tenures::BatchTenures;
 
 /// A batch in flight.
 #[expect(clippy::large_enum_variant, reason = "the table puts each batch into a box")]
@@ -42,6 +43,8 @@ pub(crate) struct Writes {
     pub(crate) waits_for_sync: bool,
     /// Taken when the clients get their answers, or at a split.
     pub(crate) members: Option<Members>,
+    /// They outlast the members, until the last replica has answered.
+    pub(crate) tenures: BatchTenures,
     /// The writes, in the order of the message. Empty after a split.
     pub(crate) rows: Vec<Row>,
     /// After a split, the ids of the single writes in the same order, and whether each is an overwrite.

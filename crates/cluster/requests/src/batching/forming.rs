@@ -76,8 +76,12 @@ impl Forming {
     pub(crate) fn open(&mut self, candidate: &Candidate, coordinator: NodeId) -> usize {
         let Candidate { terms, kind, replica_set, epoch, .. } = *candidate;
         let room = self.usual.max(ROOM_MIN);
-        let members =
-            Members { terms, positions: SmallVec::with_capacity(room), operations: (kind.list)(room) };
+        let members = Members {
+            terms,
+            positions: SmallVec::with_capacity(room),
+            operations: (kind.list)(room),
+            tenures: SmallVec::new(),
+        };
         self.batches.push(Formed { members, coordinator, epoch, first: terms, replica_set, kind: kind.id });
         self.batches.len() - 1
     }

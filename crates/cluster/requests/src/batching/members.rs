@@ -5,6 +5,7 @@ use smallvec::SmallVec;
 
 use crate::batching::list::List;
 use crate::in_flight::{Terms, Work};
+use crate::tenures::BatchTenures;
 
 /// Requests by their index.
 pub(crate) struct Members {
@@ -12,6 +13,7 @@ pub(crate) struct Members {
     /// The positions of all requests, also of those that have left.
     pub(crate) positions: SmallVec<[Position; 4]>,
     pub(crate) operations: Box<dyn List>,
+    pub(crate) tenures: BatchTenures,
 }
 
 impl Members {
@@ -22,7 +24,8 @@ impl Members {
 
     /// Removes a request, so that it can go on alone.
     pub(crate) fn take(&mut self, index: usize) -> Option<Work> {
-        Some(self.terms.work(*self.positions.get(index)?, self.operations.take(index)?))
+        let work = self.terms.work(*self.positions.get(index)?, self.operations.take(index)?);
+        Some(Work { tenure: self.tenures.get(index).cloned(), ..work })
     }
 
     /// All requests that have not left, as single ones.

@@ -16,7 +16,7 @@ use crate::batching::forming::Forming;
 use crate::batching::list::{Kind, List, Lists};
 use crate::batching::start::{self, can_share};
 use crate::call::CallOptions;
-use crate::in_flight::{Nodes, Work};
+use crate::in_flight::{Nodes, Origin, Work};
 use crate::operation::forwarder::Forwarder;
 use crate::requests::{Requests, unknown_bucket};
 use crate::target::Target;
@@ -127,7 +127,8 @@ impl PeerTurn {
         Ok(())
     }
 
-    fn start_alone(&mut self, work: Work) {
+    fn start_alone(&mut self, mut work: Work) {
+        work.terms.origin = Origin::Peer;
         self.run();
         self.requests.submit(work, Nodes::new(), None);
     }
@@ -139,7 +140,8 @@ impl Lists for Joining<'_> {
         if !*is_usual || !can_share(*target, access) {
             return None;
         }
-        let terms = turn.requests.terms(target.bucket.bucket.id, access, options, *began);
+        let mut terms = turn.requests.terms(target.bucket.bucket.id, access, options, *began);
+        terms.origin = Origin::Peer;
         if turn.batches.len() >= limits::TURN_REQUESTS_MAX || turn.batches.conflicts(target.position, &terms)
         {
             turn.run();

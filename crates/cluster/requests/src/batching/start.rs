@@ -62,7 +62,7 @@ pub(crate) fn start(requests: &Arc<Requests>, batches: &mut Forming) {
     // Only writes on this node can wait for the disk, so they start last.
     for batch in batches.drain(|batch| batch.members.terms.access != Access::Read && batch.coordinator == me)
     {
-        let Formed { members, coordinator, epoch, .. } = batch;
+        let Formed { mut members, coordinator, epoch, .. } = batch;
         let first = members.positions.first().filter(|_| epoch == view.epoch() && !requests.is_full());
         let Some(target) = first.and_then(|at| Target::of(&view, members.terms.bucket, *at).ok()) else {
             requests.submit_each(members);
@@ -71,6 +71,14 @@ pub(crate) fn start(requests: &Arc<Requests>, batches: &mut Forming) {
         if coordinator != me {
             forward::start(requests, target, members, coordinator);
             continue;
+        }
+        if members.terms.needs_tenure() && !requests.tenures.is_uncontested(target.place) {
+            let Some(tenures) = requests.tenures.held(members.terms.bucket, &members.positions) else {
+                // Only single writes can wait for a claim.
+                requests.submit_each(members);
+                continue;
+            };
+            members.tenures = tenures;
         }
         requests.metrics.count_batch(members.len());
         match members.terms.access {

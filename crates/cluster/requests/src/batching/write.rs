@@ -72,7 +72,7 @@ fn apply(
     members: &mut Members,
 ) -> (Vec<Applied>, Vec<Row>, Packed<2>) {
     let (bucket, arrival) = (&target.bucket.bucket, Arrival::at(&requests.local));
-    let Members { terms, positions, operations } = members;
+    let Members { terms, positions, operations, .. } = members;
     bucket.prefetch(positions);
     let room = if target.place.alone().is_some() { 0 } else { positions.len() };
     let (mut rows, mut cells) = (Vec::with_capacity(room), Packer::with_room_for(room));
@@ -98,7 +98,7 @@ fn apply(
 fn launch(
     requests: &Arc<Requests>,
     target: Target<'_>,
-    (members, rows, mut cells): (Members, Vec<Row>, Packed<2>),
+    (mut members, rows, mut cells): (Members, Vec<Row>, Packed<2>),
     quorums: Quorums,
 ) {
     let (me, count, bucket) = (requests.local.me, rows.len(), &target.bucket.bucket);
@@ -115,6 +115,7 @@ fn launch(
         asked,
         deadline,
         waits_for_sync,
+        tenures: std::mem::take(&mut members.tenures),
         members: Some(members),
         rows,
         singles: Vec::new(),
@@ -206,7 +207,8 @@ pub fn regroup(requests: &Arc<Requests>, view: &View) {
 pub(crate) fn split(requests: &Requests, id: u64) -> Vec<u64> {
     let ids = requests.batches.with(id, |batch| {
         let Batch::Writes(writes) = batch else { return (None, false) };
-        let Writes { machine, message, asked, deadline, waits_for_sync, members, rows, singles } = writes;
+        let Writes { machine, message, asked, deadline, waits_for_sync, members, tenures, rows, singles } =
+            writes;
         let mut members = members.take();
         for (Row { index, overwrite }, [key, cell]) in rows.drain(..).zip(rows_of(&message.cells)) {
             let entry = WriteEntry {
@@ -220,6 +222,7 @@ pub(crate) fn split(requests: &Requests, id: u64) -> Vec<u64> {
                 overwrite: overwrite.map(|dot| Overwrite { dot, deadline: *deadline, runs: 1 }),
                 operation: members.as_mut().and_then(|members| members.operations.take(index)),
                 trace: None,
+                _tenure: tenures.get(index).cloned(),
             };
             let id = requests.in_flight.insert(Entry::Write(Box::new(entry)), *deadline);
             singles.push((id, overwrite.is_some()));
@@ -228,6 +231,7 @@ pub(crate) fn split(requests: &Requests, id: u64) -> Vec<u64> {
                 requests.local.stores.syncer.wait(Waiter::Request { from: requests.local.me, id });
             }
         }
+        tenures.clear();
         (Some(singles.iter().map(|(id, _)| *id).collect()), false)
     });
     let Some((Some(ids), _)) = ids else { return Vec::new() };

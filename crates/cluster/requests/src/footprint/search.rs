@@ -19,6 +19,7 @@ use slipring_wire::{First, Places};
 use tokio::sync::oneshot;
 
 use crate::call::{Call, CallOptions, Pending};
+use crate::copies::wait_for_copy;
 use crate::failure::{too_few, unreachable};
 use crate::in_flight::Terms;
 use crate::operation::{answer_of, hold};
@@ -63,7 +64,11 @@ async fn run<S: Service>(
     let (name, mut more) = (name_of(key.clone()), MORE);
     loop {
         let deeper = Search { limit: search.limit + more, ..search.clone() };
-        let found = find(requests, (bucket, &name), &deeper, options.read_acks).await?;
+        let epoch = requests.local.routing.load().epoch();
+        let found = match find(requests, (bucket, &name), &deeper, options.read_acks).await {
+            Err(error) if requests.local.is_layout_change(&error, epoch, deadline).await => continue,
+            found => found?,
+        };
         // The time of the search counts for a write, or it could begin long after its client has given up.
         if access != Access::Read {
             options.deadline = Some(deadline.since(requests.local.now()));
@@ -149,6 +154,7 @@ pub fn first_here<'a>(requests: &'a Requests, first: &'a First) -> Boxed<'a, Res
     Boxed::new(async move {
         let (local, position) = (&requests.local, Position::of(&first.key));
         local.peering.check_may_serve()?;
+        wait_for_copy(local, first.bucket, first.epoch, position).await?;
         let deadline = local.now().after(local.timeouts.request);
         while local.now() < deadline {
             if let Some((places, is_whole)) = look(requests, first, position)? {

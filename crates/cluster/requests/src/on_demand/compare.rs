@@ -19,6 +19,7 @@ use slipring_tasks::Boxed;
 use slipring_wire::{Compare, Slices};
 use tokio::sync::oneshot;
 
+use crate::copies::wait_for_copy;
 use crate::failure::too_few;
 use crate::in_flight::{Nodes, Terms, Work};
 use crate::operation::Operation;
@@ -82,8 +83,16 @@ impl Requests {
             let patience = work.terms.deadline.since(requests.local.now());
             let Ok(compared) = tokio::time::timeout(patience, &mut aligning).await else {
                 requests.answer(work.operation, Err(still_reading()));
+                // The summary may take long, and the next coordinator need not wait for it.
+                drop(work.tenure);
                 return drop(aligning.await);
             };
+            // An error would send the request to another coordinator.
+            if let Err(error) = &compared
+                && requests.local.is_layout_change(error, epoch, work.terms.deadline).await
+            {
+                return requests.submit_again(work, epoch + 1);
+            }
             let view = requests.local.view();
             match (compared, Target::of(&view, work.terms.bucket, work.position)) {
                 (_, Err(error)) => requests.answer(work.operation, Err(error)),
@@ -251,6 +260,7 @@ pub fn compare_here<'a>(
     Boxed::new(async move {
         requests.local.peering.check_may_serve()?;
         for (index, (key, digest)) in (0..).zip(&compare.keys) {
+            wait_for_copy(&requests.local, compare.bucket, compare.epoch, Position::of(key)).await?;
             let look = |bucket: &Bucket| bucket.compare_key(key, Some(*digest), None);
             let compared = requests.summarized((compare.bucket, key), look).await?;
             if !requests.still_holds(compare.epoch, (compare.bucket, Position::of(key))) {

@@ -14,6 +14,8 @@ pub(crate) mod late_write;
 mod latency;
 #[cfg(test)]
 mod lost_volume;
+#[cfg(test)]
+mod one_coordinator;
 pub(crate) mod purge;
 
 use bytes::Bytes;

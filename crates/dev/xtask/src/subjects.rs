@@ -23,7 +23,10 @@ const SUBJECTS: &[(&str, &str)] = &[
         "acks compatibility_routes envoy features grpc http input limiter locks logs partial_writes queues releases",
     ),
     ("forming", "addresses discovery forming founding membership recover"),
-    ("rebalancing", "copies moving placing recovering replace_self replacing returning rolling splitting"),
+    (
+        "rebalancing",
+        "coordinators copies moving placing recovering replace_self replacing returning rolling splitting",
+    ),
     ("replication", "clocks conflicts exchanges expiry faults flushing half_alive history order purge"),
     ("strong", "conditional_transactions failover strong strong_disks strong_operation watch"),
     ("federation", "federation global names"),

@@ -154,7 +154,7 @@ const MODULES: &[(&str, &str)] = &[
     ),
     (
         "storage",
-        "files ballast disk_space engine faults journal lock machine_memory manifest memory open_files private seal sealed_file error format meta_check meta_file mark meta watched disk migration data_dir",
+        "files ballast disk_space engine faults journal lock machine_memory manifest memory open_files private seal sealed_file error format meta_check meta_file mark meta watched packed disk migration data_dir",
     ),
     ("tasks", "block_in_place company let_others_run lock log_limit boxed opaque incidents tasks"),
     ("telemetry", "incident messages collector variables config connection delivery spans metrics export"),

@@ -16,7 +16,6 @@ use rustix::fs::Access;
 use rustix::io::Errno;
 use slipring_security::Secret;
 
-use crate::ballast::Ballast;
 use crate::files::{DATA, FIRST_START, META, OWNER, make_directory, sync_entries, write};
 use crate::lock::Lock;
 use crate::private::restrict;
@@ -241,7 +240,7 @@ impl DataDir {
         }
         // Only now is it certain that the directory belongs to a node.
         restrict(&self.path);
-        DiskEngine::open_beside(&data, Some(Ballast::of(&self.path)), self.seal.clone())
+        DiskEngine::open_beside(&data, Some(&self.path), self.seal.clone())
     }
 
     /// Whether the directory was empty when it was first claimed, and has no identity yet.

@@ -45,7 +45,7 @@ use crate::files::make_directory;
 use crate::machine_memory::memory_of_process;
 use crate::mark::Mark;
 use crate::seal::Seal;
-use crate::{Engine, Error, RecordKey, Unreadable, Write};
+use crate::{Engine, Error, RecordKey, Unreadable, Write, format};
 use cache::Cache;
 use flusher::Flusher;
 pub(crate) use format_0::Format0;
@@ -72,6 +72,8 @@ pub struct DiskEngine {
     health: Arc<Health>,
     cache: Arc<Cache>,
     ballast: Option<Ballast>,
+    /// The data directory of the node, until its format allows packs.
+    unmarked_directory: Mutex<Option<PathBuf>>,
     retry: Mutex<Retry>,
     /// The result of the last search for damage. A search reads all tables, and its repair may need many attempts.
     unreadable: Mutex<Option<Unreadable>>,
@@ -121,10 +123,10 @@ impl DiskEngine {
         Self::open_beside(dir, None, None)
     }
 
-    /// As [`Self::open`], with ballast for the node's own decisions, and with the keys of a sealed directory.
+    /// As [`Self::open`], within the data directory of a node, and with the keys of a sealed directory.
     pub(crate) fn open_beside(
         dir: &Path,
-        ballast: Option<Ballast>,
+        data_directory: Option<&Path>,
         seal: Option<Arc<Seal>>,
     ) -> Result<Self, Error> {
         make_directory(dir)?;
@@ -144,7 +146,8 @@ impl DiskEngine {
             mark: Mutex::new(mark),
             health,
             cache,
-            ballast,
+            ballast: data_directory.map(Ballast::of),
+            unmarked_directory: Mutex::new(data_directory.map(Path::to_owned)),
             retry: Mutex::default(),
             unreadable: Mutex::default(),
             seal,
@@ -267,6 +270,15 @@ impl Engine for DiskEngine {
     fn sync(&self) -> Result<(), Error> {
         self.health.check()?;
         self.opened()?.records.sync(|last| self.mark.lock().synced(last))
+    }
+
+    fn allow_packs(&self) -> Result<(), Error> {
+        let mut directory = self.unmarked_directory.lock();
+        if let Some(path) = directory.as_deref() {
+            format::note_packs(path)?;
+        }
+        *directory = None;
+        Ok(())
     }
 
     fn batches(&self) -> Option<u64> {

@@ -97,6 +97,15 @@ pub trait Engine: Send + Sync + 'static {
     /// Any disk error. A power failure may then lose the writes since the last sync.
     fn sync(&self) -> Result<(), Error>;
 
+    /// Durably marks the store as one that may contain the packs of a [`crate::PackedEngine`], so that a release without packs
+    /// refuses to open it. May wait for the disk.
+    ///
+    /// # Errors
+    /// Any disk error. No pack may be written then.
+    fn allow_packs(&self) -> Result<(), Error> {
+        Ok(())
+    }
+
     /// Which writes are accepted if they leave `growth` more bytes than before. Cheap, because every write
     /// asks.
     fn room(&self, _growth: u64) -> Room {

@@ -47,7 +47,7 @@ pub enum Error {
     #[error(
         "{place} has format {format}, which is newer than this release: it reads formats up to {}; start the release that \
          wrote it, or a later one; nothing was changed",
-        crate::FORMAT
+        crate::format::PACKED_FORMAT
     )]
     NewerFormat {
         /// The data directory.

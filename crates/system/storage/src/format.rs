@@ -6,6 +6,7 @@
 //! |---|---|
 //! | 0 | in the store and its journal; a key is the name of its record |
 //! | 1 | in a log and the store; names of records are escaped, and `data/owner` names their node |
+//! | 2 | as in 1, and a small key may be one packed record |
 
 use std::io::{self, Read as _};
 use std::path::Path;
@@ -13,8 +14,10 @@ use std::path::Path;
 use crate::Error;
 use crate::files::write;
 
-/// The format that this release writes.
+/// The format of a new or migrated directory.
 pub const FORMAT: u32 = 1;
+/// The newest format. A directory gets it only once its node cannot return to a release without packs.
+pub(crate) const PACKED_FORMAT: u32 = 2;
 pub(crate) const FORMAT_FILE: &str = "format";
 /// Later formats may add lines after the number.
 const READ_BYTES_MAX: u64 = 64;
@@ -22,24 +25,36 @@ const READ_BYTES_MAX: u64 = 64;
 /// Checks that this release knows the format of a directory. Returns `false` if the directory names none: it is new, or its
 /// release wrote no such file.
 pub(crate) fn check(directory: &Path) -> Result<bool, Error> {
+    Ok(read(directory)?.is_some())
+}
+
+fn read(directory: &Path) -> Result<Option<u32>, Error> {
     let (path, mut bytes) = (directory.join(FORMAT_FILE), Vec::new());
     match std::fs::File::open(&path).and_then(|file| file.take(READ_BYTES_MAX).read_to_end(&mut bytes)) {
         Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => {
-            return Ok(false);
+            return Ok(None);
         }
         read => read.map_err(|error| Error::io(&path, &error))?,
     };
     let text = String::from_utf8_lossy(&bytes);
     match text.trim_start_matches('\u{feff}').split_whitespace().next().map(str::parse) {
-        Some(Ok(FORMAT)) => Ok(true),
-        Some(Ok(format)) if format > FORMAT => {
+        Some(Ok(format @ FORMAT..=PACKED_FORMAT)) => Ok(Some(format)),
+        Some(Ok(format)) if format > PACKED_FORMAT => {
             Err(Error::NewerFormat { place: directory.display().to_string(), format })
         }
         _ => Err(Error::UnknownFormat { place: path.display().to_string() }),
     }
 }
 
-/// Writes the format of this release into a directory.
+/// Raises the format of a directory to [`PACKED_FORMAT`].
+pub(crate) fn note_packs(directory: &Path) -> Result<(), Error> {
+    if read(directory)? == Some(PACKED_FORMAT) {
+        return Ok(());
+    }
+    write(&directory.join(FORMAT_FILE), format!("{PACKED_FORMAT}\n").as_bytes())
+}
+
+/// Writes [`FORMAT`] into a directory.
 pub(crate) fn note(directory: &Path) -> Result<(), Error> {
     write(&directory.join(FORMAT_FILE), format!("{FORMAT}\n").as_bytes())
 }

@@ -68,6 +68,10 @@ impl Engine for WatchedEngine {
         self.engine.sync()
     }
 
+    fn allow_packs(&self) -> Result<(), Error> {
+        self.engine.allow_packs()
+    }
+
     fn room(&self, growth: u64) -> Room {
         self.engine.room(growth)
     }

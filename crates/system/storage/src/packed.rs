@@ -1,0 +1,301 @@
+//! An engine that stores the header and the members of a small key as one record, a *pack*.
+//!
+//! Its callers see the records that they wrote, so replicas need not agree on which keys are packed. A pack has the name of its
+//! header, and the first position that a cell of its key can have. A scan therefore meets it before the places of its records.
+//!
+//! Invariant: a record is either in the pack of its key or *loose*, at its own place. One batch moves it from one to the other.
+
+mod codec;
+mod filter;
+mod scan;
+mod write_set;
+
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+use parking_lot::RwLock;
+use slipring_model::{BucketId, Position, Room, Space, record_name};
+use slipring_tasks::lock_shared;
+
+use crate::{Engine, Error, RecordKey, Unreadable, Write};
+use filter::Filter;
+use scan::Unpacker;
+use write_set::WriteSet;
+
+/// Packs the small keys of one bucket. The records of other buckets pass unchanged.
+///
+/// Reads and scans may run at any time. Writes to one slot must not overlap, because they read before they write.
+pub struct PackedEngine {
+    engine: Arc<dyn Engine>,
+    bucket: BucketId,
+    is_packing: AtomicBool,
+    /// The positions that may have a pack. It spares strings and large keys a second lookup.
+    packs: Filter,
+    /// Whether `packs` includes those that existed before this engine.
+    knows_all_packs: AtomicBool,
+    /// The keys that were too large for a pack. A wrong entry only leaves a small key loose.
+    large_keys: Filter,
+    /// Scans share it, and loose records move into a pack under it. A scan that had passed the pack would miss them.
+    moving: RwLock<()>,
+    /// Rises before and after each such move, so that a read needs no lock (a seqlock).
+    moves: AtomicU64,
+}
+
+impl PackedEngine {
+    /// Reads and updates the packs that a bucket has in `engine`. Creates none before [`Self::start_packing`].
+    #[must_use]
+    pub fn new(engine: Arc<dyn Engine>, bucket: BucketId) -> Self {
+        Self {
+            engine,
+            bucket,
+            is_packing: AtomicBool::new(false),
+            packs: Filter::default(),
+            knows_all_packs: AtomicBool::new(false),
+            large_keys: Filter::default(),
+            moving: RwLock::default(),
+            moves: AtomicU64::new(0),
+        }
+    }
+
+    /// From now on, packs each small key when one of its members is written.
+    ///
+    /// # Errors
+    /// Those of [`Engine::allow_packs`]. Keys then stay loose.
+    pub fn start_packing(&self) -> Result<(), Error> {
+        self.engine.allow_packs()?;
+        self.is_packing.store(true, Ordering::Release);
+        Ok(())
+    }
+
+    /// The engine below, in which a pack is one record.
+    #[must_use]
+    pub fn inner(&self) -> &dyn Engine {
+        self.engine.as_ref()
+    }
+
+    /// Declares that scans have visited the whole bucket. Until then, every access looks for a pack.
+    pub fn note_all_scanned(&self) {
+        self.knows_all_packs.store(true, Ordering::Release);
+    }
+
+    /// Appends the positions of packs, so that the next start needs no scan. Appends nothing if there are none.
+    pub fn save_filter(&self, bytes: &mut Vec<u8>) {
+        assert!(self.knows_all_packs.load(Ordering::Acquire), "an incomplete filter would hide keys");
+        self.packs.save(bytes);
+    }
+
+    /// Uses the bytes that [`Self::save_filter`] wrote after the last write. Returns whether they are valid.
+    #[must_use]
+    pub fn restore_filter(&self, bytes: &[u8]) -> bool {
+        let is_valid = self.packs.restore(bytes).is_some();
+        self.knows_all_packs.fetch_or(is_valid, Ordering::Release);
+        is_valid
+    }
+
+    /// The place of the pack of a key, if that pack is damaged.
+    ///
+    /// Its members are unknown, so all reads of the key fail. Writes store loose records, which show once the pack is removed.
+    #[must_use]
+    pub fn damaged_pack<'k>(&self, header: &'k [u8]) -> Option<RecordKey<'k>> {
+        let pack = pack_of(RecordKey { bucket: self.bucket, position: Position::of(header), key: header });
+        if !self.may_have_pack(pack) || !is_pack(pack.position, header) {
+            return None;
+        }
+        let mut is_malformed = false;
+        let read = self.engine.read(pack, &mut |bytes| {
+            is_malformed = bytes.is_some_and(|bytes| codec::decode(bytes).is_err());
+        });
+        (is_malformed || matches!(read, Err(Error::Damaged { .. }))).then_some(pack)
+    }
+
+    /// As [`Engine::apply`], but `apply` gets the writes for [`Self::inner`], and must apply them.
+    ///
+    /// # Errors
+    /// Those of `apply`, and any disk error.
+    #[inline]
+    pub fn apply_with(
+        &self,
+        writes: &[Write<'_>],
+        apply: impl Fn(&[Write<'_>]) -> Result<(), Error>,
+    ) -> Result<(), Error> {
+        if writes.iter().any(|write| self.may_have_pack(write.at) || record_name::is_cell(write.at.key)) {
+            return WriteSet::of(self, writes)?.commit(&apply);
+        }
+        apply(writes)
+    }
+
+    #[inline]
+    fn may_have_pack(&self, at: RecordKey<'_>) -> bool {
+        at.bucket == self.bucket
+            && (!self.knows_all_packs.load(Ordering::Acquire) || self.packs.contains(at.position))
+    }
+
+    /// Calls `with` and returns `true` if the record exists.
+    #[inline(always)]
+    fn find(&self, at: RecordKey<'_>, with: &mut dyn FnMut(Option<&[u8]>)) -> Result<bool, Error> {
+        // The pack comes first, so a record that leaves it at this moment is found at its own place.
+        if self.may_have_pack(at) {
+            if is_pack(at.position, at.key) {
+                return Ok(false);
+            }
+            if self.find_in_pack(at, with)? {
+                return Ok(true);
+            }
+        }
+        let mut is_found = false;
+        self.engine.read(at, &mut |record| {
+            is_found = record.is_some();
+            if is_found {
+                with(record);
+            }
+        })?;
+        Ok(is_found)
+    }
+
+    fn find_in_pack(&self, at: RecordKey<'_>, with: &mut dyn FnMut(Option<&[u8]>)) -> Result<bool, Error> {
+        let pack = pack_of(at);
+        if !is_packable(at.position, at.key) || !is_pack(pack.position, pack.key) {
+            return Ok(false);
+        }
+        let (_, subkey) = record_name::split(at.key);
+        let mut found = Ok(None);
+        self.engine.read(pack, &mut |bytes| found = codec::find(bytes.unwrap_or_default(), subkey))?;
+        let Some(cell) = found.map_err(|_| damaged(pack))? else { return Ok(false) };
+        with(Some(&cell));
+        Ok(true)
+    }
+}
+
+/// As [`Engine::scan`] of a [`PackedEngine`], for a checker that reads an engine while nothing writes to it.
+///
+/// # Errors
+/// As [`Engine::scan`].
+pub fn scan_unpacked(
+    engine: &dyn Engine,
+    bucket: BucketId,
+    range: RangeInclusive<Position>,
+    with: &mut dyn FnMut(Position, &[u8], Option<&[u8]>) -> bool,
+) -> Result<(), Error> {
+    Unpacker::new(bucket, range, None, with).run(engine, None)
+}
+
+/// The position of the pack of a key that has a record at `position`.
+#[inline]
+fn pack_position(position: Position) -> Position {
+    *position.of_cells().start()
+}
+
+fn pack_of(at: RecordKey<'_>) -> RecordKey<'_> {
+    RecordKey { position: pack_position(at.position), key: record_name::split(at.key).0, ..at }
+}
+
+/// Whether this is the place of a pack. A key whose header happens to lie there is never packed.
+#[inline]
+fn is_pack(position: Position, name: &[u8]) -> bool {
+    if position != pack_position(position) {
+        return false;
+    }
+    let own = Position::of(name);
+    own != position && pack_position(own) == position && !record_name::is_cell(name)
+}
+
+/// Whether a pack can contain a record: it stores no positions, and a scan must meet it before the record.
+fn is_packable(position: Position, name: &[u8]) -> bool {
+    position != pack_position(position) && position == Position::of(name)
+}
+
+fn damaged(pack: RecordKey<'_>) -> Error {
+    Error::Damaged {
+        place: format!("a record of bucket {} at position {:016x}", pack.bucket.0, pack.position.0),
+        detail: "the members of its key cannot be read".to_owned(),
+    }
+}
+
+impl Engine for PackedEngine {
+    fn read(&self, at: RecordKey<'_>, with: &mut dyn FnMut(Option<&[u8]>)) -> Result<(), Error> {
+        let moves = self.moves.load(Ordering::SeqCst);
+        if self.find(at, with)? {
+            return Ok(());
+        }
+        // The record may have moved into its pack between the two lookups.
+        if !moves.is_multiple_of(2) || moves != self.moves.load(Ordering::SeqCst) {
+            let _no_move = lock_shared(&self.moving);
+            if self.find(at, with)? {
+                return Ok(());
+            }
+        }
+        with(None);
+        Ok(())
+    }
+
+    fn prefetch(&self, bucket: BucketId, positions: &[Position]) {
+        self.packs.prefetch(positions);
+        self.engine.prefetch(bucket, positions);
+    }
+
+    fn apply(&self, writes: &[Write<'_>]) -> Result<(), Error> {
+        self.apply_with(writes, |writes| self.engine.apply(writes))
+    }
+
+    fn scan(
+        &self,
+        bucket: BucketId,
+        range: RangeInclusive<Position>,
+        after: Option<(Position, &[u8])>,
+        with: &mut dyn FnMut(Position, &[u8], Option<&[u8]>) -> bool,
+    ) -> Result<(), Error> {
+        if bucket != self.bucket {
+            return self.engine.scan(bucket, range, after, with);
+        }
+        let _no_move = lock_shared(&self.moving);
+        Unpacker::new(bucket, range, after, with).run(self.inner(), Some(self))
+    }
+
+    fn sync(&self) -> Result<(), Error> {
+        self.engine.sync()
+    }
+
+    fn allow_packs(&self) -> Result<(), Error> {
+        self.engine.allow_packs()
+    }
+
+    fn room(&self, growth: u64) -> Room {
+        self.engine.room(growth)
+    }
+
+    fn room_for_copy(&self, growth: u64) -> Room {
+        self.engine.room_for_copy(growth)
+    }
+
+    fn batches(&self) -> Option<u64> {
+        self.engine.batches()
+    }
+
+    fn space(&self) -> Space {
+        self.engine.space()
+    }
+
+    fn check_room(&self) -> Result<bool, Error> {
+        self.engine.check_room()
+    }
+
+    fn probe(&self) -> bool {
+        self.engine.probe()
+    }
+
+    fn has_damaged_table(&self) -> bool {
+        self.engine.has_damaged_table()
+    }
+
+    fn find_unreadable(&self) -> Result<Option<Unreadable>, Error> {
+        self.engine.find_unreadable()
+    }
+
+    fn drop_unreadable(&self, part: &Unreadable) -> Result<(), Error> {
+        self.engine.drop_unreadable(part)
+    }
+}
+
+#[cfg(test)]
+mod tests;

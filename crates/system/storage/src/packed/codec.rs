@@ -1,0 +1,178 @@
+//! The bytes of a pack: its header, if it has one, and then its members in the order of their subkeys.
+//!
+//! The cells of a key differ little besides their values. So the cell of the first member is the *base*, and later cells omit
+//! the bytes that the base has at the same offset.
+//!
+//! | field of a record | content |
+//! |---|---|
+//! | tag | 0 for the header, or the length of the subkey plus one |
+//! | subkey | |
+//! | length | of the whole cell |
+//! | mask | a bit for each byte that is compared with the base, lowest first; 1 if they differ |
+//! | bytes | those that differ, and then the rest of the cell |
+//!
+//! Numbers are LEB128, of one or two bytes.
+
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+
+use smallvec::SmallVec;
+
+/// The limits of a pack. Each write copies the whole pack, and each read searches it.
+pub(super) const MEMBERS_MAX: usize = 32;
+pub(super) const BYTES_MAX: usize = 2048;
+/// Only the first bytes of a cell are compared with the base.
+const COMPARED_BYTES_MAX: usize = 64;
+
+/// The cells of a key by their subkeys. The header has none.
+pub(super) type Pack<'p> = BTreeMap<Option<&'p [u8]>, Cow<'p, [u8]>>;
+
+/// The bytes are no pack.
+#[derive(Debug)]
+pub(super) struct Malformed;
+
+pub(super) fn members(pack: &Pack<'_>) -> usize {
+    pack.len() - usize::from(pack.contains_key(&None))
+}
+
+pub(super) fn fits(pack: &Pack<'_>) -> bool {
+    let lengths = pack.iter().map(|(subkey, cell)| subkey.unwrap_or_default().len() + cell.len());
+    members(pack) <= MEMBERS_MAX && lengths.sum::<usize>() <= BYTES_MAX
+}
+
+/// Encodes a pack that [`fits`].
+pub(super) fn encode(pack: &Pack<'_>) -> Vec<u8> {
+    let mut out = Vec::with_capacity(BYTES_MAX / 2);
+    let mut base: Option<&[u8]> = None;
+    for (subkey, cell) in pack {
+        put_number(&mut out, subkey.map_or(0, |subkey| subkey.len() + 1));
+        out.extend_from_slice(subkey.unwrap_or_default());
+        put_number(&mut out, cell.len());
+        put_cell(&mut out, cell, compared(base, cell.len()));
+        if base.is_none() && subkey.is_some() {
+            base = Some(cell);
+        }
+    }
+    out
+}
+
+pub(super) fn decode(bytes: &[u8]) -> Result<Pack<'_>, Malformed> {
+    let mut reader = Reader { bytes, base: None };
+    let mut pack = Pack::new();
+    while !reader.bytes.is_empty() {
+        let entry = reader.entry().ok_or(Malformed)?;
+        let mut cell = [entry.base, entry.rest].concat();
+        entry.patch(&mut cell);
+        pack.insert(entry.subkey, Cow::Owned(cell));
+    }
+    Ok(pack)
+}
+
+/// Decodes one cell of a pack.
+pub(super) fn find(bytes: &[u8], subkey: Option<&[u8]>) -> Result<Option<SmallVec<[u8; 128]>>, Malformed> {
+    let mut reader = Reader { bytes, base: None };
+    while !reader.bytes.is_empty() {
+        let entry = reader.entry().ok_or(Malformed)?;
+        if entry.subkey == subkey {
+            let mut cell = SmallVec::from_slice(entry.base);
+            cell.extend_from_slice(entry.rest);
+            entry.patch(&mut cell);
+            return Ok(Some(cell));
+        }
+    }
+    Ok(None)
+}
+
+/// The part of the base with which a cell of this length is compared.
+fn compared(base: Option<&[u8]>, length: usize) -> &[u8] {
+    let base = base.unwrap_or_default();
+    base.get(..length.min(COMPARED_BYTES_MAX)).unwrap_or(base)
+}
+
+fn put_cell(out: &mut Vec<u8>, cell: &[u8], base: &[u8]) {
+    let (head, rest) = cell.split_at(base.len());
+    let mask = head.iter().zip(base).rfold(0, |mask, (own, other)| mask << 1 | u64::from(own != other));
+    out.extend_from_slice(mask.to_le_bytes().split_at(base.len().div_ceil(8)).0);
+    out.extend(offsets(mask).filter_map(|offset| head.get(offset)));
+    out.extend_from_slice(rest);
+}
+
+fn put_number(out: &mut Vec<u8>, number: usize) {
+    assert!(number < 1 << 14, "a pack is small");
+    match number {
+        ..0x80 => out.push(number as u8),
+        _ => out.extend_from_slice(&[number as u8 | 0x80, (number >> 7) as u8]),
+    }
+}
+
+/// The offsets of the bits that are set.
+fn offsets(mut mask: u64) -> impl Iterator<Item = usize> {
+    std::iter::from_fn(move || {
+        let offset = mask.trailing_zeros() as usize;
+        mask &= mask.checked_sub(1)?;
+        Some(offset)
+    })
+}
+
+/// An encoded record.
+struct Entry<'p> {
+    subkey: Option<&'p [u8]>,
+    base: &'p [u8],
+    mask: u64,
+    differing: &'p [u8],
+    rest: &'p [u8],
+}
+
+impl Entry<'_> {
+    /// Writes the differing bytes into a cell that begins with the base.
+    fn patch(&self, cell: &mut [u8]) {
+        for (offset, byte) in offsets(self.mask).zip(self.differing) {
+            if let Some(place) = cell.get_mut(offset) {
+                *place = *byte;
+            }
+        }
+    }
+}
+
+struct Reader<'p> {
+    bytes: &'p [u8],
+    base: Option<&'p [u8]>,
+}
+
+impl<'p> Reader<'p> {
+    /// The next record, or `None` if it is cut short.
+    #[inline]
+    fn entry(&mut self) -> Option<Entry<'p>> {
+        let subkey = match self.number()? {
+            0 => None,
+            tag => Some(self.take(tag - 1)?),
+        };
+        let length = self.number()?;
+        let base = compared(self.base, length);
+        let mask = self.take(base.len().div_ceil(8))?;
+        let mask = mask.iter().rfold(0_u64, |mask, byte| mask << 8 | u64::from(*byte));
+        let differing = self.take(mask.count_ones() as usize)?;
+        let rest = self.take(length - base.len())?;
+        if self.base.is_none() && subkey.is_some() {
+            self.base = Some(rest);
+        }
+        Some(Entry { subkey, base, mask, differing, rest })
+    }
+
+    #[inline]
+    fn number(&mut self) -> Option<usize> {
+        let low = usize::from(*self.bytes.split_off_first()?);
+        if low < 0x80 {
+            return Some(low);
+        }
+        let high = usize::from(*self.bytes.split_off_first()?);
+        Some(high << 7 | low & 0x7f)
+    }
+
+    #[inline]
+    fn take(&mut self, length: usize) -> Option<&'p [u8]> {
+        let (taken, rest) = self.bytes.split_at_checked(length)?;
+        self.bytes = rest;
+        Some(taken)
+    }
+}

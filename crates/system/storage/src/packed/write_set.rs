@@ -1,0 +1,291 @@
+//! Translates a batch into writes of packs and of loose records.
+//!
+//! A key gets a pack when one of its members is written, whether or not its header has arrived. It loses the pack when it
+//! outgrows it, or has no member left.
+
+use std::borrow::Cow;
+use std::sync::atomic::Ordering;
+
+use parking_lot::RwLockWriteGuard;
+use slipring_model::{Position, record_name};
+
+use super::codec::{self, BYTES_MAX, MEMBERS_MAX, Pack};
+use super::filter::Filter;
+use super::{PackedEngine, is_pack, is_packable, pack_of};
+use crate::{Error, RecordKey, Write};
+
+/// The most records that a write scans near its key.
+const SCANNED_RECORDS_MAX: usize = 256;
+
+/// Applies a batch to the inner engine.
+type Apply<'a> = &'a dyn Fn(&[Write<'_>]) -> Result<(), Error>;
+
+struct OwnedRecord {
+    position: Position,
+    name: Vec<u8>,
+    /// `None` removes the record.
+    bytes: Option<Vec<u8>>,
+}
+
+/// A write of the batch, with the place of the pack of its key.
+struct KeyedWrite<'w> {
+    pack: RecordKey<'w>,
+    write: Write<'w>,
+}
+
+impl KeyedWrite<'_> {
+    fn is_member(&self) -> bool {
+        self.write.at.key.len() > self.pack.key.len()
+    }
+}
+
+/// The writes for the inner engine.
+pub(super) struct WriteSet<'w> {
+    owner: &'w PackedEngine,
+    /// Writes of the batch that pass unchanged.
+    loose: Vec<Write<'w>>,
+    /// Packs, and records that enter or leave them. They follow the loose writes.
+    derived: Vec<OwnedRecord>,
+    removed_packs: Vec<Position>,
+    /// Held if loose records move into a pack.
+    moving: Option<RwLockWriteGuard<'w, ()>>,
+}
+
+impl<'w> WriteSet<'w> {
+    pub(super) fn of(owner: &'w PackedEngine, writes: &[Write<'w>]) -> Result<Self, Error> {
+        let mut set =
+            Self { owner, loose: Vec::new(), derived: Vec::new(), removed_packs: Vec::new(), moving: None };
+        let mut keyed: Vec<_> =
+            writes.iter().map(|write| KeyedWrite { pack: pack_of(write.at), write: *write }).collect();
+        // The sort is stable, so writes to one record keep their order.
+        keyed.sort_by_key(|write| write.pack);
+        for writes in keyed.chunk_by(|one, other| one.pack == other.pack) {
+            set.add_key(writes.first().expect("no chunk is empty").pack, writes)?;
+        }
+        Ok(set)
+    }
+
+    pub(super) fn commit(self, apply: Apply<'_>) -> Result<(), Error> {
+        let Self { owner, loose, derived, removed_packs, moving } = self;
+        let mut writes: Vec<Write<'_>> = loose;
+        for record in &derived {
+            let at = RecordKey { bucket: owner.bucket, position: record.position, key: &record.name };
+            writes.push(Write { at, record: record.bytes.as_deref() });
+        }
+        if let Some(_moving) = moving {
+            owner.moves.fetch_add(1, Ordering::SeqCst);
+            let applied = apply(&writes);
+            owner.moves.fetch_add(1, Ordering::SeqCst);
+            applied?;
+        } else {
+            apply(&writes)?;
+        }
+        for position in removed_packs {
+            forget_pack(owner, position);
+        }
+        Ok(())
+    }
+
+    fn add_key(&mut self, at: RecordKey<'w>, writes: &[KeyedWrite<'w>]) -> Result<(), Error> {
+        let loose_before = self.loose.len();
+        match self.pack_key(at, writes) {
+            Ok(Outcome::Translated) => {}
+            // A repair writes over damage, so damage must not fail a write.
+            Ok(Outcome::StaysLoose) | Err(Error::Damaged { .. }) => {
+                self.loose.truncate(loose_before);
+                self.loose.extend(writes.iter().map(|keyed| keyed.write));
+            }
+            Err(error) => return Err(error),
+        }
+        Ok(())
+    }
+
+    fn pack_key(&mut self, at: RecordKey<'w>, writes: &[KeyedWrite<'w>]) -> Result<Outcome, Error> {
+        let owner = self.owner;
+        if at.bucket != owner.bucket || !is_pack(at.position, at.key) {
+            return Ok(Outcome::StaysLoose);
+        }
+        // Only the removal of a damaged pack names its place. A cache may still have a whole copy, which must not return.
+        if writes.iter().any(|keyed| keyed.write.at == at) {
+            return Ok(Outcome::StaysLoose);
+        }
+        let mut stored = None;
+        if owner.may_have_pack(at) {
+            owner.engine.read(at, &mut |bytes| stored = bytes.map(<[u8]>::to_vec))?;
+        }
+        if let Some(bytes) = stored {
+            let Ok(pack) = codec::decode(&bytes) else { return Ok(Outcome::StaysLoose) };
+            return self.update(at, pack, writes);
+        }
+        // A sweep or an eviction may leave the key small.
+        if writes.iter().all(|keyed| keyed.write.record.is_none()) {
+            owner.large_keys.remove(scattered(at));
+        }
+        let writes_member = writes.iter().any(|keyed| keyed.is_member() && keyed.write.record.is_some());
+        if !writes_member
+            || !owner.is_packing.load(Ordering::Acquire)
+            || owner.large_keys.contains(scattered(at))
+        {
+            return Ok(Outcome::StaysLoose);
+        }
+        // This spares a large batch the lookups of its records.
+        if writes.len() > MEMBERS_MAX + 1 {
+            return Ok(Outcome::StaysLoose);
+        }
+        self.create(at, writes)
+    }
+
+    fn update<'p>(
+        &mut self,
+        at: RecordKey<'w>,
+        mut pack: Pack<'p>,
+        writes: &[KeyedWrite<'w>],
+    ) -> Result<Outcome, Error>
+    where
+        'w: 'p,
+    {
+        self.change(&mut pack, writes, &[])?;
+        if !codec::fits(&pack) {
+            self.owner.large_keys.insert(scattered(at));
+        } else if codec::members(&pack) > 0 {
+            self.put_pack(at, &pack);
+            return Ok(Outcome::Translated);
+        }
+        for (subkey, cell) in pack {
+            let name = subkey.map_or_else(|| at.key.to_vec(), |subkey| record_name::of_cell(at.key, subkey));
+            self.derived.push(OwnedRecord {
+                position: Position::of(&name),
+                name,
+                bytes: Some(cell.into_owned()),
+            });
+        }
+        self.derived.push(OwnedRecord { position: at.position, name: at.key.to_vec(), bytes: None });
+        self.removed_packs.push(at.position);
+        Ok(Outcome::Translated)
+    }
+
+    fn create(&mut self, at: RecordKey<'w>, writes: &[KeyedWrite<'w>]) -> Result<Outcome, Error> {
+        let owner = self.owner;
+        let Some(moved) = self.loose_records(at)? else {
+            owner.large_keys.insert(scattered(at));
+            return Ok(Outcome::StaysLoose);
+        };
+        let mut pack = Pack::new();
+        for record in &moved {
+            let (_, subkey) = record_name::split(&record.name);
+            pack.insert(subkey, Cow::Borrowed(record.bytes.as_deref().unwrap_or_default()));
+        }
+        self.change(&mut pack, writes, &moved)?;
+        if !codec::fits(&pack) {
+            owner.large_keys.insert(scattered(at));
+            return Ok(Outcome::StaysLoose);
+        }
+        if codec::members(&pack) == 0 {
+            return Ok(Outcome::StaysLoose);
+        }
+        if !moved.is_empty() && self.moving.is_none() {
+            // A write never waits for a scan. The next write of the key tries again.
+            let Some(moving) = owner.moving.try_write() else { return Ok(Outcome::StaysLoose) };
+            self.moving = Some(moving);
+        }
+        self.put_pack(at, &pack);
+        drop(pack);
+        self.derived.extend(moved.into_iter().map(|record| OwnedRecord { bytes: None, ..record }));
+        Ok(Outcome::Translated)
+    }
+
+    /// Applies writes to a pack. `moved` is empty, or has all loose records of the key, which the pack then contains.
+    fn change<'p>(
+        &mut self,
+        pack: &mut Pack<'p>,
+        writes: &[KeyedWrite<'w>],
+        moved: &[OwnedRecord],
+    ) -> Result<(), Error>
+    where
+        'w: 'p,
+    {
+        for KeyedWrite { write, .. } in writes {
+            let (_, subkey) = record_name::split(write.at.key);
+            // A loose record stays loose. A second copy in the pack would uncover the first one when it is removed.
+            let is_packed = is_packable(write.at.position, write.at.key)
+                && (pack.contains_key(&subkey)
+                    || !moved.is_empty()
+                    || write.record.is_some() && !self.is_loose(write.at)?);
+            match write.record {
+                _ if !is_packed => self.loose.push(*write),
+                Some(cell) => drop(pack.insert(subkey, Cow::Borrowed(cell))),
+                None => drop(pack.remove(&subkey)),
+            }
+        }
+        Ok(())
+    }
+
+    fn put_pack(&mut self, at: RecordKey<'_>, pack: &Pack<'_>) {
+        // This precedes the write, which may be visible even if it fails.
+        self.owner.packs.insert(at.position);
+        let bytes = Some(codec::encode(pack));
+        self.derived.push(OwnedRecord { position: at.position, name: at.key.to_vec(), bytes });
+    }
+
+    fn is_loose(&self, at: RecordKey<'_>) -> Result<bool, Error> {
+        let mut exists = false;
+        match self.owner.engine.read(at, &mut |record| exists = record.is_some()) {
+            Err(Error::Damaged { .. }) => Ok(true),
+            read => read.map(|()| exists),
+        }
+    }
+
+    /// The records that move into the new pack of a key. `None` if they are too large, or one is damaged.
+    fn loose_records(&self, at: RecordKey<'_>) -> Result<Option<Vec<OwnedRecord>>, Error> {
+        let mut records = Vec::new();
+        // A scan cannot use the Bloom filters of a disk, so a new key gets none. Loose members without a header stay loose.
+        if !self.is_loose(RecordKey { position: Position::of(at.key), ..at })? {
+            return Ok(Some(records));
+        }
+        let mut scanned = 0;
+        let mut bytes = 0;
+        let mut fits = true;
+        self.owner.engine.scan(at.bucket, at.position.of_cells(), None, &mut |position, name, record| {
+            scanned += 1;
+            fits = scanned <= SCANNED_RECORDS_MAX;
+            if record_name::split(name).0 == at.key && is_packable(position, name) {
+                bytes += record.map_or(0, <[u8]>::len);
+                fits &= record.is_some() && bytes <= BYTES_MAX && records.len() <= MEMBERS_MAX;
+                if fits {
+                    records.push(OwnedRecord {
+                        position,
+                        name: name.to_vec(),
+                        bytes: record.map(<[u8]>::to_vec),
+                    });
+                }
+            }
+            fits
+        })?;
+        Ok(fits.then_some(records))
+    }
+}
+
+/// What became of the writes of one key.
+enum Outcome {
+    Translated,
+    StaysLoose,
+}
+
+/// Takes a removed pack out of the filter, unless another pack may share its bit. Otherwise the filter would fill up over time.
+fn forget_pack(owner: &PackedEngine, position: Position) {
+    let mut scanned = 0;
+    let mut is_unused = true;
+    let read = owner.engine.scan(owner.bucket, Filter::range_of(position), None, &mut |position, name, _| {
+        scanned += 1;
+        is_unused = scanned <= SCANNED_RECORDS_MAX && !is_pack(position, name);
+        is_unused
+    });
+    if read.is_ok() && is_unused {
+        owner.packs.remove(position);
+    }
+}
+
+/// The entry of a key among the large keys. Keys with one hash tag are neighbours, and would share few bits.
+fn scattered(pack: RecordKey<'_>) -> Position {
+    Position(xxhash_rust::xxh3::xxh3_64(pack.key))
+}

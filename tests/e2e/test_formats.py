@@ -35,6 +35,8 @@ from releases import (
 from stored_services import Functions, Names, call
 
 FORMATS = sorted(int(path.name.split(".")[0]) for path in ARCHIVES.glob("*.tar.xz"))
+# A directory gets this format once its cluster can no longer return to 0.1.2.
+NEWEST_FORMAT = 2
 STORED = [(number, case) for number in FORMATS for case in [*CASES, *([SEALED] if number >= 1 else [])]]
 needs_root = pytest.mark.skipif(os.geteuid() != 0, reason="only root can mount a disk")
 
@@ -92,7 +94,7 @@ def test_directory_of_a_release_opens_whole(unpack, number, case):
     start(nodes)
     for node in nodes:
         check(node, case)
-        assert (node.data / "format").read_text() == f"{FORMATS[-1]}\n"
+        wait_until("the format is raised", lambda node=node: (node.data / "format").read_text() == f"{NEWEST_FORMAT}\n")
         assert ("migrating" in node.log.read_text()) == (number == 0)
 
     def are_equal():
@@ -155,10 +157,10 @@ def test_kills_during_a_migration_lose_nothing(unpack):
 
 def test_newer_format_is_refused_as_newer(unpack):
     [node] = unpack(FORMATS[-1], "stopped")
-    (node.data / "format").write_text(f"{FORMATS[-1] + 1}\n")
+    (node.data / "format").write_text(f"{NEWEST_FORMAT + 1}\n")
     (node.data / "lock").unlink()
     message = refusal(node.data)
-    assert f"format {FORMATS[-1] + 1}, which is newer than this release" in message and "start the release" in message
+    assert f"format {NEWEST_FORMAT + 1}, which is newer than this release" in message and "start the release" in message
 
 
 @needs_root

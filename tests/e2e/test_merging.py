@@ -187,6 +187,32 @@ def test_counts_of_large_keys_follow_each_failover(fresh):
     assert [wire.ask("DEL", "z"), wire.ask("ZADD", "z", 1, "new"), wire.ask("ZCARD", "z")] == [1, 1, 1]
 
 
+def test_cache_counts_a_small_hash_as_one_record(alone):
+    wire = Wire(alone.nodes[0].redis_port, create(alone, "packed", "--preset", "cache", "--set", "max_bytes=1MiB"))
+    for key in range(1500):
+        assert wire.ask("HSET", key, *(word for field in range(10) for word in (field, f"value {field}"))) == 10
+    assert wire.ask("DBSIZE") == 1500
+
+
+def test_keys_grow_and_shrink_across_the_packed_size_and_restarts(alone):
+    [node] = alone.nodes
+    number = create(alone, "resized")
+    expected = {key: set() for key in range(40)}
+    rng = random.Random(1)
+    for stop in (node.terminate, node.kill, node.terminate):
+        wire = Wire(node.redis_port, number)
+        for key in rng.choices(list(expected), k=300):
+            members = set(rng.sample(range(60), rng.randint(1, 25)))
+            name = rng.choice(["SADD", "SREM"])
+            changed = members - expected[key] if name == "SADD" else members & expected[key]
+            assert ask_until_done(wire, name, key, *members) == len(changed)
+            expected[key] ^= changed
+        stop()
+        node.start()
+        wire = Wire(node.redis_port, number)
+        assert {key: set(map(int, ask_until_done(wire, "SMEMBERS", key))) for key in expected} == expected
+
+
 def test_cache_evicts_whole_keys(alone):
     wire = Wire(alone.nodes[0].redis_port, create(alone, "small", "--preset", "cache", "--set", "max_bytes=2MB"))
     for key in range(400):

@@ -4,6 +4,8 @@
 
 pub(crate) mod backup;
 pub(crate) mod cache;
+#[cfg(test)]
+mod damaged_pack;
 pub(crate) mod damaged_table;
 pub(crate) mod hints;
 pub(crate) mod hung_disk;
@@ -156,6 +158,13 @@ mod tests {
             for report in (0..4).map(|seed| run(drill, seed, None)) {
                 assert!(report.verdict.is_ok(), "{report}");
             }
+        }
+    }
+
+    #[test]
+    fn damaged_pack_is_repaired_whole() {
+        for report in (0..4).map(|seed| run(damaged_pack::run, seed, None)) {
+            assert!(report.verdict.is_ok(), "{report}");
         }
     }
 

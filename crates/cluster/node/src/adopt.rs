@@ -11,7 +11,7 @@ use slipring_peering::{NO_MEMBER, outdates, proof_of};
 use slipring_repair::HeldPartitions;
 use slipring_replica::{Bucket, Stores, View};
 use slipring_ring::{Layout, NodeEntry, NodeState};
-use slipring_tasks::block_in_place;
+use slipring_tasks::{block_in_place, warn_limited};
 
 use crate::running::Running;
 
@@ -50,6 +50,12 @@ pub(crate) fn prepare(
         let open = || stores.open(*id, entry, layout.bits()).map(Arc::new);
         let bucket = known.map_or_else(open, Ok).map_err(|error| format!("cannot open a bucket: {error}"))?;
         bucket.resize(entry.policy.max_bytes);
+        // Until then, the node may return to a release that cannot read packs.
+        if layout.requires_intents()
+            && let Err(error) = bucket.start_packing()
+        {
+            warn_limited!(%error, "small collections are not packed yet; the next layout or start tries again");
+        }
         buckets.insert(*id, bucket);
     }
     if !held.split(layout) {

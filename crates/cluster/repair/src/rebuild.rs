@@ -7,24 +7,19 @@
 //! Invariant: the damage stays visible until its records are synced, so a crash at any step only repeats the work. A range
 //! that no other replica has is never dropped.
 
-use std::collections::BTreeMap;
-use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
-use futures::future::join_all;
 use prometheus_client::metrics::counter::Counter;
 use slipring_model::bucket::EngineKind;
-use slipring_model::{Error, Mutant, PartitionId, Position};
-use slipring_replica::{BucketView, Class, Place, View, stored};
+use slipring_model::{Error, Mutant, PartitionId};
+use slipring_replica::{BucketView, View, stored};
 use slipring_requests::LocalNode;
 use slipring_shards::Shards;
 use slipring_storage::Unreadable;
 use slipring_tasks::warn_limited;
-use slipring_wire::{Page, Pull};
 
-use crate::heal::others_needed;
+use crate::heal::fetch_range;
 use crate::hints::Hints;
 use crate::in_step::InStep;
 use crate::room::doubt_disk;
@@ -90,6 +85,8 @@ async fn fetch_bucket(
     unreadable: &Unreadable,
 ) -> Result<(), Error> {
     let Some(range) = unreadable.within(bucket.bucket.id) else { return Ok(()) };
+    // A pack at the end of the range contains records with later positions.
+    let range = *range.start()..=*range.end().of_cells().end();
     for (partition, place) in (0..).map(PartitionId).zip(&bucket.places) {
         let part =
             partition.start(view.bits).max(*range.start())..=partition.end(view.bits).min(*range.end());
@@ -97,42 +94,6 @@ async fn fetch_bucket(
         if !part.is_empty() && place.mine.is_some() && !bucket.bucket.is_closed(partition) {
             fetch_range(local, (bucket, place), view.epoch(), part).await?;
         }
-    }
-    Ok(())
-}
-
-/// Stores the cells that other replicas have in a range of one partition.
-async fn fetch_range(
-    local: &LocalNode,
-    (bucket, place): (&BucketView, &Place),
-    epoch: u64,
-    range: RangeInclusive<Position>,
-) -> Result<(), Error> {
-    let (mut next, to) = (Some(*range.start()), *range.end());
-    while let Some(from) = next {
-        let pull = Pull { bucket: bucket.bucket.id, epoch, from, to, entries: Vec::new() };
-        let sources = place.others(local.me).filter(|node| place.is_held_by(*node));
-        let asked = sources.map(|node| local.peering.ask(node, pull.clone(), local.timeouts.request * 4));
-        let is_useful = |page: &Page| page.next.is_none_or(|next| next > from);
-        let pages: Vec<Page> = join_all(asked).await.into_iter().flatten().filter(is_useful).collect();
-        if pages.len() < others_needed(place) {
-            let (name, count) = (&bucket.bucket.name, pages.len());
-            return Err(Error::unavailable(format!(
-                "only {count} other replicas of the bucket {name} sent their cells"
-            )));
-        }
-        // A key becomes readable when it is stored, so it needs the cells of all sources at once.
-        next = pages.iter().filter_map(|page| page.next).min().filter(|next| *next <= to);
-        let mut cells: BTreeMap<Bytes, Vec<Bytes>> = BTreeMap::new();
-        for (key, cell) in pages.into_iter().flat_map(|page| page.cells) {
-            if next.is_none_or(|next| Position::of(&key) < next) {
-                cells.entry(key).or_default().push(cell);
-            }
-        }
-        let store =
-            |(key, cells): (&Bytes, &Vec<Bytes>)| bucket.bucket.rewrite(Position::of(key), key, cells, epoch);
-        local.stores.budget.run(Class::Recovery, || cells.iter().try_for_each(store)).await?;
-        local.stores.syncer.mark_dirty();
     }
     Ok(())
 }

@@ -44,7 +44,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
-use slipring_model::bucket::OnConflict;
+use slipring_model::bucket::{EngineKind, OnConflict};
 use slipring_model::{
     Actor, BucketId, BucketName, BucketPolicy, Error, ErrorKind, PartitionId, Position, limits, record_name,
 };
@@ -52,7 +52,7 @@ use slipring_replication::PageEntry;
 use slipring_ring::is_purged;
 use slipring_service::keyspace::Intent;
 use slipring_service::{Bundle, Cell, Cells, Context, InvalidCell, with_cell};
-use slipring_storage::{Engine, RecordKey, hint_all};
+use slipring_storage::{Engine, PackedEngine, RecordKey, hint_all};
 use slipring_tasks::{lock, lock_unless_crowded};
 
 use crate::failure::{damaged, is_damage, stored, too_late};
@@ -99,6 +99,8 @@ pub struct Bucket {
     pub conflicts: Option<Arc<Notes>>,
     /// The keys whose header may disagree with their members.
     pub doubted: Arc<Notes>,
+    /// `engine` with its own type. Absent in a strong bucket, whose collections are pages.
+    packed: Option<Arc<PackedEngine>>,
     bits: u8,
     partitions: Box<[Mutex<Partition>]>,
     /// The numbers of keys with a value. Expired values count until the node removes them.
@@ -153,6 +155,8 @@ impl Bucket {
         let (live, damaged, is_counted) = (Live::new(), Arc::default(), Arc::new(AtomicBool::new(true)));
         let (orders, large) = (Orders::default(), Arc::new(LargeRecords::new()));
         let evictor = Evictor::of(&policy, engine.as_ref()).map(Arc::new);
+        let packed = (!policy.is_strong()).then(|| Arc::new(PackedEngine::new(Arc::clone(&engine), id)));
+        let engine = packed.clone().map_or(engine, |packed| packed as Arc<dyn Engine>);
         let bucket = Self {
             id,
             name,
@@ -161,6 +165,7 @@ impl Bucket {
             written,
             conflicts,
             doubted: Arc::default(),
+            packed,
             bits,
             partitions,
             live,
@@ -175,8 +180,22 @@ impl Bucket {
         };
         if bucket.holds_any()? {
             bucket.recount();
+        } else {
+            bucket.finish_counting();
+        }
+        // No earlier release ever reads the records in memory, or those of a unit test.
+        if bucket.policy.engine == EngineKind::Memory || cfg!(test) {
+            bucket.start_packing()?;
         }
         Ok(bucket)
+    }
+
+    /// From now on, stores each small key as one record. On disk, releases before 0.1.3 then refuse the data directory.
+    ///
+    /// # Errors
+    /// The format of the directory cannot be raised. The bucket works as before.
+    pub fn start_packing(&self) -> Result<(), Error> {
+        self.packed.as_ref().map_or(Ok(()), |packed| packed.start_packing().map_err(stored))
     }
 
     /// The number of bits of a position that name its partition in this bucket.

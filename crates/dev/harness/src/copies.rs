@@ -6,7 +6,7 @@ use slipring_model::{NodeId, PartitionId};
 use slipring_ring::Layout;
 use slipring_sim::check::convergence::{Copy, converged};
 use slipring_sim::{BucketKind, Violation};
-use slipring_storage::{DataDir, Engine};
+use slipring_storage::{DataDir, Engine, scan_unpacked};
 
 /// The buckets that are on disk.
 const ON_DISK: [BucketKind; 2] = [BucketKind::Buffered, BucketKind::Fsync];
@@ -45,7 +45,7 @@ fn copy(
 ) -> anyhow::Result<Result<Copy, Violation>> {
     let (mut records, mut damaged) = (std::collections::BTreeMap::new(), None);
     let range = partition.start(layout.bits())..=partition.end(layout.bits());
-    engine.scan(bucket.id(), range, None, &mut |_, key, record| match record {
+    scan_unpacked(engine, bucket.id(), range, &mut |_, key, record| match record {
         Some(record) => {
             records.insert(key.to_vec(), record.to_vec());
             true

@@ -3,6 +3,8 @@
 //! Reading all records takes long, so a start does not wait for it. Each partition counts from its first position on,
 //! under its lock. A change updates the count only at positions that are counted already. A clean shutdown stores the
 //! count for the next start, which then reads no records.
+//!
+//! The same pass shows the engine where its packs are, so their filter is complete, saved and restored with the count.
 
 use std::ops::RangeInclusive;
 use std::sync::atomic::Ordering;
@@ -72,6 +74,9 @@ impl Bucket {
         let bits = self.bits | if self.live.have_cells_ends() { CELLS_END } else { 0 };
         let mut bytes = [batches.to_le_bytes().as_slice(), &[bits]].concat();
         bytes.extend(self.live.numbers().flat_map(u32::to_le_bytes));
+        if let Some(packed) = &self.packed {
+            packed.save_filter(&mut bytes);
+        }
         Some(bytes)
     }
 
@@ -80,10 +85,13 @@ impl Bucket {
     pub fn restore_count(&self, bytes: &[u8]) -> bool {
         let Some((batches, rest)) = bytes.split_first_chunk::<8>() else { return false };
         let Some(([bits], rest)) = rest.split_first_chunk::<1>() else { return false };
-        let (numbers, odd) = rest.as_chunks::<4>();
+        let Some((numbers, filter)) = rest.split_at_checked(4 * Live::len()) else { return false };
+        let (numbers, _) = numbers.as_chunks::<4>();
         let is_of_this =
             Some(u64::from_le_bytes(*batches)) == self.engine.batches() && *bits & !CELLS_END == self.bits;
-        if !is_of_this || numbers.len() != Live::len() || !odd.is_empty() {
+        if !is_of_this
+            || !self.packed.as_ref().map_or(filter.is_empty(), |packed| packed.restore_filter(filter))
+        {
             return false;
         }
         let do_cells_end = *bits & CELLS_END != 0;
@@ -107,6 +115,9 @@ impl Bucket {
     /// Updates and returns whether every partition is counted.
     pub fn finish_counting(&self) -> bool {
         let is_counted = self.partitions.iter().all(|part| lock(part).uncounted.is_none());
+        if is_counted && let Some(packed) = &self.packed {
+            packed.note_all_scanned();
+        }
         self.is_counted.store(is_counted, Ordering::Release);
         is_counted
     }

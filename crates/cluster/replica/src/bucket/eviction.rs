@@ -16,7 +16,7 @@ use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
 use slipring_model::bucket::OnFull;
 use slipring_model::{BucketPolicy, Error, Position, Room, record_name};
-use slipring_storage::{Engine, Write};
+use slipring_storage::{Engine, PackedEngine, Write};
 use slipring_tasks::warn_limited;
 use smallvec::SmallVec;
 
@@ -223,6 +223,10 @@ impl Evictor {
     }
 }
 
+fn packed(bucket: &Bucket) -> &PackedEngine {
+    bucket.packed.as_ref().expect("a cache is no strong bucket")
+}
+
 /// The first position that a record of the same key can have.
 fn group(position: Position) -> Position {
     *position.of_cells().start()
@@ -301,14 +305,19 @@ impl Evictor {
         }
     }
 
-    /// Applies writes to the engine, and notes the sizes of their records.
-    pub(super) fn write(&self, engine: &dyn Engine, writes: &[Write<'_>]) -> Result<(), Error> {
+    /// Applies writes to the engine, and notes the sizes of their records. A pack counts as one record.
+    pub(super) fn write(&self, bucket: &Bucket, writes: &[Write<'_>]) -> Result<(), Error> {
+        let packed = packed(bucket);
+        packed.apply_with(writes, |writes| self.apply(packed.inner(), writes)).map_err(stored)
+    }
+
+    fn apply(&self, engine: &dyn Engine, writes: &[Write<'_>]) -> Result<(), slipring_storage::Error> {
         let mut before = Vec::with_capacity(writes.len());
         for Write { at, .. } in writes {
             let mut note = |record: Option<&[u8]>| before.push(size_of(at.key, record));
-            engine.read(*at, &mut note).map_err(stored)?;
+            engine.read(*at, &mut note)?;
         }
-        engine.apply(writes).map_err(stored)?;
+        engine.apply(writes)?;
         for (Write { at, record }, before) in writes.iter().zip(before) {
             self.resize(at.position, before, size_of(at.key, *record));
         }
@@ -340,7 +349,7 @@ impl Evictor {
             bytes += size_of(name, record);
             true
         };
-        bucket.engine.scan(bucket.id, position.of_cells(), None, visit).map_err(stored)?;
+        packed(bucket).inner().scan(bucket.id, position.of_cells(), None, visit).map_err(stored)?;
         self.resize(position, u64::MAX, bytes);
         Ok(())
     }
@@ -541,6 +550,39 @@ mod tests {
         assert!(write(1));
         let cells = transaction::records::cells_of(&bucket, &key, &mut 0).expect("read");
         assert_eq!((cells.len(), bucket.evicted()), (1, 1));
+    }
+
+    #[test]
+    fn small_key_counts_and_goes_as_one_record() {
+        let engine = Arc::new(MemoryEngine::new());
+        let bucket = cache(Some(1 << 20), &engine);
+        let keys: Vec<Bytes> = (0..5_000).map(|number| format!("hash:{number}").into()).collect();
+        for key in &keys {
+            let address = CellAddress {
+                position: Position::of(key),
+                key,
+                actor: Actor { assignment: 1, incarnation: 1 },
+                is_alone: true,
+                others: Room::Ample,
+                wall_ms: &|| Some(5),
+            };
+            let run = Box::new(|_: &Context, cells: &mut Cells<'_>| {
+                for number in 0..10 {
+                    cells.put_at(format!("field{number}"), "value", None);
+                }
+                Ok(())
+            });
+            let step =
+                Step { key: key.clone(), scope: Scope { names: Vec::new(), whole: vec![key.clone()] }, run };
+            let context = Context { now_ms: 5, random: 0, default_ttl_ms: None, keeps_siblings: false };
+            assert!(transaction::execute(&bucket, &address, context, 1, (vec![step], false)).is_ok());
+            assert!(engine.space().used <= 1 << 20);
+        }
+        let members = |key| transaction::records::cells_of(&bucket, key, &mut 0).expect("read").len();
+        let kept: Vec<usize> = keys.iter().map(members).filter(|count| *count > 0).collect();
+        assert!(kept.iter().all(|count| *count == 10));
+        assert!((2_000..5_000).contains(&kept.len()), "{}", kept.len());
+        assert_eq!(bucket.evicted(), 5_000 - kept.len() as u64);
     }
 
     #[test]

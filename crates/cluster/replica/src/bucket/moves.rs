@@ -120,6 +120,7 @@ impl Bucket {
             written: self.written.clone(),
             doubted: self.doubted.clone(),
             conflicts: self.conflicts.clone(),
+            packed: self.packed.clone(),
             bits,
             partitions: partitions.collect(),
             live: self.live.clone(),

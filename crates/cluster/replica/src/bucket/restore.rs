@@ -6,6 +6,7 @@ use bytes::Bytes;
 use slipring_model::{Error, Floor, Position, record_name};
 use slipring_service::Cell;
 
+use super::batch::Batch;
 use super::live::{Counts, Difference};
 use super::partition::{decode, not_a_cell};
 use super::{Bucket, Locked, Partition, Refusal};
@@ -61,6 +62,33 @@ impl Bucket {
         let merged = merge_all(own.iter().flatten().chain(cells).map(Bytes::as_ref), partition.floors.seen)?;
         self.replace(&mut partition, position, key, merged, was)?;
         self.damaged.lock().remove(&(position, key.clone()));
+        Ok(())
+    }
+
+    /// Whether the key with this header is one packed record, which is damaged. The names of its members are then unknown.
+    pub fn has_damaged_pack(&self, header: &[u8]) -> bool {
+        self.packed.as_ref().is_some_and(|packed| packed.damaged_pack(header).is_some())
+    }
+
+    /// Removes the damaged pack of a key, after [`Bucket::rewrite`] has stored all its records. They become readable at once.
+    pub fn remove_damaged_pack(&self, header: &[u8], epoch: u64) -> Result<(), Refusal> {
+        let position = Position::of(header);
+        let partition = &mut *self.enter(position)?;
+        partition.admit(epoch)?;
+        if let Some(pack) = self.packed.as_ref().and_then(|packed| packed.damaged_pack(header)) {
+            let mut batch = Batch::default();
+            batch.remove(pack.position, header, Counts::default());
+            // These may include members that only the pack had.
+            partition.tree = None;
+            partition.summaries.clear();
+            self.orders.forget(|at| position.of_cells().contains(&at));
+            self.store_batch(partition, &batch)?;
+            // The damaged key has counted as live, and no other replica has sent a header in its place.
+            if self.cell(position, header)?.is_none() {
+                partition.note(&self.live, (position, header), Counts::of_damaged(), Counts::default());
+            }
+        }
+        self.damaged.lock().retain(|(_, name)| record_name::split(name).0 != header);
         Ok(())
     }
 

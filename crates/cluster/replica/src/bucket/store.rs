@@ -97,7 +97,7 @@ impl Bucket {
             self.note_in_summary(held.partition(write.at.position.partition(self.bits)), write);
         }
         let result = run_for(writes.iter().map(size).sum(), || match &self.evictor {
-            Some(evictor) => evictor.write(self.engine.as_ref(), writes),
+            Some(evictor) => evictor.write(self, writes),
             None => self.engine.apply(writes).map_err(stored),
         });
         for (write @ Write { at, record }, effect) in writes.iter().zip(effects) {

@@ -102,7 +102,7 @@ const MODULES: &[(&str, &str)] = &[
     ),
     ("names", "mutant members message register proposer"),
     ("oracle", "entry commands history cases table bounds"),
-    ("merges", "case replica custom redis run search tests"),
+    ("merges", "case replica custom redis run search"),
     (
         "node",
         "added_metrics write_observers history plan settings service_table application running adopt shard_status status+wholeness inbox node applications keys key_usage explain conflicts gateways host tokens own_bucket users backups administrator builder+start",

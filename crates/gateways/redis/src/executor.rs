@@ -153,7 +153,7 @@ impl Executor {
                 let spec = catalogue.find(&words);
                 match spec.typed {
                     Some(typed) => slipring_types::key_uses(typed, &words),
-                    None if matches!(spec.name, "del" | "unlink") => {
+                    None if matches!(spec.name.as_str(), "del" | "unlink") => {
                         keys(spec, &words).map(using(Members::Replaced)).collect()
                     }
                     None => keys(spec, &words).map(using(Members::Named(Vec::new()))).collect(),

@@ -10,7 +10,7 @@ use super::super::{Bucket, decode};
 use crate::failure::stored;
 
 /// The most members that one request removes singly. Their partition is locked meanwhile.
-pub const SINGLE_REMOVALS_MAX: usize = 50_000;
+pub(super) const SINGLE_REMOVALS_MAX: usize = 50_000;
 /// The bytes of a cell besides its name and value, with room for several actors.
 const CELL_BYTES: usize = 128;
 

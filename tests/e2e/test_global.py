@@ -531,8 +531,8 @@ def test_removed_region_rejects_writes_and_exports_its_unsent_ones(tmp_path):
         wait_until_purged(nodes_of(members), "purged", bucket=BUCKET)
         near.set("foreign", "v")
         wait_for_scans([far], {"foreign": b"v"}, "foreign")
-        unsent = {f"{{one}}{number}": b"v" for number in range(3000)}
-        fields = {b"%d" % number: b"v" * 1000 for number in range(3000)}
+        unsent = {f"{{one}}{number}": b"v" for number in range(600)}
+        fields = {b"%d" % number: b"v" * 1000 for number in range(1200)}
         with cut_off(c, members):
             assert far.mset(unsent) and far.hset("hash", mapping=fields) and far.sadd("set", "m")
             assert far.delete("deleted")

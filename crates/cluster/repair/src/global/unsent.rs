@@ -64,7 +64,7 @@ impl Global {
         })
     }
 
-    /// Reads one replica until it has finished at least one position.
+    /// Reads one replica until it has finished at least one key. The next page begins with the first cell of a key.
     async fn unsent_on(
         &self,
         node: NodeId,
@@ -77,21 +77,26 @@ impl Global {
         let to = from.partition(view.bits).end(view.bits);
         let mut keys = BTreeSet::new();
         let mut received = Received::default();
+        let mut cursor = from;
         loop {
             let entries = received.beside(Vec::new());
-            let page = self.page_on(node, Digests { bucket, from, to, entries }).await?;
+            let page = self.page_on(node, Digests { bucket, from: cursor, to, entries }).await?;
             for (name, cell) in &page.cells {
                 if may_be_unsent(cell, tag, place.floors.seen.stamp) {
                     keys.insert(Bytes::copy_from_slice(&record_name::key_of(name)));
                 }
             }
-            let next = rest((from, to), page.next).or(to.0.checked_add(1).map(Position));
-            if next != Some(from) {
-                return Ok(UnsentKeys { keys, next });
+            let Some(unread) = rest((cursor, to), page.next) else {
+                return Ok(UnsentKeys { keys, next: to.0.checked_add(1).map(Position) });
+            };
+            let next_key = *unread.of_cells().start();
+            if next_key > from {
+                return Ok(UnsentKeys { keys, next: Some(next_key) });
             }
-            if !received.note(from, page.next, &page.cells) {
+            if !received.note(cursor, page.next, &page.cells) {
                 return Err(Error::unavailable("a replica cannot send some of its records"));
             }
+            cursor = unread;
         }
     }
 }

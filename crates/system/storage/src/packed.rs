@@ -160,7 +160,8 @@ impl PackedEngine {
         }
         let (_, subkey) = record_name::split(at.key);
         let mut found = Ok(None);
-        self.engine.read(pack, &mut |bytes| found = codec::find(bytes.unwrap_or_default(), subkey))?;
+        self.engine
+            .read(pack, &mut |bytes| found = bytes.map_or(Ok(None), |bytes| codec::find(bytes, subkey)))?;
         let Some(cell) = found.map_err(|_| damaged(pack))? else { return Ok(false) };
         with(Some(&cell));
         Ok(true)

@@ -1,12 +1,12 @@
-//! The bytes of a pack: its header, if it has one, and then its members in the order of their subkeys.
+//! The bytes of a pack: the prefix that all subkeys share, after its length; the header, if there is one; the members in order.
 //!
 //! The cells of a key differ little besides their values. So the cell of the first member is the *base*, and later cells omit
 //! the bytes that the base has at the same offset.
 //!
 //! | field of a record | content |
 //! |---|---|
-//! | tag | 0 for the header, or the length of the subkey plus one |
-//! | subkey | |
+//! | tag | 0 for the header, or the length of the suffix plus one |
+//! | suffix | the subkey without the prefix |
 //! | length | of the whole cell |
 //! | mask | a bit for each byte that is compared with the base, lowest first; 1 if they differ |
 //! | bytes | those that differ, and then the rest of the cell |
@@ -25,7 +25,7 @@ pub(super) const BYTES_MAX: usize = 2048;
 const COMPARED_BYTES_MAX: usize = 64;
 
 /// The cells of a key by their subkeys. The header has none.
-pub(super) type Pack<'p> = BTreeMap<Option<&'p [u8]>, Cow<'p, [u8]>>;
+pub(super) type Pack<'p> = BTreeMap<Option<Cow<'p, [u8]>>, Cow<'p, [u8]>>;
 
 /// The bytes are no pack.
 #[derive(Debug)]
@@ -36,7 +36,7 @@ pub(super) fn members(pack: &Pack<'_>) -> usize {
 }
 
 pub(super) fn fits(pack: &Pack<'_>) -> bool {
-    let lengths = pack.iter().map(|(subkey, cell)| subkey.unwrap_or_default().len() + cell.len());
+    let lengths = pack.iter().map(|(subkey, cell)| subkey.as_deref().unwrap_or_default().len() + cell.len());
     members(pack) <= MEMBERS_MAX && lengths.sum::<usize>() <= BYTES_MAX
 }
 
@@ -44,9 +44,13 @@ pub(super) fn fits(pack: &Pack<'_>) -> bool {
 pub(super) fn encode(pack: &Pack<'_>) -> Vec<u8> {
     let mut out = Vec::with_capacity(BYTES_MAX / 2);
     let mut base: Option<&[u8]> = None;
+    let prefix = shared_prefix(pack);
+    put_number(&mut out, prefix.len());
+    out.extend_from_slice(prefix);
     for (subkey, cell) in pack {
-        put_number(&mut out, subkey.map_or(0, |subkey| subkey.len() + 1));
-        out.extend_from_slice(subkey.unwrap_or_default());
+        let suffix = subkey.as_deref().map(|subkey| subkey.split_at(prefix.len()).1);
+        put_number(&mut out, suffix.map_or(0, |suffix| suffix.len() + 1));
+        out.extend_from_slice(suffix.unwrap_or_default());
         put_number(&mut out, cell.len());
         put_cell(&mut out, cell, compared(base, cell.len()));
         if base.is_none() && subkey.is_some() {
@@ -58,12 +62,14 @@ pub(super) fn encode(pack: &Pack<'_>) -> Vec<u8> {
 
 pub(super) fn decode(bytes: &[u8]) -> Result<Pack<'_>, Malformed> {
     let mut reader = Reader { bytes, base: None };
+    let prefix = reader.prefix().ok_or(Malformed)?;
     let mut pack = Pack::new();
     while !reader.bytes.is_empty() {
         let entry = reader.entry().ok_or(Malformed)?;
         let mut cell = [entry.base, entry.rest].concat();
         entry.patch(&mut cell);
-        pack.insert(entry.subkey, Cow::Owned(cell));
+        let subkey = entry.suffix.map(|suffix| Cow::Owned([prefix, suffix].concat()));
+        pack.insert(subkey, Cow::Owned(cell));
     }
     Ok(pack)
 }
@@ -71,9 +77,14 @@ pub(super) fn decode(bytes: &[u8]) -> Result<Pack<'_>, Malformed> {
 /// Decodes one cell of a pack.
 pub(super) fn find(bytes: &[u8], subkey: Option<&[u8]>) -> Result<Option<SmallVec<[u8; 128]>>, Malformed> {
     let mut reader = Reader { bytes, base: None };
+    let prefix = reader.prefix().ok_or(Malformed)?;
+    let suffix = subkey.and_then(|subkey| subkey.strip_prefix(prefix));
+    if subkey.is_some() && suffix.is_none() {
+        return Ok(None);
+    }
     while !reader.bytes.is_empty() {
         let entry = reader.entry().ok_or(Malformed)?;
-        if entry.subkey == subkey {
+        if entry.suffix == suffix {
             let mut cell = SmallVec::from_slice(entry.base);
             cell.extend_from_slice(entry.rest);
             entry.patch(&mut cell);
@@ -81,6 +92,14 @@ pub(super) fn find(bytes: &[u8], subkey: Option<&[u8]>) -> Result<Option<SmallVe
         }
     }
     Ok(None)
+}
+
+/// The subkeys are sorted, so all share what the first and the last one share.
+fn shared_prefix<'p>(pack: &'p Pack<'_>) -> &'p [u8] {
+    let mut subkeys = pack.keys().filter_map(Option::as_deref);
+    let first = subkeys.next().unwrap_or_default();
+    let last = subkeys.next_back().unwrap_or_default();
+    first.split_at(first.iter().zip(last).take_while(|(one, other)| one == other).count()).0
 }
 
 /// The part of the base with which a cell of this length is compared.
@@ -116,7 +135,7 @@ fn offsets(mut mask: u64) -> impl Iterator<Item = usize> {
 
 /// An encoded record.
 struct Entry<'p> {
-    subkey: Option<&'p [u8]>,
+    suffix: Option<&'p [u8]>,
     base: &'p [u8],
     mask: u64,
     differing: &'p [u8],
@@ -140,10 +159,15 @@ struct Reader<'p> {
 }
 
 impl<'p> Reader<'p> {
+    fn prefix(&mut self) -> Option<&'p [u8]> {
+        let length = self.number()?;
+        self.take(length)
+    }
+
     /// The next record, or `None` if it is cut short.
     #[inline]
     fn entry(&mut self) -> Option<Entry<'p>> {
-        let subkey = match self.number()? {
+        let suffix = match self.number()? {
             0 => None,
             tag => Some(self.take(tag - 1)?),
         };
@@ -153,10 +177,10 @@ impl<'p> Reader<'p> {
         let mask = mask.iter().rfold(0_u64, |mask, byte| mask << 8 | u64::from(*byte));
         let differing = self.take(mask.count_ones() as usize)?;
         let rest = self.take(length - base.len())?;
-        if self.base.is_none() && subkey.is_some() {
+        if self.base.is_none() && suffix.is_some() {
             self.base = Some(rest);
         }
-        Some(Entry { subkey, base, mask, differing, rest })
+        Some(Entry { suffix, base, mask, differing, rest })
     }
 
     #[inline]

@@ -109,8 +109,8 @@ impl<'s> Unpacker<'s> {
         match bytes.map(codec::decode) {
             Some(Ok(pack)) => {
                 for (subkey, cell) in pack {
-                    let name =
-                        subkey.map_or_else(|| header.to_vec(), |subkey| record_name::of_cell(header, subkey));
+                    let name = subkey
+                        .map_or_else(|| header.to_vec(), |subkey| record_name::of_cell(header, &subkey));
                     let position = Position::of(&name);
                     if self.is_wanted(position, &name) {
                         self.pending.push(Unpacked { position, name, cell: Some(cell.into_owned()) });

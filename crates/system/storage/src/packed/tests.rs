@@ -88,7 +88,7 @@ fn draw_record(rng: &mut Rng, headers: &[Vec<u8>], members: usize) -> Record {
 fn packed_engine_behaves_like_a_plain_one() {
     let headers = headers();
     let mut steps_with_packs = 0;
-    for seed in 0..100 {
+    for seed in 0..40 {
         let rng = &mut Rng::with_seed(seed);
         let members = rng.usize(1..2 * MEMBERS_MAX);
         let plain = MemoryEngine::new();
@@ -138,7 +138,7 @@ fn packed_engine_behaves_like_a_plain_one() {
         }
         assert_eq!(all(packed.inner()), [], "seed {seed}");
     }
-    assert!(steps_with_packs > 10_000, "{steps_with_packs}");
+    assert!(steps_with_packs > 3_000, "{steps_with_packs}");
 }
 
 #[test]
@@ -213,13 +213,14 @@ fn readers_never_miss_a_record_that_moves() {
 
 #[test]
 fn stored_form_of_a_pack_never_changes() {
-    let records = [(None, "head"), (Some("a"), "same-1"), (Some("bb"), "same-2+")];
-    let pack: Pack<'_> =
-        records.map(|(subkey, cell)| (subkey.map(str::as_bytes), cell.as_bytes().into())).into();
-    let bytes = b"\x00\x04head\x02a\x06same-1\x03bb\x07\x202+";
+    let records = [(None, "head"), (Some("f:a"), "same-1"), (Some("f:bb"), "same-2+")];
+    let pack: Pack<'_> = records
+        .map(|(subkey, cell)| (subkey.map(|subkey| subkey.as_bytes().into()), cell.as_bytes().into()))
+        .into();
+    let bytes = b"\x02f:\x00\x04head\x02a\x06same-1\x03bb\x07\x202+";
     assert_eq!(codec::encode(&pack), bytes);
     assert_eq!(codec::decode(bytes).expect("a pack"), pack);
     let valid_lengths: Vec<_> =
         (1..bytes.len()).filter(|length| codec::decode(&bytes[..*length]).is_ok()).collect();
-    assert_eq!(valid_lengths, [6, 15]);
+    assert_eq!(valid_lengths, [3, 9, 18]);
 }

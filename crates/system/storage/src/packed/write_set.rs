@@ -152,7 +152,7 @@ impl<'w> WriteSet<'w> {
             return Ok(Outcome::Translated);
         }
         for (subkey, cell) in pack {
-            let name = subkey.map_or_else(|| at.key.to_vec(), |subkey| record_name::of_cell(at.key, subkey));
+            let name = subkey.map_or_else(|| at.key.to_vec(), |subkey| record_name::of_cell(at.key, &subkey));
             self.derived.push(OwnedRecord {
                 position: Position::of(&name),
                 name,
@@ -172,7 +172,7 @@ impl<'w> WriteSet<'w> {
         };
         let mut pack = Pack::new();
         for record in &moved {
-            let (_, subkey) = record_name::split(&record.name);
+            let subkey = record_name::split(&record.name).1.map(Cow::Borrowed);
             pack.insert(subkey, Cow::Borrowed(record.bytes.as_deref().unwrap_or_default()));
         }
         self.change(&mut pack, writes, &moved)?;
@@ -205,7 +205,7 @@ impl<'w> WriteSet<'w> {
         'w: 'p,
     {
         for KeyedWrite { write, .. } in writes {
-            let (_, subkey) = record_name::split(write.at.key);
+            let subkey = record_name::split(write.at.key).1.map(Cow::Borrowed);
             // A loose record stays loose. A second copy in the pack would uncover the first one when it is removed.
             let is_packed = is_packable(write.at.position, write.at.key)
                 && (pack.contains_key(&subkey)

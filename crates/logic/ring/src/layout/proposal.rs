@@ -27,6 +27,7 @@ pub enum Proposal {
 /// The successor of [`Command`]. A repeated amendment is harmless.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
+#[expect(clippy::large_enum_variant, reason = "a proposal has the size of a command anyway")]
 pub enum Amendment {
     /// Makes [`INTENTS_LEVEL`] the cluster's minimum, so that its local buckets merge by intent.
     RequireIntents,

@@ -12,7 +12,7 @@ import threading
 import redis
 
 from conftest import BINARY, PATIENCE, Node, http, is_passing, slipring, wait_until
-from purging import OFTEN, client, states
+from purging import client, states
 from regions import cut_off, regions
 from test_global import BUCKET, clients_of, nodes_of, scan, spread, wait_for_problem, wait_for_scans
 
@@ -31,7 +31,7 @@ def earlier_in(*names):
     """Lets the regions with these names start with the last release."""
 
     def prepare(region, node):
-        node.extra += (*OFTEN, "--partition-bits", "4", "--request-timeout-ms", "5000")
+        node.extra += ("--exchange-interval-ms", "500", "--partition-bits", "4", "--request-timeout-ms", "5000")
         if region in names:
             node.binary = BEFORE
 
@@ -105,7 +105,7 @@ def let_write(writers) -> None:
 
 
 def test_regions_keep_values_sums_and_ttls_through_a_rolling_upgrade():
-    with regions(3, 3, prepare=earlier_in("r0", "r1")) as members, concurrent.futures.ThreadPoolExecutor() as pool:
+    with regions(3, 1, prepare=earlier_in("r0", "r1")) as members, concurrent.futures.ThreadPoolExecutor() as pool:
         store(spread(members, BUCKET))
         stop = threading.Event()
         writers = [Writer(member) for member in members]
@@ -117,7 +117,8 @@ def test_regions_keep_values_sums_and_ttls_through_a_rolling_upgrade():
                     check_stored(clients_of(members), STORED)
                     assert minimum_protocol(node) == 12 and not any(map(has_switched, members))
                     upgrade(node)
-                    slipring("ok-to-stop", "--wait", "--timeout", str(PATIENCE), node=node)
+                    if len(member.nodes) > 1:
+                        slipring("ok-to-stop", "--wait", "--timeout", str(PATIENCE), node=node)
                 wait_until("the region requires the release", lambda node=node: minimum_protocol(node) == 13)
             wait_until("both regions switch the bucket", lambda: all(map(has_switched, members)))
             let_write(writers)

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::StreamExt;
+use futures::future::{Either, select};
 use futures::stream::FuturesUnordered;
 use slipring_model::{Error, NodeId};
 use slipring_replica::View;
@@ -23,6 +24,8 @@ use crate::tenures::{Admission, ClaimId, End, Parked, Round, Tenure, Verdict};
 
 /// The most attempts of one claim. Only a new layout or a rival causes another attempt.
 const ROUNDS_MAX: usize = 8;
+/// A peer that is alive may take the request timeout divided by this number for a grant. The parked writes need the rest.
+const GRANT_DIVISOR: u32 = 2;
 /// A former replica has learned the layout and ended its writes after so many request timeouts.
 const SETTLING_TIMEOUTS: u32 = 2;
 /// For so many request timeouts after a peer has missed a claim, other claims do not wait for that peer.
@@ -135,17 +138,35 @@ impl Requests {
             }
             tokio::time::sleep(CONNECTION_INTERVAL).await;
         }
-        match local.peering.request(peer, Request::Claim(claim), patience).await {
+        // A busy coordinator needs several round trips to end its writes. The probe tells it from a peer that hangs.
+        let grant =
+            local.peering.request(peer, Request::Claim(claim), local.timeouts.request / GRANT_DIVISOR);
+        let probe = local.peering.request(peer, Request::Clock, patience);
+        let note_silence = || {
+            if local.now() >= deadline {
+                self.absences.note_silent(peer, local.now().after(local.timeouts.request * SILENCE_TIMEOUTS));
+            }
+        };
+        let reply = match select(grant, probe).await {
+            Either::Left((reply, _)) => reply,
+            Either::Right((Some(_), grant)) => grant.await,
+            Either::Right((None, _)) => {
+                note_silence();
+                None
+            }
+        };
+        match reply {
             Some(Reply::Done) => {
                 self.absences.note_present(peer);
                 Vote::Granted
             }
             Some(Reply::Stale { epoch }) if local.routing.at_least(epoch, patience).await => Vote::Outdated,
-            None if local.now() >= deadline => {
-                self.absences.note_silent(peer, local.now().after(local.timeouts.request * SILENCE_TIMEOUTS));
+            // If the two nodes cannot agree on a layout, each further claim would wait as long.
+            Some(_) => {
+                note_silence();
                 Vote::Missing
             }
-            _ => Vote::Missing,
+            None => Vote::Missing,
         }
     }
 
@@ -162,7 +183,7 @@ impl Requests {
 
     async fn grant(&self, from: NodeId, claim: &Claim) -> Reply {
         // Under an older layout, this node could take the partition back without asking the peer.
-        let knows_layout = self.local.routing.at_least(claim.epoch, self.local.timeouts.request).await;
+        let knows_layout = self.local.routing.at_least(claim.epoch, self.local.timeouts.transition()).await;
         loop {
             match self.tenures.decide(from, claim) {
                 Verdict::Defer(own_claim) => wait_for([own_claim]).await,

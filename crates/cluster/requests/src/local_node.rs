@@ -27,7 +27,7 @@ pub struct Timeouts {
 }
 
 impl Timeouts {
-    /// The time in which healthy nodes learn a layout or grant a claim. A coordinator that waits so long does not yet count as late.
+    /// The time in which healthy nodes learn a layout or answer a probe. A coordinator that waits so long does not yet count as late.
     pub(crate) fn transition(&self) -> Duration {
         self.request / 5
     }

@@ -508,12 +508,17 @@ impl Node {
         };
         finished().await;
         let view = local.view();
-        let peers = view.layout.nodes().keys().filter(|node| **node != local.me);
-        let goodbyes = peers.map(|peer| peering.request(*peer, Request::Goodbye, GOODBYE_PATIENCE));
-        futures::future::join_all(goodbyes).await;
+        let tell_peers = |request: Request| {
+            let peers = view.layout.nodes().keys().filter(|node| **node != local.me);
+            let replies = peers.map(|peer| peering.request(*peer, request.clone(), GOODBYE_PATIENCE));
+            futures::future::join_all(replies)
+        };
+        tell_peers(Request::Goodbye).await;
         // Peers have forwarded requests until they received the goodbye.
         finished().await;
         self.running.requests.resign(deadline.since(local.now())).await;
+        // Closing a connection drops the replies that wait in it. A peer that answers this request has received them.
+        tell_peers(Request::Clock).await;
         leaving.await;
         local.routing.group().shutdown().await;
         peering.tasks.stop();

@@ -46,6 +46,8 @@ def groups_of(nodes):
 
 
 def test_pipeline_runs_in_few_groups(cluster):
+    # The first writes to a partition wait for its tenure, outside of any group.
+    write_all(cluster.nodes[0], "first")
     before = groups_of(cluster.nodes)
     write_all(cluster.nodes[0], "a")
     check_all(cluster.nodes[1], "a")
@@ -69,7 +71,9 @@ def pipelined(connection, commands):
 
 @pytest.mark.parametrize("durability", ["buffered", "fsync"])
 def test_changes_that_read_first_run_in_few_groups(cluster, durability):
-    counters, before = bucket_of(cluster, f"turn-{durability}", f"durability={durability}"), groups_of(cluster.nodes)
+    counters = bucket_of(cluster, f"turn-{durability}", f"durability={durability}")
+    assert pipelined(counters, [("DEL", key) for key in KEYS + ["missing"]]) == [0] * (len(KEYS) + 1)
+    before = groups_of(cluster.nodes)
     for total in (1, 2):
         assert pipelined(counters, [("INCR", key) for key in KEYS]) == [total] * len(KEYS)
     assert pipelined(counters, [("DEL", key) for key in KEYS + ["missing"]]) == [1] * len(KEYS) + [0]
@@ -200,6 +204,7 @@ def connections(cluster):
 
 
 def test_connections_without_pipelines_share_groups(cluster, connections):
+    write_all(cluster.nodes[0], "first")
     node, before, rounds = cluster.nodes[0], groups_of(cluster.nodes), 10
     for turn in range(rounds):
         together(node, connections, lambda number: f"SET {KEYS[number]} {turn}:{number:02}")

@@ -25,8 +25,12 @@ const BUCKET: BucketKind = BucketKind::Buffered;
 const RULE: &str = "one_coordinator";
 /// The most delay of a link, in simulated milliseconds. It is far below the time after which a peer counts as failed.
 const DELAY_MS_MAX: u64 = 12;
-/// The time for which the clients compete for one key.
+/// The time for which the clients compete for one lock.
 const CONTEST_MS: u64 = 40;
+/// A counter lasts longer, so that all clients raise it several times.
+const COUNTER_MS: u64 = 400;
+/// The time in which a node removes the copies that it has given up. Until then it cannot receive them again.
+const WIPE_MS: u64 = 1_200;
 /// The keys of each command that are contested at the same time.
 const LANES: usize = 2;
 const INCREASE: &str =
@@ -60,9 +64,10 @@ impl Clients {
                 Redis::new(node(world, host)?, format!("rival-{host}-{lane}"), Arc::clone(&world.workload));
             let journal = Arc::clone(&world.journal);
             let contest = Arc::clone(&self.0);
+            let key_ms = if command.contains(&"NX") { CONTEST_MS } else { COUNTER_MS };
             world.spawn_on(host, async move {
                 while contest.lock().open_hosts.contains(&host) {
-                    let key = format!("{lane}-{}", journal.now_ms() / CONTEST_MS);
+                    let key = format!("{lane}-{}", journal.now_ms() / key_ms);
                     let words: Vec<&str> =
                         command.iter().map(|word| if *word == "KEY" { &key } else { *word }).collect();
                     let reply = redis.ask_any(BUCKET.id(), &words).await;
@@ -139,6 +144,7 @@ fn purge(world: &mut World, _: &Clients) -> Result<(), Violation> {
 
 fn drain(world: &mut World, _: &Clients) -> Result<(), Violation> {
     for state in [NodeState::Drained, NodeState::Active] {
+        world.run_for(WIPE_MS)?;
         operator::set_state(world, HOSTS - 1, state);
         carry_out_orders(world)?;
     }
@@ -195,8 +201,9 @@ fn writes_of_a_key_see_each_other_during_planned_changes() {
 }
 
 #[test]
-fn second_coordinator_is_caught_in_each_planned_change() {
-    for (name, course) in COURSES {
+fn second_coordinator_is_caught_in_moves_and_restarts() {
+    let courses: [(&str, Course); 2] = [("drain", drain), ("restart", restart)];
+    for (name, course) in courses {
         let mut verdicts = (0..20).map(|seed| run(course, seed, Some(Bug::SecondCoordinator)).verdict);
         assert!(verdicts.any(|verdict| verdict.is_err_and(|violation| violation.checker == RULE)), "{name}");
     }

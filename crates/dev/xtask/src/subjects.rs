@@ -29,7 +29,7 @@ const SUBJECTS: &[(&str, &str)] = &[
     ),
     ("replication", "clocks conflicts exchanges expiry faults flushing half_alive history order purge"),
     ("strong", "conditional_transactions failover strong strong_disks strong_operation watch"),
-    ("federation", "federation global merging names"),
+    ("federation", "federation global regional_apps names"),
     ("storage", "bounds formats room sealed storage"),
     ("overload", "connection_rate connections extremes hangs hostile limits overload pipelines quotas"),
     ("security", "browsers forged_gossip join_tokens logins origins reloading tls users"),

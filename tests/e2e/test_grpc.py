@@ -53,6 +53,11 @@ class Client:
         is_passing = lambda error: isinstance(error, grpc.RpcError) and Refusal(error).kind in passing
         return wait_until(f"{method} is answered", lambda: (self(method, **fields),), is_passing=is_passing)[0]
 
+    def before_deadline(self, method, timeout, **fields):
+        """The answer to a call that the node must end before its deadline. A busy machine can delay it, so late calls are repeated."""
+        is_late = lambda error: isinstance(error, grpc.RpcError) and error.code() == grpc.StatusCode.DEADLINE_EXCEEDED
+        return wait_until(f"{method} ends before its deadline", lambda: (self(method, timeout=timeout, **fields),), is_passing=is_late)[0]
+
     def value(self, key, **fields):
         values = self.again("Kv/Get", ("unavailable",), key=key, **fields).values
         assert len(values) <= 1

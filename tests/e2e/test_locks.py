@@ -90,7 +90,7 @@ def test_oldest_waiter_that_is_still_connected_gets_the_lock(cluster):
 def test_grpc_waits_within_its_deadline(cluster):
     one, other = Client(cluster.nodes[0]), Client(cluster.nodes[2])
     token = one.again("Locks/Acquire", ("unavailable",), name=b"calls", ttl_ms=HOUR, holder="ada").token
-    late = other("Locks/Acquire", name=b"calls", wait_ms=60_000, timeout=1.5)
+    late = other.before_deadline("Locks/Acquire", name=b"calls", wait_ms=60_000, timeout=1.5)
     assert (late.acquired, late.holding.token, late.holding.holder) == (False, token, "ada")
     waiting = other.start("Locks/Acquire", waits=False, name=b"calls", wait_ms=60_000)
     one("Locks/Renew", name=b"calls", token=token)

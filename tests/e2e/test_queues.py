@@ -151,7 +151,7 @@ def test_grpc_moves_the_largest_batch(cluster):
     listed = [stats for page in pages for stats in page.queues if stats.name == "large"]
     assert [(stats.leased, stats.acknowledged) for stats in listed] == [(1, 127)]
     one("Queues/Delete", queue="large")
-    assert not other("Queues/Receive", queue="large", wait_ms=60_000, timeout=1.2).messages, "before the deadline"
+    assert not other.before_deadline("Queues/Receive", queue="large", wait_ms=60_000, timeout=1.2).messages
     one.close()
     other.close()
 

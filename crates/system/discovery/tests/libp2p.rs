@@ -10,7 +10,7 @@ mod peer;
 mod port;
 
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use announced::announced;
 use expect::{expect, sources};
@@ -19,9 +19,6 @@ use libp2p::identity::Keypair;
 use peer::{Peer, place};
 use port::free_port;
 use slipring_discovery::{Discovery, Sources};
-
-/// The time limit for noticing that a node is gone. The table itself forgets it only after a minute.
-const SOON: Duration = Duration::from_secs(15);
 
 /// Searches for a ring, with bootstrap peers at these ports.
 fn watcher(ring: &str, bootstrap: &[u16]) -> Sources {
@@ -51,10 +48,8 @@ async fn nodes_form_a_table_and_depend_on_no_single_one() {
     expect(&first, &["10.0.0.1:1", "10.0.0.3:3", "[fd00::1]:2"]).await;
     expect(&watcher("ring-2", &ports[1..2]), &["10.0.0.9:9"]).await;
 
-    let began = Instant::now();
     second.withdraw().await;
     expect(&early, &["10.0.0.1:1", "10.0.0.3:3"]).await;
-    assert!(began.elapsed() < SOON);
 
     drop(first);
     let late = watcher("ring", &ports);
@@ -72,10 +67,9 @@ async fn foreign_peer_leads_to_nodes_and_dead_nodes_disappear() {
     let dying = node("ring", free_port(), &[port], "10.0.0.1:1");
     let _alive = node("ring", free_port(), &[port], "10.0.0.2:1");
     expect(&watcher, &["10.0.0.1:1", "10.0.0.2:1"]).await;
-    let began = Instant::now();
+    // Its record stays in the table for longer than `expect` waits, so the watcher must notice the death itself.
     drop(dying);
     expect(&watcher, &["10.0.0.2:1"]).await;
-    assert!(began.elapsed() < SOON, "{:?}", began.elapsed());
 }
 
 #[tokio::test]

@@ -4,7 +4,6 @@ import asyncio
 import json
 import os
 import re
-import shutil
 import subprocess
 import urllib.request
 
@@ -72,15 +71,6 @@ def test_redis_cli_shows_and_checks_everything(nodes, plain):
     assert run("redis-cli", "-c", *at(nodes.nodes[2].redis_cluster), "GET", "cli:3").strip() == "xxx"
 
 
-@pytest.mark.skipif(not shutil.which("memtier_benchmark"), reason="memtier_benchmark is not installed")
-@pytest.mark.parametrize("options", [[], ["--cluster-mode"], ["--protocol", "resp3"]])
-def test_memtier_benchmark_finishes(nodes, plain, options):
-    host, port = (nodes.nodes[1].redis_cluster if "--cluster-mode" in options else plain).rsplit(":", 1)
-    output = run("memtier_benchmark", "-s", host, "-p", port, "-n", "200", "-c", "2", "-t", "1", "--hide-histogram", *options)
-    assert re.search(r"^Totals +[1-9]", output, re.M), output
-
-
-@pytest.mark.skipif(not EXPORTER.exists(), reason="`cargo xtask clients` builds redis_exporter")
 def test_exporter_reads_every_metric(nodes, plain):
     port = free_port()
     exporter = subprocess.Popen([EXPORTER, "-web.listen-address", f"127.0.0.1:{port}", "-redis.addr", f"redis://{plain}", "-check-keys", "shown*"],

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 
-use xtask::shell::{root, run_in, run_with};
+use xtask::shell::{output, root, run_in, run_with};
 use xtask::tally::Tally;
 use xtask::tools;
 
@@ -20,15 +20,11 @@ const ALL: (&str, &str) = ("SLIPRING_CLIENTS", "all");
 const GO_USUAL: (&str, &str) = ("go-redis-9.18", "go.mod");
 const GO_LATEST: (&str, &str) = ("go-redis-9.24", "latest.mod");
 
-/// The program that reads the metrics of Redis for Prometheus.
-const EXPORTER: (&str, &str) = ("redis_exporter", "github.com/oliver006/redis_exporter@v1.99.0");
-
 /// Builds every program and runs the tests with each.
 pub(crate) fn run(binary: &Path, arguments: &[String]) -> Result<Tally> {
     e2e::prepare()?;
     if tools::recent_go().is_ok() {
         go(GO_LATEST)?;
-        exporter()?;
     }
     rust()?;
     tools::java()?;
@@ -44,6 +40,7 @@ pub(crate) fn build_usual() -> Result<()> {
         Ok(()) => go(GO_USUAL)?,
         Err(error) => println!("tests of go-redis are skipped: {error}"),
     }
+    exporter()?;
     node()
 }
 
@@ -61,12 +58,11 @@ fn go((program, versions): (&str, &str)) -> Result<()> {
     run_in(&sources().join("go-redis"), "go", &["build", &file, "-o", &built(program)?, "."], &[])
 }
 
+/// Links Debian's program to the path at which the tests expect it, including those of the last release.
 fn exporter() -> Result<()> {
-    let (program, package) = EXPORTER;
-    if PathBuf::from(built(program)?).exists() {
-        return Ok(());
-    }
-    run_with("go", &["install", package], &[("GOBIN", &built("")?)])
+    let program = output("which", &[&tools::REDIS_EXPORTER.install()?])?;
+    std::fs::create_dir_all(built("")?)?;
+    run_with("ln", &["-sf", program.trim(), &built("redis_exporter")?], &[])
 }
 
 fn rust() -> Result<()> {

@@ -24,6 +24,8 @@ pub(crate) const LAST_RELEASE: Release = Release { number: "0.1.2", commit: "b09
 const CORRECTED: &str = "tests/offered/corrected.txt";
 /// The folder of the pytest plugin that skips those tests.
 const PLUGINS: &str = "tests/e2e/plugins";
+/// No run can install the program of this test. `tests/e2e/memtier.py` runs it on request.
+const WITHOUT_MEMTIER: &str = "--deselect=tests/e2e/test_programs.py::test_memtier_benchmark_finishes";
 /// The folders in `target` that the tests of a release share with this checkout.
 const SHARED: [&str; 4] = ["clients", "dashboard", "e2e-logs", "tools"];
 
@@ -43,6 +45,7 @@ pub(crate) fn end_to_end(binary: &Path, arguments: &[String], flaky: &mut Vec<St
     let plugins = root().join(PLUGINS);
     let variables = [
         ("PYTHONPATH", &*plugins.to_string_lossy()),
+        ("PYTEST_ADDOPTS", WITHOUT_MEMTIER),
         ("PYTEST_PLUGINS", "corrected"),
         ("CORRECTED_TESTS", &serde_json::to_string(&corrected)?),
     ];

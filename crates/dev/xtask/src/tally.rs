@@ -23,10 +23,6 @@ const ACCEPTED_IN_CI: &[&str] = &[
     "redis-server has no leader",
     "corrected since the release",
     "expected failure",
-    // The full run has this test.
-    "`cargo xtask clients` builds",
-    // Neither Debian 12 nor conda-forge packages this program.
-    "memtier_benchmark",
 ];
 
 /// The error of a step that cannot run on this machine. The step counts as skipped, with this reason.

@@ -61,6 +61,7 @@ const SERVICES: &[(&str, &str)] = &[
     ("redis-server", "redis-server"),
     ("etcd-server", "etcd"),
     ("prometheus", "prometheus"),
+    ("prometheus-redis-exporter", "prometheus-redis-exporter"),
     ("memcached", "memcached"),
     ("nats-server", "nats-server"),
 ];
@@ -160,6 +161,9 @@ pub const ETCD: Program = Program { name: "etcd", package: "etcd-server", forge:
 pub const NATS: Program = Program { name: "nats-server", package: "nats-server", forge: None };
 /// Kvrocks, which only conda-forge has.
 pub const KVROCKS: Program = Program { name: "kvrocks", package: "kvrocks", forge: Some("kvrocks") };
+/// Reads the metrics of Redis for Prometheus.
+pub const REDIS_EXPORTER: Program =
+    Program { name: "prometheus-redis-exporter", package: "prometheus-redis-exporter", forge: None };
 /// Counts the syncs of a benchmark.
 pub const PERF: Program = Program { name: "perf", package: "linux-perf", forge: None };
 /// Counts instructions.

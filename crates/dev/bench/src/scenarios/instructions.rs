@@ -4,6 +4,7 @@
 //! The real binary runs under valgrind, which counts only in user space. Valgrind makes requests slow, so the work in the
 //! background has a larger share than usual. It is counted alone, and subtracted.
 
+use std::thread::sleep;
 use std::time::Instant;
 
 use anyhow::{Context, Result, ensure};
@@ -44,21 +45,25 @@ pub(crate) fn measure(
     let mut clients = Clients::open(&server.endpoint, 1, size.keys)?;
     // Each binary gets the same scores and values.
     fastrand::seed(1);
-    for &operation in operations.iter().filter(|operation| !operation.is_read()) {
-        for _ in 0..WARM_UPS {
+    for round in 1..=WARM_UPS {
+        // Valgrind translates all code again after this switch, which stalls a node for seconds. So it happens once, during
+        // the warm-up. A stall during the pause would hide background work, and the requests would be charged for it.
+        if round == WARM_UPS {
+            control(server, "--instr=on")?;
+        }
+        for &operation in operations.iter().filter(|operation| !operation.is_read()) {
             clients.run(Load { operation, pipeline: 100, length: Length::EachKey })?;
         }
     }
-    let idle = count(server, || {
-        std::thread::sleep(size.time);
-        Ok(())
-    })?;
+    sleep(size.time);
+    let mut counter = Counter::start(server)?;
+    sleep(size.time);
+    let idle = counter.take()?;
     let mut figures = Figures::default();
     for &operation in operations {
         for &pipeline in pipelines {
-            let busy = count(server, || {
-                clients.run_without_errors(Load { operation, pipeline, length: Length::EachKey }).map(drop)
-            })?;
+            clients.run_without_errors(Load { operation, pipeline, length: Length::EachKey })?;
+            let busy = counter.take()?;
             let idle_share = busy.seconds / idle.seconds;
             let per_request =
                 |busy: f64, idle: f64| (busy - idle * idle_share).max(0.0) / f64::from(size.keys);
@@ -73,19 +78,37 @@ pub(crate) fn measure(
     Ok(figures)
 }
 
-fn count(server: &Server, work: impl FnOnce() -> Result<()>) -> Result<Counts> {
-    let control = |option: &str| -> Result<()> {
-        for id in server.processes.ids() {
-            output("callgrind_control", &[option, &id.to_string()])?;
-        }
-        Ok(())
-    };
-    control("--instr=on")?;
-    let began = Instant::now();
-    work()?;
-    let mut counts = Counts { instructions: 0.0, allocations: 0.0, seconds: began.elapsed().as_secs_f64() };
-    control("--instr=off")?;
-    control("--dump")?;
+fn control(server: &Server, option: &str) -> Result<()> {
+    for id in server.processes.ids() {
+        output("callgrind_control", &[option, &id.to_string()])?;
+    }
+    Ok(())
+}
+
+/// Counts from one dump to the next, so that instructions and seconds cover the same interval.
+struct Counter<'s> {
+    server: &'s Server,
+    last_dump: Instant,
+}
+
+impl<'s> Counter<'s> {
+    fn start(server: &'s Server) -> Result<Self> {
+        let mut counter = Self { server, last_dump: Instant::now() };
+        counter.take()?;
+        Ok(counter)
+    }
+
+    fn take(&mut self) -> Result<Counts> {
+        control(self.server, "--dump")?;
+        let seconds = self.last_dump.elapsed().as_secs_f64();
+        self.last_dump = Instant::now();
+        take_dumps(self.server, seconds)
+    }
+}
+
+/// Adds up the dumps of all nodes, and removes them.
+fn take_dumps(server: &Server, seconds: f64) -> Result<Counts> {
+    let mut counts = Counts { instructions: 0.0, allocations: 0.0, seconds };
     for entry in std::fs::read_dir(server.folder().join("callgrind"))? {
         let path = entry?.path();
         let dump = String::from_utf8_lossy(&std::fs::read(&path)?).into_owned();

@@ -23,7 +23,7 @@ const KV: Service =
     Service { get: "/slipring.v1.Kv/Get", set: "/slipring.v1.Kv/Put", bucket: Some("default") };
 
 /// These settings make counts repeatable: one thread for requests, no hedged reads, and no background work that depends on time.
-const CALLGRIND: [&str; 11] = [
+const CALLGRIND: [&str; 15] = [
     "SLIPRING_WORKERS=1",
     "SLIPRING_REQUEST_TIMEOUT_MS=60000",
     "SLIPRING_HEDGE_MS=60000",
@@ -35,6 +35,12 @@ const CALLGRIND: [&str; 11] = [
     "--tool=callgrind",
     "--instr-atstart=no",
     "--compress-strings=no",
+    "--fair-sched=yes",
+    // No setting slows the ticks of the layout group, or the search for leftovers of moves. They are most of the background
+    // work, so the count pauses inside them. These options disable the count elsewhere, unless the last one follows them.
+    "--toggle-collect=openraft::core::raft_core::RaftCore*::main::{{closure}}",
+    "--toggle-collect=*HeldPartitions::leftovers",
+    "--collect-atstart=yes",
 ];
 
 pub(super) fn start(server: &mut Server) -> Result<()> {

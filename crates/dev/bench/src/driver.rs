@@ -11,65 +11,70 @@ use clap::{Args, value_parser};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use crate::figures::Figures;
+use crate::manual;
 use crate::report::{self, Column, Results};
 use crate::scenarios::instructions;
 use crate::setup::{Size, Variant};
 use crate::system::{Peer, System};
-use crate::table::{self, Row};
+use crate::table::Row;
 
-#[derive(Args)]
+#[derive(Args, Clone)]
 pub(crate) struct Options {
-    /// Rows, such as strong/set-50x16, or the start of their names, such as strong or strong/set.
+    /// Rows, such as strong/set-50x16, or the start of their names, such as strong or strong/set. Without a row, the basic
+    /// loads are compared with Redis. bench-backup, bench-import, bench-log and bench-scaling take sizes here.
     #[arg(value_name = "ROW")]
-    rows: Vec<String>,
-    /// List the rows with their sizes and peers. This is the default if no row is named.
+    pub(crate) rows: Vec<String>,
+    /// List the rows with their sizes and peers.
     #[arg(long)]
-    list: bool,
+    pub(crate) list: bool,
     /// Measure this binary, and build none. Repeat it to compare binaries, or environment variables of their nodes.
     #[arg(long = "binary", value_name = "FILE[,NAME=VALUE]...")]
     binaries: Vec<String>,
     /// Compare with these peers in the rows that list them [default: the first peer of each row].
     #[arg(long = "peer", value_name = "PEER", value_delimiter = ',')]
-    peers: Vec<Peer>,
+    pub(crate) peers: Vec<Peer>,
     /// Measure only Slipring.
     #[arg(long, conflicts_with = "peers")]
-    no_peers: bool,
+    pub(crate) no_peers: bool,
     /// The number of turns of each system [default: see --list].
     #[arg(long, value_parser = value_parser!(u16).range(1..))]
-    rounds: Option<u16>,
+    pub(crate) rounds: Option<u16>,
     /// The duration of each load [default: see --list].
     #[arg(long, value_parser = parse_seconds)]
-    seconds: Option<Duration>,
+    pub(crate) seconds: Option<Duration>,
     /// The number of keys, or of members in a collection [default: see --list].
-    #[arg(long, aliases = ["members", "requests"], value_parser = value_parser!(u32).range(100..=100_000_000))]
-    keys: Option<u32>,
-    /// Record the instruction counts of the last binary in docs/develop/instructions.md.
-    #[arg(long, conflicts_with = "keys")]
+    #[arg(long, aliases = ["members", "requests"], value_parser = value_parser!(u32).range(1..=1_000_000_000))]
+    pub(crate) keys: Option<u32>,
+    /// Record the results in docs/reference/benchmarks.md, and instruction counts in docs/develop/instructions.md.
+    #[arg(long)]
     write: bool,
+    /// Further binaries, in the form of `--binary`. They come first, and do not replace the build.
+    #[arg(skip)]
+    pub(crate) baselines: Vec<String>,
+    /// Measure no binary of Slipring.
+    #[arg(skip)]
+    pub(crate) only_peers: bool,
+    /// Compare instruction counts with the recorded ones even with `--keys`.
+    #[arg(skip)]
+    pub(crate) checks_any_size: bool,
 }
 
-fn parse_seconds(text: &str) -> Result<Duration> {
+pub(crate) fn parse_seconds(text: &str) -> Result<Duration> {
     let seconds: f64 = text.parse()?;
-    ensure!((0.01..=3600.0).contains(&seconds), "it must be between 0.01 and 3600");
+    ensure!(seconds > 0.0 && seconds <= 86_400.0, "it must be above 0, and at most 86400");
     Ok(Duration::from_secs_f64(seconds))
 }
 
-pub(crate) fn run(options: &Options) -> Result<()> {
-    let rows = if options.rows.is_empty() { table::rows() } else { table::select(&options.rows)? };
-    if options.list || options.rows.is_empty() {
-        print!("{}", report::list(&rows));
+pub(crate) fn run(rows: &[Row], options: &Options) -> Result<()> {
+    if options.list {
+        print!("{}", report::list(rows));
         return Ok(());
     }
-    let counts_instructions = |row: &Row| row.setup.variant == Variant::Callgrind;
-    ensure!(
-        !options.write || rows.iter().all(counts_instructions),
-        "--write records only instruction counts; copy other tables from the output, which is Markdown"
-    );
     // Some rows open thousands of connections.
     let files = getrlimit(Resource::Nofile);
     setrlimit(Resource::Nofile, Rlimit { current: files.maximum, ..files })?;
 
-    let mut systems = options.install_peers(&rows)?;
+    let mut systems = options.install_peers(rows)?;
     systems.extend(options.binaries()?);
     println!("{} CPUs.\n", std::thread::available_parallelism()?);
     for System { name, version, program, variables, .. } in &systems {
@@ -78,19 +83,18 @@ pub(crate) fn run(options: &Options) -> Result<()> {
 
     let mut all = Vec::new();
     let mut failures = Vec::new();
-    for row in &rows {
-        let results = measure(row, &systems, options);
+    for row in rows {
+        let results = measure(row, &systems, options)?;
         for column in results.columns.iter().filter(|column| column.failure.is_some()) {
             failures.push(format!("{} has failed on {}", row.name, column.system));
         }
-        // The recorded counts hold only for the row's own number of keys.
-        if counts_instructions(row)
-            && options.keys.is_none()
+        if row.setup.variant == Variant::Callgrind
             && let Some(figures) = results.columns.last().and_then(|column| column.rounds.last())
         {
             if options.write {
                 instructions::record(&row.name, figures)?;
-            } else {
+            } else if options.keys.is_none() || options.checks_any_size {
+                // Counts vary with the number of keys.
                 failures.extend(instructions::regressions(&row.name, figures)?);
             }
         }
@@ -103,25 +107,33 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     Ok(())
 }
 
-/// Measures one row, and prints its table.
-fn measure(row: &Row, systems: &[System], options: &Options) -> Results {
+/// Measures one row, prints its table, and records it on request.
+fn measure(row: &Row, systems: &[System], options: &Options) -> Result<Results> {
     let takes_part = |system: &&System| system.peer.is_none_or(|peer| options.compares_with(peer, row));
     let systems: Vec<&System> = systems.iter().filter(takes_part).collect();
-    let size =
-        Size { keys: options.keys.unwrap_or(row.size.keys), time: options.seconds.unwrap_or(row.size.time) };
+    let size = options.size_of(row);
     let rounds = options.rounds.unwrap_or(row.rounds);
     println!("\n## {}\n\n{}\n", row.name, row.about);
     let began = Instant::now();
     let columns = in_turns(&systems, rounds, |system| (row.work)(&mut system.start(row.setup)?, size));
     let results = Results { row: row.name.clone(), columns };
-    println!("{}", results.markdown());
-    let seconds = size.time.as_secs_f64();
-    println!(
-        "`--keys {} --seconds {seconds} --rounds {rounds}` took {} s.",
+    let text = format!(
+        "{}\n`--keys {} --seconds {} --rounds {rounds}` took {} s.\n",
+        results.markdown(),
         size.keys,
+        size.time.as_secs_f64(),
         began.elapsed().as_secs()
     );
-    results
+    print!("{text}");
+    let is_complete = results.columns.iter().all(|column| column.failure.is_none());
+    if options.write && is_complete && row.setup.variant != Variant::Callgrind {
+        let mut setting = format!("{} CPUs", std::thread::available_parallelism()?);
+        for System { name, version, .. } in systems {
+            setting += &format!("; {name}: {version}");
+        }
+        manual::record(&format!("`{}`, {} keys", row.name, size.keys), &format!("{setting}.\n\n{text}"))?;
+    }
+    Ok(results)
 }
 
 fn in_turns(
@@ -145,6 +157,10 @@ fn in_turns(
 }
 
 impl Options {
+    pub(crate) fn size_of(&self, row: &Row) -> Size {
+        Size { keys: self.keys.unwrap_or(row.size.keys), time: self.seconds.unwrap_or(row.size.time) }
+    }
+
     fn compares_with(&self, peer: Peer, row: &Row) -> bool {
         if self.peers.is_empty() {
             !self.no_peers && row.peers.first() == Some(&peer)
@@ -178,12 +194,16 @@ impl Options {
 
     /// Several binaries are named A, B and so on.
     fn binaries(&self) -> Result<Vec<System>> {
+        if self.only_peers {
+            return Ok(Vec::new());
+        }
+        let mut binaries = [self.baselines.as_slice(), &self.binaries].concat();
         if self.binaries.is_empty() {
-            return Ok(vec![System::slipring("slipring".to_owned(), &xtask::build::release()?, Vec::new())?]);
+            binaries.push(xtask::build::release()?.display().to_string());
         }
         let mut systems = Vec::new();
-        for (letter, binary) in ('A'..).zip(&self.binaries) {
-            let name = if self.binaries.len() == 1 { "slipring".to_owned() } else { letter.to_string() };
+        for (letter, binary) in ('A'..).zip(&binaries) {
+            let name = if binaries.len() == 1 { "slipring".to_owned() } else { letter.to_string() };
             let mut parts = binary.split(',');
             let path = Path::new(parts.next().unwrap_or_default());
             systems.push(System::slipring(name, path, parts.map(str::to_owned).collect())?);

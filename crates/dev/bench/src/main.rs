@@ -1,7 +1,7 @@
 //! Benchmarks of real nodes, which `cargo xtask bench` runs.
 //!
 //! `table` lists the rows. For each row, `driver` starts one `system` after the other, runs a load (`measure`) or one of the
-//! `scenarios` on it, and gives the `figures` to `report`.
+//! `scenarios` on it, and gives the `figures` to `report`. `released` translates the `bench-*` commands into rows.
 
 mod client;
 mod cluster;
@@ -11,6 +11,7 @@ mod driver;
 mod figures;
 mod grpc;
 mod load;
+mod manual;
 mod measure;
 mod nats;
 mod nodes;
@@ -18,6 +19,7 @@ mod processes;
 mod protobuf;
 mod protocol;
 mod regions;
+mod released;
 mod report;
 mod s3;
 mod scenarios;
@@ -31,29 +33,18 @@ mod training;
 use anyhow::Result;
 use clap::Parser;
 
-/// Released names of commands, and the groups of rows that each measures.
-const ALIASES: [(&str, &str); 13] = [
-    ("bench-backup", "backup"),
-    ("bench-blobs", "blobs"),
-    ("bench-cache", "hit-rate"),
-    ("bench-convergence", "convergence"),
-    ("bench-import", "import"),
-    ("bench-instructions", "instructions"),
-    ("bench-log", "log"),
-    ("bench-moving", "moving"),
-    ("bench-names", "names"),
-    ("bench-scaling", "scaling"),
-    ("bench-strong", "raft queues idle memory/strong3 memory/synced3"),
-    ("bench-sustained", "cache quorum quorum3 ten-million beyond-memory space"),
-    ("bench-types", "types hashes large-key large-key-events bullmq"),
-];
-
 /// Measures Slipring.
 #[derive(Parser)]
 #[command(bin_name = "cargo xtask")]
 enum Task {
     /// Measure rows of the benchmark table on Slipring and its peers, in turns. Installs missing programs.
-    Bench(driver::Options),
+    #[command(aliases = released::aliases())]
+    Bench {
+        #[command(flatten)]
+        options: Box<driver::Options>,
+        #[command(flatten)]
+        released: released::Options,
+    },
     /// Start nodes on this machine and leave them running until Ctrl-C.
     Cluster {
         /// The number of nodes.
@@ -68,33 +59,11 @@ enum Task {
 }
 
 fn main() -> Result<()> {
-    match Task::parse_from(expand_alias(std::env::args().collect())) {
-        Task::Bench(options) => driver::run(&options),
+    // Clap does not report which alias was used.
+    let command = std::env::args().nth(1).unwrap_or_default();
+    match Task::parse() {
+        Task::Bench { options, released } => released::run(&command, &options, &released),
         Task::Cluster { nodes } => cluster::run(nodes),
         Task::Train { binary } => training::run(&binary),
-    }
-}
-
-fn expand_alias(mut arguments: Vec<String>) -> Vec<String> {
-    let task = arguments.get(1).map(String::as_str);
-    if let Some((_, groups)) = ALIASES.iter().find(|(alias, _)| Some(*alias) == task) {
-        let words = std::iter::once("bench").chain(groups.split(' '));
-        arguments.splice(1..2, words.map(str::to_owned));
-    }
-    arguments
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn each_alias_selects_rows_and_keeps_its_options() {
-        for (alias, _) in ALIASES {
-            let line = expand_alias(["xtask", alias, "--list"].map(str::to_owned).into());
-            assert_eq!(line[1], "bench");
-            assert_eq!(line[line.len() - 1], "--list");
-            assert!(!table::select(&line[2..line.len() - 1]).unwrap().is_empty());
-        }
     }
 }

@@ -2,6 +2,7 @@
 
 pub(crate) mod applications;
 pub(crate) mod blobs;
+pub(crate) mod bounds;
 pub(crate) mod footprint;
 pub(crate) mod hit_rates;
 pub(crate) mod idle;

@@ -4,8 +4,6 @@ use std::time::Duration;
 
 /// The memory limit of [`Storage::SmallCache`].
 pub(crate) const SMALL_CACHE_BYTES: usize = 16_000_000;
-/// The memory limit of [`Variant::Confined`].
-pub(crate) const CONFINED_BYTES: u64 = 256_000_000;
 
 #[derive(Clone, Copy)]
 pub(crate) struct Setup {
@@ -59,7 +57,9 @@ pub(crate) enum Variant {
     /// The nodes run under valgrind.
     Callgrind,
     /// A control group limits the memory, including the page cache.
-    Confined,
+    Confined {
+        bytes: u64,
+    },
     /// Proxies count the bytes between the nodes.
     Proxied,
     /// Three linked clusters, with a delay between them.

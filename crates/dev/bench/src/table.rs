@@ -9,14 +9,16 @@ use anyhow::{Result, ensure};
 use crate::figures::Figures;
 use crate::load::CONNECTIONS;
 use crate::measure::{CONCURRENT, PIPELINED, SINGLE, Shape, fill, timed_load};
+use crate::protocol::KEY_BYTES;
 use crate::protocol::Operation::{self, Get, Read, Set, Write};
 use crate::scenarios::hit_rates::Pattern;
 use crate::scenarios::{
-    applications, blobs, footprint, hit_rates, idle, instructions, lag, large_keys, moving, purge, queues,
-    repair, transfer,
+    applications, blobs, bounds, footprint, hit_rates, idle, instructions, lag, large_keys, moving, purge,
+    queues, repair, transfer,
 };
 use crate::setup::{Access, Setup, Size, Storage, Variant};
 use crate::system::{Peer, Server};
+use crate::template::VALUE_BYTES;
 
 const CACHE: Setup = Setup::new(Storage::Cache, 1);
 const SMALL_CACHE: Setup = Setup::new(Storage::SmallCache, 1);
@@ -46,6 +48,26 @@ const XADD: Operation = Write("XADD x MAXLEN ~ 100000 * f {n}{n}{n}{n}{n}{n}{n}{
 const EVAL: Operation = Write(
     "EVAL \"local n = redis.call('INCR', KEYS[1]) redis.call('EXPIRE', KEYS[1], 600) return n\" 1 e:{key}",
 );
+
+/// The sizes that are neither a number of keys nor a duration.
+pub(crate) struct Parameters {
+    pub(crate) log_clients: Vec<u32>,
+    pub(crate) cluster_sizes: Vec<u32>,
+    pub(crate) lag_writes_per_second: u32,
+    /// The memory limit of the group `beyond-memory`.
+    pub(crate) confined_bytes: u64,
+}
+
+impl Default for Parameters {
+    fn default() -> Self {
+        Self {
+            log_clients: vec![1, 50, 300],
+            cluster_sizes: vec![3, 10, 20],
+            lag_writes_per_second: 10_000,
+            confined_bytes: 256_000_000,
+        }
+    }
+}
 
 /// Loads of single commands.
 fn loads(table: &mut Table) {
@@ -137,7 +159,7 @@ fn collections(table: &mut Table) {
     {
         let group = Group::new("large-key", setup).keys(MILLION).long().seconds(2);
         for kind in kinds {
-            let name = format!("{bucket}/{}", kind.key);
+            let name = format!("{bucket}/{}", kind.key());
             table.add(group, &name, "commands on one large key", |server, size| {
                 large_keys::commands(server, kind, size)
             });
@@ -156,7 +178,7 @@ fn collections(table: &mut Table) {
 }
 
 /// Loads with clients of their own.
-fn services(table: &mut Table) {
+fn services(table: &mut Table, parameters: &Parameters) {
     let group = Group::new("bullmq", STRONG).peers(VALKEY_OR_REDIS);
     table.add(group, "jobs", "BullMQ adds, processes and removes a job", applications::bullmq);
 
@@ -192,9 +214,10 @@ fn services(table: &mut Table) {
         }
     }
     for (protocol, access) in [("http", Access::Http), ("grpc", Access::Grpc)] {
-        for clients in [1, 50, 300] {
+        for &clients in &parameters.log_clients {
             let group = Group::new("log", QUORUM_3.through(access)).seconds(10).rounds(1);
-            let work = move |server: &mut Server, size| applications::audit_log(server, clients, size);
+            let work =
+                move |server: &mut Server, size| applications::audit_log(server, clients as usize, size);
             table.add(
                 group,
                 &format!("{protocol}/clients-{clients}"),
@@ -222,7 +245,7 @@ fn services(table: &mut Table) {
 }
 
 /// Memory, disk space, idle nodes and instructions.
-fn resources(table: &mut Table) {
+fn resources(table: &mut Table, parameters: &Parameters) {
     let group = Group::new("memory", MEMORY).keys(MILLION).rounds(1);
     let about = "memory and disk space for a key of 16 bytes with a value of 100";
     table.add(group.peers(IN_MEMORY), "in-memory", about, footprint::strings);
@@ -239,10 +262,14 @@ fn resources(table: &mut Table) {
         "disk space under overwrites, at rest, and after FLUSHALL",
         footprint::overwrites,
     );
-    let group = Group::new("beyond-memory", QUORUM.with(Variant::Confined)).keys(22_068_966).long();
+    let bytes = parameters.confined_bytes;
+    let keys = u32::try_from((10 * bytes).div_ceil((KEY_BYTES + VALUE_BYTES) as u64)).unwrap_or(u32::MAX);
+    let group = Group::new("beyond-memory", QUORUM.with(Variant::Confined { bytes })).keys(keys).long();
     table.add(group, "quorum", "ten times as much data as memory; needs root", footprint::beyond_memory);
     let group = Group::new("overload", QUORUM_3).long();
-    table.add(group, "quorum3", "pipelines of 100 SETs from up to 4,000 connections", applications::overload);
+    table.add(group, "quorum3", "pipelines of 100 SETs from up to 4,000 connections", bounds::overload);
+    let group = Group::new("steps", MEMORY).keys(32_500).rounds(1);
+    table.add(group, "in-memory", "the CPU time of commands that cannot pause", bounds::steps);
 
     for (name, pattern) in [
         ("window", Pattern::Window),
@@ -260,8 +287,8 @@ fn resources(table: &mut Table) {
         let group = Group::new("idle", setup).keys(10_000).seconds(10).rounds(1);
         table.add(group, name, "nodes without clients, after some writes", idle::after_writes);
     }
-    for nodes in [3, 10, 20] {
-        let group = Group::new("scaling", Setup::new(Storage::Quorum, nodes)).long().seconds(15);
+    for &nodes in &parameters.cluster_sizes {
+        let group = Group::new("scaling", Setup::new(Storage::Quorum, nodes as usize)).long().seconds(15);
         table.add(group, &format!("nodes-{nodes}"), "empty nodes without clients", idle::empty);
     }
 
@@ -281,7 +308,7 @@ fn resources(table: &mut Table) {
 }
 
 /// The work of operators, and that of the nodes in the background.
-fn maintenance(table: &mut Table) {
+fn maintenance(table: &mut Table, parameters: &Parameters) {
     for (bucket, setup) in [("quorum", QUORUM), ("strong", STRONG)] {
         let group = Group::new("restart", setup).peers(ON_DISK).keys(MILLION).rounds(1);
         table.add(group, bucket, "the time from kill -9 to the first read", transfer::restart);
@@ -320,8 +347,10 @@ fn maintenance(table: &mut Table) {
     );
     table.add(group.seconds(16).rounds(3), "writes", "SET while tombstones are purged", purge::writes);
     for nodes in [1, 3] {
-        let about = "lag of a global bucket at 10,000 writes a second";
-        table.add(group.on(federation(nodes)).seconds(30), &format!("lag-3x{nodes}"), about, lag::measure);
+        let about = "lag of a global bucket under steady writes";
+        let rate = parameters.lag_writes_per_second;
+        let work = move |server: &mut Server, size| lag::measure(server, rate, size);
+        table.add(group.on(federation(nodes)).seconds(30), &format!("lag-3x{nodes}"), about, work);
     }
 }
 
@@ -343,20 +372,25 @@ pub(crate) struct Row {
 }
 
 /// All rows, with those of a group side by side.
-pub(crate) fn rows() -> Vec<Row> {
+pub(crate) fn rows(parameters: &Parameters) -> Vec<Row> {
     let mut table = Table(Vec::new());
     loads(&mut table);
     collections(&mut table);
-    services(&mut table);
-    resources(&mut table);
-    maintenance(&mut table);
+    services(&mut table, parameters);
+    resources(&mut table, parameters);
+    maintenance(&mut table, parameters);
     table.0.sort_by(|a, b| a.name.split('/').next().cmp(&b.name.split('/').next()));
     table.0
 }
 
 /// The rows that any of the names selects. Fails if a name selects none.
 pub(crate) fn select(names: &[impl AsRef<str>]) -> Result<Vec<Row>> {
-    let mut rows = rows();
+    select_with(names, &Parameters::default())
+}
+
+/// As [`select`], from the table with these parameters.
+pub(crate) fn select_with(names: &[impl AsRef<str>], parameters: &Parameters) -> Result<Vec<Row>> {
+    let mut rows = rows(parameters);
     for name in names.iter().map(AsRef::as_ref) {
         let is_known = rows.iter().any(|row| row.is_selected_by(name));
         ensure!(is_known, "there is no row or group {name:?}; see `cargo xtask bench --list`");
@@ -456,7 +490,7 @@ mod tests {
         assert_eq!(select(&["strong"]).unwrap().len(), 11);
         assert_eq!(select(&["strong/set", "strong/set-1x1"]).unwrap().len(), 3);
         assert!(select(&["strong", "stron"]).is_err());
-        for row in rows() {
+        for row in rows(&Parameters::default()) {
             assert_eq!(select(&[&row.name]).unwrap().len(), 1, "{}", row.name);
         }
     }

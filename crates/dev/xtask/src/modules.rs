@@ -37,7 +37,7 @@ const MODULES: &[(&str, &str)] = &[
     ),
     (
         "bench",
-        "figures processes syncs protobuf client template grpc+protocol load nats s3 cluster nodes distance regions setup confined system measure scenarios table report driver training",
+        "figures processes syncs protobuf client template grpc+protocol load nats s3 cluster nodes distance regions setup confined system measure scenarios table report manual driver released training",
     ),
     ("client", "byte_size grammar output local credentials tls connection"),
     ("clients", "clients load quotas"),

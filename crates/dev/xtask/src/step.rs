@@ -80,6 +80,8 @@ pub(crate) enum Step {
     Upgrade,
     Storms,
     Histories,
+    /// The benchmark rows that fail beyond a bound of real time.
+    TimeBounds,
     Clients,
     Applications,
     Sources,
@@ -138,6 +140,7 @@ impl Step {
             Self::Upgrade => "rolling upgrade".into(),
             Self::Storms => "process storms".into(),
             Self::Histories => "histories of strong buckets".into(),
+            Self::TimeBounds => "bounds of real time".into(),
             Self::Clients => "all clients".into(),
             Self::Applications => "applications".into(),
             Self::Sources => "sources".into(),
@@ -155,6 +158,7 @@ impl Step {
             | Self::LastReleaseEndToEnd { .. }
             | Self::Storms
             | Self::Histories
+            | Self::TimeBounds
             | Self::Clients
             | Self::Applications => &[Self::Tools, Self::BuildRelease],
             Self::Upgrade => &[Self::Tools, Self::BuildRelease, Self::BuildLastRelease],
@@ -231,6 +235,10 @@ impl Step {
             Self::Upgrade => release::upgrade(LAST_RELEASE.commit, &release_binary),
             Self::Storms => one_test(processes::storms(&release_binary)),
             Self::Histories => histories::run(&release_binary, &[]),
+            Self::TimeBounds => {
+                let binary = release_binary.to_string_lossy();
+                one_test(build::run("slipring-bench", &["bench", "steps", "overload", "--binary", &binary]))
+            }
             Self::Clients => clients::run(&release_binary, &[]),
             Self::Applications => apps::run(&release_binary, &[]),
             Self::Sources => sources::run(),

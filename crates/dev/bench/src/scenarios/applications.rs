@@ -9,9 +9,9 @@ use xtask::shell::{output, root};
 use xtask::tools;
 
 use crate::client::Client;
-use crate::figures::{ERRORS, Figures};
-use crate::load::{CONNECTIONS, Clients, Done, Endpoint, Length, Load};
-use crate::measure::{Shape, cost, fill, join, timed_load};
+use crate::figures::Figures;
+use crate::load::{Clients, Done, Endpoint, Length, Load};
+use crate::measure::{Shape, cost, join, timed_load};
 use crate::nodes::has_all_voters;
 use crate::processes::wait_until;
 use crate::protocol::{Operation, Protocol};
@@ -150,26 +150,5 @@ pub(crate) fn audit_log(server: &mut Server, connections: usize, size: Size) -> 
     // A failed append may have an unknown outcome.
     let possible = appended..=appended + figures.errors() * entries;
     ensure!(possible.contains(&stored), "{appended} entries were appended, and the log contains {stored}");
-    Ok(figures)
-}
-
-/// The loads follow each other without a pause, so the small ones show whether the cluster recovers at once.
-pub(crate) fn overload(server: &mut Server, size: Size) -> Result<Figures> {
-    fill(server, Operation::Set, CONNECTIONS, size.keys)?;
-    let load = Load { operation: Operation::Set, pipeline: 100, length: Length::For(size.time) };
-    let mut figures = Figures::default();
-    for (step, connections) in [
-        ("warm-up", 50),
-        ("50 connections", 50),
-        ("1,000 connections", 1_000),
-        ("50 after 1,000", 50),
-        ("4,000 connections", 4_000),
-        ("50 after 4,000", 50),
-    ] {
-        let done = Clients::open(&server.endpoint, connections, size.keys)?.run(load)?;
-        figures.add(format!("{step}: rate, op/s"), done.operations as f64 / done.seconds);
-        figures.add(format!("{step}: p99, ms"), done.latency_ms(0.99));
-        figures.add(format!("{step}: {ERRORS}"), done.errors as f64);
-    }
     Ok(figures)
 }

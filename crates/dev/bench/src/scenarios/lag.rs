@@ -21,7 +21,6 @@ use crate::setup::Size;
 use crate::system::Server;
 
 const BUCKET: &str = "everywhere";
-const WRITES_PER_SECOND: f64 = 10_000.0;
 /// The connections of the load, the interval between two batches of each, and the largest batch of a late writer.
 const WRITERS: u32 = 6;
 const WRITE_INTERVAL: Duration = Duration::from_millis(10);
@@ -36,7 +35,7 @@ const PATIENCE: Duration = Duration::from_secs(120);
 /// A key, and the time of its acknowledgement.
 type Marker = (String, Instant);
 
-pub(crate) fn measure(server: &mut Server, size: Size) -> Result<Figures> {
+pub(crate) fn measure(server: &mut Server, writes_per_second: u32, size: Size) -> Result<Figures> {
     let processes = &server.processes;
     let (home, others) = server.regions.split_first().context("a federation has clusters")?;
     home.command(&["bucket", "create", BUCKET, "--set", "scope=global"])?;
@@ -47,7 +46,7 @@ pub(crate) fn measure(server: &mut Server, size: Size) -> Result<Figures> {
 
     let cpu_before = processes.cpu_seconds()?;
     let began = Instant::now();
-    let schedule = &Schedule { began, time: size.time };
+    let schedule = &Schedule { began, time: size.time, writes_per_second };
     scope(|scope| {
         let spawn_reader = |reader| {
             let (sender, receiver) = mpsc::channel();
@@ -106,6 +105,7 @@ fn connect(node: &Node) -> Result<Pipeline> {
 struct Schedule {
     began: Instant,
     time: Duration,
+    writes_per_second: u32,
 }
 
 impl Schedule {
@@ -115,7 +115,8 @@ impl Schedule {
         while self.began.elapsed() < self.time {
             next += WRITE_INTERVAL;
             sleep(next.saturating_duration_since(Instant::now()));
-            let due = self.began.elapsed().as_secs_f64() * WRITES_PER_SECOND / f64::from(WRITERS);
+            let due =
+                self.began.elapsed().as_secs_f64() * f64::from(self.writes_per_second) / f64::from(WRITERS);
             let end = (due as u32).min(sent + BATCH_COMMANDS_MAX);
             pipeline.run((sent..end).map(|own| set(own * WRITERS + index)))?;
             sent = end;

@@ -23,7 +23,6 @@ const PAUSE: Duration = Duration::from_micros(200);
 
 /// A type of collection. Its key has the name of the type.
 pub(crate) struct Kind {
-    pub(crate) key: &'static str,
     /// The start of a command that adds members.
     add: &'static str,
     /// The arguments of that command for each member.
@@ -38,21 +37,18 @@ pub(crate) const STRONG: &[Kind] = &[HASH, SET, SORTED_SET, LIST, STREAM];
 pub(crate) const QUORUM: &[Kind] = &[HASH, SORTED_SET];
 
 const HASH: Kind = Kind {
-    key: "hash",
     add: "HSET hash",
     member: " member:{key} {key}",
     first_use: "HLEN hash",
     loads: &[Read("HGET hash member:{key}"), Write("HSET hash member:{key} {n}"), Read("HLEN hash")],
 };
 const SET: Kind = Kind {
-    key: "set",
     add: "SADD set",
     member: " member:{key}",
     first_use: "SCARD set",
     loads: &[Read("SISMEMBER set member:{key}")],
 };
 const SORTED_SET: Kind = Kind {
-    key: "zset",
     add: "ZADD zset",
     member: " {key} member:{key}",
     first_use: "ZRANK zset member:000000000000",
@@ -64,14 +60,12 @@ const SORTED_SET: Kind = Kind {
     ],
 };
 const LIST: Kind = Kind {
-    key: "list",
     add: "RPUSH list",
     member: " member:{key}",
     first_use: "LINDEX list 50",
     loads: &[Write("RPOPLPUSH list list"), Read("LINDEX list {middle}")],
 };
 const STREAM: Kind = Kind {
-    key: "stream",
     add: "XADD stream *",
     member: " field {key}",
     first_use: "XLEN stream",
@@ -79,12 +73,16 @@ const STREAM: Kind = Kind {
 };
 
 impl Kind {
+    pub(crate) fn key(&self) -> &'static str {
+        self.add.split(' ').nth(1).expect("the key follows the name of the command")
+    }
+
     fn fill(&self, client: &mut Client, members: u32) -> Result<()> {
         for first in (0..members).step_by(BATCH as usize) {
             let numbers = first..members.min(first + BATCH);
             let batch = numbers.map(|number| self.member.replace("{key}", &format!("{number:012}")));
             // `XADD` adds one entry. A transaction needs only one sync for all of them.
-            if self.key == STREAM.key {
+            if self.key() == STREAM.key() {
                 let adds = batch.map(|member| format!("{}{member}", self.add));
                 client.run_lines(once("MULTI".to_owned()).chain(adds).chain(once("EXEC".to_owned())))?;
             } else {
@@ -122,9 +120,9 @@ pub(crate) fn restart_and_delete(server: &mut Server, kinds: &[Kind], size: Size
     let mut figures = baseline(server, size.time)?;
     for kind in kinds {
         let step = waits(server, size.time / 5, || kind.first_use(&mut client))?;
-        figures.add_step(&format!("first use of the {}", kind.key), step);
+        figures.add_step(&format!("first use of the {}", kind.key()), step);
     }
-    for Kind { key, .. } in kinds {
+    for key in kinds.iter().map(Kind::key) {
         let step = waits(server, size.time, || {
             ensure!(client.text(&["DEL", key])? == "1", "the {key} is missing");
             Ok(())
@@ -146,7 +144,7 @@ pub(crate) fn evict(server: &mut Server, size: Size) -> Result<Figures> {
         wait_until(|| Ok(client.counter("memory", "used_memory:")? <= 1 << 20))
     })?;
     figures.add_step("eviction", step);
-    ensure!(client.text(&["EXISTS", HASH.key])? == "0", "the hash was not evicted; use more --keys");
+    ensure!(client.text(&["EXISTS", HASH.key()])? == "0", "the hash was not evicted; use more --keys");
     Ok(figures)
 }
 

@@ -15,7 +15,7 @@ use crate::processes::{retry, wait_until};
 use crate::protocol::Protocol;
 use crate::regions::{Region, start_federation};
 use crate::s3::Bucket;
-use crate::setup::{Access, CONFINED_BYTES, SMALL_CACHE_BYTES, Storage, Variant};
+use crate::setup::{Access, SMALL_CACHE_BYTES, Storage, Variant};
 
 /// The bucket of setups that no built-in bucket fits.
 const BUCKET: &str = "bench";
@@ -142,7 +142,7 @@ fn command_line(server: &mut Server) -> Result<Vec<String>> {
             words.extend(CALLGRIND.map(str::to_owned));
             words.push(format!("--callgrind-out-file={}/%p", dumps.display()));
         }
-        Variant::Confined => words.extend(server.group.insert(Group::create(CONFINED_BYTES)?).wrapper()),
+        Variant::Confined { bytes } => words.extend(server.group.insert(Group::create(bytes)?).wrapper()),
     }
     words.push(server.system.program.clone());
     Ok(words)

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 
+use crate::client::Client;
 use crate::figures::{ERRORS, Figures};
 use crate::load::{CONNECTIONS, Clients, Length, Load};
 use crate::measure::{fill, join};
@@ -27,6 +28,7 @@ const WAIT_MS_MAX: f64 = 10_000.0;
 pub(crate) fn steps(server: &mut Server, size: Size) -> Result<Figures> {
     fill(server, Operation::Set, CONNECTIONS, size.keys)?;
     let mut client = server.endpoint.client()?;
+    let mut cluster_client = Client::connect_to(server.first_node()?.redis_cluster)?;
     let large = "v".repeat(LARGE_VALUE_BYTES);
     let commands: [(&str, &[&str]); 7] = [
         ("COMMAND", &["COMMAND"]),
@@ -39,6 +41,7 @@ pub(crate) fn steps(server: &mut Server, size: Size) -> Result<Figures> {
     ];
     let mut figures = Figures::default();
     for (name, command) in commands {
+        let client = if command.starts_with(&["CLUSTER"]) { &mut cluster_client } else { &mut client };
         let mut least_ms = f64::INFINITY;
         for _ in 0..PASSES {
             let before = Times::of(server.processes.ids())?;

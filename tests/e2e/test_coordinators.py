@@ -92,7 +92,7 @@ def test_one_coordinator_during_purges(four: Cluster) -> None:
         return sum(metric(node, "purge_rounds_total") for node in four.nodes)
 
     with contested("purge", four.nodes):
-        for _ in range(5):
+        for _ in range(25):
             before = rounds_after_a_deletion()
             wait_until("a purge round has ended", lambda before=before: rounds_after_a_deletion() > before)
 

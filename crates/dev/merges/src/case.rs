@@ -9,12 +9,15 @@ use slipring_oracle::{Record, Settings};
 pub struct Case {
     pub(crate) replicas: usize,
     pub(crate) is_global: bool,
+    pub(crate) uses_intents: bool,
     pub(crate) settings: Settings,
     pub(crate) steps: Vec<Step>,
 }
 
+/// One event. Replicas are numbered from 0.
 #[derive(Clone, Debug)]
-pub(crate) enum Step {
+#[expect(missing_docs, reason = "the names say the rest")]
+pub enum Step {
     /// A replica runs a request.
     Run(usize, &'static str),
     /// Delivers the current copies of some records.
@@ -44,7 +47,8 @@ pub(crate) enum Step {
 
 /// A selection of records.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Part {
+#[expect(missing_docs, reason = "the names say the rest")]
+pub enum Part {
     All,
     Headers,
     Members,
@@ -64,8 +68,15 @@ impl Part {
 
 impl Case {
     /// Two regions of a global bucket.
-    pub(crate) fn new(steps: Vec<Step>) -> Self {
-        Self { replicas: 2, is_global: true, settings: Settings::default(), steps }
+    #[must_use]
+    pub fn new(steps: Vec<Step>) -> Self {
+        Self { replicas: 2, is_global: true, uses_intents: true, settings: Settings::default(), steps }
+    }
+
+    /// The same case with writes in the form of release 0.1.2, as during an upgrade.
+    #[must_use]
+    pub fn without_intents(self) -> Self {
+        Self { uses_intents: false, ..self }
     }
 
     pub(crate) fn requests(&self) -> impl Iterator<Item = &'static str> {

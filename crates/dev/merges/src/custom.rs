@@ -40,24 +40,20 @@ fn execute(context: &Context, words: &[&str], cells: &mut Cells<'_>) {
         ["add", _, amount] => cells.add(amount.parse().expect("a number")),
         ["put_at", _, name, text] => cells.put_at(name.to_owned(), text.to_owned(), None),
         _ if cells.value().is_none() => {}
-        ["expire", _, seconds] => {
-            cells.put(cells.value().expect("it exists").bytes.into_owned(), after(seconds))
-        }
+        ["expire", _, seconds] => cells.expire(after(seconds)),
         ["remove", _] => cells.remove(),
         ["clear", _] => cells.clear(),
         [_, _, name, ..] if cells.at(name.as_bytes()).is_none() => {}
         ["remove_at", _, name] => cells.remove_at(name.to_owned()),
-        ["expire_at", _, name, seconds] => cells.put_at(
-            name.to_owned(),
-            cells.at(name.as_bytes()).expect("it exists").bytes.into_owned(),
-            after(seconds),
-        ),
+        ["expire_at", _, name, seconds] => cells.expire_at(name.to_owned(), after(seconds)),
         _ => panic!("the service has no request {words:?}"),
     }
 }
 
 pub(crate) fn read(replica: &Replica, key: &str) -> Option<Entry> {
     let key = tagged(key);
+    // A service sees a late cell at once, but the TTL of its key only after the repair.
+    replica.repair(&key);
     let shown = |value: slipring_service::Value<'_>| Value {
         text: String::from_utf8_lossy(&value.bytes).into_owned(),
         deadline: value.expires_at.map_or(Deadline::Never, Deadline::At),

@@ -9,8 +9,6 @@ mod redis;
 mod replica;
 mod run;
 mod search;
-#[cfg(test)]
-mod tests;
 
-pub use case::Case;
-pub use search::{Breadth, check, pairs, sequence};
+pub use case::{Case, Part, Step};
+pub use search::{Breadth, check, failure, pairs, schedules, sequence};

@@ -8,7 +8,7 @@ use slipring_model::record_name;
 use slipring_oracle::cases::SOURCES;
 use slipring_oracle::{Deadline, Entry, Kind, Record, SKETCH, Value, parse, score};
 use slipring_replica::transaction::Uses;
-use slipring_service::keyspace::Members;
+use slipring_service::keyspace::{KeyUse, Members};
 use slipring_service::{Footprint, RedisCall, RedisReply, Service};
 use slipring_types::{COMMANDS, Client, Command, Effects, key_uses};
 
@@ -76,18 +76,22 @@ fn uses_of(commands: &[Vec<Bytes>]) -> Uses {
     for words in commands {
         uses.names.extend(words.iter().filter(|word| word.starts_with(&tag)).cloned());
         for used in typed(words).map(|command| key_uses(command, words)).unwrap_or_default() {
-            if let Members::Named(subkeys) | Members::Removed(subkeys) = &used.members {
-                uses.names
-                    .extend(subkeys.iter().map(|subkey| record_name::of_cell(&used.key, subkey).into()));
-            }
-            match used.members {
-                Members::All => drop(uses.whole.insert(used.key)),
-                Members::Removed(_) => drop(uses.shrinking.insert(used.key)),
-                Members::Named(_) => {}
-            }
+            uses.add(used);
+        }
+        if let [name, key] = &words[..]
+            && (name == "del" || name == "unlink")
+        {
+            uses.add(KeyUse { key: key.clone(), members: Members::Replaced });
         }
     }
     uses
+}
+
+/// Whether a request looks at all members of a key, and so does not rely on its header to know that it exists.
+pub(crate) fn counts_members(replica: &Replica, request: &str, key: &str) -> bool {
+    let mut uses = uses_of(&encode(request));
+    uses.widen(&replica.bucket, replica.context.now_ms);
+    uses.whole.contains(&tagged(key))
 }
 
 fn transact(replica: &Replica, commands: &[Vec<Bytes>]) -> Vec<Reply> {
@@ -142,9 +146,13 @@ pub(crate) fn text(bytes: &[u8]) -> String {
     [SKETCH].into_iter().chain(["a", "b", "c"].into_iter().filter(contains)).collect()
 }
 
-/// The type that `TYPE` returns. It lags behind the members until the header is repaired.
-pub(crate) fn kind_of_header(replica: &Replica, key: &str) -> Option<Kind> {
-    kind_named(&read_texts(replica, &format!("TYPE {key}")).concat())
+/// The key as `EXISTS`, `TYPE` and `TTL` see it. They lag behind the members until the header is repaired.
+pub(crate) fn read_header(replica: &Replica, key: &str) -> Option<Entry> {
+    replica.on_header(&tagged(key), |_, cells| {
+        cells.follow(&KV);
+        let deadline = cells.value()?.expires_at.map_or(Deadline::Never, Deadline::At);
+        Some(Entry::empty(kind_named(cells.kind().name())?, deadline))
+    })
 }
 
 fn kind_named(name: &str) -> Option<Kind> {
@@ -179,8 +187,14 @@ pub(crate) fn read(replica: &Replica, key: &str) -> Option<Entry> {
             }
         }
         Kind::Hash => {
-            for [name, value] in read_texts(replica, &format!("HGETALL {key}")).as_chunks().0 {
-                let time = read_texts(replica, &format!("HPEXPIRETIME {key} FIELDS 1 {name}")).concat();
+            let fields = read_texts(replica, &format!("HGETALL {key}"));
+            let names: Vec<&str> = fields.iter().step_by(2).map(String::as_str).collect();
+            names.first()?;
+            let times = read_texts(
+                replica,
+                &format!("HPEXPIRETIME {key} FIELDS {} {}", names.len(), names.join(" ")),
+            );
+            for ([name, value], time) in fields.as_chunks().0.iter().zip(times) {
                 assert_ne!(
                     time, "-2",
                     "HGETALL lists the field {name:.8}, but a command that names it does not find it"

@@ -16,7 +16,7 @@ use slipring_storage::MemoryEngine;
 
 use crate::case::Case;
 
-const BITS: u8 = 1;
+const BITS: u8 = 4;
 
 pub(crate) struct Replica {
     pub(crate) bucket: Bucket,
@@ -37,11 +37,19 @@ pub(crate) fn partition() -> PartitionId {
 
 impl Replica {
     pub(crate) fn new(case: &Case, number: usize) -> Self {
-        let policy = if case.is_global { BucketPolicy::durable().global() } else { BucketPolicy::durable() };
+        let mut policy =
+            if case.is_global { BucketPolicy::durable().global() } else { BucketPolicy::durable() };
+        if case.settings.is_custom {
+            policy.service = "custom".into();
+        }
         let name = "default".parse().expect("a valid name");
         let bucket = Bucket::open(BucketId(0), name, policy, Arc::new(MemoryEngine::new()), BITS)
             .expect("an empty engine");
-        //NEW bucket.use_intents(true);
+        bucket.use_intents(case.uses_intents);
+        // Packed and unpacked copies must merge alike.
+        if number != 1 {
+            bucket.start_packing().expect("memory has no format");
+        }
         let default_ttl_ms = case.settings.default_ttl_ms;
         let context = Context { now_ms: 0, random: 0, default_ttl_ms, keeps_siblings: false };
         Self { bucket, context, actor: Actor { assignment: number as u64 + 1, incarnation: 1 }, epoch: 0 }
@@ -78,11 +86,7 @@ impl Replica {
         mut uses: Uses,
         run: &mut dyn FnMut(&Keyspace<'_>) -> Result<(), Error>,
     ) {
-        for header in uses.shrinking.clone() {
-            if transaction::keeps_a_member(&self.bucket, &header, &uses, self.context.now_ms) != Ok(true) {
-                uses.whole.insert(header);
-            }
-        }
+        uses.widen(&self.bucket, self.context.now_ms);
         let runner = Runner { indexer: slipring_types::index, rules: &KV, check_time: &|| Ok(()) };
         for header in &uses.whole {
             while self.bucket.digest_of_key(header, Some(runner.indexer)).expect("no damage").is_none() {}
@@ -124,11 +128,23 @@ impl Replica {
         let mut losers = Vec::new();
         for (name, record) in self.bucket.conflicts.as_ref().expect("the bucket has a journal").take().notes {
             let cell = Cell::decode(&record).expect("the note is a cell");
-            for (_, value) in cell.discarded(&KV) {
-                let member = record_name::split(&name)
-                    .1
-                    .and_then(|subkey| slipring_types::shown_member(subkey, value));
-                losers.push((name.clone(), member.map_or_else(|| value.to_vec(), |(_, value)| value)));
+            losers.extend(cell.discarded(&KV).map(|(_, value)| (name.clone(), value.to_vec())));
+            losers.extend(cell.discarded_increments(&KV).map(|(_, sum)| (name.clone(), sum)));
+            if record_name::is_cell(&name) {
+                continue;
+            }
+            let cleared = cell.cleared().unwrap_or_default();
+            for (name, record) in self.bucket.displaced_members(&name, &cell).expect("no damage") {
+                let member = Cell::decode(&record).expect("the member is a cell").after(&cleared);
+                losers.extend(member.value(self.context.now_ms).map(|value| (name, value.bytes.to_vec())));
+            }
+        }
+        for (name, value) in &mut losers {
+            if let Some(subkey) = record_name::split(name).1
+                && self.bucket.policy.service == "kv"
+                && let Some((_, shown)) = slipring_types::shown_member(subkey, value)
+            {
+                *value = shown;
             }
         }
         losers
@@ -136,9 +152,12 @@ impl Replica {
 
     /// Makes the header of a collection agree with its members.
     pub(crate) fn repair(&self, key: &Bytes) {
+        if !self.bucket.may_disagree(key, self.context.now_ms).expect("no damage") {
+            return;
+        }
         let names = BTreeSet::from([key.clone()]);
         self.on_keyspace(
-            Uses { whole: names.clone(), names, /*NEW reconciles: true, */ ..Uses::default() },
+            Uses { whole: names.clone(), names, reconciles: true, ..Uses::default() },
             &mut |_| Ok(()),
         );
     }
@@ -161,6 +180,7 @@ impl Replica {
                 let run = Box::new(|_: &Context, cells: &mut Cells<'_>| {
                     cells.follow(&KV);
                     if cells.value().is_none()
+                        && !cells.is_emptied()
                         && (cells.siblings().next().is_none() || cells.has_only_losers())
                     {
                         cells.end();

@@ -1,11 +1,12 @@
 //! Performs each step on the replicas and in the oracle, and compares them after it.
 
-use std::collections::BTreeSet;
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use slipring_model::{Floor, Floors, Position};
 use slipring_oracle::cases::{SOURCES, START_MS};
-use slipring_oracle::{History, Keys, Kind, Rejection, Seen, score};
+use slipring_oracle::{History, Keys, Kind, Record, Rejection, Seen, score};
 
 use crate::case::{Case, Part, Step};
 use crate::replica::{Replica, partition, tagged};
@@ -32,6 +33,8 @@ struct Run<'c> {
     case: &'c Case,
     keys: Vec<&'static str>,
     history: History,
+    /// A cache of the stored names.
+    names: RefCell<BTreeMap<Record, Bytes>>,
     sites: Vec<Site>,
     delayed: Vec<Message>,
     /// The names of records with their losing values, from all replicas.
@@ -47,6 +50,7 @@ pub(crate) fn run(case: &Case) -> Verdict {
         keys: vec!["k"],
         history: History::new(case.settings),
         sites: (0..case.replicas).map(site).collect(),
+        names: RefCell::default(),
         delayed: Vec::new(),
         journal: BTreeSet::new(),
         floors: Floors::default(),
@@ -110,13 +114,35 @@ impl Run<'_> {
         }
     }
 
-    fn request(&mut self, at: usize, request: &str) -> Verdict {
+    /// The keys as a request sees them, while headers may disagree with their members.
+    fn keys_for(&mut self, at: usize, request: &str) -> Verdict<Keys> {
         let mut keys = self.judge(at)?;
-        // Until the repair, a command may follow either the header or the members. Only a deletion means the same in both cases.
-        if request != "DEL k" && self.check_headers(at, &keys).is_err() {
+        if self.case.settings.is_custom {
+            return Ok(keys);
+        }
+        // The rules leave open what other commands do with members that the header denies.
+        let is_denied = |key: &String| redis::read_header(&self.site(at).replica, key).is_none();
+        let is_defined =
+            ["DEL", "SADD", "HSET", "HINCRBY", "ZADD"].iter().any(|name| request.starts_with(name));
+        // Like `EXISTS`, `RENAME` finds a hash whose fields have all expired until the repair.
+        if !is_defined && keys.keys().any(is_denied) || request.starts_with("RENAME") {
             keys = self.repair(at)?;
             self.advance(1);
         }
+        let replica = &self.site(at).replica;
+        for key in &self.keys {
+            if !keys.contains_key(*key)
+                && let Some(header) = redis::read_header(replica, key)
+                && !redis::counts_members(replica, request, key)
+            {
+                keys.insert((*key).to_owned(), header);
+            }
+        }
+        Ok(keys)
+    }
+
+    fn request(&mut self, at: usize, request: &str) -> Verdict {
+        let keys = self.keys_for(at, request)?;
         let site = self.sites.get_mut(at).expect("the case has this replica");
         let expected = self.history.run(&mut site.seen, keys, request, self.now_ms);
         if expected.contains(&Err(Rejection::NoRule)) {
@@ -138,7 +164,12 @@ impl Run<'_> {
         let Site { replica, seen } = self.site(from);
         let mut messages = Vec::new();
         for record in self.history.records().filter(|record| part.contains(record)) {
-            let name = redis::stored_name(record);
+            let name = self
+                .names
+                .borrow_mut()
+                .entry(record.clone())
+                .or_insert_with(|| redis::stored_name(record))
+                .clone();
             let cell = replica.bucket.cell(Position::of(&name), &name).expect("no damage");
             messages.push(Message { to, name, cell, writes: self.history.copy(seen, record) });
         }
@@ -156,9 +187,19 @@ impl Run<'_> {
                 site.replica.merge(&message.name, &cell);
             }
         }
+        for (name, value) in self.sites.iter().flat_map(|site| site.replica.take_losers()) {
+            self.journal.insert((name, redis::text(&value)));
+        }
     }
 
+    /// The second round returns the sums from which a deleting replica has subtracted what it held.
     fn exchange(&mut self) {
+        self.broadcast();
+        self.broadcast();
+        self.history.settle();
+    }
+
+    fn broadcast(&mut self) {
         let mut messages = Vec::new();
         for from in 0..self.case.replicas {
             for to in (0..self.case.replicas).filter(|to| *to != from) {
@@ -175,7 +216,7 @@ impl Run<'_> {
     }
 
     fn repair(&mut self, at: usize) -> Verdict<Keys> {
-        for key in self.keys.iter().filter(|_| !self.case.settings.is_custom) {
+        for key in &self.keys {
             self.site(at).replica.repair(&tagged(key));
         }
         let keys = self.judge(at)?;
@@ -214,7 +255,7 @@ impl Run<'_> {
     }
 
     /// Judges replicas that have seen the same writes.
-    fn judge_all(&mut self) -> Verdict {
+    fn judge_all(&self) -> Verdict {
         let first = self.judge(0)?;
         for at in 1..self.case.replicas {
             let keys = self.judge(at)?;
@@ -227,9 +268,10 @@ impl Run<'_> {
 
     fn check_headers(&self, at: usize, keys: &Keys) -> Verdict {
         for key in self.keys.iter().filter(|_| !self.case.settings.is_custom) {
-            let shown = redis::kind_of_header(&self.site(at).replica, key);
+            let shown = redis::read_header(&self.site(at).replica, key).map(|header| header.kind);
             let expected = keys.get(*key).map(|entry| entry.kind);
-            if shown != expected {
+            let is_waiting = expected.is_none() && self.history.awaits_members(&self.site(at).seen, key);
+            if shown != expected && !is_waiting {
                 return Err(format!(
                     "after the repair on {at}, TYPE {key} is {shown:?} and not {expected:?}"
                 ));
@@ -238,17 +280,14 @@ impl Run<'_> {
         Ok(())
     }
 
-    fn check_journal(&mut self) -> Verdict {
-        for (name, value) in self.sites.iter().flat_map(|site| site.replica.take_losers()) {
-            self.journal.insert((name, redis::text(&value)));
-        }
+    fn check_journal(&self) -> Verdict {
         for record in self.history.records() {
             let is_score = record.member.as_ref().is_some_and(|member| member.kind == Kind::SortedSet);
             for loser in self.history.losers(&self.site(0).seen, record, self.now_ms) {
                 let stored_name = redis::stored_name(record);
                 let mut kept = self.journal.iter().filter(|(name, _)| *name == stored_name);
                 if !kept.any(|(_, text)| {
-                    text == loser || is_score && text.parse().is_ok_and(|number| score(number) == loser)
+                    *text == loser || is_score && text.parse().is_ok_and(|number| score(number) == loser)
                 }) {
                     return Err(format!("the losing value {loser:?} is in no journal"));
                 }

@@ -4,13 +4,13 @@ use std::collections::BTreeSet;
 use std::panic::catch_unwind;
 
 use fastrand::Rng;
-use slipring_oracle::cases::{CELLS, Family, KEYS, REDIS};
+use slipring_oracle::cases::{CELLS, Family, KEYS, REDIS, STRINGS};
 
 use crate::case::{Case, Part, Step};
 use crate::run::{Verdict, run};
 
 /// A check ends after this many different failures.
-const FAILURES_MAX: usize = 10;
+const FAILURES_MAX: usize = 40;
 /// Longer than the TTL of a start state, and shorter than its renewal.
 const PAST_FIRST_DEADLINE: Step = Step::Wait { seconds: 250 };
 
@@ -26,18 +26,26 @@ pub enum Breadth {
 /// Runs the cases.
 ///
 /// # Panics
-/// A replica disagrees with the oracle. The message contains the shrunk histories.
+/// A replica disagrees with the oracle. The shrunk histories are printed.
 pub fn check(cases: impl IntoIterator<Item = Case>) {
     let mut failures = BTreeSet::new();
     for case in cases {
-        if let Err(problem) = attempt(&case) {
-            failures.insert(shrink(case, problem));
+        if let Some(history) = failure(case)
+            && failures.insert(history.clone())
+        {
+            println!("{history}\n");
         }
         if failures.len() == FAILURES_MAX {
             break;
         }
     }
-    assert!(failures.is_empty(), "\n{}", Vec::from_iter(failures).join("\n\n"));
+    assert!(failures.is_empty(), "the oracle rejects the {} histories above", failures.len());
+}
+
+/// Runs a case. Returns its shrunk history if it fails.
+#[must_use]
+pub fn failure(case: Case) -> Option<String> {
+    attempt(&case).err().map(|problem| shrink(case, problem))
 }
 
 fn attempt(case: &Case) -> Verdict {
@@ -88,14 +96,19 @@ fn rivals(family: &'static Family) -> Vec<&'static Family> {
 }
 
 /// The later request has seen nothing of the earlier one, or half of its records, or runs after the first deadline.
-pub(crate) fn schedules(
+#[must_use]
+pub fn schedules(
     start: &'static str,
     earlier: &'static str,
     later: &'static str,
     breadth: Breadth,
 ) -> Vec<Case> {
     let send = |part| Step::Send { from: 0, to: 1, part };
-    let mut betweens = vec![vec![], vec![send(Part::Headers)], vec![send(Part::Members)]];
+    let mut betweens = vec![vec![]];
+    let is_one_record = STRINGS.starts.contains(&start) || STRINGS.requests.contains(&earlier);
+    if !is_one_record {
+        betweens.extend([vec![send(Part::Headers)], vec![send(Part::Members)]]);
+    }
     if start.contains("200") || earlier.contains("100") {
         betweens.push(vec![PAST_FIRST_DEADLINE, Step::Sweep(1)]);
     }

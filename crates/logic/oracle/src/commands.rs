@@ -28,6 +28,8 @@ pub(crate) enum Action {
     Increment(String),
     SetTtl(Deadline),
     Remove,
+    /// Begins a copy of a collection, whose members remember this TTL.
+    Create(Kind, Deadline),
     ReadMembers,
 }
 
@@ -96,7 +98,9 @@ impl<'k> Interpreter<'k> {
             ["SETBIT", key, "1", "1"] | ["BITFIELD", key, "SET", "u1", "1", "1"] => {
                 let before = self.plain(key)?;
                 let head = char::from(before.bytes().next().unwrap_or(0) | 0x40);
-                self.edit(key, &format!("{head}{}", before.get(1..).unwrap_or_default()));
+                if !before.starts_with(head) {
+                    self.edit(key, &format!("{head}{}", before.get(1..).unwrap_or_default()));
+                }
             }
             ["BITOP", "OR", key, source] => match self.text(source)? {
                 Some(text) => self.set(key, text, self.default),
@@ -157,6 +161,7 @@ impl<'k> Interpreter<'k> {
             ["RESTORE", key, "0", source, "REPLACE"] => {
                 let entry = self.keys.get(source).ok_or(Rejection::Unpredictable)?;
                 self.store(key, Some(entry), self.default);
+                self.expire(Record::header(key), self.default);
             }
             ["SUNIONSTORE" | "SINTERSTORE" | "SDIFFSTORE", key, source] => {
                 self.push(Record::header(source), Action::ReadMembers);
@@ -184,8 +189,8 @@ impl<'k> Interpreter<'k> {
         let member = |name: &str| Record::member(key, kind, name);
         match (command, arguments) {
             ("HGET" | "HGETALL" | "SMEMBERS" | "ZRANGE", _) => {
-                self.entry(key, kind)?;
                 self.push(Record::header(key), Action::ReadMembers);
+                self.entry(key, kind)?;
             }
             ("SADD", names) => {
                 for name in names {
@@ -370,11 +375,9 @@ impl<'k> Interpreter<'k> {
         }
         self.push(Record::header(key), Action::Remove);
         let Some(source) = source else { return };
+        self.push(Record::header(key), Action::Create(source.kind, deadline));
         for (name, value) in &source.members {
             self.push(Record::member(key, source.kind, name), Action::Overwrite(value.clone()));
-        }
-        if deadline != self.default {
-            self.expire(Record::header(key), deadline);
         }
     }
 }

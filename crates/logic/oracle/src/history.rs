@@ -33,6 +33,8 @@ pub struct History {
     next_id: WriteId,
     /// Member writes that the deletion of their key may have removed. Any record of the key can carry that news.
     doubtful: Seen,
+    /// All replicas have converged on the writes before this one.
+    settled: WriteId,
 }
 
 #[derive(Clone)]
@@ -70,9 +72,20 @@ enum Effect {
         remembered: Deadline,
     },
     /// In a member: the key was deleted. This is certain only once the header has arrived too.
-    Cleared,
+    ///
+    /// A blind deletion has a `receipt`, which only its own replica sees. Other replicas may count its removed increments beneath
+    /// concurrent ones until they converge.
+    Cleared {
+        receipt: Option<WriteId>,
+    },
     /// Only replaces or announces other writes.
     Nothing,
+}
+
+impl Write {
+    fn is_increment(&self) -> bool {
+        matches!(self.effect, Effect::Increment { .. })
+    }
 }
 
 impl History {
@@ -80,6 +93,11 @@ impl History {
     #[must_use]
     pub fn new(settings: Settings) -> Self {
         Self { settings, ..Self::default() }
+    }
+
+    /// Notes that all replicas have converged.
+    pub fn settle(&mut self) {
+        self.settled = self.next_id;
     }
 
     /// All records that any replica has written.
@@ -91,6 +109,13 @@ impl History {
     #[must_use]
     pub fn copy(&self, seen: &Seen, record: &Record) -> Seen {
         self.held(seen, record).map(|write| write.id).collect()
+    }
+
+    /// Whether a replica has the header of a member write, but not yet the write.
+    #[must_use]
+    pub fn awaits_members(&self, seen: &Seen, key: &str) -> bool {
+        let mut writes = self.members(key).flat_map(|record| self.writes(record));
+        writes.any(|write| !seen.contains(&write.id) && write.header.is_some_and(|id| seen.contains(&id)))
     }
 
     fn writes(&self, record: &Record) -> &[Write] {

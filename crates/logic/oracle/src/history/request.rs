@@ -51,14 +51,14 @@ impl Request<'_> {
             default: self.default,
             intents: Vec::new(),
         };
-        interpreter.run(&words)?;
+        let outcome = interpreter.run(&words);
         for Intent { record, action } in interpreter.intents {
             match &record.member {
                 Some(member) => self.change_member(&record, &member.name, action),
                 None => self.change_key(&record, action),
             }
         }
-        Ok(())
+        outcome
     }
 
     fn change_key(&mut self, header: &Record, action: Action) {
@@ -86,6 +86,7 @@ impl Request<'_> {
                 self.open(key, kind).deadline = deadline;
                 self.set_ttl(header, deadline);
             }
+            Action::Create(kind, deadline) => self.open(key, kind).deadline = deadline,
             Action::Remove => self.delete(header),
         }
     }
@@ -123,7 +124,7 @@ impl Request<'_> {
                 self.write(record, Effect::Remove { rank: self.history.next_id }, |_| true);
                 None
             }
-            Action::ReadMembers => before,
+            Action::ReadMembers | Action::Create(..) => before,
         };
         let members = &mut self.open(key, kind).members;
         members.extend(after.map(|value| (name.to_owned(), value)));
@@ -179,12 +180,7 @@ impl Request<'_> {
     fn delete(&mut self, header: &Record) {
         let key = &header.key;
         let Some(entry) = self.keys.remove(key) else {
-            self.remove_if_expired(header);
-            // The replica may hold a header whose members have not arrived, or the reverse.
-            if !self.read.contains(key) {
-                self.doubt_members(key, |_| true);
-            }
-            return;
+            return self.delete_missing(header);
         };
         self.clear_members(key);
         let removal = Effect::Remove { rank: self.history.next_id };
@@ -199,6 +195,28 @@ impl Request<'_> {
         });
         write.may_replace = ttls;
         write.may_replace.insert(write.id);
+        let kept = self.write(header, Effect::Ttl { deadline: entry.deadline, overwrite: None }, |_| false);
+        kept.may_replace.insert(kept.id);
+    }
+
+    /// The replica may still hold an expired key, expired fields, or a header without its members.
+    fn delete_missing(&mut self, header: &Record) {
+        if self.history.held(self.seen, header).next().is_none() {
+            return;
+        }
+        self.remove_if_expired(header);
+        if self.read.contains(&header.key) {
+            let held: Seen =
+                self.history.members(&header.key).flat_map(|record| self.held(record, |_| true)).collect();
+            self.history.doubtful.extend(held);
+        } else {
+            self.doubt_members(&header.key, |_| true);
+        }
+        // The deletion competes with concurrent overwrites, unless the replica has already freed the key.
+        let ttls = self.held(header, is_ttl);
+        let write = self.write(header, Effect::Remove { rank: self.history.next_id }, |_| false);
+        write.may_replace = ttls;
+        write.may_replace.insert(write.id);
     }
 
     fn clear_members(&mut self, key: &str) {
@@ -206,9 +224,33 @@ impl Request<'_> {
             self.doubt_members(key, |_| true);
         }
         self.announce(key, Effect::Nothing);
+        let receipt = (!self.read.contains(key)).then_some(self.history.next_id);
+        self.history.next_id += 1;
+        self.seen.extend(receipt);
         for record in self.history.members(key).cloned().collect::<Vec<_>>() {
-            let held = self.write(&record, Effect::Cleared, |_| true).replaces.clone();
-            self.history.doubtful.extend(held);
+            // A deletion that reads no members knows only of those that the header has announced.
+            let is_known = |write: &&Write| {
+                self.read.contains(key) || write.header.is_some_and(|id| self.seen.contains(&id))
+            };
+            let held = || self.history.held(self.seen, &record);
+            // A known bug: an increment that arrives before its header shields the earlier increments from such a deletion.
+            let has_early_increment = held().any(|write| write.is_increment() && !is_known(&write));
+            let removed =
+                held().filter(is_known).filter(|write| !(has_early_increment && write.is_increment()));
+            let known: Seen = removed.map(|write| write.id).collect();
+            self.history.doubtful.extend(&known);
+            self.write(&record, Effect::Cleared { receipt }, |_| false).replaces = known;
+            self.keep_rank(&record);
+        }
+    }
+
+    /// A value that loses against a service's cell may still lose after that cell is cleared.
+    fn keep_rank(&mut self, record: &Record) {
+        if record.kind() == Kind::Cells
+            && let Some(rank) = self.held(record, |effect| matches!(effect, Effect::Overwrite(_))).pop_last()
+        {
+            let write = self.write(record, Effect::Remove { rank }, |_| false);
+            write.may_replace.insert(write.id);
         }
     }
 

@@ -14,13 +14,18 @@ pub struct Allowed {
     may_be_missing: bool,
     /// Entries without their members.
     headers: Vec<Entry>,
+    /// The types of members that have arrived before their headers. They may show in a missing key, whose TTL is unknown.
+    early: BTreeSet<Kind>,
     members: BTreeMap<Kind, BTreeMap<String, BTreeSet<Option<Value>>>>,
 }
 
 /// The writes of one record that no other write has replaced.
+#[derive(Clone)]
 pub(super) struct Survivors<'h> {
     kind: Kind,
     writes: Vec<&'h Write>,
+    /// Those whose remembered TTL has gone with their members.
+    forgotten: Seen,
 }
 
 impl<'h> Survivors<'h> {
@@ -40,13 +45,24 @@ impl<'h> Survivors<'h> {
         (beats_removals || !self.writes.iter().any(is_later)).then_some((id, text))
     }
 
-    /// The winner with all increments on top.
-    pub(super) fn text(&self) -> Option<String> {
+    fn amounts(&self) -> Vec<&'h str> {
         let amount = |write: &&'h Write| match &write.effect {
             Effect::Increment { amount, .. } => Some(amount.as_str()),
             _ => None,
         };
-        let amounts: Vec<&str> = self.writes.iter().filter_map(amount).collect();
+        self.writes.iter().filter_map(amount).collect()
+    }
+
+    /// The sum of the increments under a winner that is no number.
+    fn hidden_increments(&self) -> Option<String> {
+        let is_number = self.winner().is_none_or(|(_, text)| sum(self.kind, text, &[]).is_some());
+        let is_hidden = !is_number || self.collections().any(|kind| kind != Kind::Cells);
+        sum(self.kind, "0", &self.amounts()).filter(|total| is_hidden && total != "0")
+    }
+
+    /// The winner with all increments on top.
+    pub(super) fn text(&self) -> Option<String> {
+        let amounts = self.amounts();
         match self.winner() {
             Some((_, text)) if text.starts_with(SKETCH) => {
                 Some(union(self.overwrites().map(|(_, text)| text).filter(|text| text.starts_with(SKETCH))))
@@ -69,19 +85,25 @@ impl<'h> Survivors<'h> {
     /// The TTL, if the record shows its value or a collection of this type.
     fn deadline_as(&self, collection: Option<Kind>) -> Deadline {
         let has_value = collection.is_none_or(|kind| kind == Kind::Cells);
-        let winner = self.winner().filter(|_| has_value).map(|(id, _)| id);
+        let winner = self.winner().filter(|_| has_value);
+        let is_merged =
+            |text: &str| text.starts_with(SKETCH) && winner.is_some_and(|(_, text)| text.starts_with(SKETCH));
+        let counts = |id| {
+            self.overwrites().any(|(own, text)| own == id && (winner == Some((own, text)) || is_merged(text)))
+        };
         let written = self.writes.iter().filter_map(|write| match write.effect {
-            Effect::Ttl { deadline, overwrite } if overwrite.is_none() || overwrite == winner => {
-                Some(deadline)
-            }
+            Effect::Ttl { deadline, overwrite } if overwrite.is_none_or(counts) => Some(deadline),
             _ => None,
         });
         let written = written.max();
         let late = self.writes.iter().filter(|write| written.is_none_or(|end| end.has_passed(write.at_ms)));
-        let remembered = late.filter_map(|write| match write.effect {
-            Effect::Increment { remembered, .. } | Effect::Collection { remembered, .. } => Some(remembered),
-            _ => None,
-        });
+        let remembered =
+            late.filter(|write| !self.forgotten.contains(&write.id)).filter_map(|write| match write.effect {
+                Effect::Increment { remembered, .. } | Effect::Collection { remembered, .. } => {
+                    Some(remembered)
+                }
+                _ => None,
+            });
         remembered.chain(written).max().unwrap_or(Deadline::Never)
     }
 
@@ -98,9 +120,17 @@ impl<'h> Survivors<'h> {
         (!value.deadline.has_passed(now_ms)).then_some(value)
     }
 
-    /// The overwrites that lose although they have not expired.
-    fn losers(&self, now_ms: u64) -> BTreeSet<&'h str> {
-        let has_value = self.collections().all(|kind| kind == Kind::Cells);
+    /// Whether this header has a collection of this type that has lost against another type.
+    fn displaces(&self, loser: Kind) -> bool {
+        let is_loser =
+            |write: &&Write| matches!(write.effect, Effect::Collection { kind, .. } if kind == loser);
+        loser != Kind::Cells && self.writes.iter().any(is_loser) && self.collections().next() != Some(loser)
+    }
+
+    /// The overwrites that lose although they have not expired. In a displaced member, the winner loses too.
+    fn losers(&self, is_displaced: bool, now_ms: u64) -> BTreeSet<String> {
+        let is_plain = self.text().as_deref() == self.winner().map(|(_, text)| text);
+        let has_value = !(is_displaced && is_plain) && self.collections().all(|kind| kind == Kind::Cells);
         let winner = self.winner().filter(|_| has_value).map(|(_, text)| text);
         let has_passed = |write: &&Write| matches!(write.effect, Effect::Ttl { deadline, .. } if deadline.has_passed(now_ms));
         if self.writes.iter().any(has_passed) {
@@ -111,6 +141,8 @@ impl<'h> Survivors<'h> {
         self.overwrites()
             .map(|(_, text)| text)
             .filter(|text| Some(*text) != winner && !is_merged(text))
+            .map(str::to_owned)
+            .chain(self.hidden_increments())
             .collect()
     }
 }
@@ -119,12 +151,19 @@ impl History {
     /// The survivors of a record, once for each choice among its doubtful writes.
     pub(super) fn choices(&self, seen: &Seen, record: &Record) -> Vec<Survivors<'_>> {
         let held: Vec<&Write> = self.held(seen, record).collect();
-        let is_in_force = |write: &Write| {
-            !matches!(write.effect, Effect::Cleared) || write.header.is_some_and(|id| seen.contains(&id))
+        let is_in_force = |removal: &Write, write: &Write| {
+            let Effect::Cleared { receipt } = removal.effect else { return true };
+            let has_grown =
+                || held.iter().any(|other| other.is_increment() && !removal.replaces.contains(&other.id));
+            let is_remote = receipt.is_some_and(|id| id >= self.settled && !seen.contains(&id));
+            removal.header.is_some_and(|id| seen.contains(&id))
+                && !(is_remote && write.is_increment() && has_grown())
         };
         let mut choices = vec![Vec::new()];
-        for write in held.iter().filter(|write| !matches!(write.effect, Effect::Nothing | Effect::Cleared)) {
-            if held.iter().any(|other| other.replaces.contains(&write.id) && is_in_force(other)) {
+        for write in
+            held.iter().filter(|write| !matches!(write.effect, Effect::Nothing | Effect::Cleared { .. }))
+        {
+            if held.iter().any(|other| other.replaces.contains(&write.id) && is_in_force(other, write)) {
                 continue;
             }
             let is_doubtful = self.doubtful.contains(&write.id)
@@ -135,7 +174,43 @@ impl History {
             }
             choices.extend(without);
         }
-        choices.into_iter().map(|writes| Survivors { kind: record.kind(), writes }).collect()
+        let survivors = |writes| Survivors { kind: record.kind(), writes, forgotten: Seen::new() };
+        choices.into_iter().flat_map(|writes| self.forgetting(survivors(writes), &record.key)).collect()
+    }
+
+    /// A write whose members may be gone need not extend the TTL of other writes. Returns each such choice.
+    fn forgetting<'h>(&self, header: Survivors<'h>, key: &str) -> Vec<Survivors<'h>> {
+        let is_collection = |write: &Write| matches!(write.effect, Effect::Collection { .. });
+        let has_ttl = |write: &Write| {
+            is_collection(write) || write.is_increment() || matches!(write.effect, Effect::Ttl { .. })
+        };
+        let sources = header.writes.iter().filter(|write| has_ttl(write)).count();
+        let mut choices = vec![header.clone()];
+        for write in &header.writes {
+            if sources > 1 && is_collection(write) && self.may_have_no_member(key, write.id) {
+                for mut choice in choices.clone() {
+                    choice.forgotten.insert(write.id);
+                    choices.extend((choice.forgotten.len() < sources).then_some(choice));
+                }
+            }
+        }
+        choices
+    }
+
+    /// Whether a removal or a TTL follows each member write that a header has announced.
+    fn may_have_no_member(&self, key: &str, header: WriteId) -> bool {
+        let ends = |write: &Write| {
+            self.doubtful.contains(&write.id)
+                || matches!(
+                    write.effect,
+                    Effect::Remove { .. } | Effect::Ttl { deadline: Deadline::At(_), .. }
+                )
+        };
+        self.members(key).all(|record| {
+            let mut since =
+                self.writes(record).iter().skip_while(|write| write.header != Some(header)).peekable();
+            since.peek().is_none() || since.any(ends)
+        })
     }
 
     /// What a replica with these writes may show for a key.
@@ -144,6 +219,9 @@ impl History {
         let mut allowed = Allowed::default();
         for record in self.members(key) {
             let Some(member) = &record.member else { continue };
+            if self.held(seen, record).any(|write| write.header.is_some_and(|id| !seen.contains(&id))) {
+                allowed.early.insert(member.kind);
+            }
             let values = self.choices(seen, record).iter().map(|choice| choice.value(now_ms)).collect();
             allowed.members.entry(member.kind).or_default().insert(member.name.clone(), values);
         }
@@ -159,13 +237,13 @@ impl History {
 
     /// The values of a record that must have reached the conflict journal once a replica has these writes.
     #[must_use]
-    pub fn losers(&self, seen: &Seen, record: &Record, now_ms: u64) -> BTreeSet<&str> {
+    pub fn losers(&self, seen: &Seen, record: &Record, now_ms: u64) -> BTreeSet<String> {
+        let headers = self.choices(seen, &Record::header(&record.key));
+        let is_displaced =
+            headers.iter().all(|header| header.displaces(record.kind()) && !header.is_expired(now_ms));
         let choices = self.choices(seen, record);
-        choices
-            .iter()
-            .map(|choice| choice.losers(now_ms))
-            .reduce(|one, other| &one & &other)
-            .unwrap_or_default()
+        let losers = choices.iter().map(|choice| choice.losers(is_displaced, now_ms));
+        losers.reduce(|one, other| &one & &other).unwrap_or_default()
     }
 }
 
@@ -216,7 +294,8 @@ impl Allowed {
         let Some(entry) = entry else { return self.may_be_missing };
         let header = Entry { text: entry.text.clone(), ..Entry::empty(entry.kind, entry.deadline) };
         let is_written = |name| self.members.get(&entry.kind).is_some_and(|all| all.contains_key(name));
-        self.headers.contains(&header)
+        let is_early = self.may_be_missing && entry.text.is_none() && self.early.contains(&entry.kind);
+        (is_early || self.headers.contains(&header))
             && entry.members.keys().all(is_written)
             && self
                 .members_of(entry.kind)

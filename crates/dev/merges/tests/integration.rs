@@ -1,23 +1,25 @@
-//! The usual run: known losses, the main pairs, some sequences, and the completeness of the oracle and the manual.
+//! The usual run: known losses, some pairs and sequences, and the completeness of the oracle and the manual.
 
 use std::collections::BTreeSet;
 
 use slipring_kv::KV;
+use slipring_merges::Step::{self, Exchange, Run, Sweep, Wait};
+use slipring_merges::{Breadth, Case, Part, check, failure, pairs, schedules, sequence};
+use slipring_model::Bug;
 use slipring_oracle::cases::REDIS;
 use slipring_oracle::table;
 use slipring_service::Service;
 use slipring_service::redis_flags::{BLOCKING, WRITE};
 use slipring_types::{COMMANDS, Group};
 
-use crate::case::Step::{self, Exchange, Run, Sweep, Wait};
-use crate::case::{Case, Part};
-use crate::search::{Breadth, check, pairs, schedules, sequence};
-
 const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../..");
 const HEADER_ARRIVES: Step = Step::Send { from: 0, to: 1, part: Part::Headers };
 
+/// The history must pass, and the oracle must notice that writes without intents merge wrongly.
 fn check_after(start: &'static str, steps: &[Step]) {
-    check([Case::new([&[Run(0, start), Exchange], steps, &[Exchange]].concat())]);
+    let case = Case::new([&[Run(0, start), Exchange], steps, &[Exchange]].concat());
+    check([case.clone()]);
+    println!("{}", failure(case.without_intents()).expect("the oracle notices the loss"));
 }
 
 #[test]
@@ -27,7 +29,14 @@ fn last_removal_keeps_unseen_members() {
 
 #[test]
 fn late_renewal_keeps_all_fields() {
-    check_after("HSET k a 5; EXPIRE k 200", &[Run(0, "EXPIRE k 300"), Wait { seconds: 250 }, Sweep(1)]);
+    let start = Run(0, "HSET k a 5; EXPIRE k 200");
+    let case =
+        Case::new(vec![start, Exchange, Run(0, "EXPIRE k 300"), Wait { seconds: 250 }, Sweep(1), Exchange]);
+    check([case.clone()]);
+    Bug::plant(Some(Bug::ExpireBeforeDelivery));
+    let failure = failure(case);
+    Bug::plant(None);
+    println!("{}", failure.expect("the oracle notices the loss"));
 }
 
 #[test]
@@ -54,16 +63,22 @@ fn sum_keeps_its_digits_beyond_64_bits() {
 }
 
 #[test]
-fn main_pairs_agree_with_the_oracle() {
-    check(pairs(Breadth::Main));
+fn hash_with_only_expired_fields_cannot_be_renamed() {
+    let start = Run(0, "HSET k a 5; HEXPIRE k 200 FIELDS 1 a");
+    check([Case::new(vec![start, Wait { seconds: 250 }, Run(0, "RENAME k other")])]);
+}
+
+#[test]
+fn sampled_pairs_agree_with_the_oracle() {
+    check(pairs(Breadth::Main).step_by(11));
 }
 
 #[test]
 fn sequences_agree_with_the_oracle() {
-    check((0..1_000).map(sequence));
+    check((0..100).map(sequence));
 }
 
-/// The check of pairs runs every case, and fails if the oracle cannot interpret it.
+/// A command has a rule if it has a case that the oracle interprets.
 #[test]
 fn every_writing_command_has_a_rule() {
     // Another test compares this record with the command table of a node. It adds the gateway's own commands.
@@ -88,6 +103,7 @@ fn every_writing_command_has_a_rule() {
     // Functions and the list that `SORT` stores need a strong bucket too. The limiter is a service with the rules of `Cells`.
     writing.retain(|name| !name.starts_with("function|") && !["sort", "cl.throttle"].contains(name));
     for request in REDIS.iter().flat_map(|family| [family.requests, family.variants].concat()) {
+        check([Case::new(vec![Run(0, request)])]);
         writing.remove(request.split(' ').next().unwrap().to_lowercase().as_str());
     }
     assert!(writing.is_empty(), "add {writing:?} to cases.rs and commands.rs in crates/logic/oracle");

@@ -223,7 +223,7 @@ fn judge(
     let judge = || {
         // The header of a collection has no value of a user.
         let losers = cell.discarded(rules).filter(|(loser, _)| is_member || !loser.is_of_collection());
-        let increments = cell.hidden_increments();
+        let increments = cell.discarded_increments(rules);
         let losers = losers.chain(increments.iter().map(|(last, sum)| (*last, &sum[..])));
         let lost = losers.map(|(loser, value)| defeat.of(name, loser, value, cell.deadline_of(loser)));
         (lost.collect(), !is_member && cell.has_only_losers(Some(rules)))

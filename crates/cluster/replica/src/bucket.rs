@@ -8,6 +8,7 @@ mod clear;
 mod count;
 pub mod dead_cells;
 mod draft;
+mod early_sums;
 mod ends;
 mod eviction;
 mod execution;

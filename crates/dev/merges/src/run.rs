@@ -124,8 +124,7 @@ impl Run<'_> {
         let is_denied = |key: &String| redis::read_header(&self.site(at).replica, key).is_none();
         let is_defined =
             ["DEL", "SADD", "HSET", "HINCRBY", "ZADD"].iter().any(|name| request.starts_with(name));
-        // Like `EXISTS`, `RENAME` finds a hash whose fields have all expired until the repair.
-        if !is_defined && keys.keys().any(is_denied) || request.starts_with("RENAME") {
+        if !is_defined && keys.keys().any(is_denied) {
             keys = self.repair(at)?;
             self.advance(1);
         }
@@ -217,7 +216,12 @@ impl Run<'_> {
 
     fn repair(&mut self, at: usize) -> Verdict<Keys> {
         for key in &self.keys {
-            self.site(at).replica.repair(&tagged(key));
+            let Site { replica, seen } = self.sites.get_mut(at).expect("the case has this replica");
+            let was_missing = redis::read_header(replica, key).is_none();
+            replica.repair(&tagged(key));
+            if was_missing && let Some(header) = redis::read_header(replica, key) {
+                self.history.revive(seen, key, header.deadline);
+            }
         }
         let keys = self.judge(at)?;
         self.check_headers(at, &keys)?;
@@ -263,7 +267,7 @@ impl Run<'_> {
                 return Err(format!("the replicas 0 and {at} differ: {first:?} and {keys:?}"));
             }
         }
-        self.check_journal()
+        self.check_journal(&first)
     }
 
     fn check_headers(&self, at: usize, keys: &Keys) -> Verdict {
@@ -280,10 +284,11 @@ impl Run<'_> {
         Ok(())
     }
 
-    fn check_journal(&self) -> Verdict {
+    fn check_journal(&self, keys: &Keys) -> Verdict {
         for record in self.history.records() {
             let is_score = record.member.as_ref().is_some_and(|member| member.kind == Kind::SortedSet);
-            for loser in self.history.losers(&self.site(0).seen, record, self.now_ms) {
+            let shown = keys.get(&record.key).map(|entry| entry.kind);
+            for loser in self.history.losers(&self.site(0).seen, record, shown, self.now_ms) {
                 let stored_name = redis::stored_name(record);
                 let mut kept = self.journal.iter().filter(|(name, _)| *name == stored_name);
                 if !kept.any(|(_, text)| {

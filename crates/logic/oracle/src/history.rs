@@ -42,6 +42,8 @@ struct Write {
     id: WriteId,
     at_ms: u64,
     effect: Effect,
+    /// For an increment: all that its replica had seen.
+    context: Seen,
     /// Writes of the same record that no longer count.
     replaces: Seen,
     /// Writes of the same record for which the rules allow both.
@@ -69,6 +71,10 @@ enum Effect {
     /// In a header: a member was written.
     Collection {
         kind: Kind,
+        remembered: Deadline,
+    },
+    /// In a header: a repair has found a member.
+    Revival {
         remembered: Deadline,
     },
     /// In a member: the key was deleted. This is certain only once the header has arrived too.

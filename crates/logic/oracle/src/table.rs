@@ -55,8 +55,10 @@ pub fn markdown() -> String {
         let common = run(&mut history, Seen::new(), start);
         let mut merged = run(&mut history, common.clone(), earlier);
         merged.extend(run(&mut history, common, later));
-        let result = history.allowed(&merged, "k", START_MS).fullest().map_or("no key".to_owned(), describe);
-        let losers = history.records().flat_map(|record| history.losers(&merged, record, START_MS));
+        let entry = history.allowed(&merged, "k", START_MS).fullest();
+        let kind = entry.as_ref().map(|entry| entry.kind);
+        let result = entry.map_or("no key".to_owned(), describe);
+        let losers = history.records().flat_map(|record| history.losers(&merged, record, kind, START_MS));
         let journal: String = losers.map(|text| format!("`{text}` ")).collect();
         let start = if *start == "DEL k" { "no key".to_owned() } else { code(start) };
         table += &format!("| {start} | {} | {} | {result} | {journal}|\n", code(earlier), code(later));

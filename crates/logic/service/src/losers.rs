@@ -35,6 +35,18 @@ impl<'a> Cell<'a> {
         })
     }
 
+    /// As [`Cell::hidden_increments`], also under a value that the service merges.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn discarded_increments(&self, rules: &dyn Rules) -> Option<(&Sibling<'_>, Vec<u8>)> {
+        let increments = self.increments()?;
+        if value_of(self, 0, Some(rules)) == self.value(0) {
+            self.hidden_increments()
+        } else {
+            Some(increments)
+        }
+    }
+
     /// Whether the key is deleted or expired, and only losers keep its cell from the purge.
     #[must_use]
     #[doc(hidden)]

@@ -217,9 +217,16 @@ fn settle(clusters: &mut Clusters<'_>) -> Result<Values, Violation> {
 fn settled(clusters: &mut Clusters<'_>) -> Result<Values, Violation> {
     let first = copy_of(clusters, 0)?;
     for cluster in clusters.members() {
-        let (_, digests) = copy_of(clusters, cluster)?;
-        if let Some(key) =
-            digests.keys().chain(first.1.keys()).find(|key| digests.get(*key) != first.1.get(*key))
+        let (values, digests) = copy_of(clusters, cluster)?;
+        // A single node that has just started keeps an expired value, although the others have purged it.
+        let is_leftover = |key: &String| {
+            let has_value = values.contains_key(key) || first.0.contains_key(key);
+            key.contains(EXPIRING) && !has_value && digests.contains_key(key) != first.1.contains_key(key)
+        };
+        if let Some(key) = digests
+            .keys()
+            .chain(first.1.keys())
+            .find(|key| digests.get(*key) != first.1.get(*key) && !is_leftover(key))
         {
             return Err(Violation::new(
                 "convergence",

@@ -219,6 +219,7 @@ impl Partition {
         let wall_ms = wall_ms().ok_or_else(too_late)?;
         let change = if cell.cleared().is_some() { &CLEARING } else { &DELETION };
         let edit = Edit {
+            key,
             change,
             intent: None,
             actor,

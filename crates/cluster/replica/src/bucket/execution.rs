@@ -31,8 +31,9 @@ pub type StampClock<'a> = &'a dyn Fn() -> Option<u64>;
 impl CellAddress<'_> {
     /// A change by this actor.
     #[inline]
-    pub(super) fn edit<'e>(&self, change: &'e Change, stamp: Timestamp) -> Edit<'e> {
+    pub(super) fn edit<'e>(&'e self, change: &'e Change, stamp: Timestamp) -> Edit<'e> {
         Edit {
+            key: self.key,
             change,
             intent: None,
             actor: self.actor,
@@ -45,7 +46,7 @@ impl CellAddress<'_> {
     }
 
     /// A change with an intent by this actor.
-    pub(super) fn write<'e>(&self, write: &'e Write, stamp: Timestamp) -> Edit<'e> {
+    pub(super) fn write<'e>(&'e self, write: &'e Write, stamp: Timestamp) -> Edit<'e> {
         Edit { intent: Some(&write.intent), ..self.edit(&write.change, stamp) }
     }
 }

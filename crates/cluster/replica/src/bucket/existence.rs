@@ -33,7 +33,7 @@ impl Bucket {
         name: &[u8],
         header: Option<&[u8]>,
         merged: &Merged,
-        partition: &Partition,
+        partition: &mut Partition,
     ) {
         if let Some(conflicts) = self.conflicts.as_ref().filter(|_| merged.has_new_loser) {
             conflicts.add(name, &partition.scratch);
@@ -42,14 +42,20 @@ impl Bucket {
         if merged.may_disagree {
             self.doubt_key(name);
         }
-        if let Some(header) = header {
-            self.note_member(name, header, difference.is.is_live);
+        match header {
+            Some(header) => self.note_member(partition, name, header, difference.is.is_live),
+            None => partition.early_sums.note_header(name, &partition.scratch),
         }
     }
 
-    fn note_member(&self, name: &[u8], record: &[u8], is_live: bool) {
+    fn note_member(&self, partition: &mut Partition, name: &[u8], record: &[u8], is_live: bool) {
         let Ok(header) = Cell::decode(record) else { return };
         let (key, subkey) = record_name::split(name);
+        if partition.uses_intents
+            && let Ok(member) = Cell::decode(&partition.scratch)
+        {
+            partition.early_sums.note_member(key, &header, &member);
+        }
         if !is_live || header.is_emptied() {
             self.doubt_key(name);
         } else if let Some(conflicts) = &self.conflicts

@@ -4,6 +4,7 @@ use slipring_model::{Actor, Bug, Dot, Error, ErrorKind, Floors, Mutant, Position
 use slipring_service::keyspace::Intent;
 use slipring_service::{Cell, Change, Kind, PlainCell, Retired};
 
+use super::early_sums::EarlySums;
 use super::ends::Ends;
 use super::live::{Counts, Difference, Digest};
 use super::summaries::Summaries;
@@ -51,6 +52,7 @@ pub(super) struct Partition {
     pub(super) has_dead_cells: bool,
     /// Whether this node has made a change that is not stored yet. Only a global bucket resets it.
     pub(super) has_own_change: bool,
+    pub(super) early_sums: EarlySums,
     pub(super) summaries: Summaries,
     pub(super) scratch: Vec<u8>,
 }
@@ -58,6 +60,8 @@ pub(super) struct Partition {
 /// A change of one cell, and its author.
 #[derive(Clone, Copy)]
 pub(super) struct Edit<'e> {
+    /// The name of the header of the key.
+    pub(super) key: &'e [u8],
     pub(super) change: &'e Change,
     /// Absent if the change implies it.
     pub(super) intent: Option<&'e Intent>,
@@ -167,6 +171,14 @@ impl Partition {
             && let Ok(stored) = decode(record)
         {
             changed.keep_cleared_sums(&stored, cell, Dot { counter: self.counter, ..dot });
+        }
+        if matches!(change, Change::Clear { .. })
+            && let Some(sums) = self.early_sums.under(edit.key, cell)
+        {
+            let written = changed.siblings.iter_mut().filter(|sibling| !cell.context.covers(sibling.dot));
+            for cleared in written.filter_map(|sibling| sibling.cleared.as_mut()) {
+                cleared.join(sums);
+            }
         }
         changed.encode(&mut self.scratch);
         let is_last = is_alone || Mutant::DropTombstone.is_planted();

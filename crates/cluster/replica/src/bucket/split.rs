@@ -22,6 +22,7 @@ impl Partition {
             last_stamp: self.last_stamp,
             floors: self.floors,
             uses_intents: self.uses_intents,
+            early_sums: self.early_sums.clone(),
             may_fold: self.may_fold,
             keeps_traces: self.keeps_traces,
             is_global: self.is_global,

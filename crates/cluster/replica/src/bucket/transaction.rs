@@ -28,7 +28,7 @@ use super::partition::Edit;
 use super::{Bucket, CellAddress, Executed, Partition, decode, not_a_cell};
 use crate::failure::{damaged, too_late};
 pub use on_demand::{Runner, Uses, execute_on_demand, keeps_a_member};
-use records::{Records, Touched, check_size, record_beside, touch};
+use records::{Records, Touched, cells_of, check_size, record_beside, touch};
 
 /// One request of a transaction.
 pub struct Step<'s> {
@@ -68,7 +68,7 @@ pub fn execute(
 ) -> Result<Executed<Result<(), Error>>, Refusal> {
     let mut partition = bucket.enter(address.position)?;
     partition.admit(epoch)?;
-    execute_in(bucket, &mut partition, address, context, steps)
+    execute_in(bucket, &mut partition, address, context, steps, false)
 }
 
 /// As [`execute`], for one request with a query. `step` makes the request from the answers, which are of the same instant.
@@ -87,34 +87,42 @@ pub fn execute_query<'s>(
     partition.summaries.release(address.key);
     let queried = super::orders::answer(bucket, &Bytes::copy_from_slice(address.key), query, rules)?
         .ok_or(Refusal::Stale)?;
-    execute_in(bucket, &mut partition, address, context, (vec![step(queried)], false))
+    execute_in(bucket, &mut partition, address, context, (vec![step(queried)], false), true)
 }
 
+/// With `has_query`, the only request has a query, so this copy has all cells that a quorum has of its key.
 fn execute_in(
     bucket: &Bucket,
     partition: &mut Partition,
     address: &CellAddress<'_>,
     context: Context,
     (steps, is_all_or_none): (Vec<Step<'_>>, bool),
+    has_query: bool,
 ) -> Result<Executed<Result<(), Error>>, Refusal> {
     let unchanged = |response| Executed { response, cell: None, is_changed: false, overwrite: None };
     let (mut records, mut bytes) = (Records::new(), 0);
     for step in &steps {
         touch(bucket, (&mut records, &mut bytes), address.position, &step.key, &step.scope)?;
     }
-    let steps = match bucket.may_lack_keys(address) {
+    let mut steps = match bucket.may_lack_keys(address) {
         true => steps.into_iter().map(Step::expecting_other_keys).collect(),
         false => steps,
     };
     let has_whole = steps.iter().any(|step| !step.scope.whole.is_empty());
     let stamp = partition.shared_stamp(bucket, &records, (address.wall_ms)().ok_or_else(too_late)?)?;
-    let run = || partition.run_steps(steps, &mut records, address, stamp, context);
+    let run = || partition.run_steps(&mut steps, &mut records, address, stamp, context);
     let ran = run_for(bytes, run);
     partition.tidy();
     let is_complete = match ran? {
         Ok(is_complete) => is_complete,
         Err(error) => return Ok(unchanged(Err(error))),
     };
+    if has_query && partition.merges(address.is_alone) && must_remove_singly(bucket, address, &records)? {
+        for step in &mut steps {
+            step.scope.whole.push(step.key.clone());
+        }
+        return execute_in(bucket, partition, address, context, (steps, is_all_or_none), false);
+    }
     records.retain(|_, touched| touched.difference.is_some());
     if records.is_empty() || is_all_or_none && !is_complete {
         return Ok(unchanged(Ok(())));
@@ -128,6 +136,19 @@ fn execute_in(
     }
     let cell = store_touched(bucket, partition, records, (address, !address.is_alone))?;
     Ok(Executed { response: Ok(()), cell, is_changed: true, overwrite: None })
+}
+
+/// Whether a request with a query has cleared its key, perhaps because it has counted no other cell. It then runs again with all cells,
+/// if they fit, so that it removes none that is still on its way.
+fn must_remove_singly(bucket: &Bucket, address: &CellAddress<'_>, records: &Records) -> Result<bool, Error> {
+    let Some((name, Touched { record, difference: Some(_) })) = records.get_key_value(address.key) else {
+        return Ok(false);
+    };
+    let stored = bucket.cell(address.position, name)?;
+    let is_cleared = decode(record.as_deref())?.cleared() != decode(stored.as_deref())?.cleared();
+    // Half of the limit is left for the request's own changes.
+    let mut bytes = limits::TRANSACTION_BYTES_MAX / 2;
+    Ok(stored.is_some() && is_cleared && cells_of(bucket, name, &mut bytes).is_ok())
 }
 
 impl Partition {
@@ -144,16 +165,16 @@ impl Partition {
     /// Runs the requests in order. Returns whether each of them has changed something, or the error of the first one that failed.
     fn run_steps(
         &mut self,
-        steps: Vec<Step<'_>>,
+        steps: &mut [Step<'_>],
         records: &mut Records,
         address: &CellAddress<'_>,
         stamp: Timestamp,
         mut context: Context,
     ) -> Result<Result<bool, Error>, Error> {
         let (mut is_complete, mut bytes) = (true, 0);
-        for mut step in steps {
+        for step in steps {
             context.random = self.draw(address.actor);
-            let (response, changes) = self.run_step(records, &mut step, address, stamp, &context)?;
+            let (response, changes) = self.run_step(records, step, address, stamp, &context)?;
             if let Err(error) = response {
                 return Ok(Err(error));
             }
@@ -218,7 +239,7 @@ impl Partition {
         let mut make = |name: Bytes, cell: &Cell<'_>, edit: Edit<'_>| {
             let difference = match record_name::is_cell(&name) {
                 true => self.change_member(record(&name), cell, &edit),
-                false => self.change(record(&name), cell, &edit),
+                false => self.change(record(&name), cell, &Edit { key: &name, ..edit }),
             };
             made.push((name, self.record(&difference).map(<[u8]>::to_vec), difference));
         };

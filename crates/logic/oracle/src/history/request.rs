@@ -37,6 +37,22 @@ impl History {
             Request { history: self, seen, keys, read: BTreeSet::new(), first_id, now_ms, default };
         parse(request).iter().map(|words| running.run(words)).collect()
     }
+
+    /// Notes that a replica has repaired a header that denied its members. The repair may remember the TTL that it saw.
+    pub fn revive(&mut self, seen: &mut Seen, key: &str, remembered: Deadline) {
+        let id = self.next_id;
+        self.next_id += 1;
+        seen.insert(id);
+        self.records.entry(Record::header(key)).or_default().push(Write {
+            id,
+            at_ms: 0,
+            effect: Effect::Revival { remembered },
+            context: Seen::new(),
+            replaces: Seen::new(),
+            may_replace: Seen::from([id]),
+            header: None,
+        });
+    }
 }
 
 impl Request<'_> {
@@ -232,12 +248,8 @@ impl Request<'_> {
             let is_known = |write: &&Write| {
                 self.read.contains(key) || write.header.is_some_and(|id| self.seen.contains(&id))
             };
-            let held = || self.history.held(self.seen, &record);
-            // A known bug: an increment that arrives before its header shields the earlier increments from such a deletion.
-            let has_early_increment = held().any(|write| write.is_increment() && !is_known(&write));
-            let removed =
-                held().filter(is_known).filter(|write| !(has_early_increment && write.is_increment()));
-            let known: Seen = removed.map(|write| write.id).collect();
+            let known: Seen =
+                self.history.held(self.seen, &record).filter(is_known).map(|write| write.id).collect();
             self.history.doubtful.extend(&known);
             self.write(&record, Effect::Cleared { receipt }, |_| false).replaces = known;
             self.keep_rank(&record);
@@ -258,8 +270,13 @@ impl Request<'_> {
     fn doubt_members(&mut self, key: &str, is_affected: impl Fn(Kind) -> bool) {
         let records = self.history.members(key).filter(|record| is_affected(record.kind()));
         let writes = records.flat_map(|record| self.history.writes(record));
+        // An increment announces the writes before it, as its header would.
+        let held = self.history.members(key).flat_map(|record| self.history.held(self.seen, record));
+        let announced: Seen = held.flat_map(|write| &write.context).copied().collect();
         let is_known = |write: &&Write| {
-            self.seen.contains(&write.id) || write.header.is_some_and(|id| self.seen.contains(&id))
+            self.seen.contains(&write.id)
+                || announced.contains(&write.id)
+                || write.header.is_some_and(|id| self.seen.contains(&id))
         };
         let known: Seen = writes.filter(is_known).map(|write| write.id).collect();
         self.history.doubtful.extend(known);
@@ -293,6 +310,7 @@ impl Request<'_> {
         let write = Write {
             id: self.history.next_id,
             at_ms: self.now_ms,
+            context: if matches!(effect, Effect::Increment { .. }) { self.seen.clone() } else { Seen::new() },
             effect,
             replaces: self.held(record, replaces),
             may_replace: Seen::new(),

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use super::{Effect, History, Seen, Write, WriteId};
-use crate::entry::{Deadline, Entry, Kind, Record, SKETCH, Value, sum, union};
+use crate::entry::{Deadline, Entry, Kind, Member, Record, SKETCH, Value, sum, union};
 
 /// The states that a replica may show for a key.
 #[derive(Default)]
@@ -14,8 +14,8 @@ pub struct Allowed {
     may_be_missing: bool,
     /// Entries without their members.
     headers: Vec<Entry>,
-    /// The types of members that have arrived before their headers. They may show in a missing key, whose TTL is unknown.
-    early: BTreeSet<Kind>,
+    /// The members that have arrived before their headers. They may show in a missing key, whose TTL is unknown.
+    early: BTreeSet<Member>,
     members: BTreeMap<Kind, BTreeMap<String, BTreeSet<Option<Value>>>>,
 }
 
@@ -99,9 +99,9 @@ impl<'h> Survivors<'h> {
         let late = self.writes.iter().filter(|write| written.is_none_or(|end| end.has_passed(write.at_ms)));
         let remembered =
             late.filter(|write| !self.forgotten.contains(&write.id)).filter_map(|write| match write.effect {
-                Effect::Increment { remembered, .. } | Effect::Collection { remembered, .. } => {
-                    Some(remembered)
-                }
+                Effect::Increment { remembered, .. }
+                | Effect::Collection { remembered, .. }
+                | Effect::Revival { remembered } => Some(remembered),
                 _ => None,
             });
         remembered.chain(written).max().unwrap_or(Deadline::Never)
@@ -220,7 +220,7 @@ impl History {
         for record in self.members(key) {
             let Some(member) = &record.member else { continue };
             if self.held(seen, record).any(|write| write.header.is_some_and(|id| !seen.contains(&id))) {
-                allowed.early.insert(member.kind);
+                allowed.early.insert(member.clone());
             }
             let values = self.choices(seen, record).iter().map(|choice| choice.value(now_ms)).collect();
             allowed.members.entry(member.kind).or_default().insert(member.name.clone(), values);
@@ -235,13 +235,17 @@ impl History {
         allowed
     }
 
-    /// The values of a record that must have reached the conflict journal once a replica has these writes.
+    /// The values of a record that must have reached the conflict journal once a replica has these writes, and shows this type.
     #[must_use]
-    pub fn losers(&self, seen: &Seen, record: &Record, now_ms: u64) -> BTreeSet<String> {
+    pub fn losers(&self, seen: &Seen, record: &Record, shown: Option<Kind>, now_ms: u64) -> BTreeSet<String> {
         let headers = self.choices(seen, &Record::header(&record.key));
-        let is_displaced =
-            headers.iter().all(|header| header.displaces(record.kind()) && !header.is_expired(now_ms));
-        let choices = self.choices(seen, record);
+        let is_displaced = shown != Some(record.kind())
+            && headers.iter().all(|header| header.displaces(record.kind()) && !header.is_expired(now_ms));
+        let mut choices = self.choices(seen, record);
+        // A string that shows has not lost against the collections, which are empty.
+        for choice in choices.iter_mut().filter(|_| shown == Some(Kind::String)) {
+            choice.writes.retain(|write| !matches!(write.effect, Effect::Collection { .. }));
+        }
         let losers = choices.iter().map(|choice| choice.losers(is_displaced, now_ms));
         losers.reduce(|one, other| &one & &other).unwrap_or_default()
     }
@@ -285,7 +289,8 @@ impl Allowed {
     }
 
     fn may_be_empty(&self, kind: Kind) -> bool {
-        self.members_of(kind).all(|(_, values)| values.contains(&None))
+        let is_early = |name: &String| self.early.contains(&Member { kind, name: name.clone() });
+        self.members_of(kind).all(|(name, values)| values.contains(&None) || is_early(name))
     }
 
     /// Whether the rules allow this state. `None` is a missing key.
@@ -294,7 +299,9 @@ impl Allowed {
         let Some(entry) = entry else { return self.may_be_missing };
         let header = Entry { text: entry.text.clone(), ..Entry::empty(entry.kind, entry.deadline) };
         let is_written = |name| self.members.get(&entry.kind).is_some_and(|all| all.contains_key(name));
-        let is_early = self.may_be_missing && entry.text.is_none() && self.early.contains(&entry.kind);
+        let is_early = self.may_be_missing
+            && entry.text.is_none()
+            && self.early.iter().any(|member| member.kind == entry.kind);
         (is_early || self.headers.contains(&header))
             && entry.members.keys().all(is_written)
             && self

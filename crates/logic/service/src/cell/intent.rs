@@ -301,7 +301,8 @@ impl<'a> Update<'a> {
             self.hold_place(prefix);
         }
         self.add(end - start);
-        if self.cell.total().is_none() {
+        // For a service, an empty header counts as 0, but it would hide the sum.
+        if self.kind == Kind::String && self.cell.value(0).is_some_and(|shown| shown.bytes.is_empty()) {
             self.overwrite(Content::Register(Cow::Borrowed(value)));
         }
     }

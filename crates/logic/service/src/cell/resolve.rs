@@ -103,8 +103,14 @@ impl Cell<'_> {
     #[must_use]
     #[doc(hidden)]
     pub fn hidden_increments(&self) -> Option<(&Sibling<'_>, Vec<u8>)> {
-        let last = self.sums().max_by_key(|sum| (sum.stamp, sum.dot))?;
+        self.sums().next()?;
         self.winning_bytes().filter(|_| self.total().is_none())?;
+        self.increments()
+    }
+
+    /// The latest increment, and the sum of all as a value.
+    pub(crate) fn increments(&self) -> Option<(&Sibling<'_>, Vec<u8>)> {
+        let last = self.sums().max_by_key(|sum| (sum.stamp, sum.dot))?;
         let sum = self.grown().filter(|sum| *sum != Amount::ZERO)?.to_bytes(self.kind_of_sums());
         Some((last, [self.placeholder().unwrap_or_default(), &sum].concat()))
     }

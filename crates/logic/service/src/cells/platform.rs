@@ -187,7 +187,12 @@ impl<'c> Cells<'c> {
             });
         }
         let with_intent = |(subkey, change)| {
-            let intent = if renewed.contains(&subkey) { Intent::ttl() } else { Intent::overwrite() };
+            let intent = match change {
+                // Such a tombstone ranks where the old value stood, so a later concurrent write of the cell stays.
+                Change::Remove { .. } if removed.is_some() => Intent { creates: true, ..Intent::default() },
+                _ if renewed.contains(&subkey) => Intent::ttl(),
+                _ => Intent::overwrite(),
+            };
             (subkey, Write { change, intent })
         };
         (header.map(|change| Write { change, intent }), changes.into_iter().map(with_intent).collect())

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use fastrand::Rng;
 use slipring_model::{Actor, Dot, Position, Timestamp};
-use slipring_service::keyspace::{MemberChange, Summary};
+use slipring_service::keyspace::{Intent, MemberChange, Summary, Write};
 use slipring_service::{Cell, Change, Kind};
 
 /// One replica's cell of a member, and a plain model of it: the writes that it has seen, and those that a seen removal had seen.
@@ -26,7 +26,7 @@ impl Replica {
             Some(_) => _ = self.added.insert(dot.counter),
             None => self.removed.extend(&self.added),
         }
-        let Some(change) = change.of_cell(&self.cell(), 0) else { return };
+        let Some(Write { change, .. }) = change.of_cell(&self.cell(), Kind::Hash, 0) else { return };
         let kind = if matches!(change, Change::Put { .. }) { Kind::Hash } else { Kind::String };
         self.record = Some(encoded(&self.cell().changed(&change, dot, stamp).with_kind(dot, kind)));
     }
@@ -52,7 +52,7 @@ fn play(seed: u64, write: MemberChange, mut check: impl FnMut(&[Replica; 3])) {
         let dot = Dot { actor: Actor { assignment: at as u64 + 1, incarnation: 1 }, counter };
         match rng.u8(..4) {
             0 => replica.write(write.clone(), dot, stamp),
-            1 => replica.write(MemberChange::default(), dot, stamp),
+            1 => replica.write(MemberChange::removal(), dot, stamp),
             _ => *replica = replica.merged(&other),
         }
         check(&replicas);
@@ -60,11 +60,11 @@ fn play(seed: u64, write: MemberChange, mut check: impl FnMut(&[Replica; 3])) {
 }
 
 fn put() -> MemberChange {
-    MemberChange { value: Some(Bytes::from("1")), ..MemberChange::default() }
+    MemberChange { value: Some(Bytes::from("1")), ..MemberChange::removal() }
 }
 
 fn increment() -> MemberChange {
-    MemberChange { added: Some(1), ..put() }
+    MemberChange { intent: Intent::increment(None), ..put() }
 }
 
 #[test]

@@ -101,9 +101,17 @@ fn duplicate(call: &Call<'_>, header: Header) -> Done {
     Ok(keys.put(to, header)?)
 }
 
+/// The header of the first key. In a quorum bucket, a hash outlives the expiry of its last field for a moment, and counts as absent.
+fn source(call: &Call<'_>) -> Done<Option<Header>> {
+    let header = call.keys.get(call.word(1))?;
+    let is_hash = header.as_ref().is_some_and(|header| header.kind == Kind::Hash);
+    let has_ended = call.keys.merges && is_hash && Hash::open(call.keys, call.word(1))?.len()? == 0;
+    Ok(header.filter(|_| !has_ended))
+}
+
 fn rename(call: &mut Call<'_>, replaces: bool) -> Done {
     let (keys, from, to) = (call.keys, call.word(1), call.word(2));
-    let header = keys.get(from)?.ok_or(NO_KEY)?;
+    let header = source(call)?.ok_or(NO_KEY)?;
     let moves = from != to && (replaces || keys.get(to)?.is_none());
     if moves {
         duplicate(call, header)?;
@@ -126,7 +134,7 @@ fn copy(call: &mut Call<'_>) -> Done {
         return strings::run("copy", call, &mut Effects::default());
     }
     let is_free = call.len() > 3 || keys.get(to)?.is_none();
-    let source = keys.get(from)?;
+    let source = source(call)?;
     if source.is_none() {
         keys.note(from, EventClass::Missing, "keymiss");
     }

@@ -222,3 +222,57 @@ fn clearing_deletes_the_cells_that_it_has_seen_and_no_others() {
     merge_into(&one, &first);
     assert_eq!(fields(&one), ["a=3"]);
 }
+
+struct BySubkey;
+
+impl Rules for BySubkey {
+    fn merged(&self, _: &[u8], _: &[u8]) -> Option<Vec<u8>> {
+        None
+    }
+
+    fn sort_key_of(&self, subkey: &[u8], _: &[u8]) -> Option<Bytes> {
+        Some(Bytes::copy_from_slice(subkey))
+    }
+}
+
+#[test]
+fn clearing_after_a_query_leaves_a_cell_that_is_behind_its_header() {
+    let [near, far] = [bucket(), bucket()];
+    near.use_intents(true);
+    far.use_intents(true);
+    let key = KEYS[0];
+    let position = Position::of(key);
+    let whole = Scope { names: Vec::new(), whole: vec![Bytes::from_static(key)] };
+    let [first, second] = ["first", "second"].map(|subkey| {
+        let put = step(key, move |_, cells| {
+            cells.put_at(subkey, "v", None);
+            Ok(())
+        });
+        run(&far, 2, 5, (vec![Step { scope: whole.clone(), ..put }], false))
+            .expect("it ran")
+            .cell
+            .expect("cells")
+    });
+    near.merge(position, key, &first, 1).expect("merged");
+    near.merge(position, key, &far.cell(position, key).expect("read").expect("a header"), 1).expect("merged");
+
+    let actor = Actor { assignment: 1, incarnation: 1 };
+    let address =
+        CellAddress { position, key, actor, is_alone: false, others: Room::Ample, wall_ms: &|| Some(6) };
+    let context = Context { now_ms: 5, random: 0, default_ttl_ms: None, keeps_siblings: false };
+    let clear = |queried: Queried| {
+        assert_eq!(queried.count, 1);
+        step(key, |_, cells| {
+            cells.clear();
+            Ok(())
+        })
+    };
+    execute_query(&near, &address, (context, 1), (&Query::first(1), &BySubkey), clear).expect("it ran");
+
+    near.merge(position, key, &second, 1).expect("merged");
+    let read = step(key, |_, cells| {
+        assert_eq!(cells.all().map(|(subkey, _)| subkey).collect::<Vec<_>>(), ["second"]);
+        Ok(())
+    });
+    run(&near, 1, 7, (vec![Step { scope: whole, ..read }], false)).expect("it ran");
+}

@@ -132,6 +132,9 @@ impl Writing<'_> {
                 header.context.add(Dot { actor: self.address.actor, counter: self.partition.counter });
             }
             cleared.join(&header.context);
+            if let Some(sums) = self.partition.early_sums.under(&key.name, &header) {
+                cleared.join(sums);
+            }
         }
         for (subkey, member) in key.members {
             let name = Bytes::from(record_name::of_cell(&key.name, &subkey));
@@ -163,7 +166,11 @@ impl Writing<'_> {
         let edit = Edit { kind, ..self.address.write(write, stamp) };
         let difference = match record_name::is_cell(&name) {
             true => self.partition.change_member(record, cell, &edit),
-            false => self.partition.change(record, cell, &Edit { has_cells: kind != Kind::String, ..edit }),
+            false => self.partition.change(
+                record,
+                cell,
+                &Edit { key: &name, has_cells: kind != Kind::String, ..edit },
+            ),
         };
         let record = self.partition.record(&difference).map(<[u8]>::to_vec);
         self.records.insert(name, Touched { record, difference: Some(difference) });

@@ -92,6 +92,7 @@ def test_hash_ends_with_its_last_field(world):
         each.hset("fields", mapping={"a": 1, "b": 2})
         assert each.execute_command("HPEXPIRE", "fields", 50, "FIELDS", 2, "a", "b") == [1, 1]
     wait_until("the key is gone", lambda: not any(each.exists("fields") for each in clients))
+    assert not any(each.eval("return redis.call('EXISTS', KEYS[1])", 1, "fields") for each in clients)
     assert [each.set("fields", "text", nx=True) for each in clients] == [True] * len(clients)
 
 

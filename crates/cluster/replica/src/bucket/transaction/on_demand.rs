@@ -15,7 +15,7 @@ use slipring_tasks::DiskSeries;
 use super::super::moves::Refusal;
 use super::super::{Bucket, CellAddress, Executed, Partition, decode};
 use super::records::{Records, Touched, touch};
-use super::removal::SINGLE_REMOVALS_MAX;
+use super::removal::{HeldMembers, SINGLE_REMOVALS_MAX};
 use super::store_touched;
 use super::writing::Writing;
 use crate::failure::stored;
@@ -137,8 +137,9 @@ pub fn execute_on_demand(
         }
     }
     context.random = partition.draw(address.actor);
-    let ran =
-        with_reader((partition, &records, &whole), runner, context.now_ms, |reader| run(reader, context));
+    let ran = with_reader(bucket, (partition, &records, &whole), runner, context.now_ms, |reader| {
+        run(reader, context)
+    });
     let written = ran.map(|outcome| {
         let now_ms = context.now_ms;
         let mut writing = Writing {
@@ -214,6 +215,7 @@ fn other_member(bucket: &Bucket, header: &Bytes, uses: &Uses, now_ms: u64) -> Re
 }
 
 fn with_reader<R>(
+    bucket: &Bucket,
     (partition, records, whole): (&Partition, &Records, &BTreeSet<Bytes>),
     Runner { indexer, rules, check_time }: Runner<'_>,
     now_ms: u64,
@@ -236,7 +238,15 @@ fn with_reader<R>(
         let is_partial = header.is_some() && cell.member_kind() != Kind::String && !whole.contains(name);
         let named =
             is_partial.then(|| index_of_named(records, (name, &cell), indexer, now_ms)).transpose()?;
-        let is_absent = is_emptied && named.as_ref().is_some_and(|index| index.root().is_empty());
+        let is_absent = is_emptied
+            && match (&named, partition.summaries.whole(name)) {
+                (Some(index), _) => index.root().is_empty(),
+                // The index of a summary keeps expired fields until they are dropped.
+                (None, Some(summary)) => {
+                    !HeldMembers { bucket, name, header: &cell, summary, rules }.has_any(now_ms)?
+                }
+                (None, None) => true,
+            };
         keys.push((name, header.filter(|_| !is_absent), named));
     }
     let mut reader = Reader { keys: BTreeMap::new(), expired, check_time };

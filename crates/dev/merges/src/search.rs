@@ -10,7 +10,7 @@ use crate::case::{Case, Part, Step};
 use crate::run::{Verdict, run};
 
 /// A check ends after this many different failures.
-const FAILURES_MAX: usize = 40;
+const FAILURES_MAX: usize = 10;
 /// Longer than the TTL of a start state, and shorter than its renewal.
 const PAST_FIRST_DEADLINE: Step = Step::Wait { seconds: 250 };
 

@@ -25,6 +25,8 @@ pub enum Intent {
     Increment(Item),
     /// Removes a member, or all that the replica holds.
     Remove(Option<String>),
+    /// Deletes the key without reading it. Its replica held at least these items, which are gone once all clusters have converged.
+    Delete(BTreeSet<Item>),
     /// Sets a TTL that ends during the run.
     Expire,
     /// Sets a TTL that outlasts the run.
@@ -67,6 +69,15 @@ impl Event {
         self.saw.as_ref().is_some_and(|items| items.contains(item))
     }
 
+    /// Whether a later read must miss the item because of this command.
+    fn has_removed(&self, item: &Item, read: &Self) -> bool {
+        match &self.intent {
+            Intent::Read => false,
+            Intent::Delete(held) => read.region.is_none() && held.contains(item),
+            _ => self.has_seen(item),
+        }
+    }
+
     /// Whether this command can explain that the item of a write is gone.
     fn may_remove(&self, write: &Self, item: &Item) -> bool {
         match &self.intent {
@@ -75,10 +86,14 @@ impl Event {
             }
             Intent::Remove(Some(member)) if *member != item.member => false,
             // The removal of a string can also win by its timestamp.
-            Intent::Remove(_) if item.member.is_empty() && matches!(write.intent, Intent::Overwrite(_)) => {
+            Intent::Remove(_) | Intent::Delete(_)
+                if item.member.is_empty() && matches!(write.intent, Intent::Overwrite(_)) =>
+            {
                 !self.precedes(write)
             }
-            Intent::Remove(_) => self.has_seen(item) || self.saw.is_none() && write.may_precede(self),
+            Intent::Remove(_) | Intent::Delete(_) => {
+                self.has_seen(item) || self.saw.is_none() && write.may_precede(self)
+            }
             _ => false,
         }
     }
@@ -97,9 +112,7 @@ pub fn check(events: &[Event]) -> Result<(), String> {
             if !possible().any(|write| write.item() == Some(item)) {
                 return Err(format!("{item:?} was never written, but is read at {}", read.asked_ms));
             }
-            if let Some(removal) =
-                certain().find(|event| event.intent != Intent::Read && event.has_seen(item))
-            {
+            if let Some(removal) = certain().find(|event| event.has_removed(item, read)) {
                 return Err(format!(
                     "{item:?} was removed at {}, but is read at {}",
                     removal.asked_ms, read.asked_ms

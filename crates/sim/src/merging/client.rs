@@ -85,6 +85,8 @@ pub(super) struct Client<'c> {
     console: Console,
     events: &'c Mutex<Events>,
     region: Option<u128>,
+    /// Whether the cluster has one node, which then holds whatever a read has returned.
+    is_alone: bool,
 }
 
 impl<'c> Client<'c> {
@@ -98,7 +100,7 @@ impl<'c> Client<'c> {
         let mut console = Console::new(guest, log, is_last);
         console.bucket = bucket;
         let region = (!is_last).then(|| u128::from_be_bytes(guest.node.cluster().0));
-        Self { console, events, region }
+        Self { console, events, region, is_alone: guest.node.layout().nodes().len() == 1 }
     }
 
     pub(super) async fn step(&mut self, rng: &mut Rng) -> Option<Vec<String>> {
@@ -117,11 +119,11 @@ impl<'c> Client<'c> {
         match rng.u8(..40) {
             0..18 => self.write(key, member).await,
             18..25 => self.remove(key, rng).await,
-            25..29 => {
+            25..28 => {
                 self.ask(key, Intent::Remove(None), &format!("EVAL TAKE 1 {name} {}", key.read_command()))
                     .await
             }
-            29 => self.ask(key, Intent::Remove(None), &format!("DEL {name}")).await,
+            28..30 => self.delete(key).await,
             30..33 if matches!(shape, Shape::Hash | Shape::Counters) => {
                 self.ask(key, Intent::Renew, &format!("HEXPIRE {name} {LONG_TTL_SECONDS} FIELDS 1 {member}"))
                     .await
@@ -142,6 +144,13 @@ impl<'c> Client<'c> {
 
     async fn read(&mut self, key: &Key) -> Option<Vec<String>> {
         self.ask(key, Intent::Read, &key.read_command()).await
+    }
+
+    /// A plain deletion must remove the increments that its replica holds, even if their sum grows elsewhere.
+    async fn delete(&mut self, key: &Key) -> Option<Vec<String>> {
+        let has_sums = matches!(key.shape, Shape::Counter | Shape::Counters | Shape::Scores);
+        let held = if self.is_alone && has_sums { self.read(key).await? } else { Vec::new() };
+        self.ask(key, Intent::Delete(key.items(&held)), &format!("DEL {}", key.name)).await
     }
 
     async fn renew(&mut self, key: &Key) -> Option<Vec<String>> {

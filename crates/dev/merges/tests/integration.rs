@@ -50,6 +50,22 @@ fn deletion_keeps_only_unseen_increments() {
 }
 
 #[test]
+fn plain_deletion_subtracts_the_increments_that_it_held() {
+    let case = Case::new(vec![
+        Run(0, "HINCRBY k a 5"),
+        Exchange,
+        Run(1, "DEL k"),
+        Run(0, "HINCRBY k a 1"),
+        Exchange,
+    ]);
+    check([case.clone()]);
+    Bug::plant(Some(Bug::ClearWithoutBaselines));
+    let failure = failure(case);
+    Bug::plant(None);
+    println!("{}", failure.expect("the oracle notices the returned increments"));
+}
+
+#[test]
 fn score_keeps_concurrent_increments() {
     check_after("DEL k", &[Run(0, "ZINCRBY k 100 a"), Run(1, "ZINCRBY k 1 a")]);
 }
@@ -66,6 +82,13 @@ fn sum_keeps_its_digits_beyond_64_bits() {
 fn hash_with_only_expired_fields_cannot_be_renamed() {
     let start = Run(0, "HSET k a 5; HEXPIRE k 200 FIELDS 1 a");
     check([Case::new(vec![start, Wait { seconds: 250 }, Run(0, "RENAME k other")])]);
+}
+
+#[test]
+fn deletions_and_expiry_of_hidden_values_agree_with_the_oracle() {
+    check(schedules("SADD k a", "COPY hash k REPLACE", "RENAME k other", Breadth::All));
+    check(schedules("SET k 5 EX 200", "EXPIRE k 300", "GETDEL k", Breadth::All));
+    check(schedules("DEL k", "PFADD k b", "SET k 30 EX 100", Breadth::All));
 }
 
 #[test]

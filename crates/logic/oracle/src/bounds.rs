@@ -25,7 +25,7 @@ pub enum Intent {
     Increment(Item),
     /// Removes a member, or all that the replica holds.
     Remove(Option<String>),
-    /// Deletes the key without reading it. Its replica held at least these items, which are gone once all clusters have converged.
+    /// Deletes the key without reading it. Its replica held at least these items.
     Delete(BTreeSet<Item>),
     /// Sets a TTL that ends during the run.
     Expire,
@@ -70,10 +70,10 @@ impl Event {
     }
 
     /// Whether a later read must miss the item because of this command.
-    fn has_removed(&self, item: &Item, read: &Self) -> bool {
+    fn has_removed(&self, item: &Item) -> bool {
         match &self.intent {
             Intent::Read => false,
-            Intent::Delete(held) => read.region.is_none() && held.contains(item),
+            Intent::Delete(held) => held.contains(item),
             _ => self.has_seen(item),
         }
     }
@@ -112,7 +112,7 @@ pub fn check(events: &[Event]) -> Result<(), String> {
             if !possible().any(|write| write.item() == Some(item)) {
                 return Err(format!("{item:?} was never written, but is read at {}", read.asked_ms));
             }
-            if let Some(removal) = certain().find(|event| event.has_removed(item, read)) {
+            if let Some(removal) = certain().find(|event| event.has_removed(item)) {
                 return Err(format!(
                     "{item:?} was removed at {}, but is read at {}",
                     removal.asked_ms, read.asked_ms

@@ -111,8 +111,11 @@ impl<'k> Interpreter<'k> {
             ["INCRBY", key, amount] => self.add_integer(Record::header(key), amount)?,
             ["DECRBY", key, amount] => self.add_integer(Record::header(key), &format!("-{amount}"))?,
             ["INCRBYFLOAT", key, amount] => self.add_decimal(Record::header(key), amount)?,
-            ["GETDEL" | "GETEX", key, ..] if self.text(key)?.is_none() => {}
-            ["GETDEL", key] => self.push(Record::header(key), Action::Remove),
+            ["GETEX", key, ..] if self.text(key)?.is_none() => {}
+            ["GETDEL", key] => {
+                self.text(key)?;
+                self.push(Record::header(key), Action::Remove);
+            }
             ["GETEX", key, "EX", time] => self.expire(Record::header(key), self.deadline("EXPIRE", time)?),
             ["PFADD", key, element] => {
                 let before = self.sketch(key)?;

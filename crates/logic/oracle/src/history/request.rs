@@ -195,10 +195,11 @@ impl Request<'_> {
 
     fn delete(&mut self, header: &Record) {
         let key = &header.key;
-        let Some(entry) = self.keys.remove(key) else {
+        let Some(entry) = self.keys.get(key).cloned() else {
             return self.delete_missing(header);
         };
         self.clear_members(key);
+        self.keys.remove(key);
         let removal = Effect::Remove { rank: self.history.next_id };
         if entry.kind == Kind::String || !self.read.contains(key) {
             self.write(header, removal, |_| true);
@@ -244,10 +245,10 @@ impl Request<'_> {
         self.history.next_id += 1;
         self.seen.extend(receipt);
         for record in self.history.members(key).cloned().collect::<Vec<_>>() {
+            let is_shown = self.keys.get(key).is_some_and(|entry| entry.kind == record.kind());
+            let is_read = is_shown && self.read.contains(key);
             // A deletion that reads no members knows only of those that the header has announced.
-            let is_known = |write: &&Write| {
-                self.read.contains(key) || write.header.is_some_and(|id| self.seen.contains(&id))
-            };
+            let is_known = |write: &&Write| is_read || write.header.is_some_and(|id| self.seen.contains(&id));
             let known: Seen =
                 self.history.held(self.seen, &record).filter(is_known).map(|write| write.id).collect();
             self.history.doubtful.extend(&known);

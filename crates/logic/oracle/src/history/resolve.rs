@@ -120,6 +120,14 @@ impl<'h> Survivors<'h> {
         (!value.deadline.has_passed(now_ms)).then_some(value)
     }
 
+    /// A HyperLogLog beats a concurrent removal, so it may also outlive a concurrent string that expires.
+    fn outliving_sketch(&self, now_ms: u64) -> Option<Value> {
+        let mut rest = self.clone();
+        rest.writes
+            .retain(|write| !matches!(&write.effect, Effect::Overwrite(text) if !text.starts_with(SKETCH)));
+        rest.winner().and(rest.value(now_ms))
+    }
+
     /// Whether this header has a collection of this type that has lost against another type.
     fn displaces(&self, loser: Kind) -> bool {
         let is_loser =
@@ -261,11 +269,10 @@ impl Allowed {
             // The type that has lost against an emptied collection may show again.
             self.may_be_missing = true;
         }
-        match header.value(now_ms) {
-            Some(Value { text, deadline }) => {
-                self.add(Entry { text: Some(text), ..Entry::empty(Kind::String, deadline) }, now_ms);
-            }
-            None => self.may_be_missing = true,
+        let value = header.value(now_ms);
+        self.may_be_missing |= value.is_none();
+        if let Some(Value { text, deadline }) = value.or_else(|| header.outliving_sketch(now_ms)) {
+            self.add(Entry { text: Some(text), ..Entry::empty(Kind::String, deadline) }, now_ms);
         }
     }
 

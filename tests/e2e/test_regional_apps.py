@@ -10,7 +10,7 @@ import pytest
 import redis
 
 from conftest import answered, slipring, wait_until
-from purging import wait_until_purged
+from purging import client, wait_until_purged
 from regions import cut_off, regions
 from test_global import BUCKET, clients_of, nodes_of, prepare, spread, wait_for_scans
 
@@ -94,6 +94,20 @@ def test_hash_ends_with_its_last_field(world):
     wait_until("the key is gone", lambda: not any(each.exists("fields") for each in clients))
     assert not any(each.eval("return redis.call('EXISTS', KEYS[1])", 1, "fields") for each in clients)
     assert [each.set("fields", "text", nx=True) for each in clients] == [True] * len(clients)
+
+
+def test_field_that_expires_in_a_cut_invalidates_its_key_and_is_no_expired_key(world):
+    writer, listener = (client(world[2].node, BUCKET, protocol=2) for _ in range(2))
+    reader = writer.client()
+    messages = listener.pubsub(ignore_subscribe_messages=True)
+    reader.client_tracking_on(clientid=listener.client_id())
+    messages.subscribe("__redis__:invalidate")
+    with cut_off(world[2], world):
+        writer.hset("cached", mapping={"brief": 1, "lasting": 2})
+        writer.execute_command("HPEXPIRE", "cached", 2000, "FIELDS", 1, "brief")
+        while reader.hlen("cached") == 2:
+            wait_until("the key is invalidated", messages.get_message)
+        assert writer.dbsize() == len(list(writer.scan_iter()))
 
 
 class Shop:

@@ -30,7 +30,9 @@ const STORM_MS: u64 = 6_000;
 pub fn run(seed: u64, bug: Option<Bug>) -> Report {
     Bug::plant(bug);
     let is_global = seed % 2 == 1;
-    let guests: GuestFactory = Arc::new(move || Arc::new(Clients { is_global, ..Clients::default() }));
+    let only_counts = seed % 8 == 5;
+    let guests: GuestFactory =
+        Arc::new(move || Arc::new(Clients { is_global, only_counts, ..Clients::default() }));
     let report = if is_global {
         global::run_guest(seed, &guests(), STORM_MS)
     } else {
@@ -48,6 +50,7 @@ pub fn run_all(seeds: Range<u64>, threads: usize, each: impl FnMut(Report) + Sen
 #[derive(Default)]
 struct Clients {
     is_global: bool,
+    only_counts: bool,
     is_closed: AtomicBool,
     log: Log,
     events: Mutex<Events>,
@@ -74,7 +77,10 @@ impl Guest for Clients {
         Box::pin(async move {
             let Some(mut client) = self.connect(&guest, false) else { return };
             while !self.is_closed.load(Relaxed) && (self.is_global || guest.workload.is_open()) {
-                client.step(&mut guest.rng).await;
+                match self.only_counts {
+                    true => client.count_or_reset(&mut guest.rng).await,
+                    false => client.step(&mut guest.rng).await,
+                };
             }
         })
     }

@@ -191,10 +191,10 @@ impl<'c> Cells<'c> {
         self.cell.concurrent_writes()
     }
 
-    /// Whether concurrent values or deletions compete for the key. Increments do not, because they add up.
+    /// Whether concurrent values or deletions compete for the key. Increments do only if they meet a text.
     #[must_use]
     pub fn has_conflict(&self) -> bool {
-        self.cell.candidates() > 1
+        self.cell.candidates() > 1 || self.cell.hidden_increments().is_some()
     }
 
     /// All writes that this cell has seen: the causal context for a client.

@@ -106,7 +106,7 @@ fn all(context: &Context, cells: &Cells<'_>) -> Response {
     let expires_at = found.as_ref().and_then(|found| found.expires_at);
     let mut values: Vec<Bytes> = Vec::new();
     if context.keeps_siblings && cells.has_conflict() {
-        values.extend(cells.siblings().map(Bytes::copy_from_slice));
+        values.extend(cells.alternatives());
     }
     if values.is_empty() {
         values.extend(found.map(|found| found.value));
@@ -141,7 +141,10 @@ fn fresh_expiry(context: &Context) -> Option<u64> {
 /// that of another key, and a deletion leaves no tombstone.
 pub(crate) fn having_seen(context: &Context, seen: &[u8], cells: &Cells<'_>) -> Option<VersionVector> {
     let seen = Cell::decode_context(seen).ok()?;
-    let has_room = context.keeps_siblings && cells.sibling_count() < limits::SIBLINGS_MAX;
+    // A running sum cannot stay as a sibling: it does not tell which of its increments the client has seen.
+    let has_room = context.keeps_siblings
+        && cells.sibling_count() < limits::SIBLINGS_MAX
+        && !cells.has_increments_beyond(&seen);
     let covers = if cells.is_strong() { seen == *cells.context() } else { seen.descends(cells.context()) };
     (has_room || covers).then_some(seen)
 }

@@ -289,3 +289,28 @@ fn request_with_an_absolute_expiry_names_a_time() {
         assert_eq!(KV.names_time(&request), names_time, "{request:?}");
     }
 }
+
+#[test]
+fn increments_beside_siblings_are_shown_saved_and_never_overwritten_unseen() {
+    let mut key = Key { keeps_siblings: true, ..Key::default() };
+    let set = |value: &'static str, seen| Request::Set {
+        value: value.into(),
+        expiry: Expiry::Default,
+        condition: Condition::Always,
+        returns_previous: false,
+        seen: Some(seen),
+    };
+    key.ask(set("2", Bytes::new()));
+    key.ask(set("3", Bytes::new()));
+    let Response::All { context: outdated, .. } = key.ask(Request::GetAll) else { panic!("no values") };
+    assert_eq!(key.ask(Request::Add { delta: 10 }), Response::Integer(13));
+    assert_eq!(key.ask(set("5", outdated)), Response::Conflict);
+
+    let Response::All { values, context, .. } = key.ask(Request::GetAll) else { panic!("no values") };
+    assert_eq!(values, ["2", "13"]);
+    let record = key.bytes.clone().expect("a record");
+    let saved = slipring_service::SavedRecord::of(b"key", &Cell::decode(&record).expect("a cell"));
+    assert_eq!(saved.writes.into_iter().filter_map(|write| write.value).collect::<Vec<_>>(), values);
+    key.ask(set("15", context));
+    assert_eq!(key.get().as_deref(), Some("15"));
+}

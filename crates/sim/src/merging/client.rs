@@ -134,6 +134,18 @@ impl<'c> Client<'c> {
         }
     }
 
+    /// Raises one member or deletes its key. Among all other commands, these two rarely meet without a removal that hides the result.
+    pub(super) async fn count_or_reset(&mut self, rng: &mut Rng) -> Option<Vec<String>> {
+        sleep(Duration::from_millis(rng.u64(1..60))).await;
+        let shape = rng.choice([Shape::Counters, Shape::Scores])?;
+        let key = &Key { name: format!("{shape:?}-{}", self.console.now_ms() / (PERIOD_MS / 2)), shape };
+        match rng.u8(..10) {
+            0 => self.delete(key).await,
+            1..4 => self.read(key).await,
+            _ => self.write(key, "a").await,
+        }
+    }
+
     pub(super) async fn read_all(&mut self) -> Option<()> {
         let keys: Vec<Key> = self.events.lock().keys().cloned().collect();
         for key in &keys {

@@ -3,8 +3,12 @@
 use slipring_sim::merging::{Bug, run};
 
 /// Each bug, with the seed that last caught it.
-const HUNTS: [(Bug, u64); 3] =
-    [(Bug::LastRemovalClears, 3), (Bug::ExpireBeforeDelivery, 9), (Bug::TtlRewritesValue, 3)];
+const HUNTS: [(Bug, u64); 4] = [
+    (Bug::LastRemovalClears, 3),
+    (Bug::ExpireBeforeDelivery, 9),
+    (Bug::TtlRewritesValue, 3),
+    (Bug::ClearWithoutBaselines, 5),
+];
 const SEEDS_PER_HUNT: usize = 30;
 
 #[test]

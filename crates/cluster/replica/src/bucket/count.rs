@@ -60,7 +60,7 @@ impl Bucket {
                 }
                 self.live.note_trace(position, Counts::default(), worth);
                 cell.iter().filter(|_| worth.is_trace).for_each(|cell| guard.note_trace(position, cell));
-                guard.ends.note(position, None, worth.end);
+                guard.ends.note(position, key, None, worth.end);
                 true
             })
             .map_err(stored)?;
@@ -165,7 +165,7 @@ impl Partition {
         if is_counted {
             live.note_trace(at, was, is);
         }
-        self.ends.note(at, was.end, is.end);
+        self.ends.note(at, name, was.end, is.end);
     }
 
     /// The position from which a part of this partition, from `start` to `end`, is not counted yet.

@@ -8,10 +8,10 @@
 //! Invariant: `soonest` contains every expiry time before `known_before`. Exceptions are records that the node has not
 //! read yet while `reading` is set or while it counts the partition.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::ops::Bound;
 
-use slipring_model::Position;
+use slipring_model::{Position, record_name};
 use slipring_storage::memory_of_process;
 
 /// A bucket remembers one expiry time for so many bytes of the process's memory.
@@ -27,8 +27,8 @@ pub(super) fn most_remembered() -> usize {
 
 /// The expiry times of one partition.
 pub(super) struct Ends {
-    /// The expiry time in Unix milliseconds, and the position of the key.
-    soonest: BTreeSet<(u64, u64)>,
+    /// The expiry time in Unix milliseconds, and the position of the record. The value says whether it is a header.
+    soonest: BTreeMap<(u64, u64), bool>,
     known_before: u64,
     /// The position from which the partition is still to be read.
     reading: Option<Position>,
@@ -48,7 +48,7 @@ impl Ends {
     /// Creates an empty set for a partition that is one of `1 << bits`.
     pub(super) fn new(bits: u8) -> Self {
         Self {
-            soonest: BTreeSet::new(),
+            soonest: BTreeMap::new(),
             known_before: u64::MAX,
             reading: None,
             max: most_remembered() >> bits,
@@ -57,7 +57,7 @@ impl Ends {
     }
 
     /// Notes that the expiry time of the record at a position changed from `before` to `after`.
-    pub(super) fn note(&mut self, at: Position, before: Option<u64>, after: Option<u64>) {
+    pub(super) fn note(&mut self, at: Position, name: &[u8], before: Option<u64>, after: Option<u64>) {
         if before == after {
             return;
         }
@@ -65,25 +65,29 @@ impl Ends {
             self.soonest.remove(&(end, at.0));
         }
         if let Some(end) = after {
-            self.add(end, at);
+            self.add(end, at, name);
         }
     }
 
     /// Notes the expiry time `end` of the record at a position.
-    pub(super) fn add(&mut self, end: u64, at: Position) {
+    pub(super) fn add(&mut self, end: u64, at: Position, name: &[u8]) {
+        self.insert(end, at, !record_name::is_cell(name));
+    }
+
+    fn insert(&mut self, end: u64, at: Position, is_header: bool) {
         if end >= self.known_before {
             return;
         }
-        self.soonest.insert((end, at.0));
+        self.soonest.insert((end, at.0), is_header);
         while self.soonest.len() > self.max {
-            self.known_before = self.soonest.pop_last().map_or(0, |(end, _)| end);
+            self.known_before = self.soonest.pop_last().map_or(0, |((end, _), _)| end);
         }
     }
 
-    /// The number of expiry times that have passed at `now_ms`, within a range of positions.
+    /// The number of keys that have expired at `now_ms`, within a range of positions. Members do not count.
     pub(super) fn passed(&self, now_ms: u64, from: Position, to: Position) -> usize {
         let passed = self.soonest.range(..=(now_ms, u64::MAX));
-        passed.filter(|(_, at)| (from.0..=to.0).contains(at)).count()
+        passed.filter(|((_, at), is_header)| **is_header && (from.0..=to.0).contains(at)).count()
     }
 
     /// The number of expiry times that have passed at `now_ms`, counted up to `limit`.
@@ -93,14 +97,14 @@ impl Ends {
 
     /// The earliest expiry time that is remembered.
     pub(super) fn earliest_ms(&self) -> Option<u64> {
-        self.soonest.first().map(|(end, _)| *end)
+        self.soonest.keys().next().map(|(end, _)| *end)
     }
 
     /// Removes up to `limit` entries that have passed at `now_ms`, the earliest first, and returns their positions.
     pub(super) fn take_passed(&mut self, limit: usize, now_ms: u64) -> Vec<Position> {
         let mut taken = Vec::new();
-        while taken.len() < limit && self.soonest.first().is_some_and(|(end, _)| *end <= now_ms) {
-            taken.extend(self.soonest.pop_first().map(|(_, at)| Position(at)));
+        while taken.len() < limit && self.soonest.keys().next().is_some_and(|(end, _)| *end <= now_ms) {
+            taken.extend(self.soonest.pop_first().map(|((_, at), _)| Position(at)));
         }
         taken
     }
@@ -109,7 +113,8 @@ impl Ends {
     pub(super) fn announce(&mut self, limit: usize, now_ms: u64) -> Vec<(u64, u64)> {
         // An entry that is not read yet would count as announced.
         let known_before = if self.reading.is_some() { 0 } else { self.known_before };
-        let later = self.soonest.range((Bound::Excluded(self.announced), Bound::Unbounded));
+        let later =
+            self.soonest.range((Bound::Excluded(self.announced), Bound::Unbounded)).map(|(entry, _)| entry);
         let passed: Vec<_> =
             later.take_while(|(end, _)| *end <= now_ms && *end < known_before).take(limit).copied().collect();
         self.announced = passed.last().copied().unwrap_or(self.announced);
@@ -125,7 +130,7 @@ impl Ends {
     pub(super) fn is_due(&self, now_ms: u64) -> bool {
         self.reading.is_some()
             || self.must_read(now_ms)
-            || self.soonest.first().is_some_and(|(end, _)| *end <= now_ms)
+            || self.soonest.keys().next().is_some_and(|(end, _)| *end <= now_ms)
     }
 
     /// The position at which to read on for forgotten entries, if the time of any may have come.
@@ -156,8 +161,8 @@ impl Ends {
     pub(super) fn within(&self, from: Position, to: Position, bits: u8) -> Self {
         let known_before = if self.reading.is_some() { 0 } else { self.known_before };
         let mut part = Self { known_before, announced: self.announced, ..Self::new(bits) };
-        let inside = self.soonest.iter().filter(|(_, at)| (from.0..=to.0).contains(at));
-        inside.for_each(|(end, at)| part.add(*end, Position(*at)));
+        let inside = self.soonest.iter().filter(|((_, at), _)| (from.0..=to.0).contains(at));
+        inside.for_each(|((end, at), is_header)| part.insert(*end, Position(*at), *is_header));
         part
     }
 
@@ -176,7 +181,7 @@ mod tests {
 
     fn filled(ends: impl Iterator<Item = u64>) -> Ends {
         let mut found = Ends::new(BITS);
-        ends.for_each(|end| found.add(end, Position(end)));
+        ends.for_each(|end| found.add(end, Position(end), b"key"));
         found
     }
 
@@ -193,11 +198,11 @@ mod tests {
     #[test]
     fn expiry_times_are_returned_once_and_in_order() {
         let mut ends = Ends::new(BITS);
-        ends.note(Position(1), None, Some(30));
-        ends.note(Position(2), None, Some(10));
-        ends.note(Position(3), None, Some(20));
-        ends.note(Position(3), Some(20), None);
-        ends.note(Position(1), Some(30), Some(5));
+        ends.note(Position(1), b"key", None, Some(30));
+        ends.note(Position(2), b"key", None, Some(10));
+        ends.note(Position(3), b"key", None, Some(20));
+        ends.note(Position(3), b"key", Some(20), None);
+        ends.note(Position(1), b"key", Some(30), Some(5));
         assert!(!ends.is_due(4) && ends.is_due(5));
         assert_eq!(ends.take_passed(9, 4), []);
         assert_eq!(ends.take_passed(1, 10), [Position(1)]);
@@ -214,6 +219,14 @@ mod tests {
     }
 
     #[test]
+    fn expired_member_is_due_but_no_expired_key() {
+        let mut ends = Ends::new(BITS);
+        ends.add(1, Position(1), &record_name::of_cell(b"key", b"field"));
+        assert!(ends.is_due(1));
+        assert_eq!(ends.passed(1, Position(0), Position(9)), 0);
+    }
+
+    #[test]
     fn forgotten_expiry_times_are_read_again_when_due() {
         for count in [MAX - 1, MAX] {
             assert!(!filled(1..=count).must_read(u64::MAX - 1), "{count} are remembered");
@@ -226,7 +239,7 @@ mod tests {
         assert!(ends.is_due(5) && !ends.is_due(4));
         assert_eq!(ends.read_on(5, Position(0)), Some(Position(0)));
         assert_eq!(ends.read_on(5, Position(7)), Some(Position(0)), "the reading goes on");
-        [5, 6].into_iter().for_each(|end| ends.add(end, Position(end)));
+        [5, 6].into_iter().for_each(|end| ends.add(end, Position(end), b"key"));
         ends.read_until(None);
         assert_eq!((ends.take_passed(9, 6).len(), ends.is_due(99)), (2, false));
     }

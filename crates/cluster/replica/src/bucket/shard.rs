@@ -161,7 +161,7 @@ impl Bucket {
                 let visit = &mut |position, name: &[u8], record: Option<&[u8]>| {
                     // The time stays noted until the entry that removes the value is applied.
                     if let Some(end) = self.decode(position, name, record).and_then(|cell| cell.first_end()) {
-                        guard.ends.add(end, position);
+                        guard.ends.add(end, position, name);
                         names.extend((end <= now_ms).then(|| Bytes::copy_from_slice(name)));
                     }
                     true

@@ -106,19 +106,26 @@ impl Bucket {
         let mut room = PIECE_RECORDS;
         for partition in (from.0..1 << self.bits).map(PartitionId) {
             let mut guard = self.partition(partition.start(self.bits));
+            let mut members = Batch::default();
             for (end, at) in guard.ends.announce(room, until_ms) {
                 let visit = &mut |position, name: &[u8], found: Option<&[u8]>| {
-                    let has_ended =
-                        self.decode(position, name, found).is_some_and(|cell| cell.first_end() == Some(end));
-                    if has_ended && record_name::is_cell(name) {
+                    let cell = self.decode(position, name, found);
+                    let Some(cell) = cell.filter(|cell| cell.first_end() == Some(end)) else { return true };
+                    if record_name::is_cell(name) {
                         self.doubt_key(name);
-                    } else if has_ended {
+                        let counts = Counts::of(&cell);
+                        members.add(position, name, found, Effect { was: counts, is: counts });
+                    } else {
                         note(name, end);
                     }
                     true
                 };
                 self.engine.scan(self.id, Position(at)..=Position(at), None, visit).map_err(stored)?;
                 room -= 1;
+            }
+            // Clients that cache a key learn of changes from the writes to its records, so these are stored again.
+            if !guard.is_over {
+                self.store_batch(&mut *guard, &members)?;
             }
             if room == 0 {
                 return Ok(Some(partition));
@@ -176,7 +183,7 @@ impl Bucket {
                         batch.add(position, key, is_kept.then_some(&record), Effect { was, is });
                     }
                     // The key was written again, or it shares the position of an expired one.
-                    None => lasting.extend(was.end.map(|end| (end, position))),
+                    None => lasting.extend(was.end.map(|end| (end, position, key.to_vec()))),
                 }
                 true
             };
@@ -190,7 +197,7 @@ impl Bucket {
                 effect.was.end.is_none_or(|end| !partition.ends.is_announced(end, Position::of(name)))
             })
             .for_each(|(name, effect)| note(name, effect.was.end.unwrap_or_default()));
-        lasting.into_iter().for_each(|(end, position)| partition.ends.add(end, position));
+        lasting.into_iter().for_each(|(end, position, name)| partition.ends.add(end, position, &name));
         partition.has_dead_cells |= have_cells_died;
         Ok(batch.len())
     }
@@ -213,7 +220,7 @@ impl Bucket {
             }
             (visited, last) = (visited + 1, Some(position));
             let ends = self.decode(position, key, record).and_then(|cell| cell.first_end());
-            ends.into_iter().for_each(|end| partition.ends.add(end, position));
+            ends.into_iter().for_each(|end| partition.ends.add(end, position, key));
             true
         });
         read.map_err(stored).inspect_err(|_| partition.ends.doubt())?;

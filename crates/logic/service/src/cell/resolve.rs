@@ -146,6 +146,21 @@ impl Cell<'_> {
         self.siblings.iter().filter(counts).filter_map(Sibling::bytes)
     }
 
+    /// As [`Cell::values`], with the increments: as a part of the winner, or as a value of their own.
+    pub(crate) fn alternatives(&self, now_ms: u64) -> Vec<Cow<'_, [u8]>> {
+        let Some(shown) = self.sums().next().and_then(|_| self.value(now_ms)) else {
+            return self.values(now_ms).map(Cow::Borrowed).collect();
+        };
+        let is_rival = |sibling: &&Sibling<'_>| {
+            sibling.is_candidate()
+                && self.winner() != Some(sibling.dot)
+                && self.deadline_of(sibling).is_none_or(|at| at > now_ms)
+        };
+        let rivals = self.siblings.iter().filter(is_rival).filter_map(Sibling::bytes).map(Cow::Borrowed);
+        let hidden = self.hidden_increments().map(|(_, sum)| Cow::Owned(sum));
+        rivals.chain(hidden).chain([shown.bytes]).collect()
+    }
+
     /// The number of registers and deletions that compete for the value.
     pub(crate) fn candidates(&self) -> usize {
         self.siblings.iter().filter(|sibling| sibling.is_candidate()).count()

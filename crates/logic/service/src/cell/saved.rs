@@ -52,12 +52,25 @@ impl SavedRecord {
         let name = Bytes::copy_from_slice(name);
         // No value has expired at time 0. A restore leaves out those that have expired by then.
         let writes = match cell.value(0) {
-            Some(sum) if cell.total().is_some() || cell.base().is_some_and(|base| !base.is_candidate()) => {
+            Some(sum)
+                if cell.sums().next().is_some() || cell.base().is_some_and(|base| !base.is_candidate()) =>
+            {
                 let value = Some(sum.bytes.into_owned().into());
-                vec![SavedWrite { value, expires_at: sum.expires_at, kind: cell.kind() as u8 }]
+                let expires_at = sum.expires_at;
+                // The shown value takes the place of the winner.
+                let mut writes = writes_of(cell, cell.winner());
+                writes.retain(|write| write.value.is_some());
+                let hidden = cell.hidden_increments().map(|(_, sum)| Bytes::from(sum));
+                writes.extend(hidden.map(|sum| SavedWrite {
+                    value: Some(sum),
+                    expires_at,
+                    kind: Kind::String as u8,
+                }));
+                writes.push(SavedWrite { value, expires_at, kind: cell.kind() as u8 });
+                writes
             }
             None if cell.values(0).next().is_none() => return Self::removed(name),
-            _ => writes_of(cell),
+            _ => writes_of(cell, None),
         };
         let cleared = cell.cleared();
         Self {
@@ -102,8 +115,10 @@ impl SavedRecord {
 }
 
 /// Losers are kept, because services and clients may read them.
-fn writes_of(cell: &Cell<'_>) -> Vec<SavedWrite> {
-    let is_write = |sibling: &&Sibling<'_>| sibling.is_candidate() && !sibling.is(Role::Emptied);
+fn writes_of(cell: &Cell<'_>, omitted: Option<Dot>) -> Vec<SavedWrite> {
+    let is_write = |sibling: &&Sibling<'_>| {
+        sibling.is_candidate() && !sibling.is(Role::Emptied) && Some(sibling.dot) != omitted
+    };
     let mut siblings: Vec<&Sibling<'_>> = cell.siblings.iter().filter(is_write).collect();
     siblings.sort_by_key(|sibling| (sibling.stamp, sibling.dot));
     let saved = |sibling: &Sibling<'_>| {

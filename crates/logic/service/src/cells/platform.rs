@@ -8,7 +8,7 @@ use bytes::Bytes;
 use slipring_model::{Bug, Dot, VersionVector};
 
 use super::{Beside, Cells, Change, Subcells};
-use crate::cell::{Intent, Presence, Value, ValueKind, Write};
+use crate::cell::{Content, Intent, Presence, Value, ValueKind, Write};
 use crate::order::{Place, Rules, Search};
 use crate::query::Queried;
 
@@ -141,6 +141,21 @@ impl<'c> Cells<'c> {
     pub fn into_write(self) -> Option<Write> {
         let intent = self.intent();
         Some(Write { change: self.into_change()?, intent })
+    }
+
+    /// Every concurrent value, including the increments.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn alternatives(&self) -> Vec<Bytes> {
+        self.cell.alternatives(self.now_ms).into_iter().map(|value| value.into_owned().into()).collect()
+    }
+
+    /// Whether the value contains increments that a context does not cover.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn has_increments_beyond(&self, seen: &VersionVector) -> bool {
+        let mut sums = self.cell.siblings.iter().filter(|sibling| matches!(sibling.content, Content::Sum(_)));
+        sums.any(|sum| !seen.covers(sum.dot)) && self.value().is_some()
     }
 
     /// See [`Cell::is_emptied`](crate::Cell::is_emptied).

@@ -19,8 +19,8 @@ import yaml
 import backups
 import blobs
 import regions
-import test_global
 import strong
+import test_global
 from conftest import ROOT, Cluster, free_port, freeze, slipring, wait_until
 from operated import certify, hang_up, metric, metrics, running, wait_for_line
 from test_clocks import WrongCluster

@@ -8,9 +8,9 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
-use slipring_model::BucketPolicy;
 pub use slipring_model::Bug;
 use slipring_model::bucket::Durability;
+use slipring_model::{BucketPolicy, Mutant};
 use slipring_node::Builder;
 use slipring_oracle::bounds;
 
@@ -40,6 +40,14 @@ pub fn run(seed: u64, bug: Option<Bug>) -> Report {
     };
     Bug::plant(None);
     report
+}
+
+/// Runs a global bucket with a mutant. Concurrent writes of one member are rare within a cluster.
+pub(crate) fn run_mutant(seed: u64, mutant: Option<Mutant>) -> Report {
+    Mutant::plant(mutant);
+    let report = run(2 * seed + 1, None);
+    Mutant::plant(None);
+    Report { seed, ..report }
 }
 
 /// Runs many seeds on this many threads. Calls `each` with every report, in no order.

@@ -555,7 +555,7 @@ def test_removed_region_rejects_writes_and_exports_its_unsent_ones(tmp_path):
         assert sorted(line["key"] for line in lines if "more" not in line) == sorted(
             [*unsent, "hash", "set", "deleted"]
         )
-        assert [line["key"] for line in lines if line.get("expires_at_ms") == 1] == ["deleted"]
+        assert [line["key"] for line in lines if line.get("expires_at_ms") == 10**12] == ["deleted"]
         slipring("import", "--merge", "--bucket", BUCKET, file, node=a.node)
         assert near.exists(*unsent) == len(unsent) and near.hgetall("hash") == fields
         assert near.get("deleted") == b"v"

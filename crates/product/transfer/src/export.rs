@@ -39,7 +39,7 @@ pub struct Export {
     #[arg(long, value_name = "ADDR")]
     redis: Vec<String>,
     /// Only the keys of a global bucket with writes of this cluster that other clusters may lack, as after its removal from the
-    /// federation. A deleted key appears as an empty string that expired in 1970.
+    /// federation. A deleted key appears as an empty string that expired in 2001.
     #[arg(long)]
     unsent: bool,
 }
@@ -209,7 +209,8 @@ fn deleted(database: u32, key: Bytes) -> Record {
         database,
         key,
         value: Value::String(Bytes::new()),
-        expires_at: Some(1),
+        // An import would take a smaller number for seconds, and refuse it.
+        expires_at: Some(1_000_000_000_000),
         is_first: true,
         is_last: true,
     })

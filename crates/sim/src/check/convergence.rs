@@ -63,12 +63,14 @@ fn without_dead_cells(copy: &Copy) -> Copy {
 
 /// A record without the bytes of expired values.
 fn settled(record: &[u8], now_ms: u64) -> Vec<u8> {
-    let expired = Cell::decode(record).ok().and_then(|cell| cell.expired(now_ms));
-    let mut bytes = Vec::new();
-    match expired {
-        Some(cell) => cell.encode(&mut bytes),
-        None => bytes.extend_from_slice(record),
+    let Ok(cell) = Cell::decode(record) else { return record.to_vec() };
+    let mut cell = cell.clone().expired(now_ms).unwrap_or(cell);
+    // The digest covers all baselines but a replica's own note of a drop, which a late renewal leaves behind.
+    let mut bytes = cell.digest().to_le_bytes().to_vec();
+    for sibling in cell.siblings.iter_mut() {
+        sibling.baselines.clear();
     }
+    cell.encode(&mut bytes);
     bytes
 }
 

@@ -556,9 +556,10 @@ def test_removed_region_rejects_writes_and_exports_its_unsent_ones(tmp_path):
             [*unsent, "hash", "set", "deleted"]
         )
         assert [line["key"] for line in lines if line.get("expires_at_ms") == 10**12] == ["deleted"]
+        assert near.get("deleted") == b"v"
         slipring("import", "--merge", "--bucket", BUCKET, file, node=a.node)
         assert near.exists(*unsent) == len(unsent) and near.hgetall("hash") == fields
-        assert near.get("deleted") == b"v"
+        assert near.get("deleted") is None
         assert "only a global bucket" in slipring("export", "--unsent", node=c.node, check=False).stderr
 
         slipring("federation", "join", a.invite(), node=c.node)

@@ -115,8 +115,9 @@ fn every_crate_and_test_file_is_mapped() {
     for package in PACKAGES.iter() {
         let steps = steps(&format!("{}/src/lib.rs", package.folder.display()));
         assert!(tests_package(&steps, &package.name), "{}", package.name);
-        let is_in_binary =
-            !["crates/dev", "crates/sim", "examples"].iter().any(|group| package.folder.starts_with(group));
+        let is_in_binary = !["crates/dev", "crates/sim", "crates/logic/oracle", "examples"]
+            .iter()
+            .any(|group| package.folder.starts_with(group));
         assert_eq!(tests_module(&steps, "test_users"), is_in_binary, "{}", package.name);
     }
     for module in MODULES.keys().filter(|module| subjects::is_test(module)) {

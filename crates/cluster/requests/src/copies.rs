@@ -7,8 +7,8 @@ use slipring_peering::is_question;
 use slipring_replica::{BucketView, Refusal, View, Waiter, transaction};
 use slipring_wire::{CopyRequest, Digest, Fetch, Reply, Store};
 
+use crate::failure::unknown_bucket;
 use crate::local_node::LocalNode;
-use crate::requests::unknown_bucket;
 
 /// This node's copies, for coordinators on other nodes.
 pub struct Copies {

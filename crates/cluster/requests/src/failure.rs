@@ -5,6 +5,10 @@ use slipring_model::{Error, ErrorKind};
 use slipring_replication::Shortfall;
 use slipring_transport::SendError;
 
+pub(crate) fn unknown_bucket() -> Error {
+    Error::unavailable("this node does not know that bucket yet")
+}
+
 /// Too few replicas can be reached for a request.
 pub(crate) fn unreachable(reachable: Shortfall) -> Error {
     let Shortfall { held, needed, members, side } = reachable;

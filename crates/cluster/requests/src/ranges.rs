@@ -17,8 +17,9 @@ use slipring_model::{BucketId, Error, Moment, NodeId, Position};
 use slipring_replica::{BucketView, Place, View};
 use slipring_wire::{RangeRequest, Reply};
 
+use crate::failure::unknown_bucket;
 use crate::local_node::LocalNode;
-use crate::requests::{HintSink, unknown_bucket};
+use crate::requests::HintSink;
 
 pub use count::Counted;
 pub use region::Region;

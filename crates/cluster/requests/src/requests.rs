@@ -547,7 +547,3 @@ pub(crate) fn check_key(key: &[u8]) -> Result<(), Error> {
     }
     Ok(())
 }
-
-pub(crate) fn unknown_bucket() -> Error {
-    Error::unavailable("this node does not know that bucket yet")
-}

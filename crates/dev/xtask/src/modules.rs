@@ -127,7 +127,7 @@ const MODULES: &[(&str, &str)] = &[
     ("replication", "exchange hint quorums read tree unsent write"),
     (
         "requests",
-        "absences tenures failure target hot_keys metrics operation+batching/list local_node call batching/mailbox in_flight+batching/members batching/batch batching/forming batching/prefetch batching/shared acks execution+requests+strong+on_demand+copies claims batching/replica read write batching/write batching/read batching/forward batching/start durability ranges replies permission transaction footprint batching own_writes",
+        "absences tenures failure target hot_keys metrics operation+batching/list local_node call batching/mailbox in_flight+batching/members batching/batch batching/forming batching/prefetch batching/shared acks copies execution+requests+strong+on_demand claims batching/replica read write batching/write batching/read batching/forward batching/start durability ranges replies permission transaction footprint batching own_writes",
     ),
     ("resp", "parse"),
     ("ring", "placement layout objections succession"),
@@ -154,7 +154,7 @@ const MODULES: &[(&str, &str)] = &[
     ),
     (
         "storage",
-        "files ballast disk_space engine faults journal lock machine_memory manifest memory open_files private seal sealed_file error+format meta_check meta_file mark meta watched packed disk migration data_dir",
+        "files ballast disk_space engine faults journal lock machine_memory manifest memory open_files private seal sealed_file format_numbers error format meta_check meta_file mark meta watched packed disk migration data_dir",
     ),
     ("tasks", "block_in_place company let_others_run lock log_limit boxed opaque incidents tasks"),
     ("telemetry", "incident messages collector variables config connection delivery spans metrics export"),

@@ -13,11 +13,9 @@ use std::path::Path;
 
 use crate::Error;
 use crate::files::write;
+pub use crate::format_numbers::FORMAT;
+pub(crate) use crate::format_numbers::PACKED_FORMAT;
 
-/// The format of a new or migrated directory.
-pub const FORMAT: u32 = 1;
-/// The newest format. A directory gets it only once its node cannot return to a release without packs.
-pub(crate) const PACKED_FORMAT: u32 = 2;
 pub(crate) const FORMAT_FILE: &str = "format";
 /// Later formats may add lines after the number.
 const READ_BYTES_MAX: u64 = 64;

@@ -12,6 +12,7 @@ mod error;
 pub mod faults;
 mod files;
 mod format;
+mod format_numbers;
 mod journal;
 mod lock;
 mod machine_memory;

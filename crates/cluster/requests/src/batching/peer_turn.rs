@@ -16,9 +16,10 @@ use crate::batching::forming::Forming;
 use crate::batching::list::{Kind, List, Lists};
 use crate::batching::start::{self, can_share};
 use crate::call::CallOptions;
+use crate::failure::unknown_bucket;
 use crate::in_flight::{Nodes, Origin, Work};
 use crate::operation::forwarder::Forwarder;
-use crate::requests::{Requests, unknown_bucket};
+use crate::requests::Requests;
 use crate::target::Target;
 use slipring_traces::Trace;
 

@@ -20,10 +20,10 @@ use tokio::sync::oneshot;
 
 use crate::call::{Call, CallOptions, Pending};
 use crate::copies::wait_for_copy;
-use crate::failure::{too_few, unreachable};
+use crate::failure::{too_few, unknown_bucket, unreachable};
 use crate::in_flight::Terms;
 use crate::operation::{answer_of, hold};
-use crate::requests::{Requests, unknown_bucket};
+use crate::requests::Requests;
 use crate::target::Target;
 use crate::transaction::{Transaction, name_of};
 

@@ -20,13 +20,13 @@ use slipring_wire::{Compare, Slices};
 use tokio::sync::oneshot;
 
 use crate::copies::wait_for_copy;
-use crate::failure::too_few;
+use crate::failure::{too_few, unknown_bucket};
 use crate::in_flight::{Nodes, Terms, Work};
 use crate::operation::Operation;
 use crate::operation::events::Events;
 use crate::operation::needs::OnDemand;
 use crate::operation::together::Together;
-use crate::requests::{Requests, unknown_bucket};
+use crate::requests::Requests;
 use crate::target::Target;
 use slipring_clients::ClientMemory;
 

@@ -8,7 +8,7 @@ use slipring_tasks::Boxed;
 use slipring_wire::Count;
 
 use super::{Ranges, Region};
-use crate::requests::unknown_bucket;
+use crate::failure::unknown_bucket;
 
 /// The pause before a replica that cannot count yet is asked again.
 const COUNT_AGAIN_AFTER: Duration = Duration::from_millis(20);

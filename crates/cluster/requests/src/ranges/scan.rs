@@ -16,7 +16,7 @@ use slipring_tasks::Boxed;
 use slipring_wire::{Keys, Scan};
 
 use super::{Ranges, Region, place_of, within_partition};
-use crate::requests::unknown_bucket;
+use crate::failure::unknown_bucket;
 
 /// The maximum number of reads for one page. After them, the page has the keys that were found so far.
 const LOOKS_PER_PAGE: usize = 1024;

@@ -167,7 +167,6 @@ impl<'a> Cell<'a> {
         if intent.presence.is_some() {
             cleared.get_or_insert_default();
         }
-        let baselines = self.baselines().collect();
         let mut update = Update { cell: self, next: dot, stamp, kind, expires_at, cleared };
         match intent.presence {
             Some(Presence::Emptied) => update.empty(),
@@ -185,7 +184,6 @@ impl<'a> Cell<'a> {
         // A later clearing covers the changes of members only if the context of their header does.
         let last = Dot { counter: dot.counter.max(update.next.counter - 1), ..dot };
         update.cell.context.add(last);
-        update.cell.keep_baselines(baselines, Some(last));
         (update.cell, last)
     }
 }
@@ -313,6 +311,8 @@ impl<'a> Update<'a> {
         let mut sum = self.sibling(Content::Sum(0), Some(Role::Value));
         sum.set_note(Note::Origin, origin);
         sum.set_sum(&(before + delta));
+        let carried = self.cell.sum_of(dot.actor).into_iter().flat_map(Sibling::carried).collect();
         self.cell.replace(|old| old.is_sum() && old.dot.actor == dot.actor, sum);
+        self.cell.keep_baselines(carried, Some(dot));
     }
 }

@@ -109,7 +109,10 @@ impl<'a> Cell<'a> {
     pub(super) fn keep_baselines(&mut self, baselines: Vec<Baseline>, carrier: Option<Dot>) {
         for baseline in baselines {
             let actor = baseline.dot.actor;
-            if self.baselines().any(|known| known.dot.actor == actor && known.dot >= baseline.dot) {
+            // Without the sum, a write cannot rely on another carrier: another replica may be replacing that one right now.
+            let is_known =
+                self.baselines().any(|known| known.dot.actor == actor && known.dot >= baseline.dot);
+            if is_known && self.sum_of(actor).is_some() {
                 continue;
             }
             let holder = match self.sum_of(actor) {

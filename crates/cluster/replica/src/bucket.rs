@@ -230,6 +230,7 @@ impl Bucket {
         (run, keep): (impl FnOnce(&Context, &mut Cells<'_>) -> R, impl FnOnce(&[u8]) -> Option<Bytes>),
     ) -> Result<Executed<R>, Refusal> {
         context.random = partition.draw(address.actor);
+        self.find_early_sums(partition, address.key, address.is_alone)?;
         let may_lack_keys = self.may_lack_keys(address);
         let (mut run, mut response, mut change, mut failure) = (Some(run), None, None, None);
         let mut is_late = false;

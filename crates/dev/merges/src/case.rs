@@ -41,6 +41,8 @@ pub enum Step {
     },
     /// A replica does its background work.
     Sweep(usize),
+    /// A replica loses all that it keeps only in memory.
+    Restart(usize),
     /// One round of the tombstone purge.
     Purge,
 }
@@ -71,6 +73,12 @@ impl Case {
     #[must_use]
     pub fn new(steps: Vec<Step>) -> Self {
         Self { replicas: 2, is_global: true, uses_intents: true, settings: Settings::default(), steps }
+    }
+
+    /// The same case with so many replicas.
+    #[must_use]
+    pub fn with_replicas(self, replicas: usize) -> Self {
+        Self { replicas, ..self }
     }
 
     /// The same case with writes in the form of release 0.1.2, as during an upgrade.

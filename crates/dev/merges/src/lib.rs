@@ -11,4 +11,4 @@ mod run;
 mod search;
 
 pub use case::{Case, Part, Step};
-pub use search::{Breadth, check, failure, pairs, schedules, sequence};
+pub use search::{Breadth, check, counting, failure, pairs, schedules, sequence};

@@ -21,6 +21,7 @@ const BITS: u8 = 4;
 pub(crate) struct Replica {
     pub(crate) bucket: Bucket,
     pub(crate) context: Context,
+    engine: Arc<MemoryEngine>,
     actor: Actor,
     epoch: u64,
 }
@@ -35,24 +36,39 @@ pub(crate) fn partition() -> PartitionId {
     Position::of(&tagged("k")).partition(BITS)
 }
 
+fn open(case: &Case, engine: Arc<MemoryEngine>) -> Bucket {
+    let mut policy = if case.is_global { BucketPolicy::durable().global() } else { BucketPolicy::durable() };
+    if case.settings.is_custom {
+        policy.service = "custom".into();
+    }
+    let name = "default".parse().expect("a valid name");
+    let bucket = Bucket::open(BucketId(0), name, policy, engine, BITS).expect("no damage");
+    bucket.use_intents(case.uses_intents);
+    bucket
+}
+
 impl Replica {
     pub(crate) fn new(case: &Case, number: usize) -> Self {
-        let mut policy =
-            if case.is_global { BucketPolicy::durable().global() } else { BucketPolicy::durable() };
-        if case.settings.is_custom {
-            policy.service = "custom".into();
-        }
-        let name = "default".parse().expect("a valid name");
-        let bucket = Bucket::open(BucketId(0), name, policy, Arc::new(MemoryEngine::new()), BITS)
-            .expect("an empty engine");
-        bucket.use_intents(case.uses_intents);
+        let engine = Arc::new(MemoryEngine::new());
+        let bucket = open(case, Arc::clone(&engine));
         // Packed and unpacked copies must merge alike.
         if number != 1 {
             bucket.start_packing().expect("memory has no format");
         }
         let default_ttl_ms = case.settings.default_ttl_ms;
         let context = Context { now_ms: 0, random: 0, default_ttl_ms, keeps_siblings: false };
-        Self { bucket, context, actor: Actor { assignment: number as u64 + 1, incarnation: 1 }, epoch: 0 }
+        Self {
+            bucket,
+            context,
+            engine,
+            actor: Actor { assignment: number as u64 + 1, incarnation: 1 },
+            epoch: 0,
+        }
+    }
+
+    pub(crate) fn restart(&mut self, case: &Case) {
+        self.bucket = open(case, Arc::clone(&self.engine));
+        self.actor.incarnation += 1;
     }
 
     fn at<R>(&self, key: &Bytes, run: impl FnOnce(&CellAddress<'_>) -> R) -> R {
@@ -173,6 +189,7 @@ impl Replica {
 
     /// Removes dead members, and clears the keys that have ended.
     pub(crate) fn sweep(&self) {
+        while self.bucket.count_some(partition()).expect("no damage") {}
         let mut next = Some(partition().start(BITS));
         while let Some(from) = next {
             let swept = dead_cells::sweep_some(&self.bucket, from, || false).expect("no damage");

@@ -102,6 +102,9 @@ impl Run<'_> {
                 }
                 self.sweep(at)?;
             }
+            Step::Restart(at) => {
+                self.sites.get_mut(at).expect("the case has this replica").replica.restart(self.case);
+            }
             Step::Purge => self.purge()?,
         }
         Ok(())

@@ -167,3 +167,30 @@ pub fn sequence(seed: u64) -> Case {
 fn pick<T: Copy>(rng: &mut Rng, choices: &[T]) -> T {
     *rng.choice(choices).expect("there are choices")
 }
+
+/// A long history in which three regions count in one field and delete it. The last region is cut off for most of it.
+#[must_use]
+pub fn counting(seed: u64) -> Case {
+    let mut rng = Rng::with_seed(seed);
+    let requests = ["HINCRBY k a 1", "HINCRBY k a 1", "HINCRBY k a 1", "DEL k", "HDEL k a", "HSET k a 6"];
+    let mut steps = vec![Step::Run(2, "HINCRBY k a 5"), Step::Exchange, Step::Run(2, "HINCRBY k a 1")];
+    for _ in 0..12 {
+        let from = pick(&mut rng, &[0, 1]);
+        let to = 1 - from;
+        steps.push(Step::Run(from, pick(&mut rng, &requests)));
+        match pick(&mut rng, &[0, 1, 2, 2, 2, 3, 4]) {
+            0 => steps.push(Step::Send { from, to, part: Part::All }),
+            1 => steps.push(Step::Sweep(from)),
+            // Two messages cross.
+            2 => steps.extend([
+                Step::Delay { from: to, to: from, part: Part::Members },
+                Step::Send { from, to, part: Part::All },
+                Step::Arrive,
+            ]),
+            3 => steps.push(Step::Restart(from)),
+            _ => {}
+        }
+    }
+    steps.push(Step::Exchange);
+    Case::new(steps).with_replicas(3)
+}

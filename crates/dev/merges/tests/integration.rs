@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use slipring_kv::KV;
 use slipring_merges::Step::{self, Exchange, Run, Sweep, Wait};
-use slipring_merges::{Breadth, Case, Part, check, failure, pairs, schedules, sequence};
+use slipring_merges::{Breadth, Case, Part, check, counting, failure, pairs, schedules, sequence};
 use slipring_model::Bug;
 use slipring_oracle::cases::REDIS;
 use slipring_oracle::table;
@@ -66,6 +66,44 @@ fn plain_deletion_subtracts_the_increments_that_it_held() {
 }
 
 #[test]
+fn deletion_after_a_restart_subtracts_a_sum_that_is_ahead_of_its_header() {
+    for deletion in ["DEL k", "FLUSHDB"] {
+        // A sweep counts the keys first.
+        for pause in [Wait { seconds: 0 }, Sweep(1)] {
+            check([Case::new(vec![
+                Run(0, "HINCRBY k a 5"),
+                Exchange,
+                Run(0, "HINCRBY k a 1"),
+                Step::Send { from: 0, to: 1, part: Part::Members },
+                Step::Restart(1),
+                pause,
+                Run(1, deletion),
+                Exchange,
+            ])]);
+        }
+    }
+}
+
+#[test]
+fn deleted_increments_stay_deleted_while_their_region_is_away() {
+    let between_the_others = [
+        Step::Delay { from: 0, to: 1, part: Part::Members },
+        Step::Send { from: 1, to: 0, part: Part::All },
+        Step::Arrive,
+    ];
+    let increments = [Run(0, "HINCRBY k a 1"), Run(1, "HINCRBY k a 1")];
+    let mut steps = vec![Run(2, "HINCRBY k a 5"), Exchange, Run(2, "HINCRBY k a 1")];
+    steps.extend([Run(0, "DEL k"), Run(1, "DEL k")]);
+    // After the first round, both sums carry the baseline. In the second, each region replaces its own.
+    for _ in 0..2 {
+        steps.extend_from_slice(&increments);
+        steps.extend_from_slice(&between_the_others);
+    }
+    steps.push(Exchange);
+    check([Case::new(steps).with_replicas(3)]);
+}
+
+#[test]
 fn score_keeps_concurrent_increments() {
     check_after("DEL k", &[Run(0, "ZINCRBY k 100 a"), Run(1, "ZINCRBY k 1 a")]);
 }
@@ -99,6 +137,11 @@ fn sampled_pairs_agree_with_the_oracle() {
 #[test]
 fn sequences_agree_with_the_oracle() {
     check((0..100).map(sequence));
+}
+
+#[test]
+fn long_counts_agree_with_the_oracle() {
+    check((0..200).map(counting));
 }
 
 /// A command has a rule if it has a case that the oracle interprets.

@@ -1,6 +1,6 @@
 //! The full run: all pairs, and many sequences.
 
-use slipring_merges::{Breadth, check, pairs, sequence};
+use slipring_merges::{Breadth, check, counting, pairs, sequence};
 
 /// A quick first result: the next test includes these pairs.
 #[test]
@@ -16,4 +16,5 @@ fn all_pairs_agree_with_the_oracle() {
 #[test]
 fn many_sequences_agree_with_the_oracle() {
     check((100..5_000).map(sequence));
+    check((200..3_000).map(counting));
 }

@@ -60,6 +60,10 @@ impl Bucket {
         range: RangeInclusive<Position>,
         clearing: &Clearing<'_>,
     ) -> Result<Page, Refusal> {
+        if self.enter(*range.start())?.merges(clearing.is_alone) {
+            // The count finds the early sums, which the clearings must cover.
+            while self.count_some(range.start().partition(self.bits))? {}
+        }
         let mut guard = self.enter(*range.start())?;
         let partition = &mut *guard;
         partition.admit(clearing.epoch)?;

@@ -10,8 +10,10 @@ use std::ops::RangeInclusive;
 use std::sync::atomic::Ordering;
 
 use slipring_model::{Error, PartitionId, Position, record_name};
+use slipring_service::Cell;
 use slipring_tasks::lock;
 
+use super::dead_cells::Headers;
 use super::live::{Counts, Live};
 use super::{Bucket, Partition};
 use crate::budget::PIECE_RECORDS;
@@ -43,6 +45,7 @@ impl Bucket {
         let mut guard = self.partition(end);
         let Some(from) = guard.uncounted.filter(|_| !guard.is_over) else { return Ok(false) };
         let (mut next, mut last, mut visited, mut bytes) = (None, None, 0, 0);
+        let mut counters = Vec::new();
         self.engine
             .scan(self.id, from..=end, None, &mut |position, key, record| {
                 if (visited >= PIECE_RECORDS || bytes >= PIECE_BYTES) && last != Some(position) {
@@ -61,16 +64,32 @@ impl Bucket {
                 self.live.note_trace(position, Counts::default(), worth);
                 cell.iter().filter(|_| worth.is_trace).for_each(|cell| guard.note_trace(position, cell));
                 guard.ends.note(position, key, None, worth.end);
+                if record_name::is_cell(key) && cell.is_some_and(|cell| cell.has_exact_sums()) {
+                    counters.extend(record.map(|record| (key.to_vec(), record.to_vec())));
+                }
                 true
             })
             .map_err(stored)?;
         guard.uncounted = next;
+        let mut headers = Headers::default();
+        for (name, record) in &counters {
+            // A damaged header allows no clearing until it is repaired.
+            if let Ok(Some((key, header))) = headers.of(self, name)
+                && let (Ok(header), Ok(member)) = (Cell::decode(header), Cell::decode(record))
+            {
+                guard.early_sums.note_member(key, &header, &member);
+            }
+        }
         Ok(next.is_some())
     }
 
     /// The count for the next start. `None` if the count is incomplete, or if the state of the engine is unknown.
     pub fn saved_count(&self) -> Option<Vec<u8>> {
         let batches = self.engine.batches().filter(|_| self.is_counted())?;
+        // Only a new count would find them again.
+        if self.partitions.iter().any(|part| !lock(part).early_sums.is_empty()) {
+            return None;
+        }
         let bits = self.bits | if self.live.have_cells_ends() { CELLS_END } else { 0 };
         let mut bytes = [batches.to_le_bytes().as_slice(), &[bits]].concat();
         bytes.extend(self.live.numbers().flat_map(u32::to_le_bytes));

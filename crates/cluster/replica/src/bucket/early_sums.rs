@@ -1,45 +1,97 @@
 //! Sums of members that have arrived before the header of their write.
 //!
 //! Such a sum has replaced the one that the header covers. If a clearing covered only the header's context, no replica would know the
-//! baseline, and all earlier increments would return. So a clearing covers these sums too.
+//! baseline, and all earlier increments would return. So a clearing covers these sums too. After a start, the count of keys finds them again.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use slipring_model::VersionVector;
-use slipring_service::{Cell, Content};
+use slipring_model::{Error, Position, VersionVector, limits, record_name};
+use slipring_service::{Cell, Content, Kind};
+
+use super::{Bucket, Partition, decode};
+use crate::failure::stored;
 
 /// The most keys of one partition. A header usually follows its members within a batch.
 const KEYS_MAX: usize = 1024;
 
-/// The dots of the early sums, by the names of their headers.
 #[derive(Clone, Default)]
-pub(super) struct EarlySums(BTreeMap<Bytes, VersionVector>);
+pub(super) struct EarlySums {
+    /// By the names of their headers.
+    dots: BTreeMap<Bytes, VersionVector>,
+    /// The large keys that were searched ahead of the count. Merges keep their dots current.
+    searched: BTreeSet<Bytes>,
+}
+
+impl Bucket {
+    /// Finds the early sums of a key that may be cleared next, unless the count has found all.
+    #[inline]
+    pub(super) fn find_early_sums(
+        &self,
+        partition: &mut Partition,
+        key: &[u8],
+        is_alone: bool,
+    ) -> Result<(), Error> {
+        if partition.uncounted.is_none() || !partition.merges(is_alone) {
+            return Ok(());
+        }
+        partition.early_sums.search(self, key)
+    }
+}
 
 impl EarlySums {
+    #[cold]
+    fn search(&mut self, bucket: &Bucket, key: &[u8]) -> Result<(), Error> {
+        let position = Position::of(key);
+        let Some(record) = bucket.cell(position, key)? else { return Ok(()) };
+        let Ok(header) = Cell::decode(&record) else { return Ok(()) };
+        if header.cleared().is_none() || header.kind() == Kind::Set || self.searched.contains(key) {
+            return Ok(());
+        }
+        let mut visited = 0;
+        let visit = &mut |_, name: &[u8], record: Option<&[u8]>| {
+            visited += 1;
+            if record_name::split(name).0 == key
+                && let Ok(member) = decode(record)
+            {
+                self.note_member(key, &header, &member);
+            }
+            true
+        };
+        bucket.engine.scan(bucket.id, position.of_cells(), None, visit).map_err(stored)?;
+        if visited > limits::SCAN_PIECE_RECORDS && self.searched.len() < KEYS_MAX {
+            self.searched.insert(Bytes::copy_from_slice(key));
+        }
+        Ok(())
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.dots.is_empty()
+    }
+
     pub(super) fn note_member(&mut self, key: &[u8], header: &Cell<'_>, member: &Cell<'_>) {
         for sum in member.siblings.iter().filter(|sibling| matches!(sibling.content, Content::Sum(_))) {
             if !header.context.covers(sum.dot) {
-                if self.0.len() >= KEYS_MAX && !self.0.contains_key(key) {
-                    self.0.pop_first();
+                if self.dots.len() >= KEYS_MAX && !self.dots.contains_key(key) {
+                    self.dots.pop_first();
                 }
-                self.0.entry(Bytes::copy_from_slice(key)).or_default().add(sum.dot);
+                self.dots.entry(Bytes::copy_from_slice(key)).or_default().add(sum.dot);
             }
         }
     }
 
     #[inline]
     pub(super) fn note_header(&mut self, key: &[u8], record: &[u8]) {
-        if let Some(sums) = self.0.get(key)
+        if let Some(sums) = self.dots.get(key)
             && Cell::decode(record).is_ok_and(|header| header.context.descends(sums))
         {
-            self.0.remove(key);
+            self.dots.remove(key);
         }
     }
 
     /// The sums that a clearing of this header must cover. The creation of an absent key covers none.
     pub(super) fn under(&self, key: &[u8], header: &Cell<'_>) -> Option<&VersionVector> {
         let had_value = || header.siblings.iter().any(|sibling| sibling.content != Content::Tombstone);
-        self.0.get(key).filter(|_| had_value())
+        self.dots.get(key).filter(|_| had_value())
     }
 }

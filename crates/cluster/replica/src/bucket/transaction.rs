@@ -102,6 +102,7 @@ fn execute_in(
     let unchanged = |response| Executed { response, cell: None, is_changed: false, overwrite: None };
     let (mut records, mut bytes) = (Records::new(), 0);
     for step in &steps {
+        bucket.find_early_sums(partition, &step.key, address.is_alone)?;
         touch(bucket, (&mut records, &mut bytes), address.position, &step.key, &step.scope)?;
     }
     let mut steps = match bucket.may_lack_keys(address) {

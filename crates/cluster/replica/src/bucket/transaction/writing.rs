@@ -132,6 +132,7 @@ impl Writing<'_> {
                 header.context.add(Dot { actor: self.address.actor, counter: self.partition.counter });
             }
             cleared.join(&header.context);
+            self.bucket.find_early_sums(self.partition, &key.name, self.address.is_alone)?;
             if let Some(sums) = self.partition.early_sums.under(&key.name, &header) {
                 cleared.join(sums);
             }

@@ -341,3 +341,20 @@ def test_transaction_and_script_are_all_or_nothing(cluster):
 def test_bucket_with_siblings_says_why_it_has_none(alone):
     wire = Wire(alone.nodes[0].redis_port, create(alone, "siblings", "--set", "on_conflict=siblings"))
     assert "because it keeps siblings" in error_of(wire.ask("HSET", "h", "f", 1))
+
+
+def test_transaction_reads_and_deletes_a_set_that_is_too_large_for_single_removals():
+    cluster = Cluster(2, ("--request-timeout-ms", "30000"))
+    try:
+        one, other = (Wire(node.redis_port) for node in cluster.nodes)
+        for first in range(0, 51_000, 1_000):
+            assert one.ask("SADD", "large", *range(first, first + 1_000)) == 1_000
+        assert one.ask("MULTI") == OK
+        one.ask("SCARD", "large")
+        one.ask("DEL", "large")
+        assert one.ask("EXEC") == [51_000, 1]
+        assert other.ask("EXISTS", "large") == 0
+        assert other.ask("SADD", "large", 7) == 1
+        assert one.ask("SMEMBERS", "large") == [b"7"]
+    finally:
+        cluster.close()

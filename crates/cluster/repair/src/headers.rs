@@ -58,7 +58,8 @@ async fn repair(
         let bucket = &view.bucket(key.0)?.bucket;
         let lead_ms = if bucket.policy.is_global() { lead_ms } else { 0 };
         let expired_ms = local.peering.time.agreed_ms().saturating_sub(lead_ms);
-        bucket.may_disagree(&key.1, expired_ms).ok()?.then(|| (key.clone(), lead_ms))
+        // An unreadable key stays in doubt, because its repair fails too.
+        bucket.may_disagree(&key.1, expired_ms).unwrap_or(true).then(|| (key.clone(), lead_ms))
     };
     let look = || Ok::<Vec<_>, Error>(keys.iter().filter_map(suspect).collect());
     let suspects = local.stores.budget.run(Class::Asked, look).await.unwrap_or_default();

@@ -2,6 +2,7 @@
 //!
 //! The receiver grants credit for messages that it has handled, so at most one window of messages is
 //! unhandled. Further messages wait here. If the queue is full, the sender gets `Overloaded`.
+//! Urgent messages have a queue of their own, and need no credit.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
@@ -18,6 +19,10 @@ use crate::incident::PeerIncident;
 
 /// The most messages that a peer has received and not handled yet.
 const CREDIT_WINDOW: u32 = 16 * 1024;
+/// A longer frame travels in pieces of this size, with urgent messages between them. A piece takes 21 ms at 50 Mbit/s.
+pub(crate) const PIECE_BYTES: usize = 128 * 1024;
+/// The most urgent messages that wait for one peer.
+const URGENT_MESSAGES_MAX: usize = 16 * limits::SHARDS_MAX;
 
 /// A connection with a peer.
 pub(crate) struct Link {
@@ -42,6 +47,7 @@ pub(crate) struct Link {
 #[derive(Default)]
 struct Queue {
     messages: VecDeque<Message>,
+    urgent: VecDeque<Message>,
     bytes: usize,
     bytes_max: usize,
     outstanding: u32,
@@ -51,9 +57,19 @@ struct Queue {
 pub(crate) struct Outgoing {
     pub(crate) credit: u32,
     pub(crate) messages: Vec<Message>,
+    /// Whether the messages fill more than one piece. Such a frame contains no urgent message.
+    pub(crate) is_long: bool,
 }
 
 impl Queue {
+    /// Adds as many urgent messages to those of a frame as fit.
+    fn move_urgent(&mut self, messages: &mut Vec<Message>) {
+        let count = self.urgent.len().min(limits::FRAME_MESSAGES_MAX - messages.len());
+        // The peer returns credit for every message.
+        self.outstanding = self.outstanding.saturating_add(count as u32);
+        messages.extend(self.urgent.drain(..count));
+    }
+
     fn is_full(&self) -> bool {
         self.messages.len() >= limits::PEER_QUEUE_MESSAGES_MAX || self.bytes >= self.bytes_max
     }
@@ -96,6 +112,27 @@ impl Link {
             self.work.notify_one();
         }
         Ok(())
+    }
+
+    pub(crate) fn push_urgent(&self, message: Message) -> Result<(), SendError> {
+        let mut queue = self.queue.lock();
+        if self.is_closed() {
+            return Err(SendError::NotConnected);
+        }
+        if queue.urgent.len() >= URGENT_MESSAGES_MAX {
+            return Err(SendError::Overloaded);
+        }
+        queue.urgent.push_back(message);
+        drop(queue);
+        self.work.notify_one();
+        Ok(())
+    }
+
+    /// Takes the urgent messages for one frame.
+    pub(crate) fn take_urgent(&self) -> Vec<Message> {
+        let mut messages = Vec::new();
+        self.queue.lock().move_urgent(&mut messages);
+        messages
     }
 
     /// Whether the queue accepts no more messages for now.
@@ -146,12 +183,16 @@ impl Link {
             queue.outstanding += 1;
             messages.extend(queue.messages.pop_front());
         }
+        let is_long = bytes > PIECE_BYTES;
+        if !is_long {
+            queue.move_urgent(&mut messages);
+        }
         let has_credit = self.handled.load(Ordering::Relaxed) >= CREDIT_WINDOW / 4;
         let must_speak = self.must_speak.swap(false, Ordering::Relaxed);
         if messages.is_empty() && !has_credit && !must_speak {
             return None;
         }
-        Some(Outgoing { credit: self.handled.swap(0, Ordering::Relaxed), messages })
+        Some(Outgoing { credit: self.handled.swap(0, Ordering::Relaxed), messages, is_long })
     }
 
     /// Sends a frame soon, also without a message.
@@ -251,6 +292,18 @@ mod tests {
         assert_eq!(sent, CREDIT_WINDOW as usize);
         link.credited(3);
         assert_eq!(link.take().expect("credit").messages.len(), 3);
+    }
+
+    #[test]
+    fn urgent_message_needs_neither_room_nor_credit() {
+        let link = link();
+        while link.push(message(0)).is_ok() {}
+        link.push_urgent(message(1)).expect("room");
+        assert!(link.take().expect("messages").is_long);
+        assert_eq!(link.take_urgent(), [message(1)]);
+        while link.take().is_some() {}
+        link.push_urgent(message(2)).expect("room");
+        assert_eq!(link.take().expect("the urgent message").messages, [message(2)]);
     }
 
     #[test]

@@ -268,6 +268,10 @@ impl Transport for TcpTransport {
         self.0.link(to).ok_or(SendError::NotConnected)?.push(message)
     }
 
+    fn send_urgent(&self, to: NodeId, message: Message) -> Result<(), SendError> {
+        self.0.link(to).ok_or(SendError::NotConnected)?.push_urgent(message)
+    }
+
     fn set_peers(&self, addresses: BTreeMap<NodeId, String>) {
         let mut peers = self.0.peers.lock();
         for (node, peer) in peers.iter_mut().filter(|(node, _)| !addresses.contains_key(node)) {

@@ -11,13 +11,21 @@ use thiserror::Error;
 
 use crate::cluster_link::{ClusterLink, LinkListener};
 
-/// Carries messages between nodes. Messages to one peer arrive in order or not at all.
+/// Carries messages between nodes. Messages to one peer arrive in order or not at all, except that urgent ones may overtake others.
 pub trait Transport: Send + Sync + 'static {
     /// Queues a message for a peer. Never blocks.
     ///
     /// # Errors
     /// [`SendError`]: the message was not sent and never will be.
     fn send(&self, to: NodeId, message: Message) -> Result<(), SendError>;
+
+    /// Queues a short message without a reply, such as a heartbeat. It does not wait behind messages of [`Transport::send`].
+    ///
+    /// # Errors
+    /// [`SendError`]: the message was not sent and never will be.
+    fn send_urgent(&self, to: NodeId, message: Message) -> Result<(), SendError> {
+        self.send(to, message)
+    }
 
     /// Sets the peers to stay connected with, and their addresses. Peers may also dial from other addresses.
     fn set_peers(&self, peers: BTreeMap<NodeId, String>);

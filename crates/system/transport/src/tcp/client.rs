@@ -12,7 +12,7 @@ use tokio::time::{sleep, timeout};
 
 use super::failed::Failed;
 use super::handshake::{Proven, secure_dialled};
-use super::socket::{Incoming, Outgoing};
+use super::socket::{Incoming, Outgoing, reduce_latency};
 use super::{Shared, links, stream};
 use crate::cluster_link::ClusterLink;
 use crate::incident::PeerIncident;
@@ -149,6 +149,6 @@ async fn connect_to(from: Option<IpAddr>, to: SocketAddr) -> io::Result<TcpStrea
         socket.bind(SocketAddr::new(from, 0))?;
     }
     let stream = socket.connect(to).await?;
-    stream.set_nodelay(true)?;
+    reduce_latency(&stream);
     Ok(stream)
 }

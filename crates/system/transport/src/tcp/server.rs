@@ -12,7 +12,7 @@ use tokio::time::{sleep, timeout};
 use super::failed::Failed;
 use super::handshake::{Proven, Secured, secure_accepted};
 use super::lobby::{GUEST_STAYS, Visit};
-use super::socket::{Incoming, Outgoing};
+use super::socket::{Incoming, Outgoing, reduce_latency};
 use super::{Shared, links, stream};
 use crate::incident::PeerIncident;
 
@@ -55,8 +55,7 @@ async fn keep_the_lobby(shared: &Shared) {
 
 /// Verifies the id of the other side, then answers its question or runs its connection. Each connection is a guest at first.
 async fn greet(shared: Arc<Shared>, stream: TcpStream, source: IpAddr) {
-    // Without this option the connection is slower, but works.
-    let _ = stream.set_nodelay(true);
+    reduce_latency(&stream);
     let patience = shared.settings.connect * 2;
     let (pass, seat) = shared.lobby.enter(source, patience);
     let visit = Visit::new(stream, Arc::clone(&shared.lobby), (pass, seat));

@@ -1,4 +1,5 @@
 //! Frames on a socket. Each begins with its kind, one byte, and its length, four bytes in big-endian order.
+//! A long frame may arrive in pieces, with whole frames between them.
 
 use std::io::ErrorKind;
 use std::time::Duration;
@@ -6,6 +7,7 @@ use std::time::Duration;
 use bytes::{Buf, Bytes, BytesMut};
 use slipring_model::limits;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use super::failed::Failed;
@@ -18,15 +20,29 @@ const FRAME: u8 = 0;
 const REFUSAL: u8 = 1;
 /// The frame has the reason why no connection is possible now, and is the last one.
 const FAILURE: u8 = 2;
+/// A piece of a frame, and more follow.
+const PIECE: u8 = 3;
+/// The piece that completes a frame.
+const LAST_PIECE: u8 = 4;
 /// The room for one read from the socket.
 const READ_BYTES: usize = 32 * 1024;
 /// After a frame of this size, the buffer gives its memory back.
 const LARGE_BYTES: usize = 1024 * 1024;
 
+/// Keeps the kernel from delaying short frames. Without these options a connection is slower, but works.
+pub(super) fn reduce_latency(stream: &TcpStream) {
+    let _ = stream.set_nodelay(true);
+    // An urgent message cannot overtake bytes that the kernel has accepted, and it would accept megabytes.
+    #[cfg(target_os = "linux")]
+    let _ = socket2::SockRef::from(stream).set_tcp_notsent_lowat(2 * crate::link::PIECE_BYTES as u32);
+}
+
 /// The receiving half of a connection.
 pub(super) struct Incoming {
     reader: Box<dyn AsyncRead + Send + Unpin>,
     buffer: BytesMut,
+    /// The pieces of an incomplete frame.
+    pieces: Vec<u8>,
     bytes_max: usize,
 }
 
@@ -34,7 +50,7 @@ impl Incoming {
     /// Accepts short frames only, as handshakes have.
     pub(super) fn new(reader: impl AsyncRead + Send + Unpin + 'static) -> Self {
         let bytes_max = limits::UNPROVEN_BYTES_MAX as usize;
-        Self { reader: Box::new(reader), buffer: BytesMut::new(), bytes_max }
+        Self { reader: Box::new(reader), buffer: BytesMut::new(), pieces: Vec::new(), bytes_max }
     }
 
     /// Accepts frames of up to `bytes_max` bytes from now on.
@@ -44,28 +60,35 @@ impl Incoming {
 
     /// The next frame, if it has arrived.
     pub(super) fn take(&mut self) -> Result<Option<Bytes>, Failed> {
-        let Some((head, rest)) = self.buffer.split_first_chunk::<HEAD_BYTES>() else { return Ok(None) };
-        let [kind, length @ ..] = *head;
-        let length = u32::from_be_bytes(length) as usize;
-        if kind > FAILURE || length > self.bytes_max {
-            return Err(Failed::Unreachable(
-                "it sent a frame that is too long, or of an unknown kind".to_owned(),
-            ));
+        while let Some((head, rest)) = self.buffer.split_first_chunk::<HEAD_BYTES>() {
+            let [kind, length @ ..] = *head;
+            let length = u32::from_be_bytes(length) as usize;
+            let received = if kind >= PIECE { self.pieces.len() } else { 0 };
+            if kind > LAST_PIECE || length.saturating_add(received) > self.bytes_max {
+                return Err(Failed::Unreachable(
+                    "it sent a frame that is too long, or of an unknown kind".to_owned(),
+                ));
+            }
+            if rest.len() < length {
+                break;
+            }
+            self.buffer.advance(HEAD_BYTES);
+            let frame = self.buffer.split_to(length).freeze();
+            if length >= LARGE_BYTES && self.buffer.is_empty() {
+                self.buffer = BytesMut::new();
+            }
+            let reason = || String::from_utf8_lossy(&frame).into_owned();
+            match kind {
+                FRAME => return Ok(Some(frame)),
+                REFUSAL => return Err(Failed::Refused(reason())),
+                FAILURE => return Err(Failed::Unreachable(reason())),
+                _ => self.pieces.extend_from_slice(&frame),
+            }
+            if kind == LAST_PIECE {
+                return Ok(Some(std::mem::take(&mut self.pieces).into()));
+            }
         }
-        if rest.len() < length {
-            return Ok(None);
-        }
-        self.buffer.advance(HEAD_BYTES);
-        let frame = self.buffer.split_to(length).freeze();
-        if length >= LARGE_BYTES && self.buffer.is_empty() {
-            self.buffer = BytesMut::new();
-        }
-        let reason = || String::from_utf8_lossy(&frame).into_owned();
-        match kind {
-            FRAME => Ok(Some(frame)),
-            REFUSAL => Err(Failed::Refused(reason())),
-            _ => Err(Failed::Unreachable(reason())),
-        }
+        Ok(None)
     }
 
     /// Waits for more bytes.
@@ -105,6 +128,12 @@ impl Outgoing {
 
     pub(super) async fn send(&mut self, frame: Bytes) -> Result<(), Failed> {
         self.send_as(FRAME, frame).await
+    }
+
+    /// Sends the first bytes of the rest of a frame, and removes them from it.
+    pub(super) async fn send_piece(&mut self, rest: &mut Bytes, bytes_max: usize) -> Result<(), Failed> {
+        let piece = rest.split_to(rest.len().min(bytes_max));
+        self.send_as(if rest.is_empty() { LAST_PIECE } else { PIECE }, piece).await
     }
 
     /// Tells the other side why this one closes the connection.
@@ -179,6 +208,23 @@ mod tests {
         let (frames, end) = received(&sent).await;
         assert_eq!(frames, [&b"one"[..], b"", b"three"]);
         assert!(matches!(end, Failed::Refused(reason) if reason == "no"));
+    }
+
+    #[tokio::test]
+    async fn frames_overtake_pieces_and_pieces_share_one_limit() {
+        let (writer, reader) = tokio::io::duplex(1024 * 1024);
+        let mut outgoing = Outgoing::new(writer, Duration::from_secs(1));
+        for mut rest in [Bytes::from_static(b"8 bytes."), Bytes::from_static(b"9 bytes..")] {
+            assert!(outgoing.send_piece(&mut rest, 5).await.is_ok());
+            assert!(outgoing.send(Bytes::from_static(b"urgent")).await.is_ok());
+            assert!(outgoing.send_piece(&mut rest, 5).await.is_ok());
+        }
+        let mut incoming = Incoming::new(reader);
+        incoming.allow(8);
+        for expected in ["urgent", "8 bytes.", "urgent"] {
+            assert_eq!(incoming.next().await.ok(), Some(Bytes::from(expected)));
+        }
+        assert!(incoming.next().await.is_err_and(|failed| failed.reason().contains("too long")));
     }
 
     #[tokio::test]

@@ -10,14 +10,17 @@ use slipring_tasks::let_others_run;
 use slipring_wire::{Frame, Message, Reply};
 use tokio::time::{Instant, sleep};
 
+use super::failed::Failed;
 use super::handshake::Proven;
 use super::socket::{Incoming, Outgoing};
 use super::{Settings, Shared};
 use crate::incident::PeerIncident;
-use crate::link::Link;
+use crate::link::{Link, PIECE_BYTES};
 
 /// The most reads before answers are sent.
 const READS_AT_ONCE: u8 = 8;
+/// The first protocol version that accepts a frame in pieces.
+const PIECES_VERSION: u8 = 13;
 
 /// Reports the end of a connection, also if its task is aborted.
 struct Connected<'a>(&'a Shared, &'a Arc<Link>);
@@ -70,11 +73,36 @@ async fn write(shared: &Shared, link: &Link, outgoing: &mut Outgoing) -> String 
             link.work.notified().await;
             continue;
         };
-        let frame = Frame::new(shared.cluster(), next.credit, next.messages);
-        if let Err(failed) = outgoing.send(frame.encode_as(link.version)).await {
+        let frame = Frame::new(shared.cluster(), next.credit, next.messages).encode_as(link.version);
+        let sent = if next.is_long {
+            write_long(shared, link, outgoing, frame).await
+        } else {
+            outgoing.send(frame).await
+        };
+        if let Err(failed) = sent {
             return failed.reason();
         }
     }
+}
+
+/// Sends a frame in pieces, and the urgent messages before each piece.
+async fn write_long(
+    shared: &Shared,
+    link: &Link,
+    outgoing: &mut Outgoing,
+    mut rest: Bytes,
+) -> Result<(), Failed> {
+    while !rest.is_empty() {
+        let urgent = link.take_urgent();
+        if !urgent.is_empty() {
+            outgoing.send(Frame::new(shared.cluster(), 0, urgent).encode_as(link.version)).await?;
+        }
+        if link.version < PIECES_VERSION {
+            return outgoing.send(rest).await;
+        }
+        outgoing.send_piece(&mut rest, PIECE_BYTES).await?;
+    }
+    Ok(())
 }
 
 async fn read(shared: &Shared, link: &Link, incoming: &mut Incoming) -> String {

@@ -16,6 +16,18 @@ pub enum Bug {
     SecondCoordinator,
     /// The fastest clock of all regions raises the timestamps of every key.
     SpreadFastestClock,
+    /// Leases follow the median of the clocks that answer, even if it may be a wrong clock.
+    LeaseFollowsMedian,
+    /// The deletion of another key counts as a change of a watched key.
+    SharedDeletionNotes,
+    /// A follower assumes that its committed entries equal the leader's.
+    TrustCommittedEntries,
+    /// A term is always the last one plus one, so a voter with a restored disk helps to repeat terms.
+    RepeatTerms,
+    /// An election ends after a fixed time, even while its votes are on their way to the disks.
+    FixedElectionTimeout,
+    /// Votes and heartbeats wait behind the entries on a connection.
+    HeartbeatsBehindData,
 }
 
 #[cfg(feature = "mutants")]

@@ -189,6 +189,15 @@ impl Log {
         self.head(id.index).is_some_and(|head| head.id == id)
     }
 
+    /// Whether the log has, or had, another entry at this entry's index.
+    pub(crate) fn conflicts_with(&self, id: EntryId) -> bool {
+        match self.head(id.index) {
+            Some(head) => head.id != id,
+            // Terms never fall along a log.
+            None => id.index < self.base().index && id.term > self.base().term,
+        }
+    }
+
     /// The index of the latest change of voters.
     pub(crate) fn voters_index(&self) -> u64 {
         self.voters.last().map_or(0, |(index, _)| *index)
@@ -196,6 +205,7 @@ impl Log {
 
     /// Removes the entries from an index on, which is after the base.
     pub(crate) fn truncate(&mut self, from: u64) {
+        assert!(from > self.base().index, "the base stays");
         self.heads.truncate((from - self.base().index) as usize);
         self.voters.retain(|(index, _)| *index < from);
     }

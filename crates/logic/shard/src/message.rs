@@ -4,6 +4,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::log::{Base, Entry, EntryId};
 
+/// The protocol level that `Heartbeat`, `Alive` and `Diverged` need.
+pub const HEARTBEAT_LEVEL: u8 = 13;
+
 /// A message with the state of its sender.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Envelope {
@@ -60,6 +63,26 @@ pub enum Message {
     Restart(Base),
     /// The follower has all entries, and should begin an election at once.
     TakeOver,
+    /// The sender still leads. Unlike an empty `Append`, it says nothing about the log, so it may overtake entries.
+    Heartbeat {
+        /// As in `Append`.
+        round: u64,
+    },
+    /// The sender still follows.
+    Alive {
+        /// The round of the `Heartbeat` that this answers, or 0.
+        round: u64,
+    },
+    /// The answer to an `Append` that contradicts a committed entry of the follower. The follower needs a `Restart`.
+    Diverged(Health),
+}
+
+impl Message {
+    /// Whether it should overtake data on its connection. The other messages would be rejected if they came before earlier entries.
+    #[must_use]
+    pub fn is_urgent(&self) -> bool {
+        !matches!(self, Self::Append { .. } | Self::Restart(_))
+    }
 }
 
 /// The fitness of a replica.

@@ -3,12 +3,14 @@
 //! The owner passes inputs to [`Raft::handle`], and calls [`Raft::flush`] after the last one. It stores effects in their order,
 //! syncs when [`Raft::begin_sync`] says so, and applies committed entries.
 //!
-//! Invariant: a vote or an entry counts only once it is on disk. No decision depends on a clock: ticks only begin elections.
+//! Invariant: a vote or an entry counts only once it is on disk. Safety depends on no clock while disks keep what they have synced.
 
 mod election;
 mod follower;
 mod leader;
+mod resync;
 mod steering;
+mod timing;
 
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
@@ -18,13 +20,15 @@ use serde::{Deserialize, Serialize};
 use slipring_model::{Mutant, NodeId};
 
 use crate::log::{Base, Body, Entry, EntryId, Log, Totals};
-use crate::message::{Envelope, Health, Message};
+use crate::message::{Envelope, HEARTBEAT_LEVEL, Health, Message};
 use crate::voters::{Absent, Member, Voters};
+use election::Candidacy;
 use follower::Following;
 use leader::Leading;
+use timing::Timing;
 
 /// A follower begins an election after so many ticks without its leader, plus up to half as many. A leader steps down after as
-/// many ticks without a quorum.
+/// many ticks without a quorum. `Timing` extends both.
 const SILENT_TICKS: u32 = 10;
 /// Revisions continue at the time times this number if entries may be lost. No shard makes as many changes in a millisecond, so
 /// no fencing token is given twice.
@@ -70,6 +74,8 @@ pub enum Input {
     Aimed(Aim),
     /// The health of this replica has changed.
     Examined(Health),
+    /// All members support this protocol level.
+    Upgraded(u8),
     /// This node may not take part for now.
     Suspended,
 }
@@ -92,6 +98,8 @@ pub enum Effect {
     Save(Entry),
     /// Remove entries.
     Remove(RangeInclusive<u64>),
+    /// Tell the operator that the leader lacks an entry that this replica has committed.
+    ReportDivergence,
     /// The log begins again after the entry that now counts as applied. The records do not fit it.
     Restart {
         /// Remove all entries up to this index.
@@ -101,7 +109,7 @@ pub enum Effect {
 
 enum Role {
     Follower(Following),
-    Candidate { is_trial: bool, granted: Vec<Member> },
+    Candidate(Candidacy),
     Leader(Leading),
 }
 
@@ -125,6 +133,9 @@ pub struct Raft {
     syncing: Option<Durable>,
     /// The ticks until the next election.
     timer: u32,
+    timing: Timing,
+    /// The protocol level of the cluster.
+    level: u8,
     /// For so many ticks, the silence of other replicas does not count.
     excused_ticks: u32,
     /// Whether the log begins at its base because an earlier entry is damaged.
@@ -150,6 +161,8 @@ impl Raft {
             synced: Durable { vote: None, index: 0 },
             syncing: None,
             timer: 0,
+            timing: Timing::default(),
+            level: 0,
             excused_ticks: 0,
             is_cut_by_damage: false,
             aim: Aim::default(),
@@ -174,7 +187,8 @@ impl Raft {
             }
             Input::Received(from, envelope) => self.received(from, envelope, effects),
             Input::Disconnected(node) => self.disconnected(node),
-            Input::Synced => self.synced = self.syncing.take().unwrap_or(self.synced),
+            Input::Synced => self.end_sync(),
+            Input::Upgraded(level) => self.level = level,
             Input::Aimed(aim) => {
                 self.absent.lost.clone_from(&aim.lost);
                 self.aim = aim;
@@ -183,6 +197,7 @@ impl Raft {
             Input::Examined(health) => self.health = health,
             Input::Suspended => self.step_down(),
         }
+        self.assert_invariants();
     }
 
     /// Draws the conclusions from all inputs so far, and sends the messages that are due.
@@ -193,13 +208,17 @@ impl Raft {
         self.steer(effects);
         self.replicate(effects);
         self.ask_successor(effects);
+        self.assert_invariants();
     }
 
     /// Whether the owner must begin a sync now. It must have stored all effects.
     pub fn begin_sync(&mut self) -> bool {
         let now = Durable { vote: Some(self.vote), index: self.log.last().index };
         let is_due = self.syncing.is_none() && self.synced != now;
-        self.syncing = self.syncing.or(is_due.then_some(now));
+        if is_due {
+            self.syncing = Some(now);
+            self.timing.begin_sync();
+        }
         is_due
     }
 
@@ -213,7 +232,6 @@ impl Raft {
         (changes, receipts): (Bytes, Bytes),
         effects: &mut Vec<Effect>,
     ) -> EntryId {
-        assert!(matches!(self.role, Role::Leader(_)), "only a leader proposes");
         self.append_own(totals, Body::Changes { changes, receipts }, effects)
     }
 
@@ -301,7 +319,7 @@ impl Raft {
     pub fn leader(&self) -> Option<NodeId> {
         match &self.role {
             Role::Follower(following) => following.leader,
-            Role::Candidate { .. } => None,
+            Role::Candidate(_) => None,
             Role::Leader(_) => Some(self.me.node),
         }
     }
@@ -310,6 +328,42 @@ impl Raft {
     #[must_use]
     pub fn is_voter(&self) -> bool {
         self.log.voters().members.contains(&self.me)
+    }
+
+    /// A message that only keeps its receivers from an election. The owner sends it while it is too busy for the machine.
+    #[must_use]
+    pub fn keepalive(&self) -> Option<(Vec<NodeId>, Envelope)> {
+        let leader = self.leader()?;
+        if leader != self.me.node {
+            return self.has_heartbeats().then(|| (vec![leader], self.envelope(Message::Alive { round: 0 })));
+        }
+        let message = if self.has_heartbeats() {
+            Message::Heartbeat { round: 0 }
+        } else {
+            Message::Append {
+                previous: self.applied().0,
+                entries: Vec::new(),
+                commit: self.applied,
+                round: 0,
+            }
+        };
+        Some((self.followers().collect(), self.envelope(message)))
+    }
+
+    fn has_heartbeats(&self) -> bool {
+        self.level >= HEARTBEAT_LEVEL
+    }
+
+    fn assert_invariants(&self) {
+        let last = self.log.last();
+        assert!(self.log.base().index <= self.applied, "only applied entries leave the log");
+        assert!(self.applied <= self.commit, "only committed entries are applied");
+        assert!(self.commit <= last.index, "the log contains every committed entry");
+        assert!(self.synced.index <= last.index, "a removed entry does not count as synced");
+        if let Role::Leader(_) = self.role {
+            assert_eq!(self.vote.candidate, Some(self.me), "a leader has its own vote");
+            assert_eq!(last.term, self.vote.term, "the log of a leader ends in its term");
+        }
     }
 
     fn received(
@@ -329,7 +383,12 @@ impl Raft {
         let sender = Member { node: from, life };
         match message {
             // Any answer tells the sender the newer term.
-            Message::Vote { .. } | Message::Append { .. } | Message::Restart(_) if term < self.vote.term => {
+            Message::Vote { .. }
+            | Message::Append { .. }
+            | Message::Restart(_)
+            | Message::Heartbeat { .. }
+                if term < self.vote.term =>
+            {
                 self.send(from, Message::Voted { is_granted: false, is_trial: true }, effects);
             }
             _ if term < self.vote.term => {}
@@ -343,16 +402,55 @@ impl Raft {
             }
             Message::Restart(base) => self.told_to_restart(from, base, effects),
             Message::TakeOver if self.is_voter() && self.leader() == Some(from) => {
-                self.campaign(false, effects)
+                self.campaign(effects);
             }
             Message::TakeOver => {}
+            Message::Heartbeat { round } => self.heard_heartbeat(from, round, effects),
+            Message::Alive { round } => self.heard_alive(sender, round),
+            Message::Diverged(health) => self.heard_diverged(sender, health, effects),
         }
     }
 
     fn enter_term(&mut self, term: u64, effects: &mut Vec<Effect>) {
-        self.vote = Vote { term, candidate: None };
-        effects.push(Effect::SaveVote);
+        self.set_vote(Vote { term, candidate: None }, effects);
         self.step_down();
+    }
+
+    fn set_vote(&mut self, vote: Vote, effects: &mut Vec<Effect>) {
+        assert!(vote.term >= self.vote.term, "a term never falls");
+        assert!(
+            vote.term > self.vote.term || self.vote.candidate.is_none(),
+            "a replica votes once in a term"
+        );
+        if vote.candidate.is_some() {
+            self.timing.note_election();
+        }
+        self.vote = vote;
+        effects.push(Effect::SaveVote);
+    }
+
+    /// Raises the commit index.
+    fn commit_up_to(&mut self, index: u64) {
+        if index <= self.commit {
+            return;
+        }
+        let (id, _) = self.log.at(index).expect("only entries of the log are committed");
+        self.commit = index;
+        if id.term == self.vote.term {
+            self.timing.end_backoff();
+        } else {
+            assert!(!matches!(self.role, Role::Leader(_)), "a leader commits by an entry of its own term");
+        }
+    }
+
+    fn end_sync(&mut self) {
+        let was_voting = self.is_storing_vote();
+        self.synced = self.syncing.take().unwrap_or(self.synced);
+        self.timing.end_sync();
+        if was_voting && self.leader().is_none() {
+            // The other voters may need as long again, if a sync was under way when they voted.
+            self.timer = self.patience() + self.timing.commit_ticks();
+        }
     }
 
     /// The timer goes on, so that a candidate that cannot win delays no other one.
@@ -364,6 +462,7 @@ impl Raft {
     }
 
     fn append_own(&mut self, totals: Totals, body: Body, effects: &mut Vec<Effect>) -> EntryId {
+        assert!(matches!(self.role, Role::Leader(_)), "only a leader makes entries");
         let id = EntryId { term: self.vote.term, index: self.log.last().index + 1 };
         let entry = Entry { id, totals, body };
         self.log.push(&entry);
@@ -372,6 +471,7 @@ impl Raft {
     }
 
     fn restart(&mut self, base: Base, effects: &mut Vec<Effect>) {
+        assert!(!matches!(self.role, Role::Leader(_)), "a leader only appends to its log");
         effects.push(Effect::Restart { last: self.log.last().index });
         (self.commit, self.applied) = (base.id.index, base.id.index);
         (self.log, self.is_cut_by_damage) = (Log::new(base), false);

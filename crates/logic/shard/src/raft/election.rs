@@ -2,7 +2,7 @@
 //!
 //! Source: Ongaro (2014), 3.4 and 9.6.
 
-use slipring_model::NodeId;
+use slipring_model::{Bug, NodeId};
 
 use super::follower::Following;
 use super::{Effect, Raft, Role, SILENT_TICKS, Vote};
@@ -10,12 +10,21 @@ use crate::log::EntryId;
 use crate::message::Message;
 use crate::voters::Member;
 
+/// The answers that a candidate has collected.
+pub(super) struct Candidacy {
+    /// The replicas that would vote for it in a later term, during a trial.
+    trial_votes: Option<Vec<Member>>,
+    /// The replicas that have voted for it, if it stands in this term. Slow votes still count during its next trial.
+    votes: Option<Vec<Member>>,
+}
+
 impl Raft {
     pub(super) fn ticked(&mut self, effects: &mut Vec<Effect>) {
+        self.timing.tick();
         let is_excused = self.excused_ticks > 0 && self.leader().is_some();
         self.excused_ticks = self.excused_ticks.saturating_sub(1);
         if let Role::Leader(_) = self.role {
-            return self.tick_leader(is_excused);
+            return self.tick_leader(is_excused, effects);
         }
         if is_excused {
             return;
@@ -24,10 +33,11 @@ impl Raft {
         if let Role::Follower(following) = &mut self.role {
             following.silent_ticks = following.silent_ticks.saturating_add(1);
             // The last ticks are left out, because those of other followers come a little earlier.
-            following.leader = following.leader.filter(|_| following.silent_ticks < SILENT_TICKS - 1);
+            following.leader =
+                following.leader.filter(|_| following.silent_ticks < self.timing.election_ticks() - 1);
         }
-        if self.timer == 0 && self.is_voter() {
-            self.campaign(true, effects);
+        if self.timer == 0 && self.is_voter() && !self.is_storing_vote() {
+            self.begin_trial(effects);
         }
     }
 
@@ -42,7 +52,8 @@ impl Raft {
 
     /// The ticks that a follower waits for its leader.
     pub(super) fn patience(&mut self) -> u32 {
-        self.draw(SILENT_TICKS, SILENT_TICKS / 2) + self.reluctance()
+        let ticks = self.timing.election_ticks();
+        self.draw(ticks, ticks / 2) + self.reluctance()
     }
 
     /// Lets fitter replicas try first.
@@ -50,16 +61,40 @@ impl Raft {
         if self.health.is_whole { 3 * u32::from(!self.health.wants_lead) } else { SILENT_TICKS }
     }
 
-    pub(super) fn campaign(&mut self, is_trial: bool, effects: &mut Vec<Effect>) {
-        if is_trial {
-            self.timer = self.draw(2, 4) + self.reluctance();
-        } else {
-            self.vote = Vote { term: self.vote.term + 1, candidate: Some(self.me) };
-            effects.push(Effect::SaveVote);
-            // The votes must reach their disks first, which may be slow.
-            self.timer = self.patience();
-        }
-        self.role = Role::Candidate { is_trial, granted: Vec::new() };
+    /// Whether its vote is on the way to the disk. Another election would only make that sync useless.
+    pub(super) fn is_storing_vote(&self) -> bool {
+        self.vote.candidate.is_some()
+            && self.synced.vote.is_some_and(|synced| synced != self.vote)
+            && !Bug::FixedElectionTimeout.is_planted()
+    }
+
+    fn begin_trial(&mut self, effects: &mut Vec<Effect>) {
+        self.timer = self.draw(2, 4) + self.reluctance();
+        let votes = match &mut self.role {
+            Role::Candidate(candidacy) if !Bug::FixedElectionTimeout.is_planted() => candidacy.votes.take(),
+            _ => None,
+        };
+        self.role = Role::Candidate(Candidacy { trial_votes: Some(Vec::new()), votes });
+        self.ask_for_votes(true, effects);
+    }
+
+    pub(super) fn campaign(&mut self, effects: &mut Vec<Effect>) {
+        self.set_vote(Vote { term: self.next_term(), candidate: Some(self.me) }, effects);
+        self.timer = self.patience();
+        self.role = Role::Candidate(Candidacy { trial_votes: None, votes: Some(Vec::new()) });
+        self.ask_for_votes(false, effects);
+    }
+
+    /// A term is at least the Unix second of its election.
+    ///
+    /// A voter with a restored disk has forgotten terms. If terms were only counted, it could help to repeat one, so that two entries
+    /// had one id. And a replica that was away could win with a forgotten term, and replace the writes since the restore.
+    fn next_term(&self) -> u64 {
+        let second = if Bug::RepeatTerms.is_planted() { 0 } else { self.time_ms / 1000 };
+        second.max(self.vote.term + 1)
+    }
+
+    fn ask_for_votes(&self, is_trial: bool, effects: &mut Vec<Effect>) {
         for member in self.log.voters().members.iter().filter(|member| member.node != self.me.node) {
             self.send(member.node, Message::Vote { last: self.log.last(), is_trial }, effects);
         }
@@ -73,45 +108,51 @@ impl Raft {
         effects: &mut Vec<Effect>,
     ) {
         let is_free = match is_trial {
-            true => self.leader().is_none_or(|leader| leader == candidate.node),
+            true => self.leader().is_none_or(|leader| leader == candidate.node) && !self.is_storing_vote(),
             false => self.vote.candidate.is_none_or(|chosen| chosen == candidate) && self.leader().is_none(),
         };
         let is_granted = is_free && last >= self.log.last();
         if is_granted && !is_trial {
-            self.vote.candidate = Some(candidate);
-            effects.push(Effect::SaveVote);
+            if self.vote.candidate.is_none() {
+                self.set_vote(Vote { candidate: Some(candidate), ..self.vote }, effects);
+            }
             self.timer = self.patience();
             self.role = Role::Follower(Following::owing_vote(candidate.node));
             return;
         }
         // If two trials cross, only one goes on. Otherwise they would split the votes.
         let is_better = (last, candidate) > (self.log.last(), self.me);
-        if is_granted && is_better && matches!(self.role, Role::Candidate { is_trial: true, .. }) {
+        if is_granted
+            && is_better
+            && matches!(self.role, Role::Candidate(Candidacy { trial_votes: Some(_), .. }))
+        {
             self.step_down();
         }
         self.send(candidate.node, Message::Voted { is_granted, is_trial }, effects);
     }
 
     pub(super) fn voted(&mut self, voter: Member, is_granted: bool, was_trial: bool) {
-        if let Role::Candidate { is_trial, granted } = &mut self.role
+        let Role::Candidate(candidacy) = &mut self.role else { return };
+        let votes = if was_trial { &mut candidacy.trial_votes } else { &mut candidacy.votes };
+        if let Some(votes) = votes
             && is_granted
-            && *is_trial == was_trial
-            && !granted.contains(&voter)
+            && !votes.contains(&voter)
         {
-            granted.push(voter);
+            votes.push(voter);
         }
     }
 
     pub(super) fn count_votes(&mut self, effects: &mut Vec<Effect>) {
-        let Role::Candidate { is_trial, granted } = &self.role else { return };
-        let agrees = |member: &Member| *member == self.me || granted.contains(member);
-        if !self.log.voters().is_quorum(agrees) {
-            return;
-        }
-        if *is_trial {
-            self.campaign(false, effects);
-        } else if self.synced.vote == Some(self.vote) {
-            self.begin_to_lead(effects);
+        let Role::Candidate(candidacy) = &self.role else { return };
+        let is_quorum = |votes: &Vec<Member>| {
+            self.log.voters().is_quorum(|member| *member == self.me || votes.contains(member))
+        };
+        if candidacy.votes.as_ref().is_some_and(is_quorum) {
+            if self.synced.vote == Some(self.vote) {
+                self.begin_to_lead(effects);
+            }
+        } else if candidacy.trial_votes.as_ref().is_some_and(is_quorum) {
+            self.campaign(effects);
         }
     }
 }

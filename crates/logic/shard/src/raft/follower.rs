@@ -1,6 +1,6 @@
 //! A follower: it copies the log of its leader, and answers once for all messages that have arrived together.
 
-use slipring_model::NodeId;
+use slipring_model::{Bug, NodeId};
 
 use super::{Effect, Raft, Role};
 use crate::log::{Base, Entry, EntryId};
@@ -22,6 +22,8 @@ pub(super) struct Following {
     refusal: Option<u64>,
     /// The candidate that gets this replica's vote once it is on disk.
     candidate: Option<NodeId>,
+    /// Whether the operator was told that this leader has another history.
+    has_reported_divergence: bool,
 }
 
 impl Following {
@@ -38,21 +40,23 @@ impl Raft {
         (commit, round): (u64, u64),
         effects: &mut Vec<Effect>,
     ) {
-        let is_in_order = entries
-            .iter()
-            .zip(1..)
-            .all(|(entry, nth)| previous.index.checked_add(nth) == Some(entry.id.index));
-        if !is_in_order || matches!(self.role, Role::Leader(_)) {
+        let ids = || std::iter::once(previous).chain(entries.iter().map(|entry| entry.id));
+        let is_in_order = ids()
+            .is_sorted_by(|one, next| one.index.checked_add(1) == Some(next.index) && one.term <= next.term);
+        if !is_in_order || ids().any(|id| id.term > self.vote.term) || matches!(self.role, Role::Leader(_)) {
             return;
         }
-        // All logs agree on committed entries.
+        if ids().any(|id| self.contradicts_committed(id)) {
+            return self.diverged(from, round, effects);
+        }
+        // A committed entry may have left the log. If it differed, so does a later one, at the latest the first of this term.
         let fits = previous.index <= self.commit || self.log.has(previous);
         let last = self.log.last().index;
         let refusal = (!fits).then_some(if previous.index > last { last } else { self.commit });
         let end = previous.index + entries.len() as u64;
         if fits {
             entries.into_iter().for_each(|entry| self.store(entry, effects));
-            self.commit = self.commit.max(commit.min(end));
+            self.commit_up_to(commit.min(end));
         }
         let following = self.hear(from);
         following.must_answer |= round > following.round || following.refusal.is_some() || !fits;
@@ -62,16 +66,23 @@ impl Raft {
     }
 
     pub(super) fn told_to_restart(&mut self, from: NodeId, base: Base, effects: &mut Vec<Effect>) {
-        if matches!(self.role, Role::Leader(_)) {
+        if base.id.term > self.vote.term || matches!(self.role, Role::Leader(_)) {
             return;
         }
         let index = base.id.index;
-        if index > self.commit && !self.log.has(base.id) {
+        if index > self.commit && !self.log.has(base.id) || self.contradicts_committed(base.id) {
             self.restart(base, effects);
         }
         let following = self.hear(from);
         (following.matched, following.refusal, following.must_answer) =
             (following.matched.max(index), None, true);
+    }
+
+    pub(super) fn heard_heartbeat(&mut self, from: NodeId, round: u64, effects: &mut Vec<Effect>) {
+        if !matches!(self.role, Role::Leader(_)) {
+            self.hear(from);
+            self.send(from, Message::Alive { round }, effects);
+        }
     }
 
     pub(super) fn answer_leader(&mut self, effects: &mut Vec<Effect>) {
@@ -89,6 +100,26 @@ impl Raft {
         }
         if let Some(candidate) = candidate {
             self.send(candidate, Message::Voted { is_granted: true, is_trial: false }, effects);
+        }
+    }
+
+    /// Whether this replica has committed another entry in the place of one of the leader's. Raft excludes that, unless a voter
+    /// has forgotten entries because its disk was restored.
+    fn contradicts_committed(&self, id: EntryId) -> bool {
+        id.index <= self.commit && self.log.conflicts_with(id) && !Bug::TrustCommittedEntries.is_planted()
+    }
+
+    /// Acknowledges nothing, and asks for a new log once in a round.
+    fn diverged(&mut self, leader: NodeId, round: u64, effects: &mut Vec<Effect>) {
+        let following = self.hear(leader);
+        if !following.has_reported_divergence {
+            following.has_reported_divergence = true;
+            effects.push(Effect::ReportDivergence);
+        }
+        let is_new_round = round > following.round;
+        following.round = following.round.max(round);
+        if is_new_round && self.has_heartbeats() {
+            self.send(leader, Message::Diverged(self.health), effects);
         }
     }
 
@@ -113,6 +144,9 @@ impl Raft {
             self.role = Role::Follower(Following::default());
         }
         let Role::Follower(following) = &mut self.role else { unreachable!("the role was just set") };
+        if following.leader.is_some() {
+            self.timing.note_delay(following.silent_ticks);
+        }
         (following.leader, following.silent_ticks, following.candidate) = (Some(leader), 0, None);
         following
     }

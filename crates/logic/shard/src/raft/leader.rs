@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use slipring_model::{Mutant, NodeId};
 
 use super::{Effect, Raft, Role, SILENT_TICKS};
-use crate::log::{Base, Body};
+use crate::log::Body;
 use crate::message::{Health, Message};
 use crate::voters::Member;
 
@@ -24,9 +24,13 @@ pub(super) struct Leading {
     /// The index of the term's first entry.
     pub(super) first: u64,
     pub(super) peers: BTreeMap<NodeId, Progress>,
-    round: u64,
+    pub(super) round: u64,
     confirmed: u64,
-    /// The ticks since the last confirmed round.
+    /// The round that the last tick began.
+    tick_round: u64,
+    /// The round whose round trip is being measured.
+    timed: Option<TimedRound>,
+    /// The ticks since a quorum last answered.
     silent_ticks: u32,
     /// The ticks since the election.
     pub(super) ticks: u32,
@@ -36,15 +40,20 @@ pub(super) struct Leading {
     pub(super) has_asked_successor: bool,
 }
 
+struct TimedRound {
+    round: u64,
+    began_tick: u32,
+}
+
 /// The leader's knowledge of one follower.
 #[derive(Default)]
 pub(super) struct Progress {
     /// `None` until it has answered.
     pub(super) life: Option<u64>,
     /// The next index to send.
-    next: u64,
+    pub(super) next: u64,
     /// Whether its log is known to end before `next`. Until then it gets no entries.
-    is_streaming: bool,
+    pub(super) is_streaming: bool,
     /// Whether it needs a message even without news.
     must_probe: bool,
     pub(super) synced: u64,
@@ -52,6 +61,12 @@ pub(super) struct Progress {
     /// The round and the committed index in the last message.
     told: (u64, u64),
     pub(super) health: Health,
+    /// The round of the answer that has reported its health.
+    pub(super) health_round: u64,
+    /// The first round after it was found to need a `Restart`, until it gets one.
+    pub(super) resync_round: Option<u64>,
+    /// The first round after its last `Restart`. Earlier answers do not show that it has lost its records.
+    pub(super) restart_round: u64,
     pub(super) silent_ticks: u32,
     /// The ticks for which it has answered in good health.
     pub(super) fit_ticks: u32,
@@ -99,13 +114,6 @@ impl Raft {
         peers.into_iter().flat_map(BTreeMap::keys).copied()
     }
 
-    /// A message that only keeps followers from an election. The owner sends it while it is too busy for the machine.
-    #[must_use]
-    pub fn heartbeat(&self) -> crate::Envelope {
-        let (previous, _) = self.applied();
-        self.envelope(Message::Append { previous, entries: Vec::new(), commit: self.applied, round: 0 })
-    }
-
     /// The lowest index that a follower has synced, among those that answer.
     #[must_use]
     pub fn slowest_follower(&self) -> Option<u64> {
@@ -117,11 +125,14 @@ impl Raft {
     }
 
     pub(super) fn begin_to_lead(&mut self, effects: &mut Vec<Effect>) {
+        assert!(self.is_voter(), "only a voter leads");
         self.role = Role::Leader(Leading {
             first: self.log.last().index + 1,
             peers: BTreeMap::new(),
             round: 1,
             confirmed: 0,
+            tick_round: 0,
+            timed: None,
             silent_ticks: 0,
             ticks: 0,
             successor: None,
@@ -144,10 +155,12 @@ impl Raft {
         }
     }
 
-    pub(super) fn tick_leader(&mut self, is_excused: bool) {
+    pub(super) fn tick_leader(&mut self, is_excused: bool, effects: &mut Vec<Effect>) {
         let Role::Leader(leading) = &mut self.role else { return };
         leading.round += 1;
         leading.ticks = leading.ticks.saturating_add(1);
+        let last_round = std::mem::replace(&mut leading.tick_round, leading.round);
+        leading.timed.get_or_insert(TimedRound { round: leading.round, began_tick: leading.ticks });
         leading.silent_ticks += u32::from(!is_excused);
         leading.has_asked_successor = false;
         for peer in leading.peers.values_mut() {
@@ -155,13 +168,47 @@ impl Raft {
             peer.fit_ticks = if peer.is_fit() { peer.fit_ticks.saturating_add(1) } else { 0 };
         }
         // After a wait for the disk, many ticks come before the next flush. The only voter needs no answer to their rounds.
-        if leading.silent_ticks > SILENT_TICKS {
+        let timeout = self.timing.election_ticks();
+        if leading.silent_ticks > timeout {
             self.count_answers();
         }
         let Role::Leader(leading) = &self.role else { return };
         // A leader without all records serves no request. If it finds no successor, another election may find one.
-        if leading.silent_ticks > SILENT_TICKS || !self.health.is_whole && leading.ticks > 3 * SILENT_TICKS {
-            self.step_down();
+        let is_useless =
+            !self.health.is_whole && leading.ticks > 3 * (SILENT_TICKS + self.timing.commit_ticks());
+        if leading.silent_ticks > timeout || is_useless {
+            return self.step_down();
+        }
+        // The `Append` of the last tick may wait behind entries, also those of other shards.
+        for (node, peer) in &leading.peers {
+            if peer.round < last_round && self.has_heartbeats() {
+                self.send(*node, Message::Heartbeat { round: leading.round }, effects);
+            }
+        }
+    }
+
+    /// Notes that a follower has answered a round. Returns its progress, if this replica leads it.
+    pub(super) fn hear_follower(&mut self, from: Member, round: u64) -> Option<&mut Progress> {
+        let Role::Leader(leading) = &mut self.role else { return None };
+        let peer = leading.peers.get_mut(&from.node)?;
+        if peer.life.replace(from.life).is_some_and(|life| life != from.life) {
+            *peer =
+                Progress { life: Some(from.life), next: self.log.last().index + 1, ..Progress::default() };
+        }
+        peer.silent_ticks = 0;
+        peer.round = peer.round.max(round.min(leading.round));
+        Some(peer)
+    }
+
+    pub(super) fn heard_alive(&mut self, from: Member, round: u64) {
+        self.hear_follower(from, round);
+        let Role::Leader(leading) = &mut self.role else { return };
+        // A busy follower confirms no round, but it begins no election either.
+        let is_alive = |member: &Member| {
+            *member == self.me || leading.peer(member).is_some_and(|peer| peer.silent_ticks <= 1)
+        };
+        if self.log.voters().is_quorum(is_alive) {
+            leading.silent_ticks = 0;
         }
     }
 
@@ -174,39 +221,24 @@ impl Raft {
         effects: &mut Vec<Effect>,
     ) {
         let (last, base) = (self.log.last().index, self.log.base().index);
-        let is_spared = health.is_whole && self.spares(from);
-        let Role::Leader(leading) = &mut self.role else { return };
-        let Some(peer) = leading.peers.get_mut(&from.node) else { return };
-        if peer.life.replace(from.life).is_some_and(|life| life != from.life) {
-            *peer = Progress { life: Some(from.life), next: last + 1, ..Progress::default() };
-        }
-        (peer.health, peer.silent_ticks) = (health, 0);
-        peer.round = peer.round.max(round.min(leading.round));
+        let Some(peer) = self.hear_follower(from, round) else { return };
+        peer.health = health;
+        peer.health_round = round;
         peer.synced = peer.synced.max(synced.min(last));
+        if !is_accepted {
+            // After a restore of its disk, it lacks entries that it has acknowledged.
+            peer.synced = peer.synced.min(index);
+        }
         if !is_accepted || !peer.is_streaming {
             peer.next = index.min(last) + 1;
         }
-        (peer.is_streaming, peer.must_probe) = (is_accepted, !is_accepted && index >= base);
-        // A restart costs the follower its records, so only a leader that has them all may ask for it.
-        if peer.next <= base && self.health.is_whole && health.has_room && !is_spared {
-            (peer.next, peer.is_streaming) = (self.applied + 1, false);
-            let ((id, totals), voters) = (self.applied(), self.log.voters_at(self.applied).clone());
-            self.send(from.node, Message::Restart(Base { id, totals, voters }), effects);
+        peer.is_streaming = is_accepted;
+        peer.must_probe = !is_accepted && index >= base;
+        if peer.next > base {
+            peer.resync_round = None;
+        } else {
+            self.fell_out_of_log(from, effects);
         }
-    }
-
-    /// Whether a voter keeps its records for now, even if it needs entries that this leader cannot read.
-    ///
-    /// The leader's records may be damaged too, and then the voter could never fetch them. A voter that is away has the entries.
-    fn spares(&self, follower: Member) -> bool {
-        let (Role::Leader(leading), true) = (&self.role, self.is_cut_by_damage) else { return false };
-        let is_away = |member: &Member| {
-            ![self.me, follower].contains(member)
-                && !self.absent.has(member)
-                && leading.peer(member).is_none_or(|peer| peer.silent_ticks >= SILENT_TICKS)
-        };
-        let voters = &self.log.voters().members;
-        voters.contains(&follower) && voters.iter().any(is_away)
     }
 
     /// Commits entries and confirms rounds. After this, the owner can add the next entry to the messages of the same flush.
@@ -219,12 +251,17 @@ impl Raft {
         let confirmed = self.agreed(leading, leading.round, |peer| peer.round);
         // An entry of an earlier term can still be replaced, even if a quorum has it.
         if commit >= leading.first {
-            self.commit = self.commit.max(commit);
+            self.commit_up_to(commit);
         }
         if let Role::Leader(leading) = &mut self.role
             && confirmed > leading.confirmed
         {
-            (leading.confirmed, leading.silent_ticks) = (confirmed, 0);
+            assert!(confirmed <= leading.round, "only a round that has begun is confirmed");
+            leading.confirmed = confirmed;
+            leading.silent_ticks = 0;
+            if let Some(timed) = leading.timed.take_if(|timed| timed.round <= confirmed) {
+                self.timing.note_delay(leading.ticks - timed.began_tick);
+            }
         }
     }
 

@@ -33,6 +33,11 @@ impl Raft {
         let is_settled = self.commit >= leading.first.max(self.log.voters_index());
         let may_change = is_settled && self.health.is_whole && self.aim.epoch >= self.log.voters().epoch;
         if let Some(members) = may_change.then(|| self.next_voters(leading)).flatten() {
+            let before = &self.log.voters().members;
+            let added = members.iter().filter(|member| !before.contains(member)).count();
+            let removed = before.iter().filter(|member| !members.contains(member)).count();
+            assert!(added + removed <= 1, "voters change one at a time");
+            assert!(members.contains(&self.me), "a leader never removes itself");
             self.append_own(
                 self.log.totals(),
                 Body::Voters(Voters { members, epoch: self.aim.epoch }),
@@ -40,7 +45,7 @@ impl Raft {
             );
             return self.track_peers();
         }
-        let successor = self.successor(leading);
+        let successor = self.successor(leading).or_else(|| self.other_log(leading));
         if let Role::Leader(leading) = &mut self.role {
             leading.successor = successor.map(|node| (node, leading.ticks));
         }
@@ -98,12 +103,25 @@ impl Raft {
         best.map(|(node, _)| node)
     }
 
+    /// A voter that may have the entries that this leader cannot give. It needs no records to pass them on.
+    fn other_log(&self, leading: &Leading) -> Option<NodeId> {
+        if !self.holds_up_resync(leading) {
+            return None;
+        }
+        let has_log = |member: &&Member| {
+            leading
+                .peer(member)
+                .is_some_and(|peer| peer.silent_ticks == 0 && peer.synced == self.log.last().index)
+        };
+        self.log.voters().members.iter().find(has_log).map(|member| member.node)
+    }
+
     pub(super) fn ask_successor(&mut self, effects: &mut Vec<Effect>) {
         let last = self.log.last().index;
         let Role::Leader(leading) = &mut self.role else { return };
         let Some((node, since)) = leading.successor else { return };
         let peer = leading.peers.get_mut(&node);
-        if leading.ticks - since > SILENT_TICKS / 2 {
+        if leading.ticks - since > SILENT_TICKS / 2 + 2 * self.timing.commit_ticks() {
             // The next attempt waits for its next answer, so requests run in between.
             peer.into_iter().for_each(|peer| (peer.fit_ticks, peer.silent_ticks) = (0, SILENT_TICKS));
             leading.successor = None;

@@ -1,5 +1,6 @@
 //! Groups of machines on a network that loses, repeats and reorders messages, with disks that lose unsynced writes.
 
+mod degraded;
 mod group;
 
 use super::*;

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::super::*;
 
 const NODES: usize = 5;
+const TICK_MS: u64 = 100;
 pub(super) const TIME_MS: u64 = 1_800_000_000_000;
 
 pub(super) fn node(at: usize) -> NodeId {
@@ -12,7 +13,7 @@ pub(super) fn node(at: usize) -> NodeId {
 }
 
 #[derive(Clone)]
-struct Disk {
+pub(super) struct Disk {
     vote: Vote,
     base: Base,
     entries: BTreeMap<u64, Entry>,
@@ -23,12 +24,21 @@ struct Host {
     written: Disk,
     syncing: Option<Disk>,
     synced: Disk,
+    sync_due_ms: u64,
+}
+
+#[derive(Clone)]
+struct Packet {
+    from: usize,
+    to: usize,
+    envelope: Envelope,
+    due_ms: u64,
 }
 
 pub(super) struct Group {
     hosts: Vec<Host>,
     founders: Voters,
-    network: Vec<(usize, usize, Envelope)>,
+    network: Vec<Packet>,
     pub(super) cut: BTreeSet<usize>,
     pub(super) aim: Aim,
     pub(super) committed: BTreeMap<u64, EntryId>,
@@ -36,6 +46,13 @@ pub(super) struct Group {
     /// The rounds that wait, each with its node, its term, and the last index that was committed before it.
     reads: Vec<(usize, u64, u64, u64)>,
     pub(super) restarts: u64,
+    has_restored: bool,
+    now_ms: u64,
+    /// The ticks that a sync of each node takes in `run`.
+    pub(super) sync_ticks: [u64; NODES],
+    /// The ticks that each message takes in `run`, and the further ticks of a message that is not urgent.
+    pub(super) delay_ticks: u64,
+    pub(super) data_ticks: u64,
     random: u64,
 }
 
@@ -52,6 +69,11 @@ impl Group {
             leaders: BTreeMap::new(),
             reads: Vec::new(),
             restarts: 0,
+            has_restored: false,
+            now_ms: TIME_MS,
+            sync_ticks: [0; NODES],
+            delay_ticks: 0,
+            data_ticks: 0,
             random: seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1,
         };
         for at in 0..NODES {
@@ -108,6 +130,18 @@ impl Group {
         self.hosts[at] = self.open(Member { life: me.life + 1, ..me }, self.empty());
     }
 
+    pub(super) fn disk(&self, at: usize) -> Disk {
+        self.hosts[at].synced.clone()
+    }
+
+    /// Starts a node with an earlier copy of its disk. The entries that were committed since then may be lost.
+    pub(super) fn restore(&mut self, at: usize, disk: Disk) {
+        self.hosts[at] = self.open(self.hosts[at].raft.me(), disk);
+        let last = self.raft(at).log().last().index;
+        self.committed.retain(|index, _| *index <= last);
+        self.has_restored = true;
+    }
+
     pub(super) fn take_over_alone(&mut self, at: usize) {
         self.raft(at).commit_alone();
         self.finish(at, Vec::new());
@@ -124,13 +158,20 @@ impl Group {
     /// Runs some ticks without faults, apart from the nodes that are cut off.
     pub(super) fn run(&mut self, ticks: usize) {
         for at in (0..NODES).cycle().take(ticks * NODES) {
-            self.input(at, Input::Ticked { time_ms: TIME_MS });
+            if at == 0 {
+                self.now_ms += TICK_MS;
+            }
+            self.input(at, Input::Ticked { time_ms: self.now_ms });
             for step in 0.. {
                 assert!(step < 10_000, "the messages never end");
-                match self.hosts.iter().position(|host| host.syncing.is_some()) {
-                    Some(at) => self.sync(at),
-                    None if self.network.is_empty() => break,
-                    None => self.deliver(0),
+                let is_synced = |host: &Host| host.syncing.is_some() && host.sync_due_ms <= self.now_ms;
+                if let Some(at) = self.hosts.iter().position(is_synced) {
+                    self.sync(at);
+                } else if let Some(nth) = self.network.iter().position(|packet| packet.due_ms <= self.now_ms)
+                {
+                    self.deliver(nth);
+                } else {
+                    break;
                 }
             }
         }
@@ -193,7 +234,8 @@ impl Group {
         let mut raft = Raft::new(me, (disk.vote, log, disk.base.id.index), self.draw(1 << 30) as u64);
         raft.handle(Input::Aimed(self.aim.clone()), &mut Vec::new());
         raft.handle(Input::Examined(Health::GOOD), &mut Vec::new());
-        Host { raft, written: disk.clone(), syncing: None, synced: disk }
+        raft.handle(Input::Upgraded(HEARTBEAT_LEVEL), &mut Vec::new());
+        Host { raft, written: disk.clone(), syncing: None, synced: disk, sync_due_ms: 0 }
     }
 
     fn draw(&mut self, count: usize) -> usize {
@@ -204,7 +246,7 @@ impl Group {
     }
 
     fn deliver(&mut self, nth: usize) {
-        let (from, to, envelope) = self.network.remove(nth);
+        let Packet { from, to, envelope, .. } = self.network.remove(nth);
         if !self.cut.contains(&from) && !self.cut.contains(&to) {
             self.input(to, Input::Received(node(from), envelope));
         }
@@ -229,7 +271,7 @@ impl Group {
         }
     }
 
-    fn compact(&mut self, at: usize) {
+    pub(super) fn compact(&mut self, at: usize) {
         let Host { raft, written, .. } = &mut self.hosts[at];
         raft.compact(u64::MAX);
         written.base = base_of(raft);
@@ -237,7 +279,7 @@ impl Group {
     }
 
     fn finish(&mut self, at: usize, mut effects: Vec<Effect>) {
-        let Host { raft, written, syncing, .. } = &mut self.hosts[at];
+        let Host { raft, written, syncing, sync_due_ms, .. } = &mut self.hosts[at];
         raft.flush(&mut effects);
         for effect in effects {
             match effect {
@@ -246,7 +288,13 @@ impl Group {
                     {
                         *entries = indices.map(|index| written.entries[&index].clone()).collect();
                     }
-                    self.network.push((at, usize::from(to.0[0]), envelope));
+                    let ticks =
+                        self.delay_ticks + if envelope.message.is_urgent() { 0 } else { self.data_ticks };
+                    let due_ms = self.now_ms + ticks * TICK_MS;
+                    self.network.push(Packet { from: at, to: usize::from(to.0[0]), envelope, due_ms });
+                }
+                Effect::ReportDivergence => {
+                    assert!(self.has_restored, "histories differ without a restored disk")
                 }
                 Effect::SaveVote => written.vote = raft.vote(),
                 Effect::Save(entry) => drop(written.entries.insert(entry.id.index, entry)),
@@ -268,6 +316,7 @@ impl Group {
         }
         if raft.begin_sync() {
             *syncing = Some(written.clone());
+            *sync_due_ms = self.now_ms + self.sync_ticks[at] * TICK_MS;
         }
         self.check(at);
     }

@@ -118,6 +118,35 @@ pub struct BucketStatus {
     pub shards: Vec<ShardStatus>,
 }
 
+/// The consequences of stopping one node.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct StopAdvice {
+    /// Whether the cluster has all copies that it can have.
+    #[serde(flatten)]
+    pub wholeness: Wholeness,
+    /// The buckets whose reads or writes need every copy. They fail while a node is stopped, even in a whole cluster.
+    pub outage: Vec<String>,
+}
+
+impl StopAdvice {
+    /// The advice for a cluster in this state.
+    #[must_use]
+    pub fn of(status: &Status) -> Self {
+        let needs_every_copy = |bucket: &&BucketStatus| {
+            let quorum = bucket.policy.quorum(bucket.copies);
+            quorum.r.max(quorum.w) >= quorum.n
+        };
+        let outage = status.buckets.iter().filter(needs_every_copy).map(|bucket| bucket.name.clone());
+        Self { wholeness: status.wholeness.clone(), outage: outage.collect() }
+    }
+
+    /// Whether a node may be stopped. With `is_strict`, every bucket must also stay available.
+    #[must_use]
+    pub fn allows_stop(&self, is_strict: bool) -> bool {
+        self.wholeness.is_whole && (!is_strict || self.outage.is_empty())
+    }
+}
+
 /// A [`Status`] with the release numbers, for which that frozen struct has no fields.
 pub(crate) struct VersionedStatus {
     pub(crate) status: Status,
@@ -126,9 +155,11 @@ pub(crate) struct VersionedStatus {
 }
 
 impl VersionedStatus {
-    /// The status as JSON, with a `version` for the reporting node and for each member.
+    /// The status as JSON, with a `version` for the reporting node and for each member, and with the [`StopAdvice`].
     pub(crate) fn to_json(&self) -> Value {
         let mut json = serde_json::to_value(&self.status).expect("a status is plain data");
+        let wholeness = json.get_mut("wholeness").expect("a status has its wholeness");
+        *wholeness = serde_json::to_value(StopAdvice::of(&self.status)).expect("advice is plain data");
         let set_version = |object: &mut Value, node: NodeId| {
             let fields = object.as_object_mut().expect("a struct becomes an object");
             fields.insert("version".to_owned(), self.versions.get(&node).cloned().into());
@@ -268,6 +299,7 @@ impl Running {
     /// Checks that this node can serve clients now, and has the writes that it missed before its start.
     pub(crate) fn check_ready(&self) -> Result<(), String> {
         self.check_serves()?;
+        self.shards.check_leaders_reachable()?;
         self.repair.check_caught_up()
     }
 

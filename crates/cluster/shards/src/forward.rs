@@ -58,7 +58,7 @@ pub(crate) fn find_leader(shard: &Shard) {
 /// Takes the outcomes of jobs that were sent in a term.
 pub(crate) fn ran(shard: &Shard, from: Leader, commit: u64, outcomes: Vec<(u64, Outcome)>) {
     let (mut answers, mut queues) = (shard.answers(), shard.queues.lock());
-    queues.commit = queues.commit.max(commit);
+    queues.note_commit(from.term, commit);
     // A job that was sent again has only the outcome of its last attempt.
     let take = |(number, outcome)| {
         queues.sent.get(&number).filter(|sent| sent.attempt.term == from.term)?;

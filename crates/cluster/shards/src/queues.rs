@@ -49,16 +49,16 @@ pub(crate) enum Proof {
     Round { round: u64, is_of_reads: bool },
 }
 
-/// A leader that runs a long request, and so handles no ticks.
-pub(crate) struct Busy {
-    pub(crate) heartbeat: Body,
-    pub(crate) followers: Vec<NodeId>,
+/// The message that the timer sends for a replica during a long step.
+pub(crate) struct Keepalive {
+    pub(crate) body: Body,
+    pub(crate) receivers: Vec<NodeId>,
     pub(crate) until: Moment,
 }
 
 #[derive(Default)]
 pub(crate) struct Queues {
-    pub(crate) busy: Option<Box<Busy>>,
+    pub(crate) keepalive: Option<Keepalive>,
     pub(crate) leader: Option<Leader>,
     /// The highest term that had a leader, and the highest committed index, as far as this node knows.
     pub(crate) term: u64,
@@ -73,6 +73,8 @@ pub(crate) struct Queues {
     pub(crate) ran: Vec<(Proof, Vec<Job>)>,
     /// `None` while this node has no replica.
     pub(crate) events: Option<Vec<Event>>,
+    /// A leader that other nodes follow, and that this node cannot reach.
+    pub(crate) unreachable_leader: Option<NodeId>,
     /// The last question for the leader.
     pub(crate) asked_at: Option<Moment>,
     /// The error for all jobs once the shard has ended.
@@ -86,6 +88,12 @@ impl Queues {
 
     pub(crate) fn waiting(&self) -> usize {
         self.reads.len() + self.writes.len() + self.parked.len()
+    }
+
+    pub(crate) fn jobs_mut(&mut self) -> impl Iterator<Item = &mut Job> {
+        let sent = self.sent.values_mut().map(|sent| &mut sent.job);
+        let ran = self.ran.iter_mut().flat_map(|(_, jobs)| jobs);
+        self.reads.iter_mut().chain(&mut self.writes).chain(&mut self.parked).chain(sent).chain(ran)
     }
 
     pub(crate) fn is_led_by(&self, node: NodeId) -> bool {
@@ -116,6 +124,8 @@ impl Queues {
         if std::mem::replace(&mut self.term, leader.term) == leader.term {
             return 0;
         }
+        // After the restore of a disk, the log may be shorter than this node has heard. A doubt must not point beyond its entry.
+        self.commit = commit;
         self.send_peers_back(answers);
         let repeat = |Sent { mut job, attempt, .. }: Sent| {
             job.doubt = job.doubt.or((!job.task.is_read()).then_some(attempt));
@@ -125,6 +135,13 @@ impl Queues {
         let writes = repeated.iter().filter(|job| job.doubt.is_some()).count();
         self.put_back(repeated.into_iter());
         writes as u64
+    }
+
+    /// Notes an index that was committed in a term. That of an earlier term may belong to another history.
+    pub(crate) fn note_commit(&mut self, term: u64, index: u64) {
+        if term >= self.term {
+            self.commit = self.commit.max(index);
+        }
     }
 
     /// Notes that a node does not lead any more, or cannot be reached. The writes that it has may still run.

@@ -5,7 +5,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use serde::de::DeserializeOwned;
-use slipring_model::{Error, NodeId};
+use slipring_model::{Bug, Error, NodeId};
 use slipring_requests::{LocalNode, Requests};
 use slipring_wire::{Message, Reply, Request, Unanswered};
 
@@ -35,7 +35,12 @@ impl Site {
 
     /// Queues a message that has no answer. Returns `false` if it will never leave.
     pub(crate) fn send(&self, to: NodeId, shard: ShardId, body: &Body) -> bool {
-        self.local.peering.send(to, Message::request(0, Request::Shard(encode(&(shard, body)))))
+        let message = Message::request(0, Request::Shard(encode(&(shard, body))));
+        if body.is_urgent() && !Bug::HeartbeatsBehindData.is_planted() {
+            self.local.peering.transport().send_urgent(to, message).is_ok()
+        } else {
+            self.local.peering.send(to, message)
+        }
     }
 
     /// Asks another node.

@@ -13,11 +13,11 @@ use slipring_tasks::{block_in_place, warn_limited};
 
 use super::{Replica, Scene};
 use crate::message::Body;
-use crate::queues::Busy;
+use crate::queues::{Keepalive, Leader};
 
 /// The time of the first attempt.
 const MOMENT: Duration = Duration::from_millis(5);
-/// A request may notice its limit late. After so much more time, the disk may hang, and another replica should lead.
+/// A step may take so long, besides the time of its long requests. After that the disk may hang, and another replica should lead.
 const GRACE: Duration = Duration::from_secs(3);
 
 /// Fails once a moment has passed since `began`.
@@ -31,6 +31,20 @@ pub(crate) fn check_moment(local: &LocalNode, began: Moment) -> Result<(), Error
 }
 
 impl Replica {
+    /// Lets the timer speak for this replica, in case the step takes long.
+    pub(super) fn renew_keepalive(&mut self, scene: &Scene<'_>, has_ticked: bool) {
+        let leader = self.raft.leader().map(|node| Leader { node, term: self.raft.vote().term });
+        if std::mem::replace(&mut self.keepalive_leader, leader) == leader && !has_ticked {
+            return;
+        }
+        let until = scene.local.now().after(GRACE);
+        scene.shard.queues.lock().keepalive = self.raft.keepalive().map(|(receivers, envelope)| Keepalive {
+            body: Body::Raft(envelope),
+            receivers,
+            until,
+        });
+    }
+
     /// Calls `run` once or twice, with the check of its time.
     pub(super) fn run_long<R>(
         &self,
@@ -43,6 +57,8 @@ impl Replica {
         if !is_long.get() {
             return first;
         }
+        // The first attempt may have ended at a pause of the process.
+        let began = local.now();
         let limit = limit(local);
         let check_time =
             || if local.now().since(began) < limit { Ok(()) } else { Err(too_long(scene, limit)) };
@@ -52,9 +68,9 @@ impl Replica {
     /// Calls `run` on a thread without other tasks, while the timer sends the heartbeats. It does so until the step ends,
     /// because the entry of such a request also needs long to be stored.
     pub(super) fn run_apart<R>(&self, scene: &Scene<'_>, run: impl FnOnce() -> R) -> R {
-        let (queues, until) = (&scene.shard.queues, scene.local.now().after(limit(scene.local) + GRACE));
-        let (heartbeat, followers) = (Body::Raft(self.raft.heartbeat()), self.raft.followers().collect());
-        queues.lock().busy = Some(Box::new(Busy { heartbeat, followers, until }));
+        if let Some(keepalive) = &mut scene.shard.queues.lock().keepalive {
+            keepalive.until = scene.local.now().after(limit(scene.local) + GRACE);
+        }
         block_in_place(run)
     }
 }

@@ -18,8 +18,10 @@ use super::{Replica, Scene};
 use crate::message::{Page, Sum};
 use crate::store::State;
 
-/// A replica waits at most so many ticks for a page before it applies entries again.
-const PAUSE_TICKS: u8 = 5;
+/// A replica waits so many ticks for a page before it applies entries again.
+pub(super) const PAUSE_TICKS: u8 = 5;
+/// The pause doubles up to this length while pages arrive too late, as on a narrow link.
+const PAUSE_TICKS_MAX: u8 = 80;
 
 impl Replica {
     /// The leader to ask for a page, the range of the page, and the applied index.
@@ -31,7 +33,7 @@ impl Replica {
         let range = self
             .range_to_fetch(scene)
             .filter(|_| scene.local.has_room(scene.local.me, &scene.bucket.policy))?;
-        self.paused_ticks = PAUSE_TICKS;
+        self.paused_ticks = self.page_ticks;
         Some((leader, range, self.raft.applied().0.index))
     }
 
@@ -44,11 +46,12 @@ impl Replica {
     ) -> bool {
         self.paused_ticks = 0;
         scene.shard.wake_replica.notify_one();
+        let is_late = page.as_ref().is_some_and(|page| page.applied < self.raft.applied().0.index);
+        let ticks = if is_late { 2 * self.page_ticks } else { self.page_ticks - 1 };
+        self.page_ticks = ticks.clamp(PAUSE_TICKS, PAUSE_TICKS_MAX);
         let is_valid = |page: &Page| {
             let goes_on = page.next.is_none_or(|next| range.contains(&next) && next > *range.start());
-            goes_on
-                && page.applied >= self.raft.applied().0.index
-                && self.raft.leader() != Some(scene.local.me)
+            goes_on && !is_late && self.raft.leader() != Some(scene.local.me)
         };
         let Some(page) = page.filter(is_valid).filter(|_| self.failure.is_none()) else { return false };
         let (from, to) = (*range.start(), page.next.map_or(*range.end(), |next| Position(next.0 - 1)));

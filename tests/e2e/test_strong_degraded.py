@@ -1,0 +1,107 @@
+"""Strong buckets with slow disks, narrow links, a cut link and a restored disk."""
+
+import contextlib
+import shutil
+import signal
+import subprocess
+import time
+
+from test_strong_disks import HangingDisks
+
+from conftest import Cluster, answered, http, wait_until
+from cutting import CuttableCluster, host
+from operated import metric
+from strong import bucket, client, create, elections, leader, wait_until_whole
+
+MIB = 1024 * 1024
+LONG_TIMEOUT = ("--request-timeout-ms", "60000")
+
+
+def roles(cluster):
+    """The leader and then the other nodes, once the preferred replica has had the time to take the lead."""
+    time.sleep(4)
+    first = leader(cluster, "strong")
+    return first, *(node for node in cluster.nodes if node is not first)
+
+
+def is_ready(node):
+    return http(node, "GET", "/readyz")[0] == 200
+
+
+def test_slow_disks_keep_their_leader_and_elect_the_next(monkeypatch):
+    monkeypatch.setenv("SLIPRING_REQUEST_TIMEOUT_MS", LONG_TIMEOUT[1])
+    with contextlib.closing(HangingDisks(3)) as cluster:
+        number = create(cluster, "strong")
+        first, second, _ = roles(cluster)
+        before = elections(cluster)
+        db = client(second, number, socket_timeout=None)
+        for node in cluster.nodes:
+            node.delay.write_text("1000")
+        assert [db.incr("count") for _ in range(2)] == [1, 2]
+        assert elections(cluster) == before
+        first.kill()
+        assert db.incr("count") == 3
+
+
+def test_large_value_on_narrow_links_causes_no_election():
+    with contextlib.closing(CuttableCluster(3, LONG_TIMEOUT)) as cluster:
+        number = create(cluster, "strong")
+        _, second, _ = roles(cluster)
+        before = elections(cluster)
+        # A proxy carries at most 64 KiB after each call, which makes 50 Mbit/s.
+        cluster.links.wait_until_open = lambda _link: time.sleep(0.01)
+        db = client(second, number, host=host(second.index), socket_timeout=None)
+        value = bytes(range(251)) * (15 * MIB // 251)
+        assert db.set("large", value)
+        assert db.get("large") == value
+        assert elections(cluster) == before
+
+
+def test_node_that_is_cut_from_a_leader_is_not_ready():
+    with contextlib.closing(CuttableCluster(3)) as cluster:
+        number = create(cluster, "strong")
+        first, second, third = roles(cluster)
+        with cluster.cut([(first, second), (second, first)]):
+            wait_until("it names the cause", lambda: b"cannot reach the leader" in http(second, "GET", "/readyz")[1])
+            assert [is_ready(node) for node in (first, second, third)] == [True, False, True]
+            assert client(third, number, host=host(third.index)).set("key", "value")
+        wait_until("it is ready again", lambda: is_ready(second))
+        assert answered(lambda: client(second, number, host=host(second.index)).get("key")) == b"value"
+
+
+def test_shard_without_a_leader_leaves_the_nodes_ready():
+    with contextlib.closing(Cluster(3)) as cluster:
+        create(cluster, "strong", "replicas=2")
+        first, *others = roles(cluster)
+        first.kill()
+        for _ in range(20):
+            assert all(is_ready(node) for node in others)
+            time.sleep(0.2)
+        assert bucket(others[0], "strong")["shards"][0]["leader"] is None
+
+
+def test_writes_after_a_restored_disk_outlast_the_old_leader():
+    with contextlib.closing(Cluster(3)) as cluster:
+        number = create(cluster, "strong")
+        first, restored, away = roles(cluster)
+        snapshot = cluster.folder / "snapshot"
+        restored.process.send_signal(signal.SIGSTOP)
+        subprocess.run(["cp", "-a", "--sparse=always", restored.data, snapshot], check=True)
+        restored.process.send_signal(signal.SIGCONT)
+        away.kill()
+        for step in range(20):
+            answered(lambda step=step: client(first, number).set(f"forgotten{step}", 1))
+        first.kill()
+        restored.kill()
+        shutil.rmtree(restored.data)
+        snapshot.rename(restored.data)
+        for node in [restored.launch(), away.launch()]:
+            node.wait()
+        later = {f"later{step}".encode() for step in range(40)}
+        for key in later:
+            answered(lambda key=key: client(away, number).set(key, 1))
+        first.start()
+        wait_until("the old leader leads again", lambda: leader(cluster, "strong") is first)
+        wait_until_whole(cluster)
+        assert set(answered(client(first, number).keys)) == later
+        assert metric(first, "shard_differences_total") > 0

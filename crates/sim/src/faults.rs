@@ -20,6 +20,7 @@ use crate::plan::Fault;
 use crate::world::{Aim, Event, Rotation, World};
 
 pub(crate) use clocks::watch as watch_clocks;
+pub(crate) use leaders::leader;
 
 /// Carries out every event that is due.
 pub(crate) fn carry_out(world: &mut World, now_ms: u64) {

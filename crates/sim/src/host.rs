@@ -48,6 +48,8 @@ pub(crate) struct Host {
     pub(crate) replaces_itself: bool,
     /// The token of its node. Without one, the cluster has no certificates.
     pub(crate) token: Option<Token>,
+    /// The request timeout of its next processes.
+    pub(crate) request_timeout_ms: u64,
     pub(crate) process: Option<Process>,
     pub(crate) is_paused: bool,
     /// Whether its node was told to shut down.
@@ -81,6 +83,7 @@ impl Host {
             is_spare: false,
             replaces_itself: false,
             token: None,
+            request_timeout_ms: REQUEST_TIMEOUT_MS,
             process: None,
             is_paused: false,
             is_stopping: false,
@@ -142,6 +145,7 @@ impl Host {
             spare: self.is_spare,
             as_new: self.disks.times_replaced() > 0 && !self.replaces_itself,
             follow: self.follows,
+            request_timeout_ms: self.request_timeout_ms,
             ..settings()
         };
         let (sync_delay_ms, guest) = (Arc::clone(&self.sync_delay_ms), self.guest.clone());
@@ -296,7 +300,6 @@ fn deliver(inbox: &Arc<dyn Inbox>, delivery: Delivery) {
 /// Shorter intervals than a real cluster's, so that a run sees many of each.
 fn settings() -> Settings {
     Settings {
-        request_timeout_ms: REQUEST_TIMEOUT_MS,
         exchange_interval_ms: 1_000,
         expiry_interval_ms: 50,
         scrub_interval_ms: 50,

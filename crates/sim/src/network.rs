@@ -4,8 +4,8 @@
 //! connection. If the way is cut, it hears nothing until it gives up. Frames wait while a way is cut, and arrive late if the
 //! connection lasts. Every delay is drawn from the seed.
 //!
-//! Invariant: frames of one connection arrive in order or not at all, and never in a later connection. The only exception is a
-//! fault that repeats frames: the second ones arrive late.
+//! Invariant: frames of one connection arrive in order or not at all, and never in a later connection. There are two exceptions:
+//! repeated frames arrive late, and urgent messages overtake the queue of a narrow way.
 
 mod certificates;
 mod datagrams;
@@ -50,6 +50,9 @@ const SLOW_MS: u64 = 700;
 const RESEND_MS: u64 = 200;
 /// The longest such wait: a packet that is lost more often arrives after it.
 const RESEND_MS_MAX: u64 = 1_600;
+
+/// An urgent message waits for so many bytes at most: those that the kernel has accepted, and one piece of a frame.
+const UNSENT_BYTES: u64 = 384 * 1024;
 
 /// The rest after two hosts have refused each other, in milliseconds.
 const REFUSED_MS: u64 = 200;
@@ -253,7 +256,15 @@ impl Network {
                 continue;
             }
             let delay = state.delay(host, peer) + state.resending(host, peer, &self.journal);
+            let bandwidth = state.ways.bytes_per_ms;
             let (pair, side) = state.pair(host, peer);
+            let queued_ms = bandwidth.map_or(0, |bytes_per_ms| pair.occupy(side, now, bytes_per_ms));
+            let urgent_ms = bandwidth.map_or(0, |bytes_per_ms| queued_ms.min(UNSENT_BYTES / bytes_per_ms));
+            if let Some(bytes) = pair.send_urgent(side, cluster.unwrap_or_default(), now + delay + urgent_ms)
+            {
+                self.journal.mark(host, peer, &bytes);
+            }
+            let delay = delay + queued_ms;
             if let Some(bytes) = pair.send(side, cluster.unwrap_or_default(), now + delay) {
                 self.journal.mark(host, peer, &bytes);
                 self.journal.count("frames", 1);

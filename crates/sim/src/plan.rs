@@ -67,6 +67,7 @@ impl Plan {
         shards::damage(&mut plan, draw);
         shards::harm_leaders(&mut plan, draw);
         shards::vary(&mut plan, draw);
+        shards::degrade(&mut plan, draw);
         shape::kill_movers(&mut plan, draw);
         clocks::skew(&mut plan, draw);
         clocks::jump(&mut plan, draw);

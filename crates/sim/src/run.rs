@@ -34,6 +34,7 @@ pub(crate) use build::form_cluster;
 pub(crate) use check::operations_before;
 pub(crate) use copies::records;
 pub(crate) use probe::probe;
+pub(crate) use shards::converge as converge_shards;
 pub(crate) use storm::inject_faults;
 pub(crate) use trust::protect;
 

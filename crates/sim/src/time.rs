@@ -45,7 +45,8 @@ impl World {
         let (number, life) = (observed.number(), observed.lives());
         self.observations.observe(number, life, now_ms, &node);
         // A shard that has lost its majority continues from an older state.
-        if self.shard_count().is_none() || self.ledger.majority_lost_ms().is_some() {
+        if self.shard_count().is_none() || self.ledger.majority_lost_ms().is_some() || self.has_two_histories
+        {
             return Ok(());
         }
         let view = |shard| View::of(node.id(), &shard);

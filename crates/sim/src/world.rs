@@ -61,6 +61,8 @@ pub(crate) struct World {
     pub(crate) observations: Observations,
     /// The states of the replicas of shards, as far as rules need them.
     pub(crate) shard_views: ShardViews,
+    /// Whether a restored disk has given a shard two histories. The invariants of Raft do not hold then.
+    pub(crate) has_two_histories: bool,
     /// How long clients rested because a host slept.
     pub(crate) rested_ms: u64,
 }
@@ -95,6 +97,7 @@ impl World {
             outage: Outage::default(),
             observations: Observations::default(),
             shard_views: ShardViews::default(),
+            has_two_histories: false,
             rested_ms: 0,
         }
     }

@@ -34,7 +34,7 @@ pub(super) fn harm(world: &mut World, shard: u8, harm: Harm, for_ms: u64) {
 }
 
 /// The host that leads a shard in the latest term.
-fn leader(world: &World, shard: u8) -> Option<usize> {
+pub(crate) fn leader(world: &World, shard: u8) -> Option<usize> {
     let term = |host: usize| {
         let node = world.node(host)?;
         let own =

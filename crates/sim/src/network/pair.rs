@@ -32,6 +32,11 @@ struct Side {
     notice_at: Option<u64>,
     /// Messages that wait for the next frame.
     outgoing: Vec<Message>,
+    urgent: Vec<Message>,
+    /// When a narrow way has carried the last frame of this side, in microseconds.
+    busy_until_us: u64,
+    /// Frames with urgent messages on their way to this side.
+    overtaking: VecDeque<(u64, Bytes)>,
     /// Frames on their way to this side, with their times of arrival.
     incoming: VecDeque<(u64, Bytes)>,
     /// Repeated frames on their way to this side, in no order.
@@ -93,10 +98,16 @@ impl Pair {
 
     /// Frames that have reached a side.
     pub(super) fn arrived(&mut self, side: usize, now: u64) -> Vec<Bytes> {
-        let Side { incoming, echoes, .. } = self.side_mut(side);
+        let Side { incoming, overtaking, echoes, .. } = self.side_mut(side);
+        let urgent = overtaking.iter().take_while(|(due, _)| *due <= now).count();
         let count = incoming.iter().take_while(|(due, _)| *due <= now).count();
         let again = echoes.extract_if(.., |(due, _)| *due <= now);
-        incoming.drain(..count).chain(again).map(|(_, bytes)| bytes).collect()
+        overtaking
+            .drain(..urgent)
+            .chain(incoming.drain(..count))
+            .chain(again)
+            .map(|(_, bytes)| bytes)
+            .collect()
     }
 
     /// Delivers a frame of a side once more, at `due`.
@@ -109,7 +120,7 @@ impl Pair {
 
     /// Whether a side has messages to send.
     pub(super) fn is_speaking(&self, side: usize) -> bool {
-        !self.side(side).outgoing.is_empty()
+        !self.side(side).outgoing.is_empty() || !self.side(side).urgent.is_empty()
     }
 
     /// Keeps a message until its host's turn is over.
@@ -117,15 +128,31 @@ impl Pair {
         self.side_mut(side).outgoing.push(message);
     }
 
+    pub(super) fn push_urgent(&mut self, side: usize, message: Message) {
+        self.side_mut(side).urgent.push(message);
+    }
+
+    /// Queues the messages of a side for a narrow way. Returns the milliseconds until their last byte has left.
+    pub(super) fn occupy(&mut self, side: usize, now: u64, bytes_per_ms: u64) -> u64 {
+        let side = self.side_mut(side);
+        let bytes: usize = side.outgoing.iter().take(limits::FRAME_MESSAGES_MAX).map(Message::weight).sum();
+        side.busy_until_us = side.busy_until_us.max(now * 1_000) + bytes as u64 * 1_000 / bytes_per_ms;
+        side.busy_until_us / 1_000 - now
+    }
+
+    /// Sends the urgent messages of a side as one frame, which waits only for earlier urgent ones.
+    pub(super) fn send_urgent(&mut self, side: usize, cluster: ClusterId, due: u64) -> Option<Bytes> {
+        let bytes = take_frame(&mut self.side_mut(side).urgent, cluster)?;
+        let other = self.side_mut(1 - side);
+        if other.is_up {
+            other.overtaking.push_back((due, bytes.clone()));
+        }
+        Some(bytes)
+    }
+
     /// Sends the messages of a side as one frame, which arrives at `due` or right after the frame before it.
     pub(super) fn send(&mut self, side: usize, cluster: ClusterId, due: u64) -> Option<Bytes> {
-        let outgoing = &mut self.side_mut(side).outgoing;
-        let count = outgoing.len().min(limits::FRAME_MESSAGES_MAX);
-        let messages: Vec<Message> = outgoing.drain(..count).collect();
-        if messages.is_empty() {
-            return None;
-        }
-        let bytes = Frame::new(cluster, 0, messages).encode();
+        let bytes = take_frame(&mut self.side_mut(side).outgoing, cluster)?;
         let other = self.side_mut(1 - side);
         if other.is_up {
             let due = other.incoming.back().map_or(due, |(last, _)| due.max(*last));
@@ -141,6 +168,12 @@ impl Pair {
     fn side_mut(&mut self, side: usize) -> &mut Side {
         self.sides.get_mut(side).expect("a pair has two sides")
     }
+}
+
+/// Encodes the first messages of a queue, if it has any.
+fn take_frame(queue: &mut Vec<Message>, cluster: ClusterId) -> Option<Bytes> {
+    let count = queue.len().min(limits::FRAME_MESSAGES_MAX);
+    (count > 0).then(|| Frame::new(cluster, 0, queue.drain(..count).collect()).encode())
 }
 
 #[cfg(test)]

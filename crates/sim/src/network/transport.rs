@@ -48,6 +48,20 @@ impl Transport for SimTransport {
         Ok(())
     }
 
+    fn send_urgent(&self, to: NodeId, message: Message) -> Result<(), SendError> {
+        let mut state = self.network.state.lock();
+        let peer = state.connected_host(self.host, to).ok_or(SendError::NotConnected)?;
+        let is_narrow = state.ways.bytes_per_ms.is_some();
+        let (pair, side) = state.pair(self.host, peer);
+        // Without a limit on the bandwidth, there is no queue to overtake.
+        if is_narrow {
+            pair.push_urgent(side, message)
+        } else {
+            pair.push(side, message)
+        }
+        Ok(())
+    }
+
     fn set_peers(&self, peers: BTreeMap<NodeId, String>) {
         if let Some(life) = &mut self.network.state.lock().port(self.host).life {
             life.peers = peers;

@@ -1,4 +1,4 @@
-//! The ways between hosts, one for each direction: each may be cut, slow, lossy, or double its frames.
+//! The ways between hosts, one for each direction: each may be cut, slow, narrow, lossy, or double its frames.
 
 use std::collections::BTreeMap;
 
@@ -18,6 +18,8 @@ pub(super) struct Ways {
     lost: BTreeMap<Way, u8>,
     /// Frames in a hundred that arrive twice.
     doubled: BTreeMap<Way, u8>,
+    /// The bandwidth of each way. It has no limit when absent.
+    pub(super) bytes_per_ms: Option<u64>,
 }
 
 impl Ways {
@@ -56,6 +58,12 @@ impl Network {
     /// Makes one way slower by so many milliseconds.
     pub(crate) fn slow(&self, from: usize, to: usize, by_ms: u64) {
         self.state.lock().ways.slow_ms.insert((from, to), by_ms);
+    }
+
+    /// Limits the bandwidth of each way.
+    pub(crate) fn narrow(&self, mbit_per_s: u64) {
+        self.state.lock().ways.bytes_per_ms = Some(mbit_per_s * 125);
+        self.journal.count("narrow networks", 1);
     }
 
     /// Loses so many in a hundred packets of one way.

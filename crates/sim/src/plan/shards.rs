@@ -86,6 +86,28 @@ pub(super) fn vary(plan: &mut Plan, draw: Draw) {
     }
 }
 
+/// In some seeds each: all syncs take up to a second, one link is cut in both directions.
+pub(super) fn degrade(plan: &mut Plan, draw: Draw) {
+    let mut rng = draw.rng(0x0064_6567_7261_6465);
+    if rng.u8(..8) == 0 {
+        let at_ms = rng.u64(..draw.storm_ms);
+        for host in 0..draw.hosts {
+            plan.add(
+                at_ms,
+                Fault::SlowDisk { host, by_ms: rng.u64(300..=1_000), for_ms: rng.u64(2_000..5_000) },
+            );
+        }
+    }
+    if rng.u8(..8) == 0 {
+        let at_ms = rng.u64(..draw.storm_ms);
+        let one = rng.usize(..draw.hosts);
+        let other = (one + 1) % draw.hosts;
+        for (from, to) in [(one, other), (other, one)] {
+            plan.add(at_ms, Fault::Cut { from, to, for_ms: 5_000 });
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeSet;

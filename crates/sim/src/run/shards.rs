@@ -18,7 +18,7 @@ use crate::world::World;
 const LOOK_EVERY_MS: u64 = 250;
 
 /// Waits until every shard is whole.
-pub(super) fn converge(world: &mut World, count: u8) -> Result<(), Violation> {
+pub(crate) fn converge(world: &mut World, count: u8) -> Result<(), Violation> {
     let end_ms = world.journal.now_ms() + HEALING_MS;
     loop {
         match (0..count).try_for_each(|shard| check_shard(world, shard, count)) {

@@ -318,6 +318,7 @@ impl Running {
             }
             MemberRequest::Claim(claim) => return self.requests.serve_claim(from, id, claim),
             MemberRequest::Moves => self.repair.taken_over(),
+            MemberRequest::AgreedTime => peering.time.confirmed_us().map_or(Reply::Done, Reply::Count),
             MemberRequest::Clock => {
                 Reply::Clock { wall_us: peering.time.wall_us(), uptime: Some(peering.now()) }
             }

@@ -108,6 +108,7 @@ pub fn may_ask(standing: Standing, request: &Request) -> bool {
         | Request::Shard(_)
         | Request::Moves
         | Request::Clock
+        | Request::AgreedTime
         | Request::Room(_)
         | Request::Publish(_)
         | Request::SkipEvents(_)

@@ -15,6 +15,10 @@ use crate::peering::Peering;
 const ROUNDS: (Duration, Duration) = (Duration::from_secs(1), Duration::from_millis(20));
 /// After the cluster has agreed to its start, a node waits this long for the first comparison before it serves.
 const PATIENCE: Duration = Duration::from_secs(1);
+/// If the clocks that answer differ, it waits this long for a member that can tell which of them is right.
+const DISPUTE_PATIENCE: Duration = Duration::from_secs(3);
+/// The protocol level from which members tell their agreed time.
+const AGREED_TIME_LEVEL: u8 = 13;
 
 /// Compares clocks until the node stops.
 pub fn run(peering: Arc<Peering>) -> Boxed<'static, ()> {
@@ -27,8 +31,9 @@ pub fn run(peering: Arc<Peering>) -> Boxed<'static, ()> {
             tokio::join!(futures::future::join_all(questions), tokio::time::sleep(round));
             if peering.starts.is_agreed() {
                 let since = *agreed_since.get_or_insert(time.now());
-                let is_over = time.now().since(since) >= PATIENCE;
-                if is_over || time.knows_majority() {
+                let patience = if time.judgement().is_disputed { DISPUTE_PATIENCE } else { PATIENCE };
+                let is_over = time.now().since(since) >= patience;
+                if is_over || time.knows_majority() && time.confirmed_us().is_some() {
                     time.finish_comparison();
                 }
             }
@@ -59,5 +64,19 @@ async fn ask(peering: &Peering, peer: NodeId) {
     }
     if let Some(Reply::Clock { wall_us, .. }) = peering.request(peer, Request::Clock, ANSWER_TIMEOUT).await {
         peering.time.compare(peering.now(), Input::Told { peer, wall_us, asked });
+        if peering.time.confirmed_us().is_none() {
+            ask_for_agreed_time(peering, peer).await;
+        }
+    }
+}
+
+/// A member that has run for longer may remember which of the clocks a majority has confirmed.
+async fn ask_for_agreed_time(peering: &Peering, peer: NodeId) {
+    if peering.layout().is_none_or(|layout| layout.level() < AGREED_TIME_LEVEL) {
+        return;
+    }
+    let asked = peering.now();
+    if let Some(Reply::Count(time_us)) = peering.request(peer, Request::AgreedTime, ANSWER_TIMEOUT).await {
+        peering.time.compare(peering.now(), Input::Confirmed { time_us, asked });
     }
 }

@@ -70,11 +70,24 @@ impl AgreedTime {
         self.at_offset(self.offset_us.load(Ordering::Acquire))
     }
 
+    /// The agreed time minus this node's monotonic time, in microseconds.
+    #[must_use]
+    pub fn offset_us(&self) -> i64 {
+        self.offset_us.load(Ordering::Acquire)
+    }
+
     /// The agreed time at a recent moment, in Unix milliseconds.
     #[must_use]
     #[inline]
     pub fn agreed_ms_at(&self, now: Moment) -> u64 {
         now.0.saturating_add_signed(self.offset_us.load(Ordering::Acquire)) / 1_000
+    }
+
+    /// The agreed time in Unix microseconds, if it goes back to an agreement of a majority of the clocks.
+    #[must_use]
+    pub fn confirmed_us(&self) -> Option<u64> {
+        let offset_us = self.clocks.lock().confirmed_us()?;
+        Some(self.now().0.saturating_add_signed(offset_us))
     }
 
     /// Unix milliseconds by this node's own clock.

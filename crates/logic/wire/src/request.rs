@@ -109,6 +109,9 @@ pub enum Request {
     Application(ToApplication),
     /// Leave the writes of a partition to the sender. The reply is `Done`. Since version 13.
     Claim(Claim),
+    /// The agreed time. The reply is `Count` with Unix microseconds, or `Done` if no majority of the clocks has confirmed
+    /// the time. Since version 13.
+    AgreedTime,
 }
 
 /// A question to an application, opaque here.
@@ -192,6 +195,7 @@ impl Request {
             | Self::Goodbye
             | Self::Moves
             | Self::Clock
+            | Self::AgreedTime
             | Self::Members
             | Self::Room(_) => 0,
             Self::LaterStart(_) => 200,

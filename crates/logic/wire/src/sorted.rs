@@ -126,6 +126,8 @@ pub enum MemberRequest {
     Goodbye,
     /// See [`Request::Moves`].
     Moves,
+    /// See [`Request::AgreedTime`].
+    AgreedTime,
     /// See [`Request::Clock`].
     Clock,
     /// See [`Request::Members`].
@@ -191,6 +193,7 @@ impl Request {
             Self::Status => Sorted::Member(MemberRequest::Status),
             Self::Goodbye => Sorted::Member(MemberRequest::Goodbye),
             Self::Moves => Sorted::Member(MemberRequest::Moves),
+            Self::AgreedTime => Sorted::Member(MemberRequest::AgreedTime),
             Self::Clock => Sorted::Member(MemberRequest::Clock),
             Self::LaterStart(proof) => Sorted::LaterStart(proof),
             Self::Members => Sorted::Member(MemberRequest::Members),

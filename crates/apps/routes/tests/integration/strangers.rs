@@ -283,6 +283,7 @@ fn questions() -> Vec<Request> {
         Request::Moves,
         Request::Members,
         Request::Clock,
+        Request::AgreedTime,
         Request::Room(StoreRooms { disk: Room::Ample, memory: Room::Ample }),
         Request::SkipEvents(wire::SkipEvents { for_ms: 9 }),
         Request::Publish(Publish { topic: topic.clone(), message: topic.name.clone() }),

@@ -5,6 +5,9 @@
 //! two middle ones if their number is even. One wrong clock among three changes nothing. Values are dropped by a time
 //! that a majority of all members' clocks have passed.
 //!
+//! While members are away, the clocks that answer may be too few to outvote a wrong clock. The agreed time is then in
+//! holdover: it stays with the clock that continues the time which a majority has last confirmed.
+//!
 //! Invariant: while the clocks of a majority of the members are right, the agreed time and the time for dropping are
 //! never ahead. If most of the clocks that answer are right, both are behind by at most half the duration of an answer.
 //! The other clocks have no influence.
@@ -13,7 +16,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use slipring_model::{Moment, Mutant, NodeId};
+use slipring_model::{Bug, Moment, Mutant, NodeId};
 
 use super::steady::{Rest, Steady};
 
@@ -24,6 +27,8 @@ const OFF_US: i64 = 500_000;
 /// If this node's clock is at most this far from the agreed time, the node uses its own clock. Readings of other clocks
 /// are less exact. In microseconds.
 const OWN_US: i64 = 100_000;
+/// In holdover, the agreed time follows a single clock that is at most this far from it. In microseconds.
+const HOLDOVER_US: u64 = 1_000_000;
 /// How long a reading is valid.
 const READING_LIFE: Duration = Duration::from_secs(10);
 /// An answer that takes longer is ignored, because its reading is too inexact.
@@ -54,6 +59,13 @@ pub(crate) enum Input {
         peer: NodeId,
         /// The reading, in Unix microseconds.
         wall_us: u64,
+        /// When this node sent the question.
+        asked: Moment,
+    },
+    /// A member has answered with its agreed time, which a majority of the clocks has confirmed.
+    Confirmed {
+        /// That time, in Unix microseconds.
+        time_us: u64,
         /// When this node sent the question.
         asked: Moment,
     },
@@ -92,6 +104,11 @@ pub struct Judgement {
     pub drop_us: Option<i64>,
     /// Whether enough clocks agree to decide when values expire.
     pub is_agreed: bool,
+    /// Whether the clocks that answer differ, and are too few to outvote the wrong ones.
+    pub is_disputed: bool,
+    /// The times that may be right, in ascending order and in the form of `time_us`. There is exactly one once a majority
+    /// has confirmed it, and none before another member has answered.
+    pub possible_us: Vec<i64>,
     /// How many milliseconds each recently read clock is ahead of the agreed time, including this node's clock.
     pub ahead_ms: BTreeMap<NodeId, i64>,
 }
@@ -105,13 +122,11 @@ struct Reading {
 }
 
 impl Reading {
-    /// Returns this node's own clock if the reading may mean the same time, and otherwise the earliest time that it may
+    /// Returns the first of the `expected` offsets that the reading may mean, and otherwise the earliest time that it may
     /// mean. A value may live a moment too long, but must never expire too early.
-    fn least_us(&self, own_us: i64) -> i64 {
-        match own_us.abs_diff(self.offset_us) <= self.error_us.unsigned_abs() {
-            true => own_us,
-            false => self.offset_us.saturating_sub(self.error_us),
-        }
+    fn least_us(&self, expected: [i64; 2]) -> i64 {
+        let may_mean = |offset_us: &i64| offset_us.abs_diff(self.offset_us) <= self.error_us.unsigned_abs();
+        expected.into_iter().find(may_mean).unwrap_or(self.offset_us.saturating_sub(self.error_us))
     }
 }
 
@@ -130,6 +145,8 @@ pub(super) struct Clocks {
     alone: Steady,
     /// The last offset on which a majority of the members' clocks agreed.
     agreed_us: Option<i64>,
+    /// Whether that offset goes back to a comparison in which no minority of wrong clocks could decide.
+    is_confirmed: bool,
     dropping: Steady,
     reported: BTreeMap<NodeId, Moment>,
 }
@@ -145,6 +162,7 @@ impl Clocks {
             next: None,
             alone: Steady::default(),
             agreed_us: None,
+            is_confirmed: false,
             dropping: Steady::default(),
             reported: BTreeMap::new(),
         }
@@ -153,6 +171,11 @@ impl Clocks {
     /// Whether the clocks of a majority of the members were read recently.
     pub(super) fn knows_majority(&self) -> bool {
         self.readings.len() + 1 >= self.majority()
+    }
+
+    /// The offset of the agreed time, if a majority of the clocks has confirmed it.
+    pub(super) fn confirmed_us(&self) -> Option<i64> {
+        self.agreed_us.filter(|_| self.is_confirmed)
     }
 
     /// Applies one input. Never blocks, never fails, never reads a clock.
@@ -177,6 +200,17 @@ impl Clocks {
                 let reading = Reading { offset_us: offset_us(wall_us, midway), at: now, error_us };
                 self.readings.insert(peer, reading);
             }
+            Input::Confirmed { time_us, asked } => {
+                if self.is_confirmed || now.since(asked) > ANSWER_TIMEOUT {
+                    return;
+                }
+                let took_us = now.0.saturating_sub(asked.0);
+                let midway = Moment(asked.0 + took_us / 2);
+                let error_us = (took_us / 2).cast_signed();
+                let reading = Reading { offset_us: offset_us(time_us, midway), at: now, error_us };
+                self.agreed_us = self.own_us.map(|own_us| reading.least_us([own_us; 2]));
+                self.is_confirmed = self.agreed_us.is_some();
+            }
         }
         if let Some(own_us) = self.own_us {
             let judgement = self.judge(now, own_us);
@@ -193,7 +227,10 @@ impl Clocks {
     }
 
     fn judge(&mut self, now: Moment, own_us: i64) -> Judgement {
-        let mut clocks: Vec<i64> = self.readings.values().map(|reading| reading.least_us(own_us)).collect();
+        // Slow answers must not move the time of a node that cannot use its own clock.
+        let kept_us = self.confirmed_us().filter(|time_us| time_us.abs_diff(own_us) > OWN_US.unsigned_abs());
+        let expected = [kept_us.unwrap_or(own_us), own_us];
+        let mut clocks: Vec<i64> = self.readings.values().map(|reading| reading.least_us(expected)).collect();
         clocks.push(own_us);
         clocks.sort_unstable();
         let (time_us, is_agreed) = match self.members.is_empty() {
@@ -203,7 +240,15 @@ impl Clocks {
         self.see_dropping(now, &clocks);
         let mut judgement = Judgement { time_us, is_agreed, ..Judgement::default() };
         judgement.drop_us = self.dropping.offset_us().filter(|_| clocks.len() >= self.majority());
+        let candidates = self.candidates(&clocks);
+        judgement.is_disputed = clocks.len() >= self.majority() && !are_close(candidates);
+        judgement.possible_us = match self.confirmed_us() {
+            Some(confirmed_us) => vec![confirmed_us],
+            None if clocks.len() > 1 => candidates.to_vec(),
+            None => Vec::new(),
+        };
         if Mutant::JudgeByOwnClock.is_planted() {
+            judgement.possible_us = vec![own_us];
             judgement.time_us = own_us;
         }
         if Mutant::SweepByOwnClock.is_planted() {
@@ -222,6 +267,15 @@ impl Clocks {
         self.members.len().div_ceil(2) + 1
     }
 
+    /// The sorted clocks without those that are outvoted. If a majority of all clocks is right and a majority answers,
+    /// a right clock remains.
+    fn candidates<'c>(&self, clocks: &'c [i64]) -> &'c [i64] {
+        let wrong_max = self.members.len() + 1 - self.majority();
+        let right_min = clocks.len().saturating_sub(wrong_max);
+        let outvoted = right_min.saturating_sub(1).min((clocks.len() - 1) / 2);
+        clocks.get(outvoted..clocks.len() - outvoted).unwrap_or(clocks)
+    }
+
     fn time_alone(&mut self, now: Moment, own_us: i64) -> i64 {
         if self.alone.offset_us().is_none() {
             self.alone.believe(self.agreed_us.unwrap_or(own_us));
@@ -229,23 +283,33 @@ impl Clocks {
         self.alone.see(now, own_us, Rest { ahead: REST_ALONE, back: REST_ALONE });
         let time_us = self.alone.offset_us().unwrap_or(own_us);
         self.agreed_us = Some(time_us);
+        self.is_confirmed = true;
         time_us
     }
 
-    /// Returns the median of the readings, and whether enough clocks are near it. If too few members answer for a
+    /// Returns the agreed time, and whether enough clocks are near the median. If too few members answer for a
     /// majority, it is enough that the known clocks agree.
     fn time_together(&mut self, own_us: i64, clocks: &[i64]) -> (i64, bool) {
         self.alone = Steady::default();
         let median = clocks.get((clocks.len() - 1) / 2).copied().unwrap_or(own_us);
         let is_near = |clock: &&i64| clock.abs_diff(median) <= NEAR_US.unsigned_abs();
         let near = clocks.iter().filter(is_near).count();
-        if near >= self.majority() {
+        let has_majority = near >= self.majority();
+        let candidates = self.candidates(clocks);
+        if let Some(last_us) = self.confirmed_us().filter(|_| !Bug::LeaseFollowsMedian.is_planted()) {
+            let nearest =
+                candidates.iter().copied().min_by_key(|clock| clock.abs_diff(last_us)).unwrap_or(median);
+            if has_majority || clocks.len() >= self.majority() && nearest.abs_diff(last_us) <= HOLDOVER_US {
+                self.agreed_us = Some(nearest);
+            }
+        } else if has_majority {
             self.agreed_us = Some(median);
+            self.is_confirmed |= are_close(candidates);
         }
         // Without a majority, the last offset that a majority agreed on stays valid.
         let time_us = self.agreed_us.unwrap_or(median);
         let is_own = own_us.abs_diff(time_us) <= OWN_US.unsigned_abs();
-        (if is_own { own_us } else { time_us }, near == clocks.len() || near >= self.majority())
+        (if is_own { own_us } else { time_us }, near == clocks.len() || has_majority)
     }
 
     /// Updates the time for dropping: the latest time that a majority of all members' clocks have passed.
@@ -278,6 +342,14 @@ impl Clocks {
             }
         }
     }
+}
+
+/// Whether sorted clocks show the same time, as exactly as nodes can tell.
+fn are_close(clocks: &[i64]) -> bool {
+    clocks
+        .first()
+        .zip(clocks.last())
+        .is_none_or(|(first, last)| first.abs_diff(*last) <= OWN_US.unsigned_abs())
 }
 
 /// Converts the reading of a wall clock to an offset to this node's monotonic clock. The reading may be any number.

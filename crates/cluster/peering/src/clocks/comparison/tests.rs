@@ -275,3 +275,41 @@ fn members_are_asked_in_turn() {
     }
     assert_eq!((asked.len(), asked.values().sum::<i32>()), (299, 384));
 }
+
+/// How far the times that a shard may follow are ahead of the true time.
+fn possible(judgement: &Judgement) -> Vec<i64> {
+    judgement.possible_us.iter().map(|offset_us| offset_us / 1_000 - WALL_MS).collect()
+}
+
+#[test]
+fn minority_of_wrong_clocks_moves_no_time_while_members_come_and_go() {
+    for members in 3..=7 {
+        for by_ms in [-2 * HOUR_MS, -9_000, -300, 300, 9_000, 2 * HOUR_MS] {
+            for first_wrong in 0..2 {
+                let mut cluster = Cluster::of(&vec![Some(0); members]);
+                cluster.round();
+                cluster.ahead_ms[first_wrong..][..(members - 1) / 2].fill(Some(by_ms));
+                let all = cluster.ahead_ms.clone();
+                for present in (1..=members).rev().chain(1..=members) {
+                    cluster.ahead_ms.clone_from(&all);
+                    cluster.ahead_ms[present..].fill(None);
+                    let judgement = cluster.rounds(12);
+                    assert_eq!(verdict(&judgement).0, 0, "{:?}", cluster.ahead_ms);
+                    assert_eq!(possible(&judgement), [0], "{:?}", cluster.ahead_ms);
+                }
+            }
+        }
+    }
+}
+
+#[test]
+fn restarted_node_doubts_two_clocks_until_a_member_confirms_one() {
+    let mut cluster = Cluster::restarted(&[Some(-9_000), None, None]);
+    assert!(cluster.round().possible_us.is_empty());
+    cluster.ahead_ms[1] = Some(0);
+    assert_eq!(possible(&cluster.round()), [-9_000, 0]);
+    assert_eq!(cluster.clocks.confirmed_us(), None);
+    let time_us = cluster.wall_us(1).expect("it answers");
+    cluster.hand(Input::Confirmed { time_us, asked: cluster.now });
+    assert_eq!(possible(&cluster.rounds(20)), [0]);
+}

@@ -1,7 +1,7 @@
 //! Watches: a client reads the changes of some keys from the log of their shard.
 //!
 //! A watch is only a revision on the client's node. It asks the current leader for the next page, so it survives any other node, and
-//! a client that does not read costs nothing.
+//! a client that does not read costs no more memory. The leader reads only the entries that its `watch_index` cannot rule out.
 //!
 //! Invariant: only applied entries are read, and all replicas have the same ones.
 
@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use slipring_accounts::{Caller, KeyUse, Right, check, current_caller};
 use slipring_model::{Error, ErrorKind, Position, Slot, limits, record_name};
 use slipring_replica::changes;
+use slipring_requests::Held;
 use slipring_service::{Cell, Kind};
 use slipring_shard::{Body as EntryBody, Entry};
 use slipring_tasks::Boxed;
@@ -21,12 +22,15 @@ use tokio::time::{Instant, sleep, timeout_at};
 use crate::forward::find_leader;
 use crate::message::{Body, Filter};
 use crate::shard::Shard;
+use crate::watch_index::Skipped;
 
 /// A question for changes waits so long for the first one.
 const WAIT: Duration = Duration::from_secs(1);
 /// One page covers so many bytes of the log, or one entry.
 const PAGE_BYTES: u64 = 1024 * 1024;
-/// The rest after entries without a match. So an idle watcher does not work for each entry of a busy shard.
+/// The memory that counts for a watch, and for its question on the leader, besides the key.
+const WATCH_BYTES: usize = 2048;
+/// The rest after a page without a match, so that a search through the log leaves the replica to its writers.
 const REST: Duration = Duration::from_millis(2);
 /// The rest while the shard has no leader.
 const RETRY_AFTER: Duration = Duration::from_millis(25);
@@ -59,6 +63,7 @@ pub struct Watch {
     filter: Filter,
     revision: u64,
     caller: Option<Caller>,
+    _memory: Held,
 }
 
 /// All changes with a match up to a revision.
@@ -66,6 +71,8 @@ pub struct Watch {
 pub(crate) struct Changes {
     changes: Vec<Changed>,
     revision: u64,
+    #[serde(skip)]
+    _memory: Option<Held>,
 }
 
 impl Watched {
@@ -128,7 +135,8 @@ impl Watch {
             );
             return Err(Error::new(ErrorKind::Invalid, message));
         }
-        Ok(Self { shard, filter, revision: after.unwrap_or(now), caller })
+        let memory = shard.site.requests().clients.memory.hold(WATCH_BYTES + filter.key.len())?;
+        Ok(Self { shard, filter, revision: after.unwrap_or(now), caller, _memory: memory })
     }
 
     /// All changes up to this revision were returned.
@@ -142,12 +150,16 @@ impl Watch {
     /// # Errors
     /// - `Conflict`: the next changes have left the log. Read the keys again, and watch from their revision.
     /// - `Unavailable`: the shard has no leader. A later call goes on at the same revision.
+    /// - `Overloaded`: the leader has no memory for the changes. A later call goes on at the same revision.
     /// - `Invalid`: the bucket was deleted.
     pub async fn next(&mut self) -> Result<Vec<Changed>, Error> {
         let deadline = Instant::now() + self.shard.site.local.timeouts.request;
-        let Changes { mut changes, revision } = loop {
+        let Changes { mut changes, revision, .. } = loop {
             self.shard.queues.lock().end.clone().map_or(Ok(()), Err)?;
             match self.ask().await {
+                Err(error) if error.kind == ErrorKind::Overloaded && Instant::now() < deadline => {
+                    sleep(RETRY_AFTER).await
+                }
                 Err(error) if error.kind == ErrorKind::Unavailable && Instant::now() < deadline => {
                     find_leader(&self.shard);
                     sleep(RETRY_AFTER).await;
@@ -175,26 +187,48 @@ impl Watch {
 
 /// Waits on the leader for changes after a revision.
 pub(crate) async fn serve(shard: Arc<Shard>, mut after: u64, filter: Filter) -> Result<Changes, Error> {
-    let (deadline, mut applied) = (Instant::now() + WAIT, shard.revision.subscribe());
+    let deadline = Instant::now() + WAIT;
+    let memory = &shard.site.requests().clients.memory;
+    let _question = memory.hold(WATCH_BYTES + filter.key.len())?;
     loop {
         if !shard.queues.lock().is_led_by(shard.site.local.me) {
             return Err(no_leader());
         }
-        let has_more = timeout_at(deadline, applied.wait_for(|revision| *revision > after))
-            .await
-            .is_ok_and(|seen| seen.is_ok());
-        let mut changes = Vec::new();
-        if has_more {
-            for entry in entries_after(&shard, after)? {
-                select(&entry, after, &filter, &mut changes);
-                after = after.max(entry.totals.revision);
-            }
+        let Skipped { revision, next_match } = shard.watches.lock().skip(&filter, after);
+        after = revision;
+        if Instant::now() >= deadline {
+            return Ok(Changes { changes: Vec::new(), revision, _memory: None });
         }
-        if !changes.is_empty() || Instant::now() >= deadline {
-            return Ok(Changes { changes, revision: after });
+        if let Some(mut next_match) = next_match {
+            let _is_late = timeout_at(deadline, next_match.changed()).await;
+            continue;
         }
+        // The replica stays locked until the step that has applied the entry publishes its revision.
+        let mut applied = shard.revision.subscribe();
+        if timeout_at(deadline, applied.wait_for(|applied| *applied > revision)).await.is_err() {
+            continue;
+        }
+        let page = read_page(&shard, after, &filter)?;
+        if !page.changes.is_empty() {
+            return Ok(page);
+        }
+        after = page.revision;
         sleep(REST).await;
     }
+}
+
+fn read_page(shard: &Shard, after: u64, filter: &Filter) -> Result<Changes, Error> {
+    let entries = entries_after(shard, after)?;
+    let found: Vec<_> = entries.iter().flat_map(|entry| select(entry, after, filter)).collect();
+    let bytes = found
+        .iter()
+        .map(|(change, _)| size_of::<Changed>() + change.name.len() + change.record.map_or(0, <[u8]>::len));
+    let memory = shard.site.requests().clients.memory.hold(bytes.sum())?;
+    Ok(Changes {
+        changes: found.into_iter().map(|(change, revision)| copy(change, revision)).collect(),
+        revision: entries.last().map_or(after, |entry| after.max(entry.totals.revision)),
+        _memory: Some(memory),
+    })
 }
 
 fn entries_after(shard: &Shard, revision: u64) -> Result<Vec<Entry>, Error> {
@@ -214,27 +248,31 @@ fn entries_after(shard: &Shard, revision: u64) -> Result<Vec<Entry>, Error> {
     })
 }
 
-fn select(entry: &Entry, after: u64, filter: &Filter, found: &mut Vec<Changed>) {
-    let EntryBody::Changes { changes: bytes, .. } = &entry.body else { return };
-    let first = entry.totals.revision + 1 - changes::each(bytes).count() as u64;
-    for (change, revision) in changes::each(bytes).zip(first..).filter(|(_, revision)| *revision > after) {
-        let key = record_name::key_of(change.name);
-        let is_match = if filter.is_prefix { key.starts_with(&filter.key) } else { *key == *filter.key };
-        if !is_match || !change.is_visible() || record_name::is_cell(change.name) {
-            continue;
-        }
-        let cell = change.record.and_then(|record| Cell::decode(record).ok());
-        let is_string = cell.as_ref().is_some_and(|cell| cell.kind() == Kind::String);
-        // A value that is written with a past expiry is removed by a later change.
-        let value = cell.as_ref().and_then(|cell| cell.value(0));
-        let (expires_at, key) =
-            (value.as_ref().and_then(|value| value.expires_at), Bytes::copy_from_slice(&key));
-        found.push(Changed {
-            key,
-            value: value.map(|value| if is_string { value.bytes.into_owned().into() } else { Bytes::new() }),
-            expires_at,
-            revision,
-        });
+/// The changes of an entry after a revision that match a filter, each with its revision.
+fn select<'e>(
+    entry: &'e Entry,
+    after: u64,
+    filter: &Filter,
+) -> impl Iterator<Item = (changes::Changed<'e>, u64)> {
+    let bytes: &[u8] = if let EntryBody::Changes { changes, .. } = &entry.body { changes } else { &[] };
+    changes::with_revisions(bytes, entry.totals.revision).filter(move |(change, revision)| {
+        *revision > after
+            && change.is_visible()
+            && !record_name::is_cell(change.name)
+            && filter.matches(&record_name::key_of(change.name))
+    })
+}
+
+fn copy(change: changes::Changed<'_>, revision: u64) -> Changed {
+    let cell = change.record.and_then(|record| Cell::decode(record).ok());
+    let is_string = cell.as_ref().is_some_and(|cell| cell.kind() == Kind::String);
+    // A value that is written with a past expiry is removed by a later change.
+    let value = cell.as_ref().and_then(|cell| cell.value(0));
+    Changed {
+        key: Bytes::copy_from_slice(&record_name::key_of(change.name)),
+        expires_at: value.as_ref().and_then(|value| value.expires_at),
+        value: value.map(|value| if is_string { value.bytes.into_owned().into() } else { Bytes::new() }),
+        revision,
     }
 }
 

@@ -94,6 +94,12 @@ pub fn each(mut bytes: &[u8]) -> impl Iterator<Item = Changed<'_>> {
     std::iter::from_fn(move || Changed::take(&mut bytes))
 }
 
+/// The changes of an entry that ends at the revision `last`, each with its own revision.
+pub fn with_revisions(bytes: &[u8], last: u64) -> impl Iterator<Item = (Changed<'_>, u64)> {
+    let first = (last + 1).saturating_sub(each(bytes).count() as u64);
+    each(bytes).zip(first..)
+}
+
 /// The same changes with blanks for those that begin at some offsets, unless the counts need them.
 pub(super) fn blanked(all: &[u8], mut offsets: Vec<usize>) -> Vec<u8> {
     offsets.sort_unstable();

@@ -1,5 +1,6 @@
 //! Requests on many keys of a bucket: scans, counts, clearings, and the watches of strong buckets.
 
+use bytes::Bytes;
 use slipring_accounts::{KeyUse, Right, check, sees};
 use slipring_model::bucket::{Durability, OnConflict};
 use slipring_model::{BucketId, Cursor, Error, Mutant, Position, record_name};
@@ -87,13 +88,14 @@ impl Node {
         self.running.local.routing.load().bucket(bucket)?.bucket.policy.shards()
     }
 
-    /// The current revision of the shard of a key. Every later change has a higher one.
+    /// The current revision of the shard of a key. Every later change has a higher one. If the key has expired, the
+    /// revision includes its removal.
     ///
     /// # Errors
     /// `Invalid`: the bucket is not strong. `Unavailable`: the shard has no leader.
     pub async fn revision(&self, bucket: BucketId, key: &[u8]) -> Result<u64, Error> {
         check(Right::Read, Some(bucket), &[], &[])?;
-        self.running.shards.revision(bucket, Position::of(&record_name::of_key(key))).await
+        self.running.shards.revision(bucket, Bytes::copy_from_slice(&record_name::of_key(key))).await
     }
 
     /// Begins to watch a key or a prefix of a strong bucket. The watch shows only keys that the caller may read.

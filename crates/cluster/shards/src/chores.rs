@@ -2,6 +2,7 @@
 
 use std::ops::RangeInclusive;
 
+use bytes::Bytes;
 use slipring_model::{Error, ErrorKind, Position};
 use tokio::sync::oneshot;
 
@@ -9,9 +10,19 @@ use crate::job::{Task, unknown};
 use crate::message::{Chore, Tally};
 use crate::shard::Shard;
 
+/// The protocol level from which leaders know [`Chore::RevisionOf`].
+const REVISION_OF_LEVEL: u8 = 13;
+
 /// The current revision. The leader that answers has applied every acknowledged write.
 pub(crate) async fn revision(shard: &Shard) -> Result<u64, Error> {
     Ok(run(shard, Chore::Revision).await?.revision)
+}
+
+/// The revision from which a transaction watches the key with this name. An expiry before the call is no later change.
+pub(crate) async fn revision_of(shard: &Shard, name: Bytes) -> Result<u64, Error> {
+    let is_known = shard.site.local.view().level >= REVISION_OF_LEVEL;
+    let chore = if is_known { Chore::RevisionOf(name) } else { Chore::Revision };
+    Ok(run(shard, chore).await?.revision)
 }
 
 /// Deletes the keys of a range of a shard, page by page. Adds their number to `deleted`.

@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use futures::future::try_join_all;
 use slipring_model::{BucketId, Error, ErrorKind, Position, Slot, limits};
 use slipring_resp::Command;
 
@@ -19,6 +20,8 @@ use crate::spec::{keys, requests};
 
 /// The bytes that count for a watched key besides its own.
 const WATCHED_BYTES: usize = 96;
+/// WATCH asks for the revisions of so many keys at once.
+const KEYS_AT_ONCE: usize = 256;
 
 const CROSS_SHARD: &str = "CROSSSLOT Keys in request don't hash to the same shard; nothing was done: give them the same hash \
                            tag, or use a bucket with one shard";
@@ -44,7 +47,7 @@ pub(crate) enum Part {
 /// Runs WATCH.
 pub(crate) async fn watch(session: &mut Session, command: &Command) {
     let result = match session.node.shard_count(session.bucket) {
-        Some(shards) if !session.transaction.is_open() => note_revisions(session, shards, command).await,
+        Some(_) if !session.transaction.is_open() => note_revisions(session, command).await,
         _ => {
             let refusal = session.transaction.refuse_watch();
             return session.in_order(|session| session.writer.error(refusal));
@@ -57,25 +60,26 @@ pub(crate) async fn watch(session: &mut Session, command: &Command) {
     });
 }
 
-async fn note_revisions(session: &mut Session, shards: u8, command: &Command) -> Result<(), Error> {
-    let mut revisions = BTreeMap::new();
-    for key in command.iter().skip(1) {
-        let shard = Slot::of(key).start().shard(shards);
-        let revision = match revisions.get(&shard) {
-            Some(revision) => *revision,
-            None => *revisions.entry(shard).or_insert(session.node.revision(session.bucket, key).await?),
-        };
-        let watched = &mut session.transaction.watched;
-        if key.len() > limits::KEY_BYTES_MAX || watched.bytes > QUEUE_BYTES_MAX {
-            return Err(Error::new(
-                ErrorKind::Invalid,
-                "the watched keys are too long or too many; send UNWATCH",
-            ));
+/// Asks once for each key, because the removal of a key that has expired before WATCH must not count as a change.
+async fn note_revisions(session: &mut Session, command: &Command) -> Result<(), Error> {
+    let too_large =
+        || Error::new(ErrorKind::Invalid, "the watched keys are too long or too many; send UNWATCH");
+    for keys in command.get(1..).unwrap_or_default().chunks(KEYS_AT_ONCE) {
+        if keys.iter().any(|key| key.len() > limits::KEY_BYTES_MAX) {
+            return Err(too_large());
         }
-        watched.keys.entry((session.bucket, Bytes::copy_from_slice(key))).or_insert_with(|| {
-            watched.bytes += key.len() + WATCHED_BYTES;
-            revision
-        });
+        let questions: Vec<_> = keys.iter().map(|key| session.node.revision(session.bucket, key)).collect();
+        let revisions = try_join_all(questions).await?;
+        let watched = &mut session.transaction.watched;
+        for (key, revision) in keys.iter().zip(revisions) {
+            if watched.bytes > QUEUE_BYTES_MAX {
+                return Err(too_large());
+            }
+            watched.keys.entry((session.bucket, Bytes::copy_from_slice(key))).or_insert_with(|| {
+                watched.bytes += key.len() + WATCHED_BYTES;
+                revision
+            });
+        }
     }
     Ok(())
 }

@@ -1,0 +1,154 @@
+//! Decides whether the watched keys of a transaction have changed.
+//!
+//! A record contains the revision of its last change, but a deletion leaves no record. So a leader remembers its latest deletions,
+//! and finds earlier ones in the log.
+//!
+//! Invariant: a transaction aborts only for a committed change of a watched key, or if the log has dropped the watched revision.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use bytes::Bytes;
+use slipring_model::{Bug, Error, ErrorKind, record_name};
+use slipring_replica::{Draft, Drafted, changes};
+use slipring_requests::Progress;
+use slipring_shard::Body;
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::{Replica, Scene};
+
+/// The leaders of a bucket remember so many deletions.
+const DELETIONS_MAX: usize = 65_536;
+/// A search through more bytes of the log runs on a thread without other tasks.
+const LONG_SEARCH_BYTES: u64 = 256 * 1024;
+
+/// All deletions after a revision, in order.
+pub(super) struct RecentDeletions {
+    after: u64,
+    deletions: VecDeque<Deletion>,
+    capacity: usize,
+}
+
+#[derive(Clone, Copy)]
+struct Deletion {
+    fingerprint: u64,
+    revision: u64,
+}
+
+/// The fingerprints of watched keys without a record, each with its watched revision.
+type AbsentKeys = BTreeMap<u64, u64>;
+
+impl RecentDeletions {
+    /// Begins after a revision, in a bucket with so many shards.
+    pub(super) fn new(after: u64, shards: u8) -> Self {
+        Self { after, deletions: VecDeque::new(), capacity: DELETIONS_MAX / usize::from(shards) }
+    }
+
+    /// Notes the deletions of the next entry.
+    pub(super) fn note(&mut self, drafted: &Drafted) {
+        for deletion in deletions(&drafted.changes, drafted.revision) {
+            if self.deletions.len() == self.capacity
+                && let Some(oldest) = self.deletions.pop_front()
+            {
+                self.after = oldest.revision;
+            }
+            self.deletions.push_back(deletion);
+        }
+    }
+}
+
+impl Deletion {
+    fn aborts(&self, keys: &AbsentKeys) -> bool {
+        keys.get(&self.fingerprint).is_some_and(|watched| self.revision > *watched)
+    }
+}
+
+impl Replica {
+    /// Checks that no key has changed after its revision.
+    ///
+    /// # Errors
+    /// `Conflict`: a key has changed, or the log cannot tell.
+    pub(super) fn check_watched(
+        &self,
+        scene: &Scene<'_>,
+        watched: &[(Bytes, u64)],
+        draft: &mut Draft<'_>,
+    ) -> Result<Progress, Error> {
+        let applied = self.raft.applied().1.revision;
+        let mut absent = AbsentKeys::new();
+        for (name, revision) in watched {
+            match draft.last_change(name)? {
+                // A change in this draft may never be committed, or may only free the space of an old deletion.
+                Some(changed) if changed > applied && draft.revision() > applied => {
+                    return Ok(Progress::Later);
+                }
+                Some(changed) if changed > *revision => return Err(has_changed()),
+                Some(_) => {}
+                None => {
+                    let earliest = absent.entry(fingerprint(name)).or_insert(*revision);
+                    *earliest = (*earliest).min(*revision);
+                }
+            }
+        }
+        match self.has_deleted(scene, &absent) {
+            Some(false) => Ok(Progress::Done),
+            Some(true) => Err(has_changed()),
+            None => {
+                scene.shard.site.metrics.unproven_aborts.inc();
+                let message = "the log no longer shows whether a key of the transaction has changed; nothing was done: read it \
+                               again, and repeat";
+                Err(Error::new(ErrorKind::Conflict, message))
+            }
+        }
+    }
+
+    /// Whether an applied entry has deleted one of the keys after its revision. `None` if the log cannot tell.
+    fn has_deleted(&self, scene: &Scene<'_>, keys: &AbsentKeys) -> Option<bool> {
+        let Some(since) = keys.values().copied().min() else { return Some(false) };
+        let recent = &self.leading.as_ref()?.deletions;
+        let (applied, totals) = self.raft.applied();
+        let mut later = recent.deletions.iter().rev().take_while(|deletion| deletion.revision > since);
+        if later.any(|deletion| deletion.revision <= totals.revision && deletion.aborts(keys)) {
+            return Some(true);
+        }
+        if since >= recent.after {
+            return Some(false);
+        }
+        let log = self.raft.log();
+        let before = log.last_up_to(since)?;
+        let last = applied.index.min(log.last_up_to(recent.after)? + 1);
+        let search = || {
+            for index in before + 1..=last {
+                let entry = self.store.entry(scene.disk(), index).ok()??;
+                if let Body::Changes { changes, .. } = &entry.body
+                    && deletions(changes, entry.totals.revision).any(|deletion| deletion.aborts(keys))
+                {
+                    return Some(true);
+                }
+            }
+            Some(false)
+        };
+        if log.bytes_between(before, last) > LONG_SEARCH_BYTES {
+            self.run_apart(scene, search)
+        } else {
+            search()
+        }
+    }
+}
+
+/// The deletions and expiries of keys among changes that end at a revision.
+fn deletions(bytes: &[u8], last: u64) -> impl Iterator<Item = Deletion> {
+    changes::with_revisions(bytes, last).filter_map(|(change, revision)| {
+        let is_sweep = !change.is_visible() && change.record.is_none();
+        let is_deletion = !change.has_value() && !is_sweep && !record_name::is_cell(change.name);
+        is_deletion.then(|| Deletion { fingerprint: fingerprint(change.name), revision })
+    })
+}
+
+fn fingerprint(name: &[u8]) -> u64 {
+    if Bug::SharedDeletionNotes.is_planted() { xxh3_64(name) % 16 } else { xxh3_64(name) }
+}
+
+fn has_changed() -> Error {
+    let message = "a key of the transaction has changed; nothing was done: read it again, and repeat";
+    Error::new(ErrorKind::Conflict, message)
+}

@@ -1,16 +1,21 @@
 //! Strong runs: clients on every host use a strong bucket with 1, 2 or 4 shards.
 //!
-//! They work on single keys as in other runs, move money between `accounts`, and are `watchers` of all changes. The rules
+//! They work on single keys as in other runs, move money between `accounts`, take `leases`, provoke `aborts`, and
+//! are `watchers` of all changes. The rules
 //! about the replicas are in `check::shards` and `run::shards`, because they also apply to a guest on a strong bucket.
 //!
 //! If the operator gives up a majority, writes may be lost. The answers before that still must keep every promise, and the
 //! bucket must serve again.
 
+mod aborts;
 mod accounts;
 mod clients;
+pub mod degraded;
 #[cfg(test)]
 mod latency;
+mod leases;
 mod watchers;
+pub mod wrong_clocks;
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -27,6 +32,9 @@ use crate::workload::STRONG;
 use crate::world::{Size, World};
 use clients::Clients;
 
+/// The bandwidth between the hosts of every sixteenth seed, until all faults end.
+const NARROW_MBIT: u64 = 2;
+
 /// Runs one seed on a strong bucket. The same seed and options give the same report.
 #[must_use]
 pub fn run_strong(seed: u64, options: &Options) -> Report {
@@ -39,6 +47,9 @@ pub fn run_strong(seed: u64, options: &Options) -> Report {
     if options.has_files.unwrap_or(seed % 16 == 15) {
         world.hosts.iter_mut().for_each(|host| host.disks.use_files());
         world.journal.count("runs on the real disk engine", 1);
+    }
+    if seed % 16 == 14 {
+        world.network.narrow(NARROW_MBIT);
     }
     run_world(world, plan, |world, plan| {
         let healed = course(world, plan, options.storm_ms);
@@ -67,6 +78,8 @@ fn apply_rules(world: &World, clients: &Clients, plan: &Plan, storm_ms: u64) -> 
     world.journal.count("keys linearizable", decided.keys);
     world.journal.count("keys undecided", decided.undecided);
     clients.accounts.check(until_ms)?;
+    clients.aborts.check(until_ms)?;
+    clients.leases.check_not_early(until_ms, terms.skew_ms + terms.reading_error_ms)?;
     clients.watchers.check(&operations, until_ms)
 }
 

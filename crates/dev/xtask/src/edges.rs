@@ -47,7 +47,7 @@ const EDGES: &[(&str, &[&str])] = &[
     ("slipring-raft", &["model", "tasks"]),
     ("slipring-consensus", &["model", "ring", "raft", "tasks"]),
     ("slipring-discovery", &["input", "model", "tasks", "security"]),
-    ("slipring-replica", &["model", "ring", "service", "replication", "storage", "tasks"]),
+    ("slipring-replica", &["clients", "model", "ring", "service", "replication", "storage", "tasks"]),
     ("slipring-samples", &["model", "ring", "storage", "replica"]),
     (
         "slipring-peering",
@@ -246,6 +246,8 @@ const EDGES: &[(&str, &[&str])] = &[
             "node",
             "kv",
             "limiter",
+            "lock",
+            "queue",
             "redis",
             "names",
             "oracle",

@@ -48,6 +48,12 @@ struct Cli {
     /// Let the oracle judge concurrent writes: in a quorum bucket for even seeds, and in a global bucket for odd seeds.
     #[arg(long, conflicts_with_all = ["federation", "global", "blobs", "logs", "collections", "strong", "plan", "hosts", "mutant", "figures"])]
     merging: bool,
+    /// Check progress and leader stability of a strong bucket under one lasting fault, such as slow syncs or a restored disk.
+    #[arg(long, conflicts_with_all = ["federation", "global", "blobs", "logs", "merging", "collections", "strong", "plan", "hosts", "mutant", "figures"])]
+    degraded: bool,
+    /// Check leases and watched keys of a strong bucket while clocks are wrong, and nodes leave and return.
+    #[arg(long, conflicts_with_all = ["degraded", "federation", "global", "blobs", "logs", "merging", "collections", "strong", "plan", "hosts", "mutant", "figures"])]
+    clocks: bool,
     /// Let the clients use an audit log, under the faults of --strong.
     #[arg(long, conflicts_with_all = ["federation", "global", "collections", "strong", "figures"])]
     logs: bool,
@@ -87,6 +93,8 @@ impl Cli {
             (true, _) => slipring_sim::federation::run(seed, None),
             _ if self.blobs => slipring_sim::blobs::run(seed, options.mutant),
             _ if self.global => slipring_sim::federation::global::run(seed, options.mutant),
+            _ if self.clocks => slipring_sim::wrong_clocks::run(seed, None),
+            _ if self.degraded => slipring_sim::degraded::run(seed, None),
             _ if self.merging => slipring_sim::merging::run(seed, None),
             _ if self.logs => slipring_sim::logs::run(seed, options),
             _ if self.collections => slipring_sim::collections::run(seed, self.strong, options),
@@ -171,6 +179,8 @@ fn many(cli: &Cli, options: &Options) -> Sum {
         _ if cli.global => {
             slipring_sim::federation::global::run_all(seeds, cli.threads, options.mutant, each)
         }
+        _ if cli.clocks => slipring_sim::wrong_clocks::run_all(seeds, cli.threads, each),
+        _ if cli.degraded => slipring_sim::degraded::run_all(seeds, cli.threads, each),
         _ if cli.merging => slipring_sim::merging::run_all(seeds, cli.threads, each),
         _ if cli.logs => slipring_sim::logs::run_all(seeds, cli.threads, options, each),
         _ if cli.collections => {
@@ -259,6 +269,8 @@ fn tell(report: &Report, options: &Options, cli: &Cli) -> Result<(), String> {
         ("global", cli.global),
         ("blobs", cli.blobs),
         ("merging", cli.merging),
+        ("degraded", cli.degraded),
+        ("clocks", cli.clocks),
     ];
     if let Some((kind, _)) = kinds.into_iter().find(|(_, is_chosen)| *is_chosen) {
         println!("\n{report}\n  replay: cargo xtask sim --{kind} --seed {} --trace", report.seed);

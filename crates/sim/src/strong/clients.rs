@@ -9,23 +9,30 @@ use futures::future::{BoxFuture, join_all};
 use slipring_model::BucketPolicy;
 use slipring_node::Builder;
 
+use super::aborts::Aborts;
 use super::accounts::Accounts;
+use super::leases::Leases;
 use super::watchers::Watchers;
 use crate::guest::{Guest, GuestClient};
 use crate::history::{Action, Outcome};
 use crate::violation::Violation;
+use crate::workload::redis::Redis;
 use crate::workload::{Client, STRONG};
 
 /// Between two operations of one client, in milliseconds.
 const REST_MS: Range<u64> = 5..70;
 /// The entries of a short log. A replica or a watcher falls out of it within a second.
 const SHORT_LOG: u64 = 24;
+/// The length of a lease. Several end in one storm.
+const LEASE_MS: u64 = 2_000;
 
 /// The clients of one run.
 pub(super) struct Clients {
     shards: u8,
     has_short_log: bool,
     pub(super) accounts: Accounts,
+    pub(super) aborts: Aborts,
+    pub(super) leases: Leases,
     pub(super) watchers: Arc<Watchers>,
 }
 
@@ -33,7 +40,14 @@ impl Clients {
     pub(super) fn new(seed: u64) -> Self {
         let shards = 1 << (seed % 3);
         let (accounts, watchers) = (Accounts::new(shards), Arc::new(Watchers::new(shards)));
-        Self { shards, has_short_log: seed % 2 == 1, accounts, watchers }
+        Self {
+            shards,
+            has_short_log: seed % 2 == 1,
+            accounts,
+            aborts: Aborts::new(true),
+            leases: Leases::new(LEASE_MS),
+            watchers,
+        }
     }
 }
 
@@ -58,6 +72,7 @@ async fn use_every_key(client: &mut GuestClient) -> bool {
 
 impl Guest for Clients {
     fn install(&self, builder: Builder) -> Builder {
+        let builder = Leases::install(builder);
         if self.has_short_log { builder.shard_log_entries(SHORT_LOG) } else { builder }
     }
 
@@ -69,6 +84,7 @@ impl Guest for Clients {
         let name = client.name.clone();
         let single = for_single_keys(&mut client, name);
         let mut single = if client.rng.bool() { single.over_redis() } else { single };
+        let mut redis = Redis::new(client.node.clone(), client.name.clone(), Arc::clone(&client.workload));
         Box::pin(async move {
             self.watchers.adopt_one(&mut client);
             loop {
@@ -79,6 +95,8 @@ impl Guest for Clients {
                 match client.rng.u8(..100) {
                     0 => self.watchers.adopt_one(&mut client),
                     1..25 => self.accounts.use_any(&mut client).await,
+                    25..28 => drop(self.aborts.watch_one(&mut client, 300).await),
+                    28..40 => self.leases.try_any(&mut client, &mut redis).await,
                     _ => single.use_strong_bucket().await,
                 }
             }

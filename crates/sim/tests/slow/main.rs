@@ -1,5 +1,7 @@
 //! Simulations that take too long for the usual test run.
 
+mod degraded;
 mod forming;
 mod health;
 mod seeds;
+mod wrong_clocks;

@@ -155,8 +155,19 @@ impl Bucket {
         ttl: Duration,
     ) -> Result<(), Error> {
         let ttl_ms = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
-        let expiry = Expiry::At(self.node.wall_ms().saturating_add(ttl_ms));
-        self.write(key.into(), value.into(), expiry, Condition::Always).await.map(drop)
+        let start_ms = self.node.wall_ms();
+        let request = Request::Set {
+            value: value.into(),
+            expiry: Expiry::At(start_ms.saturating_add(ttl_ms)),
+            condition: Condition::Always,
+            returns_previous: false,
+            seen: None,
+        };
+        match self.node.call_with_ttl(&KV, self.id, key.into(), request, self.options, Some(start_ms)).await?
+        {
+            Response::Written { .. } => Ok(()),
+            other => Err(refusal(&other)),
+        }
     }
 
     /// Writes a value as [`Self::set`] does, and returns the previous one, as the coordinator saw it.

@@ -15,7 +15,8 @@ use serde_json::value::RawValue;
 use slipring_http::{Failure, Routes, bucket_of, erased, grpc, parse_json};
 use slipring_node::{CallOptions, Node};
 
-use crate::kv::{Condition, Expiry, KV, Request, Response as Outcome};
+use crate::kv::ttl::Ttl;
+use crate::kv::{Condition, KV, Request, Response as Outcome};
 
 /// The description of the routes, in OpenAPI 3.1.
 const OPENAPI: &str = include_str!("compatibility/openapi.json");
@@ -54,10 +55,13 @@ impl Target<'_> {
         Ok(found.ok_or_else(|| Failure::not_found("there is no such key"))?.value)
     }
 
-    async fn write(self, value: Bytes, expiry: Expiry) -> Result<(), Failure> {
+    async fn write(self, value: Bytes, ttl_ms: Option<u64>) -> Result<(), Failure> {
+        let Ttl { expiry, start_ms } = Ttl::start(self.node, ttl_ms);
         let condition = Condition::Always;
         let request = Request::Set { value, expiry, condition, returns_previous: false, seen: None };
-        match self.call(request).await? {
+        let bucket = bucket_of(self.node, self.bucket)?;
+        let outcome = self.node.call_with_ttl(&KV, bucket, self.key, request, self.options, start_ms).await?;
+        match crate::kv::strings::of_string(outcome)? {
             Outcome::Written { .. } => Ok(()),
             _ => Err(Failure::wrong_response()),
         }

@@ -3,6 +3,7 @@
 mod grpc;
 mod http;
 pub(crate) mod strings;
+pub(crate) mod ttl;
 
 use slipring_http::Routes;
 pub use slipring_kv::*;

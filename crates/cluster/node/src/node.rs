@@ -8,7 +8,7 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use slipring_accounts::{Accounts, Right, check};
 use slipring_channels::Channels;
-use slipring_clients::{ClientLimits, ClientMemory, Quotas};
+use slipring_clients::{ClientLimits, ClientMemory, MemoryBudget, Quotas};
 use slipring_consensus::{GroupStatus, PROPOSAL_PATIENCE};
 use slipring_model::{
     BucketId, BucketPolicy, ClusterId, Error, ErrorKind, NodeId, Position, Space, limits, record_name,
@@ -118,6 +118,28 @@ impl Node {
         slipring_requests::call(&self.running.requests, service, (bucket, key), request, options)
     }
 
+    /// As [`Self::call_shared`]. `ttl_start_ms` is the time to which a TTL was added for the deadline in the request. A strong
+    /// bucket counts that TTL on the clock of its shard, so that no wrong clock shortens it.
+    ///
+    /// # Errors
+    /// Those of [`Self::call`].
+    pub async fn call_with_ttl<S: Service>(
+        &self,
+        service: &'static S,
+        bucket: BucketId,
+        key: Bytes,
+        request: S::Request,
+        options: CallOptions,
+        ttl_start_ms: Option<u64>,
+    ) -> Result<S::Response, Error> {
+        match ttl_start_ms.filter(|_| self.running.requests.is_strong(bucket)) {
+            Some(start_ms) => {
+                self.transaction(bucket).with(options).run_with_ttl(service, key, request, start_ms).await
+            }
+            None => self.call_shared(service, bucket, key, request, options).await,
+        }
+    }
+
     /// Begins a transaction on keys of a bucket with one hash tag, or on keys of one shard of a strong bucket.
     pub fn transaction(&self, bucket: BucketId) -> Transaction {
         Transaction::new(Arc::clone(&self.running.requests), bucket)
@@ -166,6 +188,7 @@ impl Node {
         Boxed::new(async move {
             if let Command::CreateBucket { policy, .. } = &command {
                 self.running.requests.check_policy(policy)?;
+                self.running.requests.check_room_for_bucket()?;
             }
             let deleted = match &command {
                 Command::DeleteBucket { name } => self.bucket_named(&name.to_string()),
@@ -409,6 +432,12 @@ impl Node {
     #[must_use]
     pub fn is_load_high(&self) -> bool {
         self.running.requests.is_load_high()
+    }
+
+    /// The memory budget of this node. [`Node::client_memory`] is one of its pools.
+    #[must_use]
+    pub fn memory_budget(&self) -> &MemoryBudget {
+        &self.running.requests.clients.budget
     }
 
     /// The memory for requests of clients in flight.

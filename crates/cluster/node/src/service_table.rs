@@ -255,9 +255,20 @@ impl<S: Service> Runner for Bound<S> {
         };
         let (service, key, command) = (self.service, call.key, self.command);
         let finish = move |response| Self { service, command }.outcome(response, reply);
+        if let Some(start_ms) = call.ttl_start_ms()
+            && transaction.is_none()
+            && requests.is_strong(bucket)
+        {
+            let alone = Transaction::new(Arc::clone(requests), bucket).with(*options);
+            return Delivery::of(alone.run_with_ttl(service, key.clone(), request.clone(), start_ms), finish);
+        }
         match (transaction, turn) {
             (Some(transaction), _) => {
-                Delivery::of(transaction.add(service, key.clone(), request.clone()), finish)
+                let answer = transaction.add(service, key.clone(), request.clone());
+                if let Some(start_ms) = call.ttl_start_ms() {
+                    transaction.last_counts_from(start_ms);
+                }
+                Delivery::of(answer, finish)
             }
             (None, Some(RedisTurn { turn, arrival, position })) => {
                 turn.call(service, Address { arrival, bucket, key, position, options }, request, finish)

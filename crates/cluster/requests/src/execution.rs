@@ -82,9 +82,13 @@ impl Requests {
         operation: &mut dyn Operation,
     ) -> Result<Executed<Result<(), Error>>, Refusal> {
         let at = (target.view, target.bucket.bucket.id);
-        self.execute((target, &Arrival::at(&self.local)), key, demands, |context, cells| {
-            Self::run(at, operation, context, cells)
-        })
+        let executed =
+            self.execute((target, &Arrival::at(&self.local)), key, demands, |context, cells| {
+                Self::run(at, operation, context, cells);
+                operation.hold_response(&self.clients.memory).inspect_err(|_| cells.withdraw())
+            })?;
+        let Executed { response, cell, is_changed, overwrite } = self.tracked(executed);
+        Ok(Executed { response: response.flatten(), cell, is_changed, overwrite })
     }
 
     /// Runs a request on this node's copy of a key and stores the resulting change.
@@ -100,8 +104,10 @@ impl Requests {
         let policy = &bucket.bucket.policy;
         let wall_ms = || self.is_in_time(demands.deadline).then(|| arrival.wall_ms(&self.local));
         let address = self.address(target, (key, &wall_ms), demands)?;
+        let changes = self.change_memory();
         let run = |context: &Context, cells: &mut Cells<'_>| {
-            self.guard(&policy.service, cells, |cells| run(context, cells))
+            let response = self.guard(&policy.service, cells, |cells| run(context, cells))?;
+            changes.add(cells).map(|()| response)
         };
         let executed = bucket.bucket.execute(
             &address,
@@ -144,13 +150,14 @@ impl Requests {
         let wall_ms = || self.is_in_time(deadline).then(|| arrival.wall_ms(&self.local));
         let demands = Demands { is_alone: target.place.alone().is_some(), write_acks: None, deadline };
         let address = self.address(target, (&key, &wall_ms), demands)?;
+        let changes = self.change_memory();
         let run = |context: &Context, cells: &mut Cells<'_>| {
-            self.guard(&bucket.policy.service, cells, |cells| {
-                Self::run((view, bucket.id), operation, context, cells)
-            })
+            self.run_counted((view, bucket.id), operation, context, cells, &changes)
         };
         let context = LocalNode::context_at(arrival.agreed_ms(), &bucket.policy);
-        writer.execute(&address, (context, view.epoch()), run, |cell| keep(&key, cell))
+        writer.execute(&address, (context, view.epoch()), run, |cell| {
+            keep(&key, cell).map(|cell| self.clients.budget.track(cell))
+        })
     }
 
     /// Runs the requests of a transaction on this node's copies. Stores all their changes or none.
@@ -169,17 +176,16 @@ impl Requests {
             transaction.together().and_then(|all| all.execute_on_demand(self, target, &address))
         {
             self.note(&executed);
-            return executed;
+            return executed.map(|executed| self.tracked(executed));
         }
         // An error of the service itself names the service. One of the replica does not.
         let is_named = std::cell::Cell::new(false);
         let named = |error| if is_named.get() { error } else { with_service(error, &policy.service) };
         let (steps, is_all_or_none) = transaction.steps();
+        let changes = self.change_memory();
         let run = |step: &mut dyn Operation, context: &Context, cells: &mut Cells<'_>| {
-            self.guard(&policy.service, cells, |cells| {
-                Self::run((view, bucket.bucket.id), step, context, cells)
-            })
-            .inspect_err(|_| is_named.set(true))?;
+            self.run_counted((view, bucket.bucket.id), step, context, cells, &changes)
+                .inspect_err(|_| is_named.set(true))?;
             if step.is_too_short() { Err(too_short()) } else { Ok(()) }
         };
         let (context, epoch) = (self.local.context(policy), view.epoch());
@@ -207,7 +213,7 @@ impl Requests {
         match executed {
             Ok(executed) => {
                 let response = executed.response.map_err(named);
-                Ok(Executed { response, ..executed })
+                Ok(self.tracked(Executed { response, ..executed }))
             }
             Err(Refusal::Failed(error)) => Err(Refusal::Failed(named(error))),
             Err(stale) => Err(stale),
@@ -239,8 +245,9 @@ impl Requests {
         run: impl FnOnce(&mut Cells<'_>) -> R,
     ) -> Result<R, Error> {
         let response = contain(service, || run(cells)).inspect_err(|_| cells.withdraw())?;
-        // If the clocks of the nodes disagree, none of them may decide when a value expires. So nothing changes.
-        if cells.sets_expiry() {
+        // If the clocks of the nodes disagree, none of them may decide when a value expires. So nothing changes. A shard has
+        // its own clock.
+        if cells.sets_expiry() && !cells.is_strong() {
             self.local.peering.time.check_agreed().inspect_err(|_| cells.withdraw())?;
         }
         Ok(response)

@@ -75,7 +75,15 @@ pub(crate) trait Operation: Send + Sync {
         None
     }
 
-    /// Notes the answers to that.
+    /// See [`Service::lease_ms`].
+    fn lease_ms(&self) -> Option<u64> {
+        None
+    }
+
+    /// See [`Service::shift_deadline`].
+    fn shift_deadline(&mut self, _by_ms: i64) {}
+
+    /// Notes the answers to its query.
     fn set_queried(&mut self, _queried: Queried) {}
 
     /// Notes the cells that its search has found.
@@ -122,6 +130,14 @@ pub(crate) trait Operation: Send + Sync {
         Ok(0)
     }
 
+    /// Holds memory for the response of the last run, until the client takes it.
+    fn hold_response(&mut self, _memory: &ClientMemory) -> Result<(), Error> {
+        Ok(())
+    }
+
+    /// Drops the response of a run that does not count.
+    fn drop_response(&mut self) {}
+
     /// The parts of its service with which such a request runs in a quorum bucket.
     fn indexer(&self) -> Option<(Indexer, &'static dyn Rules)> {
         None
@@ -135,6 +151,11 @@ pub(crate) trait Operation: Send + Sync {
     /// Itself, if it is a transaction.
     fn together(&mut self) -> Option<&mut together::Together> {
         None
+    }
+
+    /// Whether it works off stored data.
+    fn consumes(&self) -> bool {
+        false
     }
 
     /// Whether its service tells strings from collections.
@@ -167,6 +188,8 @@ pub(crate) struct Typed<S: Service, C = Channel<<S as Service>::Response>> {
     key: Bytes,
     request: S::Request,
     response: Option<S::Response>,
+    /// The memory of a large response that was made on this node.
+    held: Option<Held>,
     events: Events,
     /// Taken with the answer.
     client: Option<Client<C>>,
@@ -191,6 +214,7 @@ impl<S: Service, C> Typed<S, C> {
             key,
             request,
             response: None,
+            held: None,
             events,
             client,
             found: None,
@@ -249,6 +273,14 @@ pub(crate) fn answer_of<R>(answer: Result<(R, Option<Held>), Error>) -> Answer<R
 impl<S: Service, C: Recipient<S::Response>> Operation for Typed<S, C> {
     fn service(&self) -> &'static str {
         S::NAME
+    }
+
+    fn lease_ms(&self) -> Option<u64> {
+        self.service.lease_ms(&self.request)
+    }
+
+    fn shift_deadline(&mut self, by_ms: i64) {
+        self.service.shift_deadline(&mut self.request, by_ms);
     }
 
     fn search(&self) -> Option<(Search, &'static dyn Rules)> {
@@ -332,6 +364,21 @@ impl<S: Service, C: Recipient<S::Response>> Operation for Typed<S, C> {
         Ok(self.service.response_bytes(self.response.insert(response)))
     }
 
+    fn hold_response(&mut self, memory: &ClientMemory) -> Result<(), Error> {
+        self.held = None;
+        let bytes =
+            self.response.as_ref().map_or(0, |response| counted(self.service.response_bytes(response)));
+        if bytes > 0 {
+            self.held = Some(memory.hold(bytes).inspect_err(|_| self.response = None)?);
+        }
+        Ok(())
+    }
+
+    fn drop_response(&mut self) {
+        self.response = None;
+        self.held = None;
+    }
+
     fn indexer(&self) -> Option<(Indexer, &'static dyn Rules)> {
         Some((S::INDEXER?, self.service))
     }
@@ -342,6 +389,10 @@ impl<S: Service, C: Recipient<S::Response>> Operation for Typed<S, C> {
 
     fn knows_kinds(&self) -> bool {
         S::KNOWS_KINDS
+    }
+
+    fn consumes(&self) -> bool {
+        self.service.consumes(&self.request)
     }
 
     fn note_events(&mut self, bucket: BucketId, cells: &mut Cells<'_>) {
@@ -366,6 +417,7 @@ impl<S: Service, C: Recipient<S::Response>> Operation for Typed<S, C> {
         let response =
             self.service.decode_response(response).map_err(|error| after_run(error, self.is_read()))?;
         self.response = Some(response);
+        self.held = None;
         // The other coordinator has published its events.
         self.events.clear();
         Ok(())
@@ -374,13 +426,20 @@ impl<S: Service, C: Recipient<S::Response>> Operation for Typed<S, C> {
     fn answer(&mut self, result: Result<(), Error>, peering: &Peering, memory: &ClientMemory) {
         match self.client.take() {
             Some(Client::Peer(forwarder)) => {
-                forwarder
-                    .answer(&mut |bytes| result.clone().and_then(|()| self.encode_response(bytes)), peering);
+                forwarder.answer(
+                    &mut |bytes| result.clone().and_then(|()| self.encode_response(bytes)),
+                    self.is_read(),
+                    peering,
+                );
             }
             Some(Client::Here(client)) => {
                 let response = self.response.take();
+                let held = self.held.take();
                 client.receive(answer_of(result.and_then(|()| {
                     let response = response.expect("a request that succeeds has a response");
+                    if held.is_some() {
+                        return Ok((response, held));
+                    }
                     hold(self.service, &response, self.is_read(), memory).map(|held| (response, held))
                 })));
             }

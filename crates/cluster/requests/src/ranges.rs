@@ -29,6 +29,9 @@ pub use scan::ScanPage;
 pub trait ShardLeaders: Send + Sync {
     /// The leader of the shard with a position, as far as this node knows.
     fn leader(&self, bucket: BucketId, position: Position) -> Option<NodeId>;
+
+    /// The time by which the values at a position expire, in Unix milliseconds. This node must be their source.
+    fn time_ms(&self, bucket: BucketId, position: Position) -> u64;
 }
 
 /// The keys of whole ranges, for clients of this node and for peers that read its copies.

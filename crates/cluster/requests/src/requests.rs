@@ -38,13 +38,13 @@ use crate::operation::{Client, Operation, Typed, encoded};
 use crate::target::Target;
 use crate::tenures::Tenures;
 use slipring_clients::Quotas;
-use slipring_clients::{ClientLimits, Clients};
+use slipring_clients::{ClientLimits, Clients, Held};
 use slipring_clients::{Load, Waiting};
 use slipring_traces::Trace;
 use strong::{ShardRequest, ShardRouter, needs_strong};
 
 /// A response of this size counts in the memory of clients as soon as it exists.
-const LARGE_RESPONSE_BYTES: usize = 64 * 1024;
+const LARGE_RESPONSE_BYTES: usize = 32 * 1024;
 
 /// Stores hints: notes of replicas that lack the newest value of a key.
 pub trait HintSink: Send + Sync {
@@ -64,6 +64,7 @@ pub struct Requests {
     pub metrics: RequestMetrics,
     /// The keys that clients use most.
     pub hot_keys: HotKeys,
+    pub(crate) buckets_memory: parking_lot::Mutex<Held>,
     pub(crate) services: Services,
     pub(crate) hints: Arc<dyn HintSink>,
     pub(crate) shards: OnceLock<Weak<dyn ShardRouter>>,
@@ -92,12 +93,13 @@ impl Requests {
         metrics: RequestMetrics,
     ) -> Self {
         let incarnation = local.peering.own.incarnation;
-        let clients = Clients::new(limits);
+        let clients = Clients::new(limits, slipring_storage::memory_of_process());
         Self {
             tenures: Tenures::new(local.me, local.view()),
             absences: Absences::default(),
             local,
             quotas: Quotas::new(clients.limits.user, &clients.memory),
+            buckets_memory: parking_lot::Mutex::new(clients.budget.buckets().held()),
             clients,
             metrics,
             hot_keys: HotKeys::default(),
@@ -177,7 +179,12 @@ impl Requests {
             let replicas = target.view.replicas(target.bucket.bucket.id);
             check_acks(options, service.access(request), (replicas, target.place))?;
         }
-        if service.names_time(request) { self.local.peering.time.check_agreed() } else { Ok(()) }
+        let has_own_clock = || policy.is_strong() && target.view.level >= strong::SHARD_CLOCK_LEVEL;
+        if service.names_time(request) && !has_own_clock() {
+            self.local.peering.time.check_agreed()
+        } else {
+            Ok(())
+        }
     }
 
     /// Whether a request needs neither another node nor the disk.
@@ -220,10 +227,8 @@ impl Requests {
                 events = Some(events_of(service, (target.bucket.bucket.id, key), (request, response), cells));
             }
             // The next thread makes its copy of a large value only after this one has counted or dropped its own.
-            if access == Access::Read
-                && let bytes @ LARGE_RESPONSE_BYTES.. = service.response_bytes(response)
-            {
-                held = Some(self.clients.memory.hold(bytes));
+            if let bytes @ LARGE_RESPONSE_BYTES.. = service.response_bytes(response) {
+                held = Some(self.clients.memory.hold(bytes).inspect_err(|_| cells.withdraw()));
             }
         };
         let executed = match access {

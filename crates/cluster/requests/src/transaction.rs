@@ -22,7 +22,7 @@ use crate::in_flight::Nodes;
 use crate::operation::together::Together;
 use crate::operation::{Channel, Client, Operation, Typed};
 use crate::permission::check_caller;
-use crate::requests::strong::{Conditions, ShardRequest, needs_strong};
+use crate::requests::strong::{Conditions, ShardRequest, TtlStart, needs_strong};
 use crate::requests::{Requests, check_key};
 use crate::target::Target;
 
@@ -80,7 +80,7 @@ impl Transaction {
 
     /// Fails all requests with `Conflict` if a key has changed after a revision of its shard. Only strong buckets can do this.
     ///
-    /// If the key has no value, a change of the leader or the deletion of another key can also cause the conflict.
+    /// A key without a value may also count as changed once the shard's log has dropped that revision.
     pub fn unless_changed(&mut self, key: Bytes, revision: u64) {
         let allowed = check(Right::Read, Some(self.bucket), &[(&key, KeyUse::READS)], &[]);
         self.refusal = self.refusal.take().or(allowed.and_then(|()| check_key(&key)).err());
@@ -92,10 +92,19 @@ impl Transaction {
         self.conditions.groups.push(self.steps.len().saturating_sub(count)..self.steps.len());
     }
 
+    /// Declares that the deadline in the last request is a TTL added to `start_ms`. A strong bucket then counts that TTL
+    /// on the clock of its shard, from the moment at which the request runs.
+    pub fn last_counts_from(&mut self, start_ms: u64) {
+        if let Some(step) = self.steps.len().checked_sub(1) {
+            self.conditions.ttl_starts.push(TtlStart { step, time_ms: start_ms });
+        }
+    }
+
     /// Removes the last `count` requests, as if they were never added.
     #[doc(hidden)]
     pub fn remove_last(&mut self, count: usize) {
         self.steps.truncate(self.steps.len().saturating_sub(count));
+        self.conditions.ttl_starts.retain(|start| start.step < self.steps.len());
     }
 
     /// Counts a request that its gateway has refused, like one that [`Transaction::add`] refuses.
@@ -170,6 +179,21 @@ impl Transaction {
             true => self.run_strong(None),
             false => self.run_on_quorum(),
         }
+    }
+
+    /// Adds a last request whose TTL [counts from](Transaction::last_counts_from) `start_ms`, and runs the transaction.
+    #[inline(never)]
+    pub fn run_with_ttl<S: Service>(
+        mut self,
+        service: &'static S,
+        key: Bytes,
+        request: S::Request,
+        start_ms: u64,
+    ) -> Call<S::Response> {
+        let call = self.add(service, key, request);
+        self.last_counts_from(start_ms);
+        self.run();
+        call
     }
 
     /// As [`Transaction::run`], with one more call for the outcome of the whole. Only strong buckets can do this.

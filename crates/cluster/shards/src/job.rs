@@ -6,7 +6,8 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use slipring_model::{Error, ErrorKind, Moment, NodeId};
-use slipring_requests::ShardRequest;
+use slipring_requests::{LocalNode, ShardRequest, check_room_for_response, send_past_queue};
+use slipring_wire::{Message, Request};
 use tokio::sync::oneshot;
 
 use crate::message::{Body, Chore, Doubt, EncodedTask, Outcome, ShardId, Tally, encode};
@@ -50,6 +51,18 @@ pub(crate) struct Answers<'s> {
     outcomes: BTreeMap<(NodeId, u64), (Vec<(u64, Outcome)>, usize)>,
 }
 
+impl Job {
+    /// Restarts the time of a job after a pause of this node, if it cannot replace a newer write.
+    ///
+    /// On the only node of a cluster, every newer write waits behind this one.
+    pub(crate) fn excuse_pause(&mut self, local: &LocalNode, now: Moment) {
+        let stalls = &local.peering.stalls;
+        if stalls.is_waking(now) && (stalls.is_only_node() || self.task.is_read()) {
+            self.deadline = self.deadline.max(now.after(local.timeouts.request));
+        }
+    }
+}
+
 impl Task {
     pub(crate) fn decode(site: &Site, task: EncodedTask) -> Result<Self, Error> {
         match task {
@@ -68,7 +81,7 @@ impl Task {
     pub(crate) fn is_read(&self) -> bool {
         match self {
             Self::Request(request) => request.is_read(),
-            Self::Chore { chore, .. } => matches!(chore, Chore::Revision),
+            Self::Chore { chore, .. } => matches!(chore, Chore::Revision | Chore::RevisionOf(_)),
         }
     }
 
@@ -106,6 +119,11 @@ impl<'s> Answers<'s> {
             (Some(peer), task) => {
                 let (to, is_done) = ((peer.node, peer.term), result.is_ok());
                 let response = result.and_then(|()| peer.response.unwrap_or_else(|| task.encode_response()));
+                let response = response.and_then(|response| {
+                    let peering = &self.site.local.peering;
+                    check_room_for_response(peering, peer.node, response.len(), task.is_read())
+                        .map(|()| response)
+                });
                 self.tell(to, job.number, response.map_or_else(Outcome::Failed, Outcome::Done));
                 if let (Task::Request(request), true) = (task, is_done) {
                     request.publish(self.site.requests());
@@ -161,8 +179,10 @@ impl<'s> Answers<'s> {
 
     pub(crate) fn send(&mut self) {
         for ((node, term), (outcomes, _)) in std::mem::take(&mut self.outcomes) {
-            if !self.site.send(node, self.shard, &Body::Ran { term, commit: self.commit, outcomes }) {
-                self.site.local.peering.metrics.replies_dropped.inc();
+            let body = Body::Ran { term, commit: self.commit, outcomes };
+            if !self.site.send(node, self.shard, &body) {
+                let message = Message::request(0, Request::Shard(encode(&(self.shard, &body))));
+                send_past_queue(&self.site.local.peering, node, message);
             }
         }
     }

@@ -6,6 +6,7 @@
 
 mod backup;
 mod chores;
+mod clock;
 mod fill;
 mod forward;
 mod heir;
@@ -14,6 +15,7 @@ mod lives;
 mod message;
 mod metrics;
 mod queues;
+mod reachability;
 mod receive;
 mod replica;
 mod shard;
@@ -24,6 +26,7 @@ mod tend;
 mod waiters;
 mod wake_ups;
 mod watch;
+mod watch_index;
 
 pub use backup::{SavedEntry, ShardBackup};
 pub use message::LogMark;

@@ -107,6 +107,8 @@ pub(crate) enum Chore {
         records: Vec<SavedRecord>,
         revision: u64,
     },
+    /// As `Revision`, after the removal of the key with this name if it has expired. Since version 13.
+    RevisionOf(Bytes),
 }
 
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
@@ -166,6 +168,22 @@ pub struct LogMark {
 pub(crate) struct Filter {
     pub(crate) key: Bytes,
     pub(crate) is_prefix: bool,
+}
+
+impl Body {
+    /// Whether it overtakes data on its connection.
+    pub(crate) fn is_urgent(&self) -> bool {
+        match self {
+            Self::Raft(envelope) => envelope.message.is_urgent(),
+            other => matches!(other, Self::FindLeader | Self::Leads { .. }),
+        }
+    }
+}
+
+impl Filter {
+    pub(crate) fn matches(&self, key: &[u8]) -> bool {
+        if self.is_prefix { key.starts_with(&self.key) } else { *key == *self.key }
+    }
 }
 
 impl Forwarded {

@@ -8,6 +8,7 @@ use prometheus_client::registry::Registry;
 pub(crate) struct Metrics {
     pub(crate) elections: Counter,
     pub(crate) entries: Counter,
+    pub(crate) write_stalls: Counter,
     pub(crate) repeats: Counter,
     pub(crate) repeats_found: Counter,
     pub(crate) pages: Counter,
@@ -17,10 +18,12 @@ pub(crate) struct Metrics {
     pub(crate) lost_logs: Counter,
     pub(crate) invalid_messages: Counter,
     pub(crate) watches_gone: Counter,
+    pub(crate) unproven_aborts: Counter,
     pub(crate) replicas: Gauge,
     pub(crate) led: Gauge,
     pub(crate) leaderless: Gauge,
     pub(crate) filling: Gauge,
+    pub(crate) clock_lag: Gauge,
 }
 
 impl Metrics {
@@ -29,6 +32,11 @@ impl Metrics {
         for (name, help, counter) in [
             ("shard_elections", "Times that this node began to lead a shard", &all.elections),
             ("shard_entries", "Entries with changes that this node made as a leader", &all.entries),
+            (
+                "shard_write_stalls",
+                "Turns in which writes waited for the removal of deleted or expired data",
+                &all.write_stalls,
+            ),
             ("shard_repeats", "Writes that this node sent again after an election", &all.repeats),
             (
                 "shard_repeats_found",
@@ -38,7 +46,7 @@ impl Metrics {
             ("shard_pages_fetched", "Pages of records that replicas fetched from their leaders", &all.pages),
             ("shard_fetched_bytes", "Bytes of these pages", &all.page_bytes),
             ("shard_comparisons", "Ranges that replicas compared with their leaders", &all.comparisons),
-            ("shard_differences", "Compared ranges that differed, and are fetched again", &all.differences),
+            ("shard_differences", "Ranges or logs that differed, and are fetched again", &all.differences),
             (
                 "shard_logs_lost",
                 "Replicas that lost their log, and began again under a new id",
@@ -46,6 +54,11 @@ impl Metrics {
             ),
             ("shard_messages_invalid", "Messages about shards that could not be read", &all.invalid_messages),
             ("shard_watches_refused", "Watches of a revision that has left the log", &all.watches_gone),
+            (
+                "shard_unproven_aborts",
+                "Transactions that were aborted because the log no longer proves their watched keys unchanged",
+                &all.unproven_aborts,
+            ),
         ] {
             registry.register(name, help, counter.clone());
         }
@@ -54,6 +67,11 @@ impl Metrics {
             ("shard_replicas_leading", "Those that lead", &all.led),
             ("shard_replicas_leaderless", "Those that vote and know no leader", &all.leaderless),
             ("shard_replicas_filling", "Those that still fetch records", &all.filling),
+            (
+                "shard_clock_lag_seconds",
+                "The most whole seconds by which a shard that this node leads is behind the agreed time",
+                &all.clock_lag,
+            ),
         ] {
             registry.register(name, help, gauge.clone());
         }

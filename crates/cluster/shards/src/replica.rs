@@ -9,10 +9,14 @@
 mod apply;
 mod leading;
 mod long_run;
+mod memory;
 mod open;
 mod pages;
 mod receipts;
+mod time;
 mod turn;
+mod upkeep;
+mod watched_keys;
 
 use std::collections::VecDeque;
 use std::ops::RangeInclusive;
@@ -28,7 +32,7 @@ use slipring_wire::OwnShard;
 
 use crate::job::Answers;
 use crate::message::{Body, Sum};
-use crate::queues::Event;
+use crate::queues::{Event, Leader};
 use crate::shard::{Report, Shard};
 use crate::store::{Applied, Batch, State, Store};
 use leading::Leading;
@@ -52,6 +56,7 @@ pub(crate) struct Replica {
     outbox: Vec<(NodeId, Envelope, Option<RangeInclusive<u64>>)>,
     /// The last entries. All that are not applied are here, so damage on disk cannot stop a running replica.
     tail: VecDeque<Entry>,
+    memory: memory::LogMemory,
     /// As in [`State`] and [`Applied`].
     missing: Option<RangeInclusive<Position>>,
     whole_at: u64,
@@ -65,10 +70,15 @@ pub(crate) struct Replica {
     sum: Option<Sum>,
     /// For so many ticks it applies no entries, so that the page on its way is not older than its records.
     paused_ticks: u8,
+    /// The length of that pause for the next page.
+    page_ticks: u8,
+    /// The leader for which the keepalive of the shard was made.
+    keepalive_leader: Option<Leader>,
     /// The epoch of the layout that the machine aims at.
     epoch: u64,
     target: Vec<NodeId>,
     leading: Option<Leading>,
+    heard_time: Option<time::HeardTime>,
     /// The failure of a write outside of a step. The next step ends with it.
     failure: Option<Error>,
 }
@@ -118,10 +128,12 @@ impl Replica {
             self.aim(scene);
         }
         let events = scene.shard.queues.lock().events.replace(Vec::new()).unwrap_or_default();
+        let has_ticked = events.iter().any(|event| matches!(event, Event::Tick));
         match scene.local.peering.may_serve() {
             true => events.into_iter().for_each(|event| self.handle(scene, event)),
             false => self.input(Input::Suspended),
         }
+        self.renew_keepalive(scene, has_ticked);
         self.raft.count_answers();
         self.persist(scene)?;
         let mut answers = scene.shard.answers();
@@ -132,6 +144,8 @@ impl Replica {
         answers.send();
         has_more |= self.run_jobs(scene, &mut answers);
         self.raft.flush(&mut self.effects);
+        // The store may block this thread while other shards run their requests.
+        self.count_memory();
         self.persist(scene)?;
         self.send(scene);
         self.follow_role(scene, &mut answers);
@@ -202,6 +216,7 @@ impl Replica {
             }
             Event::Tick => {
                 self.paused_ticks = self.paused_ticks.saturating_sub(1);
+                self.input(Input::Upgraded(scene.view.layout.level()));
                 self.examine(scene);
                 self.input(Input::Ticked { time_ms: scene.local.peering.time.agreed_ms() });
                 self.tick_leader(scene);
@@ -288,12 +303,25 @@ impl Replica {
                 Effect::SaveVote => self.is_state_changed = true,
                 Effect::Save(entry) => {
                     self.raft.excuse_silence(apply::ticks_for(&entry));
+                    if matches!(entry.body, slipring_shard::Body::Changes { .. }) {
+                        self.heard_time =
+                            Some(time::HeardTime { time_ms: entry.totals.time_ms, at: scene.local.now() });
+                    }
                     batch.entry(&entry);
                     self.tail.push_back(entry);
                 }
                 Effect::Remove(indices) => {
                     self.tail.retain(|entry| !indices.contains(&entry.id.index));
                     batch.remove(indices);
+                }
+                Effect::ReportDivergence => {
+                    scene.shard.site.metrics.differences.inc();
+                    tracing::error!(
+                        bucket = %scene.bucket.name,
+                        shard = scene.shard.id.number,
+                        "the majority of a shard lacks writes that this replica has committed, so they are lost, and the replica \
+                         fetches the shard again; find the node whose disk was restored from a snapshot, or drops synced writes"
+                    );
                 }
                 Effect::Restart { last } => {
                     batch.remove(self.kept_from..=last);
@@ -305,6 +333,8 @@ impl Replica {
         if has_restarted {
             tracing::info!(shard = %scene.shard.id, "the log of a replica begins again, so it fetches all records");
             self.kept_from = self.raft.log().base().index;
+            // Earlier pages may belong to another history, with higher indices. All of them are fetched again.
+            self.whole_at = 0;
             self.lose(scene, scene.range());
             batch.applied(&self.applied());
         }

@@ -1,13 +1,13 @@
 //! One shard on one node, with or without a replica: the state that its tasks share.
 //!
-//! Lock order: `slot`, then `queues` or `report`. Only `slot` is held while the disk works.
+//! Lock order: `slot`, then `queues`, `report` or `watches`. Only `slot` is held while the disk works.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 use slipring_model::{Error, ErrorKind, Moment, Room, limits};
-use slipring_replica::{Draft, View};
+use slipring_replica::{Draft, View, too_late};
 use slipring_requests::{Progress, ShardRequest};
 use slipring_shard::EntryId;
 use slipring_tasks::lock_unless_crowded;
@@ -19,6 +19,7 @@ use crate::message::ShardId;
 use crate::queues::{Event, Leader, Queues};
 use crate::replica::{Replica, Scene, check_moment};
 use crate::site::Site;
+use crate::watch_index::WatchIndex;
 
 /// A replica that is so many events behind drops messages. Raft sends them again.
 const EVENTS_MAX: usize = 1024;
@@ -34,6 +35,9 @@ pub(crate) struct Shard {
     pub(crate) wake_filler: Notify,
     /// The revision that the replica has applied.
     pub(crate) revision: watch::Sender<u64>,
+    pub(crate) watches: Mutex<WatchIndex>,
+    /// The milliseconds by which the shard's clock is behind the agreed time, while this node leads.
+    pub(crate) lag_ms: AtomicU64,
 }
 
 /// The replica, and the worth of its records. They keep that worth if a failed write closes the replica.
@@ -75,6 +79,8 @@ impl Shard {
             wake_forwarder: Notify::new(),
             wake_filler: Notify::new(),
             revision: watch::Sender::new(0),
+            watches: Mutex::default(),
+            lag_ms: AtomicU64::new(0),
         }
     }
 
@@ -96,10 +102,12 @@ impl Shard {
         EntryId { term: queues.term, index: queues.commit }
     }
 
-    /// The replica for the search of an heir, with the term of its last entry.
+    /// The replica as other nodes learn of it, with the term of its last entry.
     pub(crate) fn candidate(&self) -> Option<(OwnShard, u64)> {
         if let Report::Open { own, last_term, .. } = &*self.report.lock() {
-            Some((own.clone(), *last_term))
+            // The report of a replica that waits for its disk may name a leader that has died since.
+            let leader = own.leader.filter(|leader| self.site.local.peering.is_reachable(*leader));
+            Some((OwnShard { leader, ..own.clone() }, *last_term))
         } else {
             None
         }
@@ -110,7 +118,10 @@ impl Shard {
         let number = self.site.next_job.fetch_add(1, Ordering::Relaxed);
         let job = Job { task, number, deadline, doubt: None, peer: None };
         let mut queues = self.queues.lock();
-        if let Some(error) = queues.end.clone().or_else(|| is_full(&queues).then(overloaded)) {
+        // A pause may have caught this write on its way here, so that a newer one is ahead of it.
+        let is_overtaken = || self.site.local.now() >= deadline && !job.task.is_read();
+        let rejection = queues.end.clone().or_else(|| is_full(&queues).then(overloaded));
+        if let Some(error) = rejection.or_else(|| is_overtaken().then(too_late)) {
             drop(queues);
             return self.answers().give(job, Err(error));
         }
@@ -139,15 +150,23 @@ impl Shard {
         self.wake_replica.notify_one();
     }
 
-    /// Passes a tick to the replica. A busy leader asks no follower, so the tick would count as their silence.
+    /// Passes a tick to the replica, or speaks for it if it has not taken the last one. A busy replica reads no messages, so more
+    /// ticks would count as the silence of the others.
     pub(crate) fn tick(&self) {
-        if let Some(busy) = self.queues.lock().busy.as_ref().filter(|busy| self.site.local.now() < busy.until)
+        let local = &self.site.local;
+        let queues = self.queues.lock();
+        let is_busy = queues.events.iter().flatten().any(|event| matches!(event, Event::Tick));
+        if let Some(keepalive) = &queues.keepalive
+            && is_busy
+            && local.now() < keepalive.until
+            && !local.peering.stalls.is_disk_hung()
         {
-            return busy
-                .followers
-                .iter()
-                .for_each(|node| _ = self.site.send(*node, self.id, &busy.heartbeat));
+            for node in &keepalive.receivers {
+                self.site.send(*node, self.id, &keepalive.body);
+            }
+            return;
         }
+        drop(queues);
         self.post(Event::Tick);
     }
 
@@ -155,6 +174,14 @@ impl Shard {
     pub(crate) fn end_late(&self, now: Moment) {
         let mut queues = self.queues.lock();
         if queues.len() == 0 {
+            return;
+        }
+        let local = &self.site.local;
+        // After a pause, the answers of the disk and of the leader are about to arrive.
+        if queues.end.is_none() && local.peering.stalls.is_waking(now) {
+            for job in queues.jobs_mut() {
+                job.excuse_pause(local, now);
+            }
             return;
         }
         let ((unrun, unsure), has_leader) = (queues.take_late(now), queues.leader.is_some());
@@ -192,6 +219,10 @@ impl Shard {
         if !(is_allowed || is_stuck()) || !local.peering.may_serve() {
             return None;
         }
+        // Only a leader knows the deletions since a revision.
+        if !request.watched().is_empty() {
+            return None;
+        }
         // A leader would send no heartbeats during the read.
         if request.is_large() && self.queues.lock().is_led_by(local.me) {
             return None;
@@ -207,9 +238,9 @@ impl Shard {
         let revision = *self.revision.borrow();
         let mut draft = Draft::new(bucket, revision, local.context(&bucket.policy));
         let began = local.now();
-        match request.run((self.site.requests(), &view, bucket), &mut draft, &|_| u64::MAX, &|| {
-            check_moment(local, began)
-        }) {
+        match request.run((self.site.requests(), &view, bucket), &mut draft, &|| check_moment(local, began)) {
+            // Only the leader has the shard's clock.
+            Ok(Progress::Done) if draft.take_met_expired() && self.leader().is_some() => None,
             Ok(Progress::Done) => Some(Ok(())),
             Err(error) if slot.is_only_copy && error.kind != ErrorKind::Unavailable => Some(Err(error)),
             Ok(Progress::Later) | Err(_) => None,

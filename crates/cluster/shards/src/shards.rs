@@ -6,6 +6,7 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
+use bytes::Bytes;
 use futures::future::{join_all, try_join_all};
 use prometheus_client::registry::Registry;
 use slipring_model::{BucketId, Error, ErrorKind, Moment, NodeId, PartitionId, Position};
@@ -30,11 +31,11 @@ use crate::shard::{Report, Shard};
 use crate::site::Site;
 use crate::wake_ups::{WakeUp, WakeUps};
 use crate::watch::{Watch, Watched};
-use crate::{chores, fill, forward, heir, receive, tend};
+use crate::{chores, fill, forward, heir, reachability, receive, tend};
 
 /// The interval of heartbeats. One timer serves all shards, so that their messages share frames.
 const TICK: Duration = Duration::from_millis(100);
-/// The interval at which a node looks for shards that need an heir.
+/// The interval at which a node looks for shards that need an heir, and for leaders that it cannot reach.
 const HEIR_INTERVAL: Duration = Duration::from_secs(1);
 /// A node that stops waits so long for its successors.
 const HAND_OVER_PATIENCE: Duration = Duration::from_secs(1);
@@ -148,15 +149,15 @@ impl Shards {
         }
     }
 
-    /// The current revision of the shard with a position.
+    /// The current revision of the shard with the key of this name.
     ///
     /// # Errors
     /// `Invalid`: the bucket is not strong. `Unavailable`: the shard has no leader.
-    pub fn revision(&self, bucket: BucketId, position: Position) -> Boxed<'_, Result<u64, Error>> {
+    pub fn revision(&self, bucket: BucketId, name: Bytes) -> Boxed<'_, Result<u64, Error>> {
         Boxed::new(async move {
             let all = self.of(bucket)?;
-            chores::revision(all.get(usize::from(position.shard(all.len() as u8))).ok_or_else(no_bucket)?)
-                .await
+            let number = Position::of(&name).shard(all.len() as u8);
+            chores::revision_of(all.get(usize::from(number)).ok_or_else(no_bucket)?, name).await
         })
     }
 
@@ -223,6 +224,23 @@ impl Shards {
     pub fn waiter(&self) -> WakeUp {
         let (local, number) = (&self.site.local, self.site.next_job.fetch_add(1, Ordering::Relaxed));
         self.site.wake_ups.add(Waiter { since_ms: local.peering.time.agreed_ms(), node: local.me, number })
+    }
+
+    /// Checks that this node reaches every leader that other nodes reach.
+    ///
+    /// # Errors
+    /// The first leader that it does not reach. The text names no bucket or node, because a probe needs no login.
+    pub fn check_leaders_reachable(&self) -> Result<(), String> {
+        for shard in self.buckets.load().values().flatten() {
+            let leader = shard.queues.lock().unreachable_leader;
+            if leader.is_some_and(|leader| !self.site.local.peering.is_reachable(leader)) {
+                return Err(format!(
+                    "this node cannot reach the leader of shard {}, but other nodes can; check the network between the nodes",
+                    shard.id
+                ));
+            }
+        }
+        Ok(())
     }
 
     /// The replicas on this node.
@@ -300,6 +318,9 @@ impl Shards {
         metrics.replicas.set(own.len() as i64);
         metrics.led.set(count(&|own| own.leader == Some(me)));
         metrics.leaderless.set(count(&|own| own.is_voter && own.leader.is_none()));
+        let buckets = self.buckets.load();
+        let lag_ms = buckets.values().flatten().map(|shard| shard.lag_ms.load(Ordering::Relaxed)).max();
+        metrics.clock_lag.set((lag_ms.unwrap_or(0) / 1_000).cast_signed());
         metrics.filling.set(count(&|own| !own.is_whole));
     }
 
@@ -354,6 +375,10 @@ impl Shards {
                 shard.end_late(local.now());
                 if half_tick % 2 == 0 {
                     shard.tick();
+                    shard.watches.lock().tick();
+                }
+                if half_tick == 0 {
+                    reachability::probe(shard);
                 }
                 if half_tick == 0 && shard.leader().is_none() {
                     let look = heir::look(Arc::clone(shard));
@@ -386,6 +411,14 @@ impl ShardRouter for Shards {
 }
 
 impl ShardLeaders for Shards {
+    fn time_ms(&self, bucket: BucketId, position: Position) -> u64 {
+        let buckets = self.buckets.load();
+        let shard =
+            buckets.get(&bucket).and_then(|all| all.get(usize::from(position.shard(all.len() as u8))));
+        let lag_ms = shard.map_or(0, |shard| shard.lag_ms.load(Ordering::Relaxed));
+        self.site.local.peering.time.agreed_ms().saturating_sub(lag_ms)
+    }
+
     fn leader(&self, bucket: BucketId, position: Position) -> Option<NodeId> {
         let buckets = self.buckets.load();
         let all = buckets.get(&bucket)?;

@@ -40,7 +40,7 @@ const MODULES: &[(&str, &str)] = &[
         "figures processes syncs protobuf client template grpc+protocol load nats s3 cluster nodes distance regions setup confined system measure scenarios table report manual driver released training",
     ),
     ("client", "byte_size grammar output local credentials tls connection"),
-    ("clients", "clients load quotas"),
+    ("clients", "pool budget clients load quotas"),
     ("code-speed", ""),
     ("features", ""),
     ("formats", "double geo hyperloglog rdb"),
@@ -86,7 +86,7 @@ const MODULES: &[(&str, &str)] = &[
     ),
     (
         "http",
-        "base64 handler bytes_field watch_pages body disconnection connections failure decoded cors hosts openapi bodies explorer dashboard grpc+measured access json memory parameters call_options stream error_format refusal guard registry routes status users policy layout+buckets key_usage tokens key_path watch channels services router port side_port",
+        "base64 handler bytes_field watch_pages body disconnection connections pauses failure decoded cors hosts openapi bodies explorer dashboard grpc+measured access json memory parameters call_options stream error_format refusal guard registry routes status users policy layout+buckets key_usage tokens key_path watch channels services router port side_port",
     ),
     (
         "harness",
@@ -127,7 +127,7 @@ const MODULES: &[(&str, &str)] = &[
     ("replication", "exchange hint quorums read tree unsent write"),
     (
         "requests",
-        "absences tenures failure target hot_keys metrics operation+batching/list local_node call batching/mailbox in_flight+batching/members batching/batch batching/forming batching/prefetch batching/shared acks copies execution+requests+strong+on_demand claims batching/replica read write batching/write batching/read batching/forward batching/start durability ranges replies permission transaction footprint batching own_writes",
+        "absences tenures failure target hot_keys metrics operation+batching/list local_node call batching/mailbox in_flight+batching/members batching/batch batching/forming batching/prefetch batching/shared acks copies execution+requests+strong+on_demand+memory claims batching/replica read write batching/write batching/read batching/forward batching/start durability ranges replies permission transaction footprint batching own_writes",
     ),
     ("resp", "parse"),
     ("ring", "placement layout objections succession"),
@@ -139,7 +139,7 @@ const MODULES: &[(&str, &str)] = &[
     ("shard", "voters log message raft"),
     (
         "shards",
-        "message metrics lives waiters wake_ups site store job queues replica+shard chores forward fill backup watch heir receive tend shards",
+        "clock message watch_index metrics lives waiters wake_ups site store job queues replica+shard chores forward fill backup watch heir reachability receive tend shards",
     ),
     ("slipring", "bucket node+builder handles collections logs"),
     ("accounts", "vocabulary glob rights passwords selector tokens users gates logins caller accounts"),

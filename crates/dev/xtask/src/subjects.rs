@@ -25,12 +25,18 @@ const SUBJECTS: &[(&str, &str)] = &[
     ("forming", "addresses discovery forming founding membership recover"),
     (
         "rebalancing",
-        "coordinators copies moving placing recovering replace_self replacing returning rolling splitting",
+        "coordinators copies moving placing recovering replace_self replacing returning rolling splitting stop_advice",
     ),
-    ("replication", "clocks conflicts exchanges expiry faults flushing half_alive history order purge"),
-    ("strong", "conditional_transactions failover strong strong_disks strong_operation watch"),
+    (
+        "replication",
+        "clocks conflicts exchanges expiry faults flushing half_alive history order pauses purge",
+    ),
+    (
+        "strong",
+        "conditional_transactions failover leases strong strong_degraded strong_disks strong_operation watch watched_keys",
+    ),
     ("federation", "federation global regional_apps names"),
-    ("storage", "bounds formats room sealed storage"),
+    ("storage", "bounds churn draining formats memory_budget room sealed storage"),
     ("overload", "connection_rate connections extremes hangs hostile limits overload pipelines quotas"),
     ("security", "browsers forged_gossip join_tokens logins origins reloading tls users"),
     ("backups", "backup backup_changes backup_s3 import live_import"),

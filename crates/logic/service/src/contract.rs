@@ -124,6 +124,13 @@ pub trait Service: Send + Sync + 'static {
     /// How a request uses its cell.
     fn access(&self, request: &Self::Request) -> Access;
 
+    /// Whether a request works off stored data, as a lease on a message does. A strong bucket accepts such a request while its
+    /// disks are full, even if it adds bytes. A request that only deletes or shortens values needs no such mark.
+    fn consumes(&self, request: &Self::Request) -> bool {
+        let _ = request;
+        false
+    }
+
     /// The cells that a request reads. A request that reads or changes subkeys needs them here.
     ///
     /// Such a request first reads the cells from a quorum, also if its access is `BlindWrite`.
@@ -181,11 +188,24 @@ pub trait Service: Send + Sync + 'static {
         None
     }
 
-    /// Whether the request contains an absolute time at which something expires. If the nodes' clocks disagree, such
-    /// requests are refused. A time that is only stored does not count.
+    /// Whether the request contains an absolute time at which something expires. If the nodes' clocks disagree, a quorum
+    /// bucket refuses such requests. A time that is only stored does not count.
     fn names_time(&self, request: &Self::Request) -> bool {
         let _ = request;
         false
+    }
+
+    /// The longest lease or delay that a request stores inside its values, in milliseconds. A shard whose clock is behind
+    /// makes no step forward during that time. It finds the expiry of a cell by itself.
+    fn lease_ms(&self, request: &Self::Request) -> Option<u64> {
+        let _ = request;
+        None
+    }
+
+    /// Moves the deadline in a request by some milliseconds. The leader of a shard calls this if another node has computed
+    /// the deadline from a TTL, so that the TTL counts on the shard's clock.
+    fn shift_deadline(&self, request: &mut Self::Request, by_ms: i64) {
+        let _ = (request, by_ms);
     }
 
     /// How many bytes a response holds outside of its own value, such as those of a string. They count as memory of

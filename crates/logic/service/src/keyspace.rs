@@ -11,6 +11,7 @@
 mod changes;
 mod index;
 mod members;
+mod memory;
 mod summary;
 
 use std::cell::{Cell as Shared, RefCell};
@@ -85,6 +86,16 @@ pub trait Source {
 
     /// Fails if the request has run for too long.
     fn check_time(&self) -> Result<(), Error>;
+
+    /// Lets the request use `bytes` of the node's memory in all, or fails.
+    fn reserve(&self, _bytes: usize) -> Result<(), Error> {
+        Ok(())
+    }
+
+    /// The bytes that the request could reserve in addition.
+    fn available_bytes(&self) -> usize {
+        usize::MAX
+    }
 }
 
 /// The header of a key.
@@ -134,6 +145,7 @@ pub struct Keyspace<'s> {
     state: RefCell<State>,
     steps: Shared<u64>,
     random: Shared<u64>,
+    memory: memory::Usage,
 }
 
 #[derive(Default)]
@@ -141,6 +153,10 @@ struct State {
     keys: BTreeMap<Bytes, Entry>,
     own_record: Option<Bytes>,
     outcome: Outcome,
+    /// See [`Keyspace::set_consuming`].
+    is_consuming: bool,
+    /// Whether the current command, script or transaction has changed a key.
+    has_changed: bool,
     changed_bytes: usize,
     cached_bytes: usize,
     held_bytes: usize,
@@ -160,12 +176,28 @@ struct Entry {
     members: BTreeMap<Bytes, MemberChange>,
 }
 
+impl State {
+    fn note_change(&mut self) {
+        self.outcome.produces |= !self.has_changed && !self.is_consuming;
+        self.has_changed = true;
+    }
+}
+
 impl<'s> Keyspace<'s> {
     /// A keyspace without changes.
     #[must_use]
     pub fn new(source: &'s dyn Source, context: Context, wants_events: bool) -> Self {
         let (state, steps, random) = (RefCell::default(), Shared::new(0), Shared::new(context.random));
-        Self { context, source, wants_events, merges: source.merges(), state, steps, random }
+        Self {
+            context,
+            source,
+            wants_events,
+            merges: source.merges(),
+            state,
+            steps,
+            random,
+            memory: memory::Usage::default(),
+        }
     }
 
     /// The header of a key that has a value.
@@ -184,6 +216,7 @@ impl<'s> Keyspace<'s> {
         if header.expires_at.is_some_and(|at| at <= self.context.now_ms) {
             return self.remove(key).map(drop);
         }
+        self.state.borrow_mut().note_change();
         let (expires_at, written_at_ms) = (header.expires_at, self.context.now_ms);
         let before = self.change(key, |entry| {
             if self.merges {
@@ -208,7 +241,7 @@ impl<'s> Keyspace<'s> {
         })?;
         let state = &mut *self.state.borrow_mut();
         state.held_bytes = state.held_bytes + bytes - replaced;
-        Ok(())
+        self.cover(state)
     }
 
     /// Deletes a key with its pages. Returns whether it had a value.
@@ -226,6 +259,7 @@ impl<'s> Keyspace<'s> {
             // Another replica of a cache may still have the key.
             return if self.merges { self.change(key, |_| false) } else { Ok(false) };
         }
+        self.state.borrow_mut().note_change();
         let pages = self.change(key, |entry| {
             let is_deleted = is_deleted || entry.is_deleted;
             std::mem::replace(
@@ -253,6 +287,8 @@ impl<'s> Keyspace<'s> {
             state.cached_bytes += page.len() + ENTRY_BYTES;
             entry.cached.insert(number, page.clone());
         }
+        // The command may keep a large page after the cache is full.
+        self.cover_with(state, page.len())?;
         Ok(page)
     }
 
@@ -291,7 +327,14 @@ impl<'s> Keyspace<'s> {
 
     /// Writes that value.
     pub fn put_own_record(&self, value: Bytes) {
-        self.state.borrow_mut().own_record = Some(value);
+        let state = &mut *self.state.borrow_mut();
+        state.note_change();
+        state.own_record = Some(value);
+    }
+
+    /// Says whether the next changes work off stored data. The first change of a script or a transaction decides for all of it.
+    pub fn set_consuming(&self, is_consuming: bool) {
+        self.state.borrow_mut().is_consuming = is_consuming;
     }
 
     /// Notes an event.
@@ -304,8 +347,10 @@ impl<'s> Keyspace<'s> {
     }
 
     /// Notes that a part of a key gets an expiry. The request is refused if the clocks of the nodes disagree.
-    pub fn note_expiry(&self) {
-        self.state.borrow_mut().outcome.sets_expiry = true;
+    pub fn note_expiry(&self, at_ms: u64) {
+        let outcome = &mut self.state.borrow_mut().outcome;
+        outcome.sets_expiry = true;
+        outcome.deadline_ms = outcome.deadline_ms.max(Some(at_ms));
     }
 
     /// Asks for a wake-up when one of the keys changes. It may come without a change, or not at all.
@@ -354,6 +399,7 @@ impl<'s> Keyspace<'s> {
         let header = self.load(&name_of(key))?;
         state.held_bytes +=
             key.len() + 4 * ENTRY_BYTES + header.as_ref().map_or(0, |header| header.value.len());
+        self.cover(state)?;
         Ok(visit(state.keys.entry(key.clone()).or_insert(Entry { header, ..Entry::default() })))
     }
 
@@ -375,7 +421,7 @@ impl<'s> Keyspace<'s> {
         state.changed_bytes = state.changed_bytes + after - before;
         match state.changed_bytes > limits::TRANSACTION_BYTES_MAX {
             true => Err(too_large("changes more than 20 MiB")),
-            false => Ok(()),
+            false => self.cover(state),
         }
     }
 

@@ -45,13 +45,14 @@ pub struct RedisCall<'a> {
     /// The arguments after the key.
     pub arguments: &'a [Bytes],
     now_ms: &'a dyn Fn() -> u64,
+    ttl_start_ms: std::cell::OnceCell<u64>,
 }
 
 impl<'a> RedisCall<'a> {
     /// A call at the time that `now_ms` returns.
     #[must_use]
     pub fn new(key: &'a Bytes, arguments: &'a [Bytes], now_ms: &'a dyn Fn() -> u64) -> Self {
-        Self { key, arguments, now_ms }
+        Self { key, arguments, now_ms, ttl_start_ms: std::cell::OnceCell::new() }
     }
 
     /// The argument at an index; 0 is the one after the key. Empty if it is absent.
@@ -79,6 +80,20 @@ impl<'a> RedisCall<'a> {
     #[must_use]
     pub fn now_ms(&self) -> u64 {
         (self.now_ms)()
+    }
+
+    /// As [`RedisCall::now_ms`], for a command that adds a TTL to this time. A strong bucket then corrects the sum with
+    /// [`Service::shift_deadline`].
+    #[must_use]
+    pub fn start_ttl(&self) -> u64 {
+        *self.ttl_start_ms.get_or_init(self.now_ms)
+    }
+
+    /// The result of [`RedisCall::start_ttl`], if the command has called it.
+    #[must_use]
+    #[inline]
+    pub fn ttl_start_ms(&self) -> Option<u64> {
+        self.ttl_start_ms.get().copied()
     }
 }
 

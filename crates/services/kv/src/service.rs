@@ -6,7 +6,7 @@ use slipring_model::Error;
 use slipring_service::{Access, Cells, Context, Footprint, KeyEvent, Lookup, RedisCommand, Service};
 
 use crate::bits::BitOperation;
-use crate::request::{Condition, Expiry, Precondition, Request, Response};
+use crate::request::{Condition, Expiry, PAST, Precondition, Request, Response};
 use crate::{events, execute, forwarded, redis};
 
 /// The key-value service.
@@ -69,6 +69,20 @@ impl Service for Kv {
             }
             Request::Expire { .. } => true,
             _ => false,
+        }
+    }
+
+    fn shift_deadline(&self, request: &mut Request, by_ms: i64) {
+        if let Request::Set { expiry: Expiry::At(at), .. }
+        | Request::GetAndExpire { expiry: Expiry::At(at) }
+        | Request::Put { expiry: Expiry::At(at), .. }
+        | Request::Restore { expiry: Expiry::At(at), .. }
+        | Request::Replace { expiry: Expiry::At(at), .. }
+        | Request::Expire { at, .. } = request
+            && *at != PAST
+        {
+            // Redis clients read the deadline as a signed number.
+            *at = at.saturating_add_signed(by_ms).min(i64::MAX.unsigned_abs().max(*at));
         }
     }
 

@@ -33,6 +33,20 @@ impl Service for Queues {
         if matches!(request, Request::Stats) { Access::Read } else { Access::ReadModifyWrite }
     }
 
+    fn consumes(&self, request: &Request) -> bool {
+        !matches!(request, Request::Send(_))
+    }
+
+    fn lease_ms(&self, request: &Request) -> Option<u64> {
+        let time_ms = match request {
+            Request::Send(messages) => messages.iter().map(|message| message.delay_ms).max()?,
+            Request::Receive { lease_ms, .. } | Request::Extend { lease_ms, .. } => *lease_ms,
+            Request::Release { delay_ms, .. } => *delay_ms,
+            _ => return None,
+        };
+        (time_ms > 0).then_some(time_ms)
+    }
+
     fn footprint(&self, request: &Request) -> Footprint {
         let first = |is_dead, limit| Footprint::First(Search { from: record::start_of(is_dead), limit });
         match request {

@@ -11,7 +11,6 @@ use slipring_node::{CallOptions, Node};
 use slipring_tasks::warn_limited;
 
 use super::{Target, typed};
-use crate::kv::Expiry;
 
 const BUCKET: &str = "cache";
 /// The nanoseconds of a millisecond, which is the shortest time that a value can live.
@@ -53,11 +52,10 @@ pub(super) async fn write(
              changed",
         )
     })?;
-    let expiry = Expiry::At(node.wall_ms().saturating_add(ttl_ms));
     // Other clients, such as those of Redis, read a string without its quotes.
     let json = body.slice_ref(entry.value.get().as_bytes());
     let value = parse_json::<String>(&json).map_or(json, Bytes::from);
-    target(&node, key, &headers)?.write(value, expiry).await?;
+    target(&node, key, &headers)?.write(value, Some(ttl_ms)).await?;
     Ok(StatusCode::OK)
 }
 

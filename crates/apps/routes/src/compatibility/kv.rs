@@ -16,7 +16,6 @@ use slipring_model::limits;
 use slipring_node::{CallOptions, Node};
 
 use super::{Target, typed};
-use crate::kv::Expiry;
 
 const BUCKET: &str = "default";
 /// The header of a response with the number of copies that the key has.
@@ -155,7 +154,7 @@ pub(super) async fn delete(
 
 async fn put(node: &Node, key: Bytes, value: Bytes, copies: &Copies) -> Result<Quorum, Failure> {
     let quorum = copies.quorum(node, &key)?;
-    Target { node, bucket: BUCKET, key, options: quorum.of_write() }.write(value, Expiry::Default).await?;
+    Target { node, bucket: BUCKET, key, options: quorum.of_write() }.write(value, None).await?;
     Ok(quorum)
 }
 

@@ -18,6 +18,8 @@ use generated::v1;
 use scan::Pages;
 use slipring_kv::{Condition, Expiry, Precondition, Request as KvRequest, Response as KvResponse, Tags};
 
+use super::ttl::Ttl;
+
 /// The service, with its descriptors.
 pub(super) fn services(node: &Node) -> Services {
     let kv = v1::KvService::into_table(Kv(node.clone()))
@@ -45,15 +47,16 @@ impl v1::KvService for Kv {
     async fn put(&self, request: Request<v1::PutRequest>) -> Result<Response<v1::PutResponse>, Status> {
         let (metadata, _, put) = request.into_parts();
         let condition = condition_of(put.condition)?;
-        let expiry = match put.ttl_ms {
-            None => Expiry::Default,
-            Some(0) => return Err(invalid("ttl_ms must be above 0; omit it to use the bucket's own")),
-            Some(ttl) => Expiry::At(self.0.wall_ms().saturating_add(ttl)),
-        };
+        if put.ttl_ms == Some(0) {
+            return Err(invalid("ttl_ms must be above 0; omit it to use the bucket's own"));
+        }
+        let Ttl { expiry, start_ms } = Ttl::start(&self.0, put.ttl_ms);
         let (value, seen) = (put.value, put.context);
         let request =
             KvRequest::Set { value, expiry, condition, returns_previous: put.return_previous, seen };
-        match self.call(&metadata, (&put.bucket, put.key), put.options, request).await? {
+        let call = Call::new(&self.0, &metadata, (&put.bucket, put.key), put.options)?;
+        let response = call.with_ttl_start(start_ms).run(&self.0, &KV, request).await?;
+        match super::strings::of_string(response).map_err(|error| invalid(error.message))? {
             KvResponse::Written { done: true, previous } => Ok(Response::new(v1::PutResponse { previous })),
             KvResponse::Written { done: false, .. } => Err(unmet(put.condition)),
             KvResponse::Conflict => Err(overtaken()),

@@ -19,6 +19,7 @@ use slipring_model::{Cursor, limits};
 use slipring_node::Node;
 
 use super::KV;
+use super::ttl::Ttl;
 use slipring_kv::{Expiry, Request, Response as Outcome};
 
 /// The description of the routes, in OpenAPI 3.1.
@@ -129,14 +130,16 @@ async fn write(
         Some(0) => return Err(Failure::invalid("a time to live must be above 0")),
         ttl => ttl,
     };
-    let expiry = ttl.map_or(Expiry::Default, |ttl| Expiry::At(node.wall_ms().saturating_add(ttl)));
+    let Ttl { expiry, start_ms } = Ttl::start(&node, ttl);
     let only = tags::precondition(&headers)?;
     let request = if writing.return_previous {
         Request::Replace { value: Some(value), expiry, only }
     } else {
         Request::Put { value, expiry, only }
     };
-    match call(&node, path, options, request).await? {
+    let bucket = bucket_of(&node, &path.bucket)?;
+    let outcome = node.call_with_ttl(&KV, bucket, path.key, request, options.0, start_ms).await?;
+    match super::strings::of_string(outcome)? {
         Outcome::Stored { context } => Ok(written(None, context)),
         Outcome::Replaced { previous, context } => Ok(written(previous, context)),
         Outcome::Conflict => Err(not_matched()),

@@ -15,6 +15,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use foldhash::fast::RandomState;
+use slipring_clients::Reservation;
 use slipring_model::{Actor, Error, ErrorKind, Position, Room, Timestamp, limits, record_name};
 use slipring_service::keyspace::Wait;
 use slipring_service::{
@@ -24,6 +25,7 @@ use slipring_service::{
 use super::changes::{self, Changed};
 use super::live::Difference;
 use super::partition::Edit;
+use super::room::{Demand, Purpose};
 use super::transaction::Step;
 use super::transaction::records::{Records, Touched, cells_of};
 use super::{Bucket, CellAddress, Partition, decode, first_of};
@@ -42,10 +44,15 @@ pub struct Draft<'b> {
     context: Context,
     /// The room of the other replicas. `None` if the draft takes no changes.
     others: Option<Room>,
+    /// The purpose of the current request, and the room that its changes need so far.
+    purpose: Purpose,
+    demand: Demand,
     made: Drafted,
     /// The place of the latest change of each record in `made.changes`.
     latest: HashMap<Bytes, usize, RandomState>,
     bytes_read: usize,
+    /// The memory of the request that runs, or that has run last.
+    memory: Reservation<'b>,
     has_met_expired: bool,
 }
 
@@ -62,6 +69,8 @@ pub struct Drafted {
     pub expired: Vec<Bytes>,
     /// The positions of keys that may have left dead cells.
     pub cleared: Vec<Position>,
+    /// The latest deadline that a request has stored inside a value.
+    deadline_ms: Option<u64>,
     /// The clients that wait for a change.
     pub waits: Vec<Wait>,
     /// The places in `changes` of pages and headers of collections that later changes replace.
@@ -69,6 +78,13 @@ pub struct Drafted {
 }
 
 impl Drafted {
+    /// The latest time at which a lease or a TTL ends that the changes have set.
+    #[must_use]
+    pub fn last_deadline_ms(&self) -> Option<u64> {
+        let with_new_end = changes::each(&self.changes).filter(|change| change.is.end != change.was.end);
+        with_new_end.filter_map(|change| change.is.end).chain(self.deadline_ms).max()
+    }
+
     /// The changes for the log. Many commands on one collection change the same few pages, and only the last bytes of each are stored.
     #[must_use]
     pub fn into_entry(self) -> Vec<u8> {
@@ -82,6 +98,7 @@ struct Mark {
     length: usize,
     revision: u64,
     growth: i64,
+    demand: Demand,
 }
 
 impl<'b> Draft<'b> {
@@ -93,9 +110,12 @@ impl<'b> Draft<'b> {
             partition: Partition { counter: revision, draws: context.random >> 1, ..Partition::default() },
             context,
             others: None,
+            purpose: Purpose::Write,
+            demand: Demand::default(),
             made: Drafted::default(),
             latest: HashMap::default(),
             bytes_read: 0,
+            memory: bucket.reservation(),
             has_met_expired: false,
         }
     }
@@ -110,6 +130,28 @@ impl<'b> Draft<'b> {
     #[must_use]
     pub fn revision(&self) -> u64 {
         self.partition.counter
+    }
+
+    /// Sets the purpose of the next request, which decides whether it may use a full disk.
+    pub fn set_purpose(&mut self, purpose: Purpose) {
+        self.purpose = purpose;
+    }
+
+    /// The bytes that the records of the shard gain so far.
+    #[must_use]
+    pub fn growth(&self) -> i64 {
+        self.made.growth
+    }
+
+    /// The Unix time in milliseconds at which its requests run.
+    #[must_use]
+    pub fn now_ms(&self) -> u64 {
+        self.context.now_ms
+    }
+
+    /// Notes a deadline that a request has stored inside a value.
+    pub fn note_deadline(&mut self, deadline_ms: Option<u64>) {
+        self.made.deadline_ms = self.made.deadline_ms.max(deadline_ms);
     }
 
     /// The bytes of the changes, and those of the records that were read.
@@ -166,12 +208,11 @@ impl<'b> Draft<'b> {
         }
         let mark = self.mark();
         let dropped = self.run_groups(&mut steps, groups, &mut records, mark);
-        if dropped.is_ok() && self.others.is_some() {
-            self.keep(mark)
-        } else {
-            self.undo(mark)
+        if self.others.is_none() {
+            self.undo(mark);
+            return dropped;
         }
-        dropped
+        self.end_request(mark, dropped)
     }
 
     /// The revision of the last change of a key, if it has a record or a change in this draft.
@@ -278,7 +319,7 @@ impl<'b> Draft<'b> {
                     difference.before =
                         self.current(Position::of(&name), &name)?.map_or(0, |dead| dead.len());
                 }
-                self.check_room(&name, record.as_deref(), &difference)?;
+                self.add_demand(&name, record.as_deref(), &difference)?;
                 self.push(&name, record.as_deref(), &difference);
                 records.insert(name, Touched { record, difference: None });
             }
@@ -320,6 +361,7 @@ impl<'b> Draft<'b> {
                         "the keys of the transaction have more than 64 MiB; nothing was done, split it";
                     return Err(Error::new(ErrorKind::Invalid, message));
                 }
+                self.memory.resize(self.bytes_read - before)?;
                 entry.insert(Touched { record, difference: None });
             }
         }
@@ -370,12 +412,7 @@ impl<'b> Draft<'b> {
     ) -> Result<(), Error> {
         let mark = self.mark();
         let edited = self.edit(name, record, cell, &address().edit(change, self.stamp()));
-        if edited.is_ok() {
-            self.keep(mark)
-        } else {
-            self.undo(mark)
-        }
-        edited
+        self.end_request(mark, edited)
     }
 
     /// Adds one change. After an error, the caller must return to its mark.
@@ -390,13 +427,30 @@ impl<'b> Draft<'b> {
         let scratch = std::mem::take(&mut self.partition.scratch);
         let record = difference.is_kept.then_some(scratch.as_slice());
         let checked =
-            self.check_room(name, record, &difference).map(|()| self.push(name, record, &difference));
+            self.add_demand(name, record, &difference).map(|()| self.push(name, record, &difference));
         self.partition.scratch = scratch;
         checked
     }
 
-    fn check_room(&self, name: &[u8], record: Option<&[u8]>, difference: &Difference) -> Result<(), Error> {
-        self.bucket.check_room(name, record.map_or(0, <[u8]>::len), difference, self.others)
+    fn add_demand(
+        &mut self,
+        name: &[u8],
+        record: Option<&[u8]>,
+        difference: &Difference,
+    ) -> Result<(), Error> {
+        self.bucket.add_demand(&mut self.demand, name, record.map_or(0, <[u8]>::len), difference)
+    }
+
+    /// Keeps the changes since a mark if their request has succeeded, and there is room for them. Otherwise drops them.
+    fn end_request<R>(&mut self, mark: Mark, result: Result<R, Error>) -> Result<R, Error> {
+        let demand = std::mem::take(&mut self.demand);
+        let result =
+            result.and_then(|value| self.bucket.admit(&demand, self.purpose, self.others).map(|()| value));
+        match result {
+            Ok(_) => self.keep(mark),
+            Err(_) => self.undo(mark),
+        }
+        result
     }
 
     /// Adds a change that has taken its revision.
@@ -413,7 +467,12 @@ impl<'b> Draft<'b> {
     }
 
     fn mark(&self) -> Mark {
-        Mark { length: self.made.changes.len(), revision: self.revision(), growth: self.made.growth }
+        Mark {
+            length: self.made.changes.len(),
+            revision: self.revision(),
+            growth: self.made.growth,
+            demand: self.demand,
+        }
     }
 
     /// Lets the searches of later requests see the changes since a mark.
@@ -432,6 +491,7 @@ impl<'b> Draft<'b> {
 
     fn undo(&mut self, mark: Mark) {
         (self.partition.counter, self.made.growth) = (mark.revision, mark.growth);
+        self.demand = mark.demand;
         if self.made.changes.len() == mark.length {
             return;
         }

@@ -99,10 +99,13 @@ impl Ranges {
         if known().any(|partition| !bucket.counts(PartitionId(*partition), bits)) {
             return Err(Error::unavailable("a replica still counts its keys after its start; try again"));
         }
-        let now_ms = self.local.peering.time.agreed_ms();
-        let count = |partition: &u16| match is_ending {
-            false => bucket.live(PartitionId(*partition), bits, now_ms),
-            true => bucket.ending(PartitionId(*partition), bits, now_ms),
+        let count = |partition: &u16| {
+            let partition = PartitionId(*partition);
+            let now_ms = self.shards.time_ms(bucket.id, partition.start(bits));
+            match is_ending {
+                false => bucket.live(partition, bits, now_ms),
+                true => bucket.ending(partition, bits, now_ms),
+            }
         };
         Ok(known().map(count).sum())
     }

@@ -75,7 +75,7 @@ impl Ranges {
             let (mut sums, mut at, mut end) =
                 (Sums::default(), from, from.partition(view.bits).end(view.bits));
             let is_partial = loop {
-                let now_ms = local.peering.time.agreed_ms();
+                let now_ms = self.shards.time_ms(bucket, at);
                 let piece = || {
                     known.bucket.sizes((at, end), now_ms, |position, name, bytes, has_value| {
                         sums.add(position, name, bytes, has_value);

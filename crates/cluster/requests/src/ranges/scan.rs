@@ -115,7 +115,7 @@ impl Ranges {
         let (id, local) = (bucket.bucket.id, &self.local);
         let node = self.source(view, id, from)?;
         if node == local.me {
-            let now_ms = local.peering.time.agreed_ms();
+            let now_ms = self.shards.time_ms(id, from);
             let (keys, next) = bucket.bucket.keys(from..=end, limit, now_ms)?;
             let now = local.view();
             if now.bits != view.bits {
@@ -148,7 +148,7 @@ impl Ranges {
         }
         let limit = (scan.limit as usize).clamp(1, limits::PAGE_RECORDS_MAX);
         let (end, behind) = within_partition(scan.from, scan.to, view.bits);
-        let now_ms = self.local.peering.time.agreed_ms();
+        let now_ms = self.shards.time_ms(scan.bucket, scan.from);
         let (keys, next) = bucket.bucket.keys(scan.from..=end, limit, now_ms)?;
         Ok(Keys { keys, next: next.or(behind) })
     }

@@ -8,15 +8,16 @@ use std::sync::Weak;
 
 use bytes::{Buf, Bytes};
 use serde::{Deserialize, Serialize};
-use slipring_clients::Waiting;
+use slipring_clients::{Held, REQUEST_BYTES, Waiting};
 use slipring_model::{BucketId, BucketName, Error, ErrorKind, Moment, Position, limits};
 use slipring_replica::transaction::Step;
-use slipring_replica::{Bucket, Draft, View};
+use slipring_replica::{Bucket, Draft, Purpose, View};
 use slipring_service::{Access, Cells, Context};
 use slipring_traces::Trace;
 use smallvec::{SmallVec, smallvec};
 
 use crate::call::CallOptions;
+use crate::execution::contain;
 use crate::failure::with_service;
 use crate::on_demand::run_steps;
 use crate::operation::events::Events;
@@ -26,6 +27,8 @@ use crate::target::Target;
 
 /// So many steps take some milliseconds.
 const MANY_STEPS: usize = 1000;
+/// The protocol level from which every leader counts TTLs on the clock of its shard, so that the nodes' clocks may disagree.
+pub(crate) const SHARD_CLOCK_LEVEL: u8 = 13;
 
 /// Brings requests to the leaders of shards.
 pub trait ShardRouter: Send + Sync {
@@ -41,6 +44,8 @@ pub struct ShardRequest {
     /// The events of requests that find their own keys.
     events: Events,
     _trace: Option<Box<Trace>>,
+    /// The memory of a large request of a peer. The ports count the requests of this node.
+    _held: Option<Held>,
 }
 
 struct Together {
@@ -57,6 +62,16 @@ pub(crate) struct Conditions {
     pub(crate) unchanged: Vec<(Bytes, u64)>,
     /// Steps that change all their keys or none, in order.
     pub(crate) groups: Vec<Range<usize>>,
+    /// They travel after the other fields, where a leader of release 0.1.2 ignores them.
+    #[serde(skip)]
+    pub(crate) ttl_starts: Vec<TtlStart>,
+}
+
+/// The time to which a TTL was added for the deadline in a step.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct TtlStart {
+    pub(crate) step: usize,
+    pub(crate) time_ms: u64,
 }
 
 /// The result of an attempt to run a request.
@@ -115,7 +130,7 @@ impl Requests {
 
 impl ShardRequest {
     pub(crate) fn of(operation: Box<dyn Operation>) -> Self {
-        Self { steps: smallvec![operation], together: None, events: Events::new(), _trace: None }
+        Self { steps: smallvec![operation], together: None, events: Events::new(), _trace: None, _held: None }
     }
 
     pub(crate) fn together(
@@ -124,18 +139,23 @@ impl ShardRequest {
         (client, waiting): (Option<Channel<()>>, Waiting),
     ) -> Self {
         let together = Some(Box::new(Together { conditions, client, _waiting: Some(waiting) }));
-        Self { steps: steps.into(), together, events: Events::new(), _trace: None }
+        Self { steps: steps.into(), together, events: Events::new(), _trace: None, _held: None }
     }
 
     /// Decodes a request that a peer has forwarded.
     ///
     /// # Errors
-    /// The bytes are invalid, or this node does not run the service.
+    /// The bytes are invalid, this node does not run the service, or it has no memory for the request.
     pub fn decode(requests: &Requests, mut bytes: Bytes) -> Result<Self, Error> {
         let invalid = || Error::new(ErrorKind::Invalid, "a peer sent an invalid request; nothing was done");
+        let length = bytes.len();
         let mut together = None;
         if let conditions @ [_, ..] = &take_part(&mut bytes).ok_or_else(invalid)?[..] {
-            let conditions = postcard::from_bytes(conditions).map_err(|_| invalid())?;
+            let (mut conditions, rest) =
+                postcard::take_from_bytes::<Conditions>(conditions).map_err(|_| invalid())?;
+            if !rest.is_empty() {
+                conditions.ttl_starts = postcard::from_bytes(rest).map_err(|_| invalid())?;
+            }
             together = Some(Box::new(Together { conditions, client: None, _waiting: None }));
         }
         let mut steps = SmallVec::new();
@@ -148,7 +168,10 @@ impl ShardRequest {
         if together.is_none() && steps.len() != 1 {
             return Err(invalid());
         }
-        Ok(Self { steps, together, events: Events::new(), _trace: None })
+        let size = length + steps.len() * REQUEST_BYTES;
+        let is_large = size > limits::TURN_ITEM_BYTES_MAX;
+        let _held = is_large.then(|| requests.clients.budget.execution().hold(size)).transpose()?;
+        Ok(Self { steps, together, events: Events::new(), _trace: None, _held })
     }
 
     /// Encodes the request for its leader.
@@ -159,7 +182,8 @@ impl ShardRequest {
         let mut bytes = Vec::with_capacity(256);
         put_part(&mut bytes, |bytes| {
             if let Some(together) = &self.together {
-                postcard::to_io(&together.conditions, bytes).expect("conditions are plain data");
+                postcard::to_io(&(&together.conditions, &together.conditions.ttl_starts), bytes)
+                    .expect("conditions are plain data");
             }
             Ok(())
         })?;
@@ -235,9 +259,27 @@ impl ShardRequest {
         self.steps.len() >= MANY_STEPS
     }
 
+    /// The names of its watched keys, each with the revision after which the key must not have changed.
+    #[must_use]
+    pub fn watched(&self) -> &[(Bytes, u64)] {
+        self.together.as_ref().map_or(&[], |together| &together.conditions.unchanged)
+    }
+
+    /// Lets its TTLs count from this time.
+    fn start_ttls(&mut self, now_ms: u64) -> Result<(), Error> {
+        let Some(together) = &mut self.together else { return Ok(()) };
+        for start in &mut together.conditions.ttl_starts {
+            let Some(step) = self.steps.get_mut(start.step) else { continue };
+            let by_ms = now_ms.wrapping_sub(start.time_ms).cast_signed();
+            contain(step.service(), || step.shift_deadline(by_ms))?;
+            start.time_ms = now_ms;
+        }
+        Ok(())
+    }
+
     /// Runs the request on a draft. It may run again, and then the last run counts.
     ///
-    /// `deleted_at` gives a revision that no deletion of a key at a position is later than. A request that runs for long calls
+    /// The caller must have checked the [watched keys](Self::watched). A request that runs for long calls
     /// `check_time` often, and ends with its error.
     ///
     /// # Errors
@@ -246,21 +288,22 @@ impl ShardRequest {
         &mut self,
         on: (&Requests, &View, &Bucket),
         draft: &mut Draft<'_>,
-        deleted_at: &dyn Fn(Position) -> u64,
         check_time: &dyn Fn() -> Result<(), Error>,
     ) -> Result<Progress, Error> {
-        for (name, revision) in self.together.iter().flat_map(|together| &together.conditions.unchanged) {
-            if draft.last_change(name)?.unwrap_or_else(|| deleted_at(Position::of(name))) > *revision {
-                let message =
-                    "a key of the transaction has changed; nothing was done: read it again, and repeat";
-                return Err(Error::new(ErrorKind::Conflict, message));
-            }
-        }
-        if self.is_on_demand() {
+        self.start_ttls(draft.now_ms())?;
+        let first_write = self.steps.iter().find(|step| !step.is_read());
+        draft.set_purpose(Purpose::consume_if(first_write.is_some_and(|step| step.consumes())));
+        let revision = draft.revision();
+        let progress = if self.is_on_demand() {
             self.run_on_demand(on, draft, check_time)
         } else {
             self.run_on_cells(on, draft)
+        };
+        if draft.revision() > revision {
+            let lease_ms = self.steps.iter().filter_map(|step| step.lease_ms()).max();
+            draft.note_deadline(lease_ms.map(|lease_ms| draft.now_ms().saturating_add(lease_ms)));
         }
+        progress
     }
 
     fn run_on_demand(
@@ -272,12 +315,9 @@ impl ShardRequest {
         let shards = bucket.policy.shards().unwrap_or(1);
         let shard = self.steps.first().map_or(0, |step| Position::of(step.key()).shard(shards));
         let (range, wants_events) = (Position::of_shard(shard, shards), view.layout.key_events().are_on());
-        let mut outcome =
-            draft.run_on_demand(range, wants_events, check_time, |keys| run_steps(&mut self.steps, keys))?;
-        // If the clocks of the nodes disagree, none of them may decide when a value expires.
-        if outcome.sets_expiry {
-            requests.local.peering.time.check_agreed()?;
-        }
+        let mut outcome = draft.run_on_demand(range, wants_events, check_time, |keys| {
+            run_steps(&mut self.steps, keys, &requests.clients.memory)
+        })?;
         let is_taken = draft.take(&mut outcome)?;
         self.events = outcome.events.into_iter().map(|event| (bucket.id, event)).collect();
         Ok(if is_taken { Progress::Done } else { Progress::Later })
@@ -288,14 +328,14 @@ impl ShardRequest {
         (requests, view, bucket): (&Requests, &View, &Bucket),
         draft: &mut Draft<'_>,
     ) -> Result<Progress, Error> {
+        let changes = requests.change_memory();
         let run = |step: &mut dyn Operation, context: &Context, cells: &mut Cells<'_>| {
             if !step.knows_kinds() && cells.has_collection() {
                 let message =
                     "the key is a hash, list, set, sorted set or stream; nothing was done: use another key";
                 return Err(Error::new(ErrorKind::Invalid, message));
             }
-            requests
-                .guard(step.service(), cells, |cells| Requests::run((view, bucket.id), step, context, cells))
+            requests.run_counted((view, bucket.id), step, context, cells, &changes)
         };
         let (conditions, steps) = match (&self.together, self.steps.as_mut_slice()) {
             (Some(together), steps) => (&together.conditions, steps),
@@ -305,7 +345,7 @@ impl ShardRequest {
                 draft.run_one((Position::of(&name), &name), |context, cells| {
                     run(step.as_mut(), context, cells)?;
                     // A service that changes a subkey outside of its footprint must fail here, and not stop the shard.
-                    requests.guard(service, cells, |cells| _ = cells.header_change())
+                    contain(service, || _ = cells.header_change())
                 })?;
                 return Ok(Progress::Done);
             }

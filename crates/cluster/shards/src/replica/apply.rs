@@ -2,11 +2,12 @@
 //!
 //! Invariant: the changes of an entry and the note that it is applied are one batch.
 
-use slipring_model::{Error, limits};
+use slipring_model::{Error, Room, limits, record_name};
 use slipring_replica::{Refusal, changes};
 use slipring_shard::{Body, Entry, EntryId};
 use slipring_tasks::block_in_place;
 
+use super::memory::{INDEX_ENTRY_BYTES, history_bytes_max};
 use super::{Replica, Scene};
 use crate::job::{Answers, Job};
 use crate::queues::Proof;
@@ -18,6 +19,8 @@ const STEP_BYTES: u64 = 4 * 1024 * 1024;
 const TAIL_BYTES: u64 = 128 * 1024;
 /// A log keeps at least so many bytes, also if its bucket has many shards.
 const LOG_BYTES_MIN: u64 = 4 * 1024 * 1024;
+/// On a full disk, the logs of a bucket keep only the disk's reserve divided by this.
+const RESERVE_SHARE: u64 = 16;
 /// A leader keeps up to so many bytes for a follower that is slow and still answers.
 const LOG_BYTES_MAX: u64 = 4 * limits::SHARD_LOG_BYTES;
 /// A replica on a busy machine may apply only so many changes in a tick.
@@ -43,6 +46,9 @@ impl Replica {
             self.raft.applied().0.index,
             self.paused_ticks > 0 && self.raft.leader() != Some(scene.local.me),
         );
+        if scene.disk().room(0) == Room::Scarce {
+            self.shorten_log(scene)?;
+        }
         loop {
             self.compare(scene);
             let applied = self.raft.applied().0.index;
@@ -85,20 +91,50 @@ impl Replica {
         self.raft.excuse_silence(ticks);
         scene.local.stores.syncer.mark_dirty();
         self.kept_from = kept_from;
+        let revisions = self.raft.applied().1.revision..entry.totals.revision;
+        let changed_keys = changes::each(changes)
+            .filter(|change| change.is_visible() && !record_name::is_cell(change.name))
+            .map(|change| record_name::key_of(change.name));
+        scene.shard.watches.lock().note(revisions, changed_keys);
         self.raft.note_applied();
         let log = self.raft.log();
+        let tail_bytes = TAIL_BYTES.min(history_bytes_max(scene));
         while self
             .tail
-            .pop_front_if(|entry| log.bytes_between(entry.id.index - 1, index) > TAIL_BYTES)
+            .pop_front_if(|entry| log.bytes_between(entry.id.index - 1, index) > tail_bytes)
             .is_some()
         {}
         Ok(entry.id)
+    }
+
+    /// Compacts the log without a new entry. If the log itself has filled the disk, no write would bring one.
+    fn shorten_log(&mut self, scene: &Scene<'_>) -> Result<(), Error> {
+        self.compact(scene);
+        let kept_from = self.raft.log().base().index;
+        if kept_from <= self.kept_from {
+            return Ok(());
+        }
+        let mut batch = self.store.batch();
+        batch.remove(self.kept_from..kept_from);
+        batch.applied(&Applied { kept_from, ..self.applied() });
+        batch.apply(scene.disk())?;
+        scene.local.stores.syncer.mark_dirty();
+        self.kept_from = kept_from;
+        Ok(())
     }
 
     fn compact(&mut self, scene: &Scene<'_>) {
         let (log, shards) = (self.raft.log(), u64::from(scene.shard.id.of));
         let (entries, bytes) =
             (scene.shard.site.log_entries / shards, (limits::SHARD_LOG_BYTES / shards).max(LOG_BYTES_MIN));
+        // Each pop logs a whole page. So on a full disk, a log that may still grow would use up the room of the consumers.
+        let bytes = match scene.disk().room(0) {
+            Room::Ample => bytes,
+            Room::Scarce | Room::Spent => {
+                bytes.min((scene.disk().space().reserve / RESERVE_SHARE / shards).max(TAIL_BYTES))
+            }
+        };
+        let entries = entries.min(history_bytes_max(scene) / INDEX_ENTRY_BYTES);
         let (applied, slowest) =
             (self.raft.applied().0.index, self.raft.slowest_follower().unwrap_or(u64::MAX));
         let may_go = |index: &u64| {
@@ -113,7 +149,7 @@ impl Replica {
     /// Answers the jobs that waited for the entry at this index.
     fn answer_entry(&mut self, scene: &Scene<'_>, applied: EntryId, answers: &mut Answers<'_>) {
         let mut queues = scene.shard.queues.lock();
-        queues.commit = queues.commit.max(applied.index);
+        queues.note_commit(applied.term, applied.index);
         let due = queues.take_ran(|proof| matches!(proof, Proof::Entry(id) if id.index == applied.index));
         drop(queues);
         // A job may have written one of these keys again, and its events must come later.

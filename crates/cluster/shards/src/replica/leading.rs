@@ -1,7 +1,6 @@
 //! The state of a leader that serves requests, and its work besides them: expiry, dead cells, and sums for its followers.
 
-use std::collections::BTreeMap;
-use std::ops::RangeInclusive;
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use slipring_model::{EventClass, Mutant, Position, record_name};
@@ -12,18 +11,15 @@ use slipring_tasks::warn_limited;
 
 use super::apply::run_again;
 use super::pages::sum_of;
+use super::time::LeaderTime;
+use super::upkeep::Upkeep;
+use super::watched_keys::RecentDeletions;
 use super::{Replica, Scene};
 use crate::job::Answers;
 use crate::message::{Body, Sum};
 use crate::queues::{Leader, Proof};
 use crate::waiters::Waiters;
 
-/// Keys share so many notes of their last deletion.
-const DELETION_NOTES: usize = 4096;
-/// The most ranges that wait for a sweep. The scan for the sums finds the others.
-const SWEEPS_MAX: usize = 4096;
-/// The most ranges that one entry sweeps.
-const SWEEPS_AT_ONCE: usize = 16;
 /// A bucket compares one page in so many ticks.
 const TICKS_PER_SUM: u32 = 10;
 /// The lead of the agreed time over the time at which values may be dropped, in milliseconds.
@@ -31,14 +27,9 @@ const DROP_MARGIN_MS: u64 = 2_000;
 
 pub(super) struct Leading {
     pub(super) term: u64,
-    /// The revision at the begin of the term. Earlier deletions are unknown.
-    floor: u64,
-    /// The revision of the last deletion in this term, by position. Empty before the first one.
-    deletions: Vec<u64>,
-    /// Whether the next turn looks for expired values and dead cells.
-    pub(super) has_upkeep: bool,
-    /// Ranges that may have dead cells, each with the position to go on from, and whether the sweep has removed some.
-    sweeps: BTreeMap<(Position, Position), (Position, bool)>,
+    pub(super) time: LeaderTime,
+    pub(super) deletions: RecentDeletions,
+    pub(super) upkeep: Upkeep,
     /// The keys that the entry under way removes because they have expired.
     expired: Vec<Bytes>,
     /// The position of the next sum.
@@ -54,6 +45,7 @@ impl Replica {
         let term = self.raft.leads_since().map(|_| self.raft.vote().term);
         if self.leading.take_if(|leading| Some(leading.term) != term).is_some() {
             scene.bucket.forget_orders(&scene.range());
+            shard.lag_ms.store(0, Ordering::Relaxed);
             let mut queues = shard.queues.lock();
             queues.lose(me, answers);
             let unconfirmed = queues.take_ran(|proof| matches!(proof, Proof::Round { .. }));
@@ -65,10 +57,9 @@ impl Replica {
         shard.site.metrics.elections.inc();
         self.leading = Some(Leading {
             term,
-            floor: self.raft.applied().1.revision,
-            deletions: Vec::new(),
-            has_upkeep: false,
-            sweeps: BTreeMap::new(),
+            time: self.resume_time(scene),
+            deletions: RecentDeletions::new(self.raft.applied().1.revision, shard.id.of),
+            upkeep: Upkeep::default(),
             expired: Vec::new(),
             compared: *scene.range().start(),
             waiters: Waiters::default(),
@@ -99,7 +90,7 @@ impl Replica {
 
     pub(super) fn tick_leader(&mut self, scene: &Scene<'_>) {
         let Some(leading) = &mut self.leading else { return };
-        leading.has_upkeep = true;
+        leading.upkeep.tick();
         leading.waiters.tick();
         leading.ticks = (leading.ticks + 1) % (TICKS_PER_SUM * u32::from(scene.shard.id.of));
         if leading.ticks != 0 {
@@ -114,7 +105,7 @@ impl Replica {
         let to = page.next.map_or(*range.end(), |next| Position(next.0 - 1));
         let is_bare = |record: &[u8]| Cell::decode(record).is_ok_and(|cell| cell.is_bare());
         if page.records.iter().any(|(name, record)| record_name::is_cell(name) || is_bare(record)) {
-            leading.plan_sweep(from..=to);
+            leading.upkeep.patrol_from(from);
         }
         let sum = Body::Sum(Sum { applied: self.raft.applied().0.index, from, to, sum: sum_of(&page) });
         self.raft.followers().for_each(|node| _ = scene.shard.site.send(node, scene.shard.id, &sum));
@@ -122,53 +113,25 @@ impl Replica {
 }
 
 impl Leading {
-    /// A revision that no deletion at this position is later than.
-    pub(super) fn deleted_at(&self, position: Position) -> u64 {
-        self.deletions.get(note_of(position)).map_or(self.floor, |revision| self.floor.max(*revision))
-    }
-
     /// Adds the removal of expired values and dead cells to a draft.
     pub(super) fn upkeep(&mut self, scene: &Scene<'_>, draft: &mut Draft<'_>, now_ms: u64) {
-        let before = draft.revision();
-        // A clock that only this node believes must not remove values that no client asks for.
-        let believed_ms =
-            scene.local.peering.time.drop_ms().filter(|_| !Mutant::ExpireWithoutEntry.is_planted());
-        let due =
-            scene.bucket.due(&scene.range(), now_ms.min(believed_ms.map_or(0, |at| at + DROP_MARGIN_MS)));
-        let mut result = due.and_then(|names| names.iter().try_for_each(|name| draft.expire(name)));
-        for _ in 0..SWEEPS_AT_ONCE {
-            let Some(((first, last), (from, had_any))) = self.sweeps.pop_first() else { break };
-            let revision = draft.revision();
-            let next = draft.sweep(from..=last).inspect_err(|error| result = Err(error.clone()));
-            let has_any = had_any || draft.revision() > revision;
-            match next {
-                // The requests of this entry wait for one full page at most.
-                Ok(Some(next)) => {
-                    self.sweeps.insert((first, last), (next, has_any));
-                    break;
-                }
-                // A header goes only after its cells, in a later entry.
-                Ok(None) if has_any => {
-                    self.plan_sweep(first..=last);
-                    break;
-                }
-                Ok(None) | Err(_) => {}
-            }
-        }
-        if let Err(error) = result {
+        let time = &scene.local.peering.time;
+        let expired_ms = match time.drop_ms().filter(|_| !Mutant::ExpireWithoutEntry.is_planted()) {
+            // A clock that only this node believes must not remove values that no client asks for.
+            None => 0,
+            // The time for dropping waits for a slow clock, which the shard's clock has left out.
+            Some(_) if time.judgement().is_disputed => now_ms,
+            Some(drop_ms) => now_ms.min(drop_ms + DROP_MARGIN_MS),
+        };
+        if let Err(error) = self.upkeep.run(scene.bucket, &scene.range(), draft, expired_ms) {
             warn_limited!(bucket = %scene.bucket.name, %error, "expired values or dead cells could not be removed");
         }
-        self.has_upkeep = draft.revision() > before;
     }
 
     /// Notes the changes of the next entry.
     pub(super) fn note(&mut self, drafted: &mut Drafted) {
-        for change in changes::each(&drafted.changes).filter(|change| change.record.is_none()) {
-            self.deletions.resize(DELETION_NOTES, 0);
-            let note = self.deletions.get_mut(note_of(Position::of(change.name)));
-            note.into_iter().for_each(|revision| *revision = drafted.revision);
-        }
-        drafted.cleared.iter().for_each(|position| self.plan_sweep(position.of_cells()));
+        self.deletions.note(drafted);
+        self.upkeep.note(drafted);
         self.expired = std::mem::take(&mut drafted.expired);
     }
 
@@ -209,14 +172,4 @@ impl Leading {
             scene.local.events.happened(selected, scene.bucket.id, &event);
         }
     }
-
-    fn plan_sweep(&mut self, range: RangeInclusive<Position>) {
-        if self.sweeps.len() < SWEEPS_MAX {
-            self.sweeps.entry((*range.start(), *range.end())).or_insert((*range.start(), false));
-        }
-    }
-}
-
-fn note_of(position: Position) -> usize {
-    position.0 as usize % DELETION_NOTES
 }

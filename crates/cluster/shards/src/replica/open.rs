@@ -49,6 +49,7 @@ impl Replica {
             effects: Vec::new(),
             outbox: Vec::new(),
             tail,
+            memory: super::memory::LogMemory::new(scene),
             missing: state.missing,
             whole_at: state.whole_at,
             kept_from: applied.kept_from,
@@ -57,9 +58,12 @@ impl Replica {
             uncounted: (!is_whole).then(|| scene.range()),
             sum: None,
             paused_ticks: 0,
+            page_ticks: super::pages::PAUSE_TICKS,
+            keepalive_leader: None,
             epoch: 0,
             target: Vec::new(),
             leading: None,
+            heard_time: None,
             failure: None,
         })
     }

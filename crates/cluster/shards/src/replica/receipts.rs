@@ -10,6 +10,7 @@ use slipring_model::Mutant;
 use slipring_shard::Body;
 
 use super::{Replica, Scene};
+use crate::clock::Lag;
 use crate::job::Job;
 use crate::message::Doubt;
 
@@ -17,6 +18,9 @@ use crate::message::Doubt;
 const RESPONSE_BYTES_MAX: usize = 256 * 1024;
 /// A leader reads at most so many bytes of its log for the repeated writes of a turn.
 const SEARCH_BYTES_MAX: u64 = 16 * 1024 * 1024;
+/// These bytes and the lag of the shard's clock may follow the last receipt. No receipt begins like this, so a search ends here,
+/// also in release 0.1.2.
+const LAG_MARK: [u8; 3] = [0, 0, 2];
 
 /// The number of a node in the layout group, and the number of a job on that node.
 type JobId = (u64, u64);
@@ -32,6 +36,20 @@ pub(super) struct Earlier {
 pub(super) fn add(receipts: &mut Vec<u8>, id: JobId, response: Option<&Bytes>) {
     let response = response.filter(|response| response.len() <= RESPONSE_BYTES_MAX);
     postcard::to_io(&(id, response), receipts).expect("a receipt is plain data");
+}
+
+/// Ends the receipts of an entry with a lag.
+pub(super) fn add_lag(receipts: &mut Vec<u8>, lag: Lag) {
+    receipts.extend(LAG_MARK);
+    postcard::to_io(&lag, receipts).expect("a lag is plain data");
+}
+
+/// The lag after the receipts of an entry.
+pub(super) fn lag(mut receipts: &[u8]) -> Option<Lag> {
+    while let Ok((_, rest)) = postcard::take_from_bytes::<(JobId, Option<&[u8]>)>(receipts) {
+        receipts = rest;
+    }
+    postcard::from_bytes(receipts.strip_prefix(&LAG_MARK)?).ok()
 }
 
 impl Replica {
@@ -82,5 +100,23 @@ impl Earlier {
     /// Whether an attempt may be in an entry that was not read.
     fn may_miss(&self, doubt: Doubt) -> bool {
         self.unread.0 >= doubt.term && self.unread.1 > doubt.after
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lag_keeps_its_stored_form_behind_the_receipts() {
+        let mut receipts = Vec::new();
+        add(&mut receipts, (0, 0), Some(&Bytes::from_static(&LAG_MARK)));
+        add(&mut receipts, (0, 0), None);
+        assert_eq!(lag(&receipts), None);
+        let stored = [&receipts[..], &[0, 0, 2, 14, 9]].concat();
+        let found = lag(&stored).expect("it has a lag");
+        assert_eq!(format!("{found:?}"), "Lag { max_us: 7, until_ms: 9 }");
+        add_lag(&mut receipts, found);
+        assert_eq!(receipts, stored);
     }
 }

@@ -11,7 +11,6 @@ use std::time::Duration;
 use slipring_model::{Error, Mutant};
 use slipring_replica::{Draft, is_damage, too_late};
 use slipring_requests::Progress;
-use slipring_service::Context;
 use slipring_shard::Totals;
 
 use super::receipts::{self, Earlier};
@@ -26,8 +25,6 @@ const TURN_JOBS_MAX: usize = 1024;
 const TURN_BYTES: (usize, usize) = (1024 * 1024, 4 * 1024 * 1024);
 /// A turn with scripts, collections or large requests also ends after this time.
 const TURN_TIME: Duration = Duration::from_millis(10);
-/// The time of a shard waits for the agreed time if it is ahead by less than so many milliseconds. A larger lead was a wrong clock.
-const LEAD_MS_MAX: u64 = 10_000;
 
 /// The jobs of one turn after their run.
 #[derive(Default)]
@@ -43,6 +40,9 @@ struct Sorted {
 impl Replica {
     /// Returns whether more jobs can run at once.
     pub(super) fn run_jobs(&mut self, scene: &Scene<'_>, answers: &mut Answers<'_>) -> bool {
+        if !self.steer_clock(scene) {
+            return false;
+        }
         let Some(leading) = &self.leading else { return false };
         let mut queues = scene.shard.queues.lock();
         if queues.leader != Some(Leader { node: scene.local.me, term: leading.term }) {
@@ -61,7 +61,7 @@ impl Replica {
         let (reads, writes) = (take(&mut queues.reads, may_read), take(&mut queues.writes, may_write));
         drop(queues);
         // Reads come first, because the orders of keys follow the draft of the writes.
-        let (has_upkeep, mut has_run) = (may_write && leading.has_upkeep, !reads.is_empty());
+        let (has_upkeep, mut has_run) = (may_write && leading.upkeep.is_due(), !reads.is_empty());
         if has_run {
             self.turn(scene, reads, true, answers);
         }
@@ -81,16 +81,22 @@ impl Replica {
         answers: &mut Answers<'_>,
     ) {
         let totals = if is_of_reads { self.raft.applied().1 } else { self.raft.log().totals() };
-        let context = context(scene, totals, is_of_reads);
+        let context = self.context(scene, totals, is_of_reads);
         let mut draft = Draft::new(scene.bucket, totals.revision, context);
         if !is_of_reads {
             draft = draft.writing(scene.room_of_others());
-            let leading = self.leading.as_mut().filter(|leading| leading.has_upkeep);
+            let leading = self.leading.as_mut().filter(|leading| leading.upkeep.is_due());
             leading.into_iter().for_each(|leading| leading.upkeep(scene, &mut draft, context.now_ms));
+        }
+        let is_held =
+            !is_of_reads && self.leading.as_ref().is_some_and(|leading| leading.upkeep.holds_writes());
+        if is_held && !jobs.is_empty() {
+            scene.shard.site.metrics.write_stalls.inc();
         }
         let (earlier, mut sorted) = (self.earlier(scene, &jobs), Sorted::default());
         let began = scene.local.now();
-        while draft.sizes().0 + sorted.receipts.len() < TURN_BYTES.0
+        while !is_held
+            && draft.sizes().0 + sorted.receipts.len() < TURN_BYTES.0
             && draft.sizes().1 < TURN_BYTES.1
             && let Some(job) = jobs.pop_front()
         {
@@ -104,10 +110,14 @@ impl Replica {
         }
         let mut drafted = draft.finish();
         self.leading.iter_mut().for_each(|leading| leading.wake_for(scene, &mut drafted));
-        let proof = if drafted.changes.is_empty() {
+        let must_log_lag = !is_of_reads && self.must_log_lag(scene, context.now_ms);
+        let proof = if drafted.changes.is_empty() && !must_log_lag {
             (!sorted.done.is_empty()).then(|| Proof::Round { round: self.raft.begin_round(), is_of_reads })
         } else {
-            self.leading.iter_mut().for_each(|leading| leading.note(&mut drafted));
+            if let Some(leading) = &mut self.leading {
+                leading.note(&mut drafted);
+                leading.time.note(&drafted, &mut sorted.receipts);
+            }
             scene.shard.site.metrics.entries.inc();
             let bytes = totals.bytes.saturating_add_signed(drafted.growth);
             let totals = Totals { revision: drafted.revision, time_ms: context.now_ms, bytes };
@@ -128,15 +138,17 @@ impl Replica {
     fn admit(
         &self,
         scene: &Scene<'_>,
-        job: Job,
+        mut job: Job,
         earlier: &Earlier,
         answers: &mut Answers<'_>,
     ) -> Option<Job> {
         if job.peer.as_ref().is_some_and(|peer| peer.term != self.raft.vote().term) {
             return answers.send_back(job);
         }
+        let now = scene.local.now();
+        job.excuse_pause(scene.local, now);
         match earlier.of(scene, &job) {
-            Ok(None) if scene.local.now() < job.deadline => return Some(job),
+            Ok(None) if now < job.deadline => return Some(job),
             Ok(None) => answers.give(job, Err(too_late())),
             Ok(Some(response)) => {
                 scene.shard.site.metrics.repeats_found.inc();
@@ -194,22 +206,22 @@ impl Replica {
                 Ok(Progress::Later)
             }
             Task::Request(request) => {
-                let deleted_at =
-                    |position| self.leading.as_ref().map_or(u64::MAX, |leading| leading.deleted_at(position));
+                if self.check_watched(scene, request.watched(), draft)? == Progress::Later {
+                    return Ok(Progress::Later);
+                }
                 let on = (scene.shard.site.requests(), scene.view, scene.bucket);
                 match request.is_on_demand() {
-                    true => {
-                        self.run_long(scene, |check_time| request.run(on, draft, &deleted_at, check_time))
-                    }
+                    true => self.run_long(scene, |check_time| request.run(on, draft, check_time)),
                     false if request.is_large() => {
-                        self.run_apart(scene, || request.run(on, draft, &deleted_at, &|| Ok(())))
+                        self.run_apart(scene, || request.run(on, draft, &|| Ok(())))
                     }
-                    false => request.run(on, draft, &deleted_at, &|| Ok(())),
+                    false => request.run(on, draft, &|| Ok(())),
                 }
             }
             Task::Chore { chore, tally, .. } => {
                 let (deleted, next) = match *chore {
                     Chore::Revision => (0, None),
+                    Chore::RevisionOf(ref name) => draft.expire(name).map(|()| (0, None))?,
                     Chore::Load { .. } if !is_restoring => {
                         return Err(Error::unavailable("the leader knows of no restore of the bucket"));
                     }
@@ -225,22 +237,5 @@ impl Replica {
                 Ok(Progress::Done)
             }
         }
-    }
-}
-
-/// The context of a turn. Its time does not run backwards, and it stands still while the clocks disagree.
-fn context(scene: &Scene<'_>, totals: Totals, is_of_reads: bool) -> Context {
-    let (peering, context) = (&scene.local.peering, scene.local.context(&scene.bucket.policy));
-    let is_ahead = (1..LEAD_MS_MAX).contains(&totals.time_ms.saturating_sub(context.now_ms));
-    let stands_still = is_ahead || totals.time_ms > 0 && peering.time.check_agreed().is_err();
-    let now_ms = match is_of_reads && Mutant::ExpireWithoutEntry.is_planted() {
-        true => peering.time.wall_ms(),
-        false if stands_still => totals.time_ms,
-        false => context.now_ms,
-    };
-    Context {
-        now_ms,
-        random: (totals.revision ^ peering.own.boot).wrapping_add(scene.local.now().0 << 20),
-        ..context
     }
 }

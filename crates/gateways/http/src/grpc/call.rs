@@ -26,6 +26,7 @@ pub struct Call {
     at: (BucketId, Bytes),
     options: CallOptions,
     deadline: Deadline,
+    ttl_start_ms: Option<u64>,
 }
 
 impl Call {
@@ -43,7 +44,13 @@ impl Call {
         // The node gives up a little later than the client, so that the client's deadline ends the call.
         let left = deadline.left().map(|left| left + GRACE);
         let options = options_of(options.unwrap_or_default(), left)?;
-        Ok(Self { at: (bucket_of(node, bucket)?, key_of(key)?), options, deadline })
+        Ok(Self { at: (bucket_of(node, bucket)?, key_of(key)?), options, deadline, ttl_start_ms: None })
+    }
+
+    /// The same call for a request with a TTL, as in [`Node::call_with_ttl`].
+    #[must_use]
+    pub fn with_ttl_start(self, ttl_start_ms: Option<u64>) -> Self {
+        Self { ttl_start_ms, ..self }
     }
 
     /// Runs a request of `service`.
@@ -58,7 +65,7 @@ impl Call {
     ) -> Result<S::Response, Status> {
         let outcome = if service.access(&request) == Access::Read { UNCHANGED } else { UNKNOWN };
         let (bucket, key) = self.at;
-        let call = node.call_shared(service, bucket, key, request, self.options);
+        let call = node.call_with_ttl(service, bucket, key, request, self.options, self.ttl_start_ms);
         finish(self.deadline, outcome, call).await
     }
 

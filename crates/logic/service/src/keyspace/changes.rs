@@ -21,6 +21,10 @@ pub struct Outcome {
     pub waits: Vec<Wait>,
     /// Whether a key gets a new expiry.
     pub sets_expiry: bool,
+    /// The latest deadline that was stored inside a value, such as the expiry of a field.
+    pub deadline_ms: Option<u64>,
+    /// Whether a command, a script or a transaction has begun with a change that consumes no data.
+    pub produces: bool,
 }
 
 /// The changes of one key. The pages must be stored first, so that the context of the header covers them.
@@ -44,7 +48,8 @@ pub struct KeyChange {
 impl Keyspace<'_> {
     /// Separates the changes of strings so far from later ones, so that a watch reports each of them.
     pub fn end_command(&self) {
-        let State { keys, outcome, .. } = &mut *self.state.borrow_mut();
+        let State { keys, outcome, has_changed, .. } = &mut *self.state.borrow_mut();
+        *has_changed = false;
         let is_string =
             |entry: &Entry| entry.header.as_ref().is_none_or(|header| header.kind == Kind::String);
         for (key, entry) in

@@ -29,7 +29,7 @@ pub(super) fn tell(status: &Status) -> Result<()> {
     }
     if !status.clocks_agree {
         explain!(
-            "no majority of the clocks agrees, so the nodes refuse writes with a time to live; check their time services (NTP)"
+            "no majority of the clocks agrees, so quorum buckets refuse writes with a time to live; check their time services (NTP)"
         );
     }
     Ok(())

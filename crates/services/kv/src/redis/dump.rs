@@ -92,7 +92,7 @@ fn restore(call: &RedisCall<'_>) -> Made {
 
 /// The expiry in the first argument after the key.
 fn expiry(call: &RedisCall<'_>, is_absolute: bool) -> Result<Expiry, RedisReply> {
-    let base = if is_absolute { 0 } else { call.now_ms() };
+    let base = if is_absolute { 0 } else { call.start_ttl() };
     match u64::try_from(call.integer(0)?) {
         Err(_) => Err(error("ERR Invalid TTL value, must be >= 0")),
         Ok(0) => Ok(Expiry::Default),

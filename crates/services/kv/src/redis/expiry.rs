@@ -80,7 +80,7 @@ const TELLS: u64 = GENERIC | READS | FAST;
 fn expire(call: &RedisCall<'_>, unit_ms: i64, is_relative: bool, invalid: &'static str) -> Made {
     let only = expire_if(call)?;
     let time = call.integer(0)?;
-    let now_ms = call.now_ms();
+    let now_ms = if is_relative { call.start_ttl() } else { call.now_ms() };
     let base = if is_relative { now_ms as i64 } else { 0 };
     let at = time.checked_mul(unit_ms).and_then(|ms| ms.checked_add(base)).ok_or(error(invalid))?;
     let at = u64::try_from(at).ok().filter(|at| *at > now_ms).unwrap_or(PAST);

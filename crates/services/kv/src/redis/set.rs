@@ -139,6 +139,6 @@ fn get_and_expire(call: &RedisCall<'_>) -> Made {
 /// Converts an expiry to Unix milliseconds. Returns `None` if it is not above 0, or too large.
 pub(super) fn instant(call: &RedisCall<'_>, time: i64, unit_ms: i64, is_relative: bool) -> Option<u64> {
     let ms = time.checked_mul(unit_ms).filter(|ms| *ms > 0)?;
-    let base = if is_relative { i64::try_from(call.now_ms()).ok()? } else { 0 };
+    let base = if is_relative { i64::try_from(call.start_ttl()).ok()? } else { 0 };
     u64::try_from(base.checked_add(ms)?).ok()
 }

@@ -121,7 +121,7 @@ fn expire(call: &mut Call<'_>, unit_ms: u64, is_relative: bool) -> Done {
         });
     }
     if event == Some("hexpire") {
-        call.keys.note_expiry();
+        call.keys.note_expiry(at);
     }
     Ok(event.map_or(Ok(()), |event| hash.save(event))?)
 }

@@ -10,7 +10,7 @@ use slipring_service::{Change, Kind};
 
 use super::super::decode;
 use super::super::partition::Edit;
-use super::{Draft, address};
+use super::{Draft, Purpose, address};
 
 struct Reader<'r, 'b> {
     draft: RefCell<&'r mut Draft<'b>>,
@@ -31,6 +31,7 @@ impl Draft<'_> {
         run: impl FnOnce(&Keyspace<'_>) -> Result<(), Error>,
     ) -> Result<Outcome, Error> {
         self.context.random = self.partition.draw(Actor::OF_SHARDS);
+        self.memory.resize(0)?;
         let context = self.context;
         let reader = Reader { draft: RefCell::new(self), shard, check_time };
         let keyspace = Keyspace::new(&reader, context, wants_events);
@@ -50,12 +51,14 @@ impl Draft<'_> {
         }
         let (mark, replaced) = (self.mark(), self.made.replaced.len());
         let stored = outcome.changes.iter().try_for_each(|change| self.change_key(change));
-        if stored.is_ok() {
-            self.keep(mark);
-        } else {
-            self.made.replaced.truncate(replaced);
-            self.undo(mark);
+        if !outcome.produces {
+            self.purpose = Purpose::Consume;
         }
+        let stored = self.end_request(mark, stored);
+        if stored.is_err() {
+            self.made.replaced.truncate(replaced);
+        }
+        self.note_deadline(outcome.deadline_ms);
         self.made.waits.append(&mut outcome.waits);
         stored.map(|()| true)
     }
@@ -130,6 +133,14 @@ impl Source for Reader<'_, '_> {
             }
         }
         Ok((keys, next))
+    }
+
+    fn reserve(&self, bytes: usize) -> Result<(), Error> {
+        self.draft.borrow().memory.resize(bytes)
+    }
+
+    fn available_bytes(&self) -> usize {
+        self.draft.borrow().memory.available()
     }
 
     fn check_time(&self) -> Result<(), Error> {

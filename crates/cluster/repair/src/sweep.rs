@@ -46,9 +46,10 @@ impl Sweeper {
         requests: &Arc<Requests>,
     ) -> Result<(), Error> {
         let _turn = self.turn.lock().await;
+        let mut class = Class::Upkeep;
         for (partition, place) in (0..).map(PartitionId).zip(&bucket.places) {
             if place.mine.is_some() && dead_cells::take_note(&bucket.bucket, partition) {
-                let swept = self.sweep_partition(view, (bucket, partition), requests).await;
+                let swept = self.sweep_partition(view, (bucket, partition), &mut class, requests).await;
                 swept.inspect_err(|_| dead_cells::note_again(&bucket.bucket, partition))?;
             }
         }
@@ -59,13 +60,18 @@ impl Sweeper {
         &self,
         view: &View,
         (bucket, partition): (&BucketView, PartitionId),
+        class: &mut Class,
         requests: &Arc<Requests>,
     ) -> Result<(), Error> {
         let (local, mut next) = (&self.local, Some(partition.start(view.bits)));
         while let Some(from) = next {
             let is_alone = || has_only_copy(local, view, bucket.bucket.id, partition);
             let piece = || dead_cells::sweep_some(&bucket.bucket, from, is_alone);
-            let swept = local.stores.budget.run(Class::Upkeep, piece).await?;
+            let swept = local.stores.budget.run(*class, piece).await?;
+            // Positions are hashes, so each piece is a sample. The more of it was dead, the larger the share of the next one.
+            if swept.found.kept > 0 {
+                *class = if swept.found.due > 0 { Class::Expiry(swept.found) } else { Class::Upkeep };
+            }
             // One replica is enough to clear a key everywhere.
             let is_first = |name: &Bytes| is_first_up(local, view, bucket.bucket.id, name);
             let ended = swept.ended.into_iter().filter(is_first);

@@ -48,7 +48,7 @@ pub enum Class {
     Asked,
     /// Work that can wait: scrub, periodic exchanges, planned moves, and the removal of leftovers.
     Upkeep,
-    /// Removal of expired values, with the current backlog.
+    /// Removal of expired values or dead cells, with the current backlog.
     Expiry(Backlog),
 }
 

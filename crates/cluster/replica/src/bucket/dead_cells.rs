@@ -15,6 +15,7 @@ use slipring_service::{Cell, Content};
 use super::batch::Batch;
 use super::live::{Counts, Difference};
 use super::{Bucket, decode};
+use crate::budget::Backlog;
 use crate::failure::stored;
 
 /// The result of one piece of removal.
@@ -22,6 +23,8 @@ use crate::failure::stored;
 pub struct Swept {
     /// The headers of keys that have cells and no value. They need a clearing.
     pub ended: Vec<Bytes>,
+    /// The removed or buried records, among all records of the piece.
+    pub found: Backlog,
     /// The position to continue at.
     pub next: Option<Position>,
 }
@@ -187,7 +190,8 @@ pub fn sweep_some(bucket: &Bucket, from: Position, is_alone: impl Fn() -> bool) 
         }
     }
     bucket.store_batch(&mut *partition, &bare)?;
-    Ok(Swept { ended, next })
+    let found = Backlog { due: (batch.len() + bare.len() + ended.len()) as u64, kept: visited as u64 };
+    Ok(Swept { ended, found, next })
 }
 
 fn bury(bucket: &Bucket, headers: &mut Headers, cell: &Found, batch: &mut Batch) -> Result<(), Error> {

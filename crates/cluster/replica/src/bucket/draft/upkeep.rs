@@ -10,7 +10,7 @@ use slipring_model::{Error, Position, record_name};
 use super::super::dead_cells::{self, Found};
 use super::super::decode;
 use super::super::live::{Counts, Difference};
-use super::Draft;
+use super::{Changed, Draft};
 use crate::failure::stored;
 
 impl Draft<'_> {
@@ -43,38 +43,60 @@ impl Draft<'_> {
     /// # Errors
     /// A record is damaged.
     pub fn sweep(&mut self, range: RangeInclusive<Position>) -> Result<Option<Position>, Error> {
-        let (page, mut cells, mut spent) = (self.bucket.brief_page(range)?, Vec::new(), Vec::new());
+        let page = self.bucket.brief_page(range)?;
+        let mut cells = Vec::new();
+        let mut bare_headers = Vec::new();
         for (name, record) in &page.records {
+            // The stored records say nothing about a key that this draft has changed.
+            if self.latest.contains_key(name) || self.latest.contains_key(record_name::split(name).0) {
+                continue;
+            }
             let cell = decode(Some(record))?;
             if record_name::is_cell(name) {
                 cells.push(Found::of(Position::of(name), name, &cell));
-            } else if cell.is_bare() && !self.may_have_cells(name)? {
-                spent.push(name.clone());
+            } else if cell.is_bare() {
+                bare_headers.push((name, record));
             }
         }
-        spent.extend(dead_cells::dead_among(self.bucket, cells)?.dead.into_iter().map(|cell| cell.name));
-        // The stored records say nothing about a key that this draft has changed.
-        spent.retain(|name| {
-            !self.latest.contains_key(name) && !self.latest.contains_key(record_name::split(name).0)
-        });
-        spent.sort_unstable();
-        for (name, record) in page.records.iter().filter(|(name, _)| spent.binary_search(name).is_ok()) {
-            let was = Counts::of(&decode(Some(record))?);
-            self.partition.counter += 1;
-            self.push(
-                name,
-                None,
-                &Difference { before: record.len(), is_kept: false, was, is: Counts::default() },
-            );
+        let mut dead = dead_cells::dead_among(self.bucket, cells)?.dead.into_iter().peekable();
+        for (name, record) in &page.records {
+            if dead.next_if(|cell| cell.name == name).is_some() {
+                self.discard(name, record)?;
+            }
+        }
+        // Only its header shows that a cell is dead, so the header must not go in an earlier entry than the cell.
+        for (name, record) in bare_headers {
+            if !self.may_have_cells(name)? {
+                self.discard(name, record)?;
+            }
         }
         Ok(page.next)
     }
 
-    /// Whether a key may have cells. If many were removed lately, only a later sweep can tell in a short time.
+    /// Removes a record that no request can see.
+    fn discard(&mut self, name: &Bytes, record: &[u8]) -> Result<(), Error> {
+        let was = Counts::of(&decode(Some(record))?);
+        self.partition.counter += 1;
+        self.push(
+            name,
+            None,
+            &Difference { before: record.len(), is_kept: false, was, is: Counts::default() },
+        );
+        Ok(())
+    }
+
+    /// Whether this draft removes a record.
+    fn removes(&self, name: &[u8]) -> bool {
+        let bytes = self.latest.get(name).and_then(|at| self.made.changes.get(*at..));
+        bytes.and_then(|mut bytes| Changed::take(&mut bytes)).is_some_and(|change| change.record.is_none())
+    }
+
+    /// Whether a key may have cells after this draft. If many were removed lately, only a later sweep can tell in a short time.
     fn may_have_cells(&self, header: &Bytes) -> Result<bool, Error> {
         let mut has_cells = false;
         let visit = &mut |_, name: &[u8], _: Option<&[u8]>| {
-            has_cells = matches!(record_name::split(name), (of, Some(_)) if of == header);
+            has_cells =
+                matches!(record_name::split(name), (of, Some(_)) if of == header) && !self.removes(name);
             !has_cells
         };
         let rest = self

@@ -1,0 +1,187 @@
+//! A leader's removal of expired values and dead cells, and the backpressure that lets it keep pace with the writes.
+//!
+//! Work counts in units: one for each record, and one for each KiB. While garbage waits, each write adds to a debt, and each removal
+//! repays it. Writes wait while the debt is high. So they wait in proportion to their own size, however large the backlog is.
+//!
+//! Invariant: while upkeep is behind, it removes more than the writes add.
+//! Source: the mutator assists of Go's garbage collector.
+
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
+
+use slipring_model::{Error, Position, limits};
+use slipring_replica::{Bucket, Draft, Drafted, changes};
+
+const UNIT_BYTES: u64 = 1024;
+/// A record may need two changes to disappear: its expiry, and its sweep.
+const DEBT_PER_UNIT: u64 = 2;
+/// Writes wait above this debt. It is also the most work of the sweeps in one entry.
+const DEBT_MAX: u64 = 4096;
+/// The work of one full page, and of the sweeps in an entry without debt.
+const PAGE_UNITS: u64 = limits::PAGE_RECORDS_MAX as u64;
+/// The most keys that wait for a sweep. The patrol finds the others.
+const SWEEPS_MAX: usize = 64 * 1024;
+/// The patrol is behind if one page had so much garbage.
+const DENSE_UNITS: u64 = PAGE_UNITS / 8;
+
+#[derive(Default)]
+pub(super) struct Upkeep {
+    /// The keys that may have dead cells, by their first position.
+    sweeps: BTreeMap<Position, Sweep>,
+    /// The next position of the patrol, which looks for garbage that this leader has no note of. It ends at a clean page.
+    patrol: Option<Position>,
+    debt: u64,
+    /// Whether the last run has left garbage for lack of time.
+    is_behind: bool,
+    is_due: bool,
+}
+
+struct Sweep {
+    next: Position,
+    /// Whether the key needs another pass, because the pages before `next` may still have its header or dead cells.
+    repeats: bool,
+}
+
+/// The state of a draft before some removals.
+struct Meter {
+    revision: u64,
+    growth: i64,
+}
+
+impl Meter {
+    fn start(draft: &Draft<'_>) -> Self {
+        Self { revision: draft.revision(), growth: draft.growth() }
+    }
+
+    fn removed_units(&self, draft: &Draft<'_>) -> u64 {
+        let freed = u64::try_from(self.growth - draft.growth()).unwrap_or(0);
+        draft.revision() - self.revision + freed / UNIT_BYTES
+    }
+}
+
+impl Upkeep {
+    /// Whether the next turn must call [`Upkeep::run`].
+    pub(super) fn is_due(&self) -> bool {
+        self.is_due || self.debt >= PAGE_UNITS
+    }
+
+    /// Whether writes must wait for a later turn.
+    pub(super) fn holds_writes(&self) -> bool {
+        self.debt > DEBT_MAX
+    }
+
+    pub(super) fn tick(&mut self) {
+        self.is_due = true;
+    }
+
+    /// Begins a patrol, unless one is under way.
+    pub(super) fn patrol_from(&mut self, from: Position) {
+        self.patrol.get_or_insert(from);
+    }
+
+    /// Notes the changes of the next entry.
+    pub(super) fn note(&mut self, drafted: &Drafted) {
+        for position in &drafted.cleared {
+            self.plan_sweep(*position.of_cells().start());
+        }
+        if self.is_behind || !self.sweeps.is_empty() {
+            let values = changes::each(&drafted.changes).filter(changes::Changed::has_value);
+            let records = values.filter_map(|change| change.record);
+            let written: u64 = records.map(|record| 1 + record.len() as u64 / UNIT_BYTES).sum();
+            self.debt += DEBT_PER_UNIT * (written + drafted.cleared.len() as u64);
+        }
+    }
+
+    /// Adds removals to a draft without other changes. Values go if they have expired at `expired_ms`.
+    ///
+    /// # Errors
+    /// A record is damaged, or the disk is full. The draft has the removals that were possible.
+    pub(super) fn run(
+        &mut self,
+        bucket: &Bucket,
+        shard: &RangeInclusive<Position>,
+        draft: &mut Draft<'_>,
+        expired_ms: u64,
+    ) -> Result<(), Error> {
+        let meter = Meter::start(draft);
+        self.is_behind = false;
+        let expired = self.expire(bucket, shard, draft, expired_ms);
+        let swept = self.sweep(draft);
+        let patrolled = self.patrol(shard, draft);
+        let removed = meter.removed_units(draft);
+        self.debt = if self.is_behind { self.debt.saturating_sub(removed) } else { 0 };
+        self.is_due = self.is_behind || removed > 0;
+        expired.and(swept).and(patrolled)
+    }
+
+    fn expire(
+        &mut self,
+        bucket: &Bucket,
+        shard: &RangeInclusive<Position>,
+        draft: &mut Draft<'_>,
+        expired_ms: u64,
+    ) -> Result<(), Error> {
+        // Each expired collection needs a place among the sweeps.
+        if self.sweeps.len() > SWEEPS_MAX / 2 {
+            return Ok(());
+        }
+        let before = draft.revision();
+        for name in bucket.due(shard, expired_ms)? {
+            draft.expire(&name)?;
+        }
+        self.is_behind |= draft.revision() - before >= PAGE_UNITS / 2;
+        Ok(())
+    }
+
+    fn sweep(&mut self, draft: &mut Draft<'_>) -> Result<(), Error> {
+        let mut budget = self.debt.clamp(PAGE_UNITS, DEBT_MAX);
+        let mut repeated = Vec::new();
+        while budget > 0
+            && let Some((first, sweep)) = self.sweeps.pop_first()
+        {
+            let meter = Meter::start(draft);
+            let rest = draft.sweep(sweep.next..=*first.of_cells().end())?;
+            let removed = meter.removed_units(draft);
+            let is_one_page = sweep.next == first && rest.is_none();
+            let repeats = !is_one_page && (sweep.repeats || removed > 0);
+            match rest {
+                Some(next) => _ = self.sweeps.insert(first, Sweep { next, repeats }),
+                None if repeats => repeated.push(first),
+                None => {}
+            }
+            // A page costs its reading, even if nothing on it is dead.
+            budget = budget.saturating_sub(if rest.is_some() { PAGE_UNITS } else { 1 + removed });
+        }
+        self.is_behind |= !self.sweeps.is_empty();
+        // This draft would read the removed cells again, so the next pass begins in a later one.
+        for first in repeated {
+            self.plan_sweep(first);
+        }
+        Ok(())
+    }
+
+    fn patrol(&mut self, shard: &RangeInclusive<Position>, draft: &mut Draft<'_>) -> Result<(), Error> {
+        let Some(from) = self.patrol.take() else { return Ok(()) };
+        let meter = Meter::start(draft);
+        let rest = draft.sweep(from..=*shard.end())?;
+        let removed = meter.removed_units(draft);
+        if removed > 0 {
+            self.patrol = Some(rest.unwrap_or(*shard.start()));
+        }
+        self.is_behind |= removed >= DENSE_UNITS;
+        Ok(())
+    }
+
+    fn plan_sweep(&mut self, first: Position) {
+        if let Some(sweep) = self.sweeps.get_mut(&first) {
+            sweep.repeats = true;
+        } else if self.sweeps.len() < SWEEPS_MAX {
+            self.sweeps.insert(first, Sweep { next: first, repeats: false });
+        } else {
+            self.patrol_from(first);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

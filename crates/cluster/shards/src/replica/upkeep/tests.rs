@@ -1,0 +1,133 @@
+//! Upkeep against writers that never rest, on a real bucket.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use slipring_model::{BucketId, BucketPolicy, Room};
+use slipring_service::keyspace::{Header, Keyspace};
+use slipring_service::{Context, Kind};
+use slipring_storage::MemoryEngine;
+
+use super::*;
+
+const ALL: RangeInclusive<Position> = Position(0)..=Position(u64::MAX);
+
+/// The turns of a leader, without a log. Each takes a millisecond.
+struct Leader {
+    bucket: Bucket,
+    upkeep: Upkeep,
+    revision: u64,
+    bytes: i64,
+    now_ms: u64,
+}
+
+impl Leader {
+    fn new() -> Self {
+        let name = "jobs".parse().expect("a name");
+        let bucket =
+            Bucket::open(BucketId(0), name, BucketPolicy::durable(), Arc::new(MemoryEngine::new()), 4);
+        Self {
+            bucket: bucket.expect("a bucket"),
+            upkeep: Upkeep::default(),
+            revision: 0,
+            bytes: 0,
+            now_ms: 0,
+        }
+    }
+
+    /// Runs a request. Returns the number of turns for which it has waited.
+    fn write(&mut self, request: impl Fn(&Keyspace<'_>) -> Result<(), Error>) -> usize {
+        for waited in 0..100 {
+            self.now_ms += 1;
+            let context =
+                Context { now_ms: self.now_ms, random: 0, default_ttl_ms: None, keeps_siblings: false };
+            let mut draft = Draft::new(&self.bucket, self.revision, context).writing(Room::Ample);
+            self.upkeep.run(&self.bucket, &ALL, &mut draft, self.now_ms).expect("the records are sound");
+            let is_held = self.upkeep.holds_writes();
+            if !is_held {
+                let mut outcome = draft.run_on_demand(ALL, false, &|| Ok(()), &request).expect("it runs");
+                draft.take(&mut outcome).expect("there is room");
+            }
+            let drafted = draft.finish();
+            self.upkeep.note(&drafted);
+            self.bucket.apply(&drafted.changes, &[]).expect("it is stored");
+            self.revision = drafted.revision;
+            self.bytes += drafted.growth;
+            if !is_held {
+                return waited;
+            }
+        }
+        panic!("the write starves");
+    }
+
+    fn rest(&mut self) {
+        for _ in 0..40 {
+            self.write(|_| Ok(()));
+        }
+    }
+}
+
+fn key(number: u64) -> Bytes {
+    number.to_string().into()
+}
+
+fn create(keys: &Keyspace<'_>, number: u64, pages: u64, ttl_ms: Option<u64>) -> Result<(), Error> {
+    for page in 1..=pages {
+        keys.put_page(&key(number), page, Some(Bytes::from_static(b"page")))?;
+    }
+    let expires_at = ttl_ms.map(|ttl_ms| keys.context.now_ms + ttl_ms);
+    keys.put(&key(number), Header { kind: Kind::Hash, value: "root".into(), expires_at, written_at_ms: 0 })
+}
+
+#[test]
+fn garbage_stays_bounded_for_any_shape_of_keys() {
+    // Each round writes more than one turn can remove.
+    const ROUND_RECORDS: u64 = 6000;
+    for (pages, ttl_ms) in [(0, Some(1)), (1, Some(1)), (1, None), (2999, Some(1)), (2999, None)] {
+        let mut leader = Leader::new();
+        let count = ROUND_RECORDS / (pages + 1);
+        let mut round_bytes = None;
+        for round in 0..12 {
+            leader.write(|keys| {
+                for number in round * count..(round + 1) * count {
+                    create(keys, number + count, pages, ttl_ms)?;
+                    if ttl_ms.is_none() {
+                        keys.remove(&key(number))?;
+                    }
+                }
+                Ok(())
+            });
+            let limit = 3 * *round_bytes.get_or_insert(leader.bytes);
+            assert!(leader.bytes <= limit, "round {round} with {pages} pages and the TTL {ttl_ms:?}");
+        }
+        leader.write(|keys| {
+            (12 * count..13 * count).try_for_each(|number| keys.remove(&key(number)).map(drop))
+        });
+        leader.rest();
+        assert_eq!(leader.bytes, 0, "{pages} pages and the TTL {ttl_ms:?}");
+    }
+}
+
+#[test]
+fn sweep_of_a_huge_key_holds_no_small_write_and_spares_its_new_pages() {
+    let mut leader = Leader::new();
+    leader.write(|keys| create(keys, 0, 20_000, None));
+    for pages in (1..=10).rev() {
+        let waited = leader.write(|keys| keys.remove(&key(0)).and_then(|_| create(keys, 0, pages, None)));
+        assert_eq!(waited, 0);
+    }
+    leader.rest();
+    leader.write(|keys| keys.page(&key(0), 1).map(drop));
+    assert_eq!(leader.bucket.shard_page(ALL).expect("a page").records.len(), 2);
+}
+
+#[test]
+fn patrol_removes_the_garbage_of_an_earlier_leader() {
+    let mut leader = Leader::new();
+    leader.write(|keys| (0..3000).try_for_each(|number| create(keys, number, 2, None)));
+    leader.write(|keys| (0..3000).try_for_each(|number| keys.remove(&key(number)).map(drop)));
+    leader.upkeep = Upkeep::default();
+    leader.upkeep.patrol_from(Position(u64::MAX / 2));
+    leader.rest();
+    assert_eq!((leader.bytes, leader.upkeep.patrol), (0, None));
+}

@@ -18,6 +18,7 @@ mod invalidation;
 mod large;
 mod live;
 mod load;
+mod memory;
 mod moves;
 mod notes;
 mod orders;
@@ -39,12 +40,13 @@ mod writer;
 
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
+use slipring_clients::ClientMemory;
 use slipring_model::bucket::{EngineKind, OnConflict};
 use slipring_model::{
     Actor, BucketId, BucketName, BucketPolicy, Error, ErrorKind, PartitionId, Position, limits, record_name,
@@ -75,6 +77,7 @@ pub use notes::{Notes, Taken};
 use orders::Orders;
 pub use orders::first_of;
 use partition::{Edit, Merged, Partition, decode, not_a_cell};
+pub use room::Purpose;
 pub use shard::ShardPage;
 pub use summaries::Compared;
 use traces::Traces;
@@ -114,6 +117,8 @@ pub struct Bucket {
     troubles: Arc<AtomicU64>,
     orders: Orders,
     summaries: summaries::Budget,
+    /// The pool in which its running requests count. Absent until a node serves the bucket.
+    execution: OnceLock<ClientMemory>,
     large: Arc<LargeRecords>,
     /// Present if the bucket evicts keys.
     evictor: Option<Arc<Evictor>>,
@@ -175,6 +180,7 @@ impl Bucket {
             troubles: Arc::default(),
             orders,
             summaries: summaries::Budget::default(),
+            execution: OnceLock::new(),
             large,
             evictor,
             has_forgotten: Arc::default(),

@@ -13,11 +13,11 @@ mod view;
 
 pub use bucket::{
     Bucket, CellAddress, Clearing, Compared, Draft, Drafted, DropTimes, Dropped, Executed, Notes, Outline,
-    Page, Refusal, ShardPage, StampClock, Taken, Wiped, Writer, changes, dead_cells, first_of, keys_of,
-    transaction,
+    Page, Purpose, Refusal, ShardPage, StampClock, Taken, Wiped, Writer, changes, dead_cells, first_of,
+    keys_of, transaction,
 };
 pub use budget::{Backlog, Budget, Class, PIECE_RECORDS};
 pub use failure::{damaged, is_damage, stored, too_late};
 pub use stores::Stores;
 pub use syncer::{DiskWaits, Synced, Syncer, Waiter};
-pub use view::{BucketView, NextPlace, Place, View};
+pub use view::{BucketView, NextPlace, Place, Places, View};

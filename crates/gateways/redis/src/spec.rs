@@ -108,6 +108,14 @@ impl Spec {
         }
     }
 
+    /// Whether the command may run on a full disk: Redis runs it without free memory, or it takes jobs or lets data expire.
+    pub(crate) fn consumes(&self) -> bool {
+        !self.has(flags::DENYOOM)
+            || self.has(flags::DELETE)
+            || self.name.starts_with("xgroup|")
+            || matches!(self.name.as_str(), "hexpire" | "hpexpire" | "hexpireat" | "hpexpireat")
+    }
+
     /// Whether one request has all keys.
     pub(crate) fn is_one_request(&self) -> bool {
         self.has(READS_OTHERS | REPLACES_OTHER | INSERTS_OTHER)

@@ -32,6 +32,17 @@ impl Service for Catalog {
         if call.0.is_read() { Access::Read } else { Access::ReadModifyWrite }
     }
 
+    fn consumes(&self, call: &Call) -> bool {
+        matches!(
+            call.0,
+            Request::Delete { .. }
+                | Request::Abort { .. }
+                | Request::Abandon { .. }
+                | Request::Collect { .. }
+                | Request::Close { .. }
+        )
+    }
+
     fn execute(&self, _: &Context, _: Call, _: &mut Cells<'_>) -> Answer {
         unreachable!("a service that finds its own keys gets no cells")
     }

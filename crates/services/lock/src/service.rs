@@ -37,6 +37,11 @@ impl Service for Locks {
         }
     }
 
+    fn consumes(&self, request: &Request) -> bool {
+        // The holder may be the worker that frees the space.
+        matches!(request, Request::Renew { .. })
+    }
+
     fn execute(&self, context: &Context, request: Request, cells: &mut Cells<'_>) -> Response {
         run(context.now_ms, request, cells).unwrap_or_else(Response::Refused)
     }

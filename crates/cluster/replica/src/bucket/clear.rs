@@ -15,6 +15,7 @@ use super::live::Counts;
 use super::live::Difference;
 use super::moves::Refusal;
 use super::partition::Edit;
+use super::room::{Demand, Purpose};
 use super::{Bucket, Partition, StampClock, decode, not_a_cell};
 use crate::failure::{stored, too_late};
 
@@ -144,6 +145,7 @@ impl Bucket {
         let partition = &mut *guard;
         partition.admit(epoch)?;
         let mut batch = Batch::default();
+        let mut demand = Demand::default();
         let mut before: Option<(Position, &Bytes)> = None;
         for (key, cell) in cells {
             let position = Position::of(key);
@@ -156,8 +158,9 @@ impl Bucket {
             before = Some((position, key));
             let mut outcome = Err(not_a_cell());
             self.read(position, key, &mut |record| outcome = partition.merge(record, cell, None))?;
-            self.add_merged(partition, &mut batch, key, None, outcome)?;
+            self.add_merged(partition, &mut batch, &mut demand, key, None, outcome)?;
         }
+        self.admit(&demand, Purpose::Write, None)?;
         self.store_batch(partition, &batch)?;
         self.still_there(range)
     }

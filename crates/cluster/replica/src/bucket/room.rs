@@ -1,7 +1,10 @@
 //! Checks whether there is room for a change, and makes room in a cache.
 //!
-//! While room is scarce, a change must remove bytes or the value. So a full node can still be emptied. The rule applies
-//! to clients' writes, copies from other replicas and moves.
+//! While room is scarce, a request must free space or consume data. So a full node can still be emptied. A request is judged as a
+//! whole, because a pop shortens one record and rewrites others. The rule applies to clients' writes, copies from other replicas
+//! and moves.
+//!
+//! Invariant: consumers that add bytes stop before the room is spent, so deletions remain possible.
 
 use bytes::Bytes;
 use slipring_model::bucket::EngineKind;
@@ -14,6 +17,51 @@ use super::live::Difference;
 
 /// The approximate bytes that a new record takes in addition to its key and value.
 const RECORD_BYTES: usize = 72;
+/// A deletion may add so many bytes to the values that stay, for longer counters or a deadline.
+const DELETION_GROWTH_MAX: i64 = 128;
+/// Consumers that add bytes leave the disk's reserve divided by this to deletions.
+const DELETION_SHARE: u64 = 8;
+
+/// The room that the changes of one request need.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Demand {
+    has_changes: bool,
+    /// The bytes that the growing records gain.
+    added: u64,
+    /// The bytes that all values gain together. Tombstones count as empty.
+    net: i64,
+    /// Whether a value is written that is no shorter than before.
+    writes_value: bool,
+    /// Whether a value is deleted, or expires earlier than before.
+    pub(super) ends_value: bool,
+}
+
+/// The purpose of a request.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Purpose {
+    /// Only its changes tell whether it frees space.
+    #[default]
+    Write,
+    /// It works off stored data, and may add bytes for that, as a lease on a message does.
+    Consume,
+}
+
+impl Purpose {
+    /// `Consume` if the condition holds.
+    #[must_use]
+    pub fn consume_if(is_consuming: bool) -> Self {
+        if is_consuming { Self::Consume } else { Self::Write }
+    }
+}
+
+impl Demand {
+    fn frees_space(&self, purpose: Purpose) -> bool {
+        !self.writes_value
+            || self.net < 0
+            || self.net == 0 && purpose == Purpose::Consume
+            || self.ends_value && self.net <= DELETION_GROWTH_MAX
+    }
+}
 
 impl Bucket {
     /// The number of keys that this node has evicted.
@@ -71,9 +119,7 @@ impl Bucket {
         Ok(())
     }
 
-    /// Checks that a change may be stored: there is room, or the change removes bytes.
-    ///
-    /// `others` is the room of the other replicas, for a write of a client. A copy has none, and may use a little more room.
+    /// As [`Bucket::admit`], for a request that changes one record.
     pub(super) fn check_room(
         &self,
         key: &[u8],
@@ -81,9 +127,21 @@ impl Bucket {
         difference: &Difference,
         others: Option<Room>,
     ) -> Result<(), Error> {
-        if others.is_some() {
-            self.check_deliverable()?;
-        }
+        let mut demand = Demand::default();
+        self.add_demand(&mut demand, key, after, difference)?;
+        self.admit(&demand, Purpose::Write, others)
+    }
+
+    /// Adds the change of a record to the demand of its request. A cache makes room for the record at once.
+    #[inline(always)]
+    pub(super) fn add_demand(
+        &self,
+        demand: &mut Demand,
+        key: &[u8],
+        after: usize,
+        difference: &Difference,
+    ) -> Result<(), Error> {
+        demand.has_changes = true;
         let growth = match difference {
             Difference { is_kept: false, .. } => 0,
             Difference { before: 0, .. } => key.len() + after + RECORD_BYTES,
@@ -100,18 +158,61 @@ impl Bucket {
                 no_room("the value is larger than the memory that this bucket has on this node")
             });
         }
+        let Difference { before, is_kept, was, is } = *difference;
+        let has_value = is_kept && is.is_live;
+        // On disk, a new record needs space of its own until compaction removes the old one, even with the same length.
+        let is_smaller = after < before || self.policy.engine == EngineKind::Memory && growth == 0;
+        let expires_earlier = is.end.unwrap_or(u64::MAX) < was.end.unwrap_or(u64::MAX);
+        let size = |is_live: bool, bytes: usize| if is_live { (key.len() + bytes) as i64 } else { 0 };
+        demand.added += growth as u64;
+        demand.net += size(has_value, after) - size(was.is_live, before);
+        demand.writes_value |= has_value && !is_smaller;
+        demand.ends_value |= was.is_live && (!has_value || expires_earlier);
+        Ok(())
+    }
+
+    /// Checks that the changes of a request may be stored: there is room, or they free space, or the request consumes data.
+    ///
+    /// `others` is the room of the other replicas, for a write of a client. A copy has none, and may use a little more room.
+    #[inline(always)]
+    pub(super) fn admit(&self, demand: &Demand, purpose: Purpose, others: Option<Room>) -> Result<(), Error> {
+        if demand.has_changes && others.is_some() {
+            self.check_deliverable()?;
+        }
+        if !demand.has_changes || self.evictor.is_some() {
+            return Ok(());
+        }
         let (room, others) = match others {
-            Some(others) => (self.engine.room(growth as u64), others),
-            None => (self.engine.room_for_copy(growth as u64), Room::Ample),
+            Some(others) => (self.engine.room(demand.added), others),
+            None => (self.engine.room_for_copy(demand.added), Room::Ample),
         };
         if room == Room::Ample && others == Room::Ample {
             return Ok(());
         }
+        self.admit_without_room(demand, purpose, room, others)
+    }
+
+    /// Whether deletions still have their share of the room after a consumer has added some bytes.
+    fn has_room_for_consumer(&self, added: u64) -> bool {
+        if self.policy.engine == EngineKind::Memory {
+            return self.engine.room_for_copy(added) == Room::Ample;
+        }
+        let kept = self.engine.space().reserve / DELETION_SHARE;
+        self.engine.room_for_copy(added.saturating_add(kept)) != Room::Spent
+    }
+
+    #[cold]
+    fn admit_without_room(
+        &self,
+        demand: &Demand,
+        purpose: Purpose,
+        room: Room,
+        others: Room,
+    ) -> Result<(), Error> {
         let is_in_memory = self.policy.engine == EngineKind::Memory;
-        // On disk, a new record needs space of its own until compaction removes the old one, even with the same length.
-        let is_smaller = after < difference.before || is_in_memory && growth == 0;
-        let shrinks = !difference.is_kept || !difference.is.is_live || is_smaller;
-        match (room.max(others), shrinks) {
+        let may_use_reserve = demand.frees_space(purpose)
+            || purpose == Purpose::Consume && self.has_room_for_consumer(demand.added);
+        match (room.max(others), may_use_reserve) {
             (Room::Scarce, true) => Ok(()),
             _ if others > room => Err(no_room("too few replicas of the key have room for this write")),
             (_, false) if is_in_memory => Err(no_room(

@@ -13,6 +13,7 @@ use slipring_tasks::run_for;
 
 use super::batch::{Batch, Effect};
 use super::live::Difference;
+use super::room::Demand;
 use super::{Bucket, Locked, Merged, Notes, Partition, decode};
 use crate::failure::stored;
 
@@ -145,11 +146,12 @@ impl Bucket {
         writes.iter().for_each(|write| held.partition(id(write)).has_own_change = false);
     }
 
-    /// Adds the merged cell in `partition.scratch` to a batch, if it differs from the stored one.
+    /// Adds the merged cell in `partition.scratch` to a batch, if it differs from the stored one. The caller must check the demand.
     pub(super) fn add_merged(
         &self,
         partition: &mut Partition,
         batch: &mut Batch,
+        demand: &mut Demand,
         key: &[u8],
         header: Option<&[u8]>,
         merged: Result<Merged, Error>,
@@ -158,7 +160,8 @@ impl Bucket {
         let merged = self.noting(position, key, merged)?;
         self.note_merged(key, header, &merged, partition);
         let Some(difference) = merged.difference else { return Ok(()) };
-        self.check_room(key, partition.scratch.len(), &difference, None).inspect_err(|_| partition.tidy())?;
+        self.add_demand(demand, key, partition.scratch.len(), &difference)
+            .inspect_err(|_| partition.tidy())?;
         batch.add_record(position, key, &difference, partition.record(&difference));
         partition.tidy();
         Ok(())

@@ -13,6 +13,7 @@ mod writing;
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use slipring_clients::Reservation;
 use slipring_model::{Dot, Error, ErrorKind, Mutant, Position, Timestamp, limits, record_name};
 use slipring_service::keyspace::{Write, is_continued};
 use slipring_service::{
@@ -25,6 +26,7 @@ use super::dead_cells::Headers;
 use super::live::Difference;
 use super::moves::Refusal;
 use super::partition::Edit;
+use super::room::{Demand, Purpose};
 use super::{Bucket, CellAddress, Executed, Partition, decode, not_a_cell};
 use crate::failure::{damaged, too_late};
 pub use on_demand::{Runner, Uses, execute_on_demand, keeps_a_member};
@@ -101,9 +103,10 @@ fn execute_in(
 ) -> Result<Executed<Result<(), Error>>, Refusal> {
     let unchanged = |response| Executed { response, cell: None, is_changed: false, overwrite: None };
     let (mut records, mut bytes) = (Records::new(), 0);
+    let memory = bucket.reservation();
     for step in &steps {
         bucket.find_early_sums(partition, &step.key, address.is_alone)?;
-        touch(bucket, (&mut records, &mut bytes), address.position, &step.key, &step.scope)?;
+        touch(bucket, (&mut records, &mut bytes), address.position, &step.key, &step.scope, &memory)?;
     }
     let mut steps = match bucket.may_lack_keys(address) {
         true => steps.into_iter().map(Step::expecting_other_keys).collect(),
@@ -135,7 +138,7 @@ fn execute_in(
                 partition.counts_of(&decode(record_beside(bucket, address.position, name)?.as_deref())?);
         }
     }
-    let cell = store_touched(bucket, partition, records, (address, !address.is_alone))?;
+    let cell = store_touched(bucket, partition, records, Purpose::Write, (address, !address.is_alone))?;
     Ok(Executed { response: Ok(()), cell, is_changed: true, overwrite: None })
 }
 
@@ -307,13 +310,15 @@ fn store_touched(
     bucket: &Bucket,
     partition: &mut Partition,
     touched: Records,
+    purpose: Purpose,
     (address, needs_bundle): (&CellAddress<'_>, bool),
 ) -> Result<Option<Bytes>, Error> {
     let (mut batch, mut bundle, mut bytes) = (Batch::default(), Bundle::default(), 0);
+    let mut demand = Demand::default();
     for (key, Touched { record, difference }) in touched {
         let Some(difference) = difference else { continue };
         let length = record.as_ref().map_or(0, Vec::len);
-        bucket.check_room(&key, length, &difference, Some(address.others))?;
+        bucket.add_demand(&mut demand, &key, length, &difference)?;
         bytes += key.len() + length;
         batch.add_record(Position::of(&key), &key, &difference, record.as_deref());
         if let Some(record) = record.filter(|_| needs_bundle) {
@@ -321,6 +326,9 @@ fn store_touched(
         }
     }
     check_size(bytes)?;
+    // The other replicas see only the cells, and recognize a consumer by the value that it ends.
+    let purpose = if demand.ends_value { purpose } else { Purpose::Write };
+    bucket.admit(&demand, purpose, Some(address.others))?;
     bucket.store_batch(partition, &batch)?;
     Ok(needs_bundle.then(|| bundle.encode()))
 }
@@ -332,7 +340,8 @@ pub fn copy(bucket: &Bucket, position: Position, key: &Bytes, more: &Scope) -> R
     }
     let _unchanged = bucket.partition(position);
     let mut records = Records::new();
-    touch(bucket, (&mut records, &mut 0), position, key, more)?;
+    // The write of these records may have happened, so their copy cannot be rejected.
+    touch(bucket, (&mut records, &mut 0), position, key, more, &Reservation::default())?;
     let cells = records.into_iter().filter_map(|(name, touched)| Some((name, touched.record?.into())));
     Ok(Some(Bundle(cells.collect()).encode()))
 }
@@ -374,6 +383,7 @@ pub(super) fn merge(bucket: &Bucket, position: Position, bundle: &[u8], epoch: u
         drop_evicted(bucket, partition, position, &mut cells)?;
     }
     let (mut batch, mut headers) = (Batch::default(), Headers::default());
+    let mut demand = Demand::default();
     for (key, cell) in &cells {
         if key.len() > limits::RECORD_NAME_BYTES_MAX {
             return Err(Error::new(ErrorKind::Invalid, "the key is longer than 4096 bytes").into());
@@ -393,8 +403,9 @@ pub(super) fn merge(bucket: &Bucket, position: Position, bundle: &[u8], epoch: u
             headers.set(key, &partition.scratch);
         }
         let header = headers.of_member(bucket, key)?;
-        bucket.add_merged(partition, &mut batch, key, header, merged)?;
+        bucket.add_merged(partition, &mut batch, &mut demand, key, header, merged)?;
     }
+    bucket.admit(&demand, Purpose::consume_if(demand.ends_value), None)?;
     bucket.store_batch(partition, &batch)?;
     Ok(())
 }

@@ -5,7 +5,7 @@ use slipring_model::{BucketId, Error, ErrorKind, limits};
 use slipring_node::accounts::{Caller, Denied};
 use slipring_node::{Topic, TopicKind};
 use slipring_resp::Command;
-use slipring_scripts::{Interrupted, Invocation, Stopped, call_function};
+use slipring_scripts::{COMPILED_GROWTH, Interrupted, Invocation, MEMORY_BYTES_MAX, Stopped, call_function};
 use slipring_service::keyspace::{Keyspace, undeclared};
 use slipring_tasks::warn_limited;
 use slipring_types::{Client, Effects, Reply};
@@ -34,6 +34,8 @@ struct Host<'h> {
     response: &'h mut Response,
     effects: &'h mut Effects,
     message_bytes: usize,
+    /// The memory that the script may use.
+    granted_bytes: usize,
     /// The reason for an interruption.
     failure: Option<Error>,
 }
@@ -46,6 +48,7 @@ pub(super) fn run_on_keys(
     effects: &mut Effects,
     reply: &mut Vec<u8>,
 ) -> Result<bool, Error> {
+    keys.set_consuming(spec.consumes());
     match spec.typed {
         Some(_) if keys.merges && spec.is_of_lists() => return Err(slipring_types::needs_order()),
         Some(typed) => slipring_types::run(typed, keys, command, effects, reply)?,
@@ -69,6 +72,8 @@ pub(super) fn run_script(
     };
     let (named, arguments) =
         request.words.split_at_checked(script.keys).ok_or_else(|| refused("its request is malformed"))?;
+    keys.begin_command();
+    keys.hold_for_command(COMPILED_GROWTH * script.code.len())?;
     let invocation = Invocation {
         keys: named,
         arguments,
@@ -86,6 +91,7 @@ pub(super) fn run_script(
         response,
         effects,
         message_bytes: 0,
+        granted_bytes: 0,
         failure: None,
     };
     let ran = match <[u8; 40]>::try_from(&script.name[..]) {
@@ -103,6 +109,10 @@ pub(super) fn run_script(
     ran.map_err(|stopped| match (stopped, host.failure) {
         (_, Some(failure)) => failure,
         (Stopped::LargeReply, _) => refused("its reply has more than 18 MiB"),
+        _ if host.granted_bytes < MEMORY_BYTES_MAX => {
+            keys.outgrow_grant();
+            Error::new(ErrorKind::Overloaded, "the script needs more memory than it got; nothing was done")
+        }
         _ => {
             warn_limited!("a script was stopped at its limit of memory");
             refused("it needs more than 128 MiB of memory")
@@ -188,7 +198,9 @@ impl Host<'_> {
     }
 
     fn publish(&mut self, topic: Topic, message: &Bytes) -> Result<(), Error> {
-        self.message_bytes += topic.name.len() + message.len() + MESSAGE_BYTES;
+        let bytes = topic.name.len() + message.len() + MESSAGE_BYTES;
+        self.keys.hold(bytes)?;
+        self.message_bytes += bytes;
         self.response.messages.push((topic, message.clone()));
         match self.message_bytes > limits::RESPONSE_BYTES_MAX {
             true => Err(Error::new(
@@ -231,6 +243,14 @@ impl slipring_scripts::Host for Host<'_> {
 
     fn tick(&mut self) -> Result<(), Interrupted> {
         self.interrupt(self.keys.check_time())
+    }
+
+    fn grant(&mut self, needed: usize, wanted: usize) -> Result<usize, Interrupted> {
+        // The sandbox counts the reply of the last command itself.
+        self.keys.begin_command();
+        let granted =
+            self.keys.grant_script(needed, wanted, MEMORY_BYTES_MAX).map(|bytes| self.granted_bytes = bytes);
+        self.interrupt(granted).map(|()| self.granted_bytes)
     }
 
     fn log(&mut self, level: u8, text: &[u8]) {

@@ -3,7 +3,7 @@
 use slipring_model::{Error, Position};
 use slipring_service::{Cell, SavedRecord};
 
-use super::{Draft, address};
+use super::{Draft, Purpose, address};
 use crate::bucket::changes::BLANK;
 use crate::bucket::load::{Author, Loaded, keys_of};
 use crate::bucket::partition::Partition;
@@ -28,12 +28,8 @@ impl Draft<'_> {
     pub fn restore(&mut self, records: &[SavedRecord]) -> Result<(), Error> {
         let mark = self.mark();
         let restored = keys_of(records)?.into_iter().try_for_each(|key| self.restore_key(key));
-        if restored.is_ok() {
-            self.keep(mark);
-        } else {
-            self.undo(mark);
-        }
-        restored
+        self.purpose = Purpose::Write;
+        self.end_request(mark, restored)
     }
 
     fn restore_key(&mut self, key: &[SavedRecord]) -> Result<(), Error> {
@@ -44,7 +40,7 @@ impl Draft<'_> {
         let (before, mut count) = (self.revision(), 0);
         for Loaded { name, record, difference } in self.partition.load(key, stored, &author)? {
             let Some(difference) = difference else { continue };
-            self.check_room(&name, record.as_deref(), &difference)?;
+            self.add_demand(&name, record.as_deref(), &difference)?;
             self.push(&name, record.as_deref(), &difference);
             count += 1;
         }

@@ -5,6 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use slipring_clients::Reservation;
 use slipring_model::{Error, Position, limits, record_name};
 use slipring_service::keyspace::{
     Header, Index, Indexer, KeyUse, Member, Members, Outcome, Source, undeclared,
@@ -18,6 +19,7 @@ use super::records::{Records, Touched, touch};
 use super::removal::{HeldMembers, SINGLE_REMOVALS_MAX};
 use super::store_touched;
 use super::writing::Writing;
+use crate::bucket::room::Purpose;
 use crate::failure::stored;
 
 /// The records that such a transaction uses.
@@ -87,6 +89,7 @@ struct Reader<'r> {
     keys: BTreeMap<&'r Bytes, (Option<Header>, Option<&'r Index>)>,
     /// The headers with a value that has expired, and is not removed yet.
     expired: Vec<&'r Bytes>,
+    memory: &'r Reservation<'r>,
     check_time: &'r dyn Fn() -> Result<(), Error>,
 }
 
@@ -109,7 +112,12 @@ pub fn execute_on_demand(
     partition.admit(epoch)?;
     let (mut records, key) = (Records::new(), Bytes::copy_from_slice(address.key));
     let scope = Scope { names: uses.names.iter().cloned().collect(), whole: Vec::new() };
-    touch(bucket, (&mut records, &mut 0), address.position, &key, &scope)?;
+    let records_memory = bucket.reservation();
+    let mut bytes = 0;
+    touch(bucket, (&mut records, &mut bytes), address.position, &key, &scope, &records_memory)?;
+    // The reader has a second copy of each value.
+    records_memory.resize(2 * bytes)?;
+    let memory = bucket.reservation();
     let mut whole = uses.whole.clone();
     for header in uses.shrinking.difference(&uses.whole) {
         match other_member(bucket, header, uses, context.now_ms)? {
@@ -137,9 +145,10 @@ pub fn execute_on_demand(
         }
     }
     context.random = partition.draw(address.actor);
-    let ran = with_reader(bucket, (partition, &records, &whole), runner, context.now_ms, |reader| {
+    let ran = with_reader(bucket, (partition, &records, &whole), runner, &memory, context.now_ms, |reader| {
         run(reader, context)
     });
+    let purpose = Purpose::consume_if(ran.as_ref().is_ok_and(|outcome| !outcome.produces));
     let written = ran.map(|outcome| {
         let now_ms = context.now_ms;
         let mut writing = Writing {
@@ -167,7 +176,7 @@ pub fn execute_on_demand(
         return Ok(unchanged(Ok(())));
     }
     // A partition may begin to move while its only copy waits for the disk. The changed members are known only here.
-    let cell = store_touched(bucket, partition, records, (address, true))?;
+    let cell = store_touched(bucket, partition, records, purpose, (address, true))?;
     Ok(Executed { response: Ok(()), cell, is_changed: true, overwrite: None })
 }
 
@@ -218,6 +227,7 @@ fn with_reader<R>(
     bucket: &Bucket,
     (partition, records, whole): (&Partition, &Records, &BTreeSet<Bytes>),
     Runner { indexer, rules, check_time }: Runner<'_>,
+    memory: &Reservation<'_>,
     now_ms: u64,
     run: impl FnOnce(&Reader<'_>) -> Result<R, Error>,
 ) -> Result<R, Error> {
@@ -249,7 +259,7 @@ fn with_reader<R>(
             };
         keys.push((name, header.filter(|_| !is_absent), named));
     }
-    let mut reader = Reader { keys: BTreeMap::new(), expired, check_time };
+    let mut reader = Reader { keys: BTreeMap::new(), expired, memory, check_time };
     for (name, header, named) in &keys {
         let index = named.as_ref().or_else(|| partition.summaries.whole(name)?.index());
         let header = match (header.clone(), index) {
@@ -309,6 +319,14 @@ impl Source for Reader<'_> {
 
     fn keys(&self, _: Position) -> Result<(Vec<Bytes>, Option<Position>), Error> {
         Err(undeclared())
+    }
+
+    fn reserve(&self, bytes: usize) -> Result<(), Error> {
+        self.memory.resize(bytes)
+    }
+
+    fn available_bytes(&self) -> usize {
+        self.memory.available()
     }
 
     fn check_time(&self) -> Result<(), Error> {

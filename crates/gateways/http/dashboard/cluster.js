@@ -18,7 +18,7 @@ import { ApiError, get, refusal } from "./api.js";
  * @typedef {{ number: number, name: string, copies: number, policy: Policy, shards?: Shard[] }} Bucket
  * @typedef {{ cluster: string, node: string, epoch: number, partitions: number, nodes: Member[], buckets: Bucket[],
  *   moving: number, under_replicated: number, layout_leader: string | null, layout_voters: string[], clocks_agree: boolean,
- *   wholeness: { is_whole: boolean, short: number, reasons: string[] }, rival: string | null }} Status
+ *   wholeness: { is_whole: boolean, short: number, reasons: string[], outage?: string[] }, rival: string | null }} Status
  * @typedef {{ id: string, region: string, member: number, role: string, is_own: boolean, is_connected: boolean,
  *   problem: string | null, round_trip_ms: number | null, nodes: { http: string }[] }} Region
  * @typedef {{ bucket: string, member: number, lag_seconds: number, lag_keys: number, partitions: number, compared: number,

@@ -35,6 +35,7 @@ function detail({ nodes, wholeness, under_replicated }) {
   if (wholeness.short > 0) return `${answering} Some keys lack a copy, so stop no node now.`;
   if (!wholeness.is_whole) return `${answering} Stop no node now.`;
   if (under_replicated > 0) return `${answering} Some buckets ask for more copies than there are nodes: add nodes.`;
+  if (wholeness.outage?.length) return `${answering} Stopping a node is an outage of: ${wholeness.outage.join(", ")}.`;
   return `${answering} Every key has all its copies, and one node may be stopped.`;
 }
 

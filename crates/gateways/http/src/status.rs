@@ -4,8 +4,8 @@ use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Json};
 use serde::Deserialize;
-use slipring_node::Node;
 use slipring_node::accounts::{Right, check};
+use slipring_node::{Node, StopAdvice};
 
 use super::parameters::Parameters;
 
@@ -18,11 +18,23 @@ pub(super) async fn cluster(State(node): State<Node>) -> impl IntoResponse {
     Json(slipring_node::status_json(&node).await)
 }
 
+/// The parameters of the question whether a node may be stopped.
+#[derive(Deserialize)]
+pub(super) struct Stop {
+    /// Whether every bucket must stay available, too.
+    #[serde(default, deserialize_with = "slipring_input::field::boolean")]
+    strict: bool,
+}
+
 /// Whether one node may be stopped now.
-pub(super) async fn ok_to_stop(State(node): State<Node>) -> impl IntoResponse {
-    let wholeness = node.status().await.wholeness;
-    let status = if wholeness.is_whole { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
-    (status, Json(wholeness))
+pub(super) async fn ok_to_stop(
+    State(node): State<Node>,
+    Parameters(stop): Parameters<Stop>,
+) -> impl IntoResponse {
+    let advice = StopAdvice::of(&node.status().await);
+    let status =
+        if advice.allows_stop(stop.strict) { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
+    (status, Json(advice))
 }
 
 /// The parameters of a readiness probe.

@@ -249,6 +249,9 @@ enum Command {
     ///
     /// That is so if no partition lacks a copy that it could have. The exit code is 1 if not.
     OkToStop {
+        /// Also exit with 1 if a stop is an outage of a bucket, as in a cluster of one or two nodes.
+        #[arg(long)]
+        strict: bool,
         #[command(flatten)]
         waiting: Waiting,
     },
@@ -453,7 +456,7 @@ fn run(cli: Cli, matches: &ArgMatches) -> anyhow::Result<bool> {
             client.set_state(&name, state, &force, &waiting)?;
         }
         Command::Replace { dead, by, force, waiting } => client.replace(&dead, &by, &force, &waiting)?,
-        Command::OkToStop { waiting } => return client.ok_to_stop(&waiting),
+        Command::OkToStop { strict, waiting } => return client.ok_to_stop(&waiting, strict),
         Command::Health(health) => return health.check(&client),
         Command::Recover { admin: Some(name), new_password_file, place, .. } => {
             recover::set_administrator(&place.settings(own)?, &name, new_password_file.as_deref())?;

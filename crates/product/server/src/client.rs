@@ -415,7 +415,7 @@ fn tell(status: &Status) -> anyhow::Result<()> {
         explain!("node {} serves other machines without TLS; start it with `--tls auto`", node.id.short());
     }
     clocks::tell(status)?;
-    safety::tell(&status.wholeness)?;
+    safety::tell(&slipring_node::StopAdvice::of(status))?;
     tell_full_memory(status)?;
     tell_purge(status)?;
     let holding = status.nodes.iter().filter(|node| node.state == NodeState::Active).count();

@@ -319,7 +319,7 @@ impl Client {
         self.tell(&answer.json()?)?;
         let Some(deadline) = waiting.deadline() else { return Ok(()) };
         self.watch(Some(deadline))?;
-        match self.wait_until_whole(Some(deadline))? {
+        match self.wait_until_whole(Some(deadline))?.wholeness.is_whole {
             true => Ok(()),
             false => bail!(
                 "some partitions still lack copies after {} s; `slipring status` shows the reason",

@@ -5,9 +5,9 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, bail};
 use slipring_client::grammar::SECONDS;
 use slipring_client::output::{explain, note, say};
-use slipring_node::Wholeness;
+use slipring_node::{StopAdvice, Wholeness};
 
-use super::Client;
+use super::{Client, cluster, few};
 
 /// The interval between two requests.
 const INTERVAL: Duration = Duration::from_millis(250);
@@ -35,37 +35,40 @@ impl Waiting {
 }
 
 /// Prints whether one node may be stopped, and the reasons if not.
-pub(super) fn tell(wholeness: &Wholeness) -> anyhow::Result<()> {
-    if wholeness.is_whole {
+pub(super) fn tell(StopAdvice { wholeness, outage }: &StopAdvice) -> anyhow::Result<()> {
+    if !wholeness.is_whole {
+        say!("no node should be stopped now:");
+        for reason in &wholeness.reasons {
+            explain!("  {reason}");
+        }
+    } else if outage.is_empty() {
         say!("all partitions have their copies: one node may be stopped");
-        return Ok(());
-    }
-    say!("no node should be stopped now:");
-    for reason in &wholeness.reasons {
-        explain!("  {reason}");
+    } else {
+        say!("a stop is an outage: a node may be stopped, but requests fail until it returns");
+        explain!("  these buckets need every copy: {}", few(outage));
+        explain!("  to stay available, use three nodes, and more copies than acknowledgements");
     }
     Ok(())
 }
 
 impl Client {
     /// Prints whether one node may be stopped now. With --wait, waits until one may.
-    pub(crate) fn ok_to_stop(&self, waiting: &Waiting) -> anyhow::Result<bool> {
-        self.wait_until_whole(waiting.deadline())
+    pub(crate) fn ok_to_stop(&self, waiting: &Waiting, is_strict: bool) -> anyhow::Result<bool> {
+        Ok(self.wait_until_whole(waiting.deadline())?.allows_stop(is_strict))
     }
 
-    /// Waits until the cluster is whole, or until the deadline. Prints the state, and returns whether the cluster is
-    /// whole.
-    pub(super) fn wait_until_whole(&self, deadline: Option<Instant>) -> anyhow::Result<bool> {
+    /// Waits until the cluster is whole, or until the deadline. Prints the state, and returns it.
+    pub(super) fn wait_until_whole(&self, deadline: Option<Instant>) -> anyhow::Result<StopAdvice> {
         let mut told = Instant::now();
         loop {
             let is_over = deadline.is_none_or(|deadline| Instant::now() >= deadline);
-            match self.wholeness() {
-                Ok(wholeness) if wholeness.is_whole || is_over => {
+            match self.stop_advice() {
+                Ok(advice) if advice.wholeness.is_whole || is_over => {
                     match self.is_json {
-                        true => say!("{}", serde_json::to_string(&wholeness)?),
-                        false => tell(&wholeness)?,
+                        true => say!("{}", serde_json::to_string(&advice)?),
+                        false => tell(&advice)?,
                     }
-                    return Ok(wholeness.is_whole);
+                    return Ok(advice);
                 }
                 // A node that has just started may not respond yet.
                 Err(error) if is_over => return Err(error),
@@ -74,7 +77,7 @@ impl Client {
                         told = Instant::now();
                         let reason = waited.map_or_else(
                             |error| error.to_string(),
-                            |wholeness| wholeness.reasons.into_iter().next().unwrap_or_default(),
+                            |advice| advice.wholeness.reasons.into_iter().next().unwrap_or_default(),
                         );
                         note!("slipring: waiting: {reason}");
                     }
@@ -84,10 +87,14 @@ impl Client {
         }
     }
 
-    fn wholeness(&self) -> anyhow::Result<Wholeness> {
+    fn stop_advice(&self) -> anyhow::Result<StopAdvice> {
         let answer = self.ask("GET", "/v1/cluster/ok-to-stop", None)?;
         match serde_json::from_slice(&answer.body) {
-            Ok(wholeness) => Ok(wholeness),
+            Ok(advice) => Ok(advice),
+            // Releases before 0.1.3 report no outage.
+            Err(_) if serde_json::from_slice::<Wholeness>(&answer.body).is_ok() => {
+                Ok(StopAdvice::of(&cluster::read(self.ask_json("GET", "/v1/cluster", None)?)?))
+            }
             Err(_) if answer.status >= 300 => bail!(answer.error()),
             Err(error) => Err(error).context("the node is of another version"),
         }

@@ -6,6 +6,7 @@
 import collections
 import concurrent.futures
 import functools
+import itertools
 import json
 import os
 import random
@@ -19,10 +20,11 @@ import pytest
 import strong
 from conftest import COMMAND_TIMEOUT, ROOT, wait_until
 from cutting import CuttableCluster
-from recording import PROTOCOLS, History, Key, now
+from recording import FREE, LATE_US, LEASE_MS, PROTOCOLS, History, Key, clock_operations, kind_of, now
 
 CHECKERS = {"simulator": os.environ["SLIPRING_CHECKER"], "porcupine": os.environ["SLIPRING_PORCUPINE"]}
 BUCKET = "strong"
+SHARDS = 4
 KEPT = ROOT / "target" / "histories" / "history.jsonl"
 # Each round has every fault once.
 ROUNDS = int(os.environ.get("SLIPRING_ROUNDS", "2"))
@@ -57,7 +59,7 @@ def cut(cluster, pairs):
         time.sleep(FAULT_SECONDS)
 
 
-# Each fault gets the cluster, the leader, and the two followers.
+# Each fault gets the cluster, the leader of a random shard, and its two followers.
 FAULTS = {
     "kill the leader": lambda cluster, leader, a, b: kill(leader),
     "kill the leader and a follower": lambda cluster, leader, a, b: kill(leader, a),
@@ -92,7 +94,7 @@ def inject_faults(cluster, history, workers):
     for _ in range(ROUNDS):
         for name in random.sample(list(FAULTS), len(FAULTS)):
             strong.wait_until_whole(cluster)
-            leader = strong.leader(cluster, BUCKET)
+            leader = strong.leader(cluster, BUCKET, random.randrange(SHARDS))
             followers = random.sample([node for node in cluster.nodes if node is not leader], 2)
             print(f"{now()}: {name}; node {leader.index} leads, and the first follower is {followers[0].index}")
             FAULTS[name](cluster, leader, *followers)
@@ -101,7 +103,8 @@ def inject_faults(cluster, history, workers):
 
 def record(cluster, history):
     """Each node has a writer and a reader of each protocol. A reader is never stuck in a write on an old leader."""
-    bucket, stop = {"name": BUCKET, "number": strong.create(cluster, BUCKET)}, threading.Event()
+    bucket = {"name": BUCKET, "number": strong.create(cluster, BUCKET, f"shards={SHARDS}")}
+    stop = threading.Event()
     clients = {
         (f"{protocol}-{role}-{node.index}", role == "reader"): connect(node, bucket, timeout)
         for node in cluster.nodes
@@ -122,6 +125,8 @@ def record(cluster, history):
         wait_until(f"{key} is read", functools.partial(history.perform, name, client, Key(key), "get"))
     for client in clients.values():
         client.close()
+    strong.wait_until_whole(cluster)
+    assert sum(shard["revision"] > 0 for shard in strong.bucket(cluster.nodes[0], BUCKET)["shards"]) == SHARDS
 
 
 @pytest.fixture(scope="module")
@@ -139,7 +144,8 @@ def operations():
 
 
 def write(path, operations):
-    path.write_text("".join(json.dumps(operation) + "\n" for operation in operations))
+    lines = [*operations, *clock_operations(operations)]
+    path.write_text("".join(json.dumps(line) + "\n" for line in lines))
 
 
 def objections(checker, operations, folder):
@@ -166,6 +172,15 @@ def test_history_has_every_answer_of_every_protocol(operations, record_property)
     assert unknown > 0, "no fault has hit a write"
     writes, faults = sum(map(is_acknowledged_write, operations)), ROUNDS * len(FAULTS)
     record_property("figure", f"history: {faults} faults, {len(answered)} answers, {writes} writes, {unknown} open")
+
+
+def test_history_has_transactions_and_leases_of_every_protocol(operations):
+    found = {
+        (operation["client"].split("-")[0], kind_of(operation["key"]), operation["done"])
+        for operation in operations
+        if operation["call"] == "cas" and "end" in operation
+    }
+    assert found == set(itertools.product(PROTOCOLS, ("register", "group", "lease"), (True, False)))
 
 
 @checkers
@@ -202,14 +217,35 @@ def lost_increment(operations):
 
 def two_winners(operations):
     def replaces(operation):
-        return operation["call"] == "cas" and operation["done"] and operation["expected"]
+        return operation["call"] == "cas" and operation["done"] and operation["expected"] not in (None, FREE)
 
     first, second = in_sequence(operations, replaces, replaces)
     return second, {"expected": first["expected"]}
 
 
+def lost_transaction(operations):
+    return stale_read([operation for operation in operations if kind_of(operation["key"]) == "group"])
+
+
+def acquires(operation):
+    return "ttl_ms" in operation and operation["done"]
+
+
+def early_expiry(operations):
+    first, second = in_sequence(operations, acquires, acquires)
+    return first, {"ttl_ms": (second["end"] - first["start"]) // 1000 + 100}
+
+
+def missed_expiry(operations):
+    lease, read = in_sequence(operations, acquires, calls("get"))
+    start = lease["end"] + max(LEASE_MS) * 1000 + LATE_US + 1
+    return read, {"seen": lease["value"], "start": start, "end": start + 1}
+
+
 @checkers
-@pytest.mark.parametrize("plant", [stale_read, lost_increment, two_winners])
+@pytest.mark.parametrize(
+    "plant", [stale_read, lost_increment, two_winners, lost_transaction, early_expiry, missed_expiry]
+)
 def test_one_wrong_operation_is_rejected(operations, checker, plant, tmp_path):
     victim, change = plant(operations)
     wrong = [{**one, **change} if one is victim else one for one in operations if one["key"] == victim["key"]]

@@ -6,14 +6,19 @@ A history has one JSON object in each line:
 |---|---|
 | `client`, `key` | names. The keys `counter-N` hold sums, and the others hold values that are written only once |
 | `call` | `get`, `set`, `delete`, `cas` (compare-and-set) or `add` |
-| `value`, `expected`, `delta` | the arguments. A `cas` that expects null creates the key |
+| `value`, `expected`, `delta`, `ttl_ms` | the arguments. A `cas` that expects null creates the key |
 | `start`, `end` | microseconds. Without an `end`, the operation is open: it may take effect at any later time, or never |
 | `seen` | the value that a `get` has returned, or the sum after an `add`, as text |
 | `done` | whether a `delete` or a `cas` has changed the key |
 
+A key `group-N` stands for three keys with one hash tag, which transactions read and write together. If a read finds different
+values in them, it records a value that no client has written. A key `lease-N` is a group that clients only create, with a TTL.
+It has the value `free` while it is absent, and the client `clock` frees it within the times that the TTL allows.
+
 A refused operation has had no effect, so the history omits it. No client sends a request twice.
 """
 
+import contextlib
 import dataclasses
 import http.client
 import itertools
@@ -33,6 +38,20 @@ import test_grpc
 KEY_OPERATIONS = 300
 # The search for an order takes exponential time in the open writes of a key. With so many, the key is only read.
 OPEN_WRITES_MAX = 7
+# Each open write of a lease also has an open expiry.
+OPEN_LEASES_MAX = 4
+KINDS = ("register", "register", "register", "counter", "group", "group", "lease", "lease")
+FREE = "free"
+# Some leases outlast an election.
+LEASE_MS = (100, 300, 3000)
+# A lease may end so many microseconds early, because clocks count whole milliseconds, and so many late after elections.
+EARLY_US = 5_000
+LATE_US = 10_000_000
+CREATE_SCRIPT = """
+if redis.call('EXISTS', unpack(KEYS)) > 0 then return 0 end
+for _, key in ipairs(KEYS) do redis.call('SET', key, ARGV[1], 'PX', ARGV[2]) end
+return 1
+"""
 
 
 class Refused(Exception):
@@ -51,14 +70,15 @@ class RedisClient:
         limits = {"socket_timeout": timeout, "socket_connect_timeout": timeout, "retry": Retry(NoBackoff(), 0)}
         self.redis = redis.Redis(host, int(port), db=bucket["number"], decode_responses=True, **limits)
 
-    def ask(self, *command):
+    @contextlib.contextmanager
+    def outcomes(self):
         pool = self.redis.connection_pool
         try:
-            pool.release(pool.get_connection(command[0]))
+            pool.release(pool.get_connection("PING"))
         except redis.RedisError as error:
             raise Refused from error
         try:
-            return self.redis.execute_command(*command)
+            yield
         except (redis.ConnectionError, redis.TimeoutError) as error:
             raise Unknown from error
         except redis.ResponseError as error:
@@ -67,6 +87,51 @@ class RedisClient:
             if str(error).startswith("UNKNOWN "):
                 raise Unknown from error
             raise
+
+    def ask(self, *command):
+        with self.outcomes():
+            return self.redis.execute_command(*command)
+
+    @contextlib.contextmanager
+    def session(self):
+        """Yields a function that sends commands. Unlike a pipeline of redis-py, it never goes on with a new connection."""
+
+        def send(*commands):
+            connection.send_packed_command(connection.pack_commands(commands))
+            return [connection.read_response() for _ in commands][-1]
+
+        with self.outcomes():
+            connection = self.redis.connection_pool.get_connection("MULTI")
+            try:
+                yield send
+            except redis.RedisError:
+                connection.disconnect()
+                raise
+            finally:
+                self.redis.connection_pool.release(connection)
+
+    def read_all(self, keys):
+        with self.session() as send:
+            return send(["MULTI"], *(["GET", key] for key in keys), ["EXEC"])
+
+    def write_all(self, keys, value):
+        with self.session() as send:
+            assert send(["MULTI"], *(["SET", key, value] for key in keys), ["EXEC"]) == ["OK"] * len(keys)
+
+    def delete_all(self, keys):
+        return self.ask("DEL", *keys)
+
+    def replace_all(self, keys, expected, value, ttl_ms):
+        if ttl_ms:
+            return self.ask("EVAL", CREATE_SCRIPT, len(keys), *keys, value, ttl_ms) == 1
+        with self.session() as send:
+            if send(["WATCH", *keys], ["MGET", *keys]) != [expected] * len(keys):
+                send(["UNWATCH"])
+                return False
+            # The keys may have changed and returned to their old state, so an abort says nothing about their values.
+            if send(["MULTI"], *(["SET", key, value] for key in keys), ["EXEC"]) is None:
+                raise Refused
+            return True
 
     def get(self, key):
         return {"seen": self.ask("GET", key)}
@@ -102,7 +167,7 @@ class HttpClient:
         except OSError as error:
             raise Refused from error
         try:
-            self.connection.request(method, f"/v1/{route}/{self.bucket}/{key}", body, headers or {})
+            self.connection.request(method, f"/v1/{route}/{self.bucket}/{key}".rstrip("/"), body, headers or {})
             response = self.connection.getresponse()
             text = response.read().decode()
         except (OSError, http.client.HTTPException) as error:
@@ -134,6 +199,26 @@ class HttpClient:
         [total] = json.loads(self.ask("POST", key, (200,), body, headers, "services/kv")[1]).values()
         return {"seen": str(total)}
 
+    def transact(self, operations, conditions=()):
+        body = json.dumps({"if": conditions, "then": operations})
+        return json.loads(self.ask("POST", "", (200,), body, {"Content-Type": "application/json"}, "txn")[1])
+
+    def read_all(self, keys):
+        return [result.get("value") for result in self.transact([{"op": "get", "key": key} for key in keys])["results"]]
+
+    def write_all(self, keys, value):
+        self.transact([{"op": "put", "key": key, "value": value} for key in keys])
+
+    def delete_all(self, keys):
+        results = self.transact([{"op": "delete", "key": key} for key in keys])["results"]
+        return sum(result["deleted"] for result in results)
+
+    def replace_all(self, keys, expected, value, ttl_ms):
+        condition = {"value": expected} if expected else {"exists": False}
+        put = {"op": "put", "value": value} | ({"ttl_ms": ttl_ms} if ttl_ms else {})
+        conditions = [{"key": key, **condition} for key in keys]
+        return self.transact([{"key": key, **put} for key in keys], conditions)["succeeded"]
+
     def close(self):
         self.connection.close()
 
@@ -153,14 +238,18 @@ class GrpcClient:
         self.client = test_grpc.Client(node)
         # Reflection needs a node that answers, so it comes before the faults.
         self.client.pool.FindServiceByName("slipring.v1.Kv")
+        self.client.pool.FindServiceByName("slipring.v1.Transactions")
         self.client.channel.close()
         self.client.channel = grpc.insecure_channel(node.http, options=self.OPTIONS)
         self.bucket, self.timeout, self.context = bucket["name"], timeout, None
 
     def ask(self, method, key, is_conditional=False, **fields):
+        return self.call(f"Kv/{method}", is_conditional, key=key.encode(), **fields)
+
+    def call(self, method, is_conditional=False, **fields):
         """Returns the response, or None if the condition does not hold."""
         try:
-            return self.client(f"Kv/{method}", timeout=self.timeout, bucket=self.bucket, key=key.encode(), **fields)
+            return self.client(method, timeout=self.timeout, bucket=self.bucket, **fields)
         except grpc.RpcError as error:
             refusal = test_grpc.Refusal(error)
             if is_conditional and refusal.kind == "conflict":
@@ -190,8 +279,55 @@ class GrpcClient:
     def add(self, key, delta):
         return {"seen": str(self.ask("Increment", key, delta=delta).value)}
 
+    def transact(self, keys, operation, conditions=()):
+        operations = [{"key": key.encode(), **operation} for key in keys]
+        return self.call("Transactions/Run", conditions=conditions, then=operations)
+
+    def read_all(self, keys):
+        return [result.value.decode() or None for result in self.transact(keys, {"get": {}}).results]
+
+    def write_all(self, keys, value):
+        self.transact(keys, {"put": {"value": value.encode()}})
+
+    def delete_all(self, keys):
+        return sum(result.deleted for result in self.transact(keys, {"delete": {}}).results)
+
+    def replace_all(self, keys, expected, value, ttl_ms):
+        condition = {"value": expected.encode()} if expected else {"exists": False}
+        conditions = [{"key": key.encode(), **condition} for key in keys]
+        return self.transact(keys, {"put": {"value": value.encode(), "ttl_ms": ttl_ms}}, conditions).succeeded
+
     def close(self):
         self.client.close()
+
+
+class GroupClient:
+    """The calls on a group or a lease, as transactions of another client."""
+
+    def __init__(self, client):
+        self.client = client
+
+    @staticmethod
+    def members(key):
+        return [f"{{{key}}}:{number}" for number in range(3)]
+
+    def get(self, key):
+        values = self.client.read_all(self.members(key))
+        if len(set(values)) > 1:
+            return {"seen": f"torn: {values}"}
+        return {"seen": values[0] or (FREE if kind_of(key) == "lease" else None)}
+
+    def set(self, key, value):
+        self.client.write_all(self.members(key), value)
+        return {}
+
+    def delete(self, key):
+        count = self.client.delete_all(self.members(key))
+        assert count in (0, len(self.members(key))), f"{key} was torn"
+        return {"done": count > 0}
+
+    def cas(self, key, expected, value, ttl_ms=None):
+        return {"done": self.client.replace_all(self.members(key), None if ttl_ms else expected, value, ttl_ms)}
 
 
 PROTOCOLS = {"redis": RedisClient, "http": HttpClient, "grpc": GrpcClient}
@@ -210,7 +346,7 @@ class History:
 
     def __init__(self):
         self.operations, self.lock, self.numbers = [], threading.Lock(), itertools.count()
-        self.keys = [self.new_key(kind) for kind in ("register", "register", "register", "counter")]
+        self.keys = [self.new_key(kind) for kind in KINDS]
 
     def new_key(self, kind):
         return Key(f"{kind}-{next(self.numbers)}")
@@ -220,14 +356,17 @@ class History:
         with self.lock:
             index = random.randrange(len(self.keys))
             if self.keys[index].answered >= KEY_OPERATIONS:
-                self.keys[index] = self.new_key(self.keys[index].name.split("-")[0])
+                self.keys[index] = self.new_key(kind_of(self.keys[index].name))
             return self.keys[index]
 
     def perform(self, name, client, key, call, **arguments):
         """Runs and records one operation. Returns its answer, or None."""
         is_write = call != "get"
+        kind = kind_of(key.name)
+        if kind in ("group", "lease"):
+            client = GroupClient(client)
         with self.lock:
-            if is_write and key.open_writes >= OPEN_WRITES_MAX:
+            if is_write and key.open_writes >= (OPEN_LEASES_MAX if kind == "lease" else OPEN_WRITES_MAX):
                 return None
             key.open_writes += is_write
         operation = {"client": name, "key": key.name, "call": call, **arguments, "start": now()}
@@ -259,9 +398,30 @@ class History:
             if key.name.startswith("counter"):
                 self.perform(name, client, key, "add", delta=random.randint(1, 1000))
                 continue
+            if kind_of(key.name) == "lease":
+                self.perform(name, client, key, "cas", expected=FREE, value=value, ttl_ms=random.choice(LEASE_MS))
+                continue
             calls = {"set": {"value": value}, "cas": {"expected": found["seen"], "value": value}, "delete": {}}
             [call] = random.choices(list(calls), weights=(2, 3, 1))
             self.perform(name, client, key, call, **calls[call])
+
+
+def kind_of(key):
+    return key.split("-")[0]
+
+
+def clock_operations(operations):
+    """The first value of each lease, and the expiry of each write that may have acquired one."""
+    for key in sorted({operation["key"] for operation in operations if kind_of(operation["key"]) == "lease"}):
+        yield {"client": "clock", "key": key, "call": "set", "value": FREE, "start": 0, "end": 1}
+    for write in operations:
+        if "ttl_ms" in write and write.get("done", True):
+            ttl_us = write["ttl_ms"] * 1000
+            expiry = {"client": "clock", "key": write["key"], "call": "cas", "expected": write["value"], "value": FREE}
+            expiry["start"] = write["start"] + ttl_us - EARLY_US
+            if "end" in write:
+                expiry |= {"end": write["end"] + ttl_us + LATE_US, "done": True}
+            yield expiry
 
 
 def now():

@@ -2,7 +2,7 @@
 
 use futures::future::BoxFuture;
 use prometheus_client::registry::Registry;
-use slipring_peering::ClusterSecret;
+use slipring_peering::{ClusterSecret, Stalls};
 
 use crate::node::Node;
 
@@ -17,6 +17,20 @@ impl Node {
     pub fn replace_secret(&self, secret: &ClusterSecret) -> bool {
         self.running.local.peering.gossip.replace_keys(secret.keyring(self.cluster()))
     }
+}
+
+/// The stalls of a node, for the gateways that decide which requests still run after one.
+#[must_use]
+#[inline]
+pub fn stalls_of(node: &Node) -> &Stalls {
+    &node.running.local.peering.stalls
+}
+
+/// [`Stalls::is_waking`] at this moment.
+#[must_use]
+#[inline]
+pub fn is_waking(node: &Node) -> bool {
+    stalls_of(node).is_waking(node.running.local.now())
 }
 
 /// [`Node::status`] as JSON, with the release number of this node and of each member as `version`.

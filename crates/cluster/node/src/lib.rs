@@ -46,7 +46,7 @@ pub mod backup {
 pub use builder::{Builder, TransportFactory};
 pub use conflicts::{CONFLICTS_LISTED_MAX, Conflict, ConflictPage};
 pub use explain::{CopyReport, Explanation, Version};
-pub use host::status_json;
+pub use host::{is_waking, stalls_of, status_json};
 pub use key_usage::{HotKeyReport, LargeKeyPage};
 pub use node::{Force, Node};
 pub use plan::Proposal;
@@ -58,11 +58,13 @@ pub use slipring_bootstrap::{Losses, RecoverError, Remains, Rival, StartError, r
 pub use slipring_channels::{
     Channels, Delivery, Inbox, Received, Receivers, Subscriber, Subscriptions, Topic, TopicKind,
 };
-pub use slipring_clients::{ClientLimits, ClientMemory, ConnectionRate, Held, Quotas, Seat, UserLimits};
+pub use slipring_clients::{
+    ClientLimits, ClientMemory, ConnectionRate, Held, MemoryBudget, Quotas, REQUEST_BYTES, Seat, UserLimits,
+};
 pub use slipring_membership::Settings as MembershipSettings;
 pub use slipring_peering::{
     Clock, ClusterSecret, Datagrams, Entropy, GossipStatus, InvalidSecret, MemberState, MemberStatus,
-    Presence, SystemClock, UdpDatagrams,
+    Presence, STALL_TICK, StallCounts, SystemClock, UdpDatagrams,
 };
 pub use slipring_repair::Wholeness;
 #[doc(hidden)]
@@ -77,6 +79,6 @@ pub use slipring_shards::{Changed, WakeUp, Watch, Watched};
 pub use slipring_traces::{Callers, OpenSpan, Sampler, Span, Traces};
 pub use slipring_transport::{ClusterLink, LinkListener, LinkSession};
 pub use slipring_wire::{GroupPlace, HotKey, LargeKey, OwnLag, OwnLoad, OwnShard, OwnStatus, Winner};
-pub use status::{BucketStatus, LayoutGroupStatus, NodeStatus, Status};
+pub use status::{BucketStatus, LayoutGroupStatus, NodeStatus, Status, StopAdvice};
 pub use tokens::{AuthorityStatus, TokenStatus};
 pub use users::Users;

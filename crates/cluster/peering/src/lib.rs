@@ -45,7 +45,7 @@ pub use peer_rooms::{PeerRooms, has_more};
 pub use peering::Peering;
 pub use presence::Presence;
 pub use questions::is_question;
-pub use stalls::{STALL_TICK, Stalls};
+pub use stalls::{STALL_TICK, StallCounts, Stalls};
 pub use start_proof::{outdates, proof_of};
 pub use starts::Starts;
 pub use this_node::ThisNode;

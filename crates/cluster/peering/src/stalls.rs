@@ -1,13 +1,15 @@
 //! Stalls of this node: its process stood still, or its disk hangs.
 //!
 //! A request that has waited in a socket during a stall looks new when the node reads it. But its client may have given up, and
-//! may have written a newer value through another node. So the gateways refuse the requests that they find after a pause.
+//! may have written a newer value through another node. So the gateways reject the writes that they find after a pause, unless
+//! this is the only node and the client still waits. Reads and waiters replace nothing, so they are only late.
 //!
 //! Invariant: a pause is seen from its very end, also before the task that looks for it has run.
 
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::registry::Registry;
 use slipring_model::{Error, Moment};
@@ -17,11 +19,23 @@ pub const STALL_TICK: Duration = Duration::from_millis(50);
 /// After a pause, requests count as old for so many ticks. The ticks of a busy node take longer, as does its reading.
 const WAKING_TICKS: u32 = 4;
 
+/// The numbers of a node's stalls so far.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct StallCounts {
+    /// Pauses of its process.
+    pub pauses: u64,
+    /// Times that its disk began to hang.
+    pub hangs: u64,
+}
+
 /// The stalls of one node.
 pub struct Stalls {
-    /// If the next tick has not come at this moment, the process has paused.
+    /// If the next tick has not come at this moment, the process has paused. 0 before the first tick.
     tick_due: AtomicU64,
     waking_ticks: AtomicU32,
+    /// The longest time between two ticks. Its lock orders the changes of the two fields above.
+    gap_max: Mutex<Duration>,
+    is_only_node: AtomicBool,
     is_disk_hung: AtomicBool,
     pauses: Counter,
     hangs: Counter,
@@ -36,8 +50,10 @@ impl Stalls {
             counter
         };
         Self {
-            tick_due: AtomicU64::new(u64::MAX),
+            tick_due: AtomicU64::new(0),
             waking_ticks: AtomicU32::new(0),
+            gap_max: Mutex::default(),
+            is_only_node: AtomicBool::new(false),
             is_disk_hung: AtomicBool::new(false),
             pauses: counter(
                 "pauses",
@@ -53,17 +69,68 @@ impl Stalls {
 
     /// Notes that the node runs. It has paused if the next call comes more than `patience` late.
     pub fn tick(&self, now: Moment, patience: Duration) {
-        if now.0 > self.tick_due.load(Ordering::Acquire) {
-            self.waking_ticks.store(WAKING_TICKS, Ordering::Release);
-            self.pauses.inc();
-            tracing::warn!(
-                "this process stood still for longer than a request may take; it refuses the requests that have waited"
-            );
-        } else {
-            let left = self.waking_ticks.load(Ordering::Acquire).saturating_sub(1);
-            self.waking_ticks.store(left, Ordering::Release);
+        self.notice(now);
+        let mut gap_max = self.gap_max.lock();
+        *gap_max = patience + STALL_TICK;
+        let left = self.waking_ticks.load(Ordering::Acquire).saturating_sub(1);
+        self.waking_ticks.store(left, Ordering::Release);
+        self.tick_due.fetch_max(now.after(*gap_max).0, Ordering::Release);
+    }
+
+    /// Whether a pause has just ended, so that sockets may still have requests and replies from its time. The counts include that
+    /// pause afterwards.
+    #[must_use]
+    #[inline]
+    pub fn is_waking(&self, now: Moment) -> bool {
+        self.notice(now);
+        self.waking_ticks.load(Ordering::Acquire) > 0
+    }
+
+    #[inline]
+    fn notice(&self, now: Moment) {
+        if self.is_overdue(now) {
+            self.count_pause(now);
         }
-        self.tick_due.store(now.after(patience + STALL_TICK).0, Ordering::Release);
+    }
+
+    #[inline]
+    fn is_overdue(&self, now: Moment) -> bool {
+        (1..now.0).contains(&self.tick_due.load(Ordering::Acquire))
+    }
+
+    #[cold]
+    fn count_pause(&self, now: Moment) {
+        let gap_max = self.gap_max.lock();
+        if !self.is_overdue(now) {
+            return;
+        }
+        // The overdue tick comes at once.
+        self.waking_ticks.store(WAKING_TICKS + 1, Ordering::Release);
+        self.pauses.inc();
+        // The moment moves last, so a thread that does not get here sees the other changes.
+        self.tick_due.store(now.after(*gap_max).0, Ordering::Release);
+        drop(gap_max);
+        tracing::warn!(
+            "this process stood still for longer than a request may take; it rejects the writes that could replace newer ones"
+        );
+    }
+
+    /// Notes whether all writes to this node's data pass through this node.
+    pub fn set_only_node(&self, is_only_node: bool) {
+        self.is_only_node.store(is_only_node, Ordering::Release);
+    }
+
+    /// Whether no other node can have taken a newer write during a pause.
+    #[must_use]
+    pub fn is_only_node(&self) -> bool {
+        self.is_only_node.load(Ordering::Acquire)
+    }
+
+    /// The stalls of each kind so far.
+    #[must_use]
+    #[inline]
+    pub fn counts(&self) -> StallCounts {
+        StallCounts { pauses: self.pauses.get(), hangs: self.hangs.get() }
     }
 
     /// Notes whether the disk hangs. Returns whether that has changed.
@@ -95,14 +162,13 @@ impl Stalls {
     /// `Unavailable`: they may have.
     #[inline]
     pub fn check(&self, before: u64, now: Moment) -> Result<(), Error> {
-        // `tick` moves the moment last, so one of the two shows a pause if the moment is read first.
-        let is_waking =
-            now.0 > self.tick_due.load(Ordering::Acquire) || self.waking_ticks.load(Ordering::Acquire) > 0;
-        if is_waking || self.count() != before { Err(self.refuse()) } else { Ok(()) }
+        if self.is_waking(now) || self.count() != before { Err(self.refuse()) } else { Ok(()) }
     }
 
+    /// Counts a write that is rejected after a stall, and returns its error.
     #[cold]
-    fn refuse(&self) -> Error {
+    #[must_use]
+    pub fn refuse(&self) -> Error {
         self.refusals.inc();
         Error::unavailable(
             "this node stood still, so the request may be older than its time limit; nothing was done: send it again",
@@ -133,6 +199,18 @@ mod tests {
         stalls.tick(at(5_200), PATIENCE);
         assert!(stalls.check(stalls.count(), at(5_200)).is_ok());
         assert!(stalls.check(0, at(5_200)).is_err(), "it was read before the pause");
+    }
+
+    #[test]
+    fn pause_counts_once_whoever_sees_it_first() {
+        let stalls = Stalls::register(&mut Registry::default());
+        assert!(!stalls.is_waking(at(9_000)), "a slow start is no pause");
+        stalls.tick(at(9_000), PATIENCE);
+        assert!(stalls.is_waking(at(15_000)));
+        // This tick has read the clock before the pause.
+        stalls.tick(at(9_050), PATIENCE);
+        stalls.tick(at(15_001), PATIENCE);
+        assert_eq!(stalls.counts(), StallCounts { pauses: 1, hangs: 0 });
     }
 
     #[test]

@@ -24,9 +24,15 @@ fn stall(local: &LocalNode) -> Duration {
     local.timeouts.request.max(STALL_MIN)
 }
 
+fn is_only_node(local: &LocalNode) -> bool {
+    let view = local.view();
+    view.layout.nodes().len() == 1 && !view.buckets().any(|known| known.bucket.policy.is_global())
+}
+
 /// Notices pauses of the process, until the node stops.
 pub(crate) async fn pauses(local: LocalNode) {
     loop {
+        local.peering.stalls.set_only_node(is_only_node(&local));
         local.peering.stalls.tick(local.now(), stall(&local));
         sleep(STALL_TICK).await;
     }

@@ -17,6 +17,7 @@ use crate::durability;
 use crate::failure::not_sent_in_time;
 use crate::in_flight::table::Timer;
 use crate::in_flight::{Entry, Forward, Forwarded, Nodes, Work};
+use crate::memory::limit_summaries;
 use crate::requests::Requests;
 use slipring_service::Access;
 
@@ -38,6 +39,7 @@ enum Waiting {
 impl Requests {
     /// Starts the workers. Buffered writes are on disk after `sync_interval` at the latest.
     pub fn start(self: &Arc<Self>, sync_interval: Duration) {
+        self.count_buckets(&self.local.view());
         let tasks = &self.local.peering.tasks;
         tasks.run("request timers", Arc::clone(self).run_timers());
         tasks.run("sync", durability::sync(Arc::clone(self), sync_interval));
@@ -273,6 +275,10 @@ impl Requests {
     async fn run_timers(self: Arc<Self>) {
         loop {
             tokio::time::sleep(TICK).await;
+            // After a pause, the answers of peers wait in the sockets. A late write is stopped where it would get its timestamp.
+            if self.local.peering.stalls.is_waking(self.local.now()) {
+                continue;
+            }
             self.tick();
             if !self.load.is_queueing() {
                 tokio::select! {
@@ -288,6 +294,12 @@ impl Requests {
     fn tick(self: &Arc<Self>) {
         self.load.tick(self.local.now(), self.local.timeouts.request);
         self.tenures.tick(self.local.now());
+        let view = self.local.view();
+        self.count_buckets(&view);
+        // The task that reads a large key makes room itself, and spares that key.
+        if self.summarizing.try_lock().is_ok() {
+            limit_summaries(&view, None);
+        }
         // A connection that has ended may have left its batches in a shared turn.
         self.shared_turns.all().for_each(|shared| start::start_abandoned(self, shared));
         let mut late = Vec::new();

@@ -8,6 +8,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -46,6 +47,7 @@ pub(super) struct Connection {
     is_reserve: bool,
     state: Mutex<State>,
     evicted: Notify,
+    is_drained: AtomicBool,
 }
 
 struct State {
@@ -119,12 +121,27 @@ impl Connection {
             idle_since: Instant::now(),
             head_since: None,
         };
-        Self { id, is_reserve, state: Mutex::new(state), evicted: Notify::new() }
+        Self {
+            id,
+            is_reserve,
+            state: Mutex::new(state),
+            evicted: Notify::new(),
+            is_drained: AtomicBool::new(false),
+        }
     }
 
     /// Whether the connection may ask only for the node's health.
     pub(super) fn is_reserve(&self) -> bool {
         self.is_reserve
+    }
+
+    /// Whether the last read has found the socket open and empty.
+    pub(super) fn is_drained(&self) -> bool {
+        self.is_drained.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn set_drained(&self, is_drained: bool) {
+        self.is_drained.store(is_drained, Ordering::Relaxed);
     }
 
     /// Notes bytes that the client sent.

@@ -125,6 +125,7 @@ where
         });
         let mut request = request;
         request.extensions_mut().insert(ClientAddress(self.client));
+        request.extensions_mut().insert(Arc::clone(&self.connection));
         let answering = self.router.call(request);
         Box::pin(async move {
             let answer = answering.await?;

@@ -30,6 +30,7 @@ mod measured;
 mod memory;
 mod openapi;
 mod parameters;
+mod pauses;
 mod policy;
 mod port;
 mod refusal;

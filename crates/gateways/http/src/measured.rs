@@ -1,15 +1,15 @@
-//! Measures requests for the histograms of the node, and begins their traces. Refuses writes that have waited through a pause.
+//! Measures requests for the histograms of the node, and begins their traces. Reviews writes that have waited through a pause.
 
 use axum::extract::{MatchedPath, Request, State};
 use axum::http::{HeaderMap, Method, StatusCode};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
-use slipring_node::{Gateway, Node, RequestGroup};
+use slipring_node::{Gateway, Node, RequestGroup, is_waking};
 use tokio::time::Instant;
 use tonic::Code;
 
 use crate::failure::Failure;
-use crate::grpc;
+use crate::{grpc, pauses};
 
 /// The beginnings of paths that concern no stored data, or take as long as their size needs.
 const OTHER_PATHS: [&str; 8] = [
@@ -57,14 +57,12 @@ pub(super) async fn measure_grpc(node: &Node, request: Request, next: Next) -> R
     measure(node, (Gateway::Grpc, group), request, next).await
 }
 
-async fn measure(node: &Node, of: (Gateway, RequestGroup), request: Request, next: Next) -> Response {
-    if of.1 == RequestGroup::Write
-        && let Err(error) = node.check_not_stalled(node.stalls())
-    {
-        return if of.0 == Gateway::Grpc {
-            grpc::failed(error).into_http()
-        } else {
-            Failure::from(error).into_response()
+async fn measure(node: &Node, of: (Gateway, RequestGroup), mut request: Request, next: Next) -> Response {
+    if of.1 == RequestGroup::Write && is_waking(node) {
+        request = match Box::pin(pauses::review(node, request)).await {
+            Ok(request) => request,
+            Err(error) if of.0 == Gateway::Grpc => return grpc::failed(error).into_http(),
+            Err(error) => return Failure::from(error).into_response(),
         };
     }
     let began = Instant::now();

@@ -6,7 +6,8 @@
 
 use std::time::Duration;
 
-use slipring_model::Mutant;
+use slipring_model::{ErrorKind, Mutant};
+use slipring_node::is_waking;
 use tokio::io::AsyncRead;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep_until};
@@ -85,11 +86,11 @@ impl Wait {
         if session.server.pause.holds(self.blocked.spec) {
             return true;
         }
-        // A stall of the node has delayed no request of this command.
-        let stalls = std::mem::replace(&mut session.stalls, session.node.stalls());
         let result = session.try_again(&self.blocked).await;
-        session.stalls = stalls;
-        if matches!(result, Ok(Response { blocked: Some(_), .. })) {
+        // A pause of the node has used up the time of this attempt, but not that of the wait.
+        let is_interrupted = result.as_ref().is_err_and(|error| error.kind == ErrorKind::Unavailable)
+            && (is_waking(&session.node) || session.staleness.has_new_pause(&session.node));
+        if is_interrupted || matches!(result, Ok(Response { blocked: Some(_), .. })) {
             return true;
         }
         session.end_block(&self.blocked, result);

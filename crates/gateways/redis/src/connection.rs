@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use slipring_model::limits;
+use slipring_node::stalls_of;
 use slipring_resp::{Command, Parser, ProtocolError};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::sync::watch;
@@ -60,7 +61,7 @@ pub(super) async fn serve(
             break;
         }
         input.make_room(missing, room);
-        if !session.count_input(input.buffer.capacity()) {
+        if !session.count_input(input.buffer.capacity() + parser.held_bytes()) {
             session.registration.client.report(Closing::Memory, "");
             let refusal = error_text(&session.no_room(false));
             let error = format!("{refusal}; the node closes this connection");
@@ -72,7 +73,7 @@ pub(super) async fn serve(
         let silence = patience(&session).filter(|_| !session.registration.client.may_be_silent());
         let login_time = stranger_since.map(|since| LOGIN_TIME.saturating_sub(since.elapsed()));
         let silence = [silence, login_time].into_iter().flatten().min();
-        let has_stalled = session.node.stalls() != session.stalls;
+        let has_stalled = session.staleness.has_new_stall(&session.node);
         let read = tokio::select! {
             biased;
             read = stream.read_buf(&mut input.buffer) => Ok(read?),
@@ -85,7 +86,7 @@ pub(super) async fn serve(
         // A stall that an idle connection has slept through delays none of its commands. One that it has worked through may
         // have delayed those in the socket.
         if !has_stalled {
-            session.stalls = session.node.stalls();
+            session.staleness.skip_stalls(&session.node);
         }
         let read = match read {
             Ok(0) => return Ok(()),
@@ -181,12 +182,9 @@ async fn run_all(
 ) -> std::io::Result<()> {
     let (mut count, mut turn_end, mut series) = (0, 0, Series::default());
     while !session.is_closing {
-        if (!series.is_over() || !input.buffer.is_empty())
-            && let Err(error) = session.node.check_not_stalled(session.stalls)
-        {
-            // All further commands of the pipeline have waited too.
-            end_with(&error_text(&error), Closing::Stalled, session, input, stream).await?;
-            break;
+        if (!series.is_over() || !input.buffer.is_empty()) && session.staleness.needs_review(&session.node) {
+            Box::pin(input.review_stall(session, stream)).await?;
+            continue;
         }
         if series.is_over() && parser.is_idle() && !input.buffer.is_empty() {
             series.fill(session, &mut input.buffer);
@@ -208,6 +206,12 @@ async fn run_all(
         match next_command(&mut series, parser, session, input, stream).await? {
             Ok(Some(mut command)) => {
                 let found = commands::find_after(session.meter.command, session.server.catalogue, &command);
+                if session.staleness.is_stale() && session.is_too_stale(found.spec) {
+                    // The further commands of the pipeline may rely on this one.
+                    let error = error_text(&stalls_of(&session.node).refuse());
+                    end_with(&error, Closing::Stalled, session, input, stream).await?;
+                    break;
+                }
                 let is_single = count == 0 && input.buffer.is_empty() && series.is_over();
                 if is_single && session.redirects(found.spec, &command) {
                     continue;
@@ -233,6 +237,9 @@ async fn run_all(
                 settle(session, input, stream).await?;
                 // The bytes received during the flush may contain whole commands.
                 if input.buffer.len() == waiting {
+                    if waiting == 0 && parser.is_idle() {
+                        session.staleness.catch_up();
+                    }
                     break;
                 }
             }
@@ -394,7 +401,9 @@ async fn wait(
 ) -> std::io::Result<()> {
     loop {
         flush(session, input, stream).await?;
-        if !wait.step(session, input, stream).await? {
+        let goes_on = wait.step(session, input, stream).await?;
+        review_pause(session, input, stream).await?;
+        if !goes_on {
             return Ok(());
         }
     }
@@ -418,9 +427,22 @@ async fn finish_replies(
 ) -> std::io::Result<()> {
     session.share_turn().await;
     while session.settle_one().await {
+        review_pause(session, input, stream).await?;
         if session.writer.out.len() >= limits::REPLY_BYTES_MAX {
             flush(session, input, stream).await?;
         }
+    }
+    Ok(())
+}
+
+/// Reviews a pause before the replies leave, so that the client's next commands count as fresh.
+async fn review_pause(
+    session: &mut Session,
+    input: &mut Input,
+    stream: &mut (impl AsyncRead + Unpin),
+) -> std::io::Result<()> {
+    if session.staleness.has_new_pause(&session.node) {
+        Box::pin(input.review_stall(session, stream)).await?;
     }
     Ok(())
 }

@@ -9,10 +9,12 @@ use std::pin::{Pin, pin};
 use std::task::Poll;
 
 use bytes::BytesMut;
+use slipring_node::{STALL_TICK, stalls_of};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
 use tokio::sync::watch;
+use tokio::time::{Instant, timeout_at};
 
-use super::session::{SMALL_BYTES, Session, login};
+use super::session::{SMALL_BYTES, Session, Socket, login};
 
 /// The free space for one read: for a quiet connection, and for one that filled the space of its last read.
 pub(super) const READ_BYTES: (usize, usize) = (4 * 1024, 16 * 1024);
@@ -25,6 +27,9 @@ const GROWTH_BYTES_MAX: usize = 16 * 1024 * 1024;
 
 /// The most bytes of waiting commands before the client has logged in. As in Redis.
 pub(super) const STRANGER_BYTES_MAX: usize = 16 * 1024;
+
+/// After a stall, a connection reads ahead for at most so many ticks.
+const DRAIN_ROUNDS_MAX: usize = 20;
 
 /// Received bytes of commands that have not run.
 pub(super) struct Input {
@@ -176,6 +181,44 @@ impl Input {
             };
         }
         Ok(!self.has_ended)
+    }
+
+    /// Reads the commands that have waited through a stall of the node, and tells the session whether their client is still there.
+    pub(super) async fn review_stall(
+        &mut self,
+        session: &mut Session,
+        stream: &mut (impl AsyncRead + Unpin),
+    ) -> std::io::Result<()> {
+        let counts = stalls_of(&session.node).counts();
+        let before = self.buffer.len();
+        let socket = self.drain(session, stream).await?;
+        session.writer.counts.input_bytes += (self.buffer.len() - before) as u64;
+        session.staleness.review(&session.node, counts, socket);
+        session.begin();
+        Ok(())
+    }
+
+    async fn drain(
+        &mut self,
+        session: &mut Session,
+        stream: &mut (impl AsyncRead + Unpin),
+    ) -> std::io::Result<Socket> {
+        for _ in 0..DRAIN_ROUNDS_MAX {
+            let before = self.buffer.len();
+            let end = Instant::now() + STALL_TICK;
+            loop {
+                if !self.can_read_ahead(session) {
+                    return Ok(Socket::Doubtful);
+                }
+                let Ok(read) = timeout_at(end, stream.read_buf(&mut self.buffer)).await else { break };
+                self.has_ended = read? == 0;
+            }
+            // If the socket was full, more commands and the client's close may still be on their way.
+            if self.buffer.len() - before < READ_BYTES.1 {
+                return Ok(Socket::Drained);
+            }
+        }
+        Ok(Socket::Doubtful)
     }
 
     /// Describes a full buffer, for the log.

@@ -7,6 +7,7 @@
 mod batches;
 mod calls;
 mod executing;
+mod fan_out;
 mod handler;
 pub(crate) mod login;
 mod meter;
@@ -16,6 +17,7 @@ pub(crate) mod quota;
 mod redirect;
 mod reply_mode;
 mod series;
+mod staleness;
 mod strong;
 mod subscriptions;
 mod transaction;
@@ -50,6 +52,8 @@ pub(crate) use pushes::TrackingMode;
 use redirect::Redirections;
 pub(crate) use reply_mode::ReplyMode;
 pub(crate) use series::Series;
+pub(crate) use staleness::Socket;
+use staleness::Staleness;
 pub(crate) use strong::watch;
 pub(crate) use subscriptions::{confirm, subscribe, topics, unsubscribe};
 pub(crate) use transaction::Transaction;
@@ -68,8 +72,7 @@ pub(crate) struct Session {
     pub(crate) bucket: BucketId,
     pub(crate) writer: Writer,
     pub(crate) is_closing: bool,
-    /// The node's stalls when the connection last began to read commands.
-    pub(crate) stalls: u64,
+    pub(crate) staleness: Staleness,
     pub(crate) transaction: Transaction,
     pub(crate) choices: Choices,
     pub(crate) pushes: Pushes,
@@ -128,7 +131,7 @@ impl Session {
             },
             redirections: Redirections::new(&node),
             waiting: Waiting::new(node.turn()),
-            stalls: node.stalls(),
+            staleness: Staleness::new(&node),
             node,
             server,
             registration,
@@ -190,6 +193,18 @@ impl Session {
         self.memory.held.try_set(bytes)
     }
 
+    /// As [`Self::has_room`], for a large reply.
+    ///
+    /// The budget had room for the response of a write before its change was stored. So only the limit of a user keeps that reply
+    /// from its client, who would otherwise not know the outcome.
+    fn has_room_for_reply(&mut self, is_write: bool) -> bool {
+        if is_write && self.memory.seat.is_none() {
+            self.recount();
+            return true;
+        }
+        self.has_room()
+    }
+
     /// Counts the memory of this connection, even if the clients' memory is full.
     pub(crate) fn recount(&mut self) {
         let bytes = self.bytes();
@@ -216,7 +231,8 @@ impl Session {
         self.choices.reply_mode.next();
         let denial = login::denial(self, spec, command)
             .or_else(|| self.wrong_bucket(spec, command))
-            .or_else(|| quota::refusal(self, spec));
+            .or_else(|| quota::refusal(self, spec))
+            .or_else(|| self.hold_fan_out(spec, command));
         let runs_now = denial.is_none() && spec.accepts(command.len()) && !self.transaction.queues(spec);
         if runs_now {
             self.tell_monitors(spec, command);

@@ -148,6 +148,7 @@ impl Session {
             batch.requests.remove(0);
             batch.failure.clone().expect("a batch that has run has responses or a failure")
         });
+        self.release(result.as_ref().map_or(0, Response::bytes));
         if batch.is_divided {
             batch.failure = None;
         }
@@ -166,6 +167,7 @@ impl Session {
             match pending.await {
                 Ok(responses) if (1..=count).contains(&responses.len()) => {
                     batch.requests.drain(..responses.len());
+                    self.waiting.value_bytes += responses.iter().map(Response::bytes).sum::<usize>();
                     return batch.responses = responses.into_iter();
                 }
                 Err(error) if count > 1 && !is_shared(&error) => batch.is_divided = true,
@@ -175,7 +177,9 @@ impl Session {
     }
 
     fn send_all(&self, key: &Bytes, requests: &[Request]) -> Call<Vec<Response>> {
-        if let Err(error) = self.node.check_not_stalled(self.stalls) {
+        if requests.iter().any(|request| !request.is_read)
+            && let Err(error) = self.staleness.check_write(&self.node)
+        {
             return Call::Ready(Err(error));
         }
         self.node.call(&EXECUTOR, self.bucket, key.clone(), requests.to_vec(), self.choices.options)

@@ -56,10 +56,11 @@ pub(super) fn call_service<'s>(
 
 /// Sends a request to a service, or adds it to the transaction that EXEC collects. The arguments begin with the key.
 #[inline]
-fn ask(session: &mut Session, service: &ServiceCommand, arguments: &[Bytes]) -> RedisAnswer {
+fn ask(session: &mut Session, spec: &Spec, service: &ServiceCommand, arguments: &[Bytes]) -> RedisAnswer {
     // The request of an earlier key may have waited for a hung disk.
-    if session.node.stalls() != session.stalls
-        && let Err(error) = session.node.check_not_stalled(session.stalls)
+    if spec.has(WRITE)
+        && (session.staleness.is_stale() || session.staleness.has_new_stall(&session.node))
+        && let Err(error) = session.staleness.check_write(&session.node)
     {
         session.transaction.together.iter_mut().for_each(|transaction| transaction.refuse(error.clone()));
         return RedisAnswer::Ready(Err(error));
@@ -79,7 +80,7 @@ fn ask(session: &mut Session, service: &ServiceCommand, arguments: &[Bytes]) -> 
 
 #[inline]
 fn call_one(session: &mut Session, (spec, service): (&Spec, &ServiceCommand), arguments: &[Bytes]) {
-    match ask(session, service, arguments) {
+    match ask(session, spec, service, arguments) {
         RedisAnswer::Ready(result) if !has_met_collection(spec, &result) => {
             session.write(result, spec.has(WRITE))
         }
@@ -133,7 +134,7 @@ async fn call_each(
         if is_pending && calls.is_write && session.transaction.together.is_none() && is_again() {
             session.finish_calls(&mut calls).await;
         }
-        calls.answers.push(match ask(session, service, arguments) {
+        calls.answers.push(match ask(session, spec, service, arguments) {
             RedisAnswer::Ready(result) => {
                 RedisAnswer::Ready(result.and_then(|outcome| session.counted(outcome, calls.is_write)))
             }
@@ -143,6 +144,10 @@ async fn call_each(
                 pending
             }
         });
+        // The reply is this error in any case, and each further key would cost a read.
+        if !calls.is_write && matches!(calls.answers.last(), Some(RedisAnswer::Ready(Err(_)))) {
+            break;
+        }
         // The requests of a transaction run only after the last one was added.
         let is_sent = is_pending && session.transaction.together.is_none();
         if is_sent && calls.unfinished() >= REQUESTS_AT_ONCE && session.node.is_load_high() {

@@ -158,7 +158,7 @@ impl Session {
         if reply.len() > SMALL_BYTES {
             // The reply and its copy in the buffer count before the copy exists.
             self.waiting.value_bytes += 2 * reply.len();
-            let has_room = self.has_room();
+            let has_room = self.has_room_for_reply(is_write);
             self.waiting.value_bytes -= 2 * reply.len();
             if !has_room {
                 return self.writer.error(error_text(&self.no_room(is_write)));
@@ -210,7 +210,11 @@ impl Session {
 
     fn send_for(&mut self, spec: &Spec, command: &Command, request: Request) -> Call<Vec<Response>> {
         let key = keys(spec, command).next().cloned().unwrap_or_default();
-        if let Err(error) = self.node.check_not_stalled(self.stalls) {
+        let is_waiter = matches!(request.task, Task::Command { waiter: Some(_), .. });
+        if !request.is_read
+            && !is_waiter
+            && let Err(error) = self.staleness.check_write(&self.node)
+        {
             self.transaction.together.iter_mut().for_each(|transaction| transaction.refuse(error.clone()));
             return Call::Ready(Err(error));
         }

@@ -249,6 +249,7 @@ fn fits(spec: &Spec) -> bool {
 /// Whether the session treats all commands of services alike: it refuses, delays, queues, tracks, shows and hides none.
 fn is_plain(session: &mut Session) -> bool {
     login::is_free(session)
+        && !session.staleness.is_stale()
         && session.node.quotas().is_none()
         && session.memory.rate.is_none()
         && session.memory.refusals == 0

@@ -81,6 +81,11 @@ impl Transaction {
         self.bytes + self.watched.bytes
     }
 
+    /// The queued commands.
+    pub(super) fn commands(&self) -> &[Command] {
+        if let State::Queueing(commands) = &self.state { commands } else { &[] }
+    }
+
     /// The number of queued commands. `None` outside a transaction.
     pub(crate) fn queued(&self) -> Option<usize> {
         match &self.state {
@@ -182,6 +187,16 @@ fn cost(command: &Command) -> usize {
 }
 
 impl Session {
+    /// Whether a command must not run, because it has waited through a stall. EXEC counts as the commands of its queue.
+    pub(crate) fn is_too_stale(&self, spec: &Spec) -> bool {
+        match &self.transaction.state {
+            State::Queueing(commands) if spec.name == "exec" => {
+                commands.iter().any(|command| self.staleness.rejects(self.server.catalogue.find(command)))
+            }
+            _ => self.staleness.rejects(spec),
+        }
+    }
+
     /// Queues a command with a valid number of arguments.
     pub(crate) fn queue(&mut self, spec: &Spec, command: &Command) {
         if matches!(self.transaction.state, State::Refused) {

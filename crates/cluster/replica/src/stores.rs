@@ -73,6 +73,10 @@ impl Stores {
 
     /// Stores the number of keys of a bucket for the next start.
     pub fn keep_count(&self, bucket: &Bucket) {
+        // The next start needs no count of an empty bucket.
+        if bucket.holds_any() == Ok(false) {
+            return;
+        }
         let Some(count) = bucket.saved_count().filter(|_| bucket.policy.engine == EngineKind::Disk) else {
             return;
         };

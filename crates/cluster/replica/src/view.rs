@@ -3,6 +3,8 @@
 //! Each change of the layout creates a new view, and no view changes afterwards. A request keeps the view with which it
 //! started.
 
+mod places;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -15,6 +17,7 @@ use slipring_service::Retired;
 use smallvec::SmallVec;
 
 use crate::bucket::Bucket;
+pub use places::Places;
 
 /// One version of the layout, as one node sees it.
 pub struct View {
@@ -38,10 +41,11 @@ pub struct BucketView {
     /// The number with which its actors name their cluster, if it is global.
     pub tag: Option<u64>,
     /// The place of each partition.
-    pub places: Vec<Place>,
+    pub places: Places,
 }
 
 /// The replicas of one partition of one bucket.
+#[derive(PartialEq, Eq)]
 pub struct Place {
     /// The replicas, in preference order. During a move, these are the current replicas.
     pub replicas: SmallVec<[NodeId; 3]>,
@@ -64,6 +68,7 @@ pub struct Place {
 }
 
 /// The target of a move.
+#[derive(PartialEq, Eq)]
 pub struct NextPlace {
     /// The next replicas, in preference order.
     pub replicas: SmallVec<[NodeId; 3]>,
@@ -77,7 +82,8 @@ impl View {
         let mut buckets: Vec<Option<BucketView>> = Vec::new();
         for (id, entry) in layout.buckets() {
             let bucket = bucket_of(*id);
-            let places = places(&layout, me, &bucket);
+            let earlier = buckets.iter().flatten().map(|earlier| &earlier.places);
+            let places = Places::new(places(&layout, me, &bucket), earlier);
             buckets.resize_with(id.0 as usize, || None);
             let is_tagged = entry.policy.is_global() && !Mutant::ActorWithoutCluster.is_planted();
             let tag = is_tagged.then(|| layout.tag(*id));
@@ -120,7 +126,7 @@ impl View {
     }
 
     /// All buckets, in the order of their numbers.
-    pub fn buckets(&self) -> impl Iterator<Item = &BucketView> {
+    pub fn buckets(&self) -> impl Iterator<Item = &BucketView> + Clone {
         self.buckets.iter().flatten()
     }
 

@@ -49,14 +49,21 @@ async fn tend(shard: &Shard) -> Result<bool, Error> {
             }
             return Ok(false);
         }
-        Some(Note { life, .. }) if is_living && view.bucket(id.bucket).is_some() => live(shard, life).await?,
+        Some(Note { life, .. }) if is_living && view.bucket(id.bucket).is_some() => {
+            // A view has all buckets. If each shard kept one, memory would grow with the square of their number.
+            drop(view);
+            live(shard, life).await?;
+        }
         _ if is_wanted => begin(shard, &view, note).await?,
         Some(Note { life, stage: Stage::Ended }) => {
             if remove_records(shard).await? {
                 site.lives.set(id, Some(Note { life, stage: Stage::Removed }))?;
             }
         }
-        _ => return Ok(epochs.changed().await.is_ok()),
+        _ => {
+            drop(view);
+            return Ok(epochs.changed().await.is_ok());
+        }
     }
     Ok(true)
 }
@@ -168,9 +175,7 @@ fn step(shard: &Shard, is_synced: bool) -> Result<Option<Stepped>, Error> {
     if is_left && replica.raft.log().voters().epoch <= view.epoch() {
         return Ok(None);
     }
-    let stepped = replica.step(&scene, is_synced);
-    shard.queues.lock().busy = None;
-    let stepped = stepped?;
+    let stepped = replica.step(&scene, is_synced)?;
     publish(shard, &mut slot);
     Ok(Some(stepped))
 }

@@ -78,11 +78,15 @@ impl MemoryEngine {
         }
     }
 
-    /// The shard for a write. A bucket without shards has no record to remove.
+    /// The shard for a write. A shard that does not exist has no record to remove.
     fn shard_for(&self, Write { at, record }: &Write<'_>) -> Option<&Mutex<Shard>> {
-        let shards =
-            self.buckets.get(at.bucket).or_else(|| record.map(|_| self.buckets.get_or_add(at.bucket)));
-        Some(shard_of(shards?, at.position))
+        let add = |_| self.buckets.get_or_add(at.bucket).get_or_add(shard_index(at.position));
+        self.shard_of(at).or_else(|| record.map(add))
+    }
+
+    #[inline]
+    fn shard_of(&self, at: &RecordKey<'_>) -> Option<&Mutex<Shard>> {
+        self.buckets.get(at.bucket)?.get(shard_index(at.position))
     }
 
     /// Locks all shards in a fixed order, so that batches cannot deadlock.
@@ -115,10 +119,6 @@ fn shard_index(position: Position) -> usize {
     position.partition(SHARD_BITS).index()
 }
 
-fn shard_of(shards: &[Mutex<Shard>], position: Position) -> &Mutex<Shard> {
-    shards.get(shard_index(position)).expect("every shard exists")
-}
-
 /// Applies a write. Returns the bytes that it adds and those that it frees.
 fn change(shard: &mut Shard, Write { at, record }: &Write<'_>) -> (u64, u64) {
     let before = match record {
@@ -131,8 +131,8 @@ fn change(shard: &mut Shard, Write { at, record }: &Write<'_>) -> (u64, u64) {
 
 impl Engine for MemoryEngine {
     fn read(&self, at: RecordKey<'_>, with: &mut dyn FnMut(Option<&[u8]>)) -> Result<(), Error> {
-        match self.buckets.get(at.bucket) {
-            Some(shards) => with(shard_of(shards, at.position).lock().get((at.position, at.key))),
+        match self.shard_of(&at) {
+            Some(shard) => with(shard.lock().get((at.position, at.key))),
             None => with(None),
         }
         Ok(())
@@ -140,7 +140,7 @@ impl Engine for MemoryEngine {
 
     fn prefetch(&self, bucket: BucketId, positions: &[Position]) {
         let Some(shards) = self.buckets.get(bucket).filter(|_| self.used() >= CACHED_BYTES) else { return };
-        shard::prefetch(positions, |position| shard_of(shards, position));
+        shard::prefetch(positions, |position| shards.get(shard_index(position)));
     }
 
     fn apply(&self, writes: &[Write<'_>]) -> Result<(), Error> {
@@ -169,7 +169,7 @@ impl Engine for MemoryEngine {
         let Some(shards) = self.buckets.get(bucket) else { return Ok(()) };
         let indices = shard_index(start)..=shard_index(Position(*range.end()));
         let mut buffer = KeyBuffer::new();
-        for shard in shards.get(indices).unwrap_or_default() {
+        for shard in shards.range(indices) {
             let shard = shard.lock();
             if shard.is_empty() {
                 continue;

@@ -158,7 +158,7 @@ impl Bucket {
     }
 
     /// Whether the engine stores any record of this bucket.
-    pub(super) fn holds_any(&self) -> Result<bool, Error> {
+    pub(crate) fn holds_any(&self) -> Result<bool, Error> {
         let mut holds_any = false;
         let all = Position(0)..=Position(u64::MAX);
         let scanned = self.engine.scan(self.id, all, None, &mut |_, _, _| {

@@ -1,5 +1,6 @@
 //! The slots with large records. To read one takes milliseconds, so other tasks of the thread must not wait for it.
 
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use slipring_model::{Position, SLOT_COUNT};
@@ -7,25 +8,23 @@ use slipring_tasks::{LARGE_BYTES, run_for};
 
 /// Slots in which a large record was read or stored since the node started.
 pub(super) struct LargeRecords {
-    /// Whether there are any. Most buckets have none.
-    exist: AtomicBool,
-    slots: Box<[AtomicBool]>,
+    /// Absent until there is one. Most buckets have none.
+    slots: OnceLock<Box<[AtomicBool]>>,
 }
 
 impl LargeRecords {
     pub(super) fn new() -> Self {
-        let slots = (0..SLOT_COUNT).map(|_| AtomicBool::new(false)).collect();
-        Self { exist: AtomicBool::new(false), slots }
+        Self { slots: OnceLock::new() }
     }
 
     /// Notes the size of a record.
     #[inline]
     pub(super) fn note(&self, at: Position, bytes: usize) {
+        let none = || (0..SLOT_COUNT).map(|_| AtomicBool::new(false)).collect();
         if bytes >= LARGE_BYTES
-            && let Some(slot) = self.slots.get(usize::from(at.slot().0))
+            && let Some(slot) = self.slots.get_or_init(none).get(usize::from(at.slot().0))
         {
             slot.store(true, Ordering::Relaxed);
-            self.exist.store(true, Ordering::Relaxed);
         }
     }
 
@@ -33,7 +32,7 @@ impl LargeRecords {
     pub(super) fn read<R>(&self, at: Position, read: impl FnOnce() -> R) -> R {
         let is_set = |slot: &AtomicBool| slot.load(Ordering::Relaxed);
         let may_be_large =
-            is_set(&self.exist) && self.slots.get(usize::from(at.slot().0)).is_some_and(is_set);
+            self.slots.get().and_then(|slots| slots.get(usize::from(at.slot().0))).is_some_and(is_set);
         run_for(if may_be_large { LARGE_BYTES } else { 0 }, read)
     }
 }

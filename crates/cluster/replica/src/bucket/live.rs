@@ -1,8 +1,8 @@
 //! The numbers of live keys, of expiring ones and of traces, for each slot. A split never divides a slot, so the numbers stay
 //! valid.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use slipring_model::{PartitionId, Position, SLOT_COUNT};
 use slipring_service::Cell;
@@ -85,32 +85,45 @@ impl Difference {
 /// Three numbers for each slot. Clones share them. Each number changes only under the lock of its partition.
 #[derive(Clone)]
 pub(super) struct Live {
-    keys: Arc<[AtomicU32]>,
+    keys: Arc<SlotCounters>,
     /// The number of keys with a value that expires.
-    ending: Arc<[AtomicU32]>,
+    ending: Arc<SlotCounters>,
     /// The number of traces, also among cells with subkeys.
-    traces: Arc<[AtomicU32]>,
+    traces: Arc<SlotCounters>,
     /// Whether cells with subkeys may expire. They are no keys.
     have_cells_ends: Arc<AtomicBool>,
 }
 
 impl Live {
     pub(super) fn new() -> Self {
-        let zeros = || (0..SLOT_COUNT).map(|_| AtomicU32::new(0)).collect();
-        Self { keys: zeros(), ending: zeros(), traces: zeros(), have_cells_ends: Arc::default() }
+        Self {
+            keys: Arc::default(),
+            ending: Arc::default(),
+            traces: Arc::default(),
+            have_cells_ends: Arc::default(),
+        }
+    }
+
+    /// The memory of the numbers.
+    pub(super) fn bytes(&self) -> usize {
+        self.all().iter().map(|counters| size_of_val(counters.slots())).sum()
+    }
+
+    fn all(&self) -> [&SlotCounters; 3] {
+        [&self.keys, &self.ending, &self.traces]
     }
 
     /// Notes the change of a record.
     pub(super) fn note(&self, at: Position, was: Counts, is: Counts) {
         let slot = usize::from(at.slot().0);
-        change(self.keys.get(slot), was.is_live, is.is_live);
-        change(self.ending.get(slot), was.end.is_some(), is.end.is_some());
+        self.keys.change(slot, was.is_live, is.is_live);
+        self.ending.change(slot, was.end.is_some(), is.end.is_some());
     }
 
     /// Notes the change of a header or a cell.
     #[inline]
     pub(super) fn note_trace(&self, at: Position, was: Counts, is: Counts) {
-        change(self.traces.get(usize::from(at.slot().0)), was.is_trace, is.is_trace);
+        self.traces.change(usize::from(at.slot().0), was.is_trace, is.is_trace);
     }
 
     /// The number of traces of a partition, one of `1 << bits`.
@@ -120,7 +133,7 @@ impl Live {
 
     /// Whether a slot has traces.
     pub(super) fn has_traces(&self, slot: u16) -> bool {
-        self.traces.get(usize::from(slot)).is_some_and(|count| count.load(Ordering::Relaxed) > 0)
+        self.traces.get(usize::from(slot)) > 0
     }
 
     /// Notes the expiry of a cell with a subkey.
@@ -137,7 +150,7 @@ impl Live {
 
     /// Resets the numbers of a partition, one of `1 << bits`, to zero.
     pub(super) fn clear(&self, partition: PartitionId, bits: u8) {
-        for counts in [&self.keys, &self.ending, &self.traces] {
+        for counts in self.all() {
             of(counts, partition, bits).for_each(|count| count.store(0, Ordering::Relaxed));
         }
     }
@@ -154,11 +167,7 @@ impl Live {
 
     /// All numbers.
     pub(super) fn numbers(&self) -> impl Iterator<Item = u32> {
-        self.keys
-            .iter()
-            .chain(self.ending.iter())
-            .chain(self.traces.iter())
-            .map(|count| count.load(Ordering::Relaxed))
+        self.all().into_iter().flat_map(|counters| (0..SLOT_COUNT as usize).map(|slot| counters.get(slot)))
     }
 
     /// The length of the list that `numbers` returns.
@@ -167,25 +176,54 @@ impl Live {
     }
 
     /// Sets all numbers.
-    pub(super) fn set(&self, numbers: impl Iterator<Item = u32>) {
-        let counts = self.keys.iter().chain(self.ending.iter()).chain(self.traces.iter());
-        counts.zip(numbers).for_each(|(count, number)| count.store(number, Ordering::Relaxed));
+    pub(super) fn set(&self, mut numbers: impl Iterator<Item = u32>) {
+        for counters in self.all() {
+            for (slot, number) in (0..SLOT_COUNT as usize).zip(&mut numbers) {
+                if counters.get(slot) != number {
+                    counters.set(slot, number);
+                }
+            }
+        }
     }
 }
 
-fn change(count: Option<&AtomicU32>, was: bool, is: bool) {
-    let Some(count) = count.filter(|_| was != is) else { return };
-    let now = count.load(Ordering::Relaxed);
-    count.store(if is { now.saturating_add(1) } else { now.saturating_sub(1) }, Ordering::Relaxed);
+/// One number for each slot. They take no memory until one of them changes.
+#[derive(Default)]
+struct SlotCounters(OnceLock<Box<[AtomicU32]>>);
+
+impl SlotCounters {
+    /// Empty before the first change.
+    fn slots(&self) -> &[AtomicU32] {
+        self.0.get().map_or(&[], |slots| slots)
+    }
+
+    fn get(&self, slot: usize) -> u32 {
+        self.slots().get(slot).map_or(0, |count| count.load(Ordering::Relaxed))
+    }
+
+    fn set(&self, slot: usize, number: u32) {
+        let slots = self.0.get_or_init(|| (0..SLOT_COUNT).map(|_| AtomicU32::new(0)).collect());
+        if let Some(count) = slots.get(slot) {
+            count.store(number, Ordering::Relaxed);
+        }
+    }
+
+    #[inline]
+    fn change(&self, slot: usize, was: bool, is: bool) {
+        if was != is {
+            let now = self.get(slot);
+            self.set(slot, if is { now.saturating_add(1) } else { now.saturating_sub(1) });
+        }
+    }
 }
 
-fn sum(counts: &[AtomicU32], partition: PartitionId, bits: u8) -> u64 {
+fn sum(counts: &SlotCounters, partition: PartitionId, bits: u8) -> u64 {
     of(counts, partition, bits).map(|count| u64::from(count.load(Ordering::Relaxed))).sum()
 }
 
-fn of(counts: &[AtomicU32], partition: PartitionId, bits: u8) -> impl Iterator<Item = &AtomicU32> {
+fn of(counts: &SlotCounters, partition: PartitionId, bits: u8) -> impl Iterator<Item = &AtomicU32> {
     let [first, last] = [partition.start(bits), partition.end(bits)].map(|at| usize::from(at.slot().0));
-    counts.get(first..=last).unwrap_or_default().iter()
+    counts.slots().get(first..=last).unwrap_or_default().iter()
 }
 
 #[cfg(test)]

@@ -43,7 +43,7 @@ pub(super) struct Partition {
     pub(super) is_global: bool,
     pub(super) traces: Traces,
     /// Present from the first exchange on.
-    pub(super) tree: Option<Tree>,
+    pub(super) tree: Option<Box<Tree>>,
     /// The times at which the values of this partition expire.
     pub(super) ends: Ends,
     /// The position from which the keys are not counted yet.

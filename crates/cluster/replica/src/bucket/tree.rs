@@ -99,7 +99,7 @@ impl Bucket {
         if partition.is_over {
             return Err(Error::unavailable("the partition was just split; try again"));
         }
-        let tree = partition.tree.get_or_insert_with(|| Tree::new(id, self.bits));
+        let tree = partition.tree.get_or_insert_with(|| Box::new(Tree::new(id, self.bits)));
         let Some(from) = tree.unread.take() else { return Ok(()) };
         let (mut visited, mut last, mut has_cleared) = (0, None, false);
         let visit = &mut |position, name: &[u8], record: Option<&[u8]>| {

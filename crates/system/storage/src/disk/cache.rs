@@ -4,7 +4,7 @@
 //! chooses the copies to drop. It learns of hits only once the cache has been full.
 //!
 //! A copy has the length of the key in two bytes, the key, and the record. Keys with one position replace each other, which
-//! is rare. The limit does not count the shards of the engine, about 500 KB for each bucket.
+//! is rare. The limit does not count the shards of the engine, up to 500 KB for each bucket.
 //!
 //! Invariant: after each call, the index has the position of every copy.
 //! Source: S3-FIFO (SOSP 2023), in the library `quick_cache`.

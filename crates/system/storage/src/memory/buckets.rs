@@ -2,6 +2,7 @@
 //!
 //! Source: digital search tree (Coffman and Eve 1970).
 
+use std::ops::RangeInclusive;
 use std::sync::OnceLock;
 
 use parking_lot::Mutex;
@@ -12,27 +13,52 @@ use super::shard::Shard;
 /// A shard holds the positions with the same top bits.
 pub(super) const SHARD_BITS: u8 = 12;
 
+/// So many shards are allocated together. All shards of a bucket take 500 kB, and the log of a strong bucket needs only one.
+const GROUP_SHARDS: usize = 32;
+const GROUPS: usize = (1 << SHARD_BITS) / GROUP_SHARDS;
+
+/// The shards of one bucket, by their indices. A shard exists from the first write to its group on.
+pub(super) struct Shards([OnceLock<Box<[Mutex<Shard>; GROUP_SHARDS]>>; GROUPS]);
+
+impl Shards {
+    #[inline]
+    pub(super) fn get(&self, index: usize) -> Option<&Mutex<Shard>> {
+        self.0.get(index / GROUP_SHARDS)?.get()?.get(index % GROUP_SHARDS)
+    }
+
+    #[inline]
+    pub(super) fn get_or_add(&self, index: usize) -> &Mutex<Shard> {
+        let group = self.0.get(index / GROUP_SHARDS).map(|group| group.get_or_init(Box::default));
+        group.and_then(|group| group.get(index % GROUP_SHARDS)).expect("every position has a shard")
+    }
+
+    /// The existing shards with these indices, in order.
+    pub(super) fn range(&self, indices: RangeInclusive<usize>) -> impl Iterator<Item = &Mutex<Shard>> {
+        indices.filter_map(|index| self.get(index))
+    }
+}
+
 /// A tree of buckets. On each level, one more bit of the id chooses the branch.
 #[derive(Default)]
 pub(super) struct Buckets(OnceLock<Box<Bucket>>);
 
 struct Bucket {
     id: BucketId,
-    shards: Box<[Mutex<Shard>]>,
+    shards: Shards,
     below: [Buckets; 2],
 }
 
 impl Buckets {
     /// The shards of a bucket, if it was ever written to.
     #[inline]
-    pub(super) fn get(&self, id: BucketId) -> Option<&[Mutex<Shard>]> {
+    pub(super) fn get(&self, id: BucketId) -> Option<&Shards> {
         self.find(id, |tree| tree.0.get().map(AsRef::as_ref))
     }
 
     /// The shards of a bucket. Creates them if there are none.
-    pub(super) fn get_or_add(&self, id: BucketId) -> &[Mutex<Shard>] {
+    pub(super) fn get_or_add(&self, id: BucketId) -> &Shards {
         let new = || {
-            let shards = (0..1 << SHARD_BITS).map(|_| Mutex::default()).collect();
+            let shards = Shards([const { OnceLock::new() }; GROUPS]);
             Box::new(Bucket { id, shards, below: Default::default() })
         };
         self.find(id, |tree| Some(tree.0.get_or_init(new))).expect("the first free place gets the bucket")
@@ -45,11 +71,7 @@ impl Buckets {
     }
 
     #[inline]
-    fn find<'b>(
-        &'b self,
-        id: BucketId,
-        open: impl Fn(&'b Self) -> Option<&'b Bucket>,
-    ) -> Option<&'b [Mutex<Shard>]> {
+    fn find<'b>(&'b self, id: BucketId, open: impl Fn(&'b Self) -> Option<&'b Bucket>) -> Option<&'b Shards> {
         let (mut bucket, mut bits) = (open(self)?, id.0);
         while bucket.id != id {
             let [even, odd] = &bucket.below;
@@ -68,9 +90,9 @@ mod tests {
         let (buckets, ids) = (Buckets::default(), [5, 0, 8, 16, 1, u32::MAX, 3, 4].map(BucketId));
         let added = ids.map(|id| {
             assert!(buckets.get(id).is_none());
-            buckets.get_or_add(id).as_ptr()
+            std::ptr::from_ref(buckets.get_or_add(id))
         });
-        assert_eq!(ids.map(|id| buckets.get(id).map(<[_]>::as_ptr)), added.map(Some));
+        assert_eq!(ids.map(|id| buckets.get(id).map(std::ptr::from_ref)), added.map(Some));
         assert_eq!(buckets.ids().len(), ids.len());
     }
 }

@@ -59,11 +59,14 @@ struct Entry {
 ///
 /// A lookup waits for memory five times. Here, each of these steps runs for many records before the next one, so their waits
 /// overlap. Source: group prefetching (Chen et al. 2004).
-pub(super) fn prefetch<'s>(positions: &[Position], shard_of: impl Fn(Position) -> &'s Mutex<Shard>) {
+pub(super) fn prefetch<'s>(positions: &[Position], shard_of: impl Fn(Position) -> Option<&'s Mutex<Shard>>) {
     for positions in positions.chunks(PREFETCH_RECORDS) {
-        positions.iter().for_each(|at| hint_all(shard_of(*at)));
+        positions.iter().filter_map(|at| shard_of(*at)).for_each(hint_all);
         let mut locked = [const { None }; PREFETCH_RECORDS];
-        locked.iter_mut().zip(positions).for_each(|(locked, at)| *locked = shard_of(*at).try_lock());
+        locked
+            .iter_mut()
+            .zip(positions)
+            .for_each(|(locked, at)| *locked = shard_of(*at).and_then(Mutex::try_lock));
         let mut lookups = SmallVec::<[_; PREFETCH_RECORDS]>::new();
         for (shard, at) in locked.iter().zip(positions) {
             if let Some(run) = shard.as_ref().and_then(|shard| shard.0.get(shard.run_of((*at, &[])))) {
@@ -327,8 +330,8 @@ mod tests {
         let _held = busy.lock();
         for at in [0, 2, 400 * 400, 999 * 999, u64::MAX] {
             for shard in [full, busy, empty] {
-                prefetch(&[Position(at)], |_| shard);
-                prefetch(&[Position(at); 40], |_| shard);
+                prefetch(&[Position(at)], |_| Some(shard));
+                prefetch(&[Position(at); 40], |_| Some(shard));
             }
             assert!(!full.is_locked() && !empty.is_locked());
         }

@@ -8,6 +8,7 @@ pub(crate) mod compare;
 use std::cell::Cell;
 use std::time::Duration;
 
+use slipring_clients::ClientMemory;
 use slipring_model::{Error, ErrorKind, limits};
 use slipring_replica::transaction::{self, Runner};
 use slipring_replica::{CellAddress, Executed, Refusal};
@@ -26,8 +27,29 @@ const MOMENT: Duration = Duration::from_millis(5);
 /// The longest run. Other requests on the partition wait for two seconds at most.
 const RUN_MAX: Duration = Duration::from_secs(1);
 
-/// Runs requests on a keyspace, in order.
-pub(crate) fn run_steps(steps: &mut [Box<dyn Operation>], keys: &Keyspace<'_>) -> Result<(), Error> {
+/// Runs requests on a keyspace, in order. Their responses count in `memory`.
+pub(crate) fn run_steps(
+    steps: &mut [Box<dyn Operation>],
+    keys: &Keyspace<'_>,
+    memory: &ClientMemory,
+) -> Result<(), Error> {
+    loop {
+        let Err(error) = run_once(steps, keys, memory) else { return Ok(()) };
+        for step in steps.iter_mut() {
+            step.drop_response();
+        }
+        if !keys.restart() {
+            return Err(error);
+        }
+        keys.check_time()?;
+    }
+}
+
+fn run_once(
+    steps: &mut [Box<dyn Operation>],
+    keys: &Keyspace<'_>,
+    memory: &ClientMemory,
+) -> Result<(), Error> {
     let refused =
         |problem| Err(Error::new(ErrorKind::Invalid, format!("{problem}; nothing was done, split it")));
     if !steps.iter().all(|step| step.is_on_demand()) {
@@ -41,6 +63,8 @@ pub(crate) fn run_steps(steps: &mut [Box<dyn Operation>], keys: &Keyspace<'_>) -
         if bytes > limits::RESPONSE_BYTES_MAX {
             return refused("the replies of the transaction have more than 18 MiB");
         }
+        keys.end_request()?;
+        step.hold_response(memory)?;
     }
     Ok(())
 }
@@ -71,7 +95,7 @@ impl Requests {
                 let mut attempt = |limit| -> Result<Outcome, Error> {
                     end.set(local.now().after(limit));
                     let keys = Keyspace::new(source, context, wants_events);
-                    run_steps(steps, &keys).map(|()| keys.finish())
+                    run_steps(steps, &keys, &self.clients.memory).map(|()| keys.finish())
                 };
                 let first = attempt(MOMENT);
                 let last = if is_over.take() { block_in_place(|| attempt(longest)) } else { first };

@@ -61,7 +61,7 @@ impl Requests {
         let overwrite = executed.overwrite.filter(|_| is_ordered(work.terms.access, policy, &quorums));
         // Without other replicas, no node needs the cell now. But the partition may begin to move before the disk has
         // the cell.
-        let copy = || {
+        let mut copy = || {
             // The cells that a query has found are only in the scope of its request.
             let scope = match work.operation.steps().0 {
                 [step] if step.query().is_some() => step.scope(),
@@ -69,7 +69,7 @@ impl Requests {
             };
             transaction::copy(&bucket.bucket, position, &key, &scope).ok().flatten()
         };
-        let cell = executed.cell.or_else(copy);
+        let cell = executed.cell.or_else(|| copy().map(|cell| self.clients.budget.track(cell)));
         let deadline = work.terms.deadline;
         let entry = WriteEntry {
             machine: WriteCoordinator::new(self.local.me, quorums),

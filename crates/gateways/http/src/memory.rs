@@ -19,6 +19,9 @@ use crate::body::{IncomingBody, until_sent};
 /// The time limit for the rest of a refused body.
 const REFUSED_TIME: Duration = Duration::from_secs(5);
 
+/// A response of this size does not count, so that health checks succeed while the memory is full.
+const FREE_BYTES: usize = 1024;
+
 /// The bodies of this route carry the largest value together with its key and its siblings.
 const RESTORE_PATH: &str = "/v1/backups/steps";
 /// The bodies below this path are streams, and their routes count their own memory.
@@ -39,7 +42,7 @@ pub(super) async fn hold(State(memory): State<ClientMemory>, request: Request, n
         Err(failure) => return failure.into_response(),
     };
     let bytes = response.body().size_hint().exact().and_then(|bytes| usize::try_from(bytes).ok());
-    match memory.hold(bytes.unwrap_or(0)) {
+    match memory.hold(bytes.filter(|bytes| *bytes > FREE_BYTES).unwrap_or(0)) {
         Ok(held) => until_sent(response, &memory, bytes.map(|_| Arc::new(held))),
         Err(refusal) if is_read => Failure::from(refusal).into_response(),
         // The request changed something, so its client gets the response in any case.

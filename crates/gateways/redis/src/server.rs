@@ -98,7 +98,7 @@ impl Server {
             monitors: Monitors::default(),
             pause: Pause::default(),
             denials: Denials::default(),
-            scripts: Scripts::default(),
+            scripts: Scripts::new(limits.memory_bytes),
             finished_batches: AtomicU64::new(0),
             has_changes: changes.is_some(),
             tracking: changes.unwrap_or_default().0,

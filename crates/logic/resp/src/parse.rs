@@ -104,6 +104,12 @@ impl Parser {
         self.found.clear();
     }
 
+    /// The memory for the positions of the arguments of an incomplete command.
+    #[must_use]
+    pub fn held_bytes(&self) -> usize {
+        if self.found.spilled() { self.found.capacity() * size_of::<(usize, usize)>() } else { 0 }
+    }
+
     /// The number of bytes that the buffer needs in addition.
     #[must_use]
     pub fn missing(&self, buffer: &BytesMut) -> usize {

@@ -490,6 +490,20 @@ impl<'c> Cells<'c> {
         !is_usual && self.sets_any_expiry()
     }
 
+    /// The bytes of all values that the request has written so far.
+    #[must_use]
+    #[inline]
+    pub fn written_bytes(&self) -> usize {
+        let value_bytes = |change: &Change| match change {
+            Change::Put { value, .. } | Change::Clear { value: Some(value), .. } => value.len(),
+            _ => 0,
+        };
+        let header = self.change.as_ref().map_or(0, value_bytes);
+        let Some(beside) = &self.beside else { return header };
+        let cells: usize = beside.changes.values().map(value_bytes).sum();
+        header + cells + beside.others.values().map(Self::written_bytes).sum::<usize>()
+    }
+
     fn sets_any_expiry(&self) -> bool {
         let expiry = |change: &Change| match change {
             Change::Put { expires_at, .. } | Change::Clear { expires_at, .. } => *expires_at,

@@ -5,13 +5,14 @@
 use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
 use mlua::{Lua, LuaOptions, RegistryKey, StdLib, Table, Value};
 
 use crate::globals::Globals;
 use crate::host::{Host, Invocation, Stopped};
-use crate::limits::{CACHE_BYTES_MAX, CACHE_CHUNKS_MAX, IDLE_BYTES_MAX, MEMORY_BYTES_MAX};
+use crate::limits::{CACHE_BYTES_MAX, CACHE_CHUNKS_MAX, IDLE_BYTES_MAX, IDLE_FREE_BYTES, MEMORY_BYTES_MAX};
 use crate::native::{VALUE_WORK, describe, until_zero, with_small_input};
 use crate::registration::Registered;
 use crate::resp_writer::Writer;
@@ -22,8 +23,19 @@ thread_local! {
     static IDLE: Cell<Option<Box<Engine>>> = const { Cell::new(None) };
 }
 
+/// The bytes by which the states of all threads exceed `IDLE_FREE_BYTES`, and their limit.
+static KEPT_BYTES: AtomicUsize = AtomicUsize::new(0);
+static KEPT_BYTES_MAX: AtomicUsize = AtomicUsize::new(usize::MAX);
+
+/// Limits the memory of the large Lua states that all threads of this process keep between runs.
+pub fn limit_idle_states(bytes: usize) {
+    KEPT_BYTES_MAX.store(bytes, Ordering::Relaxed);
+}
+
 /// The text of an error is cut to this length.
 const ERROR_BYTES_MAX: usize = 1 << 20;
+/// The memory of a string in a table, besides its bytes.
+const STRING_BYTES: usize = 64;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Kind {
@@ -50,7 +62,15 @@ pub(crate) struct Engine {
     globals: Globals,
     chunks: BTreeMap<(Kind, [u8; 40]), Chunk>,
     source_bytes: usize,
+    /// Its part of `KEPT_BYTES`.
+    kept_bytes: usize,
     lua: Lua,
+}
+
+impl Drop for Engine {
+    fn drop(&mut self) {
+        KEPT_BYTES.fetch_sub(self.kept_bytes, Ordering::Relaxed);
+    }
 }
 
 impl Engine {
@@ -58,11 +78,22 @@ impl Engine {
     pub(crate) fn with<T>(task: impl FnOnce(&mut Self) -> T) -> T {
         let mut engine = IDLE.take().unwrap_or_else(|| Box::new(Self::new().expect("the prelude is valid")));
         let result = task(&mut engine);
-        let Self { run, lua, .. } = &*engine;
-        if run.stop.get().is_none() && !run.has_huge_values() && lua.used_memory() <= IDLE_BYTES_MAX {
+        if engine.run.stop.get().is_none() && !engine.run.has_huge_values() && engine.try_keep() {
             IDLE.set(Some(engine));
         }
         result
+    }
+
+    /// Counts this state among those that threads keep. Returns `false` if it is too large.
+    fn try_keep(&mut self) -> bool {
+        let used = self.lua.used_memory();
+        let bytes = used - used % IDLE_FREE_BYTES;
+        if bytes == self.kept_bytes {
+            return true;
+        }
+        let before = std::mem::replace(&mut self.kept_bytes, bytes);
+        let all = KEPT_BYTES.fetch_add(bytes.wrapping_sub(before), Ordering::Relaxed) + bytes - before;
+        bytes < before || used <= IDLE_BYTES_MAX && all <= KEPT_BYTES_MAX.load(Ordering::Relaxed)
     }
 
     fn new() -> mlua::Result<Self> {
@@ -71,7 +102,7 @@ impl Engine {
         let globals = Globals::new(&lua, &run)?;
         run.watch(&lua)?;
         lua.set_memory_limit(MEMORY_BYTES_MAX)?;
-        Ok(Self { run, globals, chunks: BTreeMap::new(), source_bytes: 0, lua })
+        Ok(Self { run, globals, chunks: BTreeMap::new(), source_bytes: 0, kept_bytes: 0, lua })
     }
 
     /// Returns the compiled source, or an error reply.
@@ -122,6 +153,9 @@ impl Engine {
     ) -> Result<T, Stopped> {
         self.run.begin(&self.lua, value_bytes_max);
         self.globals.json_settings.take();
+        if self.run.limit(&self.lua, host).is_err() {
+            return Err(Stopped::Interrupted);
+        }
         let result = self.lua.scope(|scope| {
             let serve = |_: &Lua, ()| {
                 self.run.serve(host);
@@ -134,6 +168,8 @@ impl Engine {
             self.run.bridge.take();
             Ok(result)
         });
+        // The compiler runs before the next grant.
+        let result = self.lua.set_memory_limit(MEMORY_BYTES_MAX).and(result);
         if let (Ok(Ok(value)), None) = (result, self.run.stop.get()) {
             return Ok(value);
         }
@@ -158,9 +194,11 @@ impl Engine {
         let result = self.hosted(host, longest, || {
             let input = || Ok((self.strings(invocation.keys)?, self.strings(invocation.arguments)?));
             let count = invocation.keys.len() + invocation.arguments.len();
+            let words = invocation.keys.iter().chain(invocation.arguments);
+            self.run.cover(&self.lua, words.map(|word| word.len() + STRING_BYTES).sum())?;
             let (keys, arguments) = with_small_input(&self.lua, count.saturating_mul(longest + 1), input)?;
             let result = task(keys, arguments)?;
-            let mut writer = Writer::new(&self.run, invocation, reply);
+            let mut writer = Writer::new(&self.lua, &self.run, invocation, reply);
             match result {
                 Ok(value) => writer.value(&value, 0),
                 Err(text) => writer.line(b'-', &text),

@@ -2,6 +2,8 @@
 
 use bytes::Bytes;
 
+use crate::limits::MEMORY_BYTES_MAX;
+
 /// The host has ended the script. It keeps the reason itself.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Interrupted;
@@ -17,6 +19,11 @@ pub trait Host {
     /// Lets the host end a long script. The sandbox counts work between ticks, and has no other limit on time.
     fn tick(&mut self) -> Result<(), Interrupted>;
 
+    /// Returns the bytes that the run may use in all: at least `needed`, and `wanted` if the host can spare them.
+    fn grant(&mut self, _needed: usize, _wanted: usize) -> Result<usize, Interrupted> {
+        Ok(MEMORY_BYTES_MAX)
+    }
+
     /// Takes a line of `redis.log`. Levels go from 0 (debug) to 3 (warning).
     fn log(&mut self, level: u8, text: &[u8]);
 }
@@ -26,7 +33,7 @@ pub trait Host {
 pub enum Stopped {
     /// The host returned [`Interrupted`].
     Interrupted,
-    /// The script needed more than [`MEMORY_BYTES_MAX`](crate::MEMORY_BYTES_MAX).
+    /// The script needed more than [`MEMORY_BYTES_MAX`], or one of its allocations exceeded the grant of the host.
     Memory,
     /// The reply is longer than [`Invocation::reply_bytes_max`].
     LargeReply,

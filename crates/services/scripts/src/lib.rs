@@ -36,9 +36,10 @@ mod strings;
 mod tests;
 
 pub use digest::sha1_hex;
+pub use engine::limit_idle_states;
 pub use flags::Flags;
 pub use host::{Host, Interrupted, Invocation, Stopped};
 pub use library::{Library, call_function};
-pub use limits::{MEMORY_BYTES_MAX, SOURCE_BYTES_MAX};
+pub use limits::{COMPILED_GROWTH, MEMORY_BYTES_MAX, SOURCE_BYTES_MAX};
 pub use registration::Function;
 pub use script::Script;

@@ -2,9 +2,13 @@
 
 /// The memory of one run: the Lua state with its garbage, and the buffers of library functions.
 pub const MEMORY_BYTES_MAX: usize = 128 << 20;
+/// Compiled code takes about so many times the bytes of its source.
+pub const COMPILED_GROWTH: usize = 4;
 /// The length of a script, of a library, and of a chunk for `loadstring`.
 pub const SOURCE_BYTES_MAX: usize = 4 << 20;
 
+/// The memory that a run may use beyond the grant of its host. Most scripts need no more.
+pub(crate) const FREE_BYTES: usize = 256 << 10;
 /// The words `elseif` and `break` in one source. The compiler's time grows with the square of their number.
 pub(crate) const JUMPS_MAX: usize = 10_000;
 /// The nesting of replies, JSON and MessagePack, and the recursion of a pattern.
@@ -17,6 +21,8 @@ pub(crate) const TICK_WORK: usize = 16_384;
 pub(crate) const LOAD_WORK_MAX: usize = 40_000_000;
 /// A state that is larger after a run is dropped.
 pub(crate) const IDLE_BYTES_MAX: usize = 16 << 20;
+/// Each thread may keep a state of this size. Larger states share one limit.
+pub(crate) const IDLE_FREE_BYTES: usize = 512 << 10;
 /// The compiled chunks of one thread.
 pub(crate) const CACHE_CHUNKS_MAX: usize = 1000;
 /// The sources of the compiled chunks of one thread.

@@ -2,7 +2,7 @@
 
 use std::io::Write;
 
-use mlua::{Table, Value};
+use mlua::{Lua, Table, Value};
 
 use crate::host::{Invocation, Stopped};
 use crate::limits::DEPTH_MAX;
@@ -11,6 +11,7 @@ use crate::number;
 use crate::run::{Outcome, Run};
 
 pub(crate) struct Writer<'a> {
+    lua: &'a Lua,
     run: &'a Run,
     is_resp3: bool,
     output: &'a mut Vec<u8>,
@@ -18,9 +19,14 @@ pub(crate) struct Writer<'a> {
 }
 
 impl<'a> Writer<'a> {
-    pub(crate) fn new(run: &'a Run, invocation: &Invocation<'_>, output: &'a mut Vec<u8>) -> Self {
+    pub(crate) fn new(
+        lua: &'a Lua,
+        run: &'a Run,
+        invocation: &Invocation<'_>,
+        output: &'a mut Vec<u8>,
+    ) -> Self {
         let output_bytes_max = output.len().saturating_add(invocation.reply_bytes_max);
-        Self { run, is_resp3: invocation.is_resp3, output, output_bytes_max }
+        Self { lua, run, is_resp3: invocation.is_resp3, output, output_bytes_max }
     }
 
     pub(crate) fn value(&mut self, value: &Value, depth: usize) -> Outcome<()> {
@@ -146,6 +152,10 @@ impl<'a> Writer<'a> {
     fn reserve(&mut self, bytes: usize) -> Outcome<()> {
         if self.output.len() + bytes > self.output_bytes_max {
             return Err(self.run.halt(Stopped::LargeReply));
+        }
+        if self.output.len() + bytes > self.output.capacity() {
+            // The buffer exists twice while it grows.
+            self.run.cover(self.lua, 2 * self.output.len() + bytes)?;
         }
         self.run.work(bytes / 16)
     }

@@ -12,13 +12,15 @@ use bytes::Bytes;
 use mlua::{HookTriggers, Lua, Value, VmState};
 
 use crate::host::{Host, Interrupted, Stopped};
-use crate::limits::{MEMORY_BYTES_MAX, TICK_WORK};
+use crate::limits::{FREE_BYTES, MEMORY_BYTES_MAX, TICK_WORK};
 
 /// The instructions between two calls of the hook.
 const HOOK_STEPS: u32 = 64;
 /// If a script may have a value of this size, a single instruction can take milliseconds.
 const HUGE_BYTES: usize = 8 << 20;
 const HOOK_STEPS_HUGE: u32 = 4;
+/// A run asks for so many times the memory that it uses, because a table or a string can double in one instruction.
+const GRANT_GROWTH: usize = 4;
 /// The ticks in a row that may fail because the stack has no room for the bridge.
 const MISSED_TICKS_MAX: u32 = 64;
 
@@ -51,6 +53,7 @@ impl From<&str> for Fault {
 
 pub(crate) enum Request {
     Tick,
+    Grant { needed: usize, wanted: usize },
     Call(Vec<Bytes>),
     MayRun(Vec<Bytes>),
     Log(u8, Vec<u8>),
@@ -79,6 +82,11 @@ pub(crate) struct Run {
     work: Cell<usize>,
     missed_ticks: Cell<u32>,
     held_bytes: Cell<usize>,
+    /// The memory that needs no grant: the state before the run, and a little more.
+    free_bytes: Cell<usize>,
+    granted_bytes: Cell<usize>,
+    /// The run asks for a larger grant once it uses more.
+    ask_above_bytes: Cell<usize>,
     seen_bytes: Cell<usize>,
     /// The largest step by which memory has grown: an estimate of the largest string or table.
     value_bytes_max: Cell<usize>,
@@ -102,6 +110,49 @@ impl Run {
         self.value_bytes_max.set(value_bytes_max);
     }
 
+    /// Limits a run that has just begun to the first grant of its host.
+    pub(crate) fn limit(&self, lua: &Lua, host: &mut dyn Host) -> Outcome<()> {
+        let granted = host.grant(0, 0).map_err(|Interrupted| self.halt(Stopped::Interrupted))?;
+        self.free_bytes.set(lua.used_memory() + FREE_BYTES);
+        self.granted_bytes.set(granted);
+        self.apply_grant(lua, lua.used_memory())
+    }
+
+    /// Makes sure that the grant covers the memory in use, and `more` bytes.
+    #[inline]
+    pub(crate) fn cover(&self, lua: &Lua, more: usize) -> Outcome<()> {
+        self.cover_bytes(lua, lua.used_memory() + self.held_bytes.get() + more)
+    }
+
+    #[inline]
+    fn cover_bytes(&self, lua: &Lua, bytes: usize) -> Outcome<()> {
+        if bytes <= self.ask_above_bytes.get() { Ok(()) } else { self.grow(lua, bytes) }
+    }
+
+    #[cold]
+    fn grow(&self, lua: &Lua, bytes: usize) -> Outcome<()> {
+        let needed = bytes.saturating_sub(self.free_bytes.get()).min(MEMORY_BYTES_MAX);
+        match self.ask(Request::Grant { needed, wanted: GRANT_GROWTH * bytes }) {
+            Ok(()) => self.apply_grant(lua, bytes),
+            Err(Fault::Stop) => Err(Fault::Stop),
+            // The stack has no room for the bridge, so the last grant must do.
+            Err(_) if needed <= self.granted_bytes.get() => Ok(()),
+            Err(_) => Err(self.halt(Stopped::Memory)),
+        }
+    }
+
+    fn apply_grant(&self, lua: &Lua, used: usize) -> Outcome<()> {
+        let limit = MEMORY_BYTES_MAX.min(self.free_bytes.get() + self.granted_bytes.get());
+        let is_final = self.granted_bytes.get() >= MEMORY_BYTES_MAX;
+        self.ask_above_bytes.set(if is_final {
+            usize::MAX
+        } else {
+            used + limit.saturating_sub(used) / GRANT_GROWTH
+        });
+        lua.set_memory_limit(limit)?;
+        Ok(())
+    }
+
     /// Whether the hook has become so frequent that the state should not serve another run.
     pub(crate) fn has_huge_values(&self) -> bool {
         self.value_bytes_max.get() >= HUGE_BYTES
@@ -122,6 +173,7 @@ impl Run {
     /// Counts instructions. Any of them may copy or compare the largest value, and the hook cannot see which did.
     pub(crate) fn step(self: &Rc<Self>, lua: &Lua) -> Outcome<()> {
         let used = lua.used_memory();
+        self.cover_bytes(lua, used + self.held_bytes.get())?;
         let growth = used.saturating_sub(self.seen_bytes.replace(used));
         let largest = self.value_bytes_max.get().max(growth);
         self.value_bytes_max.set(largest);
@@ -140,7 +192,8 @@ impl Run {
         if self.held_bytes.get().saturating_add(lua.used_memory()) > MEMORY_BYTES_MAX {
             return Err(self.halt(Stopped::Memory));
         }
-        Ok(())
+        // Most of these bytes are about to be copied into the Lua state.
+        self.cover(lua, self.held_bytes.get())
     }
 
     pub(crate) fn release(&self, bytes: usize) {
@@ -160,6 +213,9 @@ impl Run {
     pub(crate) fn serve(&self, host: &mut dyn Host) {
         let result = match self.request.take() {
             Some(Request::Tick) => host.tick(),
+            Some(Request::Grant { needed, wanted }) => {
+                host.grant(needed, wanted).map(|bytes| self.granted_bytes.set(bytes))
+            }
             Some(Request::Call(command)) => {
                 host.call(&command, self.is_resp3.get(), &mut self.reply.borrow_mut())
             }

@@ -13,6 +13,9 @@ struct TestHost {
     ticks: usize,
     ticks_max: Option<usize>,
     calls: usize,
+    /// The most memory that the host grants, and never more than a run asks for.
+    budget: Option<usize>,
+    granted: usize,
     lines: Vec<(u8, Vec<u8>)>,
 }
 
@@ -45,6 +48,12 @@ impl Host for TestHost {
     fn tick(&mut self) -> Result<(), Interrupted> {
         self.ticks += 1;
         if self.ticks_max.is_some_and(|most| self.ticks > most) { Err(Interrupted) } else { Ok(()) }
+    }
+
+    fn grant(&mut self, needed: usize, wanted: usize) -> Result<usize, Interrupted> {
+        let Some(budget) = self.budget else { return Ok(crate::MEMORY_BYTES_MAX) };
+        self.granted = wanted.clamp(self.granted, budget);
+        if needed <= budget { Ok(self.granted) } else { Err(Interrupted) }
     }
 
     fn log(&mut self, level: u8, text: &[u8]) {

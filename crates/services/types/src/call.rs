@@ -77,10 +77,11 @@ impl<'c> Call<'c> {
         client: Client,
         out: &'c mut Vec<u8>,
     ) -> Self {
+        keys.begin_command();
         Self {
             keys,
             words,
-            out: Reply::new(out, client.is_resp3),
+            out: Reply::new(out, client.is_resp3).counted_in(keys),
             client,
             blocked: None,
             collected_bytes: Cell::new(0),
@@ -193,6 +194,7 @@ impl<'c> Call<'c> {
             let message = "the command needs more than 64 MiB for its members; nothing was done: work on parts of the keys";
             return Err(Error::new(ErrorKind::Invalid, message));
         }
+        self.keys.hold_for_command(member.len() + MEMBER_BYTES)?;
         self.keys.step().map(|()| Bytes::copy_from_slice(member))
     }
 }

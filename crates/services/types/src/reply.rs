@@ -5,18 +5,29 @@ use std::io::Write as _;
 use slipring_formats::double;
 use slipring_model::{Error, ErrorKind, limits};
 use slipring_service::RedisReply;
+use slipring_service::keyspace::Keyspace;
+
+/// The bytes around a string.
+const FRAMING_BYTES: usize = 16;
 
 /// The reply to one command.
 pub struct Reply<'r> {
     out: &'r mut Vec<u8>,
     start: usize,
+    /// Counts the memory of the reply.
+    keys: Option<&'r Keyspace<'r>>,
     pub(crate) is_resp3: bool,
 }
 
 impl<'r> Reply<'r> {
     /// A reply at the end of `out`.
     pub fn new(out: &'r mut Vec<u8>, is_resp3: bool) -> Self {
-        Self { start: out.len(), out, is_resp3 }
+        Self { start: out.len(), out, keys: None, is_resp3 }
+    }
+
+    /// The same reply, which counts in the memory of a transaction.
+    pub(crate) fn counted_in(self, keys: &'r Keyspace<'r>) -> Self {
+        Self { keys: Some(keys), ..self }
     }
 
     /// Replaces the reply by an error.
@@ -30,11 +41,19 @@ impl<'r> Reply<'r> {
     /// Writes a string.
     ///
     /// # Errors
-    /// The reply is too large.
+    /// The reply is too large, or the node has no memory for it.
     pub fn bulk(&mut self, bytes: &[u8]) -> Result<(), Error> {
         if self.mark() - self.start + bytes.len() > limits::RESPONSE_BYTES_MAX {
             let message = "the reply has more than 18 MiB; nothing was done: read the key in parts, by a range or a cursor";
             return Err(Error::new(ErrorKind::Invalid, message));
+        }
+        let needed = self.out.len() + bytes.len() + FRAMING_BYTES;
+        if needed > self.out.capacity() {
+            let capacity = needed.max(2 * self.out.capacity());
+            if let Some(keys) = self.keys {
+                keys.hold_for_command(capacity - self.out.capacity())?;
+            }
+            self.out.reserve_exact(capacity - self.out.len());
         }
         self.prefixed(b'$', bytes.len() as u64);
         self.out.extend_from_slice(bytes);

@@ -11,7 +11,8 @@ use slipring_model::{Error, ErrorKind};
 use slipring_tasks::warn_limited;
 use tokio::time::Instant;
 
-use crate::clients::{ClientMemory, UserLimits};
+use crate::clients::UserLimits;
+use crate::pool::ClientMemory;
 
 const SECOND_NS: u64 = 1_000_000_000;
 

@@ -129,6 +129,7 @@ impl Bucket {
             troubles: self.troubles.clone(),
             orders: Orders::default(),
             summaries: super::summaries::Budget::default(),
+            execution: self.execution.clone(),
             large: self.large.clone(),
             evictor: self.evictor.clone(),
             has_forgotten: self.has_forgotten.clone(),

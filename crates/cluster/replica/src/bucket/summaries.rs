@@ -20,7 +20,7 @@ use slipring_storage::{Write, memory_of_process};
 use super::{Bucket, Partition, decode};
 use crate::failure::stored;
 
-/// The summaries of a bucket have at most this share of the node's memory, and at most so many bytes.
+/// The summaries of all buckets have at most this share of the node's memory, and at most so many bytes.
 const MEMORY_SHARE: u64 = 8;
 const BYTES_MAX: u64 = 1 << 30;
 /// A key with fewer cells is read again for each request.
@@ -233,7 +233,29 @@ impl Bucket {
 
     /// Drops summaries that were not used lately, by the CLOCK algorithm. The caller holds no partition.
     pub(super) fn make_room_for_summaries(&self) {
-        let is_full = || self.summaries.bytes.load(Ordering::Relaxed) > bytes_max();
+        self.shrink_summaries(bytes_max());
+    }
+
+    /// Drops summaries until those of all buckets together are within the limit. The buckets that come first lose theirs first.
+    ///
+    /// Returns whether they were over the limit.
+    pub fn share_room_for_summaries<'b>(buckets: impl Iterator<Item = &'b Self> + Clone) -> bool {
+        let bytes = |bucket: &Self| bucket.summaries.bytes.load(Ordering::Relaxed);
+        let mut excess = buckets.clone().map(bytes).sum::<usize>().saturating_sub(bytes_max());
+        let was_over = excess > 0;
+        for bucket in buckets {
+            if excess == 0 {
+                break;
+            }
+            let before = bytes(bucket);
+            bucket.shrink_summaries(before.saturating_sub(excess));
+            excess = excess.saturating_sub(before.saturating_sub(bytes(bucket)));
+        }
+        was_over
+    }
+
+    fn shrink_summaries(&self, limit: usize) {
+        let is_full = || self.summaries.bytes.load(Ordering::Relaxed) > limit;
         for _ in (0..2 * self.partitions.len()).take_while(|_| is_full()) {
             let next = self.summaries.hand.fetch_add(1, Ordering::Relaxed) % self.partitions.len();
             if let Some(mut partition) = self.partitions.get(next).and_then(|partition| partition.try_lock())

@@ -22,6 +22,7 @@ use tokio::sync::oneshot;
 use crate::copies::wait_for_copy;
 use crate::failure::{too_few, unknown_bucket};
 use crate::in_flight::{Nodes, Terms, Work};
+use crate::memory::limit_summaries;
 use crate::operation::Operation;
 use crate::operation::events::Events;
 use crate::operation::needs::OnDemand;
@@ -154,6 +155,7 @@ impl Requests {
         let (position, end) =
             (Position::of(key), self.local.now().after(self.local.timeouts.request * SUMMARY_TIMEOUTS));
         let mut turn = None;
+        let mut keeps_turn = false;
         while self.local.now() < end {
             let view = self.local.view();
             let (bucket, place) = view.place(bucket, position).ok_or_else(unknown_bucket)?;
@@ -163,9 +165,13 @@ impl Requests {
             if let Some(found) = look(&bucket.bucket)? {
                 return Ok(found);
             }
+            // Keys that do not fit together would displace each other before any is whole, so they are read one after another.
+            keeps_turn |= turn.is_some() && limit_summaries(&view, Some(&bucket.bucket));
             tokio::task::yield_now().await;
-            drop(turn.take());
-            turn = Some(self.summarizing.lock().await);
+            if !keeps_turn {
+                drop(turn.take());
+                turn = Some(self.summarizing.lock().await);
+            }
         }
         Err(still_reading())
     }

@@ -7,7 +7,12 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use slipring_model::{Error, ErrorKind, NodeId, limits};
 use slipring_peering::Peering;
-use slipring_wire::Reply;
+use slipring_wire::{Message, Reply};
+
+/// A response of this size reaches a peer even while its queue is full.
+const SMALL_RESPONSE_BYTES: usize = 1024;
+/// So does a message of this size with responses and errors.
+const SMALL_MESSAGE_BYTES: usize = 128 * 1024;
 
 /// Stands for a large response in the reply to a batch. The peer reads it only if the response itself was not sent.
 const SENT_APART: &str = "the request was run, but its large response has not reached the node of the client";
@@ -46,27 +51,68 @@ impl Forwarder {
     pub(crate) fn answer(
         &self,
         encode: &mut dyn FnMut(&mut Vec<u8>) -> Result<(), Error>,
+        is_read: bool,
         peering: &Peering,
     ) {
+        let to = match self {
+            Self::Single { node, .. } => *node,
+            Self::Batch { reply, .. } => reply.node,
+        };
+        let encode = &mut |bytes: &mut Vec<u8>| {
+            let start = bytes.len();
+            encode(bytes)?;
+            check_room_for_response(peering, to, bytes.len() - start, is_read)
+                .inspect_err(|_| bytes.truncate(start))
+        };
+        let send = |id, reply| match peering.takes_more(to) {
+            true => peering.answer(to, id, reply),
+            false => send_past_queue(peering, to, Message::Reply { id, reply }),
+        };
         match self {
-            Self::Single { node, id } => {
+            Self::Single { id, .. } => {
                 let mut bytes = Vec::new();
                 let reply = encode(&mut bytes).map_or_else(Reply::from, |()| Reply::Executed(bytes.into()));
-                peering.answer(*node, *id, reply);
+                send(*id, reply);
             }
             Self::Batch { reply: batch, index } => {
                 // The lock keeps each large response before the reply to the batch.
-                batch
-                    .responses
-                    .lock()
-                    .add(*index, encode, |reply| peering.answer(batch.node, batch.id, reply));
+                batch.responses.lock().add(*index, encode, |reply| send(batch.id, reply));
             }
         }
     }
 
     /// Sends an error.
     pub(crate) fn refuse(&self, error: Error, peering: &Peering) {
-        self.answer(&mut |_| Err(error.clone()), peering);
+        self.answer(&mut |_| Err(error.clone()), false, peering);
+    }
+}
+
+/// Checks that a response can travel to the node of its client. An error is better than a dropped response, because it comes at once.
+///
+/// # Errors
+/// The queue for that node is full.
+pub fn check_room_for_response(
+    peering: &Peering,
+    to: NodeId,
+    bytes: usize,
+    is_read: bool,
+) -> Result<(), Error> {
+    if bytes <= SMALL_RESPONSE_BYTES || peering.takes_more(to) {
+        return Ok(());
+    }
+    Err(match is_read {
+        true => Error::new(
+            ErrorKind::Overloaded,
+            "too many replies wait for the node of the client; nothing was done: back off and try again",
+        ),
+        false => Error::new(ErrorKind::OutcomeUnknown, SENT_APART),
+    })
+}
+
+/// Sends the outcomes of requests to a peer whose queue is full, if they are small. Their clients would otherwise wait in vain.
+pub fn send_past_queue(peering: &Peering, to: NodeId, message: Message) {
+    if message.weight() > SMALL_MESSAGE_BYTES || peering.transport().send_urgent(to, message).is_err() {
+        peering.metrics.replies_dropped.inc();
     }
 }
 

@@ -140,8 +140,11 @@ impl Operation for Together {
     fn answer(&mut self, result: Result<(), Error>, peering: &Peering, memory: &ClientMemory) {
         match self.peer.take() {
             Some(forwarder) => {
-                forwarder
-                    .answer(&mut |bytes| result.clone().and_then(|()| self.encode_response(bytes)), peering);
+                forwarder.answer(
+                    &mut |bytes| result.clone().and_then(|()| self.encode_response(bytes)),
+                    self.is_read(),
+                    peering,
+                );
             }
             None => self.steps.drain(..).for_each(|mut step| step.answer(result.clone(), peering, memory)),
         }

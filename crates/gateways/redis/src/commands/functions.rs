@@ -9,7 +9,7 @@ use bytes::Bytes;
 use slipring_formats::rdb::{self, Invalid};
 use slipring_model::{Pattern, limits};
 use slipring_resp::Command;
-use slipring_scripts::{Function, Library};
+use slipring_scripts::{COMPILED_GROWTH, Function, Library};
 use slipring_service::keyspace::OWN_RECORD_KEY;
 use slipring_tasks::block_in_place;
 
@@ -170,7 +170,7 @@ async fn load(session: &mut Session, command: &Command, length: usize) -> Result
             String::from_utf8_lossy(shown(&argument(command, at)))
         ));
     }
-    let library = block_in_place(|| Library::load(Bytes::copy_from_slice(&argument(command, length - 1))))?;
+    let library = load_library(session, Bytes::copy_from_slice(&argument(command, length - 1)))?;
     change(session, |all| with(all, &library, length > 3)).await?;
     session.writer.bulk(library.name.as_bytes());
     Ok(())
@@ -183,7 +183,7 @@ async fn restore(session: &mut Session, command: &Command) -> Result<(), String>
             "ERR Wrong restore policy given, value should be either FLUSH, APPEND or REPLACE.".to_owned()
         );
     }
-    let libraries = libraries_in(&argument(command, 2))?;
+    let libraries = libraries_in(session, &argument(command, 2))?;
     let add = |mut all: Vec<Library>| {
         all.retain(|_| policy != "flush");
         libraries.iter().try_fold(all, |all, library| with(all, library, policy == "replace"))
@@ -213,14 +213,24 @@ fn payload_of(libraries: &[Library]) -> Vec<u8> {
     rdb::dump_libraries(&libraries.iter().map(|library| library.code.clone()).collect::<Vec<_>>())
 }
 
-fn libraries_in(payload: &[u8]) -> Result<Vec<Library>, String> {
+/// Compiles a library and runs its top level, within the memory budget of the node.
+fn load_library(session: &Session, code: Bytes) -> Result<Library, String> {
+    /// The top level gets the available memory divided by this. Its need is unknown, and other requests run beside it.
+    const SHARE: usize = 4;
+    let pool = session.node.memory_budget().execution();
+    let granted = (pool.available() / SHARE).min(slipring_scripts::MEMORY_BYTES_MAX);
+    let _held = pool.hold(granted + COMPILED_GROWTH * code.len()).map_err(|error| error_text(&error))?;
+    block_in_place(|| Library::load_within(code, granted))
+}
+
+fn libraries_in(session: &Session, payload: &[u8]) -> Result<Vec<Library>, String> {
     let codes =
         rdb::restore_libraries(payload, 2 * limits::VALUE_BYTES_MAX).map_err(|invalid| match invalid {
             Invalid::Checksum => "ERR DUMP payload version or checksum are wrong",
             Invalid::Type => "ERR given type is not a function",
             Invalid::Value | Invalid::TooLarge => "ERR Failed loading library payload",
         })?;
-    block_in_place(|| codes.into_iter().map(Library::load).collect())
+    codes.into_iter().map(|code| load_library(session, code)).collect()
 }
 
 async fn ask(session: &mut Session, task: Task) -> Result<Response, String> {
@@ -243,7 +253,7 @@ async fn current(session: &mut Session) -> Result<Arc<Functions>, String> {
     }
     let functions = Arc::new(Functions {
         version,
-        libraries: if reply.is_empty() { Vec::new() } else { libraries_in(&reply)? },
+        libraries: if reply.is_empty() { Vec::new() } else { libraries_in(session, &reply)? },
     });
     let mut copies = session.server.scripts.functions.lock();
     copies.retain(|bucket, _| session.node.has_bucket(*bucket));

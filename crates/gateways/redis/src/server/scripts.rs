@@ -6,15 +6,17 @@ use std::sync::Arc;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use slipring_model::BucketId;
-use slipring_scripts::{Library, Script};
+use slipring_scripts::{Library, SOURCE_BYTES_MAX, Script};
 
 /// The most bytes of scripts from `SCRIPT LOAD`, and of those from `EVAL`. The oldest go first, and clients send them again.
 const BYTES_MAX: usize = 32 * 1024 * 1024;
+/// On a small node, each of these caches has the memory for clients divided by this. So have the idle Lua states.
+const MEMORY_SHARE: usize = 8;
 /// The memory of a script besides its text.
 const SCRIPT_BYTES: usize = 256;
 
-#[derive(Default)]
 pub(crate) struct Scripts {
+    bytes_max: usize,
     /// Apart, so that a client that sends ever new scripts with `EVAL` does not displace loaded ones.
     loaded: Mutex<Cache>,
     evaluated: Mutex<Cache>,
@@ -36,6 +38,18 @@ struct Cache {
 }
 
 impl Scripts {
+    /// Begins without a script, on a node with so many bytes for clients.
+    pub(crate) fn new(clients_bytes: usize) -> Self {
+        let share = (clients_bytes / MEMORY_SHARE).max(SOURCE_BYTES_MAX + SCRIPT_BYTES);
+        slipring_scripts::limit_idle_states(share);
+        Self {
+            bytes_max: share.min(BYTES_MAX),
+            loaded: Mutex::default(),
+            evaluated: Mutex::default(),
+            functions: Mutex::default(),
+        }
+    }
+
     /// The script with a digest, in any case.
     pub(crate) fn get(&self, sha: &[u8]) -> Option<Script> {
         let mut sha: [u8; 40] = sha.try_into().ok()?;
@@ -56,7 +70,7 @@ impl Scripts {
             cache.order.push_back(script.sha);
             cache.bytes += body.len() + SCRIPT_BYTES;
         }
-        while cache.bytes > BYTES_MAX
+        while cache.bytes > self.bytes_max
             && let Some(oldest) = cache.order.pop_front()
         {
             cache.bytes -= cache.by_sha.remove(&oldest).map_or(0, |script| script.body.len() + SCRIPT_BYTES);

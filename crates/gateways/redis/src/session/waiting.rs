@@ -14,6 +14,7 @@ use slipring_tasks::{Company, let_others_run};
 use tokio::time::Instant;
 
 use super::batches::Batches;
+use super::fan_out::FanOut;
 use super::meter::Run;
 use super::posted::Posted;
 use super::{SMALL_BYTES, Session, meter};
@@ -40,6 +41,7 @@ pub(super) struct Waiting {
     company: Company,
     replies: VecDeque<Reply>,
     pub(super) batches: Batches,
+    pub(super) fan_out: FanOut,
     /// The number of commands in all [`Content::Posted`].
     posted: usize,
     /// The bytes of finished replies in the queue.
@@ -123,6 +125,7 @@ impl Waiting {
             company: Company::default(),
             replies: VecDeque::new(),
             batches: Batches::default(),
+            fan_out: FanOut::default(),
             posted: 0,
             reply_bytes: 0,
             value_bytes: 0,
@@ -140,7 +143,9 @@ impl Waiting {
     }
 
     pub(super) fn is_full(&self) -> bool {
-        self.len() + self.posted >= limits::PIPELINE_IN_FLIGHT_MAX || self.bytes() >= limits::REPLY_BYTES_MAX
+        self.len() + self.posted >= limits::PIPELINE_IN_FLIGHT_MAX
+            || self.bytes() >= limits::REPLY_BYTES_MAX
+            || self.fan_out.is_full()
     }
 
     pub(super) fn push(&mut self, content: Content) {
@@ -259,6 +264,7 @@ impl Session {
         self.waiting.turn.run();
         let Some(Reply { content, run, is_hidden }) = self.waiting.replies.pop_front() else {
             self.waiting.turn.make_way();
+            self.release_fan_out();
             self.waiting.has_hidden_keys = false;
             self.waiting.busy_keys.clear();
             self.waiting.busy_keys.shrink_to(KEYS_KEPT);
@@ -351,7 +357,7 @@ impl Session {
     pub(super) fn counted(&mut self, outcome: RedisOutcome, is_write: bool) -> Result<RedisOutcome, Error> {
         let bytes = outcome.reply.held_bytes();
         self.waiting.value_bytes += bytes;
-        if bytes == 0 || self.has_room() {
+        if bytes == 0 || self.has_room_for_reply(is_write && bytes > SMALL_BYTES) {
             return Ok(outcome);
         }
         self.waiting.value_bytes -= bytes;
@@ -359,7 +365,7 @@ impl Session {
     }
 
     /// Subtracts values that were written or dropped.
-    fn release(&mut self, bytes: usize) {
+    pub(super) fn release(&mut self, bytes: usize) {
         self.waiting.value_bytes = self.waiting.value_bytes.saturating_sub(bytes);
     }
 

@@ -66,6 +66,24 @@ fn stop_in_a_command_cannot_be_caught() {
 }
 
 #[test]
+fn run_stays_within_the_grant_of_its_host() {
+    let within =
+        |source, budget| run_with(source, &[], &mut TestHost { budget: Some(budget), ..TestHost::default() });
+    assert_eq!(within("return redis.call('ping')", 0).unwrap(), "+PONG|");
+    let growing = [
+        "local t = {} for i = 1, 2e4 do t[i] = {i} end",
+        "local s = ('x'):rep(2e6)",
+        "local t, s = {}, ('x'):rep(1e3) for i = 1, 1e3 do t[i] = s end return t",
+    ];
+    for source in growing {
+        assert!(within(source, 16 << 20).is_ok(), "{source}");
+        assert!(within(source, 256 << 10).is_err(), "{source}");
+    }
+    let sudden = format!("local s = ('x'):rep(1e5) pcall(function() return s{} end)", " .. s".repeat(50));
+    assert_eq!(within(&sudden, 16 << 20), Err(Stopped::Memory));
+}
+
+#[test]
 fn memory_limit_cannot_be_caught() {
     let doubling = "function() local s = 'x' while true do s = s .. s end end";
     let sources = [

@@ -21,6 +21,9 @@ use crate::set::Set;
 use crate::sorted_set::SortedSet;
 use crate::stream::{Id, Stream, words_of};
 
+/// The first limit for the value of a payload.
+const DECODED_BYTES_MIN: usize = 32 * 1024;
+
 pub(super) const COMMANDS: &[Command] = &[shared("dump", READS, dump), shared("restore", WRITE, restore)];
 
 fn dump(call: &mut Call<'_>) -> Done {
@@ -32,6 +35,22 @@ fn dump(call: &mut Call<'_>) -> Done {
         .as_ref()
         .map(rdb::dump);
     Ok(call.out.optional(payload.as_deref())?)
+}
+
+/// Decodes a payload. Compression hides the size of its value, so the limit doubles until the value fits.
+fn decode(call: &Call<'_>, payload: &[u8]) -> Result<Result<Value, rdb::Invalid>, Error> {
+    let mut held = 0;
+    let mut limit = (2 * payload.len()).clamp(DECODED_BYTES_MIN, COLLECTED_BYTES_MAX);
+    loop {
+        call.keys.hold_for_command(limit - held)?;
+        held = limit;
+        match rdb::restore(payload, limit) {
+            Err(rdb::Invalid::TooLarge) if limit < COLLECTED_BYTES_MAX => {
+                limit = COLLECTED_BYTES_MAX.min(2 * limit)
+            }
+            decoded => return Ok(decoded),
+        }
+    }
 }
 
 fn value_of(call: &Call<'_>, header: Header) -> Done<Value> {
@@ -105,7 +124,7 @@ fn restore(call: &mut Call<'_>) -> Done {
         return strings::run("restore", call, &mut Effects::default());
     };
     ensure(replaces || keys.get(key)?.is_none(), "BUSYKEY Target key name already exists.")?;
-    let value = match rdb::restore(&payload, COLLECTED_BYTES_MAX) {
+    let value = match decode(call, &payload)? {
         Ok(Value::String(string)) if string.len() > limits::VALUE_BYTES_MAX => {
             return Err("ERR Bad data format".into());
         }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
 use bytes::Bytes;
+use slipring_clients::Reservation;
 use slipring_model::{Dot, Error, ErrorKind, Mutant, Position, limits, record_name};
 use slipring_service::keyspace::slice_of_name;
 use slipring_service::{Cell, Scope};
@@ -31,18 +32,21 @@ pub(super) fn touch(
     at: Position,
     key: &Bytes,
     scope: &Scope,
+    memory: &Reservation<'_>,
 ) -> Result<(), Error> {
     for name in std::iter::once(key).chain(&scope.names) {
         let Entry::Vacant(entry) = records.entry(name.clone()) else { continue };
         let record = record_beside(bucket, at, name)?;
         *bytes += name.len() + record.as_ref().map_or(0, Vec::len);
         check_size(*bytes)?;
+        memory.resize(*bytes)?;
         entry.insert(Touched { record, difference: None });
     }
     for header in &scope.whole {
         for (name, record) in cells_of(bucket, header, bytes)? {
             records.entry(name).or_insert(Touched { record: Some(record), difference: None });
         }
+        memory.resize(*bytes)?;
     }
     Ok(())
 }

@@ -1,0 +1,50 @@
+//! The part of a replica in the memory budget of its node: the index of its log, and the entries that it keeps in memory.
+//!
+//! Invariant: while the pool of the shards is over its limit, no replica above its equal share grows by applied entries. So these
+//! take at most twice that limit, however many shards the node has.
+
+use slipring_requests::Held;
+
+use super::{Replica, Scene};
+
+/// The memory of one entry in the index of a log.
+pub(super) const INDEX_ENTRY_BYTES: u64 = 64;
+
+/// An entry is copied into a batch for the store, and into messages.
+const COPIES_OF_ENTRY: usize = 2;
+
+/// The bytes that one replica holds in the budget.
+pub(super) struct LogMemory {
+    /// The index, and the applied entries.
+    history: Held,
+    /// The other entries belong to running requests. A large one must not shorten the history of all shards.
+    unapplied: Held,
+}
+
+impl LogMemory {
+    pub(super) fn new(scene: &Scene<'_>) -> Self {
+        let budget = &scene.shard.site.requests().clients.budget;
+        Self { history: budget.shards().held(), unapplied: budget.execution().held() }
+    }
+}
+
+impl Replica {
+    /// Reports the memory of this replica. An entry exists whether there is room or not, but the next large request finds less.
+    pub(super) fn count_memory(&mut self) {
+        let log = self.raft.log();
+        let applied = self.raft.applied().0.index;
+        let before_tail = self.tail.front().map_or(applied, |entry| entry.id.index.saturating_sub(1));
+        let index_bytes = (log.last().index - log.base().index) * INDEX_ENTRY_BYTES;
+        self.memory.history.set((index_bytes + log.bytes_between(before_tail, applied)) as usize);
+        self.memory.unapplied.set(COPIES_OF_ENTRY * log.bytes_between(applied, log.last().index) as usize);
+    }
+}
+
+/// The bytes that a replica may use for the index of its applied entries, and again for those entries themselves.
+pub(super) fn history_bytes_max(scene: &Scene<'_>) -> u64 {
+    let pool = scene.shard.site.requests().clients.budget.shards();
+    if pool.bytes() <= pool.bytes_max() {
+        return u64::MAX;
+    }
+    (pool.bytes_max() / scene.view.layout.shards().count().max(1) / 2) as u64
+}

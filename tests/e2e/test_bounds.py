@@ -1,7 +1,6 @@
 """Bounds of disk and memory: a node that fills its disk can be emptied, and a node fits into its control group."""
 
 import os
-import pathlib
 import random
 import shutil
 import subprocess
@@ -9,7 +8,8 @@ import subprocess
 import pytest
 import redis
 
-from conftest import BINARY, Node, slipring, wait_until
+from confined import control_group
+from conftest import Node, slipring, wait_until
 from operated import metric
 from strong import bucket
 
@@ -34,36 +34,11 @@ def small_disk(node):
     subprocess.run(["umount", "-l", node.data], check=True)
 
 
-def own_group(root):
-    """The control group of the tests in version 1. Below it, their own limit holds for the node too."""
-    groups = pathlib.Path("/proc/self/cgroup").read_text()
-    own = root / groups.partition(":memory:/")[2].partition("\n")[0]
-    return own if own.is_dir() else root
-
-
 @pytest.fixture
-def confine(node, tmp_path):
+def confine(node):
     """Makes the next starts of the node run in a control group with so many MiB."""
-    root = pathlib.Path("/sys/fs/cgroup")
-    is_old = (root / "memory").is_dir()
-    group = (own_group(root / "memory") if is_old else root) / f"slipring-test-{os.getpid()}"
-    limit = group / ("memory.limit_in_bytes" if is_old else "memory.max")
-    try:
-        group.mkdir()
-    except OSError as error:
-        pytest.skip(f"this machine allows no new control group: {error}")
-
-    def set_limit(mib):
-        if not limit.exists():
-            pytest.skip("new control groups have no memory controller")
-        limit.write_text(str(mib * MIB))
-        node.binary = tmp_path / "confined"
-        node.binary.write_text(f'#!/bin/sh\necho $$ > "{group}/cgroup.procs" && exec "{BINARY}" "$@"\n')
-        node.binary.chmod(0o700)
-
-    yield set_limit
-    node.kill()
-    group.rmdir()
+    with control_group(node) as set_limit:
+        yield set_limit
 
 
 def client(node, bucket=0):

@@ -3,12 +3,14 @@
 //! A backup notes a mark in the log, and then reads pages and the entries after the mark in turns. Entries have whole records, so
 //! the pages and the entries up to any index after the last page are the shard at that index.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use slipring_model::{Error, ErrorKind, Position};
 use slipring_replica::{Class, PIECE_RECORDS, changes};
+use slipring_ring::INTENTS_LEVEL;
 use slipring_service::{Cell, SavedRecord};
 use slipring_shard::{Body as EntryBody, Entry};
 use slipring_tasks::Boxed;
@@ -16,6 +18,7 @@ use slipring_wire::SavedPage;
 use tokio::time::Instant;
 
 use crate::chores;
+use crate::holds::LogHold;
 use crate::message::{Body, Chore, LogMark, Page};
 use crate::shard::Shard;
 
@@ -94,6 +97,23 @@ impl ShardBackup {
         Boxed::new(async move { chores::run(&self.0, Chore::Load { records, revision }).await.map(drop) })
     }
 
+    /// Tells the replicas which entries a reader still needs. Followers keep them too, because one of them may lead next.
+    pub fn hold(&self, hold: LogHold) {
+        let shard = &self.0;
+        let view = shard.site.local.view();
+        let holders = view.layout.shard_holders(shard.id.bucket, shard.id.number);
+        let Some(holders) = holders.filter(|_| view.level >= INTENTS_LEVEL) else { return };
+        let nodes: BTreeSet<_> =
+            holders.replicas.iter().chain(holders.target()).map(|replica| replica.node).collect();
+        for node in nodes {
+            if node == shard.site.local.me {
+                note_hold(shard, hold);
+            } else {
+                shard.site.send(node, shard.id, &Body::Hold(hold));
+            }
+        }
+    }
+
     async fn ask_log(&self, after: Option<LogMark>) -> Result<(LogMark, Vec<Entry>), Error> {
         let (shard, site) = (&self.0, &self.0.site);
         match shard.leader().ok_or_else(no_leader)?.node {
@@ -101,6 +121,12 @@ impl ShardBackup {
             node => site.ask((node, shard.id), &Body::Entries { after }, PATIENCE).await,
         }
     }
+}
+
+pub(crate) fn note_hold(shard: &Shard, hold: LogHold) {
+    shard.holds.lock().note(hold, shard.site.local.now());
+    // Writes may have waited for this report.
+    shard.wake_replica.notify_one();
 }
 
 /// The next records of this node's replica, as in [`ShardBackup::page`].

@@ -9,6 +9,7 @@ mod chores;
 mod fill;
 mod forward;
 mod heir;
+mod holds;
 mod job;
 mod lives;
 mod message;
@@ -26,6 +27,7 @@ mod wake_ups;
 mod watch;
 
 pub use backup::{SavedEntry, ShardBackup};
+pub use holds::{LogHold, LogReader};
 pub use message::LogMark;
 pub use shards::Shards;
 pub use wake_ups::WakeUp;

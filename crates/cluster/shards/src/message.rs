@@ -8,6 +8,8 @@ use slipring_model::{BucketId, Error, Moment, Position};
 use slipring_service::SavedRecord;
 use slipring_shard::Envelope;
 
+use crate::holds::LogHold;
+
 /// Names a shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct ShardId {
@@ -74,6 +76,8 @@ pub(crate) enum Body {
         from: Position,
         applied: u64,
     },
+    /// A backup reports how far it has saved the log. Supported since version 13.
+    Hold(LogHold),
 }
 
 #[derive(Debug, Serialize, Deserialize)]

@@ -45,6 +45,7 @@ pub(crate) fn receive(shard: &Arc<Shard>, (from, id): (NodeId, u64), body: Body)
         Body::Save { from: first, applied } => {
             answer(shard, (from, id), crate::backup::save(own(), first, applied))
         }
+        Body::Hold(hold) => crate::backup::note_hold(shard, hold),
         Body::Report { epoch } => {
             let report = shard.report.lock().clone();
             let is_known = site.local.view().epoch() >= epoch && !matches!(report, Report::Closed);

@@ -1,6 +1,6 @@
 //! One shard on one node, with or without a replica: the state that its tasks share.
 //!
-//! Lock order: `slot`, then `queues` or `report`. Only `slot` is held while the disk works.
+//! Lock order: `slot`, then `queues` or `report`, then `holds`. Only `slot` is held while the disk works.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -14,6 +14,7 @@ use slipring_tasks::lock_unless_crowded;
 use slipring_wire::OwnShard;
 use tokio::sync::{Notify, watch};
 
+use crate::holds::Holds;
 use crate::job::{Answers, Job, Task};
 use crate::message::ShardId;
 use crate::queues::{Event, Leader, Queues};
@@ -29,6 +30,7 @@ pub(crate) struct Shard {
     pub(crate) queues: Mutex<Queues>,
     pub(crate) slot: Mutex<Slot>,
     pub(crate) report: Mutex<Report>,
+    pub(crate) holds: Mutex<Holds>,
     pub(crate) wake_replica: Notify,
     pub(crate) wake_forwarder: Notify,
     pub(crate) wake_filler: Notify,
@@ -71,6 +73,7 @@ impl Shard {
             queues: Mutex::default(),
             slot: Mutex::default(),
             report: Mutex::default(),
+            holds: Mutex::default(),
             wake_replica: Notify::new(),
             wake_forwarder: Notify::new(),
             wake_filler: Notify::new(),

@@ -140,7 +140,7 @@ impl Watch {
     /// Waits for the next changes. The list is empty if none has come for about a second. A cancelled call loses no change.
     ///
     /// # Errors
-    /// - `Conflict`: the next changes have left the log. Read the keys again, and watch from their revision.
+    /// - `Conflict`: the next changes have left the log, or the bucket was restored. Read the keys again, and watch from their revision.
     /// - `Unavailable`: the shard has no leader. A later call goes on at the same revision.
     /// - `Invalid`: the bucket was deleted.
     pub async fn next(&mut self) -> Result<Vec<Changed>, Error> {
@@ -186,6 +186,14 @@ pub(crate) async fn serve(shard: Arc<Shard>, mut after: u64, filter: Filter) -> 
         let mut changes = Vec::new();
         if has_more {
             for entry in entries_after(&shard, after)? {
+                if is_restore_after(&entry, after) {
+                    // The client gets the changes before the restore, and the error with its next question.
+                    if !changes.is_empty() {
+                        break;
+                    }
+                    shard.site.metrics.watches_gone.inc();
+                    return Err(restored(after));
+                }
                 select(&entry, after, &filter, &mut changes);
                 after = after.max(entry.totals.revision);
             }
@@ -212,6 +220,20 @@ fn entries_after(shard: &Shard, revision: u64) -> Result<Vec<Entry>, Error> {
         let indices = last + 1..=log.run_end(last + 1, PAGE_BYTES).min(applied);
         Ok(indices.map_while(|index| replica.entry(scene, index)).collect())
     })
+}
+
+/// Whether a restore has skipped revisions between this one and the entry. They belong to a history that is lost.
+fn is_restore_after(entry: &Entry, revision: u64) -> bool {
+    let EntryBody::Changes { changes: bytes, .. } = &entry.body else { return false };
+    changes::each(bytes).next().is_some_and(|change| change.is_blank())
+        && entry.totals.revision - changes::each(bytes).count() as u64 > revision
+}
+
+fn restored(revision: u64) -> Error {
+    let message = format!(
+        "the bucket was restored from a backup after revision {revision}; read the keys again, and watch from the current revision"
+    );
+    Error::new(ErrorKind::Conflict, message)
 }
 
 fn select(entry: &Entry, after: u64, filter: &Filter, found: &mut Vec<Changed>) {

@@ -101,6 +101,8 @@ impl Replica {
             (scene.shard.site.log_entries / shards, (limits::SHARD_LOG_BYTES / shards).max(LOG_BYTES_MIN));
         let (applied, slowest) =
             (self.raft.applied().0.index, self.raft.slowest_follower().unwrap_or(u64::MAX));
+        let slowest =
+            slowest.min(scene.shard.holds.lock().compactable(log, scene.shard.id.of, scene.local.now()));
         let may_go = |index: &u64| {
             let kept = log.bytes_between(*index, applied);
             kept > LOG_BYTES_MAX || *index <= slowest && (kept > bytes || applied - index >= entries)

@@ -55,6 +55,8 @@ impl Replica {
                 .any(|(proof, _)| matches!(proof, Proof::Round { is_of_reads, .. } if *is_of_reads == wanted))
         };
         let (may_read, may_write) = (is_free(true), is_free(false) && self.raft.accepts_changes());
+        let may_write = may_write
+            && scene.shard.holds.lock().admits_writes(self.raft.log(), scene.shard.id.of, scene.local.now());
         let take = |queue: &mut VecDeque<Job>, may: bool| -> VecDeque<Job> {
             queue.drain(..if may { queue.len().min(TURN_JOBS_MAX) } else { 0 }).collect()
         };

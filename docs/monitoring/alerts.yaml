@@ -83,8 +83,21 @@ groups:
         expr: slipring_blob_distrusted == 1
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} has lost or withheld shards of blobs, and gets no new ones"
+          summary: "{{ $labels.instance }} has lost or withheld shards of blobs"
           description: "Check its disk. `slipring credits` shows its audits."
+      - alert: SlipringBlobDiskUnusable
+        expr: slipring_blob_disk_fault == 1
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "the disk for blobs of {{ $labels.instance }} is absent or cannot be written"
+          description: "`slipring blob status` names the cause. The node uses the disk again as soon as it is sound."
+      - alert: SlipringAuditLogRewritten
+        expr: increase(slipring_logs_incidents_total{reason=~"fork|rewritten"}[1d]) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "an audit log lacks entries that a witness has signed"
+          description: "The log of {{ $labels.instance }} names it. Find out whether its cluster was restored, or its bucket deleted."
       - alert: SlipringBackupOld
         # Two intervals of the schedule and an hour for the backup itself. Without a schedule, two days since the last backup.
         expr: >-
@@ -101,6 +114,19 @@ groups:
         annotations:
           summary: "the scheduled backups fail"
           description: "`slipring backup status` gives the reason."
+      - alert: SlipringBackupDamaged
+        expr: sum by (job) (increase(slipring_backup_damage_total[1d])) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "a backup has found a damaged file in its target, and has begun a new full backup"
+          description: "Check the storage of the target. `slipring backup verify` names the backups that are lost."
+      - alert: SlipringBackupLogLate
+        expr: max by (instance) (slipring_backup_log_lag_seconds) > 60
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "the last {{ $value | humanizeDuration }} of a strong bucket cannot be restored"
+          description: "The log of {{ $labels.instance }} names a failure of the target, and `slipring status` a shard without a leader."
       - alert: SlipringRestoreUnfinished
         expr: max by (job) (slipring_restores_unfinished) > 0
         for: 1h

@@ -16,6 +16,7 @@ import pytest
 import redis
 import yaml
 
+import audit_logs
 import backups
 import blobs
 import regions
@@ -123,6 +124,24 @@ def test_missing_backups_fire_their_alerts(tmp_path):
         history.check("BackupFailing", "BackupOld", "RestoreUnfinished")
 
 
+def test_damaged_backup_and_late_log_fire_their_alerts(tmp_path):
+    with backups.running(1, "--default-preset", "strong") as cluster:
+        (node,) = cluster.nodes
+        wait_until("the shard has a leader", lambda: attempt(node, "SET", "key", 1) is True)
+        history = History(node)
+        backups.backup("create", tmp_path, node=node)
+        for path in tmp_path.glob("data/*/*"):
+            path.write_bytes(bytes(path.stat().st_size))
+        backups.backup("create", tmp_path, node=node)
+        backups.backup("schedule", tmp_path / "absent", "--every", "1h", node=node)
+        wait_until("the archive lags", lambda: metric(node, "backup_log_lag_seconds") > 1)
+        history.read(10)
+        # A real second stands for a minute.
+        for minute in history.minutes:
+            minute.update({series: 60 * lag for series, lag in minute.items() if "backup_log_lag" in series})
+        history.check("BackupDamaged", "BackupLogLate")
+
+
 def test_lost_shards_fire_their_alerts():
     with backups.running(3) as cluster:
         node, losing = cluster.nodes[0], cluster.nodes[1:]
@@ -135,6 +154,29 @@ def test_lost_shards_fire_their_alerts():
         wait_until("both lose their reputation", lambda: all(metric(one, "blob_distrusted") for one in losing))
         history.read(65)
         history.check("BlobsUnreadable", "BlobsDegraded", "NodeLosesShards")
+
+
+def test_absent_disk_of_shards_fires_its_alert():
+    with backups.running(1) as cluster:
+        (node,) = cluster.nodes
+        blobs.put(node, "small", b"x")
+        history = History(node)
+        (node.data / "blobs").symlink_to(node.folder / "absent")
+        wait_until("the node notices it", lambda: metric(node, "blob_disk_fault"))
+        history.read(5)
+        history.check("BlobDiskUnusable")
+
+
+def test_replaced_audit_log_fires_the_alert_of_its_witness():
+    with regions.regions(1, 1) as (home, away):
+        audit_logs.append(home.node, "shared", "first")
+        audit_logs.wait_until_witnessed(home.node, "shared")
+        history = History(away.node)
+        slipring("bucket", "delete", "audit-logs", node=home.node)
+        audit_logs.append(home.node, "shared", "another history")
+        audit_logs.wait_until_witnessed(home.node, "shared")
+        history.read(2)
+        history.check("AuditLogRewritten")
 
 
 def test_paused_replica_fires_the_alerts_of_requests():

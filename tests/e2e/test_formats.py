@@ -1,7 +1,6 @@
 """The directories that releases have written open, whole. A directory that cannot be opened stays as it is."""
 
 import contextlib
-import gzip
 import hashlib
 import json
 import os
@@ -290,10 +289,6 @@ def restore(case, *options):
 def test_backup_of_a_release_is_restored(open_case, model):
     case = open_case("backup", model)
     assert len(backup("verify", case.folder / "target")["good"]) == 2
-    # The functions are in the backup. Their restore has a test of its own.
-    records = b"".join(gzip.decompress(path.read_bytes()) for path in case.folder.glob("target/data/*/*"))
-    for library in case.expected["services"].pop("Functions").values():
-        assert library["code"].encode() in records
     node = restore(case)
     case.check(node)
     # The saved cluster was in a federation, and takes no new name without the other region.
@@ -304,12 +299,10 @@ def test_backup_of_a_release_is_restored(open_case, model):
     case.check(node)
 
 
-def test_backup_of_a_release_restores_functions(open_case, request):
+def test_backup_of_a_release_restores_functions(open_case):
     case = open_case("backup")
     functions = Functions(restore(case, "--bucket", "strong"), case.expected)
-    found = functions.read()
-    request.applymarker(pytest.mark.xfail(strict=True, reason="a restore drops the functions that its backup contains"))
-    assert found == functions.state
+    assert functions.read() == functions.state
 
 
 def test_comparison_finds_each_loss(open_case):

@@ -10,14 +10,14 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 pub(crate) use slipring_blobs::steps::SERVICE;
 use slipring_blobs::steps::{self, Step};
-use slipring_blobs::{INLINE_BYTES_MAX, Info, UploadId};
-use slipring_model::{BucketId, ErrorKind};
+use slipring_blobs::{BucketSettings, INLINE_BYTES_MAX, Info, UploadId};
+use slipring_model::BucketId;
 
 use crate::cluster::{Progress, Session};
 use crate::error::Error;
 use crate::files::{FileName, Files, Reader, Writer};
 use crate::key::random;
-use crate::manifest::{BlobList, is_id};
+use crate::manifest::{BlobList, Gap, is_id};
 
 /// The interval between two notes of the progress.
 const NOTE_INTERVAL: Duration = Duration::from_secs(5);
@@ -25,6 +25,10 @@ const NOTE_INTERVAL: Duration = Duration::from_secs(5);
 const ATTEMPTS_MAX: usize = 8;
 /// Most blobs are compressed already. So many bytes of a file show whether it is.
 const TRIAL_BYTES: usize = 16 * 1024;
+/// The most names of unreadable blobs in a manifest. The messages of the backup name them all.
+const LOST_NAMES_MAX: usize = 100;
+/// The time for which the read of a blob is repeated. It halves with each unreadable blob, because there may be millions.
+const READ_PATIENCE: Duration = Duration::from_secs(30);
 
 /// One item of the list.
 #[derive(Serialize, Deserialize)]
@@ -36,10 +40,57 @@ struct SavedBlob {
     files: Vec<FileName>,
 }
 
+/// A bucket as it was at one revision. Without a pin, which earlier releases lack, it is the living bucket.
+#[derive(Clone, Copy)]
+pub(crate) struct Snapshot {
+    bucket: BucketId,
+    pin: Option<UploadId>,
+}
+
+impl Snapshot {
+    pub(crate) fn pin(session: &mut Session<'_>, bucket: BucketId) -> Result<Self, Error> {
+        let pin = UploadId(random());
+        let is_pinned = session.is_current() && ask(session, Step::Pin(bucket, pin), Bytes::new())?;
+        Ok(Self { bucket, pin: is_pinned.then_some(pin) })
+    }
+
+    pub(crate) fn is_pinned(self) -> bool {
+        self.pin.is_some()
+    }
+
+    /// If this fails, the pin ends with its lease.
+    pub(crate) fn unpin(self, session: &mut Session<'_>) {
+        if let Some(pin) = self.pin {
+            session.tell(&wrapped(Step::Unpin(self.bucket, pin), Bytes::new()));
+        }
+    }
+
+    fn list(self, from: Bytes) -> Step {
+        match self.pin {
+            Some(pin) => Step::ListAt(self.bucket, pin, from),
+            None => Step::List(self.bucket, from),
+        }
+    }
+
+    fn describe(self, name: Bytes) -> Step {
+        match self.pin {
+            Some(pin) => Step::DescribeAt(self.bucket, pin, name),
+            None => Step::Describe(self.bucket, name),
+        }
+    }
+
+    fn read(self, name: Bytes, info: &Info, offset: u64) -> Step {
+        match self.pin {
+            Some(pin) => Step::ReadAt(self.bucket, pin, name, offset),
+            None => Step::Read(self.bucket, name, info.root, offset),
+        }
+    }
+}
+
 /// The backup of one bucket, under way.
 pub(crate) struct Saving<'s> {
     files: Files<'s>,
-    bucket: BucketId,
+    snapshot: Snapshot,
     work: String,
     /// The list of the last backup, and its next item.
     base: (Reader<'s>, Option<SavedBlob>),
@@ -48,26 +99,33 @@ pub(crate) struct Saving<'s> {
     page: (std::vec::IntoIter<(Bytes, Info)>, Option<Bytes>),
     data_bytes: u64,
     pub(crate) written_bytes: u64,
+    lost_names: Vec<String>,
+    lost_count: usize,
+    read_patience: Duration,
 }
 
 impl<'s> Saving<'s> {
     pub(crate) fn new(
         files: Files<'s>,
         base: &'s BlobList,
-        (bucket, work): (BucketId, String),
+        snapshot: Snapshot,
+        work: String,
     ) -> Result<Self, Error> {
         check_listed(files, base)?;
         let (mut reader, page) = (files.reader(&base.files), (Vec::new().into_iter(), Some(Bytes::new())));
         let first = next_of(&mut reader)?;
         Ok(Self {
             files,
-            bucket,
+            snapshot,
             work,
             base: (reader, first),
             list: Writer::default(),
             page,
             data_bytes: 0,
             written_bytes: 0,
+            lost_names: Vec::new(),
+            lost_count: 0,
+            read_patience: READ_PATIENCE,
         })
     }
 
@@ -81,7 +139,7 @@ impl<'s> Saving<'s> {
         while self.written_bytes == before || began.elapsed() < NOTE_INTERVAL {
             let Some((name, info)) = self.page.0.next() else {
                 let Some(from) = self.page.1.take() else { return Ok(false) };
-                let (blobs, next): (Vec<_>, _) = ask(session, Step::List(self.bucket, from), Bytes::new())?;
+                let (blobs, next): (Vec<_>, _) = ask(session, self.snapshot.list(from), Bytes::new())?;
                 self.page = (blobs.into_iter(), next);
                 continue;
             };
@@ -109,10 +167,24 @@ impl<'s> Saving<'s> {
         Ok(BlobList {
             files: [self.list.written.as_slice(), &rest.files].concat(),
             data_bytes: self.data_bytes,
+            settings: None,
         })
     }
 
-    /// `None` if the blob was deleted since the list.
+    pub(crate) fn into_gap(self) -> Option<Gap> {
+        (self.lost_count > 0).then_some(Gap::LostBlobs { names: self.lost_names, count: self.lost_count })
+    }
+
+    fn note_lost(&mut self, name: String, cause: &str, progress: &mut dyn Progress) {
+        progress.warn(&format!("cannot read the blob \"{name}\": {cause}"));
+        self.lost_count += 1;
+        self.read_patience /= 2;
+        if self.lost_names.len() < LOST_NAMES_MAX {
+            self.lost_names.push(name);
+        }
+    }
+
+    /// `None` if the blob was deleted since the list, or cannot be read.
     fn save(
         &mut self,
         session: &mut Session<'_>,
@@ -122,19 +194,24 @@ impl<'s> Saving<'s> {
         let shown = String::from_utf8_lossy(name).escape_debug().to_string();
         'attempt: for _ in 0..ATTEMPTS_MAX {
             let found: Option<(Vec<u64>, Info)> =
-                ask(session, Step::Describe(self.bucket, name.clone()), Bytes::new())?;
+                ask(session, self.snapshot.describe(name.clone()), Bytes::new())?;
             let Some((extents, info)) = found else { return Ok(None) };
             let (mut files, mut offset) = (Vec::new(), 0);
             while offset < info.bytes {
                 progress.show(&format!("{}: {shown}", self.work), offset as f64 / info.bytes as f64);
-                let bytes: Option<Bytes> = match ask(
-                    session,
-                    Step::Read(self.bucket, name.clone(), info.root, offset),
-                    Bytes::new(),
-                ) {
-                    Err(Error::Cluster(error)) if error.kind == ErrorKind::Conflict => None,
+                let read = wrapped(self.snapshot.read(name.clone(), &info, offset), Bytes::new());
+                let bytes: Option<Bytes> = match session.ask_within(&read, self.read_patience) {
+                    // The next description tells whether the blob was replaced, or the pin has expired.
+                    Err(error) if error.is_conflict() => None,
                     Err(Error::Cluster(error)) => {
-                        return Err(Error::Refused(format!("cannot read the blob \"{shown}\": {error}")));
+                        // The blob is not to blame if the whole bucket has failed.
+                        ask::<Option<(Vec<u64>, Info)>>(
+                            session,
+                            self.snapshot.describe(name.clone()),
+                            Bytes::new(),
+                        )?;
+                        self.note_lost(shown, &error.message, progress);
+                        return Ok(None);
                     }
                     read => read?,
                 };
@@ -145,10 +222,45 @@ impl<'s> Saving<'s> {
             }
             return Ok(Some(SavedBlob { name: name.clone(), info, extents, files }));
         }
-        Err(Error::Refused(format!(
-            "clients replace the blob \"{shown}\" faster than the backup reads it; try again at a calmer time"
-        )))
+        self.note_lost(shown, "clients replace it faster than the backup reads it", progress);
+        Ok(None)
     }
+}
+
+/// Writes the settings of a bucket to a file, if it has any.
+pub(crate) fn save_settings(
+    files: Files<'_>,
+    session: &mut Session<'_>,
+    bucket: BucketId,
+) -> Result<Option<FileName>, Error> {
+    if !session.is_current() {
+        return Ok(None);
+    }
+    let settings: BucketSettings = ask(session, Step::Settings(bucket), Bytes::new())?;
+    (!settings.is_empty())
+        .then(|| files.write(&postcard::to_stdvec(&settings).expect("plain data")))
+        .transpose()
+}
+
+/// Returns the names of the settings that the bucket has with another value. It keeps those.
+pub(crate) fn restore_settings(
+    files: Files<'_>,
+    list: &BlobList,
+    session: &mut Session<'_>,
+    bucket: BucketId,
+) -> Result<Vec<String>, Error> {
+    let Some(mut saved) = files.reader(list.settings.as_slice()).next::<BucketSettings>()? else {
+        return Ok(Vec::new());
+    };
+    let present: BucketSettings = ask(session, Step::Settings(bucket), Bytes::new())?;
+    let mut kept = Vec::new();
+    for (name, value) in present {
+        if saved.remove(&name).is_some_and(|saved| saved != value) {
+            kept.push(name);
+        }
+    }
+    ask::<()>(session, Step::Configure(bucket, saved), Bytes::new())?;
+    Ok(kept)
 }
 
 /// Visits the files with the bytes of all blobs in a list.
@@ -252,7 +364,11 @@ fn next_of(reader: &mut Reader<'_>) -> Result<Option<SavedBlob>, Error> {
 }
 
 fn ask<A: DeserializeOwned>(session: &mut Session<'_>, step: Step, data: Bytes) -> Result<A, Error> {
-    session.ask(&slipring_node::backup::Step::Application(SERVICE.to_owned(), steps::question(step), data))
+    session.ask(&wrapped(step, data))
+}
+
+fn wrapped(step: Step, data: Bytes) -> slipring_node::backup::Step {
+    slipring_node::backup::Step::Application(SERVICE.to_owned(), steps::question(step), data)
 }
 
 fn level_for(bytes: &[u8]) -> Compression {

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use slipring_model::{ErrorKind, Position};
 use slipring_node::backup::{Catalogue, Step};
-use slipring_ring::BackupChange;
+use slipring_ring::{BackupChange, INTENTS_LEVEL};
 
 use crate::error::Error;
 
@@ -25,27 +25,62 @@ pub trait Cluster {
     fn patience(&self) -> Duration;
 }
 
-/// The display of a command.
+/// The display and the pace of a command.
 pub trait Progress {
     /// Shows the present work, and the share of it that is done.
     fn show(&mut self, work: &str, share: f64);
 
     /// Tells something that does not end the command.
     fn warn(&mut self, message: &str);
+
+    /// Computes the checksum of a file that is read back, in hexadecimal. A node does so within its background budget.
+    ///
+    /// # Errors
+    /// The command must end.
+    fn sha256(&mut self, stored: Vec<u8>) -> Result<String, Error> {
+        Ok(crate::key::sha256(&stored))
+    }
 }
 
 /// The steps of one command. No node answers with an older layout than an earlier one had.
 pub(crate) struct Session<'s> {
     cluster: &'s mut dyn Cluster,
     epoch: u64,
+    level: u8,
+    patience: Duration,
 }
 
 impl<'s> Session<'s> {
     pub(crate) fn new(cluster: &'s mut dyn Cluster) -> Self {
-        Self { cluster, epoch: 0 }
+        Self { patience: cluster.patience(), cluster, epoch: 0, level: 0 }
+    }
+
+    /// Whether every member has the steps of protocol version 13.
+    pub(crate) fn is_current(&self) -> bool {
+        self.level >= INTENTS_LEVEL
+    }
+
+    pub(crate) fn limit_patience(&mut self, limit: Duration) {
+        self.patience = self.patience.min(limit);
+    }
+
+    /// Tries a step of version 13 once. The command does not depend on it.
+    pub(crate) fn tell(&mut self, step: &Step) {
+        if self.is_current() {
+            drop(self.ask_within::<()>(step, Duration::ZERO));
+        }
     }
 
     pub(crate) fn ask<A: DeserializeOwned>(&mut self, step: &Step) -> Result<A, Error> {
+        self.ask_within(step, self.patience)
+    }
+
+    /// Repeats a failing step for at most `limit`.
+    pub(crate) fn ask_within<A: DeserializeOwned>(
+        &mut self,
+        step: &Step,
+        limit: Duration,
+    ) -> Result<A, Error> {
         let question = postcard::to_stdvec(&(self.epoch, step)).expect("steps are plain data");
         let (mut failed_at, mut rest) = (None, RESTS.0);
         loop {
@@ -60,7 +95,7 @@ impl<'s> Session<'s> {
                     | ErrorKind::OutcomeUnknown
                     | ErrorKind::Corrupt
             );
-            if !may_pass || failed_at.get_or_insert_with(Instant::now).elapsed() >= self.cluster.patience() {
+            if !may_pass || failed_at.get_or_insert_with(Instant::now).elapsed() >= self.patience.min(limit) {
                 return Err(Error::Cluster(error));
             }
             std::thread::sleep(rest);
@@ -72,6 +107,7 @@ impl<'s> Session<'s> {
         let catalogue: Catalogue =
             serde_json::from_str(&self.ask::<String>(&Step::Catalogue)?).map_err(|_| foreign())?;
         self.epoch = self.epoch.max(catalogue.epoch);
+        self.level = catalogue.level;
         Ok(catalogue)
     }
 

@@ -1,23 +1,31 @@
 //! Takes a backup: reads every bucket, and writes the records that differ from the last backup.
 //!
 //! An interrupted backup counts as the last one. So the next one writes only the rest, and still has all writes before its own start.
+//!
+//! Invariant: a manifest appears only after every file that it names was read back, also the files of earlier backups.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
+use serde::Serialize;
 use slipring_model::bucket::OnFull;
-use slipring_model::{BucketId, ErrorKind, Position};
-use slipring_node::backup::{Catalogue, LogMark, SavedEntry, SavedPage, Step};
+use slipring_model::{BucketId, Position};
+use slipring_node::backup::{Catalogue, LogReader, SavedPage, Step};
 use slipring_ring::{BackupChange, BucketEntry, TakenBackup};
 
 use crate::archive::{Archive, FINISHED, UNFINISHED};
-use crate::blobs::{self, Saving};
+use crate::blobs::{self, Saving, Snapshot};
 use crate::cluster::{Cluster, Progress, Session, share};
-use crate::error::Error;
-use crate::files::{FILE_BYTES, FileName, Files, Writer};
+use crate::error::{Error, time};
+use crate::files::{FILE_BYTES, FileName, Files};
+use crate::follow::LogFollower;
 use crate::key::Key;
 use crate::layers::{Difference, Layer, order, placed};
-use crate::manifest::{Content, FORMAT, Log, Manifest, Part, SavedBucket, Summary, new_id};
+use crate::manifest::{
+    BlobList, CLOCK_SKEW_MS, Content, Gap, Manifest, PARTIAL, Part, SavedBucket, Summary, next_id,
+};
+use crate::omissions::Omissions;
+use crate::verify::read_back;
 
 /// The next backup is a full one after so many layers of a part, or so many increments. A reader keeps a file of each layer in memory.
 const LAYERS_MAX: usize = 16;
@@ -25,8 +33,32 @@ const INCREMENTS_MAX: u32 = 1_000;
 /// The least time between two notes of the progress. Large manifests are written less often.
 const NOTE_INTERVAL: Duration = Duration::from_millis(250);
 const NOTE_RESTS: u32 = 20;
-/// A shard is read so often if its log outruns the backup.
+/// A shard is read so often if its log outruns the backup, or its snapshot expires.
 const SHARD_ATTEMPTS: usize = 3;
+/// The most bytes of the log between two pages of a shard. Without this limit, fast writers would leave no time for pages.
+const LOG_BYTES_PER_PAGE: u64 = 4 * 1024 * 1024;
+/// The time for which a step is repeated once a bucket has failed. The same outage often concerns many buckets.
+const PATIENCE_AFTER_GAP: Duration = Duration::from_secs(10);
+
+/// The data that a backup should have.
+#[derive(Clone, Debug, Default)]
+pub struct Scope {
+    /// The names of the buckets. Without any: all.
+    pub buckets: Vec<String>,
+    /// Whether it must use no file of an earlier backup.
+    pub is_full: bool,
+}
+
+/// The result of a backup.
+#[derive(Debug, Serialize)]
+pub struct Taken {
+    /// The backup.
+    #[serde(flatten)]
+    pub summary: Summary,
+    /// The state that it lacks.
+    #[serde(flatten)]
+    pub omissions: Omissions,
+}
 
 /// A backup that is being taken.
 struct Taking<'t> {
@@ -48,61 +80,112 @@ struct At {
     shard: u8,
 }
 
-/// Takes a backup. It is an increment if the target has a fitting backup, unless `is_full`.
+/// Takes a backup. It is an increment if the target has a fitting backup that is intact. It leaves out the buckets and blobs that
+/// cannot be read, and names them as missing.
 ///
 /// # Errors
-/// The cluster or the target has failed. No backup appears, and the next call continues this one.
+/// The whole cluster or the target has failed. No backup appears, and the next call continues this one.
 pub fn create(
     archive: &Archive,
     cluster: &mut dyn Cluster,
-    is_full: bool,
+    scope: &Scope,
     progress: &mut dyn Progress,
-) -> Result<Summary, Error> {
-    let mut attempt = |has_base: bool, progress: &mut dyn Progress| {
-        let mut session = Session::new(cluster);
-        let catalogue = session.catalogue()?;
-        if let Some(bucket) =
-            catalogue.backups.restores.keys().find_map(|bucket| catalogue.buckets.get(bucket))
-        {
-            let name = &bucket.name;
-            return Err(Error::Refused(format!(
-                "the restore of the bucket {name} has not ended; see `slipring backup status`"
-            )));
-        }
-        let base = if has_base { base_of(archive, &catalogue, is_full)? } else { None };
-        let manifest = begin(&catalogue, base.as_ref(), archive.key.as_ref());
-        let (chain, old) =
-            (manifest.summary.chain.clone(), base.iter().flat_map(Manifest::files).cloned().collect());
-        Taking {
-            archive,
-            files: archive.files(&chain),
-            session,
-            progress,
-            manifest,
-            note: (Instant::now(), 0),
-            written_blob_bytes: 0,
-        }
-        .run(&old)
-    };
-    match attempt(true, progress) {
+) -> Result<Taken, Error> {
+    match attempt(archive, cluster, scope, None, progress) {
         Err(error @ Error::Damaged { .. }) => {
             progress.warn(&format!(
                 "{error}, so this backup is a full one; check the earlier ones with `slipring backup verify`"
             ));
-            attempt(false, progress)
+            attempt(archive, cluster, scope, Some(error), progress)
         }
         done => done,
     }
 }
 
+/// After `damage`, it builds on no earlier backup.
+fn attempt(
+    archive: &Archive,
+    cluster: &mut dyn Cluster,
+    scope: &Scope,
+    damage: Option<Error>,
+    progress: &mut dyn Progress,
+) -> Result<Taken, Error> {
+    let mut session = Session::new(cluster);
+    let catalogue = session.catalogue()?;
+    scope.check(&catalogue)?;
+    let unfinished = archive.unfinished()?;
+    let finished = archive.ids()?;
+    let mut ids = [&unfinished[..], &finished].concat();
+    ids.sort();
+    let base = match damage {
+        None => base_of(archive, &ids, &finished, &catalogue, scope.is_full)?,
+        Some(error) => {
+            session.tell(&Step::Damage(error.to_string()));
+            None
+        }
+    };
+    let mut summary = Summary::new(next_id(catalogue.now_ms, &ids), &catalogue, archive.key.as_ref());
+    if let Some(Manifest { summary: base, .. }) = &base {
+        if base.started_ms > catalogue.now_ms.saturating_add(CLOCK_SKEW_MS) {
+            let dated = time(base.started_ms);
+            progress.warn(&format!(
+                "the last backup is dated {dated}, so a clock is or was wrong; check the clocks of the nodes"
+            ));
+        }
+        summary.chain = base.chain.clone();
+        summary.increment = base.increment;
+        summary.total_bytes = base.total_bytes;
+        summary.full_bytes = base.full_bytes;
+    }
+    let chain = summary.chain.clone();
+    let taking = Taking {
+        archive,
+        files: archive.files(&chain),
+        session,
+        progress,
+        manifest: Manifest { summary, content: first_content(&catalogue, base.as_ref(), scope) },
+        note: (Instant::now(), 0),
+        written_blob_bytes: 0,
+    };
+    taking.run(&base.iter().flat_map(Manifest::files).cloned().collect())
+}
+
+impl Scope {
+    fn has(&self, bucket: &BucketEntry) -> bool {
+        self.buckets.is_empty() || self.buckets.contains(&bucket.name.to_string())
+    }
+
+    fn check(&self, catalogue: &Catalogue) -> Result<(), Error> {
+        let exists =
+            |name: &String| catalogue.buckets.values().any(|bucket| bucket.name.to_string() == *name);
+        if let Some(name) = self.buckets.iter().find(|name| !exists(name)) {
+            return Err(Error::Refused(format!(
+                "the cluster has no bucket {name}; see `slipring bucket list`"
+            )));
+        }
+        let mut restoring =
+            catalogue.backups.restores.keys().filter_map(|bucket| catalogue.buckets.get(bucket));
+        match restoring.find(|bucket| self.has(bucket)) {
+            Some(BucketEntry { name, .. }) => Err(Error::Refused(format!(
+                "the restore of the bucket {name} has not ended; see `slipring backup status`, or choose other buckets with --bucket"
+            ))),
+            None => Ok(()),
+        }
+    }
+}
+
 /// The last backup of the cluster, if a new one may build on it. Its `increment` is that of the new one.
-fn base_of(archive: &Archive, catalogue: &Catalogue, is_full: bool) -> Result<Option<Manifest>, Error> {
-    let mut all: Vec<_> = archive.unfinished()?.into_iter().map(|id| (id, false)).collect();
-    all.extend(archive.ids()?.into_iter().map(|id| (id, true)));
-    all.sort();
-    for (id, is_finished) in all.into_iter().rev() {
+fn base_of(
+    archive: &Archive,
+    ids: &[String],
+    finished: &[String],
+    catalogue: &Catalogue,
+    is_full: bool,
+) -> Result<Option<Manifest>, Error> {
+    for id in ids.iter().rev() {
+        let is_finished = finished.contains(id);
         let folder = if is_finished { FINISHED } else { UNFINISHED };
-        let summary = archive.summary_in(folder, &id)?;
+        let summary = archive.summary_in(folder, id)?;
         if summary.cluster != catalogue.cluster {
             continue;
         } else if summary.key.is_some() && archive.key.is_none() && !is_full {
@@ -113,7 +196,7 @@ fn base_of(archive: &Archive, catalogue: &Catalogue, is_full: bool) -> Result<Op
         } else if summary.key != archive.key.as_ref().map(Key::id) {
             return Ok(None);
         }
-        let mut base = archive.manifest_in(folder, &id)?;
+        let mut base = archive.manifest_in(folder, id)?;
         base.summary.increment = summary.increment.saturating_add(is_finished.into());
         // A small chain would end with every second backup.
         let is_outgrown = summary.total_bytes > summary.full_bytes.saturating_mul(2).max(FILE_BYTES as u64);
@@ -128,8 +211,8 @@ fn base_of(archive: &Archive, catalogue: &Catalogue, is_full: bool) -> Result<Op
     Ok(None)
 }
 
-/// The manifest before the first record.
-fn begin(catalogue: &Catalogue, base: Option<&Manifest>, key: Option<&Key>) -> Manifest {
+/// The content before the first record.
+fn first_content(catalogue: &Catalogue, base: Option<&Manifest>, scope: &Scope) -> Content {
     let saved = |(number, entry): (&BucketId, &BucketEntry)| {
         let count =
             if entry.policy.on_full == OnFull::Evict { 0 } else { entry.policy.shards().unwrap_or(1).into() };
@@ -138,78 +221,113 @@ fn begin(catalogue: &Catalogue, base: Option<&Manifest>, key: Option<&Key>) -> M
             .flat_map(|base| &base.content.buckets)
             .find(|known| known.number == number.0 && known.parts.len() == count);
         let parts = known.map_or_else(|| vec![Part::default(); count], |known| known.parts.clone());
-        SavedBucket { number: number.0, name: entry.name.clone(), policy: entry.policy.clone(), parts }
+        let gap = (count > 0 && !scope.has(entry)).then_some(Gap::Skipped);
+        SavedBucket { gap, ..SavedBucket::new(*number, entry, parts) }
     };
-    let content =
-        Content { users: catalogue.users.clone(), buckets: catalogue.buckets.iter().map(saved).collect() };
-    let base = base.map(|base| &base.summary);
-    let id = new_id(catalogue.now_ms.max(base.map_or(0, |base| base.started_ms.saturating_add(1))));
-    let summary = Summary {
-        format: FORMAT,
-        chain: base.map_or(&id, |base| &base.chain).clone(),
-        id,
-        increment: base.map_or(0, |base| base.increment),
-        cluster: catalogue.cluster.clone(),
-        started_ms: catalogue.now_ms,
-        written_bytes: 0,
-        total_bytes: base.map_or(0, |base| base.total_bytes),
-        full_bytes: base.map_or(0, |base| base.full_bytes),
-        key: key.map(Key::id),
-    };
-    Manifest { summary, content }
+    Content {
+        users: catalogue.users.clone(),
+        buckets: catalogue.buckets.iter().map(saved).collect(),
+        key_events: catalogue.key_events,
+        schedule: catalogue.backups.schedule.clone(),
+        backup_due_ms: None,
+    }
 }
 
 impl Taking<'_> {
     /// `old` has the files that earlier backups have written.
-    fn run(mut self, old: &BTreeSet<FileName>) -> Result<Summary, Error> {
+    fn run(mut self, old: &BTreeSet<FileName>) -> Result<Taken, Error> {
         // Pruning finds the files of a chain through its manifests.
         self.archive.write(UNFINISHED, &self.manifest)?;
-        for (index, bucket) in self.manifest.content.buckets.clone().iter().enumerate() {
-            let places = (0..bucket.parts.len() as u8).map(|shard| At {
-                index,
-                bucket: BucketId(bucket.number),
-                shard,
-            });
-            if bucket.policy.service == blobs::SERVICE {
-                places.into_iter().try_for_each(|at| self.save_blobs(at))?;
-                continue;
-            } else if !bucket.policy.is_strong() {
-                places.into_iter().try_for_each(|at| self.read(at, None))?;
-                continue;
-            }
-            places.clone().try_for_each(|at| self.save_shard(at))?;
-            // The shards share a moment only if the logs of the first ones reach past the reading of the last.
-            for at in places.rev().skip(1) {
-                self.extend_log(at)?;
-            }
+        let verified = self.save_buckets().and_then(|()| {
+            self.count_bytes(old);
+            read_back(self.files, &self.manifest, self.progress)
+        });
+        let Manifest { summary, content } = &mut self.manifest;
+        if matches!(verified, Err(Error::Damaged { .. })) && summary.id != summary.chain {
+            // No backup will continue this one. A target that forbids deletions only keeps a needless manifest.
+            drop(self.archive.target.delete(&format!("{UNFINISHED}/{}", summary.id)));
         }
-        let bytes = |is_counted: &dyn Fn(&FileName) -> bool| -> u64 {
-            self.manifest.files().filter(|file| is_counted(file)).map(|file| file.bytes).sum()
-        };
-        let (total_bytes, written_bytes) = (bytes(&|_| true), bytes(&|file| !old.contains(file)));
-        let blob_bytes: u64 =
-            self.manifest.parts().flat_map(|part| &part.blobs).map(|list| list.data_bytes).sum();
-        let (total_bytes, written_bytes) =
-            (total_bytes + blob_bytes, written_bytes + self.written_blob_bytes);
-        let summary = &self.manifest.summary;
-        let full_bytes = if summary.increment == 0 { total_bytes } else { summary.full_bytes };
-        let summary = Summary { total_bytes, written_bytes, full_bytes, ..summary.clone() };
-        self.manifest.summary = summary.clone();
-        self.files.check_listed(self.manifest.files())?;
+        summary.inventory = verified?;
+        if content.buckets.iter().any(|bucket| bucket.gap.is_some()) {
+            let complete = content.buckets.iter().filter(|bucket| bucket.gap.is_none());
+            summary.partial = Some(complete.map(|bucket| bucket.number).collect());
+            summary.id.push_str(PARTIAL);
+        }
+        let taken = Taken { summary: summary.clone(), omissions: Omissions::of_backup(content) };
         self.archive.write(FINISHED, &self.manifest)?;
-        if let Err(error) = self.tidy_up(&summary) {
-            self.progress.warn(&format!("the backup is complete, but it is not noted everywhere: {error}"));
+        self.archive.manifest(&taken.summary.id)?;
+        if let Err(error) = self.tidy_up(&taken.summary) {
+            self.progress.warn(&format!("the backup is stored, but it is not noted everywhere: {error}"));
         }
-        Ok(summary)
+        Ok(taken)
+    }
+
+    fn save_buckets(&mut self) -> Result<(), Error> {
+        let mut index = 0;
+        while let Some(saved) = self.manifest.content.buckets.get(index) {
+            let first = At { index, bucket: BucketId(saved.number), shard: 0 };
+            match self.save_bucket(first) {
+                Ok(()) => {}
+                Err(error @ (Error::Damaged { .. } | Error::Target(_))) => return Err(error),
+                Err(error @ (Error::Cluster(_) | Error::Refused(_))) => {
+                    self.session.limit_patience(PATIENCE_AFTER_GAP);
+                    // This ends the backup if no node answers at all.
+                    if !self.session.catalogue()?.buckets.contains_key(&first.bucket) {
+                        let name = self.manifest.content.buckets.remove(index).name;
+                        self.progress.warn(&format!("the bucket {name} was deleted during the backup"));
+                        continue;
+                    }
+                    self.bucket(first).gap = Some(Gap::Failed(error.to_string()));
+                }
+            }
+            index += 1;
+        }
+        Ok(())
+    }
+
+    fn save_bucket(&mut self, first: At) -> Result<(), Error> {
+        let bucket = self.bucket(first);
+        if bucket.saved_parts().is_empty() {
+            return Ok(());
+        } else if bucket.policy.service == blobs::SERVICE {
+            return self.repeat(first, Self::save_blobs);
+        } else if !bucket.policy.is_strong() {
+            return self.read(first, None);
+        }
+        let shards = (0..bucket.parts.len() as u8).map(|shard| At { shard, ..first });
+        for at in shards.clone() {
+            if !self.extend_log(at)? {
+                self.repeat(at, Self::read_shard)?;
+            }
+        }
+        // The shards share a moment only if the logs of the first ones reach past the reading of the last.
+        for at in shards.rev().skip(1) {
+            self.extend_log(at)?;
+        }
+        Ok(())
+    }
+
+    fn count_bytes(&mut self, old: &BTreeSet<FileName>) {
+        let manifest = &self.manifest;
+        let file_bytes: u64 = manifest.files().map(|file| file.bytes).sum();
+        let new_bytes: u64 = manifest.files().filter(|file| !old.contains(file)).map(|file| file.bytes).sum();
+        let blob_bytes: u64 = manifest.parts().flat_map(|part| &part.blobs).map(|list| list.data_bytes).sum();
+        let summary = &mut self.manifest.summary;
+        summary.total_bytes = file_bytes + blob_bytes;
+        summary.written_bytes = new_bytes + self.written_blob_bytes;
+        if summary.increment == 0 {
+            summary.full_bytes = summary.total_bytes;
+        }
     }
 
     fn tidy_up(&mut self, summary: &Summary) -> Result<(), Error> {
-        let (id, target) = (summary.id.clone(), self.archive.target.address().to_owned());
-        self.session.change(&BackupChange::Took(TakenBackup {
-            id,
-            target,
-            started_ms: summary.started_ms,
-        }))?;
+        if summary.partial.is_none() {
+            self.session.change(&BackupChange::Took(TakenBackup {
+                id: summary.id.clone(),
+                target: self.archive.target.address().to_owned(),
+                started_ms: summary.started_ms,
+            }))?;
+        }
         for id in self.archive.unfinished()?.iter().filter(|id| (&summary.chain..=&summary.id).contains(id)) {
             if self.archive.summary_in(UNFINISHED, id).is_ok_and(|earlier| earlier.chain == summary.chain) {
                 self.archive.target.delete(&format!("{UNFINISHED}/{id}"))?;
@@ -218,62 +336,92 @@ impl Taking<'_> {
         Ok(())
     }
 
-    fn save_blobs(&mut self, at: At) -> Result<(), Error> {
-        let (base, name) = (self.part(at).blobs.clone().unwrap_or_default(), self.bucket(at).name.clone());
-        let mut saving = Saving::new(self.files, &base, (at.bucket, format!("saving {name}")))?;
-        while saving.advance(&mut self.session, self.progress)? {
-            self.part(at).blobs = Some(saving.so_far(&base)?);
-            self.archive.write(UNFINISHED, &self.manifest)?;
-        }
-        self.written_blob_bytes += saving.written_bytes;
-        self.part(at).blobs = Some(saving.so_far(&Default::default())?);
-        Ok(())
-    }
-
-    fn save_shard(&mut self, at: At) -> Result<(), Error> {
-        if self.extend_log(at)? {
-            return Ok(());
-        }
-        self.part(at).log = None;
-        for _ in 0..SHARD_ATTEMPTS {
-            let (last, until_ms) = self.session.ask(&Step::Mark(at.bucket, at.shard))?;
-            match self.read(at, Some(Log { files: Vec::new(), whole: last, last, until_ms })) {
-                Err(error) if is_gone(&error) => {
+    /// Saves a part, and begins again if the cluster has dropped the state that the backup was reading.
+    fn repeat(&mut self, at: At, save: fn(&mut Self, At) -> Result<(), Error>) -> Result<(), Error> {
+        for _ in 1..SHARD_ATTEMPTS {
+            match save(self, at) {
+                Err(error) if error.is_conflict() => {
                     self.progress.warn(&format!("{error}; the shard is read again"))
                 }
                 done => return done,
             }
         }
-        Err(Error::Refused("clients write to a strong bucket faster than the backup reads its log; try again at a calmer time".to_owned()))
+        save(self, at)
+    }
+
+    fn save_blobs(&mut self, at: At) -> Result<(), Error> {
+        let snapshot = Snapshot::pin(&mut self.session, at.bucket)?;
+        if !snapshot.is_pinned() {
+            self.progress.warn(
+                "some members run an earlier release, so the backup may miss a blob that is renamed now",
+            );
+        }
+        let saved = self.save_snapshot(at, snapshot);
+        snapshot.unpin(&mut self.session);
+        saved
+    }
+
+    fn save_snapshot(&mut self, at: At, snapshot: Snapshot) -> Result<(), Error> {
+        let base = self.part(at).blobs.clone().unwrap_or_default();
+        let work = format!("saving {}", self.bucket(at).name);
+        let settings = blobs::save_settings(self.files, &mut self.session, at.bucket)?;
+        let mut saving = Saving::new(self.files, &base, snapshot, work)?;
+        while saving.advance(&mut self.session, self.progress)? {
+            self.part(at).blobs = Some(saving.so_far(&base)?);
+            self.archive.write(UNFINISHED, &self.manifest)?;
+        }
+        self.written_blob_bytes += saving.written_bytes;
+        self.part(at).blobs = Some(BlobList { settings, ..saving.so_far(&BlobList::default())? });
+        self.bucket(at).gap = saving.into_gap();
+        Ok(())
+    }
+
+    fn read_shard(&mut self, at: At) -> Result<(), Error> {
+        self.part(at).log = None;
+        let mut follower = LogFollower::begin(&mut self.session, at.bucket, at.shard, LogReader::Backup)?;
+        let read = self.read(at, Some(&mut follower));
+        follower.release(&mut self.session);
+        read
     }
 
     /// Adds the later entries to the saved log of a shard. Returns `false` if it has none, or if they have left the shard.
     fn extend_log(&mut self, at: At) -> Result<bool, Error> {
-        let Some(mut log) = self.part(at).log.clone() else { return Ok(false) };
-        match self.end_log(at, &mut log, Writer::default()) {
-            Ok(()) => self.part(at).log = Some(log),
-            Err(error) if is_gone(&error) => return Ok(false),
+        let Some(log) = self.part(at).log.clone() else { return Ok(false) };
+        let mut follower = LogFollower::resume(at.bucket, at.shard, LogReader::Backup, log);
+        let caught_up = follower.catch_up(&mut self.session, self.files, u64::MAX);
+        follower.release(&mut self.session);
+        match caught_up {
+            Ok(_) => follower.flush(self.files)?,
+            Err(error) if error.is_conflict() => return Ok(false),
             Err(error) => return Err(error),
         }
+        self.part(at).log = Some(follower.log);
         Ok(true)
     }
 
     /// Reads all records of a part, and adds a layer. A shard has a log, which begins before the first page.
-    fn read(&mut self, at: At, mut log: Option<Log>) -> Result<(), Error> {
-        let (base, work) = (self.part(at).layers.clone(), format!("saving {}", self.bucket(at).name));
-        let (mut difference, mut entries) = (Difference::to(self.files, &base)?, Writer::default());
-        let (mut next, mut newest) = (Some(Position(0)), 0);
+    fn read(&mut self, at: At, mut follower: Option<&mut LogFollower>) -> Result<(), Error> {
+        let base = self.part(at).layers.clone();
+        let work = format!("saving {}", self.bucket(at).name);
+        // The shards of an earlier release hold no entries for a backup.
+        let log_bytes = if self.session.is_current() { LOG_BYTES_PER_PAGE } else { u64::MAX };
+        let mut difference = Difference::to(self.files, &base)?;
+        let mut next = Some(Position(0));
+        let mut newest = 0;
         while let Some(from) = next {
             self.progress.show(&work, share(from));
-            let page: SavedPage = match &mut log {
+            let page: SavedPage = match &mut follower {
                 None => self.session.ask(&Step::Page(at.bucket, from))?,
-                Some(log) => {
-                    let (page, index): (_, u64) =
-                        self.session.ask(&Step::ShardPage(at.bucket, at.shard, from, log.last.index))?;
+                Some(follower) => {
+                    let (page, index): (_, u64) = self.session.ask(&Step::ShardPage(
+                        at.bucket,
+                        at.shard,
+                        from,
+                        follower.log.last.index,
+                    ))?;
                     newest = index.max(newest);
                     // The shard keeps only its last entries, so they cannot wait for the last page.
-                    self.follow(at, log, &mut entries, newest)?;
-                    log.whole = log.last;
+                    follower.advance(&mut self.session, self.files, newest, log_bytes)?;
                     page
                 }
             };
@@ -286,38 +434,16 @@ impl Taking<'_> {
             }
         }
         let layer = difference.finish()?;
-        if let Some(log) = &mut log {
-            self.end_log(at, log, entries)?;
+        if let Some(follower) = &mut follower {
+            follower.advance(&mut self.session, self.files, newest, u64::MAX)?;
+            follower.log.whole = follower.log.last;
+            follower.catch_up(&mut self.session, self.files, u64::MAX)?;
+            follower.flush(self.files)?;
         }
+        let log = follower.map(|follower| follower.log.clone());
         let layers =
             base.iter().cloned().chain(Some(layer).filter(|layer| layer.files().next().is_some())).collect();
         *self.part(at) = Part { layers, log, blobs: None };
-        Ok(())
-    }
-
-    fn end_log(&mut self, at: At, log: &mut Log, mut entries: Writer) -> Result<(), Error> {
-        let (mark, now_ms): (LogMark, u64) = self.session.ask(&Step::Mark(at.bucket, at.shard))?;
-        // Another mark at no later index belongs to another history, and the first question then fails.
-        if mark != log.last {
-            self.follow(at, log, &mut entries, mark.index.max(log.last.index + 1))?;
-        }
-        entries.flush(self.files)?;
-        log.files.append(&mut entries.written);
-        log.until_ms = now_ms.max(log.last.time_ms);
-        Ok(())
-    }
-
-    /// Saves entries until the log has this index.
-    fn follow(&mut self, at: At, log: &mut Log, writer: &mut Writer, index: u64) -> Result<(), Error> {
-        while log.last.index < index {
-            let entries: Vec<SavedEntry> = self.session.ask(&Step::Log(at.bucket, at.shard, log.last))?;
-            for entry in entries {
-                log.last = entry.mark;
-                if !entry.records.is_empty() {
-                    writer.add(self.files, &entry)?;
-                }
-            }
-        }
         Ok(())
     }
 
@@ -340,9 +466,4 @@ impl Taking<'_> {
     fn part(&mut self, at: At) -> &mut Part {
         self.bucket(at).parts.get_mut(usize::from(at.shard)).expect("the place is from the manifest")
     }
-}
-
-/// Whether entries have left the log of their shard.
-fn is_gone(error: &Error) -> bool {
-    matches!(error, Error::Cluster(error) if error.kind == ErrorKind::Conflict)
 }

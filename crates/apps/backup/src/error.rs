@@ -22,6 +22,13 @@ pub enum Error {
     Refused(String),
 }
 
+impl Error {
+    /// Whether the cluster no longer has the entries or the snapshot that a step has asked for.
+    pub(crate) fn is_conflict(&self) -> bool {
+        matches!(self, Self::Cluster(error) if error.kind == slipring_model::ErrorKind::Conflict)
+    }
+}
+
 /// A Unix millisecond for messages: in UTC, in the form of RFC 3339. That form ends with the year 9999, so a later time stays a number.
 #[must_use]
 pub fn time(unix_ms: u64) -> String {

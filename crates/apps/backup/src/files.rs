@@ -98,11 +98,7 @@ impl<'f> Files<'f> {
     pub(crate) fn read(self, name: &FileName) -> Result<Vec<u8>, Error> {
         let path = self.path(name);
         let damaged = |problem| self.target.damaged(&path, problem);
-        let stored = self.target.get(&path, name.bytes.min(FILE_BYTES_MAX))?;
-        self.check_size(name, stored.len() as u64)?;
-        if hash(&stored) != name.hash {
-            return Err(damaged("has a wrong checksum"));
-        }
+        let stored = self.stored(name)?;
         let packed = match self.key {
             Some(key) => key.open(&stored, &[]).ok_or_else(|| damaged("was not encrypted with this key"))?,
             None => stored,
@@ -111,6 +107,25 @@ impl<'f> Files<'f> {
         match GzDecoder::new(&packed[..]).take(FILE_BYTES_MAX).read_to_end(&mut content) {
             Ok(length) if (length as u64) < FILE_BYTES_MAX => Ok(content),
             _ => Err(damaged("cannot be decompressed")),
+        }
+    }
+
+    /// The bytes of a file as the target has them, after a check of their sum.
+    pub(crate) fn stored(self, name: &FileName) -> Result<Vec<u8>, Error> {
+        let stored = self.fetch(name)?;
+        self.check_sum(name, &sha256(&stored)).map(|()| stored)
+    }
+
+    /// The bytes of a file, for a caller that checks their sum.
+    pub(crate) fn fetch(self, name: &FileName) -> Result<Vec<u8>, Error> {
+        let stored = self.target.get(&self.path(name), name.bytes.min(FILE_BYTES_MAX))?;
+        self.check_size(name, stored.len() as u64).map(|()| stored)
+    }
+
+    pub(crate) fn check_sum(self, name: &FileName, sha256: &str) -> Result<(), Error> {
+        match sha256.get(..NAME_DIGITS) == Some(&name.hash) {
+            true => Ok(()),
+            false => Err(self.target.damaged(&self.path(name), "has a wrong checksum")),
         }
     }
 

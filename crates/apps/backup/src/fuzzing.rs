@@ -14,14 +14,18 @@ use crate::files::{FileName, Files, folder_of, hash};
 use crate::key::{Key, sha256};
 use crate::layers::{Layer, State, order, placed};
 use crate::manifest::{Content, FORMAT, Log, Manifest, Part, SavedBucket, Summary};
+use crate::omissions::Omissions;
+use crate::prune::{Retention, prune};
 use crate::replay::layers_of;
 use crate::target::Target;
+use crate::timeline::Timeline;
+use crate::verify::verify;
 
 const ID: &str = "20260101-000000000-0000";
 /// Small, so that a short log becomes several layers.
 const SORTED_BYTES: usize = 1024;
 
-struct Silent;
+pub(crate) struct Silent;
 
 /// Returns whether the bytes are valid as a manifest, as records, and as a log.
 ///
@@ -40,7 +44,7 @@ pub fn read(bytes: &[u8]) -> [bool; 3] {
         drop(drain(Files { key, ..files }, &[layer(&raw)]));
     }
     let records = drain(files, &[layer(&packed), layer(&packed)]);
-    let replayed = layers_of((files, &log(&packed)), None, files, SORTED_BYTES);
+    let replayed = layers_of(&[(files, &log(&packed))], None, files, SORTED_BYTES);
     let is_log = replayed.map(|layers| drain(files, &layers).expect("a sorted log is valid")).is_ok();
     [read_manifest(&archive, bytes), records.is_ok(), is_log]
 }
@@ -66,13 +70,19 @@ pub fn examples() -> [Vec<u8>; 3] {
 fn read_manifest(archive: &Archive, lines: &[u8]) -> bool {
     let bytes = [lines, sha256(lines).as_bytes(), b"\n"].concat();
     let Ok(manifest) = Manifest::decode(&bytes, ID, None) else { return false };
-    assert!(manifest.covers().iter().all(|cover| cover.from_ms <= cover.until_ms));
+    assert!(Timeline::default().covers(&manifest).iter().all(|cover| cover.from_ms <= cover.until_ms));
+    assert!(!Omissions::of_backup(&manifest.content).skipped.is_empty());
     archive.write(FINISHED, &manifest).expect("memory has no failures");
     let again = archive.manifest(&manifest.summary.id).expect("a written manifest is valid");
     assert_eq!(again.encode(None), manifest.encode(None));
-    let verified = archive.verify(None, &mut Silent).expect("damage is no error");
+    let verified = verify(archive, None, &mut Silent).expect("damage is no error");
     assert_eq!(verified.good.len() + verified.damaged.len(), 1);
-    assert!(archive.prune(1, false, &mut Silent).expect("memory has no failures").removed.is_empty());
+    assert!(
+        prune(archive, &Retention::default(), &mut Silent)
+            .expect("memory has no failures")
+            .removed
+            .is_empty()
+    );
     true
 }
 
@@ -106,7 +116,8 @@ fn example_manifest() -> Vec<u8> {
     let (name, policy) = ("orders".parse().expect("a name"), BucketPolicy::strong());
     let content = Content {
         users: [("ada".to_owned(), "on".to_owned())].into(),
-        buckets: vec![SavedBucket { number: 2, name, policy, parts }],
+        buckets: vec![SavedBucket { number: 2, name, policy, parts, gap: None }],
+        ..Content::default()
     };
     let summary = Summary {
         format: FORMAT,
@@ -118,7 +129,7 @@ fn example_manifest() -> Vec<u8> {
         written_bytes: 18,
         total_bytes: 18,
         full_bytes: 18,
-        key: None,
+        ..Summary::default()
     };
     Manifest { summary, content }
         .encode(None)

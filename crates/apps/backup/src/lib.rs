@@ -2,33 +2,44 @@
 //!
 //! Reading order: a `target` keeps `files`, which have the records of `layers`. A `manifest` names the layers of one backup, and the
 //! `archive` is all backups in a target. `create` and `restore` talk to a `cluster`, and `schedule` runs on each node.
-//! `blobs` saves and restores the buckets that have those.
+//! `blobs` saves and restores the buckets that have those. Between backups, the `archiver` saves the logs of strong buckets, and
+//! the `timeline` joins them with a backup. `verify` and `prune` need no cluster.
 //!
 //! All calls block their thread.
 
 mod archive;
+mod archiver;
 mod blobs;
 mod cluster;
 mod create;
 mod error;
 mod files;
+mod follow;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;
 mod key;
 mod layers;
 mod manifest;
+mod omissions;
+mod prune;
 mod replay;
 mod restore;
 mod schedule;
 mod target;
+mod timeline;
+mod verify;
 mod watchdog;
 
-pub use archive::{Archive, Pruned, Verified};
+pub use archive::Archive;
 pub use cluster::{Cluster, Progress};
-pub use create::create;
+pub use create::{Scope, Taken, create};
 pub use error::{Error, time};
 pub use key::Key;
 pub use manifest::{Cover, Manifest, Summary};
-pub use restore::{Restored, RestoredBucket, Selection, restore};
+pub use omissions::Omissions;
+pub use prune::{Pruned, Retention, prune};
+pub use restore::{Moment, Restored, RestoredBucket, Selection, restore};
 pub use schedule::follow_schedule;
 pub use target::Target;
+pub use timeline::{Timeline, merge_covers};
+pub use verify::{Verified, verify};

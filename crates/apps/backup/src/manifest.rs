@@ -7,8 +7,9 @@ use std::collections::BTreeMap;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use serde::{Deserialize, Serialize};
-use slipring_model::{BucketName, BucketPolicy};
-use slipring_node::backup::LogMark;
+use slipring_model::{BucketId, BucketName, BucketPolicy, KeyEvents};
+use slipring_node::backup::{Catalogue, LogMark};
+use slipring_ring::{BackupSchedule, BucketEntry};
 
 use crate::error::{Error, time};
 use crate::files::FileName;
@@ -17,6 +18,10 @@ use crate::layers::Layer;
 
 /// The version of the format. Every later release reads all earlier ones.
 pub(crate) const FORMAT: u32 = 1;
+/// Ends the id of a backup that lacks buckets or blobs. Earlier releases ignore such a name, and would overlook the gaps.
+pub(crate) const PARTIAL: &str = "-partial";
+/// The clocks of two backups differ by fewer milliseconds, unless one is wrong.
+pub(crate) const CLOCK_SKEW_MS: u64 = 60_000;
 
 /// One backup.
 #[derive(Clone, Debug)]
@@ -27,7 +32,7 @@ pub struct Manifest {
 }
 
 /// The facts about a backup that are never encrypted.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Summary {
     /// The version of its format.
     pub format: u32,
@@ -49,12 +54,27 @@ pub struct Summary {
     pub full_bytes: u64,
     /// The id of its key, if it is encrypted.
     pub key: Option<String>,
+    /// The epoch of the layout at its start. 0 if an earlier release has taken it.
+    #[serde(default)]
+    pub(crate) epoch: u64,
+    /// For a partial backup: the numbers of the buckets that it has in full.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub partial: Option<Vec<u32>>,
+    /// For an encrypted backup: plain files that name all its files, so that pruning can verify it without the key.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) inventory: Vec<FileName>,
 }
 
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Content {
     pub(crate) users: BTreeMap<String, String>,
     pub(crate) buckets: Vec<SavedBucket>,
+    /// `None` if an earlier release has taken the backup.
+    pub(crate) key_events: Option<KeyEvents>,
+    pub(crate) schedule: Option<BackupSchedule>,
+    /// In a segment: a log has begun anew, and needs a backup that starts at this Unix millisecond or later.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) backup_due_ms: Option<u64>,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -64,6 +84,20 @@ pub(crate) struct SavedBucket {
     pub(crate) policy: BucketPolicy,
     /// One for a quorum bucket, one for each shard of a strong bucket, and none for a cache.
     pub(crate) parts: Vec<Part>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) gap: Option<Gap>,
+}
+
+/// The reason why a backup does not have all of a bucket.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Gap {
+    /// The user has chosen other buckets.
+    Skipped,
+    /// It could not be read, for this cause.
+    Failed(String),
+    /// So many blobs could not be read. `names` has the first ones.
+    LostBlobs { names: Vec<String>, count: usize },
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -82,6 +116,9 @@ pub(crate) struct BlobList {
     pub(crate) files: Vec<FileName>,
     /// The stored bytes of those other files.
     pub(crate) data_bytes: u64,
+    /// The file with the settings of the bucket, if it has any.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) settings: Option<FileName>,
 }
 
 /// The entries of a shard since before its last layer was read.
@@ -96,7 +133,7 @@ pub(crate) struct Log {
 }
 
 /// The moments to which a strong bucket can be restored, in Unix milliseconds.
-#[derive(Clone, Debug, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub struct Cover {
     /// The name of the bucket.
     pub bucket: String,
@@ -107,18 +144,6 @@ pub struct Cover {
 }
 
 impl Manifest {
-    /// The moments that the saved logs cover.
-    #[must_use]
-    pub fn covers(&self) -> Vec<Cover> {
-        let cover = |bucket: &SavedBucket| {
-            let logs = || bucket.parts.iter().flat_map(|part| &part.log);
-            let (from_ms, until_ms) =
-                (logs().map(|log| log.whole.time_ms).max()?, logs().map(|log| log.until_ms).min()?);
-            (from_ms <= until_ms).then(|| Cover { bucket: bucket.name.to_string(), from_ms, until_ms })
-        };
-        self.content.buckets.iter().filter_map(cover).collect()
-    }
-
     pub(crate) fn parts(&self) -> impl Iterator<Item = &Part> {
         self.content.buckets.iter().flat_map(|bucket| &bucket.parts)
     }
@@ -169,6 +194,20 @@ impl Manifest {
 }
 
 impl Summary {
+    /// The summary at the start of a chain.
+    pub(crate) fn new(id: String, catalogue: &Catalogue, key: Option<&Key>) -> Self {
+        Self {
+            format: FORMAT,
+            chain: id.clone(),
+            id,
+            cluster: catalogue.cluster.clone(),
+            started_ms: catalogue.now_ms,
+            key: key.map(Key::id),
+            epoch: catalogue.epoch,
+            ..Self::default()
+        }
+    }
+
     /// Also returns the first two lines.
     pub(crate) fn decode<'b>(bytes: &'b [u8], place: &str) -> Result<(Self, [&'b str; 2]), Error> {
         let lines =
@@ -190,7 +229,10 @@ impl Summary {
         }
         let read: Self = serde_json::from_value(fields).map_err(invalid)?;
         // These become paths.
-        match is_id(&read.id) && is_id(&read.chain) {
+        match is_backup_id(&read.id)
+            && is_id(&read.chain)
+            && read.inventory.iter().all(|file| is_id(&file.hash))
+        {
             true => Ok((read, [summary, content])),
             false => Err(damaged(place, "has an invalid id")),
         }
@@ -204,15 +246,47 @@ impl Part {
             .iter()
             .flat_map(Layer::files)
             .chain(log)
-            .chain(self.blobs.iter().flat_map(|list| &list.files))
+            .chain(self.blobs.iter().flat_map(|list| list.files.iter().chain(&list.settings)))
+    }
+}
+
+impl SavedBucket {
+    pub(crate) fn new(bucket: BucketId, entry: &BucketEntry, parts: Vec<Part>) -> Self {
+        Self { number: bucket.0, name: entry.name.clone(), policy: entry.policy.clone(), parts, gap: None }
+    }
+
+    /// The parts that a restore may use. Those of a bucket that was not read are only the base of the next increment.
+    pub(crate) fn saved_parts(&self) -> &[Part] {
+        match self.gap {
+            Some(Gap::Skipped | Gap::Failed(_)) => &[],
+            Some(Gap::LostBlobs { .. }) | None => &self.parts,
+        }
+    }
+}
+
+impl Log {
+    /// A log without entries, which begins after this one.
+    pub(crate) fn after(last: LogMark) -> Self {
+        Self { files: Vec::new(), whole: last, last, until_ms: 0 }
     }
 }
 
 /// An id such as `20261229-021500123-9f3a`: the day and the time in UTC, and random digits.
-pub(crate) fn new_id(unix_ms: u64) -> String {
-    let digits: String = time(unix_ms).chars().filter(char::is_ascii_digit).collect();
+///
+/// It is above all `known` ones whatever the clock says, as in a Lamport clock. So the names alone put each backup after its
+/// predecessor, also if a manifest is damaged.
+pub(crate) fn next_id(unix_ms: u64, known: &[String]) -> String {
+    let number = |text: &str| {
+        text.chars().filter(char::is_ascii_digit).take(17).collect::<String>().parse::<u64>().unwrap_or(0)
+    };
+    let above = known.iter().map(|id| number(id) + 1).max().unwrap_or(0);
+    let digits = format!("{:017}", number(&time(unix_ms)).max(above));
     let (day, clock) = digits.split_at(8);
     format!("{day}-{clock}-{}", hexadecimal(&random::<2>()))
+}
+
+pub(crate) fn is_backup_id(text: &str) -> bool {
+    is_id(text.strip_suffix(PARTIAL).unwrap_or(text))
 }
 
 pub(crate) fn is_id(text: &str) -> bool {
@@ -228,23 +302,22 @@ mod tests {
     use super::*;
 
     fn manifest(key: Option<&Key>) -> Manifest {
-        let (id, key) = (new_id(0), key.map(Key::id));
-        let (chain, cluster) = (id.clone(), String::new());
-        let summary = Summary {
-            format: FORMAT,
-            id,
-            chain,
-            increment: 0,
-            cluster,
-            started_ms: 0,
-            written_bytes: 0,
-            total_bytes: 0,
-            full_bytes: 0,
-            key,
-        };
-        Manifest {
-            summary,
-            content: Content { users: [("ada".to_owned(), "on".to_owned())].into(), buckets: Vec::new() },
+        let id = next_id(0, &[]);
+        let summary =
+            Summary { format: FORMAT, chain: id.clone(), id, key: key.map(Key::id), ..Summary::default() };
+        let users = [("ada".to_owned(), "on".to_owned())].into();
+        Manifest { summary, content: Content { users, ..Content::default() } }
+    }
+
+    proptest::proptest! {
+        #[test]
+        fn ids_rise_under_any_clock(times in proptest::collection::vec(0..1_u64 << 49, 1..9)) {
+            let mut ids = Vec::new();
+            for unix_ms in times {
+                let id = next_id(unix_ms, &ids);
+                assert!(is_id(&id) && ids.iter().all(|earlier| *earlier < id), "{id} after {ids:?}");
+                ids.push(id + PARTIAL);
+            }
         }
     }
 

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 
 use slipring_model::record_name;
-use slipring_node::backup::SavedEntry;
+use slipring_node::backup::{LogMark, SavedEntry};
 use slipring_service::SavedRecord;
 
 use crate::error::Error;
@@ -17,29 +17,43 @@ use crate::manifest::Log;
 pub(crate) const SORTED_BYTES: usize = 32 * 1024 * 1024;
 const RECORD_BYTES: usize = 256;
 
-/// Writes the entries up to a moment to `scratch`, as layers of about `sorted_bytes`.
+/// Writes the entries up to a moment to `scratch`, as layers of about `sorted_bytes`. Each log continues the one before, and may
+/// overlap it.
 pub(crate) fn layers_of(
-    (files, log): (Files<'_>, &Log),
+    logs: &[(Files<'_>, &Log)],
     at_ms: Option<u64>,
     scratch: Files<'_>,
     sorted_bytes: usize,
 ) -> Result<Vec<Layer>, Error> {
-    let (mut layers, mut records, mut bytes, mut reader) =
-        (Vec::new(), BTreeMap::new(), 0, files.reader(&log.files));
-    let is_due = |entry: &SavedEntry| {
-        entry.mark.index <= log.whole.index || at_ms.is_none_or(|at| entry.mark.time_ms <= at)
-    };
-    while let Some(entry) = reader.next()?.filter(is_due) {
-        for (position, record) in entry.records.into_iter().map(placed) {
-            bytes += RECORD_BYTES + record.bytes();
-            bytes -= records
-                .insert((position, record.name.clone()), record)
-                .map_or(0, |old| RECORD_BYTES + old.bytes());
+    let mut layers = Vec::new();
+    let mut records = BTreeMap::new();
+    let mut bytes = 0;
+    let whole = logs.first().map_or(0, |(_, log)| log.whole.index);
+    let mut joint: Option<LogMark> = None;
+    'logs: for (files, log) in logs {
+        let mut reader = files.reader(&log.files);
+        while let Some(entry) = reader.next::<SavedEntry>()? {
+            if let Some(joint) = joint.filter(|joint| entry.mark.index <= joint.index) {
+                if entry.mark.index == joint.index && entry.mark != joint {
+                    return Err(reader.damaged("belongs to another history than the backup"));
+                }
+                continue;
+            }
+            if entry.mark.index > whole && at_ms.is_some_and(|at_ms| entry.mark.time_ms > at_ms) {
+                break 'logs;
+            }
+            for (position, record) in entry.records.into_iter().map(placed) {
+                bytes += RECORD_BYTES + record.bytes();
+                bytes -= records
+                    .insert((position, record.name.clone()), record)
+                    .map_or(0, |old| RECORD_BYTES + old.bytes());
+            }
+            if bytes >= sorted_bytes {
+                layers.push(write(scratch, std::mem::take(&mut records).into_values())?);
+                bytes = 0;
+            }
         }
-        if bytes >= sorted_bytes {
-            layers.push(write(scratch, std::mem::take(&mut records).into_values())?);
-            bytes = 0;
-        }
+        joint = Some(log.last);
     }
     layers.push(write(scratch, records.into_values())?);
     Ok(layers)
@@ -58,7 +72,6 @@ fn write(files: Files<'_>, records: impl Iterator<Item = SavedRecord>) -> Result
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
-    use slipring_node::backup::LogMark;
 
     use super::*;
     use crate::layers::State;
@@ -72,21 +85,31 @@ mod tests {
         fn layers_have_the_state_at_the_moment(
             changes in prop::collection::vec((0..12_u8, prop::option::of(0..9_u8)), 0..40),
             (whole, at_ms) in (0..10_u64, 0..45_u64),
+            (joint, overlap) in (10..=40_u64, 0..10_u64),
         ) {
             let folder = tempfile::tempdir().expect("a folder");
             let target = Target::folder(folder.path()).expect("a target");
             let (files, mut writer) = (Files { target: &target, key: None, chain: "c", file_bytes: 200 }, Writer::default());
             let (mark, mut model) = (|index| LogMark { index, time_ms: index, ..LogMark::default() }, BTreeMap::new());
+            let mut archived = Writer::default();
             for (index, (name, value)) in (1..).zip(changes) {
-                writer.add(files, &SavedEntry { mark: mark(index), records: vec![record(name, value)] }).expect("added");
+                let entry = SavedEntry { mark: mark(index), records: vec![record(name, value)] };
+                if index <= joint {
+                    writer.add(files, &entry).expect("added");
+                }
+                if index > joint - overlap {
+                    archived.add(files, &entry).expect("added");
+                }
                 if index <= at_ms.max(whole) {
                     model.remove(&name);
                     model.extend(value.map(|value| (name, value)));
                 }
             }
             writer.flush(files).expect("written");
-            let log = Log { files: writer.written, whole: mark(whole), last: mark(40), until_ms: 45 };
-            let layers = layers_of((files, &log), Some(at_ms), files, 6 * RECORD_BYTES).expect("sorted");
+            let log = Log { files: writer.written, whole: mark(whole), last: mark(joint), until_ms: joint };
+            archived.flush(files).expect("written");
+            let later = Log { files: archived.written, whole: mark(joint - overlap), last: mark(40), until_ms: 45 };
+            let layers = layers_of(&[(files, &log), (files, &later)], Some(at_ms), files, 6 * RECORD_BYTES).expect("sorted");
             prop_assert_eq!(read(State::of(layers.iter().map(|layer| (files, layer))).expect("opened")), sorted(&model));
         }
     }

@@ -3,20 +3,41 @@
 //! Invariant: the layout names each bucket before its first key, and until the last key of all buckets. So a restore that has not
 //! ended is visible, and the same command continues it.
 
+mod choose;
 mod fill;
+mod functions;
+mod settings;
 
 use serde::Serialize;
+use slipring_interchange::StateKind;
 use slipring_model::bucket::OnFull;
 use slipring_model::{BucketId, BucketName, BucketPolicy};
 use slipring_node::backup::{Catalogue, Step};
-use slipring_ring::{BackupChange, BucketEntry, Restoring};
+use slipring_ring::{BackupChange, BucketEntry, Restoring, TakenBackup};
 
 use crate::archive::Archive;
 use crate::blobs;
 use crate::cluster::{Cluster, Progress, Session};
 use crate::error::{Error, time};
-use crate::manifest::{Cover, Manifest, Part, SavedBucket};
-use fill::fill;
+use crate::manifest::{Manifest, SavedBucket};
+use crate::omissions::Omissions;
+use crate::timeline::Timeline;
+use choose::choose;
+use fill::{Source, fill};
+
+/// The revisions that a restore skips if the clock is of no use: those of 12 days at a million changes a second.
+const REVISION_JUMP: u64 = 1 << 40;
+/// A clock raises no revision above this, so that JavaScript and Lua still count them exactly.
+const CLOCK_REVISION_MAX: u64 = 1 << 52;
+
+/// The state to which strong buckets are restored.
+#[derive(Clone, Copy, Debug)]
+pub enum Moment {
+    /// The state at a Unix millisecond.
+    At(u64),
+    /// The last state that the archived logs cover.
+    Latest,
+}
 
 /// The part of a target to restore.
 #[derive(Clone, Debug, Default)]
@@ -27,8 +48,22 @@ pub struct Selection {
     pub buckets: Vec<String>,
     /// The name under which the only bucket is restored.
     pub name: Option<BucketName>,
-    /// The moment to restore strong buckets to, in Unix milliseconds.
-    pub at_ms: Option<u64>,
+    /// The moment to restore strong buckets to. By default, that of the backup.
+    pub moment: Option<Moment>,
+    /// The beginning of the id of the saved cluster. A target with several clusters needs it.
+    pub cluster: Option<String>,
+    /// Whether buckets may get other numbers than they had.
+    pub may_renumber: bool,
+}
+
+impl Selection {
+    fn has(&self, name: &String) -> bool {
+        self.buckets.is_empty() || self.buckets.contains(name)
+    }
+
+    fn of<'m>(&self, manifest: &'m Manifest) -> impl Iterator<Item = &'m SavedBucket> {
+        manifest.content.buckets.iter().filter(|saved| self.has(&saved.name.to_string()))
+    }
 }
 
 /// The result of a restore.
@@ -42,6 +77,9 @@ pub struct Restored {
     pub users: Vec<String>,
     /// Those that the cluster had already. They have kept their own rules.
     pub kept_users: Vec<String>,
+    /// The state that was not restored.
+    #[serde(flatten)]
+    pub omissions: Omissions,
 }
 
 /// One restored bucket.
@@ -57,12 +95,25 @@ pub struct RestoredBucket {
     pub keys: u64,
     /// Whether an earlier run had begun it.
     pub is_continued: bool,
+    /// The Unix millisecond to which it was restored, if a moment was chosen and it is strong.
+    pub at_ms: Option<u64>,
+}
+
+/// A bucket to restore.
+struct Planned<'p> {
+    saved: &'p SavedBucket,
+    /// Its new name.
+    name: BucketName,
+    restoring: Restoring,
+    sources: Vec<Source<'p>>,
+    /// The revision at which its shards continue.
+    revision: u64,
 }
 
 /// Restores buckets that are new or empty.
 ///
 /// # Errors
-/// A bucket has keys or another kind, the backup is damaged, or the cluster has failed. If the cluster has changed, `slipring backup
+/// A bucket has keys, another kind or another number, the backup is damaged, or the cluster has failed. If the cluster has changed, `slipring backup
 /// status` names the buckets.
 pub fn restore(
     archive: &Archive,
@@ -72,17 +123,20 @@ pub fn restore(
 ) -> Result<Restored, Error> {
     let mut session = Session::new(cluster);
     let before = session.catalogue()?;
-    let manifest = choose(archive, &before, selection)?;
-    let (backup, files) = (manifest.summary.id.clone(), archive.files(&manifest.summary.chain));
-    let plan = plan(&manifest, selection, &before)?;
-    files.check_listed(plan.iter().flat_map(|(saved, ..)| &saved.parts).flat_map(Part::files))?;
-    for list in plan.iter().flat_map(|(saved, ..)| &saved.parts).flat_map(|part| &part.blobs) {
-        blobs::check_listed(files, list)?;
+    let timeline = Timeline::read(archive)?;
+    for problem in &timeline.problems {
+        progress.warn(problem);
     }
-    for (saved, name, restoring) in &plan {
-        check(&mut session, &before, (saved, name), restoring)?;
+    let manifest = choose(archive, &timeline, &before, selection, progress)?;
+    let Manifest { summary, content } = &manifest;
+    let mut omissions = Omissions::default();
+    let plan = plan(archive, &timeline, &manifest, selection, &before, &mut omissions)?;
+    check_files(archive, &manifest, &plan)?;
+    for planned in &plan {
+        check(&mut session, &before, planned)?;
     }
-    for (saved, name, restoring) in &plan {
+    check_numbers(&manifest, selection, &before, "nothing was restored")?;
+    for Planned { saved, name, restoring, .. } in &plan {
         let number = if selection.name.is_some() { 0 } else { saved.number };
         session.change(&BackupChange::Begin {
             name: name.clone(),
@@ -91,123 +145,232 @@ pub fn restore(
             restoring: restoring.clone(),
         })?;
     }
-    let (now, mut buckets) = (session.catalogue()?, Vec::new());
-    for (saved, name, fresh) in plan {
-        let ended =
-            || Error::Refused(format!("the restore of the bucket {name} was ended by another command"));
-        let (bucket, noted) = named(&now, &name)
-            .and_then(|(id, _)| Some((id, now.backups.restores.get(&id)?)))
-            .ok_or_else(ended)?;
-        // After a start of any node, the cluster may lack keys that it had only in memory.
-        let restoring = if noted.starts == now.starts {
-            noted.clone()
-        } else {
-            Restoring { starts: now.starts, ..fresh }
-        };
-        let keys = match saved.parts.iter().find_map(|part| part.blobs.as_ref()) {
-            Some(list) => {
-                blobs::fill((files, list), &mut session, (bucket, &format!("restoring {name}")), progress)?
-            }
-            None => fill((files, saved), &mut session, (bucket, restoring), progress)?,
-        };
-        let is_continued = before.backups.restores.contains_key(&bucket);
+    let now = session.catalogue()?;
+    // A client may have created a bucket since the check.
+    check_numbers(&manifest, selection, &now, "no key was restored")?;
+    let mut buckets = Vec::new();
+    for planned in &plan {
+        let (bucket, keys) = restore_bucket(&mut session, &now, planned, &mut omissions, progress)?;
         buckets.push(RestoredBucket {
-            name: name.to_string(),
+            name: planned.name.to_string(),
             number: bucket.0,
-            saved_number: saved.number,
+            saved_number: planned.saved.number,
             keys,
-            is_continued,
+            is_continued: before.backups.restores.contains_key(&bucket),
+            at_ms: planned.restoring.at_ms,
         });
     }
-    let saved_users =
-        if selection.buckets.is_empty() { manifest.content.users.clone() } else { Default::default() };
+    let is_whole = selection.buckets.is_empty();
+    if is_whole {
+        settings::restore(&mut session, &now, content, &mut omissions)?;
+    }
+    let now = session.catalogue()?;
+    for saved in selection.of(&manifest) {
+        let present = named(&now, selection.name.as_ref().unwrap_or(&saved.name));
+        omissions.skipped.extend(present.and_then(|(_, entry)| settings::difference(&saved.policy, entry)));
+    }
+    if is_whole && summary.cluster != now.cluster {
+        omissions.add_cluster(content);
+    }
+    // The alert for old backups needs a time to count from.
+    if now.backups.last.is_none() && now.backups.schedule.is_none() && summary.partial.is_none() {
+        session.change(&BackupChange::Took(TakenBackup {
+            id: summary.id.clone(),
+            target: archive.target.address().to_owned(),
+            started_ms: summary.started_ms.min(now.now_ms),
+        }))?;
+    }
+    let saved_users = if is_whole { content.users.clone() } else { Default::default() };
     let (kept_users, users) = saved_users.keys().cloned().partition(|name| now.users.contains_key(name));
     session.ask::<()>(&Step::Finish(
         buckets.iter().map(|bucket| BucketId(bucket.number)).collect(),
         saved_users,
     ))?;
-    Ok(Restored { backup, buckets, users, kept_users })
+    Ok(Restored { backup: summary.id.clone(), buckets, users, kept_users, omissions })
 }
 
-fn choose(archive: &Archive, catalogue: &Catalogue, selection: &Selection) -> Result<Manifest, Error> {
-    let is_selected = |name: &String| selection.buckets.is_empty() || selection.buckets.contains(name);
-    let is_same = |(bucket, restoring): &(&BucketId, &Restoring)| {
-        let name = selection.name.as_ref().map_or_else(|| restoring.source.clone(), ToString::to_string);
-        is_selected(&restoring.source)
-            && catalogue.buckets.get(bucket).is_some_and(|entry| entry.name.to_string() == name)
-    };
-    let unfinished = catalogue.backups.restores.iter().find(is_same).map(|(_, restoring)| &restoring.backup);
-    let mut nearest = None;
-    for id in archive.chosen(selection.backup.as_ref().or(unfinished).map(String::as_str))?.iter().rev() {
-        let manifest = archive.manifest(id)?;
-        let Some(at_ms) = selection.at_ms else { return Ok(manifest) };
-        let covers: Vec<Cover> =
-            manifest.covers().into_iter().filter(|cover| is_selected(&cover.bucket)).collect();
-        let has_moment = |cover: &Cover| (cover.from_ms..=cover.until_ms).contains(&at_ms);
-        if selection
-            .buckets
-            .iter()
-            .all(|name| covers.iter().any(|cover| cover.bucket == *name && has_moment(cover)))
-        {
-            return Ok(manifest);
+/// Returns the bucket, and the number of keys that were sent.
+fn restore_bucket(
+    session: &mut Session<'_>,
+    catalogue: &Catalogue,
+    planned: &Planned<'_>,
+    omissions: &mut Omissions,
+    progress: &mut dyn Progress,
+) -> Result<(BucketId, u64), Error> {
+    let name = &planned.name;
+    let ended = || Error::Refused(format!("the restore of the bucket {name} was ended by another command"));
+    let (bucket, entry) = named(catalogue, name).ok_or_else(ended)?;
+    let noted = catalogue.backups.restores.get(&bucket).ok_or_else(ended)?;
+    if let Some(Source { files, part, .. }) = planned.sources.first()
+        && let Some(list) = &part.blobs
+    {
+        let sent = blobs::fill((*files, list), session, (bucket, &format!("restoring {name}")), progress)?;
+        for kept in blobs::restore_settings(*files, list, session, bucket)? {
+            omissions.skipped.push(format!("the setting {kept} of the bucket {name}, which keeps its own"));
         }
-        let distance = |cover: &Cover| at_ms.abs_diff(at_ms.clamp(cover.from_ms, cover.until_ms));
-        nearest = nearest
-            .into_iter()
-            .chain(covers.into_iter().filter(|cover| !has_moment(cover)))
-            .min_by_key(distance);
+        return Ok((bucket, sent));
     }
-    Err(Error::Refused(match nearest {
-        Some(Cover { bucket, from_ms, until_ms }) => format!(
-            "no saved log covers that moment; the nearest one of the bucket {bucket} covers {} to {}",
-            time(from_ms),
-            time(until_ms)
-        ),
-        None => {
-            "only a strong bucket has a saved log; see `slipring backup list`, or leave out --at".to_owned()
-        }
-    }))
+    // After a start of any node, the cluster may lack keys that it had only in memory.
+    let restoring = match noted.starts == catalogue.starts {
+        true => noted.clone(),
+        false => Restoring { starts: catalogue.starts, ..planned.restoring.clone() },
+    };
+    if entry.policy.is_strong() && !restoring.is_served {
+        session.ask::<()>(&Step::Load(bucket, Vec::new(), planned.revision))?;
+    }
+    let filled = fill(&planned.sources, session, bucket, restoring.clone(), progress)?;
+    if let Some(record) = filled.own_record
+        && let Some(reason) = functions::restore(session, bucket, entry.policy.shards().unwrap_or(1), record)?
+    {
+        // The end stays unnoted, so that a continued restore reports this too.
+        omissions.missing.push(format!("the functions of the bucket {name}: {reason}"));
+    } else {
+        session.change(&BackupChange::Progress(bucket, Restoring { next: None, ..restoring }))?;
+    }
+    Ok((bucket, filled.keys))
 }
 
-/// The buckets to restore, each with its new name.
-fn plan<'m>(
-    manifest: &'m Manifest,
+fn plan<'p>(
+    archive: &'p Archive,
+    timeline: &'p Timeline,
+    manifest: &'p Manifest,
     selection: &Selection,
     catalogue: &Catalogue,
-) -> Result<Vec<(&'m SavedBucket, BucketName, Restoring)>, Error> {
-    let (id, all) = (&manifest.summary.id, &manifest.content.buckets);
-    let names: Vec<String> = all.iter().map(|saved| saved.name.to_string()).collect();
+    omissions: &mut Omissions,
+) -> Result<Vec<Planned<'p>>, Error> {
+    let summary = &manifest.summary;
+    let is_saved = |saved: &&SavedBucket| saved.saved_parts().len() == saved.parts.len();
+    let names: Vec<String> =
+        manifest.content.buckets.iter().filter(is_saved).map(|saved| saved.name.to_string()).collect();
     if let Some(missing) = selection.buckets.iter().find(|name| !names.contains(name)) {
         return Err(Error::Refused(format!(
-            "the backup {id} has no bucket {missing}; it has {}",
+            "the backup {} has no bucket {missing}; it has {}",
+            summary.id,
             names.join(", ")
         )));
     }
-    let planned = |(saved, source): (&'m SavedBucket, String)| {
+    let mut plan = Vec::new();
+    for saved in selection.of(manifest) {
+        omissions.add_bucket(saved);
         let name = selection.name.as_ref().unwrap_or(&saved.name).clone();
-        let is_selected = selection.buckets.is_empty() || selection.buckets.contains(&source);
-        // A cache has only its policy in a backup.
-        let has_work = !saved.parts.is_empty()
-            || named(catalogue, &name).is_none_or(|(id, _)| catalogue.backups.restores.contains_key(&id));
+        let present = named(catalogue, &name);
+        let unfinished = present.and_then(|(bucket, _)| catalogue.backups.restores.get(&bucket));
+        // A bucket without data is only created, so that it keeps its number.
+        if saved.saved_parts().is_empty() && present.is_some() && unfinished.is_none() {
+            continue;
+        }
+        let latest_ms = timeline.cover(manifest, saved).map(|cover| cover.until_ms);
+        let at_ms = match (selection.moment, unfinished) {
+            (None, _) => None,
+            (Some(Moment::At(at_ms)), _) => latest_ms.and(Some(at_ms)),
+            // The archive may have grown since the restore began.
+            (Some(Moment::Latest), Some(Restoring { at_ms: Some(at_ms), .. })) => latest_ms.min(Some(*at_ms)),
+            (Some(Moment::Latest), _) => latest_ms,
+        };
+        let mut sources = Vec::new();
+        for (shard, part) in saved.saved_parts().iter().enumerate() {
+            let runs = timeline.runs(manifest, saved, shard, at_ms.unwrap_or(0));
+            let logs = runs.iter().map(|run| (archive.files(run.chain), run.log)).collect();
+            sources.push(Source { files: archive.files(&summary.chain), part, logs });
+        }
+        if let Some(latest_ms) = latest_ms {
+            let latest = time(latest_ms);
+            match selection.moment {
+                None if timeline.has_later_writes(manifest, saved) => omissions.skipped.push(format!(
+                    "the writes to the bucket {} after the backup; --at latest restores them up to {latest}", saved.name
+                )),
+                Some(Moment::Latest) if timeline.is_broken_after(manifest, saved) => omissions.missing.push(format!(
+                    "the writes to the bucket {} after {latest}, where its archived log has a gap or damage", saved.name
+                )),
+                _ => {}
+            }
+        }
+        let logs = sources.iter().flat_map(|source| &source.logs);
+        let saved_revision = logs.map(|(_, log)| log.last.revision).max().unwrap_or(0);
+        let revision = first_revision(saved_revision, summary.started_ms, catalogue.now_ms);
         let restoring = Restoring {
-            backup: id.clone(),
-            source,
-            at_ms: selection.at_ms,
+            backup: summary.id.clone(),
+            source: saved.name.to_string(),
+            at_ms,
             next: Some(0),
             starts: catalogue.starts,
             is_served: saved.policy.service == blobs::SERVICE,
         };
-        (is_selected && has_work).then_some((saved, name, restoring))
-    };
-    Ok(all.iter().zip(names).filter_map(planned).collect())
+        plan.push(Planned { saved, name, restoring, sources, revision });
+    }
+    Ok(plan)
+}
+
+/// A revision above all that a shard has given out since a backup, as fencing tokens need.
+///
+/// A fixed jump would repeat its revisions in a second restore of the same backup. The time in microseconds does not, because
+/// it rises faster than the revisions of any shard.
+fn first_revision(saved: u64, saved_ms: u64, now_ms: u64) -> u64 {
+    let clock = now_ms.saturating_mul(1_000).min(CLOCK_REVISION_MAX);
+    let was_below_clock = saved <= saved_ms.saturating_mul(1_000);
+    match was_below_clock
+        && saved_ms <= now_ms
+        && (REVISION_JUMP.max(saved)..CLOCK_REVISION_MAX).contains(&clock)
+    {
+        true => clock,
+        false => clock.max(saved).saturating_add(REVISION_JUMP),
+    }
+}
+
+/// Checks that the target lists every file with its size.
+fn check_files(archive: &Archive, manifest: &Manifest, plan: &[Planned<'_>]) -> Result<(), Error> {
+    let sources = || plan.iter().flat_map(|planned| &planned.sources);
+    archive.files(&manifest.summary.chain).check_listed(sources().flat_map(|source| source.part.files()))?;
+    for source in sources() {
+        if let Some(list) = &source.part.blobs {
+            blobs::check_listed(source.files, list)?;
+        }
+        for (files, log) in source.logs.iter().skip(1).filter(|(_, log)| !log.files.is_empty()) {
+            files.check_listed(log.files.iter())?;
+        }
+    }
+    Ok(())
+}
+
+/// Checks that each bucket gets its saved number, by which Redis clients select it.
+fn check_numbers(
+    manifest: &Manifest,
+    selection: &Selection,
+    catalogue: &Catalogue,
+    effect: &str,
+) -> Result<(), Error> {
+    // A cluster never uses a number twice, so its own backups cannot lead a client to the wrong bucket.
+    if selection.may_renumber || selection.name.is_some() || manifest.summary.cluster == catalogue.cluster {
+        return Ok(());
+    }
+    let after_last = catalogue.buckets.keys().next_back().map_or(0, |last| last.0 + 1);
+    let mut next = catalogue.next_bucket.unwrap_or(after_last);
+    let mut shifts = Vec::new();
+    for saved in selection.of(manifest) {
+        let number = named(catalogue, &saved.name).map_or(next.max(saved.number), |(bucket, _)| bucket.0);
+        next = next.max(number.saturating_add(1));
+        let kind = StateKind::of_service(&saved.policy.service);
+        let is_used_by_name =
+            matches!(kind, StateKind::Blobs | StateKind::AuditLogs | StateKind::UniqueNames);
+        if number != saved.number && !is_used_by_name {
+            shifts.push(format!("{} from {} to {number}", saved.name, saved.number));
+        }
+    }
+    if shifts.is_empty() {
+        return Ok(());
+    }
+    Err(Error::Refused(format!(
+        "{effect}, because the numbers of Redis databases would change: {}; restore into a cluster that no client has used yet, \
+         or add --renumber and update your clients",
+        shifts.join(", ")
+    )))
 }
 
 /// Checks that a bucket is missing, empty, or has a part of this restore.
 fn check(
     session: &mut Session<'_>,
     catalogue: &Catalogue,
-    (saved, name): (&SavedBucket, &BucketName),
-    restoring: &Restoring,
+    Planned { saved, name, restoring, .. }: &Planned<'_>,
 ) -> Result<(), Error> {
     let Some((bucket, BucketEntry { policy, .. })) = named(catalogue, name) else { return Ok(()) };
     let kind = |policy: &BucketPolicy| {
@@ -251,4 +414,24 @@ fn check(
 
 fn named<'c>(catalogue: &'c Catalogue, name: &BucketName) -> Option<(BucketId, &'c BucketEntry)> {
     catalogue.buckets.iter().find(|(_, entry)| entry.name == *name).map(|(id, entry)| (*id, entry))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const NOW_MS: u64 = 1_800_000_000_000;
+
+    #[test]
+    fn restores_repeat_no_revision() {
+        let first = first_revision(7, NOW_MS, NOW_MS + 1);
+        // The shard makes half a million changes a second.
+        let lost = first + 30_000_000;
+        assert!(first_revision(7, NOW_MS, NOW_MS + 60_000) > lost, "the same backup again");
+        for now_ms in [NOW_MS + 60_000, 0, NOW_MS + 500, u64::MAX] {
+            let next = first_revision(first + 9, NOW_MS + 1_000, now_ms);
+            assert!((lost..1 << 53).contains(&next), "a later backup at {now_ms}");
+        }
+        assert!(first_revision(7, 0, 1) > REVISION_JUMP, "both clocks are in 1970");
+    }
 }

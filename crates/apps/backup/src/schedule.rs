@@ -1,21 +1,29 @@
 //! The backups that a cluster takes by itself. The leader of the layout group takes them, and ends one if it loses the lead.
 
+mod archiving;
+
 use std::path::Path;
 use std::time::Duration;
 
+use aws_lc_rs::digest;
 use bytes::Bytes;
+use prometheus_client::metrics::gauge::Gauge;
 use slipring_model::ErrorKind;
 use slipring_node::Node;
 use slipring_ring::{BackupChange, BackupSchedule, Backups, FailedBackup};
 use tokio::runtime::Handle;
+use tokio::sync::watch;
+use tokio::time::Instant;
 
 use crate::archive::Archive;
 use crate::cluster::{Cluster, Progress};
-use crate::create::create;
+use crate::create::{Scope, create};
 use crate::error::Error;
-use crate::key::Key;
+use crate::key::{Key, hexadecimal};
+use crate::prune::{Retention, prune};
 use crate::target::Target;
 use crate::watchdog::{Pulse, Watchdog};
+use archiving::Archived;
 
 /// The interval between two looks at the schedule.
 const INTERVAL: Duration = Duration::from_millis(500);
@@ -27,30 +35,91 @@ const PATIENCE: Duration = Duration::from_secs(60);
 const STALL_LIMITS: (Duration, Duration) = (PATIENCE, Duration::from_secs(600));
 /// The most characters of a failure in the layout.
 const MESSAGE_CHARS_MAX: usize = 1_000;
+/// A backup waits at most so long for the first round of the archiver, which would ask for another backup.
+const ARCHIVER_PATIENCE: Duration = Duration::from_secs(5);
+/// The bytes of a checksum that make one piece of background work.
+const PIECE_BYTES: usize = 256 * 1024;
+
+/// Reads a key file.
+type ReadKey = fn(&Path) -> Result<Key, String>;
 
 /// The own node, from a thread outside of its runtime.
-struct Own(Node, Handle, Pulse);
+#[derive(Clone)]
+struct Own {
+    node: Node,
+    runtime: Handle,
+    pulse: Pulse,
+}
 
-struct Logged;
+/// The wait after a partial backup. It doubles, because a lost blob fails every attempt, and each attempt reads all other data.
+struct Backoff {
+    schedule: BackupSchedule,
+    began_at: Instant,
+    wait_ms: u64,
+}
 
-/// Takes the backups of the schedule until the node stops. `read_key` reads a key file.
-pub async fn follow_schedule(node: Node, read_key: fn(&Path) -> Result<Key, String>) {
+/// Takes the backups of the schedule and archives the logs, until the node stops. `read_key` reads a key file.
+pub async fn follow_schedule(node: Node, read_key: ReadKey) {
+    let archived = watch::Sender::default();
+    tokio::join!(
+        take_backups(&node, read_key, archived.subscribe()),
+        archiving::run(&node, read_key, &archived),
+        measure(&node, archived.subscribe()),
+    );
+}
+
+async fn measure(node: &Node, archived: watch::Receiver<Archived>) {
+    let lag: Gauge = node.metric(
+        "backup_log_lag_seconds",
+        "Age of the last moment in the archived logs of strong buckets; 0 on a node that does not archive them",
+    );
+    loop {
+        let lag_ms = archived.borrow().until_ms.map_or(0, |until_ms| node.wall_ms().saturating_sub(until_ms));
+        lag.set((lag_ms / 1_000).cast_signed());
+        tokio::time::sleep(INTERVAL).await;
+    }
+}
+
+async fn take_backups(node: &Node, read_key: ReadKey, mut archived: watch::Receiver<Archived>) {
     let mut watchdog = Watchdog::default();
+    let mut backoff: Option<Backoff> = None;
     loop {
         tokio::time::sleep(INTERVAL).await;
-        let Some(schedule) = due(node.layout().backups(), node.wall_ms()).filter(|_| leads(&node)) else {
+        if archiving::duty(node).is_some() {
+            drop(tokio::time::timeout(ARCHIVER_PATIENCE, archived.wait_for(|state| state.has_run)).await);
+        }
+        let wanted_ms = archived.borrow().backup_due_ms;
+        let Some(schedule) = due(node.layout().backups(), wanted_ms, node.wall_ms()).filter(|_| leads(node))
+        else {
             continue;
         };
-        let (own, runtime, taken) = (node.clone(), Handle::current(), schedule.clone());
-        let work = move |pulse| take(&mut Own(own, runtime, pulse), &taken, read_key);
-        let limit = if is_folder(&schedule.target) { STALL_LIMITS.0 } else { STALL_LIMITS.1 };
-        let Err(error) = watchdog.run(&schedule.target, limit, work).await else { continue };
+        backoff = backoff.filter(|backoff| backoff.schedule == schedule);
+        if backoff
+            .as_ref()
+            .is_some_and(|backoff| backoff.began_at.elapsed() < Duration::from_millis(backoff.wait_ms))
+        {
+            continue;
+        }
+        let wait_ms =
+            backoff.take().map_or(RETRY_MS, |last| last.wait_ms.saturating_mul(2)).min(schedule.every_ms);
+        let began_at = Instant::now();
+        let own = Own::of(node);
+        let taken = schedule.clone();
+        let work = move |pulse| take(own(pulse), &taken, read_key);
+        let error = match watchdog.run(&schedule.target, stall_limit(&schedule), work).await {
+            Ok(missing) if missing.is_empty() => continue,
+            Ok(missing) => {
+                backoff = Some(Backoff { schedule: schedule.clone(), began_at, wait_ms });
+                Error::Refused(format!("the backup lacks {}", missing.join("; ")))
+            }
+            Err(error) => error,
+        };
         let message = error.to_string();
         tracing::error!(error = message, "a scheduled backup has failed");
         let message =
             format!("node {}: {message}", node.id().short()).chars().take(MESSAGE_CHARS_MAX).collect();
         // The failure of a former schedule must not delay the next one.
-        if leads(&node)
+        if leads(node)
             && node.layout().backups().schedule.as_ref() == Some(&schedule)
             && node
                 .change_backups(BackupChange::Failed(FailedBackup { at_ms: node.wall_ms(), message }))
@@ -62,24 +131,38 @@ pub async fn follow_schedule(node: Node, read_key: fn(&Path) -> Result<Key, Stri
     }
 }
 
-fn due(backups: &Backups, now_ms: u64) -> Option<BackupSchedule> {
+/// The archived logs need a backup that starts at `wanted_ms` or later.
+fn due(backups: &Backups, wanted_ms: Option<u64>, now_ms: u64) -> Option<BackupSchedule> {
     let schedule = backups.schedule.as_ref().filter(|_| backups.restores.is_empty())?;
     // A time far in the future came from a wrong clock, and must not stop the backups.
     let has_waited = |since_ms: u64, wait_ms: u64| now_ms.abs_diff(since_ms) >= wait_ms;
-    let is_due = backups.scheduled_ms.is_none_or(|last| has_waited(last, schedule.every_ms))
-        && backups
-            .failure
-            .as_ref()
-            .is_none_or(|failure| has_waited(failure.at_ms, schedule.every_ms.min(RETRY_MS)));
+    let is_wanted =
+        |last_ms: u64| wanted_ms.is_some_and(|wanted_ms| last_ms < wanted_ms && wanted_ms <= now_ms);
+    let is_due =
+        backups.scheduled_ms.is_none_or(|last| has_waited(last, schedule.every_ms) || is_wanted(last))
+            && backups
+                .failure
+                .as_ref()
+                .is_none_or(|failure| has_waited(failure.at_ms, schedule.every_ms.min(RETRY_MS)));
     is_due.then(|| schedule.clone())
 }
 
-fn take(
-    own: &mut Own,
-    schedule: &BackupSchedule,
-    read_key: fn(&Path) -> Result<Key, String>,
-) -> Result<(), Error> {
-    let BackupSchedule { target, key_file, keep, .. } = schedule;
+/// Returns the data that the backup lacks.
+fn take(mut own: Own, schedule: &BackupSchedule, read_key: ReadKey) -> Result<Vec<String>, Error> {
+    let archive = open(&own, schedule, read_key)?;
+    let taken = create(&archive, &mut own.clone(), &Scope::default(), &mut own)?;
+    tracing::info!(id = taken.summary.id, bytes = taken.summary.written_bytes, "took a scheduled backup");
+    // Only a new full backup makes an old one needless.
+    if taken.summary.increment == 0 {
+        let retention =
+            Retention { chains: schedule.keep as usize, after: Some(taken.summary), ..Retention::default() };
+        prune(&archive, &retention, &mut own)?;
+    }
+    Ok(taken.omissions.missing)
+}
+
+fn open(own: &Own, schedule: &BackupSchedule, read_key: ReadKey) -> Result<Archive, Error> {
+    let BackupSchedule { target, key_file, .. } = schedule;
     // A missing folder may be a volume that is not mounted.
     if is_folder(target) && !Path::new(target).is_dir() {
         return Err(Error::Refused(format!(
@@ -87,14 +170,11 @@ fn take(
         )));
     }
     let key = key_file.as_ref().map(|file| read_key(Path::new(file))).transpose().map_err(Error::Refused)?;
-    let archive = Archive { target: Target::at(target, PATIENCE)?.watched(own.2.clone()), key };
-    let summary = create(&archive, own, false, &mut Logged)?;
-    tracing::info!(id = summary.id, bytes = summary.written_bytes, "took a scheduled backup");
-    // Only a new full backup makes an old one needless.
-    if summary.increment == 0 {
-        archive.prune(*keep as usize, false, &mut Logged)?;
-    }
-    Ok(())
+    Ok(Archive { target: Target::at(target, PATIENCE)?.watched(own.pulse.clone()), key })
+}
+
+fn stall_limit(schedule: &BackupSchedule) -> Duration {
+    if is_folder(&schedule.target) { STALL_LIMITS.0 } else { STALL_LIMITS.1 }
 }
 
 fn is_folder(target: &str) -> bool {
@@ -105,23 +185,40 @@ fn leads(node: &Node) -> bool {
     node.layout_group().leader == Some(node.id()) && !*node.stopping().borrow()
 }
 
-impl Cluster for Own {
-    fn step(&mut self, question: &[u8]) -> Result<Bytes, slipring_model::Error> {
-        let ended = || {
+impl Own {
+    /// The watchdog adds the pulse, on the new thread.
+    fn of(node: &Node) -> impl FnOnce(Pulse) -> Self + use<> {
+        let node = node.clone();
+        let runtime = Handle::current();
+        move |pulse| Self { node, runtime, pulse }
+    }
+
+    /// Runs work on the runtime of the node, if that still leads.
+    fn run<T: Send + 'static>(
+        &self,
+        work: impl Future<Output = T> + Send + 'static,
+    ) -> Result<T, slipring_model::Error> {
+        let (done, answer) = std::sync::mpsc::channel();
+        // A step that keeps failing has its own limit, so each attempt counts as progress.
+        if leads(&self.node) && self.pulse.beat().is_ok() {
+            self.runtime.spawn(async move { done.send(work.await) });
+        } else {
+            drop(done);
+        }
+        answer.recv().map_err(|_| {
             slipring_model::Error::new(
                 ErrorKind::Invalid,
                 "this node no longer leads; the next leader continues",
             )
-        };
-        let (node, question, (done, answer)) =
-            (self.0.clone(), question.to_vec(), std::sync::mpsc::channel());
-        // A step that keeps failing has its own limit, so each attempt counts as progress.
-        if leads(&node) && self.2.beat().is_ok() {
-            self.1.spawn(async move { done.send(node.backup_step(&question).await) });
-        } else {
-            drop(done);
-        }
-        answer.recv().unwrap_or_else(|_| Err(ended()))
+        })
+    }
+}
+
+impl Cluster for Own {
+    fn step(&mut self, question: &[u8]) -> Result<Bytes, slipring_model::Error> {
+        let node = self.node.clone();
+        let question = question.to_vec();
+        self.run(async move { node.backup_step(&question).await })?
     }
 
     fn patience(&self) -> Duration {
@@ -129,11 +226,23 @@ impl Cluster for Own {
     }
 }
 
-impl Progress for Logged {
+impl Progress for Own {
     fn show(&mut self, _: &str, _: f64) {}
 
     fn warn(&mut self, message: &str) {
         tracing::warn!("scheduled backup: {message}");
+    }
+
+    fn sha256(&mut self, stored: Vec<u8>) -> Result<String, Error> {
+        let node = self.node.clone();
+        let hashing = async move {
+            let mut hash = digest::Context::new(&digest::SHA256);
+            for piece in stored.chunks(PIECE_BYTES) {
+                node.in_background(false, || hash.update(piece)).await;
+            }
+            hexadecimal(hash.finish().as_ref())
+        };
+        self.run(hashing).map_err(Error::Cluster)
     }
 }
 

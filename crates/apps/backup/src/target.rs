@@ -75,6 +75,21 @@ impl Target {
         &self.address
     }
 
+    /// Checks that a folder exists. A prefix in S3 has no existence of its own, and each request checks its bucket.
+    ///
+    /// # Errors
+    /// The folder is missing.
+    pub fn check_exists(&self) -> Result<(), Error> {
+        let path = std::path::Path::new(&self.address);
+        if path.is_absolute() && !path.is_dir() {
+            return Err(Error::Refused(format!(
+                "the folder {} is missing; check the path, and that its volume is mounted",
+                self.address
+            )));
+        }
+        Ok(())
+    }
+
     pub(crate) fn put(&self, name: &str, bytes: &[u8]) -> Result<(), Error> {
         self.store()?.put(name, bytes).map_err(|cause| self.failed("write", name, &cause))
     }

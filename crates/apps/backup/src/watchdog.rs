@@ -26,12 +26,12 @@ pub(crate) struct Pulse(watch::Sender<()>);
 
 impl Watchdog {
     /// Runs work on a target. It fails if its pulse does not beat for the time `limit`.
-    pub(crate) async fn run(
+    pub(crate) async fn run<T: Send + 'static>(
         &mut self,
         target: &str,
         limit: Duration,
-        work: impl FnOnce(Pulse) -> Result<(), Error> + Send + 'static,
-    ) -> Result<(), Error> {
+        work: impl FnOnce(Pulse) -> Result<T, Error> + Send + 'static,
+    ) -> Result<T, Error> {
         self.hung.retain(|_, thread| !thread.is_finished());
         if self.hung.contains_key(target) || self.hung.len() >= HUNG_MAX {
             return Err(Error::Target(format!(

@@ -3,15 +3,16 @@
 //! Each step may be repeated, also through another node. Questions and answers are in postcard, so new kinds must come at the end.
 
 use std::collections::BTreeMap;
+use std::num::NonZeroU64;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use slipring_accounts::{Right, check, current_caller};
-use slipring_model::{BucketId, Error, ErrorKind, Position};
+use slipring_model::{BucketId, Error, ErrorKind, KeyEvents, Position};
 use slipring_requests::Region;
-use slipring_ring::{BackupChange, Backups, BucketEntry, Command, PURGE_LEVEL};
+use slipring_ring::{BackupChange, Backups, BucketEntry, Changes, Command, PURGE_LEVEL, Spread};
 use slipring_service::SavedRecord;
-use slipring_shards::LogMark;
+use slipring_shards::{LogHold, LogMark};
 use slipring_tasks::{Boxed, run_for};
 use slipring_wire::ToApplication;
 
@@ -40,6 +41,37 @@ pub enum Step {
     Finish(Vec<BucketId>, BTreeMap<String, String>),
     /// A question and its data, for the application with a service. Answered by the answer of that one.
     Application(String, Bytes, Bytes),
+    /// Keeps entries in the log of a shard. This step and the later ones need protocol version 13.
+    Hold(BucketId, u8, LogHold),
+    /// Restores a setting.
+    Set(Setting),
+    /// Reports damage in a target, for the log and the metrics of the node.
+    Damage(String),
+}
+
+/// A setting that a new cluster has already, with its default value.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub enum Setting {
+    /// The selected key events.
+    KeyEvents(KeyEvents),
+    /// The memory of a cache.
+    CacheBytes(BucketId, Option<NonZeroU64>),
+    /// The number of copies of a bucket.
+    Copies(BucketId, u8),
+}
+
+impl Setting {
+    fn command(self) -> Command {
+        match self {
+            Self::KeyEvents(selected) => Command::SelectKeyEvents { selected },
+            Self::CacheBytes(bucket, max_bytes) => {
+                Command::ResizeCache { bucket, max_bytes, expected_epoch: None }
+            }
+            Self::Copies(bucket, replicas) => {
+                Changes { nodes: Vec::new(), spreads: vec![Spread { bucket, replicas }] }.command(None)
+            }
+        }
+    }
 }
 
 /// All that a backup has besides the keys.
@@ -59,6 +91,13 @@ pub struct Catalogue {
     pub users: BTreeMap<String, String>,
     /// The state of the backups.
     pub backups: Backups,
+    /// The protocol version of the cluster. A node before version 13 sends none of the fields from here on.
+    #[serde(default)]
+    pub level: u8,
+    /// The number that the next new bucket gets.
+    pub next_bucket: Option<u32>,
+    /// The selected key events.
+    pub key_events: Option<KeyEvents>,
 }
 
 impl Node {
@@ -115,6 +154,16 @@ impl Node {
                 Step::Application(service, question, data) => {
                     self.running.answer_application(ToApplication { service, question, data }).await?
                 }
+                Step::Hold(bucket, shard, hold) => {
+                    shards.backup(bucket, shard)?.hold(hold);
+                    Bytes::new()
+                }
+                Step::Set(setting) => encode(&self.commit(setting.command()).await.map(|_| ())?),
+                Step::Damage(problem) => {
+                    tracing::error!(problem, "a backup is damaged; see `slipring backup verify`");
+                    self.running.backup_damage().inc();
+                    Bytes::new()
+                }
                 Step::Finish(buckets, users) => {
                     self.users().add_missing(users).await?;
                     encode(&self.commit(Command::Backup(BackupChange::End(buckets))).await.map(|_| ())?)
@@ -153,6 +202,7 @@ impl Node {
             tracing::info!(target: slipring_accounts::AUDIT, user, address, change = "begin a backup or a restore", result = "done");
         }
         let layout = self.layout();
+        let last_bucket = layout.buckets().keys().next_back().map_or(0, |bucket| bucket.0);
         Ok(Catalogue {
             cluster: layout.cluster().to_string(),
             epoch: layout.epoch(),
@@ -161,6 +211,9 @@ impl Node {
             buckets: layout.buckets().clone(),
             users: layout.users().clone(),
             backups: layout.backups().clone(),
+            level: layout.level(),
+            next_bucket: (last_bucket + 1..=u32::MAX).find(|number| !layout.was_deleted(BucketId(*number))),
+            key_events: Some(layout.key_events()),
         })
     }
 

@@ -12,6 +12,7 @@ mod backups;
 mod builder;
 mod conflicts;
 mod explain;
+mod export;
 mod gateways;
 mod history;
 mod host;
@@ -37,10 +38,10 @@ pub use applications::AuthoritySignature;
 /// The steps of backups and restores, and their answers.
 #[doc(hidden)]
 pub mod backup {
-    pub use slipring_shards::{LogMark, SavedEntry};
+    pub use slipring_shards::{LogHold, LogMark, LogReader, SavedEntry};
     pub use slipring_wire::SavedPage;
 
-    pub use crate::backups::{Catalogue, Step};
+    pub use crate::backups::{Catalogue, Setting, Step};
 }
 
 pub use builder::{Builder, TransportFactory};

@@ -151,10 +151,19 @@ impl Running {
         }
     }
 
+    pub(crate) fn backup_damage(&self) -> Counter {
+        self.added_metrics.get(
+            "backup_damage",
+            "Times that a backup through this node has found a damaged file in its target",
+        )
+    }
+
     /// Updates the gauges of backups. All nodes have the same ones, from the layout.
     fn measure_backups(&self, backups: &Backups) {
         let set =
             |name, help, value: u64| self.added_metrics.get::<Gauge>(name, help).set(value.cast_signed());
+        // An alert on the increase needs the series before the first damage.
+        self.backup_damage();
         let last_ms = backups.last.as_ref().map(|last| last.started_ms);
         let schedule = backups.schedule.as_ref();
         let since_ms = schedule.map_or(last_ms, |schedule| backups.scheduled_ms.or(Some(schedule.since_ms)));

@@ -7,11 +7,12 @@ use slipring_node::backup::Step;
 use slipring_ring::{BackupChange, Restoring};
 use slipring_service::SavedRecord;
 
+use super::functions::is_own_record;
 use crate::cluster::{Progress, Session, share};
 use crate::error::Error;
 use crate::files::Files;
 use crate::layers::State;
-use crate::manifest::{Part, SavedBucket};
+use crate::manifest::{Log, Part};
 use crate::replay::{SORTED_BYTES, layers_of};
 use crate::target::Target;
 
@@ -37,20 +38,34 @@ struct Filling<'f, 's> {
     header: Option<usize>,
     noted: Instant,
     keys: u64,
+    own_record: Option<SavedRecord>,
 }
 
-/// Returns the number of keys that it has sent.
+/// One part of a bucket, and the logs that lead from its layers to the chosen moment.
+pub(super) struct Source<'s> {
+    pub(super) files: Files<'s>,
+    pub(super) part: &'s Part,
+    pub(super) logs: Vec<(Files<'s>, &'s Log)>,
+}
+
+/// The result of filling a bucket.
+pub(super) struct Filled {
+    /// The keys that were sent.
+    pub(super) keys: u64,
+    /// The bucket's own record, which is not sent.
+    pub(super) own_record: Option<SavedRecord>,
+}
+
+/// Sends the keys from the noted position on. The caller notes the end.
 pub(super) fn fill(
-    (files, saved): (Files<'_>, &SavedBucket),
+    sources: &[Source<'_>],
     session: &mut Session<'_>,
-    (bucket, restoring): (BucketId, Restoring),
+    bucket: BucketId,
+    restoring: Restoring,
     progress: &mut dyn Progress,
-) -> Result<u64, Error> {
-    let Some(from) = restoring.next.map(Position) else { return Ok(0) };
-    if let Some(revision) = saved.parts.iter().flat_map(|part| &part.log).map(|log| log.last.revision).max() {
-        session.ask::<()>(&Step::Load(bucket, Vec::new(), revision))?;
-    }
-    let work = format!("restoring {}", saved.name);
+) -> Result<Filled, Error> {
+    let Some(from) = restoring.next.map(Position) else { return Ok(Filled { keys: 0, own_record: None }) };
+    let work = format!("restoring {}", restoring.source);
     let mut filling = Filling {
         session,
         bucket,
@@ -60,31 +75,32 @@ pub(super) fn fill(
         header: None,
         noted: Instant::now(),
         keys: 0,
+        own_record: None,
     };
-    for part in &saved.parts {
-        filling.add_part((files, part), from, &mut |position| progress.show(&work, share(position)))?;
+    for source in sources {
+        filling.add_part(source, from, &mut |position| progress.show(&work, share(position)))?;
     }
-    filling.note(None)?;
-    Ok(filling.keys)
+    filling.send()?;
+    Ok(Filled { keys: filling.keys, own_record: filling.own_record })
 }
 
 impl Filling<'_, '_> {
     fn add_part(
         &mut self,
-        (files, part): (Files<'_>, &Part),
+        &Source { files, part, ref logs }: &Source<'_>,
         from: Position,
         show: &mut dyn FnMut(Position),
     ) -> Result<(), Error> {
-        let Some(log) = part.log.as_ref().filter(|log| !log.files.is_empty()) else {
+        if logs.iter().all(|(_, log)| log.files.is_empty()) {
             return self.add_all(State::of(part.layers.iter().map(|layer| (files, layer)))?, from, show);
-        };
+        }
         let folder = tempfile::Builder::new().prefix("slipring-restore-").tempdir();
         let folder = folder.map_err(|error| {
             Error::Target(format!("cannot create a folder to sort a log: {error}; set TMPDIR"))
         })?;
         let target = Target::folder(folder.path())?;
         let scratch = Files { target: &target, file_bytes: SCRATCH_FILE_BYTES, ..files };
-        let later = layers_of((files, log), self.restoring.at_ms, scratch, SORTED_BYTES)?;
+        let later = layers_of(logs, self.restoring.at_ms, scratch, SORTED_BYTES)?;
         let layers =
             part.layers.iter().map(|layer| (files, layer)).chain(later.iter().map(|layer| (scratch, layer)));
         self.add_all(State::of(layers)?, from, show)
@@ -104,7 +120,7 @@ impl Filling<'_, '_> {
                 show(start);
             }
             if count % CLOCK_KEYS == 0 && start > from && self.noted.elapsed() >= NOTE_INTERVAL {
-                self.note(Some(start))?;
+                self.note(start)?;
             }
             while let Some((_, header)) = state.headers.next_if(|(at, _)| *at <= end)? {
                 if start >= from {
@@ -119,7 +135,14 @@ impl Filling<'_, '_> {
                 let owner = owners.iter().find(|header| header.name == record_name::split(&cell.name).0);
                 if let Some(header) = owner.filter(|header| !header.has_cleared(&cell)) {
                     self.add_cell(header, cell)?;
+                } else if is_own_record(&cell) {
+                    self.own_record = Some(cell);
                 }
+            }
+        }
+        while let Some((_, cell)) = state.cells.next_if(|_| true)? {
+            if is_own_record(&cell) {
+                self.own_record = Some(cell);
             }
         }
         Ok(())
@@ -160,10 +183,10 @@ impl Filling<'_, '_> {
         }
     }
 
-    /// Notes that all keys before a position are written, or all keys.
-    fn note(&mut self, next: Option<Position>) -> Result<(), Error> {
+    /// Notes that all keys before a position are written.
+    fn note(&mut self, next: Position) -> Result<(), Error> {
         self.send()?;
-        self.restoring.next = next.map(|next| next.0);
+        self.restoring.next = Some(next.0);
         self.session.change(&BackupChange::Progress(self.bucket, self.restoring.clone()))?;
         self.noted = Instant::now();
         Ok(())

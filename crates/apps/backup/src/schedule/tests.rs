@@ -14,17 +14,24 @@ fn every(every_ms: u64) -> Backups {
 }
 
 fn is_due(backups: &Backups) -> bool {
-    due(backups, NOW_MS).is_some()
+    due(backups, None, NOW_MS).is_some()
 }
 
 #[test]
 fn backup_is_due_at_once_and_after_each_interval() {
     let after = |last_ms| Backups { scheduled_ms: Some(last_ms), ..every(HOUR_MS) };
     assert!(!is_due(&Backups::default()));
-    assert_eq!(due(&every(HOUR_MS), NOW_MS), every(HOUR_MS).schedule);
+    assert_eq!(due(&every(HOUR_MS), None, NOW_MS), every(HOUR_MS).schedule);
     assert!(!is_due(&after(NOW_MS - HOUR_MS + 1)) && is_due(&after(NOW_MS - HOUR_MS)));
     assert!(!is_due(&after(NOW_MS + 1)), "the clock of the former leader was a little ahead");
     assert!(is_due(&after(NOW_MS + 50 * HOUR_MS)), "a wrong clock stops no backups");
+}
+
+#[test]
+fn log_that_begins_anew_gets_one_backup() {
+    let backups = Backups { scheduled_ms: Some(NOW_MS - 9), ..every(HOUR_MS) };
+    let is_due = |wanted_ms| due(&backups, Some(wanted_ms), NOW_MS).is_some();
+    assert_eq!([NOW_MS - 9, NOW_MS - 8, NOW_MS, NOW_MS + 1].map(is_due), [false, true, true, false]);
 }
 
 #[test]
@@ -80,7 +87,7 @@ async fn slow_backup_with_progress_outlasts_the_limit() {
             std::thread::sleep(Duration::from_millis(50));
             pulse.beat()?;
         }
-        Err(Error::Refused("its own end".to_owned()))
+        Err::<(), _>(Error::Refused("its own end".to_owned()))
     };
     let failure = Watchdog::default().run("/a", Duration::from_secs(2), slow).await.expect_err("it fails");
     assert_eq!(failure.to_string(), "its own end");

@@ -1,6 +1,6 @@
 //! Writes the records of a backup as new writes, in both kinds of bucket.
 //!
-//! Invariant: a record that has a value keeps it. So a restore may repeat any records, and loses no write of a client.
+//! Invariant: a key that has a value keeps it. So a restore may repeat any records, and loses no write of a client.
 
 use bytes::Bytes;
 use slipring_model::{Error, ErrorKind, Position, Timestamp, limits, record_name};
@@ -116,7 +116,8 @@ impl Partition {
             return Ok(all);
         };
         let old = decode(header.record.as_deref())?;
-        let exists = old.value(author.now_ms).is_some();
+        // The bucket's own record stays when its content is deleted, so the restore decides whether to replace it.
+        let exists = old.value(author.now_ms).is_some() && !record_name::is_cell(&saved.name);
         let kind = saved
             .changes()
             .filter(|(change, _)| matches!(change, Change::Put { .. }))

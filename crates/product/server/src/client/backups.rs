@@ -3,14 +3,18 @@
 mod remote;
 mod state;
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, ensure};
 use clap::{Args, Subcommand};
 use indicatif::{HumanBytes, ProgressBar, ProgressFinish, ProgressStyle};
 use serde_json::{Value, json};
-use slipring_backup::{Archive, Error, Progress, Restored, Selection, Summary, Target};
+use slipring_backup::{
+    Archive, Cover, Error, Moment, Omissions, Progress, Restored, Retention, Scope, Selection, Summary,
+    Target, Timeline, merge_covers,
+};
 use slipring_client::grammar::{FILE, LIFE};
 use slipring_client::output::{explain, note, say};
 
@@ -27,13 +31,16 @@ pub(crate) enum BackupCommand {
     /// Take a backup of all buckets and users, while clients go on.
     ///
     /// If the target has a backup of this cluster, the new one is an increment: it writes only the differences. After an
-    /// interruption, the same command continues.
+    /// interruption, the same command continues. The exit code is 1 if a bucket or a blob cannot be read; the backup then has the rest.
     Create {
         #[command(flatten)]
         place: Place,
         /// Write all data, and use no file of an earlier backup.
         #[arg(long)]
         full: bool,
+        /// Only this bucket. May be repeated.
+        #[arg(long, value_name = "NAME")]
+        bucket: Vec<String>,
     },
     /// List the backups in a target, and the moments to which strong buckets can be restored. Needs no node.
     List(Place),
@@ -48,13 +55,17 @@ pub(crate) enum BackupCommand {
         backup: Option<String>,
     },
     /// Remove old backups. Needs no node and no key.
+    ///
+    /// The newest backup that verifies always stays. The exit code is 1 if a later one is damaged.
     Prune {
-        /// A folder, or s3://BUCKET/PREFIX.
-        #[arg(value_parser = FILE)]
-        target: PathBuf,
+        #[command(flatten)]
+        place: Place,
         /// The number of full backups that stay for each cluster, with their increments.
-        #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..))]
-        keep: u32,
+        #[arg(long, value_name = "COUNT", required_unless_present = "keep_within", value_parser = clap::value_parser!(u32).range(1..))]
+        keep: Option<u32>,
+        /// Also keep the backups of this time before the newest one, such as 30d.
+        #[arg(long, value_name = "TIME", value_parser = LIFE)]
+        keep_within: Option<u64>,
         /// Only show the backups that would go.
         #[arg(long)]
         dry_run: bool,
@@ -62,7 +73,7 @@ pub(crate) enum BackupCommand {
     /// Fill buckets that are new or empty from a backup.
     ///
     /// Without --bucket, it restores all buckets, and the users that the cluster lacks. After an interruption, the same command
-    /// continues.
+    /// continues. The exit code is 1 if data is missing.
     Restore(Restoring),
     /// Let the cluster take backups by itself.
     ///
@@ -92,8 +103,8 @@ pub(crate) enum BackupCommand {
 
 #[derive(Args)]
 pub(crate) struct Place {
-    /// A folder, or s3://BUCKET/PREFIX. S3 needs the variables AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, and perhaps AWS_REGION or
-    /// AWS_ENDPOINT_URL.
+    /// A folder, or s3://BUCKET/PREFIX. S3 uses the variables and profiles of AWS. For the role of the machine, set
+    /// SLIPRING_AWS_ROLE to instance or container.
     #[arg(value_parser = FILE)]
     target: PathBuf,
     /// A file with the key of encrypted backups: 32 bytes, or their base64 or hexadecimal form.
@@ -114,53 +125,55 @@ pub(crate) struct Restoring {
     /// Restore the bucket under this name, beside the living one.
     #[arg(long = "as", value_name = "NAME", requires = "bucket")]
     name: Option<String>,
-    /// Restore a strong bucket as it was at this moment: a time in UTC such as 2026-12-29T14:30:00Z, or Unix milliseconds.
-    #[arg(long, value_name = "TIME", requires = "bucket", value_parser = moment)]
-    at: Option<u64>,
+    /// Restore strong buckets as they were at this moment: a time such as 2026-12-29T14:30:00+01:00, Unix milliseconds, or "latest"
+    /// for the end of their archived logs.
+    #[arg(long, value_name = "TIME", value_parser = moment)]
+    at: Option<Moment>,
+    /// The cluster whose backups to use, as the list shows it. Needed if the target has several.
+    #[arg(long, value_name = "ID")]
+    cluster: Option<String>,
+    /// Let buckets get other numbers than they had. Redis clients must then select other databases.
+    #[arg(long)]
+    renumber: bool,
 }
 
 struct Bar(ProgressBar);
 
 impl BackupCommand {
-    /// Returns `false` if a backup is damaged. `limit` is the time limit of each request.
+    /// Returns `false` if a backup is damaged, or data is missing. `limit` is the time limit of each request.
     pub(crate) fn run(self, client: &Client, limit: Duration) -> anyhow::Result<bool> {
         match self {
-            Self::Create { place, full } => {
-                let summary = slipring_backup::create(
+            Self::Create { place, full, bucket } => {
+                let taken = slipring_backup::create(
                     &place.open(limit)?,
                     &mut Remote::new(client, limit)?,
-                    full,
+                    &Scope { buckets: bucket, is_full: full },
                     &mut Bar::new()?,
                 )?;
-                let Summary { id, written_bytes, total_bytes, .. } = &summary;
+                let Summary { id, written_bytes, total_bytes, .. } = &taken.summary;
                 let text = format!(
                     "took the {} {id}: wrote {} of its {}",
-                    kind(&summary),
+                    kind(&taken.summary),
                     HumanBytes(*written_bytes),
                     HumanBytes(*total_bytes)
                 );
-                client.report(&json!(summary), &text)?;
+                client.report(&json!(taken), &text)?;
+                return tell_omissions(client, &taken.omissions);
             }
             Self::List(place) => return list(client, &place.open(limit)?),
             Self::Verify { place, backup } => return verify(client, &place.open(limit)?, backup.as_deref()),
-            Self::Prune { target, keep, dry_run } => {
-                let pruned = Place { target, key_file: None }.open(limit)?.prune(
-                    keep as usize,
-                    dry_run,
-                    &mut Bar::new()?,
-                )?;
-                let (verb, ids) = (if dry_run { "would remove" } else { "removed" }, pruned.removed.iter());
-                let lines: String = ids.map(|id| format!("{verb} {id}\n")).collect();
-                client.report(
-                    &json!(pruned),
-                    &format!(
-                        "{lines}{verb} {} backups with {}",
-                        pruned.removed.len(),
-                        HumanBytes(pruned.bytes)
-                    ),
-                )?;
+            Self::Prune { place, keep, keep_within, dry_run } => {
+                let retention = Retention {
+                    chains: keep.unwrap_or(1) as usize,
+                    within_ms: keep_within,
+                    now_ms: SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis()
+                        as u64,
+                    after: None,
+                    is_trial: dry_run,
+                };
+                return prune(client, &place.open(limit)?, &retention);
             }
-            Self::Restore(restoring) => restoring.run(client, limit)?,
+            Self::Restore(restoring) => return restoring.run(client, limit),
             Self::Schedule { off: true, .. } => {
                 state::show(client, &client.ask_json("DELETE", "/v1/backups/schedule", None)?)?
             }
@@ -190,14 +203,21 @@ impl Place {
 }
 
 impl Restoring {
-    fn run(self, client: &Client, limit: Duration) -> anyhow::Result<()> {
+    fn run(self, client: &Client, limit: Duration) -> anyhow::Result<bool> {
         ensure!(self.name.is_none() || self.bucket.len() == 1, "--as needs exactly one --bucket");
         let name = self
             .name
             .map(|name| name.parse().map_err(|error| anyhow::anyhow!("--as {name}: {error}")))
             .transpose()?;
         let is_renamed = name.is_some();
-        let selection = Selection { backup: self.backup, buckets: self.bucket, name, at_ms: self.at };
+        let selection = Selection {
+            backup: self.backup,
+            buckets: self.bucket,
+            name,
+            moment: self.at,
+            cluster: self.cluster,
+            may_renumber: self.renumber,
+        };
         let restored = slipring_backup::restore(
             &self.place.open(limit)?,
             &mut Remote::new(client, limit)?,
@@ -206,7 +226,7 @@ impl Restoring {
         );
         // The restore may have changed the cluster, and its user must know.
         let restored = restored.inspect_err(|_| state::note_restores(client))?;
-        let Restored { backup, buckets, users, kept_users } = &restored;
+        let Restored { backup, buckets, users, kept_users, omissions } = &restored;
         let mut table = table(&["bucket", "number", "keys"]);
         for bucket in buckets {
             let keys =
@@ -215,9 +235,14 @@ impl Restoring {
         }
         client.show(&json!(restored), &table)?;
         if client.is_json {
-            return Ok(());
+            return tell_omissions(client, omissions);
         }
         say!("restored the backup {backup}");
+        for bucket in buckets {
+            if let Some(at_ms) = bucket.at_ms {
+                explain!("the bucket {} is as it was at {}", bucket.name, time(at_ms));
+            }
+        }
         for bucket in buckets.iter().filter(|bucket| bucket.number != bucket.saved_number && !is_renamed) {
             explain!(
                 "the bucket {} had the number {}; Redis clients must now SELECT {}",
@@ -234,16 +259,42 @@ impl Restoring {
                 explain!("{text} {}", names.join(", "));
             }
         }
-        Ok(())
+        tell_omissions(client, omissions)
     }
 }
 
+/// Returns whether nothing is missing.
+fn tell_omissions(client: &Client, Omissions { missing, skipped }: &Omissions) -> anyhow::Result<bool> {
+    for skipped in skipped.iter().filter(|_| !client.is_json) {
+        explain!("left out: {skipped}");
+    }
+    for missing in missing {
+        note!("slipring: MISSING: {missing}");
+    }
+    Ok(missing.is_empty())
+}
+
+fn prune(client: &Client, archive: &Archive, retention: &Retention) -> anyhow::Result<bool> {
+    let pruned = slipring_backup::prune(archive, retention, &mut Bar::new()?)?;
+    let verb = if retention.is_trial { "would remove" } else { "removed" };
+    let lines: String = pruned.removed.iter().map(|id| format!("{verb} {id}\n")).collect();
+    let text = format!("{lines}{verb} {} backups with {}", pruned.removed.len(), HumanBytes(pruned.bytes));
+    client.report(&json!(pruned), &text)?;
+    for problem in &pruned.problems {
+        note!("slipring: {problem}");
+    }
+    Ok(pruned.problems.is_empty())
+}
+
 fn list(client: &Client, archive: &Archive) -> anyhow::Result<bool> {
-    let (mut table, mut backups, mut problems) =
-        (table(&["backup", "started", "kind", "written", "total", "cluster"]), Vec::new(), Vec::new());
-    // The last backup of a chain of logs covers most, so the earlier ones need no line.
-    let mut covers = std::collections::BTreeMap::new();
-    for id in archive.ids()? {
+    archive.target.check_exists()?;
+    let ids = archive.ids()?;
+    let timeline = Timeline::read(archive)?;
+    let mut table = table(&["backup", "started", "kind", "written", "total", "cluster"]);
+    let mut backups = Vec::new();
+    let mut problems = timeline.problems.clone();
+    let mut covers = BTreeMap::<String, Vec<Cover>>::new();
+    for id in ids {
         let summary = match archive.summary(&id) {
             Ok(summary) => summary,
             Err(error @ Error::Target(_)) => return Err(error.into()),
@@ -253,7 +304,7 @@ fn list(client: &Client, archive: &Archive) -> anyhow::Result<bool> {
             }
         };
         let own = match archive.manifest(&id) {
-            Ok(manifest) => Some(manifest.covers()),
+            Ok(manifest) => Some(timeline.covers(&manifest)),
             Err(error @ Error::Target(_)) => return Err(error.into()),
             // The list needs no key, and a target may have plain and encrypted backups.
             Err(Error::Refused(_)) if archive.key.is_some() != summary.key.is_some() => None,
@@ -262,9 +313,7 @@ fn list(client: &Client, archive: &Archive) -> anyhow::Result<bool> {
                 None
             }
         };
-        covers.extend(
-            own.iter().flatten().map(|cover| ((cover.bucket.clone(), cover.from_ms), cover.until_ms)),
-        );
+        covers.entry(summary.cluster.clone()).or_default().extend(own.iter().flatten().cloned());
         let [written, total] =
             [summary.written_bytes, summary.total_bytes].map(|bytes| HumanBytes(bytes).to_string());
         table.add_row([
@@ -280,14 +329,38 @@ fn list(client: &Client, archive: &Archive) -> anyhow::Result<bool> {
         backups.push(fields);
     }
     let unfinished = archive.unfinished()?;
-    client.show(&json!({ "backups": backups, "unfinished": unfinished, "problems": problems }), &table)?;
+    let has_several = covers.len() > 1;
+    let mut gaps = Vec::new();
+    let mut lines = Vec::new();
+    for (cluster, covers) in covers {
+        let owner = if has_several { format!(" of the cluster {cluster:.8}") } else { String::new() };
+        let mut covers = merge_covers(covers).into_iter().peekable();
+        while let Some(Cover { bucket, from_ms, until_ms }) = covers.next() {
+            let until = time(until_ms);
+            lines.push(format!(
+                "the bucket {bucket}{owner} can be restored to any moment from {} to {until}",
+                time(from_ms)
+            ));
+            if let Some(next) = covers.peek().filter(|next| next.bucket == bucket) {
+                lines.push(format!(
+                    "the bucket {bucket}{owner} has a GAP from {until} to {}",
+                    time(next.from_ms)
+                ));
+                gaps.push(json!({ "cluster": cluster, "bucket": bucket, "from_ms": until_ms, "until_ms": next.from_ms }));
+            }
+        }
+    }
+    // In S3, a mistyped prefix differs from a new target in no other way.
+    if backups.is_empty() && unfinished.is_empty() && problems.is_empty() {
+        note!("slipring: {} has no backups; check the target", archive.target.address());
+    }
+    client.show(
+        &json!({ "backups": backups, "unfinished": unfinished, "gaps": gaps, "problems": problems }),
+        &table,
+    )?;
     if !client.is_json {
-        for ((bucket, from_ms), until_ms) in covers {
-            explain!(
-                "the bucket {bucket} can be restored to any moment from {} to {}",
-                time(from_ms),
-                time(until_ms)
-            );
+        for line in lines {
+            explain!("{line}");
         }
         for id in unfinished {
             explain!("the backup {id} is running, or was interrupted");
@@ -298,7 +371,7 @@ fn list(client: &Client, archive: &Archive) -> anyhow::Result<bool> {
 }
 
 fn verify(client: &Client, archive: &Archive, id: Option<&str>) -> anyhow::Result<bool> {
-    let verified = archive.verify(id, &mut Bar::new()?)?;
+    let verified = slipring_backup::verify(archive, id, &mut Bar::new()?)?;
     verified.problems.iter().for_each(|problem| note!("slipring: {problem}"));
     let lines = verified
         .good
@@ -308,7 +381,7 @@ fn verify(client: &Client, archive: &Archive, id: Option<&str>) -> anyhow::Resul
     let mut lines: Vec<String> = lines.collect();
     lines.sort();
     client.report(&json!(verified), &lines.join("\n"))?;
-    Ok(verified.damaged.is_empty())
+    Ok(verified.problems.is_empty())
 }
 
 fn kind(summary: &Summary) -> String {
@@ -316,14 +389,31 @@ fn kind(summary: &Summary) -> String {
     if summary.key.is_some() { format!("encrypted {kind}") } else { kind.to_owned() }
 }
 
-fn moment(text: &str) -> Result<u64, &'static str> {
+fn moment(text: &str) -> Result<Moment, &'static str> {
     let text = text.trim();
-    let time = humantime::parse_rfc3339_weak(text).ok().and_then(|time| time.duration_since(UNIX_EPOCH).ok());
+    if text == "latest" {
+        return Ok(Moment::Latest);
+    }
     // A shorter number would be seconds, or a year.
     let number = text.parse().ok().filter(|_| text.len() >= 12);
-    time.map(|time| time.as_millis() as u64)
-        .or(number)
-        .ok_or("must be a time in UTC, such as 2026-12-29T14:30:00Z, or Unix milliseconds")
+    let at_ms = number.or_else(|| unix_ms(text));
+    at_ms.map(Moment::At).ok_or("must be a time such as 2026-12-29T14:30:00Z or 2026-12-29T15:30:00+01:00, Unix milliseconds, or latest")
+}
+
+/// Reads a time of RFC 3339. Without an offset, it is in UTC.
+fn unix_ms(text: &str) -> Option<u64> {
+    let sign_at = text.rfind(['+', '-']).filter(|at| *at > "2026-12-29".len());
+    let (local, offset) = text.split_at(sign_at.unwrap_or(text.len()));
+    let local_ms =
+        humantime::parse_rfc3339_weak(local.trim_end()).ok()?.duration_since(UNIX_EPOCH).ok()?.as_millis()
+            as u64;
+    let Some((sign, digits)) = offset.split_at_checked(1) else { return Some(local_ms) };
+    let (hours, minutes) = digits.split_at_checked(2).filter(|_| !local.contains(['Z', '+']))?;
+    let minutes = if minutes.is_empty() { "00" } else { minutes.strip_prefix(':').unwrap_or(minutes) };
+    let hours = hours.parse::<u64>().ok().filter(|hours| *hours < 24)?;
+    let minutes = minutes.parse::<u64>().ok().filter(|number| minutes.len() == 2 && *number < 60)?;
+    let offset_ms = (hours * 60 + minutes) * 60_000;
+    if sign == "+" { local_ms.checked_sub(offset_ms) } else { local_ms.checked_add(offset_ms) }
 }
 
 impl Client {
@@ -343,6 +433,8 @@ impl Bar {
 impl Progress for Bar {
     fn show(&mut self, work: &str, share: f64) {
         if self.0.message() != work {
+            // A reset draws the bar, which must not show the finished work at 0 %.
+            self.0.set_message("");
             self.0.reset();
             self.0.set_message(work.to_owned());
         }

@@ -1,6 +1,7 @@
 //! The records of a backup, as changes of a shard.
 
-use slipring_model::{Error, Position};
+use slipring_model::{Error, Position, record_name};
+use slipring_service::keyspace::OWN_RECORD_KEY;
 use slipring_service::{Cell, SavedRecord};
 
 use super::{Draft, address};
@@ -21,13 +22,17 @@ impl Draft<'_> {
         self.revision() >= revision
     }
 
-    /// Writes all of some records, or none. Each cell follows its header.
+    /// Writes all of some records, or none. Each cell follows its header. The bucket's own record has none, and comes alone.
     ///
     /// # Errors
     /// A record is invalid or damaged, or there is no room.
     pub fn restore(&mut self, records: &[SavedRecord]) -> Result<(), Error> {
+        let keys = match records {
+            [only] if record_name::split(&only.name) == (OWN_RECORD_KEY, Some(&[])) => vec![records],
+            _ => keys_of(records)?,
+        };
         let mark = self.mark();
-        let restored = keys_of(records)?.into_iter().try_for_each(|key| self.restore_key(key));
+        let restored = keys.into_iter().try_for_each(|key| self.restore_key(key));
         if restored.is_ok() {
             self.keep(mark);
         } else {

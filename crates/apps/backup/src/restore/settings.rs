@@ -1,0 +1,81 @@
+//! Restores the settings that a new cluster has before any restore. A value that its operator has chosen stays, and is listed.
+
+use slipring_model::{BucketId, BucketPolicy};
+use slipring_node::backup::{Catalogue, Setting, Step};
+use slipring_ring::BucketEntry;
+
+use super::named;
+use crate::cluster::Session;
+use crate::error::Error;
+use crate::manifest::Content;
+use crate::omissions::Omissions;
+
+/// The buckets up to this one exist from the founding of a cluster.
+const LAST_FOUNDED: BucketId = BucketId(1);
+
+pub(super) fn restore(
+    session: &mut Session<'_>,
+    catalogue: &Catalogue,
+    content: &Content,
+    omissions: &mut Omissions,
+) -> Result<(), Error> {
+    let mut settings = Vec::new();
+    let present = catalogue.key_events.unwrap_or_default();
+    if let Some(saved) = content.key_events.filter(|saved| !saved.is_empty() && *saved != present) {
+        match present.is_empty() {
+            true => settings.push((Setting::KeyEvents(saved), format!("the key events \"{saved}\""))),
+            false => {
+                omissions.skipped.push(format!("the key events \"{saved}\"; the cluster keeps \"{present}\""))
+            }
+        }
+    }
+    for saved in &content.buckets {
+        let Some((bucket, BucketEntry { name, policy, made_with })) = named(catalogue, &saved.name) else {
+            continue;
+        };
+        if bucket > LAST_FOUNDED || policy.on_full != saved.policy.on_full {
+            continue;
+        }
+        if let Some(bytes) = saved.policy.cache_bytes().filter(|_| policy.max_bytes.is_none()) {
+            settings.push((
+                Setting::CacheBytes(bucket, Some(bytes)),
+                format!("the size of the cache {name}, {bytes} bytes"),
+            ));
+        }
+        let copies = saved.policy.replicas;
+        let is_same_otherwise =
+            BucketPolicy { replicas: copies, max_bytes: saved.policy.max_bytes, ..policy.clone() }
+                == saved.policy;
+        if made_with.is_none() && policy.replicas != copies && is_same_otherwise {
+            settings.push((
+                Setting::Copies(bucket, copies),
+                format!("the number of copies of the bucket {name}"),
+            ));
+        }
+    }
+    for (setting, described) in settings {
+        match session.ask::<()>(&Step::Set(setting)) {
+            Err(Error::Cluster(error)) => omissions.missing.push(format!("{described}: {}", error.message)),
+            done => done?,
+        }
+    }
+    Ok(())
+}
+
+/// The saved settings that differ from those of the bucket, as a phrase.
+pub(super) fn difference(
+    saved: &BucketPolicy,
+    BucketEntry { name, policy, .. }: &BucketEntry,
+) -> Option<String> {
+    let saved = serde_json::json!(saved);
+    let present = serde_json::json!(policy);
+    let mut fields: Vec<&String> = saved.as_object()?.keys().chain(present.as_object()?.keys()).collect();
+    fields.sort();
+    fields.dedup();
+    fields.retain(|field| saved.get(field) != present.get(field));
+    let values: Vec<String> =
+        fields.iter().map(|field| format!("{field}={}", saved.get(field).unwrap_or_default())).collect();
+    (!values.is_empty()).then(|| {
+        format!("the settings {} of the bucket {name}, which existed and keeps its own", values.join(", "))
+    })
+}

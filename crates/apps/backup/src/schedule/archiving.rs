@@ -1,0 +1,94 @@
+//! Runs the archiver on the leader, beside the backups of the schedule.
+
+use std::time::Duration;
+
+use slipring_node::Node;
+use slipring_ring::BackupSchedule;
+use tokio::sync::watch;
+
+use super::{INTERVAL, Own, ReadKey, leads, open, stall_limit};
+use crate::archiver::{Archiver, archived_buckets};
+use crate::cluster::Session;
+use crate::error::Error;
+use crate::watchdog::Watchdog;
+
+/// The rest after a failure doubles up to this time.
+const REST_MAX: Duration = Duration::from_secs(15);
+
+/// The state of the archive, as far as this node has written it.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Archived {
+    /// Whether a round has ended or failed.
+    pub(super) has_run: bool,
+    /// The Unix millisecond up to which the target has all logs, or at which this node has taken over.
+    pub(super) until_ms: Option<u64>,
+    /// The logs need a backup that begins at this Unix millisecond or later.
+    pub(super) backup_due_ms: Option<u64>,
+}
+
+/// The schedule, if this node must archive logs for it.
+pub(super) fn duty(node: &Node) -> Option<BackupSchedule> {
+    let layout = node.layout();
+    layout.backups().schedule.clone().filter(|_| leads(node) && !archived_buckets(&layout).is_empty())
+}
+
+pub(super) async fn run(node: &Node, read_key: ReadKey, state: &watch::Sender<Archived>) {
+    let mut watchdog = Watchdog::default();
+    let mut rest = INTERVAL;
+    loop {
+        tokio::time::sleep(rest).await;
+        let Some(schedule) = duty(node) else {
+            state.send_replace(Archived::default());
+            rest = INTERVAL;
+            continue;
+        };
+        let until_ms = state.borrow().until_ms.or(Some(node.wall_ms()));
+        state.send_modify(|state| state.until_ms = until_ms);
+        let work = {
+            let own = Own::of(node);
+            let schedule = schedule.clone();
+            let state = state.clone();
+            move |pulse| archive(own(pulse), &schedule, read_key, &state)
+        };
+        let outcome = watchdog.run(&schedule.target, stall_limit(&schedule), work).await;
+        let is_stuck = outcome.is_err() && state.borrow().until_ms == until_ms;
+        rest = if is_stuck { REST_MAX.min(2 * rest) } else { INTERVAL };
+        state.send_modify(|state| state.has_run = outcome.is_err());
+        if let Err(error) = outcome
+            && leads(node)
+        {
+            tracing::warn!(%error, "cannot archive the logs of strong buckets");
+        }
+    }
+}
+
+/// Archives until the duty of this node changes.
+fn archive(
+    mut own: Own,
+    schedule: &BackupSchedule,
+    read_key: ReadKey,
+    state: &watch::Sender<Archived>,
+) -> Result<(), Error> {
+    let archive = open(&own, schedule, read_key)?;
+    let node = own.node.clone();
+    let mut cluster = own.clone();
+    let every = Duration::from_millis(schedule.every_ms);
+    let mut archiver = Archiver::open(&archive, Session::new(&mut cluster), &node.layout(), every, &mut own)?;
+    while duty(&node).as_ref() == Some(schedule) {
+        // A write would create the folder again, beside the volume that is gone.
+        archive.target.check_exists()?;
+        let rest = archiver.round(&node.layout(), &|| node.wall_ms(), &mut own)?;
+        state.send_modify(|state| {
+            state.has_run = true;
+            state.until_ms = archiver.until_ms().filter(|until_ms| *until_ms > 0).or(state.until_ms);
+            state.backup_due_ms = archiver.backup_due_ms();
+        });
+        std::thread::sleep(rest);
+    }
+    // The last strong bucket may have been deleted by mistake, and its last entries are the ones to restore.
+    archiver.commit()?;
+    if node.layout().backups().schedule.is_none() {
+        archiver.release();
+    }
+    Ok(())
+}

@@ -1,0 +1,142 @@
+//! Joins the log in a backup with the archived logs after it. Marks decide what joins, never times or names.
+
+use slipring_node::backup::LogMark;
+
+use crate::archive::{Archive, SEGMENTS};
+use crate::error::Error;
+use crate::manifest::{Cover, Log, Manifest, SavedBucket};
+
+/// The archived logs of a target.
+#[derive(Default)]
+pub struct Timeline {
+    /// The oldest first.
+    segments: Vec<Manifest>,
+    /// The damage of the segments that are left out.
+    pub problems: Vec<String>,
+    last_damaged: Option<String>,
+}
+
+/// A piece of the log of a shard.
+pub(crate) struct Run<'r> {
+    /// The folder of its files.
+    pub(crate) chain: &'r str,
+    pub(crate) log: &'r Log,
+}
+
+impl Timeline {
+    /// Reads the segments that the key of the archive opens.
+    ///
+    /// # Errors
+    /// The target cannot be read.
+    pub fn read(archive: &Archive) -> Result<Self, Error> {
+        let mut timeline = Self::default();
+        for id in archive.ids_in(SEGMENTS)? {
+            match archive.manifest_in(SEGMENTS, &id) {
+                Ok(segment) => timeline.segments.push(segment),
+                Err(Error::Refused(_)) => {}
+                Err(error @ Error::Damaged { .. }) => {
+                    timeline.problems.push(error.to_string());
+                    timeline.last_damaged = Some(id);
+                }
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(timeline)
+    }
+
+    /// The moments to which a backup and the logs after it can restore each strong bucket.
+    #[must_use]
+    pub fn covers(&self, backup: &Manifest) -> Vec<Cover> {
+        backup.content.buckets.iter().filter_map(|bucket| self.cover(backup, bucket)).collect()
+    }
+
+    pub(crate) fn cover(&self, backup: &Manifest, bucket: &SavedBucket) -> Option<Cover> {
+        let from_ms =
+            bucket.saved_parts().iter().flat_map(|part| &part.log).map(|log| log.whole.time_ms).max()?;
+        let end_ms =
+            |shard| self.runs(backup, bucket, shard, u64::MAX).iter().map(|run| run.log.until_ms).max();
+        let until_ms = (0..bucket.parts.len()).map(end_ms).min()??;
+        (from_ms <= until_ms).then(|| Cover { bucket: bucket.name.to_string(), from_ms, until_ms })
+    }
+
+    /// Whether the archive continues a bucket of a backup with any change.
+    pub(crate) fn has_later_writes(&self, backup: &Manifest, bucket: &SavedBucket) -> bool {
+        (0..bucket.parts.len()).any(|shard| {
+            let runs = self.runs(backup, bucket, shard, u64::MAX);
+            runs.first().map(|run| run.log.last.revision) < runs.last().map(|run| run.log.last.revision)
+        })
+    }
+
+    /// Whether the archive may have changes of a bucket that a gap or damage cuts off from a backup.
+    pub(crate) fn is_broken_after(&self, backup: &Manifest, bucket: &SavedBucket) -> bool {
+        (0..bucket.parts.len()).any(|shard| {
+            let Some(end) = self.runs(backup, bucket, shard, u64::MAX).pop() else { return false };
+            self.last_damaged.as_deref() > Some(end.chain)
+                || self
+                    .archived(backup, bucket, shard)
+                    .any(|run| run.log.last.revision > end.log.last.revision)
+        })
+    }
+
+    /// The log of a shard in a backup, and the archived logs that continue it to a moment. Neighbours may overlap.
+    pub(crate) fn runs<'r>(
+        &'r self,
+        backup: &'r Manifest,
+        bucket: &'r SavedBucket,
+        shard: usize,
+        at_ms: u64,
+    ) -> Vec<Run<'r>> {
+        let Some(mut last) = bucket.parts.get(shard).and_then(|part| part.log.as_ref()) else {
+            return Vec::new();
+        };
+        let mut runs = vec![Run { chain: &backup.summary.chain, log: last }];
+        for run in self.archived(backup, bucket, shard) {
+            if last.until_ms < at_ms
+                && leads_to(run.log.whole, last.last)
+                && leads_to(last.last, run.log.last)
+            {
+                last = run.log;
+                runs.push(run);
+            }
+        }
+        runs
+    }
+
+    /// All archived logs of a shard.
+    fn archived<'r>(
+        &'r self,
+        backup: &Manifest,
+        bucket: &SavedBucket,
+        shard: usize,
+    ) -> impl Iterator<Item = Run<'r>> {
+        let segments =
+            self.segments.iter().filter(|segment| segment.summary.cluster == backup.summary.cluster);
+        segments.filter_map(move |segment| {
+            let archived =
+                segment.content.buckets.iter().find(|archived| archived.number == bucket.number)?;
+            Some(Run { chain: &segment.summary.chain, log: archived.parts.get(shard)?.log.as_ref()? })
+        })
+    }
+}
+
+/// Whether one history can have both marks in this order.
+fn leads_to(earlier: LogMark, later: LogMark) -> bool {
+    earlier == later
+        || earlier.index < later.index && earlier.term <= later.term && earlier.revision <= later.revision
+}
+
+/// Merges the covers of one cluster where they touch. They are sorted by bucket and time, so a gap lies between two of one bucket.
+#[must_use]
+pub fn merge_covers(mut covers: Vec<Cover>) -> Vec<Cover> {
+    covers.sort();
+    let mut merged: Vec<Cover> = Vec::new();
+    for cover in covers {
+        match merged.last_mut() {
+            Some(last) if last.bucket == cover.bucket && cover.from_ms <= last.until_ms.saturating_add(1) => {
+                last.until_ms = last.until_ms.max(cover.until_ms);
+            }
+            _ => merged.push(cover),
+        }
+    }
+    merged
+}

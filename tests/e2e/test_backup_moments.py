@@ -1,0 +1,149 @@
+"""A schedule archives the logs of strong buckets, so that they can be restored to the moments between its backups."""
+
+import datetime
+import json
+import random
+import time
+
+import pytest
+
+from backups import backup, begin, contents, end, refusal, running
+from conftest import answered, slipring, wait_until
+from operated import metric
+from purging import client, create
+from test_backup import MIB, flip
+
+pytestmark = pytest.mark.feature_69
+
+
+def schedule(node, *target):
+    backup("schedule", *target, "--every", "1h", node=node)
+    wait_until("a backup ends", lambda: backup("status", node=node)["last"])
+
+
+def quiet_moment():
+    time.sleep(0.05)
+    moment = int(time.time() * 1000)
+    time.sleep(0.05)
+    return moment
+
+
+def wait_until_covered(moment, *target):
+    def is_covered():
+        time.sleep(0.5)
+        covers = [cover for taken in backup("list", *target)["backups"] for cover in taken["covers"]]
+        return any(cover["from_ms"] <= moment <= cover["until_ms"] for cover in covers)
+
+    wait_until("the archive has the moment", is_covered)
+
+
+def flood(bucket, mebibytes):
+    value = random.Random(1).randbytes(MIB)
+    for number in range(mebibytes):
+        bucket.set(f"ballast:{number % 4}", value)
+
+
+def test_moment_may_have_any_offset(tmp_path):
+    with running(1) as cluster:
+        (node,) = cluster.nodes
+        (bucket,) = create([node], "ledger", "--preset", "strong")
+        bucket.set("key", "then")
+        backup("create", tmp_path, node=node)
+        moment = quiet_moment()
+        bucket.set("key", "now")
+        backup("create", tmp_path, node=node)
+        for number, hours in enumerate([1, -9.5]):
+            zone = datetime.timezone(datetime.timedelta(hours=hours))
+            text = datetime.datetime.fromtimestamp(moment / 1000, zone).isoformat()
+            restored = backup("restore", tmp_path, "--bucket", "ledger", "--as", f"at{number}", "--at", text, node=node)
+            assert restored["buckets"][0]["at_ms"] == moment and client(node, f"at{number}").get("key") == b"then"
+    for offset in ("+", "+1", "+24:00", "+01:60", "+01:", "Z+01:00", "+00:00+01:00", "+0é:00"):
+        assert "must be a time" in end(begin("restore", tmp_path, "--at", f"2026-12-29T14:30:00{offset}"), 2)[1]
+
+
+def test_busy_bucket_returns_to_any_moment_after_its_only_backup(tmp_path):
+    """The writes are twice as large as the longest log of a shard."""
+    with running(1) as cluster:
+        (node,) = cluster.nodes
+        (bucket,) = create([node], "ledger", "--preset", "strong")
+        schedule(node, tmp_path)
+        moments = []
+        for number in range(4):
+            flood(bucket, 128)
+            bucket.rpush("list", number)
+            moments.append(quiet_moment())
+        wait_until_covered(moments[-1], tmp_path)
+        last = contents(bucket)
+    listed = backup("list", tmp_path)
+    assert len(listed["backups"]) == 1 and listed["gaps"] == []
+    with running(1) as cluster:
+        (node,) = cluster.nodes
+        backup("restore", tmp_path, "--at", "latest", node=node)
+        assert contents(client(node, "ledger")) == last
+        backup("restore", tmp_path, "--bucket", "ledger", "--as", "then", "--at", moments[1], node=node)
+        assert client(node, "then").lrange("list", 0, -1) == [b"0", b"1"]
+        assert "--at latest" in backup("restore", tmp_path, "--bucket", "ledger", "--as", "x", node=node)["skipped"][0]
+
+
+def test_archive_takes_new_buckets_and_outlasts_its_leader(tmp_path):
+    key = tmp_path / "key"
+    key.write_text("ab" * 32)
+    target = (tmp_path, "--key-file", key)
+    with running(3, "--membership", "local") as cluster:
+        cluster.wait_until_three_vote()
+        ids = [cluster.status(index)["node"] for index in range(3)]
+        leader = cluster.nodes[ids.index(wait_until("one leads", lambda: cluster.status()["layout_leader"]))]
+        node = next(node for node in cluster.nodes if node is not leader)
+        schedule(node, *target)
+        create(cluster.nodes, "ledger", "--preset", "strong", "--set", "shards=4")
+        wait_until("a backup has the bucket", lambda: backup("list", *target)["backups"][-1]["covers"])
+        bucket = client(node, "ledger")
+        moments = {}
+        for phase in ("before", "after"):
+            for number in range(20):
+                answered(lambda number=number, phase=phase: bucket.hset(f"key:{number}", phase, number))
+            moments[phase] = (quiet_moment(), answered(lambda: contents(bucket)))
+            if phase == "before":
+                leader.kill()
+        wait_until_covered(moments["after"][0], *target)
+    assert backup("list", *target)["gaps"] == [] and backup("verify", *target)["problems"] == []
+    for moment, expected in moments.values():
+        with running(1) as cluster:
+            backup("restore", *target, "--at", moment, node=cluster.nodes[0])
+            assert contents(client(cluster.nodes[0], "ledger")) == expected
+
+
+def test_gaps_and_damage_in_the_archive_are_named(tmp_path):
+    target, away = tmp_path / "volume", tmp_path / "away"
+    target.mkdir()
+    with running(1) as cluster:
+        (node,) = cluster.nodes
+        (bucket,) = create([node], "ledger", "--preset", "strong")
+        schedule(node, target)
+        target.rename(away)
+        flood(bucket, 280)
+        lost = quiet_moment()
+        bucket.flushdb()
+        wait_until("the lag shows", lambda: metric(node, "backup_log_lag_seconds") > 3)
+        away.rename(target)
+        wait_until("it notices", lambda: "has a gap" in node.log.read_text())
+        beside = ("restore", target, "--bucket", "ledger", "--as", "copy")
+
+        def is_named():
+            done = slipring("backup", *beside, "--at", "latest", "--json", node=node, check=False)
+            slipring("bucket", "delete", "copy", node=node)
+            return done.returncode == 1 and "has a gap" in json.loads(done.stdout)["missing"][0]
+
+        wait_until("the archive goes on", is_named)
+        backup("create", target, node=node)
+        (gap,) = backup("list", target)["gaps"]
+        assert gap["from_ms"] < lost < gap["until_ms"] and "GAP" in end(begin("list", target))[0]
+        assert "no saved log covers" in refusal(*beside, "--at", lost, node=node)
+
+        bucket.set("key", random.Random(2).randbytes(100_000))
+        moment = quiet_moment()
+        wait_until_covered(moment, target)
+        files = [path for segment in target.glob("logs/2*") for path in target.glob(f"data/{segment.name}/*")]
+        (path,) = (path for path in files if 100_000 < path.stat().st_size < MIB)
+        flip(path)
+        assert str(path) in refusal("verify", target) and str(path) in refusal(*beside, "--at", moment, node=node)

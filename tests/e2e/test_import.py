@@ -153,6 +153,19 @@ def test_released_entry_of_a_stream_can_be_claimed(node, source):
     assert bucket.do("XAUTOCLAIM", "stream", "workers", "next", 3_600_000, 0, "JUSTID")[1] == [b"1-1"]
 
 
+@pytest.mark.parametrize("length", [1, 9])
+def test_stream_with_a_wrong_length_arrives_as_redis_loads_it(node, source, tmp_path, length):
+    server, bucket, path = source(), Bucket(node), tmp_path / "miscounted.rdb"
+    for entry in ("41-1", "41-2", "41-3"):
+        server.do("XADD", "stream", entry, "field", "value")
+    # The length precedes the last id and the first id. A checksum of zeros is not checked.
+    ids = bytes([41, 3, 41, 1])
+    before, after = server.saved().read_bytes()[:-8].split(bytes([3]) + ids)
+    path.write_bytes(before + bytes([length]) + ids + after + bytes(8))
+    bucket.run("import", path)
+    assert contents(bucket.client) == contents(source(snapshot=path).client) and bucket.do("XLEN", "stream") == 3
+
+
 def test_databases_map_to_buckets_in_both_directions(node, source, tmp_path):
     server, first, second = source(), Bucket(node), Bucket(node, "durable")
     server.do("SET", "key", "zero")

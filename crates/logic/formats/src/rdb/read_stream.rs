@@ -30,14 +30,15 @@ pub(super) fn read(reader: &mut Reader, kind: u8, sink: Sink) -> Result<Stream, 
         |entries| sink(Value::Stream(Stream::of_entries(entries))),
         |reader, entries| node(reader, entries, &mut extent),
     )?;
-    let length = reader.number()?;
-    let mut stream = Stream { entries, last_id: id(reader)?, entries_added: length, ..Stream::default() };
+    // Some servers have saved a length that counts deleted entries. Redis loads such a stream, so only the entries count here.
+    let _length = reader.number()?;
+    let mut stream =
+        Stream { entries, last_id: id(reader)?, entries_added: extent.count, ..Stream::default() };
     if kind >= code::STREAM_2 {
         let _first_id = id(reader)?;
         stream.max_deleted_id = id(reader)?;
-        stream.entries_added = reader.number()?;
+        stream.entries_added = reader.number()?.max(extent.count);
     }
-    require(reader.skipped.is_some() || length == extent.count)?;
     require(extent.last_id <= Some(stream.last_id))?;
     stream.groups = reader.counted(|reader| group(reader, kind, &stream, extent.first_id))?;
     require_distinct(&stream.groups, |group| &group.name)?;

@@ -31,7 +31,7 @@ pub(super) fn read(
     let shared_names = node.clone();
     skip(&mut node, shared_count)?;
     require(node.element()?.integer()? == 0)?;
-    let count_before = entries.len();
+    // Redis checks only the sum of the two numbers. The flags decide which entries are live.
     for _ in 0..live + deleted {
         let flags = node.element()?.integer()?;
         let ms = base.0.wrapping_add_signed(node.element()?.integer()?);
@@ -47,7 +47,7 @@ pub(super) fn read(
         }
         require(node.element()?.unsigned()? == ENTRY_HEAD_ELEMENTS + u64::from(!is_shared) + elements)?;
     }
-    require(!node.has_more()? && (entries.len() - count_before) as u64 == live)
+    require(!node.has_more()?)
 }
 
 fn content<'d>(

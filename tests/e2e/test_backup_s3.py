@@ -125,6 +125,22 @@ def test_backups_work_in_s3(minio, node):
     assert backup("verify", target, variables=variables)["good"] == [last["id"]]
 
 
+def test_role_of_a_profile_writes_to_a_locked_bucket(minio, node, tmp_path):
+    url = f"http://127.0.0.1:{minio}"
+    rule = "<Rule><DefaultRetention><Mode>COMPLIANCE</Mode><Days>1</Days></DefaultRetention></Rule>"
+    lock = f"<ObjectLockConfiguration><ObjectLockEnabled>Enabled</ObjectLockEnabled>{rule}</ObjectLockConfiguration>"
+    put = ["curl", "--fail-with-body", "--noproxy", "*", "-X", "PUT", "-H", "x-amz-content-sha256: UNSIGNED-PAYLOAD"]
+    put += ["--aws-sigv4", "aws:amz:us-east-1:s3", "--user", ":".join(KEYS.values())]
+    subprocess.run([*put, "-H", "x-amz-bucket-object-lock-enabled: true", f"{url}/locked"], check=True)
+    subprocess.run([*put, "-H", "Content-Type: text/xml", "-d", lock, f"{url}/locked?object-lock="], check=True)
+    config = ["[default]", "role_arn = arn:aws:iam::123456789012:role/backup", "source_profile = base"]
+    config += ["[profile base]", *(f"{name} = {value}" for name, value in KEYS.items())]
+    (tmp_path / "config").write_text("\n".join(config))
+    variables = {"AWS_CONFIG_FILE": str(tmp_path / "config"), "AWS_ENDPOINT_URL": url}
+    taken = backup("create", "s3://locked", node=node, variables=variables)
+    assert backup("verify", "s3://locked", variables=variables)["good"] == [taken["id"]]
+
+
 def test_s3_over_tls_needs_a_trusted_certificate(node, tmp_path):
     authority, certificate, key = issue(tmp_path, "s3", hosts="IP:127.0.0.1")
     (tmp_path / "certificates").mkdir()

@@ -1,32 +1,34 @@
-//! S3 as a target. The access key and the endpoint come from the usual variables of AWS, and from no other source.
+//! S3 as a target. The credentials and the endpoint come from the usual variables and files of AWS.
 
+mod access_key;
+mod client;
+mod credentials;
+mod metadata;
+mod process;
+mod profiles;
+mod settings;
+mod sts;
+
+use std::cell::RefCell;
 use std::collections::BTreeMap;
-use std::io;
-use std::path::PathBuf;
-use std::sync::Arc;
 use std::time::Duration;
 
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
-use http::{Request, Response, StatusCode, Uri};
+use http::request::Builder;
+use http::{Request, StatusCode};
+use md5::{Digest, Md5};
 use rusty_s3::actions::ListObjectsV2;
 use rusty_s3::{Bucket, Credentials, S3Action, UrlStyle};
-use slipring_discovery::http::{Limits, send_over};
-use slipring_security::{system_authorities, trusting};
-use tokio::net::TcpStream;
-use tokio::runtime::Runtime;
-use tokio::time::timeout;
-use tokio_rustls::TlsConnector;
-use tokio_rustls::rustls::pki_types::ServerName;
 
 use super::Store;
+use access_key::AccessKey;
+use client::{Client, describe, error_code};
+use settings::Settings;
 
-/// The attempts of one request. The rest between two doubles, from this one on.
-const ATTEMPTS: u32 = 6;
-const FIRST_REST: Duration = Duration::from_millis(200);
-/// A signature is valid for this time, which also covers clocks that differ.
+/// A signature is valid for this time, which covers the retries, and clocks that differ.
 const SIGNED_FOR: Duration = Duration::from_secs(3_600);
-/// The longest page of a list, or text of an error.
-const XML_BYTES_MAX: u64 = 8 * 1024 * 1024;
 /// The most files of one list.
 const LISTED_MAX: usize = 2_000_000;
 
@@ -34,10 +36,8 @@ pub(super) struct S3 {
     bucket: Bucket,
     /// Empty, or with a `/` at its end.
     prefix: String,
-    credentials: Credentials,
-    tls: Option<TlsConnector>,
-    patience: Duration,
-    runtime: Runtime,
+    key: RefCell<AccessKey>,
+    client: Client,
 }
 
 impl S3 {
@@ -45,132 +45,86 @@ impl S3 {
     pub(super) fn at(place: &str, patience: Duration) -> Result<Self, String> {
         let (name, prefix) =
             place.split_once('/').map_or((place, String::new()), |(name, path)| (name, format!("{path}/")));
-        let (Some(id), Some(secret)) =
-            (variable(&["AWS_ACCESS_KEY_ID"]), variable(&["AWS_SECRET_ACCESS_KEY"]))
-        else {
-            return Err("needs the variables AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY".to_owned());
-        };
-        let credentials = match variable(&["AWS_SESSION_TOKEN"]) {
-            Some(token) => Credentials::new_with_token(id, secret, token),
-            None => Credentials::new(id, secret),
-        };
-        let region =
-            variable(&["AWS_REGION", "AWS_DEFAULT_REGION"]).unwrap_or_else(|| "us-east-1".to_owned());
-        let endpoint = variable(&["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL"]);
+        let unusable = |cause| format!("cannot be used: {cause}");
+        let settings = Settings::load().map_err(unusable)?;
         // The certificate of AWS covers no name of a bucket with a dot.
-        let style =
-            if endpoint.is_some() || name.contains('.') { UrlStyle::Path } else { UrlStyle::VirtualHost };
-        let endpoint = endpoint.unwrap_or_else(|| format!("https://s3.{region}.amazonaws.com"));
+        let needs_path = settings.custom_endpoint("s3").is_some() || name.contains('.');
+        let style = if needs_path { UrlStyle::Path } else { UrlStyle::VirtualHost };
+        let endpoint = settings.endpoint("s3");
         let invalid = || {
             format!(
                 "needs the name of a bucket, and an endpoint with http:// or https:// instead of {endpoint}"
             )
         };
         let url = endpoint.parse().ok().filter(|_| !name.is_empty()).ok_or_else(invalid)?;
-        let bucket = Bucket::new(url, style, name.to_owned(), region).map_err(|_| invalid())?;
-        let authorities = variable(&["AWS_CA_BUNDLE"]).map_or_else(system_authorities, PathBuf::from);
-        let tls = (bucket.base_url().scheme() == "https").then(|| trusting(&authorities, None)).transpose();
-        let tls = tls.map_err(|error| format!("needs authorities to trust, as in AWS_CA_BUNDLE: {error}"))?;
-        let runtime = tokio::runtime::Builder::new_current_thread()
-            .enable_all()
-            .build()
-            .map_err(|error| error.to_string())?;
-        Ok(Self {
-            bucket,
-            prefix,
-            credentials,
-            tls: tls.map(|config| Arc::new(config).into()),
-            patience,
-            runtime,
-        })
+        let bucket = Bucket::new(url, style, name.to_owned(), settings.region()).map_err(|_| invalid())?;
+        let client = Client::new(settings.authorities(), patience).map_err(unusable)?;
+        let key = credentials::find(&client).map_err(unusable)?;
+        Ok(Self { bucket, prefix, key: RefCell::new(key), client })
     }
 
-    /// Repeats a request while the server is busy or silent. Returns `None` if the object is missing.
-    fn send<'a, A: S3Action<'a>>(
+    /// Sends the request that `sign` makes. Returns `None` if the object is missing.
+    fn send(
         &self,
-        action: &A,
+        sign: &dyn Fn(&Credentials) -> Builder,
         body: &[u8],
         bytes_max: u64,
     ) -> Result<Option<Bytes>, String> {
-        let mut cause = String::new();
-        for attempt in 0..ATTEMPTS {
-            std::thread::sleep(FIRST_REST * (1 << attempt) / 2 * attempt.min(1));
-            let url = action.sign(SIGNED_FOR);
-            match self.runtime.block_on(self.attempt(
-                (A::METHOD.to_str(), url.as_str()),
-                body,
-                bytes_max.max(XML_BYTES_MAX),
-            )) {
-                Ok(response) if response.status().is_success() => return Ok(Some(response.into_body())),
-                Ok(response) if field(&response, "Code") == "NoSuchKey" => return Ok(None),
-                Ok(response) if may_pass(&response) => cause = describe(&response),
-                Ok(response) => return Err(describe(&response)),
-                // The handshake of TLS has failed, as with a wrong certificate. That does not pass.
-                Err(error) if error.kind() == io::ErrorKind::InvalidData => return Err(error.to_string()),
-                Err(error) => cause = error.to_string(),
+        let mut key = self.key.borrow_mut();
+        if key.expires_soon() {
+            *key = credentials::find(&self.client)?;
+        }
+        let mut response = self.client.send("S3", sign(&key.credentials), body, bytes_max)?;
+        // The key may have been rotated, or this machine's clock may be behind.
+        if response.status() == StatusCode::FORBIDDEN || error_code(&response) == Some("ExpiredToken") {
+            let renewed = credentials::find(&self.client)?;
+            if renewed.credentials != key.credentials {
+                *key = renewed;
+                response = self.client.send("S3", sign(&key.credentials), body, bytes_max)?;
             }
         }
-        Err(format!("{cause}, in the last of {ATTEMPTS} attempts"))
-    }
-
-    /// No error has the URL, because that has the signature.
-    async fn attempt(
-        &self,
-        (method, url): (&str, &str),
-        body: &[u8],
-        bytes_max: u64,
-    ) -> io::Result<Response<Bytes>> {
-        let url: Uri = url.parse().map_err(|_| io::Error::other("the address is invalid"))?;
-        let (host, authority) = (
-            url.host().unwrap_or_default().trim_matches(['[', ']']),
-            url.authority().map_or("", |at| at.as_str()),
-        );
-        let request =
-            Request::builder().method(method).uri(url.path_and_query().map_or("/", |path| path.as_str()));
-        let request = request.body(body.to_vec()).map_err(io::Error::other)?;
-        let limits =
-            Limits { connect: self.patience, response: self.patience, response_bytes: bytes_max as usize };
-        let port = url.port_u16().unwrap_or(if self.tls.is_some() { 443 } else { 80 });
-        let exchange = async {
-            let stream = TcpStream::connect((host, port)).await?;
-            let Some(tls) = &self.tls else {
-                return send_over(stream, authority, request, &limits)
-                    .await
-                    .map_err(|error| io::Error::other(error.to_string()));
-            };
-            let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
-            let stream = tls.connect(name, stream).await?;
-            send_over(stream, authority, request, &limits)
-                .await
-                .map_err(|error| io::Error::other(error.to_string()))
-        };
-        let late = |_| Err(io::Error::other(format!("it did not respond within {:?}", self.patience)));
-        timeout(self.patience, exchange)
-            .await
-            .unwrap_or_else(late)
-            .map_err(|cause| io::Error::new(cause.kind(), format!("S3 at {authority}: {cause}")))
+        match error_code(&response) {
+            _ if response.status().is_success() => Ok(Some(response.into_body())),
+            Some("NoSuchKey") => Ok(None),
+            _ => Err(describe("S3", &response)),
+        }
     }
 }
 
 impl Store for S3 {
     fn put(&self, name: &str, bytes: &[u8]) -> Result<(), String> {
-        let key = self.prefix.clone() + name;
-        let answer = self.send(&self.bucket.put_object(Some(&self.credentials), &key), bytes, 0)?;
-        answer.map(drop).ok_or_else(|| "S3 answers NoSuchKey".to_owned())
+        let object = self.prefix.clone() + name;
+        // Object Lock needs a checksum, and MD5 is the one that older servers know too.
+        let checksum = BASE64_STANDARD.encode(Md5::digest(bytes));
+        let sign = |credentials: &Credentials| {
+            let mut action = self.bucket.put_object(Some(credentials), &object);
+            action.headers_mut().insert("content-md5", checksum.as_str());
+            signed(&action).header("content-md5", &checksum).header("content-length", bytes.len())
+        };
+        self.send(&sign, bytes, 0)?.map(drop).ok_or_else(|| "S3 answers NoSuchKey".to_owned())
     }
 
     fn get(&self, name: &str, bytes_max: u64) -> Result<Option<Vec<u8>>, String> {
-        let key = self.prefix.clone() + name;
-        Ok(self.send(&self.bucket.get_object(Some(&self.credentials), &key), &[], bytes_max)?.map(Vec::from))
+        let object = self.prefix.clone() + name;
+        let sign = |credentials: &Credentials| signed(&self.bucket.get_object(Some(credentials), &object));
+        Ok(self.send(&sign, &[], bytes_max)?.map(Vec::from))
     }
 
     fn list(&self, folder: &str) -> Result<BTreeMap<String, u64>, String> {
-        let (prefix, mut files) = (format!("{}{folder}/", self.prefix), BTreeMap::new());
-        let (mut action, mut token) = (self.bucket.list_objects_v2(Some(&self.credentials)), None);
-        action.with_prefix(&prefix);
+        let prefix = format!("{}{folder}/", self.prefix);
+        let mut files = BTreeMap::new();
+        let mut token: Option<String> = None;
         // A page may be empty, so the pages have a limit too.
         for _ in 0..LISTED_MAX / 10 {
-            let text = self.send(&action, &[], 0)?.unwrap_or_default();
+            let sign = |credentials: &Credentials| {
+                let mut action = self.bucket.list_objects_v2(Some(credentials));
+                action.with_prefix(&prefix);
+                if let Some(token) = &token {
+                    action.with_continuation_token(token);
+                }
+                signed(&action)
+            };
+            let text = self.send(&sign, &[], 0)?.unwrap_or_default();
             let page = ListObjectsV2::parse_response(&String::from_utf8_lossy(&text));
             let page = page.map_err(|error| format!("S3 has sent no valid list ({error})"))?;
             let within =
@@ -178,45 +132,20 @@ impl Store for S3 {
             files.extend(within.map(|(name, size)| (name.to_owned(), size)));
             match page.next_continuation_token {
                 None => return Ok(files),
-                Some(next) if token.as_ref() == Some(&next) || files.len() > LISTED_MAX => break,
-                Some(next) => action.with_continuation_token(token.insert(next).clone()),
+                next if next == token || files.len() > LISTED_MAX => break,
+                next => token = next,
             }
         }
         Err("the list of S3 does not end".to_owned())
     }
 
     fn delete(&self, name: &str) -> Result<(), String> {
-        let key = self.prefix.clone() + name;
-        self.send(&self.bucket.delete_object(Some(&self.credentials), &key), &[], 0).map(drop)
+        let object = self.prefix.clone() + name;
+        self.send(&|credentials| signed(&self.bucket.delete_object(Some(credentials), &object)), &[], 0)
+            .map(drop)
     }
 }
 
-fn variable(names: &[&str]) -> Option<String> {
-    names
-        .iter()
-        .filter_map(|name| std::env::var(name).ok())
-        .map(|text| text.trim().to_owned())
-        .find(|text| !text.is_empty())
-}
-
-/// Whether a later attempt may succeed.
-fn may_pass(response: &Response<Bytes>) -> bool {
-    let status = response.status();
-    let is_lasting = [StatusCode::NOT_IMPLEMENTED, StatusCode::INSUFFICIENT_STORAGE].contains(&status);
-    status.is_server_error() && !is_lasting
-        || status == StatusCode::TOO_MANY_REQUESTS
-        || field(response, "Code") == "RequestTimeout"
-}
-
-fn describe(response: &Response<Bytes>) -> String {
-    let parts =
-        [format!("S3 answers {}", response.status()), field(response, "Code"), field(response, "Message")];
-    parts.into_iter().filter(|part| !part.is_empty()).collect::<Vec<_>>().join(": ")
-}
-
-/// The beginning of a field of an error.
-fn field(response: &Response<Bytes>, name: &str) -> String {
-    let text = String::from_utf8_lossy(response.body());
-    let rest = text.split_once(&format!("<{name}>")).map_or("", |(_, rest)| rest);
-    rest.chars().take_while(|letter| *letter != '<').take(300).collect()
+fn signed<'a, A: S3Action<'a>>(action: &A) -> Builder {
+    Request::builder().method(A::METHOD.to_str()).uri(action.sign(SIGNED_FOR).as_str())
 }

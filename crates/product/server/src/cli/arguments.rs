@@ -14,7 +14,7 @@ use crate::settings::{counts_if_empty, suggestion};
 
 const PREFIX: &str = "SLIPRING_";
 /// The variables without a flag. They contain secrets.
-const WITHOUT_FLAG: [&str; 2] = ["SLIPRING_PASSWORD", "SLIPRING_CLUSTER_KEY"];
+const WITHOUT_FLAG: [&str; 3] = ["SLIPRING_PASSWORD", "SLIPRING_CLUSTER_KEY", "SLIPRING_AWS_ROLE"];
 /// The ids and names of the flags of clients that look like settings of a node, with the right settings.
 const OF_CLIENTS: [(&str, &str, &str); 6] = [
     ("client_certificate", "--cert", "--tls-cert, or --tls auto"),

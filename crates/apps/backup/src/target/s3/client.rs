@@ -1,0 +1,167 @@
+//! HTTP requests to S3 and to the sources of credentials, with TLS and retries.
+//!
+//! Invariant: no error contains the path or the query of a URL, because these may contain a signature.
+
+use std::cell::OnceCell;
+use std::io;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::{Request, Response, StatusCode};
+use slipring_discovery::http::{Limits, send_over};
+use slipring_security::trusting;
+use tokio::net::TcpStream;
+use tokio::runtime::Runtime;
+use tokio::time::timeout;
+use tokio_rustls::TlsConnector;
+use tokio_rustls::rustls::pki_types::ServerName;
+
+/// The attempts of one request. The backoff between two doubles.
+const ATTEMPTS: u32 = 6;
+const FIRST_BACKOFF: Duration = Duration::from_millis(200);
+/// The longest page of a list, or text of an error.
+const XML_BYTES_MAX: u64 = 8 * 1024 * 1024;
+/// The most characters that an error quotes from a field of a response.
+const QUOTED_MAX: usize = 300;
+
+pub(super) struct Client {
+    authorities: PathBuf,
+    tls: OnceCell<TlsConnector>,
+    /// The timeout of one attempt.
+    pub(super) timeout: Duration,
+    runtime: Runtime,
+}
+
+impl Client {
+    pub(super) fn new(authorities: PathBuf, timeout: Duration) -> Result<Self, String> {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+        let runtime = runtime.map_err(|error| error.to_string())?;
+        Ok(Self { authorities, tls: OnceCell::new(), timeout, runtime })
+    }
+
+    /// Repeats a request while the server is busy or silent, and returns any other response. `service` is its name in errors.
+    pub(super) fn send(
+        &self,
+        service: &str,
+        request: http::request::Builder,
+        body: &[u8],
+        bytes_max: u64,
+    ) -> Result<Response<Bytes>, String> {
+        let head =
+            request.body(()).map_err(|error| format!("the request to {service} is invalid: {error}"))?;
+        let tls = match head.uri().scheme_str() {
+            Some("https") => Some(self.tls()?),
+            Some("http") => None,
+            _ => return Err(format!("the endpoint of {service} must begin with http:// or https://")),
+        };
+        let authority = head.uri().authority().map_or("", |authority| authority.as_str());
+        let mut cause = String::new();
+        for attempt in 0..ATTEMPTS {
+            if attempt > 0 {
+                std::thread::sleep(FIRST_BACKOFF * (1 << (attempt - 1)));
+            }
+            let request = head.clone().map(|()| body.to_vec());
+            match self.runtime.block_on(self.attempt(request, authority, tls, bytes_max)) {
+                Ok(response) if is_transient(&response) => cause = describe(service, &response),
+                Ok(response) => return Ok(response),
+                Err(error) => {
+                    cause = format!("{service} at {authority}: {error}");
+                    // The TLS handshake has failed, as with a wrong certificate. A retry would fail too.
+                    if error.kind() == io::ErrorKind::InvalidData {
+                        return Err(cause);
+                    }
+                }
+            }
+        }
+        Err(format!("{cause}, in the last of {ATTEMPTS} attempts"))
+    }
+
+    /// The body of a short response, which must be a success.
+    pub(super) fn text(
+        &self,
+        service: &str,
+        request: http::request::Builder,
+        body: &str,
+    ) -> Result<String, String> {
+        let response = self.send(service, request, body.as_bytes(), 0)?;
+        if !response.status().is_success() {
+            return Err(describe(service, &response));
+        }
+        Ok(String::from_utf8_lossy(response.body()).into_owned())
+    }
+
+    /// Reads the CAs at their first use, because a machine that uses only HTTP may have none.
+    fn tls(&self) -> Result<&TlsConnector, String> {
+        if let Some(tls) = self.tls.get() {
+            return Ok(tls);
+        }
+        let config = trusting(&self.authorities, None)
+            .map_err(|error| format!("TLS needs authorities to trust, as in AWS_CA_BUNDLE: {error}"))?;
+        Ok(self.tls.get_or_init(|| Arc::new(config).into()))
+    }
+
+    async fn attempt(
+        &self,
+        mut request: Request<Vec<u8>>,
+        authority: &str,
+        tls: Option<&TlsConnector>,
+        bytes_max: u64,
+    ) -> io::Result<Response<Bytes>> {
+        let url = request.uri().clone();
+        let host = url.host().unwrap_or_default().trim_matches(['[', ']']);
+        let port = url.port_u16().unwrap_or(if tls.is_some() { 443 } else { 80 });
+        let path = url.path_and_query().map_or("/", |path| path.as_str());
+        *request.uri_mut() = path.parse().map_err(io::Error::other)?;
+        let response_bytes = bytes_max.max(XML_BYTES_MAX) as usize;
+        let limits = Limits { connect: self.timeout, response: self.timeout, response_bytes };
+        let exchange = async {
+            let stream = TcpStream::connect((host, port)).await?;
+            let Some(tls) = tls else {
+                return send_over(stream, authority, request, &limits).await.map_err(io::Error::other);
+            };
+            let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
+            let stream = tls.connect(name, stream).await?;
+            send_over(stream, authority, request, &limits).await.map_err(io::Error::other)
+        };
+        let late = |_| Err(io::Error::other(format!("it did not respond within {:?}", self.timeout)));
+        timeout(self.timeout, exchange).await.unwrap_or_else(late)
+    }
+}
+
+/// Whether a later attempt may succeed. `BadDigest` means that the body was damaged on its way.
+fn is_transient(response: &Response<Bytes>) -> bool {
+    let status = response.status();
+    let is_lasting = [StatusCode::NOT_IMPLEMENTED, StatusCode::INSUFFICIENT_STORAGE].contains(&status);
+    status.is_server_error() && !is_lasting
+        || status == StatusCode::TOO_MANY_REQUESTS
+        || matches!(
+            error_code(response),
+            Some("RequestTimeout" | "BadDigest" | "Throttling" | "IDPCommunicationError")
+        )
+}
+
+pub(super) fn error_code(response: &Response<Bytes>) -> Option<&str> {
+    // The body of a success is a file, which may contain any text.
+    if response.status().is_success() {
+        return None;
+    }
+    element(str::from_utf8(response.body()).ok()?, "Code")
+}
+
+pub(super) fn describe(service: &str, response: &Response<Bytes>) -> String {
+    let xml = String::from_utf8_lossy(response.body());
+    let mut text = format!("{service} answers {}", response.status());
+    for field in ["Code", "Message"].into_iter().filter_map(|name| element(&xml, name)) {
+        text.push_str(": ");
+        text.extend(field.chars().take(QUOTED_MAX));
+    }
+    text
+}
+
+/// The text of the first XML element with this name.
+pub(super) fn element<'x>(xml: &'x str, name: &str) -> Option<&'x str> {
+    let (_, rest) = xml.split_once(&format!("<{name}>"))?;
+    rest.split_once('<').map(|(text, _)| text.trim())
+}

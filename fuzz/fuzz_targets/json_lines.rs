@@ -5,9 +5,12 @@ mod seeds;
 
 use libfuzzer_sys::fuzz_target;
 use slipring_formats::rdb::{self, Record};
-use slipring_interchange::json;
+use slipring_interchange::{Item, json};
 
-const EXAMPLES: [&str; 5] = [
+const EXAMPLES: [&str; 7] = [
+    r#"{"key":"c","type":"siblings","value":[{"value":"a","expires_at_ms":4e12},{"value":"b"},null]}"#,
+    r#"{"key":"q","type":"queue","value":{"sent":2,"acknowledged":1,"taken_ids":{"a":9},"messages":[{"id":"b","body":"x",
+        "sequence":1,"sent_at_ms":1,"visible_at_ms":2,"attempt":0,"attempts":5,"dead":false,"keeps_id":true}]}}"#,
     r#"{"key":{"base64":"/w=="},"value":1.5,"expires_at_ms":4e12,"database":2}"#,
     r#"[{"key":"l","type":"list","value":["a"],"more":true},{"key":"l","type":"list","value":["\u00e9"]}]"#,
     r#"{"key":"z","type":"zset","value":[["a","inf"]]} {"key":"s","type":"set","value":[1,1]}"#,
@@ -17,7 +20,7 @@ const EXAMPLES: [&str; 5] = [
 ];
 
 /// The records, if the whole text is valid.
-fn read(mut text: &[u8]) -> Option<Vec<Record>> {
+fn read(mut text: &[u8]) -> Option<Vec<Item>> {
     let mut records = Vec::new();
     let read = json::read::<json::Damage>(&mut text, &mut |record| {
         records.push(record);
@@ -26,16 +29,23 @@ fn read(mut text: &[u8]) -> Option<Vec<Record>> {
     read.ok().map(|()| records)
 }
 
-fn written(records: Vec<Record>) -> Vec<u8> {
+fn written(records: Vec<Item>) -> Vec<u8> {
     let mut text = Vec::new();
-    records.into_iter().for_each(|record| json::write(&mut text, record).expect("memory has no failures"));
+    for item in records {
+        let written = match item {
+            Item::Record(record) => json::write(&mut text, record),
+            Item::Native(database, native) => json::write_native(&mut text, database, native),
+            Item::Command(..) => unreachable!("JSON lines contain no commands"),
+        };
+        written.expect("memory has no failures");
+    }
     text
 }
 
 fuzz_target!(init: seeds::plant(EXAMPLES), |bytes: &[u8]| {
     let Some(records) = read(bytes) else { return };
     for record in &records {
-        if let Record::Piece(piece) = record {
+        if let Item::Record(Record::Piece(piece)) = record {
             assert!(piece.value.is_void() || rdb::restore(&rdb::dump(&piece.value), usize::MAX).is_ok());
         }
     }

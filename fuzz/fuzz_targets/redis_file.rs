@@ -52,7 +52,7 @@ fuzz_target!(init: seeds::plant(examples()), |bytes: &[u8]| {
                 writer.piece(&piece).expect("a piece of the reader is valid");
                 keys += usize::from(piece.is_last);
             }
-            Item::Record(_) => {}
+            Item::Record(_) | Item::Native(..) => {}
             Item::Command(database, logged) => {
                 changes.note(&mut Some(database), &logged);
                 replay::commands(&logged).iter().flatten().for_each(|words| drop(bucket.check_command(words)));

@@ -163,6 +163,56 @@ def test_source_that_returns_empty_deletes_nothing(node, source):
     assert bucket.do("GET", "key") == b"value"
 
 
+@pytest.mark.parametrize("mode", [(), ("--scan",)], ids=["psync", "scan"])
+@pytest.mark.parametrize("loss", ["any key", "100 keys", "100 elements"])
+def test_source_that_has_lost_its_data_stops_the_import(node, source, mode, loss):
+    server, bucket = source(), Bucket(node)
+    server.do("SADD", "set", "first")
+    if loss != "any key":
+        server.saved()
+        for number in range(99):
+            server.do("SADD", number if loss == "100 keys" else "set", number)
+    before = contents(server.client)
+    with Following(bucket, server.url, *mode) as following:
+        following.expect("following")
+        # The application writes to the new process before the import sees it.
+        following.process.send_signal(signal.SIGSTOP)
+        server.kill()
+        server.start()
+        server.do("SADD", "set", "heartbeat")
+        following.process.send_signal(signal.SIGCONT)
+        assert loss in following.process.stderr.read() and following.process.wait() == 1
+    assert contents(bucket.client) == before
+
+
+@pytest.mark.parametrize("preset", ["strong", "durable"])
+def test_large_key_is_followed_member_by_member(node, source, preset):
+    server, bucket = source("redis-8.8"), Bucket(node, preset)
+    fill(server, 1100, preset == "strong")
+    named = ["HSET hash a 1 b 2", "HDEL hash -7", f"HPEXPIREAT hash {LATER} FIELDS 1 a", "HINCRBY hash a 1"]
+    named += ["PERSIST hash", "SPOP set 3", "SMOVE integers set 5", f"PEXPIREAT set {LATER}"]
+    named += ["ZADD zset GT 1 a 2 b", "ZINCRBY zset 0.1 a", "ZREM zset low"]
+    if preset == "strong":
+        named += ["XADD stream MAXLEN 1101 * a b", "XDEL stream 900-1", "XACK stream workers 1-1 3-1 9-1"]
+        named += ["XREADGROUP GROUP workers new COUNT 2 STREAMS stream >"]
+    unnamed = ["ZPOPMIN zset 2", "ZREMRANGEBYSCORE zset 5 6", "SUNIONSTORE set set integers", "RENAME hash integers"]
+
+    def reads_of_source(lines):
+        server.do("CONFIG", "RESETSTAT")
+        for line in lines:
+            server.do(*line.split())
+        assert server.do("WAIT", 1, 60_000) == 1
+        statistics = server.do("INFO", "commandstats")
+        assert contents(bucket.client) == contents(server.client)
+        return statistics
+
+    with Following(bucket, server.url) as following:
+        following.expect("following")
+        assert b"scan" not in reads_of_source(named)
+        assert b"zscore" in reads_of_source(unnamed)
+        assert following.switch_over()["ok"]
+
+
 def test_commands_between_databases_are_followed(node, source):
     server, first, second = source(), Bucket(node), Bucket(node)
     other = client(server.port, 1)

@@ -14,6 +14,7 @@ pub mod logs;
 pub mod names;
 pub mod queue;
 mod target;
+mod transfers;
 pub mod txn;
 mod waiting;
 
@@ -48,6 +49,7 @@ pub fn routes(node: &Node, domains: impl Into<envoy::Domains>) -> Vec<Routes> {
         federation::routes(),
         diagnosis::routes(),
         backups::routes(),
+        transfers::routes(),
         blobs::routes(),
     ]
 }
@@ -55,7 +57,8 @@ pub fn routes(node: &Node, domains: impl Into<envoy::Domains>) -> Vec<Routes> {
 #[cfg(test)]
 mod tests {
     /// The OpenAPI documents, and the sources with their routes.
-    const ROUTES: [(&str, &str); 12] = [
+    const ROUTES: [(&str, &str); 13] = [
+        (include_str!("transfers/openapi.json"), include_str!("transfers.rs")),
         (include_str!("backups/openapi.json"), include_str!("backups.rs")),
         (include_str!("blobs/openapi.json"), include_str!("blobs.rs")),
         (include_str!("diagnosis/openapi.json"), include_str!("diagnosis.rs")),

@@ -16,7 +16,7 @@ const EDGES: &[(&str, &[&str])] = &[
     ("slipring-input", &[]),
     ("slipring-model", &[]),
     ("slipring-formats", &[]),
-    ("slipring-interchange", &["model", "formats"]),
+    ("slipring-interchange", &["model", "formats", "service"]),
     ("slipring-ring", &["model"]),
     ("slipring-membership", &["model"]),
     ("slipring-service", &["model"]),
@@ -35,7 +35,7 @@ const EDGES: &[(&str, &[&str])] = &[
     ("slipring-txn", &["model", "service"]),
     ("slipring-limiter", &["input", "model", "service"]),
     ("slipring-lock", &["model", "service"]),
-    ("slipring-queue", &["model", "service"]),
+    ("slipring-queue", &["interchange", "model", "service"]),
     ("slipring-acceptor", &["names", "service"]),
     ("slipring-clients", &["model", "tasks"]),
     ("slipring-accounts", &["model", "tasks"]),
@@ -160,10 +160,14 @@ const EDGES: &[(&str, &[&str])] = &[
     ("slipring-federation", &["model", "ring", "service", "names", "acceptor", "tasks", "node"]),
     ("slipring-logs", &["model", "ring", "service", "tlog", "logstore", "tasks", "node", "federation"]),
     ("slipring-blobs", &["model", "ring", "service", "erasure", "catalog", "tasks", "node", "logs"]),
-    ("slipring-backup", &["model", "ring", "service", "security", "discovery", "node", "blobs"]),
+    (
+        "slipring-backup",
+        &["model", "formats", "interchange", "ring", "service", "security", "discovery", "node", "blobs"],
+    ),
     (
         "slipring-apps",
         &[
+            "interchange",
             "ring",
             "discovery",
             "federation",
@@ -186,7 +190,10 @@ const EDGES: &[(&str, &[&str])] = &[
     ("slipring-s3", &["model", "tasks", "node", "http", "blobs"]),
     ("slipring-telemetry", &["tasks", "node"]),
     ("slipring-client", &["input", "accounts", "security", "discovery"]),
-    ("slipring-transfer", &["input", "model", "formats", "interchange", "security", "client"]),
+    (
+        "slipring-transfer",
+        &["input", "model", "formats", "interchange", "service", "queue", "security", "client"],
+    ),
     (
         "slipring-server",
         &[

@@ -14,17 +14,20 @@ use crate::crates::{self, Crate};
 const MODULES: &[(&str, &str)] = &[
     (
         "routes",
-        "kv txn limiter body target waiting lock queue names logs federation diagnosis backups blobs envoy compatibility",
+        "kv txn limiter body target waiting lock queue names logs federation diagnosis transfers backups blobs envoy compatibility",
     ),
     (
         "backup",
-        "error key watchdog target files layers manifest cluster blobs archive replay create restore schedule fuzzing",
+        "error key watchdog target files layers manifest cluster blobs archive verify prune omissions timeline follow archiver replay create restore schedule fuzzing",
     ),
     (
         "blobs",
-        "limits error range files folder step message metrics ledger holder peers dropped site catalog sender fetcher mover writer reader bucket backup status survey tidy sweep audits credits blobs",
+        "limits error range files metrics mount folder step message ledger disk holder peers dropped pins site catalog leases journal sender fetcher mover write_access writer reader bucket settings expiry snapshot backup status view survey tidy sweep audits credits blobs",
     ),
-    ("catalog", "record request tables extents trash names uploads service tests"),
+    (
+        "catalog",
+        "record request tables extents pins trash bodies snapshots journal names uploads settings tags lifecycle service tests",
+    ),
     ("erasure", "code shape hash table encoder placement tests"),
     ("acceptor", "claim keys record gate request service tests"),
     (
@@ -54,9 +57,9 @@ const MODULES: &[(&str, &str)] = &[
     ),
     (
         "s3",
-        "error text xml checksum target signature chunks request_body payload range conditions operation metrics metadata response call buckets download upload deletion listing multipart gateway",
+        "error text xml checksum target addressing form_data form_policy signature chunks request_body payload range conditions cors policy tags lifecycle parts operation metrics metadata response call settings buckets download attributes upload form deletion listing multipart login gateway",
     ),
-    ("interchange", "text command writes aof json manifest fit steps replay changes digest"),
+    ("interchange", "text command writes native aof json manifest fit steps replay changes digest state"),
     ("input", "address boolean number duration rate size text field"),
     ("interfaces", "proto library commands node record markdown pages"),
     (
@@ -69,13 +72,13 @@ const MODULES: &[(&str, &str)] = &[
     ("logstore", "request records log service tests"),
     (
         "logs",
-        "limits metrics store name note appender cluster_log bucket_log witness cosigning log logs install",
+        "limits metrics journal store name note appender cluster_log bucket_log witness cosigning log logs install",
     ),
     ("lock", "request value service tests"),
-    ("queue", "limits header receipt refusal record request queue service tests"),
+    ("queue", "limits header receipt refusal record saved request queue service tests"),
     (
         "transfer",
-        "cluster progress report server buckets fetch pipeline file loader compare feed interrupts follow export import",
+        "cluster progress report server buckets fetch pipeline file loader patch sink records compare loss feed interrupts follow export import",
     ),
     ("traces", "sampler traces"),
     ("channels", "counts peers demand hub channels inbox key_events"),
@@ -105,7 +108,7 @@ const MODULES: &[(&str, &str)] = &[
     ("merges", "case replica custom redis run search"),
     (
         "node",
-        "added_metrics write_observers history plan settings service_table application running adopt shard_status status+wholeness inbox node applications keys key_usage explain conflicts gateways host tokens own_bucket users backups administrator builder+start",
+        "added_metrics write_observers history plan settings service_table application running adopt shard_status status+wholeness inbox node applications keys key_usage export explain conflicts gateways host tokens own_bucket users backups administrator builder+start",
     ),
     (
         "peering",
@@ -139,7 +142,7 @@ const MODULES: &[(&str, &str)] = &[
     ("shard", "voters log message raft"),
     (
         "shards",
-        "message metrics lives waiters wake_ups site store job queues replica+shard chores forward fill backup watch heir receive tend shards",
+        "holds message metrics lives waiters wake_ups site store job queues replica+shard chores forward fill backup watch heir receive tend shards",
     ),
     ("slipring", "bucket node+builder handles collections logs"),
     ("accounts", "vocabulary glob rights passwords selector tokens users gates logins caller accounts"),

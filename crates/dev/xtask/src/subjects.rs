@@ -33,8 +33,14 @@ const SUBJECTS: &[(&str, &str)] = &[
     ("storage", "bounds formats room sealed storage"),
     ("overload", "connection_rate connections extremes hangs hostile limits overload pipelines quotas"),
     ("security", "browsers forged_gossip join_tokens logins origins reloading tls users"),
-    ("backups", "backup backup_changes backup_s3 import live_import"),
-    ("blobs", "blob_faults blobs s3 s3_input s3_programs"),
+    (
+        "backups",
+        "backup backup_changes backup_gaps backup_moments backup_s3 backup_credentials drill export import live_import",
+    ),
+    (
+        "blobs",
+        "blob_disks blob_faults blobs log_history s3 s3_browser s3_forms s3_input s3_lifecycle s3_programs s3_web",
+    ),
     ("monitoring", "alerts dashboard explorer incidents key_usage monitoring otlp traces"),
     ("packaging", "chart_settings containers first_day kubernetes packaging"),
 ];

@@ -19,8 +19,8 @@ use crate::body::{IncomingBody, until_sent};
 /// The time limit for the rest of a refused body.
 const REFUSED_TIME: Duration = Duration::from_secs(5);
 
-/// The bodies of this route carry the largest value together with its key and its siblings.
-const RESTORE_PATH: &str = "/v1/backups/steps";
+/// The bodies of these routes carry the largest value together with its key and its siblings.
+const STEP_PATHS: [&str; 2] = ["/v1/backups/steps", "/v1/transfers/steps"];
 /// The bodies below this path are streams, and their routes count their own memory.
 const BLOBS_PATH: &str = "/v1/blobs/";
 
@@ -33,7 +33,7 @@ pub(super) async fn hold(State(memory): State<ClientMemory>, request: Request, n
     }
     let (head, body) = request.into_parts();
     let bytes_max =
-        if head.uri.path() == RESTORE_PATH { limits::FRAME_BYTES_MAX } else { limits::VALUE_BYTES_MAX };
+        if STEP_PATHS.contains(&head.uri.path()) { limits::FRAME_BYTES_MAX } else { limits::VALUE_BYTES_MAX };
     let response = match receive(&memory, body, bytes_max).await {
         Ok((body, _held)) => next.run(Request::from_parts(head, Body::from(body))).await,
         Err(failure) => return failure.into_response(),

@@ -7,6 +7,7 @@ use std::io::{self, BufRead, Read};
 use slipring_formats::rdb::{self, Record};
 
 use crate::command::{Logged, malformed, name_of, read_command};
+use crate::native::Native;
 use crate::text::number;
 use crate::writes::is_idle;
 
@@ -17,6 +18,8 @@ pub enum Item {
     Record(Record),
     /// A write in the database with this number.
     Command(u32, Logged),
+    /// Siblings or a piece of a queue, in the database with this number.
+    Native(u32, Native),
 }
 
 /// The reason why a file cannot be read to its end.

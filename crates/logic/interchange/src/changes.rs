@@ -1,32 +1,43 @@
 //! The keys that a running source has changed.
 //!
-//! The import does not replay the commands of a running source. It notes their keys, and copies each key again. A copy may be
-//! repeated, and an increment may not.
+//! The import does not replay the commands of a running source. It notes their keys and members, and copies these again. A copy
+//! may be repeated, and an increment may not.
 //!
-//! Invariant: each changed key is in `keys`, or `is_everything` is set. A key too many costs only time.
+//! Invariant: each changed key is in `keys` with an extent that covers the change, or `is_everything` is set. A key or a member
+//! too many costs only time.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
 use crate::command::{Logged, name_of};
 use crate::text::number;
-use crate::writes::{is_idle, keys, other_database};
+use crate::writes::{is_idle, keys, members, other_database};
 
-/// The most memory of the keys, and the cost of a key besides its bytes.
+/// The most memory of the keys, and again of the members. Each costs `NAME_BYTES` besides its own bytes.
 const BYTES_MAX: usize = 32 << 20;
-const KEY_BYTES: usize = 96;
+const NAME_BYTES: usize = 96;
+
+/// The part of a key that may have changed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Extent {
+    /// These members, and the expiry. In a stream, also both ends and the groups.
+    Members(BTreeSet<Bytes>),
+    /// Any part.
+    Whole,
+}
 
 /// The changes since some moment.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Changes {
     /// The changed keys with their databases. `None` stands for any database.
-    pub keys: BTreeSet<(Option<u32>, Bytes)>,
+    pub keys: BTreeMap<(Option<u32>, Bytes), Extent>,
     /// Whether any key may have changed.
     pub is_everything: bool,
     /// Whether a library of functions has changed.
     pub has_libraries: bool,
-    bytes: usize,
+    key_bytes: usize,
+    member_bytes: usize,
 }
 
 impl Changes {
@@ -44,7 +55,9 @@ impl Changes {
             _ if logged.is_too_large => self.note_everything(),
             name => {
                 for database in [*database].into_iter().chain(other_database(name, words).map(Some)) {
-                    keys(name, words).into_iter().for_each(|key| self.note_key(database, key));
+                    for key in keys(name, words) {
+                        self.note_key(database, key, database.and(members(name, words)));
+                    }
                 }
             }
         }
@@ -61,7 +74,12 @@ impl Changes {
             self.note_everything();
         }
         self.has_libraries |= other.has_libraries;
-        other.keys.iter().for_each(|(database, key)| self.note_key(*database, key));
+        for ((database, key), extent) in &other.keys {
+            match extent {
+                Extent::Members(members) => self.note_key(*database, key, Some(members.iter().collect())),
+                Extent::Whole => self.note_key(*database, key, None),
+            }
+        }
     }
 
     /// Whether nothing has changed.
@@ -69,12 +87,26 @@ impl Changes {
         self.keys.is_empty() && !self.is_everything && !self.has_libraries
     }
 
-    fn note_key(&mut self, database: Option<u32>, key: &Bytes) {
-        if !self.is_everything && self.keys.insert((database, key.clone())) {
-            self.bytes += KEY_BYTES + key.len();
-            if self.bytes > BYTES_MAX {
-                self.note_everything();
+    fn note_key(&mut self, database: Option<u32>, key: &Bytes, members: Option<Vec<&Bytes>>) {
+        if self.is_everything {
+            return;
+        }
+        let extent = self.keys.entry((database, key.clone())).or_insert_with(|| {
+            self.key_bytes += NAME_BYTES + key.len();
+            Extent::Members(BTreeSet::new())
+        });
+        match (extent, members) {
+            (Extent::Members(known), Some(members)) if self.member_bytes <= BYTES_MAX => {
+                for member in members {
+                    if known.insert(member.clone()) {
+                        self.member_bytes += NAME_BYTES + member.len();
+                    }
+                }
             }
+            (extent, _) => *extent = Extent::Whole,
+        }
+        if self.key_bytes > BYTES_MAX {
+            self.note_everything();
         }
     }
 }

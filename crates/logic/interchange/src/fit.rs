@@ -3,9 +3,10 @@
 use bytes::Bytes;
 use slipring_formats::rdb::{Piece, Skip, Value};
 use slipring_model::Slot;
-use slipring_model::limits::{COMMAND_ARGUMENTS_MAX, KEY_BYTES_MAX, VALUE_BYTES_MAX};
+use slipring_model::limits::{COMMAND_ARGUMENTS_MAX, KEY_BYTES_MAX, TRANSACTION_BYTES_MAX, VALUE_BYTES_MAX};
 
 use crate::command::name_of;
+use crate::native::{Content, Native};
 use crate::writes::keys;
 
 /// The commands that all buckets run, those that need collections, and those that need a strong bucket.
@@ -31,7 +32,7 @@ pub struct Bucket {
     pub has_siblings: bool,
 }
 
-/// The reason why a key or a command cannot be imported.
+/// The reason why a key or a command cannot be imported or exported.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
 pub enum Misfit {
     /// The database with this number has no bucket.
@@ -58,6 +59,20 @@ pub enum Misfit {
     /// The keys of this command are in several shards or slots.
     #[error("{0} has keys of several hash tags; use a strong bucket with one shard, or import an RDB file")]
     Apart(String),
+    /// The bucket stores only the latest sibling.
+    #[error("the older siblings of a key need a bucket with on_conflict=siblings")]
+    NeedsSiblings,
+    /// The formats and the protocol of Redis have no form for this data.
+    #[error(
+        "{0} travel only in JSON lines; export their bucket in that format, from a node of 0.1.3 or later"
+    )]
+    NeedsJson(&'static str),
+    /// A custom service has stored cells under the key.
+    #[error("the cells of a custom service travel only in backups; use `slipring backup`")]
+    NeedsBackup,
+    /// The user may not read the key.
+    #[error("the user may not read some keys; use another --user")]
+    Forbidden,
 }
 
 impl From<Skip> for Misfit {
@@ -89,6 +104,22 @@ impl Bucket {
             }),
         };
         if is_small { Ok(()) } else { Err(Misfit::TooLarge) }
+    }
+
+    /// Checks siblings, or a piece of a queue.
+    pub fn check_native(&self, native: &Native) -> Result<(), Misfit> {
+        match &native.content {
+            _ if native.key.len() > KEY_BYTES_MAX => Err(Misfit::KeyTooLong),
+            Content::Queue { .. } if self.shards.is_none() => Err(Misfit::NeedsStrong("a queue".to_owned())),
+            Content::Queue { .. } => Ok(()),
+            Content::Siblings(_) if !self.has_siblings => Err(Misfit::NeedsSiblings),
+            Content::Siblings(siblings) => {
+                let sizes = || siblings.iter().flat_map(|sibling| &sibling.value).map(Bytes::len);
+                let fits = sizes().all(|size| size <= VALUE_BYTES_MAX)
+                    && sizes().sum::<usize>() <= TRANSACTION_BYTES_MAX;
+                if fits { Ok(()) } else { Err(Misfit::TooLarge) }
+            }
+        }
     }
 
     /// Checks a command of [`replay`](crate::replay).

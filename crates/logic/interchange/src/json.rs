@@ -4,9 +4,10 @@
 //! and one array of all objects.
 
 mod line;
+mod native;
 mod objects;
 mod read;
 mod write;
 
 pub use read::{Damage, read};
-pub use write::write;
+pub use write::{write, write_native};

@@ -10,6 +10,8 @@ mod text;
 mod command;
 mod writes;
 
+pub mod native;
+
 pub mod aof;
 pub mod json;
 pub mod manifest;
@@ -20,11 +22,13 @@ mod steps;
 
 mod changes;
 mod digest;
+mod state;
 
 pub use aof::Item;
-pub use changes::Changes;
+pub use changes::{Changes, Extent};
 pub use command::{Command, Logged, command, read_command};
 pub use digest::Digest;
 pub use fit::{Bucket, Misfit};
+pub use state::StateKind;
 pub use steps::{Step, StepKind, Steps};
 pub use text::{id_text, parse_id, quoted};

@@ -30,6 +30,28 @@ pub(crate) fn keys<'w>(name: &str, words: &'w [Bytes]) -> Vec<&'w Bytes> {
     }
 }
 
+/// All members that a command may change in its keys, or `None` if it does not name them.
+///
+/// An option or a score may be among them. The entries that a stream gains or trims follow from its first and last id.
+pub(crate) fn members<'w>(name: &str, words: &'w [Bytes]) -> Option<Vec<&'w Bytes>> {
+    let from = |first: usize| words.iter().skip(first);
+    Some(match name {
+        "hset" | "hmset" | "hsetnx" | "hincrby" | "hincrbyfloat" => from(2).step_by(2).collect(),
+        "sadd" | "srem" | "zrem" | "hdel" | "hgetdel" | "hsetex" | "hpexpireat" | "hpersist" | "xdel" => {
+            from(2).collect()
+        }
+        "smove" | "zincrby" => from(3).collect(),
+        // The options come first, so the pairs are counted from the end.
+        "zadd" => from(2).rev().step_by(2).collect(),
+        "expire" | "pexpire" | "expireat" | "pexpireat" | "persist" => Vec::new(),
+        // ACKED also removes entries from the middle.
+        "xadd" | "xtrim" if !from(2).any(|word| is(word, "acked")) => Vec::new(),
+        "xack" | "xclaim" => Vec::new(),
+        "xgroup" if !is(words.get(1)?, "destroy") => Vec::new(),
+        _ => return None,
+    })
+}
+
 /// The other database into which `MOVE` or `COPY` writes.
 pub(crate) fn other_database(name: &str, words: &[Bytes]) -> Option<u32> {
     match name {

@@ -322,7 +322,12 @@ enum BucketCommand {
         waiting: Waiting,
     },
     /// Delete a bucket and all its data. A global bucket is deleted in all clusters that share its history.
-    Delete { name: String },
+    Delete {
+        name: String,
+        /// Do not ask for confirmation on a terminal.
+        #[arg(long)]
+        yes: bool,
+    },
 }
 
 #[derive(Subcommand)]
@@ -427,7 +432,7 @@ fn run(cli: Cli, matches: &ArgMatches) -> anyhow::Result<bool> {
         Command::Bucket(command) => command.run(&client)?,
         Command::Backup(command) => return command.run(&client, limit),
         Command::Import(import) => return import.run(&client, limit, cli.json),
-        Command::Export(export) => export.run(&client, limit, cli.json)?,
+        Command::Export(export) => return export.run(&client, limit, cli.json),
         Command::User(command) => Users(&client).run(&command)?,
         Command::Audit => Users(&client).audit()?,
         Command::Token(TokenCommand::Create(options)) => Admission(&client).create_token(&options)?,
@@ -488,7 +493,7 @@ impl BucketCommand {
                 client.change_bucket(&name, (replicas, &policy), &force, &waiting)
             }
             Self::List => client.buckets(),
-            Self::Delete { name } => client.delete_bucket(&name),
+            Self::Delete { name, yes } => client.delete_bucket(&name, yes),
         }
     }
 }

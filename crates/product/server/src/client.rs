@@ -21,10 +21,12 @@ mod queues;
 mod safety;
 mod shards;
 mod tokens;
+mod transfer_steps;
 mod users;
 mod values;
 mod watch;
 
+use std::io::IsTerminal;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
@@ -32,7 +34,7 @@ use serde_json::{Value, json};
 use slipring_apps::blobs::SERVICE as BLOBS;
 use slipring_backup::time;
 use slipring_client::local::LocalNode;
-use slipring_client::output::{explain, say};
+use slipring_client::output::{explain, note, say};
 use slipring_model::Room;
 use slipring_model::copies::ON_ALL_NODES;
 use slipring_node::{NodeStatus, Status};
@@ -183,7 +185,18 @@ impl Client {
         Ok(())
     }
 
-    pub(crate) fn delete_bucket(&self, name: &str) -> anyhow::Result<()> {
+    pub(crate) fn delete_bucket(&self, name: &str, is_confirmed: bool) -> anyhow::Result<()> {
+        // An empty bucket gets the question too, because a client may write before the deletion.
+        if !is_confirmed && std::io::stdin().is_terminal() && std::io::stderr().is_terminal() {
+            note!(
+                "This deletes the bucket \"{name}\" with all its data, and cannot be undone. Delete it? [y/N]"
+            );
+            let mut reply = String::new();
+            std::io::stdin().read_line(&mut reply).context("cannot read the answer")?;
+            if !["y", "yes"].contains(&reply.trim().to_lowercase().as_str()) {
+                bail!("the deletion was not confirmed; nothing was changed");
+            }
+        }
         let answer = self.ask("DELETE", &format!("/v1/buckets/{}", escape(name)), None)?;
         self.done(&answer)
     }

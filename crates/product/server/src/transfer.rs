@@ -1,11 +1,13 @@
 //! Connects import and export to the node that `--node` names.
 
+use std::time::Duration;
+
 use anyhow::Context;
 use bytes::Bytes;
 use serde::Deserialize;
 use serde_json::Value;
 use slipring_http::base64;
-use slipring_transfer::Cluster;
+use slipring_transfer::{Cluster, Nodes};
 pub(crate) use slipring_transfer::{Export, Import};
 
 use crate::client::Client;
@@ -24,6 +26,10 @@ impl Cluster for Client {
 
     fn redis_addresses(&self, given: Vec<String>) -> anyhow::Result<Vec<String>> {
         shell::addresses(given, self)
+    }
+
+    fn nodes(&self, limit: Duration) -> Box<dyn Nodes + '_> {
+        self.transfer_steps(limit)
     }
 
     fn unsent_keys(

@@ -15,6 +15,8 @@ pub(crate) struct Buckets {
     pub(crate) ignores_others: bool,
     /// The ways in which the buckets lose keys that a source would keep.
     pub(crate) warnings: Vec<String>,
+    /// The numbers of the buckets that evict keys, whose replicas differ on purpose.
+    pub(crate) caches: Vec<u32>,
 }
 
 impl Buckets {
@@ -25,8 +27,12 @@ impl Buckets {
         selected: Option<u32>,
     ) -> anyhow::Result<Self> {
         let known = client.bucket_list()?;
-        let mut buckets =
-            Self { by_database: BTreeMap::new(), ignores_others: selected.is_some(), warnings: Vec::new() };
+        let mut buckets = Self {
+            by_database: BTreeMap::new(),
+            ignores_others: selected.is_some(),
+            warnings: Vec::new(),
+            caches: Vec::new(),
+        };
         for option in options {
             let (database, name) = match option.split_once('=') {
                 Some((number, name)) => (number.trim().parse().ok(), name.trim()),
@@ -61,16 +67,13 @@ impl Buckets {
             |field: &str| found.get("policy").and_then(|policy| policy.get(field)).unwrap_or(&Value::Null);
         ensure!(
             policy("service") == "kv",
-            "bucket \"{name}\" belongs to the service {}, not to kv",
+            "bucket \"{name}\" belongs to the service {}, not to kv; `slipring backup` copies such a bucket",
             policy("service")
         );
         ensure!(self.all().all(|(_, other)| other.name != name), "--bucket names \"{name}\" twice");
         if let Some(ms) = policy("ttl_ms").as_u64() {
             self.warnings
                 .push(format!("bucket \"{name}\" lets each key without an expiry expire after {ms} ms"));
-        }
-        if policy("on_full") == "evict" {
-            self.warnings.push(format!("bucket \"{name}\" evicts keys when it is full"));
         }
         let number =
             found.get("number").and_then(Value::as_u64).context("the node names no number for the bucket")?;
@@ -80,6 +83,10 @@ impl Buckets {
             shards: (policy("consistency") == "strong").then(|| policy("shards").as_u64().unwrap_or(1) as u8),
             has_siblings: policy("on_conflict") == "siblings",
         };
+        if policy("on_full") == "evict" {
+            self.warnings.push(format!("bucket \"{name}\" evicts keys when it is full"));
+            self.caches.push(bucket.number);
+        }
         if self.by_database.insert(database, bucket).is_some() {
             bail!("--bucket names two buckets for database {database}; write each as DATABASE=NAME");
         }

@@ -1,7 +1,14 @@
 //! What a transfer asks the HTTP port.
 
+use std::fmt;
+use std::time::Duration;
+
+use anyhow::Context;
 use bytes::Bytes;
 use serde_json::Value;
+use slipring_interchange::native::{Native, NodeRequest, Page};
+use slipring_interchange::{Bucket, quoted};
+use slipring_model::Position;
 
 /// The cluster that keys are imported into, or exported from.
 pub trait Cluster {
@@ -11,6 +18,9 @@ pub trait Cluster {
     /// The Redis addresses of the nodes, beginning with those that the user has given.
     fn redis_addresses(&self, given: Vec<String>) -> anyhow::Result<Vec<String>>;
 
+    /// The HTTP ports of the members. `limit` is the timeout of a step, and of its retries.
+    fn nodes(&self, limit: Duration) -> Box<dyn Nodes + '_>;
+
     /// Calls `each` with the pages of the keys of a global bucket whose writes other clusters may lack.
     fn unsent_keys(
         &self,
@@ -18,3 +28,42 @@ pub trait Cluster {
         each: &mut dyn FnMut(&[Bytes]) -> anyhow::Result<()>,
     ) -> anyhow::Result<()>;
 }
+
+/// Any node of the cluster.
+pub trait Nodes {
+    /// Sends an encoded request, and repeats it on other nodes after a failure. The error may be [`Unsupported`].
+    fn step(&mut self, request: &[u8]) -> anyhow::Result<Vec<u8>>;
+}
+
+/// The node has no steps for transfers, or the user may not take them.
+#[derive(Debug)]
+pub struct Unsupported(pub String);
+
+impl dyn Nodes + '_ {
+    pub(crate) fn read(&mut self, bucket: &Bucket, from: Position) -> anyhow::Result<Page> {
+        let answer = self
+            .step(&postcard::to_stdvec(&(&bucket.name, NodeRequest::Read(from)))?)
+            .with_context(|| {
+                format!(
+                    "cannot read all of bucket \"{}\" (--scan exports the keys that one replica lists)",
+                    bucket.name
+                )
+            })?;
+        postcard::from_bytes(&answer)
+            .context("cannot read the answer of the node; use its release of slipring")
+    }
+
+    pub(crate) fn write(&mut self, bucket: &Bucket, native: Native) -> anyhow::Result<()> {
+        let key = quoted(&native.key);
+        let request = postcard::to_stdvec(&(&bucket.name, NodeRequest::Write(native)))?;
+        self.step(&request).map(drop).with_context(|| format!("cannot write the key {key}"))
+    }
+}
+
+impl fmt::Display for Unsupported {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(out, "the node is older than 0.1.3, or the user lacks a right: {}", self.0)
+    }
+}
+
+impl std::error::Error for Unsupported {}

@@ -3,16 +3,19 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use slipring_client::connection::Reply;
 use slipring_formats::rdb::Record;
-use slipring_interchange::{Bucket, Digest, Item, Misfit};
+use slipring_interchange::{Bucket, Digest, Extent, Item, Misfit};
 use slipring_model::limits::KEY_BYTES_MAX;
 
 use crate::buckets::Buckets;
-use crate::fetch::{Fetched, Fetcher, Scan, on};
+use crate::fetch::{Fetched, Fetcher, Scan, check_whole, on};
 use crate::loader::Loader;
+use crate::patch::Patch;
 use crate::pipeline::Pipeline;
 use crate::progress::{Progress, now_ms};
-use crate::report::{Report, Sample};
+use crate::report::{MISSING_SIBLINGS, Report, Sample};
+use crate::server::Lost;
 
 /// The source, and the buckets that should equal it.
 pub(crate) struct Mirror<'m> {
@@ -50,26 +53,48 @@ impl Mirror<'_> {
             }
         }
         self.source
-            .libraries(0)?
+            .libraries(self.buckets.all().map(|(database, _)| database))?
             .into_iter()
             .try_for_each(|code| loader.take(Item::Record(Record::Library(code))))?;
         let mut report = loader.finish()?;
         self.note_other_databases(&mut report)?;
+        self.note_siblings(&mut report)?;
         Ok(report)
     }
 
-    /// Gives keys the state that they have in the source now.
-    pub(crate) fn copy(&mut self, database: u32, keys: &[Bytes]) -> anyhow::Result<Report> {
+    /// Gives keys the state that they have in the source now. `take_extent` tells the part of a key that has changed.
+    pub(crate) fn copy(
+        &mut self,
+        database: u32,
+        keys: &[Bytes],
+        take_extent: &mut dyn FnMut(&Bytes) -> Extent,
+    ) -> anyhow::Result<Report> {
+        let bucket = self.buckets.of(database)?;
+        let mut whole = Vec::new();
+        for wanted in self.source.measure(database, keys)? {
+            let extent = take_extent(wanted.key);
+            if wanted.is_large() {
+                let Self { source, target, pipeline, .. } = self;
+                let mut patch = Patch { source, target, pipeline, database, bucket, wanted: &wanted };
+                match patch.apply(extent) {
+                    Ok(()) => continue,
+                    Err(error) if error.is::<Lost>() => return Err(error),
+                    // If the cause lasts, the whole copy reports it.
+                    Err(_) => {}
+                }
+            }
+            whole.push(wanted);
+        }
         let mut loader = Loader::new(self.buckets, Some(&mut self.pipeline));
         loader.mirrors = true;
-        self.source.fetch(database, keys, &mut |fetched| loader.take_fetched(database, fetched))?;
+        self.source.fetch_measured(database, whole, &mut |fetched| loader.take_fetched(database, fetched))?;
         loader.finish()
     }
 
     pub(crate) fn copy_libraries(&mut self) -> anyhow::Result<Report> {
         let mut loader = Loader::new(self.buckets, Some(&mut self.pipeline));
         self.source
-            .libraries(0)?
+            .libraries(self.buckets.all().map(|(database, _)| database))?
             .into_iter()
             .try_for_each(|code| loader.take(Item::Record(Record::Library(code))))?;
         loader.finish()
@@ -96,6 +121,7 @@ impl Mirror<'_> {
             }
         }
         self.note_other_databases(&mut found.report)?;
+        self.note_siblings(&mut found.report)?;
         Ok(found)
     }
 
@@ -117,7 +143,7 @@ impl Mirror<'_> {
     ) -> anyhow::Result<()> {
         if remedy == Remedy::Copy {
             keys.iter().for_each(|key| differences.add(key));
-            return self.copy(place.0, keys).map(drop);
+            return self.copy(place.0, keys, &mut |_| Extent::Whole).map(drop);
         }
         // A key may have expired between the reads of its two copies.
         self.differing(place, keys, &mut Report::default())?.iter().for_each(|key| differences.add(key));
@@ -147,6 +173,21 @@ impl Mirror<'_> {
         Ok(differing)
     }
 
+    /// The source may be a node, whose Redis port shows only the latest sibling. Its buckets with siblings have no hashes.
+    fn note_siblings(&mut self, report: &mut Report) -> anyhow::Result<()> {
+        let source = &mut self.source.server;
+        if source.info("server")?.iter().all(|(name, _)| name != "slipring_version") {
+            return Ok(());
+        }
+        for (database, _) in self.buckets.all() {
+            let reply = source.try_ask(database, on("HLEN", &Bytes::new()))?;
+            if matches!(reply, Reply::Error(_)) && !reply.is_error("WRONGTYPE") && !reply.is_error("NOPERM") {
+                report.reject_unnamed(MISSING_SIBLINGS, source.key_count(database)?);
+            }
+        }
+        Ok(())
+    }
+
     /// INFO has a line such as `db3:keys=7,expires=0` for each database with keys.
     fn note_other_databases(&mut self, report: &mut Report) -> anyhow::Result<()> {
         for (name, value) in self.source.server.info("keyspace")? {
@@ -174,7 +215,7 @@ fn digests(
         match fetched {
             Fetched::Record(Record::Piece(piece)) => {
                 let entry = digests.entry(piece.key.clone()).or_insert(Ok(Digest::default()));
-                match (bucket.check_piece(&piece), entry) {
+                match (bucket.check_piece(&piece).and(check_whole(&piece)), entry) {
                     (Ok(()), Ok(digest)) => digest.add(&piece, now_ms),
                     (Err(misfit), entry) => *entry = Err(misfit),
                     (Ok(()), Err(_)) => {}

@@ -1,27 +1,29 @@
-//! `slipring export`: scans buckets into JSON lines or an RDB file, while clients go on.
+//! `slipring export`: writes buckets into JSON lines or an RDB file, while clients go on.
 //!
-//! Invariant: a file has its name only when it is complete and on the disk.
+//! Invariant: a file has its name only when it is written to its end and on the disk.
 
 use std::fs::{File, OpenOptions};
-use std::io::{self, BufWriter, IsTerminal, Write};
+use std::io::{self, IsTerminal};
 use std::os::fd::AsFd;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, bail, ensure};
-use bytes::Bytes;
-use slipring_client::output::{harmless, note, say};
-use slipring_formats::rdb::{FileWriter, Piece, Record, Value};
-use slipring_interchange::{json, quoted};
+use anyhow::Context;
+use serde_json::json;
+use slipring_client::output::{note, say};
+use slipring_formats::rdb::Record;
+use slipring_interchange::StateKind;
+use slipring_model::Position;
 
 use crate::buckets::Buckets;
-use crate::cluster::Cluster;
-use crate::fetch::{Fetched, Fetcher, Scan};
-use crate::file::{BUFFER_BYTES, temporary};
+use crate::cluster::{Cluster, Unsupported};
+use crate::fetch::Fetcher;
 use crate::progress::Progress;
-use crate::report::Report;
+use crate::records::BucketExport;
+use crate::report::{MISSING_SIBLINGS, Report};
 use crate::server::Server;
+use crate::sink::{Format, Sink};
 
 /// The options of an export.
 #[derive(clap::Args)]
@@ -42,195 +44,147 @@ pub struct Export {
     /// federation. A deleted key appears as an empty string that expired in 2001.
     #[arg(long)]
     unsent: bool,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
-enum Format {
-    /// One JSON object on each line.
-    Json,
-    /// A snapshot that Redis loads.
-    Rdb,
-}
-
-/// The keys of a bucket that are exported.
-#[derive(Clone, Copy)]
-enum Selection<'c> {
-    All,
-    Unsent(&'c dyn Cluster),
-}
-
-/// The writer of a format.
-enum Sink<'f> {
-    Json(BufWriter<&'f File>),
-    /// JSON without the characters that could control a terminal.
-    Terminal(&'f File),
-    Rdb(Box<FileWriter<BufWriter<&'f File>, File>>),
+    /// Succeed although some data is left out, such as queues and siblings in an RDB file.
+    #[arg(long)]
+    skip_unfit: bool,
+    /// Export only what SCAN and GET show. This needs fewer replicas, but skips older siblings and the keys that one replica lacks.
+    #[arg(long)]
+    scan: bool,
 }
 
 impl Export {
-    /// Writes the buckets to the file. `limit` is the timeout of each reply.
-    pub fn run(&self, client: &dyn Cluster, limit: Duration, is_json: bool) -> anyhow::Result<()> {
-        let (began, buckets) = (Instant::now(), Buckets::find(client, &self.bucket, None)?);
+    /// Writes the buckets to the file. `limit` is the timeout of each reply. Returns `false` if data is left out.
+    pub fn run(&self, client: &dyn Cluster, limit: Duration, is_json: bool) -> anyhow::Result<bool> {
+        let began = Instant::now();
+        let buckets = Buckets::find(client, &self.bucket, None)?;
         let mut fetcher = Fetcher::new(Server::cluster(client, &self.redis, limit)?)?;
-        let selection = if self.unsent { Selection::Unsent(client) } else { Selection::All };
         let mut write = |file: &File| {
             let mut sink = Sink::new(file, self.format())?;
-            let report = export(
-                &mut fetcher,
-                &buckets,
-                selection,
-                &mut sink,
-                &Progress::new(is_json || file.is_terminal()),
-            )?;
-            sink.finish().map(|()| report)
+            let progress = Progress::new(is_json || file.is_terminal());
+            if let Err(error) = self.export(client, &mut fetcher, &buckets, &mut sink, &progress) {
+                sink.abandon();
+                return Err(error);
+            }
+            sink.finish()
         };
-        if self.file == Path::new("-") {
-            return match write(&io::stdout().as_fd().try_clone_to_owned()?.into()) {
-                Err(error) if error.downcast_ref().is_some_and(is_closed_pipe) => Ok(()),
-                written => written.map(drop).context("the export is incomplete"),
-            };
+        let report = if self.file == Path::new("-") {
+            match write(&io::stdout().as_fd().try_clone_to_owned()?.into()) {
+                Err(error) if error.downcast_ref().is_some_and(is_closed_pipe) => return Ok(true),
+                written => written.context("the export is incomplete")?,
+            }
+        } else {
+            let report = into_file(&self.file, write)
+                .with_context(|| format!("cannot export to {}", self.file.display()))?;
+            self.show(&report, &buckets, began.elapsed(), is_json)?;
+            report
+        };
+        if !report.unfit.is_empty() {
+            note!("slipring: left out:{}", report.unfit_lines());
         }
-        let report = into_file(&self.file, write)
-            .with_context(|| format!("cannot export to {}", self.file.display()))?;
-        let seconds = began.elapsed().as_secs_f64();
-        match is_json {
-            true => say!(
-                "{}",
-                serde_json::json!({ "keys": report.keys, "libraries": report.libraries, "seconds": seconds })
-            ),
-            false => say!(
-                "exported {} of {} to {} in {seconds:.1} s",
-                report.summary(),
-                buckets.names(),
-                self.file.display()
-            ),
+        if !self.accepts(&report) {
+            note!("slipring: THE EXPORT IS INCOMPLETE; --skip-unfit accepts that");
         }
-        Ok(())
+        Ok(self.accepts(&report))
     }
 
     fn format(&self) -> Format {
         let is_rdb = self.file.extension().is_some_and(|extension| extension.eq_ignore_ascii_case("rdb"));
         self.format.unwrap_or(if is_rdb { Format::Rdb } else { Format::Json })
     }
-}
 
-impl<'f> Sink<'f> {
-    fn new(file: &'f File, format: Format) -> anyhow::Result<Self> {
-        let buffered = BufWriter::with_capacity(BUFFER_BYTES, file);
-        Ok(match (format, file.is_terminal()) {
-            (Format::Json, false) => Self::Json(buffered),
-            (Format::Json, true) => Self::Terminal(file),
-            (Format::Rdb, false) => Self::Rdb(Box::new(FileWriter::new(buffered, temporary()?))),
-            (Format::Rdb, true) => bail!("an RDB file is not for a terminal; name a file"),
-        })
+    fn accepts(&self, report: &Report) -> bool {
+        self.skip_unfit || report.unfit.is_empty()
     }
 
-    fn write(&mut self, record: Record) -> io::Result<()> {
-        match (self, record) {
-            (Self::Json(output), record) => json::write(output, record),
-            (Self::Terminal(output), record) => {
-                let mut line = Vec::new();
-                json::write(&mut line, record)?;
-                output.write_all(harmless(&String::from_utf8_lossy(&line)).as_bytes())
-            }
-            (Self::Rdb(writer), Record::Piece(piece)) => writer.piece(&piece),
-            (Self::Rdb(writer), Record::Library(code)) => writer.library(&code),
-            (Self::Rdb(_), Record::Skipped { key, .. }) => {
-                Err(io::Error::other(format!("{} has no value", quoted(&key))))
+    fn export(
+        &self,
+        client: &dyn Cluster,
+        fetcher: &mut Fetcher,
+        buckets: &Buckets,
+        sink: &mut Sink,
+        progress: &Progress,
+    ) -> anyhow::Result<()> {
+        let mut nodes = client.nodes(fetcher.server.limit);
+        let counts = buckets.all().map(|(_, bucket)| fetcher.server.key_count(bucket.number));
+        progress.keys("exporting", counts.sum::<anyhow::Result<u64>>()?);
+        let strong = buckets.all().filter(|(_, bucket)| bucket.shards.is_some());
+        for code in fetcher.libraries(strong.map(|(_, bucket)| bucket.number))? {
+            sink.record(Record::Library(code))?;
+        }
+        for (database, bucket) in buckets.all() {
+            let mut export = BucketExport { nodes: &mut *nodes, fetcher, sink, progress, bucket, database };
+            let needs_all_keys = !self.unsent && !buckets.caches.contains(&bucket.number);
+            let needs_records = !self.scan && (needs_all_keys || bucket.has_siblings);
+            let first = match needs_records.then(|| export.window(Position(0))).transpose() {
+                Err(error) if error.is::<Unsupported>() => {
+                    let cause = error.root_cause();
+                    progress.0.suspend(|| {
+                        note!("slipring: the export uses SCAN, which asks only one replica, because {cause}")
+                    });
+                    if bucket.has_siblings {
+                        // Any key may have siblings, also one that is not counted.
+                        let count = export.fetcher.server.key_count(bucket.number)?.max(1);
+                        export.sink.report.reject_unnamed(MISSING_SIBLINGS, count);
+                    }
+                    None
+                }
+                first => first?,
+            };
+            match first {
+                first if self.unsent => export.unsent(client, first)?,
+                Some(first) => export.all(first)?,
+                None => export.scanned()?,
             }
         }
-    }
-
-    fn finish(self) -> anyhow::Result<()> {
-        match self {
-            Self::Json(mut output) => Ok(output.flush()?),
-            Self::Terminal(_) => Ok(()),
-            Self::Rdb(writer) => Ok(writer.finish()?.flush()?),
+        if sink.needs_redis_7_4 {
+            progress.0.suspend(|| {
+                note!("slipring: some fields of hashes expire, so only Redis 7.4 and later load this file")
+            });
         }
+        Ok(())
     }
-}
 
-/// A scan of a bucket gives each key once, and so does a scan of a key with its members. Redis refuses a file with duplicates.
-fn export(
-    fetcher: &mut Fetcher,
-    buckets: &Buckets,
-    selection: Selection,
-    sink: &mut Sink,
-    progress: &Progress,
-) -> anyhow::Result<Report> {
-    let counts = buckets.all().map(|(_, bucket)| fetcher.server.key_count(bucket.number));
-    progress.keys("exporting", counts.sum::<anyhow::Result<u64>>()?);
-    let libraries = libraries(fetcher, buckets)?;
-    let (mut report, mut has_expiring_fields) =
-        (Report { libraries: libraries.len() as u64, ..Report::default() }, false);
-    libraries.into_iter().try_for_each(|code| sink.write(Record::Library(code)))?;
-    for (database, bucket) in buckets.all() {
-        let mut write_page = |fetcher: &mut Fetcher, keys: &[Bytes]| {
-            fetcher.fetch(bucket.number, keys, &mut |fetched| match fetched {
-                Fetched::Record(Record::Piece(piece)) => {
-                    report.keys += u64::from(piece.is_last);
-                    has_expiring_fields |=
-                        matches!(&piece.value, Value::Hash(fields) if fields.iter().any(|field| field.expires_at.is_some()));
-                    Ok(sink.write(Record::Piece(Piece { database, ..piece }))?)
-                }
-                Fetched::Record(other) => Ok(sink.write(other)?),
-                Fetched::Absent(key) if matches!(selection, Selection::Unsent(_)) => {
-                    report.keys += 1;
-                    Ok(sink.write(deleted(database, key))?)
-                }
-                Fetched::Absent(_) => Ok(()),
-            })?;
-            progress.0.inc(keys.len() as u64);
-            anyhow::Ok(())
-        };
-        match selection {
-            Selection::All => {
-                let mut scan = Scan::new();
-                while let Some(keys) = scan.next(&mut fetcher.server, bucket.number)? {
-                    write_page(fetcher, &keys)?;
-                }
-            }
-            Selection::Unsent(cluster) => {
-                cluster.unsent_keys(&bucket.name, &mut |keys| write_page(fetcher, keys))?
-            }
-        }
-    }
-    if has_expiring_fields && matches!(sink, Sink::Rdb(_)) {
-        progress.0.suspend(|| {
-            note!("slipring: some fields of hashes expire, so only Redis 7.4 and later load this file")
-        });
-    }
-    Ok(report)
-}
-
-/// The record of a deleted key. Neither format has deletions, but both have expired keys.
-fn deleted(database: u32, key: Bytes) -> Record {
-    Record::Piece(Piece {
-        database,
-        key,
-        value: Value::String(Bytes::new()),
-        // An import would take a smaller number for seconds, and refuse it.
-        expires_at: Some(1_000_000_000_000),
-        is_first: true,
-        is_last: true,
-    })
-}
-
-/// Redis has one set of libraries for all databases.
-fn libraries(fetcher: &mut Fetcher, buckets: &Buckets) -> anyhow::Result<Vec<Bytes>> {
-    let header = |code: &[u8]| code.split(|byte| *byte == b'\n').next().unwrap_or_default().to_vec();
-    let mut all = std::collections::BTreeMap::new();
-    for (_, bucket) in buckets.all().filter(|(_, bucket)| bucket.shards.is_some()) {
-        for code in fetcher.libraries(bucket.number)? {
-            let is_distinct = all.insert(header(&code), code.clone()).is_none_or(|other| other == code);
-            ensure!(
-                is_distinct,
-                "two buckets differ in the library {}; export each bucket alone",
-                quoted(&header(&code))
+    fn show(&self, report: &Report, buckets: &Buckets, time: Duration, is_json: bool) -> anyhow::Result<()> {
+        let seconds = time.as_secs_f64();
+        let mut skipped: Vec<&str> = StateKind::ALL.iter().copied().filter_map(skipped_part).collect();
+        skipped.dedup();
+        if is_json {
+            let result = json!({
+                "ok": self.accepts(report),
+                "keys": report.keys,
+                "libraries": report.libraries,
+                "unfit": report.json().get("unfit"),
+                "skipped": skipped,
+                "seconds": seconds,
+            });
+            say!("{result}");
+        } else {
+            say!(
+                "exported {} of {} to {} in {seconds:.1} s",
+                report.summary(),
+                buckets.names(),
+                self.file.display()
             );
+            say!("not part of an export: {}; see `slipring backup`", skipped.join(", "));
         }
+        Ok(())
     }
-    Ok(all.into_values().collect())
+}
+
+/// The part of a kind of state that no export contains.
+fn skipped_part(kind: StateKind) -> Option<&'static str> {
+    use StateKind::*;
+    match kind {
+        Keys | CachedKeys | Functions | Queues => None,
+        // A held lock is a string, but the next token is a revision of its bucket.
+        Locks => Some("revisions and fencing tokens"),
+        RateLimits | UniqueNames | AuditLogs | Blobs | BlobSettings | OpenUploads | ServiceRecords => {
+            Some("other buckets")
+        }
+        BucketPolicies | Users => Some(kind.name()),
+        KeyEvents | BackupSchedule | JoinTokens | S3Secrets | Federation | Members | History
+        | ConflictJournal | ScriptCache => Some("the cluster's own state"),
+    }
 }
 
 /// Writes under another name first, unless the path is a pipe, a device or a link. Only the owner may read the file.

@@ -3,17 +3,25 @@
 //! A small key comes at once, through DUMP. A large one comes in pages, so that it neither stops its server nor fills the memory.
 
 mod groups;
+mod members;
 mod pages;
 
-use anyhow::Context;
+use std::collections::BTreeMap;
+
+use anyhow::{Context, ensure};
 use bytes::Bytes;
 use slipring_client::connection::Reply;
-use slipring_formats::rdb::{self, Piece, Record, Skip};
-use slipring_interchange::{Command, command};
+use slipring_formats::rdb::{self, Piece, Record, Skip, Value};
+use slipring_interchange::{Command, Misfit, command, quoted};
 use slipring_model::limits::VALUE_BYTES_MAX;
+use slipring_queue::saved::stats_in;
 
 use crate::progress::now_ms;
+use crate::report::MISSING_MESSAGES;
 use crate::server::Server;
+pub(crate) use groups::last_id;
+pub(crate) use members::{Member, read_members};
+pub(crate) use pages::{first_id, read_stream_after};
 
 /// The most elements of a key that comes through DUMP, and the most memory of its value.
 const SMALL_ELEMENTS_MAX: u64 = 1000;
@@ -43,10 +51,25 @@ pub(crate) struct Fetcher {
 }
 
 /// A key with its type and its number of elements or bytes.
-struct Measured<'k> {
-    key: &'k Bytes,
-    kind: String,
-    size: u64,
+pub(crate) struct Measured<'k> {
+    pub(crate) key: &'k Bytes,
+    pub(crate) kind: String,
+    pub(crate) size: u64,
+}
+
+impl Measured<'_> {
+    /// A string counts as one element, and so does an empty stream.
+    pub(crate) fn elements(&self) -> u64 {
+        match self.kind.as_str() {
+            "none" => 0,
+            "string" => 1,
+            _ => self.size.max(1),
+        }
+    }
+
+    pub(crate) fn is_large(&self) -> bool {
+        self.elements() > SMALL_ELEMENTS_MAX
+    }
 }
 
 /// The place of a scan. It has ended if this is `None`.
@@ -80,8 +103,18 @@ impl Fetcher {
 
     /// Gives the state of each key to `each`, in any order. A large key that changes during the read may mix its states.
     pub(crate) fn fetch(&mut self, database: u32, keys: &[Bytes], each: Each) -> anyhow::Result<()> {
+        let measured = self.measure(database, keys)?;
+        self.fetch_measured(database, measured, each)
+    }
+
+    pub(crate) fn fetch_measured(
+        &mut self,
+        database: u32,
+        keys: Vec<Measured>,
+        each: Each,
+    ) -> anyhow::Result<()> {
         let (mut small, mut large) = (Vec::new(), Vec::new());
-        for measured in self.measure(database, keys)? {
+        for measured in keys {
             let skipped =
                 |reason| Fetched::Record(Record::Skipped { database, key: measured.key.clone(), reason });
             match measured.kind.as_str() {
@@ -92,8 +125,8 @@ impl Fetcher {
                 "string" if measured.size > VALUE_BYTES_MAX as u64 => {
                     each(skipped(Skip::TooLong(measured.size as usize)))?
                 }
-                kind if kind == "string" || measured.size <= SMALL_ELEMENTS_MAX => small.push(measured),
-                _ => large.push(measured),
+                _ if measured.is_large() => large.push(measured),
+                _ => small.push(measured),
             }
         }
         while !small.is_empty() {
@@ -106,8 +139,7 @@ impl Fetcher {
             large.extend(self.dump(database, std::mem::replace(&mut small, rest), each)?);
         }
         for Measured { key, kind, size } in large {
-            let expiry = self.server.ask(database, self.expiry_command(key))?;
-            match expiry_in(&expiry, self.has_absolute_times) {
+            match self.expiry(database, key)? {
                 Some(expires_at) => {
                     pages::read(&mut self.server, (database, key, expires_at), (&kind, size), each)?
                 }
@@ -117,8 +149,30 @@ impl Fetcher {
         Ok(())
     }
 
-    /// The code of all libraries. A server or a bucket without functions has none.
-    pub(crate) fn libraries(&mut self, database: u32) -> anyhow::Result<Vec<Bytes>> {
+    /// The expiry of a key. `None` if the key does not exist.
+    pub(crate) fn expiry(&mut self, database: u32, key: &Bytes) -> anyhow::Result<Option<Option<u64>>> {
+        Ok(expiry_in(&self.server.ask(database, self.expiry_command(key))?, self.has_absolute_times))
+    }
+
+    /// The code of all libraries. Redis has one set for all databases, and a node has one for each bucket.
+    pub(crate) fn libraries(&mut self, databases: impl Iterator<Item = u32>) -> anyhow::Result<Vec<Bytes>> {
+        let mut all = BTreeMap::new();
+        for database in databases {
+            for code in self.libraries_of(database)? {
+                let header = code.split(|byte| *byte == b'\n').next().unwrap_or_default();
+                let is_same = all.insert(header.to_vec(), code.clone()).is_none_or(|other| other == code);
+                ensure!(
+                    is_same,
+                    "two buckets differ in the library {}; copy each bucket alone",
+                    quoted(header)
+                );
+            }
+        }
+        Ok(all.into_values().collect())
+    }
+
+    /// A server or a bucket without functions has none.
+    fn libraries_of(&mut self, database: u32) -> anyhow::Result<Vec<Bytes>> {
         let reply = match self.server.try_ask(database, command([&"FUNCTION", &"LIST", &"WITHCODE"]))? {
             reply if reply.is_error("NOPERM") => {
                 anyhow::bail!("{} refuses FUNCTION LIST: {}", self.server.address(), reply.text())
@@ -130,7 +184,11 @@ impl Fetcher {
         Ok(reply.items().into_iter().filter_map(code).map(|(_, code)| code.bytes()).collect())
     }
 
-    fn measure<'k>(&mut self, database: u32, keys: &'k [Bytes]) -> anyhow::Result<Vec<Measured<'k>>> {
+    pub(crate) fn measure<'k>(
+        &mut self,
+        database: u32,
+        keys: &'k [Bytes],
+    ) -> anyhow::Result<Vec<Measured<'k>>> {
         let kinds =
             self.server.ask_all(database, &keys.iter().map(|key| on("TYPE", key)).collect::<Vec<_>>())?;
         let mut measured: Vec<_> =
@@ -181,6 +239,15 @@ impl Fetcher {
 
     fn expiry_command(&self, key: &Bytes) -> Command {
         on(if self.has_absolute_times { "PEXPIRETIME" } else { "PTTL" }, key)
+    }
+}
+
+/// Rejects the header of a queue with messages, which the Redis port shows as a string.
+pub(crate) fn check_whole(piece: &Piece) -> Result<(), Misfit> {
+    let Value::String(text) = &piece.value else { return Ok(()) };
+    match stats_in(text) {
+        Some(stats) if stats.waiting > 0 || stats.leased > 0 || stats.dead > 0 => Err(MISSING_MESSAGES),
+        _ => Ok(()),
     }
 }
 

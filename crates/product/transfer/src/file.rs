@@ -112,7 +112,6 @@ impl Part {
         if aof::is_file(begin) {
             return aof::read(input, each);
         }
-        let each = &mut |record| each(Item::Record(record));
         if text::is_utf16(begin) && begin.iter().filter(|byte| **byte == 0).count() >= 2 {
             return json::read(&mut self.in_utf8(input)?.as_slice(), each);
         }

@@ -6,11 +6,11 @@
 use std::io::{self, BufWriter, Write};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, bail};
+use anyhow::Context;
 use bytes::Bytes;
 use serde_json::json;
 use slipring_client::output::{self, note};
-use slipring_interchange::Changes;
+use slipring_interchange::{Changes, Extent};
 
 use crate::compare::{Comparison, Mirror, Remedy};
 use crate::feed::{Feed, Position};
@@ -18,6 +18,7 @@ use crate::fetch::PAGE_KEYS;
 use crate::file::{BUFFER_BYTES, Files, temporary};
 use crate::interrupts::{Interrupts, Phase};
 use crate::loader::Loader;
+use crate::loss::{self, Incarnation};
 use crate::report::{Report, counted};
 use crate::server::Lost;
 
@@ -38,19 +39,23 @@ pub(crate) struct Follower<'f> {
     pending: Changes,
     /// The time since which the source has failed.
     lost_since: Option<Instant>,
+    /// The incarnation of the source whose data the buckets contain.
+    incarnation: Incarnation,
     has_unfit: bool,
 }
 
 impl<'f> Follower<'f> {
     /// Connects as a replica if that is wanted and allowed, and receives the snapshot.
     pub(crate) fn connect(
-        mirror: Mirror<'f>,
+        mut mirror: Mirror<'f>,
         interrupts: &'f Interrupts,
         uses_scan: bool,
         is_json: bool,
     ) -> anyhow::Result<Self> {
         let pending = Changes::default();
+        let incarnation = Incarnation::of(&mut mirror.source.server)?;
         let mut follower = Self {
+            incarnation,
             mirror,
             interrupts,
             is_json,
@@ -116,21 +121,13 @@ impl<'f> Follower<'f> {
         }
     }
 
-    /// After a failure, checks that the source has data, and replaces a feed that has ended.
+    /// After a failure, replaces a feed that has ended, and checks that the source still has its data.
     fn reconnect(&mut self) -> anyhow::Result<()> {
         if self.lost_since.is_none() {
             return Ok(());
         }
-        if self.mirror.source_key_count()? == 0 && self.interrupts.phase() != Phase::Checking {
-            let mut counts = self
-                .mirror
-                .buckets
-                .all()
-                .map(|(_, bucket)| self.mirror.target.server.key_count(bucket.number));
-            if counts.try_fold(0, |sum, count| count.map(|count| sum + count))? > 0 {
-                bail!("the source has returned without any key, so the import has stopped");
-            }
-        }
+        // This fails while the source is still loading.
+        self.mirror.source_key_count()?;
         if let Some(position) = self.ended_feed() {
             self.mirror.progress.waiting("waiting for the source");
             // A comparison of all keys replaces a new snapshot, because it also finds the deleted keys.
@@ -139,7 +136,18 @@ impl<'f> Follower<'f> {
         if self.feed.is_none() {
             self.pending.note_everything();
         }
+        self.check_for_loss()?;
         self.announce("reconnected", "the source has returned")
+    }
+
+    fn check_for_loss(&mut self) -> anyhow::Result<()> {
+        let current = Incarnation::of(&mut self.mirror.source.server)?;
+        let may_have_lost = current != self.incarnation || !current.is_known() && self.lost_since.is_some();
+        if may_have_lost && self.interrupts.phase() != Phase::Checking {
+            loss::check(&mut self.mirror, &self.incarnation, &current)?;
+        }
+        self.incarnation = current;
+        Ok(())
     }
 
     /// Takes the last changes and the position of a feed that has failed.
@@ -154,6 +162,8 @@ impl<'f> Follower<'f> {
         self.mirror.progress.waiting("waiting for the snapshot");
         let mut spool = BufWriter::with_capacity(BUFFER_BYTES, temporary()?);
         self.open_feed(None, &mut spool)?;
+        // A source begins a new history for its first replica.
+        self.incarnation = Incarnation::of(&mut self.mirror.source.server)?;
         let file = spool.into_inner().map_err(io::IntoInnerError::into_error);
         let file = file.context("cannot write the snapshot to a temporary file in TMPDIR")?;
         self.snapshot = self
@@ -230,18 +240,25 @@ impl<'f> Follower<'f> {
         let offset = self.take_changes()?;
         let mut copied = self.pending.keys.len() as u64;
         if self.pending.is_everything {
+            // A source that is a replica loses its keys with its primary, and closes no connection of a scan.
+            self.check_for_loss()?;
             copied = self.mirror.compare(Remedy::Copy)?.differences.count;
         }
         for (database, _) in self.mirror.buckets.all() {
             let keys: Vec<Bytes> = self
                 .pending
                 .keys
-                .iter()
+                .keys()
                 .filter(|(own, _)| own.is_none_or(|own| own == database))
                 .map(|(_, key)| key.clone())
                 .collect();
             for page in keys.chunks(PAGE_KEYS) {
-                let report = self.mirror.copy(database, page)?;
+                // A copy that fails may leave any part of its key, so the next attempt must look at all of it.
+                let mut take_extent = |key: &Bytes| {
+                    let extent = self.pending.keys.get_mut(&(Some(database), key.clone()));
+                    extent.map_or(Extent::Whole, |extent| std::mem::replace(extent, Extent::Whole))
+                };
+                let report = self.mirror.copy(database, page, &mut take_extent)?;
                 if !report.unfit.is_empty() && !std::mem::replace(&mut self.has_unfit, true) {
                     self.announce("unfit", &format!("a changed key does not fit:{}", report.unfit_lines()))?;
                 }

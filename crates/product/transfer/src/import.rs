@@ -69,6 +69,7 @@ pub struct Import {
 /// One run of the command.
 struct Run<'r> {
     options: &'r Import,
+    client: &'r dyn Cluster,
     cluster: Server,
     buckets: &'r Buckets,
     progress: &'r Progress,
@@ -88,8 +89,14 @@ impl Import {
         buckets.warnings.iter().for_each(|warning| note!("slipring: {warning}"));
         let (cluster, interrupts) = (Server::cluster(client, &self.redis, limit)?, Interrupts::listen()?);
         let progress = Progress::new(is_json);
-        let mut run =
-            Run { options: self, cluster, buckets: &buckets, progress: &progress, interrupts: &interrupts };
+        let mut run = Run {
+            options: self,
+            client,
+            cluster,
+            buckets: &buckets,
+            progress: &progress,
+            interrupts: &interrupts,
+        };
         let outcome = match &url {
             Some(url) => self.source(url, limit).and_then(|source| run.of_server(source, is_json)),
             None => run.of_files(&self.source),
@@ -203,6 +210,7 @@ impl Run<'_> {
         }
         let mut pipeline = Pipeline::new(self.cluster.another());
         let mut loader = Loader::new(self.buckets, Some(&mut pipeline));
+        loader.nodes = Some(self.client.nodes(self.cluster.limit));
         loader.postpones = has_commands;
         files.read((self.progress, "importing"), &mut |item| loader.take(item))?;
         let report = loader.finish()?;
@@ -223,7 +231,7 @@ impl Run<'_> {
         }
         let mut source = Fetcher::new(source)?;
         // A missing permission would otherwise show only at the switch.
-        source.libraries(0)?;
+        source.libraries(self.buckets.all().map(|(database, _)| database))?;
         let mirror = Mirror {
             source,
             target: Fetcher::new(self.cluster.another())?,

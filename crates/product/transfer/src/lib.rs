@@ -1,6 +1,7 @@
 //! `slipring import` and `slipring export`: keys move between buckets and files, or come from a running Redis.
 //!
-//! Both are ordinary clients of the Redis port, with the rights of their user. The crate `interchange` has the formats.
+//! Both are ordinary clients with the rights of their user. They use the Redis port, and the HTTP port for data that Redis
+//! commands do not reach. The crate `interchange` has the formats.
 //! Each key passes through this crate, so it is compiled with optimization, unlike the other commands.
 
 #![deny(
@@ -21,14 +22,19 @@ mod pipeline;
 mod file;
 mod loader;
 
+mod patch;
+mod records;
+mod sink;
+
 mod compare;
 mod feed;
 mod follow;
 mod interrupts;
+mod loss;
 
 mod export;
 mod import;
 
-pub use cluster::Cluster;
+pub use cluster::{Cluster, Nodes, Unsupported};
 pub use export::Export;
 pub use import::Import;

@@ -1,13 +1,16 @@
 //! Takes the items of a source: counts them, and writes those that fit. A check is a load without a pipeline.
 
+use anyhow::Context;
 use bytes::Bytes;
 use slipring_formats::rdb::{Piece, Record, Value};
+use slipring_interchange::native::{Content, Native};
 use slipring_interchange::replay::{self, POSTPONEMENT_MS};
-use slipring_interchange::{Bucket, Item, Logged, Misfit, Step, StepKind, Steps, command};
+use slipring_interchange::{Bucket, Item, Logged, Misfit, Step, StepKind, Steps, command, quoted};
 use slipring_model::limits::KEY_BYTES_MAX;
 
 use crate::buckets::Buckets;
-use crate::fetch::{Fetched, Fetcher, Scan, on};
+use crate::cluster::Nodes;
+use crate::fetch::{Fetched, Fetcher, Scan, check_whole, on};
 use crate::pipeline::Pipeline;
 use crate::progress::{Progress, now_ms};
 use crate::report::Report;
@@ -16,6 +19,8 @@ use crate::report::Report;
 pub(crate) struct Loader<'l> {
     buckets: &'l Buckets,
     pipeline: Option<&'l mut Pipeline>,
+    /// The way for siblings and queues, which only files contain.
+    pub(crate) nodes: Option<Box<dyn Nodes + 'l>>,
     /// Whether each expiry is postponed, because commands follow.
     pub(crate) postpones: bool,
     /// Whether a key that does not fit deletes its earlier value.
@@ -35,6 +40,7 @@ impl<'l> Loader<'l> {
         Self {
             buckets,
             pipeline,
+            nodes: None,
             postpones: false,
             mirrors: false,
             steps,
@@ -58,6 +64,7 @@ impl<'l> Loader<'l> {
                 }
             }
             Item::Command(database, logged) => self.command(database, &logged),
+            Item::Native(database, native) => self.native(database, native),
         }
     }
 
@@ -83,7 +90,7 @@ impl<'l> Loader<'l> {
         let bucket = match self
             .buckets
             .of(piece.database)
-            .and_then(|bucket| bucket.check_piece(&piece).map(|()| bucket))
+            .and_then(|bucket| bucket.check_piece(&piece).and(check_whole(&piece)).map(|()| bucket))
         {
             Ok(bucket) => bucket,
             Err(misfit) => return self.reject(piece.database, &piece.key, misfit, !piece.is_first),
@@ -97,6 +104,35 @@ impl<'l> Loader<'l> {
         }
         let Some(pipeline) = &mut self.pipeline else { return Ok(()) };
         self.steps.of(&piece).into_iter().try_for_each(|step| pipeline.push(bucket.number, step))
+    }
+
+    fn native(&mut self, database: u32, native: Native) -> anyhow::Result<()> {
+        if let Content::Queue { saved, .. } = &native.content {
+            let checked =
+                slipring_queue::Request::Load(saved.clone()).check().map_err(slipring_model::Error::from);
+            checked.with_context(|| format!("a line of the queue {} is invalid", quoted(&native.key)))?;
+        }
+        let bucket = match self
+            .buckets
+            .of(database)
+            .and_then(|bucket| bucket.check_native(&native).map(|()| bucket))
+        {
+            Ok(bucket) => bucket,
+            Err(Misfit::NeedsSiblings) => {
+                self.report.reject(Misfit::NeedsSiblings, &native.key);
+                return native.latest_sibling(database).map_or(Ok(()), |latest| self.piece(latest));
+            }
+            Err(misfit) if native.is_last() => return self.reject(database, &native.key, misfit, false),
+            Err(_) => return Ok(()),
+        };
+        self.report.keys += u64::from(native.is_last());
+        let Some(pipeline) = &mut self.pipeline else { return Ok(()) };
+        if let Content::Queue { is_first: true, .. } = native.content {
+            pipeline.push(bucket.number, Step::delete(&native.key))?;
+        }
+        // An earlier write to the same key must not arrive later.
+        pipeline.flush()?;
+        self.nodes.as_mut().expect("the loader of a file has nodes").write(bucket, native)
     }
 
     /// Redis has one set of libraries for all databases, so each strong bucket gets it.

@@ -1,4 +1,4 @@
-//! The counts of an import, and the keys that it could not take.
+//! The counts of an import or an export, and the keys that it could not take.
 
 use std::collections::BTreeMap;
 
@@ -10,6 +10,9 @@ use slipring_interchange::{Misfit, quoted};
 const EXAMPLES_MAX: usize = 5;
 /// The most reasons in a report. A damaged file may name any number of databases.
 const REASONS_MAX: usize = 100;
+
+pub(crate) const MISSING_MESSAGES: Misfit = Misfit::NeedsJson("queues");
+pub(crate) const MISSING_SIBLINGS: Misfit = Misfit::NeedsJson("the older siblings of a key");
 
 /// The contents of a source.
 #[derive(Default)]
@@ -33,6 +36,13 @@ impl Report {
     pub(crate) fn reject(&mut self, misfit: Misfit, key: &[u8]) {
         if self.unfit.len() < REASONS_MAX || self.unfit.contains_key(&misfit) {
             self.unfit.entry(misfit).or_default().add(key);
+        }
+    }
+
+    /// Adds keys whose names are unknown.
+    pub(crate) fn reject_unnamed(&mut self, misfit: Misfit, count: u64) {
+        if count > 0 {
+            self.unfit.entry(misfit).or_default().count += count;
         }
     }
 

@@ -11,6 +11,7 @@ mod receipt;
 mod record;
 mod refusal;
 mod request;
+pub mod saved;
 mod service;
 #[cfg(test)]
 mod tests;

@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use slipring_interchange::native::SavedQueue;
 use slipring_service::Cells;
 
 use crate::header::Stats;
@@ -14,6 +15,7 @@ use crate::receipt::Receipt;
 use crate::record::{self, Record};
 use crate::refusal::Refusal;
 use crate::request::{Message, Outgoing, Request, Response};
+use crate::saved::record_of;
 
 /// Runs a request. After a refusal, the caller must withdraw the changes.
 pub(crate) fn run(now_ms: u64, request: Request, cells: &mut Cells<'_>) -> Result<Response, Refusal> {
@@ -32,6 +34,7 @@ pub(crate) fn run(now_ms: u64, request: Request, cells: &mut Cells<'_>) -> Resul
         Request::Release { receipts, delay_ms } => queue.release(&receipts, delay_ms)?,
         Request::Redrive { .. } => queue.redrive(),
         Request::Sweep => queue.sweep(),
+        Request::Load(saved) => return queue.load(&saved),
         Request::Stats => Response::Stats(before),
         Request::Delete => {
             queue.cells.clear();
@@ -81,6 +84,33 @@ impl Queue<'_, '_> {
             increment(&mut self.stats.sent);
         }
         Ok(Response::Sent(duplicates))
+    }
+
+    /// Also writes the header, with the saved expiry.
+    fn load(&mut self, saved: &SavedQueue) -> Result<Response, Refusal> {
+        let mut seen = BTreeSet::new();
+        for message in &saved.messages {
+            if !seen.insert(&message.id) || self.cells.at(message.id.as_bytes()).is_some() {
+                continue;
+            }
+            if self.stats.stored() >= MESSAGES_MAX {
+                return Err(Refusal::Full);
+            }
+            let record = record_of(message);
+            self.cells.put_at(subkey(&message.id), record.encode(), None);
+            increment(self.counter_of(&record));
+            // The message may have been sent after the export read the counters.
+            self.stats.sent = self.stats.sent.max(message.sequence.saturating_add(1));
+        }
+        for (id, until_ms) in &saved.taken_ids {
+            if *until_ms > self.now_ms && seen.insert(id) && self.cells.at(id.as_bytes()).is_none() {
+                self.cells.put_at(subkey(id), record::ACKNOWLEDGED, Some(*until_ms));
+            }
+        }
+        self.stats.sent = self.stats.sent.max(saved.sent);
+        self.stats.acknowledged = self.stats.acknowledged.max(saved.acknowledged);
+        self.cells.put(self.stats.encode(), saved.expires_at);
+        Ok(Response::Done)
     }
 
     fn receive(&mut self, count: usize, lease_ms: u64, is_dead: bool) -> Response {

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+use slipring_interchange::native::SavedQueue;
 
 use crate::header::Stats;
 use crate::limits::{BATCH_MAX, BODY_BYTES_MAX, DELAY_MS_MAX, LEASE_MS_MAX};
@@ -55,6 +56,8 @@ pub enum Request {
     Stats,
     /// Deletes the queue with its messages, ids and counters. Response: `Done`.
     Delete,
+    /// Adds exported messages, except for duplicates, so it may be repeated. It needs protocol level 13. Response: `Done`.
+    Load(SavedQueue),
 }
 
 /// A message to send.
@@ -125,6 +128,7 @@ impl Request {
             Self::Extend { receipts, lease_ms } => check_receipts(receipts).and(check_lease(*lease_ms)),
             Self::Release { receipts, delay_ms } => check_receipts(receipts).and(check_delay(*delay_ms)),
             Self::Redrive { count } => check_count(*count),
+            Self::Load(saved) => check_saved(saved),
             Self::Sweep | Self::Stats | Self::Delete => Ok(()),
         }
     }
@@ -137,6 +141,16 @@ impl Outgoing {
         require(self.attempts > 0, Refusal::NoAttempts)?;
         check_delay(self.delay_ms)
     }
+}
+
+fn check_saved(saved: &SavedQueue) -> Result<(), Refusal> {
+    require(saved.ids().count() <= BATCH_MAX, Refusal::InvalidCount)?;
+    require(saved.ids().all(is_id), Refusal::InvalidId)?;
+    for message in &saved.messages {
+        require(message.body.len() <= BODY_BYTES_MAX, Refusal::LargeBody)?;
+        require(message.attempts > 0, Refusal::NoAttempts)?;
+    }
+    Ok(())
 }
 
 fn check_count(count: usize) -> Result<(), Refusal> {

@@ -46,6 +46,7 @@ impl Service for Queues {
             | Request::Release { receipts, .. } => {
                 Footprint::Subkeys(receipts.iter().map(|receipt| subkey(&receipt.id)).collect())
             }
+            Request::Load(saved) => Footprint::Subkeys(saved.ids().map(subkey).collect()),
             Request::Receive { count, is_dead, .. } => first(*is_dead, *count),
             Request::Redrive { count } => first(true, *count),
             Request::Sweep => first(false, BATCH_MAX),

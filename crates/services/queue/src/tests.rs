@@ -52,6 +52,35 @@ fn any_request(random: &mut fastrand::Rng, issued: &[Receipt]) -> Request {
 }
 
 #[test]
+fn loaded_queue_delivers_as_its_original() {
+    for seed in 0..50 {
+        let mut random = fastrand::Rng::with_seed(seed);
+        let mut original = Key::default();
+        let mut issued = vec![Receipt { id: "0".to_owned(), lease: 0 }];
+        for _ in 0..60 {
+            original.now_ms += random.u64(..5);
+            if let Response::Received { messages, .. } = original.ask(any_request(&mut random, &issued)) {
+                issued.extend(messages.into_iter().map(|message| message.receipt));
+            }
+        }
+        let mut copy = Key::default();
+        copy.now_ms = original.now_ms;
+        for _ in 0..2 {
+            assert_eq!(copy.ask(Request::Load(original.saved())), Response::Done);
+        }
+        assert_eq!(copy.saved(), original.saved(), "seed {seed}");
+        let drain = |key: &mut Key| {
+            key.now_ms += 100;
+            let ids: Vec<String> =
+                receive(key, BATCH_MAX).into_iter().map(|message| message.receipt.id).collect();
+            let Response::Stats(stats) = key.ask(Request::Stats) else { panic!("no counters") };
+            (ids, Stats { sent: 0, acknowledged: 0, ..stats })
+        };
+        assert_eq!(drain(&mut copy), drain(&mut original), "seed {seed}");
+    }
+}
+
+#[test]
 fn queue_follows_a_plain_model() {
     let mut seen = std::collections::BTreeSet::new();
     for seed in 0..100 {

@@ -7,9 +7,13 @@ use bytes::Bytes;
 use serde::Deserialize;
 use serde_json::value::RawValue;
 use slipring_formats::rdb::{Consumer, Field, Group, Pending, Piece, Record, Stream, StreamId, Value};
+use slipring_model::limits::SIBLINGS_MAX;
 
 use super::line::{ConsumerState, GroupState, Id, Line, Pairs, Score, StreamState, Text, Time};
+use super::native::{QueueState, SiblingState};
 use super::objects::Objects;
+use crate::aof::Item;
+use crate::native::{Content, Native};
 use crate::text::quoted;
 
 /// The reason why a file cannot be read to its end.
@@ -24,62 +28,94 @@ pub struct Damage {
 
 /// A key that the next line must continue.
 struct OpenKey {
-    identity: (u32, Bytes, &'static str),
+    identity: (u32, Bytes, String),
     expires_at: Option<u64>,
     last_id: StreamId,
 }
 
-/// Gives each record to `each`, and stops at its first error. The input is in UTF-8.
+/// Gives each item to `each`, and stops at its first error. The input is in UTF-8.
 pub fn read<E: From<Damage>>(
     input: &mut dyn BufRead,
-    each: &mut dyn FnMut(Record) -> Result<(), E>,
+    each: &mut dyn FnMut(Item) -> Result<(), E>,
 ) -> Result<(), E> {
     let (mut objects, mut open) = (Objects::new(input), None);
     loop {
         let next = objects.advance().and_then(|has_object| match (has_object, &open) {
-            (true, _) => record(&objects.text, &mut open).map(Some),
+            (true, _) => item(&objects.text, &mut open).map(Some),
             (false, None) => Ok(None),
             (false, Some(_)) => Err("the file is cut short: its last object has \"more\": true".to_owned()),
         });
         match next.map_err(|cause| Damage { line: objects.line, cause })? {
-            Some(record) => each(record)?,
+            Some(item) => each(item)?,
             None => return Ok(()),
         }
     }
 }
 
-fn record(text: &[u8], open: &mut Option<OpenKey>) -> Result<Record, String> {
+fn item(text: &[u8], open: &mut Option<OpenKey>) -> Result<Item, String> {
     let text = str::from_utf8(text).map_err(|_| "the text is not in UTF-8; save the file as UTF-8")?;
     let mut line: Line<&RawValue> = parse(text)?;
     let kind = line.kind.take().map_or("string".to_owned(), |kind| kind.trim().to_ascii_lowercase());
     if kind == "function" && open.is_none() {
         let Text(code) = parse(line.value.get())?;
-        let library = code.starts_with(b"#!").then_some(Record::Library(code));
+        let library = code.starts_with(b"#!").then_some(Item::Record(Record::Library(code)));
         return library.ok_or_else(|| "the code of a library must begin with \"#!lua name=\"".to_owned());
     }
     let Text(key) = line.key.take().ok_or("the object has no \"key\"")?;
     let earlier = open.take();
     let in_key = |cause: String| format!("{cause}, in the key {}", quoted(&key));
-    let value =
-        value(&kind, &mut line, earlier.as_ref().map_or((0, 0), |key| key.last_id)).map_err(in_key)?;
-    let (database, is_last) = (line.database.unwrap_or(0), line.more != Some(true));
-    let identity = (database, key.clone(), value.type_name());
+    let database = line.database.unwrap_or(0);
+    let is_first = earlier.is_none();
+    let is_last = line.more != Some(true);
+    let identity = (database, key.clone(), kind.clone());
     if earlier.as_ref().is_some_and(|earlier| earlier.identity != identity) {
         return Err(
             "the object before has \"more\": true, so this one needs the same key and type".to_owned()
         );
     }
-    if value.is_void() && earlier.is_none() || !is_last && value.count() == 0 {
-        return Err(in_key("a collection needs an element".to_owned()));
+    if line.fields_expire_at_ms.is_some() && kind != "hash" || line.stream.is_some() && kind != "stream" {
+        return Err(in_key(
+            "only a hash has \"fields_expire_at_ms\", and only a stream has \"stream\"".to_owned(),
+        ));
     }
     if !is_last && kind == "string" {
         return Err(in_key("a string cannot have \"more\"".to_owned()));
     }
     let expires_at =
-        line.expires_at_ms.map(|Time(ms)| ms).or(earlier.as_ref().and_then(|key| key.expires_at));
-    let last_id = if let Value::Stream(stream) = &value { stream.last_id } else { (0, 0) };
+        line.expires_at_ms.as_ref().map(|Time(ms)| *ms).or(earlier.as_ref().and_then(|key| key.expires_at));
+    let mut last_id = earlier.map_or((0, 0), |key| key.last_id);
+    let item = match kind.as_str() {
+        "siblings" => Item::Native(database, Native { content: siblings(&line).map_err(in_key)?, key }),
+        "queue" => {
+            let saved = parse::<QueueState>(line.value.get()).map_err(in_key)?.into_saved(expires_at);
+            distinct(saved.ids(), "an id").map_err(in_key)?;
+            Item::Native(database, Native { key, content: Content::Queue { saved, is_first, is_last } })
+        }
+        _ => {
+            let value = value(&kind, &mut line, last_id).map_err(in_key)?;
+            if value.is_void() && is_first || !is_last && value.count() == 0 {
+                return Err(in_key("a collection needs an element".to_owned()));
+            }
+            if let Value::Stream(stream) = &value {
+                last_id = stream.last_id;
+            }
+            Item::Record(Record::Piece(Piece { database, key, value, expires_at, is_first, is_last }))
+        }
+    };
     *open = (!is_last).then_some(OpenKey { identity, expires_at, last_id });
-    Ok(Record::Piece(Piece { database, key, value, expires_at, is_first: earlier.is_none(), is_last }))
+    Ok(item)
+}
+
+fn siblings(line: &Line<&RawValue>) -> Result<Content, String> {
+    if line.more == Some(true) || line.expires_at_ms.is_some() {
+        return Err("siblings cannot have \"more\", and each has its own \"expires_at_ms\"".to_owned());
+    }
+    let states: Vec<Option<SiblingState>> = parse(line.value.get())?;
+    if !matches!(states.first(), Some(Some(_))) || states.len() > SIBLINGS_MAX {
+        return Err(format!("a key has 1 to {SIBLINGS_MAX} siblings, and the first must not be null"));
+    }
+    let siblings = states.into_iter().map(|state| state.map(SiblingState::into_sibling).unwrap_or_default());
+    Ok(Content::Siblings(siblings.collect()))
 }
 
 /// The entries of a stream must come after the id `after`.
@@ -96,12 +132,14 @@ fn value(kind: &str, line: &mut Line<&RawValue>, after: StreamId) -> Result<Valu
         "zset" => Value::SortedSet(pairs(text)?.map(|(member, Score(score))| (member, score)).collect()),
         "hash" => Value::Hash(fields(text, line.fields_expire_at_ms.take())?),
         "stream" => Value::Stream(stream(parse(text)?, line.stream.take(), after)?),
-        _ => return Err("\"type\" must be string, list, set, zset, hash, stream or function".to_owned()),
+        _ => {
+            return Err(
+                "\"type\" must be string, list, set, zset, hash, stream, queue, siblings or function"
+                    .to_owned(),
+            );
+        }
     };
-    match line.fields_expire_at_ms.is_some() || line.stream.is_some() {
-        true => Err("only a hash has \"fields_expire_at_ms\", and only a stream has \"stream\"".to_owned()),
-        false => Ok(value),
-    }
+    Ok(value)
 }
 
 fn fields(text: &str, times: Option<Pairs<Time>>) -> Result<Vec<Field>, String> {

@@ -7,6 +7,8 @@ use serde::Serialize;
 use slipring_formats::rdb::{Consumer, Group, Piece, Record, Stream, Value};
 
 use super::line::{ConsumerState, GroupState, Id, Line, Pairs, Score, StreamState, Text, Time};
+use super::native::{QueueState, SiblingState};
+use crate::native::{self, Native};
 use crate::text::quoted;
 
 #[derive(Serialize)]
@@ -17,6 +19,8 @@ enum Content {
     Scores(Pairs<Score>),
     Fields(Pairs<Text>),
     Entries(Vec<(Id, Vec<Text>)>),
+    Siblings(Vec<Option<SiblingState>>),
+    Queue(QueueState),
 }
 
 /// Writes the line of a record.
@@ -31,7 +35,31 @@ pub fn write(output: &mut impl Write, record: Record) -> io::Result<()> {
             return Err(io::Error::other(format!("{} has no value", quoted(&key))));
         }
     };
-    serde_json::to_writer(&mut *output, &line)?;
+    write_line(output, &line)
+}
+
+/// Writes the line of siblings, or of a piece of a queue.
+///
+/// # Errors
+/// Those of the output.
+pub fn write_native(output: &mut impl Write, database: u32, native: Native) -> io::Result<()> {
+    let mut line = match native.content {
+        native::Content::Siblings(siblings) => {
+            bare("siblings", Content::Siblings(siblings.into_iter().map(SiblingState::of).collect()))
+        }
+        native::Content::Queue { saved, is_last, .. } => Line {
+            expires_at_ms: saved.expires_at.map(Time),
+            more: (!is_last).then_some(true),
+            ..bare("queue", Content::Queue(QueueState::of(saved)))
+        },
+    };
+    line.database = Some(database).filter(|database| *database > 0);
+    line.key = Some(Text(native.key));
+    write_line(output, &line)
+}
+
+fn write_line(output: &mut impl Write, line: &Line<Content>) -> io::Result<()> {
+    serde_json::to_writer(&mut *output, line)?;
     output.write_all(b"\n")
 }
 

@@ -5,13 +5,15 @@ use std::io::BufReader;
 use bytes::Bytes;
 use fastrand::Rng;
 use slipring_formats::rdb::{Consumer, Field, Group, Pending, Piece, Record, Stream, Value};
+use slipring_interchange::Item;
 use slipring_interchange::json::{self, Damage};
 
 const LATER: u64 = 4_000_000_000_000;
 
 fn read(text: impl AsRef<[u8]>) -> Result<Vec<Record>, Damage> {
     let mut records = Vec::new();
-    json::read::<Damage>(&mut BufReader::with_capacity(5, text.as_ref()), &mut |record| {
+    json::read::<Damage>(&mut BufReader::with_capacity(5, text.as_ref()), &mut |item| {
+        let Item::Record(record) = item else { panic!("{item:?}") };
         records.push(record);
         Ok(())
     })?;

@@ -4,7 +4,7 @@ use std::error::Error;
 
 use bytes::Bytes;
 use fastrand::Rng;
-use slipring_interchange::{Bucket, Changes, Item, Logged, Misfit, aof, read_command, replay};
+use slipring_interchange::{Bucket, Changes, Extent, Item, Logged, Misfit, aof, read_command, replay};
 
 fn logged(line: &str) -> Logged {
     Logged { words: line.split(' ').map(|word| word.to_owned().into()).collect(), ..Logged::default() }
@@ -99,7 +99,7 @@ fn changes_have_each_written_key() {
         "incr a;SELECT 1;PING;MULTI;mset b 1 c 2;xgroup create d g 0;sort e limit 0 1 store f;move g 2;EXEC";
     lines.split(';').for_each(|line| changes.note(&mut database, &logged(line)));
     let keys: Vec<String> =
-        changes.keys.iter().map(|(at, key)| format!("{}{}", at.unwrap_or(9), key.escape_ascii())).collect();
+        changes.keys.keys().map(|(at, key)| format!("{}{}", at.unwrap_or(9), key.escape_ascii())).collect();
     assert_eq!((keys.join(" ").as_str(), changes.is_everything), ("9a 1b 1c 1d 1e 1f 1g 2g", false));
 }
 
@@ -108,4 +108,28 @@ fn too_many_changes_become_everything() {
     let mut changes = Changes::default();
     (0..10_000).for_each(|number| changes.note(&mut Some(0), &logged(&format!("del {number:04000}"))));
     assert!(changes.is_everything && changes.keys.is_empty());
+}
+
+#[test]
+fn changes_name_members_until_a_command_does_not() {
+    let mut changes = Changes::default();
+    let mut extent_after = |line: &str| {
+        changes.note(&mut Some(0), &logged(line));
+        changes.keys.values().next().cloned().unwrap()
+    };
+    let members = |names: &'static str| Extent::Members(names.split(' ').map(Into::into).collect());
+    assert_eq!(extent_after("zadd k 1 a 2 b"), members("a b"));
+    assert_eq!(extent_after("zadd k gt ch 1 c"), members("a b c ch"));
+    assert_eq!(extent_after("pexpireat k 5"), members("a b c ch"));
+    assert_eq!(extent_after("zpopmin k"), Extent::Whole);
+    assert_eq!(extent_after("zrem k d"), Extent::Whole);
+}
+
+#[test]
+fn too_many_members_become_their_whole_key() {
+    let mut changes = Changes::default();
+    for number in 0..10_000 {
+        changes.note(&mut Some(0), &logged(&format!("sadd k {number:04000}")));
+    }
+    assert!(changes.keys.values().eq([&Extent::Whole]));
 }

@@ -52,6 +52,12 @@ pub(super) fn read(server: &mut Server, database: u32, key: &Bytes) -> anyhow::R
     }))
 }
 
+/// The highest id that a stream has ever had.
+pub(crate) fn last_id(server: &mut Server, database: u32, key: &Bytes) -> anyhow::Result<StreamId> {
+    let info = Info::of(server.ask(database, command([&"XINFO", &"STREAM", key]))?);
+    info.id("last-generated-id").context("the stream has no last id")
+}
+
 /// The next possible id.
 pub(super) fn after((ms, sequence): StreamId) -> Option<StreamId> {
     sequence.checked_add(1).map(|next| (ms, next)).or(ms.checked_add(1).map(|next| (next, 0)))

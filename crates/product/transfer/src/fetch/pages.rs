@@ -11,7 +11,7 @@ use slipring_formats::double;
 use slipring_formats::rdb::{Field, Piece, Record, Stream, StreamId, Value};
 use slipring_interchange::{Command, command, id_text, parse_id, quoted};
 
-use super::{Each, Fetched, expiry_in, groups, is_unknown, on, scanned, words};
+use super::{Each, Fetched, groups, members, on, scanned, words};
 use crate::server::Server;
 
 /// The elements of the first page and of the largest one, and the bytes that a page should have.
@@ -43,13 +43,32 @@ pub(super) fn read(
         "set" => pages.scan("SSCAN", |_, members| Ok(Value::Set(members))),
         "zset" => pages.scan("ZSCAN", |_, words| scores(&words)),
         "hash" => pages.scan("HSCAN", |pages, words| pages.fields(&words)),
-        "stream" => pages.stream(),
+        "stream" => pages.stream((0, 0)),
         _ => pages.page(|_| on("GET", key)).map(|reply| reply.map(|text| Value::String(text.bytes()))),
     };
     match last.with_context(|| format!("cannot read the key {}", quoted(key)))? {
         Some(value) if !pages.is_first || !value.is_void() => pages.emit(value, true),
         _ => (pages.each)(Fetched::Absent(key.clone())),
     }
+}
+
+/// Reads the entries of a stream after an id, and its groups, as pieces that continue the key.
+pub(crate) fn read_stream_after(
+    server: &mut Server,
+    database: u32,
+    key: &Bytes,
+    id: StreamId,
+    each: Each,
+) -> anyhow::Result<()> {
+    let mut pages =
+        Pages { server, each, database, key, expires_at: None, count: FIRST_COUNT, is_first: false };
+    let last = pages.stream(groups::after(id).context("the stream is full")?)?;
+    pages.emit(last.context("the key is no stream any more")?, true)
+}
+
+pub(crate) fn first_id(server: &mut Server, database: u32, key: &Bytes) -> anyhow::Result<StreamId> {
+    let reply = server.ask(database, command([&"XRANGE", key, &"-", &"+", &"COUNT", &"1"]))?;
+    reply.items().pop().and_then(entry).map(|(id, _)| id).context("the stream is empty")
 }
 
 impl Pages<'_> {
@@ -87,15 +106,8 @@ impl Pages<'_> {
 
     fn fields(&mut self, words: &[Bytes]) -> anyhow::Result<Value> {
         let pairs = words.as_chunks().0;
-        let mut question = command([&"HPEXPIRETIME", self.key, &"FIELDS", &pairs.len().to_string()]);
-        question.extend(pairs.iter().map(|[name, _]| name.clone()));
-        let reply =
-            if pairs.is_empty() { Reply::Nil } else { self.server.try_ask(self.database, question)? };
-        if matches!(reply, Reply::Error(_)) && !is_unknown(&reply) && !reply.is_error("WRONGTYPE") {
-            bail!(reply.text());
-        }
-        let times =
-            reply.items().into_iter().map(|time| expiry_in(&time, true)).chain(std::iter::repeat(Some(None)));
+        let names: Vec<Bytes> = pairs.iter().map(|[name, _]| name.clone()).collect();
+        let times = members::field_expiries(self.server, self.database, self.key, &names)?;
         let fields = pairs.iter().zip(times).filter_map(|([name, value], expiry)| {
             Some(Field { name: name.clone(), value: value.clone(), expires_at: expiry? })
         });
@@ -103,12 +115,12 @@ impl Pages<'_> {
     }
 
     /// Returns the last piece, with the counters and the groups. They are read first, and later entries are left out.
-    fn stream(&mut self) -> anyhow::Result<Option<Value>> {
+    fn stream(&mut self, from: StreamId) -> anyhow::Result<Option<Value>> {
         let Some(mut stream) = groups::read(self.server, self.database, self.key)? else { return Ok(None) };
         let consumers = stream.groups.iter().flat_map(|group| &group.consumers);
         let mut missing: BTreeSet<StreamId> =
-            consumers.flat_map(|one| &one.pending).map(|one| one.id).collect();
-        let (key, end, mut next) = (self.key, id_text(stream.last_id), Some((0, 0)));
+            consumers.flat_map(|one| &one.pending).map(|one| one.id).filter(|id| *id >= from).collect();
+        let (key, end, mut next) = (self.key, id_text(stream.last_id), Some(from));
         while let Some(start) = next {
             let range =
                 |count: usize| command([&"XRANGE", key, &id_text(start), &end, &"COUNT", &count.to_string()]);

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use slipring_interchange::native::SavedQueue;
 use slipring_model::{Actor, Dot, Timestamp};
 use slipring_service::{Cell, Cells, Change, Context, Footprint, Service, Subcells};
 
@@ -21,6 +22,17 @@ impl Key {
     pub(super) fn ask(&mut self, request: Request) -> Response {
         let context = Context { now_ms: self.now_ms, random: 0, default_ttl_ms: None, keeps_siblings: false };
         self.change(&QUEUES.footprint(&request), |cells| QUEUES.execute(&context, request, cells))
+    }
+
+    /// The messages and the taken ids, as an export reads them.
+    pub(super) fn saved(&self) -> SavedQueue {
+        let mut saved = SavedQueue::default();
+        for (subkey, cell) in &self.cells {
+            if let Some(value) = decode(cell).value(self.now_ms) {
+                crate::saved::add_cell(&mut saved, subkey, &value.bytes.to_vec().into(), value.expires_at);
+            }
+        }
+        saved
     }
 
     /// Writes the header, as another service could.

@@ -1,0 +1,127 @@
+"""An export or an import that succeeds lacks nothing: queues, siblings, functions, and keys that one replica has missed."""
+
+import json
+
+import pytest
+
+from backups import running, write
+from conftest import http, slipring
+from sources import LATER, LIBRARY, Bucket, contents
+from states import Queue, fill_siblings, siblings
+
+KEEPS_SIBLINGS = ("durable", "--set", "on_conflict=siblings")
+
+
+@pytest.fixture(scope="module")
+def node():
+    with running(1) as cluster:
+        yield cluster.nodes[0]
+
+
+def failure(bucket, *arguments):
+    done = bucket.run(*arguments, check=False)
+    assert done.returncode == 1, done
+    return done.stdout + done.stderr
+
+
+def test_queue_arrives_in_a_bucket_with_more_shards(node, tmp_path):
+    old, new, path = Bucket(node), Bucket(node, "strong", "--set", "shards=4"), tmp_path / "all.jsonl"
+    # The first queue spans several pages.
+    Queue(node, old.name).fill(300, padding=6000)
+    Queue(node, old.name, "small").fill(0)
+    old.do("PEXPIREAT", "small", LATER)
+    assert "exported 2 keys" in old.run("export", path).stdout
+    Queue(node, new.name).fill(0)
+    assert "imported 2 keys" in new.run("import", path, "--merge").stdout
+    for name in ("mails", "small"):
+        assert Queue(node, new.name, name).drain() == Queue(node, old.name, name).drain()
+    assert new.do("PEXPIRETIME", "small") == LATER
+    assert "a queue needs a strong bucket" in failure(Bucket(node, "durable"), "import", path)
+
+
+def test_ways_that_cannot_carry_a_queue_name_it(node, tmp_path):
+    old, new, path = Bucket(node), Bucket(node), tmp_path / "all.rdb"
+    Queue(node, old.name).fill(0)
+    old.do("FUNCTION", "LOAD", LIBRARY)
+    live = ("import", f"redis://{node.redis}/{old.number}", "--once")
+    for message in (failure(old, "export", path), failure(old, "export", "--scan"), failure(new, *live)):
+        assert "queues travel only in JSON lines" in message and '"mails"' in message
+    assert json.loads(old.run("export", path, "--skip-unfit", "--json").stdout)["unfit"][0]["count"] == 1
+    new.run(*live, "--skip-unfit")
+    assert new.do("DBSIZE") == 0 and new.do("FCALL", "greet", 0) == b"hello"
+
+
+def test_siblings_arrive_or_are_named(node, tmp_path):
+    old, new, plain = Bucket(node, *KEEPS_SIBLINGS), Bucket(node, *KEEPS_SIBLINGS), Bucket(node, "durable")
+    path = tmp_path / "all.jsonl"
+    fill_siblings(node, old.name)
+    assert "siblings" in failure(new, "import", f"redis://{node.redis}/{old.number}", "--once")
+    assert '"hidden"' in failure(old, "export", tmp_path / "all.rdb")
+    old.run("export", path)
+    for _ in range(2):
+        new.run("import", path, "--merge")
+        assert siblings(node, new.name) == siblings(node, old.name)
+    assert "on_conflict=siblings" in failure(plain, "import", path)
+    plain.run("import", path, "--skip-unfit")
+    assert contents(new.client) == contents(plain.client) == contents(old.client)
+
+
+@pytest.mark.parametrize("preset", ["strong", "durable"])
+def test_replaced_and_deleted_keys_leave_nothing_behind(node, preset):
+    bucket = Bucket(node, preset)
+    for key in ("replaced", "deleted", "emptied"):
+        bucket.do("SADD", key, *range(600))
+    bucket.do("SET", "replaced", 1)
+    bucket.do("INCR", "replaced")
+    bucket.do("DEL", "deleted")
+    bucket.do("SREM", "emptied", *range(600))
+    assert json.loads(bucket.run("export").stdout) == {"key": "replaced", "type": "string", "value": "2"}
+
+
+def test_rights_limit_both_commands(node, tmp_path):
+    bucket, path = Bucket(node), tmp_path / "all.jsonl"
+    bucket.do("MSET", "own:key", 1, "secret", 2)
+    Queue(node, bucket.name, "secrets").fill(0)
+    bucket.do("ACL", "SETUSER", "narrow", "on", ">a long password", "~own:*", "+@all", "-@admin")
+    (tmp_path / "password").write_text("a long password")
+    login = ("--user", "narrow", "--password-file", tmp_path / "password")
+    message = failure(bucket, "export", *login)
+    assert "own:key" in message and "may not read" in message and "secret" not in message
+    path.write_text('{"key": "secret", "type": "siblings", "value": [{"value": "a"}, {"value": "b"}]}')
+    other = Bucket(node, *KEEPS_SIBLINGS)
+    assert "must not" in failure(other, "import", path, *login) and other.do("DBSIZE") == 0
+
+
+def test_invalid_input_changes_nothing(node, tmp_path):
+    bucket, path = Bucket(node), tmp_path / "edited.jsonl"
+    for kind, value, cause in [
+        ("siblings", [], "1 to 64 siblings"),
+        ("siblings", [None], "must not be null"),
+        ("queue", {"sent": 1}, "missing field"),
+        ("queue", {"sent": 1, "acknowledged": 1, "messages": [], "taken_ids": {"": LATER}}, "is invalid"),
+    ]:
+        path.write_text(json.dumps({"key": "k", "type": kind, "value": value}))
+        message = failure(bucket, "import", path)
+        assert cause in message and "nothing was imported" in message
+    assert http(node, "POST", "/v1/transfers/steps", data=b"\xff")[0] == 400
+
+
+def test_export_has_the_keys_that_its_node_has_missed(tmp_path):
+    with running(3, "--exchange-interval-ms", "3600000") as cluster:
+        writer, _, stale = cluster.nodes
+        cluster.wait_until_three_vote()
+        bucket = Bucket(writer, "durable")
+        settings = Bucket(stale, "everywhere")
+        settings.do("SET", "key", "value")
+        stale.kill()
+        write(bucket.client, {f"key:{number}": "value" for number in range(500)})
+        # The writer takes its hints with it.
+        writer.kill()
+        export = ("export", "--bucket", bucket.name)
+        assert len(slipring(*export, node=stale.start()).stdout.splitlines()) == 500
+        # In this bucket, the dead node alone may have acknowledged a write.
+        failed = settings.run("export", "--answer-within", "5", check=False)
+        assert failed.returncode == 1 and "--scan" in failed.stderr
+        (tmp_path / "piped").write_text(failed.stdout)
+        assert "cut short" in failure(settings, "import", tmp_path / "piped", "--merge")
+        assert json.loads(settings.run("export", "--scan").stdout)["key"] == "key"

@@ -6,10 +6,21 @@ use serde::{Deserialize, Serialize};
 
 /// A Reed-Solomon code. With one data shard, the parity shards are copies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(from = "StoredCode", into = "StoredCode")]
 pub struct Code {
     data: u8,
     parity: u8,
+    is_compact: bool,
 }
+
+/// Records and messages have two bytes for a code, so the flag shares the second byte.
+#[derive(Serialize, Deserialize)]
+struct StoredCode {
+    data: u8,
+    parity_and_flag: u8,
+}
+
+const COMPACT_FLAG: u8 = 0x80;
 
 impl Code {
     /// The code with one shard on each of so many nodes, or on six of them.
@@ -23,7 +34,17 @@ impl Code {
             5 => (3, 2),
             _ => (4, 2),
         };
-        Self { data, parity }
+        Self { data, parity, is_compact: false }
+    }
+
+    /// The same code, but it cuts an extent that is shorter than one stripe into equal pieces. Release 0.1.2 cannot read its records.
+    #[must_use]
+    pub fn compact(self) -> Self {
+        Self { is_compact: true, ..self }
+    }
+
+    pub(crate) fn is_compact(self) -> bool {
+        self.is_compact
     }
 
     /// The shards that a read needs.
@@ -42,6 +63,23 @@ impl Code {
     #[must_use]
     pub fn shards(self) -> usize {
         self.data() + self.parity()
+    }
+}
+
+impl From<StoredCode> for Code {
+    fn from(StoredCode { data, parity_and_flag }: StoredCode) -> Self {
+        Self {
+            data,
+            parity: parity_and_flag & !COMPACT_FLAG,
+            is_compact: parity_and_flag & COMPACT_FLAG != 0,
+        }
+    }
+}
+
+impl From<Code> for StoredCode {
+    fn from(code: Code) -> Self {
+        let flag = if code.is_compact { COMPACT_FLAG } else { 0 };
+        Self { data: code.data, parity_and_flag: code.parity | flag }
     }
 }
 

@@ -70,6 +70,9 @@ impl Encoder {
     #[must_use]
     pub fn finish(mut self) -> (Vec<Bytes>, Table) {
         if !(self.shape.bytes as usize).is_multiple_of(self.shape.code.data() * PIECE_BYTES) {
+            if self.shape.is_sliced() {
+                self.slice();
+            }
             self.end_stripe();
         }
         let table =
@@ -78,13 +81,26 @@ impl Encoder {
         (self.shards.into_iter().map(Bytes::from).collect(), table)
     }
 
+    /// Replaces the chunks of the only stripe by slices.
+    fn slice(&mut self) {
+        let extent = self.shards.concat();
+        self.chunk_hashes.extend(extent.chunks(PIECE_BYTES).flat_map(|chunk| Hash::of(chunk).0));
+        let mut slices = extent.chunks(self.shape.piece_bytes(0, 0));
+        for shard in &mut self.shards {
+            *shard = slices.next().unwrap_or_default().to_vec();
+        }
+    }
+
     fn end_stripe(&mut self) {
         let (shape, stripe) = (self.shape, self.shape.stripes() - 1);
         let (data, parity) = self.shards.split_at_mut(shape.code.data());
         let last = |(shard, bytes): (usize, &'_ Vec<u8>)| bytes.len() - shape.piece_bytes(shard, stripe);
         let chunks: Vec<&[u8]> =
             data.iter().enumerate().map(|(shard, bytes)| bytes.split_at(last((shard, bytes))).1).collect();
-        let hashes = chunks.iter().filter(|chunk| !chunk.is_empty()).map(|chunk| Hash::of(chunk).0);
+        let hashes = chunks
+            .iter()
+            .filter(|chunk| shape.is_sliced() || !chunk.is_empty())
+            .map(|chunk| Hash::of(chunk).0);
         let before = self.chunk_hashes.len();
         self.chunk_hashes.extend(hashes.flatten());
         if let [only] = chunks.as_slice() {

@@ -3,6 +3,8 @@
 //! Each extent ranks the nodes by weighted rendezvous hashing, so a new node takes over only its own share. A zone gets no more shards
 //! than the code may lose, where the zones allow that.
 //!
+//! A node without reputation ranks last for most extents. So it gets fewer shards only where other nodes can give the same code.
+//!
 //! Invariant: a plan never leaves an extent with less redundancy than it has, unless the cluster has too few nodes for more.
 //! Source: Schindelhauer and Schomaker, "Weighted distributed hash tables" (2005).
 
@@ -10,6 +12,9 @@ use slipring_model::NodeId;
 
 use crate::code::Code;
 use crate::hash::Hash;
+
+/// A node without reputation keeps its rank for one extent in so many. Without shards, no audit could restore its reputation.
+const PROBATION_SHARE: u8 = 8;
 
 /// A node that should hold shards. It is up, or has been away for a short time.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -22,6 +27,8 @@ pub struct Member {
     pub weight: u32,
     /// Whether it takes a new shard now.
     pub accepts: bool,
+    /// Whether it has a good reputation.
+    pub is_trusted: bool,
 }
 
 /// The state of one shard.
@@ -49,7 +56,10 @@ pub struct Plan {
 }
 
 /// The members, in the order of one extent.
-pub struct Candidates<'m>(Vec<&'m Member>);
+pub struct Candidates<'m> {
+    ranked: Vec<&'m Member>,
+    ignores_reputation: bool,
+}
 
 impl<'m> Candidates<'m> {
     /// Ranks the members for the extent with this id.
@@ -57,13 +67,17 @@ impl<'m> Candidates<'m> {
     pub fn of(extent: &[u8], members: &'m [Member]) -> Self {
         let mut ranked: Vec<_> = members.iter().map(|member| (distance(extent, member), member)).collect();
         ranked.sort_by(|one, other| one.0.total_cmp(&other.0));
-        Self(ranked.into_iter().map(|(_, member)| member).collect())
+        let [draw, ..] = Hash::of(extent).0;
+        Self {
+            ranked: ranked.into_iter().map(|(_, member)| member).collect(),
+            ignores_reputation: draw.is_multiple_of(PROBATION_SHARE),
+        }
     }
 
     /// The plan for all shards on the members that accept one. `None` if no member does.
     #[must_use]
     pub fn plan(&self) -> Option<Plan> {
-        let accepting: Vec<&Member> = self.0.iter().copied().filter(|member| member.accepts).collect();
+        let accepting: Vec<&Member> = self.order(&[]).into_iter().filter(|member| member.accepts).collect();
         let code = Code::for_nodes(accepting.len());
         let targets = spread(code, &accepting).into_iter().map(Some).collect();
         (!accepting.is_empty()).then_some(Plan { code, targets })
@@ -76,10 +90,10 @@ impl<'m> Candidates<'m> {
         let stays =
             |node: NodeId| shards.contains(&(node, Health::Good)) || shards.contains(&(node, Health::Away));
         let mut pool: Vec<&Member> =
-            self.0.iter().copied().filter(|member| member.accepts || stays(member.node)).collect();
+            self.order(shards).into_iter().filter(|member| member.accepts || stays(member.node)).collect();
         let spare = count(&[Health::Good, Health::Away, Health::Leaving]).checked_sub(code.data());
         let is_better = |fresh: &Plan| {
-            let is_best = fresh.code.parity() >= Code::for_nodes(self.0.len()).parity();
+            let is_best = fresh.code.parity() >= Code::for_nodes(self.ranked.len()).parity();
             match pool.len() >= code.shards() {
                 true => fresh.code.shards() > code.shards(),
                 false => {
@@ -92,7 +106,7 @@ impl<'m> Candidates<'m> {
             return Some(fresh);
         }
         // While a member is away or full, the ranks would move shards there and back.
-        if self.0.iter().any(|member| !member.accepts) {
+        if self.ranked.iter().any(|member| !member.accepts) {
             pool.sort_by_key(|member| !stays(member.node));
         }
         let chosen = spread(code, &pool);
@@ -108,6 +122,18 @@ impl<'m> Candidates<'m> {
             }
         }
         targets.iter().any(Option::is_some).then_some(Plan { code, targets })
+    }
+
+    /// The nodes of the present shards keep their ranks. So a sound shard stays, and an emptied disk gets its own shards back.
+    fn order(&self, shards: &[(NodeId, Health)]) -> Vec<&'m Member> {
+        let keeps_rank = |member: &Member| {
+            member.is_trusted
+                || self.ignores_reputation
+                || shards.iter().any(|(node, _)| *node == member.node)
+        };
+        let mut order = self.ranked.clone();
+        order.sort_by_key(|member| !keeps_rank(member));
+        order
     }
 }
 
@@ -136,8 +162,13 @@ mod tests {
     use super::*;
 
     fn members(count: u8, zones: u8) -> Vec<Member> {
-        let member =
-            |n| Member { node: NodeId([n; 32]), zone: (n % zones).to_string(), weight: 1, accepts: true };
+        let member = |n| Member {
+            node: NodeId([n; 32]),
+            zone: (n % zones).to_string(),
+            weight: 1,
+            accepts: true,
+            is_trusted: true,
+        };
         (0..count).map(member).collect()
     }
 
@@ -170,6 +201,32 @@ mod tests {
     }
 
     #[test]
+    fn emptied_node_gets_its_shards_back_without_reputation() {
+        for extent in 0..400_u32 {
+            let mut members = members(2 + (extent % 8) as u8, 1);
+            let (code, mut shards) = placed(extent, &members);
+            let emptied = shards[0].0;
+            members[usize::from(emptied.0[0])].is_trusted = false;
+            let candidates = Candidates::of(&extent.to_le_bytes(), &members);
+            assert_eq!(candidates.plan().map(|plan| plan.code), Some(code));
+            assert_eq!(candidates.replan(code, &shards), None);
+            shards[0].1 = Health::Lost;
+            let mut targets = vec![None; code.shards()];
+            targets[0] = Some(emptied);
+            assert_eq!(candidates.replan(code, &shards), Some(Plan { code, targets }));
+        }
+    }
+
+    #[test]
+    fn spare_node_without_reputation_gets_few_new_shards() {
+        let mut members = members(7, 1);
+        members[0].is_trusted = false;
+        let shards = (0..1000).flat_map(|extent| placed(extent, &members).1);
+        let count = shards.filter(|(node, _)| *node == members[0].node).count();
+        assert!((70..150).contains(&count), "{count}");
+    }
+
+    #[test]
     fn short_absence_moves_nothing() {
         for count in 2..9 {
             let mut members = members(count, 1);
@@ -192,6 +249,7 @@ mod tests {
             all.retain_mut(|member| {
                 let health = shards.iter().find(|shard| shard.0 == member.node).map(|shard| shard.1);
                 member.accepts = health != Some(Health::Away) && random.u8(..5) > 0;
+                member.is_trusted = random.u8(..4) > 0;
                 match health {
                     Some(Health::Good | Health::Away) => true,
                     Some(Health::Leaving | Health::Overdue) => false,

@@ -2,6 +2,9 @@
 //!
 //! Chunk `n` is in stripe `n / k` of shard `n % k`. Only the last stripe may have short or empty pieces. The code reads them as if they
 //! ended in zeros.
+//!
+//! Parity is as large as the first piece of its stripe. So a compact code **slices** an extent of less than one stripe into `k` equal
+//! pieces, which are not its chunks.
 
 use std::borrow::Cow;
 use std::ops::Range;
@@ -40,17 +43,24 @@ impl Shape {
         self.chunks().div_ceil(self.code.data())
     }
 
+    /// Whether the data pieces are equal slices of the extent, and not its chunks.
+    #[must_use]
+    pub fn is_sliced(self) -> bool {
+        let data = self.code.data();
+        self.code.is_compact() && data > 1 && self.bytes < (data * PIECE_BYTES) as u64
+    }
+
     /// The size of a piece. It may be zero.
     #[must_use]
     pub fn piece_bytes(self, shard: usize, stripe: usize) -> usize {
         let data = self.code.data();
-        let chunk = |column: usize| {
-            (self.bytes as usize).saturating_sub((stripe * data + column) * PIECE_BYTES).min(PIECE_BYTES)
-        };
+        let bytes = self.bytes as usize;
+        let width = if self.is_sliced() { bytes.div_ceil(data) } else { PIECE_BYTES };
+        let piece = |column: usize| bytes.saturating_sub((stripe * data + column) * width).min(width);
         match shard {
-            _ if shard < data => chunk(shard),
-            _ if data == 1 => chunk(0),
-            _ => chunk(0).next_multiple_of(BLOCK_BYTES),
+            _ if shard < data => piece(shard),
+            _ if data == 1 => piece(0),
+            _ => piece(0).next_multiple_of(BLOCK_BYTES),
         }
     }
 
@@ -67,7 +77,8 @@ impl Shape {
     pub fn table_place(self, shard: usize) -> Range<u64> {
         let last = self.stripes().saturating_sub(1);
         let start = (last * PIECE_BYTES + self.piece_bytes(shard, last)) as u64;
-        start..start + 32 * (self.chunks() + self.stripes() * self.code.parity()) as u64
+        let slices = if self.is_sliced() { self.code.data() } else { 0 };
+        start..start + 32 * (self.chunks() + slices + self.stripes() * self.code.parity()) as u64
     }
 
     /// Fills the gaps among the data pieces of a stripe, if enough of its pieces are there. The caller must check the results.

@@ -1,4 +1,5 @@
-//! The hashes of all pieces of an extent: first those of the chunks, then those of the parity, stripe by stripe.
+//! The hashes of all pieces of an extent: first those of the chunks, then those of the parity, stripe by stripe. In a sliced extent,
+//! the hashes of the slices begin the second half.
 //!
 //! The code finds no damage by itself. Each shard ends with this table, and the record of the extent has the hashes of its two halves.
 
@@ -6,7 +7,7 @@ use bytes::Bytes;
 use slipring_model::Mutant;
 
 use crate::hash::{Content, Hash};
-use crate::shape::Shape;
+use crate::shape::{PIECE_BYTES, Shape};
 
 /// A table that matches the record of its extent.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -43,11 +44,20 @@ impl Table {
         Hash::of(self.bytes.get(32 * self.shape.chunks()..).unwrap_or_default())
     }
 
+    /// All chunks of a sliced extent. `None` if its slices do not add up to its content.
+    #[must_use]
+    pub fn join(&self, slices: &[Bytes]) -> Option<Vec<Bytes>> {
+        let extent = Bytes::from(slices.concat());
+        let is_right = Content::of(&extent) == Some(self.content()) || Mutant::UseUncheckedPiece.is_planted();
+        is_right.then(|| extent.chunks(PIECE_BYTES).map(|chunk| extent.slice_ref(chunk)).collect())
+    }
+
     /// Whether a piece is the right one.
     #[must_use]
     pub fn has(&self, shard: usize, stripe: usize, piece: &[u8]) -> bool {
         let code = self.shape.code;
         let index = match shard.checked_sub(code.data()) {
+            _ if self.shape.is_sliced() => self.shape.chunks() + shard,
             None => stripe * code.data() + shard,
             Some(parity) => self.shape.chunks() + stripe * code.parity() + parity,
         };

@@ -20,9 +20,10 @@ fn encode(code: Code, extent: &[u8], random: &mut fastrand::Rng) -> (Vec<Vec<u8>
 
 #[test]
 fn any_data_shards_restore_the_extent() {
-    for seed in 0..120 {
+    for seed in 0..240 {
         let mut random = fastrand::Rng::with_seed(seed);
         let code = Code::for_nodes(seed as usize % 6 + 1);
+        let code = if seed < 120 { code } else { code.compact() };
         let near_edge = (random.usize(1..10) * PIECE_BYTES + random.usize(..3)) - 1;
         let mut extent = vec![0; if random.bool() { near_edge } else { random.usize(1..600_000) }];
         random.fill(&mut extent);
@@ -46,6 +47,36 @@ fn any_data_shards_restore_the_extent() {
             read.extend(pieces.into_iter().take(code.data()).flat_map(|piece| piece.expect("restored")));
         }
         assert!(read == extent, "seed {seed}");
+    }
+}
+
+#[test]
+fn small_extent_takes_the_space_of_its_code() {
+    let mut random = fastrand::Rng::with_seed(2);
+    for bytes in [1, 2, 5, 4097, 60_000, 65_537, 4 * PIECE_BYTES - 1] {
+        let extent: Vec<u8> = (0..bytes).map(|_| random.u8(..)).collect();
+        let (files, table) = encode(Code::for_nodes(6).compact(), &extent, &mut random);
+        assert!(files.concat().len() <= bytes * 3 / 2 + 2100, "{bytes} bytes");
+        let piece = |shard: usize| Bytes::copy_from_slice(&files[shard][..table.shape.piece_bytes(shard, 0)]);
+        assert!((0..6).all(|shard| table.has(shard, 0, &piece(shard))), "{bytes} bytes");
+        let mut pieces: Vec<_> = (0..6).map(|shard| (shard >= 2).then(|| piece(shard))).collect();
+        table.shape.restore(0, &mut pieces);
+        let slices: Vec<_> = pieces.into_iter().flatten().take(4).collect();
+        assert!(table.join(&slices).expect("the chunks").into_iter().eq(extent.chunks(PIECE_BYTES)));
+        assert_eq!(table.join(&slices[1..]), None);
+    }
+}
+
+#[test]
+fn format_of_sliced_shards_stays() {
+    let extent: Vec<u8> = (0..70_001_u32).map(|index| (index % 251) as u8).collect();
+    let (files, _) = encode(Code::for_nodes(6).compact(), &extent, &mut fastrand::Rng::with_seed(0));
+    let parity = files[4..].iter().map(|file| &file[..17_536]);
+    let pieces: Vec<&[u8]> = extent.chunks(17_501).chain(parity).collect();
+    let hashed = extent.chunks(PIECE_BYTES).chain(pieces.iter().copied());
+    let table: Vec<u8> = hashed.flat_map(|bytes| Hash::of(bytes).0).collect();
+    for (file, piece) in files.iter().zip(pieces) {
+        assert!(*file == [piece, table.as_slice()].concat());
     }
 }
 

@@ -143,6 +143,12 @@ impl Connection {
         ActiveRequest(Arc::clone(self))
     }
 
+    /// Counts the connection as active while bytes wait for the client.
+    pub(super) fn begin_sending(self: &Arc<Self>) -> ActiveRequest {
+        self.state.lock().active_requests += 1;
+        ActiveRequest(Arc::clone(self))
+    }
+
     fn idle_since(&self) -> Option<Instant> {
         let state = self.state.lock();
         (state.active_requests == 0).then_some(state.idle_since)

@@ -24,7 +24,7 @@ use super::hosts::Hosts;
 use super::refusal::Refusal;
 use super::router::router;
 use super::routes::Routes;
-use super::stream::TrackedStream;
+use super::stream::{TrackedStream, limit_unsent_bytes};
 
 /// The largest request head, and the most bytes that are read ahead of a body.
 const HEAD_BYTES_MAX: usize = 64 * 1024;
@@ -134,6 +134,7 @@ impl Port {
         if let Err(error) = stream.set_nodelay(true) {
             tracing::debug!(%error, "TCP_NODELAY cannot be set: small responses may be delayed");
         }
+        limit_unsent_bytes(&stream);
         keep_alive(&stream, self.keepalive);
         let arrived = stream.local_addr()?.ip();
         Ok((ClientStream::Plain(stream), client, arrived))

@@ -27,7 +27,7 @@ use super::connections::{Connection, Connections};
 use super::disconnection::{Disconnection, note_broken};
 use super::hosts::{Foreign, Hosts};
 use super::port::{ACCEPT_PAUSE, begin};
-use super::stream::TrackedStream;
+use super::stream::{TrackedStream, limit_unsent_bytes};
 
 /// The largest request head, and the most bytes that one read takes from a socket.
 const HEAD_BYTES_MAX: usize = 32 * 1024;
@@ -44,8 +44,10 @@ pub trait Protocol: Send + Sync + 'static {
 pub struct Client {
     /// Its address.
     pub address: IpAddr,
+    /// Whether its connection has TLS.
+    pub is_tls: bool,
     /// The reason to refuse the request unless it has a login: a web page may have sent it.
-    pub suspicion: Option<&'static str>,
+    pub suspicion: Option<Foreign>,
     /// The reason to refuse the request in any case: the port is full, or the connection exceeds its rate.
     pub overload: Option<Error>,
 }
@@ -109,6 +111,7 @@ impl SidePort {
 /// Serves one connection in its own task.
 fn open(shared: &Arc<Shared>, stream: TcpStream, client: IpAddr, watcher: Watcher) -> std::io::Result<()> {
     stream.set_nodelay(true)?;
+    limit_unsent_bytes(&stream);
     keep_alive(&stream, shared.limits.keepalive);
     let (arrived, open) = (stream.local_addr()?.ip(), shared.connections.register());
     let (rate, tls) =
@@ -122,13 +125,15 @@ fn open(shared: &Arc<Shared>, stream: TcpStream, client: IpAddr, watcher: Watche
     };
     let serving = async move {
         let stream = match begin(ClientStream::Plain(stream), tls).await {
-            Ok(stream) => TokioIo::new(TrackedStream::new(stream, Arc::clone(&session.connection))),
+            Ok(stream) => stream,
             Err(error) => return tracing::debug!(%error, "a connection has not begun"),
         };
+        let is_tls = matches!(stream, ClientStream::Tls(_));
+        let stream = TokioIo::new(TrackedStream::new(stream, Arc::clone(&session.connection)));
         let mut server = Builder::new();
         server.header_read_timeout(None).keep_alive(!session.connection.is_reserve());
         server.max_header_size(HEAD_BYTES_MAX).max_buf_size(BUFFER_BYTES_MAX);
-        let service = service_fn(move |request| session.answer(request));
+        let service = service_fn(move |request| session.answer(request, is_tls));
         if let Err(error) = watcher.watch(server.serve_connection(stream, service)).await {
             note_broken(client, &error);
         }
@@ -144,7 +149,11 @@ fn open(shared: &Arc<Shared>, stream: TcpStream, client: IpAddr, watcher: Watche
 }
 
 impl Session {
-    fn answer(&self, request: Request<Incoming>) -> BoxFuture<'static, Result<Response<Body>, Infallible>> {
+    fn answer(
+        &self,
+        request: Request<Incoming>,
+        is_tls: bool,
+    ) -> BoxFuture<'static, Result<Response<Body>, Infallible>> {
         let (active, shared) = (self.connection.begin_request(), Arc::clone(&self.shared));
         let judged =
             shared.port.hosts.judge((request.version(), request.uri(), request.headers()), self.arrived);
@@ -153,7 +162,7 @@ impl Session {
             true => Some(Error::new(slipring_model::ErrorKind::Overloaded, full)),
             false => self.rate.as_ref().and_then(|rate| rate.count_request().err()),
         };
-        let client = Client { address: self.client, suspicion: judged.err().map(Foreign::message), overload };
+        let client = Client { address: self.client, is_tls, suspicion: judged.err(), overload };
         let answering = Arc::clone(&shared.protocol).answer(request.map(Body::new), client);
         Box::pin(async move {
             let mut response = answering.await;

@@ -1,4 +1,6 @@
 //! The byte stream of a connection. It reports received bytes, and fails if the client reads no reply for too long.
+//!
+//! A slow client seems to read nothing while it works through its own buffers. So the bytes that it has taken extend its time limit.
 
 use std::io::{Error, ErrorKind, IoSlice, Result};
 use std::pin::Pin;
@@ -7,24 +9,58 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::time::{Sleep, sleep};
+use tokio::net::TcpStream;
+use tokio::time::{Instant, Sleep, sleep_until};
 
-use super::connections::Connection;
+use super::connections::{ActiveRequest, Connection};
 
 /// The time limit for a client that reads none of the bytes that wait for it.
 const STALL_TIME: Duration = Duration::from_secs(30);
+/// The time that each byte earns, which suffices for a client that reads 8 kB per second.
+const TIME_PER_BYTE: Duration = Duration::from_micros(125);
+/// The most time that a client can earn.
+const EARNED_TIME_MAX: Duration = Duration::from_secs(900);
 
 /// A stream and its connection.
 pub(super) struct TrackedStream<S> {
     stream: S,
     connection: Arc<Connection>,
-    /// Runs while the client reads nothing.
-    stall: Option<Pin<Box<Sleep>>>,
+    stall: Option<Stall>,
+    /// The time at which the slowest client has read all bytes so far.
+    read_by: Instant,
+}
+
+/// Exists while the client reads nothing.
+struct Stall {
+    timer: Pin<Box<Sleep>>,
+    /// The end of a response may wait in a buffer after its request, and the connection is not idle then.
+    _sending: ActiveRequest,
+}
+
+/// Lets a write succeed only as the client takes bytes. By default, Linux queues megabytes, and is silent until a third of them is gone.
+pub(super) fn limit_unsent_bytes(stream: &TcpStream) {
+    #[cfg(target_os = "linux")]
+    {
+        const UNSENT_BYTES_MAX: u32 = 128 * 1024;
+        if let Err(error) = socket2::SockRef::from(stream).set_tcp_notsent_lowat(UNSENT_BYTES_MAX) {
+            tracing::debug!(%error, "TCP_NOTSENT_LOWAT cannot be set: a stalled client is noticed late");
+        }
+    }
+    #[cfg(not(target_os = "linux"))]
+    let _ = stream;
 }
 
 impl<S> TrackedStream<S> {
     pub(super) fn new(stream: S, connection: Arc<Connection>) -> Self {
-        Self { stream, connection, stall: None }
+        Self { stream, connection, stall: None, read_by: Instant::now() }
+    }
+
+    fn earn_time(&mut self, written: &Poll<Result<usize>>) {
+        if let Poll::Ready(Ok(bytes)) = written {
+            let now = Instant::now();
+            let earned = TIME_PER_BYTE * u32::try_from(*bytes).unwrap_or(u32::MAX);
+            self.read_by = (self.read_by.max(now) + earned).min(now + EARNED_TIME_MAX);
+        }
     }
 
     fn limited<T>(&mut self, context: &mut Context<'_>, written: Poll<Result<T>>) -> Poll<Result<T>> {
@@ -32,8 +68,12 @@ impl<S> TrackedStream<S> {
             self.stall = None;
             return written;
         }
-        let stall = self.stall.get_or_insert_with(|| Box::pin(sleep(STALL_TIME)));
+        let stall = self.stall.get_or_insert_with(|| Stall {
+            timer: Box::pin(sleep_until(self.read_by.max(Instant::now() + STALL_TIME))),
+            _sending: self.connection.begin_sending(),
+        });
         stall
+            .timer
             .as_mut()
             .poll(context)
             .map(|()| Err(Error::new(ErrorKind::TimedOut, "the client reads nothing")))
@@ -59,6 +99,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for TrackedStream<S> {
 impl<S: AsyncWrite + Unpin> AsyncWrite for TrackedStream<S> {
     fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<Result<usize>> {
         let written = Pin::new(&mut self.stream).poll_write(context, bytes);
+        self.earn_time(&written);
         self.limited(context, written)
     }
 
@@ -68,6 +109,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for TrackedStream<S> {
         parts: &[IoSlice<'_>],
     ) -> Poll<Result<usize>> {
         let written = Pin::new(&mut self.stream).poll_write_vectored(context, parts);
+        self.earn_time(&written);
         self.limited(context, written)
     }
 
@@ -89,7 +131,6 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for TrackedStream<S> {
 #[cfg(test)]
 mod tests {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
-    use tokio::time::Instant;
 
     use super::super::connections::Connections;
     use super::*;
@@ -109,5 +150,21 @@ mod tests {
         let began = Instant::now();
         assert_eq!(writing.await.expect("no panic"), Err(ErrorKind::TimedOut));
         assert_eq!(began.elapsed(), STALL_TIME);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn buffered_bytes_extend_the_time_limit() {
+        for (buffered, limit) in [(4_000_000, Duration::from_secs(500)), (9_000_000, EARNED_TIME_MAX)] {
+            let open = Connections::new(1).register();
+            let (ours, _theirs) = tokio::io::duplex(buffered);
+            let mut stream = TrackedStream::new(ours, Arc::clone(&open.connection));
+            let response = vec![0; buffered + 1];
+            let began = Instant::now();
+            tokio::select! {
+                written = stream.write_all(&response) => assert!(written.is_err()),
+                _ = open.connection.must_close() => panic!("a connection with unsent bytes is not idle"),
+            }
+            assert_eq!(began.elapsed(), limit);
+        }
     }
 }

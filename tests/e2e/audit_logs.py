@@ -82,3 +82,13 @@ def check_with_go(node: Node, name: str, key: str, **job: object) -> subprocess.
     return subprocess.run(
         [verifier()], input=text, capture_output=True, text=True, timeout=COMMAND_TIMEOUT, check=False
     )
+
+
+def wait_until_witnessed(node: Node, name: str) -> None:
+    """Waits until a witness has signed the present size of a log, under its present origin."""
+
+    def is_witnessed() -> bool:
+        found = state(node, name)
+        return str(found["witnessed"]).startswith(f"{found['origin']}\n{found['size']}\n")
+
+    wait_until("the witness has signed", is_witnessed)

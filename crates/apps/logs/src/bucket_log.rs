@@ -1,6 +1,7 @@
 //! The logs `_bucket.NAME`: an entry for each change of a strong bucket, with the hash of the value.
 //!
 //! An operator leaves an order. The leader of the logs watches the shards of that bucket, and stores their revisions with the entries.
+//! If the bucket has a journal, that takes the place of its only shard.
 //!
 //! Invariant: between `begin` and `end`, each change of a shard has one entry, in order, or lies within a `gap`.
 
@@ -14,12 +15,16 @@ use futures::stream::{FuturesUnordered, StreamExt};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use slipring_model::{BucketId, ClusterId, Error, ErrorKind};
+use slipring_node::accounts::{Right, check};
 use slipring_node::{Changed, Node, Watch, Watched};
 use slipring_tasks::Boxed;
 use slipring_tlog::sha256;
 use tokio::time::sleep;
 
-use crate::limits::{BATCH_BYTES_MAX, BATCH_ENTRIES_MAX, FOLLOWED_BUCKETS_MAX, INTERVAL};
+use crate::journal::{Journal, JournalEntry};
+use crate::limits::{
+    BATCH_BYTES_MAX, BATCH_ENTRIES_MAX, FOLLOWED_BUCKETS_MAX, INTERVAL, JOURNAL_PAGE_ENTRIES,
+};
 use crate::metrics::{Incident, noted};
 use crate::name::{BUCKET_LOG_PREFIX, invalid};
 use crate::note::Note;
@@ -37,6 +42,9 @@ struct Order {
     from: Vec<u64>,
     /// The same when it was withdrawn.
     until: Option<Vec<u64>>,
+    /// Whether the revisions are those of a journal. Release 0.1.2 watched every bucket.
+    #[serde(default)]
+    has_journal: bool,
 }
 
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -59,9 +67,18 @@ struct Follower<'f> {
 pub(crate) fn enable<'a>(store: &'a Store, name: &'a str) -> Boxed<'a, Result<(), Error>> {
     Boxed::new(async move {
         let bucket = store.node.bucket_named(name).ok_or_else(|| invalid("there is no such bucket"))?;
-        let (from, cluster) = (revisions(&store.node, bucket).await?, store.node.cluster());
+        let cluster = store.node.cluster();
+        let journal = store.journal(bucket);
+        let has_journal = journal.is_some();
+        let mut from = match has_journal {
+            true => check(Right::List, Some(bucket), &[], &[]).map(|()| Vec::new())?,
+            false => revisions(&store.node, bucket).await?,
+        };
         let mut orders = read_orders(store).await?;
-        match orders.value.get(name).filter(|order| (order.cluster, order.bucket) == (cluster, bucket)) {
+        let is_same = |order: &&Order| {
+            order.cluster == cluster && order.bucket == bucket && order.has_journal == has_journal
+        };
+        match orders.value.get(name).filter(is_same) {
             Some(Order { until: None, .. }) => return Ok(()),
             Some(_) => {
                 return Err(Error::new(
@@ -76,11 +93,12 @@ pub(crate) fn enable<'a>(store: &'a Store, name: &'a str) -> Boxed<'a, Result<()
             }
             None => {}
         }
+        let id = u64::from_le_bytes(store.node.random());
+        if let Some(journal) = journal {
+            from.push(journal.open(id).await?);
+        }
         let mut changed = orders.value.clone();
-        changed.insert(
-            name.to_owned(),
-            Order { id: u64::from_le_bytes(store.node.random()), cluster, bucket, from, until: None },
-        );
+        changed.insert(name.to_owned(), Order { id, cluster, bucket, from, until: None, has_journal });
         // The append creates the log, so it exists when the call returns.
         orders.append(store, &log_of(name), &[], changed).await
     })
@@ -96,7 +114,10 @@ pub(crate) fn disable<'a>(store: &'a Store, name: &'a str) -> Boxed<'a, Result<(
         else {
             return Ok(());
         };
-        order.until = Some(revisions(&store.node, order.bucket).await?);
+        order.until = Some(match order.has_journal {
+            true => vec![journal_of(store, order)?.read(0, 0).await?.revision],
+            false => revisions(&store.node, order.bucket).await?,
+        });
         orders.write(store, changed).await
     })
 }
@@ -161,9 +182,47 @@ impl Follower<'_> {
             return self.end("gone").await;
         }
         if self.progress.value.is_open {
-            self.copy_changes().await?;
+            match self.order.has_journal {
+                true => self.copy_journal().await?,
+                false => self.copy_changes().await?,
+            }
         }
         self.end("disabled").await
+    }
+
+    async fn copy_journal(&mut self) -> Result<(), Error> {
+        let journal = journal_of(self.store, self.order)?;
+        match self.order.until {
+            Some(_) => journal.close(self.order.id).await?,
+            // The order may come from a backup.
+            None => _ = journal.open(self.order.id).await?,
+        }
+        let mut copied = self.progress.value.revisions.first().copied().unwrap_or(0);
+        journal.trim(copied).await?;
+        loop {
+            let page = journal.read(copied, JOURNAL_PAGE_ENTRIES).await?;
+            let is_last = page.entries.last().is_none_or(|last| last.revision == page.revision);
+            let mut entries = Vec::new();
+            // The journal has overflowed, was closed, or was set back by a forced recovery.
+            let resumed =
+                page.entries.first().map_or(page.revision, |first| first.revision.saturating_sub(1));
+            if resumed != copied {
+                entries.push(gap(0, copied, resumed, self.store.node.wall_ms()));
+                Incident::Gap.note(&self.log);
+            }
+            copied = page.entries.last().map_or(resumed, |last| last.revision);
+            entries.extend(page.entries.into_iter().map(journal_entry));
+            if !entries.is_empty() {
+                self.advance(&entries, 0, copied).await?;
+                journal.trim(copied).await?;
+            }
+            if is_last && self.order.until.is_some() {
+                return Ok(());
+            }
+            if is_last {
+                sleep(INTERVAL).await;
+            }
+        }
     }
 
     async fn copy_changes(&mut self) -> Result<(), Error> {
@@ -182,8 +241,8 @@ impl Follower<'_> {
                 Err(error) if error.kind == ErrorKind::Conflict => {
                     let (after, at_ms) = (watch.revision(), node.wall_ms());
                     watch = node.watch(bucket, whole(shard)).await?;
-                    let gap = json!({ "type": "gap", "shard": shard, "after": after, "until": watch.revision(), "at_ms": at_ms });
-                    self.advance(&[gap], shard, watch.revision()).await?;
+                    self.advance(&[gap(shard, after, watch.revision(), at_ms)], shard, watch.revision())
+                        .await?;
                     Incident::Gap.note(&self.log);
                 }
                 Err(error) => return Err(error),
@@ -244,13 +303,32 @@ async fn next_page(shard: u8, mut watch: Watch) -> (u8, Watch, Result<Vec<Change
 }
 
 fn entry(shard: u8, Changed { key, value, expires_at, revision, .. }: &Changed, at_ms: u64) -> Value {
-    let (field, key) = str::from_utf8(key)
-        .map_or_else(|_| ("key_base64", STANDARD.encode(key)), |key| ("key", key.to_owned()));
+    let (field, key) = key_field(key);
     let Some(value) = value else {
         return json!({ "type": "delete", "shard": shard, "revision": revision, field: key, "at_ms": at_ms });
     };
     let hash = sha256(value).map(|byte| format!("{byte:02x}")).concat();
     json!({ "type": "put", "shard": shard, "revision": revision, field: key, "sha256": hash, "expires_at_ms": expires_at, "at_ms": at_ms })
+}
+
+fn journal_entry(JournalEntry { revision, key, mut fields }: JournalEntry) -> Value {
+    let (field, key) = key_field(&key);
+    fields.extend([("shard", json!(0)), ("revision", json!(revision)), (field, json!(key))]);
+    fields.into_iter().collect()
+}
+
+fn gap(shard: u8, after: u64, until: u64, at_ms: u64) -> Value {
+    json!({ "type": "gap", "shard": shard, "after": after, "until": until, "at_ms": at_ms })
+}
+
+fn key_field(key: &[u8]) -> (&'static str, String) {
+    str::from_utf8(key).map_or_else(|_| ("key_base64", STANDARD.encode(key)), |key| ("key", key.to_owned()))
+}
+
+fn journal_of(store: &Store, order: &Order) -> Result<Box<dyn Journal>, Error> {
+    store
+        .journal(order.bucket)
+        .ok_or_else(|| Error::unavailable("this node does not know the journal of the bucket"))
 }
 
 /// Whether the bucket was deleted, or a restore has brought the order from another cluster.

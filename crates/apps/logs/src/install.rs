@@ -32,6 +32,7 @@ async fn work(logs: Arc<Logs>) {
     loop {
         sleep(INTERVAL).await;
         let Some(lead) = store.lead() else { continue };
+        let store = &store.bound_to(lead.0);
         // The memory of the workers belongs to one term, because another term may follow a forced recovery.
         let term_ends = async {
             while store.lead() == Some(lead) {

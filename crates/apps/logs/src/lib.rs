@@ -3,7 +3,7 @@
 //! Reading order:
 //! - `name` has the kinds of logs, and their permissions. `store` reaches the bucket, and signs its committed answers.
 //! - `appender` joins concurrent appends. `log` is the handle for one log, and `logs` the application of a node.
-//! - `note` keeps the progress of a worker. `cluster_log` and `bucket_log` write the cluster's own logs.
+//! - `note` keeps the progress of a worker. `cluster_log` and `bucket_log` write the cluster's own logs, the latter also from a `journal`.
 //! - `witness` signs the checkpoints of other clusters, and `cosigning` collects their signatures. `install` starts the workers.
 
 mod appender;
@@ -11,6 +11,7 @@ mod bucket_log;
 mod cluster_log;
 mod cosigning;
 mod install;
+mod journal;
 mod limits;
 mod log;
 mod logs;
@@ -21,6 +22,7 @@ mod store;
 mod witness;
 
 pub use install::install;
+pub use journal::{Journal, JournalEntry, JournalPage, Journals};
 pub use limits::{BATCH_BYTES_MAX, BATCH_ENTRIES_MAX};
 pub use log::{Log, LogStatus};
 pub use logs::Logs;

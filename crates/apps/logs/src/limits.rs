@@ -14,5 +14,7 @@ pub(crate) const WAITING_BYTES_MAX: usize = 32 * 1024 * 1024;
 pub(crate) const WAIT_MAX: Duration = Duration::from_secs(2);
 /// The most buckets with a log of their changes.
 pub(crate) const FOLLOWED_BUCKETS_MAX: usize = 64;
+/// The entries of a journal in one append. They fit also if JSON needs six bytes for each byte of their keys.
+pub(crate) const JOURNAL_PAGE_ENTRIES: u32 = 128;
 /// The interval at which the workers look for work.
 pub(crate) const INTERVAL: Duration = Duration::from_secs(1);

@@ -1,6 +1,6 @@
 //! The audit logs as one node sees them.
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use futures::FutureExt;
@@ -14,6 +14,7 @@ use slipring_service::{RedisReply, Service};
 use slipring_tlog::{Tile, VerifierKey};
 
 use crate::appender::Appender;
+use crate::journal::Journals;
 use crate::log::Log;
 use crate::metrics::note_refusal;
 use crate::name::{bucket_of_rules, invalid};
@@ -40,6 +41,11 @@ impl Logs {
         node.application().ok_or_else(|| {
             Error::unavailable("this node has stopped, or has no audit logs; nothing was done")
         })
+    }
+
+    /// Lets the logs of an application's buckets copy its journals. Every node must call this when it starts.
+    pub fn add_journals(&self, journals: Weak<dyn Journals>) {
+        self.store.journals.lock().push(journals);
     }
 
     /// The log with a name, for a client. Each call checks the rights of the current caller.

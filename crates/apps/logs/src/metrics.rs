@@ -13,9 +13,11 @@ slipring_tasks::incidents! {
     Renewed = "renewed", WARN, "the audit logs may have lost entries, and continue under new origins and keys";
     Gap = "gap", WARN, "an audit log of the cluster has missed changes";
     Chore = "chore", INFO, "background work of the audit logs has failed, and will be repeated";
+    Rewritten = "rewritten", ERROR, "a log of another cluster has a new key, and lacks entries that this cluster has witnessed";
     Fork = "fork", ERROR, "a checkpoint contradicts the one that its witness has signed";
 }
 
+#[derive(Clone)]
 pub(crate) struct Metrics {
     pub(crate) appended: Counter,
     pub(crate) signed: Counter,

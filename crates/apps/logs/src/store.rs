@@ -5,7 +5,7 @@
 //! Invariant: a node signs only a tree from a reply, with the era of that reply. A reply leaves its shard after the commit.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -18,6 +18,7 @@ use slipring_service::Service;
 use slipring_tasks::Boxed;
 use slipring_tlog::{Hash, SignedCheckpoint, Signer};
 
+use crate::journal::{Journal, Journals};
 use crate::metrics::{Incident, Metrics};
 
 /// The name of the bucket that the first use of a log creates.
@@ -26,6 +27,9 @@ pub const BUCKET: &str = "audit-logs";
 pub(crate) struct Store {
     pub(crate) node: Node,
     pub(crate) metrics: Metrics,
+    pub(crate) journals: Mutex<Vec<Weak<dyn Journals>>>,
+    /// See [`Store::bound_to`].
+    bound: Option<BucketId>,
     /// The latest key of each log.
     signers: Mutex<BTreeMap<String, (Era, Arc<Signer>)>>,
 }
@@ -40,7 +44,28 @@ pub(crate) struct Signed {
 
 impl Store {
     pub(crate) fn new(node: &Node) -> Self {
-        Self { node: node.clone(), metrics: Metrics::register(node), signers: Mutex::default() }
+        Self {
+            node: node.clone(),
+            metrics: Metrics::register(node),
+            journals: Mutex::default(),
+            bound: None,
+            signers: Mutex::default(),
+        }
+    }
+
+    /// The store for the workers of one bucket. After its deletion, they must not create a new bucket in the way of a restore.
+    pub(crate) fn bound_to(&self, bucket: BucketId) -> Self {
+        Self {
+            node: self.node.clone(),
+            metrics: self.metrics.clone(),
+            journals: Mutex::new(self.journals.lock().clone()),
+            bound: Some(bucket),
+            signers: Mutex::default(),
+        }
+    }
+
+    pub(crate) fn journal(&self, bucket: BucketId) -> Option<Box<dyn Journal>> {
+        self.journals.lock().iter().find_map(|journals| journals.upgrade()?.of(bucket))
     }
 
     /// The first bucket of the service. So an operator can create it with another name, or with more copies.
@@ -64,7 +89,7 @@ impl Store {
             let nothing = |answer| Ok(Reply { answer, era: None, is_renewed: false, appends: 0 });
             // Until a cluster has its authority, its members may have different secrets.
             self.node.layout().trust().ok_or_else(no_authority)?;
-            let bucket = match (self.bucket(), &request) {
+            let bucket = match (self.bound.or_else(|| self.bucket()), &request) {
                 (Some(bucket), _) => bucket,
                 (None, Request::Append { .. } | Request::ChangeNote(_)) => self.create().await?,
                 (None, Request::Read(..)) => return nothing(Answer::NoLog),

@@ -1,5 +1,8 @@
 //! This cluster as a witness: it signs a checkpoint of another cluster only if that extends the last one that it has signed.
 //!
+//! A restore gives a log a new origin, and may lose entries. The witness signs that origin too, but raises an alert if its first
+//! checkpoint does not extend the last one of the previous origin.
+//!
 //! Invariant: the checkpoint is committed to the note of its origin before the signature leaves.
 //! Source: c2sp.org/tlog-witness. The federation proves the sender, so the first key for an origin is trusted.
 
@@ -45,11 +48,23 @@ struct Seen {
     root: Hash,
 }
 
+/// The last two origins of a log.
+#[derive(Default, Serialize, Deserialize)]
+struct Origins {
+    latest: Option<String>,
+    /// The predecessor until a checkpoint of `latest` is stored.
+    previous: Option<String>,
+}
+
 pub(crate) async fn answer(store: &Store, cluster: ClusterId, question: &str) -> Result<Verdict, Error> {
     let (key, proof) =
         authenticate(cluster, question).inspect_err(|error| Incident::Invalid.note(&error.message))?;
-    let mut note = Note::<Option<Seen>>::read(store, format!("witnessed/{}", key.name())).await?;
-    match judge(note.value.as_ref(), &key, &proof) {
+    let mut note = read_seen(store, key.name()).await?;
+    let judged = match predecessor(store, key.name(), note.value.is_none()).await? {
+        Some(predecessor) => judge_renewal(&predecessor, &key, &proof),
+        None => judge(note.value.as_ref(), &key, &proof),
+    };
+    match judged {
         Ok(seen) if note.value.as_ref() == Some(&seen) => {}
         Ok(seen) => note.write(store, Some(seen)).await?,
         Err(Verdict::Fork) => {
@@ -64,6 +79,50 @@ pub(crate) async fn answer(store: &Store, cluster: ClusterId, question: &str) ->
         key: witness.key().to_string(),
         line: witness.cosign(&proof.checkpoint, store.node.wall_ms() / 1_000),
     })
+}
+
+async fn read_seen(store: &Store, origin: &str) -> Result<Note<Option<Seen>>, Error> {
+    Note::read(store, format!("witnessed/{origin}")).await
+}
+
+/// Notes the origin of a log. For a new origin, returns the last checkpoint that this cluster has signed for the log.
+async fn predecessor(store: &Store, origin: &str, is_new: bool) -> Result<Option<Seen>, Error> {
+    let log = origin.rsplit_once('/').map_or(origin, |(log, _era)| log);
+    let mut origins = Note::<Origins>::read(store, format!("origins/{log}")).await?;
+    if !is_new && origins.value.latest.is_some() {
+        return Ok(None);
+    }
+    let mut previous = None;
+    let mut seen = None;
+    for candidate in [&origins.value.latest, &origins.value.previous] {
+        if let Some(earlier) = candidate
+            && seen.is_none()
+        {
+            seen = read_seen(store, earlier).await?.value;
+            previous = Some(earlier.clone());
+        }
+    }
+    if origins.value.latest.as_deref() != Some(origin) {
+        origins.write(store, Origins { latest: Some(origin.to_owned()), previous }).await?;
+    }
+    Ok(seen)
+}
+
+/// As [`judge`], for the first checkpoint of a log under a new origin.
+fn judge_renewal(old: &Seen, key: &VerifierKey, proof: &ConsistencyProof) -> Result<Seen, Verdict> {
+    let new = proof.checkpoint.claimed();
+    if new.size >= old.size && proof.old_size != old.size {
+        return Err(Verdict::Knows(old.size));
+    }
+    if !tree::is_consistent((old.size, old.root), (new.size, new.root), &proof.hashes) {
+        Incident::Rewritten.note(format_args!(
+            "{} does not begin with the {} entries of {}; ask its operators whether they have restored or deleted it",
+            new.origin.escape_debug(),
+            old.size,
+            old.key.escape_debug()
+        ));
+    }
+    Ok(Seen { key: key.to_string(), size: new.size, root: new.root })
 }
 
 fn authenticate(cluster: ClusterId, question: &str) -> Result<(VerifierKey, ConsistencyProof), Error> {

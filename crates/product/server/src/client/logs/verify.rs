@@ -38,6 +38,9 @@ pub(crate) struct Verifying {
     /// A file with an earlier checkpoint or proof. The log must still begin with its entries.
     #[arg(long, value_name = "FILE", value_parser = FILE)]
     since: Option<PathBuf>,
+    /// The key that has signed the file of --since, if a restore or a recovery has changed the key of the log.
+    #[arg(long, value_name = "KEY", requires = "since")]
+    since_key: Option<VerifierKey>,
     /// The key of a witness that must have signed the checkpoint. May be repeated.
     #[arg(long, value_name = "KEY")]
     witness: Vec<VerifierKey>,
@@ -57,8 +60,9 @@ impl Verifying {
     pub(super) fn run(&self, client: &Client) -> anyhow::Result<()> {
         let log = self.log.as_deref().unwrap_or_default();
         let key = self.log_key.clone().map_or_else(|| key_of_node(client, log), Ok)?;
-        let since = self.since.as_deref().map(|file| earlier(file, &key).context("--since")).transpose()?;
-        let Verified { checkpoint, sentence, mut fields } = match &self.proof {
+        let since =
+            self.since.as_deref().map(|file| self.earlier(file, &key).context("--since")).transpose()?;
+        let Verified { checkpoint, mut sentence, mut fields } = match &self.proof {
             Some(file) => self.check_proof(&read(file).context("--proof")?, &key, since.as_ref())?,
             None => {
                 check_log((client, log), (&key, !self.witness.is_empty()), since.as_ref(), &mut |_| Ok(()))?
@@ -70,11 +74,37 @@ impl Verifying {
                 .with_context(|| format!("the witness {} is missing", witness.name()))?;
         }
         let Checkpoint { origin, size, .. } = checkpoint.claimed();
+        if let Some(old) = since.filter(|old| old.origin != *origin) {
+            sentence += &format!(" since {}, which had another key", visible(&old.origin));
+            if self.since_key.is_none() {
+                sentence += " (to check the earlier signature too, give --since-key)";
+            }
+            fields.insert("old_origin".to_owned(), json!(old.origin));
+        }
         fields.extend(
             [("ok", json!(true)), ("origin", json!(origin)), ("size", json!(size))]
                 .map(|(name, value)| (name.to_owned(), value)),
         );
         print(client, &fields.into(), &format!("ok: {origin} has {size} entries, and {sentence}"))
+    }
+
+    /// The checkpoint in a file, which may also be a proof.
+    fn earlier(&self, file: &Path, key: &VerifierKey) -> anyhow::Result<Checkpoint> {
+        let text = read(file)?;
+        let of_proof = text.parse().map(|proof: InclusionProof| proof.checkpoint);
+        let of_proof = of_proof.or_else(|_| text.parse().map(|proof: ConsistencyProof| proof.checkpoint));
+        let signed: SignedCheckpoint = of_proof.or_else(|_| text.parse())?;
+        let origin = signed.claimed().origin.as_str();
+        let is_renewed =
+            origin != key.name() && log_name(origin).is_some_and(|log| Some(log) == log_name(key.name()));
+        let old = match &self.since_key {
+            Some(old_key) => signed.verify(old_key)?,
+            // The hashes alone prove that the log begins with the tree in this file, whoever has signed it.
+            None if is_renewed => signed.claimed(),
+            None => signed.verify(key)?,
+        };
+        ensure!(is_renewed || origin == key.name(), "the checkpoint belongs to another log");
+        Ok(old.clone())
     }
 
     fn check_proof(
@@ -91,7 +121,10 @@ impl Verifying {
             );
             let proof: ConsistencyProof = text.parse().context(WRONG)?;
             let old = since.context("this proof needs the earlier checkpoint; name its file with --since")?;
-            proof.verify(key, old).context(WRONG)?;
+            // `earlier` has accepted the origin, which a restore may have changed.
+            let mut old = old.clone();
+            key.name().clone_into(&mut old.origin);
+            proof.verify(key, &old).context(WRONG)?;
             let fields = Map::from_iter([("old_size".to_owned(), json!(old.size))]);
             return Ok(Verified {
                 checkpoint: proof.checkpoint,
@@ -133,7 +166,7 @@ fn check_log(
     let checkpoint: SignedCheckpoint = note.parse().context("the checkpoint is malformed")?;
     let head = checkpoint
         .verify(key)
-        .context("the log fails the check, or has a new key since a restore or a recovery")?;
+        .context("the log fails the check, or has a new key since a restore or a recovery (`slipring log key` shows it)")?;
     let (mut tree, bar) = (Frontier::default(), ProgressBar::new(head.size));
     let is_old = |tree: &Frontier| since.is_none_or(|old| old.size == tree.size() && old.root == tree.root());
     let mut has_old = is_old(&tree);
@@ -172,12 +205,9 @@ fn key_of_node(client: &Client, log: &str) -> anyhow::Result<VerifierKey> {
     Ok(key)
 }
 
-/// The checkpoint in a file, which may also be a proof.
-fn earlier(file: &Path, key: &VerifierKey) -> anyhow::Result<Checkpoint> {
-    let text = read(file)?;
-    let of_proof = text.parse().map(|proof: InclusionProof| proof.checkpoint);
-    let of_proof = of_proof.or_else(|_| text.parse().map(|proof: ConsistencyProof| proof.checkpoint));
-    Ok(of_proof.or_else(|_| text.parse())?.verify(key)?.clone())
+/// The name in an origin of the form `slipring/CLUSTER/LOG/ERA`. A restore may change both other parts.
+fn log_name(origin: &str) -> Option<&str> {
+    origin.strip_prefix("slipring/")?.split('/').nth(1)
 }
 
 /// A shell may have removed the last line break, or added one.

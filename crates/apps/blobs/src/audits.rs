@@ -15,7 +15,7 @@ use slipring_model::{Error, ErrorKind};
 use crate::catalog::{Damage, Records};
 use crate::ledger::Tally;
 use crate::limits::{PATIENCE, TICK};
-use crate::message::Question;
+use crate::message::{Purpose, Question};
 use crate::metrics::Incident;
 use crate::site::Site;
 
@@ -77,7 +77,7 @@ async fn judge(
             Ok(true) => return Ok(Tally { passed: 1, ..Tally::default() }),
             Ok(false) => return Err(Damage::WrongPiece),
             Err(error) if error.kind == ErrorKind::Corrupt => return Err(Damage::Missing),
-            Err(_) if records.site.peers.offer(shard.node, 0).await.is_err() => {
+            Err(_) if records.site.peers.offer(shard.node, Purpose::Ordinary, 0).await.is_err() => {
                 return Ok(Tally { absent: 1, ..Tally::default() });
             }
             Err(_) => tokio::time::sleep(TICK).await,

@@ -5,16 +5,18 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use slipring_catalog::{Catalog, Condition, Id};
+use slipring_catalog::{Actor, Catalog, Condition, Id};
 use slipring_model::{Error, ErrorKind};
 use slipring_service::Service;
 
 use crate::bucket::BlobBucket;
 use crate::catalog::Records;
 use crate::error::BlobError;
-use crate::limits::LIST_MAX;
+use crate::limits::{INLINE_BYTES_MAX, LIST_MAX};
 use crate::message::{Question, encode};
+use crate::reader::Blob;
 use crate::site::Site;
+use crate::snapshot::{self, Snapshots};
 use crate::step::{STEP_BYTES, Step};
 use crate::writer::Writer;
 
@@ -29,11 +31,15 @@ pub fn question(step: Step) -> Bytes {
     encode(&Question::Backup(step))
 }
 
-/// The uploads of restores on this node, each with the time of its last step.
+/// The backups and restores that use this node.
 #[derive(Default)]
-pub(crate) struct Restores(Mutex<BTreeMap<Id, (u64, Writer)>>);
+pub(crate) struct Backups {
+    /// The uploads of restores, each with the time of its last step.
+    uploads: Mutex<BTreeMap<Id, (u64, Writer)>>,
+    snapshots: Snapshots,
+}
 
-impl Restores {
+impl Backups {
     pub(crate) async fn take(&self, site: &Arc<Site>, step: Step, data: Bytes) -> Result<Bytes, BlobError> {
         let open = |bucket| BlobBucket(Records { site: Arc::clone(site), bucket });
         Ok(match step {
@@ -41,32 +47,35 @@ impl Restores {
                 let listing = open(bucket).list(&[], &from, LIST_MAX).await?;
                 encode(&(listing.blobs, listing.next))
             }
-            Step::Describe(bucket, name) => {
-                let blob = open(bucket).open(name).await?;
-                encode(&blob.map(|blob| {
-                    (blob.extents().iter().map(|extent| extent.bytes).collect::<Vec<_>>(), blob.info)
-                }))
-            }
+            Step::Describe(bucket, name) => describe(open(bucket).open(name).await?),
             Step::Read(bucket, name, root, offset) => {
                 let blob = open(bucket).open(name).await?.filter(|blob| blob.info.root == root);
-                let Some(mut reader) = blob.map(|blob| blob.read(offset..offset.saturating_add(STEP_BYTES)))
-                else {
-                    return Ok(encode(&None::<Bytes>));
-                };
-                let mut all = Vec::new();
-                while let Some(bytes) = reader.next().await? {
-                    site.node.in_background(false, || all.extend_from_slice(&bytes)).await;
-                }
-                encode(&Some(Bytes::from(all)))
+                read(site, blob, offset).await?
             }
+            Step::Pin(bucket, id) => encode(&snapshot::begin(&open(bucket).0, id).await?),
+            Step::ListAt(bucket, id, from) => {
+                let listing = self.snapshots.list(&open(bucket).0, id, from).await?;
+                encode(&(listing.blobs, listing.next))
+            }
+            Step::DescribeAt(bucket, id, name) => {
+                describe(self.snapshots.open(&open(bucket).0, id, name).await?)
+            }
+            Step::ReadAt(bucket, id, name, offset) => {
+                read(site, self.snapshots.open(&open(bucket).0, id, name).await?, offset).await?
+            }
+            Step::Unpin(bucket, id) => encode(&snapshot::end(&open(bucket).0, id).await?),
+            Step::Settings(bucket) => encode(&open(bucket).settings().await?),
+            Step::Configure(bucket, settings) => encode(&open(bucket).configure(settings).await?),
             Step::Write { blob: (bucket, name), upload, offset, ends_extent, end } => {
-                let waiting = self.0.lock().remove(&upload).map(|(_, writer)| writer);
+                let waiting = self.uploads.lock().remove(&upload).map(|(_, writer)| writer);
                 let writer = if offset == 0 { Some(open(bucket).writer(name)?) } else { waiting };
                 let Some(mut writer) = writer.filter(|writer| writer.bytes() == offset) else {
                     return Ok(encode(&false));
                 };
+                writer.actor = Actor::Restore;
                 writer.write(data).await?;
-                if ends_extent {
+                // The command of release 0.1.2 ends no extent of up to 64 KiB.
+                if ends_extent || end.is_some() && writer.bytes() > INLINE_BYTES_MAX as u64 {
                     writer.end_extent().await?;
                 }
                 match end {
@@ -86,9 +95,24 @@ impl Restores {
     }
 
     fn keep(&self, upload: Id, waiting: (u64, Writer)) {
-        let mut uploads = self.0.lock();
+        let mut uploads = self.uploads.lock();
         let oldest = uploads.iter().min_by_key(|(_, (at_ms, _))| *at_ms).map(|(id, _)| *id);
         oldest.filter(|_| uploads.len() >= UPLOADS_MAX).and_then(|id| uploads.remove(&id));
         uploads.insert(upload, waiting);
     }
+}
+
+fn describe(blob: Option<Blob>) -> Bytes {
+    let sizes = |blob: &Blob| blob.extents().iter().map(|extent| extent.bytes).collect::<Vec<_>>();
+    encode(&blob.map(|blob| (sizes(&blob), blob.info)))
+}
+
+async fn read(site: &Site, blob: Option<Blob>, offset: u64) -> Result<Bytes, BlobError> {
+    let Some(blob) = blob else { return Ok(encode(&None::<Bytes>)) };
+    let mut reader = blob.read(offset..offset.saturating_add(STEP_BYTES));
+    let mut all = Vec::new();
+    while let Some(bytes) = reader.next().await? {
+        site.node.in_background(false, || all.extend_from_slice(&bytes)).await;
+    }
+    Ok(encode(&Some(Bytes::from(all))))
 }

@@ -1,19 +1,20 @@
 //! The application on one node: its buckets, its answers to other nodes, and its workers.
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use slipring_catalog::{CATALOG, Catalog, Request};
+use slipring_logs::{Journals, Logs};
 use slipring_model::{BucketId, BucketName, BucketPolicy, Error, ErrorKind};
-use slipring_node::accounts::{Right, check};
+use slipring_node::accounts::{Right, check, check_add};
 use slipring_node::{Application, Builder, Node};
 use slipring_ring::{Changes, Command, NodeChange, NodeState};
 use slipring_service::{RedisReply, Service};
 use tokio::sync::oneshot;
 
-use crate::backup::Restores;
+use crate::backup::Backups;
 use crate::bucket::BlobBucket;
 use crate::catalog::Records;
 use crate::dropped::DroppedUploads;
@@ -22,13 +23,14 @@ use crate::files::ShardFiles;
 use crate::holder::Holder;
 use crate::ledger::Ledger;
 use crate::limits::{DEFAULT_BUCKET, TICK};
-use crate::message::{Question, decode, encode};
+use crate::message::{Purpose, Question, decode, encode};
 use crate::metrics::Metrics;
 use crate::peers::Peers;
+use crate::pins::Pins;
 use crate::site::Site;
 use crate::status::{self, BlobStatus, Report};
 use crate::survey::Surveyor;
-use crate::{audits, credits, sweep, tidy};
+use crate::{audits, credits, expiry, journal, leases, sweep, tidy};
 
 /// The records must survive as many losses as the shards, which is two.
 const RECORD_COPIES: u8 = 5;
@@ -55,17 +57,20 @@ impl Default for Settings {
 pub struct Blobs {
     site: Arc<Site>,
     surveyor: Arc<Surveyor>,
-    restores: Restores,
+    backups: Backups,
 }
 
 /// Adds blobs to a node that keeps its shards in `files`. The workers stay idle until the cluster has a bucket of blobs.
+///
+/// Changes of blobs can be logged only if the audit logs were installed before.
 #[must_use]
 pub fn install(builder: Builder, files: Arc<dyn ShardFiles>, settings: Settings) -> Builder {
     builder.built_in(&CATALOG).on_start(move |node| {
         let site = Arc::new(Site {
             node: node.clone(),
             peers: Peers::new(node.clone()),
-            holder: Holder::new(node.clone(), files),
+            holder: Holder::new(node.clone(), files, settings.repair_after),
+            pins: Pins::default(),
             metrics: Metrics::register(node),
             dropped: DroppedUploads::default(),
             repair_after: settings.repair_after,
@@ -74,11 +79,17 @@ pub fn install(builder: Builder, files: Arc<dyn ShardFiles>, settings: Settings)
         let blobs = Arc::new(Blobs {
             surveyor: Arc::new(Surveyor::new(Arc::clone(&site))),
             site: Arc::clone(&site),
-            restores: Restores::default(),
+            backups: Backups::default(),
         });
         node.add_application(&blobs);
+        if let Ok(logs) = Logs::of(node) {
+            logs.add_journals(Arc::downgrade(&site) as Weak<dyn Journals>);
+        }
+        node.run_worker("pins of blobs", leases::run(Arc::clone(&site)));
+        node.run_worker("disk of shards", sweep::watch_disk(Arc::clone(&site)));
         node.run_worker("trash of blobs", tidy::run(Arc::clone(&site)));
         node.run_worker("failed uploads of blobs", tidy::end_failed_uploads(Arc::clone(&site)));
+        node.run_worker("expiry of blobs", expiry::run(Arc::clone(&site)));
         node.run_worker("sweep of shards", sweep::run_sweep(Arc::clone(&site)));
         node.run_worker("scrub of shards", sweep::run_scrub(Arc::clone(&site)));
         node.run_worker("audits of shards", audits::run(Arc::clone(&site)));
@@ -135,7 +146,7 @@ impl Blobs {
         };
         if name == DEFAULT_BUCKET {
             // No rule for buckets contains one that does not exist yet.
-            check(Right::Write, Some(BucketId(u32::MAX)), &[], &[])?;
+            check_add(Some(BucketId(u32::MAX)), &[])?;
             node.create_application_bucket(name, policy).await?;
         } else {
             node.propose(Command::CreateBucket { name: parsed, policy }).await?;
@@ -159,6 +170,7 @@ impl Blobs {
         check(Right::Manage, None, &[], &[])?;
         let Some(bucket) = self.bucket(name) else { return Ok(false) };
         bucket.0.call(Request::Close { for_ms: CLOSED_MS }).await?;
+        journal::drain(&bucket.0).await?;
         self.site.node.propose(Command::DeleteBucket { name: parse(name)? }).await?;
         self.site.node.await_members().await;
         Ok(true)
@@ -185,23 +197,42 @@ impl Blobs {
     async fn serve(&self, question: Question, data: Bytes) -> Result<Bytes, Error> {
         let Site { node, holder, metrics, peers, findings, .. } = &*self.site;
         Ok(match question {
-            Question::Accepts(bytes) => encode(&holder.accepts(bytes).await?),
-            Question::Write { incarnation, .. } if incarnation != node.incarnation() => {
+            Question::Accepts(bytes) => encode(&holder.accepts(Purpose::Ordinary, bytes).await?),
+            Question::AcceptsFor(purpose, bytes) => encode(&holder.accepts(purpose, bytes).await?),
+            Question::Write { incarnation, .. } | Question::WriteWidened { incarnation, .. }
+                if incarnation != node.incarnation() =>
+            {
                 return Err(Error::new(ErrorKind::Conflict, "the node has restarted during the upload"));
             }
             Question::Write { file, offset, is_last, .. } => {
-                encode(&holder.write((file, offset), data, is_last).await?)
+                encode(&holder.write((file, offset), data, is_last, Purpose::Ordinary).await?)
+            }
+            Question::WriteWidened { file, offset, is_last, .. } => {
+                encode(&holder.write((file, offset), data, is_last, Purpose::Widening).await?)
             }
             Question::Read(file, place) => holder.read(file, place).await?,
             Question::Sizes(files) => encode(&holder.sizes(files).await?),
             Question::Remove(files) => encode(&metrics.removed.inc_by(holder.remove(files).await?)),
             Question::Report => {
-                let refusal = holder.accepts(0).await.flatten().err().map(|error| error.to_string());
-                let report =
-                    Report { usage: holder.usage(), refusal, censuses: self.surveyor.latest().await };
+                let fault = holder.fault().await;
+                let refusal = match &fault {
+                    Some(fault) => Some(fault.to_string()),
+                    None => holder
+                        .accepts(Purpose::Ordinary, 0)
+                        .await
+                        .flatten()
+                        .err()
+                        .map(|error| error.to_string()),
+                };
+                let report = Report {
+                    usage: holder.usage(),
+                    refusal,
+                    has_disk_fault: fault.is_some(),
+                    censuses: self.surveyor.latest().await,
+                };
                 serde_json::to_vec(&report).expect("a report is plain data").into()
             }
-            Question::Backup(step) => self.restores.take(&self.site, step, data).await?,
+            Question::Backup(step) => self.backups.take(&self.site, step, data).await?,
             Question::Findings(distrusted) => {
                 metrics.is_distrusted.set(distrusted.contains(&node.id()).into());
                 *peers.distrusted.lock() = distrusted;

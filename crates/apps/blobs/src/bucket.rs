@@ -3,12 +3,13 @@
 use bytes::Bytes;
 use slipring_catalog::{Answer, Attributes, Condition, Id, Info, Part, Request, Totals, Upload};
 use slipring_model::{BucketId, Error, ErrorKind};
-use slipring_node::accounts::{KeyUse, Right, check, sees};
+use slipring_node::accounts::{KeyUse, Right, WriteScope, check, check_add, sees};
 
-use crate::catalog::Records;
+use crate::catalog::{Records, current_actor};
 use crate::error::{BlobError, wrong_answer};
 use crate::limits::{LIST_MAX, NAME_BYTES_MAX, PARTS_MAX};
 use crate::reader::Blob;
+use crate::write_access::within_scope;
 use crate::writer::{Writer, check_attributes};
 
 /// A bucket of blobs. A name is any 1 to 1,024 bytes, and never a path on a disk.
@@ -52,7 +53,8 @@ impl BlobBucket {
 
     /// Begins an upload of any size.
     pub fn writer(&self, name: impl Into<Bytes>) -> Result<Writer, BlobError> {
-        Ok(Writer::new(self.0.clone(), self.written(name)?, None))
+        let (name, scope) = self.added(name)?;
+        Ok(Writer::new(self.0.clone(), name, None, scope))
     }
 
     /// The present blob with a name.
@@ -66,7 +68,8 @@ impl BlobBucket {
 
     /// Deletes a blob if it meets a condition. Returns whether the name had one.
     pub async fn delete(&self, name: impl Into<Bytes>, condition: Condition) -> Result<bool, BlobError> {
-        Ok(self.0.call(Request::Delete { name: self.written(name)?, condition }).await? != Answer::Info(None))
+        let request = Request::Delete { name: self.written(name)?, condition };
+        Ok(self.0.change(current_actor(), request).await? != Answer::Info(None))
     }
 
     /// Up to `limit` blobs with a prefix, from the name `from` on. A page has at most 1,000.
@@ -99,9 +102,10 @@ impl BlobBucket {
         name: impl Into<Bytes>,
         attributes: Attributes,
     ) -> Result<Id, BlobError> {
-        check_attributes(&attributes)?;
+        let (name, _) = self.added(name)?;
+        check_attributes(&self.0, &attributes)?;
         let id = Id(self.0.site.node.random());
-        self.0.call(Request::BeginUpload { id, name: self.written(name)?, attributes }).await.map(|_| id)
+        self.0.call(Request::BeginUpload { id, name, attributes }).await.map(|_| id)
     }
 
     /// Begins to write the part with a number from 1 to 10,000. It replaces an earlier one with that number.
@@ -116,9 +120,9 @@ impl BlobBucket {
                 Error::new(ErrorKind::Invalid, format!("a part has a number from 1 to {PARTS_MAX}")).into()
             );
         }
-        let name = name.into();
+        let (name, scope) = self.added(name)?;
         self.parts(name.clone(), upload, 0, 0).await?;
-        Ok(Writer::new(self.0.clone(), name, Some((upload, number))))
+        Ok(Writer::new(self.0.clone(), name, Some((upload, number)), scope))
     }
 
     /// An upload, and up to `limit` of its parts from the number `from` on. Only an empty page is the last one.
@@ -129,8 +133,8 @@ impl BlobBucket {
         from: u32,
         limit: usize,
     ) -> Result<(Upload, Vec<Part>), BlobError> {
-        let request =
-            Request::Parts { upload, name: self.written(name)?, from, limit: limit.min(LIST_MAX) as u32 };
+        let (name, _) = self.added(name)?;
+        let request = Request::Parts { upload, name, from, limit: limit.min(LIST_MAX) as u32 };
         let Answer::Parts(upload, parts) = self.0.call(request).await? else {
             return Err(wrong_answer().into());
         };
@@ -159,15 +163,21 @@ impl BlobBucket {
         attributes: Attributes,
         condition: Condition,
     ) -> Result<Info, BlobError> {
-        check_attributes(&attributes)?;
-        let request = Request::Complete { upload, name: self.written(name)?, parts, attributes, condition };
-        let Answer::Info(Some(info)) = self.0.call(request).await? else { return Err(wrong_answer().into()) };
+        let (name, scope) = self.added(name)?;
+        check_attributes(&self.0, &attributes)?;
+        let write = |condition| {
+            self.0.change(current_actor(), Request::Complete { upload, name, parts, attributes, condition })
+        };
+        let Answer::Info(Some(info)) = within_scope(scope, condition, write).await? else {
+            return Err(wrong_answer().into());
+        };
         Ok(info)
     }
 
     /// Ends an upload without a blob.
     pub async fn abort(&self, name: impl Into<Bytes>, upload: Id) -> Result<(), BlobError> {
-        self.0.call(Request::Abort { upload, name: self.written(name)? }).await.map(drop)
+        let (name, _) = self.added(name)?;
+        self.0.call(Request::Abort { upload, name }).await.map(drop)
     }
 
     pub(crate) async fn totals(&self) -> Result<Totals, Error> {
@@ -177,15 +187,25 @@ impl BlobBucket {
         Ok(totals)
     }
 
-    fn written(&self, name: impl Into<Bytes>) -> Result<Bytes, BlobError> {
+    /// Checks the name of an upload, which an add-only caller may make too.
+    fn added(&self, name: impl Into<Bytes>) -> Result<(Bytes, WriteScope), BlobError> {
+        let name = name.into();
+        check_name(&name)?;
+        let scope = check_add(Some(self.id()), &[(&name, KeyUse::WRITES)])?;
+        Ok((name, scope))
+    }
+
+    pub(crate) fn written(&self, name: impl Into<Bytes>) -> Result<Bytes, BlobError> {
         self.checked(name.into(), Right::Write, KeyUse::WRITES)
     }
 
     fn checked(&self, name: Bytes, right: Right, used: KeyUse) -> Result<Bytes, BlobError> {
-        if !(1..=NAME_BYTES_MAX).contains(&name.len()) {
-            return Err(BlobError::Name);
-        }
+        check_name(&name)?;
         check(right, Some(self.id()), &[(&name, used)], &[])?;
         Ok(name)
     }
+}
+
+fn check_name(name: &[u8]) -> Result<(), BlobError> {
+    if (1..=NAME_BYTES_MAX).contains(&name.len()) { Ok(()) } else { Err(BlobError::Name) }
 }

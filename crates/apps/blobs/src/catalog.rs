@@ -2,10 +2,12 @@
 
 use std::sync::Arc;
 
-use slipring_catalog::{Answer, CATALOG, Call, Coding, Extent, ExtentId, KEY, Refusal, Request, ShardId};
+use slipring_catalog::{
+    Actor, Answer, CATALOG, Call, Coding, Extent, ExtentId, KEY, Refusal, Request, ShardId,
+};
 use slipring_model::{BucketId, Error};
 use slipring_node::CallOptions;
-use slipring_node::accounts::with_all_rights;
+use slipring_node::accounts::{current_caller, with_all_rights};
 use slipring_tasks::Boxed;
 
 use crate::error::{BlobError, wrong_answer};
@@ -47,6 +49,21 @@ impl Records {
             Answer::Refused(refusal) => Err(refusal.into()),
             answer => Ok(answer),
         }
+    }
+
+    /// Fails while a member could not serve bucket settings, or would drop tags when it copies a blob.
+    pub(crate) fn check_settings_known(&self) -> Result<(), Error> {
+        if self.site.is_upgraded() {
+            return Ok(());
+        }
+        let message =
+            "some members run a release without tags and bucket settings; nothing was changed: upgrade them";
+        Err(Error::new(slipring_model::ErrorKind::Invalid, message))
+    }
+
+    /// As [`Records::call`], for a request that the audit log may record.
+    pub(crate) async fn change(&self, actor: Actor, request: Request) -> Result<Answer, BlobError> {
+        self.call(if self.site.is_upgraded() { request.by(actor) } else { request }).await
     }
 
     pub(crate) async fn extents(&self, request: Request) -> Result<Vec<(ExtentId, Extent)>, Error> {
@@ -94,5 +111,15 @@ impl Records {
 
     pub(crate) fn file(&self, extent: ExtentId, shard: ShardId) -> FileId {
         FileId { bucket: self.bucket, extent, tag: shard.tag }
+    }
+}
+
+/// The caller of the current request, for the audit log.
+pub(crate) fn current_actor() -> Actor {
+    match current_caller() {
+        Some(caller) => {
+            Actor::Client { user: caller.name().to_owned(), address: caller.address().to_owned() }
+        }
+        None => Actor::Library,
     }
 }

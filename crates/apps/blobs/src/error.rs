@@ -1,6 +1,6 @@
 //! The failures of requests on blobs.
 
-use slipring_catalog::Refusal;
+use slipring_catalog::{Refusal, SNAPSHOTS_MAX};
 use slipring_model::{Error, ErrorKind};
 
 use crate::limits::NAME_BYTES_MAX;
@@ -46,6 +46,17 @@ impl From<Refusal> for BlobError {
             Refusal::Part(number) => Self::Part(number),
             Refusal::NotEmpty => Self::NotEmpty,
             Refusal::Closed => Error::unavailable("the bucket is being deleted; nothing was changed").into(),
+            Refusal::NoSnapshot => Error::new(
+                ErrorKind::Conflict,
+                "the snapshot of the blobs has expired; begin the backup again",
+            )
+            .into(),
+            Refusal::TooManySnapshots => {
+                let message = format!(
+                    "{SNAPSHOTS_MAX} backups are reading this bucket, or were interrupted; try again in ten minutes"
+                );
+                Error::new(ErrorKind::Overloaded, message).into()
+            }
             Refusal::TooLarge => Self::TooLarge,
             Refusal::Abandoned => Error::unavailable(
                 "the upload made no progress for too long, and was abandoned; send it again",

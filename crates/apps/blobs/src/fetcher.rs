@@ -65,7 +65,9 @@ impl Fetcher {
                 code.shards()
             );
             let error = match self.met_silence {
-                true => Error::unavailable(format!("{problem} can be read; start the nodes that are down")),
+                true => Error::unavailable(format!(
+                    "{problem} can be read; start the nodes that are down, and see `slipring blob status`"
+                )),
                 false => Error::new(
                     ErrorKind::Corrupt,
                     format!("{problem} are whole; restore the blob from a backup"),
@@ -78,6 +80,17 @@ impl Fetcher {
 
     async fn attempt(&mut self, wanted: Range<usize>) -> Option<(Vec<Bytes>, Table)> {
         let table = self.table().await?;
+        let chunks = if table.shape.is_sliced() {
+            let slices = self.pieces(&table, 0..table.shape.code.data()).await?;
+            table.join(&slices)?.get(wanted)?.to_vec()
+        } else {
+            self.pieces(&table, wanted).await?
+        };
+        Some((chunks, table))
+    }
+
+    /// The first data pieces of a range.
+    async fn pieces(&mut self, table: &Table, wanted: Range<usize>) -> Option<Vec<Bytes>> {
         let (shape, data) = (table.shape, table.shape.code.data());
         let first = wanted.start / data;
         let wanted = wanted.start..wanted.end.min((first + BATCH_STRIPES) * data);
@@ -94,7 +107,7 @@ impl Fetcher {
             .filter(|shard| self.doubt(*shard) == 0)
             .map(|shard| (shard, own_stripes(shard)))
             .collect();
-        self.fill(&table, &mut grid, direct, SHORT_PATIENCE).await;
+        self.fill(table, &mut grid, direct, SHORT_PATIENCE).await;
         for patience in [SHORT_PATIENCE, PATIENCE] {
             let mut others = self.order();
             while let lack @ 1.. = grid.lack(&wanted, data) {
@@ -104,7 +117,7 @@ impl Fetcher {
                 if next.is_empty() {
                     break;
                 }
-                self.fill(&table, &mut grid, next, patience).await;
+                self.fill(table, &mut grid, next, patience).await;
             }
         }
         let chunks = wanted.map(|chunk| {
@@ -120,7 +133,7 @@ impl Fetcher {
             };
             row.iter().enumerate().take(data).all(is_right).then(|| row.get(shard).cloned())??
         });
-        Some((chunks.collect::<Option<_>>()?, table))
+        chunks.collect()
     }
 
     async fn table(&mut self) -> Option<Table> {

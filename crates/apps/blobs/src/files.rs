@@ -45,6 +45,16 @@ pub trait ShardFiles: Send + Sync + 'static {
     /// The free bytes of the disk.
     fn free(&self) -> u64;
 
+    /// Whether the store looks as if it had never had a file. An error means that the disk is absent, and may return with its files.
+    fn is_blank(&self) -> io::Result<bool> {
+        Ok(false)
+    }
+
+    /// Fails if the store can tell without a write that it is read-only.
+    fn check_writable(&self) -> io::Result<()> {
+        Ok(())
+    }
+
     /// Whether the methods need threads of their own. Those of a simulated disk must run in their task.
     fn may_wait(&self) -> bool {
         true

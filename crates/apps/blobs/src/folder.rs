@@ -7,15 +7,19 @@ use std::fs::{DirBuilder, File, OpenOptions};
 use std::io::{self, ErrorKind, Read, Seek, SeekFrom};
 use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use aws_lc_rs::cipher::{AES_256, EncryptingKey, EncryptionContext, UnboundCipherKey};
 use bytes::Bytes;
 use parking_lot::Mutex;
+use rustix::io::Errno;
 use slipring_catalog::ExtentId;
 use slipring_model::BucketId;
 use slipring_node::security::Secret;
 
 use crate::files::{FileId, ShardFiles};
+use crate::metrics::Incident;
+use crate::mount;
 
 const BLOCK_BYTES: u64 = 16;
 
@@ -25,13 +29,49 @@ pub struct Folder {
     key: Option<Secret>,
     /// Whether the name of each group's folder is known to be on the disk.
     synced: Mutex<[bool; 256]>,
+    is_mount_noted: AtomicBool,
 }
 
 impl Folder {
     /// The folder in a data directory. With a key, its files are encrypted.
     #[must_use]
     pub fn within(directory: &Path, key: Option<Secret>) -> Self {
-        Self { directory: directory.to_owned(), key, synced: Mutex::new([false; 256]) }
+        Self {
+            directory: directory.to_owned(),
+            key,
+            synced: Mutex::new([false; 256]),
+            is_mount_noted: AtomicBool::new(false),
+        }
+    }
+
+    fn root(&self) -> PathBuf {
+        self.directory.join("blobs")
+    }
+
+    /// The folder of a group stays after its last file, so only a new disk has none.
+    fn has_groups(&self) -> io::Result<bool> {
+        let root = self.root();
+        let entries = match std::fs::read_dir(&root) {
+            Ok(entries) => entries,
+            Err(error) if error.kind() == ErrorKind::NotFound && !root.is_symlink() => return Ok(false),
+            Err(error) => return Err(io::Error::other(format!("cannot open {}: {error}", root.display()))),
+        };
+        for entry in entries {
+            let is_group = |name: &str| name.len() == 2 && u8::from_str_radix(name, 16).is_ok();
+            if entry?.file_name().to_str().is_some_and(is_group) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    fn note_mount(&self) {
+        if !self.is_mount_noted.swap(true, Ordering::Relaxed)
+            && let Err(error) = mount::remember(&self.directory, &self.root())
+        {
+            self.is_mount_noted.store(false, Ordering::Relaxed);
+            Incident::Chore.note(format_args!("note of the mount point: {error}"));
+        }
     }
 
     fn group(&self, group: u8) -> PathBuf {
@@ -69,6 +109,7 @@ impl ShardFiles for Folder {
             Err(error) if error.kind() == ErrorKind::NotFound && offset == 0 => {
                 DirBuilder::new().recursive(true).mode(0o700).create(self.group(file.group()))?;
                 self.synced.lock().fill(false);
+                self.note_mount();
                 open()?
             }
             opened => opened?,
@@ -84,7 +125,7 @@ impl ShardFiles for Folder {
         sync(&self.path(file))?;
         sync(&self.group(file.group()))?;
         if self.synced.lock().get(group) != Some(&true) {
-            sync(&self.directory.join("blobs"))?;
+            sync(&self.root())?;
             sync(&self.directory)?;
             self.synced.lock().iter_mut().skip(group).take(1).for_each(|is_synced| *is_synced = true);
         }
@@ -127,9 +168,24 @@ impl ShardFiles for Folder {
 
     fn free(&self) -> u64 {
         // The folder may be a link to another disk.
-        let told = rustix::fs::statvfs(self.directory.join("blobs"))
-            .or_else(|_| rustix::fs::statvfs(&self.directory));
+        let told = rustix::fs::statvfs(self.root()).or_else(|_| rustix::fs::statvfs(&self.directory));
         told.map_or(u64::MAX, |told| told.f_bavail.saturating_mul(told.f_frsize))
+    }
+
+    fn is_blank(&self) -> io::Result<bool> {
+        if self.has_groups()? {
+            self.note_mount();
+            return Ok(false);
+        }
+        self.is_mount_noted.store(false, Ordering::Relaxed);
+        mount::check(&self.directory).map(|()| true)
+    }
+
+    fn check_writable(&self) -> io::Result<()> {
+        match rustix::fs::access(self.root(), rustix::fs::Access::WRITE_OK) {
+            Err(error @ (Errno::ROFS | Errno::ACCESS | Errno::PERM)) => Err(error.into()),
+            _ => Ok(()),
+        }
     }
 }
 

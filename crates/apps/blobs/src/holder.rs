@@ -6,6 +6,7 @@
 use std::io;
 use std::ops::Range;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -16,8 +17,10 @@ use slipring_node::Node;
 use slipring_ring::NodeState;
 use tokio::sync::{RwLock, Semaphore};
 
+use crate::disk::{Disk, DiskFault};
 use crate::files::{FileId, ShardFiles};
 use crate::limits::{BATCH_STRIPES, PATIENCE};
+use crate::message::Purpose;
 use crate::metrics::Incident;
 
 /// The most threads that wait for the disk. A hung disk holds no more.
@@ -25,7 +28,7 @@ const ACCESSES_MAX: usize = 8;
 
 pub(crate) struct Holder {
     node: Node,
-    files: Arc<dyn ShardFiles>,
+    disk: Arc<Disk>,
     accesses: Arc<Semaphore>,
     /// Shared while a file is created. Exclusive while the layout learns whether this node has files.
     gate: RwLock<()>,
@@ -40,16 +43,29 @@ pub(crate) struct Usage {
 }
 
 impl Holder {
-    pub(crate) fn new(node: Node, files: Arc<dyn ShardFiles>) -> Self {
+    pub(crate) fn new(node: Node, files: Arc<dyn ShardFiles>, repair_after: Duration) -> Self {
+        let disk = Arc::new(Disk::new(files, node.layout().keeps_files(node.id()), repair_after));
         let (accesses, usage) = (Arc::new(Semaphore::new(ACCESSES_MAX)), Mutex::new([Usage::default(); 256]));
-        Self { node, files, accesses, gate: RwLock::new(()), usage }
+        Self { node, disk, accesses, gate: RwLock::new(()), usage }
     }
 
     /// The incarnation for the writes of a new shard, or the reason against one.
-    pub(crate) async fn accepts(&self, bytes: u64) -> Result<Result<u64, Error>, Error> {
-        let needed = self.needed(bytes);
-        let has_room = self.access(move |files| Ok(files.free() >= needed)).await?;
-        Ok(self.check_active().and(has_room.then(|| self.node.incarnation()).ok_or_else(full)))
+    pub(crate) async fn accepts(&self, purpose: Purpose, bytes: u64) -> Result<Result<u64, Error>, Error> {
+        let needed = self.needed(purpose, bytes);
+        let free = self.access(|disk| Ok(disk.check_sound().map(|()| disk.files.free()))).await?;
+        let offer = match free {
+            Ok(free) if free >= needed => Ok(self.node.incarnation()),
+            Ok(_) => Err(full()),
+            Err(fault @ DiskFault::Unwritable(_)) => Err(Error::unavailable(fault.to_string())),
+            Err(fault) => return Err(Error::unavailable(fault.to_string())),
+        };
+        Ok(self.check_active().and(offer))
+    }
+
+    /// The fault of the whole disk, if it has one.
+    pub(crate) async fn fault(&self) -> Option<DiskFault> {
+        let checked = self.access(|disk| Ok(disk.check_sound().err())).await;
+        checked.unwrap_or_else(|error| Some(DiskFault::Absent(error.to_string())))
     }
 
     pub(crate) async fn write(
@@ -57,19 +73,28 @@ impl Holder {
         (file, offset): (FileId, u64),
         bytes: Bytes,
         is_last: bool,
+        purpose: Purpose,
     ) -> Result<(), Error> {
         let _creating = if offset == 0 { Some(self.enter().await?) } else { None };
-        let (needed, end) = (self.needed(bytes.len() as u64), offset + bytes.len() as u64);
+        let (needed, end) = (self.needed(purpose, bytes.len() as u64), offset + bytes.len() as u64);
         let is_synced = is_last && !Mutant::AckShardBeforeSync.is_planted();
-        let written = self.access(move |files| {
+        let written = self.access(move |disk| {
+            let files = &disk.files;
+            if offset == 0 {
+                disk.check_present().map_err(io::Error::other)?;
+            }
             if files.free() < needed {
                 return Ok(Err(full()));
             }
             let written = files
                 .write(file, offset, &bytes)
                 .and_then(|()| if is_synced { files.sync(file) } else { Ok(()) });
-            // After a failed sync, the next one may succeed without the data.
-            written.inspect_err(|_| drop(files.remove(file))).map(Ok)
+            if let Err(error) = &written {
+                disk.note_failed_write(file, error);
+                // After a failed sync, the next one may succeed without the data.
+                drop(files.remove(file));
+            }
+            written.map(Ok)
         });
         written.await??;
         if is_last {
@@ -81,12 +106,17 @@ impl Holder {
     pub(crate) async fn read(&self, file: FileId, place: Range<u64>) -> Result<Bytes, Error> {
         let bytes = place.end.saturating_sub(place.start).min((BATCH_STRIPES * PIECE_BYTES) as u64) as usize;
         let mut buffer = Vec::with_capacity(bytes);
-        self.access(move |files| files.read(file, place.start, bytes, &mut buffer).map(|()| buffer.into()))
-            .await
+        let read = move |files: &dyn ShardFiles| {
+            buffer.clear();
+            files.read(file, place.start, bytes, &mut buffer).map(|()| std::mem::take(&mut buffer).into())
+        };
+        self.look_up(read, |_| true).await
     }
 
     pub(crate) async fn sizes(&self, ids: Vec<FileId>) -> Result<Vec<Option<u64>>, Error> {
-        self.access(move |files| ids.into_iter().map(|file| unless_missing(files.size(file))).collect()).await
+        let sizes =
+            move |files: &dyn ShardFiles| ids.iter().map(|file| unless_missing(files.size(*file))).collect();
+        self.look_up(sizes, |sizes: &Vec<_>| sizes.iter().all(Option::is_some)).await
     }
 
     /// The caller must know that no record will name these files again. Returns the number of those that were there.
@@ -96,7 +126,7 @@ impl Holder {
                 .transpose()
         };
         let removed: Vec<_> = self
-            .access(move |files| ids.into_iter().filter_map(|file| remove(files, file)).collect())
+            .access(move |disk| ids.into_iter().filter_map(|file| remove(&*disk.files, file)).collect())
             .await?;
         for (file, bytes) in &removed {
             let less = |usage: Usage| Usage {
@@ -109,7 +139,7 @@ impl Holder {
     }
 
     pub(crate) async fn list(&self, group: u8) -> Result<Vec<(FileId, u64)>, Error> {
-        let mut listed = self.access(move |files| files.list(group)).await?;
+        let mut listed = self.look_up(move |files| files.list(group), |listed| !listed.is_empty()).await?;
         listed.sort_unstable();
         self.count(group, |_| Usage {
             files: listed.len() as u64,
@@ -168,9 +198,31 @@ impl Holder {
     }
 
     /// The free space that a write needs. Shards stop before the records do, so that a full node can still delete blobs.
-    fn needed(&self, bytes: u64) -> u64 {
+    fn needed(&self, purpose: Purpose, bytes: u64) -> u64 {
         let reserve = self.node.spaces().0.reserve;
-        bytes.saturating_add(reserve).saturating_add(reserve / 2)
+        let margin = match purpose {
+            Purpose::Widening => reserve / 4,
+            Purpose::Ordinary => reserve / 2,
+            Purpose::Bridging => reserve / 2 + self.usage().bytes / 4,
+        };
+        bytes.saturating_add(reserve).saturating_add(margin)
+    }
+
+    /// Reports files as missing only if the disk is present.
+    async fn look_up<R: Send + 'static>(
+        &self,
+        mut look: impl FnMut(&dyn ShardFiles) -> io::Result<R> + Send + 'static,
+        is_found: fn(&R) -> bool,
+    ) -> Result<R, Error> {
+        let looked = self.access(move |disk| match look(&*disk.files) {
+            Ok(result) if is_found(&result) => Ok(Ok(result)),
+            _ => match disk.check_present() {
+                // The disk may have arrived since the first look.
+                Ok(()) => look(&*disk.files).map(Ok),
+                Err(fault) => Ok(Err(Error::unavailable(fault.to_string()))),
+            },
+        });
+        looked.await?
     }
 
     fn count(&self, group: u8, change: impl FnOnce(Usage) -> Usage) {
@@ -182,15 +234,15 @@ impl Holder {
     /// The tasks stay on their thread. If they moved at each access, the allocator would keep batches for every thread that they meet.
     async fn access<R: Send + 'static>(
         &self,
-        access: impl FnOnce(&dyn ShardFiles) -> io::Result<R> + Send + 'static,
+        access: impl FnOnce(&Disk) -> io::Result<R> + Send + 'static,
     ) -> Result<R, Error> {
         let silent = || Error::unavailable("the disk of the node does not answer");
         let turn = tokio::time::timeout(PATIENCE, Arc::clone(&self.accesses).acquire_owned())
             .await
             .map_err(|_| silent())?;
-        let files = Arc::clone(&self.files);
-        let access = move || (access(&*files), turn).0;
-        let done = match self.files.may_wait() {
+        let disk = Arc::clone(&self.disk);
+        let access = move || (access(&disk), turn).0;
+        let done = match self.disk.files.may_wait() {
             true => tokio::task::spawn_blocking(access).await.map_err(|_| silent())?,
             false => access(),
         };

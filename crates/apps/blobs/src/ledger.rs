@@ -80,7 +80,7 @@ impl Tally {
 }
 
 impl Standing {
-    /// Whether the node gets new shards.
+    /// Whether the node has its full rank for new shards and for reads.
     #[must_use]
     pub fn is_trusted(&self) -> bool {
         self.reputation >= LIMIT

@@ -1,12 +1,12 @@
 //! Blobs: large objects with an erasure code. Their records are in a strong bucket, and their shards are files on the nodes.
 //!
 //! Reading order:
-//! - `files` is the disk of a node, and `holder` answers the `message`s of other nodes from it. `peers` asks them.
+//! - `files` stores the shards of a node, `disk` knows its faults, and `holder` answers the `message`s of other nodes from it. `peers` asks them.
 //! - `sender` writes the shards of one extent, and `fetcher` reads them. `mover` does both, to give an extent other shards.
-//! - `bucket`, `writer` and `reader` serve clients.
-//! - The leader of a bucket runs `survey`, which finds the work of the mover, and `tidy`, which empties the trash.
+//! - `bucket`, `writer` and `reader` serve clients. `pins` and `leases` keep what they read, and `journal` tells the audit log what they change.
+//! - The leader of a bucket runs `survey`, which finds the work of the mover in a `view` of the nodes, and `tidy`, which empties the trash.
 //! - Each node runs `sweep` over its own files, and `audits` on those of the others. `credits` writes the results to the `ledger`.
-//! - `backup` takes each `step` of a backup or of a restore.
+//! - `backup` takes each `step` of a backup or of a restore. A backup reads a `snapshot`.
 
 mod audits;
 mod backup;
@@ -14,27 +14,37 @@ mod blobs;
 mod bucket;
 mod catalog;
 mod credits;
+mod disk;
 mod dropped;
 mod error;
+mod expiry;
 mod fetcher;
 mod files;
 mod folder;
 mod holder;
+mod journal;
+mod leases;
 mod ledger;
 mod limits;
 mod message;
 mod metrics;
+mod mount;
 mod mover;
 mod peers;
+mod pins;
 mod range;
 mod reader;
 mod sender;
+mod settings;
 mod site;
+mod snapshot;
 mod status;
 mod step;
 mod survey;
 mod sweep;
 mod tidy;
+mod view;
+mod write_access;
 mod writer;
 
 pub use blobs::{Blobs, Settings, install};
@@ -49,7 +59,10 @@ pub use limits::{
 };
 pub use range::Wanted;
 pub use reader::{Blob, Reader, Sample};
-pub use slipring_catalog::{Attributes, Condition, Id as UploadId, Info, Part, Upload};
+pub use slipring_catalog::{
+    Attributes, BucketSettings, Condition, DAY_MS, Expiry, Id as UploadId, Info, Lifecycle, LifecycleRule,
+    Part, Tags, Upload,
+};
 pub use slipring_erasure::{Content, Hash};
 pub use status::{BlobStatus, Census, NodeBlobs};
 pub use writer::Writer;

@@ -15,8 +15,8 @@ pub const PARTS_MAX: u32 = 10_000;
 /// The most items in one page of a list.
 pub const LIST_MAX: usize = 1000;
 
-/// A blob up to this size is in its record.
-pub const INLINE_BYTES_MAX: usize = 64 * 1024;
+/// A blob up to this size is in its record. As shards, it would take a block on each of six disks.
+pub const INLINE_BYTES_MAX: usize = 4 * 1024;
 /// The stripes of one message. Other messages to the node wait behind it, so it has only 512 KiB.
 pub(crate) const BATCH_STRIPES: usize = 8;
 /// The records or files of one step of background work.

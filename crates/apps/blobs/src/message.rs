@@ -13,7 +13,8 @@ use crate::step::Step;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum Question {
-    /// Whether the node takes a new shard of this size. Answered by its incarnation, or by the reason against it.
+    /// Whether the node takes a new shard of this size. Answered by its incarnation, or by the reason against it. A node
+    /// without its disk fails, as if it were down.
     Accepts(u64),
     /// Write the data. The last write of a file syncs it. Refused by another incarnation, which may lack earlier writes.
     Write { file: FileId, offset: u64, is_last: bool, incarnation: u64 },
@@ -29,6 +30,20 @@ pub(crate) enum Question {
     Findings(BTreeSet<NodeId>),
     /// A step of a backup or of a restore, which an administrator has asked this node for.
     Backup(Step),
+    /// As `Accepts`, for another purpose than `Ordinary`.
+    AcceptsFor(Purpose, u64),
+    /// As `Write`, for the purpose `Widening`.
+    WriteWidened { file: FileId, offset: u64, is_last: bool, incarnation: u64 },
+}
+
+/// The purpose of a new shard decides how full its disk may become.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Purpose {
+    Ordinary,
+    /// A code for fewer nodes bridges an outage. Its shards are larger, and must leave room for uploads.
+    Bridging,
+    /// A code for more nodes. Its shards replace larger ones, so a full disk takes them too.
+    Widening,
 }
 
 pub(crate) fn encode(message: &impl Serialize) -> Bytes {

@@ -12,6 +12,8 @@ slipring_tasks::incidents! {
     Unreadable = "unreadable", ERROR, "too few shards of a blob can be read";
     Refused = "refused", WARN, "a node does not take a shard of a blob";
     Disk = "disk", ERROR, "the disk has failed an access to a shard of a blob";
+    Unusable = "unusable", ERROR, "this node takes no shards of blobs";
+    Emptied = "emptied", WARN, "the disk of the shards is empty, and will be filled again";
     Abandoned = "abandoned", INFO, "an upload is abandoned";
     Backlog = "backlog", WARN, "a failed upload keeps its space until it has been idle for ten minutes";
     Chore = "chore", INFO, "background work on blobs has failed, and will be repeated";
@@ -20,6 +22,7 @@ slipring_tasks::incidents! {
 pub(crate) struct Metrics {
     pub(crate) written_bytes: Counter,
     pub(crate) read_bytes: Counter,
+    pub(crate) expired: Counter,
     pub(crate) rebuilt: Counter,
     pub(crate) removed: Counter,
     pub(crate) scrubbed_bytes: Counter,
@@ -28,6 +31,7 @@ pub(crate) struct Metrics {
     pub(crate) degraded: Gauge,
     pub(crate) unreadable: Gauge,
     pub(crate) moving: Gauge,
+    pub(crate) has_disk_fault: Gauge,
     pub(crate) is_distrusted: Gauge,
 }
 
@@ -37,6 +41,7 @@ impl Metrics {
         let metrics = Self {
             written_bytes: node.metric("blob_written_bytes", "Bytes of blobs that clients sent to this node"),
             read_bytes: node.metric("blob_read_bytes", "Bytes of blobs that clients read through this node"),
+            expired: node.metric("blob_expired", "Blobs that this node deleted by lifecycle rules"),
             rebuilt: node.metric("blob_shards_rebuilt", "Shards that this node rebuilt or moved"),
             removed: node.metric("blob_shards_removed", "Shards that this node removed from its disk"),
             scrubbed_bytes: node
@@ -55,9 +60,13 @@ impl Metrics {
                 "blob_extents_moving",
                 "Extents that wait for new shards, in buckets that this node leads",
             ),
+            has_disk_fault: node.metric(
+                "blob_disk_fault",
+                "Whether the disk of this node's shards is absent or unwritable: 0 or 1",
+            ),
             is_distrusted: node.metric(
                 "blob_distrusted",
-                "Whether this node gets no new shards because of its reputation: 0 or 1",
+                "Whether this node ranks last for new shards because of its reputation: 0 or 1",
             ),
         };
         // The first case must show as a rise.

@@ -9,6 +9,7 @@ use slipring_model::{Error, ErrorKind};
 use crate::catalog::Records;
 use crate::error::BlobError;
 use crate::fetcher::Fetcher;
+use crate::message::Purpose;
 use crate::sender::Sender;
 
 /// The share of the processors that a move gets.
@@ -25,9 +26,11 @@ pub(crate) async fn run(
     records: &Records,
     (extent, old): (ExtentId, &Coding),
     plan: &Plan,
+    purpose: Purpose,
     pace: Pace,
 ) -> Result<(), BlobError> {
-    let offered = Sender::offer(records, extent, plan, old.content.bytes / plan.code.data() as u64).await;
+    let offered =
+        Sender::offer(records, extent, plan, purpose, old.content.bytes / plan.code.data() as u64).await;
     let sender = offered.map_err(|mut refusals| refusals.swap_remove(0).1)?;
     let planned = sender.planned();
     records.call(Request::Plan { extent, present: old.ids().collect(), planned: planned.clone() }).await?;

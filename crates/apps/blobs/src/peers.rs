@@ -17,7 +17,7 @@ use tokio::time::Instant;
 
 use crate::files::FileId;
 use crate::limits::SHORT_PATIENCE;
-use crate::message::{Question, decode, encode};
+use crate::message::{Purpose, Question, decode, encode};
 
 /// A node that was silent comes last for so long, unless it answers before.
 const SUSPICION: Duration = Duration::from_secs(10);
@@ -67,8 +67,17 @@ impl Peers {
     }
 
     /// The incarnation of a node that takes a shard, or its reason against it. The outer error says that it does not answer.
-    pub(crate) async fn offer(&self, to: NodeId, bytes: u64) -> Result<Result<u64, Error>, Error> {
-        self.ask(to, &Question::Accepts(bytes), SHORT_PATIENCE).await
+    pub(crate) async fn offer(
+        &self,
+        to: NodeId,
+        purpose: Purpose,
+        bytes: u64,
+    ) -> Result<Result<u64, Error>, Error> {
+        let question = match purpose {
+            Purpose::Ordinary => Question::Accepts(bytes),
+            _ => Question::AcceptsFor(purpose, bytes),
+        };
+        self.ask(to, &question, SHORT_PATIENCE).await
     }
 
     /// Asks the holders to remove shards that no record names. Their sweeps find those that this misses.
@@ -89,17 +98,16 @@ impl Peers {
             || self.silent_until.lock().get(&node).is_some_and(|until| Instant::now() < *until)
     }
 
-    /// The members that should hold shards. Those with a reputation accept one, as far as this node knows.
+    /// The members that should hold shards. Only an offer can show that one does not accept them.
     pub(crate) fn members(&self) -> Vec<Member> {
         let (layout, distrusted) = (self.node.layout(), self.distrusted.lock());
-        let active = || layout.nodes().iter().filter(|(_, entry)| entry.role.share() > 0);
-        // A second copy on a doubtful node is better than none.
-        let has_choice = active().filter(|(node, _)| !distrusted.contains(node)).count() >= 2;
-        let members = active().map(|(node, entry)| Member {
+        let active = layout.nodes().iter().filter(|(_, entry)| entry.role.share() > 0);
+        let members = active.map(|(node, entry)| Member {
             node: *node,
             zone: entry.role.zone.clone(),
             weight: entry.role.weight,
-            accepts: !(has_choice && distrusted.contains(node)),
+            accepts: true,
+            is_trusted: !distrusted.contains(node),
         });
         members.collect()
     }

@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 use std::ops::Range;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use slipring_catalog::{Body, ExtentId, Info};
@@ -14,17 +15,19 @@ use crate::catalog::Records;
 use crate::error::BlobError;
 use crate::fetcher::Fetcher;
 use crate::limits::BATCH_STRIPES;
+use crate::pins::Pin;
 
 /// One batch of six shards.
 const MEMORY_BYTES: u64 = (6 * BATCH_STRIPES * PIECE_BYTES) as u64;
 
-/// One version of a blob. It stays readable for some seconds after it is replaced or deleted.
+/// One version of a blob. After it is replaced or deleted, it stays readable until this handle and its readers are dropped.
 #[derive(Clone)]
 pub struct Blob {
     /// Its size, root, time and attributes.
     pub info: Info,
     records: Records,
     body: Body,
+    pin: Option<Arc<Pin>>,
 }
 
 /// The bytes of a range, in order.
@@ -35,6 +38,7 @@ pub struct Reader {
     fetcher: Option<Fetcher>,
     ready: VecDeque<Bytes>,
     memory: Held,
+    _pin: Option<Arc<Pin>>,
 }
 
 /// A chunk with its proof, for [`Content::proves`].
@@ -48,7 +52,9 @@ pub struct Sample {
 
 impl Blob {
     pub(crate) fn new(records: Records, info: Info, body: Body) -> Self {
-        Self { info, records, body }
+        let first = if let Body::Streams(streams) = &body { streams.first() } else { None };
+        let pin = first.map(|written| Arc::new(records.site.pins.pin(records.bucket, written.stream)));
+        Self { info, records, body, pin }
     }
 
     /// Begins to read a range. Its part beyond the end of the blob is left out.
@@ -69,7 +75,14 @@ impl Blob {
         let extents =
             self.stored().filter_map(|(id, content)| Some((id, content, within(content.bytes)?))).collect();
         let memory = self.records.site.node.client_memory().held();
-        Reader { records: self.records.clone(), extents, fetcher: None, ready, memory }
+        Reader {
+            records: self.records.clone(),
+            extents,
+            fetcher: None,
+            ready,
+            memory,
+            _pin: self.pin.clone(),
+        }
     }
 
     /// The content of each extent. [`Hash::root`] of them is the root of the blob.
@@ -109,7 +122,7 @@ impl Reader {
     /// # Errors
     /// - `Unavailable`: too many nodes are down.
     /// - `Corrupt`: too many shards are lost.
-    /// - `Conflict`: the blob was replaced or deleted.
+    /// - `Conflict`: the blob was replaced or deleted, and this node could not pin it in time.
     pub async fn next(&mut self) -> Result<Option<Bytes>, BlobError> {
         if self.ready.is_empty() {
             self.fetch().await?;

@@ -14,7 +14,7 @@ use tokio::time::Instant;
 
 use crate::catalog::Records;
 use crate::limits::{BATCH_STRIPES, PATIENCE};
-use crate::message::Question;
+use crate::message::{Purpose, Question};
 use crate::metrics::Incident;
 
 /// A write that is not sent, because the queue to its node is full, is repeated after this time.
@@ -39,6 +39,7 @@ pub(crate) struct Target {
     pub(crate) id: ShardId,
     incarnation: u64,
     offset: u64,
+    purpose: Purpose,
     pub(crate) failure: Option<Error>,
 }
 
@@ -48,14 +49,25 @@ impl Sender {
         records: &Records,
         extent: ExtentId,
         plan: &Plan,
+        purpose: Purpose,
         shard_bytes: u64,
     ) -> Result<Self, Vec<(NodeId, Error)>> {
         let site = &records.site;
         let offer = async |target: &Option<NodeId>| {
             let Some(node) = *target else { return Ok(None) };
-            let incarnation =
-                site.peers.offer(node, shard_bytes).await.flatten().map_err(|error| (node, error))?;
-            Ok(Some(Target { id: ShardId { node, tag: site.draw() }, incarnation, offset: 0, failure: None }))
+            let incarnation = site
+                .peers
+                .offer(node, purpose, shard_bytes)
+                .await
+                .flatten()
+                .map_err(|error| (node, error))?;
+            Ok(Some(Target {
+                id: ShardId { node, tag: site.draw() },
+                incarnation,
+                offset: 0,
+                purpose,
+                failure: None,
+            }))
         };
         let (mut targets, mut refusals) = (Vec::new(), Vec::new());
         for answer in join_all(plan.targets.iter().map(offer)).await {
@@ -65,9 +77,12 @@ impl Sender {
             }
         }
         let shards = Shards { records: records.clone(), extent, targets, travelling: None };
+        // New shards must fit those that stay.
+        let may_be_compact = site.is_upgraded() && plan.targets.iter().all(Option::is_some);
+        let code = if may_be_compact { plan.code.compact() } else { plan.code };
         refusals
             .is_empty()
-            .then(|| Self { encoder: Encoder::new(plan.code, BATCH_STRIPES), shards })
+            .then(|| Self { encoder: Encoder::new(code, BATCH_STRIPES), shards })
             .ok_or(refusals)
     }
 
@@ -121,7 +136,11 @@ impl Target {
     async fn write(&mut self, records: &Records, extent: ExtentId, bytes: Bytes, is_last: bool) {
         let (site, node, deadline) = (&records.site, self.id.node, Instant::now() + PATIENCE);
         let file = records.file(extent, self.id);
-        let question = Question::Write { file, offset: self.offset, is_last, incarnation: self.incarnation };
+        let Self { offset, incarnation, .. } = *self;
+        let question = match self.purpose {
+            Purpose::Widening => Question::WriteWidened { file, offset, is_last, incarnation },
+            Purpose::Ordinary | Purpose::Bridging => Question::Write { file, offset, is_last, incarnation },
+        };
         self.offset += bytes.len() as u64;
         loop {
             let Err(error) = site.peers.send(node, &question, bytes.clone(), PATIENCE).await else { return };

@@ -14,6 +14,10 @@ use crate::holder::Holder;
 use crate::ledger::Tally;
 use crate::metrics::Metrics;
 use crate::peers::Peers;
+use crate::pins::Pins;
+
+/// The protocol version of release 0.1.3.
+const UPGRADED_LEVEL: u8 = 13;
 
 pub(crate) struct Site {
     pub(crate) node: Node,
@@ -21,6 +25,7 @@ pub(crate) struct Site {
     pub(crate) holder: Holder,
     pub(crate) metrics: Metrics,
     pub(crate) dropped: DroppedUploads,
+    pub(crate) pins: Pins,
     /// See `Settings::repair_after`.
     pub(crate) repair_after: Duration,
     /// The results that are not in the audit log yet.
@@ -43,6 +48,11 @@ impl Site {
             shards.iter().any(|shard| shard.bucket == id.0 && shard.leader == Some(self.node.id()))
         });
         buckets
+    }
+
+    /// Whether every member knows the requests and records that release 0.1.2 lacks.
+    pub(crate) fn is_upgraded(&self) -> bool {
+        self.node.layout().level() >= UPGRADED_LEVEL
     }
 
     pub(crate) fn draw(&self) -> u64 {

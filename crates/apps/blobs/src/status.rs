@@ -71,6 +71,9 @@ pub struct NodeBlobs {
     pub bytes: u64,
     /// The reason why it takes no new shards.
     pub refusal: Option<String>,
+    /// Whether that reason is a disk that is absent, empty or unwritable.
+    #[serde(default)]
+    pub has_disk_fault: bool,
 }
 
 /// One member's share of the status.
@@ -78,12 +81,14 @@ pub struct NodeBlobs {
 pub(crate) struct Report {
     pub(crate) usage: Usage,
     pub(crate) refusal: Option<String>,
+    #[serde(default)]
+    pub(crate) has_disk_fault: bool,
     pub(crate) censuses: Vec<Census>,
 }
 
 pub(crate) fn gather(site: &Site) -> Boxed<'_, BlobStatus> {
     Boxed::new(async move {
-        let (layout, members) = (site.node.layout(), site.peers.members());
+        let layout = site.node.layout();
         let ask = async |node: &NodeId| {
             let answer =
                 site.peers.send(*node, &Question::Report, bytes::Bytes::new(), SHORT_PATIENCE).await.ok()?;
@@ -93,13 +98,8 @@ pub(crate) fn gather(site: &Site) -> Boxed<'_, BlobStatus> {
         for ((id, entry), report) in layout.nodes().iter().zip(join_all(layout.nodes().keys().map(ask)).await)
         {
             let (is_up, addresses) = (report.is_some(), &entry.addresses);
-            let Report { usage, refusal, censuses: own } = report.unwrap_or_default();
-            let is_distrusted = members.iter().any(|member| member.node == *id && !member.accepts);
-            let refusal = match refusal {
-                _ if !is_up => Some("the node does not answer".to_owned()),
-                None if is_distrusted => Some("the node has lost its reputation".to_owned()),
-                refusal => refusal,
-            };
+            let Report { usage, refusal, has_disk_fault, censuses: own } = report.unwrap_or_default();
+            let refusal = if is_up { refusal } else { Some("the node does not answer".to_owned()) };
             let name = if addresses.name.is_empty() { &addresses.peer } else { &addresses.name };
             nodes.push(NodeBlobs {
                 id: *id,
@@ -108,6 +108,7 @@ pub(crate) fn gather(site: &Site) -> Boxed<'_, BlobStatus> {
                 shards: usage.files,
                 bytes: usage.bytes,
                 refusal,
+                has_disk_fault,
             });
             censuses.extend(own);
         }

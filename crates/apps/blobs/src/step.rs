@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use slipring_catalog::{Attributes, Id};
+use slipring_catalog::{Attributes, BucketSettings, Id};
 use slipring_erasure::Hash;
 use slipring_model::BucketId;
 
@@ -32,4 +32,18 @@ pub enum Step {
         /// With the last bytes: the root that the blob must have, and its attributes.
         end: Option<(Hash, Attributes)>,
     },
+    /// Begins a snapshot of a bucket under a random id. Answered by `false` if some member is too old for snapshots.
+    Pin(BucketId, Id),
+    /// As `List`, in a snapshot. Each step in a snapshot renews its lease, and fails with `Conflict` after the lease has expired.
+    ListAt(BucketId, Id, Bytes),
+    /// As `Describe`, in a snapshot.
+    DescribeAt(BucketId, Id, Bytes),
+    /// As `Read`, in a snapshot.
+    ReadAt(BucketId, Id, Bytes, u64),
+    /// Ends a snapshot.
+    Unpin(BucketId, Id),
+    /// Answered by the settings of a bucket.
+    Settings(BucketId),
+    /// Sets these settings of a bucket.
+    Configure(BucketId, BucketSettings),
 }

@@ -5,13 +5,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures::StreamExt;
 use futures::future::join_all;
 use parking_lot::Mutex;
-use slipring_catalog::{Coding, Extent, ExtentId, Request, ShardId, Totals};
-use slipring_erasure::{Candidates, Code, EXTENT_BYTES, Health, Member, Plan};
+use slipring_catalog::{Extent, ExtentId, Request, ShardId, Totals};
+use slipring_erasure::{EXTENT_BYTES, Health, Member};
 use slipring_model::{BucketId, Error, NodeId};
 use slipring_ring::NodeState;
 use tokio::time::Instant;
@@ -20,15 +21,20 @@ use crate::bucket::BlobBucket;
 use crate::catalog::{Damage, Records};
 use crate::error::BlobError;
 use crate::limits::{PAGE_ITEMS, SHORT_PATIENCE, TICK};
-use crate::message::Question;
+use crate::message::{Purpose, Question};
 use crate::metrics::Incident;
 use crate::mover::{self, Pace};
 use crate::site::Site;
 use crate::status::Census;
+use crate::view::{Room, View};
 
 /// The most extents that wait for the mover. The next survey finds the others.
 const QUEUE_MAX: usize = 16 * 1024;
-const MOVES_AT_ONCE: usize = 4;
+const MOVES_AT_ONCE: usize = 8;
+/// The notes of missing shards that share a write of the catalog. An emptied disk needs one for each extent.
+const MARKS_AT_ONCE: usize = 64;
+/// A node is a target of moves if it has room for a shard of this size.
+const SHARD_BYTES: u64 = EXTENT_BYTES / 4;
 /// After this time the moves pause for a survey, so that new damage does not wait for the end of a long balancing.
 const ROUND_TIME: Duration = Duration::from_secs(300);
 /// The least time between surveys of a bucket without changes, and of one with a problem that no move has solved.
@@ -57,15 +63,6 @@ struct Survey {
 
 /// All that a survey assumes of the nodes: the members, and for each node its start, its connection, and whether it is overdue.
 type Basis = (Vec<Member>, Vec<(NodeId, u64, bool, bool)>);
-
-/// The nodes during one survey.
-struct View {
-    members: Vec<Member>,
-    /// The health of a sound shard on each node.
-    health: BTreeMap<NodeId, Health>,
-    /// Whether the layout has only one node that should hold shards.
-    is_single: bool,
-}
 
 /// An extent for the mover. The least one is the most endangered.
 type Job = (isize, BucketId, ExtentId);
@@ -133,10 +130,25 @@ impl Surveyor {
         let is_valid =
             |job: &Job| self.basis() == basis && self.site.led().iter().any(|bucket| bucket.0 == job.1);
         let end = Instant::now() + ROUND_TIME;
-        let jobs = queue.into_iter().take_while(|job| is_valid(job) && Instant::now() < end);
+        let is_outdated = AtomicBool::new(false);
+        let jobs = queue
+            .into_iter()
+            .take_while(|job| is_valid(job) && Instant::now() < end && !is_outdated.load(Ordering::Relaxed));
         let moves =
             futures::stream::iter(jobs).map(|job| self.mend(job, &view)).buffer_unordered(MOVES_AT_ONCE);
-        moves.fold(false, |any, has_moved| std::future::ready(any || has_moved)).await
+        // A disk can fail, fill up or return without any change of the basis.
+        let watch_disks = async {
+            while !is_outdated.load(Ordering::Relaxed) {
+                tokio::time::sleep(TROUBLED_INTERVAL).await;
+                is_outdated.store(self.view().await != view, Ordering::Relaxed);
+            }
+            std::future::pending().await
+        };
+        tokio::select! {
+            biased;
+            has_moved = moves.fold(false, |any, has_moved| std::future::ready(any || has_moved)) => has_moved,
+            never = watch_disks => never,
+        }
     }
 
     async fn survey_if_due(
@@ -185,10 +197,10 @@ impl Surveyor {
         let moved = async {
             let Some(coding) = records.coding(id).await? else { return Ok(false) };
             let shards = view.shards(&coding);
-            let Some(plan) = view.plan(id, coding.code, &shards) else { return Ok(false) };
+            let Some((plan, purpose)) = view.plan(id, coding.code, &shards) else { return Ok(false) };
             let is_whole = shards.iter().all(|(_, health)| matches!(health, Health::Good | Health::Leaving));
             let pace = if is_whole && coding.code.parity() > 0 { Pace::Relaxed } else { Pace::Urgent };
-            mover::run(&records, (id, &coding), &plan, pace).await?;
+            mover::run(&records, (id, &coding), &plan, purpose, pace).await?;
             if let Some(Survey { census, .. }) = self.surveys.lock().get_mut(&bucket) {
                 // Only the next survey may say that the work is done.
                 census.moving = census.moving.saturating_sub(1).max(1);
@@ -224,7 +236,7 @@ impl Surveyor {
             .map(|(id, _)| *id)
             .collect();
         let offers: Vec<_> =
-            nodes.iter().map(|node| self.site.peers.offer(*node, EXTENT_BYTES / 4)).collect();
+            nodes.iter().map(|node| self.site.peers.offer(*node, Purpose::Ordinary, SHARD_BYTES)).collect();
         let mut health = BTreeMap::new();
         for (node, answer) in nodes.iter().copied().zip(join_all(offers).await) {
             match answer {
@@ -242,9 +254,34 @@ impl Surveyor {
             health.insert(node, state);
         }
         self.silent_since.lock().retain(|node, _| nodes.contains(node));
-        let is_single = members.len() == 1;
+        let active = members.len();
         members.retain(|member| matches!(health.get(&member.node), Some(Health::Good | Health::Away)));
-        View { members, health, is_single }
+        let mut view = View { members, health, active, room: None };
+        if self.site.is_upgraded() {
+            view.room = Some(self.room(&view).await);
+        }
+        view
+    }
+
+    async fn room(&self, view: &View) -> Room {
+        let members: Vec<_> = view.members.iter().filter(|member| view.is_up(member.node)).collect();
+        let mut offers = Vec::new();
+        for member in &members {
+            offers.push(match member.accepts {
+                true => self.site.peers.offer(member.node, Purpose::Bridging, SHARD_BYTES),
+                // Small extents may fit, and then make room for the large ones.
+                false => self.site.peers.offer(member.node, Purpose::Widening, 0),
+            });
+        }
+        let answers = join_all(offers).await;
+        let mut room = Room::default();
+        for (member, answer) in members.into_iter().zip(answers) {
+            if answer.flatten().is_ok() {
+                let nodes = if member.accepts { &mut room.bridging } else { &mut room.widening };
+                nodes.insert(member.node);
+            }
+        }
+        room
     }
 
     /// The further nodes that the majority of a bucket's records may lose.
@@ -265,26 +302,6 @@ impl Surveyor {
     }
 }
 
-impl View {
-    fn is_up(&self, node: NodeId) -> bool {
-        matches!(self.health.get(&node), Some(Health::Good | Health::Leaving))
-    }
-
-    fn shards(&self, coding: &Coding) -> Vec<(NodeId, Health)> {
-        let health = |node, is_damaged: bool| {
-            self.health.get(&node).copied().filter(|_| !is_damaged).unwrap_or(Health::Lost)
-        };
-        coding.shards.iter().map(|shard| (shard.id.node, health(shard.id.node, shard.is_damaged))).collect()
-    }
-
-    fn plan(&self, id: ExtentId, code: Code, shards: &[(NodeId, Health)]) -> Option<Plan> {
-        Candidates::of(&id.to_bytes(), &self.members)
-            .replan(code, shards)
-            // An overdue node may return. Until the operator gives it up, no extent shrinks to one copy.
-            .filter(|plan| plan.code.parity() > 0 || code.parity() == 0 || self.is_single)
-    }
-}
-
 async fn count_page(
     records: &Records,
     page: Vec<(ExtentId, Extent)>,
@@ -292,11 +309,18 @@ async fn count_page(
     (census, queue): (&mut Census, &mut BTreeSet<Job>),
 ) -> Result<(), Error> {
     let missing = find_missing(records, &page, view).await;
+    let mut marks = Vec::new();
+    for (id, extent) in &page {
+        let Some(coding) = &extent.coding else { continue };
+        for shard in coding.ids().filter(|shard| missing.contains(&(*id, *shard))) {
+            marks.push(records.mark((*id, coding), shard, Damage::Missing));
+        }
+    }
+    futures::stream::iter(marks).buffer_unordered(MARKS_AT_ONCE).collect::<()>().await;
     for (id, extent) in page {
         let Some(mut coding) = extent.coding else { continue };
-        for shard in coding.ids().filter(|shard| missing.contains(&(id, *shard))).collect::<Vec<_>>() {
-            records.mark((id, &coding), shard, Damage::Missing).await;
-            coding.shards.iter_mut().for_each(|known| known.is_damaged |= known.id == shard);
+        for shard in &mut coding.shards {
+            shard.is_damaged |= missing.contains(&(id, shard.id));
         }
         let (shards, code) = (view.shards(&coding), coding.code);
         let is_sound = |(_, health): &(NodeId, Health)| matches!(health, Health::Good | Health::Leaving);

@@ -13,6 +13,7 @@ use slipring_model::{Error, ErrorKind, Mutant};
 use tokio::time::Instant;
 
 use crate::catalog::{Damage, Records};
+use crate::disk::DiskFault;
 use crate::files::FileId;
 use crate::limits::{BATCH_STRIPES, PAGE_ITEMS, TICK};
 use crate::metrics::Incident;
@@ -30,7 +31,10 @@ pub(crate) async fn run_sweep(site: Arc<Site>) {
     loop {
         // A node that leaves waits for its last file.
         let is_due = Instant::now() >= next || site.holder.check_active().is_err();
-        if is_due && site.node.layout().keeps_files(site.node.id()) {
+        if is_due
+            && site.node.layout().keeps_files(site.node.id())
+            && matches!(site.holder.fault().await, None | Some(DiskFault::Unwritable(_)))
+        {
             let began = Instant::now();
             walk(&site, false).await;
             next = Instant::now() + (began.elapsed() * PAUSE_FACTOR).clamp(PAUSE, PAUSE_MAX);
@@ -40,6 +44,22 @@ pub(crate) async fn run_sweep(site: Arc<Site>) {
             Incident::Chore.note(format_args!("note of the files: {error}"));
         }
         site.metrics.held_bytes.set(site.holder.usage().bytes as i64);
+        tokio::time::sleep(TICK).await;
+    }
+}
+
+/// Names a fault of the whole disk in the log and in the metrics, also while no client writes.
+pub(crate) async fn watch_disk(site: Arc<Site>) {
+    let mut known = None;
+    loop {
+        let fault = if site.buckets().is_empty() { None } else { site.holder.fault().await };
+        match &fault {
+            _ if fault == known => {}
+            Some(fault) => Incident::Unusable.note(fault),
+            None => tracing::info!("this node takes shards of blobs again"),
+        }
+        site.metrics.has_disk_fault.set(fault.is_some().into());
+        known = fault;
         tokio::time::sleep(TICK).await;
     }
 }

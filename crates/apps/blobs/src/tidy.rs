@@ -2,10 +2,13 @@
 //!
 //! Clocks decide only when this happens. An upload that is abandoned too early fails, and is never half visible.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use slipring_catalog::{Answer, Id, Request, Stream};
-use slipring_model::Error;
+use slipring_model::{BucketId, Error};
+use tokio::time::Instant;
 
 use crate::catalog::Records;
 use crate::dropped::DROPPED_MAX;
@@ -14,7 +17,7 @@ use crate::limits::{PAGE_ITEMS, TICK};
 use crate::metrics::Incident;
 use crate::site::Site;
 
-/// Reads that have begun get so long before a deleted blob goes.
+/// A read that has begun gets so long to end or to pin its blob.
 const GRACE_MS: u64 = 10_000;
 const STREAM_IDLE_MS_MAX: u64 = 600_000;
 const UPLOAD_IDLE_MS_MAX: u64 = 7 * 24 * 3_600_000;
@@ -24,12 +27,21 @@ const UPLOAD_TICKS: u64 = 3600;
 const STEPS_MAX: usize = 64;
 
 pub(crate) async fn run(site: Arc<Site>) {
+    // No pin could arrive while a catalog had no leader, so each outage begins a new grace period.
+    let mut available_since = BTreeMap::<BucketId, Instant>::new();
     for tick in 1_u64.. {
         tokio::time::sleep(TICK).await;
-        for (bucket, _) in site.led() {
-            if let Err(error) =
-                tidy(&Records { site: Arc::clone(&site), bucket }, tick % UPLOAD_TICKS == 0).await
-            {
+        let led = site.led();
+        available_since.retain(|bucket, _| led.iter().any(|(id, _)| id == bucket));
+        for (bucket, _) in led {
+            let records = Records { site: Arc::clone(&site), bucket };
+            let since = *available_since.entry(bucket).or_insert_with(Instant::now);
+            let mut outcome = tidy(&records, since + Duration::from_millis(GRACE_MS)).await;
+            if outcome.is_ok() && tick % UPLOAD_TICKS == 0 {
+                outcome = abort_old_uploads(&records).await;
+            }
+            if let Err(error) = outcome {
+                available_since.remove(&bucket);
                 Incident::Chore.note(format_args!("trash: {error}"));
             }
         }
@@ -57,7 +69,7 @@ async fn abandon_dropped(site: &Arc<Site>) {
     }
 }
 
-async fn tidy(records: &Records, with_uploads: bool) -> Result<(), Error> {
+async fn tidy(records: &Records, collect_from: Instant) -> Result<(), Error> {
     let node = &records.site.node;
     for _ in 0..STEPS_MAX {
         let Answer::State { streams, trashed_ms, .. } = records.ask(Request::Poll).await? else {
@@ -75,7 +87,7 @@ async fn tidy(records: &Records, with_uploads: bool) -> Result<(), Error> {
             }
         }
         let before_ms = now_ms.saturating_sub(GRACE_MS);
-        if trashed_ms.is_none_or(|at_ms| at_ms >= before_ms) {
+        if Instant::now() < collect_from || trashed_ms.is_none_or(|at_ms| at_ms >= before_ms) {
             break;
         }
         let Answer::Unnamed(unnamed) = records.ask(Request::Collect { before_ms }).await? else {
@@ -83,7 +95,7 @@ async fn tidy(records: &Records, with_uploads: bool) -> Result<(), Error> {
         };
         records.site.peers.remove(records.bucket, unnamed).await;
     }
-    if with_uploads { abort_old_uploads(records).await } else { Ok(()) }
+    Ok(())
 }
 
 async fn abort_old_uploads(records: &Records) -> Result<(), Error> {

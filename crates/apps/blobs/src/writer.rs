@@ -7,20 +7,23 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use slipring_catalog::{
-    Answer, Attributes, Body, Coding, Condition, ExtentId, Id, Info, Refusal, Request, Shard, Written,
+    Actor, Answer, Attributes, Body, Coding, Condition, ExtentId, Id, Info, Refusal, Request, Shard, Written,
 };
 use slipring_erasure::{Candidates, Content, EXTENT_BYTES, Hash, Health, Member, PIECE_BYTES};
 use slipring_model::{Error, ErrorKind, NodeId};
 use slipring_node::Held;
+use slipring_node::accounts::WriteScope;
 use slipring_tasks::Boxed;
 use tokio::time::Instant;
 
-use crate::catalog::Records;
+use crate::catalog::{Records, current_actor};
 use crate::error::{BlobError, wrong_answer};
 use crate::limits::{ATTRIBUTES_BYTES_MAX, BATCH_STRIPES, BLOB_BYTES_MAX, INLINE_BYTES_MAX};
+use crate::message::Purpose;
 use crate::metrics::Incident;
 use crate::mover::{self, Pace};
 use crate::sender::Sender;
+use crate::write_access::within_scope;
 
 /// An upload tells the catalog so often that it goes on.
 const TOUCH_INTERVAL: Duration = Duration::from_secs(60);
@@ -37,6 +40,9 @@ const MOVE_PAUSE: Duration = Duration::from_millis(100);
 pub struct Writer {
     records: Records,
     name: Bytes,
+    /// The caller that has begun the upload.
+    pub(crate) actor: Actor,
+    scope: WriteScope,
     /// The upload and the number, if this is a part.
     part: Option<(Id, u32)>,
     stream: Id,
@@ -56,12 +62,14 @@ pub struct Writer {
 }
 
 impl Writer {
-    pub(crate) fn new(records: Records, name: Bytes, part: Option<(Id, u32)>) -> Self {
+    pub(crate) fn new(records: Records, name: Bytes, part: Option<(Id, u32)>, scope: WriteScope) -> Self {
         let (stream, memory) = (Id(records.site.node.random()), records.site.node.client_memory().held());
         let (inline, open, extents, bytes, touched, refusals, is_broken) = Default::default();
         Self {
             records,
             name,
+            actor: current_actor(),
+            scope,
             part,
             stream,
             inline,
@@ -109,19 +117,24 @@ impl Writer {
     /// With `OutcomeUnknown`, the name may have this blob. With any other error, nothing was changed.
     pub async fn finish(mut self, attributes: Attributes, condition: Condition) -> Result<Info, BlobError> {
         self.check_unbroken()?;
-        check_attributes(&attributes)?;
+        check_attributes(&self.records, &attributes)?;
         self.seal().await.map_err(BlobError::without_effect)?;
         let (name, written) =
             (self.name.clone(), Written { stream: self.stream, extents: std::mem::take(&mut self.extents) });
-        let request = match self.part {
-            Some((upload, number)) => Request::PutPart { upload, name, number, written, attributes },
+        let change = |request| self.records.change(self.actor.clone(), request);
+        let answer = match self.part {
+            Some((upload, number)) => {
+                change(Request::PutPart { upload, name, number, written, attributes }).await?
+            }
             None => {
                 let inline = Body::Inline(std::mem::take(&mut self.inline).into());
                 let body = if written.extents.is_empty() { inline } else { Body::Streams(vec![written]) };
-                Request::Put { name, id: self.stream, body, attributes, condition }
+                let put =
+                    |condition| change(Request::Put { name, id: self.stream, body, attributes, condition });
+                within_scope(self.scope, condition, put).await?
             }
         };
-        let Answer::Info(Some(info)) = self.records.call(request).await? else {
+        let Answer::Info(Some(info)) = answer else {
             return Err(wrong_answer().into());
         };
         self.touched = None;
@@ -187,7 +200,15 @@ impl Writer {
             let plan = plan
                 .filter(|plan| plan.code.parity() > 0 || members.len() == 1)
                 .ok_or_else(|| self.too_few())?;
-            match Sender::offer(&self.records, extent, &plan, (BATCH_STRIPES * PIECE_BYTES) as u64).await {
+            match Sender::offer(
+                &self.records,
+                extent,
+                &plan,
+                Purpose::Ordinary,
+                (BATCH_STRIPES * PIECE_BYTES) as u64,
+            )
+            .await
+            {
                 Err(refusals) => self.refusals.extend(refusals),
                 Ok(sender) => {
                     let node = &self.records.site.node;
@@ -246,7 +267,9 @@ impl Writer {
             let plan = Candidates::of(&extent.to_bytes(), &members).replan(coding.code, &shards);
             let Some(plan) = plan.filter(|plan| plan.code.parity() > 0 && attempt < MENDS_MAX) else { break };
             let began = Instant::now();
-            if let Err(error) = mover::run(&self.records, (extent, &coding), &plan, Pace::Full).await {
+            if let Err(error) =
+                mover::run(&self.records, (extent, &coding), &plan, Purpose::Ordinary, Pace::Full).await
+            {
                 if error == Refusal::Outdated.into() {
                     // A new plan would defeat that of the leader in turn, and neither would ever end.
                     self.wait_for_move(&coding, LEADER_SLOWER * began.elapsed()).await?;
@@ -277,11 +300,7 @@ impl Writer {
     fn members(&self) -> Vec<Member> {
         let peers = &self.records.site.peers;
         let is_fit = |node| !self.refusals.contains_key(&node) && !peers.is_suspect(node);
-        peers
-            .members()
-            .into_iter()
-            .map(|member| Member { accepts: member.accepts && is_fit(member.node), ..member })
-            .collect()
+        peers.members().into_iter().map(|member| Member { accepts: is_fit(member.node), ..member }).collect()
     }
 
     fn too_few(&self) -> Error {
@@ -290,9 +309,15 @@ impl Writer {
                 ErrorKind::Overloaded,
                 "too few nodes have room for the blob; nothing was changed: delete blobs, or add nodes",
             ),
-            false => Error::unavailable(
-                "too few nodes take shards of the blob; nothing was changed: see `slipring status`",
-            ),
+            false => {
+                let refusal = self.refusals.first_key_value();
+                let cause = refusal
+                    .map(|(node, error)| format!(" (node {}: {error})", node.short()))
+                    .unwrap_or_default();
+                Error::unavailable(format!(
+                    "too few nodes take shards of the blob{cause}; nothing was changed: see `slipring status`"
+                ))
+            }
         };
         Incident::Refused.note(&error);
         error
@@ -307,12 +332,18 @@ impl Drop for Writer {
     }
 }
 
-pub(crate) fn check_attributes(attributes: &Attributes) -> Result<(), Error> {
-    let headers = attributes.headers.iter().map(|(name, value)| name.len() + value.len() + 2);
-    let message =
-        format!("the headers of a blob have at most {ATTRIBUTES_BYTES_MAX} bytes; nothing was changed");
-    let fits = attributes.etag.len() + headers.sum::<usize>() <= ATTRIBUTES_BYTES_MAX;
-    fits.then_some(()).ok_or_else(|| Error::new(ErrorKind::Invalid, message))
+pub(crate) fn check_attributes(records: &Records, attributes: &Attributes) -> Result<(), Error> {
+    if attributes.bytes() > ATTRIBUTES_BYTES_MAX {
+        return Err(oversized_attributes());
+    }
+    if attributes.tags().is_empty() { Ok(()) } else { records.check_settings_known() }
+}
+
+pub(crate) fn oversized_attributes() -> Error {
+    let message = format!(
+        "the tags and the headers of a blob have at most {ATTRIBUTES_BYTES_MAX} bytes; nothing was changed"
+    );
+    Error::new(ErrorKind::Invalid, message)
 }
 
 fn check_enough(failures: &[Error], parity: usize) -> Result<(), Error> {

@@ -1,16 +1,15 @@
 //! The names of the blobs. A name changes from one whole blob to the next in one step.
 
-use crate::record::{Attributes, Body, Id, Info};
+use crate::record::{Action, Attributes, Body, Id, Info};
 use crate::request::{Answer, Condition, Refusal};
-use crate::tables::{BODIES, CLOSED, Done, NAMES, TOTALS, Tables, unreadable};
-use crate::trash;
+use crate::tables::{BODIES, CLOSED, Done, NAMES, TOTALS, Tables};
+use crate::{bodies, journal, snapshots};
 
 /// The most extents of one blob. So a body has under 2 MB, and a blob may have 2 TiB.
 const EXTENTS_MAX: usize = 32 * 1024;
 
 pub(crate) fn get(tables: &Tables<'_>, name: &[u8]) -> Done<Answer> {
-    let Some((id, info)) = tables.get(NAMES, name)? else { return Ok(Answer::Blob(None)) };
-    Ok(Answer::Blob(Some((info, tables.get(BODIES, &id.0)?.ok_or_else(unreadable)?))))
+    bodies::load(tables, tables.get(NAMES, name)?)
 }
 
 pub(crate) fn list(tables: &Tables<'_>, (prefix, from): (&[u8], &[u8]), limit: u32) -> Done<Answer> {
@@ -33,11 +32,13 @@ pub(crate) fn put(
     if tables.get(CLOSED, &[])?.is_some_and(|until_ms| tables.now_ms < until_ms) {
         return Err(Refusal::Closed.into());
     }
-    delete(tables, name, condition)?;
+    snapshots::preserve(tables, name)?;
+    unlink(tables, name, condition)?;
     let entry = (id, Info::of(&extents, attributes, tables.now_ms));
     tables.put(NAMES, name, &entry)?;
     tables.put(BODIES, &id.0, body)?;
     tables.count(|totals| (totals.blobs, totals.bytes) = (totals.blobs + 1, totals.bytes + entry.1.bytes))?;
+    journal::record(tables, Action::Put, name, &entry.1)?;
     Ok(Answer::Info(Some(entry.1)))
 }
 
@@ -49,6 +50,15 @@ pub(crate) fn close(tables: &mut Tables<'_>, for_ms: u64) -> Done<Answer> {
 }
 
 pub(crate) fn delete(tables: &mut Tables<'_>, name: &[u8], condition: &Condition) -> Done<Option<Info>> {
+    snapshots::preserve(tables, name)?;
+    let deleted = unlink(tables, name, condition)?;
+    if let Some(info) = &deleted {
+        journal::record(tables, Action::Delete, name, info)?;
+    }
+    Ok(deleted)
+}
+
+fn unlink(tables: &mut Tables<'_>, name: &[u8], condition: &Condition) -> Done<Option<Info>> {
     let (id, info) = match (tables.remove(NAMES, name)?, condition) {
         (None, Condition::Etag(_)) => return Err(Refusal::NoBlob.into()),
         (None, _) => return Ok(None),
@@ -58,10 +68,7 @@ pub(crate) fn delete(tables: &mut Tables<'_>, name: &[u8], condition: &Condition
         }
         (Some(entry), _) => entry,
     };
-    let streams = tables.remove(BODIES, &id.0)?.ok_or_else(unreadable)?.streams();
-    if let Some(first) = streams.first() {
-        trash::add(tables, *first, (None, streams))?;
-    }
+    bodies::release(tables, id)?;
     tables.count(|totals| (totals.blobs, totals.bytes) = (totals.blobs - 1, totals.bytes - info.bytes))?;
     Ok(Some(info))
 }

@@ -150,6 +150,83 @@ pub struct Totals {
     pub changes: u64,
 }
 
+/// The blobs that the readers on one node have open.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Pins {
+    /// Rises with each request of that node.
+    pub(crate) sequence: u64,
+    pub(crate) until_ms: u64,
+    /// The first stream of each blob.
+    pub(crate) streams: Vec<Id>,
+}
+
+/// The state of a snapshot.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Snapshot {
+    Leased {
+        until_ms: u64,
+    },
+    /// The collector is removing its records.
+    Ended,
+}
+
+/// Who changes a blob.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Actor {
+    /// A program that embeds a node, and has no user.
+    Library,
+    /// A client of a port.
+    Client {
+        /// The name of its user.
+        user: String,
+        /// Its network address.
+        address: String,
+    },
+    /// A lifecycle rule of the bucket.
+    Lifecycle,
+    /// The restore of a backup.
+    Restore,
+}
+
+/// What has happened to a blob.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Action {
+    /// It was written, perhaps in place of another blob.
+    Put,
+    /// It was deleted.
+    Delete,
+    /// Its tags were replaced, which can make it expire.
+    Tag,
+}
+
+/// One change in the journal.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Event {
+    /// Its number in the journal, from 1.
+    pub revision: u64,
+    /// Its Unix millisecond.
+    pub at_ms: u64,
+    /// `None` if the node of the client had not yet learned that all members are upgraded.
+    pub actor: Option<Actor>,
+    /// The change.
+    pub action: Action,
+    /// The name of the blob.
+    pub name: Bytes,
+    /// The size of the blob.
+    pub bytes: u64,
+    /// The hash of its content.
+    pub root: Hash,
+}
+
+/// The state of the journal.
+#[derive(Default, Serialize, Deserialize)]
+pub(crate) struct Journal {
+    /// The reader for which changes are recorded.
+    pub(crate) reader: Option<u64>,
+    /// The revision of the last event.
+    pub(crate) revision: u64,
+}
+
 impl ExtentId {
     /// The id as bytes, in the order of the ids.
     #[must_use]

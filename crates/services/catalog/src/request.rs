@@ -1,12 +1,15 @@
 //! The requests of the service, and their answers. New variants must come at the end, and fields must not change.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize};
 use slipring_model::NodeId;
 
 use crate::record::{
-    Attributes, Body, Coding, Extent, ExtentId, Id, Info, Part, ShardId, Stream, Totals, Upload, Written,
+    Actor, Attributes, Body, Coding, Event, Extent, ExtentId, Id, Info, Part, ShardId, Stream, Totals,
+    Upload, Written,
 };
 
 /// A request. It has no JSON form, so no client can forge a record.
@@ -77,6 +80,38 @@ pub enum Request {
     Collect { before_ms: u64 },
     /// Refuses new blobs for some time, if the bucket has none. Its deletion then loses no acknowledged one.
     Close { for_ms: u64 },
+    /// Returns the bucket settings whose names have a prefix.
+    Settings { prefix: String },
+    /// Changes some bucket settings. An empty value removes its setting.
+    Configure(BTreeMap<String, Bytes>),
+    /// Replaces the tags of a blob, unless its attributes would exceed a size.
+    Tag { name: Bytes, tags: BTreeMap<String, String>, bytes_max: u32 },
+    /// Deletes a blob if the lifecycle rules let it expire by a time. Returns it.
+    Expire { name: Bytes, now_ms: u64 },
+    /// Aborts an upload in parts if the lifecycle rules let it expire by a time.
+    ExpireUpload { upload: Id, now_ms: u64 },
+    /// Runs another request, and names its actor in the journal. See [`Request::by`].
+    By { actor: Actor, request: Bytes },
+    /// Replaces the pins of a node: the collector spares the blobs with these first streams for some time.
+    Pin { holder: Id, sequence: u64, streams: Vec<Id>, for_ms: u64 },
+    /// Begins a snapshot of all names, with a lease.
+    BeginSnapshot { snapshot: Id, for_ms: u64 },
+    /// Renews the lease of a snapshot.
+    RenewSnapshot { snapshot: Id, for_ms: u64 },
+    /// Ends a snapshot, if it exists.
+    EndSnapshot { snapshot: Id },
+    /// As `Get`, in a snapshot.
+    GetAt { snapshot: Id, name: Bytes },
+    /// As `List`, in a snapshot. A page may be empty although more follow.
+    ListAt { snapshot: Id, from: Bytes, limit: u32 },
+    /// Records all later changes in the journal. Returns its revision.
+    OpenJournal { reader: u64 },
+    /// Stops that recording, unless another reader has opened the journal since.
+    CloseJournal { reader: u64 },
+    /// Returns the events after a revision.
+    Events { after: u64, limit: u32 },
+    /// Removes some events up to a revision.
+    TrimJournal { until: u64 },
 }
 
 /// The answer to a request.
@@ -103,6 +138,10 @@ pub enum Answer {
     State { totals: Totals, streams: Vec<(Id, Stream)>, trashed_ms: Option<u64> },
     /// Nothing was done.
     Refused(Refusal),
+    /// To `Settings`.
+    Settings(BTreeMap<String, Bytes>),
+    /// To `OpenJournal` and `Events`, with the revision of the journal.
+    Events { revision: u64, events: Vec<Event> },
 }
 
 /// The reason why a request has changed nothing.
@@ -126,9 +165,22 @@ pub enum Refusal {
     NotEmpty,
     /// The bucket is about to be deleted.
     Closed,
+    /// The snapshot has ended, or never began.
+    NoSnapshot,
+    /// The bucket has its maximum of snapshots.
+    TooManySnapshots,
 }
 
 impl Request {
+    /// The same request with its actor. It is encoded, because a recursive type would let a malformed message overflow the stack.
+    #[must_use]
+    pub fn by(&self, actor: Actor) -> Self {
+        Self::By {
+            actor,
+            request: postcard::to_extend(self, Vec::new()).expect("requests are plain data").into(),
+        }
+    }
+
     pub(crate) fn is_read(&self) -> bool {
         matches!(
             self,
@@ -139,6 +191,10 @@ impl Request {
                 | Self::Extents { .. }
                 | Self::Find(_)
                 | Self::Poll
+                | Self::GetAt { .. }
+                | Self::ListAt { .. }
+                | Self::Events { .. }
+                | Self::Settings { .. }
         )
     }
 }

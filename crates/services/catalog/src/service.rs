@@ -7,8 +7,8 @@ use slipring_service::{Access, Cells, Consistency, Context, Service};
 use slipring_types::OrderedMap;
 
 use crate::request::{Answer, Call, Request};
-use crate::tables::{Done, Stop, Tables};
-use crate::{extents, names, trash, uploads};
+use crate::tables::{Done, Stop, Tables, unreadable};
+use crate::{extents, journal, lifecycle, names, pins, settings, snapshots, tags, trash, uploads};
 
 /// The key of every request.
 pub const KEY: Bytes = Bytes::from_static(b"\0slipring/blobs");
@@ -37,7 +37,8 @@ impl Service for Catalog {
     }
 
     fn execute_on_demand(&self, call: &Call, keys: &Keyspace<'_>) -> Result<Answer, Error> {
-        let mut tables = Tables { map: OrderedMap::open(keys, &KEY)?, now_ms: keys.context.now_ms };
+        let mut tables =
+            Tables { map: OrderedMap::open(keys, &KEY)?, now_ms: keys.context.now_ms, actor: None };
         match run(&mut tables, call.0.clone()) {
             Ok(answer) => tables.map.save().map(|()| answer),
             Err(Stop::Refused(refusal)) => Ok(Answer::Refused(refusal)),
@@ -80,7 +81,32 @@ fn run(tables: &mut Tables<'_>, request: Request) -> Done<Answer> {
         }
         Request::Find(ids) => extents::find(tables, ids),
         Request::Close { for_ms } => names::close(tables, for_ms),
-        Request::Poll => trash::poll(tables),
-        Request::Collect { before_ms } => trash::collect(tables, before_ms),
+        Request::Settings { prefix } => settings::get(tables, &prefix),
+        Request::Configure(changes) => settings::configure(tables, &changes),
+        Request::Tag { name, tags, bytes_max } => tags::replace(tables, &name, tags, bytes_max),
+        Request::Expire { name, now_ms } => lifecycle::expire(tables, &name, now_ms),
+        Request::ExpireUpload { upload, now_ms } => lifecycle::expire_upload(tables, upload, now_ms),
+        Request::Poll => trash::poll(tables, snapshots::expired(tables)?.is_some()),
+        Request::Collect { before_ms } => {
+            snapshots::collect(tables)?;
+            trash::collect(tables, before_ms)
+        }
+        Request::By { .. } if tables.actor.is_some() => Err(unreadable().into()),
+        Request::By { actor, request } => {
+            tables.actor = Some(actor);
+            run(tables, postcard::from_bytes(&request).map_err(|_| unreadable())?)
+        }
+        Request::Pin { holder, sequence, streams, for_ms } => {
+            pins::replace(tables, holder, sequence, streams, for_ms)
+        }
+        Request::BeginSnapshot { snapshot, for_ms } => snapshots::begin(tables, snapshot, for_ms),
+        Request::RenewSnapshot { snapshot, for_ms } => snapshots::renew(tables, snapshot, for_ms),
+        Request::EndSnapshot { snapshot } => snapshots::end(tables, snapshot),
+        Request::GetAt { snapshot, name } => snapshots::get(tables, snapshot, &name),
+        Request::ListAt { snapshot, from, limit } => snapshots::list(tables, snapshot, &from, limit),
+        Request::OpenJournal { reader } => journal::open(tables, reader),
+        Request::CloseJournal { reader } => journal::close(tables, reader),
+        Request::Events { after, limit } => journal::read(tables, after, limit),
+        Request::TrimJournal { until } => journal::trim(tables, until),
     }
 }

@@ -7,7 +7,9 @@ use serde::de::DeserializeOwned;
 use slipring_model::{Error, ErrorKind};
 use slipring_types::OrderedMap;
 
-use crate::record::{Body, Extent, Id, Info, Part, Stream, Totals, Upload};
+use crate::record::{
+    Actor, Body, Event, Extent, Id, Info, Journal, Part, Pins, Snapshot, Stream, Totals, Upload,
+};
 use crate::request::Refusal;
 
 const VERSION: u8 = 1;
@@ -30,6 +32,20 @@ pub(crate) const PARTS: Table<Part> = Table(b'p', PhantomData);
 pub(crate) const TRASH: Table<(Option<Id>, Vec<Id>)> = Table(b't', PhantomData);
 /// With an empty key: the Unix millisecond until which the bucket takes no blob.
 pub(crate) const CLOSED: Table<u64> = Table(b'c', PhantomData);
+/// By the name of a bucket setting.
+pub(crate) const SETTINGS: Table<bytes::Bytes> = Table(b'g', PhantomData);
+/// By an id that a node draws at its start.
+pub(crate) const PINS: Table<Pins> = Table(b'r', PhantomData);
+/// By the id of a snapshot.
+pub(crate) const SNAPSHOTS: Table<Snapshot> = Table(b'v', PhantomData);
+/// By snapshot and name: the entry of `NAMES` before its first change since the snapshot began.
+pub(crate) const PRESERVED: Table<Option<(Id, Info)>> = Table(b'f', PhantomData);
+/// By the id of a body: its references beyond the first.
+pub(crate) const REFERENCES: Table<u32> = Table(b'k', PhantomData);
+/// By revision.
+pub(crate) const EVENTS: Table<Event> = Table(b'j', PhantomData);
+/// With an empty key.
+pub(crate) const JOURNAL: Table<Journal> = Table(b'J', PhantomData);
 /// With an empty key.
 pub(crate) const TOTALS: Table<Totals> = Table(b'z', PhantomData);
 
@@ -39,6 +55,7 @@ pub(crate) struct Table<V>(u8, PhantomData<V>);
 pub(crate) struct Tables<'k> {
     pub(crate) map: OrderedMap<'k>,
     pub(crate) now_ms: u64,
+    pub(crate) actor: Option<Actor>,
 }
 
 pub(crate) enum Stop {

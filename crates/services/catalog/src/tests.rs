@@ -75,6 +75,37 @@ impl Bench {
         })
     }
 
+    fn store(&mut self, name: &'static str) -> Id {
+        let written = self.write(1);
+        let stream = written.stream;
+        self.put(&name.into(), written, Condition::None);
+        stream
+    }
+
+    fn delete(&self, name: &'static str) {
+        self.run(Request::Delete { name: name.into(), condition: Condition::None });
+    }
+
+    /// The name and the stream of each blob in a snapshot.
+    fn read_snapshot(&self, snapshot: Id, limit: u32) -> Vec<(Bytes, Id)> {
+        let mut found = Vec::new();
+        let mut cursor = Some(Bytes::new());
+        while let Some(from) = cursor {
+            let Answer::Blobs(page, next) = self.run(Request::ListAt { snapshot, from, limit }) else {
+                panic!("no list")
+            };
+            for (name, _) in page {
+                let Answer::Blob(Some((_, body))) = self.run(Request::GetAt { snapshot, name: name.clone() })
+                else {
+                    panic!("no blob")
+                };
+                found.push((name, body.streams()[0]));
+            }
+            cursor = next;
+        }
+        found
+    }
+
     /// Empties the trash. Returns the streams that still have extents.
     fn collect(&self) -> BTreeSet<Id> {
         while let Answer::State { trashed_ms: Some(_), .. } = self.run(Request::Poll) {
@@ -211,4 +242,170 @@ fn closed_bucket_takes_no_blob_for_its_time() {
 #[test]
 fn client_cannot_send_a_request_as_json() {
     assert!(serde_json::from_str::<Call>("\"Poll\"").is_err());
+}
+
+#[test]
+fn expiry_tests_the_present_blob_against_the_present_rules() {
+    let mut bench = Bench::new();
+    let name = Bytes::from("tmp/a");
+    let first = bench.write(1);
+    let second = bench.write(1);
+    let upload = bench.id();
+    let tags = Tags::from([("old".to_owned(), String::new())]);
+    let rules = Lifecycle(vec![
+        LifecycleRule { tags: tags.clone(), expiry: Some(Expiry::AfterDays(1)), ..LifecycleRule::default() },
+        LifecycleRule { prefix: "tmp/".to_owned(), upload_days: Some(2), ..LifecycleRule::default() },
+    ]);
+    let configure = |value| bench.run(Request::Configure([(Lifecycle::SETTING.to_owned(), value)].into()));
+    let tag = || bench.run(Request::Tag { name: name.clone(), tags: tags.clone(), bytes_max: 100 });
+    let expire = |now_ms| bench.run(Request::Expire { name: name.clone(), now_ms });
+    let kept = Answer::Refused(Refusal::Condition);
+
+    configure(rules.encode());
+    bench.put(&name, first, Condition::None);
+    tag();
+    assert_eq!(expire(2 * DAY_MS - 1), kept, "an age ends at midnight");
+    bench.put(&name, second, Condition::None);
+    assert_eq!(expire(2 * DAY_MS), kept, "the new blob has no tag");
+    tag();
+    configure(Bytes::new());
+    assert_eq!(expire(2 * DAY_MS), kept, "the rule is gone");
+    configure(rules.encode());
+    assert!(matches!(expire(2 * DAY_MS), Answer::Info(Some(_))));
+    assert_eq!(bench.run(Request::Get { name: name.clone() }), Answer::Blob(None));
+
+    bench.run(Request::BeginUpload { id: upload, name, attributes: Attributes::default() });
+    assert_eq!(bench.run(Request::ExpireUpload { upload, now_ms: 3 * DAY_MS - 1 }), kept);
+    assert_eq!(bench.run(Request::ExpireUpload { upload, now_ms: 3 * DAY_MS }), Answer::Done);
+    assert_eq!(bench.run(Request::Uploads { from: Id::default(), limit: 1 }), Answer::Uploads(Vec::new()));
+}
+
+#[test]
+fn snapshots_keep_their_blobs_until_they_end() {
+    for seed in 0..30 {
+        let mut random = fastrand::Rng::with_seed(seed);
+        let mut bench = Bench::new();
+        let mut current = BTreeMap::<Bytes, Id>::new();
+        let mut snapshots = BTreeMap::new();
+        for _ in 0..80 {
+            let name = Bytes::from(random.u8(..14).to_string());
+            match random.u8(..10) {
+                0 if snapshots.len() < 4 => {
+                    let snapshot = bench.id();
+                    assert_eq!(bench.run(Request::BeginSnapshot { snapshot, for_ms: 10 }), Answer::Done);
+                    snapshots.insert(snapshot, current.clone());
+                }
+                1 => {
+                    let Some((snapshot, _)) = snapshots.pop_first() else { continue };
+                    bench.run(Request::EndSnapshot { snapshot });
+                    assert_eq!(
+                        bench.run(Request::GetAt { snapshot, name }),
+                        Answer::Refused(Refusal::NoSnapshot)
+                    );
+                }
+                2..=4 => {
+                    current.remove(&name);
+                    bench.run(Request::Delete { name, condition: Condition::None });
+                }
+                5 => _ = bench.run(Request::Tag { name, tags: Tags::new(), bytes_max: 100 }),
+                6 if current.contains_key(&name) => {
+                    let rejected = bench.run(Request::Delete { name, condition: Condition::Absent });
+                    assert_eq!(rejected, Answer::Refused(Refusal::Condition));
+                }
+                _ => {
+                    let written = bench.write(1);
+                    current.insert(name.clone(), written.stream);
+                    bench.put(&name, written, Condition::None);
+                }
+            }
+            let needed = snapshots.values().chain([&current]).flat_map(BTreeMap::values).copied().collect();
+            assert_eq!(bench.collect(), needed, "seed {seed}");
+            for (snapshot, expected) in &snapshots {
+                let found = bench.read_snapshot(*snapshot, random.u32(1..6));
+                assert_eq!(found, Vec::from_iter(expected.clone()), "seed {seed}");
+            }
+        }
+    }
+}
+
+#[test]
+fn snapshots_are_limited_and_end_with_their_lease() {
+    let mut bench = Bench::new();
+    let stream = bench.store("name");
+    let snapshot = Id([0; 16]);
+    for number in 0..=SNAPSHOTS_MAX {
+        let begun = bench.run(Request::BeginSnapshot { snapshot: Id([number as u8; 16]), for_ms: 10 });
+        assert_eq!(begun == Answer::Done, number < SNAPSHOTS_MAX);
+    }
+    bench.delete("name");
+    bench.run(Request::RenewSnapshot { snapshot, for_ms: 20 });
+    bench.keys.context.now_ms += 10;
+    assert_eq!(bench.collect(), [stream].into());
+    bench.keys.context.now_ms += 10;
+    assert_eq!(bench.collect(), [].into());
+    assert_eq!(
+        bench.run(Request::RenewSnapshot { snapshot, for_ms: 20 }),
+        Answer::Refused(Refusal::NoSnapshot)
+    );
+}
+
+#[test]
+fn collector_spares_only_pinned_blobs_and_only_during_their_lease() {
+    let mut bench = Bench::new();
+    let [released, pinned, plain] = ["a", "b", "c"].map(|name| {
+        let stream = bench.store(name);
+        bench.delete(name);
+        stream
+    });
+    let holder = bench.id();
+    let mut collect_after = |sequence, streams| {
+        bench.run(Request::Pin { holder, sequence, streams, for_ms: 25 });
+        bench.keys.context.now_ms += 10;
+        let Answer::Unnamed(shards) = bench.run(Request::Collect { before_ms: bench.keys.context.now_ms })
+        else {
+            panic!("no shards")
+        };
+        shards.into_iter().map(|(extent, _)| extent.stream).collect::<Vec<_>>()
+    };
+    assert_eq!(collect_after(1, vec![released, pinned]), [plain]);
+    assert_eq!(collect_after(4, vec![pinned]), [released]);
+    assert_eq!(collect_after(2, vec![]), [], "a late request changes nothing");
+    assert_eq!(collect_after(3, vec![pinned]), [pinned], "the lease has ended");
+}
+
+#[test]
+fn journal_has_exactly_the_changes_while_it_is_open() {
+    let mut bench = Bench::new();
+    let events = |bench: &Bench| match bench.run(Request::Events { after: 0, limit: u32::MAX }) {
+        Answer::Events { events, .. } => events,
+        other => panic!("{other:?}"),
+    };
+    bench.store("name");
+    bench.run(Request::OpenJournal { reader: 7 });
+    bench.run(Request::CloseJournal { reader: 6 });
+    bench.store("name");
+    for condition in [Condition::Absent, Condition::None, Condition::None] {
+        bench.run(Request::Delete { name: "name".into(), condition }.by(Actor::Lifecycle));
+    }
+    let found: Vec<_> =
+        events(&bench).into_iter().map(|event| (event.revision, event.action, event.actor)).collect();
+    assert_eq!(found, [(1, Action::Put, None), (2, Action::Delete, Some(Actor::Lifecycle))]);
+    for _ in 0..journal::EVENTS_MAX {
+        bench.store("flood");
+    }
+    assert_eq!(events(&bench)[0].revision, 3, "a full journal drops its oldest events");
+    bench.run(Request::CloseJournal { reader: 7 });
+    bench.store("unrecorded");
+    bench.run(Request::TrimJournal { until: journal::EVENTS_MAX + 1 });
+    assert_eq!(events(&bench).len(), 1);
+    let reopened = Answer::Events { revision: journal::EVENTS_MAX + 3, events: Vec::new() };
+    assert_eq!(bench.run(Request::OpenJournal { reader: 7 }), reopened);
+}
+
+#[test]
+fn stored_form_of_codes_stays() {
+    for (code, stored) in [(Code::for_nodes(6), [4, 2]), (Code::for_nodes(6).compact(), [4, 0x82])] {
+        assert_eq!(postcard::to_extend(&code, Vec::new()), Ok(stored.to_vec()));
+        assert_eq!(postcard::from_bytes(&stored), Ok(code));
+    }
 }

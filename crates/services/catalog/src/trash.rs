@@ -1,9 +1,9 @@
 //! The records without an owner. They go in small steps, so that the deletion of a large blob is one short request.
 
-use crate::extents;
 use crate::record::Id;
 use crate::request::Answer;
 use crate::tables::{Done, EXTENTS, PARTS, STREAMS, TOTALS, TRASH, Tables};
+use crate::{extents, pins};
 
 /// One request removes about so many records.
 const STEP_RECORDS: u32 = 128;
@@ -15,21 +15,31 @@ pub(crate) fn add(tables: &mut Tables<'_>, id: Id, items: (Option<Id>, Vec<Id>))
     tables.put(TRASH, &[&tables.now_ms.to_be_bytes()[..], &id.0].concat(), &items)
 }
 
-pub(crate) fn poll(tables: &Tables<'_>) -> Done<Answer> {
+/// An expired snapshot counts as the oldest trash.
+pub(crate) fn poll(tables: &Tables<'_>, has_expired_snapshot: bool) -> Done<Answer> {
+    let oldest_ms = tables.page(TRASH, (&[], &[]), 1)?.first().and_then(|(key, _)| time_of(key));
     let streams = tables.page(STREAMS, (&[], &[]), STREAMS_SHOWN)?.into_iter();
     Ok(Answer::State {
         totals: tables.get(TOTALS, &[])?.unwrap_or_default(),
         streams: streams.filter_map(|(key, stream)| Some((Id(key.try_into().ok()?), stream))).collect(),
-        trashed_ms: tables.page(TRASH, (&[], &[]), 1)?.first().and_then(|(key, _)| time_of(key)),
+        trashed_ms: if has_expired_snapshot { Some(0) } else { oldest_ms },
     })
 }
 
 pub(crate) fn collect(tables: &mut Tables<'_>, before_ms: u64) -> Done<Answer> {
     let (mut unnamed, mut left) = (Vec::new(), STEP_RECORDS);
+    let pinned = pins::unexpired(tables)?;
     while left > 0
         && let Some((key, (mut upload, mut streams))) = tables.page(TRASH, (&[], &[]), 1)?.pop()
         && time_of(&key).is_some_and(|at_ms| at_ms < before_ms)
     {
+        if let Some(first) = streams.first().filter(|first| pinned.contains(first)) {
+            // At the end of the queue, a pinned blob delays no other.
+            tables.remove(TRASH, &key)?;
+            add(tables, *first, (upload, streams))?;
+            left -= 1;
+            continue;
+        }
         if let Some(id) = upload {
             for (part, _) in tables.page(PARTS, (&id.0, &[]), left)? {
                 tables.remove(PARTS, &part)?;

@@ -55,7 +55,7 @@ impl Client {
             ];
             let audits =
                 ["/audits/passed", "/audits/failed", "/audits/absent"].map(|name| plain(at(node, name)));
-            let trust = if at(node, "/is_trusted") == true { "yes" } else { "NO" };
+            let trust = if at(node, "/is_trusted") == true { "yes" } else { "LAST CHOICE" };
             table.add_row(
                 [format!("{:.8}", plain(at(node, "/id")))]
                     .into_iter()

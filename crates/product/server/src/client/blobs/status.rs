@@ -44,12 +44,16 @@ pub(super) fn show(client: &Client, waiting: &Waiting) -> anyhow::Result<bool> {
     Ok(deadline.is_none() || is_whole(&status))
 }
 
-/// Prints one line for each bucket of blobs.
+/// Prints one line for each bucket of blobs, and for each faulty disk.
 pub(in crate::client) fn tell(client: &Client, status: &Status) -> anyhow::Result<()> {
     if status.buckets.iter().all(|bucket| bucket.policy.service != BLOBS) {
         return Ok(());
     }
-    for census in client.blob_status().unwrap_or_default().buckets {
+    let blobs = client.blob_status().unwrap_or_default();
+    for node in blobs.nodes.iter().filter(|node| node.has_disk_fault) {
+        explain!("node {}: {}", node.name, node.refusal.as_deref().unwrap_or_default());
+    }
+    for census in blobs.buckets {
         explain!(
             "bucket \"{}\" has {} blobs of {}: {}",
             census.bucket,

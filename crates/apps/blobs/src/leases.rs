@@ -1,0 +1,69 @@
+//! Each node tells the catalogs its pins, and renews their leases.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::join_all;
+use slipring_catalog::{Id, Request};
+use slipring_model::BucketId;
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::catalog::Records;
+use crate::limits::{SHORT_PATIENCE, TICK};
+use crate::metrics::Incident;
+use crate::site::Site;
+
+/// The pins of a node that has died end after this time.
+const LEASE_MS: u64 = 60_000;
+const RENEWAL_INTERVAL: Duration = Duration::from_secs(10);
+
+/// The last request to the catalog of one bucket.
+#[derive(Default)]
+struct Lease {
+    streams: Vec<Id>,
+    /// The time at which it must be repeated.
+    due: Option<Instant>,
+}
+
+pub(crate) async fn run(site: Arc<Site>) {
+    let holder = Id(site.node.random());
+    let mut leases = BTreeMap::<BucketId, Lease>::new();
+    for sequence in 0_u64.. {
+        sleep(TICK).await;
+        if !site.is_upgraded() {
+            continue;
+        }
+        let buckets = site.buckets().into_iter();
+        leases = buckets.map(|(bucket, _)| (bucket, leases.remove(&bucket).unwrap_or_default())).collect();
+        let mut renewals = Vec::new();
+        for (bucket, lease) in &mut leases {
+            let streams = site.pins.lasting(*bucket);
+            if streams != lease.streams || lease.due.is_some_and(|due| due <= Instant::now()) {
+                lease.streams = streams;
+                renewals.push(lease.renew(
+                    Records { site: Arc::clone(&site), bucket: *bucket },
+                    holder,
+                    sequence,
+                ));
+            }
+        }
+        join_all(renewals).await;
+    }
+}
+
+impl Lease {
+    async fn renew(&mut self, records: Records, holder: Id, sequence: u64) {
+        let began = Instant::now();
+        let request = Request::Pin { holder, sequence, streams: self.streams.clone(), for_ms: LEASE_MS };
+        // A bucket without a majority must not delay the pins in other buckets beyond the grace period.
+        self.due = match timeout(SHORT_PATIENCE, records.ask(request)).await {
+            Ok(Ok(_)) if self.streams.is_empty() => None,
+            Ok(Ok(_)) => Some(began + RENEWAL_INTERVAL),
+            failed => {
+                Incident::Chore.note(format_args!("pins of downloads: {failed:?}"));
+                Some(began)
+            }
+        };
+    }
+}

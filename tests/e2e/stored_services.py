@@ -298,7 +298,7 @@ class Blobs(Service):
         del self.state[name]
 
     def fill(self):
-        # A blob of up to 64 KiB is in its record.
+        # A small blob is in its record.
         for name, size in {"empty": 0, "inline": 900, "coded": 140_000, "deleted": 900}.items():
             self.put(name, size)
         self.delete("deleted")

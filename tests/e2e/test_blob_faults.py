@@ -97,12 +97,9 @@ def test_only_a_node_that_loses_shards_loses_reputation():
         restarting.start()
         shutil.rmtree(losing.data / "blobs")
         wait_until("it knows", lambda: metric(losing, "blob_distrusted"))
-        wait_until("the others know", lambda: blobs.status(node)["code"] == "2+1")
-        # A repair that has begun earlier may still give it a shard of an older blob.
-        streams = lambda *nodes: {path.name.split("-")[1] for path in shards(*nodes)}
-        before = streams(*cluster.nodes)
         blobs.put(node, "later", content(MIB))
-        assert streams(losing) <= before < streams(node)
+        wait_until("it is filled again", lambda: len(shards(losing)) == 21)
+        assert blobs.status(node)["code"] == "2+2"
         wait_until("a node earns", lambda: standings(node)[blobs.id_of(node)]["credits"])
         found = standings(node, "--verify")
         assert [found[blobs.id_of(one)]["reputation"] == 1 for one in cluster.nodes] == [True, True, True, False]
@@ -194,3 +191,17 @@ def test_dead_nodes_are_not_given_up_with_the_last_shards():
 def test_demo_reads_a_file_after_two_nodes_are_destroyed():
     shown = slipring("demo", "--blobs", "--mebibytes", "70", "--exit").stdout
     assert "1.50 times the file" in shown and "2+2" in shown and "returned every byte" in shown, shown
+
+
+def test_small_blobs_take_little_more_than_their_code(record_property):
+    with backups.running(6) as cluster:
+        node = cluster.nodes[0]
+        for number in range(50):
+            blobs.put(node, str(number), content(60_000, number))
+        assert blobs.whole(node, "4+2")["extents"] >= 50
+        ratio = sum(path.stat().st_blocks * 512 for path in shards(*cluster.nodes)) / (50 * 60_000)
+        record_property("figure", f"the shards of blobs of 60 kB take {ratio:.2f} times their size")
+        assert ratio < 2
+        for path in shards(*cluster.nodes[:2]):
+            path.unlink()
+        assert all(blobs.get(node, str(number)) == content(60_000, number) for number in range(50))

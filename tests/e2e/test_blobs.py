@@ -4,6 +4,8 @@ import json
 import os
 import socket
 import subprocess
+from contextlib import closing
+from http.client import HTTPConnection
 
 import pytest
 import redis
@@ -11,7 +13,7 @@ import redis
 import backups
 import blobs
 from blobs import MIB, ask, content, shards
-from conftest import BINARY, http, slipring, wait_until
+from conftest import BINARY, PATIENCE, http, slipring, wait_until
 
 pytestmark = pytest.mark.feature_65
 
@@ -20,7 +22,7 @@ def blob(node, *arguments, check=True):
     return slipring("blob", *map(str, arguments), node=node, check=check)
 
 
-@pytest.mark.parametrize("size", [0, 1, 65_536, 65_537, 131_072, MIB + 1, 64 * MIB + 70_000])
+@pytest.mark.parametrize("size", [0, 1, 4096, 4097, 65_536, 65_537, 131_072, MIB + 1, 64 * MIB + 70_000])
 def test_blob_reads_back_through_every_node(cluster, size):
     data = content(size, size)
     stored = blobs.put(cluster.nodes[0], f"size/{size}", data)
@@ -130,6 +132,23 @@ def test_cut_replaced_and_deleted_blobs_return_their_space(fresh):
     assert ask(node, "DELETE", "deleted")[0] == 204
     wait_until("only one blob has shards", lambda: shards(*fresh.nodes) == kept)
     assert blobs.get(node, "kept") == content(MIB)
+
+
+def test_download_outlasts_the_overwrite_of_its_blob():
+    with backups.running(1) as cluster, closing(HTTPConnection(cluster.nodes[0].http, timeout=PATIENCE)) as connection:
+        (node,) = cluster.nodes
+        blobs.put(node, "read", content(40 * MIB))
+        pinned = shards(node)
+        blobs.put(node, "unread", content(MIB))
+        connection.request("GET", "/v1/blobs/blobs/read")
+        response = connection.getresponse()
+        beginning = response.read(4 * MIB)
+        for name in ("read", "unread"):
+            blobs.put(node, name, b"the next version")
+        wait_until("the collector has passed both blobs", lambda: len(shards(node)) < 2)
+        assert shards(node) == pinned
+        assert beginning + response.read() == content(40 * MIB)
+        wait_until("the space returns", lambda: not shards(node))
 
 
 def test_rights_of_users_cover_names_and_lists(tmp_path):

@@ -1,10 +1,13 @@
 //! Runs with blobs: clients write, read and delete them, while nodes die, lose their power, are drained, and one disk rots.
+//! Any disk may be unmounted or read-only for a while.
 //!
 //! Each code of these clusters has a parity shard, so no harm to the one rotten disk may cost a byte. After the faults, the extents must
 //! become whole, and outlive as many disks as their code promises. In some runs, the disks must also get rid of all garbage.
 
+mod audit;
 mod clients;
 mod disks;
+mod drills;
 mod history;
 mod storm;
 
@@ -15,11 +18,12 @@ use std::time::Duration;
 use futures::FutureExt;
 use parking_lot::Mutex;
 use slipring_blobs::{Blobs, Census, DEFAULT_BUCKET};
-use slipring_model::Mutant;
+use slipring_model::{Error, Mutant};
+use slipring_node::Node;
 
 use crate::plan::Plan;
 use crate::report::Report;
-use crate::run::{run_each, run_world};
+use crate::run::{protect, run_each, run_world};
 use crate::violation::Violation;
 use crate::world::{Size, TICK_MS, World};
 use clients::Clients;
@@ -40,6 +44,8 @@ pub fn run(seed: u64, mutant: Option<Mutant>) -> Report {
     let clients = Arc::new(Clients::new(hosts));
     let world = World::new(seed, Size { founders: hosts, hosts }, Some(Arc::clone(&clients) as _));
     run_world(world, Plan::default(), |world, _| {
+        // The audit logs need an authority.
+        protect(world);
         let mut cluster = Cluster { world, clients };
         let verdict = cluster.course();
         let world = cluster.world;
@@ -61,14 +67,19 @@ impl Cluster<'_> {
         let blobs = self.blobs(0)?;
         let created = self.run_task(0, async move { blobs.create_bucket(DEFAULT_BUCKET).await.map(drop) })?;
         created.map_err(|error| Violation::new("forming", error.to_string()))?;
+        audit::enable(self)?;
         self.clients.open();
         storm::rage(self)?;
         self.clients.stop();
         self.heal()?;
         self.clients.history.check()?;
         self.await_census("blobs_heal", |_| true)?;
-        if self.world.seed.is_multiple_of(10) {
-            self.check_garbage()?;
+        audit::check(self)?;
+        match self.world.seed % 10 {
+            0 => self.check_garbage()?,
+            8 => drills::swap_disk(self)?,
+            9 => drills::read_deleted_blobs(self)?,
+            _ => {}
         }
         let census = self.await_census("blobs_heal", |_| true)?;
         let parity =
@@ -116,6 +127,10 @@ impl Cluster<'_> {
         }
     }
 
+    fn node(&self, host: usize) -> Result<Node, Violation> {
+        self.world.node(host).ok_or_else(|| Violation::new("no_stop", format!("host {host} is not up")))
+    }
+
     fn blobs(&self, host: usize) -> Result<Arc<Blobs>, Violation> {
         let blobs = self.world.node(host).and_then(|node| Blobs::of(&node).ok());
         blobs.ok_or_else(|| Violation::new("no_stop", format!("host {host} is not up")))
@@ -125,13 +140,14 @@ impl Cluster<'_> {
     fn heal(&mut self) -> Result<(), Violation> {
         let hosts = self.world.hosts.len();
         self.world.network.heal();
+        self.clients.disks.heal();
         for host in 0..hosts {
             self.world.resume(host);
             self.start(host);
         }
         for _ in 0..SETTLING_MS / 200 {
             self.run_for(200)?;
-            let is_whole = |node: slipring_node::Node| {
+            let is_whole = |node: Node| {
                 node.serves() && node.layout().nodes().len() == hosts && !node.layout().is_moving()
             };
             if (0..hosts).all(|host| self.world.node(host).is_some_and(is_whole)) {
@@ -152,6 +168,16 @@ impl Cluster<'_> {
             );
             self.world.journal.note(format_args!("host {host} starts"));
         }
+    }
+
+    /// Runs a task that breaks a rule if it fails.
+    fn require<T: Send + 'static>(
+        &mut self,
+        rule: &'static str,
+        host: usize,
+        task: impl Future<Output = Result<T, Error>> + Send + 'static,
+    ) -> Result<T, Violation> {
+        self.run_task(host, task)?.map_err(|error| Violation::new(rule, error.to_string()))
     }
 
     fn run_task<T: Send + 'static>(

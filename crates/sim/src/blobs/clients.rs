@@ -79,6 +79,7 @@ impl Clients {
         let bytes = match rng.u8(..16) {
             0 => LARGE_BYTES,
             1..=3 => rng.usize(..2_000),
+            4..=6 => rng.usize(4_000..65_530),
             _ => rng.usize(65_530..140_000),
         };
         match choice {
@@ -146,7 +147,7 @@ impl Guest for Clients {
                 node.addresses().name.trim_start_matches("host-").parse().expect("the name of a host")
             });
         });
-        slipring_blobs::install(builder, disk, settings)
+        slipring_blobs::install(slipring_logs::install(builder), disk, settings)
     }
 
     fn policy(&self) -> BucketPolicy {
@@ -212,7 +213,7 @@ async fn upload_parts(bucket: &BlobBucket, name: u8, mut content: Bytes) -> Resu
     bucket.complete((vec![name], upload), parts, Attributes::default(), Condition::None).await.map(drop)
 }
 
-fn content(rng: &mut Rng, bytes: usize) -> Bytes {
+pub(super) fn content(rng: &mut Rng, bytes: usize) -> Bytes {
     let mut content = vec![0; bytes];
     rng.fill(&mut content);
     content.into()

@@ -11,7 +11,18 @@ use slipring_blobs::{FileId, ShardFiles};
 /// The bytes of each file, and whether it is synced.
 type Files = BTreeMap<FileId, (Vec<u8>, bool)>;
 
-pub(super) struct Disks(Vec<Mutex<Files>>);
+pub(super) struct Disks {
+    files: Vec<Mutex<Files>>,
+    faults: Mutex<BTreeMap<usize, Fault>>,
+}
+
+/// A fault of a whole disk. It loses no file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Fault {
+    Unmounted,
+    /// Only a failed write shows it.
+    ReadOnly,
+}
 
 /// The disk of one process. Its node names the host when it starts.
 pub(super) struct Disk {
@@ -21,15 +32,27 @@ pub(super) struct Disk {
 
 impl Disks {
     pub(super) fn new(hosts: usize) -> Self {
-        Self((0..hosts).map(|_| Mutex::default()).collect())
+        Self { files: (0..hosts).map(|_| Mutex::default()).collect(), faults: Mutex::default() }
+    }
+
+    pub(super) fn impair(&self, host: usize, fault: Fault) {
+        self.faults.lock().insert(host, fault);
+    }
+
+    pub(super) fn heal(&self) {
+        self.faults.lock().clear();
+    }
+
+    pub(super) fn bytes_of(&self, host: usize) -> u64 {
+        self.with(host, |files| files.values().map(|file| file.0.len() as u64).sum())
     }
 
     pub(super) fn hosts(&self) -> usize {
-        self.0.len()
+        self.files.len()
     }
 
     pub(super) fn bytes(&self) -> u64 {
-        self.0.iter().map(|files| files.lock().values().map(|file| file.0.len() as u64).sum::<u64>()).sum()
+        (0..self.hosts()).map(|host| self.bytes_of(host)).sum()
     }
 
     /// A file without a sync is gone, or keeps its size and has zeros.
@@ -69,21 +92,38 @@ impl Disks {
     }
 
     fn with<R>(&self, host: usize, access: impl FnOnce(&mut Files) -> R) -> R {
-        access(&mut self.0.get(host).expect("each host has a disk").lock())
+        access(&mut self.files.get(host).expect("each host has a disk").lock())
     }
 }
 
 impl Disk {
     fn with<R>(&self, access: impl FnOnce(&mut Files) -> Option<R>) -> io::Result<R> {
-        self.all
-            .with(*self.host.get().expect("the node has started"), access)
-            .ok_or(io::ErrorKind::NotFound.into())
+        let result = match self.fault() {
+            Some(Fault::Unmounted) => access(&mut Files::new()),
+            _ => self.all.with(self.host(), access),
+        };
+        result.ok_or(io::ErrorKind::NotFound.into())
+    }
+
+    fn change(&self, change: impl FnOnce(&mut Files) -> Option<()>) -> io::Result<()> {
+        match self.fault() {
+            Some(Fault::ReadOnly) => Err(io::ErrorKind::ReadOnlyFilesystem.into()),
+            _ => self.with(change),
+        }
+    }
+
+    fn fault(&self) -> Option<Fault> {
+        self.all.faults.lock().get(&self.host()).copied()
+    }
+
+    fn host(&self) -> usize {
+        *self.host.get().expect("the node has started")
     }
 }
 
 impl ShardFiles for Disk {
     fn write(&self, file: FileId, offset: u64, bytes: &[u8]) -> io::Result<()> {
-        self.with(|files| {
+        self.change(|files| {
             let (stored, _) =
                 if offset == 0 { files.entry(file).or_default() } else { files.get_mut(&file)? };
             let place = offset as usize..offset as usize + bytes.len();
@@ -93,7 +133,7 @@ impl ShardFiles for Disk {
     }
 
     fn sync(&self, file: FileId) -> io::Result<()> {
-        self.with(|files| files.get_mut(&file).map(|file| file.1 = true))
+        self.change(|files| files.get_mut(&file).map(|file| file.1 = true))
     }
 
     fn read(&self, file: FileId, offset: u64, bytes: usize, buffer: &mut Vec<u8>) -> io::Result<()> {
@@ -109,7 +149,7 @@ impl ShardFiles for Disk {
     }
 
     fn remove(&self, file: FileId) -> io::Result<()> {
-        self.with(|files| files.remove(&file).map(drop))
+        self.change(|files| files.remove(&file).map(drop))
     }
 
     fn list(&self, group: u8) -> io::Result<Vec<(FileId, u64)>> {
@@ -121,6 +161,13 @@ impl ShardFiles for Disk {
 
     fn free(&self) -> u64 {
         u64::MAX
+    }
+
+    fn is_blank(&self) -> io::Result<bool> {
+        match self.fault() {
+            Some(Fault::Unmounted) => Err(io::Error::other("it is not mounted")),
+            _ => self.with(|files| Some(files.is_empty())),
+        }
     }
 
     fn may_wait(&self) -> bool {

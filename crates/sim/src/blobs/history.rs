@@ -74,6 +74,23 @@ impl History {
         );
     }
 
+    /// Judges the writes in the audit log, each with its name and size. It must have each acknowledged write, and no refused one.
+    pub(super) fn check_logged(&self, mut logged: Vec<(u8, usize)>) -> Result<(), String> {
+        let state = self.0.lock();
+        let mut writes: Vec<_> = state.changes.iter().filter(|change| !change.is_refused).collect();
+        writes.sort_by_key(|change| change.acknowledged);
+        for change in writes {
+            let Some(content) = &change.content else { continue };
+            let write = (change.name, content.len());
+            match logged.iter().position(|entry| *entry == write) {
+                Some(index) => _ = logged.swap_remove(index),
+                None if change.acknowledged == u64::MAX => {}
+                None => return Err(format!("the log lacks the write {write:?}")),
+            }
+        }
+        if logged.is_empty() { Ok(()) } else { Err(format!("the log has too many writes: {logged:?}")) }
+    }
+
     pub(super) fn fail(&self, rule: &'static str, story: String) {
         self.0.lock().violation.get_or_insert(Violation::new(rule, story));
     }

@@ -5,6 +5,7 @@ use slipring_node::Force;
 use slipring_ring::{Change, NodeChange, NodeState};
 
 use super::Cluster;
+use super::disks::Fault;
 use crate::violation::Violation;
 
 /// How long faults strike, and how long one lasts at most, in milliseconds.
@@ -12,12 +13,13 @@ const STORM_MS: u64 = 10_000;
 const LASTING_MS_MAX: u64 = 4_000;
 const STEP_MS: u64 = 20;
 /// The host with the disk that rots.
-const ROTTEN: usize = 0;
+pub(super) const ROTTEN: usize = 0;
 
 /// Runs the storm. Faults that outlast it stay in place.
 pub(super) fn rage(cluster: &mut Cluster<'_>) -> Result<(), Violation> {
     let mut rng = Rng::with_seed(cluster.world.seed ^ 0x62_6c6f_6273);
     let (hosts, one_in, mut remedies) = (cluster.world.hosts.len(), rng.u32(60..200), Vec::new());
+    let mut disk_rng = Rng::with_seed(cluster.world.seed ^ 0x64_6973_6b73);
     for _ in 0..STORM_MS / STEP_MS {
         let now_ms = cluster.world.journal.now_ms();
         for (_, host) in remedies.extract_if(.., |(due_ms, _)| *due_ms <= now_ms) {
@@ -37,9 +39,34 @@ pub(super) fn rage(cluster: &mut Cluster<'_>) -> Result<(), Violation> {
         {
             cluster.world.journal.count(harm, 1);
         }
+        strike_disk(cluster, &mut disk_rng);
         cluster.run_for(STEP_MS)?;
     }
     Ok(())
+}
+
+fn strike_disk(cluster: &Cluster<'_>, rng: &mut Rng) {
+    let disks = &cluster.clients.disks;
+    let mut host = rng.usize(..disks.hosts());
+    let kind = match rng.u32(..800) {
+        0 => {
+            disks.impair(host, Fault::Unmounted);
+            "disks unmounted"
+        }
+        1 => {
+            disks.impair(host, Fault::ReadOnly);
+            "disks made read-only"
+        }
+        2 => {
+            host = ROTTEN;
+            disks.wipe(host);
+            "disks emptied"
+        }
+        3..=10 => return disks.heal(),
+        _ => return,
+    };
+    cluster.world.journal.note(format_args!("{kind}: host {host}"));
+    cluster.world.journal.count(kind, 1);
 }
 
 /// Returns the hosts that need a remedy.

@@ -19,11 +19,23 @@ fn seed_with_blobs_gives_the_same_trace_twice() {
 #[test]
 fn blobs_outlast_their_faults() {
     let counted: BTreeSet<&str> = (0..8).flat_map(|seed| kept(seed).counts).map(|(name, _)| name).collect();
-    let faults =
-        ["bits flipped in shards", "shards removed", "blackouts", "drains and restores", "nodes cut off"];
-    for name in
-        faults.into_iter().chain(["blobs written", "blobs of parts written", "blobs read", "blobs deleted"])
-    {
+    let faults = [
+        "bits flipped in shards",
+        "shards removed",
+        "blackouts",
+        "drains and restores",
+        "nodes cut off",
+        "disks unmounted",
+        "disks made read-only",
+        "disks emptied",
+    ];
+    for name in faults.into_iter().chain([
+        "blobs written",
+        "blobs of parts written",
+        "blobs read",
+        "blobs deleted",
+        "writes in the audit log",
+    ]) {
         assert!(counted.contains(name), "no {name} in {counted:?}");
     }
 }
@@ -42,4 +54,11 @@ fn drain_beside_an_absent_node_leaves_no_single_copy() {
 #[test]
 fn upload_that_fails_during_a_cut_returns_its_space() {
     kept(250);
+}
+
+#[test]
+fn swapped_disk_is_filled_and_pinned_blobs_stay() {
+    for (seed, drill) in [(8, "disks swapped"), (9, "deleted blobs read")] {
+        assert!(kept(seed).counts.into_iter().any(|(name, _)| name == drill), "no {drill}");
+    }
 }

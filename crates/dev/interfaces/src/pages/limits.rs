@@ -40,6 +40,7 @@ const HTTP: &[Stated] = &[
     ("gateways/http/src/connections.rs", "IDLE_TIME", "an HTTP/1 connection between two requests"),
     ("gateways/http/src/port.rs", "PING_TIMES", "a silent HTTP/2 connection until it gets a ping, and then until it answers"),
     ("gateways/http/src/stream.rs", "STALL_TIME", "a client that reads nothing of its response"),
+    ("gateways/http/src/stream.rs", "EARNED_TIME_MAX", "a client that pauses a download; each 8 kB that it has read earn one second, up to"),
 ];
 
 #[rustfmt::skip]

@@ -30,6 +30,8 @@ struct Wanted {
     prefix: String,
     #[serde(default)]
     read_only: bool,
+    #[serde(default)]
+    add_only: bool,
 }
 
 pub(super) async fn list(State(node): State<Node>) -> Result<impl IntoResponse, Failure> {
@@ -54,13 +56,14 @@ fn describe(name: &str, user: &User) -> Value {
 }
 
 fn describe_token(token: &Token) -> Value {
-    let TokenLimits { expires_at_ms, bucket, prefix, is_read_only, .. } = &token.limits;
+    let TokenLimits { expires_at_ms, bucket, prefix, is_read_only, is_add_only, .. } = &token.limits;
     json!({
         "id": token.access_key_id().unwrap_or_else(|| token.id.clone()),
         "expires_at_ms": expires_at_ms,
         "bucket": bucket,
         "prefix": prefix,
         "read_only": is_read_only,
+        "add_only": is_add_only,
     })
 }
 
@@ -105,10 +108,12 @@ pub(super) async fn create_access_key(
 }
 
 fn limits_in(node: &Node, body: &[u8]) -> Result<TokenLimits, Failure> {
-    let Wanted { ttl_ms, bucket, prefix, read_only } = parse_json(body)
+    let Wanted { ttl_ms, bucket, prefix, read_only, add_only } = parse_json(body)
         .map_err(|error| Failure::invalid(format!("the body must have the limits of the token: {error}")))?;
     let expires_at_ms = ttl_ms.map(|ttl_ms| node.wall_ms().saturating_add(ttl_ms));
-    Ok(TokenLimits::new(expires_at_ms, bucket, prefix, read_only))
+    let mut limits = TokenLimits::new(expires_at_ms, bucket, prefix, read_only);
+    limits.is_add_only = add_only;
+    Ok(limits)
 }
 
 pub(super) async fn revoke_token(

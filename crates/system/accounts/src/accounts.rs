@@ -8,7 +8,7 @@ use arc_swap::ArcSwap;
 use slipring_model::BucketId;
 use tokio::sync::watch;
 
-use crate::caller::Caller;
+use crate::caller::{Caller, PUBLIC};
 use crate::logins::{LoginError, Logins, NO_USER};
 use crate::rights::Right;
 use crate::tokens::{Limits, Token};
@@ -273,11 +273,11 @@ impl Accounts {
     /// The same caller with the current permissions. `None` if the user or the token is gone, disabled or expired.
     #[must_use]
     pub fn renew(&self, caller: &Caller, now_ms: u64) -> Option<Caller> {
+        if matches!(caller.name(), OWNER | PUBLIC) {
+            return Some(caller.clone());
+        }
         if caller.is_anonymous() {
             return self.anonymous(caller.address());
-        }
-        if caller.name() == OWNER {
-            return Some(caller.clone());
         }
         let users = self.users.load();
         let user = users.get(caller.name()).filter(|user| user.is_later(caller.user()))?;

@@ -16,6 +16,19 @@ use crate::users::User;
 /// The target of log lines about changes that clients ask for.
 pub const AUDIT: &str = "slipring_audit";
 
+/// The caller that reads public objects. No user can have this name.
+pub(crate) const PUBLIC: &str = "(public)";
+
+/// The writes of a key that a caller may make.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum WriteScope {
+    /// It may add, replace and delete the value.
+    Full,
+    /// It may write only while the key has no value.
+    AddOnly,
+}
+
 /// A user that has logged in, perhaps by a token.
 #[derive(Clone, Debug)]
 pub struct Caller {
@@ -52,6 +65,21 @@ impl Caller {
     #[must_use]
     pub fn author(name: &str, address: &str) -> Self {
         Self::new((name, &Arc::default()), None, address)
+    }
+
+    /// A caller that may read and list. A port uses it for one request, after it has found that the data is public.
+    #[must_use]
+    pub fn public(address: &str) -> Self {
+        static READER: LazyLock<Arc<User>> =
+            LazyLock::new(|| Arc::new(User::read("on %R~* +get +scan").expect("the rules are valid")));
+        Self::anonymous((PUBLIC, &READER), address)
+    }
+
+    /// The same caller without the limit to additions. `None` if it has no such limit.
+    fn without_add_only(&self) -> Option<Self> {
+        let mut token = self.token().filter(|token| token.limits.is_add_only)?.clone();
+        token.limits.is_add_only = false;
+        Some(Self { token: Some(Arc::new(token)), ..self.clone() })
     }
 
     /// The address of the client.
@@ -232,6 +260,19 @@ pub fn check(
     checked.unwrap_or(Ok(()))
 }
 
+/// Like [`check`] for [`Right::Write`], but an add-only token passes too. With [`WriteScope::AddOnly`], the write itself must
+/// test atomically that the keys have no value.
+///
+/// # Errors
+/// `Forbidden`.
+pub fn check_add(bucket: Option<BucketId>, keys: &[(&[u8], KeyUse)]) -> Result<WriteScope, Error> {
+    let check_write = || check(Right::Write, bucket, keys, &[]);
+    match CALLER.try_with(Caller::without_add_only) {
+        Ok(Some(widened)) => with_caller_now(&widened, check_write).map(|()| WriteScope::AddOnly),
+        Ok(None) | Err(_) => check_write().map(|()| WriteScope::Full),
+    }
+}
+
 /// Whether the caller of the current request may see a key in a list.
 #[must_use]
 pub fn sees(bucket: BucketId, key: &[u8]) -> bool {
@@ -239,6 +280,11 @@ pub fn sees(bucket: BucketId, key: &[u8]) -> bool {
 }
 
 fn forbidden(caller: &Caller, right: Right) -> Error {
+    if right == Right::Write && caller.token().is_some_and(|token| token.limits.is_add_only) {
+        let message =
+            "an add-only key or token can only add blobs; nothing was changed: use one without --add-only";
+        return Error::new(ErrorKind::Forbidden, message);
+    }
     let message = format!(
         "the user \"{}\" must not {}; nothing was changed. `slipring user list` shows the permissions, and `slipring user \
          allow` adds some",
@@ -267,6 +313,24 @@ mod tests {
         assert!(!may("+@all -del ~*", Right::Write, b"app:1", KeyUse::WRITES), "the HTTP port could delete");
         assert!(may("+set +del ~*", Right::Write, b"app:1", KeyUse::WRITES));
         assert!(!may("+@all -@admin ~*", Right::Manage, b"", KeyUse::default()));
+    }
+
+    #[test]
+    fn add_only_token_passes_no_other_check_of_a_change() {
+        let token = format!("token={},{},add-only,prefix=app/", "0".repeat(12), "0".repeat(64));
+        let bucket = Some(BucketId(0));
+        let add = |key: &[u8]| check_add(bucket, &[(key, KeyUse::WRITES)]).ok();
+        let adder = Caller::with_permissions(&format!("on ~* +@all {token}"));
+        assert!(adder.permissions(BucketId(0)).ends_with(&token));
+        with_caller_now(&adder, || {
+            assert_eq!(add(b"app/1"), Some(WriteScope::AddOnly));
+            assert_eq!(add(b"other"), None);
+            for right in [Right::Write, Right::Clear, Right::Manage, Right::Govern] {
+                assert!(check(right, bucket, &[], &[]).is_err(), "{right:?}");
+            }
+        });
+        let reader = Caller::with_permissions(&format!("on ~* +@read {token}"));
+        assert_eq!(with_caller_now(&reader, || add(b"app/1")), None);
     }
 
     #[test]

@@ -18,7 +18,8 @@ mod vocabulary;
 
 pub use accounts::{Accounts, DEFAULT_USER, KeyError, LastAdministrator, is_user_name, keeper};
 pub use caller::{
-    AUDIT, Caller, check, current_caller, has_caller, sees, with_all_rights, with_caller, with_caller_now,
+    AUDIT, Caller, WriteScope, check, check_add, current_caller, has_caller, sees, with_all_rights,
+    with_caller, with_caller_now,
 };
 pub use logins::LoginError;
 pub use rights::{Command, Demand, Denied, KeyUse, Right};

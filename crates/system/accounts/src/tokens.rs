@@ -42,6 +42,8 @@ pub struct Limits {
     pub prefix: String,
     /// Whether nothing may change.
     pub is_read_only: bool,
+    /// Whether the only allowed change is a blob under a name that has none.
+    pub is_add_only: bool,
     /// The number of the bucket, if it exists.
     pub(crate) bucket_id: Option<BucketId>,
 }
@@ -117,6 +119,7 @@ impl Token {
                 Some(("until", at_ms)) => limits.expires_at_ms = Some(at_ms.parse().ok()?),
                 Some(("bucket", name)) => limits.bucket = Some(name.to_owned()),
                 None if part == "read-only" => limits.is_read_only = true,
+                None if part == "add-only" => limits.is_add_only = true,
                 _ => return None,
             }
         }
@@ -137,7 +140,7 @@ fn mark_of(key_id: &str) -> String {
 
 impl fmt::Display for Token {
     fn fmt(&self, to: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Limits { expires_at_ms, bucket, prefix, is_read_only, .. } = &self.limits;
+        let Limits { expires_at_ms, bucket, prefix, is_read_only, is_add_only, .. } = &self.limits;
         write!(to, "token={},{}", self.id, self.digest)?;
         if let Some(at_ms) = expires_at_ms {
             write!(to, ",until={at_ms}")?;
@@ -147,6 +150,9 @@ impl fmt::Display for Token {
         }
         if *is_read_only {
             to.write_str(",read-only")?;
+        }
+        if *is_add_only {
+            to.write_str(",add-only")?;
         }
         if prefix.is_empty() { Ok(()) } else { write!(to, ",prefix={prefix}") }
     }
@@ -161,10 +167,13 @@ impl Limits {
         prefix: String,
         is_read_only: bool,
     ) -> Self {
-        Self { expires_at_ms, bucket, prefix, is_read_only, bucket_id: None }
+        Self { expires_at_ms, bucket, prefix, is_read_only, is_add_only: false, bucket_id: None }
     }
 
     fn check_form(&self) -> Result<(), &'static str> {
+        if self.is_read_only && self.is_add_only {
+            return Err("A token is either read-only or add-only");
+        }
         let has_space = self.prefix.contains(|letter: char| letter.is_whitespace() || letter.is_control());
         if has_space { Err("The prefix must not contain spaces") } else { Ok(()) }
     }
@@ -177,7 +186,8 @@ impl Limits {
         let is_in = |category: &str| demand.command.categories.contains(&category);
         let publishes = matches!(demand.command.name, "publish" | "spublish");
         let changes = is_in("write") || is_in("admin") || demand.keys.iter().any(|(_, used)| used.writes);
-        if self.is_read_only && (changes || publishes) {
+        // An add-only token fails every ordinary check of a write. Only code that calls `check_add` lets it add.
+        if (self.is_read_only || self.is_add_only) && (changes || publishes) {
             return Err(Denied::Command);
         }
         if self.bucket.is_none() && self.prefix.is_empty() {

@@ -13,11 +13,11 @@ use futures::StreamExt;
 use serde::Deserialize;
 use serde_json::json;
 use slipring_blobs::{
-    Attributes, BLOB_BYTES_MAX, Blob, BlobError, Blobs, Condition, DEFAULT_BUCKET, Info, Wanted,
+    Attributes, BLOB_BYTES_MAX, Blob, BlobBucket, BlobError, Blobs, Condition, DEFAULT_BUCKET, Info, Wanted,
 };
 use slipring_http::{Failure, KeyPath, Parameters, base64};
 use slipring_node::Node;
-use slipring_node::accounts::Right;
+use slipring_node::accounts::{Right, check_add};
 
 use super::{described, failure, find, no_bucket};
 
@@ -42,7 +42,9 @@ pub(super) async fn put(
     if body.size_hint().lower() > BLOB_BYTES_MAX {
         return Err(failure(BlobError::TooLarge));
     }
-    let bucket = match find(&node, &path.bucket, Right::Write)? {
+    let found = blobs.bucket(&path.bucket);
+    check_add(found.as_ref().map(BlobBucket::id), &[])?;
+    let bucket = match found {
         None if path.bucket == DEFAULT_BUCKET => {
             blobs.create_bucket(DEFAULT_BUCKET).await.map_err(failure)?
         }

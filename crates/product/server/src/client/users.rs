@@ -115,6 +115,9 @@ pub(crate) struct Limits {
     /// Allow only reads.
     #[arg(long)]
     read_only: bool,
+    /// Allow only reads and new blobs. It cannot replace or delete a blob, or change other data.
+    #[arg(long, conflicts_with = "read_only")]
+    add_only: bool,
 }
 
 impl Permissions {
@@ -245,8 +248,13 @@ impl Users<'_> {
 
     /// Creates one of the `tokens` or `keys` of a user.
     fn create(&self, name: &str, kind: &str, limits: &Limits) -> anyhow::Result<Value> {
-        let Limits { expires, bucket, prefix, read_only } = limits;
-        let body = json!({ "ttl_ms": expires, "bucket": bucket, "prefix": prefix, "read_only": read_only });
+        let Limits { expires, bucket, prefix, read_only, add_only } = limits;
+        let mut body =
+            json!({ "ttl_ms": expires, "bucket": bucket, "prefix": prefix, "read_only": read_only });
+        // Nodes of earlier releases reject the field, even if it is false.
+        if *add_only && let Some(fields) = body.as_object_mut() {
+            fields.insert("add_only".to_owned(), true.into());
+        }
         let path = format!("/v1/users/{}/{kind}", escape(name));
         self.0.ask_json("POST", &path, Some(body.to_string().as_bytes()))
     }
@@ -272,12 +280,13 @@ impl Users<'_> {
     }
 
     fn list_tokens(&self, field: &str) -> anyhow::Result<()> {
-        let mut table = table(&["id", "user", "ends at (Unix ms)", "bucket", "prefix", "read only"]);
+        let mut table =
+            table(&["id", "user", "ends at (Unix ms)", "bucket", "prefix", "read only", "add only"]);
         let mut all = Vec::new();
         for user in self.users()? {
             for token in at(&user, field).as_array().into_iter().flatten() {
                 let of = |name| plain(at(token, name));
-                let cells = ["/expires_at_ms", "/bucket", "/prefix", "/read_only"].map(of);
+                let cells = ["/expires_at_ms", "/bucket", "/prefix", "/read_only", "/add_only"].map(of);
                 table.add_row([of("/id"), plain(at(&user, "/name"))].into_iter().chain(cells));
                 all.push(token.clone());
             }

@@ -12,9 +12,9 @@ use serde_json::{Value, json};
 pub use slipring_blobs::steps::SERVICE;
 pub use slipring_blobs::{
     ATTRIBUTES_BYTES_MAX, Attributes, BLOB_BYTES_MAX, Blob, BlobBucket, BlobError, BlobStatus, Blobs,
-    CREDITS_LOG, Census, Condition, Content, DEFAULT_BUCKET, FileId, Folder, Hash, Info, LIST_MAX, Ledger,
-    Listing, NAME_BYTES_MAX, NodeBlobs, PARTS_MAX, Part, Reader, Sample, Settings, ShardFiles, Standing,
-    Tally, Upload, UploadId, Writer, install,
+    BucketSettings, CREDITS_LOG, Census, Condition, Content, DEFAULT_BUCKET, Expiry, FileId, Folder, Hash,
+    Info, LIST_MAX, Ledger, Lifecycle, LifecycleRule, Listing, NAME_BYTES_MAX, NodeBlobs, PARTS_MAX, Part,
+    Reader, Sample, Settings, ShardFiles, Standing, Tags, Tally, Upload, UploadId, Writer, install,
 };
 use slipring_http::{Failure, KeyEncoding, Parameters, Routes, base64, erased, grpc};
 use slipring_node::Node;

@@ -126,6 +126,12 @@ impl Node {
         self.running.local.stores.budget.run(class, piece).await
     }
 
+    /// Data that expired before this Unix millisecond may be deleted for good. `None` while too few clocks confirm the time.
+    #[must_use]
+    pub fn confirmed_ms(&self) -> Option<u64> {
+        self.running.local.peering.time.drop_ms()
+    }
+
     /// Notes that an application serves a client without a request to a bucket, so that background work rests.
     pub fn note_serving(&self) {
         self.running.local.stores.budget.serves();

@@ -1,14 +1,17 @@
 //! The operations on whole buckets.
 
 use http::StatusCode;
-use slipring_model::{BucketId, BucketName};
-use slipring_node::accounts::{Right, check};
+use slipring_blobs::Tags;
+use slipring_model::BucketName;
 
-use crate::call::{Call, no_bucket};
+use crate::call::{Call, SETTING_BYTES_MAX, check_use, no_bucket};
 use crate::error::{Code, Result};
+use crate::operation::{Setting, missing_key};
 use crate::response::{REGION, Response, add_owner};
+use crate::settings;
+use crate::tags::{self, BUCKET_TAGS_MAX};
 use crate::text::xml_time;
-use crate::xml::Document;
+use crate::xml::{Document, Element};
 
 /// Lists the buckets that the caller may use.
 pub(crate) fn list(call: &Call<'_>) -> Result<Response> {
@@ -34,8 +37,14 @@ pub(crate) fn list(call: &Call<'_>) -> Result<Response> {
     Ok(document.into())
 }
 
-/// Creates a bucket. The body can only name a region, so it is not read.
-pub(crate) async fn create(call: &Call<'_>) -> Result<Response> {
+pub(crate) async fn create(mut call: Call<'_>) -> Result<Response> {
+    let tags = match call.document(SETTING_BYTES_MAX, read_configuration).await {
+        // The body is the content of an object, and success would lose it.
+        Err(error) if matches!(error.code, Code::MalformedXML | Code::MaxMessageLengthExceeded) => {
+            return Err(missing_key("a PUT with a body other than CreateBucketConfiguration"));
+        }
+        outcome => outcome?,
+    };
     let name = call.target.bucket.as_str();
     if let Err(problem) = name.parse::<BucketName>() {
         return Err(Code::InvalidBucketName.because(format!("the name of the bucket is invalid: {problem}")));
@@ -49,8 +58,24 @@ pub(crate) async fn create(call: &Call<'_>) -> Result<Response> {
         return Err(Code::BucketAlreadyExists
             .because("a bucket with other data than blobs has this name; choose another one"));
     }
-    call.blobs.create_bucket(name).await?;
+    let bucket = call.blobs.create_bucket(name).await?;
+    if !tags.is_empty() {
+        let change = settings::change(Setting::Tagging, tags::document(&tags).end().into());
+        bucket.configure(change).await.map_err(|error| {
+            Code::OutcomeUnknown
+                .because(format!("the bucket exists, but may lack its tags; set them again: {error}"))
+        })?;
+    }
     Ok(Response::ok().with("location", format!("/{name}")))
+}
+
+/// The tags of a new bucket. Its region has no effect.
+fn read_configuration(document: &[u8]) -> Result<Tags> {
+    if document.is_empty() {
+        return Ok(Tags::new());
+    }
+    let root = Element::read(document, "CreateBucketConfiguration")?;
+    root.single("Tags")?.map_or(Ok(Tags::new()), |set| tags::in_element(set, BUCKET_TAGS_MAX))
 }
 
 pub(crate) async fn delete(call: &Call<'_>) -> Result<Response> {
@@ -59,16 +84,10 @@ pub(crate) async fn delete(call: &Call<'_>) -> Result<Response> {
 }
 
 pub(crate) fn head(call: &Call<'_>) -> Result<Response> {
-    check_use(call.bucket()?.id()).map(|()| Response::ok().with("x-amz-bucket-region", REGION))
+    call.usable_bucket().map(|_| Response::ok().with("x-amz-bucket-region", REGION))
 }
 
 /// Answers with an empty element, which means the default of a setting.
 pub(crate) fn setting(call: &Call<'_>, root: &'static str) -> Result<Response> {
-    check_use(call.bucket()?.id()).map(|()| Document::new(root).into())
-}
-
-/// Checks that the caller has any right in a bucket.
-fn check_use(bucket: BucketId) -> Result<()> {
-    let may = |right| check(right, Some(bucket), &[], &[]);
-    Ok(may(Right::Read).or_else(|_| may(Right::Write)).or_else(|_| may(Right::List))?)
+    call.usable_bucket().map(|_| Document::new(root).into())
 }

@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use http::HeaderMap;
 use slipring_blobs::{BlobBucket, BlobError, Blobs, Condition};
-use slipring_node::accounts::Caller;
+use slipring_model::BucketId;
+use slipring_node::accounts::{Caller, Right, check, check_add};
 use slipring_node::{Node, Seat};
 
 use crate::conditions::{self, unquoted};
@@ -18,6 +19,8 @@ use crate::xml::Element;
 
 /// The largest XML of a request. The completion of 10,000 parts with their checksums has under 2 MB.
 const XML_BYTES_MAX: usize = 4 * 1024 * 1024;
+/// The largest document with tags, CORS rules or a policy.
+pub(crate) const SETTING_BYTES_MAX: usize = 64 * 1024;
 /// The elements of a document count as so many times its bytes.
 const XML_MEMORY_FACTOR: usize = 4;
 
@@ -28,6 +31,7 @@ pub(crate) struct Call<'b> {
     pub(crate) headers: HeaderMap,
     pub(crate) body: &'b mut RequestBody,
     pub(crate) signer: Option<ChunkSigner>,
+    pub(crate) is_tls: bool,
 }
 
 /// The login of a request. A transfer may last longer than its key or its user.
@@ -72,6 +76,22 @@ impl Call<'_> {
         header(&self.headers, name)
     }
 
+    /// The URL of the object. A page would resolve a mere path against its own origin.
+    pub(crate) fn url(&self) -> String {
+        let is_secure = self.is_tls || self.header("x-forwarded-proto") == Some("https");
+        let scheme = if is_secure { "https" } else { "http" };
+        match self.header("host") {
+            Some(host) => format!("{scheme}://{host}{}", self.target.path()),
+            None => self.target.path(),
+        }
+    }
+
+    /// Checks that the caller has any right in the bucket, and returns the bucket.
+    pub(crate) fn usable_bucket(&self) -> Result<BlobBucket> {
+        let bucket = self.bucket()?;
+        check_use(bucket.id()).map(|()| bucket)
+    }
+
     /// The condition of a write or a deletion.
     pub(crate) fn condition(&self) -> Result<Condition> {
         match (self.header("if-match"), self.header("if-none-match")) {
@@ -86,17 +106,27 @@ impl Call<'_> {
 
     /// Receives the body as a document, and gives it to `read`.
     pub(crate) async fn xml<T>(&mut self, root: &str, read: impl FnOnce(&Element) -> Result<T>) -> Result<T> {
-        let too_large =
-            || Code::MaxMessageLengthExceeded.because(format!("the XML has more than {XML_BYTES_MAX} bytes"));
+        self.document(XML_BYTES_MAX, |bytes| read(&Element::read(bytes, root)?)).await
+    }
+
+    /// Receives the whole body, and gives it to `read`.
+    pub(crate) async fn document<T>(
+        &mut self,
+        bytes_max: usize,
+        read: impl FnOnce(&[u8]) -> Result<T>,
+    ) -> Result<T> {
+        let too_large = || {
+            Code::MaxMessageLengthExceeded.because(format!("the document has more than {bytes_max} bytes"))
+        };
         let claims = Claims::read(&self.headers)?;
-        if claims.size.is_some_and(|size| size > XML_BYTES_MAX as u64) {
+        if claims.size.is_some_and(|size| size > bytes_max as u64) {
             return Err(too_large());
         }
         let memory = self.access.seat.as_ref().map_or(self.access.node.client_memory(), Seat::memory);
         let (mut payload, mut bytes, mut held) =
             (Payload::new(self.body, claims, self.signer.take())?, Vec::new(), memory.held());
         while let Some(data) = payload.next().await? {
-            if bytes.len() + data.len() > XML_BYTES_MAX {
+            if bytes.len() + data.len() > bytes_max {
                 return Err(too_large());
             }
             if !held.try_set(XML_MEMORY_FACTOR * (bytes.len() + data.len())) {
@@ -106,8 +136,15 @@ impl Call<'_> {
         }
         payload.finish()?;
         self.access.check()?;
-        read(&Element::read(&bytes, root)?)
+        read(&bytes)
     }
+}
+
+/// Checks that the caller has any right in a bucket.
+pub(crate) fn check_use(bucket: BucketId) -> Result<()> {
+    let may = |right| check(right, Some(bucket), &[], &[]);
+    let may_add = || check_add(Some(bucket), &[]).map(drop);
+    Ok(may(Right::Read).or_else(|_| may_add()).or_else(|_| may(Right::List))?)
 }
 
 pub(crate) fn no_bucket() -> Error {

@@ -36,9 +36,11 @@ codes! {
     BAD_REQUEST: AuthorizationHeaderMalformed AuthorizationQueryParametersError BadDigest EntityTooLarge IncompleteBody
         InvalidArgument InvalidBucketName InvalidDigest InvalidPart InvalidPartOrder InvalidRequest InvalidURI
         KeyTooLongError MalformedTrailerError MalformedXML MaxMessageLengthExceeded MetadataTooLarge RequestTimeout
-        XAmzContentSHA256Mismatch;
-    FORBIDDEN: AccessDenied InvalidAccessKeyId RequestTimeTooSkewed SignatureDoesNotMatch;
-    NOT_FOUND: NoSuchBucket NoSuchKey NoSuchUpload;
+        XAmzContentSHA256Mismatch EntityTooSmall InvalidPolicyDocument InvalidTag MalformedPOSTRequest MalformedPolicy
+        MaxPostPreDataLengthExceededError;
+    FORBIDDEN: AccessDenied AccessForbidden InvalidAccessKeyId RequestTimeTooSkewed SignatureDoesNotMatch;
+    NOT_FOUND: NoSuchBucket NoSuchKey NoSuchUpload NoSuchBucketPolicy NoSuchCORSConfiguration NoSuchLifecycleConfiguration
+        NoSuchTagSet;
     METHOD_NOT_ALLOWED: MethodNotAllowed;
     CONFLICT: BucketAlreadyExists BucketAlreadyOwnedByYou BucketNotEmpty OperationAborted;
     PRECONDITION_FAILED: PreconditionFailed;

@@ -1,39 +1,42 @@
 //! The way of each request: its limits, its login, its operation, and its response.
-//!
-//! A signed request runs for the user of its access key. One without a signature runs for the user `default` if that needs no
-//! password, and if no web page can have sent it.
 
 use std::sync::Arc;
 
 use axum::body::Body;
 use futures::future::BoxFuture;
 use http::request::Parts;
-use http::{Method, Request};
-use slipring_blobs::Blobs;
+use http::{HeaderMap, Method, Request};
+use slipring_blobs::{BlobBucket, Blobs};
 use slipring_http::{Client, Protocol};
 use slipring_node::Node;
-use slipring_node::accounts::{Caller, KeyError, with_caller};
+use slipring_node::accounts::with_caller;
 
+use crate::addressing::Addressing;
 use crate::call::{Access, Call};
+use crate::cors::Admission;
 use crate::error::{Code, Result};
+use crate::form::Form;
+use crate::login::Login;
 use crate::metrics::{self, Metrics};
 use crate::operation::Operation;
 use crate::request_body::RequestBody;
 use crate::response::Response;
-use crate::signature::{ChunkSigner, Signature};
-use crate::target::Target;
-use crate::{buckets, deletion, download, listing, multipart, upload};
+use crate::text::{header, hex};
+use crate::{attributes, buckets, deletion, download, listing, multipart, settings, upload};
+
+const PREFLIGHT_VARY: &str = "Origin, Access-Control-Request-Method, Access-Control-Request-Headers";
 
 struct Gateway {
     node: Node,
+    addressing: Addressing,
     metrics: Metrics,
 }
 
 /// The protocol of S3 on the blobs of a node, for a [`slipring_http::SidePort`]. Call this at most once for a node, because it
 /// adds the metrics of the port.
 #[must_use]
-pub fn protocol(node: &Node) -> Arc<dyn Protocol> {
-    Arc::new(Gateway { node: node.clone(), metrics: Metrics::register(node) })
+pub fn protocol(node: &Node, addressing: Addressing) -> Arc<dyn Protocol> {
+    Arc::new(Gateway { node: node.clone(), addressing, metrics: Metrics::register(node) })
 }
 
 impl Protocol for Gateway {
@@ -44,12 +47,22 @@ impl Protocol for Gateway {
     ) -> BoxFuture<'static, http::Response<Body>> {
         Box::pin(async move {
             let (head, body) = request.into_parts();
-            let (method, address, mut body) =
-                (head.method.clone(), client.address, RequestBody::new(body, &head.headers));
-            let response = self.serve(head, &mut body, client).await.unwrap_or_else(|error| {
-                metrics::note(&error, format_args!("{method} from {address}"));
-                Response::from(&error)
-            });
+            let method = head.method.clone();
+            let address = client.address;
+            let id = hex(&self.node.random::<8>()).to_ascii_uppercase();
+            let mut body = RequestBody::new(body, &head.headers);
+            let mut admission = None;
+            let response =
+                self.serve(head, &mut body, client, &mut admission).await.unwrap_or_else(|error| {
+                    metrics::note(&error, format_args!("{method} from {address}, request {id}"));
+                    Response::of_error(&error, &id)
+                });
+            // Without `Vary`, a cache would give a script the copy that an image got without the CORS headers.
+            let response = response
+                .sandboxed()
+                .with_all(admission.unwrap_or_default())
+                .with("vary", if method == Method::OPTIONS { PREFLIGHT_VARY } else { "Origin" })
+                .with("x-amz-request-id", id);
             // After an unread body, the begin of the next request is unknown.
             if body.discard().await { response.0 } else { response.with("connection", "close").0 }
         })
@@ -57,75 +70,106 @@ impl Protocol for Gateway {
 }
 
 impl Gateway {
-    async fn serve(&self, mut head: Parts, body: &mut RequestBody, mut client: Client) -> Result<Response> {
+    /// Sets `admission` early, because a page needs the CORS headers to read an error too.
+    async fn serve(
+        &self,
+        mut head: Parts,
+        body: &mut RequestBody,
+        mut client: Client,
+        admission: &mut Option<Admission>,
+    ) -> Result<Response> {
         let node = &self.node;
         client.overload.take().map_or(Ok(()), Err)?;
         if !matches!(head.method, Method::GET | Method::HEAD) {
             node.check_not_stalled(node.stalls())?;
         }
-        let target = Target::read(head.uri.path(), head.uri.query().unwrap_or_default())?;
+        let blobs = Blobs::of(node)?;
+        let target = self.addressing.target(&head, &|name| blobs.bucket(name).is_some())?;
+        let bucket = blobs.bucket(&target.bucket);
+        if head.method == Method::OPTIONS {
+            *admission = Some(preflight(bucket.as_ref(), &head.headers).await?);
+            return Ok(Response::ok());
+        }
+        if let Some((bucket, origin)) = bucket.as_ref().zip(header(&head.headers, "origin")) {
+            *admission = settings::cors(bucket).await?.admit(origin, head.method.as_str(), "");
+        }
         // The revision is read first, so that a change during the login leads to another check.
         let revision = node.accounts().revision();
-        let (caller, signer) = self.log_in(&mut head, &target, &client)?;
+        let login = Login {
+            node,
+            client: &client,
+            target: &target,
+            bucket: bucket.as_ref(),
+            is_page_admitted: admission.is_some(),
+        };
+        let (mut signed, signer) = login.by_signature(&mut head)?;
+        let operation = Operation::of(&head.method, &target, &head.headers)?;
+        let mut form = None;
+        if operation == Operation::PostObject {
+            if signed.is_some() {
+                return Err(Code::InvalidArgument
+                    .because("a form has its signature in its fields, not in a header or the URL"));
+            }
+            let begun = Form::begin(&head.headers, body).await?;
+            signed = login.by_form(&begun.fields)?;
+            form = Some(begun);
+        }
+        let caller = login.caller(signed, operation).await?;
         let seat = node.quotas().map(|quotas| quotas.seat(caller.name())).transpose()?;
         seat.as_ref().map_or(Ok(()), |seat| seat.count_request())?;
-        let operation = Operation::of(&head.method, &target, &head.headers)?;
         self.metrics.count(operation);
         let access = Access { node: node.clone(), caller: caller.clone(), revision, seat };
-        let call = Call { blobs: Blobs::of(node)?, access, target, headers: head.headers, body, signer };
-        with_caller(caller, run(operation, call)).await
-    }
-
-    fn log_in(
-        &self,
-        head: &mut Parts,
-        target: &Target,
-        client: &Client,
-    ) -> Result<(Caller, Option<ChunkSigner>)> {
-        let (accounts, now_ms, address) =
-            (self.node.accounts(), self.node.wall_ms(), client.address.to_string());
-        let Some(signature) = Signature::read(head, target, now_ms / 1_000)? else {
-            let unsigned = || {
-                Code::AccessDenied
-                    .because("this node needs a signed request; `slipring user key` creates a key")
-            };
-            let caller = accounts.anonymous(&address).ok_or_else(unsigned)?;
-            return client
-                .suspicion
-                .map_or(Ok((caller, None)), |reason| Err(Code::AccessDenied.because(reason)));
-        };
-        let mut proof = None;
-        let accepted = accounts.accept_access_key(signature.key_id(), now_ms, &address, |seed| {
-            proof =
-                self.node.access_key_secret(seed).and_then(|secret| signature.check(&secret, head, target));
-            proof.is_some()
-        });
-        match accepted {
-            Ok(caller) => Ok((caller, proof.and_then(|proof| proof.chunks))),
-            Err(KeyError::Unknown) => Err(Code::InvalidAccessKeyId
-                .because("the access key is unknown or has ended, or its user is disabled; `slipring user key` creates one")),
-            Err(KeyError::Unproven) => Err(Code::SignatureDoesNotMatch
-                .because("the signature is wrong; check the secret of the key, and that no proxy changes the host or the path")),
-        }
+        let call = Call { blobs, access, target, headers: head.headers, body, signer, is_tls: client.is_tls };
+        with_caller(caller, run(operation, call, form)).await
     }
 }
 
-async fn run(operation: Operation, call: Call<'_>) -> Result<Response> {
+/// Answers a browser that asks whether a page may send a request. It has no login, so it does not learn whether the bucket exists.
+async fn preflight(bucket: Option<&BlobBucket>, headers: &HeaderMap) -> Result<Admission> {
+    let Some((origin, method)) =
+        header(headers, "origin").zip(header(headers, "access-control-request-method"))
+    else {
+        return Err(Code::InvalidRequest
+            .because("OPTIONS needs the headers Origin and Access-Control-Request-Method"));
+    };
+    let asked = header(headers, "access-control-request-headers").unwrap_or_default();
+    let admission = match bucket {
+        Some(bucket) => settings::cors(bucket).await?.admit(origin, method, asked),
+        None => None,
+    };
+    admission.ok_or_else(|| {
+        Code::AccessForbidden.because(format!(
+            "no CORS rule of the bucket allows {method:.10} from the origin {origin:.200} with the headers [{asked:.200}]; \
+             PutBucketCors adds one"
+        ))
+    })
+}
+
+async fn run(operation: Operation, call: Call<'_>, form: Option<Form>) -> Result<Response> {
     match operation {
         Operation::ListBuckets => buckets::list(&call),
-        Operation::CreateBucket => buckets::create(&call).await,
+        Operation::CreateBucket => buckets::create(call).await,
         Operation::HeadBucket => buckets::head(&call),
         Operation::DeleteBucket => buckets::delete(&call).await,
         Operation::GetBucketLocation => buckets::setting(&call, "LocationConstraint"),
         Operation::GetBucketVersioning => buckets::setting(&call, "VersioningConfiguration"),
+        Operation::GetBucketPolicyStatus => settings::policy_status(call).await,
+        Operation::GetBucketSetting(setting) => settings::get(call, setting).await,
+        Operation::PutBucketSetting(setting) => settings::put(call, setting).await,
+        Operation::DeleteBucketSetting(setting) => settings::delete(call, setting).await,
+        Operation::ListObjectVersions => listing::versions(call).await,
         Operation::ListObjects => listing::objects(call, false).await,
         Operation::ListObjectsV2 => listing::objects(call, true).await,
         Operation::DeleteObjects => deletion::many(call).await,
         Operation::PutObject => upload::put(call).await,
+        Operation::PostObject => form.expect("the login has begun the form").upload(call).await,
         Operation::CopyObject => upload::copy(call).await,
         Operation::GetObject => download::get(call, true).await,
         Operation::HeadObject => download::get(call, false).await,
-        Operation::GetObjectTagging => download::tags(call).await,
+        Operation::GetObjectTagging => attributes::get_tags(call).await,
+        Operation::PutObjectTagging => attributes::put_tags(call).await,
+        Operation::DeleteObjectTagging => attributes::delete_tags(call).await,
+        Operation::GetObjectAttributes => attributes::get(call).await,
         Operation::DeleteObject => deletion::one(call).await,
         Operation::CreateMultipartUpload => multipart::create(call).await,
         Operation::UploadPart => multipart::put_part(call).await,

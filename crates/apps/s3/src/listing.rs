@@ -12,7 +12,8 @@ use slipring_blobs::{BlobBucket, Info, LIST_MAX, UploadId};
 
 use crate::call::Call;
 use crate::error::{Code, Result};
-use crate::response::{Response, add_owner, quoted};
+use crate::metadata;
+use crate::response::{Response, add_owner, checksum_type, quoted};
 use crate::target::Target;
 use crate::text::{escape_path, xml_time};
 use crate::xml::Document;
@@ -38,8 +39,7 @@ pub(crate) async fn objects(call: Call<'_>, is_v2: bool) -> Result<Response> {
     let after = token.map(read_token).transpose()?;
     let mut entries =
         selection.collect(&call.bucket()?, after.as_deref().or(given).unwrap_or_default()).await?;
-    let has_more = entries.len() > selection.count_max && selection.count_max > 0;
-    entries.truncate(selection.count_max);
+    let has_more = selection.cut(&mut entries);
     let last = entries.last().filter(|_| has_more).map(|(name, _)| name.as_str());
     let mut document = Document::new("ListBucketResult");
     selection.describe(document.field("Name", &target.bucket), "MaxKeys", has_more);
@@ -55,14 +55,39 @@ pub(crate) async fn objects(call: Call<'_>, is_v2: bool) -> Result<Response> {
     }
     for (key, info) in entries.iter().filter_map(|(key, info)| Some((key, info.as_ref()?))) {
         document.group("Contents", |object| {
-            object.field("Key", selection.shown(key)).field("LastModified", xml_time(info.modified_ms));
-            object
-                .field("ETag", quoted(&info.attributes))
-                .field("Size", info.bytes)
-                .field("StorageClass", "STANDARD");
+            selection.add_object(object, key, info);
             if !is_v2 || target.get("fetch-owner") == Some("true") {
                 add_owner(object, "Owner");
             }
+        });
+    }
+    for (folder, _) in entries.iter().filter(|(_, info)| info.is_none()) {
+        selection.add_folder(&mut document, folder);
+    }
+    Ok(document.into())
+}
+
+/// As in a bucket of S3 that never had versioning, each object is its only version, with the id `null`.
+pub(crate) async fn versions(call: Call<'_>) -> Result<Response> {
+    let target = &call.target;
+    let selection = Selection::read(target, "max-keys")?;
+    let key_marker = target.get("key-marker").unwrap_or_default();
+    let id_marker = target.get("version-id-marker").unwrap_or_default();
+    if !id_marker.is_empty() && (id_marker != "null" || key_marker.is_empty()) {
+        return Err(Code::InvalidArgument.because("version-id-marker must be null, and needs a key-marker"));
+    }
+    let mut entries = selection.collect(&call.bucket()?, key_marker).await?;
+    let has_more = selection.cut(&mut entries);
+    let mut document = Document::new("ListVersionsResult");
+    selection.describe(document.field("Name", &target.bucket), "MaxKeys", has_more);
+    document.field("KeyMarker", selection.shown(key_marker)).field("VersionIdMarker", id_marker);
+    if let Some((name, _)) = entries.last().filter(|_| has_more) {
+        document.field("NextKeyMarker", selection.shown(name)).field("NextVersionIdMarker", "null");
+    }
+    for (key, info) in entries.iter().filter_map(|(key, info)| Some((key, info.as_ref()?))) {
+        document.group("Version", |version| {
+            selection.add_object(version, key, info);
+            add_owner(version.field("VersionId", "null").field("IsLatest", true), "Owner");
         });
     }
     for (folder, _) in entries.iter().filter(|(_, info)| info.is_none()) {
@@ -166,6 +191,13 @@ impl<'t> Selection<'t> {
         }
     }
 
+    /// Cuts the entries to one page. Returns whether another page follows.
+    fn cut(&self, entries: &mut Entries) -> bool {
+        let has_more = entries.len() > self.count_max && self.count_max > 0;
+        entries.truncate(self.count_max);
+        has_more
+    }
+
     /// The first name after a key, and after all others of its folder.
     fn first_after(&self, key: &str) -> Vec<u8> {
         match self.folder_of(key).and_then(|folder| folder.as_bytes().split_last()) {
@@ -191,6 +223,17 @@ impl<'t> Selection<'t> {
             .optional("Delimiter", self.delimiter.map(|text| self.shown(text)));
         document.field(count, self.count_max).field("IsTruncated", has_more);
         document.optional("EncodingType", self.is_escaped.then_some("url"));
+    }
+
+    fn add_object(&self, object: &mut Document, key: &str, info: &Info) {
+        object.field("Key", self.shown(key)).field("LastModified", xml_time(info.modified_ms));
+        object
+            .field("ETag", quoted(&info.attributes))
+            .field("Size", info.bytes)
+            .field("StorageClass", "STANDARD");
+        if let Some((algorithm, text)) = metadata::checksum(&info.attributes) {
+            object.field("ChecksumAlgorithm", algorithm.name()).field("ChecksumType", checksum_type(text));
+        }
     }
 
     fn add_folder(&self, document: &mut Document, folder: &str) {

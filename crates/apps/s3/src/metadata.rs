@@ -3,10 +3,11 @@
 use std::collections::BTreeMap;
 
 use http::HeaderMap;
-use slipring_blobs::Attributes;
+use slipring_blobs::{ATTRIBUTES_BYTES_MAX, Attributes, Tags};
 
 use crate::checksum::Algorithm;
 use crate::error::{Code, Result};
+use crate::parts::COMPLETION_BYTES;
 use crate::payload::{AWS_CHUNKED, Digests};
 use crate::text::hex;
 
@@ -56,6 +57,21 @@ pub(crate) fn read(headers: &HeaderMap) -> Result<Stored> {
         return Err(Code::MetadataTooLarge.because(message));
     }
     Ok(stored)
+}
+
+/// Adds tags. It checks the size now, so that an upload does not fail after its last byte.
+pub(crate) fn with_tags(headers: Stored, tags: Tags) -> Result<Stored> {
+    if tags.is_empty() {
+        return Ok(headers);
+    }
+    let attributes = Attributes { etag: String::new(), headers }.with_tags(tags);
+    let bytes_max = ATTRIBUTES_BYTES_MAX - COMPLETION_BYTES;
+    if attributes.bytes() > bytes_max {
+        let message =
+            format!("the tags and the headers of a new object have at most {bytes_max} bytes together");
+        return Err(Code::MetadataTooLarge.because(message));
+    }
+    Ok(attributes.headers)
 }
 
 /// The headers that a client has given to an object.

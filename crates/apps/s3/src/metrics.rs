@@ -50,12 +50,15 @@ impl Metrics {
     pub(crate) fn count(&self, operation: Operation) {
         use Operation as O;
         let kind = match operation {
-            O::GetObject | O::HeadObject => "read",
-            O::PutObject | O::CopyObject | O::UploadPart | O::UploadPartCopy => "write",
+            O::GetObject | O::HeadObject | O::GetObjectAttributes => "read",
+            O::PutObject | O::PostObject | O::CopyObject | O::UploadPart | O::UploadPartCopy => "write",
             O::DeleteObject | O::DeleteObjects => "delete",
-            O::ListBuckets | O::ListObjects | O::ListObjectsV2 | O::ListParts | O::ListMultipartUploads => {
-                "list"
-            }
+            O::ListBuckets
+            | O::ListObjects
+            | O::ListObjectsV2
+            | O::ListObjectVersions
+            | O::ListParts
+            | O::ListMultipartUploads => "list",
             _ => "other",
         };
         self.requests.get_or_create(&[("kind", kind)]).inc();
@@ -71,7 +74,7 @@ pub(crate) fn note(error: &Error, request: impl Display) {
         Code::InvalidAccessKeyId | Code::RequestTimeTooSkewed | Code::SignatureDoesNotMatch => {
             Refusal::Unauthenticated
         }
-        Code::AccessDenied => Refusal::Forbidden,
+        Code::AccessDenied | Code::AccessForbidden => Refusal::Forbidden,
         Code::SlowDown => Refusal::Overloaded,
         Code::ServiceUnavailable => Refusal::Unavailable,
         Code::OutcomeUnknown => Refusal::OutcomeUnknown,

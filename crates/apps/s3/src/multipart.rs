@@ -14,12 +14,13 @@ use crate::metadata::{self, Stored};
 use crate::response::{Response, add_digests, add_owner};
 use crate::text::xml_time;
 use crate::xml::Document;
-use crate::{range, upload};
+use crate::{range, tags, upload};
 
 pub(crate) use completion::complete;
 
 pub(crate) async fn create(call: Call<'_>) -> Result<Response> {
-    let (bucket, mut headers) = (call.bucket()?, metadata::read(&call.headers)?);
+    let bucket = call.bucket()?;
+    let mut headers = metadata::with_tags(metadata::read(&call.headers)?, tags::in_headers(&call.headers)?)?;
     let mut of_checksum = Vec::new();
     if let Some(algorithm) = call.header(ALGORITHM).map(Algorithm::named).transpose()? {
         let kind = match (call.header(TYPE), algorithm) {

@@ -2,7 +2,7 @@
 //!
 //! S3 selects it by the method and a parameter. An unknown parameter is refused, because a `PUT` with it may carry a
 //! setting, which must not replace the object. A header that asks for protection is refused for the same reason: a
-//! client must not believe that it has an effect.
+//! client must not believe that it has an effect. Only a download ignores unknown parameters, such as `?v=3` against caches.
 
 use http::{HeaderMap, Method};
 
@@ -15,10 +15,17 @@ pub(crate) const COPY_SOURCE: &str = "x-amz-copy-source";
 /// The parameters that select no operation, besides those that begin with `x-` or `response-`.
 const ARGUMENTS: &str = "AWSAccessKeyId Expires Signature bucket-region content-md5 content-type continuation-token delimiter \
                          encoding-type fetch-owner key-marker list-type marker max-buckets max-keys max-parts max-uploads \
-                         part-number-marker partNumber prefix start-after upload-id-marker versionId";
+                         part-number-marker partNumber prefix start-after upload-id-marker version-id-marker versionId";
+/// The parameters that make a `GET` of an object something other than a download.
+const OBJECT_SUBRESOURCES: [&str; 8] =
+    ["acl", "annotation", "attributes", "legal-hold", "retention", "tagging", "torrent", "uploadId"];
+/// Values of `x-id`, in which the AWS SDKs name an operation, that need a key.
+const OBJECT_OPERATIONS: [&str; 4] = ["PutObject", "CopyObject", "GetObject", "DeleteObject"];
+
+const STYLE_ADVICE: &str = "if the host name contains the bucket, start the node with --s3-domain, or turn on path-style addressing in the client";
 
 /// The beginnings of the headers for missing features, each with the values that ask for nothing.
-const LACKING_HEADERS: [(&str, &[&str]); 10] = [
+const LACKING_HEADERS: [(&str, &[&str]); 9] = [
     ("x-amz-acl", &["private", "bucket-owner-full-control", ""]),
     ("x-amz-bucket-object-lock-enabled", &["false", "False"]),
     ("x-amz-copy-source-server-side-encryption", &[]),
@@ -27,9 +34,35 @@ const LACKING_HEADERS: [(&str, &[&str]); 10] = [
     ("x-amz-object-lock-", &[]),
     ("x-amz-rename-source", &[]),
     ("x-amz-server-side-encryption", &[]),
-    ("x-amz-tagging", &["", "COPY", "REPLACE"]),
     ("x-amz-write-offset-bytes", &[]),
 ];
+
+/// A document that belongs to a bucket.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Setting {
+    Cors,
+    Lifecycle,
+    Policy,
+    Tagging,
+}
+
+impl Setting {
+    /// The parameter that selects it, and the name under which it is stored.
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Self::Cors => "cors",
+            Self::Lifecycle => "lifecycle",
+            Self::Policy => "policy",
+            Self::Tagging => "tagging",
+        }
+    }
+
+    fn named(name: &str) -> Option<Self> {
+        [Self::Cors, Self::Lifecycle, Self::Policy, Self::Tagging]
+            .into_iter()
+            .find(|setting| setting.name() == name)
+    }
+}
 
 /// The operations of this port, with their names in S3.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,14 +73,23 @@ pub(crate) enum Operation {
     DeleteBucket,
     GetBucketLocation,
     GetBucketVersioning,
+    GetBucketPolicyStatus,
+    GetBucketSetting(Setting),
+    PutBucketSetting(Setting),
+    DeleteBucketSetting(Setting),
+    ListObjectVersions,
     ListObjects,
     ListObjectsV2,
     DeleteObjects,
     PutObject,
+    PostObject,
     CopyObject,
     GetObject,
     HeadObject,
+    GetObjectAttributes,
     GetObjectTagging,
+    PutObjectTagging,
+    DeleteObjectTagging,
     DeleteObject,
     CreateMultipartUpload,
     UploadPart,
@@ -60,8 +102,11 @@ pub(crate) enum Operation {
 
 impl Operation {
     pub(crate) fn of(method: &Method, target: &Target, headers: &HeaderMap) -> Result<Self> {
-        let mut selecting =
-            target.parameters.iter().map(|(name, _)| name.as_str()).filter(|name| !is_argument(name));
+        check_style(method, target, headers)?;
+        let reads_object = matches!(*method, Method::GET | Method::HEAD) && !target.key.is_empty();
+        let selects =
+            |name: &&str| if reads_object { OBJECT_SUBRESOURCES.contains(name) } else { !is_argument(name) };
+        let mut selecting = target.parameters.iter().map(|(name, _)| name.as_str()).filter(selects);
         let selector = selecting.next();
         let found = match (target.bucket.is_empty(), target.key.is_empty()) {
             _ if selecting.next().is_some() => None,
@@ -89,6 +134,12 @@ impl Operation {
             ("PUT", None) => Self::CreateBucket,
             ("POST", Some("delete")) => Self::DeleteObjects,
             ("DELETE", None) => Self::DeleteBucket,
+            ("POST", None) => Self::PostObject,
+            ("GET", Some("versions")) => Self::ListObjectVersions,
+            ("GET", Some("policyStatus")) => Self::GetBucketPolicyStatus,
+            ("GET", Some(name)) => Self::GetBucketSetting(Setting::named(name)?),
+            ("PUT", Some(name)) => Self::PutBucketSetting(Setting::named(name)?),
+            ("DELETE", Some(name)) => Self::DeleteBucketSetting(Setting::named(name)?),
             _ => return None,
         })
     }
@@ -97,6 +148,9 @@ impl Operation {
         Some(match (method.as_str(), selector) {
             ("GET", None) => Self::GetObject,
             ("GET", Some("tagging")) => Self::GetObjectTagging,
+            ("PUT", Some("tagging")) => Self::PutObjectTagging,
+            ("DELETE", Some("tagging")) => Self::DeleteObjectTagging,
+            ("GET", Some("attributes")) => Self::GetObjectAttributes,
             ("GET", Some("uploadId")) => Self::ListParts,
             ("HEAD", None) => Self::HeadObject,
             ("PUT", None) if has_part => return None,
@@ -113,6 +167,26 @@ impl Operation {
     }
 }
 
+/// Rejects a request whose path is one level too short, because its bucket is in a host name that this node does not know.
+fn check_style(method: &Method, target: &Target, headers: &HeaderMap) -> Result<()> {
+    let needs_key = headers.contains_key(COPY_SOURCE)
+        || target.get("x-id").is_some_and(|id| OBJECT_OPERATIONS.contains(&id));
+    if needs_key && target.key.is_empty() {
+        return Err(missing_key("an operation on an object"));
+    }
+    let needs_bucket = matches!(*method, Method::PUT | Method::POST | Method::DELETE)
+        || ["list-type", "marker", "encoding-type"].iter().any(|name| target.has(name));
+    if needs_bucket && target.bucket.is_empty() {
+        return Err(Code::InvalidRequest.because(format!("the URL names no bucket; {STYLE_ADVICE}")));
+    }
+    Ok(())
+}
+
+pub(crate) fn missing_key(request: &str) -> Error {
+    Code::InvalidRequest
+        .because(format!("{request} needs a bucket and a key; nothing was changed: {STYLE_ADVICE}"))
+}
+
 fn is_argument(name: &str) -> bool {
     ["x-", "X-", "response-"].iter().any(|begin| name.starts_with(begin))
         || ARGUMENTS.split(' ').any(|known| known == name)
@@ -122,20 +196,19 @@ fn unknown(method: &Method, target: &Target) -> Error {
     let subject = if target.key.is_empty() { "a bucket" } else { "an object" };
     let names: Vec<_> =
         target.parameters.iter().map(|(name, _)| name.as_str()).filter(|name| !is_argument(name)).collect();
-    match (method.as_str(), names.is_empty()) {
-        (_, false) => Error::lacking(format_args!("{method} ?{:.80} on {subject}", names.join("&"))),
-        ("POST", _) if !target.bucket.is_empty() => Error::lacking("uploads from a form (PostObject)"),
-        ("OPTIONS", _) => Error::lacking("CORS"),
-        _ => Code::MethodNotAllowed.because("S3 has no operation with this method, path and parameters"),
+    if names.is_empty() {
+        return Code::MethodNotAllowed.because("S3 has no operation with this method, path and parameters");
     }
+    Error::lacking(format_args!("{method} ?{:.80} on {subject}", names.join("&")))
 }
 
-fn check_headers(headers: &HeaderMap) -> Result<()> {
+pub(crate) fn check_headers(headers: &HeaderMap) -> Result<()> {
     for name in headers.keys().map(|name| name.as_str()) {
         let lacking = LACKING_HEADERS.iter().find(|(begin, _)| name.starts_with(begin));
         if lacking.is_some_and(|(_, harmless)| !harmless.contains(&header(headers, name).unwrap_or_default()))
         {
-            return Err(Error::lacking(format_args!("the header {name}")));
+            let advice = if name == "x-amz-acl" { " (a bucket policy makes objects public)" } else { "" };
+            return Err(Error::lacking(format_args!("the header {name}{advice}")));
         }
     }
     Ok(())
@@ -154,12 +227,12 @@ mod tests {
 
     #[test]
     fn request_for_a_setting_never_replaces_or_deletes_data() {
-        for query in ["acl", "tagging", "future-feature", "partNumber=1", "uploadId=1&acl", "versionId=3"] {
+        for query in ["acl", "retention", "future-feature", "partNumber=1", "uploadId=1&acl", "versionId=3"] {
             assert!(of(Method::PUT, "/b/k", query, &[]).is_err(), "{query}");
         }
         assert!(
-            of(Method::DELETE, "/b", "policy", &[])
-                .is_err_and(|error| error.message.contains("DELETE ?policy"))
+            of(Method::DELETE, "/b", "website", &[])
+                .is_err_and(|error| error.message.contains("DELETE ?website"))
         );
         assert_eq!(of(Method::PUT, "/b/k", "x-id=PutObject", &[]), Ok(Operation::PutObject));
     }

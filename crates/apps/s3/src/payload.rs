@@ -115,7 +115,7 @@ impl Claims {
         })
     }
 
-    fn check(self, digests: &Digests, trailer: Option<Trailer>) -> Result<()> {
+    pub(crate) fn check(self, digests: &Digests, trailer: Option<Trailer>) -> Result<()> {
         if let Some(size) = self.size.filter(|size| *size != digests.size) {
             return Err(other_size(size));
         }

@@ -30,6 +30,8 @@ pub(crate) struct RequestBody {
 enum State {
     /// The client sends nothing before the first read.
     Unasked,
+    /// The body is empty, and the client gets no answer to its `Expect`.
+    Skipped,
     Arriving,
     Whole,
     Broken,
@@ -38,6 +40,9 @@ enum State {
 impl RequestBody {
     pub(crate) fn new(body: Body, headers: &HeaderMap) -> Self {
         let state = match body.is_end_stream() {
+            // hyper sends no `100 Continue` for an empty body. botocore then takes the final status for that of its next
+            // request on the connection, and hangs. So the connection must end.
+            true if headers.contains_key(EXPECT) => State::Skipped,
             true => State::Whole,
             false if headers.contains_key(EXPECT) => State::Unasked,
             false => State::Arriving,
@@ -47,6 +52,9 @@ impl RequestBody {
 
     /// The next bytes. `None` at the end.
     pub(crate) async fn next(&mut self) -> Result<Option<Bytes>> {
+        if matches!(self.state, State::Skipped | State::Whole) {
+            return Ok(None);
+        }
         let began = Instant::now();
         self.state = State::Broken;
         let late = |_| {

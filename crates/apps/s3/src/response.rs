@@ -26,6 +26,23 @@ impl Response {
         Self::new(StatusCode::OK)
     }
 
+    pub(crate) fn of_error(error: &Error, request_id: &str) -> Self {
+        Self::new(error.code.status()).with_document(Document::of_error(error, request_id))
+    }
+
+    /// Keeps an uploaded page from running scripts with the origin of the port, where they could read other buckets.
+    pub(crate) fn sandboxed(self) -> Self {
+        // A cache would add the header to its copy, whatever its type.
+        if self.0.status() == StatusCode::NOT_MODIFIED {
+            return self;
+        }
+        // Some browsers show no PDF in a sandbox. Their viewers give a document no access to the origin.
+        if self.0.headers().get("content-type").is_some_and(|kind| kind == "application/pdf") {
+            return self.with("x-content-type-options", "nosniff");
+        }
+        self.with("content-security-policy", "sandbox")
+    }
+
     /// Sets a header, unless HTTP cannot carry it. Other ports may have stored such a one.
     pub(crate) fn with(mut self, name: &str, value: impl AsRef<str>) -> Self {
         if let (Ok(name), Ok(value)) =
@@ -59,7 +76,7 @@ impl Response {
         self
     }
 
-    fn with_document(self, document: Document) -> Self {
+    pub(crate) fn with_document(self, document: Document) -> Self {
         self.with("content-type", "application/xml").with_body(document.end().into())
     }
 }
@@ -67,12 +84,6 @@ impl Response {
 impl From<Document> for Response {
     fn from(document: Document) -> Self {
         Self::ok().with_document(document)
-    }
-}
-
-impl From<&Error> for Response {
-    fn from(error: &Error) -> Self {
-        Self::new(error.code.status()).with_document(Document::of_error(error))
     }
 }
 

@@ -6,6 +6,7 @@
 //! Otherwise the holder of a signed URL could turn an upload into a copy of any object.
 //! Source: Amazon S3 API Reference, "Authenticating Requests".
 
+mod form;
 mod v2;
 mod v4;
 
@@ -16,6 +17,7 @@ use crate::error::{Code, Result};
 use crate::target::Target;
 use crate::text::header;
 
+pub(crate) use form::FormSignature;
 pub(crate) use v4::ChunkSigner;
 
 /// The largest difference between the clocks of a client and the node.

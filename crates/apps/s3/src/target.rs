@@ -1,9 +1,9 @@
-//! The bucket, the key and the parameters that the URL of a request names. The bucket is the first part of the path.
+//! The bucket, the key and the parameters that the URL of a request names.
 
 use std::str::FromStr;
 
 use crate::error::{Code, Result};
-use crate::text::{number, unescape};
+use crate::text::{escape_path, number, unescape};
 
 /// The longest key of S3.
 const KEY_BYTES_MAX: usize = 1_024;
@@ -15,12 +15,14 @@ pub(crate) struct Target {
     pub(crate) bucket: String,
     /// Empty if the request concerns the bucket itself.
     pub(crate) key: String,
+    /// Whether the host name contains the bucket, so that the whole path is the key.
+    pub(crate) is_virtual_hosted: bool,
     /// In the order of the URL.
     pub(crate) parameters: Vec<(String, String)>,
 }
 
 impl Target {
-    /// Reads a path and a query with their escapes. Dots and repeated slashes belong to the key.
+    /// Reads a path that begins with the bucket, and a query, with their escapes. Dots and repeated slashes belong to the key.
     pub(crate) fn read(path: &str, query: &str) -> Result<Self> {
         let wrong =
             || Code::InvalidURI.because("the path and the parameters must be UTF-8 after their escapes");
@@ -38,7 +40,13 @@ impl Target {
         if parameters.len() > PARAMETERS_MAX {
             return Err(Code::InvalidURI.because(format!("a URL has at most {PARAMETERS_MAX} parameters")));
         }
-        Ok(Self { bucket: bucket.to_owned(), key: key.to_owned(), parameters })
+        Ok(Self { bucket: bucket.to_owned(), key: key.to_owned(), is_virtual_hosted: false, parameters })
+    }
+
+    /// The path of the object, in the style of the request.
+    pub(crate) fn path(&self) -> String {
+        let key = escape_path(&self.key);
+        if self.is_virtual_hosted { format!("/{key}") } else { format!("/{}/{key}", self.bucket) }
     }
 
     /// The first value of a parameter.

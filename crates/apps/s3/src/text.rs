@@ -68,6 +68,12 @@ pub(crate) fn from_compact_time(text: &str) -> Option<u64> {
     seconds(humantime::parse_rfc3339(&long).ok()?)
 }
 
+/// The Unix seconds of a time in UTC such as `2013-05-24T00:00:00.000Z`.
+pub(crate) fn from_iso_time(text: &str) -> Option<u64> {
+    let text = text.is_ascii().then(|| text.trim().replace("+00:00", "Z"))?;
+    seconds(humantime::parse_rfc3339(&text).ok()?)
+}
+
 /// The form of a time that [`from_compact_time`] reads.
 pub(crate) fn compact_time(time_s: u64) -> String {
     let time = whole_seconds(time_s.saturating_mul(1_000));

@@ -16,11 +16,12 @@ use crate::response::{Response, add_digests};
 use crate::target::Target;
 use crate::text::xml_time;
 use crate::xml::Document;
-use crate::{conditions, metadata};
+use crate::{conditions, metadata, tags};
 
 pub(crate) async fn put(mut call: Call<'_>) -> Result<Response> {
     let mut writer = call.bucket()?.writer(call.key())?;
-    let (headers, condition) = (metadata::read(&call.headers)?, call.condition()?);
+    let headers = metadata::with_tags(metadata::read(&call.headers)?, tags::in_headers(&call.headers)?)?;
+    let condition = call.condition()?;
     let digests = receive(&mut call, None, &mut writer).await?;
     let info = writer.finish(metadata::attributes(headers, &digests), condition).await?;
     Ok(Response::ok().with_etag(&info.attributes).with_checksum(&info.attributes))
@@ -43,6 +44,14 @@ pub(crate) async fn copy(mut call: Call<'_>) -> Result<Response> {
             return Err(Code::InvalidArgument.because("x-amz-metadata-directive must be COPY or REPLACE"));
         }
     };
+    let tags = match call.header("x-amz-tagging-directive") {
+        Some("REPLACE") => tags::in_headers(&call.headers)?,
+        None | Some("COPY") => source.info.attributes.tags(),
+        Some(_) => {
+            return Err(Code::InvalidArgument.because("x-amz-tagging-directive must be COPY or REPLACE"));
+        }
+    };
+    let headers = metadata::with_tags(headers, tags)?;
     let algorithm = wanted.or(metadata::checksum(&source.info.attributes).map(|(algorithm, _)| algorithm));
     let digests = transfer(&mut call, (&source, 0..source.info.bytes), algorithm, &mut writer).await?;
     Ok(copied("CopyObjectResult", &writer.finish(metadata::attributes(headers, &digests), condition).await?))

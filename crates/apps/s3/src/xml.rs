@@ -3,14 +3,16 @@
 //! Invariant: a document of a client has no declared entities, and a bounded depth and number of elements.
 
 use std::fmt::{Display, Write};
+use std::str::FromStr;
 
 use quick_xml::Reader;
 use quick_xml::escape::resolve_xml_entity;
 use quick_xml::events::Event;
 
 use crate::error::{Code, Error, Result};
+use crate::text::number;
 
-/// The deepest request of S3 that this port reads has three levels.
+/// The deepest request of S3 that this port reads has six levels.
 const DEPTH_MAX: usize = 8;
 /// The completion of an upload has up to four elements for each of 10,000 parts.
 const ELEMENTS_MAX: usize = 50_000;
@@ -72,6 +74,42 @@ impl Element {
         self.children.iter().filter(move |child| child.name == name)
     }
 
+    /// Fails if the element has text, or a child with another name. In a setting, a misspelled filter must not be ignored.
+    pub(crate) fn allow_only(&self, names: &[&str]) -> Result<()> {
+        let allowed = || format!("{:.40} can contain only the elements {}", self.name, names.join(", "));
+        match self.children.iter().find(|child| !names.contains(&child.name.as_str())) {
+            Some(other) => Err(malformed(&format!("{}, and not {:.40}", allowed(), other.name))),
+            None if !self.text.trim().is_empty() => Err(malformed(&allowed())),
+            None => Ok(()),
+        }
+    }
+
+    /// The child with a name that must not be repeated.
+    pub(crate) fn single<'e>(&'e self, name: &'e str) -> Result<Option<&'e Self>> {
+        let mut found = self.all(name);
+        match (found.next(), found.next()) {
+            (first, None) => Ok(first),
+            _ => Err(malformed(&format!("{name} is repeated"))),
+        }
+    }
+
+    /// The text of a [`single`](Self::single) child that must contain no element.
+    pub(crate) fn value<'e>(&'e self, name: &'e str) -> Result<Option<&'e str>> {
+        match self.single(name)? {
+            Some(child) if !child.children.is_empty() => {
+                Err(malformed(&format!("{name} must contain only text")))
+            }
+            child => Ok(child.map(|child| child.text.as_str())),
+        }
+    }
+
+    /// A [`value`](Self::value) that must be a number.
+    pub(crate) fn number<N: FromStr>(&self, name: &str) -> Result<Option<N>> {
+        let wrong =
+            || Code::InvalidArgument.because(format!("{name} must be a whole number within its range"));
+        self.value(name)?.map(|text| number(text.trim()).ok_or_else(wrong)).transpose()
+    }
+
     /// The text of the first child with a name.
     pub(crate) fn field(&self, name: &str) -> Option<&str> {
         self.children.iter().find(|child| child.name == name).map(|child| child.text.as_str())
@@ -94,9 +132,12 @@ impl Document {
     }
 
     /// The document of an error. Clients expect it without a namespace.
-    pub(crate) fn of_error(error: &Error) -> Self {
+    pub(crate) fn of_error(error: &Error, request_id: &str) -> Self {
         let mut document = Self { root: "Error", text: format!("{DECLARATION}<Error>") };
-        document.field("Code", error.code.name()).field("Message", &error.message);
+        document
+            .field("Code", error.code.name())
+            .field("Message", &error.message)
+            .field("RequestId", request_id);
         document
     }
 

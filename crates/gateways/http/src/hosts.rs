@@ -25,6 +25,8 @@ pub struct Hosts {
     advertised: Vec<HostName>,
     /// The names that an operator added.
     named: Vec<HostName>,
+    /// The names that count with all their subdomains, in lower case.
+    domains: Vec<String>,
     /// The origins of pages that may send requests with a login.
     origins: Vec<Origin>,
 }
@@ -52,7 +54,7 @@ struct Authority<'t> {
 
 /// The reason for a refusal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Foreign {
+pub enum Foreign {
     /// The request names no host.
     NoHost,
     /// The request names a host that does not belong to this node.
@@ -62,7 +64,9 @@ pub(super) enum Foreign {
 }
 
 impl Foreign {
-    pub(super) fn message(self) -> &'static str {
+    /// The cause and the next step, for the client.
+    #[must_use]
+    pub fn message(self) -> &'static str {
         match self {
             Self::NoHost => "the request has no Host header; HTTP/1.1 and later need one",
             Self::Host => {
@@ -84,13 +88,31 @@ impl Hosts {
     pub fn new(bound: IpAddr, advertised: &[&str], named: Vec<HostName>) -> Self {
         let host = |place: &&str| Some(Authority::parse(place.as_bytes())?.host.owned());
         let advertised = advertised.iter().filter_map(host).collect();
-        Self { bound: bound.to_canonical(), advertised, named, origins: Vec::new() }
+        Self { bound: bound.to_canonical(), advertised, named, domains: Vec::new(), origins: Vec::new() }
     }
 
     /// The same hosts, which also serve pages of these origins if they log in.
     #[must_use]
     pub fn allowing(self, origins: Vec<Origin>) -> Self {
         Self { origins, ..self }
+    }
+
+    /// The same hosts, and also these domains with their subdomains. The names must be in lower case.
+    #[must_use]
+    pub fn with_domains(self, domains: Vec<String>) -> Self {
+        Self { domains, ..self }
+    }
+
+    /// The names of the node in lower case, without its addresses and domains.
+    #[must_use]
+    pub fn names(&self) -> Vec<String> {
+        let names = self.advertised.iter().chain(&self.named).filter_map(HostName::name);
+        names.chain(["localhost".to_owned()]).collect()
+    }
+
+    fn is_in_domain(&self, name: &str) -> bool {
+        let mut suffixes = std::iter::successors(Some(name), |name| Some(name.split_once('.')?.1));
+        suffixes.any(|suffix| self.domains.iter().any(|domain| domain.eq_ignore_ascii_case(suffix)))
     }
 
     /// The origin of a request, if an operator has allowed it.
@@ -126,7 +148,9 @@ impl Hosts {
     fn has(&self, host: &Host<&str>, arrived: IpAddr) -> bool {
         let is_loopback_heard = self.bound.is_unspecified() || self.bound.is_loopback();
         let is_own = match host {
-            Host::Name(name) => is_loopback_heard && name.eq_ignore_ascii_case("localhost"),
+            Host::Name(name) => {
+                is_loopback_heard && name.eq_ignore_ascii_case("localhost") || self.is_in_domain(name)
+            }
             Host::Address(address) => {
                 is_loopback_heard && address.is_loopback()
                     || *address == self.bound
@@ -153,6 +177,15 @@ impl Hosts {
 }
 
 impl HostName {
+    /// The name in lower case. `None` for an address.
+    #[must_use]
+    pub fn name(&self) -> Option<String> {
+        match &self.0 {
+            Host::Name(name) => Some(name.to_ascii_lowercase()),
+            Host::Address(_) => None,
+        }
+    }
+
     fn is(&self, host: &Host<&str>) -> bool {
         match &self.0 {
             Host::Name(name) => Host::Name(name.as_str()).is(host),

@@ -50,7 +50,7 @@ pub use bytes_field::bytes_field;
 pub use call_options::{Options, milliseconds, number};
 pub use failure::Failure;
 pub use handler::{ErasedHandler, erased};
-pub use hosts::{HostName, Hosts, Origin};
+pub use hosts::{Foreign, HostName, Hosts, Origin};
 pub use json::{JsonBody, RawBody, parse_json};
 pub use key_path::{KeyEncoding, KeyPath};
 pub use measured::MayWait;

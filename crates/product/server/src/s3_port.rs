@@ -48,9 +48,12 @@ impl S3Port {
         node: &Node,
         tls: &PortTls,
         hosts: Hosts,
+        domains: Vec<String>,
         stopping: watch::Receiver<bool>,
     ) -> BoxFuture<'static, ()> {
-        let protocol = slipring_s3::protocol(node);
+        let protocol =
+            slipring_s3::protocol(node, slipring_s3::Addressing::new(domains.clone(), hosts.names()));
+        let hosts = hosts.with_domains(domains);
         let Some(Bound { tcp, connections_max, .. }) = self.0 else { return Box::pin(async {}) };
         // Unlike the TLS of the HTTP port, that of the Redis ports offers no HTTP/2.
         let listener = ClientListener { tcp, tls: tls.redis.clone() };

@@ -176,6 +176,17 @@ impl Settings {
         hosts.collect::<Result<_, _>>().map_err(|error| anyhow::anyhow!("http_host: {error}"))
     }
 
+    /// The domains of the S3 port, in lower case.
+    pub(crate) fn s3_domains(&self) -> anyhow::Result<Vec<String>> {
+        let read = |text: &String| {
+            let name = text.trim().parse::<HostName>().ok().and_then(|host| host.name());
+            name.filter(|name| !name.split('.').any(str::is_empty)).with_context(|| {
+                format!("s3_domain: \"{text}\" must be a host name without a port or a wildcard, such as s3.example.com")
+            })
+        };
+        self.s3_domain.iter().map(read).collect()
+    }
+
     /// The origins of web pages that may send requests.
     pub(crate) fn http_origins(&self) -> anyhow::Result<Vec<slipring_http::Origin>> {
         let origins = self.http_origin.iter().map(|origin| origin.trim().parse());
@@ -311,6 +322,7 @@ impl Settings {
         self.default_policy()?;
         self.tls_files()?;
         self.http_hosts()?;
+        self.s3_domains()?;
         self.http_origins()?;
         self.collector()?;
         if !["text", "json"].contains(&self.log_format.as_str()) {

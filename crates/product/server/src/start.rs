@@ -219,6 +219,9 @@ fn of_cluster(
         [peer, redis, http, redis_cluster].map(|address| slipring_client::tls::host_in(address).to_owned());
     let always = ["localhost", "127.0.0.1", "::1"].map(str::to_owned);
     let mut names: Vec<String> = always.into_iter().chain(hosts).chain(settings.http_host.clone()).collect();
+    for domain in settings.s3_domains()? {
+        names.extend([format!("*.{domain}"), domain]);
+    }
     names.sort();
     names.dedup();
     let certificate = Arc::new(node.client_certificate(names));
@@ -277,7 +280,7 @@ fn serve_clients(
     let (data, needs_tls) = (settings.data.canonicalize()?, settings.requires_tls()?);
     let about = Description { data, http: http.local_addr()?, needs_tls, needs_login: true };
     let (http, (to_http, local)) = (listen(http, &tls.http), mpsc::channel(1));
-    let s3 = s3.serve(node, &tls, hosts.clone(), stopping.clone());
+    let s3 = s3.serve(node, &tls, hosts.clone(), settings.s3_domains()?, stopping.clone());
     let http = slipring_http::serve_with_local(http, local, node.clone(), routes, hosts, stopping.clone());
     Ok([
         tokio::spawn(async { _ = tokio::join!(http, s3) }),

@@ -20,7 +20,7 @@
     {{- if or (kindIs "map" .) (kindIs "slice" .) }}{{ fail (printf "settings.%s must be a value or a list of values" $name) }}{{ end -}}
     {{- if not (kindIs "invalid" .) }}{{ $texts = append $texts (include "slipring.text" .) }}{{ end -}}
   {{- end -}}
-  {{- if and (gt (len $texts) 1) (not (has $name (list "join" "announce" "http_host" "http_origin" "limits"))) -}}
+  {{- if and (gt (len $texts) 1) (not (has $name (list "join" "announce" "http_host" "http_origin" "s3_domain" "limits"))) -}}
     {{- fail (printf "settings.%s must be one value" $name) -}}
   {{- end -}}
   {{- with compact $texts }}{{ $_ := set $given $name . }}{{ end -}}

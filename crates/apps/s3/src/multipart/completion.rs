@@ -11,13 +11,11 @@ use crate::checksum::{Algorithm, COMPOSITE, Checksum, TYPE};
 use crate::conditions::unquoted;
 use crate::error::{Code, Result};
 use crate::metadata;
+use crate::parts::{EXTENT_RUNS, UPLOAD, extent_runs};
 use crate::payload::other_checksum;
 use crate::response::{Response, add_digests, checksum_type};
-use crate::text::{escape_path, from_hex, hex, number};
+use crate::text::{from_hex, hex, number};
 use crate::xml::{Document, Element, malformed};
-
-/// The stored header with the id of the upload. By it, a repeated request finds its own object.
-const UPLOAD: &str = "x-slipring-upload";
 
 /// A part as the client names it.
 struct Named {
@@ -37,17 +35,17 @@ pub(crate) async fn complete(mut call: Call<'_>) -> Result<Response> {
     let etag = etag_of(&named);
     let completing = async {
         let (upload, stored) = parts_after(&call, &bucket, 0, PARTS_MAX as usize).await?;
-        let parts = select(&named, &stored)?;
+        let selected = select(&named, &stored)?;
+        let extent_counts: Vec<_> = selected.iter().map(|part| part.written.extents.len()).collect();
+        let parts: Vec<_> = selected.iter().map(|part| &part.info).collect();
         check_size(&call, &parts)?;
         let mut headers = metadata::described(&upload.attributes.headers);
         headers.extend(checksum_of(&upload, &parts, claimed)?);
         headers.insert(UPLOAD.to_owned(), id.to_string());
-        let tags = named.iter().map(|part| (part.number, part.etag.clone())).collect();
-        Result::Ok(
-            bucket
-                .complete((call.key(), id), tags, Attributes { etag: etag.clone(), headers }, condition)
-                .await?,
-        )
+        headers.extend(extent_runs(&extent_counts).map(|runs| (EXTENT_RUNS.to_owned(), runs)));
+        let attributes = Attributes { etag: etag.clone(), headers }.with_tags(upload.attributes.tags());
+        let etags = named.iter().map(|part| (part.number, part.etag.clone())).collect();
+        Result::Ok(bucket.complete((call.key(), id), etags, attributes, condition).await?)
     };
     let info = match completing.await {
         Err(error) if error.code == Code::NoSuchUpload => {
@@ -56,7 +54,7 @@ pub(crate) async fn complete(mut call: Call<'_>) -> Result<Response> {
         done => done?,
     };
     let mut document = Document::new("CompleteMultipartUploadResult");
-    document.field("Location", format_args!("/{}/{}", call.target.bucket, escape_path(&call.target.key)));
+    document.field("Location", call.url());
     add_digests(
         document.field("Bucket", &call.target.bucket).field("Key", &call.target.key),
         &info.attributes,
@@ -98,20 +96,20 @@ fn read(request: &Element) -> Result<Vec<Named>> {
 }
 
 /// The stored part for each named one.
-fn select<'p>(named: &[Named], stored: &'p [Part]) -> Result<Vec<&'p Info>> {
+fn select<'p>(named: &[Named], stored: &'p [Part]) -> Result<Vec<&'p Part>> {
     let parts = named.iter().map(|Named { number, etag, checksum }| {
         let index = stored.binary_search_by_key(number, |part| part.number).ok();
-        let info = index.and_then(|index| stored.get(index)).map(|part| &part.info);
-        let info = info.filter(|info| info.attributes.etag == *etag).ok_or(BlobError::Part(*number))?;
+        let part = index.and_then(|index| stored.get(index));
+        let part = part.filter(|part| part.info.attributes.etag == *etag).ok_or(BlobError::Part(*number))?;
         if checksum
             .as_ref()
-            .is_some_and(|claimed| stored_checksum(info, claimed.algorithm).as_ref() != Some(claimed))
+            .is_some_and(|claimed| stored_checksum(&part.info, claimed.algorithm).as_ref() != Some(claimed))
         {
             return Err(
                 Code::InvalidPart.because(format!("part {number} has another checksum; nothing was changed"))
             );
         }
-        Ok(info)
+        Ok(part)
     });
     parts.collect()
 }

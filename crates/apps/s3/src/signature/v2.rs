@@ -46,7 +46,6 @@ impl Signature {
     }
 
     pub(super) fn is_valid(&self, secret: &str, head: &Parts, target: &Target) -> bool {
-        let Ok(value) = STANDARD.decode(&self.value) else { return false };
         let of = |name| header(&head.headers, name).unwrap_or_default();
         let lines =
             format!("{}\n{}\n{}\n{}\n", head.method, of("content-md5"), of("content-type"), self.time);
@@ -59,14 +58,22 @@ impl Signature {
                 head.headers.get_all(name).iter().map(|value| value.as_bytes().trim_ascii()).collect();
             text.extend([name.as_bytes(), b":", &values.join(&b','), b"\n"].concat());
         }
-        let (key, query) = (Key::new(HMAC_SHA1_FOR_LEGACY_USE_ONLY, secret.as_bytes()), subresources(target));
+        if target.is_virtual_hosted {
+            text.extend(format!("/{}", target.bucket).bytes());
+        }
+        let query = subresources(target);
         let is_with = |end: &str| {
             let whole = [&text, head.uri.path().as_bytes(), end.as_bytes(), query.as_bytes()].concat();
-            hmac::verify(&key, &whole, &value).is_ok()
+            verify(secret, &whole, &self.value)
         };
         // boto3 signs the path of a bucket with a slash at its end, and sends it without one.
         is_with("") || target.key.is_empty() && !head.uri.path().ends_with('/') && is_with("/")
     }
+}
+
+pub(super) fn verify(secret: &str, text: &[u8], signature: &str) -> bool {
+    let key = Key::new(HMAC_SHA1_FOR_LEGACY_USE_ONLY, secret.as_bytes());
+    STANDARD.decode(signature).is_ok_and(|value| hmac::verify(&key, text, &value).is_ok())
 }
 
 fn subresources(target: &Target) -> String {

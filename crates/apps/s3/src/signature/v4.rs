@@ -97,11 +97,8 @@ impl Signature {
         signed_s: u64,
         payload: &str,
     ) -> Option<Self> {
-        let ((key_id, scope), time) = (credential?.split_once('/')?, compact_time(signed_s));
-        let [day, _region, "s3", "aws4_request"] = *scope.splitn(5, '/').collect::<Vec<_>>() else {
-            return None;
-        };
-        (time.get(..8) == Some(day)).then_some(())?;
+        let time = compact_time(signed_s);
+        let (key_id, scope) = read_credential(credential?, &time)?;
         Some(Self {
             key_id: key_id.to_owned(),
             scope: scope.to_owned(),
@@ -170,10 +167,7 @@ impl Signature {
 impl ChunkSigner {
     /// A signer for the chunks after the signature `seed` of their request.
     pub(crate) fn new(secret: &str, time: &str, scope: &str, seed: &str) -> Self {
-        let first = Key::new(HMAC_SHA256, format!("AWS4{secret}").as_bytes());
-        let key = scope
-            .split('/')
-            .fold(first, |key, part| Key::new(HMAC_SHA256, hmac::sign(&key, part.as_bytes()).as_ref()));
+        let key = signing_key(secret, scope);
         Self { key, context: format!("{time}\n{scope}"), previous: seed.to_owned() }
     }
 
@@ -200,7 +194,27 @@ impl ChunkSigner {
     }
 
     fn is_of(&self, signature: &str, text: &str) -> bool {
-        let expected = hex(hmac::sign(&self.key, text.as_bytes()).as_ref());
-        verify_slices_are_equal(expected.as_bytes(), signature.as_bytes()).is_ok()
+        verify(&self.key, text, signature)
     }
+}
+
+/// The id of the key and the scope, if the scope has the day of `time`.
+pub(super) fn read_credential<'c>(credential: &'c str, time: &str) -> Option<(&'c str, &'c str)> {
+    let (key_id, scope) = credential.split_once('/')?;
+    let [day, _region, "s3", "aws4_request"] = *scope.splitn(5, '/').collect::<Vec<_>>() else {
+        return None;
+    };
+    (time.get(..8) == Some(day)).then_some((key_id, scope))
+}
+
+pub(super) fn signing_key(secret: &str, scope: &str) -> Key {
+    let first = Key::new(HMAC_SHA256, format!("AWS4{secret}").as_bytes());
+    scope
+        .split('/')
+        .fold(first, |key, part| Key::new(HMAC_SHA256, hmac::sign(&key, part.as_bytes()).as_ref()))
+}
+
+pub(super) fn verify(key: &Key, text: &str, signature: &str) -> bool {
+    let expected = hex(hmac::sign(key, text.as_bytes()).as_ref());
+    verify_slices_are_equal(expected.as_bytes(), signature.as_bytes()).is_ok()
 }

@@ -154,6 +154,10 @@ settings! {
         http_port: u16 = 7379, PORT, "SLIPRING_HTTP_PORT";
         /// The port for S3 clients. 0 selects a free port. Without it, the node serves no S3.
         s3_port: OptionalPort = OptionalPort::default(), OPTIONAL_PORT, "SLIPRING_S3_PORT";
+        /// A host name of the S3 port, such as s3.example.com. Clients may then name a bucket as BUCKET.s3.example.com, and
+        /// the port rejects unknown host names. May be repeated.
+        #[arg(value_delimiter = ',')]
+        s3_domain: Vec<String> = Vec::new(), TEXT, "SLIPRING_S3_DOMAIN";
         /// The port for other nodes. 0 selects a free port. Also read from PORT, if HTTP_PORT is set too.
         peer_port: u16 = 7946, PORT, "SLIPRING_PEER_PORT";
         /// The address for other nodes (host or host:port), if it differs from the one that the node listens on. Clients get the

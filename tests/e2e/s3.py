@@ -57,14 +57,14 @@ class Port:
         printed = json.loads(self.command("user", "key", user, "--json", *limits))
         return Key(printed["access_key_id"], printed["secret_access_key"])
 
-    def client(self, key=None, **options):
+    def client(self, key=None, url=None, **options):
         """boto3 with its defaults, except that it repeats no request."""
         core, key = botocore.session.Session(), key or self.key
         for file in ("config_file", "credentials_file"):
             core.set_config_variable(file, os.devnull)
         config = Config(proxies={}, retries={"total_max_attempts": 1}, read_timeout=PATIENCE, **options)
         session = boto3.Session(key.id, key.secret, region_name="us-east-1", botocore_session=core)
-        return session.client("s3", endpoint_url=self.url, verify=self.authority, config=config)
+        return session.client("s3", endpoint_url=url or self.url, verify=self.authority, config=config)
 
     def new_bucket(self):
         name = f"bucket-{next(NUMBERS)}"

@@ -39,6 +39,7 @@ CHOSEN = {
     "redis_port": 6000,
     "region": "eu-west",
     "replace_after_ms": 1_800_000,
+    "s3_domain": ["s3.a.example", "s3.b.example"],
     "s3_port": 9000,
     "tls": "optional",
     "tls_cert": "/files/tls.crt",

@@ -240,8 +240,8 @@ def test_other_operations_are_refused_by_name(s3, bucket):
     s3.put_object(**at, Body=b"kept")
     for name, operation in [
         ("acl", lambda: s3.put_object_acl(**at, ACL="public-read")),
-        ("tagging", lambda: s3.put_object_tagging(**at, Tagging={"TagSet": []})),
-        ("policy", lambda: s3.delete_bucket_policy(Bucket=bucket)),
+        ("legal-hold", lambda: s3.put_object_legal_hold(**at, LegalHold={"Status": "ON"})),
+        ("website", lambda: s3.delete_bucket_website(Bucket=bucket)),
         ("versions", lambda: s3.delete_object(**at, VersionId="3")),
         ("encryption", lambda: s3.put_object(**at, Body=b"other", ServerSideEncryption="AES256")),
     ]:

@@ -15,8 +15,9 @@ const GO: &str = "tests/apps/go";
 const NODE: &str = "tests/apps/node";
 const REQUIREMENTS: &str = "tests/apps/python/requirements.txt";
 const SIDEKIQ: &str = "tests/apps/ruby/sidekiq_app.rb";
-/// Pytest does not collect a file with this name by itself.
-const TESTS: &str = "tests/e2e/applications.py";
+const S3_SDKS: &str = "tests/apps/s3";
+/// Pytest does not collect files with these names by itself.
+const TESTS: [&str; 2] = ["tests/e2e/applications.py", "tests/e2e/s3_sdks.py"];
 
 /// Installs missing libraries, and runs the tests. `arguments` go to pytest.
 pub(crate) fn run(binary: &Path, arguments: &[String]) -> Result<Tally> {
@@ -24,9 +25,10 @@ pub(crate) fn run(binary: &Path, arguments: &[String]) -> Result<Tally> {
     tools::recent_go()?;
     python()?;
     node()?;
-    go()?;
+    go(GO, "go-apps")?;
+    go(S3_SDKS, "s3-go")?;
     run_with("ruby", &["-wc", SIDEKIQ], &[])?;
-    e2e::run_with(binary, &[&[TESTS.to_owned()], arguments].concat(), &[])
+    e2e::run_with(binary, &[&TESTS.map(str::to_owned), arguments].concat(), &[])
 }
 
 fn built(name: &str) -> Result<String> {
@@ -45,12 +47,13 @@ fn python() -> Result<()> {
 fn node() -> Result<()> {
     let folder = built("node")?;
     tools::node_packages(&root().join(NODE), folder.as_ref())?;
-    run_with(&format!("{folder}/node_modules/.bin/oxlint"), &["--deny-warnings", NODE], &[])
+    tools::node_packages(&root().join(S3_SDKS), built("s3-node")?.as_ref())?;
+    run_with(&format!("{folder}/node_modules/.bin/oxlint"), &["--deny-warnings", NODE, S3_SDKS], &[])
 }
 
-fn go() -> Result<()> {
-    lint::go_format(GO)?;
-    let sources = root().join(GO);
+fn go(folder: &str, program: &str) -> Result<()> {
+    lint::go_format(folder)?;
+    let sources = root().join(folder);
     run_in(&sources, "go", &["vet", "."], &[])?;
-    run_in(&sources, "go", &["build", "-o", &built("go-apps")?, "."], &[])
+    run_in(&sources, "go", &["build", "-o", &built(program)?, "."], &[])
 }

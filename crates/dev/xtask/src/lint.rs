@@ -11,7 +11,7 @@ use xtask::{tools, workspace};
 use crate::{e2e, git, web};
 
 /// The step for applications lints these folders, because their linters need its installations.
-const LINTED_WITH_APPS: [&str; 2] = ["tests/apps/go", "tests/apps/node"];
+const LINTED_WITH_APPS: [&str; 3] = ["tests/apps/go", "tests/apps/node", "tests/apps/s3"];
 
 /// The files that no linter checks, one in each line.
 const EXEMPT: &str = "tests/unlinted.txt";

@@ -72,9 +72,9 @@ def test_bucket_is_in_the_host_name(port, bucket, version):
 def test_bucket_in_an_unknown_host_name_is_rejected(open_port):
     bucket = open_port.new_bucket()
     for host, method, target, body in [
-        (f"{bucket}.proxy.test", "PUT", f"/{bucket}/k", b"v"),
-        ("missing.node.test", "PUT", f"/{bucket}/k", b"v"),
-        ("missing.localhost", "DELETE", f"/{bucket}", b""),
+        (f"{bucket}.proxy.test", "PUT", "/other/k", b"v"),
+        (f"{bucket}.node.test", "PUT", f"/{bucket}/k", b"v"),
+        (f"{bucket}.localhost", "DELETE", f"/{bucket}", b""),
         ("missing.proxy.test", "PUT", "/photo", b"a photo"),
         ("missing.proxy.test", "PUT", "/photo?x-id=PutObject", b""),
         ("missing.proxy.test", "DELETE", f"/{bucket}?x-id=DeleteObject", b""),
@@ -85,6 +85,12 @@ def test_bucket_in_an_unknown_host_name_is_rejected(open_port):
         assert reply.status == 400 and b"--s3-domain" in reply.body, (host, target)
     assert keys(open_port.s3, bucket) == []
     assert open_port.ask("GET", "/photo").code == "NoSuchBucket"
+
+
+def test_path_style_works_through_a_proxy_without_a_domain(open_port):
+    bucket = open_port.new_bucket()
+    assert open_port.ask("PUT", f"/{bucket}/k", b"v").status == 200
+    assert open_port.ask("GET", f"/{bucket}/k", headers={"host": "s3.localhost"}).body == b"v"
 
 
 def test_domain_is_a_plain_name_and_gets_a_certificate(tmp_path):

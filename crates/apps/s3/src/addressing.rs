@@ -29,7 +29,7 @@ impl Addressing {
         let path = head.uri.path();
         let query = head.uri.query().unwrap_or_default();
         let host = host_name(head)?;
-        match self.bucket_in(&host, is_bucket)? {
+        match self.bucket_in(&host, path, is_bucket)? {
             Some(bucket) => {
                 let key = path.strip_prefix('/').unwrap_or(path);
                 Ok(Target { is_virtual_hosted: true, ..Target::read(&format!("/{bucket}/{key}"), query)? })
@@ -38,7 +38,12 @@ impl Addressing {
         }
     }
 
-    fn bucket_in<'h>(&self, host: &'h str, is_bucket: &dyn Fn(&str) -> bool) -> Result<Option<&'h str>> {
+    fn bucket_in<'h>(
+        &self,
+        host: &'h str,
+        path: &str,
+        is_bucket: &dyn Fn(&str) -> bool,
+    ) -> Result<Option<&'h str>> {
         let is_among = |names: &[String], name: &str| names.iter().any(|known| known == name);
         let Some((label, parent)) = host.split_once('.') else { return Ok(None) };
         if host.parse::<Ipv4Addr>().is_ok() || is_among(&self.domains, host) {
@@ -53,9 +58,11 @@ impl Addressing {
             }
             return Ok(Some(label));
         }
-        let is_under_node = is_among(&self.node_names, parent) || parent.parse::<Ipv4Addr>().is_ok();
-        if is_among(&self.node_names, host) || self.domains.is_empty() && !is_under_node && !is_bucket(label)
-        {
+        // Path-style clients of proxies such as `s3.localhost`, or `backups.example.com` for the bucket `backups`, must keep working.
+        let is_named_after_bucket =
+            path.split('/').nth(1) == Some(label) && !is_among(&self.node_names, parent);
+        let looks_virtual = parent.parse::<Ipv4Addr>().is_ok() || is_bucket(label) && !is_named_after_bucket;
+        if is_among(&self.node_names, host) || self.domains.is_empty() && !looks_virtual {
             return Ok(None);
         }
         Err(Code::InvalidRequest.because(format!(
@@ -91,7 +98,7 @@ mod tests {
             Addressing::new(domains.iter().map(ToString::to_string).collect(), vec!["node.test".to_owned()]);
         let (head, ()) =
             http::Request::get("/a/b").header("host", host).body(()).expect("a request").into_parts();
-        let target = addressing.target(&head, &|name| ["photos", "node", "10"].contains(&name)).ok()?;
+        let target = addressing.target(&head, &|name| ["photos", "node", "10", "a"].contains(&name)).ok()?;
         Some(format!("{} {}", target.bucket, target.key))
     }
 
@@ -111,8 +118,10 @@ mod tests {
 
     #[test]
     fn likely_bucket_is_rejected_without_a_domain() {
-        assert_eq!(resolve(&[], "proxy.example").as_deref(), Some("a b"));
-        for host in ["photos.proxy.example", "missing.node.test", "missing.10.0.0.1"] {
+        for host in ["proxy.example", "s3.node.test", "a.example"] {
+            assert_eq!(resolve(&[], host).as_deref(), Some("a b"), "{host}");
+        }
+        for host in ["photos.proxy.example", "a.node.test", "missing.10.0.0.1"] {
             assert_eq!(resolve(&[], host), None, "{host}");
         }
     }

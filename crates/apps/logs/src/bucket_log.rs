@@ -42,7 +42,7 @@ struct Order {
     from: Vec<u64>,
     /// The same when it was withdrawn.
     until: Option<Vec<u64>>,
-    /// Whether the revisions are those of a journal. Release 0.1.2 watched every bucket.
+    /// Whether the revisions are those of a journal.
     #[serde(default)]
     has_journal: bool,
 }
@@ -75,9 +75,7 @@ pub(crate) fn enable<'a>(store: &'a Store, name: &'a str) -> Boxed<'a, Result<()
             false => revisions(&store.node, bucket).await?,
         };
         let mut orders = read_orders(store).await?;
-        let is_same = |order: &&Order| {
-            order.cluster == cluster && order.bucket == bucket && order.has_journal == has_journal
-        };
+        let is_same = |order: &&Order| order.cluster == cluster && order.bucket == bucket;
         match orders.value.get(name).filter(is_same) {
             Some(Order { until: None, .. }) => return Ok(()),
             Some(_) => {

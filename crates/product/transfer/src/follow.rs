@@ -14,7 +14,7 @@ use slipring_interchange::{Changes, Extent};
 
 use crate::compare::{Comparison, Mirror, Remedy};
 use crate::feed::{Feed, Position};
-use crate::fetch::PAGE_KEYS;
+use crate::fetch::{Fetcher, PAGE_KEYS};
 use crate::file::{BUFFER_BYTES, Files, temporary};
 use crate::interrupts::{Interrupts, Phase};
 use crate::loader::Loader;
@@ -80,6 +80,7 @@ impl<'f> Follower<'f> {
     pub(crate) fn run(&mut self, is_once: bool) -> anyhow::Result<Comparison> {
         let first = self.persist(|follower| follower.read_all(false))?;
         (self.snapshot, self.has_unfit) = (None, !first.unfit.is_empty());
+        self.build_indexes(&first)?;
         self.interrupts.enter(if is_once { Phase::Finishing } else { Phase::Following });
         if !is_once {
             let advice = "to switch over, stop the writers of the source, and then press Ctrl-C";
@@ -100,6 +101,16 @@ impl<'f> Follower<'f> {
         found.report.libraries = libraries.libraries;
         found.report.unfit.extend(libraries.unfit);
         Ok(found)
+    }
+
+    /// A quorum bucket indexes a large key when it is first counted. In the final comparison, the writers would wait for that.
+    fn build_indexes(&mut self, copied: &Report) -> anyhow::Result<()> {
+        self.mirror.progress.waiting("indexing large keys");
+        for (bucket, keys) in &copied.large_keys {
+            // After a timeout, the node continues to build the index.
+            let _ = Fetcher::new(self.mirror.target.server.another())?.measure(*bucket, keys);
+        }
+        Ok(())
     }
 
     /// Repeats an action until the source does not fail during it. Only while it follows, the import waits without a limit.

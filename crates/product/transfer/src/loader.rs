@@ -98,6 +98,9 @@ impl<'l> Loader<'l> {
         if self.postpones {
             replay::postpone(&mut piece);
         }
+        if piece.is_first && !piece.is_last {
+            self.report.note_large_key(bucket.number, &piece.key);
+        }
         if piece.is_last {
             self.report.keys += 1;
             self.report.expired += u64::from(piece.expires_at.is_some_and(|ms| ms <= self.began_ms));

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use bytes::Bytes;
 use serde::Serialize;
 use serde_json::{Value, json};
 use slipring_interchange::{Misfit, quoted};
@@ -10,6 +11,8 @@ use slipring_interchange::{Misfit, quoted};
 const EXAMPLES_MAX: usize = 5;
 /// The most reasons in a report. A damaged file may name any number of databases.
 const REASONS_MAX: usize = 100;
+/// The most large keys that a report remembers for one bucket.
+const LARGE_KEYS_MAX: usize = 100;
 
 pub(crate) const MISSING_MESSAGES: Misfit = Misfit::NeedsJson("queues");
 pub(crate) const MISSING_SIBLINGS: Misfit = Misfit::NeedsJson("the older siblings of a key");
@@ -23,6 +26,8 @@ pub(crate) struct Report {
     pub(crate) commands: u64,
     pub(crate) libraries: u64,
     pub(crate) unfit: BTreeMap<Misfit, Sample>,
+    /// Some of the keys that came in several pieces, by the numbers of their buckets.
+    pub(crate) large_keys: BTreeMap<u32, Vec<Bytes>>,
 }
 
 /// A number of keys, and the first few of them in quotes.
@@ -36,6 +41,13 @@ impl Report {
     pub(crate) fn reject(&mut self, misfit: Misfit, key: &[u8]) {
         if self.unfit.len() < REASONS_MAX || self.unfit.contains_key(&misfit) {
             self.unfit.entry(misfit).or_default().add(key);
+        }
+    }
+
+    pub(crate) fn note_large_key(&mut self, bucket: u32, key: &Bytes) {
+        let keys = self.large_keys.entry(bucket).or_default();
+        if keys.len() < LARGE_KEYS_MAX {
+            keys.push(key.clone());
         }
     }
 

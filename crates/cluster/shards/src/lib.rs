@@ -10,6 +10,7 @@ mod clock;
 mod fill;
 mod forward;
 mod heir;
+mod holds;
 mod job;
 mod lives;
 mod message;
@@ -29,6 +30,7 @@ mod watch;
 mod watch_index;
 
 pub use backup::{SavedEntry, ShardBackup};
+pub use holds::{LogHold, LogReader};
 pub use message::LogMark;
 pub use shards::Shards;
 pub use wake_ups::WakeUp;

@@ -1,7 +1,8 @@
-//! The counts of an import, and the keys that it could not take.
+//! The counts of an import or an export, and the keys that it could not take.
 
 use std::collections::BTreeMap;
 
+use bytes::Bytes;
 use serde::Serialize;
 use serde_json::{Value, json};
 use slipring_interchange::{Misfit, quoted};
@@ -10,6 +11,11 @@ use slipring_interchange::{Misfit, quoted};
 const EXAMPLES_MAX: usize = 5;
 /// The most reasons in a report. A damaged file may name any number of databases.
 const REASONS_MAX: usize = 100;
+/// The most large keys that a report remembers for one bucket.
+const LARGE_KEYS_MAX: usize = 100;
+
+pub(crate) const MISSING_MESSAGES: Misfit = Misfit::NeedsJson("queues");
+pub(crate) const MISSING_SIBLINGS: Misfit = Misfit::NeedsJson("the older siblings of a key");
 
 /// The contents of a source.
 #[derive(Default)]
@@ -20,6 +26,8 @@ pub(crate) struct Report {
     pub(crate) commands: u64,
     pub(crate) libraries: u64,
     pub(crate) unfit: BTreeMap<Misfit, Sample>,
+    /// Some of the keys that came in several pieces, by the numbers of their buckets.
+    pub(crate) large_keys: BTreeMap<u32, Vec<Bytes>>,
 }
 
 /// A number of keys, and the first few of them in quotes.
@@ -33,6 +41,20 @@ impl Report {
     pub(crate) fn reject(&mut self, misfit: Misfit, key: &[u8]) {
         if self.unfit.len() < REASONS_MAX || self.unfit.contains_key(&misfit) {
             self.unfit.entry(misfit).or_default().add(key);
+        }
+    }
+
+    pub(crate) fn note_large_key(&mut self, bucket: u32, key: &Bytes) {
+        let keys = self.large_keys.entry(bucket).or_default();
+        if keys.len() < LARGE_KEYS_MAX {
+            keys.push(key.clone());
+        }
+    }
+
+    /// Adds keys whose names are unknown.
+    pub(crate) fn reject_unnamed(&mut self, misfit: Misfit, count: u64) {
+        if count > 0 {
+            self.unfit.entry(misfit).or_default().count += count;
         }
     }
 

@@ -91,7 +91,12 @@ impl Replica {
         self.raft.excuse_silence(ticks);
         scene.local.stores.syncer.mark_dirty();
         self.kept_from = kept_from;
-        let revisions = self.raft.applied().1.revision..entry.totals.revision;
+        // A restore skips revisions. The index must see that gap, so that even the watchers of quiet keys get their error.
+        let before = match changes::each(changes).next() {
+            Some(first) if first.is_blank() => entry.totals.revision - changes::each(changes).count() as u64,
+            _ => self.raft.applied().1.revision,
+        };
+        let revisions = before..entry.totals.revision;
         let changed_keys = changes::each(changes)
             .filter(|change| change.is_visible() && !record_name::is_cell(change.name))
             .map(|change| record_name::key_of(change.name));
@@ -137,6 +142,13 @@ impl Replica {
         let entries = entries.min(history_bytes_max(scene) / INDEX_ENTRY_BYTES);
         let (applied, slowest) =
             (self.raft.applied().0.index, self.raft.slowest_follower().unwrap_or(u64::MAX));
+        let lacks_room = scene.disk().room(0) != Room::Ample || history_bytes_max(scene) < u64::MAX;
+        let mut holds = scene.shard.holds.lock();
+        if lacks_room {
+            holds.release_silent(scene.local.now());
+        }
+        let slowest = slowest.min(holds.compactable(log, scene.shard.id.of, scene.local.now()));
+        drop(holds);
         let may_go = |index: &u64| {
             let kept = log.bytes_between(*index, applied);
             kept > LOG_BYTES_MAX || *index <= slowest && (kept > bytes || applied - index >= entries)

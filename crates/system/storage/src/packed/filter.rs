@@ -11,10 +11,13 @@ use crate::hint_all;
 /// The low bits in which the positions of a range differ. A range lies within one slot, and contains whole keys.
 const RANGE_BITS: u32 = 41;
 const WORDS: usize = (1 << (u64::BITS - RANGE_BITS)) / 64;
+const PAGE_WORDS: usize = 128;
 
-/// Takes 1 MiB from its first entry on.
+type Page = OnceLock<Box<[AtomicU64; PAGE_WORDS]>>;
+
+/// Grows in pages up to 1 MiB, so that a bucket with few keys stays small.
 #[derive(Default)]
-pub(super) struct Filter(OnceLock<Box<[AtomicU64]>>);
+pub(super) struct Filter(OnceLock<Box<[Page]>>);
 
 impl Filter {
     /// The positions that share the bit of `position`.
@@ -29,7 +32,7 @@ impl Filter {
     }
 
     pub(super) fn insert(&self, position: Position) {
-        let word = self.words().get(index(position)).expect("every position has a word");
+        let word = self.word_to_change(index(position)).expect("every position has a word");
         word.fetch_or(bit(position), Ordering::Release);
     }
 
@@ -48,8 +51,8 @@ impl Filter {
 
     /// Appends the index and the bits of each word that is not zero.
     pub(super) fn save(&self, bytes: &mut Vec<u8>) {
-        for (index, word) in (0_u32..).zip(self.0.get().into_iter().flatten()) {
-            let bits = word.load(Ordering::Acquire);
+        for index in 0..WORDS as u32 {
+            let bits = self.word_at(index as usize).map_or(0, |word| word.load(Ordering::Acquire));
             if bits != 0 {
                 bytes.extend_from_slice(&index.to_le_bytes());
                 bytes.extend_from_slice(&bits.to_le_bytes());
@@ -62,7 +65,7 @@ impl Filter {
         while !bytes.is_empty() {
             let (index, rest) = bytes.split_first_chunk()?;
             let (bits, rest) = rest.split_first_chunk()?;
-            let word = self.words().get(u32::from_le_bytes(*index) as usize)?;
+            let word = self.word_to_change(u32::from_le_bytes(*index) as usize)?;
             word.fetch_or(u64::from_le_bytes(*bits), Ordering::Release);
             bytes = rest;
         }
@@ -71,11 +74,18 @@ impl Filter {
 
     #[inline]
     fn word(&self, position: Position) -> Option<&AtomicU64> {
-        self.0.get()?.get(index(position))
+        self.word_at(index(position))
     }
 
-    fn words(&self) -> &[AtomicU64] {
-        self.0.get_or_init(|| (0..WORDS).map(|_| AtomicU64::new(0)).collect())
+    #[inline]
+    fn word_at(&self, index: usize) -> Option<&AtomicU64> {
+        self.0.get()?.get(index / PAGE_WORDS)?.get()?.get(index % PAGE_WORDS)
+    }
+
+    fn word_to_change(&self, index: usize) -> Option<&AtomicU64> {
+        let pages = self.0.get_or_init(|| (0..WORDS / PAGE_WORDS).map(|_| Page::new()).collect());
+        let empty = || Box::new([const { AtomicU64::new(0) }; PAGE_WORDS]);
+        pages.get(index / PAGE_WORDS)?.get_or_init(empty).get(index % PAGE_WORDS)
     }
 }
 

@@ -127,6 +127,8 @@ impl Raft {
             && matches!(self.role, Role::Candidate(Candidacy { trial_votes: Some(_), .. }))
         {
             self.step_down();
+            // Another trial would count the late answers to this one.
+            self.timer = self.timer.max(self.timing.election_ticks() / 2 + self.timing.commit_ticks());
         }
         self.send(candidate.node, Message::Voted { is_granted, is_trial }, effects);
     }

@@ -167,8 +167,9 @@ impl Raft {
             peer.silent_ticks = peer.silent_ticks.saturating_add(1);
             peer.fit_ticks = if peer.is_fit() { peer.fit_ticks.saturating_add(1) } else { 0 };
         }
+        // A new leader has not measured a round trip yet.
+        let timeout = self.timing.election_ticks() * if leading.confirmed == 0 { 2 } else { 1 };
         // After a wait for the disk, many ticks come before the next flush. The only voter needs no answer to their rounds.
-        let timeout = self.timing.election_ticks();
         if leading.silent_ticks > timeout {
             self.count_answers();
         }

@@ -35,7 +35,8 @@ fn slow_disks_and_links_elect_one_lasting_leader() {
         group.sync_ticks[seed as usize % 3] = 0;
         group.delay_ticks = [0, 1, 2, 4, 8][seed as usize % 5];
         group.cut.insert(0);
-        let limit = 30 + 4 * sync_ticks + 30 * group.delay_ticks;
+        // A split vote costs two syncs, the election two, and the first entry two.
+        let limit = 30 + 6 * sync_ticks + 30 * group.delay_ticks;
         let leader = await_leader(&mut group, &[1, 2], limit).unwrap_or_else(|| panic!("seed {seed}"));
         let vote = group.raft(leader).vote();
         group.run(200);

@@ -8,9 +8,9 @@ const COURSES: usize = 6;
 const SEEDS_PER_HUNT: usize = 12;
 /// Each bug, the seed that last caught it, and the checker that must catch it.
 const HUNTS: [(Bug, u64, &str); 4] = [
-    (Bug::FixedElectionTimeout, 0, "progress"),
-    (Bug::HeartbeatsBehindData, 1, "stability"),
-    (Bug::TrustCommittedEntries, 5, "shards"),
+    (Bug::FixedElectionTimeout, 6, "progress"),
+    (Bug::HeartbeatsBehindData, 19, "stability"),
+    (Bug::TrustCommittedEntries, 35, "shards"),
     (Bug::RepeatTerms, 5, "no_lost_write"),
 ];
 

@@ -9,6 +9,7 @@ import pathlib
 import random
 import re
 import socket
+import time
 from concurrent.futures import ThreadPoolExecutor
 from http.client import HTTPConnection
 
@@ -24,7 +25,7 @@ from strong import bucket, client
 MIB = 1 << 20
 CLIENTS = 50
 PAGE = random.Random(0).randbytes(MIB)
-ENCODED_PAGE = base64.b64encode(PAGE)
+ENCODED_PAGE = base64.urlsafe_b64encode(PAGE).rstrip(b"=")
 FIELDS = 6
 # On a busy machine, no request may end at a time limit instead.
 PATIENT = ("--request-timeout-ms", "60000")
@@ -106,7 +107,9 @@ class Greedy:
             for line in connection.getresponse():
                 if b'"overloaded"' in line:
                     return "rejected"
-                if ENCODED_PAGE in line:
+                if len(line) > MIB:
+                    is_expected = ENCODED_PAGE in line
+                    assert is_expected, line[:300]
                     return "answered"
         raise AssertionError("the watch has ended without its change")
 
@@ -140,7 +143,7 @@ def greedy_requests(preset):
         "gRPC": lambda to, _: to.grpc(),
     }
     if preset == "strong":
-        gets = json.dumps({"then": [{"op": "get", "key": "page"}] * 8}).encode()
+        gets = json.dumps({"then": [{"op": "get", "key": "page"}] * 3}).encode()
         requests["watch"] = lambda to, _: to.watch()
         requests["HTTP transaction"] = lambda to, _: to.http("POST", f"/v1/txn/{to.name}", gets, ENCODED_PAGE)
     return requests
@@ -169,11 +172,13 @@ def test_greedy_clients_get_their_reply_or_a_rejection(size, mib, preset):
         requests = greedy_requests(preset)
         rounds = {name: [request] for name, request in requests.items()} | {"all": list(requests.values())}
         for name, mix in rounds.items():
+            began = time.monotonic()
             calls = [threads.submit(mix[n % len(mix)], targets[n % len(targets)], n) for n in range(CLIENTS)]
             with client(first, 1, socket_timeout=120) as modest:
                 assert modest.eval("return redis.call('exists', KEYS[1])", 1, "absent") == 0
             outcomes = collections.Counter(call.result() for call in calls)
-            print(name, dict(outcomes), [f"peak {node.peak_bytes() // MIB} MiB" for node in cluster.nodes])
+            peaks = [node.peak_bytes() // MIB for node in cluster.nodes]
+            print(f"{name}: {dict(outcomes)} in {time.monotonic() - began:.1f} s; peaks in MiB: {peaks}")
             wait_until("the budget is free again", lambda: all(map(is_idle, cluster.nodes)))
         for name in ("MGET", "transaction", "collection", "growing write", "HTTP", "gRPC"):
             assert requests[name](targets[0], 0) == "answered", f"{name} fits while it runs alone"

@@ -23,6 +23,7 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
     Scenario { name: "quorum", flags: &[], usual_seeds: 64, seeds: 2000, seeds_per_part: 250 },
     Scenario { name: "strong", flags: &["--strong"], usual_seeds: 24, seeds: 1000, seeds_per_part: 250 },
     Scenario { name: "degraded", flags: &["--degraded"], usual_seeds: 0, seeds: 500, seeds_per_part: 250 },
+    Scenario { name: "clocks", flags: &["--clocks"], usual_seeds: 0, seeds: 500, seeds_per_part: 250 },
     Scenario { name: "federation", flags: &["--federation"], usual_seeds: 0, seeds: 1000, seeds_per_part: 250 },
     Scenario { name: "global", flags: &["--global"], usual_seeds: 0, seeds: 100, seeds_per_part: 100 },
     Scenario { name: "blobs", flags: &["--blobs"], usual_seeds: 0, seeds: 1000, seeds_per_part: 250 },

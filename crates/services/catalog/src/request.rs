@@ -181,6 +181,26 @@ impl Request {
         }
     }
 
+    /// Whether a full disk accepts the request: it removes data, or a reader or a backup needs it.
+    pub(crate) fn consumes(&self) -> bool {
+        matches!(
+            self,
+            Self::Delete { .. }
+                | Self::Abort { .. }
+                | Self::Abandon { .. }
+                | Self::Collect { .. }
+                | Self::Close { .. }
+                | Self::Expire { .. }
+                | Self::ExpireUpload { .. }
+                | Self::Pin { .. }
+                | Self::BeginSnapshot { .. }
+                | Self::RenewSnapshot { .. }
+                | Self::EndSnapshot { .. }
+                | Self::CloseJournal { .. }
+                | Self::TrimJournal { .. }
+        )
+    }
+
     pub(crate) fn is_read(&self) -> bool {
         matches!(
             self,

@@ -33,14 +33,12 @@ impl Service for Catalog {
     }
 
     fn consumes(&self, call: &Call) -> bool {
-        matches!(
-            call.0,
-            Request::Delete { .. }
-                | Request::Abort { .. }
-                | Request::Abandon { .. }
-                | Request::Collect { .. }
-                | Request::Close { .. }
-        )
+        match &call.0 {
+            Request::By { request, .. } => {
+                postcard::from_bytes(request).is_ok_and(|inner: Request| inner.consumes())
+            }
+            request => request.consumes(),
+        }
     }
 
     fn execute(&self, _: &Context, _: Call, _: &mut Cells<'_>) -> Answer {

@@ -109,6 +109,13 @@ def redis_quorum_strings(ports, number):
     return redis_strings(ports, number, is_strong=False)
 
 
+def redis_long_keys(ports, _):
+    keys = [text() for _ in range(4)]
+    ports.redis("MSET", *(word for key in keys for word in (key, "value")))
+    yield
+    assert ports.redis("DEL", *keys) == len(keys)
+
+
 def redis_hash(ports, number, is_strong=True):
     fields = {f"{number}-{index}": text() for index in range(BATCH)}
     ports.redis("HSET", "hash", *itertools.chain(*fields.items()), is_strong=is_strong)
@@ -201,15 +208,15 @@ def grpc_queue(ports, _):
 
 
 def http_locks(ports, _):
-    path = f"/v1/locks/{text()}?bucket={BUCKET}"
-    token = ports.http("POST", path, ttl_ms=HOUR)["token"]
+    path = f"/v1/locks/{text(500)}?bucket={BUCKET}"
+    token = ports.http("POST", path, ttl_ms=HOUR, holder=text(256))["token"]
     yield
     ports.http("DELETE", f"{path}&token={token}")
 
 
 def grpc_locks(ports, _):
-    name = text().encode()
-    token = ports.grpc("Locks/Acquire", name=name, ttl_ms=HOUR).token
+    name = text(500).encode()
+    token = ports.grpc("Locks/Acquire", name=name, ttl_ms=HOUR, holder=text(256)).token
     yield
     ports.grpc("Locks/Release", name=name, token=token)
 
@@ -242,6 +249,9 @@ WAYS = [
 ]
 
 
+LONG_KEYS = pytest.mark.xfail(reason="a known bug: the room for a merge leaves out the index, which repeats long keys")
+
+
 def store(way, ports, number):
     """Returns the way, ready to remove its data, or None if the disk is full."""
     stored = way(ports, number)
@@ -265,10 +275,20 @@ def fill(way, ports):
 
 
 @pytest.mark.parametrize(
-    ("way", "size"), [*((way, 1) for way in WAYS), (redis_list, 3), (redis_quorum_hash, 3), (http_queue, 3)]
+    ("way", "size"),
+    [
+        *((way, 1) for way in WAYS),
+        (redis_list, 3),
+        (redis_quorum_hash, 3),
+        (http_queue, 3),
+        pytest.param(redis_long_keys, 1, marks=LONG_KEYS),
+    ],
 )
 def test_disk_is_filled_drained_and_written_again(way, size):
-    with small_cluster(size) as (_, ports):
+    with small_cluster(size) as (cluster, ports):
+        if way in (http_locks, grpc_locks):
+            # Locks are too small to fill the whole disk soon.
+            leave_free(cluster, 30)
         backlog = fill(way, ports)
         assert len(backlog) > 50
         for stored in backlog:
@@ -285,7 +305,7 @@ def test_log_alone_does_not_keep_the_disk_full():
 
 
 def leave_free(cluster, mib):
-    """Fills the disks as another program would, so that no deletion makes the room ample."""
+    """Fills the disks as another program would."""
 
     def is_filled(node):
         with open(node.data / "filler", "ab") as filler:
@@ -293,7 +313,7 @@ def leave_free(cluster, mib):
         return metric(node, "disk_free_bytes") < (mib + 0.5) * MIB
 
     for node in cluster.nodes:
-        wait_until("room is scarce", functools.partial(is_filled, node))
+        wait_until("the node knows its free space", functools.partial(is_filled, node))
 
 
 CONSUMERS = """
@@ -322,7 +342,7 @@ def test_scarce_room_admits_consumers_and_no_producers(size):
         ports.queue("send", messages=[{"body": "last", "attempts": 1}])
         lock = f"/v1/locks/held?bucket={BUCKET}"
         token = ports.http("POST", lock, ttl_ms=HOUR)["token"]
-        # This is also too little for copies of other replicas.
+        # No deletion makes this ample, and it is also too little for copies of other replicas.
         leave_free(cluster, 11)
 
         assert [way.__name__ for way in WAYS if store(way, ports, 1000)] == []

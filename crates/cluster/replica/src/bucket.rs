@@ -63,7 +63,7 @@ use crate::failure::{damaged, is_damage, stored, too_late};
 use batch::Batch;
 pub use clear::{Clearing, Page};
 use dead_cells::{Found, Headers};
-pub use draft::{Draft, Drafted};
+pub use draft::{Draft, Drafted, TtlChange};
 use ends::Ends;
 use eviction::Evictor;
 use execution::is_overwrite;

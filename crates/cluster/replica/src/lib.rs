@@ -13,8 +13,8 @@ mod view;
 
 pub use bucket::{
     Bucket, CellAddress, Clearing, Compared, Draft, Drafted, DropTimes, Dropped, Executed, Notes, Outline,
-    Page, Purpose, Refusal, ShardPage, StampClock, Taken, Wiped, Writer, changes, dead_cells, first_of,
-    keys_of, transaction,
+    Page, Purpose, Refusal, ShardPage, StampClock, Taken, TtlChange, Wiped, Writer, changes, dead_cells,
+    first_of, keys_of, transaction,
 };
 pub use budget::{Backlog, Budget, Class, PIECE_RECORDS};
 pub use failure::{damaged, is_damage, stored, too_late};

@@ -10,6 +10,7 @@ mod apply;
 mod leading;
 mod long_run;
 mod memory;
+mod new_ttls;
 mod open;
 mod pages;
 mod receipts;

@@ -75,7 +75,10 @@ const EDGES: &[(&str, &[&str])] = &[
     ),
     (
         "slipring-shards",
-        &["model", "ring", "service", "shard", "wire", "tasks", "storage", "accounts", "replica", "requests"],
+        &[
+            "model", "ring", "service", "shard", "types", "wire", "tasks", "storage", "accounts", "replica",
+            "requests",
+        ],
     ),
     (
         "slipring-repair",

@@ -216,10 +216,13 @@ fn splice(context: &Context, cells: &mut Cells<'_>, offset: Option<u64>, part: &
 
 fn get_and_expire(expiry: Expiry, cells: &mut Cells<'_>) -> Response {
     let found = found(cells);
+    let has_ttl = found.as_ref().is_some_and(|found| found.expires_at.is_some());
     if found.is_some() && expiry != Expiry::Keep {
         let at = if let Expiry::At(at) = expiry { Some(at) } else { None };
         match at {
             Some(PAST) => cells.remove(),
+            // Only a quorum bucket may have a concurrent TTL, which this write must override.
+            None if cells.is_strong() && !has_ttl => {}
             at => cells.expire(at),
         }
     }

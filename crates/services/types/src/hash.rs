@@ -14,7 +14,7 @@ use slipring_service::Kind;
 use slipring_service::keyspace::{Intent, Keyspace};
 
 use crate::encoding::{fields, join_number, record, split_number};
-use crate::fault::Done;
+use crate::fault::{Done, Fault};
 use crate::pages::Pages;
 use crate::table::Table;
 use crate::tree::Tree;
@@ -145,6 +145,18 @@ impl<'k> Hash<'k> {
             self.ends.remove(&mut self.pages, &join_number(at, name))?;
         }
         Ok(self.living(&before)?.is_some())
+    }
+}
+
+/// Removes some expired fields if the key is a hash, as any command on it would. Returns whether none are left.
+///
+/// # Errors
+/// The key cannot be read.
+pub fn expire_fields(keys: &Keyspace<'_>, key: &Bytes) -> Result<bool, Error> {
+    match Hash::open(keys, key) {
+        Ok(hash) => Ok(!hash.pages.exists || hash.expired()? == 0),
+        Err(Fault::Refused(_)) => Ok(true),
+        Err(Fault::Failed(error)) => Err(error),
     }
 }
 

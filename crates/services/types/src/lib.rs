@@ -29,6 +29,7 @@ mod tree;
 pub use call::{Blocked, Client, Effects};
 pub use command::{Command, Find, Group, KeySpec};
 pub use commands::{COMMANDS, list_keys, run, run_on_strings};
+pub use hash::expire_fields;
 pub use indexing::{index, key_uses};
 pub use members::{needs_order, shown_member};
 pub use ordered_map::OrderedMap;

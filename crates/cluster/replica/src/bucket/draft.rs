@@ -19,7 +19,7 @@ use slipring_clients::Reservation;
 use slipring_model::{Actor, Error, ErrorKind, Position, Room, Timestamp, limits, record_name};
 use slipring_service::keyspace::Wait;
 use slipring_service::{
-    Cell, Cells, Change, Context, Found, Queried, Query, Rules, Scope, Search, with_cell,
+    Cell, Cells, Change, Context, Found, KeyEvent, Kind, Queried, Query, Rules, Scope, Search, with_cell,
 };
 
 use super::changes::{self, Changed};
@@ -67,6 +67,8 @@ pub struct Drafted {
     pub growth: i64,
     /// The headers of keys that have expired.
     pub expired: Vec<Bytes>,
+    /// The events of other changes that no request has made.
+    pub events: Vec<KeyEvent>,
     /// The positions of keys that may have left dead cells.
     pub cleared: Vec<Position>,
     /// The latest deadline that a request has stored inside a value.
@@ -77,12 +79,28 @@ pub struct Drafted {
     replaced: Vec<usize>,
 }
 
+/// A change of the time at which a record expires.
+pub struct TtlChange<'d> {
+    /// The name of the record.
+    pub name: &'d [u8],
+    /// Its old deadline.
+    pub before_ms: Option<u64>,
+    /// Its new deadline.
+    pub after_ms: Option<u64>,
+}
+
 impl Drafted {
+    /// The changes that set, move or remove a deadline.
+    pub fn ttl_changes(&self) -> impl Iterator<Item = TtlChange<'_>> {
+        changes::each(&self.changes)
+            .filter(|change| change.is.end != change.was.end)
+            .map(|change| TtlChange { name: change.name, before_ms: change.was.end, after_ms: change.is.end })
+    }
+
     /// The latest time at which a lease or a TTL ends that the changes have set.
     #[must_use]
     pub fn last_deadline_ms(&self) -> Option<u64> {
-        let with_new_end = changes::each(&self.changes).filter(|change| change.is.end != change.was.end);
-        with_new_end.filter_map(|change| change.is.end).chain(self.deadline_ms).max()
+        self.ttl_changes().filter_map(|change| change.after_ms).chain(self.deadline_ms).max()
     }
 
     /// The changes for the log. Many commands on one collection change the same few pages, and only the last bytes of each are stored.
@@ -152,6 +170,11 @@ impl<'b> Draft<'b> {
     /// Notes a deadline that a request has stored inside a value.
     pub fn note_deadline(&mut self, deadline_ms: Option<u64>) {
         self.made.deadline_ms = self.made.deadline_ms.max(deadline_ms);
+    }
+
+    /// Notes the events of changes that no request has made.
+    pub fn note_events(&mut self, events: impl IntoIterator<Item = KeyEvent>) {
+        self.made.events.extend(events);
     }
 
     /// The bytes of the changes, and those of the records that were read.
@@ -225,6 +248,15 @@ impl<'b> Draft<'b> {
             return Ok(Some(self.revision()));
         }
         Ok(decode(record.as_deref())?.context.iter().map(|dot| dot.counter).max())
+    }
+
+    /// The kind of a key, after the removal of an expired value.
+    ///
+    /// # Errors
+    /// The record is damaged.
+    pub fn kind(&mut self, name: &Bytes) -> Result<Kind, Error> {
+        let record = self.load(Position::of(name), name)?;
+        Ok(decode(record.as_deref())?.kind())
     }
 
     /// Finds the first cells of a key. Returns `None` if the search needs a later draft.

@@ -3,13 +3,14 @@
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use slipring_model::{EventClass, Mutant, Position, record_name};
+use slipring_model::{Error, EventClass, Mutant, Position, limits, record_name};
 use slipring_replica::{Draft, Drafted, changes};
 use slipring_service::keyspace::Waiter;
 use slipring_service::{Cell, KeyEvent};
 use slipring_tasks::warn_limited;
 
 use super::apply::run_again;
+use super::new_ttls::NewTtls;
 use super::pages::sum_of;
 use super::time::LeaderTime;
 use super::upkeep::Upkeep;
@@ -32,6 +33,9 @@ pub(super) struct Leading {
     pub(super) upkeep: Upkeep,
     /// The keys that the entry under way removes because they have expired.
     expired: Vec<Bytes>,
+    /// The events of the expired fields that it removes for watched keys.
+    events: Vec<KeyEvent>,
+    new_ttls: NewTtls,
     /// The position of the next sum.
     compared: Position,
     waiters: Waiters,
@@ -61,6 +65,8 @@ impl Replica {
             deletions: RecentDeletions::new(self.raft.applied().1.revision, shard.id.of),
             upkeep: Upkeep::default(),
             expired: Vec::new(),
+            events: Vec::new(),
+            new_ttls: NewTtls::new(shard.id.of),
             compared: *scene.range().start(),
             waiters: Waiters::default(),
             ticks: 0,
@@ -123,13 +129,33 @@ impl Leading {
             Some(_) if time.judgement().is_disputed => now_ms,
             Some(drop_ms) => now_ms.min(drop_ms + DROP_MARGIN_MS),
         };
-        if let Err(error) = self.upkeep.run(scene.bucket, &scene.range(), draft, expired_ms) {
+        let removed = self.upkeep.run(scene.bucket, &scene.range(), draft, expired_ms);
+        if let Err(error) = removed.and(self.expire_new_ttls(scene, draft)) {
             warn_limited!(bucket = %scene.bucket.name, %error, "expired values or dead cells could not be removed");
         }
     }
 
+    fn expire_new_ttls(&mut self, scene: &Scene<'_>, draft: &mut Draft<'_>) -> Result<(), Error> {
+        if !doubts_own_clock(scene) {
+            self.new_ttls.clear();
+        }
+        for _ in 0..limits::PAGE_RECORDS_MAX {
+            let Some(name) = self.new_ttls.take_due(draft.now_ms()) else { return Ok(()) };
+            draft.expire(&name)?;
+        }
+        // The next turn removes the rest.
+        self.upkeep.tick();
+        Ok(())
+    }
+
     /// Notes the changes of the next entry.
-    pub(super) fn note(&mut self, drafted: &mut Drafted) {
+    pub(super) fn note(&mut self, scene: &Scene<'_>, drafted: &mut Drafted, now_ms: u64) {
+        let restore = scene.view.layout.backups().restores.get(&scene.bucket.id);
+        // The deadlines in a backup come from another clock.
+        if doubts_own_clock(scene) && restore.is_none_or(|restore| restore.is_served) {
+            self.new_ttls.note(drafted, now_ms);
+        }
+        self.events = std::mem::take(&mut drafted.events);
         self.deletions.note(drafted);
         self.upkeep.note(drafted);
         self.expired = std::mem::take(&mut drafted.expired);
@@ -163,7 +189,7 @@ impl Leading {
         while self.waiters.take_woken(name, has_value).iter().filter(|waiter| !reaches(waiter)).count() > 0 {}
     }
 
-    /// Publishes the events of the keys that the applied entry has removed.
+    /// Publishes the events of the keys and fields that the applied entry has removed.
     pub(super) fn publish_expired(&mut self, scene: &Scene<'_>) {
         let selected = scene.view.layout.key_events();
         for name in self.expired.drain(..).filter(|_| selected.has(EventClass::Expired)) {
@@ -171,5 +197,13 @@ impl Leading {
             let event = KeyEvent { key, class: EventClass::Expired, name: "expired" };
             scene.local.events.happened(selected, scene.bucket.id, &event);
         }
+        for event in self.events.drain(..).filter(|event| selected.has(event.class)) {
+            scene.local.events.happened(selected, scene.bucket.id, &event);
+        }
     }
+}
+
+/// Whether this is a single node after a restart or a step of its clock.
+fn doubts_own_clock(scene: &Scene<'_>) -> bool {
+    scene.view.layout.nodes().len() == 1 && scene.local.peering.time.drop_ms().is_none()
 }

@@ -14,6 +14,7 @@ use slipring_requests::Progress;
 use slipring_shard::Totals;
 
 use super::receipts::{self, Earlier};
+use super::watched_keys::{self, ExpiredFields};
 use super::{Replica, Scene};
 use crate::job::{Answers, Job, Task, unknown};
 use crate::message::{Chore, Tally};
@@ -117,7 +118,7 @@ impl Replica {
             (!sorted.done.is_empty()).then(|| Proof::Round { round: self.raft.begin_round(), is_of_reads })
         } else {
             if let Some(leading) = &mut self.leading {
-                leading.note(&mut drafted);
+                leading.note(scene, &mut drafted, context.now_ms);
                 leading.time.note(&drafted, &mut sorted.receipts);
             }
             scene.shard.site.metrics.entries.inc();
@@ -223,7 +224,11 @@ impl Replica {
             Task::Chore { chore, tally, .. } => {
                 let (deleted, next) = match *chore {
                     Chore::Revision => (0, None),
-                    Chore::RevisionOf(ref name) => draft.expire(name).map(|()| (0, None))?,
+                    Chore::RevisionOf(_) if is_restoring => (0, None),
+                    Chore::RevisionOf(ref name) => match watched_keys::expire(scene, draft, name)? {
+                        ExpiredFields::Left => return Ok(Progress::Later),
+                        ExpiredFields::None | ExpiredFields::Removed => (0, None),
+                    },
                     Chore::Load { .. } if !is_restoring => {
                         return Err(Error::unavailable("the leader knows of no restore of the bucket"));
                     }

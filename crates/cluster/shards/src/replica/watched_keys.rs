@@ -11,6 +11,7 @@ use bytes::Bytes;
 use slipring_model::{Bug, Error, ErrorKind, record_name};
 use slipring_replica::{Draft, Drafted, changes};
 use slipring_requests::Progress;
+use slipring_service::Kind;
 use slipring_shard::Body;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -36,6 +37,15 @@ struct Deletion {
 
 /// The fingerprints of watched keys without a record, each with its watched revision.
 type AbsentKeys = BTreeMap<u64, u64>;
+
+/// The expired fields of a hash, after an attempt to remove them.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum ExpiredFields {
+    None,
+    Removed,
+    /// Some need a later draft that takes changes.
+    Left,
+}
 
 impl RecentDeletions {
     /// Begins after a revision, in a bucket with so many shards.
@@ -82,6 +92,8 @@ impl Replica {
                     return Ok(Progress::Later);
                 }
                 Some(changed) if changed > *revision => return Err(has_changed()),
+                // The next turn finds the removal of a field as a committed change.
+                Some(_) if expire(scene, draft, name)? != ExpiredFields::None => return Ok(Progress::Later),
                 Some(_) => {}
                 None => {
                     let earliest = absent.entry(fingerprint(name)).or_insert(*revision);
@@ -133,6 +145,30 @@ impl Replica {
             search()
         }
     }
+}
+
+/// Removes a key that has expired, or its expired fields. A field has no record, so its expiry has no revision until then.
+pub(super) fn expire(scene: &Scene<'_>, draft: &mut Draft<'_>, name: &Bytes) -> Result<ExpiredFields, Error> {
+    if draft.kind(name)? != Kind::Hash {
+        return Ok(ExpiredFields::None);
+    }
+    let key = Bytes::copy_from_slice(&record_name::key_of(name));
+    let wants_events = scene.view.layout.key_events().are_on();
+    let mut is_complete = true;
+    let mut outcome = draft.run_on_demand(scene.range(), wants_events, &|| Ok(()), |keys| {
+        is_complete = slipring_types::expire_fields(keys, &key)?;
+        Ok(())
+    })?;
+    if outcome.changes.is_empty() {
+        return Ok(ExpiredFields::None);
+    }
+    // A full disk must accept the removal.
+    outcome.produces = false;
+    if !draft.take(&mut outcome)? {
+        return Ok(ExpiredFields::Left);
+    }
+    draft.note_events(outcome.events);
+    Ok(if is_complete { ExpiredFields::Removed } else { ExpiredFields::Left })
 }
 
 /// The deletions and expiries of keys among changes that end at a revision.

@@ -1,0 +1,79 @@
+//! The TTLs that a leader has set while its node doubts its clock.
+//!
+//! A wrong clock would remove older values early, so they wait. A new TTL begins and ends on the same clock, so it need not.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use slipring_replica::Drafted;
+
+/// The memory for all shards of a bucket. Beyond it, the latest deadlines wait like old ones.
+const BYTES_MAX: usize = 4 * 1024 * 1024;
+/// The memory of a deadline without its name.
+const DEADLINE_BYTES: usize = 96;
+
+pub(super) struct NewTtls {
+    deadlines: BTreeSet<Deadline>,
+    bytes: usize,
+    bytes_max: usize,
+}
+
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Deadline {
+    at_ms: u64,
+    name: Bytes,
+}
+
+impl Deadline {
+    fn bytes(&self) -> usize {
+        DEADLINE_BYTES + self.name.len()
+    }
+}
+
+impl NewTtls {
+    /// For a bucket with so many shards.
+    pub(super) fn new(shards: u8) -> Self {
+        Self { deadlines: BTreeSet::new(), bytes: 0, bytes_max: BYTES_MAX / usize::from(shards) }
+    }
+
+    /// Notes the changes of the next entry.
+    pub(super) fn note(&mut self, drafted: &Drafted, now_ms: u64) {
+        for change in drafted.ttl_changes() {
+            let deadline = |at_ms| Deadline { at_ms, name: Bytes::copy_from_slice(change.name) };
+            if let Some(replaced) = change.before_ms.and_then(|at_ms| self.deadlines.take(&deadline(at_ms))) {
+                self.bytes -= replaced.bytes();
+            }
+            // A deadline in the past is absolute, and may be in the future of the right clock.
+            if let Some(at_ms) = change.after_ms.filter(|at_ms| *at_ms > now_ms) {
+                self.insert(deadline(at_ms));
+            }
+        }
+    }
+
+    /// Takes the name of the record with the earliest deadline, if that has passed.
+    pub(super) fn take_due(&mut self, now_ms: u64) -> Option<Bytes> {
+        if self.deadlines.first()?.at_ms > now_ms {
+            return None;
+        }
+        let due = self.deadlines.pop_first()?;
+        self.bytes -= due.bytes();
+        Some(due.name)
+    }
+
+    pub(super) fn clear(&mut self) {
+        self.deadlines.clear();
+        self.bytes = 0;
+    }
+
+    fn insert(&mut self, deadline: Deadline) {
+        let bytes = deadline.bytes();
+        if self.deadlines.insert(deadline) {
+            self.bytes += bytes;
+        }
+        while self.bytes > self.bytes_max
+            && let Some(latest) = self.deadlines.pop_last()
+        {
+            self.bytes -= latest.bytes();
+        }
+    }
+}

@@ -13,6 +13,8 @@ use crate::target::Target;
 pub(crate) const FINISHED: &str = "manifests";
 pub(crate) const UNFINISHED: &str = "unfinished";
 pub(crate) const SEGMENTS: &str = "logs";
+/// Has an empty file for each segment, so that the loss of a segment shows.
+pub(crate) const SEGMENT_INDEX: &str = "log-index";
 /// Enough for a million files, which have about 4 TB of records.
 const MANIFEST_BYTES_MAX: u64 = 96 * 1024 * 1024;
 
@@ -55,6 +57,20 @@ impl Archive {
     /// The manifest is missing or damaged, or needs another key.
     pub fn manifest(&self, id: &str) -> Result<Manifest, Error> {
         self.manifest_in(FINISHED, id)
+    }
+
+    /// Whether a backup or a segment has the key of this archive, or both have none.
+    #[must_use]
+    pub fn has_key_of(&self, summary: &Summary) -> bool {
+        summary.key == self.key.as_ref().map(Key::id)
+    }
+
+    /// The ids of the segments that the target should have, the oldest first.
+    pub(crate) fn segment_ids(&self) -> Result<Vec<String>, Error> {
+        let mut ids = [self.ids_in(SEGMENT_INDEX)?, self.ids_in(SEGMENTS)?].concat();
+        ids.sort();
+        ids.dedup();
+        Ok(ids)
     }
 
     /// One backup, or all. There is at least one.

@@ -12,7 +12,7 @@ use slipring_model::BucketId;
 use slipring_node::backup::LogReader;
 use slipring_ring::{BucketEntry, Layout};
 
-use crate::archive::{Archive, SEGMENTS};
+use crate::archive::{Archive, SEGMENT_INDEX, SEGMENTS};
 use crate::blobs;
 use crate::cluster::{Progress, Session};
 use crate::error::Error;
@@ -34,6 +34,8 @@ const BUSY_REST: Duration = Duration::from_millis(100);
 const FAILURE_RESTS: u32 = 10;
 /// The least milliseconds between backups that gaps cause. More of them would let pruning remove the older history.
 const GAP_BACKUP_MS: u64 = 300_000;
+/// The longest time for reading the rest of the logs after the end of a schedule.
+const DRAIN_TIME: Duration = Duration::from_secs(30);
 
 /// The buckets that can be restored to a moment.
 pub(crate) fn archived_buckets(layout: &Layout) -> BTreeMap<BucketId, BucketEntry> {
@@ -124,6 +126,13 @@ impl<'a> Archiver<'a> {
         now_ms: &dyn Fn() -> u64,
         progress: &mut dyn Progress,
     ) -> Result<Duration, Error> {
+        let has_same_buckets =
+            layout.buckets().keys().map(|bucket| &bucket.0).eq(self.segment.content.existing.keys());
+        if has_same_buckets {
+            self.segment.summary.seen_ms = Some(now_ms());
+        } else {
+            self.close(|bucket| !layout.buckets().contains_key(&bucket));
+        }
         let files = self.archive.files(&self.segment.summary.chain);
         let shard_count = self.shards.len();
         let behind_count = self.shards.iter().filter(|shard| shard.is_behind).count();
@@ -171,6 +180,7 @@ impl<'a> Archiver<'a> {
         }
         let numbers = self.segment.content.buckets.iter().map(|saved| BucketId(saved.number));
         let is_over = !broken.is_empty()
+            || !has_same_buckets
             || !numbers.eq(archived_buckets(layout).into_keys())
             || self.segment.files().count() >= SEGMENT_FILES
             || self.began_at.elapsed() >= SEGMENT_TIME;
@@ -187,6 +197,35 @@ impl<'a> Archiver<'a> {
             return Ok(Duration::ZERO);
         }
         Ok(rest)
+    }
+
+    /// Stores the rest of each log, because the schedule has ended or has no strong bucket left.
+    pub(crate) fn drain(
+        &mut self,
+        layout: &Layout,
+        now_ms: &dyn Fn() -> u64,
+        progress: &mut dyn Progress,
+    ) -> Result<(), Error> {
+        self.archive.target.check_exists()?;
+        let began = Instant::now();
+        self.round(layout, now_ms, progress)?;
+        while self.shards.iter().any(|shard| shard.is_behind) {
+            if began.elapsed() >= DRAIN_TIME {
+                progress.warn("the archive of logs ends before the last writes; take a backup");
+                break;
+            }
+            self.round(layout, now_ms, progress)?;
+        }
+        self.close(|_| true);
+        self.commit()
+    }
+
+    fn close(&mut self, has_ended: impl Fn(BucketId) -> bool) {
+        for shard in self.shards.iter_mut().filter(|shard| has_ended(shard.bucket)) {
+            if let ShardState::Following(follower) = &mut shard.state {
+                follower.close();
+            }
+        }
     }
 
     /// The Unix millisecond up to which the target has every log. `None` while it lacks one.
@@ -250,12 +289,17 @@ impl<'a> Archiver<'a> {
         let summary = &mut self.segment.summary;
         summary.id = next_id(now_ms, std::slice::from_ref(&summary.id));
         summary.chain = summary.id.clone();
-        summary.started_ms = now_ms;
         // Pruning needs an epoch from after the last entry of the previous segment, and `layout` is older.
-        summary.epoch = self.session.catalogue()?.epoch;
+        let catalogue = self.session.catalogue()?;
+        summary.epoch = catalogue.epoch;
+        summary.started_ms = catalogue.now_ms;
+        summary.seen_ms = Some(catalogue.now_ms);
+        self.segment.content.existing =
+            catalogue.buckets.into_iter().map(|(bucket, entry)| (bucket.0, entry.name)).collect();
         self.began_at = Instant::now();
         // Pruning finds the files of a segment through its manifest.
-        self.commit()
+        self.commit()?;
+        self.archive.target.put(&format!("{SEGMENT_INDEX}/{}", self.segment.summary.id), &[])
     }
 }
 

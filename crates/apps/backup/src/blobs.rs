@@ -10,7 +10,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 pub(crate) use slipring_blobs::steps::SERVICE;
 use slipring_blobs::steps::{self, Step};
-use slipring_blobs::{BucketSettings, INLINE_BYTES_MAX, Info, UploadId};
+use slipring_blobs::{BucketSettings, INLINE_BYTES_MAX, Info, Lifecycle, UploadId};
 use slipring_model::BucketId;
 
 use crate::cluster::{Progress, Session};
@@ -233,33 +233,51 @@ pub(crate) fn save_settings(
     session: &mut Session<'_>,
     bucket: BucketId,
 ) -> Result<Option<FileName>, Error> {
-    if !session.is_current() {
-        return Ok(None);
-    }
-    let settings: BucketSettings = ask(session, Step::Settings(bucket), Bytes::new())?;
+    let settings = present_settings(session, bucket)?;
     (!settings.is_empty())
         .then(|| files.write(&postcard::to_stdvec(&settings).expect("plain data")))
         .transpose()
 }
 
-/// Returns the names of the settings that the bucket has with another value. It keeps those.
+fn present_settings(session: &mut Session<'_>, bucket: BucketId) -> Result<BucketSettings, Error> {
+    if !session.is_current() {
+        return Ok(BucketSettings::new());
+    }
+    ask(session, Step::Settings(bucket), Bytes::new())
+}
+
+fn saved_settings(files: Files<'_>, list: &BlobList) -> Result<BucketSettings, Error> {
+    Ok(files.reader(list.settings.as_slice()).next()?.unwrap_or_default())
+}
+
+/// Whether a bucket has lifecycle rules that differ from the saved ones.
+pub(crate) fn has_other_lifecycle(
+    files: Files<'_>,
+    list: &BlobList,
+    session: &mut Session<'_>,
+    bucket: BucketId,
+) -> Result<bool, Error> {
+    let present = present_settings(session, bucket)?.remove(Lifecycle::SETTING);
+    Ok(present.is_some() && present != saved_settings(files, list)?.remove(Lifecycle::SETTING))
+}
+
+/// Returns the names of the bucket's settings that the backup lacks, or has with another value. The bucket keeps those.
 pub(crate) fn restore_settings(
     files: Files<'_>,
     list: &BlobList,
     session: &mut Session<'_>,
     bucket: BucketId,
 ) -> Result<Vec<String>, Error> {
-    let Some(mut saved) = files.reader(list.settings.as_slice()).next::<BucketSettings>()? else {
-        return Ok(Vec::new());
-    };
-    let present: BucketSettings = ask(session, Step::Settings(bucket), Bytes::new())?;
+    let mut saved = saved_settings(files, list)?;
     let mut kept = Vec::new();
-    for (name, value) in present {
-        if saved.remove(&name).is_some_and(|saved| saved != value) {
+    for (name, value) in present_settings(session, bucket)? {
+        if saved.remove(&name) != Some(value) {
             kept.push(name);
         }
     }
-    ask::<()>(session, Step::Configure(bucket, saved), Bytes::new())?;
+    if !saved.is_empty() {
+        ask::<()>(session, Step::Configure(bucket, saved), Bytes::new())?;
+    }
     Ok(kept)
 }
 

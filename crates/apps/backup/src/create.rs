@@ -222,14 +222,15 @@ fn first_content(catalogue: &Catalogue, base: Option<&Manifest>, scope: &Scope) 
             .find(|known| known.number == number.0 && known.parts.len() == count);
         let parts = known.map_or_else(|| vec![Part::default(); count], |known| known.parts.clone());
         let gap = (count > 0 && !scope.has(entry)).then_some(Gap::Skipped);
-        SavedBucket { gap, ..SavedBucket::new(*number, entry, parts) }
+        let first_saved_ms = known.map_or(Some(catalogue.now_ms), |known| known.first_saved_ms);
+        SavedBucket { gap, first_saved_ms, ..SavedBucket::new(*number, entry, parts) }
     };
     Content {
         users: catalogue.users.clone(),
         buckets: catalogue.buckets.iter().map(saved).collect(),
         key_events: catalogue.key_events,
         schedule: catalogue.backups.schedule.clone(),
-        backup_due_ms: None,
+        ..Content::default()
     }
 }
 
@@ -368,7 +369,7 @@ impl Taking<'_> {
         let mut saving = Saving::new(self.files, &base, snapshot, work)?;
         while saving.advance(&mut self.session, self.progress)? {
             self.part(at).blobs = Some(saving.so_far(&base)?);
-            self.archive.write(UNFINISHED, &self.manifest)?;
+            self.write_note()?;
         }
         self.written_blob_bytes += saving.written_bytes;
         self.part(at).blobs = Some(BlobList { settings, ..saving.so_far(&BlobList::default())? });
@@ -453,10 +454,18 @@ impl Taking<'_> {
         }
         let (began, count) = (Instant::now(), self.manifest.files().count());
         if count != self.note.1 {
-            self.archive.write(UNFINISHED, &self.manifest)?;
+            self.write_note()?;
         }
         self.note = (Instant::now() + NOTE_INTERVAL.max(began.elapsed() * NOTE_RESTS), count);
         Ok(())
+    }
+
+    /// A target may forbid the replacement of files. A lost note only costs time after an interruption.
+    fn write_note(&self) -> Result<(), Error> {
+        match self.archive.write(UNFINISHED, &self.manifest) {
+            Err(Error::Target(_)) => Ok(()),
+            written => written,
+        }
     }
 
     fn bucket(&mut self, at: At) -> &mut SavedBucket {

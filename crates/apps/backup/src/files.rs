@@ -92,7 +92,11 @@ impl<'f> Files<'f> {
             None => packed,
         };
         let name = FileName { hash: hash(&stored), bytes: stored.len() as u64 };
-        self.target.put(&self.path(&name), &stored).map(|()| name)
+        match self.target.put(&self.path(&name), &stored) {
+            // Equal content has one name, and a target may forbid the replacement of files.
+            Err(error) if self.stored(&name).is_err() => Err(error),
+            _ => Ok(name),
+        }
     }
 
     pub(crate) fn read(self, name: &FileName) -> Result<Vec<u8>, Error> {

@@ -21,6 +21,8 @@ pub(crate) struct LogFollower {
     /// It names all its files only after [`Self::flush`].
     pub(crate) log: Log,
     writer: Writer,
+    /// The last Unix millisecond at which it had all acknowledged writes.
+    caught_up_ms: u64,
     /// The bytes that were read since the last report to the shard.
     pub(crate) unreported_bytes: u64,
     pub(crate) unreported_entries: u64,
@@ -34,6 +36,7 @@ impl LogFollower {
             reader,
             log,
             writer: Writer::default(),
+            caught_up_ms: 0,
             unreported_bytes: 0,
             unreported_entries: 0,
         }
@@ -99,11 +102,17 @@ impl LogFollower {
             return Ok(false);
         }
         let last_ms = self.log.last.time_ms;
+        self.caught_up_ms = now_ms.max(last_ms);
         self.log.until_ms = match self.reader {
-            LogReader::Backup => now_ms.max(last_ms),
+            LogReader::Backup => self.caught_up_ms,
             LogReader::Schedule => now_ms.saturating_sub(COMMIT_MS).max(last_ms.saturating_sub(1)),
         };
         Ok(true)
+    }
+
+    /// Drops the margin of [`COMMIT_MS`], because no entry will follow.
+    pub(crate) fn close(&mut self) {
+        self.log.until_ms = self.log.until_ms.max(self.caught_up_ms);
     }
 
     pub(crate) fn flush(&mut self, files: Files<'_>) -> Result<(), Error> {

@@ -116,7 +116,7 @@ fn example_manifest() -> Vec<u8> {
     let (name, policy) = ("orders".parse().expect("a name"), BucketPolicy::strong());
     let content = Content {
         users: [("ada".to_owned(), "on".to_owned())].into(),
-        buckets: vec![SavedBucket { number: 2, name, policy, parts, gap: None }],
+        buckets: vec![SavedBucket { number: 2, name, policy, parts, gap: None, first_saved_ms: None }],
         ..Content::default()
     };
     let summary = Summary {

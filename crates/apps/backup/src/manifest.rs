@@ -63,6 +63,9 @@ pub struct Summary {
     /// For an encrypted backup: plain files that name all its files, so that pruning can verify it without the key.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) inventory: Vec<FileName>,
+    /// In a segment: the last Unix millisecond at which its writer saw the cluster with the same buckets.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) seen_ms: Option<u64>,
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -75,6 +78,9 @@ pub(crate) struct Content {
     /// In a segment: a log has begun anew, and needs a backup that starts at this Unix millisecond or later.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) backup_due_ms: Option<u64>,
+    /// In a segment: all buckets of the cluster by number, also those without a log.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) existing: BTreeMap<u32, BucketName>,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -86,6 +92,9 @@ pub(crate) struct SavedBucket {
     pub(crate) parts: Vec<Part>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) gap: Option<Gap>,
+    /// The start of the first backup in the chain that has the bucket.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) first_saved_ms: Option<u64>,
 }
 
 /// The reason why a backup does not have all of a bucket.
@@ -252,7 +261,14 @@ impl Part {
 
 impl SavedBucket {
     pub(crate) fn new(bucket: BucketId, entry: &BucketEntry, parts: Vec<Part>) -> Self {
-        Self { number: bucket.0, name: entry.name.clone(), policy: entry.policy.clone(), parts, gap: None }
+        Self {
+            number: bucket.0,
+            name: entry.name.clone(),
+            policy: entry.policy.clone(),
+            parts,
+            gap: None,
+            first_saved_ms: None,
+        }
     }
 
     /// The parts that a restore may use. Those of a bucket that was not read are only the base of the next increment.

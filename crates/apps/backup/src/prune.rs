@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
 
-use crate::archive::{Archive, FINISHED, SEGMENTS, UNFINISHED};
+use crate::archive::{Archive, FINISHED, SEGMENT_INDEX, SEGMENTS, UNFINISHED};
 use crate::cluster::Progress;
 use crate::error::{Error, time};
 use crate::files::folder_of;
@@ -190,6 +190,8 @@ fn remove(
     if *folder == FINISHED {
         last = format!("{UNFINISHED}/{}", oldest.id);
         archive.target.put(&last, &archive.read(folder, &oldest.id)?.0)?;
+    } else if *folder == SEGMENTS {
+        archive.target.delete(&format!("{SEGMENT_INDEX}/{}", oldest.id))?;
     }
     let mut names: Vec<String> =
         newest_first.iter().map(|stored| format!("{}/{}", stored.folder, stored.summary.id)).collect();

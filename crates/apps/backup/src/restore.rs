@@ -22,7 +22,7 @@ use crate::error::{Error, time};
 use crate::manifest::{Manifest, SavedBucket};
 use crate::omissions::Omissions;
 use crate::timeline::Timeline;
-use choose::choose;
+use choose::{choose, keep_buckets_of_moment};
 use fill::{Source, fill};
 
 /// The revisions that a restore skips if the clock is of no use: those of 12 days at a million changes a second.
@@ -127,9 +127,9 @@ pub fn restore(
     for problem in &timeline.problems {
         progress.warn(problem);
     }
-    let manifest = choose(archive, &timeline, &before, selection, progress)?;
+    let mut manifest = choose(archive, &timeline, &before, selection, progress)?;
+    let mut omissions = keep_buckets_of_moment(&mut manifest, &timeline, &before, selection);
     let Manifest { summary, content } = &manifest;
-    let mut omissions = Omissions::default();
     let plan = plan(archive, &timeline, &manifest, selection, &before, &mut omissions)?;
     check_files(archive, &manifest, &plan)?;
     for planned in &plan {
@@ -206,7 +206,9 @@ fn restore_bucket(
     {
         let sent = blobs::fill((*files, list), session, (bucket, &format!("restoring {name}")), progress)?;
         for kept in blobs::restore_settings(*files, list, session, bucket)? {
-            omissions.skipped.push(format!("the setting {kept} of the bucket {name}, which keeps its own"));
+            omissions.skipped.push(format!(
+                "the setting {kept} of the bucket {name}, which keeps its own; the backup has another or none"
+            ));
         }
         return Ok((bucket, sent));
     }
@@ -281,6 +283,13 @@ fn plan<'p>(
                 )),
                 Some(Moment::Latest) if timeline.is_broken_after(manifest, saved) => omissions.missing.push(format!(
                     "the writes to the bucket {} after {latest}, where its archived log has a gap or damage", saved.name
+                )),
+                Some(Moment::Latest) if timeline.deleted_ms(manifest, saved).is_some() => omissions.skipped.push(format!(
+                    "any writes to the bucket {} between {latest} and its deletion, which the archive has not received", saved.name
+                )),
+                Some(Moment::Latest) if timeline.is_locked_after(manifest, latest_ms) => omissions.missing.push(format!(
+                    "the writes to the bucket {} after {latest}, whose archived log has another key; \
+                     choose a backup of the schedule with --backup, and its key", saved.name
                 )),
                 _ => {}
             }
@@ -370,7 +379,7 @@ fn check_numbers(
 fn check(
     session: &mut Session<'_>,
     catalogue: &Catalogue,
-    Planned { saved, name, restoring, .. }: &Planned<'_>,
+    Planned { saved, name, restoring, sources, .. }: &Planned<'_>,
 ) -> Result<(), Error> {
     let Some((bucket, BucketEntry { policy, .. })) = named(catalogue, name) else { return Ok(()) };
     let kind = |policy: &BucketPolicy| {
@@ -401,6 +410,9 @@ fn check(
             )
         }
         None if policy.service == blobs::SERVICE => match blobs::is_empty(session, bucket)? {
+            true if has_other_lifecycle(session, bucket, sources)? => format!(
+                "has lifecycle rules that the backup lacks, and they could delete the restored blobs; remove them, or {beside}"
+            ),
             true => return Ok(()),
             false => format!("has blobs; empty or delete it, or {beside}"),
         },
@@ -410,6 +422,15 @@ fn check(
         },
     };
     Err(Error::Refused(format!("nothing was restored, because the bucket {name} {problem}")))
+}
+
+fn has_other_lifecycle(
+    session: &mut Session<'_>,
+    bucket: BucketId,
+    sources: &[Source<'_>],
+) -> Result<bool, Error> {
+    let Some(Source { files, part, .. }) = sources.first() else { return Ok(false) };
+    part.blobs.as_ref().map_or(Ok(false), |list| blobs::has_other_lifecycle(*files, list, session, bucket))
 }
 
 fn named<'c>(catalogue: &'c Catalogue, name: &BucketName) -> Option<(BucketId, &'c BucketEntry)> {

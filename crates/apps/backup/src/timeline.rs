@@ -1,16 +1,21 @@
 //! Joins the log in a backup with the archived logs after it. Marks decide what joins, never times or names.
 
+use std::collections::BTreeMap;
+
+use slipring_model::BucketName;
 use slipring_node::backup::LogMark;
 
 use crate::archive::{Archive, SEGMENTS};
 use crate::error::Error;
-use crate::manifest::{Cover, Log, Manifest, SavedBucket};
+use crate::manifest::{Cover, Log, Manifest, SavedBucket, Summary};
 
 /// The archived logs of a target.
 #[derive(Default)]
 pub struct Timeline {
     /// The oldest first.
     segments: Vec<Manifest>,
+    /// The segments that need another key.
+    locked: Vec<Summary>,
     /// The damage of the segments that are left out.
     pub problems: Vec<String>,
     last_damaged: Option<String>,
@@ -30,15 +35,17 @@ impl Timeline {
     /// The target cannot be read.
     pub fn read(archive: &Archive) -> Result<Self, Error> {
         let mut timeline = Self::default();
-        for id in archive.ids_in(SEGMENTS)? {
+        for id in archive.segment_ids()? {
             match archive.manifest_in(SEGMENTS, &id) {
                 Ok(segment) => timeline.segments.push(segment),
-                Err(Error::Refused(_)) => {}
-                Err(error @ Error::Damaged { .. }) => {
-                    timeline.problems.push(error.to_string());
-                    timeline.last_damaged = Some(id);
-                }
-                Err(error) => return Err(error),
+                Err(error @ Error::Target(_)) => return Err(error),
+                Err(error) => match archive.summary_in(SEGMENTS, &id) {
+                    Ok(summary) if !archive.has_key_of(&summary) => timeline.locked.push(summary),
+                    _ => {
+                        timeline.problems.push(error.to_string());
+                        timeline.last_damaged = Some(id);
+                    }
+                },
             }
         }
         Ok(timeline)
@@ -53,6 +60,8 @@ impl Timeline {
     pub(crate) fn cover(&self, backup: &Manifest, bucket: &SavedBucket) -> Option<Cover> {
         let from_ms =
             bucket.saved_parts().iter().flat_map(|part| &part.log).map(|log| log.whole.time_ms).max()?;
+        // A log without entries has no time, and an earlier bucket may have had the same name.
+        let from_ms = bucket.first_saved_ms.filter(|_| from_ms == 0).unwrap_or(from_ms);
         let end_ms =
             |shard| self.runs(backup, bucket, shard, u64::MAX).iter().map(|run| run.log.until_ms).max();
         let until_ms = (0..bucket.parts.len()).map(end_ms).min()??;
@@ -69,6 +78,11 @@ impl Timeline {
 
     /// Whether the archive may have changes of a bucket that a gap or damage cuts off from a backup.
     pub(crate) fn is_broken_after(&self, backup: &Manifest, bucket: &SavedBucket) -> bool {
+        // The segment that continues a backup usually began before it.
+        let newest = self.segments_of(backup).next_back().map(|segment| &segment.summary.id);
+        if backup.content.schedule.is_some() && self.last_damaged.as_ref() > newest {
+            return true;
+        }
         (0..bucket.parts.len()).any(|shard| {
             let Some(end) = self.runs(backup, bucket, shard, u64::MAX).pop() else { return false };
             self.last_damaged.as_deref() > Some(end.chain)
@@ -76,6 +90,54 @@ impl Timeline {
                     .archived(backup, bucket, shard)
                     .any(|run| run.log.last.revision > end.log.last.revision)
         })
+    }
+
+    /// Whether the cluster of a backup has archived logs with another key after a moment.
+    pub(crate) fn is_locked_after(&self, backup: &Manifest, at_ms: u64) -> bool {
+        self.locked
+            .iter()
+            .any(|segment| segment.cluster == backup.summary.cluster && segment.seen_ms > Some(at_ms))
+    }
+
+    /// The Unix millisecond at which the archiver has noticed the deletion of a bucket.
+    pub(crate) fn deleted_ms(&self, backup: &Manifest, bucket: &SavedBucket) -> Option<u64> {
+        let lacks_it = |segment: &&Manifest| {
+            let existing = &segment.content.existing;
+            began_after(segment, backup) && !existing.is_empty() && !existing.contains_key(&bucket.number)
+        };
+        self.segments_of(backup).rev().take_while(lacks_it).last().map(|segment| segment.summary.started_ms)
+    }
+
+    /// The buckets that are newer than a backup and may have existed at a moment, by number.
+    pub(crate) fn newer_buckets(&self, backup: &Manifest, at_ms: u64) -> BTreeMap<u32, BucketName> {
+        let mut buckets = BTreeMap::new();
+        for segment in self.segments_of(backup) {
+            // A moment between two segments may have had the buckets of either.
+            if segment.summary.started_ms <= at_ms {
+                buckets.clear();
+            }
+            if began_after(segment, backup) {
+                buckets.extend(segment.content.existing.clone());
+            }
+            if segment.summary.seen_ms >= Some(at_ms) {
+                break;
+            }
+        }
+        for saved in &backup.content.buckets {
+            buckets.remove(&saved.number);
+        }
+        buckets
+    }
+
+    /// Whether any segment has a log of a bucket in the cluster of a backup.
+    pub(crate) fn has_log(&self, backup: &Manifest, number: u32) -> bool {
+        self.segments_of(backup)
+            .flat_map(|segment| &segment.content.buckets)
+            .any(|bucket| bucket.number == number)
+    }
+
+    fn segments_of<'r>(&'r self, backup: &Manifest) -> impl DoubleEndedIterator<Item = &'r Manifest> {
+        self.segments.iter().filter(|segment| segment.summary.cluster == backup.summary.cluster)
     }
 
     /// The log of a shard in a backup, and the archived logs that continue it to a moment. Neighbours may overlap.
@@ -109,13 +171,19 @@ impl Timeline {
         bucket: &SavedBucket,
         shard: usize,
     ) -> impl Iterator<Item = Run<'r>> {
-        let segments =
-            self.segments.iter().filter(|segment| segment.summary.cluster == backup.summary.cluster);
-        segments.filter_map(move |segment| {
+        self.segments_of(backup).filter_map(move |segment| {
             let archived =
                 segment.content.buckets.iter().find(|archived| archived.number == bucket.number)?;
             Some(Run { chain: &segment.summary.chain, log: archived.parts.get(shard)?.log.as_ref()? })
         })
+    }
+}
+
+/// Whether a segment knows a later layout than a backup. The backup of an earlier release has no epoch.
+fn began_after(segment: &Manifest, backup: &Manifest) -> bool {
+    match backup.summary.epoch {
+        0 => segment.summary.started_ms > backup.summary.started_ms,
+        epoch => segment.summary.epoch > epoch,
     }
 }
 

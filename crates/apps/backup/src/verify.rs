@@ -20,8 +20,10 @@ use crate::manifest::{Manifest, Summary, is_id};
 pub struct Verified {
     /// The ids of the backups that can be restored.
     pub good: Vec<String>,
-    /// Those of the others.
+    /// Those that are damaged.
     pub damaged: Vec<String>,
+    /// Those that need another key. Their files match their checksums.
+    pub locked: Vec<String>,
     /// Each fault, with its file. It may be in an archived log, which belongs to no backup.
     pub problems: Vec<String>,
     /// The bytes that were read.
@@ -47,20 +49,38 @@ pub(crate) struct Verifier<'v> {
 /// Reads every record of one backup, or of all backups and archived logs.
 ///
 /// # Errors
-/// There is no such backup, it needs another key, or the target cannot be read. Damage is no error.
+/// There is no such backup, all need another key, or the target cannot be read. Damage is no error.
 pub fn verify(archive: &Archive, id: Option<&str>, progress: &mut dyn Progress) -> Result<Verified, Error> {
     let mut verifier = Verifier::new(archive);
-    for id in archive.chosen(id)? {
-        match verifier.has_records(FINISHED, &id, progress)? {
-            true => verifier.verified.good.push(id),
-            false => verifier.verified.damaged.push(id),
+    let ids = archive.chosen(id)?;
+    let mut locked = Vec::new();
+    for id in &ids {
+        match verifier.has_records(FINISHED, id, progress) {
+            Ok(true) => verifier.verified.good.push(id.clone()),
+            Ok(false) => verifier.verified.damaged.push(id.clone()),
+            Err(error @ Error::Refused(_)) if locked.len() + 1 < ids.len() => {
+                // A restore takes the newest backup, so a key that does not open it must not pass.
+                if ids.last() == Some(id) {
+                    verifier.verified.problems.push(error.to_string());
+                }
+                locked.push(archive.summary(id)?);
+            }
+            Err(error) => return Err(error),
+        }
+    }
+    for summary in locked {
+        match verifier.has_files(&summary, progress)? {
+            true => verifier.verified.locked.push(summary.id),
+            false => verifier.verified.damaged.push(summary.id),
         }
     }
     if id.is_none() {
-        for id in archive.ids_in(SEGMENTS)? {
+        for id in archive.segment_ids()? {
             match verifier.has_records(SEGMENTS, &id, progress) {
-                // This key has opened all backups, so none of them uses a segment with another key.
-                Ok(_) | Err(Error::Refused(_)) => {}
+                Ok(_) => {}
+                Err(error @ Error::Refused(_)) => {
+                    progress.warn(&format!("an archived log was not checked: {error}"))
+                }
                 Err(error) => return Err(error),
             }
         }

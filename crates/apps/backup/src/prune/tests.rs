@@ -32,7 +32,14 @@ fn add(archive: &Archive, folder: &str, cluster: &str, day: u64, partial: Option
     let parts =
         vec![Part { layers: vec![Layer { headers: vec![file], cells: Vec::new() }], ..Part::default() }];
     let name = "default".parse().expect("a name");
-    let buckets = vec![SavedBucket { number: 0, name, policy: BucketPolicy::durable(), parts, gap: None }];
+    let buckets = vec![SavedBucket {
+        first_saved_ms: None,
+        number: 0,
+        name,
+        policy: BucketPolicy::durable(),
+        parts,
+        gap: None,
+    }];
     let mut manifest = Manifest { summary, content: Content { buckets, ..Content::default() } };
     manifest.summary.inventory = read_back(files, &manifest, &mut Silent).expect("intact");
     archive.write(folder, &manifest).expect("written");

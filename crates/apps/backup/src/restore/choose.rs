@@ -1,6 +1,6 @@
 //! Chooses the backup to restore: by its cluster and its place among the backups of that cluster, never by its time.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use slipring_model::BucketId;
 use slipring_node::backup::Catalogue;
@@ -12,6 +12,7 @@ use crate::blobs;
 use crate::cluster::Progress;
 use crate::error::{Error, time};
 use crate::manifest::{CLOCK_SKEW_MS, Cover, Gap, Manifest, SavedBucket, Summary};
+use crate::omissions::Omissions;
 use crate::timeline::Timeline;
 
 pub(super) fn choose(
@@ -30,11 +31,18 @@ pub(super) fn choose(
     let ids = archive.chosen(selection.backup.as_ref().or(unfinished).map(String::as_str))?;
     let candidates = of_one_cluster(archive, &ids, selection, progress)?;
     if let Some(Moment::At(at_ms)) = selection.moment {
-        return with_moment(archive, timeline, &candidates, selection, at_ms);
+        return with_moment(archive, timeline, &candidates, selection, at_ms, progress);
     }
     let mut newest: Option<Manifest> = None;
     for summary in &candidates {
-        let manifest = archive.manifest(&summary.id)?;
+        let manifest = archive.manifest(&summary.id).map_err(|error| {
+            match candidates.iter().find(|earlier| earlier.id < summary.id && archive.has_key_of(earlier)) {
+                Some(Summary { id, .. }) if !archive.has_key_of(summary) => {
+                    Error::Refused(format!("{error}, or take an earlier backup with --backup {id}"))
+                }
+                _ => error,
+            }
+        })?;
         // One unreadable bucket must not set all others back to an earlier backup.
         let is_lacking = |saved: &SavedBucket| match saved.gap {
             Some(Gap::Skipped) => true,
@@ -42,6 +50,7 @@ pub(super) fn choose(
             Some(Gap::LostBlobs { .. }) | None => false,
         };
         if !selection.of(&manifest).any(is_lacking) {
+            check_not_deleted(archive, &manifest, &candidates, selection)?;
             if newest.is_some() {
                 progress.warn(&format!(
                     "later backups lack some of the buckets, so this restores the backup {}",
@@ -53,6 +62,65 @@ pub(super) fn choose(
         newest.get_or_insert(manifest);
     }
     Ok(newest.expect("a cluster has at least one backup"))
+}
+
+/// For a restore of all buckets to a moment: removes those that were deleted by then, and names those that the backup lacks.
+pub(super) fn keep_buckets_of_moment(
+    manifest: &mut Manifest,
+    timeline: &Timeline,
+    catalogue: &Catalogue,
+    selection: &Selection,
+) -> Omissions {
+    let mut omissions = Omissions::default();
+    let at_ms = match selection.moment.filter(|_| selection.buckets.is_empty()) {
+        None => return omissions,
+        Some(Moment::At(at_ms)) => at_ms,
+        Some(Moment::Latest) => u64::MAX,
+    };
+    for (number, name) in timeline.newer_buckets(manifest, at_ms) {
+        let text = format!(
+            "the bucket {name}, which is newer than the backup; if a later backup has it, restore it with --bucket {name}"
+        );
+        // Only a bucket with a log promises the writes after a backup.
+        match timeline.has_log(manifest, number) {
+            true => omissions.missing.push(text),
+            false => omissions.skipped.push(text),
+        }
+    }
+    let id = &manifest.summary.id;
+    for saved in std::mem::take(&mut manifest.content.buckets) {
+        let name = saved.name.to_string();
+        let has_begun =
+            catalogue.backups.restores.values().any(|begun| begun.backup == *id && begun.source == name);
+        match timeline.deleted_ms(manifest, &saved) {
+            Some(deleted_ms) if deleted_ms <= at_ms && !has_begun => omissions.skipped.push(format!(
+                "the bucket {name}, which was deleted before {}; --bucket {name} --backup {id} --at latest restores it",
+                time(deleted_ms)
+            )),
+            _ => manifest.content.buckets.push(saved),
+        }
+    }
+    omissions
+}
+
+/// Refuses a chosen bucket that only an earlier backup has, and names that backup.
+fn check_not_deleted(
+    archive: &Archive,
+    manifest: &Manifest,
+    newest_first: &[Summary],
+    selection: &Selection,
+) -> Result<(), Error> {
+    let has = |backup: &Manifest, name: &String| {
+        let is_saved = |saved: &SavedBucket| saved.saved_parts().len() == saved.parts.len();
+        backup.content.buckets.iter().any(|saved| saved.name.to_string() == *name && is_saved(saved))
+    };
+    let Some(name) = selection.buckets.iter().find(|name| !has(manifest, name)) else { return Ok(()) };
+    let mut backups = newest_first.iter().filter_map(|summary| archive.manifest(&summary.id).ok());
+    let Some(earlier) = backups.find(|backup| has(backup, name)) else { return Ok(()) };
+    Err(Error::Refused(format!(
+        "the backup {} has no bucket {name}; take the last one that has it with --backup {}",
+        manifest.summary.id, earlier.summary.id
+    )))
 }
 
 /// The backups of the cluster that the user means, the newest first.
@@ -99,11 +167,21 @@ fn with_moment(
     newest_first: &[Summary],
     selection: &Selection,
     at_ms: u64,
+    progress: &mut dyn Progress,
 ) -> Result<Manifest, Error> {
     let distance = |cover: &Cover| at_ms.abs_diff(at_ms.clamp(cover.from_ms, cover.until_ms));
-    let mut nearest = None;
+    let mut misses = Vec::new();
     let mut successors_ms = u64::MAX;
-    for Summary { id, started_ms, .. } in newest_first {
+    let mut covered = BTreeSet::new();
+    let mut deletions = BTreeMap::new();
+    let has_any_key = newest_first.iter().any(|summary| archive.has_key_of(summary));
+    for summary @ Summary { id, started_ms, .. } in newest_first {
+        if has_any_key && !archive.has_key_of(summary) {
+            if *started_ms <= at_ms {
+                progress.warn(&format!("the backup {id} has another key, so it is passed over"));
+            }
+            continue;
+        }
         let manifest = archive.manifest(id)?;
         let mut covers = timeline.covers(&manifest);
         covers.retain(|cover| selection.has(&cover.bucket));
@@ -114,9 +192,14 @@ fn with_moment(
                 true => is_covered(&saved.name.to_string()),
                 false => saved.gap != Some(Gap::Skipped),
             };
+        let is_deleted = |saved: &SavedBucket| {
+            timeline.deleted_ms(&manifest, saved).is_some_and(|deleted_ms| deleted_ms <= at_ms)
+        };
         let fits = match selection.buckets.is_empty() {
             true => {
-                *started_ms <= at_ms && !covers.is_empty() && manifest.content.buckets.iter().all(is_ready)
+                *started_ms <= at_ms
+                    && !covers.is_empty()
+                    && manifest.content.buckets.iter().all(|saved| is_ready(saved) || is_deleted(saved))
             }
             false => selection.buckets.iter().all(is_covered),
         };
@@ -128,17 +211,38 @@ fn with_moment(
             return Ok(manifest);
         }
         successors_ms = successors_ms.min(*started_ms);
-        nearest = nearest
-            .into_iter()
-            .chain(covers.into_iter().filter(|cover| distance(cover) > 0))
-            .min_by_key(distance);
+        for saved in selection.of(&manifest) {
+            deletions.extend(
+                timeline.deleted_ms(&manifest, saved).map(|deleted_ms| (saved.name.to_string(), deleted_ms)),
+            );
+        }
+        for cover in covers {
+            if distance(&cover) == 0 {
+                covered.insert(cover.bucket);
+            } else {
+                misses.push(cover);
+            }
+        }
     }
+    let nearest = misses.into_iter().filter(|cover| !covered.contains(&cover.bucket)).min_by_key(distance);
+    let choices = covered.iter().map(|name| format!("--bucket {name}")).collect::<Vec<_>>().join(", ");
+    let advice = if covered.is_empty() {
+        String::new()
+    } else {
+        format!("; these can be restored to it one by one: {choices}")
+    };
     Err(Error::Refused(match nearest {
-        Some(Cover { bucket, from_ms, until_ms }) => format!(
-            "no saved log covers that moment; the nearest one of the bucket {bucket} covers {} to {}",
-            time(from_ms),
-            time(until_ms)
-        ),
+        Some(Cover { bucket, from_ms, until_ms }) => {
+            let deletion = deletions.get(&bucket).map_or_else(String::new, |deleted_ms| {
+                format!(", and the bucket was deleted before {}", time(*deleted_ms))
+            });
+            format!(
+                "no saved log covers that moment for the bucket {bucket}; the nearest one covers {} to {}{deletion}{advice}",
+                time(from_ms),
+                time(until_ms)
+            )
+        }
+        None if !covered.is_empty() => format!("no single backup has all buckets at that moment{advice}"),
         None => "only a strong bucket has a saved log, from its first backup on; see `slipring backup list`, or leave out --at".to_owned(),
     }))
 }

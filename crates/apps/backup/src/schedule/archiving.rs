@@ -85,10 +85,12 @@ fn archive(
         });
         std::thread::sleep(rest);
     }
-    // The last strong bucket may have been deleted by mistake, and its last entries are the ones to restore.
-    archiver.commit()?;
+    let stored = match leads(&node) {
+        true => archiver.drain(&node.layout(), &|| node.wall_ms(), &mut own),
+        false => archiver.commit(),
+    };
     if node.layout().backups().schedule.is_none() {
         archiver.release();
     }
-    Ok(())
+    stored
 }

@@ -294,7 +294,9 @@ fn list(client: &Client, archive: &Archive) -> anyhow::Result<bool> {
     let mut backups = Vec::new();
     let mut problems = timeline.problems.clone();
     let mut covers = BTreeMap::<String, Vec<Cover>>::new();
-    for id in ids {
+    let mut key_problems = Vec::new();
+    let mut has_any_key = false;
+    for id in ids.iter().cloned() {
         let summary = match archive.summary(&id) {
             Ok(summary) => summary,
             Err(error @ Error::Target(_)) => return Err(error.into()),
@@ -303,11 +305,16 @@ fn list(client: &Client, archive: &Archive) -> anyhow::Result<bool> {
                 continue;
             }
         };
+        has_any_key |= archive.has_key_of(&summary);
         let own = match archive.manifest(&id) {
             Ok(manifest) => Some(timeline.covers(&manifest)),
             Err(error @ Error::Target(_)) => return Err(error.into()),
             // The list needs no key, and a target may have plain and encrypted backups.
             Err(Error::Refused(_)) if archive.key.is_some() != summary.key.is_some() => None,
+            Err(error @ Error::Refused(_)) => {
+                key_problems.push(error.to_string());
+                None
+            }
             Err(error) => {
                 problems.push(error.to_string());
                 None
@@ -328,7 +335,12 @@ fn list(client: &Client, archive: &Archive) -> anyhow::Result<bool> {
         fields.as_object_mut().map(|fields| fields.insert("covers".to_owned(), json!(own)));
         backups.push(fields);
     }
-    let unfinished = archive.unfinished()?;
+    if !has_any_key {
+        problems.append(&mut key_problems);
+    }
+    // A target that forbids deletions keeps the first manifest of a finished backup.
+    let mut unfinished = archive.unfinished()?;
+    unfinished.retain(|id| !ids.iter().any(|finished| finished.starts_with(id)));
     let has_several = covers.len() > 1;
     let mut gaps = Vec::new();
     let mut lines = Vec::new();
@@ -377,11 +389,12 @@ fn verify(client: &Client, archive: &Archive, id: Option<&str>) -> anyhow::Resul
         .good
         .iter()
         .map(|id| format!("{id} is good"))
+        .chain(verified.locked.iter().map(|id| format!("{id} has another key; its checksums match")))
         .chain(verified.damaged.iter().map(|id| format!("{id} is DAMAGED")));
     let mut lines: Vec<String> = lines.collect();
     lines.sort();
     client.report(&json!(verified), &lines.join("\n"))?;
-    Ok(verified.problems.is_empty())
+    Ok(verified.problems.is_empty() && verified.damaged.is_empty())
 }
 
 fn kind(summary: &Summary) -> String {

@@ -147,9 +147,12 @@ impl Bucket {
         let may_fold = is_latest && !policy.is_global();
         let (written, conflicts) =
             (policy.is_global().then(Arc::default), (is_latest && keeps_traces).then(Arc::default));
+        let empty = Partition::default();
         let partition = |_| {
             Mutex::new(Partition {
                 ends: Ends::new(bits),
+                floors: Arc::clone(&empty.floors),
+                retired: Arc::clone(&empty.retired),
                 traces: Traces::new(bits),
                 may_fold,
                 keeps_traces,

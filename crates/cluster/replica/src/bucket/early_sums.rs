@@ -15,8 +15,12 @@ use crate::failure::stored;
 /// The most keys of one partition. A header usually follows its members within a batch.
 const KEYS_MAX: usize = 1024;
 
+/// Most partitions never have any.
 #[derive(Clone, Default)]
-pub(super) struct EarlySums {
+pub(super) struct EarlySums(Option<Box<Keys>>);
+
+#[derive(Clone, Default)]
+struct Keys {
     /// By the names of their headers.
     dots: BTreeMap<Bytes, VersionVector>,
     /// The large keys that were searched ahead of the count. Merges keep their dots current.
@@ -45,7 +49,8 @@ impl EarlySums {
         let position = Position::of(key);
         let Some(record) = bucket.cell(position, key)? else { return Ok(()) };
         let Ok(header) = Cell::decode(&record) else { return Ok(()) };
-        if header.cleared().is_none() || header.kind() == Kind::Set || self.searched.contains(key) {
+        let is_searched = self.0.as_ref().is_some_and(|keys| keys.searched.contains(key));
+        if header.cleared().is_none() || header.kind() == Kind::Set || is_searched {
             return Ok(());
         }
         let mut visited = 0;
@@ -59,39 +64,44 @@ impl EarlySums {
             true
         };
         bucket.engine.scan(bucket.id, position.of_cells(), None, visit).map_err(stored)?;
-        if visited > limits::SCAN_PIECE_RECORDS && self.searched.len() < KEYS_MAX {
-            self.searched.insert(Bytes::copy_from_slice(key));
+        if visited > limits::SCAN_PIECE_RECORDS {
+            let searched = &mut self.0.get_or_insert_default().searched;
+            if searched.len() < KEYS_MAX {
+                searched.insert(Bytes::copy_from_slice(key));
+            }
         }
         Ok(())
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.dots.is_empty()
+        self.0.as_ref().is_none_or(|keys| keys.dots.is_empty())
     }
 
     pub(super) fn note_member(&mut self, key: &[u8], header: &Cell<'_>, member: &Cell<'_>) {
         for sum in member.siblings.iter().filter(|sibling| matches!(sibling.content, Content::Sum(_))) {
             if !header.context.covers(sum.dot) {
-                if self.dots.len() >= KEYS_MAX && !self.dots.contains_key(key) {
-                    self.dots.pop_first();
+                let keys = self.0.get_or_insert_default();
+                if keys.dots.len() >= KEYS_MAX && !keys.dots.contains_key(key) {
+                    keys.dots.pop_first();
                 }
-                self.dots.entry(Bytes::copy_from_slice(key)).or_default().add(sum.dot);
+                keys.dots.entry(Bytes::copy_from_slice(key)).or_default().add(sum.dot);
             }
         }
     }
 
     #[inline]
     pub(super) fn note_header(&mut self, key: &[u8], record: &[u8]) {
-        if let Some(sums) = self.dots.get(key)
+        if let Some(keys) = &mut self.0
+            && let Some(sums) = keys.dots.get(key)
             && Cell::decode(record).is_ok_and(|header| header.context.descends(sums))
         {
-            self.dots.remove(key);
+            keys.dots.remove(key);
         }
     }
 
     /// The sums that a clearing of this header must cover. The creation of an absent key covers none.
     pub(super) fn under(&self, key: &[u8], header: &Cell<'_>) -> Option<&VersionVector> {
         let had_value = || header.siblings.iter().any(|sibling| sibling.content != Content::Tombstone);
-        self.dots.get(key).filter(|_| had_value())
+        self.0.as_ref()?.dots.get(key).filter(|_| had_value())
     }
 }

@@ -1,5 +1,7 @@
 //! The state of one partition, and the changes of a cell under its lock.
 
+use std::sync::Arc;
+
 use slipring_model::{Actor, Bug, Dot, Error, ErrorKind, Floors, Mutant, Position, Timestamp};
 use slipring_service::keyspace::Intent;
 use slipring_service::{Cell, Change, Kind, PlainCell, Retired};
@@ -26,9 +28,10 @@ pub(super) struct Partition {
     pub(super) counter: u64,
     pub(super) draws: u64,
     pub(super) last_stamp: Timestamp,
-    pub(super) floors: Floors,
+    /// Until their first purge, the partitions of a bucket share this and `retired`.
+    pub(super) floors: Arc<Floors>,
     /// Empty unless this replica has seen all that the floors say.
-    pub(super) retired: Retired,
+    pub(super) retired: Arc<Retired>,
     /// Whether the policy hides all values but the latest, so that a register may replace sums.
     pub(super) may_fold: bool,
     /// The stamp of a write that could have dropped entries of its context, if they had been retired.

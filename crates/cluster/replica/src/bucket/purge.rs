@@ -37,7 +37,13 @@ impl Bucket {
         partition.last_stamp = partition.last_stamp.max(floors.sealed.stamp);
         // The first write may need a dot before its own.
         partition.counter = partition.counter.max((!retired.last.is_empty()).into());
-        (partition.fence, partition.floors, partition.retired) = (since.unwrap_or(u64::MAX), floors, retired);
+        partition.fence = since.unwrap_or(u64::MAX);
+        if *partition.floors != floors {
+            partition.floors = floors.into();
+        }
+        if *partition.retired != retired {
+            partition.retired = retired.into();
+        }
     }
 
     /// The number of traces in a partition. Waits for no lock.

@@ -20,7 +20,7 @@ impl Partition {
             counter: if Mutant::SplitForgetsDots.is_planted() { 0 } else { self.counter },
             draws: self.draws,
             last_stamp: self.last_stamp,
-            floors: self.floors,
+            floors: self.floors.clone(),
             uses_intents: self.uses_intents,
             early_sums: self.early_sums.clone(),
             may_fold: self.may_fold,

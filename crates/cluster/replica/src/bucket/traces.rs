@@ -13,16 +13,22 @@ use super::ends::most_remembered;
 /// The traces of one partition.
 #[derive(Default)]
 pub(super) struct Traces {
-    /// The lowest floor that may free a record at each position. The record may have a value again.
-    noted: BTreeMap<Position, Floor>,
-    /// The lowest floor that may free any other record.
-    unnoted: Option<Floor>,
+    /// Absent until the first trace, so that an empty bucket stays small.
+    known: Option<Box<Known>>,
     max: usize,
     /// The stamp of the newest trace.
     pub(super) latest: Timestamp,
     /// Whether a pass may find something that the last one has not.
     pub(super) is_due: bool,
     pub(super) pass: Option<Pass>,
+}
+
+#[derive(Default)]
+struct Known {
+    /// The lowest floor that may free a record at each position. The record may have a value again.
+    noted: BTreeMap<Position, Floor>,
+    /// The lowest floor that may free any other record.
+    unnoted: Option<Floor>,
 }
 
 /// One walk through the traces of a partition.
@@ -42,41 +48,50 @@ impl Traces {
     /// Notes a trace, and the floor that frees it.
     pub(super) fn note(&mut self, at: Position, end: Floor) {
         self.latest = self.latest.max(end.stamp);
-        if self.noted.len() < self.max {
-            self.noted.entry(at).and_modify(|known| *known = known.below(end)).or_insert(end);
+        let known = self.known.get_or_insert_default();
+        if known.noted.len() < self.max {
+            known.noted.entry(at).and_modify(|floor| *floor = floor.below(end)).or_insert(end);
         } else {
-            self.unnoted = Some(self.unnoted.map_or(end, |known| known.below(end)));
+            known.unnoted = Some(known.unnoted.map_or(end, |floor| floor.below(end)));
         }
     }
 
     /// Notes that any record may be a trace.
     pub(super) fn doubt(&mut self) {
-        (self.unnoted, self.pass, self.is_due) = (Some(Floor::default()), None, true);
+        self.known.get_or_insert_default().unnoted = Some(Floor::default());
+        self.pass = None;
+        self.is_due = true;
     }
 
     /// The pass that is under way, or a new one if it is due.
     pub(super) fn go_on(&mut self, start: Position, swept: Floor) -> Option<Pass> {
-        if self.pass.is_none() && std::mem::take(&mut self.is_due) {
-            let reads_slots = self.unnoted.take_if(|lowest| swept.covers(*lowest)).is_some();
+        if self.pass.is_none()
+            && std::mem::take(&mut self.is_due)
+            && let Some(known) = &mut self.known
+        {
+            let reads_slots = known.unnoted.take_if(|lowest| swept.covers(*lowest)).is_some();
             if reads_slots {
-                self.noted.clear();
+                known.noted.clear();
             }
-            self.pass = (reads_slots || !self.noted.is_empty()).then_some(Pass { next: start, reads_slots });
+            self.pass = (reads_slots || !known.noted.is_empty()).then_some(Pass { next: start, reads_slots });
         }
         self.pass
     }
 
     /// Removes up to `limit` positions that a floor may free, from a position on, and returns them.
     pub(super) fn take_under(&mut self, swept: Floor, from: Position, limit: usize) -> Vec<Position> {
-        let under = self.noted.extract_if(from.., |_, end| swept.covers(*end));
+        let Some(known) = &mut self.known else { return Vec::new() };
+        let under = known.noted.extract_if(from.., |_, end| swept.covers(*end));
         under.take(limit).map(|(at, _)| at).collect()
     }
 
     /// The traces of a part of this partition, one of `1 << bits`.
     pub(super) fn within(&self, from: Position, to: Position, bits: u8) -> Self {
-        let unnoted = self.pass.map_or(self.unnoted, |_| Some(Floor::default()));
-        let mut part = Self { unnoted, latest: self.latest, is_due: true, ..Self::new(bits) };
-        self.noted.range(from..=to).for_each(|(at, end)| part.note(*at, *end));
+        let mut part = Self { latest: self.latest, is_due: true, ..Self::new(bits) };
+        let Some(known) = &self.known else { return part };
+        part.known.get_or_insert_default().unnoted =
+            self.pass.map_or(known.unnoted, |_| Some(Floor::default()));
+        known.noted.range(from..=to).for_each(|(at, end)| part.note(*at, *end));
         part
     }
 }

@@ -30,7 +30,7 @@ const LARGEST_SHARE: u64 = 40;
 const UPPER_TENTHS: u64 = 4;
 const LOG_TENTHS: u64 = 3;
 /// The library ends a block of records at this size.
-const BLOCK_BYTES: u64 = 4096;
+pub(super) const BLOCK_BYTES: u64 = 4096;
 /// A store has at least so many files, so that a merge needs the room of only a part of it. The files of the last level are
 /// smaller, because a merge also rewrites the two that stick out of its range.
 const PARTS: u64 = 8;
@@ -70,9 +70,7 @@ impl Levels {
 
     /// About the bytes that the last level would have without compression, as the log and the top have none.
     fn stored_bytes(&self) -> u64 {
-        let whole =
-            |table: &Table| table.metadata.file_size.max(table.metadata.data_block_count * BLOCK_BYTES);
-        self.level(LAST).iter().flatten().map(whole).sum()
+        self.level(LAST).iter().flatten().map(uncompressed_bytes).sum()
     }
 
     fn top(&self) -> u8 {
@@ -83,6 +81,14 @@ impl Levels {
     pub(super) fn first_merge_bytes(&self) -> u64 {
         let is_joined = self.top() < LAST || self.bytes(LAST) <= self.top_bytes_max();
         self.bytes(0) + if is_joined { self.bytes(self.top()) } else { 0 }
+    }
+
+    /// The size of new files with so many bytes of records, if their keys are like the stored ones.
+    pub(super) fn with_indexes(&self, bytes: u64) -> u64 {
+        let tables = || self.above(LAST + 1).flatten();
+        let records = tables().map(uncompressed_bytes).sum::<u64>().max(self.sizes.table);
+        let percent = 100 * tables().map(index_bytes).sum::<u64>() / records.max(1);
+        bytes + bytes / 100 * percent
     }
 
     /// Whether the first level has enough tables for a merge.
@@ -171,6 +177,15 @@ impl Levels {
         let usual = (self.bytes(LAST) / FILES).clamp(self.sizes.table, self.sizes.file_max);
         usual.min(self.bytes(LAST).max(2 * self.sizes.spare) / parts).max(largest / LARGEST_SHARE)
     }
+}
+
+fn uncompressed_bytes(table: &Table) -> u64 {
+    table.metadata.file_size.max(table.metadata.data_block_count * BLOCK_BYTES)
+}
+
+/// The indexes and filters of a table, which its `file_size` leaves out. With long keys they are larger than its records.
+pub(super) fn index_bytes(table: &Table) -> u64 {
+    table.regions.metadata.offset().0.saturating_sub(table.metadata.file_size)
 }
 
 pub(super) fn is_compressed(table: &Table) -> bool {

@@ -13,7 +13,7 @@ use lsm_tree::merge::Merger;
 use lsm_tree::{InternalValue, Result, SeqNo, Table};
 use slipring_tasks::warn_limited;
 
-use super::levels::{LAST, Levels, Run, is_compressed};
+use super::levels::{BLOCK_BYTES, LAST, Levels, Run, index_bytes, is_compressed};
 use super::sizes::Sizes;
 use crate::disk_space::DiskSpace;
 
@@ -43,7 +43,9 @@ impl Merges<'_> {
 
     /// Tells the disk which room the next merge of the first level needs.
     pub(super) fn keep_room(&self) {
-        self.space.set_needed(self.levels().first_merge_bytes() + 2 * LOG_TABLES * self.sizes.table);
+        let levels = self.levels();
+        let bytes = levels.first_merge_bytes() + 2 * LOG_TABLES * self.sizes.table;
+        self.space.set_needed(levels.with_indexes(bytes));
     }
 
     /// Whether due merges must run before the store gets another table.
@@ -52,7 +54,7 @@ impl Merges<'_> {
         levels.level(0).iter().flatten().count() as u64 >= UNMERGED_MAX
             || levels.bytes(0) >= UNMERGED_MAX * self.sizes.table
             || levels.is_top_heavy()
-            || !self.space.has_room(TIGHT_TABLES * self.sizes.table)
+            || !self.space.has_room(levels.with_indexes(TIGHT_TABLES * self.sizes.table))
     }
 
     /// Runs the next merge. Returns `false` if none is due, or none has room.
@@ -115,7 +117,7 @@ impl Merges<'_> {
     fn borrow_room(&self, runs: &[Run], drops_removals: bool, compresses: bool) -> Result<bool> {
         let written = |table: &Table| match !compresses && is_compressed(table) {
             true => table.metadata.file_size * COMPRESSION_MAX,
-            false => table.metadata.file_size + table.metadata.file_size / 16,
+            false => rewritten_bytes(table),
         };
         let (mut bytes, room) = (runs.iter().flatten().map(written).sum::<u64>(), self.room());
         if bytes > room {
@@ -135,9 +137,18 @@ impl Merges<'_> {
     }
 }
 
-/// The bytes of a record in a table that is not compressed.
+/// The most bytes of a new file with the records of a table, at the same compression.
+pub(super) fn rewritten_bytes(table: &Table) -> u64 {
+    table.metadata.file_size + index_bytes(table).max(table.metadata.file_size / 16)
+}
+
+/// The bytes of a record in a table that is not compressed, with its share of the indexes.
 pub(super) fn bytes_of(record: &InternalValue) -> u64 {
-    (record.key.user_key.len() + record.value.len()) as u64 + RECORD_BYTES
+    let key = record.key.user_key.len() as u64;
+    let bytes = key + record.value.len() as u64 + RECORD_BYTES;
+    // An index repeats the last key of each block, and has an index of its own.
+    let index = key * bytes.min(BLOCK_BYTES) / BLOCK_BYTES;
+    bytes + index + key * index.min(BLOCK_BYTES) / BLOCK_BYTES
 }
 
 /// The newest record of each key in some runs. Each run has one open file at a time.

@@ -13,7 +13,7 @@ use lsm_tree::{InternalValue, Result, SeqNo, Table};
 use slipring_tasks::warn_limited;
 
 use super::levels::{LAST, Levels};
-use super::merges::{Merges, bytes_of};
+use super::merges::{Merges, bytes_of, rewritten_bytes};
 
 /// A table is purged if this frees its size divided by the first number; on a disk with little room, by the second.
 const FREED_SHARES: (u64, u64) = (8, 128);
@@ -81,7 +81,8 @@ impl Purge {
             return Ok(false);
         }
         let whole = survey(levels, table, usize::MAX, u64::MAX)?;
-        Ok(frees(&whole) && (whole.all - whole.removed).min(bytes + bytes / 16) + 2 * whole.removals <= room)
+        Ok(frees(&whole)
+            && (whole.all - whole.removed).min(rewritten_bytes(table)) + 2 * whole.removals <= room)
     }
 }
 

@@ -43,6 +43,11 @@ def backup(*arguments: object, node: Node | None = None, variables: Mapping[str,
     return json.loads(end(begin(*arguments, "--json", node=node, variables=variables))[0])
 
 
+def failure(*arguments: object, node: Node | None = None) -> Any:
+    """The JSON of a command that does a part of its work."""
+    return json.loads(end(begin(*arguments, "--json", node=node), 1)[0])
+
+
 def refusal(*arguments: object, node: Node | None = None, variables: Mapping[str, str] | None = None) -> str:
     """The messages of a command that must fail."""
     return end(begin(*arguments, node=node, variables=variables), 1)[1]

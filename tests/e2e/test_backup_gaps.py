@@ -7,10 +7,12 @@ import time
 import pytest
 
 import blobs
-from backups import backup, begin, end, refusal, running, write
+from backups import backup, begin, end, failure, refusal, running, write
 from conftest import freeze, http, slipring, wait_until
 from operated import metric
 from purging import client, create, described
+from s3 import serving
+from s3_web import public_policy
 from test_backup import flip, random_values
 from test_clocks import WrongCluster
 
@@ -28,11 +30,6 @@ def node():
 def successor():
     with running(1) as cluster:
         yield cluster.nodes[0]
-
-
-def failure(*arguments, node=None):
-    """The JSON of a command that does a part of its work."""
-    return json.loads(end(begin(*arguments, "--json", node=node), 1)[0])
 
 
 def largest_file(target, taken):
@@ -231,3 +228,33 @@ def test_blob_that_is_renamed_during_a_backup_keeps_one_name(node, successor, tm
     end(process)
     backup("restore", tmp_path, node=successor)
     assert blobs.ask(successor, "GET", "source")[1] == body and blobs.ask(successor, "GET", "destination")[0] == 404
+
+
+def test_restore_refuses_new_lifecycle_rules_and_names_other_settings(tmp_path):
+    target = tmp_path / "target"
+    rules = [{"Status": "Enabled", "Filter": {}, "Expiration": {"Days": 1}}]
+    with serving(tmp_path) as port:
+        bucket = port.new_bucket()
+        port.s3.put_object(Bucket=bucket, Key="photo", Body=b"x")
+        backup("create", target, node=port.node)
+        port.s3.delete_object(Bucket=bucket, Key="photo")
+        port.s3.put_bucket_lifecycle_configuration(Bucket=bucket, LifecycleConfiguration={"Rules": rules})
+        port.s3.put_bucket_policy(Bucket=bucket, Policy=public_policy(bucket))
+        assert "lifecycle rules" in refusal("restore", target, "--bucket", bucket, node=port.node)
+        port.s3.delete_bucket_lifecycle(Bucket=bucket)
+        assert "policy" in str(backup("restore", target, "--bucket", bucket, node=port.node)["skipped"])
+        assert port.s3.get_object(Bucket=bucket, Key="photo")["Body"].read() == b"x"
+
+
+def test_add_only_key_takes_backups(node, tmp_path):
+    # Equal buckets give equal files.
+    for name in ("one", "two"):
+        (bucket,) = create([node], name, "--preset", "strong")
+        bucket.set("key", "value")
+    with serving(tmp_path) as port:
+        target = f"s3://{port.new_bucket()}"
+        key = port.create_key("default", "--add-only")
+        variables = {"AWS_ACCESS_KEY_ID": key.id, "AWS_SECRET_ACCESS_KEY": key.secret, "AWS_ENDPOINT_URL": port.url}
+        taken = [backup("create", target, node=node, variables=variables)["id"] for _ in range(2)]
+        assert backup("verify", target, variables=variables)["good"] == taken
+        assert backup("list", target, variables=variables)["unfinished"] == []

@@ -7,7 +7,7 @@ import time
 
 import pytest
 
-from backups import backup, begin, contents, end, refusal, running
+from backups import backup, begin, contents, end, failure, refusal, running
 from conftest import answered, slipring, wait_until
 from operated import metric
 from purging import client, create
@@ -31,7 +31,7 @@ def quiet_moment():
 def wait_until_covered(moment, *target):
     def is_covered():
         time.sleep(0.5)
-        covers = [cover for taken in backup("list", *target)["backups"] for cover in taken["covers"]]
+        covers = [cover for taken in backup("list", *target)["backups"] for cover in taken["covers"] or []]
         return any(cover["from_ms"] <= moment <= cover["until_ms"] for cover in covers)
 
     wait_until("the archive has the moment", is_covered)
@@ -147,3 +147,120 @@ def test_gaps_and_damage_in_the_archive_are_named(tmp_path):
         (path,) = (path for path in files if 100_000 < path.stat().st_size < MIB)
         flip(path)
         assert str(path) in refusal("verify", target) and str(path) in refusal(*beside, "--at", moment, node=node)
+
+
+@pytest.fixture
+def node():
+    with running(1) as cluster:
+        yield cluster.nodes[0]
+
+
+def strong_bucket(node, name):
+    (bucket,) = create([node], name, "--preset", "strong")
+    bucket.set("key", "first")
+    return bucket
+
+
+def end_schedule(node, *target):
+    moment = quiet_moment()
+    backup("schedule", "--off", node=node)
+    wait_until_covered(moment, *target)
+
+
+def names(restored):
+    return {bucket["name"] for bucket in restored["buckets"]}
+
+
+def test_deleted_bucket_returns_only_to_its_own_moments(node, tmp_path):
+    strong_bucket(node, "ledger")
+    strong_bucket(node, "old")
+    before = quiet_moment()
+    schedule(node, tmp_path)
+    moments = []
+    for count, name in enumerate(["old", "ledger"], start=2):
+        slipring("bucket", "delete", name, node=node)
+        wait_until("a segment begins", lambda count=count: len(list(tmp_path.glob("logs/2*"))) == count)
+        moments.append(quiet_moment())
+        if name == "old":
+            wait_until_covered(moments[0], tmp_path)
+    for moment, expected in [(moments[0], {"default", "ledger"}), (moments[1], {"default"}), ("latest", {"default"})]:
+        with running(1) as cluster:
+            restored = backup("restore", tmp_path, "--at", moment, node=cluster.nodes[0])
+        assert names(restored) == expected and "old, which was deleted" in str(restored["skipped"])
+    old = ("restore", tmp_path, "--bucket", "old")
+    assert "was deleted" in refusal(*old, "--at", moments[0], node=node)
+    assert "its deletion" in backup(*old, "--as", "last", "--at", "latest", node=node)["skipped"][0]
+    # An empty bucket of the same name must not hide the deleted one.
+    create([node], "old", "--preset", "strong")
+    backup("create", tmp_path, node=node)
+    backup(*old, "--as", "then", "--at", before, node=node)
+    assert client(node, "then").get("key") == b"first"
+
+
+def test_restore_names_buckets_that_are_newer_than_its_backup(node, tmp_path):
+    strong_bucket(node, "ledger")
+    schedule(node, tmp_path)
+    (first,) = backup("list", tmp_path)["backups"]
+    before = quiet_moment()
+    wait_until_covered(before, tmp_path)
+    create([node], "carts")
+    strong_bucket(node, "orders")
+    after = quiet_moment()
+    wait_until("it is archived", lambda: backup("list", tmp_path)["backups"][0]["covers"][0]["until_ms"] >= after)
+    whole = ("restore", tmp_path, "--backup", first["id"], "--at")
+    for moment in (after, "latest"):
+        with running(1) as cluster:
+            restored = failure(*whole, moment, node=cluster.nodes[0])
+        assert "--bucket orders" in str(restored["missing"]) and "--bucket carts" in str(restored["skipped"])
+    with running(1) as cluster:
+        assert "newer" not in str(backup(*whole, before, node=cluster.nodes[0]))
+
+
+def test_ended_schedule_has_every_write_and_a_lost_segment_shows(node, tmp_path):
+    bucket = strong_bucket(node, "ledger")
+    schedule(node, tmp_path)
+    bucket.set("key", "last")
+    end_schedule(node, tmp_path)
+    latest = ("restore", tmp_path, "--bucket", "ledger", "--at", "latest", "--as")
+    backup(*latest, "copy", node=node)
+    assert client(node, "copy").get("key") == b"last"
+    (segment,) = tmp_path.glob("logs/2*")
+    segment.unlink()
+    assert f"{segment} is missing" in refusal("verify", tmp_path)
+    assert "gap or damage" in failure(*latest, "short", node=node)["missing"][0]
+
+
+def test_other_keys_block_nothing_and_hide_nothing(node, tmp_path):
+    (tmp_path / "scheduled").write_text("ab" * 32)
+    (tmp_path / "manual").write_text("cd" * 32)
+    scheduled = (tmp_path, "--key-file", tmp_path / "scheduled")
+    manual = (tmp_path, "--key-file", tmp_path / "manual")
+    bucket = strong_bucket(node, "ledger")
+    schedule(node, *scheduled)
+    (first,) = backup("list", *scheduled)["backups"]
+    second = backup("create", *manual, node=node)
+    bucket.set("key", "last")
+    moment = quiet_moment()
+    end_schedule(node, *scheduled)
+    latest = ("--bucket", "ledger", "--as", "short", "--at", "latest")
+    assert f"--backup {first['id']}" in refusal("restore", *scheduled, *latest, node=node)
+    assert "another key" in failure("restore", *manual, *latest, node=node)["missing"][0]
+    backup("restore", *scheduled, "--bucket", "ledger", "--as", "copy", "--at", moment, node=node)
+    assert client(node, "copy").get("key") == b"last"
+    verified = backup("verify", *manual)
+    assert verified["good"] == [second["id"]] and verified["locked"] == [first["id"]]
+    assert failure("verify", *scheduled)["good"] == [first["id"]]
+
+
+def test_refusals_name_the_options_that_work(node, tmp_path):
+    (bucket,) = create([node], "ledger", "--preset", "strong")
+    first = backup("create", tmp_path, node=node)
+    assert backup("list", tmp_path)["backups"][0]["covers"][0]["from_ms"] == first["started_ms"]
+    bucket.set("key", "value")
+    moment = quiet_moment()
+    second = backup("create", tmp_path, node=node)
+    message = refusal("restore", tmp_path, "--at", moment, node=node)
+    assert "--bucket ledger" in message and "no saved log" not in message
+    slipring("bucket", "delete", "ledger", node=node)
+    backup("create", tmp_path, node=node)
+    assert f"--backup {second['id']}" in refusal("restore", tmp_path, "--bucket", "ledger", node=node)

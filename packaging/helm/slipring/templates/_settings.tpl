@@ -77,7 +77,7 @@
 {{- $_ := set $given "http_host" (concat $hosts ($given.http_host | default list)) -}}
 {{- $_ := set $given "join" (prepend ($given.join | default list) (include "slipring.join" .)) -}}
 {{- range $name, $texts := omit $given "limits" "token_file" -}}
-  {{- $_ := set $all $name (join (hasPrefix "http_" $name | ternary "," " ") $texts) -}}
+  {{- $_ := set $all $name (join (has $name (list "http_host" "http_origin" "s3_domain") | ternary "," " ") $texts) -}}
 {{- end -}}
 - name: POD_NAMESPACE
   valueFrom: { fieldRef: { fieldPath: metadata.namespace } }

@@ -97,7 +97,7 @@ def test_expired_session_does_not_come_back(cluster):
     ("PATCH", "/v1/buckets/default?replicas=2", "it knows none"),
     ("DELETE", "/v1/buckets/default?force=1", "it knows none"),
     ("GET", "/v1/cluster?x", "it knows none"),
-    ("GET", "/v1/cluster/ok-to-stop?x", "it knows none"),
+    ("GET", "/v1/cluster/ok-to-stop?x", "it knows strict"),
     ("GET", "/v1/layout?x=1", "it knows none"),
     ("POST", "/v1/layout/changes?x=1", "it knows none"),
     ("DELETE", "/v1/registry/a?addr=b:1", "address"),

@@ -194,6 +194,7 @@ def test_no_http_route_forgets_the_check(secured):
         place = place.replace("{log}", "l").replace("{index}", "0").replace("{size}", "0")
         for method in set(methods) - {"parameters"}:
             body = json.dumps(bodies.get(path, {})).encode() if "requestBody" in methods[method] else None
+            body = b"\x07default\0\0" if path == "/v1/transfers/steps" else body
             place_asked = f"{place}?address=a" if (path, method) == ("/v1/registry/{name}", "delete") else place
             place_asked = "/dashboard/main.js" if path == "/dashboard/{key}" else place_asked
             statuses = [curl(node, user, method.upper(), place_asked, data=body)[0] for user in (None, ("weak", "weak"))]

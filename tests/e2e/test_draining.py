@@ -249,7 +249,7 @@ WAYS = [
 ]
 
 
-LONG_KEYS = pytest.mark.xfail(reason="a known bug: the room for a merge leaves out the index, which repeats long keys")
+LONG_KEYS = pytest.mark.xfail(reason="a known bug: deletions of long keys use up the reserve before a merge frees room")
 
 
 def store(way, ports, number):

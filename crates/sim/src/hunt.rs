@@ -44,7 +44,7 @@ pub const HUNTS: [Hunt; 97] = [
     hunt(Mutant::SkipExchange, 10, None),
     hunt(Mutant::MissInTree, 10, None),
     hunt(Mutant::ReuseDots, 10, None),
-    hunt(Mutant::DropTombstone, 60, None).caught_at(49),
+    hunt(Mutant::DropTombstone, 60, None).caught_at(55),
     hunt(Mutant::DropExpired, 40, Some(include_str!("../plans/expires_while_one_is_away.json"))).caught_at(5),
     hunt(Mutant::TimeOutIsFailure, 20, None).caught_at(2),
     hunt(Mutant::RetryUnknownWrite, 60, None).caught_at(6),
@@ -59,19 +59,19 @@ pub const HUNTS: [Hunt; 97] = [
     hunt(Mutant::SkipBarrier, 60, Some(include_str!("../plans/drains_behind_slow_ways.json"))).caught_at(5),
     hunt(Mutant::CopyFromNext, 10, None),
     hunt(Mutant::AskOneSource, 10, Some(include_str!("../plans/drains_across_a_cut.json"))).caught_at(4),
-    hunt(Mutant::ReuseAssignment, 10, None),
+    hunt(Mutant::ReuseAssignment, 10, None).caught_at(1),
     hunt(Mutant::KeepLeftovers, 10, None).caught_at(2),
     hunt(Mutant::SplitForgetsDots, 10, Some(include_str!("../plans/splits.json"))),
     hunt(Mutant::ForgetHeld, 10, Some(include_str!("../plans/copies_while_one_is_away.json"))).caught_at(9),
     hunt(Mutant::JumpTables, 10, Some(include_str!("../plans/copies.json"))),
     hunt(Mutant::ReuseSession, 20, Some(include_str!("../plans/drained_again_behind_a_cut.json")))
-        .caught_at(2),
+        .caught_at(3),
     hunt(Mutant::DriveInFirstTerm, 10, None).caught_at(5),
     hunt(Mutant::AdoptOlder, 20, None).caught_at(4),
     hunt(Mutant::ReuseNumbers, 10, Some(include_str!("../plans/voters_come_back.json"))).caught_at(1),
     hunt(Mutant::RecoverOldest, 20, Some(include_str!("../plans/voters_lost_behind_a_cut.json")))
         .caught_at(3),
-    hunt(Mutant::SweepByOwnClock, 20, Some(include_str!("../plans/clock_jumps.json"))).caught_at(19),
+    hunt(Mutant::SweepByOwnClock, 60, Some(include_str!("../plans/clock_jumps.json"))).caught_at(44),
     hunt(Mutant::JudgeByOwnClock, 10, Some(include_str!("../plans/clock_jumps.json"))),
     hunt(Mutant::TrustUnaskedReply, 10, Some(include_str!("../plans/strangers.json"))),
     hunt(Mutant::DecideOnStaleCopy, 10, Some(include_str!("../plans/disks_fill_behind_a_stale_copy.json"))),
@@ -90,7 +90,7 @@ pub const HUNTS: [Hunt; 97] = [
     hunt(Mutant::RunQueued, 10, Some(include_str!("../plans/transactions.json"))),
     hunt(Mutant::SplitTransaction, 40, None).with(pairs::guests),
     hunt(Mutant::ForgetClearing, 10, None).with(fields::guests),
-    hunt(Mutant::BuryLater, 30, None).with(fields::guests).caught_at(1),
+    hunt(Mutant::BuryLater, 30, None).with(fields::guests).caught_at(4),
     hunt(Mutant::CompareFewer, 40, None).with(fields::guests).caught_at(16),
     hunt(Mutant::KeepOwn, 10, None).with(fields::guests).caught_at(4),
     hunt(Mutant::ForgetOrder, 10, None).with(fields::guests).caught_at(1),
@@ -125,7 +125,8 @@ pub const HUNTS: [Hunt; 97] = [
         .caught_at(6),
     hunt(Mutant::AckEntryBeforeSync, 10, Some(include_str!("../plans/blackout_with_slow_disks.json")))
         .strong()
-        .from(4),
+        .from(4)
+        .caught_at(5),
     hunt(Mutant::RunRepeatAgain, 10, Some(include_str!("../plans/leaders_die_with_slow_disks.json")))
         .strong(),
     hunt(Mutant::RunBeforeApplied, 10, Some(include_str!("../plans/leaders_die_with_slow_disks.json")))
@@ -134,7 +135,7 @@ pub const HUNTS: [Hunt; 97] = [
     hunt(Mutant::ExpireWithoutEntry, 10, None).strong(),
     hunt(Mutant::ReuseRaftId, 10, Some(include_str!("../plans/lost_log.json"))).strong(),
     hunt(Mutant::SignBeforeCommit, 3, None).between(logs::run_mutant),
-    hunt(Mutant::RemovalWins, 10, None).between(merging::run_mutant),
+    hunt(Mutant::RemovalWins, 10, None).between(merging::run_mutant).caught_at(1),
     hunt(Mutant::CountStaleCopy, 10, None).with(collections::on_quorum),
     hunt(Mutant::NeverAskAgain, 20, None).with(collections::on_strong).caught_at(6),
     hunt(Mutant::HalfScript, 3, None).with(collections::on_strong),

@@ -5,6 +5,5 @@ mod checkers;
 mod federation;
 mod logs;
 mod merging;
-mod mutants;
 mod pure;
 mod strong;

@@ -3,5 +3,6 @@
 mod degraded;
 mod forming;
 mod health;
+mod mutants;
 mod seeds;
 mod wrong_clocks;

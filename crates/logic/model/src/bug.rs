@@ -28,6 +28,10 @@ pub enum Bug {
     FixedElectionTimeout,
     /// Votes and heartbeats wait behind the entries on a connection.
     HeartbeatsBehindData,
+    /// A read of a shard does not wait for the earlier writes of its pipeline.
+    ReadOvertakesWrite,
+    /// A write to a shard takes effect before an earlier read of its pipeline.
+    WriteOvertakesRead,
 }
 
 #[cfg(feature = "mutants")]

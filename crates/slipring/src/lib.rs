@@ -44,7 +44,7 @@ pub use slipring_apps::names;
 pub use slipring_apps::queue::{Message, NewMessage, Queue, Receipt, Sent, Stats as QueueStats};
 pub use slipring_apps::txn;
 pub use slipring_discovery as discovery;
-pub use slipring_model::{BucketName, BucketPolicy, Error, ErrorKind, bucket as policy};
+pub use slipring_model::{BucketName, BucketPolicy, BucketSpec, Error, ErrorKind, bucket as policy};
 pub use slipring_node::{CallOptions, Changed, Settings, Transaction, Watch, Watched};
 pub use slipring_service as service;
 

@@ -110,12 +110,12 @@ impl Node {
             let position = Position::of(&name);
             let (known, place) =
                 view.place(bucket, position).ok_or_else(|| invalid("there is no such bucket"))?;
-            let policy = &known.bucket.policy;
-            let floors = slipring_ring::is_purged(policy).then_some(place.floors);
+            let spec = &known.bucket.spec;
+            let floors = spec.keeps_tombstones().then_some(place.floors);
             // A shard follows the replicas of one partition.
             let of_shard =
                 |shard| view.layout.shards().find(|(id, number, _)| (*id, *number) == (bucket, shard));
-            let shard = policy.shards().map(|shards| position.shard(shards));
+            let shard = spec.shards().map(|shards| position.shard(shards));
             let holders = shard
                 .and_then(of_shard)
                 .and_then(|(.., (_, at))| known.places.get(at.index()))
@@ -140,7 +140,7 @@ impl Node {
                 |copy: &CopyReport| copy.problem.is_none().then(|| (copy.context.clone(), copy.members));
             Ok(Explanation {
                 bucket: known.bucket.name.to_string(),
-                is_global: policy.is_global(),
+                is_global: spec.is_global(),
                 position: format!("{:016x}", position.0),
                 slot: position.slot().0,
                 partition: position.partition(view.bits).0,

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use slipring_accounts::{KeyUse, Right, check, sees};
-use slipring_model::bucket::{Durability, OnConflict};
+use slipring_model::bucket::Durability;
 use slipring_model::{BucketId, Cursor, Error, Mutant, Position, record_name};
 use slipring_requests::{Counted, Region, ScanPage};
 use slipring_shards::{Watch, Watched};
@@ -85,7 +85,7 @@ impl Node {
     /// The number of shards of a strong bucket. `None` for any other number.
     #[must_use]
     pub fn shard_count(&self, bucket: BucketId) -> Option<u8> {
-        self.running.local.routing.load().bucket(bucket)?.bucket.policy.shards()
+        self.running.local.routing.load().bucket(bucket)?.bucket.spec.shards()
     }
 
     /// The current revision of the shard of a key. Every later change has a higher one. If the key has expired, the
@@ -113,7 +113,7 @@ impl Node {
     pub fn is_strong_bucket_of(&self, bucket: BucketId, service: &str) -> bool {
         let view = self.running.local.routing.load();
         view.bucket(bucket)
-            .is_some_and(|known| known.bucket.policy.is_strong() && known.bucket.policy.service == service)
+            .is_some_and(|known| known.bucket.spec.is_strong() && known.bucket.spec.service() == service)
     }
 
     /// The number of records and their hash in this node's tree of a partition, if it has built that tree.
@@ -135,15 +135,15 @@ impl Node {
     #[doc(hidden)]
     pub fn check_collections(&self, bucket: BucketId) -> Result<(), &'static str> {
         let view = self.running.local.routing.load();
-        match view.bucket(bucket).map(|known| &known.bucket.policy) {
-            Some(policy) if policy.service == "kv" && policy.is_strong() => Ok(()),
-            Some(policy) if policy.service == "kv" && policy.on_conflict != OnConflict::Latest => {
+        match view.bucket(bucket).map(|known| &known.bucket.spec) {
+            Some(spec) if spec.service() == "kv" && spec.is_strong() => Ok(()),
+            Some(spec) if spec.service() == "kv" && spec.keeps_siblings() => {
                 Err("it keeps siblings; nothing was done: SELECT a bucket with on_conflict=latest")
             }
-            Some(policy) if policy.service == "kv" && view.level < Compare::LEVEL => {
+            Some(spec) if spec.service() == "kv" && view.level < Compare::LEVEL => {
                 Err("some members of the cluster run an older release; nothing was done: upgrade them")
             }
-            Some(policy) if policy.service == "kv" => Ok(()),
+            Some(spec) if spec.service() == "kv" => Ok(()),
             _ => Err("it is no bucket of the service kv; nothing was done: SELECT one"),
         }
     }
@@ -156,9 +156,9 @@ impl Node {
         let Some((known, place)) = view.place(bucket, Position::of(&record_name::of_key(key))) else {
             return false;
         };
-        let policy = &known.bucket.policy;
-        let waits = place.alone().is_none() || policy.durability == Durability::Fsync;
-        (policy.is_strong() || waits && place.quorum.r == place.quorum.w)
+        let spec = &known.bucket.spec;
+        let waits = place.alone().is_none() || spec.durability() == Durability::Fsync;
+        (spec.is_strong() || waits && place.quorum.r == place.quorum.w)
             && self.check_collections(bucket).is_ok()
     }
 

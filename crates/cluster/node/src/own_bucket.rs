@@ -114,8 +114,8 @@ impl Node {
         let own = command.own_bucket?;
         let view = self.running.local.routing.load();
         let is_of_service = |bucket: &slipring_replica::BucketView| {
-            let policy = &bucket.bucket.policy;
-            policy.service == command.service || policy.is_strong() && command.shares == Some(&policy.service)
+            let spec = &bucket.bucket.spec;
+            spec.service() == command.service || spec.is_strong() && command.shares == Some(spec.service())
         };
         (!view.bucket(selected).is_some_and(is_of_service)).then_some(own)
     }

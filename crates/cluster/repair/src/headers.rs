@@ -56,7 +56,7 @@ async fn repair(
 ) -> Vec<Key> {
     let suspect = |key: &Key| {
         let bucket = &view.bucket(key.0)?.bucket;
-        let lead_ms = if bucket.policy.is_global() { lead_ms } else { 0 };
+        let lead_ms = if bucket.spec.is_global() { lead_ms } else { 0 };
         let expired_ms = local.peering.time.agreed_ms().saturating_sub(lead_ms);
         // An unreadable key stays in doubt, because its repair fails too.
         bucket.may_disagree(&key.1, expired_ms).unwrap_or(true).then(|| (key.clone(), lead_ms))

@@ -17,7 +17,6 @@ use parking_lot::Mutex;
 use slipring_model::{BucketId, Error, Mutant, NodeId, PartitionId};
 use slipring_replica::{Backlog, BucketView, Class, Place, View};
 use slipring_requests::{LocalNode, Requests};
-use slipring_ring::is_purged;
 use slipring_tasks::warn_limited;
 use slipring_wire::{Confirm, Stock, Stocks, Survey};
 use tokio::time::Instant;
@@ -165,7 +164,7 @@ impl Purge {
             let (view, local) = (self.view_of(epoch).await?, &self.local);
             let bucket = view.bucket(bucket).ok_or_else(unknown_bucket)?;
             let [of_local, of_global] = &self.confirming;
-            let turn = if bucket.bucket.policy.is_global() { of_global } else { of_local }.try_lock();
+            let turn = if bucket.bucket.spec.is_global() { of_global } else { of_local }.try_lock();
             let _turn = turn.map_err(|_| Error::unavailable("this node still works for an earlier round"))?;
             // A trace that only some replicas have removed would look like a difference.
             self.remove_traces(bucket).await?;
@@ -196,7 +195,7 @@ impl Purge {
 }
 
 fn purged(view: &View) -> impl Iterator<Item = &BucketView> {
-    view.buckets().filter(|bucket| is_purged(&bucket.bucket.policy))
+    view.buckets().filter(|bucket| bucket.bucket.spec.keeps_tombstones())
 }
 
 pub(crate) fn held(bucket: &BucketView) -> impl Iterator<Item = (PartitionId, &Place)> {

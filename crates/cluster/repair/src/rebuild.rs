@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use prometheus_client::metrics::counter::Counter;
 use slipring_model::bucket::EngineKind;
-use slipring_model::{Error, Mutant, PartitionId};
+use slipring_model::{Backoff, Error, Mutant, PartitionId};
 use slipring_replica::{BucketView, View, stored};
 use slipring_requests::LocalNode;
 use slipring_shards::Shards;
@@ -24,21 +24,22 @@ use crate::hints::Hints;
 use crate::in_step::InStep;
 use crate::room::doubt_disk;
 
-/// The interval between two looks for damage, and the longest rest after a failed attempt.
-const RESTS: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(8));
+/// The interval between two looks for damage, and the longest delay after a failed attempt.
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(8));
 
 /// Rebuilds damaged tables until the node stops.
 pub(crate) async fn run(in_step: Arc<InStep>, hints: Arc<Hints>, shards: Arc<Shards>, rebuilt: Counter) {
-    let (local, mut rest) = (&in_step.local, RESTS.0);
+    let local = &in_step.local;
+    let mut backoff = BACKOFF;
     loop {
-        tokio::time::sleep(rest).await;
+        tokio::time::sleep(backoff.delay()).await;
         if !local.stores.disk.has_damaged_table() || !local.peering.may_serve() {
             continue;
         }
         match rebuild(local, &shards).await {
-            Ok(false) => rest = RESTS.0,
+            Ok(false) => backoff.reset(),
             Ok(true) => {
-                rest = RESTS.0;
+                backoff.reset();
                 rebuilt.inc();
                 tracing::warn!("a damaged table was rebuilt from other replicas; check the disk");
                 doubt_disk(local);
@@ -49,7 +50,7 @@ pub(crate) async fn run(in_step: Arc<InStep>, hints: Arc<Hints>, shards: Arc<Sha
                 }
             }
             Err(error) => {
-                rest = (rest * 2).min(RESTS.1);
+                backoff.increase();
                 warn_limited!(%error, "a damaged table could not be rebuilt yet");
             }
         }
@@ -65,7 +66,7 @@ async fn rebuild(local: &LocalNode, shards: &Shards) -> Result<bool, Error> {
     };
     let view = local.view();
     if !Mutant::SkipRebuild.is_planted() {
-        for bucket in view.quorum_buckets().filter(|bucket| bucket.bucket.policy.engine == EngineKind::Disk) {
+        for bucket in view.quorum_buckets().filter(|bucket| bucket.bucket.spec.engine() == EngineKind::Disk) {
             fetch_bucket(local, &view, bucket, &unreadable).await?;
         }
     }

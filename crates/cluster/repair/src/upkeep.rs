@@ -79,7 +79,7 @@ pub(crate) async fn drop_expired(
             let evicted = bucket.bucket.take_evicted_names(view.layout.key_events().has(EventClass::Evicted));
             publish(local, &view, bucket, evicted, (EventClass::Evicted, "evicted")).await;
             // A value is alive in another cluster until its clocks have passed the deadline too.
-            let delay_ms = if bucket.bucket.policy.is_global() { clock_lead_ms() } else { 0 };
+            let delay_ms = if bucket.bucket.spec.is_global() { clock_lead_ms() } else { 0 };
             if let Err(error) = drop_expired_of(&in_step, &view, (bucket, delay_ms), &dropped).await {
                 warn_limited!(bucket = %bucket.bucket.name, %error, "expired values could not be dropped");
             }
@@ -143,7 +143,7 @@ async fn announce_expired(
     let time = &local.peering.time;
     let wants_events = view.layout.key_events().has(EventClass::Expired);
     let doubts_clock = view.layout.nodes().len() == 1 && time.drop_ms().is_none();
-    let until_ms = match bucket.bucket.policy.is_global() {
+    let until_ms = match bucket.bucket.spec.is_global() {
         _ if !bucket.bucket.is_counted() => return Ok(()),
         _ if doubts_clock && wants_events => time.agreed_ms().saturating_sub(EVENT_DELAY_MS),
         true => drop_times(local, delay_ms).drop_ms,

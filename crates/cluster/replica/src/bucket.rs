@@ -47,12 +47,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 use slipring_clients::ClientMemory;
-use slipring_model::bucket::{EngineKind, OnConflict};
+use slipring_model::bucket::EngineKind;
 use slipring_model::{
-    Actor, BucketId, BucketName, BucketPolicy, Error, ErrorKind, PartitionId, Position, limits, record_name,
+    Actor, BucketId, BucketName, BucketSpec, Error, ErrorKind, PartitionId, Position, limits, record_name,
 };
 use slipring_replication::PageEntry;
-use slipring_ring::is_purged;
 use slipring_service::keyspace::Intent;
 use slipring_service::{Bundle, Cell, Cells, Context, InvalidCell, with_cell};
 use slipring_storage::{Engine, PackedEngine, RecordKey, hint_all};
@@ -93,8 +92,8 @@ pub struct Bucket {
     pub id: BucketId,
     /// Its name.
     pub name: BucketName,
-    /// The policy at the time when the bucket was opened. The layout has the current number of copies and memory.
-    pub policy: BucketPolicy,
+    /// The settings at the time when the bucket was opened. The layout has the current number of copies and memory.
+    pub spec: BucketSpec,
     /// The engine that stores its records.
     pub engine: Arc<dyn Engine>,
     /// The records that this node has changed, if the bucket is global.
@@ -138,15 +137,15 @@ impl Bucket {
     pub fn open(
         id: BucketId,
         name: BucketName,
-        policy: BucketPolicy,
+        spec: BucketSpec,
         engine: Arc<dyn Engine>,
         bits: u8,
     ) -> Result<Self, Error> {
-        let (is_latest, keeps_traces) = (policy.on_conflict == OnConflict::Latest, is_purged(&policy));
+        let (is_latest, keeps_traces) = (!spec.keeps_siblings(), spec.keeps_tombstones());
         // Two clusters would fold different sums, and only one of their registers could win.
-        let may_fold = is_latest && !policy.is_global();
+        let may_fold = is_latest && !spec.is_global();
         let (written, conflicts) =
-            (policy.is_global().then(Arc::default), (is_latest && keeps_traces).then(Arc::default));
+            (spec.is_global().then(Arc::default), (is_latest && keeps_traces).then(Arc::default));
         let empty = Partition::default();
         let partition = |_| {
             Mutex::new(Partition {
@@ -156,20 +155,20 @@ impl Bucket {
                 traces: Traces::new(bits),
                 may_fold,
                 keeps_traces,
-                is_global: policy.is_global(),
+                is_global: spec.is_global(),
                 ..Partition::default()
             })
         };
         let partitions = (0..1_u32 << bits).map(partition).collect();
         let (live, damaged, is_counted) = (Live::new(), Arc::default(), Arc::new(AtomicBool::new(true)));
         let (orders, large) = (Orders::default(), Arc::new(LargeRecords::new()));
-        let evictor = Evictor::of(&policy, engine.as_ref()).map(Arc::new);
-        let packed = (!policy.is_strong()).then(|| Arc::new(PackedEngine::new(Arc::clone(&engine), id)));
+        let evictor = Evictor::of(&spec, engine.as_ref()).map(Arc::new);
+        let packed = (!spec.is_strong()).then(|| Arc::new(PackedEngine::new(Arc::clone(&engine), id)));
         let engine = packed.clone().map_or(engine, |packed| packed as Arc<dyn Engine>);
         let bucket = Self {
             id,
             name,
-            policy,
+            spec,
             engine,
             written,
             conflicts,
@@ -194,7 +193,7 @@ impl Bucket {
             bucket.finish_counting();
         }
         // No earlier release ever reads the records in memory, or those of a unit test.
-        if bucket.policy.engine == EngineKind::Memory || cfg!(test) {
+        if bucket.spec.engine() == EngineKind::Memory || cfg!(test) {
             bucket.start_packing()?;
         }
         Ok(bucket)
@@ -425,7 +424,7 @@ impl Bucket {
                     // The note of a deleted key that must get rid of its losers may have been lost.
                     if let Some((conflicts, record)) = self.conflicts.as_ref().zip(record)
                         && cell.has_only_losers(None)
-                        && self.policy.service == "kv"
+                        && self.spec.service() == "kv"
                     {
                         conflicts.add(name, record);
                     }

@@ -60,7 +60,7 @@ impl Stores {
     /// The engine or the meta store cannot be read.
     pub fn open(&self, id: BucketId, entry: &BucketEntry, bits: u8) -> Result<Bucket, Error> {
         let engine = Arc::clone(self.engine(entry.policy.engine));
-        let bucket = Bucket::open(id, entry.name.clone(), entry.policy.clone(), engine, bits)?;
+        let bucket = Bucket::open(id, entry.name.clone(), entry.policy.spec(), engine, bits)?;
         let name = count_name(id);
         if let Some(count) = self.meta.get(&name).map_err(stored)?.filter(|count| !count.is_empty()) {
             if !bucket.is_counted() {
@@ -77,7 +77,7 @@ impl Stores {
         if bucket.holds_any() == Ok(false) {
             return;
         }
-        let Some(count) = bucket.saved_count().filter(|_| bucket.policy.engine == EngineKind::Disk) else {
+        let Some(count) = bucket.saved_count().filter(|_| bucket.spec.engine() == EngineKind::Disk) else {
             return;
         };
         if let Err(error) = self.meta.put(&[(&count_name(bucket.id), &count)]) {
@@ -89,7 +89,7 @@ impl Stores {
     /// already.
     #[must_use]
     pub fn must_wait(&self, bucket: &Bucket, waiter: impl FnOnce() -> Waiter) -> bool {
-        let must_wait = bucket.policy.durability == Durability::Fsync && !Mutant::AckBeforeSync.is_planted();
+        let must_wait = bucket.spec.durability() == Durability::Fsync && !Mutant::AckBeforeSync.is_planted();
         if must_wait {
             self.syncer.wait(waiter());
         }
@@ -101,7 +101,7 @@ impl Stores {
     /// # Errors
     /// `Unavailable`: the sync to disk failed.
     pub async fn durable(&self, bucket: &Bucket) -> Result<(), Error> {
-        if bucket.policy.durability != Durability::Fsync {
+        if bucket.spec.durability() != Durability::Fsync {
             return Ok(());
         }
         self.synced(Waiter::Client).await

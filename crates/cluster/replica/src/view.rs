@@ -132,7 +132,7 @@ impl View {
 
     /// The buckets that are not strong. Only their copies are merged, compared and moved partition by partition.
     pub fn quorum_buckets(&self) -> impl Iterator<Item = &BucketView> {
-        self.buckets().filter(|bucket| !bucket.bucket.policy.is_strong())
+        self.buckets().filter(|bucket| !bucket.bucket.spec.is_strong())
     }
 
     /// Raises the fences and the floors of all partitions. When this returns, all requests that were admitted before have finished.
@@ -168,7 +168,7 @@ impl View {
         };
         let last = actors.iter().filter(|actor| actor.incarnation > 1).map(before).collect();
         // A copy in memory has begun empty at the last start.
-        let is_whole = bucket.policy.engine == EngineKind::Disk || actors.contains(&own);
+        let is_whole = bucket.spec.engine() == EngineKind::Disk || actors.contains(&own);
         is_whole.then_some(Retired { last, stamp: place.floors.seen.stamp })
     }
 
@@ -260,18 +260,18 @@ fn places(layout: &Layout, me: NodeId, bucket: &Bucket) -> Vec<Place> {
         let replica_set = *sets.entry(set).or_insert(count_before);
         let next = holders.next.as_ref().map(|next| {
             let replicas = nodes(&next.replicas);
-            Box::new(NextPlace { quorum: bucket.policy.quorum(count(&replicas)), replicas })
+            Box::new(NextPlace { quorum: bucket.spec.quorum(count(&replicas)), replicas })
         });
         Place {
-            mine: holders.of(me).filter(|_| !bucket.policy.is_strong()).map(|replica| replica.assignment),
-            quorum: bucket.policy.quorum(count(&replicas)),
+            mine: holders.of(me).filter(|_| !bucket.spec.is_strong()).map(|replica| replica.assignment),
+            quorum: bucket.spec.quorum(count(&replicas)),
             replicas,
             replica_set,
             next,
             since: holders.since.max(floors.epoch),
             held_since: holders.since,
             floors,
-            is_global: bucket.policy.is_global(),
+            is_global: bucket.spec.is_global(),
         }
     };
     let partitions = (0..layout.partition_count()).map(PartitionId);

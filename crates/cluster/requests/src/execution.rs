@@ -10,7 +10,9 @@ use slipring_service::{Access, Bundle, Cell, Cells, Context};
 use crate::failure::with_service;
 use crate::local_node::LocalNode;
 use crate::local_node::arrival::Arrival;
+use crate::on_demand::TimeSlice;
 use crate::operation::Operation;
+use crate::operation::together::Together;
 use crate::requests::Requests;
 use crate::target::Target;
 
@@ -21,6 +23,9 @@ const TOO_SHORT: &str = "the first cells of the key are too many or too large, o
 fn too_short() -> Error {
     Error::new(ErrorKind::Conflict, TOO_SHORT)
 }
+
+/// The result of a request on this node's copies.
+pub(crate) type Applied = Result<Executed<Result<(), Error>>, Refusal>;
 
 /// The demands of a request on its change.
 #[derive(Clone, Copy)]
@@ -73,22 +78,25 @@ impl Requests {
         }
     }
 
-    /// Runs a request on this node's copy of a key, as [`Requests::execute`] does.
+    /// Runs a request or transaction on this node's copies, as a batch of one.
     pub(crate) fn execute_operation(
         &self,
         target: Target<'_>,
-        key: &[u8],
         demands: Demands,
         operation: &mut dyn Operation,
-    ) -> Result<Executed<Result<(), Error>>, Refusal> {
-        let at = (target.view, target.bucket.bucket.id);
-        let executed =
-            self.execute((target, &Arrival::at(&self.local)), key, demands, |context, cells| {
-                Self::run(at, operation, context, cells);
-                operation.hold_response(&self.clients.memory).inspect_err(|_| cells.withdraw())
-            })?;
-        let Executed { response, cell, is_changed, overwrite } = self.tracked(executed);
-        Ok(Executed { response: response.flatten(), cell, is_changed, overwrite })
+    ) -> Applied {
+        let arrival = Arrival::at(&self.local);
+        let keep = |_: &[u8], _: &[u8]| false;
+        let executed = Writer::change_all(
+            &target.bucket.bucket,
+            std::iter::once((target.position, ())),
+            |writer, _, ()| {
+                self.execute_with(writer, target, &arrival, operation, demands, TimeSlice::Extensible, keep)
+            },
+        )
+        .remove(0);
+        self.note(&executed);
+        executed
     }
 
     /// Runs a request on this node's copy of a key and stores the resulting change.
@@ -101,17 +109,17 @@ impl Requests {
         run: impl FnOnce(&Context, &mut Cells<'_>) -> R,
     ) -> Result<Executed<Result<R, Error>>, Refusal> {
         let Target { view, bucket, .. } = target;
-        let policy = &bucket.bucket.policy;
+        let spec = &bucket.bucket.spec;
         let wall_ms = || self.is_in_time(demands.deadline).then(|| arrival.wall_ms(&self.local));
         let address = self.address(target, (key, &wall_ms), demands)?;
         let changes = self.change_memory();
         let run = |context: &Context, cells: &mut Cells<'_>| {
-            let response = self.guard(&policy.service, cells, |cells| run(context, cells))?;
+            let response = self.guard(spec.service(), cells, |cells| run(context, cells))?;
             changes.add(cells).map(|()| response)
         };
         let executed = bucket.bucket.execute(
             &address,
-            LocalNode::context_at(arrival.agreed_ms(), policy),
+            LocalNode::context_at(arrival.agreed_ms(), spec),
             view.epoch(),
             run,
         );
@@ -127,72 +135,81 @@ impl Requests {
         key: &[u8],
         run: &mut impl FnMut(&Context, &mut Cells<'_>),
     ) -> Result<(), Refusal> {
-        let (policy, actor) =
-            (&bucket.bucket.policy, self.local.actor(bucket, place.mine.ok_or(Refusal::Stale)?));
+        let (spec, actor) =
+            (&bucket.bucket.spec, self.local.actor(bucket, place.mine.ok_or(Refusal::Stale)?));
         self.local.stores.budget.serves();
-        let mut context = LocalNode::context_at(arrival.agreed_ms(), policy);
+        let mut context = LocalNode::context_at(arrival.agreed_ms(), spec);
         bucket.bucket.inspect((position, key, actor), view.epoch(), |cell, random| {
             context.random = random;
-            contain(&policy.service, || run(&context, &mut Cells::new(cell, context.now_ms)))
+            contain(spec.service(), || run(&context, &mut Cells::new(cell, context.now_ms)))
         })
     }
 
-    /// Runs a request of a batch on this node's copy of its key. The writer stores the change, and `keep` gets the key and the
-    /// cell for other replicas.
+    /// Runs a request or transaction on this node's copies. The writer stores all its changes or none.
+    ///
+    /// `pack` gets the key and the cell for other replicas. If it returns `false`, the result contains the cell.
+    #[expect(clippy::too_many_arguments, reason = "the values are unrelated")]
     pub(crate) fn execute_with(
         &self,
         writer: &mut Writer<'_>,
-        (target, arrival): (Target<'_>, &Arrival),
-        (operation, deadline): (&mut dyn Operation, Moment),
-        keep: impl FnOnce(&[u8], &[u8]) -> Option<Bytes>,
-    ) -> Result<Executed<Result<(), Error>>, Refusal> {
-        let (view, bucket, key) = (target.view, &target.bucket.bucket, operation.key().clone());
-        let wall_ms = || self.is_in_time(deadline).then(|| arrival.wall_ms(&self.local));
-        let demands = Demands { is_alone: target.place.alone().is_some(), write_acks: None, deadline };
+        target: Target<'_>,
+        arrival: &Arrival,
+        operation: &mut dyn Operation,
+        demands: Demands,
+        time_slice: TimeSlice,
+        pack: impl FnOnce(&[u8], &[u8]) -> bool,
+    ) -> Applied {
+        let view = target.view;
+        let bucket = &target.bucket.bucket;
+        let key = operation.key().clone();
+        let wall_ms = || self.is_in_time(demands.deadline).then(|| arrival.wall_ms(&self.local));
         let address = self.address(target, (&key, &wall_ms), demands)?;
-        let changes = self.change_memory();
-        let run = |context: &Context, cells: &mut Cells<'_>| {
-            self.run_counted((view, bucket.id), operation, context, cells, &changes)
+        let context = LocalNode::context_at(arrival.agreed_ms(), &bucket.spec);
+        // The cell counts in the budget until the disk and all replicas have it.
+        let track = |cell| self.clients.budget.track(cell);
+        let Some(transaction) = operation.together() else {
+            let changes = self.change_memory();
+            let run = |context: &Context, cells: &mut Cells<'_>| {
+                self.run_counted((view, bucket.id), operation, context, cells, &changes)
+            };
+            let keep = |cell: &[u8]| (!pack(&key, cell)).then(|| track(Bytes::copy_from_slice(cell)));
+            return writer.execute(&address, (context, view.epoch()), run, keep);
         };
-        let context = LocalNode::context_at(arrival.agreed_ms(), &bucket.policy);
-        writer.execute(&address, (context, view.epoch()), run, |cell| {
-            keep(&key, cell).map(|cell| self.clients.budget.track(cell))
-        })
+        let mut executed = if transaction.on_demand.is_some() {
+            self.execute_on_demand(writer, target, &address, context, transaction, time_slice)?
+        } else {
+            self.execute_steps(writer, target, &address, context, transaction)?
+        };
+        executed.cell = executed.cell.filter(|bundle| !pack(&key, bundle)).map(track);
+        Ok(executed)
     }
 
-    /// Runs the requests of a transaction on this node's copies. Stores all their changes or none.
-    pub(crate) fn execute_together(
+    /// Runs a transaction whose requests name their cells.
+    fn execute_steps(
         &self,
-        target: Target<'_>,
-        key: &[u8],
-        demands: Demands,
-        transaction: &mut dyn Operation,
-    ) -> Result<Executed<Result<(), Error>>, Refusal> {
-        let Target { view, bucket, .. } = target;
-        let policy = &bucket.bucket.policy;
-        let wall_ms = || self.is_in_time(demands.deadline).then(|| self.local.peering.time.wall_ms());
-        let address = self.address(target, (key, &wall_ms), demands)?;
-        if let Some(executed) =
-            transaction.together().and_then(|all| all.execute_on_demand(self, target, &address))
-        {
-            self.note(&executed);
-            return executed.map(|executed| self.tracked(executed));
-        }
+        _writer: &mut Writer<'_>,
+        Target { view, bucket, .. }: Target<'_>,
+        address: &CellAddress<'_>,
+        context: Context,
+        transaction: &mut Together,
+    ) -> Applied {
+        let spec = &bucket.bucket.spec;
         // An error of the service itself names the service. One of the replica does not.
         let is_named = std::cell::Cell::new(false);
-        let named = |error| if is_named.get() { error } else { with_service(error, &policy.service) };
-        let (steps, is_all_or_none) = transaction.steps();
+        let named = |error| if is_named.get() { error } else { with_service(error, spec.service()) };
+        let is_all_or_none = transaction.is_all_or_none;
+        let steps = transaction.steps.as_mut_slice();
         let changes = self.change_memory();
         let run = |step: &mut dyn Operation, context: &Context, cells: &mut Cells<'_>| {
             self.run_counted((view, bucket.bucket.id), step, context, cells, &changes)
                 .inspect_err(|_| is_named.set(true))?;
             if step.is_too_short() { Err(too_short()) } else { Ok(()) }
         };
-        let (context, epoch) = (self.local.context(policy), view.epoch());
+        let epoch = view.epoch();
         let executed = match (steps.first().and_then(|step| step.query()), steps) {
             (Some((query, rules)), [step]) => transaction::execute_query(
                 &bucket.bucket,
-                &address,
+                address,
                 (context, epoch),
                 (&query, rules),
                 |queried| {
@@ -202,10 +219,9 @@ impl Requests {
             ),
             (_, steps) => {
                 let steps = steps.iter_mut().map(|step| step_of(step.as_mut(), &run)).collect();
-                transaction::execute(&bucket.bucket, &address, context, epoch, (steps, is_all_or_none))
+                transaction::execute(&bucket.bucket, address, context, epoch, (steps, is_all_or_none))
             }
         };
-        self.note(&executed);
         if is_all_or_none && executed.as_ref().is_ok_and(|executed| !executed.is_changed) {
             // One of the requests has changed nothing, so the changes of the others were dropped.
             transaction.take_events();
@@ -213,7 +229,7 @@ impl Requests {
         match executed {
             Ok(executed) => {
                 let response = executed.response.map_err(named);
-                Ok(self.tracked(Executed { response, ..executed }))
+                Ok(Executed { response, ..executed })
             }
             Err(Refusal::Failed(error)) => Err(Refusal::Failed(named(error))),
             Err(stale) => Err(stale),
@@ -231,7 +247,7 @@ impl Requests {
         let assignment =
             place.mine.ok_or_else(|| Error::unavailable("this node holds no copy of the key"))?;
         local.stores.budget.serves();
-        let others = local.room_of_others(&bucket.bucket.policy, || place.write_quorums(write_acks));
+        let others = local.room_of_others(&bucket.bucket.spec, || place.write_quorums(write_acks));
         let actor = local.actor(bucket, assignment);
         Ok(CellAddress { position, key, actor, is_alone, others, wall_ms })
     }
@@ -275,7 +291,7 @@ impl Requests {
         // Only a repair reads several records without a transaction, and it needs none of them.
         let cell = cell.filter(|cell| !Bundle::is(cell));
         let cell = cell.map(Cell::decode).transpose().map_err(damaged)?.unwrap_or_default();
-        self.execute_on_cell(target, &self.local.context(&target.bucket.bucket.policy), &cell, operation)
+        self.execute_on_cell(target, &self.local.context(&target.bucket.bucket.spec), &cell, operation)
     }
 
     /// As [`Requests::execute_on`], for a decoded cell.
@@ -286,7 +302,7 @@ impl Requests {
         cell: &Cell<'_>,
         operation: &mut dyn Operation,
     ) -> Result<(), Error> {
-        let service = &bucket.bucket.policy.service;
+        let service = bucket.bucket.spec.service();
         let at = (view, bucket.bucket.id);
         contain(service, || Self::run(at, operation, context, &mut Cells::new(cell, context.now_ms)))
     }

@@ -6,8 +6,8 @@ pub(crate) mod routing;
 use std::sync::Arc;
 use std::time::Duration;
 
-use slipring_model::bucket::{OnConflict, OnFull};
-use slipring_model::{Actor, BucketPolicy, Bug, Error, ErrorKind, Moment, Mutant, NodeId, Room};
+use slipring_model::bucket::OnFull;
+use slipring_model::{Actor, BucketSpec, Bug, Error, ErrorKind, Moment, Mutant, NodeId, Room};
 use slipring_peering::Peering;
 use slipring_replica::{BucketView, Place, Stores, View};
 use slipring_replication::Quorums;
@@ -88,43 +88,43 @@ impl LocalNode {
     /// The context in which a service runs on a bucket.
     #[must_use]
     #[inline]
-    pub fn context(&self, policy: &BucketPolicy) -> Context {
-        Self::context_at(self.peering.time.agreed_ms(), policy)
+    pub fn context(&self, spec: &BucketSpec) -> Context {
+        Self::context_at(self.peering.time.agreed_ms(), spec)
     }
 
     #[inline]
-    pub(crate) fn context_at(now_ms: u64, policy: &BucketPolicy) -> Context {
+    pub(crate) fn context_at(now_ms: u64, spec: &BucketSpec) -> Context {
         Context {
             now_ms,
             random: 0,
-            default_ttl_ms: policy.ttl_ms.map(std::num::NonZeroU64::get),
-            keeps_siblings: policy.on_conflict == OnConflict::Siblings,
+            default_ttl_ms: spec.ttl_ms().map(std::num::NonZeroU64::get),
+            keeps_siblings: spec.keeps_siblings(),
         }
     }
 
     /// Whether a node accepts every write to buckets with this policy, as far as this node knows.
     #[must_use]
-    pub fn has_room(&self, node: NodeId, policy: &BucketPolicy) -> bool {
-        if policy.on_full == OnFull::Evict {
+    pub fn has_room(&self, node: NodeId, spec: &BucketSpec) -> bool {
+        if spec.on_full() == OnFull::Evict {
             return true;
         }
         if node == self.me {
-            return self.stores.engine(policy.engine).room(0) == Room::Ample;
+            return self.stores.engine(spec.engine()).room(0) == Room::Ample;
         }
-        self.peering.rooms.of(node, policy.engine) == Room::Ample
+        self.peering.rooms.of(node, spec.engine()) == Room::Ample
     }
 
     /// The least room on the replicas that a write needs, if it uses those with the most room.
     #[must_use]
     #[inline]
-    pub fn room_of_others(&self, policy: &BucketPolicy, needed: impl FnOnce() -> Quorums) -> Room {
+    pub fn room_of_others(&self, spec: &BucketSpec, needed: impl FnOnce() -> Quorums) -> Room {
         let (peering, rooms) = (&self.peering, &self.peering.rooms);
-        if rooms.are_ample() || policy.on_full == OnFull::Evict {
+        if rooms.are_ample() || spec.on_full() == OnFull::Evict {
             return Room::Ample;
         }
         let needed = needed();
         let takes = |node: NodeId, room: Room| {
-            node == self.me || peering.is_reachable(node) && rooms.of(node, policy.engine) <= room
+            node == self.me || peering.is_reachable(node) && rooms.of(node, spec.engine()) <= room
         };
         let enough = [Room::Ample, Room::Scarce].into_iter();
         enough.into_iter().find(|room| needed.is_met(|node| takes(node, *room))).unwrap_or(Room::Spent)
@@ -132,7 +132,7 @@ impl LocalNode {
 
     /// Whether another replica may accept a write that this node has no room for.
     #[must_use]
-    pub fn another_has_room(&self, place: &Place, policy: &BucketPolicy) -> bool {
-        place.others(self.me).any(|node| self.peering.is_reachable(node) && self.has_room(node, policy))
+    pub fn another_has_room(&self, place: &Place, spec: &BucketSpec) -> bool {
+        place.others(self.me).any(|node| self.peering.is_reachable(node) && self.has_room(node, spec))
     }
 }

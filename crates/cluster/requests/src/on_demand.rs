@@ -9,15 +9,15 @@ use std::cell::Cell;
 use std::time::Duration;
 
 use slipring_clients::ClientMemory;
-use slipring_model::{Error, ErrorKind, limits};
+use slipring_model::{Error, ErrorKind, Moment, limits};
 use slipring_replica::transaction::{self, Runner};
-use slipring_replica::{CellAddress, Executed, Refusal};
+use slipring_replica::{CellAddress, Refusal, Writer};
+use slipring_service::Context;
 use slipring_service::keyspace::{Keyspace, Outcome};
 use slipring_tasks::{block_in_place, warn_limited};
 
-use crate::execution::contain;
+use crate::execution::{Applied, contain};
 use crate::operation::Operation;
-use crate::operation::needs::OnDemand;
 use crate::operation::together::Together;
 use crate::requests::Requests;
 use crate::target::Target;
@@ -26,6 +26,15 @@ use crate::target::Target;
 const MOMENT: Duration = Duration::from_millis(5);
 /// The longest run. Other requests on the partition wait for two seconds at most.
 const RUN_MAX: Duration = Duration::from_secs(1);
+
+/// What happens to a transaction that needs more than a moment.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum TimeSlice {
+    /// It is rejected as stale, because the other requests of its batch wait and their partitions are locked.
+    Fixed,
+    /// It begins again at once.
+    Extensible,
+}
 
 /// Runs requests on a keyspace, in order. Their responses count in `memory`.
 pub(crate) fn run_steps(
@@ -73,23 +82,29 @@ impl Requests {
     /// Runs such a transaction on this node's copies. Stores all its changes or none.
     pub(crate) fn execute_on_demand(
         &self,
+        _writer: &mut Writer<'_>,
         Target { view, bucket, .. }: Target<'_>,
         address: &CellAddress<'_>,
-        (steps, on_demand): (&mut [Box<dyn Operation>], &OnDemand),
-    ) -> Result<(Executed<Result<(), Error>>, Vec<slipring_service::KeyEvent>), Refusal> {
-        let (local, wants_events) = (&self.local, view.layout.key_events().are_on());
-        let (longest, end, is_over) =
-            (RUN_MAX.min(local.timeouts.request / 2), Cell::new(local.now()), Cell::new(false));
+        context: Context,
+        transaction: &mut Together,
+        time_slice: TimeSlice,
+    ) -> Applied {
+        let Together { steps, on_demand, events, .. } = transaction;
+        let on_demand = on_demand.as_ref().expect("the caller has checked the kind of the transaction");
+        let local = &self.local;
+        let wants_events = view.layout.key_events().are_on();
+        let longest = RUN_MAX.min(local.timeouts.request / 2);
+        let end = Cell::new(Moment::default());
+        let is_over = Cell::new(false);
         let check_time = &|| {
             is_over.set(local.now() >= end.get());
             if is_over.get() { Err(too_long(longest)) } else { Ok(()) }
         };
         let runner = Runner { indexer: on_demand.indexer, rules: on_demand.rules, check_time };
-        let (at, mut events) = ((local.context(&bucket.bucket.policy), view.epoch()), Vec::new());
         let executed = transaction::execute_on_demand(
             &bucket.bucket,
             address,
-            at,
+            (context, view.epoch()),
             (&on_demand.uses, runner),
             |source, context| {
                 let mut attempt = |limit| -> Result<Outcome, Error> {
@@ -98,6 +113,9 @@ impl Requests {
                     run_steps(steps, &keys, &self.clients.memory).map(|()| keys.finish())
                 };
                 let first = attempt(MOMENT);
+                if is_over.get() && time_slice == TimeSlice::Fixed {
+                    return Err(too_long(MOMENT));
+                }
                 let last = if is_over.take() { block_in_place(|| attempt(longest)) } else { first };
                 if is_over.get() {
                     self.metrics.scripts_stopped.inc();
@@ -108,28 +126,11 @@ impl Requests {
                 if outcome.sets_expiry {
                     local.peering.time.check_agreed()?;
                 }
-                events = std::mem::take(&mut outcome.events);
+                *events = outcome.events.drain(..).map(|event| (bucket.bucket.id, event)).collect();
                 Ok(outcome)
             },
-        )?;
-        Ok((executed, events))
-    }
-}
-
-impl Together {
-    /// Runs a transaction with such requests.
-    pub(crate) fn execute_on_demand(
-        &mut self,
-        requests: &Requests,
-        target: Target<'_>,
-        address: &CellAddress<'_>,
-    ) -> Option<Result<Executed<Result<(), Error>>, Refusal>> {
-        let executed =
-            requests.execute_on_demand(target, address, (&mut self.steps, self.on_demand.as_ref()?));
-        Some(executed.map(|(executed, events)| {
-            self.events = events.into_iter().map(|event| (target.bucket.bucket.id, event)).collect();
-            executed
-        }))
+        );
+        if is_over.get() && time_slice == TimeSlice::Fixed { Err(Refusal::Stale) } else { executed }
     }
 }
 

@@ -18,7 +18,7 @@ use crate::call::{Call, CallOptions, Pending};
 use crate::in_flight::Origin;
 use crate::operation::needs::OnDemand;
 use crate::operation::together::Together;
-use crate::operation::{Client, Operation, Typed};
+use crate::operation::{Client, Operation, Steps, Typed};
 use crate::requests::Requests;
 use crate::target::Target;
 
@@ -131,12 +131,12 @@ pub fn reconcile(
     Boxed::new(async move {
         let view = requests.local.view();
         let target = Target::of(&view, bucket, Position::of(&name))?;
-        let rules = requests.rules(&target.bucket.bucket.policy.service)?;
+        let rules = requests.rules(target.bucket.bucket.spec.service())?;
         let names = BTreeSet::from([name.clone()]);
         let uses = Uses { whole: names.clone(), names, reconciles: true, clock_lead_ms, ..Uses::default() };
         let (client, answer) = oneshot::channel();
-        let step = Typed::new(&Reconciliation, (name, ()), Client::Here(client), None);
-        let mut transaction = Together::new(vec![Box::new(step)], false, None);
+        let step = Typed::new(&Reconciliation, name, (), Some(Client::Here(client)), None);
+        let mut transaction = Together::new(Steps::from_buf([Box::new(step)]), false, None);
         transaction.on_demand = Some(OnDemand { uses, indexer: |_, _, _| Ok(()), rules });
         run_here(requests, target, Box::new(transaction))?;
         Call::Pending(Pending::new(answer)).await
@@ -164,7 +164,7 @@ pub fn restore<'a>(
     Boxed::new(async move {
         let (header, subkey) = record_name::split(name);
         let is_kv =
-            requests.local.view().bucket(bucket).is_some_and(|known| known.bucket.policy.service == "kv");
+            requests.local.view().bucket(bucket).is_some_and(|known| known.bucket.spec.service() == "kv");
         // The subkey of a member begins with the kind of its collection.
         let kind = subkey.filter(|_| is_kv).and_then(<[u8]>::first).copied().unwrap_or(Kind::String as u8);
         let restored = Restored { subkey: subkey.map(Bytes::copy_from_slice), value, expires_at, kind };
@@ -182,14 +182,14 @@ fn start(
 ) -> Result<Call<<OwnWrites as Service>::Response>, Error> {
     let view = requests.local.view();
     let target = Target::of(&view, bucket, Position::of(&name))?;
-    let service = &target.bucket.bucket.policy.service;
+    let service = target.bucket.bucket.spec.service();
     let rules = requests.rules(service).ok();
     let write = OwnWrite { rules, is_kv: rules.is_some() && service == "kv", restored };
     let ((client, answer), footprint) = (oneshot::channel(), OWN_WRITES.footprint(&write));
     let mut operation: Box<dyn Operation> =
-        Box::new(Typed::new(&OWN_WRITES, (name, write), Client::Here(client), None));
+        Box::new(Typed::new(&OWN_WRITES, name, write, Some(Client::Here(client)), None));
     if !matches!(footprint, Footprint::Header) {
-        operation = Box::new(Together::new(vec![operation], false, None));
+        operation = Box::new(Together::new(Steps::from_buf([operation]), false, None));
     }
     run_here(requests, target, operation)?;
     Ok(Call::Pending(Pending::new(answer)))

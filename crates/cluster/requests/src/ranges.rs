@@ -65,7 +65,7 @@ impl Ranges {
     /// The node that answers for a position: the first healthy replica, or the leader of a shard.
     fn source(&self, view: &View, bucket: BucketId, at: Position) -> Result<NodeId, Error> {
         let (LocalNode { me, peering, .. }, (known, place)) = (&self.local, place_of(view, bucket, at)?);
-        if known.bucket.policy.is_strong() {
+        if known.bucket.spec.is_strong() {
             return self
                 .shards
                 .leader(bucket, at)
@@ -80,7 +80,7 @@ impl Ranges {
 
     /// Whether this node has all records at a position.
     fn is_whole(&self, view: &View, bucket: BucketId, at: Position) -> bool {
-        view.place(bucket, at).is_some_and(|(known, place)| match known.bucket.policy.is_strong() {
+        view.place(bucket, at).is_some_and(|(known, place)| match known.bucket.spec.is_strong() {
             true => self.shards.leader(bucket, at) == Some(self.local.me),
             false => place.is_held_by(self.local.me),
         })

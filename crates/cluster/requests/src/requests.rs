@@ -3,48 +3,38 @@
 //! A read runs on this node if it is a replica. A change runs on the first healthy replica of its key. While nodes
 //! disagree on that replica, the candidates take turns (`claims`). So, without failures, each change sees the previous ones.
 
+pub(crate) mod pipeline;
 pub(crate) mod strong;
 
 use std::sync::{Arc, OnceLock, Weak};
 
-use bytes::Bytes;
-use slipring_model::bucket::{Durability, EngineKind};
-use slipring_model::{
-    BucketId, BucketPolicy, Error, ErrorKind, Moment, Mutant, NodeId, Position, limits, record_name,
-};
-use slipring_replica::{BucketView, Place, Refusal, too_late};
-use slipring_service::{Access, Cells, Consistency, Context, Service};
-use slipring_wire::{Execute, Message, Request};
-use smallvec::SmallVec;
-use tokio::sync::oneshot;
-
 use crate::absences::Absences;
-use crate::acks::check_acks;
 use crate::batching::batch::Batch;
 use crate::batching::members::Members;
 use crate::batching::shared::SharedTurns;
-use crate::call::{Call, CallOptions, Pending};
-use crate::execution::Demands;
+use crate::call::CallOptions;
 use crate::failure::unsent;
 use crate::hot_keys::HotKeys;
 use crate::in_flight::table::Table;
 use crate::in_flight::{Entry, Forward, Forwarded, InFlight, Nodes, Origin, Terms, Work};
 use crate::local_node::LocalNode;
-use crate::local_node::arrival::Arrival;
 use crate::metrics::RequestMetrics;
-use crate::operation::events::{Events, events_of};
+use crate::operation::events::Events;
 use crate::operation::services::Services;
-use crate::operation::{Client, Operation, Typed, encoded};
+use crate::operation::{Operation, encoded};
 use crate::target::Target;
 use crate::tenures::Tenures;
+use bytes::Bytes;
+use pipeline::ShardRouter;
 use slipring_clients::Quotas;
 use slipring_clients::{ClientLimits, Clients, Held};
 use slipring_clients::{Load, Waiting};
-use slipring_traces::Trace;
-use strong::{ShardRequest, ShardRouter, needs_strong};
-
-/// A response of this size counts in the memory of clients as soon as it exists.
-const LARGE_RESPONSE_BYTES: usize = 32 * 1024;
+use slipring_model::bucket::{Durability, EngineKind};
+use slipring_model::{BucketId, BucketPolicy, Error, ErrorKind, Moment, Mutant, NodeId, limits};
+use slipring_replica::{BucketView, Place, too_late};
+use slipring_service::Access;
+use slipring_wire::{Execute, Message, Request};
+use smallvec::SmallVec;
 
 /// Stores hints: notes of replicas that lack the newest value of a key.
 pub trait HintSink: Send + Sync {
@@ -78,11 +68,6 @@ pub struct Requests {
     pub(crate) summarizing: tokio::sync::Mutex<()>,
 }
 
-/// Whether a service needs a strong bucket. Its requests then need no code for the other kinds.
-const fn runs_only_in_shards<S: Service>() -> bool {
-    matches!(S::NEEDS, Consistency::Linearizable) && S::INDEXER.is_none()
-}
-
 impl Requests {
     /// Accepts requests of these services, within the limits on clients.
     #[must_use]
@@ -114,39 +99,6 @@ impl Requests {
         }
     }
 
-    /// Runs one request of a service on the header of a key.
-    ///
-    /// The answer is ready at once if this node alone can answer. Otherwise the request continues even if the call is
-    /// dropped.
-    pub fn call<S: Service>(
-        self: &Arc<Self>,
-        service: &'static S,
-        (bucket, key): (BucketId, Bytes),
-        request: S::Request,
-        options: CallOptions,
-    ) -> Call<S::Response> {
-        let (arrival, mut response) = (Arrival::at(&self.local), None);
-        let target = Target::of(&arrival.view, bucket, Position::of(&key)).and_then(|target| {
-            self.check(target, service, (&key, &request), &options)?;
-            self.try_alone((target, &arrival), service, (&key, &request), &mut response).map(|()| target)
-        });
-        let target = match (target, response) {
-            (Err(error), _) => return Call::Ready(Err(error)),
-            (Ok(_), Some(response)) => return Call::Ready(Ok(response)),
-            (Ok(target), None) => target,
-        };
-        let waiting = self.accept(self.can_answer_now(target, service.access(&request)));
-        let (client, answer) = oneshot::channel();
-        let operation = Box::new(Typed::new(service, (key, request), Client::Here(client), Some(waiting)));
-        match target.bucket.bucket.policy.is_strong() {
-            true => self.submit_strong(target, ShardRequest::of(operation), &options, arrival.now),
-            false => {
-                self.begin(target, self.work(target, operation, options, arrival.now), Nodes::new(), None)
-            }
-        }
-        Call::Pending(Pending::new(answer))
-    }
-
     /// Counts a request of a client of this node that has no answer yet. `is_alone`: it needs no other node.
     #[inline]
     pub(crate) fn accept(&self, is_alone: bool) -> Waiting {
@@ -154,107 +106,18 @@ impl Requests {
         self.load.add()
     }
 
-    #[inline(always)]
-    pub(crate) fn check<S: Service>(
-        &self,
-        target: Target<'_>,
-        service: &S,
-        (key, request): (&Bytes, &S::Request),
-        options: &CallOptions,
-    ) -> Result<(), Error> {
-        let policy = &target.bucket.bucket.policy;
-        if key.len() > limits::KEY_BYTES_MAX {
-            check_key(&record_name::key_of(key))?;
-        }
-        if runs_only_in_shards::<S>() && !policy.is_strong() {
-            return Err(needs_strong(&target.bucket.bucket.name, &format!("the service \"{}\"", S::NAME)));
-        }
-        if policy.service != S::NAME
-            && !((policy.is_strong() || S::INDEXER.is_some()) && S::SHARES == Some(&policy.service))
-        {
-            return Err(other_service(&policy.service, S::NAME));
-        }
-        // Most requests set no acknowledgements, so they skip this look at the policy.
-        if options.read_acks.is_some() || options.write_acks.is_some() {
-            let replicas = target.view.replicas(target.bucket.bucket.id);
-            check_acks(options, service.access(request), (replicas, target.place))?;
-        }
-        let has_own_clock = || policy.is_strong() && target.view.level >= strong::SHARD_CLOCK_LEVEL;
-        if service.names_time(request) && !has_own_clock() {
-            self.local.peering.time.check_agreed()
-        } else {
-            Ok(())
-        }
-    }
-
     /// Whether a request needs neither another node nor the disk.
     #[inline(always)]
     pub(crate) fn can_answer_now(&self, target: Target<'_>, access: Access) -> bool {
-        let (peering, policy) = (&self.local.peering, &target.bucket.bucket.policy);
-        let waits_for_disk = access != Access::Read && policy.durability == Durability::Fsync;
+        let (peering, spec) = (&self.local.peering, &target.bucket.bucket.spec);
+        let waits_for_disk = access != Access::Read && spec.durability() == Durability::Fsync;
         // The only copy in memory is as good as ever while the disk hangs.
-        let may_serve = || peering.may_serve() || policy.engine == EngineKind::Memory && peering.is_agreed();
+        let may_serve = || peering.may_serve() || spec.engine() == EngineKind::Memory && peering.is_agreed();
         let is_alone = match access {
             Access::Read => target.place.alone().is_some(),
             _ => self.tenures.is_uncontested(target.place),
         };
         is_alone && !waits_for_disk && may_serve()
-    }
-
-    /// Runs a request if this node alone can answer it now. Only then it stores the response.
-    ///
-    /// The response stays in its place. If the function returned it, each layer below would copy it.
-    #[inline(always)]
-    pub(crate) fn try_alone<S: Service>(
-        &self,
-        (target, arrival): (Target<'_>, &Arrival),
-        service: &'static S,
-        (key, request): (&Bytes, &S::Request),
-        answer: &mut Option<S::Response>,
-    ) -> Result<(), Error> {
-        if const { runs_only_in_shards::<S>() } {
-            return Ok(());
-        }
-        let access = service.access(request);
-        if !self.can_answer_now(target, access) {
-            return Ok(());
-        }
-        let (mut events, mut held) = (None, None);
-        let mut run = |context: &Context, cells: &mut Cells<'_>| {
-            cells.follow(service);
-            let response = &*answer.insert(service.execute(context, request.clone(), cells));
-            if Self::wants_events(target.view, access) {
-                events = Some(events_of(service, (target.bucket.bucket.id, key), (request, response), cells));
-            }
-            // The next thread makes its copy of a large value only after this one has counted or dropped its own.
-            if let bytes @ LARGE_RESPONSE_BYTES.. = service.response_bytes(response) {
-                held = Some(self.clients.memory.hold(bytes).inspect_err(|_| cells.withdraw()));
-            }
-        };
-        let executed = match access {
-            Access::Read => self.inspect((target, arrival), key, &mut run),
-            _ => self
-                .execute(
-                    (target, arrival),
-                    key,
-                    Demands::alone(arrival.now.after(self.local.timeouts.request)),
-                    &mut run,
-                )
-                .and_then(|executed| Ok(executed.response?)),
-        };
-        match executed {
-            Ok(()) => {}
-            Err(Refusal::Failed(error)) => {
-                self.metrics.count_error(&error);
-                return Err(error);
-            }
-            Err(Refusal::Stale) => return Ok(()),
-        }
-        // From now on the caller counts the memory of the response.
-        held.transpose()?;
-        events.into_iter().for_each(|events| self.publish(&events));
-        self.metrics.answered_alone.inc();
-        Ok(())
     }
 
     pub(crate) fn publish(&self, events: &Events) {
@@ -276,10 +139,13 @@ impl Requests {
     ) -> Terms {
         let limit = self.local.timeouts.request;
         let deadline = began.after(options.deadline.map_or(limit, |asked| asked.min(limit)));
-        let (stays_here, is_read) = (options.stays_here, access == Access::Read);
+        let stays_here = options.stays_here;
+        let is_read = access == Access::Read;
         Terms {
             bucket,
             access,
+            is_read,
+            is_transaction: false,
             began,
             deadline,
             stays_here,
@@ -292,18 +158,15 @@ impl Requests {
     pub(crate) fn work(
         &self,
         target: Target<'_>,
-        operation: Box<dyn Operation>,
+        mut operation: Box<dyn Operation>,
         options: CallOptions,
         began: Moment,
     ) -> Work {
-        let CallOptions { read_acks, write_acks, .. } = options;
-        let terms = self.terms(target.bucket.bucket.id, operation.access(), &options, began);
-        Work {
-            read_acks,
-            write_acks,
-            trace: Trace::new(slipring_traces::current()),
-            ..terms.work(target.position, operation)
+        let mut terms = self.terms(target.bucket.bucket.id, operation.access(), &options, began);
+        if let Some(transaction) = operation.together() {
+            terms = terms.for_transaction(transaction);
         }
+        terms.work(target.position, operation).with(&options)
     }
 
     /// Starts the requests of a batch as single ones, in order.
@@ -361,7 +224,7 @@ impl Requests {
         (bucket, tried): (&BucketView, &[NodeId]),
     ) -> Option<NodeId> {
         let LocalNode { me, peering, .. } = &self.local;
-        let policy = &bucket.bucket.policy;
+        let spec = &bucket.bucket.spec;
         let may_serve = peering.may_serve();
         // A peer that chooses a next replica may already know that the move has ended.
         let has_copy = place.is_held_by(*me) || terms.origin == Origin::Peer && place.mine.is_some();
@@ -371,7 +234,7 @@ impl Requests {
         let is_up = |node: NodeId| if node == *me { may_serve } else { peering.is_reachable(node) };
         let usable = |node: &NodeId| is_up(*node) && !tried.contains(node);
         let best = || place.members().find(|node| usable(node) && !peering.is_doubtful(*node));
-        let has_room = |node: &NodeId| terms.access == Access::Read || self.local.has_room(*node, policy);
+        let has_room = |node: &NodeId| terms.access == Access::Read || self.local.has_room(*node, spec);
         let roomy =
             place.members().find(|node| usable(node) && !peering.is_doubtful(*node) && has_room(node));
         roomy
@@ -406,7 +269,7 @@ impl Requests {
             deadline,
             key: work.operation.key().clone(),
             request,
-            is_transaction: !work.operation.steps().0.is_empty(),
+            is_transaction: work.terms.is_transaction,
         };
         let forward = Forward { requests: Forwarded::Single(work), to, tried };
         self.send_forward(forward, Request::Execute(execute));
@@ -535,20 +398,4 @@ impl Requests {
     pub fn rules(&self, service: &str) -> Result<&'static dyn slipring_service::Rules, Error> {
         self.services.rules(service)
     }
-}
-
-#[cold]
-fn other_service(owner: &str, asked: &str) -> Error {
-    let message = format!(
-        "the bucket belongs to the service \"{owner}\" and not to \"{asked}\"; select a bucket of \"{asked}\""
-    );
-    Error::new(ErrorKind::Invalid, message)
-}
-
-/// Checks the length of a key.
-pub(crate) fn check_key(key: &[u8]) -> Result<(), Error> {
-    if key.len() > limits::KEY_BYTES_MAX {
-        return Err(Error::new(ErrorKind::Invalid, "the key is longer than 4096 bytes"));
-    }
-    Ok(())
 }

@@ -5,8 +5,7 @@ pub(crate) mod overwrite;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use slipring_model::bucket::OnConflict;
-use slipring_model::{BucketPolicy, Error, ErrorKind, Moment, Mutant, NodeId, Position};
+use slipring_model::{BucketId, BucketSpec, Error, ErrorKind, Moment, Mutant, NodeId, Position};
 use slipring_replica::{BucketView, Executed, Refusal, View, Waiter, is_damage, transaction};
 use slipring_replication::{Quorums, WriteCoordinator, WriteEffect, WriteInput, WriteOutcome};
 use slipring_service::{Access, Bundle};
@@ -20,24 +19,34 @@ use crate::target::Target;
 
 impl Requests {
     pub(crate) fn write(self: &Arc<Self>, target: Target<'_>, mut work: Work) {
-        let key = work.operation.key().clone();
-        let (write_acks, deadline) = (work.write_acks, work.terms.deadline);
-        let demands = Demands { is_alone: target.place.alone().is_some(), write_acks, deadline };
-        let executed = match work.operation.steps().0.is_empty() {
-            true => self.execute_operation(target, &key, demands, work.operation.as_mut()),
-            false => self.execute_together(target, &key, demands, work.operation.as_mut()),
-        };
+        let is_alone = target.place.alone().is_some();
+        let demands = Demands { is_alone, write_acks: work.write_acks, deadline: work.terms.deadline };
+        let executed = self.execute_operation(target, demands, work.operation.as_mut());
         self.replicate(target, work, executed);
+    }
+
+    /// Starts a transaction outside of all batches. The only copy runs it at once.
+    pub(crate) fn start_transaction(self: &Arc<Self>, target: Target<'_>, mut work: Work) {
+        if self.can_answer_now(target, work.terms.access) {
+            match self.execute_operation(target, Demands::alone(work.terms.deadline), work.operation.as_mut())
+            {
+                Ok(executed) => return self.answer(work.operation, executed.response),
+                Err(Refusal::Failed(error)) => return self.answer(work.operation, Err(error)),
+                // The layout has changed, or a large key needs its summary first.
+                Err(Refusal::Stale) => {}
+            }
+        }
+        self.submit(work, Nodes::new(), None);
     }
 
     /// Goes on with a write that has run on this node's copy, or that the copy has refused.
     pub(crate) fn replicate(
         self: &Arc<Self>,
         Target { view, bucket, place, position }: Target<'_>,
-        mut work: Work,
+        work: Work,
         executed: Result<Executed<Result<(), Error>>, Refusal>,
     ) {
-        let (policy, key) = (&bucket.bucket.policy, work.operation.key().clone());
+        let (spec, key) = (&bucket.bucket.spec, work.operation.key().clone());
         let executed = match executed {
             Ok(executed) => executed,
             Err(Refusal::Stale) => return self.submit_again(work, view.epoch_to_wait_for()),
@@ -47,7 +56,7 @@ impl Requests {
             }
             Err(Refusal::Failed(error)) if error.kind == ErrorKind::Overloaded => {
                 self.local.stores.note_refusal();
-                return match self.local.another_has_room(place, policy) {
+                return match self.local.another_has_room(place, spec) {
                     true => self.pass_on(work, &error),
                     false => self.answer(work.operation, Err(error)),
                 };
@@ -58,17 +67,11 @@ impl Requests {
             return self.answer(work.operation, executed.response);
         }
         let quorums = place.write_quorums(work.write_acks);
-        let overwrite = executed.overwrite.filter(|_| is_ordered(work.terms.access, policy, &quorums));
+        let overwrite = executed.overwrite.filter(|_| is_ordered(work.terms.access, spec, &quorums));
         // Without other replicas, no node needs the cell now. But the partition may begin to move before the disk has
         // the cell.
-        let mut copy = || {
-            // The cells that a query has found are only in the scope of its request.
-            let scope = match work.operation.steps().0 {
-                [step] if step.query().is_some() => step.scope(),
-                _ => work.operation.scope(),
-            };
-            transaction::copy(&bucket.bucket, position, &key, &scope).ok().flatten()
-        };
+        let copy =
+            || transaction::copy(&bucket.bucket, position, &key, &work.operation.scope()).ok().flatten();
         let cell = executed.cell.or_else(|| copy().map(|cell| self.clients.budget.track(cell)));
         let deadline = work.terms.deadline;
         let entry = WriteEntry {
@@ -146,7 +149,9 @@ impl Requests {
                         failed.push(to);
                     }
                 }
-                WriteEffect::StoreHint { intended } => self.keep_hints(intended, &store),
+                WriteEffect::StoreHint { intended } => {
+                    self.keep_hints(intended, store.bucket, &store.key, &store.cell)
+                }
                 WriteEffect::Settle(outcome) => {
                     if let Some(operation) = operation.take() {
                         self.answer(operation, settled(outcome));
@@ -167,10 +172,10 @@ impl Requests {
     }
 
     /// Stores hints that a replica lacks the keys of a write.
-    fn keep_hints(&self, intended: NodeId, Store { bucket, key, cell, .. }: &Store) {
+    pub(crate) fn keep_hints(&self, intended: NodeId, bucket: BucketId, key: &[u8], cell: &[u8]) {
         match Bundle::decode(cell) {
-            Ok(bundle) => bundle.0.keys().for_each(|key| self.hints.keep(intended, *bucket, key)),
-            Err(_) => self.hints.keep(intended, *bucket, key),
+            Ok(bundle) => bundle.0.keys().for_each(|key| self.hints.keep(intended, bucket, key)),
+            Err(_) => self.hints.keep(intended, bucket, &Bytes::copy_from_slice(key)),
         }
     }
 
@@ -251,8 +256,8 @@ fn is_outdated(view: &View, entry: &WriteEntry) -> bool {
 
 /// Whether a write may run again so that it wins over every value acknowledged before it. If write quorums need not
 /// overlap, no replica can report all those values. If clients resolve conflicts, no value wins.
-pub(crate) fn is_ordered(access: Access, policy: &BucketPolicy, quorums: &Quorums) -> bool {
-    access == Access::BlindWrite && policy.on_conflict == OnConflict::Latest && quorums.overlap()
+pub(crate) fn is_ordered(access: Access, spec: &BucketSpec, quorums: &Quorums) -> bool {
+    access == Access::BlindWrite && !spec.keeps_siblings() && quorums.overlap()
 }
 
 pub(crate) fn settled(outcome: WriteOutcome) -> Result<(), Error> {

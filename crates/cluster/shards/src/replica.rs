@@ -110,7 +110,7 @@ impl<'s> Scene<'s> {
         let first: PartitionId = self.range().start().partition(self.view.bits);
         let place = self.known.places.get(first.index());
         place.map_or(Room::Ample, |place| {
-            self.local.room_of_others(&self.bucket.policy, || place.write_quorums(None))
+            self.local.room_of_others(&self.bucket.spec, || place.write_quorums(None))
         })
     }
 }
@@ -251,14 +251,14 @@ impl Replica {
 
     /// Tells the machine the health of this replica.
     fn examine(&mut self, scene: &Scene<'_>) {
-        let (site, policy) = (&scene.shard.site, &scene.bucket.policy);
+        let (site, spec) = (&scene.shard.site, &scene.bucket.spec);
         let room = scene.disk().room_for_copy(0);
         let with_room = self
             .target
             .iter()
             .filter(|node| **node != scene.local.me && scene.local.peering.is_reachable(**node));
         let others_suffice = || {
-            2 * with_room.clone().filter(|node| scene.local.has_room(**node, policy)).count()
+            2 * with_room.clone().filter(|node| scene.local.has_room(**node, spec)).count()
                 > self.target.len()
         };
         let is_sound = self.missing.is_none()
@@ -268,7 +268,7 @@ impl Replica {
         let wants_lead = is_sound
             && scene.disk().room(0) == Room::Ample
             && !site.is_stopping.load(Ordering::Relaxed)
-            && site.requests().runs(&policy.service);
+            && site.requests().runs(spec.service());
         // A log cannot skip entries. So a replica with little room keeps its reserve, unless deletions need it for a majority.
         let has_room = room == Room::Ample || room == Room::Scarce && !others_suffice();
         self.input(Input::Examined(Health { is_whole: self.missing.is_none(), has_room, wants_lead }));

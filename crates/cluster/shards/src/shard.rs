@@ -211,11 +211,8 @@ impl Shard {
 
     /// Runs a read on this node's records, if its client allows that. A full disk can keep the only copy from leading, and its
     /// records are as good as a leader's then. Returns `None` if the read needs the leader.
-    pub(crate) fn read_here(
-        &self,
-        request: &mut ShardRequest,
-        is_allowed: bool,
-    ) -> Option<Result<(), Error>> {
+    pub(crate) fn read_here(&self, request: &mut ShardRequest) -> Option<Result<(), Error>> {
+        let is_allowed = request.accepts_stale();
         let local = &self.site.local;
         let is_stuck =
             || request.is_read() && self.leader().is_none() && local.stores.disk.room(0) != Room::Ample;
@@ -239,7 +236,7 @@ impl Shard {
             return None;
         }
         let revision = *self.revision.borrow();
-        let mut draft = Draft::new(bucket, revision, local.context(&bucket.policy));
+        let mut draft = Draft::new(bucket, revision, local.context(&bucket.spec));
         let began = local.now();
         match request.run((self.site.requests(), &view, bucket), &mut draft, &|| check_moment(local, began)) {
             // Only the leader has the shard's clock.

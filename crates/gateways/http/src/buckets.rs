@@ -89,17 +89,16 @@ pub(super) async fn change(
     let (has_copies, is_empty) = (fields.contains_key("replicas"), fields.is_empty());
     check_consistency(&entry.policy, &fields)?;
     let policy = policy::changed(&entry.policy, fields)?;
-    let BucketPolicy { replicas, max_bytes, .. } = policy;
-    let choices = |policy: &BucketPolicy| (policy.is_global(), policy.merges());
-    if is_empty
-        || choices(&policy) != choices(&entry.policy)
-        || policy != (BucketPolicy { replicas, max_bytes, ..entry.policy.clone() })
-    {
+    let before = entry.policy.spec();
+    let after = policy.spec();
+    let replicas = policy.replicas;
+    let max_bytes = after.max_bytes();
+    if is_empty || after != before.clone().with_replicas(after.replicas()).with_max_bytes(max_bytes) {
         return Err(Failure::invalid(
             "only replicas and max_bytes can change; for another policy, create another bucket; nothing was changed",
         ));
     }
-    if max_bytes == entry.policy.max_bytes {
+    if max_bytes == before.max_bytes() {
         if has_copies {
             let spreads = vec![Spread { bucket, replicas }];
             node.change(Changes { nodes: Vec::new(), spreads }, epoch, force(is_forced)).await?;

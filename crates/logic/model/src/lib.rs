@@ -2,6 +2,7 @@
 //!
 //! Pure: no sockets, files, threads, clocks or randomness. Every other crate uses these types.
 
+mod backoff;
 pub mod bucket;
 mod bug;
 mod causality;
@@ -23,7 +24,8 @@ mod time;
 mod trace;
 mod versions;
 
-pub use bucket::{BucketId, BucketName, BucketPolicy};
+pub use backoff::Backoff;
+pub use bucket::{BucketId, BucketName, BucketPolicy, BucketSpec};
 pub use bug::Bug;
 pub use causality::{Actor, Dot, VersionVector};
 pub use cursor::Cursor;

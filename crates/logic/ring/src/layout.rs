@@ -41,7 +41,7 @@ pub use history::{Author, Record};
 pub use losses::giving_up;
 pub use node::{Addresses, NodeEntry, NodeState, Role, is_older, start_statement};
 pub use proposal::{Amendment, INTENTS_LEVEL, Proposal};
-pub use purges::{LEVEL as PURGE_LEVEL, Round, is_purged};
+pub use purges::{LEVEL as PURGE_LEVEL, Round};
 pub use spread::{Spread, TableId};
 pub use table::{Holders, Move, MoveId, Replica};
 pub use trust::{LEVEL as TRUST_LEVEL, SealedAuthority, TokenEntry, Trust, TrustChange};

@@ -11,7 +11,7 @@ pub use layout::{
     Addresses, Applied, Author, BucketEntry, Change, Changes, Command, Exposure, GlobalChange, Holders,
     Keeper, Kinship, Layout, Lineage, Move, MoveId, NodeChange, NodeEntry, NodeLoad, NodeState, NotOneMember,
     PURGE_LEVEL, Plan, PlannedMove, Record, Refused, Replica, Role, Round, SealedAuthority, Seat, Spread,
-    TRUST_LEVEL, TableId, TokenEntry, Trust, TrustChange, giving_up, is_older, is_purged, start_statement,
+    TRUST_LEVEL, TableId, TokenEntry, Trust, TrustChange, giving_up, is_older, start_statement,
 };
 pub use layout::{Amendment, INTENTS_LEVEL, Proposal};
 #[doc(hidden)]

@@ -7,7 +7,7 @@ use slipring_model::bucket::EngineKind;
 use slipring_model::{BucketId, PartitionId, Position};
 use slipring_node::Node;
 use slipring_replication::Sum;
-use slipring_ring::{Layout, is_purged};
+use slipring_ring::Layout;
 use slipring_service::{Cell, digest_of};
 use slipring_storage::{Engine, scan_unpacked};
 
@@ -105,7 +105,11 @@ pub(super) fn check_trees(world: &World, copies: &[Copy]) -> Result<(), Violatio
 pub(super) fn check_no_traces(world: &World, copies: &[Copy]) -> Result<(), Violation> {
     for Copy { host, bucket, records, .. } in copies {
         let node = world.node(*host).ok_or_else(|| is_down(*host))?;
-        if !node.layout().bucket_named(bucket).is_some_and(|(_, entry)| is_purged(&entry.policy)) {
+        if !node
+            .layout()
+            .bucket_named(bucket)
+            .is_some_and(|(_, entry)| entry.policy.spec().keeps_tombstones())
+        {
             continue;
         }
         for (name, record) in records {

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt, stream};
-use slipring_model::{BucketId, Error, ErrorKind, Mutant, PartitionId, Position, limits};
+use slipring_model::{Backoff, BucketId, Error, ErrorKind, Mutant, PartitionId, Position, limits};
 use slipring_replica::{BucketView, Class, Place, View};
 use slipring_service::Cell;
 use slipring_tasks::warn_limited;
@@ -30,9 +30,9 @@ const POSITIONS: usize = 3;
 const SEARCH_PARTITIONS: usize = PARTITIONS_AT_ONCE / SEARCHES;
 /// The attempts of one search.
 const ATTEMPTS: usize = 3;
-/// The rest doubles after each comparison with records that could not be stored, so often and up to this time.
+/// The interval doubles after each comparison with records that could not be stored, so often and up to this time.
 const DOUBLINGS_MAX: u32 = 5;
-const REST_MAX: Duration = Duration::from_secs(60);
+const BACKOFF_MAX: Duration = Duration::from_secs(60);
 
 /// Another cluster as the partner of one search.
 struct Cluster<'c> {
@@ -57,15 +57,15 @@ impl Global {
                 .collect();
             last.retain(|bucket, _| lanes.iter().any(|(id, ..)| id == bucket));
             for (bucket, is_open, has_lost) in lanes {
-                let (rest, known) = (
+                let (interval, known) = (
                     if has_lost { interval.min(2 * INTERVAL) } else { interval },
                     last.get(&bucket).copied(),
                 );
                 // Each comparison sends a full cluster all that it lacks, so those become rare.
-                let has_rested = |(at, refusals): (Instant, u32)| {
-                    at.elapsed() >= (rest * (1 << refusals)).min(REST_MAX).max(rest)
+                let has_waited = |(at, refusals): (Instant, u32)| {
+                    at.elapsed() >= Backoff::new(interval, BACKOFF_MAX.max(interval)).delay_after(refusals)
                 };
-                let is_due = (has_lost || neighbour.compares) && known.is_none_or(has_rested);
+                let is_due = (has_lost || neighbour.compares) && known.is_none_or(has_waited);
                 if is_open && is_due && self.local.peering.may_serve() {
                     let refusals = match self.compare_lane(neighbour, bucket, has_lost).await {
                         true => known.map_or(0, |(_, refusals)| refusals.min(DOUBLINGS_MAX - 1)) + 1,

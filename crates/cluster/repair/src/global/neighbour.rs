@@ -71,7 +71,7 @@ impl Neighbour {
     pub(super) fn follow(&self, view: &View, now: Moment, has_lost: bool) {
         let mut lanes = self.lanes.lock();
         lanes.retain(|bucket, _| view.bucket(*bucket).is_some());
-        for bucket in view.buckets().map(|view| &view.bucket).filter(|bucket| bucket.policy.is_global()) {
+        for bucket in view.buckets().map(|view| &view.bucket).filter(|bucket| bucket.spec.is_global()) {
             lanes.entry(bucket.id).or_insert_with(|| {
                 let mut unsent = Unsent::new(UNSENT_BYTES_MAX);
                 if has_lost || self.compares {

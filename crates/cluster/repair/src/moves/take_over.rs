@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::StreamExt;
-use slipring_model::{BucketPolicy, Error, Mutant, NodeId, PartitionId, Position};
+use slipring_model::{BucketSpec, Error, Mutant, NodeId, PartitionId, Position};
 use slipring_replica::{BucketView, Class, PIECE_RECORDS, Refusal, View, Writer};
 use slipring_ring::{Holders, MoveId, NodeState};
 use slipring_wire::{Page, Pull};
@@ -82,13 +82,13 @@ impl Moves {
                     "this node is still removing leftovers of an earlier assignment",
                 ));
             }
-            if !self.local.has_room(self.local.me, &bucket.bucket.policy) {
+            if !self.local.has_room(self.local.me, &bucket.bucket.spec) {
                 return Err(Error::unavailable("this node has no room for more copies yet"));
             }
-            if has_enough(self.local.me, &bucket.bucket.policy, holders) {
+            if has_enough(self.local.me, &bucket.bucket.spec, holders) {
                 continue;
             }
-            let (mut told, needed) = sources(view, self.local.me, &bucket.bucket.policy, holders);
+            let (mut told, needed) = sources(view, self.local.me, &bucket.bucket.spec, holders);
             let all = if Mutant::CopyFromNext.is_planted() { holders.target() } else { &holders.replicas };
             for source in all.iter().map(|replica| replica.node).filter(|node| *node != self.local.me) {
                 if !is_current() {
@@ -211,9 +211,9 @@ fn is_under_way(now: &View, view: &View, id: MoveId) -> bool {
 
 /// Whether this node has a copy, and the bucket promises no more than that each copy gets all writes at some time. No copy may
 /// leave, because it could have writes that no other one has yet.
-fn has_enough(me: NodeId, policy: &BucketPolicy, holders: &Holders) -> bool {
+fn has_enough(me: NodeId, spec: &BucketSpec, holders: &Holders) -> bool {
     let n = u8::try_from(holders.replicas.len()).unwrap_or(u8::MAX);
-    let quorum = policy.quorum(n);
+    let quorum = spec.quorum(n);
     let stays = |node: NodeId| holders.target().iter().any(|replica| replica.node == node);
     quorum.r.saturating_add(quorum.w) <= n
         && holders.replicas.iter().any(|replica| replica.node == me)
@@ -223,10 +223,10 @@ fn has_enough(me: NodeId, policy: &BucketPolicy, holders: &Holders) -> bool {
 /// Returns how many sources need not be asked, and how many sources must answer in total. At least one of these took
 /// part in each acknowledged write, and the other replicas alone could neither acknowledge nor answer a request. Data
 /// that only lost replicas held is lost. In that case all remaining replicas must answer.
-fn sources(view: &View, me: NodeId, policy: &BucketPolicy, holders: &Holders) -> (usize, usize) {
+fn sources(view: &View, me: NodeId, spec: &BucketSpec, holders: &Holders) -> (usize, usize) {
     let n = holders.replicas.len();
     let left = holders.replicas.iter().filter(|replica| !is_given_up(view, replica.node)).count();
-    let quorum = policy.quorum(u8::try_from(n).unwrap_or(u8::MAX));
+    let quorum = spec.quorum(u8::try_from(n).unwrap_or(u8::MAX));
     let least = usize::from(quorum.r.min(quorum.w)).clamp(1, n);
     let least = if Mutant::AskOneSource.is_planted() { n } else { least };
     let from = if Mutant::CopyFromNext.is_planted() { holders.target() } else { &holders.replicas };
@@ -237,15 +237,18 @@ fn sources(view: &View, me: NodeId, policy: &BucketPolicy, holders: &Holders) ->
 #[cfg(test)]
 mod tests {
     use slipring_model::BucketId;
+    use slipring_model::bucket::{ReplicaCount, Replication};
     use slipring_ring::{Layout, TableId};
 
     use slipring_samples::{arrive, give_state, join, node, settled, view_of};
 
     use super::*;
 
-    fn acks(replicas: u8, read_acks: u8, write_acks: u8) -> BucketPolicy {
+    fn acks(replicas: u8, read_acks: u8, write_acks: u8) -> BucketSpec {
         let (read_acks, write_acks) = (Some(read_acks), Some(write_acks));
-        BucketPolicy { replicas, read_acks, write_acks, ..BucketPolicy::durable() }
+        BucketSpec::durable()
+            .with_replicas(ReplicaCount::Fixed(replicas))
+            .with_replication(Replication::Quorum { read_acks, write_acks })
     }
 
     fn holders(nodes: &[u8]) -> Holders {
@@ -259,7 +262,7 @@ mod tests {
             let next = Some(slipring_ring::Move { replicas: holders(next).replicas, session: 2 });
             Holders { next, ..holders(&[1, 2]) }
         };
-        let enough = |me, policy: &BucketPolicy, next: &[u8]| has_enough(node(me), policy, &moving(next));
+        let enough = |me, spec: &BucketSpec, next: &[u8]| has_enough(node(me), spec, &moving(next));
         assert!(enough(1, &acks(3, 1, 1), &[1, 2, 3]) && !enough(3, &acks(3, 1, 1), &[1, 2, 3]));
         assert!(!enough(1, &acks(3, 1, 1), &[1, 3]), "a copy leaves");
         assert!(!enough(1, &acks(3, 2, 1), &[1, 2, 3]), "reads must find each write");
@@ -268,7 +271,7 @@ mod tests {
     #[test]
     fn sources_needed_overlap_every_quorum() {
         let view = view_of(&settled(5), 1);
-        let needed = |policy: &BucketPolicy, nodes: &[u8]| sources(&view, node(9), policy, &holders(nodes)).1;
+        let needed = |spec: &BucketSpec, nodes: &[u8]| sources(&view, node(9), spec, &holders(nodes)).1;
         for (n, r, w, told) in
             [(3, 2, 2, 2), (3, 3, 1, 3), (3, 3, 3, 1), (5, 3, 3, 3), (5, 4, 2, 4), (1, 1, 1, 1)]
         {

@@ -197,7 +197,7 @@ impl Partition {
 mod tests {
     use std::sync::Arc;
 
-    use slipring_model::{Actor, BucketId, BucketPolicy, Room};
+    use slipring_model::{Actor, BucketId, BucketSpec, Room};
     use slipring_service::{Cells, Context};
     use slipring_storage::faults::FaultyEngine;
     use slipring_storage::{Engine, Error, MemoryEngine, Write};
@@ -210,7 +210,7 @@ mod tests {
 
     fn open(engine: &Arc<dyn Engine>) -> Bucket {
         let name = "default".parse().expect("a name");
-        Bucket::open(BucketId(0), name, BucketPolicy::durable(), Arc::clone(engine), BITS).expect("a bucket")
+        Bucket::open(BucketId(0), name, BucketSpec::durable(), Arc::clone(engine), BITS).expect("a bucket")
     }
 
     fn run(bucket: &Bucket, number: u64, change: impl FnOnce(&mut Cells<'_>)) {

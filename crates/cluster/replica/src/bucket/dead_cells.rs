@@ -259,7 +259,7 @@ pub(super) fn has_cells(bucket: &Bucket, header: &Found) -> Result<bool, Error> 
 mod tests {
     use std::sync::Arc;
 
-    use slipring_model::{Actor, BucketId, BucketPolicy, Room};
+    use slipring_model::{Actor, BucketId, BucketSpec, Room};
     use slipring_service::{Cells, Context, Scope};
     use slipring_storage::{Engine, MemoryEngine};
 
@@ -273,7 +273,7 @@ mod tests {
     fn bucket() -> Bucket {
         let engine: Arc<dyn Engine> = Arc::new(MemoryEngine::new());
         let name = "default".parse().expect("a name");
-        Bucket::open(BucketId(0), name, BucketPolicy::durable(), engine, 1).expect("a bucket")
+        Bucket::open(BucketId(0), name, BucketSpec::durable(), engine, 1).expect("a bucket")
     }
 
     /// Runs a request on the key and all its cells.

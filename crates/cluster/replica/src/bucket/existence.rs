@@ -61,7 +61,7 @@ impl Bucket {
         } else if let Some(conflicts) = &self.conflicts
             && !is_of_kind(subkey, header.kind())
             && header.has_value()
-            && self.policy.service == "kv"
+            && self.spec.service() == "kv"
         {
             conflicts.add(key, record);
         }
@@ -121,7 +121,7 @@ impl Bucket {
     /// # Errors
     /// A record is damaged, or the key has more than 20 MiB.
     pub fn displaced_members(&self, name: &Bytes, header: &Cell<'_>) -> Result<Vec<(Bytes, Vec<u8>)>, Error> {
-        if self.policy.service != "kv" || header.cleared().is_none() || header.value(0).is_none() {
+        if self.spec.service() != "kv" || header.cleared().is_none() || header.value(0).is_none() {
             return Ok(Vec::new());
         }
         let mut cells = cells_of(self, name, &mut 0)?;

@@ -47,7 +47,7 @@ impl Bucket {
             !outline.has_more
         };
         // The cells of a strong bucket are pages, and no members.
-        if !self.policy.is_strong() {
+        if !self.spec.is_strong() {
             self.engine.scan(self.id, position.of_cells(), None, visit).map_err(stored)?;
         }
         for sibling in cell.siblings.iter_mut() {

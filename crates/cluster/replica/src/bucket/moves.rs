@@ -115,7 +115,7 @@ impl Bucket {
         Self {
             id: self.id,
             name: self.name.clone(),
-            policy: self.policy.clone(),
+            spec: self.spec.clone(),
             engine: self.engine.clone(),
             written: self.written.clone(),
             doubted: self.doubted.clone(),
@@ -161,7 +161,7 @@ impl Partition {
 mod tests {
     use std::sync::Arc;
 
-    use slipring_model::{Actor, BucketId, BucketPolicy, Dot, ErrorKind, Timestamp};
+    use slipring_model::{Actor, BucketId, BucketSpec, Dot, ErrorKind, Timestamp};
     use slipring_service::{Cell, Change};
     use slipring_storage::{Engine, MemoryEngine, Write};
 
@@ -173,7 +173,7 @@ mod tests {
 
     fn open(engine: &Arc<dyn Engine>) -> Bucket {
         let name = "default".parse().expect("a name");
-        Bucket::open(BucketId(0), name, BucketPolicy::durable(), Arc::clone(engine), 1).expect("a bucket")
+        Bucket::open(BucketId(0), name, BucketSpec::durable(), Arc::clone(engine), 1).expect("a bucket")
     }
 
     fn bucket() -> Bucket {

@@ -267,7 +267,7 @@ mod tests {
     use std::sync::Arc;
 
     use slipring_model::limits::SUBKEY_BYTES_MAX;
-    use slipring_model::{Actor, BucketId, BucketPolicy, Room};
+    use slipring_model::{Actor, BucketId, BucketSpec, Room};
     use slipring_service::{Cells, Context, Scope};
     use slipring_storage::{Engine, MemoryEngine};
 
@@ -294,7 +294,7 @@ mod tests {
     fn bucket() -> Bucket {
         let engine: Arc<dyn Engine> = Arc::new(MemoryEngine::new());
         let name = "default".parse().expect("a name");
-        Bucket::open(BucketId(0), name, BucketPolicy::durable(), engine, 1).expect("a bucket")
+        Bucket::open(BucketId(0), name, BucketSpec::durable(), engine, 1).expect("a bucket")
     }
 
     fn run(bucket: &Bucket, change: impl Fn(&mut Cells<'_>)) {

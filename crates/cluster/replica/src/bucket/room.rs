@@ -161,7 +161,7 @@ impl Bucket {
         let Difference { before, is_kept, was, is } = *difference;
         let has_value = is_kept && is.is_live;
         // On disk, a new record needs space of its own until compaction removes the old one, even with the same length.
-        let is_smaller = after < before || self.policy.engine == EngineKind::Memory && growth == 0;
+        let is_smaller = after < before || self.spec.engine() == EngineKind::Memory && growth == 0;
         let expires_earlier = is.end.unwrap_or(u64::MAX) < was.end.unwrap_or(u64::MAX);
         let size = |is_live: bool, bytes: usize| if is_live { (key.len() + bytes) as i64 } else { 0 };
         demand.added += growth as u64;
@@ -194,7 +194,7 @@ impl Bucket {
 
     /// Whether deletions still have their share of the room after a consumer has added some bytes.
     fn has_room_for_consumer(&self, added: u64) -> bool {
-        if self.policy.engine == EngineKind::Memory {
+        if self.spec.engine() == EngineKind::Memory {
             return self.engine.room_for_copy(added) == Room::Ample;
         }
         let kept = self.engine.space().reserve / DELETION_SHARE;
@@ -209,7 +209,7 @@ impl Bucket {
         room: Room,
         others: Room,
     ) -> Result<(), Error> {
-        let is_in_memory = self.policy.engine == EngineKind::Memory;
+        let is_in_memory = self.spec.engine() == EngineKind::Memory;
         let may_use_reserve = demand.frees_space(purpose)
             || purpose == Purpose::Consume && self.has_room_for_consumer(demand.added);
         match (room.max(others), may_use_reserve) {
@@ -234,7 +234,7 @@ mod tests {
     use std::sync::Arc;
 
     use slipring_model::bucket::OnFull;
-    use slipring_model::{Actor, BucketId, BucketPolicy, PartitionId, Position};
+    use slipring_model::{Actor, BucketId, BucketSpec, PartitionId, Position};
     use slipring_service::{Cells, Context};
     use slipring_storage::faults::FaultyEngine;
     use slipring_storage::{Engine, MemoryEngine};
@@ -242,8 +242,8 @@ mod tests {
     use super::super::{CellAddress, Refusal};
     use super::*;
 
-    fn open(engine: Arc<dyn Engine>, policy: BucketPolicy) -> Bucket {
-        Bucket::open(BucketId(0), "default".parse().expect("a name"), policy, engine, 1).expect("a bucket")
+    fn open(engine: Arc<dyn Engine>, spec: BucketSpec) -> Bucket {
+        Bucket::open(BucketId(0), "default".parse().expect("a name"), spec, engine, 1).expect("a bucket")
     }
 
     /// Runs a change as an actor. Returns the new cell, or the error kind if the change is refused.
@@ -269,7 +269,7 @@ mod tests {
     #[test]
     fn scarce_room_allows_deletions_and_spent_room_allows_none() {
         let disk = FaultyEngine::new();
-        let bucket = open(Arc::new(disk.clone()), BucketPolicy::durable());
+        let bucket = open(Arc::new(disk.clone()), BucketSpec::durable());
         let here = |room, change: &dyn Fn(&mut Cells<'_>)| {
             disk.set_room(room);
             let here = run(&bucket, b"a", Room::Ample, change);
@@ -295,12 +295,12 @@ mod tests {
 
     #[test]
     fn scarce_room_refuses_copies_but_accepts_tombstones() {
-        let source = open(Arc::new(MemoryEngine::new()), BucketPolicy::cache());
+        let source = open(Arc::new(MemoryEngine::new()), BucketSpec::cache());
         let put =
             run(&source, b"a", Room::Ample, |cells| cells.put("value", None)).expect("put").expect("a cell");
         let gone = run(&source, b"a", Room::Ample, |cells| cells.remove()).expect("removed").expect("a cell");
         let disk = FaultyEngine::new();
-        let bucket = open(Arc::new(disk.clone()), BucketPolicy::durable());
+        let bucket = open(Arc::new(disk.clone()), BucketSpec::durable());
         let merge = |position, cell: &[u8]| match bucket.merge(Position(position), b"a", cell, 1) {
             Ok(()) => Ok(()),
             Err(Refusal::Failed(error)) => Err(error.kind),
@@ -318,7 +318,7 @@ mod tests {
     #[test]
     fn refused_write_leaves_no_buffer() {
         let disk = FaultyEngine::new();
-        let bucket = open(Arc::new(disk.clone()), BucketPolicy::durable());
+        let bucket = open(Arc::new(disk.clone()), BucketSpec::durable());
         disk.set_room(Room::Scarce);
         assert_eq!(run(&bucket, b"a", Room::Ample, |cells| cells.put(vec![0; 100_000], None)), FULL);
         assert_eq!(bucket.partition(Position(0)).scratch.capacity(), 0);
@@ -327,7 +327,7 @@ mod tests {
     #[test]
     fn full_memory_accepts_values_that_do_not_grow() {
         let engine = Arc::new(MemoryEngine::new());
-        let bucket = open(engine.clone(), BucketPolicy { on_full: OnFull::Refuse, ..BucketPolicy::cache() });
+        let bucket = open(engine.clone(), BucketSpec::cache().with_on_full(OnFull::Refuse));
         let put = |key: &[u8], value: &'static str| {
             run(&bucket, key, Room::Ample, |cells| cells.put(value, None)).is_ok()
         };

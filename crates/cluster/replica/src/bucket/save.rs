@@ -3,7 +3,6 @@
 use std::ops::RangeInclusive;
 
 use bytes::Bytes;
-use slipring_model::bucket::OnConflict;
 use slipring_model::limits::{SCAN_PIECE_BYTES, SCAN_PIECE_RECORDS, TRANSACTION_BYTES_MAX};
 use slipring_model::{Error, ErrorKind, Position, record_name};
 use slipring_service::{Cell, SavedRecord};
@@ -72,7 +71,7 @@ impl Bucket {
     fn saved(&self, name: &[u8], cell: &Cell<'_>) -> SavedRecord {
         let mut record = SavedRecord::of(name, cell);
         // No client of such a bucket sees a loser, unless it is small and merges.
-        if self.policy.service == "kv" && self.policy.on_conflict != OnConflict::Siblings {
+        if self.spec.service() == "kv" && !self.spec.keeps_siblings() {
             if cell.value(0).is_none() {
                 record.writes.clear();
             }

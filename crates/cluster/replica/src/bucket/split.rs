@@ -39,7 +39,7 @@ mod tests {
     use std::collections::BTreeSet;
     use std::sync::Arc;
 
-    use slipring_model::{Actor, BucketId, BucketPolicy, Dot, Error, Position, Room};
+    use slipring_model::{Actor, BucketId, BucketSpec, Dot, Error, Position, Room};
     use slipring_service::{Cell, Context};
     use slipring_storage::MemoryEngine;
 
@@ -53,7 +53,7 @@ mod tests {
     fn bucket() -> Bucket {
         let name = "default".parse().expect("a name");
         let engine = Arc::new(MemoryEngine::new());
-        Bucket::open(BucketId(0), name, BucketPolicy::durable(), engine, 1).expect("a bucket")
+        Bucket::open(BucketId(0), name, BucketSpec::durable(), engine, 1).expect("a bucket")
     }
 
     /// Writes a key that expires at once. Returns its dot.

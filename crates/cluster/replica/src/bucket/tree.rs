@@ -128,7 +128,7 @@ mod tests {
 
     use bytes::Bytes;
     use proptest::prelude::*;
-    use slipring_model::{Actor, BucketId, BucketPolicy, Room};
+    use slipring_model::{Actor, BucketId, BucketSpec, Room};
     use slipring_service::{Cells, Context, Scope};
     use slipring_storage::{Engine, MemoryEngine, Write};
 
@@ -140,7 +140,7 @@ mod tests {
 
     fn open(engine: &Arc<dyn Engine>) -> Bucket {
         let name = "default".parse().expect("a name");
-        Bucket::open(BucketId(0), name, BucketPolicy::durable(), Arc::clone(engine), 1).expect("a bucket")
+        Bucket::open(BucketId(0), name, BucketSpec::durable(), Arc::clone(engine), 1).expect("a bucket")
     }
 
     fn sums(bucket: &Bucket) -> [Sum; 2] {

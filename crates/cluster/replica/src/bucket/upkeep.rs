@@ -64,7 +64,7 @@ impl Bucket {
                 break;
             }
             let mut guard = lock(part);
-            guard.awaits_floor = self.policy.is_global() && guard.ends.is_due(times.drop_ms);
+            guard.awaits_floor = self.spec.is_global() && guard.ends.is_due(times.drop_ms);
             if guard.is_over || !guard.ends.is_due(times.now_ms) {
                 continue;
             }
@@ -86,7 +86,7 @@ impl Bucket {
 
     /// The time up to which values may go. Another cluster may have renewed a value, until the purge shows that its writes have arrived.
     fn safe_drop_ms(&self, partition: &Partition, drop_ms: u64) -> u64 {
-        match self.policy.is_global() && !Bug::ExpireBeforeDelivery.is_planted() {
+        match self.spec.is_global() && !Bug::ExpireBeforeDelivery.is_planted() {
             true => drop_ms.min(partition.floors.seen.expired_ms),
             false => drop_ms,
         }
@@ -233,7 +233,7 @@ impl Bucket {
 mod tests {
     use std::sync::Arc;
 
-    use slipring_model::{Actor, BucketId, BucketPolicy, Room};
+    use slipring_model::{Actor, BucketId, BucketSpec, Room};
     use slipring_service::{Cells, Context};
     use slipring_storage::{Engine, MemoryEngine};
 
@@ -246,7 +246,7 @@ mod tests {
 
     fn open(engine: &Arc<dyn Engine>) -> Bucket {
         let name = "default".parse().expect("a name");
-        Bucket::open(BucketId(0), name, BucketPolicy::durable(), Arc::clone(engine), BITS).expect("a bucket")
+        Bucket::open(BucketId(0), name, BucketSpec::durable(), Arc::clone(engine), BITS).expect("a bucket")
     }
 
     fn run(bucket: &Bucket, (at, key): (u64, &[u8]), change: impl FnOnce(&mut Cells<'_>)) {

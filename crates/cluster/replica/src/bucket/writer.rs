@@ -41,7 +41,7 @@ impl<'b> Writer<'b> {
         let _series = DiskSeries::begin();
         // In memory a batch saves nothing.
         let size =
-            if bucket.policy.engine == EngineKind::Disk { items.len().min(BATCH_CHANGES_MAX) } else { 1 };
+            if bucket.spec.engine() == EngineKind::Disk { items.len().min(BATCH_CHANGES_MAX) } else { 1 };
         let batch = (size > 1).then(|| Batch::with_room_for(size));
         let mut writer = Self { bucket, locked: Vec::with_capacity(size), batch };
         let (mut results, mut stored) = (Vec::with_capacity(items.len()), 0);
@@ -130,7 +130,7 @@ impl<'b> Writer<'b> {
 mod tests {
     use std::sync::Arc;
 
-    use slipring_model::{Actor, BucketId, BucketPolicy, Room};
+    use slipring_model::{Actor, BucketId, BucketSpec, Room};
     use slipring_storage::Engine;
     use slipring_storage::faults::FaultyEngine;
 
@@ -138,7 +138,7 @@ mod tests {
 
     fn bucket(engine: impl Engine) -> Bucket {
         let name = "default".parse().expect("a name");
-        Bucket::open(BucketId(0), name, BucketPolicy::durable(), Arc::new(engine), 4).expect("a bucket")
+        Bucket::open(BucketId(0), name, BucketSpec::durable(), Arc::new(engine), 4).expect("a bucket")
     }
 
     /// Adds one to each key. Returns the numbers before, or `None` for a failure.

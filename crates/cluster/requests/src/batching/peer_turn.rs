@@ -17,8 +17,10 @@ use crate::batching::list::{Kind, List, Lists};
 use crate::batching::start::{self, can_share};
 use crate::call::CallOptions;
 use crate::failure::unknown_bucket;
-use crate::in_flight::{Nodes, Origin, Work};
+use crate::in_flight::{Nodes, Origin, Terms};
 use crate::operation::forwarder::Forwarder;
+use crate::operation::services::Reader;
+use crate::operation::together::Together;
 use crate::requests::Requests;
 use crate::target::Target;
 use slipring_traces::Trace;
@@ -35,8 +37,15 @@ struct Joining<'a> {
     target: Target<'a>,
     options: &'a CallOptions,
     began: Moment,
-    /// Whether the request is small, and has no acknowledgements and no trace of its own.
-    is_usual: bool,
+    trace: Option<TraceContext>,
+    bytes: usize,
+}
+
+/// The content of a forwarded request.
+#[derive(Clone, Copy)]
+enum Payload {
+    Request,
+    Transaction,
 }
 
 impl PeerTurn {
@@ -56,7 +65,14 @@ impl PeerTurn {
 
     /// Coordinates the requests that a peer has forwarded together with the id `id`.
     pub fn coordinate_many(&mut self, from: NodeId, id: u64, many: &ExecuteMany) {
-        if let Err(refusal) = self.accept_many((from, id), many) {
+        if let Err(refusal) = self.accept_many(from, id, many, Payload::Request) {
+            self.requests.local.peering.answer(from, id, refusal);
+        }
+    }
+
+    /// As [`PeerTurn::coordinate_many`], where each request is a transaction.
+    pub fn coordinate_transactions(&mut self, from: NodeId, id: u64, many: &ExecuteMany) {
+        if let Err(refusal) = self.accept_many(from, id, many, Payload::Transaction) {
             self.requests.local.peering.answer(from, id, refusal);
         }
     }
@@ -78,7 +94,7 @@ impl PeerTurn {
         requests.local.peering.check_may_serve()?;
         let (view, began) = (requests.local.view(), requests.local.now());
         let bucket = view.bucket(execute.bucket).ok_or_else(unknown_bucket)?;
-        let reader = requests.services.reader(&bucket.bucket.policy.service).map_err(no_service)?;
+        let reader = requests.services.reader(bucket.bucket.spec.service()).map_err(no_service)?;
         let target = Target::of(&view, execute.bucket, Position::of(&execute.key))?;
         let (read_acks, write_acks) = (wish(execute.read_acks), wish(execute.write_acks));
         let options = CallOptions {
@@ -86,24 +102,20 @@ impl PeerTurn {
             write_acks,
             ..options(&requests, execute.deadline_ms, execute.deadline, began)?
         };
-        let is_usual = is_small(&execute.request) && read_acks.or(write_acks).is_none() && trace.is_none();
-        let operation = if execute.is_transaction {
-            Some(requests.services.read_transaction(reader, &execute.request, forwarder)?)
-        } else {
-            let joining = &mut Joining { turn: self, target, options: &options, began, is_usual };
-            reader.read_into(joining, (execute.key, execute.request), forwarder.clone())?
-        };
-        if let Some(operation) = operation {
-            self.start_alone(Work {
-                trace: Trace::new(trace),
-                ..requests.work(target, operation, options, began)
-            });
-        }
-        Ok(())
+        let payload = if execute.is_transaction { Payload::Transaction } else { Payload::Request };
+        let joining =
+            Joining { turn: self, target, options: &options, began, trace, bytes: execute.request.len() };
+        Ok(joining.accept(reader, payload, execute.key, execute.request, forwarder)?)
     }
 
     /// An error applies to all requests, and none of them has started.
-    fn accept_many(&mut self, (from, id): (NodeId, u64), many: &ExecuteMany) -> Result<(), Reply> {
+    fn accept_many(
+        &mut self,
+        from: NodeId,
+        id: u64,
+        many: &ExecuteMany,
+        payload: Payload,
+    ) -> Result<(), Reply> {
         let requests = Arc::clone(&self.requests);
         let invalid =
             || Error::new(ErrorKind::Invalid, "a peer sent an invalid list of requests; nothing was done");
@@ -112,42 +124,83 @@ impl PeerTurn {
         let (view, began) = (requests.local.view(), requests.local.now());
         let options = options(&requests, many.deadline_ms, many.deadline, began)?;
         let bucket = view.bucket(many.bucket).ok_or_else(unknown_bucket)?;
-        let reader = requests.services.reader(&bucket.bucket.policy.service).map_err(no_service)?;
+        let reader = requests.services.reader(bucket.bucket.spec.service()).map_err(no_service)?;
         self.batches.expect(rows.len());
         for (forwarder, [key, request]) in Forwarder::of_batch(from, id, rows.len()).zip(rows) {
             let target = Target::within(&view, bucket, Position::of(key));
             let joining =
-                &mut Joining { turn: self, target, options: &options, began, is_usual: is_small(request) };
-            let request: (Bytes, Bytes) = (many.requests.share(key), many.requests.share(request));
-            match reader.read_into(joining, request, forwarder.clone()) {
-                Ok(None) => {}
-                Ok(Some(operation)) => self.start_alone(requests.work(target, operation, options, began)),
-                Err(error) => forwarder.refuse(error, &requests.local.peering),
+                Joining { turn: self, target, options: &options, began, trace: None, bytes: request.len() };
+            let key = many.requests.share(key);
+            if let Err(error) = joining.accept(reader, payload, key, many.requests.share(request), &forwarder)
+            {
+                forwarder.refuse(error, &requests.local.peering);
             }
         }
         Ok(())
     }
+}
 
-    fn start_alone(&mut self, mut work: Work) {
-        work.terms.origin = Origin::Peer;
-        self.run();
-        self.requests.submit(work, Nodes::new(), None);
+impl Joining<'_> {
+    /// Decodes the request into a batch, or starts it after the earlier requests.
+    #[inline]
+    fn accept(
+        mut self,
+        reader: &dyn Reader,
+        payload: Payload,
+        key: Bytes,
+        request: Bytes,
+        forwarder: &Forwarder,
+    ) -> Result<(), Error> {
+        let operation = match payload {
+            Payload::Request => reader.read_into(&mut self, (key, request), forwarder.clone())?,
+            Payload::Transaction => {
+                let transaction =
+                    self.turn.requests.services.read_transaction(reader, &request, forwarder)?;
+                let terms = self.terms(Access::ReadModifyWrite).for_transaction(&transaction);
+                if transaction.fits_batch()
+                    && let Some(list) = self.join(terms, Kind::of::<Together>())
+                {
+                    list.push(|| transaction);
+                    return Ok(());
+                }
+                Some(Box::new(transaction) as _)
+            }
+        };
+        if let Some(operation) = operation {
+            let mut work = self.turn.requests.work(self.target, operation, *self.options, self.began);
+            work.terms.origin = Origin::Peer;
+            work.trace = Trace::new(self.trace);
+            self.turn.run();
+            self.turn.requests.submit(work, Nodes::new(), None);
+        }
+        Ok(())
+    }
+
+    fn terms(&self, access: Access) -> Terms {
+        let terms = self.turn.requests.terms(self.target.bucket.bucket.id, access, self.options, self.began);
+        Terms { origin: Origin::Peer, ..terms }
+    }
+
+    #[inline]
+    fn join(&mut self, terms: Terms, kind: Kind) -> Option<&mut dyn List> {
+        let Self { turn, target, options, .. } = self;
+        let is_usual = self.bytes <= limits::TURN_ITEM_BYTES_MAX
+            && options.read_acks.or(options.write_acks).is_none()
+            && self.trace.is_none();
+        if !is_usual || !can_share(*target, &terms) {
+            return None;
+        }
+        if turn.batches.len() >= limits::TURN_REQUESTS_MAX || turn.batches.conflicts(target.position, &terms)
+        {
+            turn.run();
+        }
+        start::join(&turn.requests, &mut turn.batches, *target, terms, kind)
     }
 }
 
 impl Lists for Joining<'_> {
     fn choose(&mut self, access: Access, kind: Kind) -> Option<&mut dyn List> {
-        let Self { turn, target, options, began, is_usual } = self;
-        if !*is_usual || !can_share(*target, access) {
-            return None;
-        }
-        let mut terms = turn.requests.terms(target.bucket.bucket.id, access, options, *began);
-        terms.origin = Origin::Peer;
-        if turn.batches.len() >= limits::TURN_REQUESTS_MAX || turn.batches.conflicts(target.position, &terms)
-        {
-            turn.run();
-        }
-        start::join(&turn.requests, &mut turn.batches, *target, (terms, kind))
+        self.join(self.terms(access), kind)
     }
 }
 
@@ -165,10 +218,6 @@ fn options(
     let sent = Duration::from_millis(sent_ms.into());
     let left = deadline.map_or(sent, |deadline| deadline.since(now).min(sent));
     Ok(CallOptions { deadline: Some(left), stays_here: true, ..CallOptions::default() })
-}
-
-fn is_small(request: &[u8]) -> bool {
-    request.len() <= limits::TURN_ITEM_BYTES_MAX
 }
 
 fn no_service(error: Error) -> Reply {

@@ -6,14 +6,15 @@
 
 use std::sync::Arc;
 
-use slipring_model::{Error, Mutant, NodeId, Position};
+use slipring_model::{Error, Mutant, NodeId};
 use slipring_replica::transaction;
 use slipring_service::{Access, Context, Scope, digest_of, with_cell};
 use slipring_wire::{DigestMany, Message, Packer, Request};
 
 use super::write;
-use crate::batching::batch::{Batch, Reads};
+use crate::batching::batch::{Batch, Digest, Reads};
 use crate::batching::members::Members;
+use crate::batching::read_set::ReadSet;
 use crate::failure::too_few;
 use crate::in_flight::Nodes;
 use crate::operation::Operation;
@@ -24,47 +25,102 @@ use slipring_clients::counted;
 /// The largest quorum of the reads that can form a batch.
 pub(super) const QUORUM_MAX: u8 = 2;
 
-/// The digest of a cell. `None` if the replica has never seen the key.
-type Digest = Option<u64>;
-
 /// Starts requests that begin with a read, with the replicas of `target`.
-pub(super) fn start(requests: &Arc<Requests>, target: Target<'_>, members: Members) {
-    let (local, epoch) = (&requests.local, target.view.epoch());
-    match (target.place.quorum.r, members.terms.access) {
-        (QUORUM_MAX, _) => {}
-        (_, Access::Read) => return answer(requests, members, epoch, None),
-        _ => return write::start(requests, target, members),
+pub(super) fn start(requests: &Arc<Requests>, target: Target<'_>, mut members: Members) {
+    let local = &requests.local;
+    let epoch = target.view.epoch();
+    if target.place.quorum.r < QUORUM_MAX {
+        if members.terms.access == Access::Read {
+            return answer(requests, members, epoch, None);
+        }
+        if members.terms.is_transaction && target.place.alone().is_none() {
+            widen(requests, target, &mut members);
+        }
+        return write::start(requests, target, members);
     }
     let mut others = target.place.others(local.me).filter(|node| local.peering.is_reachable(*node));
     let Some(to) = others.next() else { return requests.submit_each(members) };
-    let mut keys = Packer::with_room_for(members.len());
-    (0..members.len()).filter_map(|index| members.operations.key(index)).for_each(|key| keys.push(key));
-    let message = DigestMany { bucket: members.terms.bucket, epoch, keys: keys.finish() };
-    let (count, deadline, own) = (members.len(), members.terms.deadline, own_digests(target, &members));
-    let (asked, spare) = (Nodes::from_slice(&[to]), others.next());
-    let reads = Reads { members, own, message: message.clone(), asked, spare };
-    let id = requests.batches.insert_for(count, Batch::Reads(reads), deadline);
-
-    requests.batches.arm_hedge(id, local.now().after(local.timeouts.hedge));
-    ask(requests, id, to, message);
-}
-
-/// The digests of this node before changes that read first. Later ones would differ for a key that many clients change.
-fn own_digests(target: Target<'_>, members: &Members) -> Vec<Result<Digest, Error>> {
-    if members.terms.access == Access::Read {
-        return Vec::new();
-    }
-    let (bucket, header) = (&target.bucket.bucket, Scope::default());
-    bucket.prefetch(&members.positions);
-    let digest = |(index, position): (usize, &Position)| {
-        let key = members.operations.key(index).expect("no request leaves a batch before its start");
-        transaction::digest(bucket, *position, key, &header)
+    let mut rows = Packer::with_room_for(members.len());
+    let own = if members.terms.is_transaction {
+        pack_read_sets(requests, target, &mut members, &mut rows)
+    } else {
+        pack_keys(target, &members, &mut rows)
     };
-    members.positions.iter().enumerate().map(digest).collect()
+    let message = DigestMany { bucket: members.terms.bucket, epoch, keys: rows.finish() };
+    let count = members.len();
+    let deadline = members.terms.deadline;
+    let reads = Reads { members, own, message, asked: Nodes::from_slice(&[to]), spare: others.next() };
+    let request = request_of(&reads);
+    let id = requests.batches.insert_for(count, Batch::Reads(reads), deadline);
+    requests.batches.arm_hedge(id, local.now().after(local.timeouts.hedge));
+    ask(requests, id, to, request);
 }
 
-fn ask(requests: &Arc<Requests>, id: u64, to: NodeId, message: DigestMany) {
-    if !requests.local.peering.send(to, Message::request(id, Request::DigestMany(message))) {
+/// Lets transactions use all members of the keys that they may delete, so that they remove only what they have seen.
+fn widen(requests: &Requests, target: Target<'_>, members: &mut Members) {
+    let bucket = &target.bucket.bucket;
+    let now_ms = requests.local.peering.time.agreed_ms();
+    for index in 0..members.len() {
+        let transaction = members.operations.get(index).and_then(|operation| operation.together());
+        if let Some(on_demand) = transaction.and_then(|transaction| transaction.on_demand.as_mut()) {
+            on_demand.uses.widen(bucket, now_ms);
+        }
+    }
+}
+
+/// Adds a row for each key. For changes, returns this node's digests. Later ones would differ for a key that many clients change.
+fn pack_keys(target: Target<'_>, members: &Members, rows: &mut Packer<1>) -> Vec<Option<Digest>> {
+    let bucket = &target.bucket.bucket;
+    let mut own = Vec::new();
+    if !members.terms.is_read {
+        bucket.prefetch(&members.positions);
+        own.reserve(members.len());
+    }
+    for (index, position) in members.positions.iter().enumerate() {
+        let key = members.operations.key(index).expect("no request leaves a batch before its start");
+        rows.push(key);
+        if !members.terms.is_read {
+            own.push(transaction::digest(bucket, *position, key, &Scope::default()).ok());
+        }
+    }
+    own
+}
+
+/// As [`pack_keys`], for transactions.
+fn pack_read_sets(
+    requests: &Requests,
+    target: Target<'_>,
+    members: &mut Members,
+    rows: &mut Packer<1>,
+) -> Vec<Option<Digest>> {
+    let bucket = &target.bucket.bucket;
+    let now_ms = requests.local.peering.time.agreed_ms();
+    let mut own = Vec::with_capacity(members.len());
+    bucket.prefetch(&members.positions);
+    for (index, position) in members.positions.iter().enumerate() {
+        let transaction = members.operations.get(index).and_then(|operation| operation.together());
+        let set = transaction.and_then(|transaction| ReadSet::of(transaction, bucket, now_ms));
+        rows.push_with(|row| {
+            if let Some(set) = &set {
+                postcard::to_io(set, row).expect("a read set is plain data");
+            }
+        });
+        own.push(set.and_then(|set| set.digest(bucket, *position)).map(Some));
+    }
+    own
+}
+
+fn request_of(reads: &Reads) -> Request {
+    let message = reads.message.clone();
+    if reads.members.terms.is_transaction {
+        Request::DigestScopes(message)
+    } else {
+        Request::DigestMany(message)
+    }
+}
+
+fn ask(requests: &Arc<Requests>, id: u64, to: NodeId, request: Request) {
+    if !requests.local.peering.send(to, Message::request(id, request)) {
         split(requests, id);
     }
 }
@@ -74,7 +130,7 @@ pub(crate) fn hedge(requests: &Arc<Requests>, id: u64) {
     let spare = requests.batches.with(id, |batch| {
         let Batch::Reads(reads) = batch else { return (None, false) };
         reads.asked.extend(reads.spare);
-        (reads.spare.take().map(|to| (to, reads.message.clone())), false)
+        (reads.spare.take().map(|to| (to, request_of(reads))), false)
     });
     if let Some((Some((to, message)), _)) = spare {
         ask(requests, id, to, message);
@@ -115,7 +171,7 @@ pub(crate) fn digested(requests: &Arc<Requests>, id: u64, digests: &[Digest]) {
         return requests.submit_each(members);
     };
     for (index, (own, theirs)) in own.into_iter().zip(digests).enumerate() {
-        if own != Ok(*theirs) && !Mutant::ChangeWithoutQuorum.is_planted() {
+        if own != Some(*theirs) && !Mutant::ChangeWithoutQuorum.is_planted() {
             requests.submit_member(&mut members, index);
         }
     }
@@ -127,7 +183,7 @@ fn answer(requests: &Arc<Requests>, mut members: Members, epoch: u64, digests: O
     let (view, bucket) = (requests.local.view(), members.terms.bucket);
     let Some(known) = view.bucket(bucket) else { return requests.submit_each(members) };
     known.bucket.prefetch(&members.positions);
-    let context = requests.local.context(&known.bucket.policy);
+    let context = requests.local.context(&known.bucket.spec);
     for index in 0..members.len() {
         let Some((position, operation)) = members.positions.get(index).zip(members.operations.get(index))
         else {

@@ -8,6 +8,7 @@ use slipring_replica::{Refusal, Waiter, Writer, transaction};
 use slipring_service::Scope;
 use slipring_wire::{Ack, BatchRequest, DigestMany, Reply, StoreMany};
 
+use crate::batching::read_set::ReadSet;
 use crate::copies::{Copies, check_fence, held, refused};
 
 /// The most bytes of winning cells in one reply. The coordinator asks for further ones alone.
@@ -19,6 +20,7 @@ impl Copies {
         self.local.stores.budget.serves();
         let reply =
             self.local.peering.check_may_serve().map_err(Refusal::from).and_then(|()| match request {
+                BatchRequest::DigestScopes(request) => self.digest_read_sets(request).map(Some),
                 BatchRequest::Digest(request) => self.digest_many(request).map(Some),
                 BatchRequest::Store(request) => self.store_many((from, id), request),
             });
@@ -39,6 +41,23 @@ impl Copies {
         }
         let now = self.local.routing.load();
         positions.iter().try_for_each(|at| check_fence(&now, *bucket, *at, *epoch))?;
+        Ok(Reply::DigestMany(digests))
+    }
+
+    /// A row gets no digest if it is empty, or if one of its whole keys differs.
+    fn digest_read_sets(&self, DigestMany { bucket, epoch, keys }: &DigestMany) -> Result<Reply, Refusal> {
+        let view = self.local.view();
+        let rows = keys.rows().ok_or_else(malformed)?;
+        let mut digests = vec![None; rows.len()];
+        for ([row], digest) in rows.into_iter().zip(&mut digests).filter(|([row], _)| !row.is_empty()) {
+            let set: ReadSet = postcard::from_bytes(row).map_err(|_| malformed())?;
+            let position = Position::of(&set.key);
+            let copy = &held(&view, *bucket, position)?.bucket;
+            if set.has_equal_keys(copy, position) {
+                *digest = set.digest(copy, position);
+            }
+            check_fence(&self.local.routing.load(), *bucket, position, *epoch)?;
+        }
         Ok(Reply::DigestMany(digests))
     }
 
@@ -79,7 +98,7 @@ impl Copies {
             return Ok((!must_wait).then_some(Reply::Stored));
         }
         let reply = Reply::Acks(results.into_iter().map(|result| self.ack(result)).collect());
-        if known.bucket.policy.durability != Durability::Fsync {
+        if known.bucket.spec.durability() != Durability::Fsync {
             return Ok(Some(reply));
         }
         // The answers must stay as they are now. If the cells came again, a later write could overtake one that readers have seen.

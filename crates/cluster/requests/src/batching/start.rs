@@ -13,13 +13,17 @@ use crate::in_flight::Terms;
 use crate::requests::Requests;
 use crate::target::Target;
 
-/// Whether requests with this access to a key can form a batch.
+/// The protocol level from which the messages of a batch can carry transactions.
+const TRANSACTIONS_LEVEL: u8 = 13;
+
+/// Whether requests with these terms can form a batch.
 #[inline]
-pub(crate) fn can_share(Target { bucket, place, .. }: Target<'_>, access: Access) -> bool {
+pub(crate) fn can_share(Target { view, bucket, place, .. }: Target<'_>, terms: &Terms) -> bool {
+    let access = terms.access;
     // The only copy has no message that could bring the cell to the next replicas while the write waits for its sync.
-    let waits_alone = || bucket.bucket.policy.durability == Durability::Fsync && place.alone().is_some();
+    let waits_alone = || bucket.bucket.spec.durability() == Durability::Fsync && place.alone().is_some();
     place.next.is_none()
-        && !bucket.bucket.policy.is_strong()
+        && (!terms.is_transaction || view.level >= TRANSACTIONS_LEVEL)
         && (access == Access::BlindWrite || place.quorum.r <= read::QUORUM_MAX)
         && (access == Access::Read || !waits_alone())
 }
@@ -30,12 +34,11 @@ pub(crate) fn join<'g>(
     requests: &Requests,
     batches: &'g mut Forming,
     Target { view, bucket, place, position }: Target<'_>,
-    (terms, kind): (Terms, Kind),
+    terms: Terms,
+    kind: Kind,
 ) -> Option<&'g mut dyn List> {
-    let (candidate, me) = (
-        Candidate { terms, kind, position, replica_set: place.replica_set, epoch: view.epoch() },
-        &requests.local.me,
-    );
+    let candidate = Candidate { terms, kind, position, replica_set: place.replica_set, epoch: view.epoch() };
+    let me = &requests.local.me;
     let first_choice = if terms.is_free && place.mine.is_some() { me } else { place.replicas.first()? };
     // If that node coordinates a batch already, its health was checked a moment ago.
     let number = batches.find(&candidate, first_choice).or_else(|| {
@@ -60,8 +63,7 @@ pub(crate) fn start(requests: &Arc<Requests>, batches: &mut Forming) {
     let (view, me) = (requests.local.view(), requests.local.me);
     requests.local.stores.budget.serves();
     // Only writes on this node can wait for the disk, so they start last.
-    for batch in batches.drain(|batch| batch.members.terms.access != Access::Read && batch.coordinator == me)
-    {
+    for batch in batches.drain(|batch| !batch.members.terms.is_read && batch.coordinator == me) {
         let Formed { mut members, coordinator, epoch, .. } = batch;
         let first = members.positions.first().filter(|_| epoch == view.epoch() && !requests.is_full());
         let Some(target) = first.and_then(|at| Target::of(&view, members.terms.bucket, *at).ok()) else {

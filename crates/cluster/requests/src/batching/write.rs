@@ -16,8 +16,10 @@ use slipring_wire::{Ack, Message, Packed, Packer, Reply, Request, StoreMany};
 
 use crate::batching::batch::{Batch, Row, Writes};
 use crate::batching::members::Members;
+use crate::execution::Demands;
 use crate::in_flight::{Entry, Overwrite, WriteEntry};
 use crate::local_node::arrival::Arrival;
+use crate::on_demand::TimeSlice;
 use crate::requests::Requests;
 use crate::target::Target;
 use crate::write::{is_ordered, settled};
@@ -27,13 +29,14 @@ type Applied = Result<Option<Executed<Result<(), Error>>>, Refusal>;
 
 /// Starts writes with the replicas of `target`, in order. Those that need a quorum read have had it.
 pub(super) fn start(requests: &Arc<Requests>, target: Target<'_>, mut members: Members) {
-    let (peering, policy) = (&requests.local.peering, &target.bucket.bucket.policy);
+    let (peering, spec) = (&requests.local.peering, &target.bucket.bucket.spec);
     let (quorums, is_alone) = (target.place.write_quorums(None), target.place.alone().is_some());
     if !quorums.is_met(|node| peering.is_reachable(node) && peering.takes_more(node)) {
         return requests.submit_each(members);
     }
     let (results, mut rows, mut cells) = apply(requests, target, &mut members);
-    let is_ordered = is_ordered(members.terms.access, policy, &quorums);
+    let is_ordered = is_ordered(members.terms.access, spec, &quorums);
+    let mut postponed = Vec::new();
     let mut in_message = rows.iter_mut().peekable();
     for (index, applied) in results.into_iter().enumerate() {
         let Some(executed) = applied.transpose() else { continue };
@@ -46,6 +49,7 @@ pub(super) fn start(requests: &Arc<Requests>, target: Target<'_>, mut members: M
             (Err(Refusal::Failed(error)), _) if is_alone && !members.terms.stays_here => {
                 requests.answer_member(&mut members, index, Err(error));
             }
+            (Err(Refusal::Stale), _) if members.terms.is_transaction => postponed.extend(members.take(index)),
             (executed, _) => {
                 let Some(work) = members.take(index) else { continue };
                 requests.replicate(target.at(work.position), work, executed);
@@ -63,6 +67,10 @@ pub(super) fn start(requests: &Arc<Requests>, target: Target<'_>, mut members: M
     if !rows.is_empty() {
         launch(requests, target, (members, rows, cells), quorums);
     }
+    // These may run for long, so the other writes are answered or sent first.
+    for work in postponed {
+        requests.start_transaction(target.at(work.position), work);
+    }
 }
 
 /// Runs all writes on this node's copies. Also returns the small cells for the other replicas, each with its row.
@@ -77,20 +85,36 @@ fn apply(
     let room = if target.place.alone().is_some() { 0 } else { positions.len() };
     let (mut rows, mut cells) = (Vec::with_capacity(room), Packer::with_room_for(room));
     let items = positions.iter().enumerate().map(|(index, position)| (*position, index));
+    let is_alone = target.place.alone().is_some();
+    let demands = Demands { is_alone, write_acks: None, deadline: terms.deadline };
+    let time_slice = if positions.len() == 1 { TimeSlice::Extensible } else { TimeSlice::Fixed };
+    let mut has_postponed = false;
     let results = Writer::change_all(bucket, items, |writer, position, index| {
         let Some(operation) = operations.get(index) else { return Ok(None) };
-        let keep = |key: &[u8], cell: &[u8]| {
+        // The only copy keeps the order of a pipeline, so no write overtakes a postponed one.
+        if has_postponed {
+            return Err(Refusal::Stale);
+        }
+        let pack = |key: &[u8], cell: &[u8]| {
             if cell.len() > limits::TURN_ITEM_BYTES_MAX {
-                return Some(Bytes::copy_from_slice(cell));
+                return false;
             }
             rows.push(Row { index, overwrite: None });
             cells.push(key);
             cells.push(cell);
-            None
+            true
         };
-        requests
-            .execute_with(writer, (target.at(position), &arrival), (operation, terms.deadline), keep)
-            .map(Some)
+        let executed = requests.execute_with(
+            writer,
+            target.at(position),
+            &arrival,
+            operation,
+            demands,
+            time_slice,
+            pack,
+        );
+        has_postponed = is_alone && terms.is_transaction && matches!(executed, Err(Refusal::Stale));
+        executed.map(Some)
     });
     (results, rows, cells.finish())
 }
@@ -108,7 +132,7 @@ fn launch(
     let is_overwrite = rows.iter().any(|row| row.overwrite.is_some());
     let message = StoreMany { bucket: bucket.id, epoch: target.view.epoch(), is_overwrite, cells };
     let (machine, asked) = (WriteCoordinator::new(me, quorums), target.place.others(me).collect());
-    let (deadline, waits_for_sync) = (members.terms.deadline, bucket.policy.durability == Durability::Fsync);
+    let (deadline, waits_for_sync) = (members.terms.deadline, bucket.spec.durability() == Durability::Fsync);
     let writes = Writes {
         machine,
         message,
@@ -152,7 +176,9 @@ pub(crate) fn drive(requests: &Arc<Requests>, id: u64, input: WriteInput) {
                 }
             }
             WriteEffect::StoreHint { intended } => {
-                keys(&message).for_each(|key| requests.hints.keep(intended, message.bucket, &key));
+                for [key, cell] in rows_of(&message.cells) {
+                    requests.keep_hints(intended, message.bucket, key, cell);
+                }
             }
             WriteEffect::Settle(outcome) => {
                 let Some(mut members) = members.take() else { continue };
@@ -237,10 +263,6 @@ pub(crate) fn split(requests: &Requests, id: u64) -> Vec<u64> {
     let Some((Some(ids), _)) = ids else { return Vec::new() };
     requests.batches.count_once(id);
     ids
-}
-
-fn keys(message: &StoreMany) -> impl Iterator<Item = Bytes> {
-    rows_of(&message.cells).into_iter().map(|[key, _]| Bytes::copy_from_slice(key))
 }
 
 fn rows_of(cells: &Packed<2>) -> Vec<[&[u8]; 2]> {

@@ -39,18 +39,18 @@ const REPAIRS_MAX: usize = 4;
 const SUMMARY_TIMEOUTS: u32 = 60;
 
 /// The keys of which a request needs all cells.
-struct WholeKeys {
-    headers: Vec<Bytes>,
+pub(crate) struct WholeKeys {
+    pub(crate) headers: Vec<Bytes>,
     /// Present if the request needs their indexes.
-    indexer: Option<Indexer>,
+    pub(crate) indexer: Option<Indexer>,
     /// Present if it needs their order.
     rules: Option<&'static dyn Rules>,
     /// Whether it also uses other keys.
-    has_others: bool,
+    pub(crate) has_others: bool,
 }
 
 impl WholeKeys {
-    fn of(transaction: &mut Together, bucket: &Bucket, now_ms: u64) -> Option<Self> {
+    pub(crate) fn of(transaction: &mut Together, bucket: &Bucket, now_ms: u64) -> Option<Self> {
         if let Some((_, rules)) = transaction.steps.first()?.query() {
             let has_others = transaction.scope().names.iter().any(|name| !record_name::is_cell(name));
             return Some(Self {
@@ -72,7 +72,7 @@ impl WholeKeys {
 impl Requests {
     /// Starts the comparison of the whole keys of a request. Returns the request if it has none.
     pub(crate) fn compare_first(self: &Arc<Self>, target: Target<'_>, mut work: Work) -> Option<Work> {
-        let now_ms = || self.local.context(&target.bucket.bucket.policy).now_ms;
+        let now_ms = || self.local.context(&target.bucket.bucket.spec).now_ms;
         let Some(keys) =
             work.operation.together().and_then(|all| WholeKeys::of(all, &target.bucket.bucket, now_ms()))
         else {
@@ -225,7 +225,14 @@ impl Requests {
         let read = async |scope: Scope| {
             let (done, result) = oneshot::channel();
             let operation = Box::new(Repair { key: key.clone(), scope, done: Some(done) });
-            let terms = Terms { access: Access::Read, stays_here: true, is_free: true, ..terms };
+            let terms = Terms {
+                access: Access::Read,
+                is_read: true,
+                is_transaction: false,
+                stays_here: true,
+                is_free: true,
+                ..terms
+            };
             self.submit(Work { read_acks, ..terms.work(Position::of(key), operation) }, Nodes::new(), None);
             result.await.unwrap_or_else(|_| Err(moving()))
         };

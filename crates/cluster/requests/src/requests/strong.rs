@@ -1,4 +1,4 @@
-//! Requests for strong buckets: the seam between this crate and the shards.
+//! One request or transaction for a shard: its encoding, and its run on the leader.
 //!
 //! This crate checks a request and knows its service. The shards bring it to its leader, and decide when it runs and when its
 //! client may hear of it.
@@ -9,49 +9,50 @@ use std::sync::Weak;
 use bytes::{Buf, Bytes};
 use serde::{Deserialize, Serialize};
 use slipring_clients::{Held, REQUEST_BYTES, Waiting};
-use slipring_model::{BucketId, BucketName, Error, ErrorKind, Moment, Position, limits};
+use slipring_model::{BucketId, BucketName, Error, ErrorKind, Position, limits};
 use slipring_replica::transaction::Step;
 use slipring_replica::{Bucket, Draft, Purpose, View};
 use slipring_service::{Access, Cells, Context};
 use slipring_traces::Trace;
-use smallvec::{SmallVec, smallvec};
 
 use crate::call::CallOptions;
 use crate::execution::contain;
 use crate::failure::with_service;
 use crate::on_demand::run_steps;
 use crate::operation::events::Events;
-use crate::operation::{Channel, Operation, Recipient, after_run};
+use crate::operation::{Channel, Operation, Recipient, Steps, after_run};
 use crate::requests::Requests;
-use crate::target::Target;
+use crate::requests::pipeline::ShardRouter;
 
 /// So many steps take some milliseconds.
 const MANY_STEPS: usize = 1000;
 /// The protocol level from which every leader counts TTLs on the clock of its shard, so that the nodes' clocks may disagree.
 pub(crate) const SHARD_CLOCK_LEVEL: u8 = 13;
 
-/// Brings requests to the leaders of shards.
-pub trait ShardRouter: Send + Sync {
-    /// Takes a request, and answers it by its deadline. With `is_local`, this node's own replica may answer a read.
-    fn submit(&self, at: (BucketId, Position), request: ShardRequest, deadline: Moment, is_local: bool);
-}
-
 /// One request or transaction for a shard.
+#[derive(Default)]
 pub struct ShardRequest {
-    steps: SmallVec<[Box<dyn Operation>; 1]>,
+    steps: Steps,
     /// Absent for a single request on the header of a key.
-    together: Option<Box<Together>>,
+    transaction: Option<Box<TransactionState>>,
     /// The events of requests that find their own keys.
     events: Events,
+    /// The error of its last run.
+    pub(crate) failure: Option<Error>,
+    /// Whether its client accepts a read of any replica.
+    accepts_stale: bool,
     _trace: Option<Box<Trace>>,
     /// The memory of a large request of a peer. The ports count the requests of this node.
     _held: Option<Held>,
 }
 
-struct Together {
+#[derive(Default)]
+struct TransactionState {
     conditions: Conditions,
     /// Gets the outcome of the whole.
     client: Option<Channel<()>>,
+    /// Why the leader could not decode it.
+    rejection: Option<Error>,
     _waiting: Option<Waiting>,
 }
 
@@ -98,7 +99,7 @@ impl Requests {
     /// Whether a bucket is strong.
     #[must_use]
     pub fn is_strong(&self, bucket: BucketId) -> bool {
-        self.local.routing.load().bucket(bucket).is_some_and(|known| known.bucket.policy.is_strong())
+        self.local.routing.load().bucket(bucket).is_some_and(|known| known.bucket.spec.is_strong())
     }
 
     /// Whether this node runs a service.
@@ -106,83 +107,89 @@ impl Requests {
     pub fn runs(&self, service: &str) -> bool {
         self.services.reader(service).is_ok()
     }
-
-    pub(crate) fn submit_strong(
-        &self,
-        target: Target<'_>,
-        mut request: ShardRequest,
-        options: &CallOptions,
-        began: Moment,
-    ) {
-        self.local.stores.budget.serves();
-        let bucket = target.bucket.bucket.id;
-        let deadline = self.terms(bucket, Access::Read, options, began).deadline;
-        request._trace = Trace::new(slipring_traces::current());
-        let is_guarded = request.together.as_ref().is_some_and(|all| !all.conditions.unchanged.is_empty());
-        let is_local = options.read_acks == Some(1) && request.is_read() && !is_guarded;
-        match self.shards.get().and_then(Weak::upgrade) {
-            Some(router) => router.submit((bucket, target.position), request, deadline, is_local),
-            None => request
-                .answer(self, Err(Error::unavailable("the node is starting or stopping; nothing was done"))),
-        }
-    }
 }
 
 impl ShardRequest {
+    #[inline]
     pub(crate) fn of(operation: Box<dyn Operation>) -> Self {
-        Self { steps: smallvec![operation], together: None, events: Events::new(), _trace: None, _held: None }
+        Self { steps: Steps::from_buf([operation]), ..Self::default() }
     }
 
-    pub(crate) fn together(
-        steps: Vec<Box<dyn Operation>>,
+    pub(crate) fn of_transaction(
+        steps: Steps,
         conditions: Conditions,
-        (client, waiting): (Option<Channel<()>>, Waiting),
+        client: Option<Channel<()>>,
+        waiting: Waiting,
     ) -> Self {
-        let together = Some(Box::new(Together { conditions, client, _waiting: Some(waiting) }));
-        Self { steps: steps.into(), together, events: Events::new(), _trace: None, _held: None }
+        let state = TransactionState { conditions, client, rejection: None, _waiting: Some(waiting) };
+        Self { steps, transaction: Some(Box::new(state)), ..Self::default() }
+    }
+
+    /// Keeps the place of a request in its pipeline, and fails when it runs.
+    pub(crate) fn rejected(error: Error) -> Self {
+        let state = TransactionState { rejection: Some(error), ..TransactionState::default() };
+        Self { transaction: Some(Box::new(state)), ..Self::default() }
+    }
+
+    /// Notes the options and the trace of its client.
+    #[inline]
+    pub(crate) fn set_options(&mut self, options: &CallOptions) {
+        self._trace = Trace::new(slipring_traces::current());
+        self.accepts_stale = options.read_acks == Some(1) && self.is_read();
+    }
+
+    /// Whether any replica may answer it from its own records.
+    #[must_use]
+    pub fn accepts_stale(&self) -> bool {
+        self.accepts_stale
+    }
+
+    /// Stores the outcome of its last run.
+    pub fn set_outcome(&mut self, outcome: Result<(), Error>) {
+        self.failure = outcome.err();
     }
 
     /// Decodes a request that a peer has forwarded.
     ///
     /// # Errors
     /// The bytes are invalid, this node does not run the service, or it has no memory for the request.
-    pub fn decode(requests: &Requests, mut bytes: Bytes) -> Result<Self, Error> {
-        let invalid = || Error::new(ErrorKind::Invalid, "a peer sent an invalid request; nothing was done");
+    pub(crate) fn decode(requests: &Requests, mut bytes: Bytes) -> Result<Self, Error> {
         let length = bytes.len();
-        let mut together = None;
-        if let conditions @ [_, ..] = &take_part(&mut bytes).ok_or_else(invalid)?[..] {
+        let mut transaction = None;
+        if let conditions @ [_, ..] = &take_part(&mut bytes).ok_or_else(invalid_request)?[..] {
             let (mut conditions, rest) =
-                postcard::take_from_bytes::<Conditions>(conditions).map_err(|_| invalid())?;
+                postcard::take_from_bytes::<Conditions>(conditions).map_err(|_| invalid_request())?;
             if !rest.is_empty() {
-                conditions.ttl_starts = postcard::from_bytes(rest).map_err(|_| invalid())?;
+                conditions.ttl_starts = postcard::from_bytes(rest).map_err(|_| invalid_request())?;
             }
-            together = Some(Box::new(Together { conditions, client: None, _waiting: None }));
+            transaction = Some(Box::new(TransactionState { conditions, ..TransactionState::default() }));
         }
-        let mut steps = SmallVec::new();
+        let mut steps = Steps::new();
         while !bytes.is_empty() {
-            let [service, key, request] = [(); 3].map(|()| take_part(&mut bytes).ok_or_else(invalid));
+            let [service, key, request] = [(); 3].map(|()| take_part(&mut bytes).ok_or_else(invalid_request));
             let service = service?;
-            let reader = requests.services.reader(str::from_utf8(&service).map_err(|_| invalid())?)?;
+            let reader =
+                requests.services.reader(str::from_utf8(&service).map_err(|_| invalid_request())?)?;
             steps.push(reader.read_step(key?, request?)?);
         }
-        if together.is_none() && steps.len() != 1 {
-            return Err(invalid());
+        if transaction.is_none() && steps.len() != 1 {
+            return Err(invalid_request());
         }
         let size = length + steps.len() * REQUEST_BYTES;
         let is_large = size > limits::TURN_ITEM_BYTES_MAX;
         let _held = is_large.then(|| requests.clients.budget.execution().hold(size)).transpose()?;
-        Ok(Self { steps, together, events: Events::new(), _trace: None, _held })
+        Ok(Self { steps, transaction, _held, ..Self::default() })
     }
 
     /// Encodes the request for its leader.
     ///
     /// # Errors
     /// `Invalid`: it has no binary form, or is too large.
-    pub fn encode(&self) -> Result<Bytes, Error> {
-        let mut bytes = Vec::with_capacity(256);
-        put_part(&mut bytes, |bytes| {
-            if let Some(together) = &self.together {
-                postcard::to_io(&(&together.conditions, &together.conditions.ttl_starts), bytes)
+    pub(crate) fn encode(&self, bytes: &mut Vec<u8>) -> Result<(), Error> {
+        let start = bytes.len();
+        put_part(bytes, |bytes| {
+            if let Some(transaction) = &self.transaction {
+                postcard::to_io(&(&transaction.conditions, &transaction.conditions.ttl_starts), bytes)
                     .expect("conditions are plain data");
             }
             Ok(())
@@ -192,39 +199,42 @@ impl ShardRequest {
                 bytes.extend_from_slice(&(part.len() as u32).to_le_bytes());
                 bytes.extend_from_slice(part);
             }
-            put_part(&mut bytes, |bytes| step.encode(bytes))?;
-            if bytes.len() > limits::TRANSACTION_BYTES_MAX {
+            put_part(bytes, |bytes| step.encode(bytes))?;
+            if bytes.len() - start > limits::TRANSACTION_BYTES_MAX {
                 return Err(Error::new(
                     ErrorKind::Invalid,
                     "the request has more than 20 MiB; nothing was done, split it",
                 ));
             }
         }
-        Ok(bytes.into())
+        Ok(())
     }
 
     /// Encodes the responses of a request that has run.
     ///
     /// # Errors
-    /// They have no binary form, or are too large.
-    pub fn encode_response(&self) -> Result<Bytes, Error> {
-        let mut bytes = Vec::with_capacity(16);
+    /// The request has failed, or its responses have no binary form or are too large.
+    pub(crate) fn encode_response(&self, bytes: &mut Vec<u8>) -> Result<(), Error> {
+        if let Some(error) = &self.failure {
+            return Err(error.clone());
+        }
+        let start = bytes.len();
         for step in &self.steps {
-            let encoded = put_part(&mut bytes, |bytes| step.encode_response(bytes));
+            let encoded = put_part(bytes, |bytes| step.encode_response(bytes));
             encoded.map_err(|error| after_run(error, self.is_read()))?;
-            if bytes.len() > limits::TRANSACTION_BYTES_MAX {
+            if bytes.len() - start > limits::TRANSACTION_BYTES_MAX {
                 let message = "its responses have more than 20 MiB: read less in one request";
                 return Err(after_run(Error::new(ErrorKind::Invalid, message), self.is_read()));
             }
         }
-        Ok(bytes.into())
+        Ok(())
     }
 
     /// Stores the responses that a leader has sent.
     ///
     /// # Errors
     /// They are invalid.
-    pub fn take_response(&mut self, mut bytes: Bytes) -> Result<(), Error> {
+    pub(crate) fn take_response(&mut self, mut bytes: Bytes) -> Result<(), Error> {
         let is_read = self.is_read();
         // The leader has published the events.
         self.events.clear();
@@ -243,7 +253,7 @@ impl ShardRequest {
     /// Whether it searches the cells of a key.
     #[must_use]
     pub fn is_search(&self) -> bool {
-        self.together.is_some()
+        self.transaction.is_some()
             && self.steps.iter().any(|step| step.search().is_some() || step.query().is_some())
     }
 
@@ -262,13 +272,13 @@ impl ShardRequest {
     /// The names of its watched keys, each with the revision after which the key must not have changed.
     #[must_use]
     pub fn watched(&self) -> &[(Bytes, u64)] {
-        self.together.as_ref().map_or(&[], |together| &together.conditions.unchanged)
+        self.transaction.as_ref().map_or(&[], |transaction| &transaction.conditions.unchanged)
     }
 
     /// Lets its TTLs count from this time.
     fn start_ttls(&mut self, now_ms: u64) -> Result<(), Error> {
-        let Some(together) = &mut self.together else { return Ok(()) };
-        for start in &mut together.conditions.ttl_starts {
+        let Some(transaction) = &mut self.transaction else { return Ok(()) };
+        for start in &mut transaction.conditions.ttl_starts {
             let Some(step) = self.steps.get_mut(start.step) else { continue };
             let by_ms = now_ms.wrapping_sub(start.time_ms).cast_signed();
             contain(step.service(), || step.shift_deadline(by_ms))?;
@@ -290,6 +300,9 @@ impl ShardRequest {
         draft: &mut Draft<'_>,
         check_time: &dyn Fn() -> Result<(), Error>,
     ) -> Result<Progress, Error> {
+        if let Some(error) = self.transaction.as_ref().and_then(|state| state.rejection.clone()) {
+            return Err(error);
+        }
         self.start_ttls(draft.now_ms())?;
         let first_write = self.steps.iter().find(|step| !step.is_read());
         draft.set_purpose(Purpose::consume_if(first_write.is_some_and(|step| step.consumes())));
@@ -312,7 +325,7 @@ impl ShardRequest {
         draft: &mut Draft<'_>,
         check_time: &dyn Fn() -> Result<(), Error>,
     ) -> Result<Progress, Error> {
-        let shards = bucket.policy.shards().unwrap_or(1);
+        let shards = bucket.spec.shards().unwrap_or(1);
         let shard = self.steps.first().map_or(0, |step| Position::of(step.key()).shard(shards));
         let (range, wants_events) = (Position::of_shard(shard, shards), view.layout.key_events().are_on());
         let mut outcome = draft.run_on_demand(range, wants_events, check_time, |keys| {
@@ -337,8 +350,8 @@ impl ShardRequest {
             }
             requests.run_counted((view, bucket.id), step, context, cells, &changes)
         };
-        let (conditions, steps) = match (&self.together, self.steps.as_mut_slice()) {
-            (Some(together), steps) => (&together.conditions, steps),
+        let (conditions, steps) = match (&self.transaction, self.steps.as_mut_slice()) {
+            (Some(transaction), steps) => (&transaction.conditions, steps),
             (None, steps) => {
                 let step = steps.first_mut().expect("a single request has a step");
                 let (name, service) = (step.key().clone(), step.service());
@@ -391,25 +404,20 @@ impl ShardRequest {
     }
 
     /// Publishes the events of a request that has succeeded, and answers its clients on this node.
-    pub fn answer(mut self, requests: &Requests, result: Result<(), Error>) {
-        result.as_ref().err().into_iter().for_each(|error| requests.metrics.count_error(error));
-        if result.is_ok() {
-            self.publish_events(requests);
+    pub(crate) fn answer(&mut self, requests: &Requests, result: Result<(), Error>) {
+        match &result {
+            Ok(()) => self.publish_events(requests),
+            Err(error) => requests.metrics.count_error(error),
         }
         for step in &mut self.steps {
             step.answer(result.clone(), &requests.local.peering, &requests.clients.memory);
         }
-        if let Some(client) = self.together.and_then(|together| together.client) {
+        if let Some(client) = self.transaction.take().and_then(|transaction| transaction.client) {
             client.receive((result, None));
         }
     }
 
-    /// Publishes the events of a forwarded request that has succeeded.
-    pub fn publish(mut self, requests: &Requests) {
-        self.publish_events(requests);
-    }
-
-    fn publish_events(&mut self, requests: &Requests) {
+    pub(crate) fn publish_events(&mut self, requests: &Requests) {
         requests.publish(&self.events);
         self.steps.iter_mut().for_each(|step| requests.publish(&step.take_events()));
     }
@@ -427,7 +435,7 @@ pub fn needs_strong(bucket: &BucketName, work: &str) -> Error {
 }
 
 /// Appends the bytes of `encode` after their length.
-fn put_part(
+pub(super) fn put_part(
     bytes: &mut Vec<u8>,
     encode: impl FnOnce(&mut Vec<u8>) -> Result<(), Error>,
 ) -> Result<(), Error> {
@@ -439,7 +447,11 @@ fn put_part(
     Ok(())
 }
 
-fn take_part(bytes: &mut Bytes) -> Option<Bytes> {
+pub(super) fn take_part(bytes: &mut Bytes) -> Option<Bytes> {
     let length = bytes.try_get_u32_le().ok()? as usize;
     (length <= bytes.len()).then(|| bytes.split_to(length))
+}
+
+pub(super) fn invalid_request() -> Error {
+    Error::new(ErrorKind::Invalid, "a peer sent an invalid request; nothing was done")
 }

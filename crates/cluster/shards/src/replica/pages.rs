@@ -32,7 +32,7 @@ impl Replica {
         let leader = self.raft.leader().filter(|leader| *leader != scene.local.me)?;
         let range = self
             .range_to_fetch(scene)
-            .filter(|_| scene.local.has_room(scene.local.me, &scene.bucket.policy))?;
+            .filter(|_| scene.local.has_room(scene.local.me, &scene.bucket.spec))?;
         self.paused_ticks = self.page_ticks;
         Some((leader, range, self.raft.applied().0.index))
     }

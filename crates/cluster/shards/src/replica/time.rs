@@ -84,7 +84,7 @@ impl Replica {
             now_ms = peering.time.wall_ms();
         }
         let random = (totals.revision ^ peering.own.boot).wrapping_add(now.0 << 20);
-        Context { now_ms, random, ..scene.local.context(&scene.bucket.policy) }
+        Context { now_ms, random, ..scene.local.context(&scene.bucket.spec) }
     }
 
     /// Whether a turn of writes at this time needs an entry even without changes, to repeat the lag or to end it.

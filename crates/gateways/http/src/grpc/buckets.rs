@@ -2,7 +2,9 @@
 
 use std::num::NonZeroU64;
 
-use slipring_model::bucket::{Durability, EngineKind, OnConflict, OnFull};
+use slipring_model::bucket::{
+    BucketScope, ConflictResolution, Durability, EngineKind, OnConflict, OnFull, ReplicaCount, Replication,
+};
 use slipring_model::{BucketId, BucketName, BucketPolicy, limits};
 use slipring_node::{Force, Node};
 use slipring_ring::{Applied, Changes, Command, Spread};
@@ -148,47 +150,59 @@ fn policy_of(preset: BucketPolicy, request: v1::BucketPolicy) -> Result<BucketPo
             NonZeroU64::new(number).map(Some).ok_or_else(|| invalid(format!("{field} must be above 0")))
         }
     };
-    let (shards, (read_acks, write_acks)) = (shards_of(&preset, &request)?, preset.acks());
-    let on_conflict = v1::OnConflict::try_from(request.on_conflict).map_err(|_| unknown("on_conflict"))?;
-    let engine = v1::Engine::try_from(request.engine).map_err(|_| unknown("engine"))?;
-    let durability = v1::Durability::try_from(request.durability).map_err(|_| unknown("durability"))?;
-    let on_full = v1::OnFull::try_from(request.on_full).map_err(|_| unknown("on_full"))?;
-    let policy = BucketPolicy {
-        service: request.service.unwrap_or(preset.service),
-        replicas: copies("replicas", request.replicas)?.unwrap_or(preset.replicas),
-        read_acks: copies("read_acks", request.read_acks)?.or(read_acks),
-        write_acks: copies("write_acks", request.write_acks)?.or(write_acks),
-        on_conflict: match on_conflict {
-            v1::OnConflict::Unspecified => preset.on_conflict,
-            v1::OnConflict::Latest | v1::OnConflict::Merge => OnConflict::Latest,
-            v1::OnConflict::Siblings => OnConflict::Siblings,
-        },
-        engine: match engine {
-            v1::Engine::Unspecified => preset.engine,
-            v1::Engine::Disk => EngineKind::Disk,
-            v1::Engine::Memory => EngineKind::Memory,
-        },
-        durability: match durability {
-            v1::Durability::Unspecified => preset.durability,
-            v1::Durability::None => Durability::None,
-            v1::Durability::Buffered => Durability::Buffered,
-            v1::Durability::Fsync => Durability::Fsync,
-        },
-        ttl_ms: positive("ttl_ms", request.ttl_ms, preset.ttl_ms)?,
-        on_full: match on_full {
-            v1::OnFull::Unspecified => preset.on_full,
-            v1::OnFull::Refuse => OnFull::Refuse,
-            v1::OnFull::Evict => OnFull::Evict,
-        },
-        max_bytes: positive("max_bytes", request.max_bytes, preset.max_bytes)?,
+    let (read_acks, write_acks) = preset.acks();
+    let read_acks = copies("read_acks", request.read_acks)?.or(read_acks);
+    let write_acks = copies("write_acks", request.write_acks)?.or(write_acks);
+    let replication = match shards_of(&preset, &request)? {
+        None => Replication::Quorum { read_acks, write_acks },
+        Some(_) if read_acks.or(write_acks).is_some() => {
+            return Err(invalid("a strong bucket always uses a majority: remove read_acks and write_acks"));
+        }
+        Some(shards) => Replication::Raft { shards },
     };
-    let scope = v1::Scope::try_from(request.scope).map_err(|_| unknown("scope"))?;
-    let policy = policy
-        .with_choices(scope == v1::Scope::Global, on_conflict == v1::OnConflict::Merge)
-        .map_err(invalid)?;
-    let policy = policy.with_consistency(shards).map_err(invalid)?;
-    policy.validate().map_err(invalid)?;
-    Ok(policy)
+    let base = preset.spec();
+    let resolution = match request.on_conflict.try_into().map_err(|_| unknown("on_conflict"))? {
+        v1::OnConflict::Unspecified => base.resolution(),
+        v1::OnConflict::Latest => ConflictResolution::Latest,
+        v1::OnConflict::Merge => ConflictResolution::Merge,
+        v1::OnConflict::Siblings => ConflictResolution::Siblings,
+    };
+    let engine = match request.engine.try_into().map_err(|_| unknown("engine"))? {
+        v1::Engine::Unspecified => base.engine(),
+        v1::Engine::Disk => EngineKind::Disk,
+        v1::Engine::Memory => EngineKind::Memory,
+    };
+    let durability = match request.durability.try_into().map_err(|_| unknown("durability"))? {
+        v1::Durability::Unspecified => base.durability(),
+        v1::Durability::None => Durability::None,
+        v1::Durability::Buffered => Durability::Buffered,
+        v1::Durability::Fsync => Durability::Fsync,
+    };
+    let on_full = match request.on_full.try_into().map_err(|_| unknown("on_full"))? {
+        v1::OnFull::Unspecified => base.on_full(),
+        v1::OnFull::Refuse => OnFull::Refuse,
+        v1::OnFull::Evict => OnFull::Evict,
+    };
+    let scope = match request.scope.try_into().map_err(|_| unknown("scope"))? {
+        v1::Scope::Unspecified => base.scope(),
+        v1::Scope::Local => BucketScope::Local,
+        v1::Scope::Global => BucketScope::Global,
+    };
+    let replicas = copies("replicas", request.replicas)?.map_or(base.replicas(), ReplicaCount::from_number);
+    let ttl_ms = positive("ttl_ms", request.ttl_ms, base.ttl_ms())?;
+    let max_bytes = positive("max_bytes", request.max_bytes, base.max_bytes())?;
+    let spec = base
+        .with_service(&request.service.unwrap_or(preset.service))
+        .with_replicas(replicas)
+        .with_replication(replication)
+        .with_resolution(resolution)
+        .with_scope(scope)
+        .with_engine(engine)
+        .with_durability(durability)
+        .with_ttl_ms(ttl_ms)
+        .with_on_full(on_full)
+        .with_max_bytes(max_bytes);
+    BucketPolicy::try_from(spec).map_err(|error| invalid(error.to_string()))
 }
 
 /// The shards that a request asks for. `None` for a quorum bucket.
@@ -214,6 +228,16 @@ fn unknown(field: &str) -> Status {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn change_of_replicas_keeps_scope_and_merge() {
+        let before = BucketPolicy::durable().global().merging();
+        let request = v1::BucketPolicy { replicas: Some(5), ..v1::BucketPolicy::default() };
+        assert_eq!(
+            policy_of(before.clone(), request).expect("valid"),
+            BucketPolicy { replicas: 5, ..before }
+        );
+    }
 
     #[test]
     fn absent_field_has_the_value_of_the_preset() {

@@ -6,7 +6,7 @@ use std::num::NonZeroU64;
 
 use serde::{Deserialize, Serialize};
 
-use super::{BucketPolicy, Durability, EngineKind, OnConflict, OnFull};
+use super::{BucketPolicy, BucketScope, ConflictResolution, Durability, EngineKind, OnConflict, OnFull};
 use crate::copies;
 
 #[derive(Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -17,22 +17,6 @@ enum Consistency {
     Strong,
 }
 
-#[derive(Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-enum Scope {
-    #[default]
-    Local,
-    Global,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-enum Resolution {
-    Latest,
-    Siblings,
-    Merge,
-}
-
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Fields {
@@ -41,7 +25,7 @@ pub(super) struct Fields {
     replicas: u8,
     read_acks: Option<u8>,
     write_acks: Option<u8>,
-    on_conflict: Resolution,
+    on_conflict: ConflictResolution,
     engine: EngineKind,
     durability: Durability,
     ttl_ms: Option<NonZeroU64>,
@@ -54,7 +38,7 @@ pub(super) struct Fields {
     #[serde(default, skip_serializing_if = "is_default")]
     shards: Option<u8>,
     #[serde(default, skip_serializing_if = "is_default")]
-    scope: Scope,
+    scope: BucketScope,
 }
 
 fn is_default<T: Default + PartialEq>(value: &T) -> bool {
@@ -65,12 +49,8 @@ impl From<BucketPolicy> for Fields {
     fn from(policy: BucketPolicy) -> Self {
         let (shards, (read_acks, write_acks)) = (policy.shards(), policy.acks());
         Self {
-            scope: if policy.is_global() { Scope::Global } else { Scope::Local },
-            on_conflict: match policy.on_conflict {
-                OnConflict::Latest if policy.merges() => Resolution::Merge,
-                OnConflict::Latest => Resolution::Latest,
-                OnConflict::Siblings => Resolution::Siblings,
-            },
+            scope: if policy.is_global() { BucketScope::Global } else { BucketScope::Local },
+            on_conflict: policy.resolution(),
             max_bytes: policy.cache_bytes(),
             service: policy.service,
             replicas: policy.replicas,
@@ -103,8 +83,8 @@ impl TryFrom<Fields> for BucketPolicy {
             read_acks: fields.read_acks,
             write_acks: fields.write_acks,
             on_conflict: match fields.on_conflict {
-                Resolution::Latest | Resolution::Merge => OnConflict::Latest,
-                Resolution::Siblings => OnConflict::Siblings,
+                ConflictResolution::Latest | ConflictResolution::Merge => OnConflict::Latest,
+                ConflictResolution::Siblings => OnConflict::Siblings,
             },
             engine: fields.engine,
             durability: fields.durability,
@@ -112,8 +92,10 @@ impl TryFrom<Fields> for BucketPolicy {
             on_full: fields.on_full,
             max_bytes: fields.max_bytes,
         };
-        let policy =
-            policy.with_choices(fields.scope == Scope::Global, fields.on_conflict == Resolution::Merge)?;
+        let policy = policy.with_choices(
+            fields.scope == BucketScope::Global,
+            fields.on_conflict == ConflictResolution::Merge,
+        )?;
         policy.with_consistency(shards)
     }
 }

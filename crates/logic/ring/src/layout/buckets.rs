@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::num::NonZeroU64;
 
+use slipring_model::bucket::OnFull;
 use slipring_model::{BucketId, BucketName, BucketPolicy, limits};
 
 use super::{Applied, BucketEntry, Layout, Refused, StandIns, TableId};
@@ -52,12 +53,11 @@ impl Layout {
         let policy = &mut self.buckets.get_mut(&bucket).ok_or_else(deleted)?.policy;
         if policy.max_bytes != max_bytes {
             is_expected?;
-            let has_marks = policy.cache_bytes() != policy.max_bytes;
-            policy.max_bytes = max_bytes;
-            if has_marks || policy.cache_bytes() != max_bytes {
+            if policy.on_full != OnFull::Evict {
                 return Err(Refused::Impossible("max_bytes needs on_full = evict".to_owned()));
             }
-            policy.validate().map_err(Refused::Impossible)?;
+            let resized = BucketPolicy::try_from(policy.spec().with_max_bytes(max_bytes));
+            *policy = resized.map_err(|error| Refused::Impossible(error.message.to_string()))?;
             self.epoch += 1;
         }
         Ok(Applied::Changed { epoch: self.epoch })

@@ -5,8 +5,7 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
-use slipring_model::bucket::OnFull;
-use slipring_model::{Actor, BucketId, BucketPolicy, Floor, Floors, NodeId, PartitionId};
+use slipring_model::{Actor, BucketId, Floor, Floors, NodeId, PartitionId};
 
 use super::{Applied, Holders, Layout, Refused};
 
@@ -45,12 +44,6 @@ impl Purges {
     pub(super) fn is_empty(&self) -> bool {
         *self == Self::default()
     }
-}
-
-/// Whether a bucket keeps traces until a purge. A cache evicts them, and a strong bucket needs none.
-#[must_use]
-pub fn is_purged(policy: &BucketPolicy) -> bool {
-    !policy.is_strong() && policy.on_full != OnFull::Evict
 }
 
 impl Layout {
@@ -126,7 +119,7 @@ impl Layout {
             if !self
                 .buckets
                 .get(bucket)
-                .is_some_and(|entry| is_purged(&entry.policy) && !entry.policy.is_global())
+                .is_some_and(|entry| entry.policy.spec().keeps_tombstones() && !entry.policy.is_global())
             {
                 return Err(Refused::Impossible("the bucket has no purge of its own".to_owned()));
             }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
-use slipring_model::{Actor, BucketId, BucketPolicy, Room};
+use slipring_model::{Actor, BucketId, BucketSpec, Room};
 use slipring_service::Value;
 use slipring_storage::MemoryEngine;
 
@@ -117,7 +117,7 @@ impl Replicas {
     fn new(count: usize) -> Self {
         let open = |_| {
             let (name, engine) = ("default".parse().expect("a name"), Arc::new(MemoryEngine::new()));
-            Bucket::open(BucketId(0), name, BucketPolicy::durable(), engine, 1).expect("a bucket")
+            Bucket::open(BucketId(0), name, BucketSpec::durable(), engine, 1).expect("a bucket")
         };
         Self((0..count).map(open).collect())
     }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use slipring_model::{Actor, BucketId, BucketPolicy, Room};
+use slipring_model::{Actor, BucketId, BucketSpec, Room};
 use slipring_service::Cell;
 use slipring_storage::{Engine, MemoryEngine};
 
@@ -13,7 +13,7 @@ const KEYS: [&[u8]; 3] = [b"{t}a", b"{t}b", b"{t}c"];
 fn bucket() -> Bucket {
     let engine: Arc<dyn Engine> = Arc::new(MemoryEngine::new());
     let name = "default".parse().expect("a name");
-    Bucket::open(BucketId(0), name, BucketPolicy::durable(), engine, 1).expect("a bucket")
+    Bucket::open(BucketId(0), name, BucketSpec::durable(), engine, 1).expect("a bucket")
 }
 
 fn run(

@@ -1,7 +1,5 @@
 //! The encryption of files: AES-256-GCM, with a key of its own for each file.
 
-use std::fmt::Write;
-
 use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, Nonce, UnboundKey};
 use aws_lc_rs::{digest, hmac, rand};
 
@@ -20,7 +18,7 @@ impl Key {
 
     /// A public name. It tells a wrong key from a damaged file.
     pub(crate) fn id(&self) -> String {
-        hexadecimal(hmac::sign(&self.0, b"slipring backup key id").as_ref().split_at(8).0)
+        hex::encode(hmac::sign(&self.0, b"slipring backup key id").as_ref().split_at(8).0)
     }
 
     /// A random salt, and then the encrypted bytes with their tag. The tag also covers `beside`.
@@ -56,12 +54,5 @@ pub(crate) fn random<const N: usize>() -> [u8; N] {
 }
 
 pub(crate) fn sha256(bytes: &[u8]) -> String {
-    hexadecimal(digest::digest(&digest::SHA256, bytes).as_ref())
-}
-
-pub(crate) fn hexadecimal(bytes: &[u8]) -> String {
-    bytes.iter().fold(String::new(), |mut text, byte| {
-        write!(text, "{byte:02x}").expect("a string takes any text");
-        text
-    })
+    hex::encode(digest::digest(&digest::SHA256, bytes).as_ref())
 }

@@ -13,7 +13,7 @@ use slipring_ring::{BackupSchedule, BucketEntry};
 
 use crate::error::{Error, time};
 use crate::files::FileName;
-use crate::key::{Key, hexadecimal, random, sha256};
+use crate::key::{Key, random, sha256};
 use crate::layers::Layer;
 
 /// The version of the format. Every later release reads all earlier ones.
@@ -298,7 +298,7 @@ pub(crate) fn next_id(unix_ms: u64, known: &[String]) -> String {
     let above = known.iter().map(|id| number(id) + 1).max().unwrap_or(0);
     let digits = format!("{:017}", number(&time(unix_ms)).max(above));
     let (day, clock) = digits.split_at(8);
-    format!("{day}-{clock}-{}", hexadecimal(&random::<2>()))
+    format!("{day}-{clock}-{}", hex::encode(random::<2>()))
 }
 
 pub(crate) fn is_backup_id(text: &str) -> bool {

@@ -19,7 +19,7 @@ use crate::archive::Archive;
 use crate::cluster::{Cluster, Progress};
 use crate::create::{Scope, create};
 use crate::error::Error;
-use crate::key::{Key, hexadecimal};
+use crate::key::Key;
 use crate::prune::{Retention, prune};
 use crate::target::Target;
 use crate::watchdog::{Pulse, Watchdog};
@@ -240,7 +240,7 @@ impl Progress for Own {
             for piece in stored.chunks(PIECE_BYTES) {
                 node.in_background(false, || hash.update(piece)).await;
             }
-            hexadecimal(hash.finish().as_ref())
+            hex::encode(hash.finish().as_ref())
         };
         self.run(hashing).map_err(Error::Cluster)
     }

@@ -305,7 +305,7 @@ fn entry(shard: u8, Changed { key, value, expires_at, revision, .. }: &Changed, 
     let Some(value) = value else {
         return json!({ "type": "delete", "shard": shard, "revision": revision, field: key, "at_ms": at_ms });
     };
-    let hash = sha256(value).map(|byte| format!("{byte:02x}")).concat();
+    let hash = hex::encode(sha256(value));
     json!({ "type": "put", "shard": shard, "revision": revision, field: key, "sha256": hash, "expires_at_ms": expires_at, "at_ms": at_ms })
 }
 

@@ -180,7 +180,6 @@ impl Hasher {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::text::hex;
 
     fn of(algorithm: Algorithm, bytes: &[u8]) -> Checksum {
         let mut hasher = Hasher::new(algorithm);
@@ -193,7 +192,7 @@ mod tests {
         let begins = ["cbf43926", "e3069283", "ae8b14860a799888", "f7c3bc1d808e0473", "15e2b0d3c33891eb"];
         for (algorithm, begin) in Algorithm::ALL.into_iter().zip(begins) {
             let checksum = of(algorithm, b"123456789");
-            assert!(hex(&checksum.bytes).starts_with(begin), "{algorithm:?}");
+            assert!(hex::encode(&checksum.bytes).starts_with(begin), "{algorithm:?}");
             assert_eq!(Checksum::read(algorithm, &checksum.text()), Ok(checksum));
         }
     }

@@ -21,7 +21,7 @@ use crate::metrics::{self, Metrics};
 use crate::operation::Operation;
 use crate::request_body::RequestBody;
 use crate::response::Response;
-use crate::text::{header, hex};
+use crate::text::header;
 use crate::{attributes, buckets, deletion, download, listing, multipart, settings, upload};
 
 const PREFLIGHT_VARY: &str = "Origin, Access-Control-Request-Method, Access-Control-Request-Headers";
@@ -49,7 +49,7 @@ impl Protocol for Gateway {
             let (head, body) = request.into_parts();
             let method = head.method.clone();
             let address = client.address;
-            let id = hex(&self.node.random::<8>()).to_ascii_uppercase();
+            let id = hex::encode(self.node.random::<8>()).to_ascii_uppercase();
             let mut body = RequestBody::new(body, &head.headers);
             let mut admission = None;
             let response =

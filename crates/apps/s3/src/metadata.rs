@@ -9,7 +9,6 @@ use crate::checksum::Algorithm;
 use crate::error::{Code, Result};
 use crate::parts::COMPLETION_BYTES;
 use crate::payload::{AWS_CHUNKED, Digests};
-use crate::text::hex;
 
 /// Headers by their names in lower case.
 pub(crate) type Stored = BTreeMap<String, String>;
@@ -86,7 +85,7 @@ pub(crate) fn described(stored: &Stored) -> Stored {
 /// The attributes of an object or a part with some data.
 pub(crate) fn attributes(mut headers: Stored, digests: &Digests) -> Attributes {
     headers.extend(digests.checksum.iter().map(|checksum| (checksum.algorithm.header(), checksum.text())));
-    Attributes { etag: hex(&digests.md5), headers }
+    Attributes { etag: hex::encode(digests.md5), headers }
 }
 
 /// The stored checksum, as text.

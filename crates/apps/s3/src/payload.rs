@@ -14,7 +14,7 @@ use crate::chunks::{Decoder, Trailer};
 use crate::error::{Code, Error, Result};
 use crate::request_body::RequestBody;
 use crate::signature::{CONTENT_SHA256, ChunkSigner};
-use crate::text::{from_hex, header, number};
+use crate::text::{header, number};
 
 pub(crate) const AWS_CHUNKED: &str = "aws-chunked";
 const DECODED_LENGTH: &str = "x-amz-decoded-content-length";
@@ -151,7 +151,7 @@ fn framing(headers: &HeaderMap) -> Result<(Framing, Option<Vec<u8>>)> {
         Some("STREAMING-AWS4-HMAC-SHA256-PAYLOAD" | "STREAMING-AWS4-HMAC-SHA256-PAYLOAD-TRAILER") => {
             Ok((Framing::SignedChunks, None))
         }
-        Some(text) => match from_hex(text).filter(|hash| hash.len() == 32) {
+        Some(text) => match hex::decode(text).ok().filter(|hash| hash.len() == 32) {
             None => Err(Code::InvalidArgument.because(
                 "x-amz-content-sha256 must be a hash, UNSIGNED-PAYLOAD, or a form of STREAMING without ECDSA",
             )),

@@ -11,17 +11,6 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_perc
 const IN_PARAMETER: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 const IN_PATH: &AsciiSet = &IN_PARAMETER.remove(b'/');
 
-pub(crate) fn hex(bytes: &[u8]) -> String {
-    let digits = bytes.iter().flat_map(|byte| [byte >> 4, byte & 15]);
-    digits.filter_map(|digit| char::from_digit(digit.into(), 16)).collect()
-}
-
-pub(crate) fn from_hex(text: &str) -> Option<Vec<u8>> {
-    let (pairs, []) = text.as_bytes().as_chunks::<2>() else { return None };
-    let digit = |letter: u8| char::from(letter).to_digit(16);
-    pairs.iter().map(|[high, low]| u8::try_from(digit(*high)? * 16 + digit(*low)?).ok()).collect()
-}
-
 pub(crate) fn escape_parameter(text: &str) -> Cow<'_, str> {
     utf8_percent_encode(text, IN_PARAMETER).into()
 }
@@ -108,7 +97,7 @@ mod tests {
     #[test]
     fn digits_have_no_sign() {
         assert_eq!((number::<u8>("7"), number::<u8>("+7"), number::<u8>("")), (Some(7), None, None));
-        assert_eq!(from_hex(&hex(&[0, 171, 255])), Some(vec![0, 171, 255]));
-        assert_eq!((from_hex("+1"), from_hex("abc")), (None, None));
+        assert_eq!(hex::decode(hex::encode([0, 171, 255])).ok(), Some(vec![0, 171, 255]));
+        assert_eq!((hex::decode("+1").ok(), hex::decode("abc").ok()), (None, None));
     }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use slipring_consensus::PROPOSAL_PATIENCE;
 use slipring_discovery::Discovery;
 use slipring_membership::ClusterKey;
-use slipring_model::ErrorKind;
+use slipring_model::{Backoff, ErrorKind};
 use slipring_security::Secret;
 use slipring_transport::AskError;
 use slipring_wire::{Reply, Request};
@@ -17,9 +17,8 @@ use crate::identity::{Membership, SharedKeys};
 use crate::introduction::Answer;
 use crate::waiting::Waiting;
 
-/// The first and the longest rest between two rounds over the seeds, in milliseconds. Each rest is twice the previous
-/// one.
-const RESTS_MS: (u64, u64) = (50, 1_000);
+/// The delays between two rounds over the seeds.
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(1));
 
 /// The answer of a member.
 pub(crate) enum Said {
@@ -51,7 +50,8 @@ impl Bootstrap {
 
     /// Asks the current seeds in each round, until one admits this node or all that answer refuse it.
     pub(crate) async fn join(&self, seeds: &dyn Discovery) -> Result<Membership, StartError> {
-        let (mut rest_ms, mut waiting) = (RESTS_MS.0, Waiting::new(seeds));
+        let mut backoff = BACKOFF;
+        let mut waiting = Waiting::new(seeds);
         loop {
             let survey = self.introductions.survey(seeds.candidates().await).await;
             survey.check_not_refused()?;
@@ -60,8 +60,7 @@ impl Bootstrap {
                 return Ok(membership);
             }
             waiting.tell(&survey, || "not a member of a cluster yet".to_owned());
-            tokio::time::sleep(Duration::from_millis(rest_ms)).await;
-            rest_ms = (rest_ms * 2).min(RESTS_MS.1);
+            tokio::time::sleep(backoff.next_delay()).await;
         }
     }
 

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use slipring_discovery::{Discovery, StaticSeeds};
 use slipring_membership::founding::Standing;
-use slipring_model::{Mutant, NodeId};
+use slipring_model::{Backoff, Mutant, NodeId};
 use slipring_peering::Peering;
 use slipring_ring::{Layout, NodeEntry, NodeState};
 use slipring_tasks::Boxed;
@@ -22,9 +22,10 @@ use crate::bootstrap::{Bootstrap, Protection};
 const INTERVAL: Duration = Duration::from_millis(500);
 /// The time for which members must be missing before a search starts.
 const PATIENCE: Duration = Duration::from_secs(2);
-/// The first and the longest rest between two searches, and the longest one while this member still reaches a majority.
-const RESTS: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(10));
-const REST_WITH_MAJORITY: Duration = Duration::from_secs(60);
+/// The longest delay between two searches, while this member reaches a majority and while it does not.
+const DELAY_MAX: Duration = Duration::from_secs(60);
+const MINORITY_DELAY_MAX: Duration = Duration::from_secs(10);
+const BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), DELAY_MAX);
 /// The time that a reachable member has to report the addresses of others.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -32,13 +33,15 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 pub fn run(bootstrap: Arc<Bootstrap>, sources: Arc<dyn Discovery>) -> Boxed<'static, ()> {
     Boxed::new(async move {
         let peering = &bootstrap.peering;
-        let (mut search_at, mut rest) = (None, RESTS.0);
+        let mut search_at = None;
+        let mut backoff = BACKOFF;
         loop {
             tokio::time::sleep(INTERVAL).await;
             let Some(layout) = peering.layout() else { continue };
             let (reached, missed) = divide(&layout, peering.own.id, |node| peering.is_reachable(node));
             if missed.is_empty() || Mutant::NeverSearch.is_planted() {
-                (search_at, rest) = (None, RESTS.0);
+                search_at = None;
+                backoff.reset();
                 continue;
             }
             let now = peering.now();
@@ -62,9 +65,9 @@ pub fn run(bootstrap: Arc<Bootstrap>, sources: Arc<dyn Discovery>) -> Boxed<'sta
             search(&bootstrap, &layout, addresses, reaches_voters(&layout, peering.own.id, &confirming))
                 .await;
             let has_majority = reached.len() + 1 > missed.len();
-            let longest = if has_majority { REST_WITH_MAJORITY } else { RESTS.1 };
-            search_at = Some(peering.now().after(rest.min(longest)));
-            rest = (rest * 2).min(longest);
+            let longest = if has_majority { DELAY_MAX } else { MINORITY_DELAY_MAX };
+            search_at = Some(peering.now().after(backoff.delay().min(longest)));
+            backoff.increase_up_to(longest);
         }
     })
 }

@@ -50,7 +50,7 @@ impl Node {
     #[doc(hidden)]
     pub fn access_key_secret(&self, seed: &str) -> Option<String> {
         let secret = self.cluster_secret(&format!("access key {seed}"))?;
-        Some(secret.0.iter().take(KEY_SECRET_BYTES).map(|byte| format!("{byte:02x}")).collect())
+        Some(hex::encode(secret.0.split_at(KEY_SECRET_BYTES).0))
     }
 }
 

@@ -14,7 +14,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use slipring_model::{Moment, NodeId};
+use slipring_model::{Backoff, Moment, NodeId};
 
 /// The number of strikes in a row after which a peer is avoided.
 const STRIKES: u32 = 3;
@@ -55,8 +55,8 @@ impl Outcome {
 #[derive(Clone, Copy, Debug, Default)]
 struct Record {
     strikes: u32,
-    /// The end and the length of the time for which the peer is avoided.
-    probation: Option<(Moment, Duration)>,
+    /// The time until which the peer is avoided, and the length of its next probation.
+    probation: Option<(Moment, Backoff)>,
     /// Whether the peer has announced that it stops.
     is_stopping: bool,
 }
@@ -77,7 +77,7 @@ impl Health {
 
     /// Avoids a peer that has announced that it stops, until it disconnects.
     pub fn stops(&self, peer: NodeId, now: Moment) {
-        let probation = Some((now.after(AVOIDED.1), AVOIDED.1));
+        let probation = Some((now.after(AVOIDED.1), Backoff::new(AVOIDED.1, AVOIDED.1)));
         self.records.lock().insert(peer, Record { strikes: 0, probation, is_stopping: true });
         self.is_noting.store(true, Ordering::Release);
     }
@@ -108,9 +108,9 @@ impl Health {
         if record.strikes < STRIKES {
             return false;
         }
-        let longer = |(_, before): (Moment, Duration)| before.saturating_mul(2).min(AVOIDED.1);
-        let wait = record.probation.map_or(AVOIDED.0, longer);
-        record.probation = Some((now.after(wait), wait));
+        let mut backoff = record.probation.map_or(Backoff::new(AVOIDED.0, AVOIDED.1), |(_, backoff)| backoff);
+        let until = now.after(backoff.next_delay());
+        record.probation = Some((until, backoff));
         true
     }
 

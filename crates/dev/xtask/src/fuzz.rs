@@ -116,7 +116,7 @@ fn start(
 fn show(crashes: &Path) -> Result<()> {
     for entry in std::fs::read_dir(crashes)? {
         let path = entry?.path();
-        let hex: String = std::fs::read(&path)?.iter().map(|byte| format!("{byte:02x}")).collect();
+        let hex = hex::encode(std::fs::read(&path)?);
         println!("  {}\n  {hex}", path.display());
     }
     Ok(())

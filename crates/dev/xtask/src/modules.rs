@@ -53,7 +53,7 @@ const MODULES: &[(&str, &str)] = &[
     ),
     (
         "types",
-        "encoding fault reply members pages tree ordered_map table list set hash sorted_set stream call command indexing commands tests",
+        "encoding fault reply members node pages tree ordered_map table list set hash sorted_set stream call command indexing commands tests",
     ),
     (
         "s3",
@@ -64,7 +64,7 @@ const MODULES: &[(&str, &str)] = &[
     ("interfaces", "proto library commands node record markdown pages"),
     (
         "kv",
-        "bits bitwise common_runs decimal payload request forwarded execute+precondition events redis+service tests",
+        "bits bitwise common_runs decimal payload request forwarded key execute+precondition events redis+service tests",
     ),
     ("limiter", "rule ledger judge redis+service tests"),
     ("txn", "txn outcome request draft events service tests"),
@@ -81,7 +81,7 @@ const MODULES: &[(&str, &str)] = &[
         "cluster progress report server buckets fetch pipeline file loader patch sink records compare loss feed interrupts follow export import",
     ),
     ("traces", "sampler traces"),
-    ("channels", "counts peers demand hub channels inbox key_events"),
+    ("channels", "counts peers census demand hub channels inbox key_events"),
     ("consensus", "machine members group propose recover"),
     (
         "discovery",
@@ -101,8 +101,9 @@ const MODULES: &[(&str, &str)] = &[
     ),
     (
         "model",
-        "bug causality cursor identity key_events limits copies mutant outcome parts pattern record_name position quorum room time floor trace versions bucket",
+        "backoff bug causality cursor identity key_events limits copies mutant outcome parts pattern record_name position quorum room time floor trace versions bucket",
     ),
+    ("http-client", "error response_first body connection request"),
     ("names", "mutant members message register proposer"),
     ("oracle", "entry commands history cases table bounds"),
     ("merges", "case replica custom redis run search"),
@@ -130,9 +131,9 @@ const MODULES: &[(&str, &str)] = &[
     ("replication", "exchange hint quorums read tree unsent write"),
     (
         "requests",
-        "absences tenures failure target hot_keys metrics operation+batching/list local_node call batching/mailbox in_flight+batching/members batching/batch batching/forming batching/prefetch batching/shared acks copies execution+requests+strong+on_demand+memory claims batching/replica read write batching/write batching/read batching/forward batching/start durability ranges replies permission transaction footprint batching own_writes",
+        "absences tenures failure target hot_keys metrics operation+batching/list local_node call batching/mailbox in_flight+batching/members batching/batch batching/forming batching/prefetch batching/shared acks copies execution+requests+strong+on_demand+memory claims batching/read_set batching/replica read write batching/write batching/read batching/forward batching/start durability ranges replies permission admission search commit entrance transaction turn batching own_writes",
     ),
-    ("resp", "parse"),
+    ("resp", "parse sink reply"),
     ("ring", "placement layout objections succession"),
     ("samples", "layouts"),
     (

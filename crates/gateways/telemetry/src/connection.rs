@@ -7,14 +7,11 @@ use std::sync::Arc;
 use bytes::Bytes;
 use flate2::Compression;
 use flate2::write::GzEncoder;
-use http::header::{CONTENT_ENCODING, CONTENT_TYPE, HOST, USER_AGENT};
+use http::header::{CONTENT_ENCODING, CONTENT_TYPE, USER_AGENT};
 use http::{HeaderValue, Request, Response};
-use http_body_util::{BodyExt, Full, Limited};
-use hyper::client::conn::http1::{SendRequest, handshake};
-use hyper_util::rt::TokioIo;
+use slipring_http_client::{Connection as HttpConnection, Duplex, RequestBody};
 use slipring_node::security::{authorities, connecting, system_authorities};
 use slipring_tasks::block_in_place;
-use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::ClientConfig;
@@ -28,12 +25,11 @@ const RESPONSE_BYTES_MAX: usize = 64 * 1024;
 const AGENT: &str = concat!("slipring/", env!("CARGO_PKG_VERSION"), " (OTLP exporter; Rust)");
 
 type Failure = Box<dyn Error + Send + Sync>;
-type Sender = SendRequest<Full<Bytes>>;
 
 /// The way to one target.
 pub(crate) struct Connection {
     pub(crate) target: Target,
-    open: Option<Sender>,
+    open: Option<HttpConnection>,
     /// The last good content of the files.
     tls: Option<Arc<ClientConfig>>,
 }
@@ -55,25 +51,29 @@ impl Connection {
     /// Sends one request. If the future is dropped, the connection closes.
     pub(crate) async fn post(&mut self, body: Bytes) -> Result<Response<Bytes>, Failure> {
         let mut open = self.open.take();
-        if let Some(sender) = &mut open
-            && sender.ready().await.is_err()
+        if let Some(connection) = &mut open
+            && !connection.is_reusable().await
         {
             open = None;
         }
-        let mut sender = match open {
-            Some(sender) => sender,
-            None => self.connect().await?,
+        let mut connection = match open {
+            Some(connection) => connection,
+            None => {
+                let stream = self.connect().await?;
+                HttpConnection::open(stream, &self.target.url.address()).await?
+            }
         };
-        let (head, body) = sender.send_request(self.request(body)?).await?.into_parts();
-        let body = Limited::new(body, RESPONSE_BYTES_MAX).collect().await.ok();
-        self.open = body.is_some().then_some(sender);
-        Ok(Response::from_parts(head, body.map(|body| body.to_bytes()).unwrap_or_default()))
+        let request = self.request(body)?;
+        let (head, body) = connection.send(request).await?.into_parts();
+        let body = body.collect(RESPONSE_BYTES_MAX).await.ok();
+        self.open = body.is_some().then_some(connection);
+        Ok(Response::from_parts(head, body.unwrap_or_default()))
     }
 
-    fn request(&self, body: Bytes) -> Result<Request<Full<Bytes>>, Failure> {
+    fn request(&self, body: Bytes) -> Result<Request<RequestBody>, Failure> {
         let Target { url, headers, is_compressed, .. } = &self.target;
-        let request = Request::post(&url.path).header(HOST, url.address()).header(USER_AGENT, AGENT);
-        let mut request = request.body(Full::new(body))?;
+        let request = Request::post(&url.path).header(USER_AGENT, AGENT);
+        let mut request = request.body(RequestBody::whole(body))?;
         let all = request.headers_mut();
         for (name, value) in headers {
             all.insert(name, value.clone());
@@ -85,11 +85,11 @@ impl Connection {
         Ok(request)
     }
 
-    async fn connect(&mut self) -> Result<Sender, Failure> {
+    async fn connect(&mut self) -> Result<Box<dyn Duplex>, Failure> {
         let stream = TcpStream::connect(self.target.url.address()).await?;
         stream.set_nodelay(true)?;
         if !self.target.url.is_secure {
-            return begin(stream).await;
+            return Ok(Box::new(stream));
         }
         match block_in_place(|| self.read_files()) {
             Ok(config) => self.tls = Some(Arc::new(config)),
@@ -97,7 +97,7 @@ impl Connection {
         }
         let config = self.tls.clone().ok_or("the files for TLS cannot be used")?;
         let name = ServerName::try_from(self.target.url.host.trim_matches(['[', ']']).to_owned())?;
-        begin(TlsConnector::from(config).connect(name, stream).await?).await
+        Ok(Box::new(TlsConnector::from(config).connect(name, stream).await?))
     }
 
     fn read_files(&self) -> Result<ClientConfig, Failure> {
@@ -110,11 +110,4 @@ impl Connection {
             (certificate, key) => Ok(connecting(roots, certificate.zip(key))?),
         }
     }
-}
-
-async fn begin(stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static) -> Result<Sender, Failure> {
-    let (sender, connection) = handshake(TokioIo::new(stream)).await?;
-    // The task ends with the sender, which also gets its errors.
-    tokio::spawn(connection);
-    Ok(sender)
 }

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use http::Response;
 use http::header::RETRY_AFTER;
 use prost::Message;
+use slipring_model::Backoff;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
 use crate::config::Target;
@@ -17,7 +18,7 @@ use crate::incident::Incident;
 use crate::messages::{Accepted, Refused};
 
 /// The first and the longest pause between two attempts.
-const PAUSES: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(30));
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(30));
 /// The longest pause that a collector can ask for.
 const ASKED_PAUSE_MAX: Duration = Duration::from_secs(3_600);
 /// The statuses after which a request is repeated.
@@ -26,14 +27,13 @@ const PASSING: [u16; 4] = [429, 502, 503, 504];
 /// The sender of one signal.
 pub(crate) struct Delivery {
     connection: Connection,
-    /// The pause after the next failure.
-    pause: Duration,
+    backoff: Backoff,
     not_before: Instant,
 }
 
 impl Delivery {
     pub(crate) fn new(target: Target) -> Self {
-        Self { connection: Connection::new(target), pause: PAUSES.0, not_before: Instant::now() }
+        Self { connection: Connection::new(target), backoff: BACKOFF, not_before: Instant::now() }
     }
 
     /// Sends a message. Returns the number of its items that the collector has dropped, or `None` if it has none of them.
@@ -55,8 +55,8 @@ impl Delivery {
                 Err(_) => "it does not respond".to_owned(),
             };
             // The random part keeps the nodes of a cluster from returning at the same moment.
-            self.not_before = Instant::now() + asked.max(self.pause.mul_f64(0.5 + fastrand::f64()));
-            self.pause = (self.pause * 2).min(PAUSES.1);
+            self.not_before =
+                Instant::now() + asked.max(self.backoff.next_delay().mul_f64(0.5 + fastrand::f64()));
             if self.not_before < deadline {
                 Incident::Repeated.note(format_args!("{url}: {failure}"));
             }
@@ -67,7 +67,7 @@ impl Delivery {
 
     /// Reads a final response.
     fn settle(&mut self, response: &Response<Bytes>) -> Option<u64> {
-        self.pause = PAUSES.0;
+        self.backoff.reset();
         let url = &self.connection.target.url;
         if !response.status().is_success() {
             Incident::Refused.note(format_args!("{url}: {}", reason(response)));

@@ -8,7 +8,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use slipring_model::{Moment, NodeId};
+use slipring_model::{Backoff, Moment, NodeId};
 
 /// One peer to probe; the driver persists the list.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -25,7 +25,7 @@ pub struct KnownPeer {
 struct Entry {
     node: Option<NodeId>,
     seen_unix_ms: u64,
-    wait: Duration,
+    backoff: Backoff,
     /// The next probe; `None` while the member is present.
     due: Option<Moment>,
 }
@@ -37,8 +37,8 @@ pub(crate) struct KnownPeers {
     /// The peers to probe, the earliest first. Invariant: exactly the entries with a `due`.
     turns: BTreeSet<(Moment, SocketAddr)>,
     entries_max: usize,
-    wait_min: Duration,
-    wait_max: Duration,
+    /// The backoff of an address that has not failed yet.
+    backoff: Backoff,
     is_changed: bool,
 }
 
@@ -48,8 +48,7 @@ impl KnownPeers {
             entries: BTreeMap::new(),
             turns: BTreeSet::new(),
             entries_max,
-            wait_min,
-            wait_max,
+            backoff: Backoff::new(wait_min, wait_max),
             is_changed: false,
         }
     }
@@ -58,7 +57,7 @@ impl KnownPeers {
     pub(crate) fn learn(&mut self, peer: KnownPeer, now: Moment) {
         let KnownPeer { address, node, seen_unix_ms } = peer;
         if !self.entries.contains_key(&address) && self.make_room() {
-            let entry = Entry { node, seen_unix_ms, wait: self.wait_min, due: Some(now) };
+            let entry = Entry { node, seen_unix_ms, backoff: self.backoff, due: Some(now) };
             self.entries.insert(address, entry);
             self.turns.insert((now, address));
             self.is_changed = true;
@@ -70,14 +69,14 @@ impl KnownPeers {
         if !self.entries.contains_key(&address) && !self.make_room() {
             return;
         }
-        let wait = self.wait_min;
+        let backoff = self.backoff;
         let entry =
-            self.entries.entry(address).or_insert(Entry { node: None, seen_unix_ms: 0, wait, due: None });
+            self.entries.entry(address).or_insert(Entry { node: None, seen_unix_ms: 0, backoff, due: None });
         self.is_changed |= entry.node != Some(node);
         if let Some(due) = entry.due {
             self.turns.remove(&(due, address));
         }
-        *entry = Entry { node: Some(node), seen_unix_ms: unix_ms, wait, due: None };
+        *entry = Entry { node: Some(node), seen_unix_ms: unix_ms, backoff, due: None };
     }
 
     /// Records that a member is gone from this address, and schedules a probe.
@@ -86,8 +85,8 @@ impl KnownPeers {
             if let Some(due) = entry.due {
                 self.turns.remove(&(due, address));
             }
-            let due = now.after(self.wait_min);
-            entry.wait = self.wait_min;
+            let due = now.after(self.backoff.delay());
+            entry.backoff.reset();
             entry.due = Some(due);
             self.turns.insert((due, address));
         }
@@ -126,10 +125,9 @@ impl KnownPeers {
             }
             self.turns.remove(&(due, address));
             let Some(entry) = self.entries.get_mut(&address) else { continue };
-            let next = now.after(entry.wait.mul_f64(0.75 + rng.f64() / 2.0));
+            let next = now.after(entry.backoff.next_delay().mul_f64(0.75 + rng.f64() / 2.0));
             taken.push((address, entry.node));
             entry.due = Some(next);
-            entry.wait = entry.wait.saturating_mul(2).min(self.wait_max);
             self.turns.insert((next, address));
         }
         taken

@@ -47,7 +47,7 @@ macro_rules! id {
 
         impl fmt::Display for $name {
             fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                self.0.iter().try_for_each(|byte| write!(f, "{byte:02x}"))
+                f.write_str(&hex::encode(self.0.as_slice()))
             }
         }
 
@@ -61,13 +61,11 @@ macro_rules! id {
             type Err = InvalidId;
 
             fn from_str(text: &str) -> Result<Self, InvalidId> {
-                let digits: Vec<u8> =
-                    text.bytes().map(hex_digit).collect::<Option<_>>().ok_or(InvalidId)?;
-                let bytes: Vec<u8> =
-                    digits.chunks(2).map(|pair| pair.iter().fold(0, |byte, digit| byte << 4 | digit)).collect();
-                if digits.len() % 2 == 1 {
+                // An id has one spelling, so that equal ids have equal texts.
+                if text.bytes().any(|digit| digit.is_ascii_uppercase()) {
                     return Err(InvalidId);
                 }
+                let bytes = hex::decode(text).map_err(|_| InvalidId)?;
                 Self::from_slice(&bytes).ok_or(InvalidId)
             }
         }
@@ -110,14 +108,6 @@ id! {
 id! {
     /// A signature made with a node's key. Not an id, but written like one.
     Signature, 64
-}
-
-fn hex_digit(byte: u8) -> Option<u8> {
-    match byte {
-        b'0'..=b'9' => Some(byte - b'0'),
-        b'a'..=b'f' => Some(byte - b'a' + 10),
-        _ => None,
-    }
 }
 
 #[cfg(test)]

@@ -77,9 +77,8 @@ fn parse(bytes: &[u8]) -> Option<Secret> {
     }
     let text = slipring_input::text::read(bytes).ok()?;
     let text = text.trim();
-    let digits = |pair: &[u8]| u8::from_str_radix(std::str::from_utf8(pair).ok()?, 16).ok();
     let key = match text.len() {
-        64 => text.as_bytes().chunks(2).map(digits).collect::<Option<Vec<u8>>>()?,
+        64 => hex::decode(text).ok()?,
         _ => STANDARD.decode(text).ok()?,
     };
     key.try_into().ok().map(Secret)

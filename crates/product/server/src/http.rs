@@ -11,9 +11,8 @@ use http::{Request, Response};
 use rustls::ClientConfig;
 use slipring_client::local::{LocalNode, Question};
 use slipring_client::{credentials, tls};
-use slipring_discovery::http::{Limits, NoResponse, send_over};
+use slipring_http_client::{Duplex, Limits, NoResponse, connect, send_over};
 use slipring_input::address::{self, HTTP_PORT, Url};
-use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpStream, UnixStream};
 use tokio::runtime::Runtime;
 use tokio::time::timeout;
@@ -49,11 +48,6 @@ struct Asking<'a> {
     kind: &'a str,
     body: &'a [u8],
 }
-
-/// A connection: local, plain or with TLS.
-trait Duplex: AsyncRead + AsyncWrite + Send + Unpin {}
-
-impl<S: AsyncRead + AsyncWrite + Send + Unpin> Duplex for S {}
 
 /// A request with its connection.
 struct Opened {
@@ -222,12 +216,6 @@ impl Asking<'_> {
             login.into_iter().fold(request, |request, login| request.header("authorization", login));
         Ok(request.header("content-type", self.kind).body(self.body.to_vec())?)
     }
-}
-
-async fn connect(host: &str, limit: Duration) -> anyhow::Result<TcpStream> {
-    Ok(timeout(limit, TcpStream::connect(host))
-        .await
-        .map_err(|_| anyhow!("no connection within {limit:?}"))??)
 }
 
 #[cfg(test)]

@@ -12,13 +12,14 @@ use std::time::Duration;
 
 use aws_lc_rs::hmac;
 use parking_lot::Mutex;
+use slipring_model::Backoff;
 use slipring_tasks::warn_limited;
 use tokio::sync::Semaphore;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::gates::Gates;
-use crate::passwords::{Password, hex};
+use crate::passwords::Password;
 
 /// One of so many processors tests passwords.
 const PROCESSORS_SHARE: usize = 4;
@@ -80,7 +81,7 @@ impl Failures {
     /// The wait before the answer to the last failure.
     fn wait(&self) -> Duration {
         let Some(doublings) = self.count.checked_sub(FREE_FAILURES + 1) else { return Duration::ZERO };
-        (FIRST_WAIT * 2_u32.saturating_pow(doublings.min(8))).min(LONGEST_WAIT)
+        Backoff::new(FIRST_WAIT, LONGEST_WAIT).delay_after(doublings)
     }
 }
 
@@ -191,7 +192,7 @@ impl Logins {
             context.update(&(part.len() as u64).to_le_bytes());
             context.update(part);
         }
-        hex(context.sign().as_ref())
+        hex::encode(context.sign())
     }
 
     /// Counts and logs a failed login.

@@ -31,19 +31,15 @@ pub(crate) enum Password {
 /// A hash that no password is compared with for its result, only for the time that this takes.
 static DECOY: LazyLock<Option<Password>> = LazyLock::new(|| Password::hash("").ok());
 
-pub(crate) fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
-}
-
 /// Random hexadecimal digits, two for each of the `BYTES`.
 pub(crate) fn random<const BYTES: usize>() -> Result<String, &'static str> {
     let mut bytes = [0; BYTES];
     aws_lc_rs::rand::fill(&mut bytes).map_err(|_| "The system returned no random bytes")?;
-    Ok(hex(&bytes))
+    Ok(hex::encode(bytes))
 }
 
 pub(crate) fn sha256(text: &[u8]) -> String {
-    hex(digest(&SHA256, text).as_ref())
+    hex::encode(digest(&SHA256, text))
 }
 
 /// Whether two texts are equal. The time does not depend on the place of the first difference.

@@ -7,7 +7,7 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
-use crate::backoff::Backoff;
+use crate::backoff::SourceBackoff;
 use crate::incident::SourceIncident;
 use crate::source::{Source, Withdrawn};
 
@@ -51,7 +51,7 @@ impl Drop for Announcement {
 }
 
 async fn run(name: &str, source: &dyn Source, address: &str, withdrawn: &Withdrawn) {
-    let mut backoff = Backoff::default();
+    let mut backoff = SourceBackoff::default();
     let was_kept = AtomicBool::new(false);
     loop {
         let kept = || {
@@ -64,13 +64,13 @@ async fn run(name: &str, source: &dyn Source, address: &str, withdrawn: &Withdra
         if was_kept.swap(false, Ordering::Relaxed) {
             backoff.went_well(began.elapsed());
         }
-        let rest = backoff.next(failure.retry_after);
+        let delay = backoff.next(failure.retry_after);
         // The pauses limit the rate of these lines.
         SourceIncident::NotAnnounced.count();
-        tracing::warn!(source = name, address, %failure, ?rest, "not announced at present; trying again later");
+        tracing::warn!(source = name, address, %failure, ?delay, "not announced at present; trying again later");
         let mut waiting = withdrawn.clone();
         tokio::select! {
-            () = tokio::time::sleep(rest) => {}
+            () = tokio::time::sleep(delay) => {}
             () = waiting.wait() => return,
         }
     }

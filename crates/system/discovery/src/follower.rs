@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
-use crate::backoff::Backoff;
+use crate::backoff::SourceBackoff;
 use crate::incident::SourceIncident;
 use crate::source::{Found, Source};
 
@@ -85,7 +85,7 @@ async fn run(shared: Arc<Shared>) {
 }
 
 async fn follow(shared: &Shared) {
-    let mut backoff = Backoff::default();
+    let mut backoff = SourceBackoff::default();
     loop {
         let mut heard = shared.found.watch();
         heard.mark_unchanged();
@@ -96,11 +96,11 @@ async fn follow(shared: &Shared) {
             backoff.went_well(began.elapsed());
         }
         shared.found.fail();
-        let rest = backoff.next(failure.retry_after);
+        let delay = backoff.next(failure.retry_after);
         // The pauses limit the rate of these lines.
         SourceIncident::Failed.count();
-        tracing::warn!(source = shared.name, %failure, ?rest, "a source of addresses failed; trying it again later");
-        tokio::time::sleep(rest).await;
+        tracing::warn!(source = shared.name, %failure, ?delay, "a source of addresses failed; trying it again later");
+        tokio::time::sleep(delay).await;
     }
 }
 

@@ -108,7 +108,7 @@ async fn read(
         }
         [value] => value_response(value.clone()),
         several => {
-            let texts: Vec<_> = several.iter().map(|value| hex(value)).collect();
+            let texts: Vec<_> = several.iter().map(hex::encode).collect();
             (StatusCode::MULTIPLE_CHOICES, Json(json!({ "siblings_hex": texts }))).into_response()
         }
     };
@@ -194,10 +194,6 @@ fn written(previous: Option<Bytes>, context: Option<Bytes>) -> Response {
     let mut response = previous.map_or_else(|| StatusCode::NO_CONTENT.into_response(), value_response);
     context.iter().for_each(|context| add_tag(&mut response, context));
     response
-}
-
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 fn add_tag(response: &mut Response, context: &[u8]) {

@@ -14,7 +14,7 @@ use crate::metadata;
 use crate::parts::{EXTENT_RUNS, UPLOAD, extent_runs};
 use crate::payload::other_checksum;
 use crate::response::{Response, add_digests, checksum_type};
-use crate::text::{from_hex, hex, number};
+use crate::text::number;
 use crate::xml::{Document, Element, malformed};
 
 /// A part as the client names it.
@@ -129,9 +129,9 @@ fn etag_of(parts: &[Named]) -> String {
     let mut md5 = Md5::new();
     for part in parts {
         // A part from another port has no MD5.
-        md5.update(from_hex(&part.etag).unwrap_or_else(|| part.etag.clone().into_bytes()));
+        md5.update(hex::decode(&part.etag).unwrap_or_else(|_| part.etag.clone().into_bytes()));
     }
-    format!("{}-{}", hex(&md5.finalize()), parts.len())
+    format!("{}-{}", hex::encode(md5.finalize()), parts.len())
 }
 
 /// The header with the checksum of the object, if the client has asked for one or sent one.

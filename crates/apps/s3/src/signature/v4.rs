@@ -10,8 +10,7 @@ use super::{AMZ, CONTENT_SHA256, SKEW_S_MAX, check_expiry, check_skew};
 use crate::error::{Code, Result};
 use crate::target::Target;
 use crate::text::{
-    compact_time, escape_parameter, escape_path, from_compact_time, from_http_time, header, hex, number,
-    unescape,
+    compact_time, escape_parameter, escape_path, from_compact_time, from_http_time, header, number, unescape,
 };
 
 pub(super) const ALGORITHM: &str = "AWS4-HMAC-SHA256";
@@ -133,7 +132,7 @@ impl Signature {
     pub(super) fn check(&self, secret: &str, head: &Parts, target: &Target) -> Option<ChunkSigner> {
         let signer = ChunkSigner::new(secret, &self.time, &self.scope, &self.value);
         let is_valid = |path: &str| {
-            let request = hex(self.hash_request(path, head, target).as_ref());
+            let request = hex::encode(self.hash_request(path, head, target).as_ref());
             signer.is_of(&self.value, &format!("{ALGORITHM}\n{}\n{request}", signer.context))
         };
         // Most clients sign the path with the escapes that S3 prescribes, and some sign it as they send it.
@@ -173,12 +172,12 @@ impl ChunkSigner {
 
     /// Checks the signature of the next chunk against the hash of its data.
     pub(crate) fn check_chunk(&mut self, signature: &str, hash: &Digest) -> Result<()> {
-        self.check_next("PAYLOAD", signature, &format!("{EMPTY_SHA256}\n{}", hex(hash.as_ref())))
+        self.check_next("PAYLOAD", signature, &format!("{EMPTY_SHA256}\n{}", hex::encode(hash.as_ref())))
     }
 
     /// Checks the signature of the trailers against the hash of their lines.
     pub(crate) fn check_trailers(&mut self, signature: &str, hash: &Digest) -> Result<()> {
-        self.check_next("TRAILER", signature, &hex(hash.as_ref()))
+        self.check_next("TRAILER", signature, &hex::encode(hash.as_ref()))
     }
 
     fn check_next(&mut self, kind: &str, signature: &str, hashes: &str) -> Result<()> {
@@ -215,6 +214,6 @@ pub(super) fn signing_key(secret: &str, scope: &str) -> Key {
 }
 
 pub(super) fn verify(key: &Key, text: &str, signature: &str) -> bool {
-    let expected = hex(hmac::sign(key, text.as_bytes()).as_ref());
+    let expected = hex::encode(hmac::sign(key, text.as_bytes()).as_ref());
     verify_slices_are_equal(expected.as_bytes(), signature.as_bytes()).is_ok()
 }

@@ -221,7 +221,7 @@ fn generate_password(session: &mut Session, command: &Command) {
     if let Err(error) = getrandom::fill(&mut bytes) {
         return session.writer.error(format!("ERR the operating system returned no random bytes: {error}"));
     }
-    let text: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
+    let text = hex::encode(bytes);
     session.writer.bulk(text.get(..digits).unwrap_or_default().as_bytes());
 }
 

@@ -97,10 +97,8 @@ impl Client {
 
     fn print_siblings(&self, body: &[u8]) -> anyhow::Result<()> {
         let body = serde_json::from_slice(body).context("the node is of another version")?;
-        let byte = |pair: &[u8]| u8::from_str_radix(std::str::from_utf8(pair).ok()?, 16).ok();
         let texts = at(&body, "/siblings_hex").as_array().into_iter().flatten();
-        let values: Option<Vec<Vec<u8>>> =
-            texts.map(|text| text.as_str()?.as_bytes().chunks(2).map(byte).collect()).collect();
+        let values: Option<Vec<Vec<u8>>> = texts.map(|text| hex::decode(text.as_str()?).ok()).collect();
         let values = values.context("the node is of another version")?;
         if self.is_json {
             let texts: Vec<_> = values.iter().map(|value| String::from_utf8_lossy(value)).collect();

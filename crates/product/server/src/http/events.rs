@@ -4,10 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use bytes::{Bytes, BytesMut};
-use http::{HeaderValue, header};
-use http_body_util::{BodyExt, Full, Limited};
-use hyper::body::Incoming;
-use hyper_util::rt::TokioIo;
+use slipring_http_client::{Connection, RequestBody, ResponseBody};
 use slipring_model::limits::VALUE_BYTES_MAX;
 use tokio::runtime::Runtime;
 use tokio::time::timeout;
@@ -26,7 +23,7 @@ pub(crate) enum Subscribed {
 
 /// The events of one response.
 pub(crate) struct Events {
-    body: Incoming,
+    body: ResponseBody,
     lines: Lines,
     /// The time without a byte after which the node counts as failed.
     silence_max: Duration,
@@ -46,20 +43,15 @@ impl HttpPort {
     pub(crate) fn subscribe(&self, path: &str, silence_max: Duration) -> anyhow::Result<Subscribed> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let asking = Asking { method: "GET", path, kind: "application/json", body: &[] };
-        let Opened { stream, host, mut request } = self.open(&runtime, &asking, CONNECT_TIME)?;
+        let Opened { stream, host, request } = self.open(&runtime, &asking, CONNECT_TIME)?;
         let responding = async {
-            request.headers_mut().insert(header::HOST, HeaderValue::from_str(&host)?);
-            let (mut sender, connection) =
-                hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
-            // The task runs only while this thread waits for the response, and ends with the runtime.
-            tokio::spawn(connection);
-            let (head, body) =
-                sender.send_request(request.map(|_| Full::<Bytes>::default())).await?.into_parts();
+            let mut connection = Connection::open(stream, &host).await?;
+            let (head, body) = connection.send(request.map(RequestBody::whole)).await?.into_parts();
             if head.status == 200 {
                 return anyhow::Ok(Ok(body));
             }
-            let body = Limited::new(body, REFUSAL_BYTES_MAX).collect().await.map_err(anyhow::Error::msg)?;
-            Ok(Err((head.status.as_u16(), body.to_bytes().to_vec())))
+            let body = body.collect(REFUSAL_BYTES_MAX).await?;
+            Ok(Err((head.status.as_u16(), body.to_vec())))
         };
         let late = || format!("the node at {} did not respond within {} s", self.url, silence_max.as_secs());
         match runtime.block_on(async { timeout(silence_max, responding).await }).ok().with_context(late)?? {
@@ -88,12 +80,12 @@ impl Events {
             if self.lines.buffer.len() > LINE_BYTES_MAX {
                 bail!("an event is too long; check that --node is the HTTP address of a node");
             }
-            let frame = self.runtime.block_on(async { timeout(self.silence_max, self.body.frame()).await });
-            let frame = frame
+            let chunk = self.runtime.block_on(async { timeout(self.silence_max, self.body.chunk()).await });
+            let chunk = chunk
                 .ok()
                 .with_context(|| format!("the node was silent for {} s", self.silence_max.as_secs()))?;
-            let frame = frame.and_then(Result::ok).context("the connection has ended")?;
-            self.lines.buffer.extend_from_slice(&frame.into_data().unwrap_or_default());
+            let chunk = chunk.ok().flatten().context("the connection has ended")?;
+            self.lines.buffer.extend_from_slice(&chunk);
         }
     }
 }

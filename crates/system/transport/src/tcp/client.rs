@@ -4,7 +4,7 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
-use slipring_model::{NodeId, limits};
+use slipring_model::{Backoff, NodeId, limits};
 use slipring_wire::{Frame, Hello, Message, Reply, Request};
 use tokio::net::{TcpSocket, TcpStream, lookup_host};
 use tokio::sync::Notify;
@@ -40,7 +40,7 @@ enum Purpose {
 /// Dials a peer whenever it is not connected, until shutdown.
 pub(super) async fn keep_dialling(shared: Arc<Shared>, peer: NodeId, hastened: Arc<Notify>) {
     let (first, longest) = shared.settings.redial;
-    let mut rest = first;
+    let mut backoff = Backoff::new(first, longest);
     let (mut refused, mut times) = (String::new(), 0_u32);
     let mut failures = 0_u32;
     loop {
@@ -48,7 +48,11 @@ pub(super) async fn keep_dialling(shared: Arc<Shared>, peer: NodeId, hastened: A
             && let Some(address) = shared.address(peer)
         {
             match dial(&shared, peer, &address).await {
-                Ok(()) => (rest, times, failures) = (first, 0, 0),
+                Ok(()) => {
+                    backoff.reset();
+                    times = 0;
+                    failures = 0;
+                }
                 Err(Failed::Refused(reason)) => {
                     times = if reason == refused { times.saturating_add(1) } else { 1 };
                     PeerIncident::Refused.count();
@@ -57,9 +61,9 @@ pub(super) async fn keep_dialling(shared: Arc<Shared>, peer: NodeId, hastened: A
                         tracing::warn!(peer = %peer.short(), address, reason, "a peer refuses the connection, or is refused");
                     }
                     refused = reason;
-                    rest = (rest * 2).min(longest);
+                    backoff.increase();
                 }
-                Err(Failed::Duplicate) => rest = (rest * 2).min(longest / 4),
+                Err(Failed::Duplicate) => backoff.increase_up_to(longest / 4),
                 Err(Failed::Unreachable(reason)) => {
                     failures = failures.wrapping_add(1);
                     // A peer may be down for days, so its lines become rarer. One failure is usual if both nodes dial.
@@ -71,13 +75,13 @@ pub(super) async fn keep_dialling(shared: Arc<Shared>, peer: NodeId, hastened: A
                     }
                     // Another node may found a cluster at the peer's old address. It must hear from this node
                     // before it does.
-                    rest = (rest * 2).min(longest / 4);
+                    backoff.increase_up_to(longest / 4);
                 }
             }
         }
         tokio::select! {
-            () = sleep(rest.mul_f64(0.75 + 0.5 * fastrand::f64())) => {}
-            () = hastened.notified() => rest = first,
+            () = sleep(backoff.delay().mul_f64(0.75 + 0.5 * fastrand::f64())) => {}
+            () = hastened.notified() => backoff.reset(),
         }
     }
 }

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http::{Request, Response, StatusCode};
-use slipring_discovery::http::{Limits, send_over};
+use slipring_http_client::{Limits, send_over};
 use slipring_security::trusting;
 use tokio::net::TcpStream;
 use tokio::runtime::Runtime;

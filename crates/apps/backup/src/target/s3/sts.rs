@@ -12,7 +12,6 @@ use rusty_s3::Credentials;
 use super::access_key::AccessKey;
 use super::client::Client;
 use super::settings::Settings;
-use crate::key::hexadecimal;
 
 const ALGORITHM: &str = "AWS4-HMAC-SHA256";
 
@@ -80,13 +79,13 @@ fn signed(mut request: Builder, url: &Uri, form: &str, credentials: &Credentials
         request = request.header(name, value);
     }
 
-    let hash = |text: &str| hexadecimal(digest(&SHA256, text.as_bytes()).as_ref());
+    let hash = |text: &str| hex::encode(digest(&SHA256, text.as_bytes()).as_ref());
     let mac = |key: Vec<u8>, text: &str| {
         hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &key), text.as_bytes()).as_ref().to_vec()
     };
     let canonical = format!("POST\n{}\n\n{lines}\n{names}\n{}", url.path(), hash(form));
     let key = scope.split('/').fold(format!("AWS4{}", credentials.secret()).into_bytes(), mac);
-    let signature = hexadecimal(&mac(key, &format!("{ALGORITHM}\n{time}\n{scope}\n{}", hash(&canonical))));
+    let signature = hex::encode(mac(key, &format!("{ALGORITHM}\n{time}\n{scope}\n{}", hash(&canonical))));
     let id = credentials.key();
     request.header(
         header::AUTHORIZATION,

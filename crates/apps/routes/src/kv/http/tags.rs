@@ -12,8 +12,7 @@ use slipring_kv::{Precondition, Tags};
 
 /// The ETag of a causal context.
 pub(super) fn tag(context: &[u8]) -> String {
-    let digits: String = context.iter().map(|byte| format!("{byte:02x}")).collect();
-    format!("\"{digits}\"")
+    format!("\"{}\"", hex::encode(context))
 }
 
 /// The conditions in If-Match and If-None-Match.

@@ -15,7 +15,7 @@ use slipring_tasks::Boxed;
 use slipring_wire::{Load, Question, Save, SavedPage};
 use tokio::time::Instant;
 
-use crate::exchange::{Exchange, unknown_bucket};
+use crate::anti_entropy::{AntiEntropy, unknown_bucket};
 use crate::hints::Hints;
 use crate::spread::spread;
 
@@ -28,7 +28,7 @@ const PATIENCE: Duration = Duration::from_secs(10);
 /// Backups and restores of quorum buckets on one node.
 pub struct Backup {
     pub(crate) local: LocalNode,
-    pub(crate) exchange: Arc<Exchange>,
+    pub(crate) anti_entropy: Arc<AntiEntropy>,
     pub(crate) hints: Arc<Hints>,
 }
 
@@ -158,7 +158,7 @@ impl Backup {
         let peers = place.replicas.iter().filter(|node| **node != me && peering.is_up(**node));
         let exchange = async |peer: &NodeId| {
             let exchanging = self
-                .exchange
+                .anti_entropy
                 .exchange(view, (*peer, Class::Asked), bucket, |other| std::ptr::eq(other, place));
             tokio::time::timeout(PATIENCE / 2, exchanging).await == Ok(Ok(true))
         };

@@ -36,7 +36,7 @@ use slipring_tasks::Boxed;
 use slipring_wire::OwnLag;
 use tokio::time::{sleep, timeout};
 
-use crate::exchange::Exchange;
+use crate::anti_entropy::AntiEntropy;
 use crate::hints::Hints;
 use crate::purge::{Purge, held};
 use metrics::Metrics;
@@ -93,7 +93,7 @@ impl Membership {
 /// The work of one node on global buckets.
 pub struct Global {
     local: LocalNode,
-    exchange: Arc<Exchange>,
+    anti_entropy: Arc<AntiEntropy>,
     purge: Arc<Purge>,
     hints: Arc<Hints>,
     clusters: OnceLock<Weak<dyn OtherClusters>>,
@@ -104,11 +104,11 @@ pub struct Global {
 impl Global {
     pub(crate) fn new(
         local: LocalNode,
-        (exchange, purge, hints): (Arc<Exchange>, Arc<Purge>, Arc<Hints>),
+        (anti_entropy, purge, hints): (Arc<AntiEntropy>, Arc<Purge>, Arc<Hints>),
         registry: &mut Registry,
     ) -> Self {
         let (clusters, neighbours) = Default::default();
-        Self { local, exchange, purge, hints, clusters, neighbours, metrics: Metrics::register(registry) }
+        Self { local, anti_entropy, purge, hints, clusters, neighbours, metrics: Metrics::register(registry) }
     }
 
     /// Sets the way to the other clusters. Only the first call has an effect.

@@ -23,8 +23,8 @@ use slipring_tasks::{lock, lock_unless_crowded, warn_limited};
 use slipring_wire::Store;
 use tokio::sync::Notify;
 
-use crate::exchange::Exchange;
-use crate::in_step::InStep;
+use crate::anti_entropy::AntiEntropy;
+use crate::in_sync::SyncTracker;
 use crate::metrics::RepairMetrics;
 
 /// The maximum number of hints on their way to one peer.
@@ -37,8 +37,8 @@ const RETRY_AFTER: Duration = Duration::from_millis(500);
 /// The hints of one node.
 pub(crate) struct Hints {
     local: LocalNode,
-    in_step: Arc<InStep>,
-    exchange: Arc<Exchange>,
+    in_sync: Arc<SyncTracker>,
+    anti_entropy: Arc<AntiEntropy>,
     metrics: RepairMetrics,
     log: HintLog,
     wake: Notify,
@@ -162,12 +162,12 @@ impl HintSink for Hints {
             Ok(false) => {
                 self.metrics.hints_overflowed.inc();
                 warn_limited!(peer = %target.short(), "a hint has no room; the exchange will repair the replica");
-                self.in_step.peer_connected(target);
+                self.in_sync.peer_connected(target);
             }
             Err(error) => {
                 self.metrics.hints_overflowed.inc();
                 warn_limited!(%error, "a hint could not be stored; the exchange will repair the replica");
-                self.in_step.peer_connected(target);
+                self.in_sync.peer_connected(target);
             }
         }
         self.wake();
@@ -178,8 +178,8 @@ impl Hints {
     /// Opens the hints of a node and counts those on disk.
     pub(crate) fn open(
         local: LocalNode,
-        in_step: Arc<InStep>,
-        exchange: Arc<Exchange>,
+        in_sync: Arc<SyncTracker>,
+        anti_entropy: Arc<AntiEntropy>,
         metrics: RepairMetrics,
     ) -> Result<Self, Error> {
         let log = HintLog::default();
@@ -188,7 +188,7 @@ impl Hints {
             Err(error) if is_damage(&error) => warn_limited!(%error, "some hints cannot be read"),
             counted => counted?,
         }
-        Ok(Self { local, in_step, exchange, metrics, log, wake: Notify::new() })
+        Ok(Self { local, in_sync, anti_entropy, metrics, log, wake: Notify::new() })
     }
 
     /// Starts a delivery soon, because a peer can be reached.
@@ -279,11 +279,12 @@ impl Hints {
             Delivery::Needless => true,
             Delivery::Send(message) => peering.ask::<Store>(target, message, timeouts.request).await.is_ok(),
             Delivery::Compare(bucket, at) => {
-                self.exchange.exchange_range(&view, (target, Class::Asked), bucket, at..=at).await == Ok(true)
+                self.anti_entropy.exchange_range(&view, (target, Class::Asked), bucket, at..=at).await
+                    == Ok(true)
             }
             Delivery::Unread(error) => {
                 warn_limited!(%error, "the cell of a hint could not be read; the exchange will send it");
-                self.in_step.peer_connected(target);
+                self.in_sync.peer_connected(target);
                 true
             }
         };

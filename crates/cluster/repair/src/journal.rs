@@ -23,7 +23,7 @@ use slipring_tasks::{Boxed, lock, warn_limited};
 use slipring_wire::{ListConflicts, LostValue, Restore, Winner};
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::exchange::unknown_bucket;
+use crate::anti_entropy::unknown_bucket;
 use crate::upkeep::is_first_up;
 use log::Log;
 
@@ -68,7 +68,7 @@ impl Journal {
             tokio::time::sleep(INTERVAL).await;
             let view = self.local.view();
             if self.local.peering.may_serve()
-                && let Err(error) = self.tend(&view, &requests, &mut endings).await
+                && let Err(error) = self.maintain(&view, &requests, &mut endings).await
             {
                 warn_limited!(%error, "the conflict journal could not be changed");
             }
@@ -85,7 +85,7 @@ impl Journal {
         }
     }
 
-    async fn tend(
+    async fn maintain(
         &self,
         view: &View,
         requests: &Requests,

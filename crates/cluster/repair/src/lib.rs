@@ -1,19 +1,19 @@
 //! Replicas that differ and data that moves: comparison, healing, moves and removal.
 //!
-//! Reading order: `repair` starts the workers. `exchange` compares partitions, and `in_step` records which peers are in
+//! Reading order: `repair` starts the workers. `anti_entropy` compares partitions, and `in_sync` records which peers are in
 //! step. `hints` delivers single keys, and `heal` replaces damaged records. `moves` takes partitions over and removes
-//! old ones. `upkeep` counts keys, scrubs records and drops expired values. `purge` removes their traces and those of
+//! old ones. `upkeep` counts keys, scrubs records and drops expired values. `purge` removes their tombstones and those of
 //! deletions. `journal` keeps the values that lose a conflict. `global` does the work of all these between clusters.
 //! `deleted` removes deleted buckets. `upgrade` ends a rolling upgrade.
 
+mod anti_entropy;
 mod backup;
 mod deleted;
-mod exchange;
 mod global;
 mod headers;
 mod heal;
 mod hints;
-mod in_step;
+mod in_sync;
 mod journal;
 mod metrics;
 mod moves;
@@ -29,8 +29,8 @@ mod upkeep;
 mod watchdog;
 mod wholeness;
 
+pub use anti_entropy::LEAF_RECORDS;
 pub use backup::Backup;
-pub use exchange::LEAF_RECORDS;
 pub use global::{Global, Membership, OtherClusters, UnsentKeys};
 pub use journal::Journal;
 pub use moves::HeldPartitions;

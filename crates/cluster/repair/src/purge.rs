@@ -1,6 +1,6 @@
-//! The purge of traces: deleted keys, removed members and expired values. This file has the part of each replica.
+//! The purge of tombstones: deleted keys, removed members and expired values. This file has the part of each replica.
 //!
-//! The leader of the layout group runs rounds while any node has traces (`rounds.rs`). A round asks all nodes for their state, lets
+//! The leader of the layout group runs rounds while any node has tombstones (`rounds.rs`). A round asks all nodes for their state, lets
 //! all replicas exchange, and asks again after a sync. Then the layout moves the floors on (`model::Floors`). Three rounds free a trace.
 //!
 //! Invariant: a cell that travels under an epoch was read from a store after the round that made this epoch. Older ones are refused.
@@ -21,12 +21,12 @@ use slipring_tasks::warn_limited;
 use slipring_wire::{Confirm, Stock, Stocks, Survey};
 use tokio::time::Instant;
 
-use crate::exchange::{Exchange, unknown_bucket};
+use crate::anti_entropy::{AntiEntropy, unknown_bucket};
 use crate::metrics::RepairMetrics;
 use crate::sweep::Sweeper;
 pub(crate) use plan::Readiness;
 
-/// The interval between two looks for traces that are due without a new floor.
+/// The interval between two looks for tombstones that are due without a new floor.
 const LOOK_INTERVAL: Duration = Duration::from_secs(2);
 /// Another node may take the next step for a global bucket, so the result of one counts only for this time.
 const GLOBAL_WAIT_KEPT: Duration = Duration::from_secs(120);
@@ -34,7 +34,7 @@ const GLOBAL_WAIT_KEPT: Duration = Duration::from_secs(120);
 /// The purge on one node.
 pub struct Purge {
     local: LocalNode,
-    exchange: Arc<Exchange>,
+    anti_entropy: Arc<AntiEntropy>,
     sweeper: Arc<Sweeper>,
     metrics: RepairMetrics,
     /// Locked while the node works for a [`Confirm`]: of a local bucket, and of a global one.
@@ -47,13 +47,13 @@ pub struct Purge {
 impl Purge {
     pub(crate) fn new(
         local: LocalNode,
-        exchange: Arc<Exchange>,
+        anti_entropy: Arc<AntiEntropy>,
         sweeper: Arc<Sweeper>,
         metrics: RepairMetrics,
     ) -> Self {
         Self {
             local,
-            exchange,
+            anti_entropy,
             sweeper,
             metrics,
             confirming: Default::default(),
@@ -62,14 +62,14 @@ impl Purge {
         }
     }
 
-    /// The number of traces on this node.
+    /// The number of tombstones on this node.
     #[must_use]
     pub fn waiting(&self) -> u64 {
-        purged(&self.local.view()).map(traces).sum()
+        purged(&self.local.view()).map(tombstones).sum()
     }
 
     pub(crate) fn waiting_in(&self, bucket: BucketId) -> u64 {
-        self.local.view().bucket(bucket).map_or(0, traces)
+        self.local.view().bucket(bucket).map_or(0, tombstones)
     }
 
     /// The members that have held up the last round, if this node leads.
@@ -96,21 +96,21 @@ impl Purge {
         }
     }
 
-    /// Removes the traces under the floors, until the node stops.
+    /// Removes the tombstones under the floors, until the node stops.
     pub(crate) async fn run(self: Arc<Self>) {
         let mut epochs = self.local.routing.epochs();
         loop {
             drop(tokio::time::timeout(LOOK_INTERVAL, epochs.changed()).await);
             for bucket in purged(&self.local.view()).filter(|_| self.local.peering.may_serve()) {
-                if let Err(error) = self.remove_traces(bucket).await {
+                if let Err(error) = self.remove_tombstones(bucket).await {
                     warn_limited!(bucket = %bucket.bucket.name, %error, "traces of deleted keys could not be removed");
                 }
             }
         }
     }
 
-    async fn remove_traces(&self, view: &BucketView) -> Result<(), Error> {
-        let (bucket, due) = (&view.bucket, traces(view));
+    async fn remove_tombstones(&self, view: &BucketView) -> Result<(), Error> {
+        let (bucket, due) = (&view.bucket, tombstones(view));
         let class = Class::Expiry(Backlog { due, kept: due + bucket.keys_roughly() });
         for (partition, _) in held(view).filter(|(_, place)| place.floors.epoch > 0) {
             while bucket.is_purge_due(partition) {
@@ -167,7 +167,7 @@ impl Purge {
             let turn = if bucket.bucket.spec.is_global() { of_global } else { of_local }.try_lock();
             let _turn = turn.map_err(|_| Error::unavailable("this node still works for an earlier round"))?;
             // A trace that only some replicas have removed would look like a difference.
-            self.remove_traces(bucket).await?;
+            self.remove_tombstones(bucket).await?;
             for (partition, _) in held(bucket).filter(|(_, place)| place.alone().is_none()) {
                 // After a start, only the reading for the tree finds dead cells.
                 let range = partition.start(view.bits)..=partition.end(view.bits);
@@ -177,7 +177,7 @@ impl Purge {
             let mut complete = Vec::new();
             for peer in peers {
                 let is_shared = |place: &Place| place.is_held_by_both(local.me, peer);
-                if self.exchange.exchange(&view, (peer, Class::Upkeep), bucket, is_shared).await? {
+                if self.anti_entropy.exchange(&view, (peer, Class::Upkeep), bucket, is_shared).await? {
                     complete.push(peer);
                 }
             }
@@ -202,6 +202,6 @@ pub(crate) fn held(bucket: &BucketView) -> impl Iterator<Item = (PartitionId, &P
     (0..).map(PartitionId).zip(&bucket.places).filter(|(_, place)| place.mine.is_some())
 }
 
-fn traces(bucket: &BucketView) -> u64 {
+fn tombstones(bucket: &BucketView) -> u64 {
     held(bucket).map(|(partition, _)| bucket.bucket.traces(partition)).sum()
 }

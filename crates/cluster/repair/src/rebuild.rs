@@ -21,15 +21,15 @@ use slipring_tasks::warn_limited;
 
 use crate::heal::fetch_range;
 use crate::hints::Hints;
-use crate::in_step::InStep;
+use crate::in_sync::SyncTracker;
 use crate::room::doubt_disk;
 
 /// The interval between two looks for damage, and the longest delay after a failed attempt.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(8));
 
 /// Rebuilds damaged tables until the node stops.
-pub(crate) async fn run(in_step: Arc<InStep>, hints: Arc<Hints>, shards: Arc<Shards>, rebuilt: Counter) {
-    let local = &in_step.local;
+pub(crate) async fn run(in_sync: Arc<SyncTracker>, hints: Arc<Hints>, shards: Arc<Shards>, rebuilt: Counter) {
+    let local = &in_sync.local;
     let mut backoff = BACKOFF;
     loop {
         tokio::time::sleep(backoff.delay()).await;
@@ -44,7 +44,7 @@ pub(crate) async fn run(in_step: Arc<InStep>, hints: Arc<Hints>, shards: Arc<Sha
                 tracing::warn!("a damaged table was rebuilt from other replicas; check the disk");
                 doubt_disk(local);
                 // The range may have had hints.
-                in_step.compare_with_all();
+                in_sync.compare_with_all();
                 if let Err(error) = hints.recount() {
                     warn_limited!(%error, "some hints cannot be read");
                 }

@@ -12,11 +12,11 @@ use slipring_shards::Shards;
 use slipring_tasks::Boxed;
 use slipring_wire::{Digests, Inspect, Inspected, Invalidate, Pull, Reply, Roots, Sums};
 
+use crate::anti_entropy::{AntiEntropy, unknown_bucket};
 use crate::backup::Backup;
-use crate::exchange::{Exchange, unknown_bucket};
 use crate::global::Global;
 use crate::hints::Hints;
-use crate::in_step::InStep;
+use crate::in_sync::SyncTracker;
 use crate::journal::Journal;
 use crate::metrics::RepairMetrics;
 use crate::moves::{HeldPartitions, Moves};
@@ -46,8 +46,8 @@ pub struct Intervals {
 pub struct Repair {
     local: LocalNode,
     shards: Arc<Shards>,
-    exchange: Arc<Exchange>,
-    in_step: Arc<InStep>,
+    anti_entropy: Arc<AntiEntropy>,
+    in_sync: Arc<SyncTracker>,
     hints: Arc<Hints>,
     moves: Arc<Moves>,
     sweeper: Arc<Sweeper>,
@@ -70,26 +70,30 @@ impl Repair {
         registry: &mut Registry,
     ) -> Result<Self, Error> {
         let metrics = RepairMetrics::register(registry);
-        let exchange = Arc::new(Exchange::new(local.clone(), leaf_records, metrics.clone()));
-        let in_step = Arc::new(InStep::new(local.clone(), Arc::clone(&exchange)));
+        let anti_entropy = Arc::new(AntiEntropy::new(local.clone(), leaf_records, metrics.clone()));
+        let in_sync = Arc::new(SyncTracker::new(local.clone(), Arc::clone(&anti_entropy)));
         let hints = Arc::new(Hints::open(
             local.clone(),
-            Arc::clone(&in_step),
-            Arc::clone(&exchange),
+            Arc::clone(&in_sync),
+            Arc::clone(&anti_entropy),
             metrics.clone(),
         )?);
         let moves = Arc::new(Moves::new(local.clone(), Arc::clone(&shards), held, metrics.clone()));
         let sweeper = Arc::new(Sweeper::new(local.clone()));
-        let purge =
-            Arc::new(Purge::new(local.clone(), Arc::clone(&exchange), Arc::clone(&sweeper), metrics.clone()));
+        let purge = Arc::new(Purge::new(
+            local.clone(),
+            Arc::clone(&anti_entropy),
+            Arc::clone(&sweeper),
+            metrics.clone(),
+        ));
         let journal = Arc::new(Journal::new(local.clone(), registry));
-        let parts = (Arc::clone(&exchange), Arc::clone(&purge), Arc::clone(&hints));
+        let parts = (Arc::clone(&anti_entropy), Arc::clone(&purge), Arc::clone(&hints));
         let global = Arc::new(Global::new(local.clone(), parts, registry));
         Ok(Self {
             local: local.clone(),
             shards,
-            exchange,
-            in_step,
+            anti_entropy,
+            in_sync,
             hints,
             moves,
             sweeper,
@@ -104,23 +108,23 @@ impl Repair {
     pub fn start(&self, requests: &Arc<Requests>, intervals: Intervals) {
         let (tasks, local) = (&self.local.peering.tasks, || self.local.clone());
         tasks.run("hint delivery", Arc::clone(&self.hints).run());
-        tasks.run("exchange", Arc::clone(&self.exchange).run(intervals.exchange));
-        tasks.run("recovery", Arc::clone(&self.in_step).run());
+        tasks.run("exchange", Arc::clone(&self.anti_entropy).run(intervals.exchange));
+        tasks.run("recovery", Arc::clone(&self.in_sync).run());
         tasks.run("healing", heal::run(local(), self.metrics.healed.clone()));
-        let (in_step, hints) = (Arc::clone(&self.in_step), Arc::clone(&self.hints));
+        let (in_sync, hints) = (Arc::clone(&self.in_sync), Arc::clone(&self.hints));
         tasks.run(
             "rebuilding",
-            rebuild::run(in_step, hints, Arc::clone(&self.shards), self.metrics.rebuilt_tables.clone()),
+            rebuild::run(in_sync, hints, Arc::clone(&self.shards), self.metrics.rebuilt_tables.clone()),
         );
         tasks.run("watch of pauses", watchdog::pauses(local()));
         tasks.run("watch of the disk", watchdog::disk(local()));
         tasks.run("watch of services", watchdog::services(local(), Arc::clone(&self.shards)));
         tasks.run("scrub", upkeep::scrub(local(), intervals.scrub));
-        let (in_step, expired) = (Arc::clone(&self.in_step), self.metrics.expired.clone());
+        let (in_sync, expired) = (Arc::clone(&self.in_sync), self.metrics.expired.clone());
         let global = Arc::clone(&self.global);
         tasks.run(
             "expiry",
-            upkeep::drop_expired(in_step, intervals.expiry, expired, move || global.clock_lead_ms()),
+            upkeep::drop_expired(in_sync, intervals.expiry, expired, move || global.clock_lead_ms()),
         );
         let global = Arc::clone(&self.global);
         tasks.run(
@@ -138,7 +142,7 @@ impl Repair {
         tasks.run("end of the upgrade", upgrade::run(local()));
         self.moves.start();
         tasks.run("removal of deleted buckets", deleted::run(local()));
-        tasks.run("room", room::run(local(), Arc::clone(&self.in_step)));
+        tasks.run("room", room::run(local(), Arc::clone(&self.in_sync)));
         tasks.run("caches", room::shrink_caches(local()));
         tasks.run("counting", upkeep::count_keys(local()));
         if !intervals.replace_after.is_zero() {
@@ -163,7 +167,7 @@ impl Repair {
     pub fn backup(&self) -> Backup {
         Backup {
             local: self.local.clone(),
-            exchange: Arc::clone(&self.exchange),
+            anti_entropy: Arc::clone(&self.anti_entropy),
             hints: Arc::clone(&self.hints),
         }
     }
@@ -213,24 +217,24 @@ impl Repair {
     /// Starts a comparison with a member that has connected. Either node may lack writes of the other.
     pub fn peer_connected(&self, peer: NodeId) {
         self.hints.wake();
-        self.in_step.peer_connected(peer);
+        self.in_sync.peer_connected(peer);
     }
 
     /// Starts a comparison with a member that has more room than before. It can now store the copies that it refused.
     pub fn peer_has_room(&self, peer: NodeId) {
-        self.in_step.peer_connected(peer);
+        self.in_sync.peer_connected(peer);
         self.hints.wake();
     }
 
     /// Records a new view.
     pub fn adopted(&self, before: &View, now: &View) {
-        self.in_step.adopted(before, now);
+        self.in_sync.adopted(before, now);
     }
 
-    /// The members that share partitions with this node and cannot be reached or are not in step with it.
+    /// The members that share partitions with this node and cannot be reached or are not in sync with it.
     #[must_use]
     pub fn out_of_step(&self) -> Vec<NodeId> {
-        self.in_step.out_of_step(&self.local.view())
+        self.in_sync.out_of_step(&self.local.view())
     }
 
     /// Checks that this node has the writes that it missed before its start.
@@ -238,7 +242,7 @@ impl Repair {
     /// # Errors
     /// The reason why this node still waits.
     pub fn check_caught_up(&self) -> Result<(), String> {
-        self.in_step.check_caught_up()
+        self.in_sync.check_caught_up()
     }
 
     /// The fault of this node's disk, as a sentence about "it".
@@ -290,7 +294,7 @@ impl Repair {
     pub fn sums(&self, ranges: Sums) -> Boxed<'_, Result<Reply, Error>> {
         Boxed::new(async move {
             self.local.peering.check_may_serve()?;
-            self.exchange.sums(ranges).await.map(Reply::Sums)
+            self.anti_entropy.sums(ranges).await.map(Reply::Sums)
         })
     }
 
@@ -301,7 +305,7 @@ impl Repair {
     pub fn compare_page(&self, page: Digests) -> Boxed<'_, Result<Reply, Error>> {
         Boxed::new(async move {
             self.local.peering.check_may_serve()?;
-            self.in_turn(|| self.exchange.compare_page(page).map(Reply::Digests)).await
+            self.in_turn(|| self.anti_entropy.compare_page(page).map(Reply::Digests)).await
         })
     }
 
@@ -312,7 +316,7 @@ impl Repair {
     pub fn invalidate(&self, keys: Invalidate) -> Boxed<'_, Result<Reply, Error>> {
         Boxed::new(async move {
             self.local.peering.check_may_serve()?;
-            self.in_turn(|| self.exchange.invalidate(&keys).map(Reply::Count)).await
+            self.in_turn(|| self.anti_entropy.invalidate(&keys).map(Reply::Count)).await
         })
     }
 

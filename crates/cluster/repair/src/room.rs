@@ -14,7 +14,7 @@ use slipring_replica::Class;
 use slipring_requests::LocalNode;
 use slipring_wire::StoreRooms;
 
-use crate::in_step::InStep;
+use crate::in_sync::SyncTracker;
 
 /// The interval between two measurements of the room.
 const INTERVAL: Duration = Duration::from_millis(250);
@@ -24,7 +24,7 @@ const TELL_EVERY: u32 = 4;
 const NEEDED_SHARE: u64 = 32;
 
 /// Measures the room and reports changes to the peers, until the node stops.
-pub(crate) async fn run(local: LocalNode, in_step: Arc<InStep>) {
+pub(crate) async fn run(local: LocalNode, in_sync: Arc<SyncTracker>) {
     // Peers assume ample room. Once they have heard otherwise, the report that room is back must be repeated too.
     let mut was_scarce = false;
     for turn in (0..TELL_EVERY).cycle() {
@@ -46,7 +46,7 @@ pub(crate) async fn run(local: LocalNode, in_step: Arc<InStep>) {
                 tracing::warn!(%error, "the disk has room and files are free, but the store cannot be opened again yet");
             }
         }
-        was_scarce |= tell(&local, &in_step, was_scarce && turn == 0) != StoreRooms::default();
+        was_scarce |= tell(&local, &in_sync, was_scarce && turn == 0) != StoreRooms::default();
     }
 }
 
@@ -82,7 +82,7 @@ pub(crate) fn doubt_disk(local: &LocalNode) {
 }
 
 /// Returns the room of this node's stores, after it has reported a change to the peers.
-fn tell(local: &LocalNode, in_step: &InStep, is_reminder: bool) -> StoreRooms {
+fn tell(local: &LocalNode, in_sync: &SyncTracker, is_reminder: bool) -> StoreRooms {
     let (disk, memory) = local.stores.spaces();
     let now = StoreRooms { disk: disk.room, memory: memory.room };
     let before = local.peering.rooms.replace_own(now);
@@ -103,7 +103,7 @@ fn tell(local: &LocalNode, in_step: &InStep, is_reminder: bool) -> StoreRooms {
     for peer in view.layout.nodes().keys().filter(|node| **node != local.me) {
         local.peering.send_room(*peer, now);
         if has_more(now, before) {
-            in_step.peer_connected(*peer);
+            in_sync.peer_connected(*peer);
         }
     }
     now

@@ -12,7 +12,7 @@ use slipring_requests::{HintSink, LocalNode};
 use slipring_wire::{Ack, Packed, Reply, Request, StoreMany};
 use tokio::sync::oneshot;
 
-use crate::exchange::unknown_bucket;
+use crate::anti_entropy::unknown_bucket;
 use crate::hints::Hints;
 
 /// Sends cells to their replicas. Returns the number of those that no write quorum has stored.

@@ -13,7 +13,7 @@ use slipring_requests::LocalNode;
 use slipring_service::KeyEvent;
 use slipring_tasks::warn_limited;
 
-use crate::in_step::InStep;
+use crate::in_sync::SyncTracker;
 
 /// The interval between two searches for new buckets with keys to count.
 const COUNT_INTERVAL: Duration = Duration::from_millis(200);
@@ -66,12 +66,12 @@ async fn count_bucket(local: &LocalNode, bucket: &BucketView) -> Result<(), Erro
 /// Each bucket knows which of its values expire next, so a round reads only those.
 /// `clock_lead_ms` is the time by which another cluster is behind.
 pub(crate) async fn drop_expired(
-    in_step: Arc<InStep>,
+    in_sync: Arc<SyncTracker>,
     interval: Duration,
     dropped: Counter,
     clock_lead_ms: impl Fn() -> u64,
 ) {
-    let local = &in_step.local;
+    let local = &in_sync.local;
     loop {
         tokio::time::sleep(interval).await;
         let view = local.view();
@@ -80,10 +80,10 @@ pub(crate) async fn drop_expired(
             publish(local, &view, bucket, evicted, (EventClass::Evicted, "evicted")).await;
             // A value is alive in another cluster until its clocks have passed the deadline too.
             let delay_ms = if bucket.bucket.spec.is_global() { clock_lead_ms() } else { 0 };
-            if let Err(error) = drop_expired_of(&in_step, &view, (bucket, delay_ms), &dropped).await {
+            if let Err(error) = drop_expired_of(&in_sync, &view, (bucket, delay_ms), &dropped).await {
                 warn_limited!(bucket = %bucket.bucket.name, %error, "expired values could not be dropped");
             }
-            if let Err(error) = announce_expired(&in_step, &view, bucket, delay_ms).await {
+            if let Err(error) = announce_expired(&in_sync, &view, bucket, delay_ms).await {
                 tracing::warn!(bucket = %bucket.bucket.name, %error, "expired values could not be reported");
             }
         }
@@ -91,12 +91,12 @@ pub(crate) async fn drop_expired(
 }
 
 async fn drop_expired_of(
-    in_step: &InStep,
+    in_sync: &SyncTracker,
     view: &View,
     (bucket, delay_ms): (&BucketView, u64),
     dropped: &Counter,
 ) -> Result<(), Error> {
-    let local = &in_step.local;
+    let local = &in_sync.local;
     let is_mine = |partition: PartitionId| {
         bucket.places.get(partition.index()).is_some_and(|place| place.mine.is_some())
     };
@@ -115,18 +115,23 @@ async fn drop_expired_of(
         let piece = local.stores.budget.run(Class::Expiry(backlog), piece).await?;
         dropped.inc_by(piece.count as u64);
         next = piece.next;
-        let expired = witnessed(in_step, view, bucket, expired);
+        let expired = witnessed(in_sync, view, bucket, expired);
         publish(local, view, bucket, expired, (EventClass::Expired, "expired")).await;
     }
     Ok(())
 }
 
-/// The keys whose expiry this node has seen while it was in step. An older copy may have expired although the key was written again,
+/// The keys whose expiry this node has seen while it was in sync. An older copy may have expired although the key was written again,
 /// or its event was published without this node.
-fn witnessed(in_step: &InStep, view: &View, bucket: &BucketView, expired: Vec<(Bytes, u64)>) -> Vec<Bytes> {
+fn witnessed(
+    in_sync: &SyncTracker,
+    view: &View,
+    bucket: &BucketView,
+    expired: Vec<(Bytes, u64)>,
+) -> Vec<Bytes> {
     let saw_end = |(name, end_ms): &(Bytes, u64)| {
         let place = view.place(bucket.bucket.id, Position::of(name));
-        place.is_some_and(|(_, place)| in_step.saw_end(place, *end_ms))
+        place.is_some_and(|(_, place)| in_sync.saw_end(place, *end_ms))
     };
     expired.into_iter().filter(saw_end).map(|(name, _)| name).collect()
 }
@@ -134,12 +139,12 @@ fn witnessed(in_step: &InStep, view: &View, bucket: &BucketView, expired: Vec<(B
 /// Reports values that have expired for reads, but must stay for now: a global bucket waits for the renewals of other clusters, and a
 /// single node doubts its clock after a restart.
 async fn announce_expired(
-    in_step: &InStep,
+    in_sync: &SyncTracker,
     view: &View,
     bucket: &BucketView,
     delay_ms: u64,
 ) -> Result<(), Error> {
-    let local = &in_step.local;
+    let local = &in_sync.local;
     let time = &local.peering.time;
     let wants_events = view.layout.key_events().has(EventClass::Expired);
     let doubts_clock = view.layout.nodes().len() == 1 && time.drop_ms().is_none();
@@ -162,7 +167,7 @@ async fn announce_expired(
             .await?;
         let names = match doubts_clock {
             true => expired.into_iter().map(|(name, _)| name).collect(),
-            false => witnessed(in_step, view, bucket, expired),
+            false => witnessed(in_sync, view, bucket, expired),
         };
         publish(local, view, bucket, names, (EventClass::Expired, "expired")).await;
     }

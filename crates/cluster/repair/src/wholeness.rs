@@ -77,7 +77,7 @@ impl Members<'_> {
         self.own(node).is_some_and(|own| own.is_agreed != Some(false))
     }
 
-    fn are_in_step(&self, one: NodeId, other: NodeId) -> bool {
+    fn are_in_sync(&self, one: NodeId, other: NodeId) -> bool {
         let is_behind =
             |node: NodeId, peer: NodeId| self.own(node).is_some_and(|own| own.out_of_step.contains(&peer));
         !is_behind(one, other) && !is_behind(other, one)
@@ -86,9 +86,9 @@ impl Members<'_> {
     /// Whether a replica's copy is one of the valid copies of its partition.
     fn counts(&self, node: NodeId, replicas: &[Replica]) -> bool {
         let others = || replicas.iter().map(|replica| replica.node).filter(|other| *other != node);
-        // Only nodes that answer are compared, because no node can be in step with a silent one.
+        // Only nodes that answer are compared, because no node can be in sync with a silent one.
         let answering = || others().filter(|other| self.takes_part(*other));
-        self.takes_part(node) && answering().all(|other| self.are_in_step(node, other))
+        self.takes_part(node) && answering().all(|other| self.are_in_sync(node, other))
     }
 
     /// Whether a node takes part in the layout group. A node that answers without reporting its place is trusted.
@@ -253,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn cluster_is_whole_if_all_nodes_answer_and_are_in_step() {
+    fn cluster_is_whole_if_all_nodes_answer_and_are_in_sync() {
         for nodes in 1..=4 {
             let layout = layout(nodes);
             let members = vec![own(&layout); usize::from(nodes)];

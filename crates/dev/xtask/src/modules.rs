@@ -121,7 +121,7 @@ const MODULES: &[(&str, &str)] = &[
     ),
     (
         "repair",
-        "deleted heal metrics replacement upgrade wholeness exchange in_step upkeep headers sweep purge moves hints spread backup journal global room rebuild watchdog repair",
+        "deleted heal metrics replacement upgrade wholeness anti_entropy in_sync upkeep headers sweep purge moves hints spread backup journal global room rebuild watchdog repair",
     ),
     (
         "redis",

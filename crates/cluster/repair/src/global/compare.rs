@@ -20,7 +20,7 @@ use super::message::{Named, Question, Records};
 use super::neighbour::Neighbour;
 use super::send::BATCH_BYTES;
 use super::{Global, INTERVAL};
-use crate::exchange::{PAGE_KEYS, PARTITIONS_AT_ONCE, Partner, Received, Search, rest, unknown_bucket};
+use crate::anti_entropy::{PAGE_KEYS, PARTITIONS_AT_ONCE, Partner, Received, Search, rest, unknown_bucket};
 use crate::spread::spread;
 
 /// The searches that run at the same time, and the positions that each exchanges at once. Together they fit a link.
@@ -207,7 +207,7 @@ impl Global {
             named: named(view, bucket).ok_or_else(unknown_bucket)?,
         };
         let mut search = Search {
-            exchange: &self.exchange,
+            anti_entropy: &self.anti_entropy,
             partner,
             class: Class::Asked,
             bucket,

@@ -18,7 +18,7 @@ use slipring_wire::CompareClusters;
 use super::catalogue::named;
 use super::message::{Named, Question, Step};
 use super::{Global, Membership, globals};
-use crate::exchange::unknown_bucket;
+use crate::anti_entropy::unknown_bucket;
 use crate::purge::Readiness;
 
 impl Global {

@@ -15,7 +15,7 @@ use slipring_wire::{Differences, Digests, Sums};
 use super::Global;
 use super::message::{self, Named, Question};
 use super::upgrade::needs_upgrade;
-use crate::exchange::{RANGES_MAX, unknown_bucket};
+use crate::anti_entropy::{RANGES_MAX, unknown_bucket};
 use crate::spread::spread;
 
 const SILENT: &str = "a replica does not answer";
@@ -101,7 +101,7 @@ impl Global {
         let ask = async |(node, (indices, ranges)): (NodeId, (Vec<usize>, _))| {
             let (local, question) = (&self.local, Sums { bucket, ranges });
             let sums = match node == local.me {
-                true => self.exchange.sums(question).await?,
+                true => self.anti_entropy.sums(question).await?,
                 false => local
                     .peering
                     .ask(node, question, local.timeouts.request * 4)
@@ -124,7 +124,7 @@ impl Global {
         let local = &self.local;
         match replica {
             node if node == local.me => {
-                local.stores.budget.run(Class::Asked, || self.exchange.compare_page(page)).await
+                local.stores.budget.run(Class::Asked, || self.anti_entropy.compare_page(page)).await
             }
             node => {
                 local.peering.ask(node, page, local.timeouts.request * 4).await.map_err(|why| why.or(SILENT))

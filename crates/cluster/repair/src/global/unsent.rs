@@ -14,7 +14,7 @@ use slipring_tasks::Boxed;
 use slipring_wire::Digests;
 
 use super::Global;
-use crate::exchange::{Received, rest, unknown_bucket};
+use crate::anti_entropy::{Received, rest, unknown_bucket};
 
 /// An actor's assignment is the tag of its cluster plus an index of the layout group's log, which stays below this number.
 const ASSIGNMENTS_MAX: u64 = 1 << 32;

@@ -17,7 +17,7 @@ use slipring_tasks::Boxed;
 use super::message::{self, Question};
 use super::neighbour::Neighbour;
 use super::{Global, globals};
-use crate::exchange::unknown_bucket;
+use crate::anti_entropy::unknown_bucket;
 
 impl Global {
     /// The proposal for a command. If all clusters are upgraded, a new global bucket merges by intent from its first write.

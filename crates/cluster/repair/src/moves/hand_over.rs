@@ -5,7 +5,7 @@ use slipring_replica::Place;
 use slipring_wire::{Page, Pull, Reply};
 
 use super::Moves;
-use crate::exchange::{compare_with, unknown_bucket};
+use crate::anti_entropy::{compare_with, unknown_bucket};
 
 impl Moves {
     /// Waits until this node uses the layout of a move and its fences are in force.

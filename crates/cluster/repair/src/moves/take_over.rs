@@ -16,7 +16,7 @@ use slipring_wire::{Page, Pull};
 
 use super::Moves;
 use super::wipe::of_table;
-use crate::exchange::{PAGE_KEYS, Received, rest};
+use crate::anti_entropy::{PAGE_KEYS, Received, rest};
 
 /// The pause before the next attempt if some partitions could not be taken over.
 const RETRY_AFTER: Duration = Duration::from_millis(100);

@@ -11,7 +11,7 @@ use slipring_tasks::warn_limited;
 use slipring_wire::Sums;
 use tokio::time::{Instant, timeout_at};
 
-use super::{Exchange, LEAF_RECORDS, unknown_bucket};
+use super::{AntiEntropy, LEAF_RECORDS, unknown_bucket};
 
 /// The most ranges in one question.
 pub(crate) const RANGES_MAX: usize = 256;
@@ -40,7 +40,7 @@ pub(crate) trait Partner: Sync {
 
 /// One exchange of a bucket with a partner.
 pub(crate) struct Search<'s> {
-    pub(crate) exchange: &'s Exchange,
+    pub(crate) anti_entropy: &'s AntiEntropy,
     pub(crate) partner: &'s dyn Partner,
     pub(crate) class: Class,
     pub(crate) bucket: &'s BucketView,
@@ -94,7 +94,11 @@ impl Search<'_> {
     async fn look(&mut self, probes: &[Probe]) -> Option<Vec<Next>> {
         let mut own = Vec::with_capacity(probes.len());
         for probe in probes {
-            match self.bucket.bucket.sum(&probe.range, (&self.exchange.local.stores.budget, self.class)).await
+            match self
+                .bucket
+                .bucket
+                .sum(&probe.range, (&self.anti_entropy.local.stores.budget, self.class))
+                .await
             {
                 Ok(sum) => own.push((probe, sum)),
                 Err(error) => {
@@ -105,7 +109,7 @@ impl Search<'_> {
         }
         let theirs = self.ask(own.iter().map(|(probe, _)| &probe.range)).await?;
         let step = |((probe, ours), theirs): ((&Probe, Sum), Option<Sum>)| match theirs {
-            Some(theirs) => probe.clone().next((ours, theirs), self.exchange.leaf_records as u64),
+            Some(theirs) => probe.clone().next((ours, theirs), self.anti_entropy.leaf_records as u64),
             None => Next::Read(probe.range.clone()),
         };
         Some(own.into_iter().zip(theirs).map(step).collect())
@@ -118,16 +122,16 @@ impl Search<'_> {
             .bucket
             .bucket
             .known_sum(&range)
-            .is_none_or(|sum| sum.count <= (RUNS * self.exchange.leaf_records) as u64)
+            .is_none_or(|sum| sum.count <= (RUNS * self.anti_entropy.leaf_records) as u64)
         {
             return self.compare_pages(range).await.map(|()| true);
         }
-        let length = self.exchange.leaf_records.max(1);
+        let length = self.anti_entropy.leaf_records.max(1);
         while let Some(from) = next {
             let read = || self.bucket.bucket.page(from..=end, RUNS * length);
             let page;
-            (page, next) = self.exchange.local.stores.budget.run(self.class, read).await?;
-            self.exchange.metrics.exchange_reads.inc_by(page.len() as u64);
+            (page, next) = self.anti_entropy.local.stores.budget.run(self.class, read).await?;
+            self.anti_entropy.metrics.exchange_reads.inc_by(page.len() as u64);
             let runs = runs(&page, length, from..=next.map_or(end, |next| Position(next.0 - 1)));
             let Some(theirs) = self.ask(runs.iter().map(|(range, _)| range)).await else { return Ok(false) };
             for ((range, _), _) in
@@ -164,7 +168,7 @@ impl Search<'_> {
     }
 }
 
-impl Exchange {
+impl AntiEntropy {
     /// This node's sums of the first ranges, as far as it gets in time.
     pub(crate) async fn sums(&self, Sums { bucket, ranges }: Sums) -> Result<Vec<Option<[u64; 3]>>, Error> {
         let (view, until) = (self.local.view(), Instant::now() + self.local.timeouts.request);

@@ -1,4 +1,4 @@
-//! Exchanges between replicas: the safety net beneath acknowledgements, read repair and hints.
+//! Anti-entropy, the exchanges between replicas: the safety net beneath acknowledgements, read repair and hints.
 //!
 //! Of two replicas, the one with the lower id asks. It compares the trees of the partitions that they share (`search.rs`). Where
 //! they differ, it compares pages of keys and digests, each page once. After that, both replicas hold all cells that
@@ -44,13 +44,13 @@ pub const LEAF_RECORDS: usize = PAGE_KEYS;
 const ANSWER_RECORDS: usize = 2 * PAGE_KEYS;
 
 /// Compares this node's copies with those of its peers.
-pub(crate) struct Exchange {
+pub(crate) struct AntiEntropy {
     local: LocalNode,
     leaf_records: usize,
     metrics: RepairMetrics,
 }
 
-impl Exchange {
+impl AntiEntropy {
     pub(crate) fn new(local: LocalNode, leaf_records: usize, metrics: RepairMetrics) -> Self {
         Self { local, leaf_records, metrics }
     }
@@ -70,7 +70,7 @@ impl Exchange {
                 .filter(|node| **node > self.local.me && self.local.peering.is_reachable(**node));
             for peer in peers {
                 // The copies of a full cache always differ, because each node removes the keys that it uses least. So they are
-                // compared only after each new connection (`in_step.rs`).
+                // compared only after each new connection (`in_sync.rs`).
                 for bucket in view.quorum_buckets().filter(|bucket| !bucket.bucket.has_forgotten()) {
                     // A peer that does not hold the partition yet takes it over page by page. An exchange would do the
                     // same work again.
@@ -98,9 +98,9 @@ impl Exchange {
         let (closed, open): (Vec<_>, Vec<_>) =
             shared.map(|(id, _)| id).partition(|id| bucket.bucket.is_closed(*id));
         let ranges: Vec<_> = open.into_iter().map(|id| id.start(view.bits)..=id.end(view.bits)).collect();
-        let partner = &Replica { exchange: self, view, peer: (peer, class), bucket };
+        let partner = &Replica { anti_entropy: self, view, peer: (peer, class), bucket };
         let mut search = Search {
-            exchange: self,
+            anti_entropy: self,
             partner,
             class,
             bucket,
@@ -234,7 +234,7 @@ impl Exchange {
 
 /// Another replica of this cluster.
 struct Replica<'r> {
-    exchange: &'r Exchange,
+    anti_entropy: &'r AntiEntropy,
     view: &'r View,
     peer: (NodeId, Class),
     bucket: &'r BucketView,
@@ -242,12 +242,12 @@ struct Replica<'r> {
 
 impl Partner for Replica<'_> {
     fn sums(&self, ranges: Vec<(Position, Position)>) -> BoxFuture<'_, Option<Vec<Option<[u64; 3]>>>> {
-        let (local, question) = (&self.exchange.local, Sums { bucket: self.bucket.bucket.id, ranges });
+        let (local, question) = (&self.anti_entropy.local, Sums { bucket: self.bucket.bucket.id, ranges });
         local.peering.ask(self.peer.0, question, local.timeouts.request * 4).map(Result::ok).boxed()
     }
 
     fn exchange(&self, range: RangeInclusive<Position>) -> BoxFuture<'_, Result<bool, Error>> {
-        self.exchange.exchange_range(self.view, self.peer, self.bucket, range).boxed()
+        self.anti_entropy.exchange_range(self.view, self.peer, self.bucket, range).boxed()
     }
 }
 

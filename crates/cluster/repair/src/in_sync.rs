@@ -1,14 +1,14 @@
 //! Recovery: this node gets the writes that it missed while it was away, or while a peer could not reach it.
 //!
 //! After each new connection, the two nodes compare all data that they share, as in any exchange. Until then they are
-//! not in step: one of them may lack keys that had no room for a hint. A node that has just started declares itself
-//! ready for clients when it is in step with every peer that it could reach.
+//! not in sync: one of them may lack keys that had no room for a hint. A node that has just started declares itself
+//! ready for clients when it is in sync with every peer that it could reach.
 //!
 //! Data that moves to a node is not compared, because its move copies it. But writes between that copy and a new
 //! connection may be missing. So if two nodes will share moving data and connect during the move, they compare again
 //! after all moves.
 //!
-//! Invariant: two nodes in step hold the same of every write that was applied on either before they connected.
+//! Invariant: two nodes in sync hold the same of every write that was applied on either before they connected.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,7 +23,7 @@ use slipring_ring::Replica;
 use slipring_tasks::warn_limited;
 use tokio::sync::Notify;
 
-use crate::exchange::Exchange;
+use crate::anti_entropy::AntiEntropy;
 
 /// The pause before the next attempt if some data could not be compared.
 const RETRY_AFTER: Duration = Duration::from_millis(250);
@@ -104,7 +104,7 @@ impl Comparisons {
     }
 
     /// Whether all data shared with a peer has been compared since the last connection with it.
-    fn is_in_step(&self, peer: NodeId) -> bool {
+    fn is_in_sync(&self, peer: NodeId) -> bool {
         let settled = self.settled.load(Ordering::Acquire);
         let is_current = |meetings: &Meetings| {
             meetings.compared.is_some_and(|compared| {
@@ -115,31 +115,36 @@ impl Comparisons {
         self.peers.lock().get(&peer).is_some_and(is_current)
     }
 
-    /// Whether this node was in step with enough of these peers before they dropped the values that expired at `end_ms`.
+    /// Whether this node was in sync with enough of these peers before they dropped the values that expired at `end_ms`.
     /// `reads` is the number of copies that a read needs.
     fn saw_end(&self, reads: u8, peers: &[NodeId], end_ms: u64) -> bool {
         let begun_before = |peer: &NodeId| {
             let compared = self.peers.lock().get(peer).and_then(|meetings| meetings.compared);
             compared.is_some_and(|compared| compared.drop_ms < end_ms)
         };
-        let in_time = peers.iter().filter(|peer| self.is_in_step(**peer) && begun_before(peer)).count();
+        let in_time = peers.iter().filter(|peer| self.is_in_sync(**peer) && begun_before(peer)).count();
         // A peer that was there without this node has published the event.
         in_time >= usize::from(reads).saturating_sub(1).max(peers.len().min(1))
     }
 }
 
-/// Tracks whether this node and its peers are in step.
-pub(crate) struct InStep {
+/// Tracks whether this node and its peers are in sync.
+pub(crate) struct SyncTracker {
     pub(crate) local: LocalNode,
-    exchange: Arc<Exchange>,
+    anti_entropy: Arc<AntiEntropy>,
     comparisons: Comparisons,
     /// Whether this node has caught up since its start. Later differences do not change this.
     has_caught_up: AtomicBool,
 }
 
-impl InStep {
-    pub(crate) fn new(local: LocalNode, exchange: Arc<Exchange>) -> Self {
-        Self { local, exchange, comparisons: Comparisons::default(), has_caught_up: AtomicBool::new(false) }
+impl SyncTracker {
+    pub(crate) fn new(local: LocalNode, anti_entropy: Arc<AntiEntropy>) -> Self {
+        Self {
+            local,
+            anti_entropy,
+            comparisons: Comparisons::default(),
+            has_caught_up: AtomicBool::new(false),
+        }
     }
 
     /// Records that a peer has connected, or that it may lack data for another reason. The two nodes then compare their
@@ -204,7 +209,7 @@ impl InStep {
     async fn compare_with_peer(&self, view: &View, peer: NodeId) -> bool {
         for bucket in view.quorum_buckets() {
             let is_shared = |place: &Place| place.is_held_by_both(self.local.me, peer);
-            match self.exchange.exchange(view, (peer, Class::Recovery), bucket, is_shared).await {
+            match self.anti_entropy.exchange(view, (peer, Class::Recovery), bucket, is_shared).await {
                 Ok(true) => {}
                 Ok(false) => return false,
                 Err(error) => {
@@ -231,12 +236,12 @@ impl InStep {
             || entry.is_some_and(|entry| (entry.incarnation, entry.boot) == (own.incarnation, own.boot))
     }
 
-    /// The members that share partitions with this node and cannot be reached or are not in step with it.
+    /// The members that share partitions with this node and cannot be reached or are not in sync with it.
     pub(crate) fn out_of_step(&self, view: &View) -> Vec<NodeId> {
         let others = view.layout.nodes().keys().filter(|node| **node != self.local.me);
-        let is_in_step =
-            |node: NodeId| self.comparisons.is_in_step(node) && self.local.peering.is_reachable(node);
-        let mut behind: Vec<NodeId> = others.copied().filter(|node| !is_in_step(*node)).collect();
+        let is_in_sync =
+            |node: NodeId| self.comparisons.is_in_sync(node) && self.local.peering.is_reachable(node);
+        let mut behind: Vec<NodeId> = others.copied().filter(|node| !is_in_sync(*node)).collect();
         if behind.is_empty() {
             return behind;
         }
@@ -309,20 +314,20 @@ mod tests {
     const PEER: NodeId = NodeId([1; 32]);
 
     #[test]
-    fn peer_is_in_step_from_comparison_to_next_connection() {
+    fn peer_is_in_sync_from_comparison_to_next_connection() {
         let (comparisons, view) = (Comparisons::default(), view_of(&settled(2), 2));
-        assert!(!comparisons.is_in_step(PEER), "it was never connected");
+        assert!(!comparisons.is_in_sync(PEER), "it was never connected");
         comparisons.peer_connected(PEER);
         let first = comparisons.begin(PEER, 0);
-        assert!(!comparisons.is_in_step(PEER));
+        assert!(!comparisons.is_in_sync(PEER));
         comparisons.compared(&view, node(2), PEER, first);
-        assert!(comparisons.is_in_step(PEER));
+        assert!(comparisons.is_in_sync(PEER));
         comparisons.peer_connected(PEER);
-        assert!(!comparisons.is_in_step(PEER));
+        assert!(!comparisons.is_in_sync(PEER));
     }
 
     #[test]
-    fn end_of_a_value_counts_only_if_peers_were_in_step_before() {
+    fn end_of_a_value_counts_only_if_peers_were_in_sync_before() {
         let (comparisons, view) = (Comparisons::default(), view_of(&settled(3), 3));
         let (old, returned) = (node(1), node(2));
         assert!(comparisons.saw_end(1, &[], 5), "this is the only copy");
@@ -346,7 +351,7 @@ mod tests {
         let begun = comparisons.begin(PEER, 0);
         comparisons.peer_connected(PEER);
         comparisons.compared(&view, node(2), PEER, begun);
-        assert!(!comparisons.is_in_step(PEER));
+        assert!(!comparisons.is_in_sync(PEER));
     }
 
     /// The layouts of three nodes and a fourth that joins: during the moves to it, and after their arrival.
@@ -368,18 +373,18 @@ mod tests {
             let (me, peer, comparisons) = (node(me), node(peer), Comparisons::default());
             comparisons.peer_connected(peer);
             comparisons.compared(&moving, me, peer, comparisons.begin(peer, 0));
-            assert!(comparisons.is_in_step(peer), "there is no more to compare yet");
+            assert!(comparisons.is_in_sync(peer), "there is no more to compare yet");
             let overtaken = comparisons.begin(peer, 0);
             comparisons.adopted(&moving, &over);
             let places = || over.buckets().flat_map(|bucket| &bucket.places);
             let is_sharing = places().any(|place| place.is_held_by_both(me, peer));
-            assert_eq!(comparisons.is_in_step(peer), !is_sharing, "the omitted data has arrived");
+            assert_eq!(comparisons.is_in_sync(peer), !is_sharing, "the omitted data has arrived");
             comparisons.compared(&moving, me, peer, overtaken);
-            assert_eq!(comparisons.is_in_step(peer), !is_sharing, "the data was omitted again");
+            assert_eq!(comparisons.is_in_sync(peer), !is_sharing, "the data was omitted again");
             comparisons.compared(&over, me, peer, comparisons.begin(peer, 0));
-            assert!(comparisons.is_in_step(peer));
+            assert!(comparisons.is_in_sync(peer));
             comparisons.adopted(&moving, &over);
-            assert!(comparisons.is_in_step(peer), "it was compared after the arrival");
+            assert!(comparisons.is_in_sync(peer), "it was compared after the arrival");
             are_sharing += u8::from(is_sharing);
         }
         assert!(are_sharing > 0);
@@ -393,7 +398,7 @@ mod tests {
             comparisons.peer_connected(node(peer));
             comparisons.compared(compared_under, node(me), node(peer), comparisons.begin(node(peer), 0));
             comparisons.adopted(&view_of(&moving, me), &view_of(&over, me));
-            assert!(comparisons.is_in_step(node(peer)), "{me} with {peer}");
+            assert!(comparisons.is_in_sync(node(peer)), "{me} with {peer}");
         }
     }
 }

@@ -13,54 +13,54 @@ use slipring_erasure::Table;
 use slipring_model::{Error, ErrorKind};
 
 use crate::catalog::{Damage, Records};
+use crate::host::BlobHost;
 use crate::ledger::Tally;
 use crate::limits::{PATIENCE, TICK};
 use crate::message::{Purpose, Question};
 use crate::metrics::Incident;
-use crate::site::Site;
 
 /// A node that is up gets so many chances for one piece.
 const ATTEMPTS_MAX: usize = 3;
 /// An audit chooses among so many extents from a random id on, so that large gaps between ids matter less.
 const CHOICES: u32 = 8;
 
-pub(crate) async fn run(site: Arc<Site>) {
+pub(crate) async fn run(host: Arc<BlobHost>) {
     loop {
         tokio::time::sleep(TICK).await;
-        let Some((bucket, _)) = choose(&site, site.buckets()) else { continue };
+        let Some((bucket, _)) = choose(&host, host.buckets()) else { continue };
         // A node that is cut off would find all others absent.
-        if site.node.serves()
-            && let Err(error) = audit(&Records { site: Arc::clone(&site), bucket }).await
+        if host.node.serves()
+            && let Err(error) = audit(&Records { host: Arc::clone(&host), bucket }).await
         {
-            Incident::Chore.note(format_args!("audit: {error}"));
+            Incident::BackgroundTask.note(format_args!("audit: {error}"));
         }
     }
 }
 
 async fn audit(records: &Records) -> Result<(), Error> {
-    let site = &records.site;
-    let from = ExtentId { stream: slipring_catalog::Id(site.node.random()), index: 0 };
+    let host = &records.host;
+    let from = ExtentId { stream: slipring_catalog::Id(host.node.random()), index: 0 };
     let mut page = records.extents(Request::Extents { from, limit: 1 }).await?;
     if page.is_empty() {
         page = records.extents(Request::Extents { from: ExtentId::default(), limit: CHOICES }).await?;
     } else if let Some((first, _)) = page.first() {
         // A large blob has many extents with one stream, so the index needs a draw of its own.
-        let from = ExtentId { index: (site.draw() % (1 << (site.draw() % 15))) as u32, ..*first };
+        let from = ExtentId { index: (host.draw() % (1 << (host.draw() % 15))) as u32, ..*first };
         page.extend(records.extents(Request::Extents { from, limit: CHOICES }).await?);
     }
-    let Some((id, Some(coding))) = choose(site, page).map(|(id, extent)| (id, extent.coding)) else {
+    let Some((id, Some(coding))) = choose(host, page).map(|(id, extent)| (id, extent.coding)) else {
         return Ok(());
     };
-    let layout = site.node.layout();
+    let layout = host.node.layout();
     let others = coding.shards.iter().enumerate().filter(|(_, shard)| {
-        !shard.is_damaged && shard.id.node != site.node.id() && layout.nodes().contains_key(&shard.id.node)
+        !shard.is_damaged && shard.id.node != host.node.id() && layout.nodes().contains_key(&shard.id.node)
     });
-    let Some((index, shard)) = choose(site, others.map(|(index, shard)| (index, shard.id)).collect()) else {
+    let Some((index, shard)) = choose(host, others.map(|(index, shard)| (index, shard.id)).collect()) else {
         return Ok(());
     };
-    let stripe = site.draw() as usize % coding.shape().stripes().max(1);
+    let stripe = host.draw() as usize % coding.shape().stripes().max(1);
     match judge(records, (id, &coding), (index, shard), stripe).await {
-        Ok(found) => site.find(shard.node, found),
+        Ok(found) => host.find(shard.node, found),
         Err(damage) => records.mark((id, &coding), shard, damage).await,
     }
     Ok(())
@@ -77,7 +77,7 @@ async fn judge(
             Ok(true) => return Ok(Tally { passed: 1, ..Tally::default() }),
             Ok(false) => return Err(Damage::WrongPiece),
             Err(error) if error.kind == ErrorKind::Corrupt => return Err(Damage::Missing),
-            Err(_) if records.site.peers.offer(shard.node, Purpose::Ordinary, 0).await.is_err() => {
+            Err(_) if records.host.peers.offer(shard.node, Purpose::Ordinary, 0).await.is_err() => {
                 return Ok(Tally { absent: 1, ..Tally::default() });
             }
             Err(_) => tokio::time::sleep(TICK).await,
@@ -93,9 +93,9 @@ async fn challenge(
     (index, shard): (usize, ShardId),
     stripe: usize,
 ) -> Result<bool, Error> {
-    let (shape, site) = (coding.shape(), &records.site);
+    let (shape, host) = (coding.shape(), &records.host);
     let read = async |place| {
-        site.peers
+        host.peers
             .send(shard.node, &Question::Read(records.file(id, shard), place), Bytes::new(), PATIENCE)
             .await
     };
@@ -105,9 +105,9 @@ async fn challenge(
         Table::check(shape, table, (coding.content.hash, coding.parity))
             .is_some_and(|table| table.has(index, stripe, &piece))
     };
-    Ok(site.node.in_background(false, check).await)
+    Ok(host.node.in_background(false, check).await)
 }
 
-fn choose<T>(site: &Site, mut items: Vec<T>) -> Option<T> {
-    (!items.is_empty()).then(|| items.swap_remove(site.draw() as usize % items.len()))
+fn choose<T>(host: &BlobHost, mut items: Vec<T>) -> Option<T> {
+    (!items.is_empty()).then(|| items.swap_remove(host.draw() as usize % items.len()))
 }

@@ -12,10 +12,10 @@ use slipring_service::Service;
 use crate::bucket::BlobBucket;
 use crate::catalog::Records;
 use crate::error::BlobError;
+use crate::host::BlobHost;
 use crate::limits::{INLINE_BYTES_MAX, LIST_MAX};
 use crate::message::{Question, encode};
 use crate::reader::Blob;
-use crate::site::Site;
 use crate::snapshot::{self, Snapshots};
 use crate::step::{STEP_BYTES, Step};
 use crate::writer::Writer;
@@ -40,8 +40,13 @@ pub(crate) struct Backups {
 }
 
 impl Backups {
-    pub(crate) async fn take(&self, site: &Arc<Site>, step: Step, data: Bytes) -> Result<Bytes, BlobError> {
-        let open = |bucket| BlobBucket(Records { site: Arc::clone(site), bucket });
+    pub(crate) async fn take(
+        &self,
+        host: &Arc<BlobHost>,
+        step: Step,
+        data: Bytes,
+    ) -> Result<Bytes, BlobError> {
+        let open = |bucket| BlobBucket(Records { host: Arc::clone(host), bucket });
         Ok(match step {
             Step::List(bucket, from) => {
                 let listing = open(bucket).list(&[], &from, LIST_MAX).await?;
@@ -50,7 +55,7 @@ impl Backups {
             Step::Describe(bucket, name) => describe(open(bucket).open(name).await?),
             Step::Read(bucket, name, root, offset) => {
                 let blob = open(bucket).open(name).await?.filter(|blob| blob.info.root == root);
-                read(site, blob, offset).await?
+                read(host, blob, offset).await?
             }
             Step::Pin(bucket, id) => encode(&snapshot::begin(&open(bucket).0, id).await?),
             Step::ListAt(bucket, id, from) => {
@@ -61,7 +66,7 @@ impl Backups {
                 describe(self.snapshots.open(&open(bucket).0, id, name).await?)
             }
             Step::ReadAt(bucket, id, name, offset) => {
-                read(site, self.snapshots.open(&open(bucket).0, id, name).await?, offset).await?
+                read(host, self.snapshots.open(&open(bucket).0, id, name).await?, offset).await?
             }
             Step::Unpin(bucket, id) => encode(&snapshot::end(&open(bucket).0, id).await?),
             Step::Settings(bucket) => encode(&open(bucket).settings().await?),
@@ -87,7 +92,7 @@ impl Backups {
                         .into());
                     }
                     Some((_, attributes)) => drop(writer.finish(attributes, Condition::None).await?),
-                    None => self.keep(upload, (site.node.wall_ms(), writer)),
+                    None => self.keep(upload, (host.node.wall_ms(), writer)),
                 }
                 encode(&true)
             }
@@ -107,12 +112,12 @@ fn describe(blob: Option<Blob>) -> Bytes {
     encode(&blob.map(|blob| (sizes(&blob), blob.info)))
 }
 
-async fn read(site: &Site, blob: Option<Blob>, offset: u64) -> Result<Bytes, BlobError> {
+async fn read(host: &BlobHost, blob: Option<Blob>, offset: u64) -> Result<Bytes, BlobError> {
     let Some(blob) = blob else { return Ok(encode(&None::<Bytes>)) };
     let mut reader = blob.read(offset..offset.saturating_add(STEP_BYTES));
     let mut all = Vec::new();
     while let Some(bytes) = reader.next().await? {
-        site.node.in_background(false, || all.extend_from_slice(&bytes)).await;
+        host.node.in_background(false, || all.extend_from_slice(&bytes)).await;
     }
     Ok(encode(&Some(Bytes::from(all))))
 }

@@ -21,13 +21,13 @@ use crate::dropped::DroppedUploads;
 use crate::error::BlobError;
 use crate::files::ShardFiles;
 use crate::holder::Holder;
+use crate::host::BlobHost;
 use crate::ledger::Ledger;
 use crate::limits::{DEFAULT_BUCKET, TICK};
 use crate::message::{Purpose, Question, decode, encode};
 use crate::metrics::Metrics;
 use crate::peers::Peers;
 use crate::pins::Pins;
-use crate::site::Site;
 use crate::status::{self, BlobStatus, Report};
 use crate::survey::Surveyor;
 use crate::{audits, credits, expiry, journal, leases, sweep, tidy};
@@ -55,7 +55,7 @@ impl Default for Settings {
 
 /// The blobs of a cluster, through one node.
 pub struct Blobs {
-    site: Arc<Site>,
+    host: Arc<BlobHost>,
     surveyor: Arc<Surveyor>,
     backups: Backups,
 }
@@ -66,7 +66,7 @@ pub struct Blobs {
 #[must_use]
 pub fn install(builder: Builder, files: Arc<dyn ShardFiles>, settings: Settings) -> Builder {
     builder.built_in(&CATALOG).on_start(move |node| {
-        let site = Arc::new(Site {
+        let host = Arc::new(BlobHost {
             node: node.clone(),
             peers: Peers::new(node.clone()),
             holder: Holder::new(node.clone(), files, settings.repair_after),
@@ -77,23 +77,23 @@ pub fn install(builder: Builder, files: Arc<dyn ShardFiles>, settings: Settings)
             findings: parking_lot::Mutex::default(),
         });
         let blobs = Arc::new(Blobs {
-            surveyor: Arc::new(Surveyor::new(Arc::clone(&site))),
-            site: Arc::clone(&site),
+            surveyor: Arc::new(Surveyor::new(Arc::clone(&host))),
+            host: Arc::clone(&host),
             backups: Backups::default(),
         });
         node.add_application(&blobs);
         if let Ok(logs) = Logs::of(node) {
-            logs.add_journals(Arc::downgrade(&site) as Weak<dyn Journals>);
+            logs.add_journals(Arc::downgrade(&host) as Weak<dyn Journals>);
         }
-        node.run_worker("pins of blobs", leases::run(Arc::clone(&site)));
-        node.run_worker("disk of shards", sweep::watch_disk(Arc::clone(&site)));
-        node.run_worker("trash of blobs", tidy::run(Arc::clone(&site)));
-        node.run_worker("failed uploads of blobs", tidy::end_failed_uploads(Arc::clone(&site)));
-        node.run_worker("expiry of blobs", expiry::run(Arc::clone(&site)));
-        node.run_worker("sweep of shards", sweep::run_sweep(Arc::clone(&site)));
-        node.run_worker("scrub of shards", sweep::run_scrub(Arc::clone(&site)));
-        node.run_worker("audits of shards", audits::run(Arc::clone(&site)));
-        node.run_worker("credits", credits::run(site));
+        node.run_worker("pins of blobs", leases::run(Arc::clone(&host)));
+        node.run_worker("disk of shards", sweep::watch_disk(Arc::clone(&host)));
+        node.run_worker("trash of blobs", tidy::run(Arc::clone(&host)));
+        node.run_worker("failed uploads of blobs", tidy::end_failed_uploads(Arc::clone(&host)));
+        node.run_worker("expiry of blobs", expiry::run(Arc::clone(&host)));
+        node.run_worker("sweep of shards", sweep::run_sweep(Arc::clone(&host)));
+        node.run_worker("scrub of shards", sweep::run_scrub(Arc::clone(&host)));
+        node.run_worker("audits of shards", audits::run(Arc::clone(&host)));
+        node.run_worker("credits", credits::run(host));
         // This worker keeps the application alive.
         node.run_worker("survey of blobs", async move { Arc::clone(&blobs.surveyor).run().await });
     })
@@ -112,14 +112,14 @@ impl Blobs {
     /// The numbers and the names of the buckets of blobs.
     #[must_use]
     pub fn buckets(&self) -> Vec<(BucketId, String)> {
-        self.site.buckets()
+        self.host.buckets()
     }
 
     /// The bucket of blobs with this name.
     #[must_use]
     pub fn bucket(&self, name: &str) -> Option<BlobBucket> {
         let (bucket, _) = self.buckets().into_iter().find(|bucket| bucket.1 == name)?;
-        Some(BlobBucket(Records { site: Arc::clone(&self.site), bucket }))
+        Some(BlobBucket(Records { host: Arc::clone(&self.host), bucket }))
     }
 
     /// Creates a bucket of blobs, unless it exists. The bucket `blobs` needs the right to write in all buckets, and any other one
@@ -131,7 +131,7 @@ impl Blobs {
         if let Some(bucket) = self.bucket(name) {
             return Ok(bucket);
         }
-        let (node, parsed) = (&self.site.node, parse(name)?);
+        let (node, parsed) = (&self.host.node, parse(name)?);
         if node.layout().level() < slipring_ring::PURGE_LEVEL {
             return Err(Error::new(
                 ErrorKind::Invalid,
@@ -171,8 +171,8 @@ impl Blobs {
         let Some(bucket) = self.bucket(name) else { return Ok(false) };
         bucket.0.call(Request::Close { for_ms: CLOSED_MS }).await?;
         journal::drain(&bucket.0).await?;
-        self.site.node.propose(Command::DeleteBucket { name: parse(name)? }).await?;
-        self.site.node.await_members().await;
+        self.host.node.propose(Command::DeleteBucket { name: parse(name)? }).await?;
+        self.host.node.await_members().await;
         Ok(true)
     }
 
@@ -182,7 +182,7 @@ impl Blobs {
     /// `Forbidden`: the caller may not see the state of the cluster.
     pub async fn status(&self) -> Result<BlobStatus, Error> {
         check(Right::Observe, None, &[], &[])?;
-        Ok(status::gather(&self.site).await)
+        Ok(status::gather(&self.host).await)
     }
 
     /// The reputation and the credits of the nodes, as the audit log has them.
@@ -191,11 +191,11 @@ impl Blobs {
     /// `Forbidden`: the caller may not see the state of the cluster. `Unavailable`: the log has no majority.
     pub async fn credits(&self) -> Result<Ledger, Error> {
         check(Right::Observe, None, &[], &[])?;
-        Ok(credits::load(&self.site).await?.1)
+        Ok(credits::load(&self.host).await?.1)
     }
 
     async fn serve(&self, question: Question, data: Bytes) -> Result<Bytes, Error> {
-        let Site { node, holder, metrics, peers, findings, .. } = &*self.site;
+        let BlobHost { node, holder, metrics, peers, findings, .. } = &*self.host;
         Ok(match question {
             Question::Accepts(bytes) => encode(&holder.accepts(Purpose::Ordinary, bytes).await?),
             Question::AcceptsFor(purpose, bytes) => encode(&holder.accepts(purpose, bytes).await?),
@@ -232,7 +232,7 @@ impl Blobs {
                 };
                 serde_json::to_vec(&report).expect("a report is plain data").into()
             }
-            Question::Backup(step) => self.backups.take(&self.site, step, data).await?,
+            Question::Backup(step) => self.backups.take(&self.host, step, data).await?,
             Question::Findings(distrusted) => {
                 metrics.is_distrusted.set(distrusted.contains(&node.id()).into());
                 *peers.distrusted.lock() = distrusted;
@@ -255,7 +255,7 @@ impl Application for Blobs {
     fn answer(self: Arc<Self>, question: Bytes, data: Bytes) -> BoxFuture<'static, Result<Bytes, Error>> {
         // The asker may be this node. If it gives up, a write must still end under its lock.
         let (answered, answer) = oneshot::channel();
-        self.site.node.clone().spawn("question about blobs", async move {
+        self.host.node.clone().spawn("question about blobs", async move {
             drop(answered.send(async { self.serve(decode(&question)?, data).await }.await));
         });
         Box::pin(async { answer.await.unwrap_or_else(|_| Err(Error::unavailable("the node stops"))) })
@@ -274,8 +274,8 @@ impl Application for Blobs {
             }
             _ => None,
         };
-        let node = &self.site.node;
-        let is_draining = node.layout().keeps_files(node.id()) && self.site.holder.check_active().is_err();
+        let node = &self.host.node;
+        let is_draining = node.layout().keeps_files(node.id()) && self.host.holder.check_active().is_err();
         let draining = is_draining.then(|| format!("node {} still holds shards of blobs", node.id().short()));
         self.surveyor.censuses().into_iter().filter_map(caution).chain(draining).collect()
     }
@@ -289,7 +289,7 @@ impl Application for Blobs {
         Box::pin(async move {
             let mut buckets = Vec::new();
             for _ in 0..if is_loss { SURVEY_TICKS_MAX } else { 0 } {
-                buckets = status::gather(&self.site).await.buckets;
+                buckets = status::gather(&self.host).await.buckets;
                 if buckets.iter().all(|census| census.is_current) {
                     break;
                 }

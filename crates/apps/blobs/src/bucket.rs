@@ -104,7 +104,7 @@ impl BlobBucket {
     ) -> Result<Id, BlobError> {
         let (name, _) = self.added(name)?;
         check_attributes(&self.0, &attributes)?;
-        let id = Id(self.0.site.node.random());
+        let id = Id(self.0.host.node.random());
         self.0.call(Request::BeginUpload { id, name, attributes }).await.map(|_| id)
     }
 

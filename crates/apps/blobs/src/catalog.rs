@@ -12,16 +12,16 @@ use slipring_tasks::Boxed;
 
 use crate::error::{BlobError, wrong_answer};
 use crate::files::FileId;
+use crate::host::BlobHost;
 use crate::ledger::Tally;
 use crate::metrics::Incident;
-use crate::site::Site;
 
 /// A shard that is gone counts as so many failed audits at most, and a small one as one for each piece.
 const FAILURES_PER_SHARD_MAX: usize = 8;
 
 #[derive(Clone)]
 pub(crate) struct Records {
-    pub(crate) site: Arc<Site>,
+    pub(crate) host: Arc<BlobHost>,
     pub(crate) bucket: BucketId,
 }
 
@@ -38,7 +38,7 @@ impl Records {
     pub(crate) fn ask(&self, request: Request) -> Boxed<'_, Result<Answer, Error>> {
         Boxed::new(async move {
             with_all_rights(|| {
-                self.site.node.call(&CATALOG, self.bucket, KEY, Call(request), CallOptions::default())
+                self.host.node.call(&CATALOG, self.bucket, KEY, Call(request), CallOptions::default())
             })
             .await
         })
@@ -53,7 +53,7 @@ impl Records {
 
     /// Fails while a member could not serve bucket settings, or would drop tags when it copies a blob.
     pub(crate) fn check_settings_known(&self) -> Result<(), Error> {
-        if self.site.is_upgraded() {
+        if self.host.is_upgraded() {
             return Ok(());
         }
         let message =
@@ -63,7 +63,7 @@ impl Records {
 
     /// As [`Records::call`], for a request that the audit log may record.
     pub(crate) async fn change(&self, actor: Actor, request: Request) -> Result<Answer, BlobError> {
-        self.call(if self.site.is_upgraded() { request.by(actor) } else { request }).await
+        self.call(if self.host.is_upgraded() { request.by(actor) } else { request }).await
     }
 
     pub(crate) async fn extents(&self, request: Request) -> Result<Vec<(ExtentId, Extent)>, Error> {
@@ -86,7 +86,7 @@ impl Records {
         let Answer::Unnamed(unnamed) = self.call(Request::Switch { extent, planned, coding }).await? else {
             return Err(wrong_answer().into());
         };
-        self.site.peers.remove(self.bucket, unnamed).await;
+        self.host.peers.remove(self.bucket, unnamed).await;
         Ok(())
     }
 
@@ -102,10 +102,10 @@ impl Records {
                 } else {
                     coding.shape().stripes().min(FAILURES_PER_SHARD_MAX)
                 };
-                self.site.find(shard.node, Tally { failed: failed as u64, ..Tally::default() });
+                self.host.find(shard.node, Tally { failed: failed as u64, ..Tally::default() });
             }
             Ok(Answer::Refused(Refusal::Outdated | Refusal::Abandoned)) => {}
-            failed => Incident::Chore.note(format_args!("a damaged shard is not noted: {failed:?}")),
+            failed => Incident::BackgroundTask.note(format_args!("a damaged shard is not noted: {failed:?}")),
         }
     }
 

@@ -15,9 +15,9 @@ use slipring_model::BucketId;
 use crate::bucket::BlobBucket;
 use crate::catalog::Records;
 use crate::error::BlobError;
+use crate::host::BlobHost;
 use crate::limits::PAGE_ITEMS;
 use crate::metrics::Incident;
-use crate::site::Site;
 
 /// The pause between two looks at the rules.
 const RULES_PAUSE: Duration = Duration::from_secs(5);
@@ -40,21 +40,21 @@ enum Cursor {
     End,
 }
 
-pub(crate) async fn run(site: Arc<Site>) {
+pub(crate) async fn run(host: Arc<BlobHost>) {
     let mut scans = BTreeMap::<BucketId, Scan>::new();
-    let open = |bucket| BlobBucket(Records { site: Arc::clone(&site), bucket });
+    let open = |bucket| BlobBucket(Records { host: Arc::clone(&host), bucket });
     loop {
         let next_look = tokio::time::Instant::now() + RULES_PAUSE;
-        let led = site.led();
+        let led = host.led();
         scans.retain(|bucket, _| led.iter().any(|(id, _)| id == bucket));
-        if let Some(now_ms) = site.node.confirmed_ms() {
+        if let Some(now_ms) = host.node.confirmed_ms() {
             for (bucket, _) in led {
                 match open(bucket).lifecycle().await {
                     Ok(rules) => {
                         let scan = Scan::resume(scans.remove(&bucket), rules, now_ms / PERIOD_MS);
                         scans.insert(bucket, scan);
                     }
-                    Err(error) => Incident::Chore.note(format_args!("lifecycle rules: {error}")),
+                    Err(error) => Incident::BackgroundTask.note(format_args!("lifecycle rules: {error}")),
                 }
             }
             // The buckets take turns page by page, so a large one delays no other.
@@ -64,7 +64,7 @@ pub(crate) async fn run(site: Arc<Site>) {
                     match scan.advance(&open(*bucket), now_ms).await {
                         Ok(()) if scan.next == Cursor::End || tokio::time::Instant::now() >= next_look => {}
                         Ok(()) => active.push((bucket, scan)),
-                        Err(error) => Incident::Chore.note(format_args!("expiry: {error}")),
+                        Err(error) => Incident::BackgroundTask.note(format_args!("expiry: {error}")),
                     }
                     tokio::time::sleep(PAGE_PAUSE).await;
                 }
@@ -98,11 +98,11 @@ impl Scan {
             Cursor::Blobs(from) => {
                 let mut page = bucket.list(&[], from, PAGE_ITEMS).await?;
                 let select = || page.blobs.retain(|(name, info)| self.rules.is_blob_due(name, info, now_ms));
-                records.site.node.in_background(false, select).await;
+                records.host.node.in_background(false, select).await;
                 let expire = |(name, _)| records.change(Actor::Lifecycle, Request::Expire { name, now_ms });
                 for outcome in join_all(page.blobs.into_iter().map(expire)).await {
                     match outcome {
-                        Ok(_) => _ = records.site.metrics.expired.inc(),
+                        Ok(_) => _ = records.host.metrics.expired.inc(),
                         Err(BlobError::Condition | BlobError::NoBlob) => {}
                         Err(error) => return Err(error),
                     }

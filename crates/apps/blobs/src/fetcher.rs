@@ -178,10 +178,10 @@ impl Fetcher {
     }
 
     async fn read(&self, shard: usize, place: Range<u64>, patience: Duration) -> Result<Bytes, Error> {
-        let site = &self.records.site;
-        let id = self.coding.ids().nth(shard).filter(|id| site.node.layout().nodes().contains_key(&id.node));
+        let host = &self.records.host;
+        let id = self.coding.ids().nth(shard).filter(|id| host.node.layout().nodes().contains_key(&id.node));
         let id = id.ok_or_else(|| Error::new(ErrorKind::Invalid, "the node is no member"))?;
-        site.peers
+        host.peers
             .send(id.node, &Question::Read(self.records.file(self.id, id), place), Bytes::new(), patience)
             .await
     }
@@ -211,7 +211,7 @@ impl Fetcher {
     }
 
     fn doubt(&self, shard: usize) -> u8 {
-        let peers = &self.records.site.peers;
+        let peers = &self.records.host.peers;
         match self.coding.shards.get(shard) {
             Some(known) if !peers.is_suspect(known.id.node) => {
                 2 * u8::from(known.is_damaged) + u8::from(peers.distrusted.lock().contains(&known.id.node))

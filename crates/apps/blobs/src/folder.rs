@@ -70,7 +70,7 @@ impl Folder {
             && let Err(error) = mount::remember(&self.directory, &self.root())
         {
             self.is_mount_noted.store(false, Ordering::Relaxed);
-            Incident::Chore.note(format_args!("note of the mount point: {error}"));
+            Incident::BackgroundTask.note(format_args!("note of the mount point: {error}"));
         }
     }
 

@@ -10,23 +10,23 @@ use slipring_tasks::Boxed;
 
 use crate::catalog::Records;
 use crate::error::wrong_answer;
+use crate::host::BlobHost;
 use crate::limits::TICK;
-use crate::site::Site;
 
 /// The deletion of a bucket waits so many ticks for the audit log.
 const DRAIN_TICKS_MAX: usize = 10;
 
-impl Journals for Site {
+impl Journals for BlobHost {
     fn of(self: Arc<Self>, bucket: BucketId) -> Option<Box<dyn Journal>> {
         self.buckets().iter().find(|(id, _)| *id == bucket)?;
-        Some(Box::new(Records { site: self, bucket }))
+        Some(Box::new(Records { host: self, bucket }))
     }
 }
 
 impl Journal for Records {
     fn open(&self, reader: u64) -> Boxed<'_, Result<u64, Error>> {
         Boxed::new(async move {
-            if !self.site.is_upgraded() {
+            if !self.host.is_upgraded() {
                 let message = "some members run a release that cannot log changes of blobs; nothing was done: upgrade them";
                 return Err(Error::new(ErrorKind::Invalid, message));
             }
@@ -50,7 +50,7 @@ impl Journal for Records {
 /// Gives the audit log time to copy the last changes. Tools delete a bucket right after its blobs, and the journal goes with it.
 pub(crate) async fn drain(records: &Records) -> Result<(), Error> {
     for _ in 0..DRAIN_TICKS_MAX {
-        if !records.site.is_upgraded() || records.read(0, 1).await?.entries.is_empty() {
+        if !records.host.is_upgraded() || records.read(0, 1).await?.entries.is_empty() {
             break;
         }
         tokio::time::sleep(TICK).await;

@@ -10,9 +10,9 @@ use slipring_model::BucketId;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::catalog::Records;
+use crate::host::BlobHost;
 use crate::limits::{SHORT_PATIENCE, TICK};
 use crate::metrics::Incident;
-use crate::site::Site;
 
 /// The pins of a node that has died end after this time.
 const LEASE_MS: u64 = 60_000;
@@ -26,23 +26,23 @@ struct Lease {
     due: Option<Instant>,
 }
 
-pub(crate) async fn run(site: Arc<Site>) {
-    let holder = Id(site.node.random());
+pub(crate) async fn run(host: Arc<BlobHost>) {
+    let holder = Id(host.node.random());
     let mut leases = BTreeMap::<BucketId, Lease>::new();
     for sequence in 0_u64.. {
         sleep(TICK).await;
-        if !site.is_upgraded() {
+        if !host.is_upgraded() {
             continue;
         }
-        let buckets = site.buckets().into_iter();
+        let buckets = host.buckets().into_iter();
         leases = buckets.map(|(bucket, _)| (bucket, leases.remove(&bucket).unwrap_or_default())).collect();
         let mut renewals = Vec::new();
         for (bucket, lease) in &mut leases {
-            let streams = site.pins.lasting(*bucket);
+            let streams = host.pins.lasting(*bucket);
             if streams != lease.streams || lease.due.is_some_and(|due| due <= Instant::now()) {
                 lease.streams = streams;
                 renewals.push(lease.renew(
-                    Records { site: Arc::clone(&site), bucket: *bucket },
+                    Records { host: Arc::clone(&host), bucket: *bucket },
                     holder,
                     sequence,
                 ));
@@ -61,7 +61,7 @@ impl Lease {
             Ok(Ok(_)) if self.streams.is_empty() => None,
             Ok(Ok(_)) => Some(began + RENEWAL_INTERVAL),
             failed => {
-                Incident::Chore.note(format_args!("pins of downloads: {failed:?}"));
+                Incident::BackgroundTask.note(format_args!("pins of downloads: {failed:?}"));
                 Some(began)
             }
         };

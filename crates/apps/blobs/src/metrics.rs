@@ -16,7 +16,7 @@ slipring_tasks::incidents! {
     Emptied = "emptied", WARN, "the disk of the shards is empty, and will be filled again";
     Abandoned = "abandoned", INFO, "an upload is abandoned";
     Backlog = "backlog", WARN, "a failed upload keeps its space until it has been idle for ten minutes";
-    Chore = "chore", INFO, "background work on blobs has failed, and will be repeated";
+    BackgroundTask = "chore", INFO, "background work on blobs has failed, and will be repeated";
 }
 
 pub(crate) struct Metrics {

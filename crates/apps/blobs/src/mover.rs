@@ -38,13 +38,13 @@ pub(crate) async fn run(
         Ok(coding) => {
             let count = planned.len() as u64;
             records.switch(extent, planned, coding).await?;
-            records.site.metrics.rebuilt.inc_by(count);
+            records.host.metrics.rebuilt.inc_by(count);
             Ok(())
         }
         Err(error) => {
             // Only this task could switch to these shards, and it never will.
             records
-                .site
+                .host
                 .peers
                 .remove(records.bucket, planned.into_iter().map(|shard| (extent, shard)).collect())
                 .await;
@@ -68,7 +68,7 @@ async fn write(
             || chunks.iter().filter_map(|chunk| sender.encoder.push(&mut &chunk[..])).collect::<Vec<_>>();
         let batches = match pace {
             Pace::Full => encode(),
-            _ => records.site.node.in_background(pace == Pace::Urgent, encode).await,
+            _ => records.host.node.in_background(pace == Pace::Urgent, encode).await,
         };
         for batch in batches {
             sender.shards.send(batch, false).await?.pop().map_or(Ok(()), Err)?;

@@ -53,7 +53,7 @@ pub struct Sample {
 impl Blob {
     pub(crate) fn new(records: Records, info: Info, body: Body) -> Self {
         let first = if let Body::Streams(streams) = &body { streams.first() } else { None };
-        let pin = first.map(|written| Arc::new(records.site.pins.pin(records.bucket, written.stream)));
+        let pin = first.map(|written| Arc::new(records.host.pins.pin(records.bucket, written.stream)));
         Self { info, records, body, pin }
     }
 
@@ -74,7 +74,7 @@ impl Blob {
         }
         let extents =
             self.stored().filter_map(|(id, content)| Some((id, content, within(content.bytes)?))).collect();
-        let memory = self.records.site.node.client_memory().held();
+        let memory = self.records.host.node.client_memory().held();
         Reader {
             records: self.records.clone(),
             extents,
@@ -128,14 +128,14 @@ impl Reader {
             self.fetch().await?;
         }
         let next = self.ready.pop_front();
-        self.records.site.metrics.read_bytes.inc_by(next.as_ref().map_or(0, |bytes| bytes.len() as u64));
+        self.records.host.metrics.read_bytes.inc_by(next.as_ref().map_or(0, |bytes| bytes.len() as u64));
         Ok(next)
     }
 
     fn fetch(&mut self) -> Boxed<'_, Result<(), Error>> {
         Boxed::new(async move {
             let Some((id, content, range)) = self.extents.front_mut() else { return Ok(()) };
-            let node = &self.records.site.node;
+            let node = &self.records.host.node;
             node.note_serving();
             // A read that has begun keeps its memory, so that it does not fail halfway.
             if self.fetcher.is_none()

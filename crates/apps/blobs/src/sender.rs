@@ -52,17 +52,17 @@ impl Sender {
         purpose: Purpose,
         shard_bytes: u64,
     ) -> Result<Self, Vec<(NodeId, Error)>> {
-        let site = &records.site;
+        let host = &records.host;
         let offer = async |target: &Option<NodeId>| {
             let Some(node) = *target else { return Ok(None) };
-            let incarnation = site
+            let incarnation = host
                 .peers
                 .offer(node, purpose, shard_bytes)
                 .await
                 .flatten()
                 .map_err(|error| (node, error))?;
             Ok(Some(Target {
-                id: ShardId { node, tag: site.draw() },
+                id: ShardId { node, tag: host.draw() },
                 incarnation,
                 offset: 0,
                 purpose,
@@ -78,7 +78,7 @@ impl Sender {
         }
         let shards = Shards { records: records.clone(), extent, targets, travelling: None };
         // New shards must fit those that stay.
-        let may_be_compact = site.is_upgraded() && plan.targets.iter().all(Option::is_some);
+        let may_be_compact = host.is_upgraded() && plan.targets.iter().all(Option::is_some);
         let code = if may_be_compact { plan.code.compact() } else { plan.code };
         refusals
             .is_empty()
@@ -109,7 +109,7 @@ impl Shards {
             (self.records.clone(), self.extent, std::mem::take(&mut self.targets));
         let (arrived, travelling) = oneshot::channel();
         self.travelling = Some(travelling);
-        self.records.site.node.spawn("shards of a blob", async move {
+        self.records.host.node.spawn("shards of a blob", async move {
             let sound = targets.iter_mut().zip(batch).filter_map(|(target, bytes)| {
                 Some((target.as_mut().filter(|target| target.failure.is_none())?, bytes))
             });
@@ -134,7 +134,7 @@ impl Shards {
 
 impl Target {
     async fn write(&mut self, records: &Records, extent: ExtentId, bytes: Bytes, is_last: bool) {
-        let (site, node, deadline) = (&records.site, self.id.node, Instant::now() + PATIENCE);
+        let (host, node, deadline) = (&records.host, self.id.node, Instant::now() + PATIENCE);
         let file = records.file(extent, self.id);
         let Self { offset, incarnation, .. } = *self;
         let question = match self.purpose {
@@ -143,9 +143,9 @@ impl Target {
         };
         self.offset += bytes.len() as u64;
         loop {
-            let Err(error) = site.peers.send(node, &question, bytes.clone(), PATIENCE).await else { return };
+            let Err(error) = host.peers.send(node, &question, bytes.clone(), PATIENCE).await else { return };
             if error.kind != ErrorKind::Unavailable
-                || !site.node.is_connected(node)
+                || !host.node.is_connected(node)
                 || Instant::now() >= deadline
             {
                 let message = format!("node {}: {error}", node.short());

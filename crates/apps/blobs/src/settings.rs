@@ -51,7 +51,7 @@ impl BlobBucket {
     }
 
     async fn settings_with(&self, prefix: &str) -> Result<BucketSettings, BlobError> {
-        if !self.0.site.is_upgraded() {
+        if !self.0.host.is_upgraded() {
             return Ok(BucketSettings::new());
         }
         match self.0.call(Request::Settings { prefix: prefix.to_owned() }).await? {

@@ -24,7 +24,7 @@ pub(crate) struct Snapshots(Mutex<BTreeMap<(BucketId, Id), Instant>>);
 
 /// Returns whether the cluster can take snapshots.
 pub(crate) async fn begin(records: &Records, snapshot: Id) -> Result<bool, BlobError> {
-    if !records.site.is_upgraded() {
+    if !records.host.is_upgraded() {
         return Ok(false);
     }
     let begun = records.call(Request::BeginSnapshot { snapshot, for_ms: LEASE_MS }).await;
@@ -32,7 +32,7 @@ pub(crate) async fn begin(records: &Records, snapshot: Id) -> Result<bool, BlobE
 }
 
 pub(crate) async fn end(records: &Records, snapshot: Id) -> Result<(), BlobError> {
-    if records.site.is_upgraded() {
+    if records.host.is_upgraded() {
         records.call(Request::EndSnapshot { snapshot }).await?;
     }
     Ok(())
@@ -66,7 +66,7 @@ impl Snapshots {
     }
 
     async fn renew(&self, records: &Records, snapshot: Id) -> Result<(), BlobError> {
-        if !records.site.is_upgraded() {
+        if !records.host.is_upgraded() {
             return Err(Refusal::NoSnapshot.into());
         }
         let key = (records.bucket, snapshot);

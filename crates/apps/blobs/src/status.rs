@@ -8,9 +8,9 @@ use slipring_tasks::Boxed;
 use std::collections::BTreeMap;
 
 use crate::holder::Usage;
+use crate::host::BlobHost;
 use crate::limits::SHORT_PATIENCE;
 use crate::message::Question;
-use crate::site::Site;
 
 /// The blobs of a cluster.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -86,12 +86,12 @@ pub(crate) struct Report {
     pub(crate) censuses: Vec<Census>,
 }
 
-pub(crate) fn gather(site: &Site) -> Boxed<'_, BlobStatus> {
+pub(crate) fn gather(host: &BlobHost) -> Boxed<'_, BlobStatus> {
     Boxed::new(async move {
-        let layout = site.node.layout();
+        let layout = host.node.layout();
         let ask = async |node: &NodeId| {
             let answer =
-                site.peers.send(*node, &Question::Report, bytes::Bytes::new(), SHORT_PATIENCE).await.ok()?;
+                host.peers.send(*node, &Question::Report, bytes::Bytes::new(), SHORT_PATIENCE).await.ok()?;
             serde_json::from_slice::<Report>(&answer).ok()
         };
         let (mut censuses, mut nodes) = (Vec::new(), Vec::new());
@@ -120,6 +120,6 @@ pub(crate) fn gather(site: &Site) -> Boxed<'_, BlobStatus> {
             told.cloned().unwrap_or(Census { bucket, ..Census::default() })
         };
         let code = Code::for_nodes(nodes.iter().filter(|node| node.refusal.is_none()).count()).to_string();
-        BlobStatus { code, buckets: site.buckets().into_iter().map(census).collect(), nodes }
+        BlobStatus { code, buckets: host.buckets().into_iter().map(census).collect(), nodes }
     })
 }

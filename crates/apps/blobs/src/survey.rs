@@ -20,11 +20,11 @@ use tokio::time::Instant;
 use crate::bucket::BlobBucket;
 use crate::catalog::{Damage, Records};
 use crate::error::BlobError;
+use crate::host::BlobHost;
 use crate::limits::{PAGE_ITEMS, SHORT_PATIENCE, TICK};
 use crate::message::{Purpose, Question};
 use crate::metrics::Incident;
 use crate::mover::{self, Pace};
-use crate::site::Site;
 use crate::status::Census;
 use crate::view::{Room, View};
 
@@ -46,7 +46,7 @@ const PAUSE_FACTOR: u32 = 30;
 const FREE_DURATION: Duration = Duration::from_millis(50);
 
 pub(crate) struct Surveyor {
-    site: Arc<Site>,
+    host: Arc<BlobHost>,
     surveys: Mutex<BTreeMap<BucketId, Survey>>,
     /// The members that have not answered since some time.
     silent_since: Mutex<BTreeMap<NodeId, Instant>>,
@@ -68,20 +68,20 @@ type Basis = (Vec<Member>, Vec<(NodeId, u64, bool, bool)>);
 type Job = (isize, BucketId, ExtentId);
 
 impl Surveyor {
-    pub(crate) fn new(site: Arc<Site>) -> Self {
-        Self { site, surveys: Mutex::default(), silent_since: Mutex::default() }
+    pub(crate) fn new(host: Arc<BlobHost>) -> Self {
+        Self { host, surveys: Mutex::default(), silent_since: Mutex::default() }
     }
 
     /// The last surveys of the buckets that this node leads.
     pub(crate) fn censuses(&self) -> Vec<Census> {
-        self.site.led().into_iter().map(|bucket| self.census(bucket, None)).collect()
+        self.host.led().into_iter().map(|bucket| self.census(bucket, None)).collect()
     }
 
     /// As [`Surveyor::censuses`], with the present numbers of blobs.
     pub(crate) async fn latest(&self) -> Vec<Census> {
         let mut censuses = Vec::new();
-        for (bucket, name) in self.site.led() {
-            let totals = BlobBucket(Records { site: Arc::clone(&self.site), bucket }).totals().await;
+        for (bucket, name) in self.host.led() {
+            let totals = BlobBucket(Records { host: Arc::clone(&self.host), bucket }).totals().await;
             censuses.push(self.census((bucket, name), totals.ok()));
         }
         censuses
@@ -112,23 +112,23 @@ impl Surveyor {
 
     /// Surveys the buckets that are due, and moves their extents. Returns whether any has moved.
     async fn round(&self) -> bool {
-        let led = self.site.led();
+        let led = self.host.led();
         self.surveys.lock().retain(|id, _| led.iter().any(|bucket| bucket.0 == *id));
         if led.is_empty() {
             self.silent_since.lock().clear();
         }
         let (mut seen, mut queue) = (None, BTreeSet::new());
         for (bucket, name) in led {
-            let records = Records { site: Arc::clone(&self.site), bucket };
+            let records = Records { host: Arc::clone(&self.host), bucket };
             if let Err(error) = self.survey_if_due((&records, name), &mut seen, &mut queue).await {
-                Incident::Chore.note(format_args!("survey: {error}"));
+                Incident::BackgroundTask.note(format_args!("survey: {error}"));
             }
         }
         self.publish();
         let Some((basis, view)) = seen else { return false };
         // After a change of the nodes, other extents may be the most endangered ones.
         let is_valid =
-            |job: &Job| self.basis() == basis && self.site.led().iter().any(|bucket| bucket.0 == job.1);
+            |job: &Job| self.basis() == basis && self.host.led().iter().any(|bucket| bucket.0 == job.1);
         let end = Instant::now() + ROUND_TIME;
         let is_outdated = AtomicBool::new(false);
         let jobs = queue
@@ -193,7 +193,7 @@ impl Surveyor {
 
     /// Returns whether the extent has moved.
     async fn mend(&self, (_, bucket, id): Job, view: &View) -> bool {
-        let records = Records { site: Arc::clone(&self.site), bucket };
+        let records = Records { host: Arc::clone(&self.host), bucket };
         let moved = async {
             let Some(coding) = records.coding(id).await? else { return Ok(false) };
             let shards = view.shards(&coding);
@@ -210,25 +210,25 @@ impl Surveyor {
             Ok::<_, BlobError>(true)
         };
         moved.await.unwrap_or_else(|error| {
-            Incident::Chore.note(format_args!("move of extent {}-{}: {error}", id.stream, id.index));
+            Incident::BackgroundTask.note(format_args!("move of extent {}-{}: {error}", id.stream, id.index));
             false
         })
     }
 
     fn basis(&self) -> Basis {
-        let (layout, node) = (self.site.node.layout(), &self.site.node);
+        let (layout, node) = (self.host.node.layout(), &self.host.node);
         let nodes = layout.nodes().iter().filter(|(_, entry)| entry.role.state != NodeState::Lost);
         let nodes =
             nodes.map(|(id, entry)| (*id, entry.incarnation, node.is_connected(*id), self.is_overdue(*id)));
-        (self.site.peers.members(), nodes.collect())
+        (self.host.peers.members(), nodes.collect())
     }
 
     fn is_overdue(&self, node: NodeId) -> bool {
-        self.silent_since.lock().get(&node).is_some_and(|since| since.elapsed() >= self.site.repair_after)
+        self.silent_since.lock().get(&node).is_some_and(|since| since.elapsed() >= self.host.repair_after)
     }
 
     async fn view(&self) -> View {
-        let (layout, mut members) = (self.site.node.layout(), self.site.peers.members());
+        let (layout, mut members) = (self.host.node.layout(), self.host.peers.members());
         let nodes: Vec<NodeId> = layout
             .nodes()
             .iter()
@@ -236,7 +236,7 @@ impl Surveyor {
             .map(|(id, _)| *id)
             .collect();
         let offers: Vec<_> =
-            nodes.iter().map(|node| self.site.peers.offer(*node, Purpose::Ordinary, SHARD_BYTES)).collect();
+            nodes.iter().map(|node| self.host.peers.offer(*node, Purpose::Ordinary, SHARD_BYTES)).collect();
         let mut health = BTreeMap::new();
         for (node, answer) in nodes.iter().copied().zip(join_all(offers).await) {
             match answer {
@@ -257,7 +257,7 @@ impl Surveyor {
         let active = members.len();
         members.retain(|member| matches!(health.get(&member.node), Some(Health::Good | Health::Away)));
         let mut view = View { members, health, active, room: None };
-        if self.site.is_upgraded() {
+        if self.host.is_upgraded() {
             view.room = Some(self.room(&view).await);
         }
         view
@@ -268,9 +268,9 @@ impl Surveyor {
         let mut offers = Vec::new();
         for member in &members {
             offers.push(match member.accepts {
-                true => self.site.peers.offer(member.node, Purpose::Bridging, SHARD_BYTES),
+                true => self.host.peers.offer(member.node, Purpose::Bridging, SHARD_BYTES),
                 // Small extents may fit, and then make room for the large ones.
-                false => self.site.peers.offer(member.node, Purpose::Widening, 0),
+                false => self.host.peers.offer(member.node, Purpose::Widening, 0),
             });
         }
         let answers = join_all(offers).await;
@@ -286,13 +286,13 @@ impl Surveyor {
 
     /// The further nodes that the majority of a bucket's records may lose.
     fn records_tolerate(&self, bucket: BucketId, view: &View) -> u64 {
-        let replicas = self.site.node.preference_list(bucket, &slipring_catalog::KEY);
+        let replicas = self.host.node.preference_list(bucket, &slipring_catalog::KEY);
         let up = replicas.iter().filter(|node| view.is_up(**node)).count();
         up.saturating_sub(replicas.len() / 2 + 1) as u64
     }
 
     fn publish(&self) {
-        let (surveys, metrics) = (self.surveys.lock(), &self.site.metrics);
+        let (surveys, metrics) = (self.surveys.lock(), &self.host.metrics);
         let sum = |field: fn(&Census) -> u64| {
             surveys.values().map(|survey| field(&survey.census)).sum::<u64>() as i64
         };
@@ -376,7 +376,7 @@ async fn find_missing(
         let question =
             Question::Sizes(shards.iter().map(|(id, shard, _)| records.file(*id, *shard)).collect());
         let sizes: Vec<Option<u64>> =
-            records.site.peers.ask(node, &question, SHORT_PATIENCE).await.unwrap_or_default();
+            records.host.peers.ask(node, &question, SHORT_PATIENCE).await.unwrap_or_default();
         let wrong = shards.into_iter().zip(sizes).filter(|((.., bytes), size)| *size != Some(*bytes));
         wrong.map(|((id, shard, _), _)| (id, shard)).collect::<Vec<_>>()
     };

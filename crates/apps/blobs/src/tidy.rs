@@ -13,9 +13,9 @@ use tokio::time::Instant;
 use crate::catalog::Records;
 use crate::dropped::DROPPED_MAX;
 use crate::error::wrong_answer;
+use crate::host::BlobHost;
 use crate::limits::{PAGE_ITEMS, TICK};
 use crate::metrics::Incident;
-use crate::site::Site;
 
 /// A read that has begun gets so long to end or to pin its blob.
 const GRACE_MS: u64 = 10_000;
@@ -26,15 +26,15 @@ const UPLOAD_TICKS: u64 = 3600;
 /// The steps through the trash of one bucket, before the others get their turn.
 const STEPS_MAX: usize = 64;
 
-pub(crate) async fn run(site: Arc<Site>) {
+pub(crate) async fn run(host: Arc<BlobHost>) {
     // No pin could arrive while a catalog had no leader, so each outage begins a new grace period.
     let mut available_since = BTreeMap::<BucketId, Instant>::new();
     for tick in 1_u64.. {
         tokio::time::sleep(TICK).await;
-        let led = site.led();
+        let led = host.led();
         available_since.retain(|bucket, _| led.iter().any(|(id, _)| id == bucket));
         for (bucket, _) in led {
-            let records = Records { site: Arc::clone(&site), bucket };
+            let records = Records { host: Arc::clone(&host), bucket };
             let since = *available_since.entry(bucket).or_insert_with(Instant::now);
             let mut outcome = tidy(&records, since + Duration::from_millis(GRACE_MS)).await;
             if outcome.is_ok() && tick % UPLOAD_TICKS == 0 {
@@ -42,27 +42,27 @@ pub(crate) async fn run(site: Arc<Site>) {
             }
             if let Err(error) = outcome {
                 available_since.remove(&bucket);
-                Incident::Chore.note(format_args!("trash: {error}"));
+                Incident::BackgroundTask.note(format_args!("trash: {error}"));
             }
         }
     }
 }
 
 /// Runs beside [`run`], so that a catalog without answers does not delay the trash of other buckets.
-pub(crate) async fn end_failed_uploads(site: Arc<Site>) {
+pub(crate) async fn end_failed_uploads(host: Arc<BlobHost>) {
     loop {
         tokio::time::sleep(TICK).await;
-        abandon_dropped(&site).await;
+        abandon_dropped(&host).await;
     }
 }
 
-async fn abandon_dropped(site: &Arc<Site>) {
-    for (bucket, stream) in std::iter::from_fn(|| site.dropped.take()).take(DROPPED_MAX) {
-        match (Records { site: Arc::clone(site), bucket }).ask(Request::Abandon { stream }).await {
+async fn abandon_dropped(host: &Arc<BlobHost>) {
+    for (bucket, stream) in std::iter::from_fn(|| host.dropped.take()).take(DROPPED_MAX) {
+        match (Records { host: Arc::clone(host), bucket }).ask(Request::Abandon { stream }).await {
             Ok(Answer::Done) => Incident::Abandoned.note("it has failed, or its client is gone"),
-            Err(error) if !site.node.layout().was_deleted(bucket) => {
-                Incident::Chore.note(format_args!("end of a failed upload: {error}"));
-                return site.dropped.add(bucket, stream);
+            Err(error) if !host.node.layout().was_deleted(bucket) => {
+                Incident::BackgroundTask.note(format_args!("end of a failed upload: {error}"));
+                return host.dropped.add(bucket, stream);
             }
             Ok(_) | Err(_) => {}
         }
@@ -70,7 +70,7 @@ async fn abandon_dropped(site: &Arc<Site>) {
 }
 
 async fn tidy(records: &Records, collect_from: Instant) -> Result<(), Error> {
-    let node = &records.site.node;
+    let node = &records.host.node;
     for _ in 0..STEPS_MAX {
         let Answer::State { streams, trashed_ms, .. } = records.ask(Request::Poll).await? else {
             return Err(wrong_answer());
@@ -93,7 +93,7 @@ async fn tidy(records: &Records, collect_from: Instant) -> Result<(), Error> {
         let Answer::Unnamed(unnamed) = records.ask(Request::Collect { before_ms }).await? else {
             return Err(wrong_answer());
         };
-        records.site.peers.remove(records.bucket, unnamed).await;
+        records.host.peers.remove(records.bucket, unnamed).await;
     }
     Ok(())
 }
@@ -104,7 +104,7 @@ async fn abort_old_uploads(records: &Records) -> Result<(), Error> {
         let request = Request::Uploads { from: Id(from.to_be_bytes()), limit: PAGE_ITEMS as u32 };
         let Answer::Uploads(uploads) = records.ask(request).await? else { return Err(wrong_answer()) };
         next = uploads.last().and_then(|last| u128::from_be_bytes(last.id.0).checked_add(1));
-        let now_ms = records.site.node.wall_ms();
+        let now_ms = records.host.node.wall_ms();
         for old in
             uploads.into_iter().filter(|upload| now_ms.saturating_sub(upload.touched_ms) > UPLOAD_IDLE_MS_MAX)
         {

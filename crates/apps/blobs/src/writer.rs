@@ -63,7 +63,7 @@ pub struct Writer {
 
 impl Writer {
     pub(crate) fn new(records: Records, name: Bytes, part: Option<(Id, u32)>, scope: WriteScope) -> Self {
-        let (stream, memory) = (Id(records.site.node.random()), records.site.node.client_memory().held());
+        let (stream, memory) = (Id(records.host.node.random()), records.host.node.client_memory().held());
         let (inline, open, extents, bytes, touched, refusals, is_broken) = Default::default();
         Self {
             records,
@@ -91,7 +91,7 @@ impl Writer {
         self.check_unbroken()?;
         self.is_broken = true;
         self.bytes += bytes.len() as u64;
-        let node = &self.records.site.node;
+        let node = &self.records.host.node;
         node.note_serving();
         if self.bytes > BLOB_BYTES_MAX {
             return Err(BlobError::TooLarge);
@@ -99,7 +99,7 @@ impl Writer {
         if !self.memory.try_set(MEMORY_BYTES.min(3 * self.bytes.min(EXTENT_BYTES) as usize)) {
             return Err(node.client_memory().refusal().into());
         }
-        self.records.site.metrics.written_bytes.inc_by(bytes.len() as u64);
+        self.records.host.metrics.written_bytes.inc_by(bytes.len() as u64);
         if self.part.is_none() && self.extents.is_empty() && self.bytes <= INLINE_BYTES_MAX as u64 {
             self.inline.extend_from_slice(&bytes);
         } else {
@@ -211,7 +211,7 @@ impl Writer {
             {
                 Err(refusals) => self.refusals.extend(refusals),
                 Ok(sender) => {
-                    let node = &self.records.site.node;
+                    let node = &self.records.host.node;
                     let request = Request::Reserve {
                         extent,
                         planned: sender.planned(),
@@ -298,7 +298,7 @@ impl Writer {
     }
 
     fn members(&self) -> Vec<Member> {
-        let peers = &self.records.site.peers;
+        let peers = &self.records.host.peers;
         let is_fit = |node| !self.refusals.contains_key(&node) && !peers.is_suspect(node);
         peers.members().into_iter().map(|member| Member { accepts: is_fit(member.node), ..member }).collect()
     }
@@ -327,7 +327,7 @@ impl Writer {
 impl Drop for Writer {
     fn drop(&mut self) {
         if self.touched.is_some() {
-            self.records.site.dropped.add(self.records.bucket, self.stream);
+            self.records.host.dropped.add(self.records.bucket, self.stream);
         }
     }
 }

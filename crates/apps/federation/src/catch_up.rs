@@ -70,7 +70,7 @@ impl Federation {
         }
         let request = Request { epoch: state.epoch(), step: Step::Learn(claim) };
         self.proposals
-            .lanes
+            .vote_queues
             .ask(state.seat(), state.place.member, (name, request))
             .await
             .ok_or_else(no_answer)?;
@@ -99,7 +99,7 @@ impl Federation {
     /// The decision that a member knows. `None` if it does not answer.
     async fn decision_of(&self, state: &State, member: Member, name: &Bytes) -> Option<Option<Claim>> {
         let request = Request { epoch: state.epoch(), step: Step::Read };
-        match self.proposals.lanes.ask(state.seat(), member, (name.clone(), request)).await? {
+        match self.proposals.vote_queues.ask(state.seat(), member, (name.clone(), request)).await? {
             Response::Decided(claim) => Some(Some(claim)),
             _ => Some(None),
         }

@@ -8,13 +8,13 @@ use slipring_model::{ClusterId, Error, ErrorKind};
 use slipring_node::Node;
 use tokio::sync::{Semaphore, oneshot};
 
-use crate::lanes::Lanes;
 use crate::limits::REQUESTS_MAX;
 use crate::metrics::Metrics;
 use crate::proposals::Proposals;
 use crate::remote::Remotes;
 use crate::roster::check_region;
 use crate::store::Store;
+use crate::vote_queues::VoteQueues;
 
 /// The federation of a node's cluster. A cluster that has joined no other is a federation of one.
 pub struct Federation {
@@ -34,9 +34,9 @@ impl Federation {
     pub(crate) fn new(node: &Node) -> Arc<Self> {
         let store = Arc::new(Store::new(node.clone()));
         let remotes = Remotes::new(Arc::clone(&store));
-        let lanes = Lanes::new(Arc::clone(&store), Arc::clone(&remotes));
+        let vote_queues = VoteQueues::new(Arc::clone(&store), Arc::clone(&remotes));
         let proposals =
-            Proposals { store: Arc::clone(&store), remotes, lanes, metrics: Metrics::register(node) };
+            Proposals { store: Arc::clone(&store), remotes, vote_queues, metrics: Metrics::register(node) };
         Arc::new(Self {
             store,
             proposals,

@@ -3,7 +3,7 @@
 //! Reading order:
 //! - `roster` lists the clusters, and `state` is the document of one cluster. `store` keeps it beside the cluster's votes.
 //! - `passport` proves the cluster of a node, and `greeting` checks it. `remote` keeps a link to each other cluster.
-//! - `lanes` carry questions to clusters in batches, and `proposals` runs the machine that decides one name.
+//! - `vote_queues` carry questions to clusters in batches, and `proposals` runs the machine that decides one name.
 //! - `names`, `listing` and `membership` serve clients and operators. `session` answers other clusters.
 //! - `upkeep` has the background work, `catch_up` learns and compares names, and `sweep` ends a change of the members.
 //! - `data_links` carries the questions of global buckets, which the node asks and answers itself. `witness` does so for audit logs.
@@ -15,7 +15,6 @@ mod greeting;
 mod install;
 mod invitation;
 mod joining;
-mod lanes;
 mod limits;
 mod listing;
 mod log;
@@ -35,6 +34,7 @@ mod status;
 mod store;
 mod sweep;
 mod upkeep;
+mod vote_queues;
 mod witness;
 
 pub use federation::{Federation, Witness};

@@ -11,7 +11,7 @@ slipring_tasks::incidents! {
     Away = "away", WARN, "another cluster does not answer";
     Refused = "refused", WARN, "a node of another cluster is refused";
     Invitation = "invitation", WARN, "a cluster may not join the federation";
-    Chore = "chore", INFO, "background work of the federation has failed, and will be repeated";
+    BackgroundTask = "chore", INFO, "background work of the federation has failed, and will be repeated";
     Backlog = "backlog", WARN, "questions to a cluster are dropped, because too many wait";
 }
 

@@ -10,11 +10,11 @@ use slipring_names::{Effect, Goal, Input, Member, Outcome, Proposer, Request, Re
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
-use crate::lanes::{Answered, Asker, Lanes};
 use crate::metrics::Metrics;
 use crate::remote::Remotes;
 use crate::state::State;
 use crate::store::{Store, outdated};
+use crate::vote_queues::{Answered, Asker, VoteQueues};
 
 /// The time for the answers of a round, besides the round trips. It doubles each time that it is too short.
 const ANSWERS_TIME: Duration = Duration::from_millis(400);
@@ -27,7 +27,7 @@ const HOPELESS_AFTER: Duration = Duration::from_secs(1);
 pub(crate) struct Proposals {
     pub(crate) store: Arc<Store>,
     pub(crate) remotes: Arc<Remotes>,
-    pub(crate) lanes: Arc<Lanes>,
+    pub(crate) vote_queues: Arc<VoteQueues>,
     pub(crate) metrics: Metrics,
 }
 
@@ -147,13 +147,13 @@ impl Run<'_> {
     }
 
     fn apply(&mut self, effect: Effect<Claim>) -> Result<Option<Outcome<Claim>>, Error> {
-        let Proposals { store, remotes, lanes, metrics } = self.all;
+        let Proposals { store, remotes, vote_queues, metrics } = self.all;
         match effect {
             Effect::Ask { to, turn, request } => {
                 if to == self.seat.member && matches!(request.step, Step::Prepare(_)) {
                     metrics.classic_rounds.inc();
                 }
-                lanes.send(
+                vote_queues.send(
                     self.seat,
                     to,
                     (self.name.clone(), request),
@@ -190,11 +190,11 @@ impl Run<'_> {
         if self.told_by.is_none() {
             self.state
                 .others()
-                .for_each(|member| self.all.lanes.send(self.seat, member, notice(), Asker::Absent));
+                .for_each(|member| self.all.vote_queues.send(self.seat, member, notice(), Asker::Absent));
         }
         if self.told_by != Some(self.seat.member) {
             // The decision holds without the notice.
-            drop(timeout_at(deadline, self.all.lanes.ask(self.seat, self.seat.member, notice())).await);
+            drop(timeout_at(deadline, self.all.vote_queues.ask(self.seat, self.seat.member, notice())).await);
         }
     }
 

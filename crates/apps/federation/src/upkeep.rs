@@ -1,4 +1,4 @@
-//! The background work. Every node follows the document and keeps its links. The leader of the bucket's shard does the rest, as chores
+//! The background work. Every node follows the document and keeps its links. The leader of the bucket's shard does the rest, as leader_tasks
 //! that run side by side, so that a cluster that is away holds up no other.
 
 use std::collections::BTreeMap;
@@ -29,17 +29,17 @@ impl Federation {
     /// Runs until the node stops.
     pub(crate) async fn keep_up(self: Arc<Self>) {
         let mut copies = self.store.copies();
-        let chores = async {
+        let leader_tasks = async {
             loop {
                 let seat = copies.borrow_and_update().as_ref().map(|state| state.seat());
-                // The progress of a chore belongs to one seat.
+                // The progress of a leader task belongs to one seat.
                 tokio::select! {
-                    () = self.do_chores(), if seat.is_some() => {}
+                    () = self.run_leader_tasks(), if seat.is_some() => {}
                     _ = copies.wait_for(|now| now.as_ref().map(|state| state.seat()) != seat) => {}
                 }
             }
         };
-        tokio::join!(self.follow(), chores);
+        tokio::join!(self.follow(), leader_tasks);
     }
 
     async fn follow(&self) {
@@ -61,7 +61,7 @@ impl Federation {
         }
     }
 
-    async fn do_chores(&self) {
+    async fn run_leader_tasks(&self) {
         tokio::join!(
             self.keep_document(),
             self.finish(),
@@ -72,7 +72,7 @@ impl Federation {
         );
     }
 
-    /// Waits for the next turn of a chore, which comes at once if its last step has left work. Returns the document for it.
+    /// Waits for the next turn of a leader task, which comes at once if its last step has left work. Returns the document for it.
     async fn turn(&self, last: Result<bool, Error>) -> Arc<State> {
         let mut has_work = noted(last) == Some(true);
         loop {
@@ -248,7 +248,7 @@ impl Federation {
     }
 }
 
-/// The result of a chore's step. A failure goes to the log and the metrics.
+/// The result of a leader task's step. A failure goes to the log and the metrics.
 fn noted<T>(step: Result<T, Error>) -> Option<T> {
-    step.inspect_err(|error| Incident::Chore.note(&error.message)).ok()
+    step.inspect_err(|error| Incident::BackgroundTask.note(&error.message)).ok()
 }

@@ -12,7 +12,7 @@ slipring_tasks::incidents! {
     Failed = "failed", WARN, "an append to an audit log has failed";
     Renewed = "renewed", WARN, "the audit logs may have lost entries, and continue under new origins and keys";
     Gap = "gap", WARN, "an audit log of the cluster has missed changes";
-    Chore = "chore", INFO, "background work of the audit logs has failed, and will be repeated";
+    BackgroundTask = "chore", INFO, "background work of the audit logs has failed, and will be repeated";
     Rewritten = "rewritten", ERROR, "a log of another cluster has a new key, and lacks entries that this cluster has witnessed";
     Fork = "fork", ERROR, "a checkpoint contradicts the one that its witness has signed";
 }
@@ -51,5 +51,5 @@ pub(crate) fn note_refusal(error: &Error) {
 
 /// The result of a worker's step. A failure goes to the log and the metrics.
 pub(crate) fn noted<T>(step: Result<T, Error>) -> Option<T> {
-    step.inspect_err(|error| Incident::Chore.note(&error.message)).ok()
+    step.inspect_err(|error| Incident::BackgroundTask.note(&error.message)).ok()
 }

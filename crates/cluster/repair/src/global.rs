@@ -1,6 +1,6 @@
 //! Global buckets: every cluster of a federation has copies, serves them alone, and sends its writes to all others.
 //!
-//! Each node keeps a `Neighbour` for each other cluster, with one lane for each bucket. `catalogue.rs` learns the buckets of that
+//! Each node keeps a `Neighbour` for each other cluster, with one outbox for each bucket. `catalogue.rs` learns the buckets of that
 //! cluster. `send.rs` sends this node's writes, and `compare.rs` finds those that were lost. `serve.rs` answers for the whole of
 //! this cluster. `rounds.rs` runs the purge over all clusters. `upgrade.rs` keeps new cells away from earlier releases.
 //! `unsent.rs` finds the writes that a removed cluster may not have sent.
@@ -243,7 +243,7 @@ impl Global {
         }
     }
 
-    /// Hands the notes of this node's writes to the lanes of all clusters.
+    /// Hands the notes of this node's writes to the outboxes of all clusters.
     async fn pass_notes_on(&self) {
         let mut epochs = self.local.routing.epochs();
         loop {

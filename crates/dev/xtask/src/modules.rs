@@ -22,7 +22,7 @@ const MODULES: &[(&str, &str)] = &[
     ),
     (
         "blobs",
-        "limits error range files metrics mount folder step message ledger disk holder peers dropped pins site catalog leases journal sender fetcher mover write_access writer reader bucket settings expiry snapshot backup status view survey tidy sweep audits credits blobs",
+        "limits error range files metrics mount folder step message ledger disk holder peers dropped pins host catalog leases journal sender fetcher mover write_access writer reader bucket settings expiry snapshot backup status view survey tidy sweep audits credits blobs",
     ),
     (
         "catalog",
@@ -32,7 +32,7 @@ const MODULES: &[(&str, &str)] = &[
     ("acceptor", "claim keys record gate request service tests"),
     (
         "federation",
-        "limits metrics roster passport invitation state store log message greeting remote lanes proposals federation names listing redis membership redemption joining catch_up sweep data_links witness session upkeep status install",
+        "limits metrics roster passport invitation state store log message greeting remote vote_queues proposals federation names listing redis membership redemption joining catch_up sweep data_links witness session upkeep status install",
     ),
     (
         "bootstrap",
@@ -67,7 +67,7 @@ const MODULES: &[(&str, &str)] = &[
         "bits bitwise common_runs decimal payload request forwarded key execute+precondition events redis+service tests",
     ),
     ("limiter", "rule ledger judge redis+service tests"),
-    ("txn", "txn outcome request draft events service tests"),
+    ("txn", "txn outcome request write_set events service tests"),
     ("tlog", "hash text tree frontier tile bundle key checkpoint proof"),
     ("logstore", "request records log service tests"),
     (

@@ -4,7 +4,6 @@
 //!
 //! Source: etcd, the call `Txn`.
 
-mod draft;
 mod events;
 mod outcome;
 mod request;
@@ -12,6 +11,7 @@ mod service;
 #[cfg(test)]
 mod tests;
 mod txn;
+mod write_set;
 
 pub use outcome::{Found, Outcome, Refusal, Reply};
 pub use request::Request;

@@ -6,7 +6,7 @@ use slipring_service::{Access, Cells, Consistency, Context, Footprint, KeyEvent,
 use crate::outcome::{Outcome, Refusal};
 use crate::request::Request;
 use crate::txn::Action;
-use crate::{draft, events};
+use crate::{events, write_set};
 
 /// The service for transactions with conditions.
 #[derive(Clone, Copy, Debug, Default)]
@@ -34,7 +34,7 @@ impl Service for TxnService {
     }
 
     fn execute(&self, context: &Context, request: Request, cells: &mut Cells<'_>) -> Self::Response {
-        draft::execute(context, request.0, cells)
+        write_set::execute(context, request.0, cells)
     }
 
     fn response_bytes(&self, response: &Self::Response) -> usize {

@@ -78,12 +78,12 @@ impl Named {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Sending {
-    messages: Bounded<Draft, BATCH_MAX>,
+    messages: Bounded<JsonMessage, BATCH_MAX>,
 }
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Draft {
+struct JsonMessage {
     body: Option<String>,
     body_base64: Option<String>,
     id: Option<String>,
@@ -165,8 +165,8 @@ enum Content<'m> {
 
 async fn send(named: Named, body: JsonBody) -> Result<Json<Messages<Accepted>>, Failure> {
     let queue = named.open().await?;
-    let Sending { messages: Bounded(drafts) } = body::read(&body, r#"{"messages": [{"body": "TEXT"}]}"#)?;
-    let messages = drafts.into_iter().map(Draft::into_message).collect::<Result<Vec<_>, _>>()?;
+    let Sending { messages: Bounded(messages) } = body::read(&body, r#"{"messages": [{"body": "TEXT"}]}"#)?;
+    let messages = messages.into_iter().map(JsonMessage::into_message).collect::<Result<Vec<_>, _>>()?;
     let accepted = |Sent { id, is_duplicate }| Accepted { id, duplicate: is_duplicate };
     Ok(Json(Messages { messages: queue.send(messages).await?.into_iter().map(accepted).collect() }))
 }
@@ -233,7 +233,7 @@ async fn list(
     Ok(Json(json!({ "queues": queues, "cursor": cursor.to_string() })))
 }
 
-impl Draft {
+impl JsonMessage {
     fn into_message(self) -> Result<NewMessage, Failure> {
         let body = match (self.body, self.body_base64) {
             (Some(text), None) => Bytes::from(text),

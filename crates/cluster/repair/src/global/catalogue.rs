@@ -51,8 +51,8 @@ impl Global {
     pub(super) async fn follow_catalogue(&self, neighbour: &Neighbour, requests: &Requests) {
         loop {
             if let Err(error) = self.learn(neighbour, requests).await {
-                for lane in neighbour.lanes.lock().values_mut() {
-                    (lane.is_open, lane.problem) = (false, Some(error.message.to_string()));
+                for outbox in neighbour.outboxes.lock().values_mut() {
+                    (outbox.is_open, outbox.problem) = (false, Some(error.message.to_string()));
                 }
             }
             neighbour.has_notes.notify_one();
@@ -99,9 +99,9 @@ impl Global {
                 problems.extract_if(.., |(name, _)| *name == bucket.name).map(|(_, problem)| problem).next();
             let absent =
                 "it does not have the bucket yet; if that lasts, see `slipring federation status` there";
-            neighbour.with_lane(bucket.id, |lane| {
-                lane.is_open = problem.is_none() && matches!(kinship, Some(Kinship::Same | Kinship::Ahead));
-                lane.problem = problem.or_else(|| offer.is_none().then(|| absent.to_owned()));
+            neighbour.with_outbox(bucket.id, |outbox| {
+                outbox.is_open = problem.is_none() && matches!(kinship, Some(Kinship::Same | Kinship::Ahead));
+                outbox.problem = problem.or_else(|| offer.is_none().then(|| absent.to_owned()));
             });
         }
         let bits = catalogue.bits.min(slipring_model::limits::PARTITION_BITS_MAX);

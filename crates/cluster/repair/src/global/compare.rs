@@ -49,14 +49,14 @@ impl Global {
         let mut last = BTreeMap::<BucketId, (Instant, u32)>::new();
         while !Mutant::SkipClusterExchange.is_planted() {
             sleep(interval.min(INTERVAL / 5)).await;
-            let lanes: Vec<_> = neighbour
-                .lanes
+            let outboxes: Vec<_> = neighbour
+                .outboxes
                 .lock()
                 .iter()
-                .map(|(id, lane)| (*id, lane.is_open, lane.unsent.has_lost()))
+                .map(|(id, outbox)| (*id, outbox.is_open, outbox.unsent.has_lost()))
                 .collect();
-            last.retain(|bucket, _| lanes.iter().any(|(id, ..)| id == bucket));
-            for (bucket, is_open, has_lost) in lanes {
+            last.retain(|bucket, _| outboxes.iter().any(|(id, ..)| id == bucket));
+            for (bucket, is_open, has_lost) in outboxes {
                 let (interval, known) = (
                     if has_lost { interval.min(2 * INTERVAL) } else { interval },
                     last.get(&bucket).copied(),
@@ -67,7 +67,7 @@ impl Global {
                 };
                 let is_due = (has_lost || neighbour.compares) && known.is_none_or(has_waited);
                 if is_open && is_due && self.local.peering.may_serve() {
-                    let refusals = match self.compare_lane(neighbour, bucket, has_lost).await {
+                    let refusals = match self.compare_outbox(neighbour, bucket, has_lost).await {
                         true => known.map_or(0, |(_, refusals)| refusals.min(DOUBLINGS_MAX - 1)) + 1,
                         false => 0,
                     };
@@ -81,7 +81,7 @@ impl Global {
     /// Compares the partitions that this node leads. Lost notes may concern each partition that it holds.
     ///
     /// Returns whether a cluster could not store some records.
-    async fn compare_lane(&self, neighbour: &Neighbour, bucket: BucketId, has_lost: bool) -> bool {
+    async fn compare_outbox(&self, neighbour: &Neighbour, bucket: BucketId, has_lost: bool) -> bool {
         let (peering, me) = (&self.local.peering, self.local.me);
         let leads =
             |place: &Place| place.replicas.iter().find(|node| peering.is_reachable(**node)) == Some(&me);
@@ -89,9 +89,9 @@ impl Global {
         if has_lost {
             // These come last, because their leaders have probably compared them by then.
             ranges.extend(self.ranges(neighbour, bucket, |place| place.is_held_by(me) && !leads(place)));
-            neighbour.with_lane(bucket, |lane| {
-                lane.unsent.begin_comparison();
-                lane.progress = (0, ranges.len() as u32);
+            neighbour.with_outbox(bucket, |outbox| {
+                outbox.unsent.begin_comparison();
+                outbox.progress = (0, ranges.len() as u32);
             });
         }
         let compared = self.compare(neighbour, bucket, &ranges, has_lost).await;
@@ -106,11 +106,11 @@ impl Global {
                 "a global bucket may differ from another cluster"
             );
         }
-        neighbour.with_lane(bucket, |lane| {
+        neighbour.with_outbox(bucket, |outbox| {
             if has_lost && problem.is_none() {
-                lane.unsent.end_comparison();
+                outbox.unsent.end_comparison();
             }
-            lane.comparison_problem = problem;
+            outbox.comparison_problem = problem;
         });
         is_refused
     }
@@ -165,7 +165,7 @@ impl Global {
             let mut searched = self.search(neighbour, bucket, some).await;
             for _ in 1..ATTEMPTS {
                 if !searched.as_ref().is_err_and(|error| error.kind != ErrorKind::Overloaded)
-                    || neighbour.with_lane(bucket, |lane| lane.problem.is_none()) != Some(true)
+                    || neighbour.with_outbox(bucket, |outbox| outbox.problem.is_none()) != Some(true)
                 {
                     break;
                 }
@@ -173,7 +173,9 @@ impl Global {
                 sleep(INTERVAL / 2).await;
                 searched = self.search(neighbour, bucket, some).await;
             }
-            neighbour.with_lane(bucket, |lane| lane.progress.0 += if counts { some.len() as u32 } else { 0 });
+            neighbour.with_outbox(bucket, |outbox| {
+                outbox.progress.0 += if counts { some.len() as u32 } else { 0 }
+            });
             searched
         };
         let searches: Vec<_> = ranges.chunks(SEARCH_PARTITIONS).map(search).collect();

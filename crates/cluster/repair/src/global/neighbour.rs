@@ -26,7 +26,7 @@ pub(super) struct Neighbour {
     /// Of two clusters, the one with the higher number compares regularly. So a newcomer fills itself.
     pub(super) compares: bool,
     pub(super) title: Mutex<String>,
-    pub(super) lanes: Mutex<BTreeMap<BucketId, Lane>>,
+    pub(super) outboxes: Mutex<BTreeMap<BucketId, Outbox>>,
     /// `None` before its first catalogue.
     pub(super) heard: watch::Sender<Option<Heard>>,
     pub(super) has_notes: Notify,
@@ -47,8 +47,8 @@ pub(super) struct Heard {
     pub(super) missing: Vec<(BucketName, String)>,
 }
 
-/// The way of one bucket to the cluster.
-pub(super) struct Lane {
+/// The unsent writes of one bucket for the cluster, and the state of their delivery.
+pub(super) struct Outbox {
     name: BucketName,
     pub(super) unsent: Unsent,
     /// Whether the catalogue and the last answer allow to send.
@@ -63,22 +63,22 @@ pub(super) struct Lane {
 
 impl Neighbour {
     pub(super) fn new(member: u32, seat: u64, compares: bool) -> Self {
-        let (title, lanes, heard, has_notes, is_doubted, end) = Default::default();
-        Self { member, seat, compares, title, lanes, heard, has_notes, is_doubted, end }
+        let (title, outboxes, heard, has_notes, is_doubted, end) = Default::default();
+        Self { member, seat, compares, title, outboxes, heard, has_notes, is_doubted, end }
     }
 
-    /// Gives each global bucket of a view a lane. With `has_lost`, the new ones begin with a comparison on both sides.
+    /// Gives each global bucket of a view an outbox. With `has_lost`, the new ones begin with a comparison on both sides.
     pub(super) fn follow(&self, view: &View, now: Moment, has_lost: bool) {
-        let mut lanes = self.lanes.lock();
-        lanes.retain(|bucket, _| view.bucket(*bucket).is_some());
+        let mut outboxes = self.outboxes.lock();
+        outboxes.retain(|bucket, _| view.bucket(*bucket).is_some());
         for bucket in view.buckets().map(|view| &view.bucket).filter(|bucket| bucket.spec.is_global()) {
-            lanes.entry(bucket.id).or_insert_with(|| {
+            outboxes.entry(bucket.id).or_insert_with(|| {
                 let mut unsent = Unsent::new(UNSENT_BYTES_MAX);
                 if has_lost || self.compares {
                     unsent.lose(now, 0);
                 }
                 let (is_open, problem, comparison_problem, progress, holds_up_purge) = Default::default();
-                Lane {
+                Outbox {
                     name: bucket.name.clone(),
                     unsent,
                     is_open,
@@ -91,13 +91,14 @@ impl Neighbour {
         }
     }
 
-    /// Adds notes to a lane. Returns the number of those without room.
+    /// Adds notes to an outbox. Returns the number of those without room.
     pub(super) fn note(&self, bucket: BucketId, taken: &Taken, now: Moment) -> u64 {
-        let overflowed = self.with_lane(bucket, |lane| {
+        let overflowed = self.with_outbox(bucket, |outbox| {
             if taken.dropped > 0 {
-                lane.unsent.lose(now, taken.dropped);
+                outbox.unsent.lose(now, taken.dropped);
             }
-            taken.dropped + taken.notes.iter().filter(|(name, _)| !lane.unsent.add(name, now)).count() as u64
+            taken.dropped
+                + taken.notes.iter().filter(|(name, _)| !outbox.unsent.add(name, now)).count() as u64
         });
         self.has_notes.notify_one();
         if overflowed > Some(0) {
@@ -107,8 +108,8 @@ impl Neighbour {
         overflowed.unwrap_or(0)
     }
 
-    pub(super) fn with_lane<R>(&self, bucket: BucketId, with: impl FnOnce(&mut Lane) -> R) -> Option<R> {
-        self.lanes.lock().get_mut(&bucket).map(with)
+    pub(super) fn with_outbox<R>(&self, bucket: BucketId, with: impl FnOnce(&mut Outbox) -> R) -> Option<R> {
+        self.outboxes.lock().get_mut(&bucket).map(with)
     }
 
     pub(super) fn has_heard(&self) -> bool {
@@ -129,22 +130,22 @@ impl Neighbour {
     pub(super) fn lags(&self, now: Moment) -> Vec<OwnLag> {
         let Heard { clock_ahead_ms, missing, .. } = self.heard.borrow().clone().unwrap_or_default();
         let base = OwnLag { member: self.member, clock_ahead_ms, ..OwnLag::default() };
-        let of_lane = |lane: &Lane| {
-            let (keys, oldest) = lane.unsent.lag();
+        let of_outbox = |outbox: &Outbox| {
+            let (keys, oldest) = outbox.unsent.lag();
             let (compared, partitions) =
-                if lane.unsent.has_lost() { (lane.progress.0, lane.progress.1.max(1)) } else { (0, 0) };
+                if outbox.unsent.has_lost() { (outbox.progress.0, outbox.progress.1.max(1)) } else { (0, 0) };
             OwnLag {
-                bucket: lane.name.to_string(),
+                bucket: outbox.name.to_string(),
                 lag_ms: oldest.map_or(0, |oldest| now.since(oldest).as_millis() as u64),
                 keys,
                 partitions,
                 compared,
-                holds_up_purge: lane.holds_up_purge,
-                problem: lane.problem.clone().or_else(|| lane.comparison_problem.clone()),
+                holds_up_purge: outbox.holds_up_purge,
+                problem: outbox.problem.clone().or_else(|| outbox.comparison_problem.clone()),
                 ..base.clone()
             }
         };
-        let mut lags: Vec<OwnLag> = self.lanes.lock().values().map(of_lane).collect();
+        let mut lags: Vec<OwnLag> = self.outboxes.lock().values().map(of_outbox).collect();
         for (name, problem) in missing {
             lags.push(OwnLag { bucket: name.to_string(), problem: Some(problem), ..base.clone() });
         }

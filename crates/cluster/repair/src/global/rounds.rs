@@ -37,8 +37,8 @@ impl Global {
                 };
                 let is_waiting = self.purge.waiting_in(bucket) > 0 || !self.expiry_wait(bucket).is_zero();
                 for neighbour in self.neighbours() {
-                    neighbour.with_lane(bucket, |lane| {
-                        lane.holds_up_purge = is_waiting && slow.contains(&neighbour.member)
+                    neighbour.with_outbox(bucket, |outbox| {
+                        outbox.holds_up_purge = is_waiting && slow.contains(&neighbour.member)
                     });
                 }
             }

@@ -57,8 +57,9 @@ impl Global {
         let mut buckets: Vec<_> = globals(&view).collect();
         buckets.sort_by_key(|known| known.bucket.id.0 <= *turn);
         let (known, (number, notes)) = buckets.into_iter().find_map(|known| {
-            let begun = neighbour
-                .with_lane(known.bucket.id, |lane| lane.is_open.then(|| lane.unsent.begin(BATCH_RECORDS)));
+            let begun = neighbour.with_outbox(known.bucket.id, |outbox| {
+                outbox.is_open.then(|| outbox.unsent.begin(BATCH_RECORDS))
+            });
             Some((known, begun.flatten().flatten()?))
         })?;
         let (bucket, mut read) = (known.bucket.id, 0);
@@ -79,7 +80,7 @@ impl Global {
             }
             read += 1;
         }
-        neighbour.with_lane(bucket, |lane| lane.unsent.give_back(number, read));
+        neighbour.with_outbox(bucket, |outbox| outbox.unsent.give_back(number, read));
         Some((named(&view, known)?, batch))
     }
 
@@ -87,16 +88,16 @@ impl Global {
     async fn deliver(&self, neighbour: &Neighbour, named: Named, batch: Batch) -> usize {
         let count = batch.records.len() as u64;
         let failed = self.store_there(neighbour, named, batch.records).await;
-        neighbour.with_lane(batch.bucket, |lane| match failed {
+        neighbour.with_outbox(batch.bucket, |outbox| match failed {
             Ok(failed) => {
                 self.metrics.sent.inc_by(count.saturating_sub(failed));
-                lane.unsent.end(batch.number, failed + batch.unread);
+                outbox.unsent.end(batch.number, failed + batch.unread);
             }
             Err(error) => {
-                lane.unsent.give_back(batch.number, 0);
-                lane.unsent.end(batch.number, 0);
-                // The cluster may have a new round. Its next catalogue opens the lane again.
-                if std::mem::take(&mut lane.is_open) {
+                outbox.unsent.give_back(batch.number, 0);
+                outbox.unsent.end(batch.number, 0);
+                // The cluster may have a new round. Its next catalogue opens the outbox again.
+                if std::mem::take(&mut outbox.is_open) {
                     tracing::debug!(%error, "another cluster has not taken some writes");
                     neighbour.is_doubted.notify_one();
                 }

@@ -1,6 +1,6 @@
-//! Runs a transaction on a draft of its keys, and then writes the draft to the cells.
+//! Runs a transaction on a write_set of its keys, and then writes the write_set to the cells.
 //!
-//! Cells always show the values from before the request, so later operations read earlier changes from the draft.
+//! Cells always show the values from before the request, so later operations read earlier changes from the write_set.
 //!
 //! Invariant: a refused transaction changes no cell, and every other one changes each key at most once.
 
@@ -15,7 +15,7 @@ use crate::request::{cells_of, check};
 use crate::txn::{Action, Condition, Operation, Test, Txn};
 
 /// The keys of a transaction, with its changes so far.
-struct Draft<'a, 'c> {
+struct WriteSet<'a, 'c> {
     context: &'a Context,
     cells: &'a mut Cells<'c>,
     /// `None` is a deletion.
@@ -27,17 +27,17 @@ pub(crate) fn execute(context: &Context, txn: Txn, cells: &mut Cells<'_>) -> Res
     check(&txn)?;
     let succeeded = txn.conditions.iter().all(|condition| holds(condition, cells));
     let before = cells.next_revision().saturating_sub(1);
-    let mut draft = Draft { context, cells, changes: BTreeMap::new() };
+    let mut write_set = WriteSet { context, cells, changes: BTreeMap::new() };
     let (mut results, mut bytes) = (Vec::new(), 0);
     for (index, operation) in if succeeded { txn.then } else { txn.otherwise }.into_iter().enumerate() {
-        let reply = draft.run(index, operation)?;
+        let reply = write_set.run(index, operation)?;
         bytes += reply.bytes();
         if bytes > TRANSACTION_BYTES_MAX {
             return Err(Refusal::LargeResults);
         }
         results.push(reply);
     }
-    Ok(Outcome { succeeded, revision: before + draft.write(), results })
+    Ok(Outcome { succeeded, revision: before + write_set.write(), results })
 }
 
 fn holds(condition: &Condition, cells: &mut Cells<'_>) -> bool {
@@ -50,7 +50,7 @@ fn holds(condition: &Condition, cells: &mut Cells<'_>) -> bool {
     }
 }
 
-impl Draft<'_, '_> {
+impl WriteSet<'_, '_> {
     fn run(&mut self, index: usize, Operation { key, action }: Operation) -> Result<Reply, Refusal> {
         Ok(match action {
             Action::Get => Reply::Value(self.get(&key)),

@@ -33,14 +33,14 @@ pub(crate) enum Asker {
     Absent,
 }
 
-pub(crate) struct Lanes {
+pub(crate) struct VoteQueues {
     store: Arc<Store>,
     remotes: Arc<Remotes>,
-    all: Mutex<BTreeMap<(Seat, Member), Lane>>,
+    all: Mutex<BTreeMap<(Seat, Member), VoteQueue>>,
 }
 
 #[derive(Default)]
-struct Lane {
+struct VoteQueue {
     waiting: VecDeque<(Ask, Asker)>,
     bytes: usize,
     /// The tasks that send its batches.
@@ -49,7 +49,7 @@ struct Lane {
     is_boarding: bool,
 }
 
-impl Lanes {
+impl VoteQueues {
     pub(crate) fn new(store: Arc<Store>, remotes: Arc<Remotes>) -> Arc<Self> {
         Arc::new(Self { store, remotes, all: Mutex::default() })
     }
@@ -57,16 +57,16 @@ impl Lanes {
     /// Sends a question.
     pub(crate) fn send(self: &Arc<Self>, seat: Seat, to: Member, ask: Ask, asker: Asker) {
         let mut all = self.all.lock();
-        let lane = all.entry((seat, to)).or_default();
-        if lane.bytes >= WAITING_BYTES_MAX {
+        let queue = all.entry((seat, to)).or_default();
+        if queue.bytes >= WAITING_BYTES_MAX {
             Incident::Backlog.note(format_args!("member {}", to.0));
             return asker.answer(to, None);
         }
-        lane.bytes += bytes_of(&ask);
-        lane.waiting.push_back((ask, asker));
+        queue.bytes += bytes_of(&ask);
+        queue.waiting.push_back((ask, asker));
         let flights_max = if to == seat.member { OWN_FLIGHTS_MAX } else { REMOTE_FLIGHTS_MAX };
-        if !lane.is_boarding && lane.flights < flights_max {
-            (lane.is_boarding, lane.flights) = (true, lane.flights + 1);
+        if !queue.is_boarding && queue.flights < flights_max {
+            (queue.is_boarding, queue.flights) = (true, queue.flights + 1);
             self.store.node.spawn("batches of names", Arc::clone(self).fly(seat, to));
         }
     }
@@ -99,14 +99,14 @@ impl Lanes {
     /// Takes the next batch, or ends the flight.
     fn board(&self, seat: Seat, to: Member) -> Option<(Vec<Ask>, Vec<Asker>)> {
         let mut all = self.all.lock();
-        let lane = all.get_mut(&(seat, to))?;
-        lane.is_boarding = false;
+        let queue = all.get_mut(&(seat, to))?;
+        queue.is_boarding = false;
         let (mut asks, mut askers, mut bytes) = (Vec::new(), Vec::new(), 0);
         while asks.len() < BATCH_NAMES_MAX
             && bytes < BATCH_BYTES
-            && let Some((ask, asker)) = lane.waiting.pop_front()
+            && let Some((ask, asker)) = queue.waiting.pop_front()
         {
-            lane.bytes -= bytes_of(&ask);
+            queue.bytes -= bytes_of(&ask);
             if !asker.has_given_up() {
                 bytes += bytes_of(&ask);
                 asks.push(ask);
@@ -116,8 +116,8 @@ impl Lanes {
         if !asks.is_empty() {
             return Some((asks, askers));
         }
-        lane.flights -= 1;
-        if lane.flights == 0 {
+        queue.flights -= 1;
+        if queue.flights == 0 {
             all.remove(&(seat, to));
         }
         None

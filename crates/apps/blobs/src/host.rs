@@ -19,7 +19,7 @@ use crate::pins::Pins;
 /// The protocol version of release 0.1.3.
 const UPGRADED_LEVEL: u8 = 13;
 
-pub(crate) struct Site {
+pub(crate) struct BlobHost {
     pub(crate) node: Node,
     pub(crate) peers: Peers,
     pub(crate) holder: Holder,
@@ -32,7 +32,7 @@ pub(crate) struct Site {
     pub(crate) findings: Mutex<BTreeMap<NodeId, Tally>>,
 }
 
-impl Site {
+impl BlobHost {
     /// The buckets of blobs, with their names.
     pub(crate) fn buckets(&self) -> Vec<(BucketId, String)> {
         let layout = self.node.layout();

@@ -8,8 +8,8 @@
 mod election;
 mod follower;
 mod leader;
+mod membership;
 mod resync;
-mod steering;
 mod timing;
 
 use std::collections::BTreeSet;

@@ -1,6 +1,6 @@
 //! A leader: it sends its log to the others, commits entries, and confirms that it still leads.
 //!
-//! A heartbeat is a round, and so is the question before a read. A round is confirmed once a quorum has answered it. No other
+//! A heartbeat is a round, and so is the ReadIndex check of a read. A round is confirmed once a quorum has answered it. No other
 //! leader can have committed an entry before the round began.
 //!
 //! Source: Ongaro (2014), 3.5, 6.2 and 6.4.

@@ -1,4 +1,4 @@
-//! A leader steers its group to the target: it changes one voter at a time, and hands the lead to a better replica.
+//! Membership changes and leadership transfer: a leader changes one voter at a time, and hands over to a better replica.
 //!
 //! Invariant: the voters change only after the last change and an entry of this term are committed. So the quorums of any two
 //! leaders meet. A leader never removes itself: it hands over first.

@@ -18,7 +18,7 @@ use crate::message::{Purpose, Question};
 use crate::metrics::Incident;
 
 /// A write that is not sent, because the queue to its node is full, is repeated after this time.
-const REST: Duration = Duration::from_millis(50);
+const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 pub(crate) struct Sender {
     pub(crate) encoder: Encoder,
@@ -153,7 +153,7 @@ impl Target {
                 self.failure = Some(Error::new(error.kind, message));
                 return;
             }
-            tokio::time::sleep(REST).await;
+            tokio::time::sleep(RETRY_DELAY).await;
         }
     }
 }

@@ -147,7 +147,7 @@ async fn scrub(host: &BlobHost, file: FileId, coding: &Coding, shard: usize) -> 
     for first in (0..shape.stripes()).step_by(BATCH_STRIPES) {
         let mut stripes = first..shape.stripes().min(first + BATCH_STRIPES);
         let mut bytes = host.holder.read(file, shape.place(shard, stripes.clone())).await?;
-        let rest = Duration::from_secs_f64(bytes.len() as f64 / SCRUB_BYTES_PER_SECOND);
+        let pause = Duration::from_secs_f64(bytes.len() as f64 / SCRUB_BYTES_PER_SECOND);
         host.metrics.scrubbed_bytes.inc_by(bytes.len() as u64);
         let is_right = |stripe| {
             table.has(shard, stripe, &bytes.split_to(shape.piece_bytes(shard, stripe).min(bytes.len())))
@@ -155,7 +155,7 @@ async fn scrub(host: &BlobHost, file: FileId, coding: &Coding, shard: usize) -> 
         if !host.node.in_background(false, || stripes.all(is_right)).await {
             return Ok(false);
         }
-        tokio::time::sleep(rest).await;
+        tokio::time::sleep(pause).await;
     }
     Ok(true)
 }

@@ -17,8 +17,8 @@ use crate::message;
 use crate::roster::{Profile, Roster};
 use crate::state::{Standing, State};
 
-/// The rest while an earlier change is under way.
-const CHANGE_REST: Duration = Duration::from_millis(100);
+/// The delay while an earlier change is under way.
+const CHANGE_DELAY: Duration = Duration::from_millis(100);
 /// The shortest beginning of an id that names a cluster.
 const ID_CHARS_MIN: usize = 4;
 
@@ -129,7 +129,7 @@ impl Federation {
                 return Ok(());
             }
             let Some(joint) = roster.changing(&going, newcomer) else {
-                sleep(CHANGE_REST).await;
+                sleep(CHANGE_DELAY).await;
                 continue;
             };
             // A change that cannot end would also stop all new names.

@@ -18,7 +18,7 @@ use crate::vote_queues::{Answered, Asker, VoteQueues};
 
 /// The time for the answers of a round, besides the round trips. It doubles each time that it is too short.
 const ANSWERS_TIME: Duration = Duration::from_millis(400);
-/// The unit of the rests between rounds, besides one round trip. A rest has at most `BACK_OFF_UNITS_MAX`.
+/// The unit of the backoff between rounds, besides one round trip. A backoff has at most `BACK_OFF_UNITS_MAX`.
 const BACK_OFF: Duration = Duration::from_millis(10);
 const BACK_OFF_UNITS_MAX: u32 = 8;
 /// A proposer without a majority gives up after this time, so that its client can turn to another cluster.
@@ -172,7 +172,7 @@ impl Run<'_> {
                 }
                 let longest = (BACK_OFF + self.round_trip()) * (2 * failures).min(BACK_OFF_UNITS_MAX);
                 let share = u32::from(u8::from_le_bytes(store.node.random()));
-                // The end of a rest is no late answer.
+                // The end of a backoff is no late answer.
                 (self.timer, self.late) =
                     (Some((Instant::now() + longest * share / 256, turn)), self.late.saturating_sub(1));
             }

@@ -36,8 +36,8 @@ const CONNECT_TIME: Duration = Duration::from_secs(3);
 const STAGGER: Duration = Duration::from_millis(200);
 /// The most nodes that one attempt tries.
 const CANDIDATES_MAX: usize = 5;
-/// The rest after no node of a cluster has answered.
-const REDIAL_REST: Duration = Duration::from_millis(500);
+/// The delay after no node of a cluster has answered.
+const REDIAL_DELAY: Duration = Duration::from_millis(500);
 
 pub(crate) struct Remotes {
     store: Arc<Store>,
@@ -175,12 +175,12 @@ impl Remote {
         let mut turn = usize::from(self.store.node.random::<1>()[0]);
         while copies.borrow_and_update().as_ref().is_some_and(|state| state.is_linked(self.seat, self.member))
         {
-            let rest = match self.contact().link {
+            let pause = match self.contact().link {
                 Some(link) => self.check(&link).await,
                 None => self.dial(&mut turn).await,
             };
             tokio::select! {
-                () = sleep(rest) => {}
+                () = sleep(pause) => {}
                 () = self.wake.notified() => {}
                 _ = copies.changed() => {}
             }
@@ -209,7 +209,7 @@ impl Remote {
     /// Looks for a representative. Returns the rest before the next step.
     async fn dial(&self, turn: &mut usize) -> Duration {
         let profile = self.store.copy().and_then(|state| state.roster().profiles.get(&self.member).cloned());
-        let Some(profile) = profile else { return REDIAL_REST };
+        let Some(profile) = profile else { return REDIAL_DELAY };
         *turn += 1;
         let nodes = profile.nodes.iter().cycle().skip(*turn % profile.nodes.len().max(1));
         let addresses = nodes.take(profile.nodes.len()).map(|node| node.peer.clone());
@@ -232,7 +232,7 @@ impl Remote {
                 if before.problem.is_none() {
                     Incident::Away.note(format_args!("{}: {}", profile.title(), error.message));
                 }
-                REDIAL_REST
+                REDIAL_DELAY
             }
         }
     }

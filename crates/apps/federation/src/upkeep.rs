@@ -22,8 +22,8 @@ use crate::state::{Standing, State};
 use crate::store::outdated;
 use crate::sweep::Sweep;
 
-/// The rest between two rounds through the log of another cluster.
-const COMPARISON_REST: Duration = Duration::from_secs(30);
+/// The delay between two rounds through the log of another cluster.
+const COMPARISON_INTERVAL: Duration = Duration::from_secs(30);
 
 impl Federation {
     /// Runs until the node stops.
@@ -230,13 +230,13 @@ impl Federation {
             cursors.retain(|member, _| state.roster().has(*member));
             for member in self.linked(&state) {
                 let (from, due) =
-                    *cursors.entry(member).or_insert_with(|| (0, Instant::now() + COMPARISON_REST));
+                    *cursors.entry(member).or_insert_with(|| (0, Instant::now() + COMPARISON_INTERVAL));
                 if due <= Instant::now()
                     && let Some((next, has_more)) = noted(self.learn(&state, (member, from), true).await)
                 {
                     cursors.insert(
                         member,
-                        if has_more { (next, due) } else { (0, Instant::now() + COMPARISON_REST) },
+                        if has_more { (next, due) } else { (0, Instant::now() + COMPARISON_INTERVAL) },
                     );
                 }
             }

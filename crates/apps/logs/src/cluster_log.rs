@@ -17,7 +17,7 @@ use crate::note::Note;
 use crate::store::Store;
 
 /// The interval at which the worker compares the epoch in its own memory.
-const REST: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The changes that a layout keeps. All releases agree on it.
 const HISTORY_MAX: usize = 200;
 /// The most characters of a text in an entry, so that the entry stays below its limit.
@@ -44,7 +44,7 @@ pub(crate) async fn follow(store: &Store) {
         if copied != epoch {
             copied = noted(catch_up(store).await);
         }
-        tokio::time::sleep(if copied.is_some() { REST } else { INTERVAL }).await;
+        tokio::time::sleep(if copied.is_some() { POLL_INTERVAL } else { INTERVAL }).await;
     }
 }
 

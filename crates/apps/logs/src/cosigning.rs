@@ -26,8 +26,8 @@ use crate::witness::{Submission, Verdict};
 const LOGS_AT_ONCE: usize = 16;
 /// The time that a witness has for an answer.
 const ANSWER_TIME: Duration = Duration::from_secs(5);
-/// The further rest after a round in which a witness has not signed.
-const RETRY_REST: Duration = Duration::from_secs(4);
+/// The further delay after a round in which a witness has not signed.
+const RETRY_DELAY: Duration = Duration::from_secs(4);
 
 /// The latest checkpoint of a log that has signatures of witnesses.
 #[derive(Default, Serialize, Deserialize)]
@@ -72,7 +72,7 @@ pub(crate) async fn collect(store: &Store) {
         }
         if !progress.members.is_empty() && noted(round(store, &witnesses, &mut progress).await) != Some(true)
         {
-            sleep(RETRY_REST).await;
+            sleep(RETRY_DELAY).await;
         }
     }
 }

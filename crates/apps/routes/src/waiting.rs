@@ -26,7 +26,7 @@ pub const WAIT_MAX: Duration = Duration::from_secs(300);
 /// The longest time between two attempts.
 const INTERVAL: Duration = Duration::from_secs(1);
 /// The time between two attempts while the shard has no leader, or no watch works.
-const REST: Duration = Duration::from_millis(100);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// The end of a gRPC deadline that is kept for the last attempt and its response.
 const DEADLINE_RESERVE: Duration = Duration::from_millis(500);
 
@@ -98,7 +98,7 @@ fn judge<T>(outcome: Result<Attempt<T>, Error>, end: Instant) -> Attempt<Result<
         Ok(Attempt::Done(answer) | Attempt::Later(answer, _)) => Attempt::Done(Ok(answer)),
         // Nothing was done, and an election may end before the wait does.
         Err(error) if error.kind == ErrorKind::Unavailable && has_time => {
-            Attempt::Later(Err(error), Some(REST))
+            Attempt::Later(Err(error), Some(RETRY_DELAY))
         }
         Err(error) => Attempt::Done(Err(error)),
     }
@@ -125,7 +125,7 @@ async fn changed(watch: &mut Option<Watch>) {
             Err(_) => *watch = None,
         }
     }
-    sleep(REST).await;
+    sleep(RETRY_DELAY).await;
 }
 
 /// Checks that the caller still has the permissions with which its request has arrived.

@@ -21,13 +21,13 @@ use crate::error::StartError;
 use crate::identity::Membership;
 use crate::joining::Said;
 
-/// The rest between two checks.
+/// The delay between two checks.
 const INTERVAL: Duration = Duration::from_millis(300);
 /// The time that a member has to report the epoch of its layout.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 /// How often a node checks whether a member has connected, and the rest between two checks.
 const CONNECTION_CHECKS: u32 = 20;
-const CONNECTION_REST: Duration = Duration::from_millis(50);
+const CONNECTION_DELAY: Duration = Duration::from_millis(50);
 
 /// Runs until the node stops.
 pub fn run(peering: Arc<Peering>, group: LayoutGroup) -> Boxed<'static, ()> {
@@ -127,7 +127,7 @@ impl Bootstrap {
             if self.peering.is_reachable(member) {
                 return;
             }
-            tokio::time::sleep(CONNECTION_REST).await;
+            tokio::time::sleep(CONNECTION_DELAY).await;
         }
     }
 }

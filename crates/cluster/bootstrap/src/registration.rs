@@ -8,8 +8,8 @@ use slipring_peering::Peering;
 use slipring_ring::{Command, Refused};
 use slipring_tasks::Boxed;
 
-/// The rest before the next attempt to register.
-const REST: Duration = Duration::from_millis(100);
+/// The delay before the next attempt to register.
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Registers this start with its incarnation and addresses. Repeats this until the cluster agrees.
 pub fn register(peering: Arc<Peering>, group: LayoutGroup) -> Boxed<'static, ()> {
@@ -41,7 +41,7 @@ pub fn register(peering: Arc<Peering>, group: LayoutGroup) -> Boxed<'static, ()>
                     last = Some(refused);
                 }
             }
-            tokio::time::sleep(REST).await;
+            tokio::time::sleep(RETRY_DELAY).await;
         }
     })
 }

@@ -17,8 +17,8 @@ use crate::waiting::Waiting;
 /// The name under which the meta store keeps the promise to follow another node.
 const PROMISE: &str = "forming/promise";
 const NO_PROMISE: &[u8] = b"null";
-/// The rest between two rounds of introductions.
-const REST: Duration = Duration::from_millis(300);
+/// The delay between two rounds of introductions.
+const RETRY_DELAY: Duration = Duration::from_millis(300);
 
 impl Bootstrap {
     /// Introduces this node to others until one of them founds a cluster or is a member, or until this node founds one.
@@ -57,7 +57,7 @@ impl Bootstrap {
                 return Err(StartError::Group(reason));
             }
             waiting.tell(&survey, || introductions.progress(expected, listed));
-            tokio::time::sleep(REST).await;
+            tokio::time::sleep(RETRY_DELAY).await;
         }
     }
 }

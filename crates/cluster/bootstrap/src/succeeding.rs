@@ -23,9 +23,9 @@ use crate::error::StartError;
 
 /// The name under which the meta store keeps the succession.
 const SUCCESSION: &str = "identity/succession";
-/// The rest between two attempts, and after an objection, which takes long to compute.
-const REST: Duration = Duration::from_millis(300);
-const REST_AFTER_OBJECTION: Duration = Duration::from_secs(2);
+/// The delay between two attempts, and after an objection, which takes long to compute.
+const RETRY_DELAY: Duration = Duration::from_millis(300);
+const DELAY_AFTER_OBJECTION: Duration = Duration::from_secs(2);
 
 /// The reason why a succession is not complete yet.
 #[derive(PartialEq, Eq)]
@@ -178,9 +178,10 @@ pub fn run(bootstrap: Arc<Bootstrap>, group: LayoutGroup) -> Boxed<'static, ()> 
                 }
                 Delay::Passing(_) | Delay::Objection(_) => {}
             }
-            let rest = if matches!(delay, Delay::Objection(_)) { REST_AFTER_OBJECTION } else { REST };
+            let pause =
+                if matches!(delay, Delay::Objection(_)) { DELAY_AFTER_OBJECTION } else { RETRY_DELAY };
             last = Some(delay);
-            tokio::time::sleep(rest).await;
+            tokio::time::sleep(pause).await;
         }
         bootstrap.store_succession(None).unwrap_or_else(fail);
     })

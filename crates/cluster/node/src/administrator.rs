@@ -17,8 +17,8 @@ use crate::node::Node;
 /// The name under which the meta store keeps the next administrator, and the value without one.
 const NEXT: &str = "users/next administrator";
 const NONE: &[u8] = b"null";
-/// The rest between two attempts. The layout group may have no majority yet.
-const REST: Duration = Duration::from_millis(500);
+/// The delay between two attempts. The layout group may have no majority yet.
+const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// The author of the change in the history, and its address.
 const AUTHOR: &str = "recover";
 const PLACE: &str = "the data directory of a stopped node";
@@ -65,7 +65,7 @@ impl Administrator {
         let local = &node.running.local;
         // From then on, this node knows all earlier changes of users.
         while !local.peering.starts.is_agreed() {
-            tokio::time::sleep(REST).await;
+            tokio::time::sleep(RETRY_DELAY).await;
         }
         let current = || node.layout().users().get(&self.name).cloned();
         let before = self.before.take().unwrap_or_else(|| current().into_iter().collect());
@@ -85,7 +85,7 @@ impl Administrator {
                 }
                 Err(error) => {
                     // An earlier attempt with an unknown outcome may have succeeded.
-                    tokio::time::sleep(REST).await;
+                    tokio::time::sleep(RETRY_DELAY).await;
                     if current().as_ref() != Some(&self.rules) {
                         let next =
                             "run `slipring recover --admin` again, with the name of a user that exists";
@@ -95,7 +95,7 @@ impl Administrator {
                     break;
                 }
             }
-            tokio::time::sleep(REST).await;
+            tokio::time::sleep(RETRY_DELAY).await;
         }
         tracing::info!(user = name, "the administrator has the new password, and all permissions");
         self.forget(&node);

@@ -17,7 +17,7 @@ use crate::running::Running;
 
 /// The interval at which a node checks that its member of the layout group is alive.
 const GROUP_WATCH_INTERVAL: Duration = Duration::from_millis(500);
-/// The rest between two greetings, each to another member.
+/// The delay between two greetings, each to another member.
 const GREETING_INTERVAL: Duration = Duration::from_secs(2);
 /// The time that a member has to answer a greeting.
 const GREETING_PATIENCE: Duration = Duration::from_secs(1);

@@ -33,7 +33,7 @@ use crate::status::Status;
 const ADVICE: &str = "nothing was changed. Preview it with `slipring layout plan`, or override with --force";
 /// The number of attempts to make a change while the layout changes, and the rest before the next attempt.
 const CHANGE_ATTEMPTS_MAX: usize = 20;
-const CHANGE_REST: Duration = Duration::from_millis(50);
+const CHANGE_DELAY: Duration = Duration::from_millis(50);
 /// The time that a peer has to acknowledge that this node stops.
 const GOODBYE_PATIENCE: Duration = Duration::from_millis(200);
 
@@ -245,7 +245,7 @@ impl Node {
             let checked = expected_epoch.or(Some(layout.epoch()));
             match self.propose(changes.clone().command(checked)).await {
                 Err(error) if error.kind == ErrorKind::Conflict && expected_epoch.is_none() => {
-                    tokio::time::sleep(CHANGE_REST).await;
+                    tokio::time::sleep(CHANGE_DELAY).await;
                     if self.layout().changed_at() == layout.changed_at() {
                         return Err(error);
                     }

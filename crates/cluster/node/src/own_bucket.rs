@@ -21,7 +21,7 @@ use crate::service_table::{RedisAnswer, RedisOutcome, RedisTarget, ServiceComman
 
 /// The number of checks whether all members know a new bucket, and the rest before the next one.
 const CHECKS_MAX: usize = 20;
-const CHECK_REST: Duration = Duration::from_millis(20);
+const CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
 impl Node {
     /// The bucket of a service for clients that name none. Creates it if it is missing.
@@ -102,7 +102,7 @@ impl Node {
                 if status.nodes.iter().flat_map(|node| &node.own).all(|own| own.epoch >= status.epoch) {
                     break;
                 }
-                tokio::time::sleep(CHECK_REST).await;
+                tokio::time::sleep(CHECK_INTERVAL).await;
             }
         })
     }

@@ -30,7 +30,7 @@ pub struct Settings {
     pub sync_interval_ms: u64,
     /// The interval at which the node looks for expired values. 10 to 3,600,000.
     pub expiry_interval_ms: u64,
-    /// The rest between two partitions during a scrub, which reads all records to find damage. A shorter rest finds it
+    /// The delay between two partitions during a scrub, which reads all records to find damage. A shorter delay finds it
     /// sooner and reads more. 10 to 3,600,000.
     pub scrub_interval_ms: u64,
     /// The share of all processors that moves, repair and scrub may take together while clients are served, in percent.

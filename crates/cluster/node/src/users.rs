@@ -21,12 +21,12 @@ use crate::node::Node;
 
 /// The number of attempts while other clients change the same user, and the rest before the next one.
 const ATTEMPTS_MAX: usize = 10;
-const REST: Duration = Duration::from_millis(50);
+const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// The time that a member has to confirm a change, the time if it is not connected, and the rest between two questions.
 const PATIENCE: Duration = Duration::from_secs(5);
 const ABSENT_PATIENCE: Duration = Duration::from_secs(1);
-const QUESTION_REST: Duration = Duration::from_millis(5);
+const QUESTION_DELAY: Duration = Duration::from_millis(5);
 
 /// The reason to refuse a change after which no client could undo it.
 const LAST_ADMINISTRATOR: &str = "no user could log in and change users afterwards; first create another administrator with \
@@ -235,7 +235,7 @@ impl Users<'_> {
             if peering.ask(peer, WhichMembers, left).await.is_ok_and(|members| members.epoch >= epoch) {
                 return true;
             }
-            tokio::time::sleep(QUESTION_REST).await;
+            tokio::time::sleep(QUESTION_DELAY).await;
         }
     }
 
@@ -295,7 +295,7 @@ impl Users<'_> {
             match self.0.commit(Command::SetUser { name: name.to_owned(), rules, before, keeper }).await {
                 Err(error) if error.kind == ErrorKind::Conflict && *attempts < ATTEMPTS_MAX => {
                     *attempts += 1;
-                    tokio::time::sleep(REST).await;
+                    tokio::time::sleep(RETRY_DELAY).await;
                     if self.0.layout().users() == users { Err(error) } else { Ok(false) }
                 }
                 done => done.map(|_| true),

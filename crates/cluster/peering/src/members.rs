@@ -7,7 +7,7 @@ use slipring_ring::{Layout, NodeEntry, NodeState};
 use slipring_wire::{Hello, Members, WhichMembers};
 
 use crate::authority::Standing;
-use crate::newer_members::{PATIENCE, REST};
+use crate::newer_members::{PATIENCE, RETRY_DELAY};
 use crate::peering::Peering;
 use crate::start_proof;
 
@@ -139,7 +139,7 @@ impl Peering {
                 tracing::info!(epoch = layout.epoch(), "other members know of a newer layout");
                 peering.meet_members(&layout);
             }
-            tokio::time::sleep(REST).await;
+            tokio::time::sleep(RETRY_DELAY).await;
             peering.newer_members.end();
         });
     }

@@ -6,7 +6,7 @@
 //!
 //! If all known members are lost for good, the operator names a node that may bring the layout.
 //!
-//! Invariant: this node asks only members in its own layout, at most once in [`REST`].
+//! Invariant: this node asks only members in its own layout, at most once in [`RETRY_DELAY`].
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -18,7 +18,7 @@ use slipring_ring::Layout;
 use slipring_wire::Members;
 
 /// The pause after a round of questions.
-pub(crate) const REST: Duration = Duration::from_millis(300);
+pub(crate) const RETRY_DELAY: Duration = Duration::from_millis(300);
 /// The time limit for an answer.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(1);
 

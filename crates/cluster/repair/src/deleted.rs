@@ -12,7 +12,7 @@ use slipring_replica::Stores;
 use slipring_requests::LocalNode;
 use slipring_tasks::warn_limited;
 
-/// The rest after a failure.
+/// The delay after a failure.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 
 /// Runs until the node stops.

@@ -92,7 +92,7 @@ pub enum Wait {
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 enum Phase<V> {
-    Resting,
+    BackingOff,
     Reading,
     AtHome(V),
     Fast(V),
@@ -130,7 +130,7 @@ impl<V: Clone + PartialEq> Proposer<V> {
             id,
             goal,
             members,
-            phase: Phase::Resting,
+            phase: Phase::BackingOff,
             turn: 0,
             granted,
             refused,
@@ -240,7 +240,7 @@ impl<V: Clone + PartialEq> Proposer<V> {
     }
 
     fn succeed(&mut self, effects: &mut Vec<Effect<V>>) {
-        match std::mem::replace(&mut self.phase, Phase::Resting) {
+        match std::mem::replace(&mut self.phase, Phase::BackingOff) {
             Phase::AtHome(value) if self.members.all().count() > 1 => {
                 let home = self.granted.clone();
                 self.ask(
@@ -269,7 +269,7 @@ impl<V: Clone + PartialEq> Proposer<V> {
             }
             Phase::Reading => self.settle(Outcome::Absent, effects),
             Phase::Spreading(value) => self.settle(Outcome::Decided(value), effects),
-            phase @ (Phase::Resting | Phase::Settled) => self.phase = phase,
+            phase @ (Phase::BackingOff | Phase::Settled) => self.phase = phase,
         }
     }
 
@@ -279,17 +279,17 @@ impl<V: Clone + PartialEq> Proposer<V> {
             Phase::AtHome(_) | Phase::Fast(_) | Phase::Reading => self.prepare(effects),
             Phase::Preparing(..) | Phase::Accepting(_) => {
                 self.failures = self.failures.saturating_add(1);
-                self.enter(Phase::Resting);
+                self.enter(Phase::BackingOff);
                 effects.push(Effect::Arm(self.turn, Wait::BackOff(self.failures)));
             }
             // The timer of the turn is set.
-            Phase::Spreading(_) | Phase::Resting | Phase::Settled => {}
+            Phase::Spreading(_) | Phase::BackingOff | Phase::Settled => {}
         }
     }
 
     fn prepare(&mut self, effects: &mut Vec<Effect<V>>) {
         // A ballot must not be used twice. A proposer without a further round waits for its deadline.
-        let Some(round) = self.round.checked_add(1) else { return self.enter(Phase::Resting) };
+        let Some(round) = self.round.checked_add(1) else { return self.enter(Phase::BackingOff) };
         self.round = round;
         let ballot = Ballot::new(self.members.epoch(), round, self.id);
         self.ask(Phase::Preparing(ballot, None), Step::Prepare(ballot), |_| true, effects);

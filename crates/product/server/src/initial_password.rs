@@ -7,8 +7,8 @@ use slipring_client::credentials::read_secret;
 use slipring_node::Node;
 use slipring_node::accounts::{Caller, DEFAULT_USER, with_caller};
 
-/// The rest between two attempts.
-const REST: Duration = Duration::from_millis(200);
+/// The delay between two attempts.
+const RETRY_DELAY: Duration = Duration::from_millis(200);
 /// The history shows this in place of a client's address.
 const PLACE: &str = "--initial-password-file";
 
@@ -31,6 +31,6 @@ pub(crate) async fn set(node: &Node, password: &str) {
         {
             tracing::warn!(%error, "cannot set the initial password yet");
         }
-        tokio::time::sleep(REST).await;
+        tokio::time::sleep(RETRY_DELAY).await;
     }
 }

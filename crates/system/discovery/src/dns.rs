@@ -163,8 +163,8 @@ impl Source for Dns {
                 match self.lookup().await {
                     Ok((addresses, until)) => {
                         found.publish(addresses);
-                        let rest = until.saturating_duration_since(Instant::now());
-                        tokio::time::sleep(rest.clamp(POLL.0, POLL.1)).await;
+                        let pause = until.saturating_duration_since(Instant::now());
+                        tokio::time::sleep(pause.clamp(POLL.0, POLL.1)).await;
                     }
                     Err(failure) => return failure,
                 }

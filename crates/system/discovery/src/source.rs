@@ -116,7 +116,7 @@ impl Found {
 /// # Errors
 /// The first error of `renew`.
 pub(crate) async fn keep_up<R>(
-    rest: Duration,
+    pause: Duration,
     withdrawn: &mut Withdrawn,
     kept: &Kept<'_>,
     mut renew: impl FnMut() -> R,
@@ -128,7 +128,7 @@ where
         renew().await?;
         kept();
         tokio::select! {
-            () = tokio::time::sleep(rest) => {}
+            () = tokio::time::sleep(pause) => {}
             () = withdrawn.wait() => {}
         }
     }

@@ -19,7 +19,7 @@ use crate::messages::{Answer, Call};
 use crate::types::{Proposal, Runtime};
 
 /// How long a proposal waits before it looks for the leader again.
-const LEADER_REST: Duration = Duration::from_millis(50);
+const LEADER_DELAY: Duration = Duration::from_millis(50);
 
 /// Why a command has no outcome.
 #[derive(Clone, Copy, Debug, Error, PartialEq, Eq)]
@@ -57,7 +57,7 @@ impl<M: Machine> Group<M> {
             if may_have_happened && !M::is_repeatable(&command) {
                 break;
             }
-            tokio::time::sleep(LEADER_REST).await;
+            tokio::time::sleep(LEADER_DELAY).await;
         }
         Err(if may_have_happened { ProposeError::Unknown } else { ProposeError::NotAppended })
     }

@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use slipring_model::{Bug, Moment, Mutant, NodeId};
 
-use super::steady::{Rest, Steady};
+use super::steady::{SettlingTime, Steady};
 
 /// Clocks that are at most this far apart agree well enough to decide when values expire. In microseconds.
 pub(crate) const NEAR_US: i64 = 10_000_000;
@@ -39,9 +39,9 @@ const QUESTIONS_MAX: usize = 128;
 /// The minimum interval between two reports of the same clock.
 const REPORT_INTERVAL: Duration = Duration::from_secs(600);
 /// If no other clock confirms a clock, it must be steady for this long after a step before the node believes it.
-const REST_ALONE: Duration = Duration::from_secs(600);
+const SETTLING_ALONE: Duration = Duration::from_secs(600);
 /// After a forward step of a majority of clocks, they must be steady for this long before values are dropped by them.
-const REST_TOGETHER: Duration = Duration::from_secs(10);
+const SETTLING_MAJORITY: Duration = Duration::from_secs(10);
 
 /// An input of the comparison.
 #[derive(Clone, Debug)]
@@ -280,7 +280,7 @@ impl Clocks {
         if self.alone.offset_us().is_none() {
             self.alone.believe(self.agreed_us.unwrap_or(own_us));
         }
-        self.alone.see(now, own_us, Rest { ahead: REST_ALONE, back: REST_ALONE });
+        self.alone.see(now, own_us, SettlingTime { ahead: SETTLING_ALONE, back: SETTLING_ALONE });
         let time_us = self.alone.offset_us().unwrap_or(own_us);
         self.agreed_us = Some(time_us);
         self.is_confirmed = true;
@@ -321,8 +321,8 @@ impl Clocks {
         if self.dropping.offset_us().is_none() && (!is_alone || self.is_first_start) {
             self.dropping.believe(*passed_us);
         }
-        let ahead = if is_alone { REST_ALONE } else { REST_TOGETHER };
-        self.dropping.see(now, *passed_us, Rest { ahead, back: Duration::ZERO });
+        let ahead = if is_alone { SETTLING_ALONE } else { SETTLING_MAJORITY };
+        self.dropping.see(now, *passed_us, SettlingTime { ahead, back: Duration::ZERO });
     }
 
     /// Reports each wrong clock, at most once per `REPORT_INTERVAL`.

@@ -11,7 +11,7 @@ pub(super) const STEP_US: i64 = 2_000_000;
 
 /// How long a clock must be steady after a step before it is believed.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Rest {
+pub(super) struct SettlingTime {
     /// After a step forward.
     pub(super) ahead: Duration,
     /// After a step back.
@@ -39,18 +39,18 @@ impl Steady {
 
     /// Records an observation of the clock. A clock that was never believed must first be steady, as after a forward
     /// step.
-    pub(super) fn see(&mut self, now: Moment, offset_us: i64, rest: Rest) {
+    pub(super) fn see(&mut self, now: Moment, offset_us: i64, settling: SettlingTime) {
         let is_near = |other: i64| offset_us.abs_diff(other) <= STEP_US.unsigned_abs();
-        let rest = match self.believed {
+        let settling = match self.believed {
             Some(believed) if is_near(believed) => return self.believe(offset_us),
-            Some(believed) if offset_us < believed => rest.back,
-            _ => rest.ahead,
+            Some(believed) if offset_us < believed => settling.back,
+            _ => settling.ahead,
         };
         let since = match self.stepped {
             Some((at, since)) if is_near(at) => since,
             _ => now,
         };
-        match now.since(since) >= rest {
+        match now.since(since) >= settling {
             true => self.believe(offset_us),
             false => self.stepped = Some((offset_us, since)),
         }
@@ -61,14 +61,14 @@ impl Steady {
 mod tests {
     use super::*;
 
-    const REST: Rest = Rest { ahead: Duration::from_secs(10), back: Duration::ZERO };
+    const SETTLING: SettlingTime = SettlingTime { ahead: Duration::from_secs(10), back: Duration::ZERO };
 
     /// Returns the believed offset after each observation. The observations are one second apart.
     fn believed(first: Option<i64>, seen: &[i64]) -> Vec<Option<i64>> {
         let mut clock = Steady::default();
         first.into_iter().for_each(|offset_us| clock.believe(offset_us));
         let mut see = |(second, offset_us): (usize, &i64)| {
-            clock.see(Moment(second as u64 * 1_000_000), *offset_us, REST);
+            clock.see(Moment(second as u64 * 1_000_000), *offset_us, SETTLING);
             clock.offset_us()
         };
         seen.iter().enumerate().map(&mut see).collect()
@@ -85,7 +85,7 @@ mod tests {
     }
 
     #[test]
-    fn forward_step_counts_after_its_rest() {
+    fn forward_step_counts_after_its_settling() {
         let mut seen = vec![7_200_000_000; 11];
         seen.push(7_200_100_000);
         let all = believed(Some(0), &seen);
@@ -94,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn undone_step_starts_its_rest_again() {
+    fn undone_step_starts_its_settling_again() {
         let mut seen = vec![6_000_000; 9];
         seen.push(0);
         seen.extend([6_000_000; 10]);
@@ -102,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn backward_step_without_a_rest_counts_at_once() {
+    fn backward_step_without_a_settling_counts_at_once() {
         assert_eq!(
             believed(Some(0), &[-7_200_000_000, -7_199_000_000]),
             [Some(-7_200_000_000), Some(-7_199_000_000)]

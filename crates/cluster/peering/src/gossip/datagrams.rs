@@ -9,7 +9,7 @@ use slipring_membership::DATAGRAM_BYTES_MAX;
 use tokio::net::UdpSocket;
 
 /// The pause after a failure of the socket. It limits the cost of a socket that fails again and again.
-const REST_AFTER_FAILURE: Duration = Duration::from_millis(10);
+const DELAY_AFTER_FAILURE: Duration = Duration::from_millis(10);
 
 /// Sends and receives datagrams of at most 1,400 bytes. A datagram may be lost, duplicated, late or out of order.
 pub trait Datagrams: Send + Sync + 'static {
@@ -64,7 +64,7 @@ impl Datagrams for UdpDatagrams {
                     }
                     Err(error) => {
                         tracing::debug!(%error, "a datagram could not be received");
-                        tokio::time::sleep(REST_AFTER_FAILURE).await;
+                        tokio::time::sleep(DELAY_AFTER_FAILURE).await;
                     }
                 }
             }

@@ -34,11 +34,11 @@ impl Moves {
             let view = self.local.view();
             let is_open = self.local.peering.may_serve() && view.epoch() <= known;
             let is_done = is_open && self.take_all_over(&view).await;
-            let rest = if is_done { Duration::MAX } else { RETRY_AFTER };
+            let delay = if is_done { Duration::MAX } else { RETRY_AFTER };
             tokio::select! {
                 biased;
                 changed = adopted.changed() => if changed.is_err() { return },
-                () = tokio::time::sleep(rest.min(Duration::from_secs(3_600))) => {}
+                () = tokio::time::sleep(delay.min(Duration::from_secs(3_600))) => {}
             }
         }
     }

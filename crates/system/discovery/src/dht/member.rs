@@ -45,8 +45,8 @@ pub(super) async fn take_part(
             event = member.swarm.select_next_some() => member.handle(event, kept)?,
             bootstrap = &mut renewal => {
                 member.renew(bootstrap)?;
-                let rest = if member.is_waiting() { RENEWAL_ALONE } else { RENEWAL };
-                renewal = Box::pin(later(rest, &dht.bootstrap));
+                let pause = if member.is_waiting() { RENEWAL_ALONE } else { RENEWAL };
+                renewal = Box::pin(later(pause, &dht.bootstrap));
             }
             () = withdrawn.wait() => return Ok(()),
         }
@@ -54,8 +54,8 @@ pub(super) async fn take_part(
 }
 
 /// Resolves the bootstrap peers after a pause.
-async fn later(rest: Duration, bootstrap: &[Multiaddr]) -> Vec<Multiaddr> {
-    tokio::time::sleep(rest).await;
+async fn later(pause: Duration, bootstrap: &[Multiaddr]) -> Vec<Multiaddr> {
+    tokio::time::sleep(pause).await;
     place::resolved(bootstrap).await
 }
 

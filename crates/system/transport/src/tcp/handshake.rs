@@ -28,7 +28,7 @@ const BUFFER_BYTES: usize = 32 * 1024;
 
 /// How often an unknown token is checked, and the rest between two checks.
 const TOKEN_CHECKS: u32 = 10;
-const TOKEN_REST: Duration = Duration::from_millis(100);
+const TOKEN_DELAY: Duration = Duration::from_millis(100);
 
 /// A connection with the other side, after it has proven its id.
 pub(super) struct Secured {
@@ -159,7 +159,7 @@ impl Secured {
 async fn admit(shared: &Shared, guest: &Examined, secret: Option<Secret>) -> Result<(), Distrust> {
     for _ in 0..TOKEN_CHECKS {
         match shared.credentials.check_guest(guest, secret.as_ref()) {
-            Err(Distrust::Token) => sleep(TOKEN_REST).await,
+            Err(Distrust::Token) => sleep(TOKEN_DELAY).await,
             allowed => return allowed,
         }
     }

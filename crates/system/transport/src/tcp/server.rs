@@ -19,7 +19,7 @@ use crate::incident::PeerIncident;
 /// The interval between checks of the guests.
 const LOBBY_INTERVAL: Duration = Duration::from_millis(250);
 /// The pause after a connection could not be accepted, usually for lack of a free file.
-const ACCEPT_REST: Duration = Duration::from_millis(50);
+const ACCEPT_DELAY: Duration = Duration::from_millis(50);
 
 /// Accepts until the transport stops.
 pub(super) async fn run(shared: Arc<Shared>, listener: TcpListener) {
@@ -39,7 +39,7 @@ async fn accept(shared: &Arc<Shared>, listener: TcpListener) {
             }
             Err(error) => {
                 PeerIncident::NotAccepted.note(error);
-                sleep(ACCEPT_REST).await;
+                sleep(ACCEPT_DELAY).await;
             }
         }
     }

@@ -12,8 +12,8 @@ use serde_json::json;
 
 use super::super::Client;
 
-/// The rest after a request that has failed.
-const REST: Duration = Duration::from_millis(100);
+/// The delay after a request that has failed.
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// The time during which a release is repeated. It outlasts an election.
 const RELEASE_TIME_MAX: Duration = Duration::from_secs(5);
 
@@ -71,7 +71,7 @@ impl Lease {
                 next = if let Renewal::Done(sent) = renewal {
                     sent + lease.interval()
                 } else {
-                    Instant::now() + REST
+                    Instant::now() + RETRY_DELAY
                 };
                 if !report(renewal) || is_lost {
                     return;
@@ -93,7 +93,7 @@ impl Lease {
             if let Some(reason) = reason {
                 bail!("the lock was lost before the command began: {reason}");
             }
-            thread::sleep(REST);
+            thread::sleep(RETRY_DELAY);
         }
     }
 
@@ -111,7 +111,7 @@ impl Lease {
                 }
                 _ => is_repeated = true,
             }
-            thread::sleep(REST);
+            thread::sleep(RETRY_DELAY);
         }
     }
 

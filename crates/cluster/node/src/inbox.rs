@@ -171,6 +171,7 @@ impl Inbox for Receiver {
                     Some(_),
                     Sorted::Execute(_)
                     | Sorted::ExecuteMany(_)
+                    | Sorted::TransactMany(_)
                     | Sorted::Copy(_)
                     | Sorted::Batch(_)
                     | Sorted::Range(_)
@@ -238,6 +239,7 @@ impl Running {
         let reply = match request.sort() {
             Sorted::Execute(execute) => return turn.coordinate(from, id, execute, trace),
             Sorted::ExecuteMany(many) => return turn.coordinate_many(from, id, &many),
+            Sorted::TransactMany(many) => return turn.coordinate_transactions(from, id, &many),
             Sorted::Copy(request) => return self.copies.serve(from, id, request, trace),
             Sorted::Batch(request) => return self.copies.serve_batch(from, id, &request),
             Sorted::Range(request) => self.ranges.serve(request).unwrap_or_else(Reply::from),
@@ -325,6 +327,10 @@ impl Running {
             MemberRequest::Members => peering.members().map_or_else(|| not_joined().into(), Reply::Members),
             MemberRequest::Room(rooms) => return self.record_room(from, rooms),
             MemberRequest::Publish(message) => Reply::Count(self.channels.receive(&message)),
+            MemberRequest::SubscriberCounts(report) => {
+                self.channels.record_subscribers(from, report);
+                Reply::Done
+            }
             MemberRequest::SkipEvents(skip) => {
                 self.channels.skip_events(from, skip);
                 Reply::Done

@@ -56,6 +56,8 @@ pub use settings::Settings;
 pub use shard_status::{ReplicaStatus, ShardStatus};
 pub use slipring_accounts as accounts;
 pub use slipring_bootstrap::{Losses, RecoverError, Remains, Rival, StartError, recover};
+#[doc(hidden)]
+pub use slipring_channels::SubscriberCounter;
 pub use slipring_channels::{
     Channels, Delivery, Inbox, Received, Receivers, Subscriber, Subscriptions, Topic, TopicKind,
 };
@@ -72,8 +74,8 @@ pub use slipring_repair::Wholeness;
 pub use slipring_repair::{Membership, OtherClusters, UnsentKeys};
 pub use slipring_replica::DiskWaits;
 pub use slipring_requests::{
-    Arrival, Call, CallOptions, DURATION_BUCKETS, Durations, Gateway, Mailbox, Pending, Region, RequestGroup,
-    ScanPage, Ticket, Transaction, Turn, duration_bucket,
+    Address, Arrival, Call, CallOptions, DURATION_BUCKETS, Delivery as RequestDelivery, Durations, Gateway,
+    Mailbox, Pending, Region, RequestGroup, ScanPage, Ticket, Transaction, Turn, duration_bucket,
 };
 pub use slipring_security as security;
 pub use slipring_shards::{Changed, WakeUp, Watch, Watched};

@@ -255,13 +255,6 @@ impl<S: Service> Runner for Bound<S> {
         };
         let (service, key, command) = (self.service, call.key, self.command);
         let finish = move |response| Self { service, command }.outcome(response, reply);
-        if let Some(start_ms) = call.ttl_start_ms()
-            && transaction.is_none()
-            && requests.is_strong(bucket)
-        {
-            let alone = Transaction::new(Arc::clone(requests), bucket).with(*options);
-            return Delivery::of(alone.run_with_ttl(service, key.clone(), request.clone(), start_ms), finish);
-        }
         match (transaction, turn) {
             (Some(transaction), _) => {
                 let answer = transaction.add(service, key.clone(), request.clone());
@@ -271,10 +264,19 @@ impl<S: Service> Runner for Bound<S> {
                 Delivery::of(answer, finish)
             }
             (None, Some(RedisTurn { turn, arrival, position })) => {
-                turn.call(service, Address { arrival, bucket, key, position, options }, request, finish)
+                let address = Address { arrival, bucket, key, position, options };
+                turn.call_with_ttl(service, address, request, call.ttl_start_ms(), finish)
             }
             (None, None) => Delivery::of(
-                slipring_requests::call(requests, service, (bucket, key.clone()), request.clone(), *options),
+                slipring_requests::call_with_ttl(
+                    requests,
+                    service,
+                    bucket,
+                    key,
+                    request.clone(),
+                    options,
+                    call.ttl_start_ms(),
+                ),
                 finish,
             ),
         }

@@ -82,6 +82,8 @@ pub fn may_ask(standing: Standing, request: &Request) -> bool {
         | Request::StoreMany(_)
         | Request::Execute(_)
         | Request::ExecuteMany(_)
+        | Request::TransactMany(_)
+        | Request::DigestScopes(_)
         | Request::Claim(_)
         | Request::Scan(_)
         | Request::Count(_)
@@ -112,6 +114,7 @@ pub fn may_ask(standing: Standing, request: &Request) -> bool {
         | Request::Room(_)
         | Request::Publish(_)
         | Request::SkipEvents(_)
+        | Request::SubscriberCounts(_)
         | Request::Subscribed(_) => matches!(standing, Member | Newer),
     }
 }

@@ -1,6 +1,6 @@
 //! Batching: requests that arrive together share their messages, their timer and their writes to the disk.
 //!
-//! A **turn** collects the requests of one read from a client (`turn`, `single`), or of one frame of a peer (`peer_turn`).
+//! A **turn** collects the requests of one read from a client, or of one frame of a peer (`peer_turn`).
 //! Connections that are ready at the same time share a turn (`shared`, `prefetch`). Requests of a turn with the same
 //! coordinator and replicas become a **batch** (`forming`, `start`), and their answers return through a `mailbox`.
 //! `read`, `write` and `forward` drive a `batch` in flight, and `replica` answers it on the other nodes.
@@ -16,9 +16,8 @@ pub(crate) mod members;
 pub(crate) mod peer_turn;
 mod prefetch;
 pub(crate) mod read;
+mod read_set;
 mod replica;
 pub(crate) mod shared;
-pub(crate) mod single;
 pub(crate) mod start;
-pub(crate) mod turn;
 pub(crate) mod write;

@@ -12,6 +12,7 @@ use slipring_service::Access;
 use smallvec::SmallVec;
 
 use crate::batching::members::Members;
+use crate::call::CallOptions;
 use crate::operation::Operation;
 use crate::tenures::Tenure;
 use slipring_clients::Held;
@@ -28,7 +29,11 @@ const DEADLINE_SPREAD_US: u64 = 10_000;
 #[derive(Clone, Copy)]
 pub(crate) struct Terms {
     pub(crate) bucket: BucketId,
+    /// For a transaction it is always `ReadModifyWrite`, because even its reads run under the lock of a partition.
     pub(crate) access: Access,
+    /// Whether the request changes nothing.
+    pub(crate) is_read: bool,
+    pub(crate) is_transaction: bool,
     pub(crate) began: Moment,
     pub(crate) deadline: Moment,
     /// Whether this node must run the request, because another node has forwarded it or its client asks for that.
@@ -69,11 +74,17 @@ pub(crate) struct Work {
 }
 
 impl Work {
+    /// The same request with the acknowledgements that its client asks for, and with the current trace.
+    pub(crate) fn with(self, options: &CallOptions) -> Self {
+        let trace = Trace::new(slipring_traces::current());
+        Self { read_acks: options.read_acks, write_acks: options.write_acks, trace, ..self }
+    }
+
     /// Whether the request must wait until no other node coordinates its key.
     pub(crate) fn needs_tenure(&self) -> bool {
         // Such a client wants an answer without a wait for any other replica.
         let asks_one_copy = self.read_acks == Some(1) && self.write_acks == Some(1);
-        self.terms.needs_tenure() && !asks_one_copy && !self.operation.is_read()
+        self.terms.needs_tenure() && !asks_one_copy
     }
 }
 
@@ -82,13 +93,23 @@ impl Terms {
     #[inline]
     pub(crate) fn needs_tenure(&self) -> bool {
         let has_chosen_coordinator = self.origin == Origin::Client && self.stays_here;
-        self.access != Access::Read && !has_chosen_coordinator && !Bug::SecondCoordinator.is_planted()
+        !self.is_read && !has_chosen_coordinator && !Bug::SecondCoordinator.is_planted()
+    }
+
+    /// The same terms for a transaction.
+    pub(crate) fn for_transaction(self, transaction: &dyn Operation) -> Self {
+        Self { access: Access::ReadModifyWrite, is_read: transaction.is_read(), is_transaction: true, ..self }
     }
 
     /// Whether a request with other terms can join a batch with these.
     #[inline]
     pub(crate) fn admit(&self, other: &Self) -> bool {
-        (self.bucket, self.access, self.stays_here) == (other.bucket, other.access, other.stays_here)
+        self.bucket == other.bucket
+            && self.access == other.access
+            && self.is_read == other.is_read
+            && self.is_transaction == other.is_transaction
+            && self.stays_here == other.stays_here
+            && self.is_free == other.is_free
             && self.deadline.0.abs_diff(other.deadline.0) <= DEADLINE_SPREAD_US
     }
 
@@ -108,17 +129,16 @@ impl Terms {
 
     /// A request with these terms, and with the acknowledgements of its bucket.
     pub(crate) fn work(self, position: Position, operation: Box<dyn Operation>) -> Work {
-        let (read_acks, write_acks, held, trace) = (None, None, None, None);
         Work {
             terms: self,
             position,
             operation,
-            read_acks,
-            write_acks,
-            held,
+            read_acks: None,
+            write_acks: None,
+            held: None,
             is_overloaded: false,
             lacks_service: false,
-            trace,
+            trace: None,
             tenure: None,
         }
     }

@@ -1,22 +1,26 @@
 //! Requests of clients: their coordination, the answers of the replicas, and the requests in flight.
 //!
-//! Reading order: `requests` accepts a request, and `execution` is the only place that runs a service. `read` and
-//! `write` drive the quorum machines, and `replies` passes the answers of peers to them. `copies` and `ranges` are the
-//! replica's side. `local_node` has the layout that all of them use. `tenures` and `claims` give the writes of a
-//! partition one coordinator at a time.
+//! Reading order: every request comes through `entrance`, alone or in a `turn`, and passes `admission`. Then `commit` chooses
+//! between a quorum and Raft.
 //!
-//! `batching` lets requests that arrive together share their messages. Requests for strong buckets leave through `requests::strong`.
+//! For a quorum, `batching` lets requests share their messages, and `execution` runs their services. `read` and `write` drive
+//! the requests that go on alone, and `replies` passes the answers of peers to them. `copies` and `ranges` are the replica's side.
+//! `tenures` and `claims` give the writes of a partition one coordinator at a time.
+//!
+//! For Raft, requests leave this crate as a `requests::pipeline`.
 
 mod absences;
 mod acks;
+mod admission;
 mod batching;
 mod call;
 mod claims;
+mod commit;
 mod copies;
 mod durability;
+mod entrance;
 mod execution;
 mod failure;
-mod footprint;
 mod hot_keys;
 mod in_flight;
 mod local_node;
@@ -30,20 +34,19 @@ mod ranges;
 mod read;
 mod replies;
 mod requests;
+mod search;
 mod target;
 mod tenures;
 mod transaction;
+mod turn;
 mod write;
 
 pub use batching::mailbox::{Delivery, Mailbox, Ticket};
 pub use batching::peer_turn::PeerTurn;
-pub use batching::single::call_shared;
-pub use batching::turn::{Address, Turn};
 pub use batching::write::regroup;
 pub use call::{Call, CallOptions, Pending};
 pub use copies::Copies;
-pub use footprint::call;
-pub use footprint::search::first_here;
+pub use entrance::{Address, call, call_with_ttl};
 pub use hot_keys::{HOT_KEYS_WINDOW, HotKeys};
 pub use local_node::arrival::Arrival;
 pub use local_node::routing::Routing;
@@ -56,7 +59,10 @@ pub use operation::forwarder::{check_room_for_response, send_past_queue};
 pub use operation::services::Services;
 pub use own_writes::{Replaced, clear_ended, reconcile, restore};
 pub use ranges::{Counted, Ranges, Region, ScanPage, ShardLeaders};
-pub use requests::strong::{Progress, ShardRequest, ShardRouter, needs_strong};
+pub use requests::pipeline::{EncodedOutcomes, Encoding, Pipeline, ShardAddress, ShardRouter};
+pub use requests::strong::{Progress, ShardRequest, needs_strong};
 pub use requests::{HintSink, Requests};
+pub use search::first_here;
 pub use slipring_clients::{ClientMemory, Held};
 pub use transaction::Transaction;
+pub use turn::{Turn, call_shared};

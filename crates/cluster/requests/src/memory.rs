@@ -6,7 +6,7 @@ use std::cell::Cell;
 
 use slipring_clients::Reservation;
 use slipring_model::{BucketId, Error, ErrorKind, limits};
-use slipring_replica::{Bucket, Executed, View};
+use slipring_replica::{Bucket, View};
 use slipring_service::{Cells, Context};
 
 use crate::operation::Operation;
@@ -54,12 +54,6 @@ impl Requests {
             reservation: Reservation::new(Some(self.clients.budget.execution())),
             bytes: Cell::new(0),
         }
-    }
-
-    /// Counts the cell of a write until the disk and all replicas have it.
-    #[inline]
-    pub(crate) fn tracked<R>(&self, executed: Executed<R>) -> Executed<R> {
-        Executed { cell: executed.cell.map(|cell| self.clients.budget.track(cell)), ..executed }
     }
 
     /// Brings the buckets of a view into the budget, and updates their size there.

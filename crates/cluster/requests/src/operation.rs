@@ -53,10 +53,8 @@ impl<R: Send + 'static> Recipient<R> for Channel<R> {
     }
 }
 
-/// The leader of a shard encodes the response to a forwarded request itself.
-impl<R> Recipient<R> for () {
-    fn receive(self, _: Answer<R>) {}
-}
+/// The requests of a transaction.
+pub(crate) type Steps = smallvec::SmallVec<[Box<dyn Operation>; 1]>;
 
 /// One request, or a transaction of several.
 pub(crate) trait Operation: Send + Sync {
@@ -83,6 +81,9 @@ pub(crate) trait Operation: Send + Sync {
     /// See [`Service::shift_deadline`].
     fn shift_deadline(&mut self, _by_ms: i64) {}
 
+    /// Counts it in the node's load until it is dropped.
+    fn count_in_load(&mut self, _waiting: Waiting) {}
+
     /// Notes the answers to its query.
     fn set_queried(&mut self, _queried: Queried) {}
 
@@ -94,11 +95,6 @@ pub(crate) trait Operation: Send + Sync {
     /// The records that it uses besides the header of its key.
     fn scope(&self) -> Scope {
         Scope::default()
-    }
-
-    /// The requests of a transaction, and whether all of them must change something. Empty for a single request.
-    fn steps(&mut self) -> (&mut [Box<dyn Operation>], bool) {
-        (&mut [], false)
     }
 
     /// The cells that its search has found.
@@ -191,7 +187,7 @@ pub(crate) struct Typed<S: Service, C = Channel<<S as Service>::Response>> {
     /// The memory of a large response that was made on this node.
     held: Option<Held>,
     events: Events,
-    /// Taken with the answer.
+    /// Taken with the answer. A step of a forwarded transaction or job has none.
     client: Option<Client<C>>,
     found: Option<Box<Found>>,
     queried: Option<Box<Queried>>,
@@ -204,30 +200,24 @@ impl<S: Service, C> Typed<S, C> {
     #[inline]
     pub(crate) fn new(
         service: &'static S,
-        (key, request): (Bytes, S::Request),
-        client: Client<C>,
+        key: Bytes,
+        request: S::Request,
+        client: Option<Client<C>>,
         waiting: Option<Waiting>,
     ) -> Self {
-        let (events, client) = (Events::new(), Some(client));
         Self {
             service,
             key,
             request,
             response: None,
             held: None,
-            events,
+            events: Events::new(),
             client,
             found: None,
             queried: None,
             is_too_short: false,
             _waiting: waiting,
         }
-    }
-
-    /// The same request with the cells that its search has found.
-    #[inline]
-    pub(crate) fn with(self, found: Option<Found>) -> Self {
-        Self { found: found.map(Box::new), ..self }
     }
 }
 
@@ -246,13 +236,9 @@ pub(crate) fn after_run(error: Error, is_read: bool) -> Error {
 }
 
 /// Holds memory for a response until the client takes it. Small responses need none.
-pub(crate) fn hold<S: Service>(
-    service: &S,
-    response: &S::Response,
-    is_read: bool,
-    memory: &ClientMemory,
-) -> Result<Option<Held>, Error> {
-    let bytes = counted(service.response_bytes(response));
+#[inline]
+fn hold(response_bytes: usize, is_read: bool, memory: &ClientMemory) -> Result<Option<Held>, Error> {
+    let bytes = counted(response_bytes);
     if bytes == 0 {
         return Ok(None);
     }
@@ -263,11 +249,36 @@ pub(crate) fn hold<S: Service>(
 
 /// A response with its memory, or an error, as an answer.
 #[inline]
-pub(crate) fn answer_of<R>(answer: Result<(R, Option<Held>), Error>) -> Answer<R> {
+fn answer_of<R>(answer: Result<(R, Option<Held>), Error>) -> Answer<R> {
     match answer {
         Ok((response, held)) => (Ok(response), held),
         Err(error) => (Err(error), None),
     }
+}
+
+/// The records that a request uses besides the header of its key.
+fn scope_of(
+    header: &Bytes,
+    footprint: Footprint,
+    found: Option<&Found>,
+    query: Option<Query>,
+    queried: Option<&Queried>,
+) -> Scope {
+    let mut scope = Scope::default();
+    let cell = |subkey: &Bytes| Bytes::from(of_cell(header, subkey));
+    match footprint {
+        Footprint::Header => {}
+        Footprint::Subkeys(subkeys) => scope.names.extend(subkeys.iter().map(cell)),
+        Footprint::All => scope.whole.push(header.clone()),
+        Footprint::First(_) => scope.names.extend(found.iter().flat_map(|found| &found.subkeys).map(cell)),
+        Footprint::Keys(keys) => scope.names.extend(keys.iter().map(|key| of_key(key).into_owned().into())),
+    }
+    if let Some(query) = query {
+        scope
+            .names
+            .extend(queried.iter().flat_map(|queried| &queried.subkeys).chain(&query.ranked).map(cell));
+    }
+    scope
 }
 
 impl<S: Service, C: Recipient<S::Response>> Operation for Typed<S, C> {
@@ -292,6 +303,10 @@ impl<S: Service, C: Recipient<S::Response>> Operation for Typed<S, C> {
         Some((self.service.query(&self.request)?, self.service))
     }
 
+    fn count_in_load(&mut self, waiting: Waiting) {
+        self._waiting = Some(waiting);
+    }
+
     fn set_queried(&mut self, queried: Queried) {
         self.queried = Some(Box::new(queried));
     }
@@ -305,26 +320,9 @@ impl<S: Service, C: Recipient<S::Response>> Operation for Typed<S, C> {
     }
 
     fn scope(&self) -> Scope {
-        let (mut scope, header) = (Scope::default(), &self.key);
-        match self.service.footprint(&self.request) {
-            Footprint::Header => {}
-            Footprint::Subkeys(subkeys) => {
-                scope.names = subkeys.iter().map(|subkey| of_cell(header, subkey).into()).collect();
-            }
-            Footprint::All => scope.whole.push(header.clone()),
-            Footprint::First(_) => {
-                let subkeys = self.found.iter().flat_map(|found| &found.subkeys);
-                scope.names = subkeys.map(|subkey| of_cell(header, subkey).into()).collect();
-            }
-            Footprint::Keys(keys) => {
-                scope.names = keys.iter().map(|key| of_key(key).into_owned().into()).collect();
-            }
-        }
-        if let Some(query) = self.service.query(&self.request) {
-            let subkeys = self.queried.iter().flat_map(|queried| &queried.subkeys).chain(&query.ranked);
-            scope.names.extend(subkeys.map(|subkey| of_cell(header, subkey).into()));
-        }
-        scope
+        let footprint = self.service.footprint(&self.request);
+        let query = self.service.query(&self.request);
+        scope_of(&self.key, footprint, self.found.as_deref(), query, self.queried.as_deref())
     }
 
     fn found(&self) -> Option<&Found> {
@@ -440,7 +438,8 @@ impl<S: Service, C: Recipient<S::Response>> Operation for Typed<S, C> {
                     if held.is_some() {
                         return Ok((response, held));
                     }
-                    hold(self.service, &response, self.is_read(), memory).map(|held| (response, held))
+                    hold(self.service.response_bytes(&response), self.is_read(), memory)
+                        .map(|held| (response, held))
                 })));
             }
             None => {}

@@ -9,26 +9,23 @@ use slipring_service::{Access, Footprint, Service};
 #[inline(always)]
 pub(crate) fn check_caller<S: Service>(
     service: &S,
-    (bucket, key): (BucketId, &Bytes),
+    bucket: BucketId,
+    key: &Bytes,
     request: &S::Request,
 ) -> Result<(), Error> {
     if !has_caller() || Mutant::UncheckedServiceCall.is_planted() {
         return Ok(());
     }
-    check_rights(service, (bucket, key), request)
+    check_rights(bucket, key, service.access(request), service.footprint(request))
 }
 
-fn check_rights<S: Service>(
-    service: &S,
-    (bucket, key): (BucketId, &Bytes),
-    request: &S::Request,
-) -> Result<(), Error> {
-    let (right, used) = match service.access(request) {
+fn check_rights(bucket: BucketId, key: &Bytes, access: Access, footprint: Footprint) -> Result<(), Error> {
+    let (right, used) = match access {
         Access::Read => (Right::Read, KeyUse::READS),
         Access::BlindWrite => (Right::Write, KeyUse::WRITES),
         Access::ReadModifyWrite => (Right::Write, KeyUse::BOTH),
     };
-    let others = match service.footprint(request) {
+    let others = match footprint {
         Footprint::Keys(keys) => keys,
         _ => Vec::new(),
     };

@@ -26,9 +26,7 @@ impl Requests {
         }
         let peering = &self.local.peering;
         let reads = target.place.read_quorums(work.read_acks);
-        let steps = work.operation.steps().0;
-        let only_reads = work.terms.access == Access::Read
-            || !steps.is_empty() && steps.iter().all(|step| step.access() == Access::Read);
+        let only_reads = work.terms.is_read;
         let writes = (!only_reads).then(|| target.place.write_quorums(work.write_acks));
         let needs_read = only_reads || work.terms.access == Access::ReadModifyWrite;
         let needed = [needs_read.then_some(&reads), writes.as_ref()];

@@ -19,7 +19,6 @@ use crate::in_flight::table::Timer;
 use crate::in_flight::{Entry, Forward, Forwarded, Nodes, Work};
 use crate::memory::limit_summaries;
 use crate::requests::Requests;
-use slipring_service::Access;
 
 /// The interval between two checks of the timers. All timeouts of requests have this resolution.
 const TICK: Duration = Duration::from_millis(10);
@@ -176,7 +175,7 @@ impl Requests {
                 continue;
             };
             // A large response was lost. A read can run again.
-            if members.terms.access == Access::Read && error.kind == ErrorKind::OutcomeUnknown {
+            if members.terms.is_read && error.kind == ErrorKind::OutcomeUnknown {
                 error.kind = ErrorKind::Unavailable;
             }
             is_given |= members.take(index).is_some_and(|work| self.finish_forward(work, tried, Err(error)));

@@ -92,12 +92,19 @@ fn forward_some(shard: &Shard) -> bool {
     let mut waiting =
         queues_now.writes.drain(..).chain(queues_now.reads.drain(..)).collect::<Vec<_>>().into_iter();
     drop(queues);
-    let (now, mut jobs, mut forwarded, mut bytes) = (local.now(), Vec::new(), Vec::new(), 0);
+    let now = local.now();
+    let level = local.routing.load().level;
+    let mut jobs = Vec::new();
+    let mut forwarded = Vec::new();
+    let mut bytes = 0;
     while let Some(job) = (bytes < MESSAGE_BYTES).then(|| waiting.next()).flatten() {
-        let Some(job) = answers.send_back(job) else { continue };
-        match job.task.encode() {
+        let Some(mut job) = answers.send_back(job) else { continue };
+        match job.task.encode(level) {
             Ok(task) => {
-                bytes += if let EncodedTask::Request(request) = &task { 32 + request.len() } else { 64 };
+                bytes += match &task {
+                    EncodedTask::Request(encoded) | EncodedTask::Pipeline(encoded) => 32 + encoded.len(),
+                    EncodedTask::Chore(_) => 64,
+                };
                 forwarded.push(describe(shard, &job, (leader.node, now), task));
                 jobs.push(job);
             }
@@ -120,7 +127,7 @@ fn forward_some(shard: &Shard) -> bool {
         }
         return false;
     }
-    shard.site.requests().metrics.forwarded.inc_by(jobs.len() as u64);
+    shard.site.requests().metrics.forwarded.inc_by(jobs.iter().map(|job| job.task.attempted() as u64).sum());
     let attempt = Doubt { term: leader.term, after: queues.commit };
     queues.sent.extend(jobs.into_iter().map(|job| (job.number, Sent { job, attempt, at: now })));
     has_more

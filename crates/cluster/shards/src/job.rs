@@ -1,4 +1,4 @@
-//! A job: one request on its way through a shard, and the way of its answer back.
+//! A job: a pipeline or an administrative task on its way through a shard, and the way of its answer back.
 //!
 //! Invariant: a write with an earlier attempt in doubt is never reported as refused.
 
@@ -6,7 +6,9 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use slipring_model::{Error, ErrorKind, Moment, NodeId};
-use slipring_requests::{LocalNode, ShardRequest, check_room_for_response, send_past_queue};
+use slipring_requests::{
+    Encoding, LocalNode, Pipeline, ShardAddress, check_room_for_response, send_past_queue,
+};
 use slipring_wire::{Message, Request};
 use tokio::sync::oneshot;
 
@@ -27,7 +29,7 @@ pub(crate) struct Job {
 }
 
 pub(crate) enum Task {
-    Request(ShardRequest),
+    Pipeline(Pipeline),
     Chore { chore: Chore, tally: Tally, client: Option<oneshot::Sender<Result<Tally, Error>>> },
 }
 
@@ -66,35 +68,47 @@ impl Job {
 impl Task {
     pub(crate) fn decode(site: &Site, task: EncodedTask) -> Result<Self, Error> {
         match task {
-            EncodedTask::Request(bytes) => ShardRequest::decode(site.requests(), bytes).map(Self::Request),
+            EncodedTask::Request(bytes) => {
+                Pipeline::decode(site.requests(), Encoding::Single, bytes).map(Self::Pipeline)
+            }
+            EncodedTask::Pipeline(bytes) => {
+                Pipeline::decode(site.requests(), Encoding::List, bytes).map(Self::Pipeline)
+            }
             EncodedTask::Chore(chore) => Ok(Self::Chore { chore, tally: Tally::default(), client: None }),
         }
     }
 
-    pub(crate) fn encode(&self) -> Result<EncodedTask, Error> {
+    /// Encodes the task for a leader with this protocol level.
+    pub(crate) fn encode(&mut self, level: u8) -> Result<EncodedTask, Error> {
         match self {
-            Self::Request(request) => request.encode().map(EncodedTask::Request),
+            Self::Pipeline(pipeline) => Ok(match pipeline.encode(level)? {
+                (Encoding::Single, bytes) => EncodedTask::Request(bytes),
+                (Encoding::List, bytes) => EncodedTask::Pipeline(bytes),
+            }),
             Self::Chore { chore, .. } => Ok(EncodedTask::Chore(chore.clone())),
         }
     }
 
     pub(crate) fn is_read(&self) -> bool {
         match self {
-            Self::Request(request) => request.is_read(),
+            Self::Pipeline(pipeline) => pipeline.is_read(),
             Self::Chore { chore, .. } => matches!(chore, Chore::Revision | Chore::RevisionOf(_)),
         }
     }
 
-    pub(crate) fn encode_response(&self) -> Result<Bytes, Error> {
-        match self {
-            Self::Request(request) => request.encode_response(),
-            Self::Chore { tally, .. } => Ok(encode(tally)),
-        }
+    /// The number of requests that have no answer.
+    pub(crate) fn len(&self) -> usize {
+        if let Self::Pipeline(pipeline) = self { pipeline.len() } else { 1 }
+    }
+
+    /// The number of requests in its last attempt.
+    pub(crate) fn attempted(&self) -> usize {
+        if let Self::Pipeline(pipeline) = self { pipeline.attempted() } else { 1 }
     }
 
     fn take_response(&mut self, response: Bytes) -> Result<(), Error> {
         match self {
-            Self::Request(request) => request.take_response(response),
+            Self::Pipeline(pipeline) => pipeline.take_response(response),
             Self::Chore { tally, .. } => {
                 let invalid =
                     |_| Error::new(ErrorKind::OutcomeUnknown, "the leader sent an invalid response");
@@ -110,6 +124,8 @@ impl<'s> Answers<'s> {
     }
 
     /// Answers a job with the response of its last run, or with an error.
+    ///
+    /// For a job of this node, the caller must not hold the shard's queues, because the rest of a pipeline enters them.
     pub(crate) fn give(&mut self, job: Job, result: Result<(), Error>) {
         let result = result.map_err(|error| match job.doubt {
             Some(_) if error.kind != ErrorKind::OutcomeUnknown => unknown(),
@@ -118,18 +134,22 @@ impl<'s> Answers<'s> {
         match (job.peer, job.task) {
             (Some(peer), task) => {
                 let (to, is_done) = ((peer.node, peer.term), result.is_ok());
-                let response = result.and_then(|()| peer.response.unwrap_or_else(|| task.encode_response()));
+                let response =
+                    result.and_then(|()| peer.response.expect("a job that has run has a response"));
                 let response = response.and_then(|response| {
                     let peering = &self.site.local.peering;
-                    check_room_for_response(peering, peer.node, response.len(), task.is_read())
-                        .map(|()| response)
+                    let bytes_each = response.len() / task.attempted();
+                    check_room_for_response(peering, peer.node, bytes_each, task.is_read()).map(|()| response)
                 });
                 self.tell(to, job.number, response.map_or_else(Outcome::Failed, Outcome::Done));
-                if let (Task::Request(request), true) = (task, is_done) {
-                    request.publish(self.site.requests());
+                if is_done && let Task::Pipeline(pipeline) = task {
+                    pipeline.publish(self.site.requests());
                 }
             }
-            (None, Task::Request(request)) => request.answer(self.site.requests(), result),
+            (None, Task::Pipeline(pipeline)) => {
+                let shard = ShardAddress { bucket: self.shard.bucket, shard: self.shard.number };
+                pipeline.answer(self.site.requests(), shard, result);
+            }
             // A client that is gone needs no answer.
             (None, Task::Chore { tally, client, .. }) => {
                 drop(client.map(|client| client.send(result.map(|()| tally))))

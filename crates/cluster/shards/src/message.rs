@@ -95,6 +95,8 @@ pub(crate) struct Forwarded {
 pub(crate) enum EncodedTask {
     Request(Bytes),
     Chore(Chore),
+    /// Several requests of one connection, in order. Since version 13.
+    Pipeline(Bytes),
 }
 
 /// Work on a shard that belongs to no service. Its response is a [`Tally`].

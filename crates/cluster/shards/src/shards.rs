@@ -11,7 +11,9 @@ use futures::future::{join_all, try_join_all};
 use prometheus_client::registry::Registry;
 use slipring_model::{BucketId, Error, ErrorKind, Moment, NodeId, PartitionId, Position};
 use slipring_replica::View;
-use slipring_requests::{LocalNode, Region, Requests, ShardLeaders, ShardRequest, ShardRouter};
+use slipring_requests::{
+    LocalNode, Pipeline, Region, Requests, ShardAddress, ShardLeaders, ShardRequest, ShardRouter,
+};
 use slipring_ring::MoveId;
 use slipring_service::keyspace::Waiter;
 use slipring_storage::Unreadable;
@@ -307,7 +309,12 @@ impl Shards {
     /// The number of requests that have no answer yet.
     #[must_use]
     pub fn in_flight(&self) -> usize {
-        self.buckets.load().values().flatten().map(|shard| shard.queues.lock().len()).sum()
+        self.buckets
+            .load()
+            .values()
+            .flatten()
+            .map(|shard| shard.queues.lock().jobs_mut().map(|job| job.task.len()).sum::<usize>())
+            .sum()
     }
 
     /// Updates the gauges before they are read.
@@ -388,25 +395,36 @@ impl Shards {
             }
         }
     }
+
+    /// Queues a pipeline for its leader. Before that, `read_here` may answer its first requests.
+    fn route(
+        &self,
+        to: ShardAddress,
+        mut pipeline: Pipeline,
+        read_here: impl Fn(&Shard, &mut ShardRequest) -> Option<Result<(), Error>>,
+    ) {
+        let buckets = self.buckets.load();
+        let shard = buckets.get(&to.bucket).and_then(|all| all.get(usize::from(to.shard)));
+        let shard =
+            match self.site.local.peering.check_undisputed().and_then(|()| shard.ok_or_else(no_bucket)) {
+                Ok(shard) => shard,
+                Err(error) => return pipeline.answer(self.site.requests(), to, Err(error)),
+            };
+        pipeline.answer_first(self.site.requests(), |request| read_here(shard, request));
+        if !pipeline.is_empty() {
+            let deadline = pipeline.deadline();
+            shard.submit(Task::Pipeline(pipeline), deadline);
+        }
+    }
 }
 
 impl ShardRouter for Shards {
-    fn submit(
-        &self,
-        (bucket, position): (BucketId, Position),
-        mut request: ShardRequest,
-        deadline: Moment,
-        is_local: bool,
-    ) {
-        let buckets = self.buckets.load();
-        let shard =
-            buckets.get(&bucket).and_then(|all| all.get(usize::from(position.shard(all.len() as u8))));
-        let checked = self.site.local.peering.check_undisputed().and_then(|()| shard.ok_or_else(no_bucket));
-        match checked.map(|shard| (shard, shard.read_here(&mut request, is_local))) {
-            Ok((shard, None)) => shard.submit(Task::Request(request), deadline),
-            Ok((_, Some(result))) => request.answer(self.site.requests(), result),
-            Err(error) => request.answer(self.site.requests(), Err(error)),
-        }
+    fn submit(&self, to: ShardAddress, pipeline: Pipeline) {
+        self.route(to, pipeline, Shard::read_here);
+    }
+
+    fn resume(&self, to: ShardAddress, pipeline: Pipeline) {
+        self.route(to, pipeline, |_, _| None);
     }
 }
 

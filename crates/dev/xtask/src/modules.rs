@@ -125,7 +125,7 @@ const MODULES: &[(&str, &str)] = &[
     ),
     (
         "redis",
-        "slots spec time_slice write reply server executor commands+session reference input blocking connection port",
+        "slots spec admit reader time_slice write reply server executor commands+session reference input blocking connection port",
     ),
     ("replica", "budget failure syncer bucket stores view"),
     ("replication", "exchange hint quorums read tree unsent write"),

@@ -26,7 +26,7 @@ pub use frame::{DecodeError, Frame, PROTOCOL_VERSION, PROTOCOL_VERSIONS};
 pub use greeting::{Greeting, Hello};
 pub use inspect::{Inspect, Inspected, ListConflicts, LostValue, Restore, Winner};
 pub use message::Message;
-pub use publish::{Publish, SkipEvents, Subscribed, Topic, TopicKind};
+pub use publish::{Publish, SkipEvents, Subscribed, SubscriberCounts, Topic, TopicKind};
 pub use purge::{CompareClusters, Confirm, Stock, Stocks, Survey};
 pub use question::{Question, Unanswered, WhichMembers};
 pub use reply::{Cleared, Differences, Keys, Members, Page, Places, Reply, Slices};

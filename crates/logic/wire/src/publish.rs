@@ -47,3 +47,17 @@ pub struct SkipEvents {
     /// The milliseconds for which this holds. With 0, the receiver sends events again at once.
     pub for_ms: u32,
 }
+
+/// Reports how many subscribers some topics have on the sender.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SubscriberCounts {
+    /// Whether the receiver first forgets all earlier reports of the sender.
+    pub is_first: bool,
+    /// The topics and their counts. A topic that has lost its last subscriber has 0.
+    pub counts: Vec<(Topic, u64)>,
+}
+
+impl SubscriberCounts {
+    /// The first protocol level with this request.
+    pub const LEVEL: u8 = 13;
+}

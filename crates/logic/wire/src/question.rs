@@ -5,7 +5,7 @@ use slipring_model::{Error, ErrorKind, NodeId};
 
 use crate::backup::{Load, Save, SavedPage};
 use crate::inspect::{Inspect, Inspected, ListConflicts, LostValue, Restore};
-use crate::publish::{Publish, SkipEvents, Subscribed};
+use crate::publish::{Publish, SkipEvents, Subscribed, SubscriberCounts};
 use crate::purge::{CompareClusters, Confirm, Stocks, Survey};
 use crate::reply::{Cleared, Differences, Keys, Members, Page, Places, Reply, Slices};
 use crate::request::{
@@ -147,6 +147,24 @@ impl From<SkipEvents> for Request {
 }
 
 impl Question for SkipEvents {
+    type Answer = ();
+
+    fn reply((): ()) -> Reply {
+        Reply::Done
+    }
+
+    fn answer(reply: Reply) -> Result<(), Reply> {
+        if reply == Reply::Done { Ok(()) } else { Err(reply) }
+    }
+}
+
+impl From<SubscriberCounts> for Request {
+    fn from(counts: SubscriberCounts) -> Self {
+        Self::SubscriberCounts(counts)
+    }
+}
+
+impl Question for SubscriberCounts {
     type Answer = ();
 
     fn reply((): ()) -> Reply {

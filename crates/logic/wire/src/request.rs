@@ -12,7 +12,7 @@ use crate::backup::{Load, Save};
 use crate::batch::{DigestMany, ExecuteMany, StoreMany};
 use crate::claim::Claim;
 use crate::inspect::{Inspect, ListConflicts, Restore};
-use crate::publish::{Publish, SkipEvents, Subscribed};
+use crate::publish::{Publish, SkipEvents, Subscribed, SubscriberCounts};
 use crate::purge::{CompareClusters, Confirm, Survey};
 use crate::usage::{MeasureKeys, SampleKeys};
 
@@ -112,6 +112,12 @@ pub enum Request {
     /// The agreed time. The reply is `Count` with Unix microseconds, or `Done` if no majority of the clocks has confirmed
     /// the time. Since version 13.
     AgreedTime,
+    /// The subscribers of the sender have changed. The reply is `Done`. Since version 13.
+    SubscriberCounts(SubscriberCounts),
+    /// As `ExecuteMany`, where each request is a transaction. Since version 13.
+    TransactMany(ExecuteMany),
+    /// As `DigestMany`, where each row encodes the records that a transaction reads. Since version 13.
+    DigestScopes(DigestMany),
 }
 
 /// A question to an application, opaque here.
@@ -131,6 +137,7 @@ impl Request {
         match self {
             Self::Execute(Execute { deadline, .. })
             | Self::ExecuteMany(ExecuteMany { deadline, .. })
+            | Self::TransactMany(ExecuteMany { deadline, .. })
             | Self::Clear(Clear { deadline, .. }) => *deadline,
             _ => None,
         }
@@ -140,6 +147,7 @@ impl Request {
     pub(crate) fn set_deadline(&mut self, at: Moment) {
         if let Self::Execute(Execute { deadline, .. })
         | Self::ExecuteMany(ExecuteMany { deadline, .. })
+        | Self::TransactMany(ExecuteMany { deadline, .. })
         | Self::Clear(Clear { deadline, .. }) = self
         {
             *deadline = Some(at);
@@ -155,9 +163,9 @@ impl Request {
             Self::Fetch(Fetch { key, more, .. }) | Self::Digest(Digest { key, more, .. }) => {
                 key.len() + more.weight()
             }
-            Self::DigestMany(DigestMany { keys, .. }) => keys.weight(),
+            Self::DigestMany(many) | Self::DigestScopes(many) => many.keys.weight(),
             Self::StoreMany(StoreMany { cells, .. }) => cells.weight(),
-            Self::ExecuteMany(ExecuteMany { requests, .. }) => requests.weight(),
+            Self::ExecuteMany(many) | Self::TransactMany(many) => many.requests.weight(),
             Self::Execute(Execute { key, request, .. }) => key.len() + request.len(),
             Self::Layout(bytes) | Self::Shard(bytes) | Self::Join(bytes) | Self::Introduce(bytes) => {
                 bytes.len()
@@ -170,6 +178,7 @@ impl Request {
             Self::First(First { key, search, .. }) => key.len() + search.from.len(),
             Self::Compare(Compare { keys, .. }) => keys.iter().map(|(key, _)| key.len() + 14).sum(),
             Self::Publish(Publish { topic, message }) => topic.name.len() + message.len(),
+            Self::SubscriberCounts(report) => report.counts.iter().map(|(topic, _)| topic.name.len()).sum(),
             Self::Subscribed(Subscribed { names, .. }) => names.iter().map(|name| name.len() + 4).sum(),
             Self::Invalidate(Invalidate { keys, .. }) => keys.iter().map(|key| key.len() + 4).sum(),
             Self::Count(Count { partitions, .. }) => partitions.len() * 3,

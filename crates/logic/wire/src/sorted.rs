@@ -6,7 +6,7 @@ use crate::backup::{Load, Save};
 use crate::batch::{DigestMany, ExecuteMany, StoreMany};
 use crate::claim::Claim;
 use crate::inspect::{Inspect, ListConflicts, Restore};
-use crate::publish::{Publish, SkipEvents, Subscribed};
+use crate::publish::{Publish, SkipEvents, Subscribed, SubscriberCounts};
 use crate::purge::{CompareClusters, Confirm, Survey};
 use crate::request::{
     Clear, Compare, Count, Digest, Digests, Execute, Fetch, First, Invalidate, MergeCleared, Pull, Request,
@@ -21,6 +21,8 @@ pub enum Sorted {
     Execute(Execute),
     /// Several writes of clients, for the coordinator.
     ExecuteMany(ExecuteMany),
+    /// Several transactions of clients, for the coordinator.
+    TransactMany(ExecuteMany),
     /// On this node's copy of one key; answered at once.
     Copy(CopyRequest),
     /// On this node's copies of several keys; answered at once.
@@ -57,6 +59,8 @@ pub enum CopyRequest {
 pub enum BatchRequest {
     /// See [`Request::DigestMany`].
     Digest(DigestMany),
+    /// See [`Request::DigestScopes`].
+    DigestScopes(DigestMany),
     /// See [`Request::StoreMany`].
     Store(StoreMany),
 }
@@ -140,6 +144,8 @@ pub enum MemberRequest {
     Subscribed(Subscribed),
     /// See [`Request::SkipEvents`].
     SkipEvents(SkipEvents),
+    /// See [`Request::SubscriberCounts`].
+    SubscriberCounts(SubscriberCounts),
     /// See [`Request::Claim`].
     Claim(Claim),
 }
@@ -166,6 +172,8 @@ impl Request {
             Self::StoreMany(many) => Sorted::Batch(BatchRequest::Store(many)),
             Self::Execute(execute) => Sorted::Execute(execute),
             Self::ExecuteMany(many) => Sorted::ExecuteMany(many),
+            Self::TransactMany(many) => Sorted::TransactMany(many),
+            Self::DigestScopes(many) => Sorted::Batch(BatchRequest::DigestScopes(many)),
             Self::Scan(scan) => Sorted::Range(RangeRequest::Scan(scan)),
             Self::Count(count) => Sorted::Range(RangeRequest::Count(count)),
             Self::Roots(roots) => Sorted::Bulk(BulkRequest::Roots(roots)),
@@ -200,6 +208,7 @@ impl Request {
             Self::Room(rooms) => Sorted::Member(MemberRequest::Room(rooms)),
             Self::Publish(message) => Sorted::Member(MemberRequest::Publish(message)),
             Self::Subscribed(which) => Sorted::Member(MemberRequest::Subscribed(which)),
+            Self::SubscriberCounts(counts) => Sorted::Member(MemberRequest::SubscriberCounts(counts)),
             Self::SkipEvents(skip) => Sorted::Member(MemberRequest::SkipEvents(skip)),
             Self::Claim(claim) => Sorted::Member(MemberRequest::Claim(claim)),
             Self::Join(descriptor) => Sorted::Newcomer(NewcomerRequest::Join(descriptor)),

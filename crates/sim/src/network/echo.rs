@@ -29,10 +29,12 @@ fn may_be_repeated(message: &Message) -> bool {
         request,
         Request::Execute(_)
             | Request::ExecuteMany(_)
+            | Request::TransactMany(_)
             | Request::Restore(_)
             | Request::Join(_)
             | Request::Goodbye
             | Request::Publish(_)
             | Request::SkipEvents(_)
+            | Request::SubscriberCounts(_)
     )
 }

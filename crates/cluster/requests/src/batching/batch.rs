@@ -5,13 +5,16 @@
 //!
 //! Invariant: a thread may lock single requests while it holds a batch, and never the reverse.
 
-use slipring_model::{Dot, Error, Moment, NodeId};
+use slipring_model::{Dot, Moment, NodeId};
 use slipring_replication::WriteCoordinator;
 use slipring_wire::{DigestMany, StoreMany};
 
 use crate::batching::members::Members;
 use crate::in_flight::Nodes;
 use crate::tenures::BatchTenures;
+
+/// The digest of a cell. `None` if the replica has never seen the key.
+pub(crate) type Digest = Option<u64>;
 
 /// A batch in flight.
 #[expect(clippy::large_enum_variant, reason = "the table puts each batch into a box")]
@@ -23,8 +26,8 @@ pub(crate) enum Batch {
 /// Reads that need this node and one other replica.
 pub(crate) struct Reads {
     pub(crate) members: Members,
-    /// For changes that read first: the digests of this node at the start.
-    pub(crate) own: Vec<Result<Option<u64>, Error>>,
+    /// For changes that read first: the digests of this node at the start, unless it could not compute one.
+    pub(crate) own: Vec<Option<Digest>>,
     pub(crate) message: DigestMany,
     /// The replicas that were asked. Only their replies count.
     pub(crate) asked: Nodes,

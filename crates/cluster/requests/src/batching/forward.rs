@@ -21,9 +21,10 @@ pub(super) fn start(requests: &Arc<Requests>, target: Target<'_>, mut members: M
     let Some((deadline, packed)) = deadline.and_then(|deadline| Some((deadline, pack(&mut members)?))) else {
         return members.into_works().for_each(|work| requests.forward(work, to, Nodes::new(), epoch));
     };
+    let request = if members.terms.is_transaction { Request::TransactMany } else { Request::ExecuteMany };
     let forward = Forward { requests: Forwarded::Batch(members), to, tried: Nodes::from_slice(&[to]) };
     let message = ExecuteMany { bucket, epoch, deadline_ms, requests: packed, deadline };
-    requests.send_forward(forward, Request::ExecuteMany(message));
+    requests.send_forward(forward, request(message));
 }
 
 /// Encodes the requests, if they fit into one message.

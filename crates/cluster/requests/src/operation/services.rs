@@ -5,12 +5,12 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use slipring_model::{BucketPolicy, Error, ErrorKind, limits};
-use slipring_service::{Consistency, Found, Rules, Service};
+use slipring_service::{Consistency, Rules, Service};
 
 use crate::batching::list::{Kind, Lists};
 use crate::operation::forwarder::Forwarder;
-use crate::operation::together::{Encoded, Together};
-use crate::operation::{Client, Operation, Typed};
+use crate::operation::together::{Encoded, Owner, Together};
+use crate::operation::{Client, Operation, Steps, Typed};
 
 /// Decodes the requests of one service that peers forward.
 pub(crate) trait Reader: Send + Sync {
@@ -21,11 +21,6 @@ pub(crate) trait Reader: Send + Sync {
         request: (Bytes, Bytes),
         client: Forwarder,
     ) -> Result<Option<Box<dyn Operation>>, Error>;
-    fn read(
-        &self,
-        request: (Bytes, Bytes, Option<Found>),
-        client: Forwarder,
-    ) -> Result<Box<dyn Operation>, Error>;
 
     /// Decodes a request that has no client.
     fn read_step(&self, key: Bytes, request: Bytes) -> Result<Box<dyn Operation>, Error>;
@@ -44,17 +39,23 @@ impl Services {
         reader: &dyn Reader,
         bytes: &[u8],
         client: &Forwarder,
-    ) -> Result<Box<dyn Operation>, Error> {
+    ) -> Result<Together, Error> {
         let (transaction, service): (Encoded, _) = postcard::take_from_bytes(bytes)
             .map_err(|_| Error::new(ErrorKind::Invalid, "a peer sent an invalid transaction"))?;
         let reader =
             if service.is_empty() { reader } else { self.reader(&String::from_utf8_lossy(service))? };
-        let read = |request| reader.read(request, client.clone());
-        let steps: Vec<_> = transaction.requests.into_iter().map(read).collect::<Result<_, _>>()?;
+        let mut steps = Steps::with_capacity(transaction.requests.len());
+        for (key, request, found) in transaction.requests {
+            let mut step = reader.read_step(key, request)?;
+            if let Some(found) = found {
+                step.set_found(found);
+            }
+            steps.push(step);
+        }
         if steps.is_empty() {
             return Err(Error::new(ErrorKind::Invalid, "a peer sent a transaction without requests"));
         }
-        Ok(Box::new(Together::new(steps, transaction.is_all_or_none, Some(client.clone()))))
+        Ok(Together::new(steps, transaction.is_all_or_none, Some(Owner::Peer(client.clone()))))
     }
 }
 
@@ -67,23 +68,14 @@ impl<S: Service> Reader for Of<S> {
     ) -> Result<Option<Box<dyn Operation>>, Error> {
         let request = self.0.decode_request(request)?;
         let list = lists.choose(self.0.access(&request), Kind::of::<Typed<S>>());
-        let operation = || Typed::<S>::new(self.0, (key, request), Client::Peer(client), None);
+        let operation = || Typed::<S>::new(self.0, key, request, Some(Client::Peer(client)), None);
         let Some(list) = list else { return Ok(Some(Box::new(operation()))) };
         list.push(operation);
         Ok(None)
     }
 
-    fn read(
-        &self,
-        (key, request, found): (Bytes, Bytes, Option<Found>),
-        client: Forwarder,
-    ) -> Result<Box<dyn Operation>, Error> {
-        let request = self.0.decode_request(request)?;
-        Ok(Box::new(Typed::<S>::new(self.0, (key, request), Client::Peer(client), None).with(found)))
-    }
-
     fn read_step(&self, key: Bytes, request: Bytes) -> Result<Box<dyn Operation>, Error> {
-        Ok(Box::new(Typed::new(self.0, (key, self.0.decode_request(request)?), Client::Here(()), None)))
+        Ok(Box::new(Typed::<S>::new(self.0, key, self.0.decode_request(request)?, None, None)))
     }
 
     fn rules(&self) -> &'static dyn Rules {

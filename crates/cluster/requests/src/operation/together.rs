@@ -1,7 +1,5 @@
 //! A transaction on its way: the requests that run together, as one operation.
 
-use std::collections::BTreeSet;
-
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use slipring_model::{BucketId, Error, ErrorKind, limits};
@@ -11,27 +9,37 @@ use slipring_service::{Access, Cells, Context, Found, Scope};
 use crate::operation::events::Events;
 use crate::operation::forwarder::Forwarder;
 use crate::operation::needs::OnDemand;
-use crate::operation::{Operation, after_run, encoded};
+use crate::operation::{Operation, Steps, after_run, encoded};
 use slipring_clients::ClientMemory;
 use slipring_clients::Waiting;
+use tokio::sync::oneshot;
+
+/// The most requests of a transaction in a batch.
+const BATCHED_STEPS_MAX: usize = 32;
 
 const LARGE_RESPONSE: &str = "the transaction was run, but its responses do not fit into one message between nodes: \
                               read less in one transaction";
 
 /// The requests of a transaction that runs.
 pub(crate) struct Together {
-    pub(crate) steps: Vec<Box<dyn Operation>>,
+    pub(crate) steps: Steps,
     /// Present if they run on a keyspace.
     pub(crate) on_demand: Option<OnDemand>,
     /// The events of such a run.
     pub(crate) events: Events,
-    is_all_or_none: bool,
-    /// All records besides the header of the first key.
-    scope: Scope,
-    /// The peer that has forwarded the transaction.
-    peer: Option<Forwarder>,
+    pub(crate) is_all_or_none: bool,
+    /// Without one, each request answers its own client.
+    owner: Option<Owner>,
     /// Present for a client of this node.
     pub(crate) _waiting: Option<Waiting>,
+}
+
+/// Receives the outcome of a whole transaction.
+pub(crate) enum Owner {
+    /// The peer that has forwarded it.
+    Peer(Forwarder),
+    /// A search, which gets the requests back because it may run them again.
+    Search(oneshot::Sender<(Steps, Result<(), Error>)>),
 }
 
 /// All requests with their keys, for the coordinator. The name of their service follows, if it is not that of the bucket.
@@ -43,21 +51,14 @@ pub(crate) struct Encoded {
 }
 
 impl Together {
-    pub(crate) fn new(steps: Vec<Box<dyn Operation>>, is_all_or_none: bool, peer: Option<Forwarder>) -> Self {
-        let (mut names, mut whole) = (BTreeSet::new(), BTreeSet::new());
-        for step in &steps {
-            let scope = step.scope();
-            names.insert(step.key().clone());
-            names.extend(scope.names);
-            whole.extend(scope.whole);
-        }
+    pub(crate) fn new(steps: Steps, is_all_or_none: bool, owner: Option<Owner>) -> Self {
         let on_demand = OnDemand::of(&steps);
-        names.extend(on_demand.iter().flat_map(|on_demand| on_demand.uses.names.iter().cloned()));
-        if let Some(first) = steps.first() {
-            names.remove(first.key());
-        }
-        let scope = Scope { names: names.into_iter().collect(), whole: whole.into_iter().collect() };
-        Self { steps, on_demand, events: Events::new(), is_all_or_none, scope, peer, _waiting: None }
+        Self { steps, on_demand, events: Events::new(), is_all_or_none, owner, _waiting: None }
+    }
+
+    /// Whether it can join a batch. A query needs the order of its key first, and many steps would delay the other requests.
+    pub(crate) fn fits_batch(&self) -> bool {
+        self.steps.len() <= BATCHED_STEPS_MAX && self.steps.iter().all(|step| step.found().is_none())
     }
 }
 
@@ -67,7 +68,22 @@ impl Operation for Together {
     }
 
     fn scope(&self) -> Scope {
-        self.scope.clone()
+        let mut all = Scope::default();
+        for step in &self.steps {
+            let scope = step.scope();
+            all.names.push(step.key().clone());
+            all.names.extend(scope.names);
+            all.whole.extend(scope.whole);
+        }
+        if let Some(on_demand) = &self.on_demand {
+            all.names.extend(on_demand.uses.names.iter().cloned());
+        }
+        all.names.retain(|name| name != self.key());
+        for names in [&mut all.names, &mut all.whole] {
+            names.sort_unstable();
+            names.dedup();
+        }
+        all
     }
 
     fn access(&self) -> Access {
@@ -76,10 +92,6 @@ impl Operation for Together {
 
     fn is_read(&self) -> bool {
         self.steps.iter().all(|step| step.is_read())
-    }
-
-    fn steps(&mut self) -> (&mut [Box<dyn Operation>], bool) {
-        (&mut self.steps, self.is_all_or_none)
     }
 
     fn run(&mut self, context: &Context, cells: &mut Cells<'_>) {
@@ -138,8 +150,10 @@ impl Operation for Together {
     }
 
     fn answer(&mut self, result: Result<(), Error>, peering: &Peering, memory: &ClientMemory) {
-        match self.peer.take() {
-            Some(forwarder) => {
+        match self.owner.take() {
+            // A search that is gone needs no answer.
+            Some(Owner::Search(search)) => drop(search.send((std::mem::take(&mut self.steps), result))),
+            Some(Owner::Peer(forwarder)) => {
                 forwarder.answer(
                     &mut |bytes| result.clone().and_then(|()| self.encode_response(bytes)),
                     self.is_read(),

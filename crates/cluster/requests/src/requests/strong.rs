@@ -12,7 +12,7 @@ use slipring_clients::{Held, REQUEST_BYTES, Waiting};
 use slipring_model::{BucketId, BucketName, Error, ErrorKind, Position, limits};
 use slipring_replica::transaction::Step;
 use slipring_replica::{Bucket, Draft, Purpose, View};
-use slipring_service::{Access, Cells, Context};
+use slipring_service::{Cells, Context};
 use slipring_traces::Trace;
 
 use crate::call::CallOptions;

@@ -106,7 +106,7 @@ impl Requests {
         }
         let Some(operation) = entry.operation.as_mut() else { return Ok((own, dot)) };
         let demands = Demands { is_alone: false, write_acks: entry.write_acks, deadline };
-        let executed = self.execute_operation(target, &entry.key, demands, operation.as_mut())?;
+        let executed = self.execute_operation(target, demands, operation.as_mut())?;
         executed.response?;
         Ok(match (executed.cell, executed.overwrite) {
             (Some(cell), Some(dot)) => (cell, dot),

@@ -33,7 +33,7 @@ pub(super) struct Earlier {
     unread: (u64, u64),
 }
 
-pub(super) fn add(receipts: &mut Vec<u8>, id: JobId, response: Option<&Bytes>) {
+pub(super) fn add(receipts: &mut Vec<u8>, id: JobId, response: Option<&[u8]>) {
     let response = response.filter(|response| response.len() <= RESPONSE_BYTES_MAX);
     postcard::to_io(&(id, response), receipts).expect("a receipt is plain data");
 }

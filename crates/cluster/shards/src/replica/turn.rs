@@ -8,34 +8,53 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use slipring_model::{Error, Mutant};
+use slipring_model::{Error, Moment, Mutant};
 use slipring_replica::{Draft, is_damage, too_late};
-use slipring_requests::Progress;
+use slipring_requests::{EncodedOutcomes, Pipeline, Progress, ShardRequest};
 use slipring_shard::Totals;
 
 use super::receipts::{self, Earlier};
 use super::watched_keys::{self, ExpiredFields};
 use super::{Replica, Scene};
 use crate::job::{Answers, Job, Task, unknown};
-use crate::message::{Chore, Tally};
+use crate::message::{Chore, Tally, encode};
 use crate::queues::{Leader, Proof};
 
-/// The most jobs of one turn.
-const TURN_JOBS_MAX: usize = 1024;
-/// A turn ends once it has changed so many bytes, or has read so many.
-const TURN_BYTES: (usize, usize) = (1024 * 1024, 4 * 1024 * 1024);
-/// A turn with scripts, collections or large requests also ends after this time.
-const TURN_TIME: Duration = Duration::from_millis(10);
+/// A proposal takes no further job after so many requests.
+const REQUESTS_MAX: usize = 1024;
+/// A proposal ends once it has changed so many bytes.
+const CHANGED_BYTES_MAX: usize = 1024 * 1024;
+/// It also ends once it has read so many bytes.
+const READ_BYTES_MAX: usize = 4 * 1024 * 1024;
+/// A proposal with scripts, collections or large requests also ends after this time.
+const TIME_SLICE: Duration = Duration::from_millis(10);
 
-/// The jobs of one turn after their run.
+/// The jobs that run on one draft, sorted by their results.
 #[derive(Default)]
-struct Sorted {
+struct JobBatch {
+    is_of_reads: bool,
+    began: Moment,
+    is_out_of_time: bool,
+    requests: usize,
     done: Vec<Job>,
-    /// They need the next turn of writes.
+    /// They need the next proposal of writes.
     later: Vec<Job>,
     /// They need another leader.
     parked: Vec<Job>,
     receipts: Vec<u8>,
+}
+
+/// Why a request has no outcome yet. It has had no effect.
+enum Deferral {
+    NextProposal,
+    OtherLeader,
+}
+
+impl JobBatch {
+    fn has_room(&self, draft: &Draft<'_>) -> bool {
+        let (changed, read) = draft.sizes();
+        !self.is_out_of_time && changed + self.receipts.len() < CHANGED_BYTES_MAX && read < READ_BYTES_MAX
+    }
 }
 
 impl Replica {
@@ -59,7 +78,7 @@ impl Replica {
         let may_write = may_write
             && scene.shard.holds.lock().admits_writes(self.raft.log(), scene.shard.id.of, scene.local.now());
         let take = |queue: &mut VecDeque<Job>, may: bool| -> VecDeque<Job> {
-            queue.drain(..if may { queue.len().min(TURN_JOBS_MAX) } else { 0 }).collect()
+            queue.drain(..if may { queue.len().min(REQUESTS_MAX) } else { 0 }).collect()
         };
         let (reads, writes) = (take(&mut queues.reads, may_read), take(&mut queues.writes, may_write));
         drop(queues);
@@ -96,45 +115,41 @@ impl Replica {
         if is_held && !jobs.is_empty() {
             scene.shard.site.metrics.write_stalls.inc();
         }
-        let (earlier, mut sorted) = (self.earlier(scene, &jobs), Sorted::default());
-        let began = scene.local.now();
+        let earlier = self.earlier(scene, &jobs);
+        let mut batch = JobBatch { is_of_reads, began: scene.local.now(), ..JobBatch::default() };
         while !is_held
-            && draft.sizes().0 + sorted.receipts.len() < TURN_BYTES.0
-            && draft.sizes().1 < TURN_BYTES.1
+            && batch.requests < REQUESTS_MAX
+            && batch.has_room(&draft)
             && let Some(job) = jobs.pop_front()
         {
-            let Some(job) = self.admit(scene, job, &earlier, answers) else { continue };
-            let may_be_long =
-                matches!(&job.task, Task::Request(request) if request.is_on_demand() || request.is_large());
-            self.run(scene, (job, is_of_reads), &mut draft, &mut sorted, answers);
-            if may_be_long && scene.local.now().since(began) > TURN_TIME {
-                break;
+            if let Some(job) = self.admit(scene, job, &earlier, answers) {
+                self.run(scene, job, &mut draft, &mut batch, answers);
             }
         }
         let mut drafted = draft.finish();
         self.leading.iter_mut().for_each(|leading| leading.wake_for(scene, &mut drafted));
         let must_log_lag = !is_of_reads && self.must_log_lag(scene, context.now_ms);
         let proof = if drafted.changes.is_empty() && !must_log_lag {
-            (!sorted.done.is_empty()).then(|| Proof::Round { round: self.raft.begin_round(), is_of_reads })
+            (!batch.done.is_empty()).then(|| Proof::Round { round: self.raft.begin_round(), is_of_reads })
         } else {
             if let Some(leading) = &mut self.leading {
                 leading.note(scene, &mut drafted, context.now_ms);
-                leading.time.note(&drafted, &mut sorted.receipts);
+                leading.time.note(&drafted, &mut batch.receipts);
             }
             scene.shard.site.metrics.entries.inc();
             let bytes = totals.bytes.saturating_add_signed(drafted.growth);
             let totals = Totals { revision: drafted.revision, time_ms: context.now_ms, bytes };
             Some(Proof::Entry(self.raft.propose(
                 totals,
-                (drafted.into_entry().into(), sorted.receipts.into()),
+                (drafted.into_entry().into(), batch.receipts.into()),
                 &mut self.effects,
             )))
         };
         let mut queues = scene.shard.queues.lock();
-        queues.ran.extend(proof.filter(|_| !sorted.done.is_empty()).map(|proof| (proof, sorted.done)));
-        queues.parked.extend(sorted.parked);
+        queues.ran.extend(proof.filter(|_| !batch.done.is_empty()).map(|proof| (proof, batch.done)));
+        queues.parked.extend(batch.parked);
         queues.put_back(jobs.into_iter());
-        sorted.later.into_iter().rev().for_each(|job| queues.writes.push_front(job));
+        batch.later.into_iter().rev().for_each(|job| queues.writes.push_front(job));
     }
 
     /// Returns the job if it must run. Otherwise answers it.
@@ -165,84 +180,158 @@ impl Replica {
     fn run(
         &self,
         scene: &Scene<'_>,
-        (mut job, is_of_reads): (Job, bool),
+        mut job: Job,
         draft: &mut Draft<'_>,
-        sorted: &mut Sorted,
+        batch: &mut JobBatch,
         answers: &mut Answers<'_>,
     ) {
-        let before = draft.revision();
-        let result = self.run_task(scene, &mut job.task, is_of_reads, draft);
-        // The log must have the expiry before a client hears of it.
-        let needs_entry = draft.take_met_expired() && !Mutant::ExpireWithoutEntry.is_planted();
-        match result {
-            Ok(Progress::Done) if !needs_entry => {
-                if let Some(peer) = job.peer.as_mut().filter(|_| draft.revision() > before) {
-                    let response = peer.response.insert(job.task.encode_response());
-                    receipts::add(&mut sorted.receipts, (peer.origin, job.number), response.as_ref().ok());
+        let ran = match &mut job.task {
+            Task::Pipeline(pipeline) => {
+                let mut outcomes = job.peer.is_some().then(|| pipeline.begin_response());
+                let ran = self.run_pipeline(scene, pipeline, outcomes.as_mut(), draft, batch);
+                if let Some((peer, outcomes)) = job.peer.as_mut().zip(outcomes) {
+                    if outcomes.needs_receipt() {
+                        receipts::add(&mut batch.receipts, (peer.origin, job.number), outcomes.receipt());
+                    }
+                    peer.response = Some(outcomes.finish());
                 }
-                sorted.done.push(job);
+                ran.map(Ok)
             }
-            Ok(_) => sorted.later.push(job),
-            // The next tick sees the damage, and hands the lead over. Another voter has the record, even if it is away for now.
-            Err(error) if is_damage(&error) && self.raft.log().voters().members.len() > 1 => {
-                sorted.parked.push(job)
+            Task::Chore { chore, tally, .. } => {
+                let before = draft.revision();
+                let result = run_chore(scene, chore, tally, draft);
+                let ran = self.outcome_of(result, draft);
+                if let Some(peer) = job.peer.as_mut().filter(|_| matches!(ran, Ok(Ok(())))) {
+                    let response = encode(tally);
+                    if draft.revision() > before {
+                        receipts::add(&mut batch.receipts, (peer.origin, job.number), Some(&response));
+                    }
+                    peer.response = Some(Ok(response));
+                }
+                ran
             }
-            Err(error) => answers.give(job, Err(error)),
+        };
+        match ran {
+            Ok(Ok(())) => batch.done.push(job),
+            Ok(Err(error)) => answers.give(job, Err(error)),
+            Err(Deferral::NextProposal) => batch.later.push(job),
+            Err(Deferral::OtherLeader) => batch.parked.push(job),
         }
     }
 
-    fn run_task(
+    /// Runs the first requests of a pipeline. It stops before the first one that must wait, so no later request overtakes it.
+    fn run_pipeline(
         &self,
         scene: &Scene<'_>,
-        task: &mut Task,
-        is_of_reads: bool,
+        pipeline: &mut Pipeline,
+        mut outcomes: Option<&mut EncodedOutcomes>,
         draft: &mut Draft<'_>,
-    ) -> Result<Progress, Error> {
-        let restore = scene.view.layout.backups().restores.get(&scene.bucket.id);
-        let is_restoring = restore.is_some_and(|restore| !restore.is_served);
-        match task {
-            // A collection is broken until all its pages are there.
-            Task::Request(_) if is_restoring => Err(Error::unavailable(
-                "a restore is filling the bucket; nothing was done: see `slipring backup status`",
-            )),
-            Task::Request(request) if is_of_reads && self.is_drafting() && request.is_search() => {
-                Ok(Progress::Later)
+        batch: &mut JobBatch,
+    ) -> Result<(), Deferral> {
+        let mut count = 0;
+        for request in pipeline.requests_mut().take(REQUESTS_MAX) {
+            if !batch.has_room(draft) || outcomes.as_ref().is_some_and(|all| !all.has_room_for(request)) {
+                break;
             }
-            Task::Request(request) => {
-                if self.check_watched(scene, request.watched(), draft)? == Progress::Later {
-                    return Ok(Progress::Later);
-                }
-                let on = (scene.shard.site.requests(), scene.view, scene.bucket);
-                match request.is_on_demand() {
-                    true => self.run_long(scene, |check_time| request.run(on, draft, check_time)),
-                    false if request.is_large() => {
-                        self.run_apart(scene, || request.run(on, draft, &|| Ok(())))
-                    }
-                    false => request.run(on, draft, &|| Ok(())),
-                }
+            let before = draft.revision();
+            let result = self.run_request(scene, request, draft, batch);
+            match self.outcome_of(result, draft) {
+                Ok(outcome) => request.set_outcome(outcome),
+                Err(deferral) if count == 0 => return Err(deferral),
+                Err(_) => break,
             }
-            Task::Chore { chore, tally, .. } => {
-                let (deleted, next) = match *chore {
-                    Chore::Revision => (0, None),
-                    Chore::RevisionOf(_) if is_restoring => (0, None),
-                    Chore::RevisionOf(ref name) => match watched_keys::expire(scene, draft, name)? {
-                        ExpiredFields::Left => return Ok(Progress::Later),
-                        ExpiredFields::None | ExpiredFields::Removed => (0, None),
-                    },
-                    Chore::Load { .. } if !is_restoring => {
-                        return Err(Error::unavailable("the leader knows of no restore of the bucket"));
-                    }
-                    Chore::Load { revision, .. } if !draft.pass_revision(revision) => {
-                        return Ok(Progress::Later);
-                    }
-                    Chore::Load { ref records, .. } => draft.restore(records).map(|()| (0, None))?,
-                    Chore::Clear { from, to } => {
-                        draft.clear(from.max(*scene.range().start())..=to.min(*scene.range().end()))?
-                    }
-                };
-                *tally = Tally { revision: draft.revision(), deleted, next };
-                Ok(Progress::Done)
+            count += 1;
+            if let Some(outcomes) = &mut outcomes {
+                outcomes.push(request);
+                // A read may remove an expired key, but it can run again.
+                if draft.revision() > before && !request.is_read() {
+                    outcomes.note_change();
+                }
             }
         }
+        pipeline.note_ran(count);
+        batch.requests += count;
+        Ok(())
     }
+
+    fn run_request(
+        &self,
+        scene: &Scene<'_>,
+        request: &mut ShardRequest,
+        draft: &mut Draft<'_>,
+        batch: &mut JobBatch,
+    ) -> Result<Progress, Error> {
+        // A collection is broken until all its pages are there.
+        if is_restoring(scene) {
+            let message = "a restore is filling the bucket; nothing was done: see `slipring backup status`";
+            return Err(Error::unavailable(message));
+        }
+        if batch.is_of_reads && self.is_drafting() && request.is_search()
+            || self.check_watched(scene, request.watched(), draft)? == Progress::Later
+        {
+            return Ok(Progress::Later);
+        }
+        let on = (scene.shard.site.requests(), scene.view, scene.bucket);
+        let result = if request.is_on_demand() {
+            self.run_long(scene, |check_time| request.run(on, draft, check_time))
+        } else if request.is_large() {
+            self.run_apart(scene, || request.run(on, draft, &|| Ok(())))
+        } else {
+            return request.run(on, draft, &|| Ok(()));
+        };
+        batch.is_out_of_time = scene.local.now().since(batch.began) > TIME_SLICE;
+        result
+    }
+
+    /// The outcome that a client may hear after a run.
+    fn outcome_of(
+        &self,
+        result: Result<Progress, Error>,
+        draft: &mut Draft<'_>,
+    ) -> Result<Result<(), Error>, Deferral> {
+        // The log must have the expiry before a client hears of it.
+        let needs_entry = draft.take_met_expired() && !Mutant::ExpireWithoutEntry.is_planted();
+        match result {
+            Ok(Progress::Done) if !needs_entry => Ok(Ok(())),
+            Ok(_) => Err(Deferral::NextProposal),
+            // The next tick sees the damage, and hands the lead over. Another voter has the record, even if it is away for now.
+            Err(error) if is_damage(&error) && self.raft.log().voters().members.len() > 1 => {
+                Err(Deferral::OtherLeader)
+            }
+            Err(error) => Ok(Err(error)),
+        }
+    }
+}
+
+fn is_restoring(scene: &Scene<'_>) -> bool {
+    scene.view.layout.backups().restores.get(&scene.bucket.id).is_some_and(|restore| !restore.is_served)
+}
+
+fn run_chore(
+    scene: &Scene<'_>,
+    chore: &Chore,
+    tally: &mut Tally,
+    draft: &mut Draft<'_>,
+) -> Result<Progress, Error> {
+    let is_restoring = is_restoring(scene);
+    let (deleted, next) = match *chore {
+        Chore::Revision => (0, None),
+        Chore::RevisionOf(_) if is_restoring => (0, None),
+        Chore::RevisionOf(ref name) => match watched_keys::expire(scene, draft, name)? {
+            ExpiredFields::Left => return Ok(Progress::Later),
+            ExpiredFields::None | ExpiredFields::Removed => (0, None),
+        },
+        Chore::Load { .. } if !is_restoring => {
+            return Err(Error::unavailable("the leader knows of no restore of the bucket"));
+        }
+        Chore::Load { revision, .. } if !draft.pass_revision(revision) => {
+            return Ok(Progress::Later);
+        }
+        Chore::Load { ref records, .. } => draft.restore(records).map(|()| (0, None))?,
+        Chore::Clear { from, to } => {
+            draft.clear(from.max(*scene.range().start())..=to.min(*scene.range().end()))?
+        }
+    };
+    *tally = Tally { revision: draft.revision(), deleted, next };
+    Ok(Progress::Done)
 }

@@ -1,0 +1,213 @@
+//! Commits through quorums: requests with the same coordinator and replicas form a batch.
+//!
+//! Invariant: a request that joins no batch starts after all earlier requests of its caller.
+
+use std::any::TypeId;
+use std::sync::Arc;
+use std::time::Duration;
+
+use slipring_model::bucket::EngineKind;
+use slipring_model::limits;
+use slipring_service::{Access, Found};
+use slipring_tasks::let_others_run;
+
+use super::{Admitted, Committer, TransactionBody};
+use crate::admission::Lookup;
+use crate::batching::forming::Forming;
+use crate::batching::list::{Kind, List};
+use crate::batching::shared::{Duty, SharedTurn};
+use crate::batching::start::{self, can_share};
+use crate::in_flight::{Nodes, Terms};
+use crate::operation::together::Together;
+use crate::operation::{Operation, Steps};
+use crate::requests::Requests;
+use crate::requests::strong::needs_strong;
+use crate::search;
+use crate::target::Target;
+
+/// A request with a shorter timeout joins no batch, because a batch may end it some milliseconds early.
+const TIMEOUT_MIN: Duration = Duration::from_millis(100);
+/// The only copy runs at most so many transactions in a row, because each may be a script of some milliseconds.
+const LOCAL_TRANSACTIONS_MAX: usize = 32;
+
+#[derive(Default)]
+pub(crate) struct QuorumCommitter {
+    /// The batches of reads, and those of writes. They may contain requests of other callers.
+    batches: [Forming; 2],
+    /// Whether the caller has more than one request, or lets other callers add theirs.
+    is_batching: bool,
+    /// The type of the previous request, if that was a write to the only copy on disk.
+    previous_write: Option<TypeId>,
+}
+
+impl QuorumCommitter {
+    pub(super) fn batching() -> Self {
+        Self { is_batching: true, ..Self::default() }
+    }
+
+    /// Whether a batch saves anything. For the only copy it can save only writes to the disk.
+    #[inline(always)]
+    pub(crate) fn gains_from_batch(&self, target: Target<'_>, shares_disk_write: bool) -> bool {
+        let saves_write = || shares_disk_write && target.bucket.bucket.spec.engine() == EngineKind::Disk;
+        (target.place.alone().is_none() || saves_write()) && self.is_batching
+    }
+
+    /// Makes a request a member of a batch, and returns the list to which the caller must add it.
+    #[inline]
+    pub(crate) fn join(&mut self, admitted: Admitted<'_>, terms: Terms, kind: Kind) -> Option<&mut dyn List> {
+        let Admitted { requests, target, options, .. } = admitted;
+        let [shared_reads, shared_writes] = requests.shared_turns.here();
+        let is_only_copy = target.place.alone().is_some();
+        let may_join = (!is_only_copy || self.previous_write.is_some() || shared_writes.try_next())
+            && can_share(target, &terms)
+            && options.read_acks.or(options.write_acks).is_none()
+            && options.deadline.is_none_or(|timeout| timeout >= TIMEOUT_MIN)
+            && slipring_traces::current().is_none();
+        let previous = std::mem::replace(&mut self.previous_write, is_only_copy.then_some(kind.id));
+        if !may_join {
+            return None;
+        }
+        // Each type has batches of its own, so the only copy would reorder writes of different types.
+        if previous.is_some_and(|previous| previous != kind.id) {
+            self.start_earlier(requests);
+        }
+        let batches = self.batches_for(&terms);
+        if batches.len() == 0 {
+            if terms.is_read { shared_reads } else { shared_writes }.lend(batches);
+        }
+        let most = if is_only_copy && terms.is_transaction {
+            LOCAL_TRANSACTIONS_MAX
+        } else {
+            limits::TURN_REQUESTS_MAX
+        };
+        // Writes can wait for the disk. So the reads start as well, because some may be those of other callers.
+        if batches.len() >= most {
+            self.start_earlier(requests);
+        }
+        start::join(requests, self.batches_for(&terms), target, terms, kind)
+    }
+
+    #[inline]
+    fn batches_for(&mut self, terms: &Terms) -> &mut Forming {
+        let [reads, writes] = &mut self.batches;
+        if terms.is_read { reads } else { writes }
+    }
+
+    /// Starts all batches.
+    #[inline]
+    pub(crate) fn start(&mut self, requests: &Arc<Requests>) {
+        self.previous_write = None;
+        self.start_earlier(requests);
+    }
+
+    /// Starts all batches before a request that has joined none.
+    #[inline]
+    pub(crate) fn start_earlier(&mut self, requests: &Arc<Requests>) {
+        for batches in self.batches.iter_mut().filter(|batches| batches.len() > 0) {
+            start::start(requests, batches);
+        }
+    }
+
+    /// Starts all batches together with those of other callers that are ready now.
+    pub(crate) async fn start_shared(&mut self, requests: &Arc<Requests>) {
+        let count = self.batches.iter().filter(|batches| batches.len() > 0).count();
+        let mut turns = self.batches.iter_mut().zip(requests.shared_turns.here());
+        // A caller with reads and writes would have to lead two shared batches.
+        if let Some((batches, shared)) = turns.find(|(batches, _)| count == 1 && batches.len() > 0)
+            && shared.offer(batches) == Duty::Lead
+        {
+            let guard = StartOnDrop(requests, shared);
+            let_others_run().await;
+            std::mem::forget(guard);
+            shared.end(batches);
+        }
+        self.start(requests);
+    }
+
+    /// Leaves the batches to other callers, who may wait for some of their requests.
+    pub(crate) fn abandon(&mut self, requests: &Requests) {
+        for (batches, shared) in self.batches.iter_mut().zip(requests.shared_turns.here()) {
+            if batches.len() > 0 {
+                shared.keep(batches);
+            }
+        }
+    }
+
+    /// `access` chooses the coordinator: any replica may coordinate a read.
+    fn push_transaction(&mut self, admitted: Admitted<'_>, mut transaction: Together, access: Access) {
+        let Admitted { requests, target, options, began } = admitted;
+        let terms =
+            requests.terms(target.bucket.bucket.id, access, options, began).for_transaction(&transaction);
+        transaction._waiting = Some(requests.accept(requests.can_answer_now(target, terms.access)));
+        if !self.gains_from_batch(target, !terms.is_read) || !transaction.fits_batch() {
+            self.start(requests);
+        } else if let Some(list) = self.join(admitted, terms, Kind::of::<Together>()) {
+            return list.push(|| transaction);
+        }
+        self.start_earlier(requests);
+        requests.start_transaction(target, terms.work(target.position, Box::new(transaction)).with(options));
+    }
+}
+
+impl Committer for QuorumCommitter {
+    /// All nodes count a TTL on the agreed time, so its start does not matter.
+    fn add(
+        &mut self,
+        admitted: Admitted<'_>,
+        mut operation: Box<dyn Operation>,
+        lookup: Lookup,
+        _: Option<u64>,
+    ) {
+        let Admitted { requests, target, options, began } = admitted;
+        let mut access = operation.access();
+        match lookup {
+            Lookup::Header => {
+                self.start_earlier(requests);
+                operation.count_in_load(requests.accept(requests.can_answer_now(target, access)));
+                return requests.begin(
+                    target,
+                    requests.work(target, operation, *options, began),
+                    Nodes::new(),
+                    None,
+                );
+            }
+            Lookup::Search => {
+                self.start(requests);
+                let terms = requests.terms(target.bucket.bucket.id, access, options, began);
+                return search::start(requests, operation, terms, *options);
+            }
+            Lookup::Query => operation.set_found(Found::default()),
+            Lookup::Named | Lookup::OnDemand => {}
+        }
+        if !operation.is_on_demand() {
+            access = Access::ReadModifyWrite;
+        }
+        self.push_transaction(admitted, Together::new(Steps::from_buf([operation]), false, None), access);
+    }
+
+    fn add_transaction(&mut self, admitted: Admitted<'_>, mut body: TransactionBody) {
+        let checked = if body.client.is_some() || !body.conditions.is_empty() {
+            Err(needs_strong(&admitted.target.bucket.bucket.name, "this transaction"))
+        } else if let Some(error) = body.rejection.take().filter(|_| body.is_all_or_none) {
+            Err(error)
+        } else {
+            body.check_keys(admitted.target, limits::TRANSACTION_REQUESTS_MAX)
+        };
+        if checked.is_err() || body.steps.is_empty() {
+            return body.answer(admitted.requests, checked);
+        }
+        let transaction = Together::new(body.steps, body.is_all_or_none, None);
+        self.push_transaction(admitted, transaction, Access::ReadModifyWrite);
+    }
+}
+
+/// Starts shared batches if their first request is cancelled. Otherwise the others would wait for the next tick.
+struct StartOnDrop<'a>(&'a Arc<Requests>, &'a SharedTurn);
+
+impl Drop for StartOnDrop<'_> {
+    fn drop(&mut self) {
+        if tokio::runtime::Handle::try_current().is_ok() {
+            start::start_abandoned(self.0, self.1);
+        }
+    }
+}

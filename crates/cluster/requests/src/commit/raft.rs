@@ -1,0 +1,91 @@
+//! Commits through Raft: the requests of one caller form one pipeline for each shard.
+
+use slipring_model::limits;
+use slipring_service::{Access, Found};
+use smallvec::SmallVec;
+
+use super::{Admitted, Committer, TransactionBody};
+use crate::admission::Lookup;
+use crate::operation::{Operation, Steps};
+use crate::requests::Requests;
+use crate::requests::pipeline::{Pipeline, ShardAddress};
+use crate::requests::strong::{Conditions, ShardRequest, TtlStart};
+
+#[derive(Default)]
+pub(crate) struct RaftCommitter {
+    pipelines: SmallVec<[(ShardAddress, Pipeline); 1]>,
+    /// The length of the last pipeline. A new pipeline gets room for as many requests.
+    usual_length: usize,
+}
+
+impl RaftCommitter {
+    #[inline]
+    pub(crate) fn start(&mut self, requests: &Requests) {
+        while let Some((shard, pipeline)) = self.pipelines.pop() {
+            self.usual_length = pipeline.len().min(limits::TURN_REQUESTS_MAX);
+            pipeline.submit(requests, shard);
+        }
+    }
+
+    #[inline]
+    fn push(
+        &mut self,
+        Admitted { requests, target, options, began }: Admitted<'_>,
+        mut request: ShardRequest,
+    ) {
+        let bucket = &target.bucket.bucket;
+        let shard = target.position.shard(bucket.spec.shards().unwrap_or(1));
+        let address = ShardAddress { bucket: bucket.id, shard };
+        let deadline = requests.terms(bucket.id, Access::Read, options, began).deadline;
+        request.set_options(options);
+        if let Some((_, pipeline)) = self.pipelines.iter_mut().find(|(other, _)| *other == address) {
+            return pipeline.push(request, deadline);
+        }
+        let mut pipeline = Pipeline::new(self.usual_length.max(1), deadline.since(began));
+        pipeline.push(request, deadline);
+        self.pipelines.push((address, pipeline));
+    }
+}
+
+impl Committer for RaftCommitter {
+    fn add(
+        &mut self,
+        admitted: Admitted<'_>,
+        mut operation: Box<dyn Operation>,
+        lookup: Lookup,
+        ttl_start_ms: Option<u64>,
+    ) {
+        let waiting = admitted.requests.accept(false);
+        match lookup {
+            Lookup::Header | Lookup::OnDemand if ttl_start_ms.is_none() => {
+                operation.count_in_load(waiting);
+                return self.push(admitted, ShardRequest::of(operation));
+            }
+            // The leader finds the cells.
+            Lookup::Search | Lookup::Query => operation.set_found(Found::default()),
+            _ => {}
+        }
+        let mut conditions = Conditions::default();
+        conditions.ttl_starts.extend(ttl_start_ms.map(|time_ms| TtlStart { step: 0, time_ms }));
+        self.push(
+            admitted,
+            ShardRequest::of_transaction(Steps::from_buf([operation]), conditions, None, waiting),
+        );
+    }
+
+    fn add_transaction(&mut self, admitted: Admitted<'_>, mut body: TransactionBody) {
+        let checked = match body.rejection.take() {
+            // A shard runs all requests of a transaction or none.
+            Some(error) => Err(error),
+            None => body.check_keys(admitted.target, limits::COMMAND_ARGUMENTS_MAX),
+        };
+        if checked.is_err() || body.names().next().is_none() {
+            return body.answer(admitted.requests, checked);
+        }
+        if body.is_all_or_none {
+            body.conditions.groups = std::iter::once(0..body.steps.len()).collect();
+        }
+        let waiting = admitted.requests.accept(false);
+        self.push(admitted, ShardRequest::of_transaction(body.steps, body.conditions, body.client, waiting));
+    }
+}

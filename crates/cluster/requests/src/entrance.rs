@@ -1,0 +1,262 @@
+//! The entrance of every request: it is admitted, loses the types of its service, and goes to the committer of its bucket.
+//!
+//! Each calling crate compiles this file again, so it contains only the steps that need these types.
+
+use std::borrow::Cow;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use slipring_model::{BucketId, Error, Position};
+use slipring_replica::Refusal;
+use slipring_service::{Access, Cells, Context, Service};
+use tokio::sync::oneshot;
+
+use crate::admission::{Lookup, admit, name_of, runs_only_in_shards};
+use crate::batching::list::Kind;
+use crate::batching::mailbox::{Delivery, Letter, Mailbox};
+use crate::call::{Call, CallOptions, Pending};
+use crate::commit::{Admitted, Committers, Route};
+use crate::execution::Demands;
+use crate::local_node::arrival::Arrival;
+use crate::operation::events::events_of;
+use crate::operation::{Channel, Client, Recipient, Typed};
+use crate::permission::check_caller;
+use crate::requests::Requests;
+use crate::target::Target;
+
+/// A response of this size counts in the memory of clients as soon as it exists.
+const LARGE_RESPONSE_BYTES: usize = 32 * 1024;
+
+/// The key of a request, and its options.
+#[derive(Clone, Copy)]
+pub struct Address<'a> {
+    /// The layout and the time.
+    pub arrival: &'a Arrival,
+    /// The bucket.
+    pub bucket: BucketId,
+    /// The key.
+    pub key: &'a Bytes,
+    /// The position of the key. Present only if the key is the name of its own header, as all text is.
+    pub position: Option<Position>,
+    /// The options.
+    pub options: &'a CallOptions,
+}
+
+/// How a caller receives a response of the type `R`.
+pub(crate) trait ReplyTo<R> {
+    type Answer;
+    type Recipient: Recipient<R>;
+
+    fn now(self, result: Result<R, Error>) -> Self::Answer;
+    fn later(self) -> (Self::Recipient, Self::Answer);
+}
+
+/// The caller awaits a [`Call`].
+pub(crate) struct ToFuture;
+
+/// The caller takes the converted response from a mailbox.
+pub(crate) struct ToMailbox<'m, T, F> {
+    pub(crate) mailbox: &'m Mailbox<T>,
+    pub(crate) convert: F,
+}
+
+impl<R: Send + 'static> ReplyTo<R> for ToFuture {
+    type Answer = Call<R>;
+    type Recipient = Channel<R>;
+
+    fn now(self, result: Result<R, Error>) -> Call<R> {
+        Call::Ready(result)
+    }
+
+    fn later(self) -> (Channel<R>, Call<R>) {
+        let (client, answer) = oneshot::channel();
+        (client, Call::Pending(Pending::new(answer)))
+    }
+}
+
+impl<R, T, F> ReplyTo<R> for ToMailbox<'_, T, F>
+where
+    T: Send + 'static,
+    F: FnOnce(R) -> Result<T, Error> + Send + Sync + 'static,
+{
+    type Answer = Delivery<T>;
+    type Recipient = Letter<T, F>;
+
+    #[inline(always)]
+    fn now(self, result: Result<R, Error>) -> Delivery<T> {
+        Delivery::Ready(result.and_then(self.convert))
+    }
+
+    #[inline(always)]
+    fn later(self) -> (Letter<T, F>, Delivery<T>) {
+        let (letter, ticket) = self.mailbox.expect(self.convert);
+        (letter, Delivery::Posted(ticket))
+    }
+}
+
+/// Runs one request of a service on a key of a bucket.
+///
+/// The answer is ready at once if this node alone can answer. Otherwise the request continues even if the call is dropped.
+pub fn call<S: Service>(
+    requests: &Arc<Requests>,
+    service: &'static S,
+    (bucket, key): (BucketId, Bytes),
+    request: S::Request,
+    options: CallOptions,
+) -> Call<S::Response> {
+    call_with_ttl(requests, service, bucket, &key, request, &options, None)
+}
+
+/// As [`call`]. With `ttl_start_ms`, the expiry time in the request is a TTL added to that time.
+pub fn call_with_ttl<S: Service>(
+    requests: &Arc<Requests>,
+    service: &'static S,
+    bucket: BucketId,
+    key: &Bytes,
+    request: S::Request,
+    options: &CallOptions,
+    ttl_start_ms: Option<u64>,
+) -> Call<S::Response> {
+    let address = Address { arrival: &Arrival::at(&requests.local), bucket, key, position: None, options };
+    let mut committers = Committers::default();
+    let call = enter_with_future(requests, &mut committers, service, address, request, ttl_start_ms);
+    committers.start(requests);
+    call
+}
+
+// Not inlined, so a crate reuses the copy that one of its dependencies has compiled for the same service.
+#[inline(never)]
+pub(crate) fn enter_with_future<S: Service>(
+    requests: &Arc<Requests>,
+    committers: &mut Committers,
+    service: &'static S,
+    address: Address<'_>,
+    request: S::Request,
+    ttl_start_ms: Option<u64>,
+) -> Call<S::Response> {
+    enter(requests, committers, service, address, Cow::Owned(request), ttl_start_ms, ToFuture)
+}
+
+/// Admits a request, and answers it or leaves it with its committer.
+#[inline(always)]
+pub(crate) fn enter<S: Service, C: ReplyTo<S::Response>>(
+    requests: &Arc<Requests>,
+    committers: &mut Committers,
+    service: &'static S,
+    Address { arrival, bucket, key, position, options }: Address<'_>,
+    request: Cow<'_, S::Request>,
+    ttl_start_ms: Option<u64>,
+    reply: C,
+) -> C::Answer {
+    if let Err(error) = check_caller(service, bucket, key, &request) {
+        return reply.now(Err(error));
+    }
+    requests.hot_keys.note(service, (bucket, key), &request);
+    let escaped = position.is_none().then(|| name_of(key.clone()));
+    let name = escaped.as_ref().unwrap_or(key);
+    let target = match Target::of(&arrival.view, bucket, position.unwrap_or_else(|| Position::of(name))) {
+        Ok(target) => target,
+        Err(error) => return reply.now(Err(error)),
+    };
+    let lookup = match admit(requests, target, service, name, &request, options) {
+        Ok(lookup) => lookup,
+        Err(error) => return reply.now(Err(error)),
+    };
+    let admitted = || Admitted { requests, target, options, began: arrival.now };
+    let mut route = committers.of(target);
+    // A request on one header needs no box: it is built in the array of its batch, or runs on the only copy at once.
+    if const { !runs_only_in_shards::<S>() && !S::IS_ON_DEMAND }
+        && lookup == Lookup::Header
+        && let Route::Quorum(quorum) = &mut route
+    {
+        let access = service.access(&request);
+        if quorum.gains_from_batch(target, access == Access::BlindWrite) {
+            let terms = requests.terms(bucket, access, options, arrival.now);
+            if let Some(list) = quorum.join(admitted(), terms, Kind::of::<Typed<S, C::Recipient>>()) {
+                let waiting = requests.accept(requests.can_answer_now(target, access));
+                let (recipient, answer) = reply.later();
+                let client = Some(Client::Here(recipient));
+                list.push(|| Typed::new(service, name.clone(), request.into_owned(), client, Some(waiting)));
+                return answer;
+            }
+            quorum.start_earlier(requests);
+        } else {
+            quorum.start(requests);
+        }
+        let mut response = None;
+        if let Err(error) = requests.try_alone(target, arrival, service, name, &request, &mut response) {
+            return reply.now(Err(error));
+        }
+        if let Some(response) = response {
+            return reply.now(Ok(response));
+        }
+    }
+    let (recipient, answer) = reply.later();
+    let operation =
+        Typed::new(service, name.clone(), request.into_owned(), Some(Client::Here(recipient)), None);
+    route.committer().add(admitted(), Box::new(operation), lookup, ttl_start_ms);
+    answer
+}
+
+impl Requests {
+    /// Runs a request if this node alone can answer it now. Only then it stores the response.
+    ///
+    /// The response stays in its place. If the function returned it, each layer below would copy it.
+    #[inline(always)]
+    fn try_alone<S: Service>(
+        &self,
+        target: Target<'_>,
+        arrival: &Arrival,
+        service: &'static S,
+        key: &Bytes,
+        request: &S::Request,
+        answer: &mut Option<S::Response>,
+    ) -> Result<(), Error> {
+        let access = service.access(request);
+        if !self.can_answer_now(target, access) {
+            return Ok(());
+        }
+        let mut events = None;
+        let mut held = None;
+        let mut run = |context: &Context, cells: &mut Cells<'_>| {
+            cells.follow(service);
+            let response = &*answer.insert(service.execute(context, request.clone(), cells));
+            if Self::wants_events(target.view, access) {
+                events = Some(events_of(service, (target.bucket.bucket.id, key), (request, response), cells));
+            }
+            // The next thread makes its copy of a large value only after this one has counted or dropped its own.
+            if let bytes @ LARGE_RESPONSE_BYTES.. = service.response_bytes(response) {
+                held = Some(self.clients.memory.hold(bytes).inspect_err(|_| cells.withdraw()));
+            }
+        };
+        let executed = match access {
+            Access::Read => self.inspect((target, arrival), key, &mut run),
+            _ => self
+                .execute(
+                    (target, arrival),
+                    key,
+                    Demands::alone(arrival.now.after(self.local.timeouts.request)),
+                    &mut run,
+                )
+                .and_then(|executed| Ok(executed.response?)),
+        };
+        match executed {
+            Ok(()) => {}
+            Err(Refusal::Failed(error)) => {
+                self.metrics.count_error(&error);
+                return Err(error);
+            }
+            Err(Refusal::Stale) => {
+                *answer = None;
+                return Ok(());
+            }
+        }
+        // From now on the caller counts the memory of the response.
+        held.transpose()?;
+        if let Some(events) = events {
+            self.publish(&events);
+        }
+        self.metrics.answered_alone.inc();
+        Ok(())
+    }
+}

@@ -1,0 +1,359 @@
+//! The requests of one connection for one shard. They take effect in their order, and each has its own outcome.
+//!
+//! A pipeline travels as one job. The leader runs its first requests, as many as fit into one proposal. The client's node answers
+//! them, and only then submits the rest as a new job.
+//!
+//! Invariant: a pipeline has one job at a time. So no queue, lost message or election can reorder its requests.
+
+use std::collections::VecDeque;
+use std::sync::Weak;
+use std::time::Duration;
+
+use bytes::{Buf, Bytes};
+use slipring_model::{BucketId, Bug, Error, ErrorKind, Moment, limits};
+
+use crate::requests::Requests;
+use crate::requests::strong::{ShardRequest, invalid_request, put_part, take_part};
+
+/// The protocol level from which leaders read [`Encoding::List`].
+const LIST_LEVEL: u8 = 13;
+/// The bytes of the requests, or of the responses, after which a forwarded job ends.
+const JOB_BYTES: usize = 1024 * 1024;
+/// No write follows so many bytes of responses in a forwarded job, because the write's receipt must contain them.
+const RECEIPT_BYTES: usize = 64 * 1024;
+/// The first byte of an outcome in a list.
+const SUCCEEDED: u8 = 0;
+const FAILED: u8 = 1;
+
+/// Brings pipelines to the leaders of shards.
+pub trait ShardRouter: Send + Sync {
+    /// Takes a pipeline, and answers it by its deadline. This node's own replica may answer its first reads at once.
+    fn submit(&self, to: ShardAddress, pipeline: Pipeline);
+
+    /// Takes the rest of a pipeline. It must not lock the replica, which may be the caller.
+    fn resume(&self, to: ShardAddress, pipeline: Pipeline);
+}
+
+/// Names a shard.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ShardAddress {
+    /// The bucket.
+    pub bucket: BucketId,
+    /// The number of the shard in its bucket.
+    pub shard: u8,
+}
+
+/// The format of a forwarded job, and of its response.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Encoding {
+    /// One request. Release 0.1.2 reads no other format.
+    Single,
+    /// Several requests. The response contains the outcomes of the first ones.
+    List,
+}
+
+/// Requests for one shard, in order.
+pub struct Pipeline {
+    requests: VecDeque<ShardRequest>,
+    /// The number of requests that the last attempt has sent or run. The job's outcome applies only to them.
+    attempted: Option<usize>,
+    /// The first message decides it, because a later attempt may get the response from that message's receipt.
+    encoding: Option<Encoding>,
+    is_read: bool,
+    deadline: Moment,
+    timeout: Duration,
+}
+
+/// The outcomes of a forwarded job, encoded while its requests run.
+pub struct EncodedOutcomes {
+    encoding: Encoding,
+    bytes: Vec<u8>,
+    /// The error of a single request, which travels in place of a response.
+    failure: Option<Error>,
+    /// The end of the outcome of the last request that has changed the shard.
+    receipt_end: Option<usize>,
+}
+
+impl Pipeline {
+    /// An empty pipeline with room for `capacity` requests, which each may take `timeout`.
+    pub(crate) fn new(capacity: usize, timeout: Duration) -> Self {
+        Self {
+            requests: VecDeque::with_capacity(capacity),
+            attempted: None,
+            encoding: None,
+            is_read: true,
+            deadline: Moment(u64::MAX),
+            timeout,
+        }
+    }
+
+    #[inline]
+    pub(crate) fn push(&mut self, request: ShardRequest, deadline: Moment) {
+        self.deadline = self.deadline.min(deadline);
+        self.is_read = self.is_read && request.is_read();
+        if Bug::ReadOvertakesWrite.is_planted() && request.is_read()
+            || Bug::WriteOvertakesRead.is_planted() && !request.is_read()
+        {
+            let alike = self.requests.iter().take_while(|other| other.is_read() == request.is_read());
+            return self.requests.insert(alike.count(), request);
+        }
+        self.requests.push_back(request);
+    }
+
+    /// The number of requests.
+    #[must_use]
+    pub fn len(&self) -> usize {
+        self.requests.len()
+    }
+
+    /// Whether all requests are answered.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.requests.is_empty()
+    }
+
+    /// Whether no request changes anything.
+    #[must_use]
+    pub fn is_read(&self) -> bool {
+        self.is_read
+    }
+
+    /// The earliest deadline of its requests.
+    #[must_use]
+    pub fn deadline(&self) -> Moment {
+        self.deadline
+    }
+
+    /// The number of requests to which the job's outcome applies.
+    #[must_use]
+    pub fn attempted(&self) -> usize {
+        self.attempted.unwrap_or(self.len())
+    }
+
+    /// The requests, for the leader. It must then call [`Pipeline::note_ran`].
+    pub fn requests_mut(&mut self) -> impl Iterator<Item = &mut ShardRequest> {
+        self.requests.iter_mut()
+    }
+
+    /// Notes that the first `count` requests have their [outcomes](ShardRequest::set_outcome).
+    ///
+    /// # Panics
+    /// If `count` is 0, or more than there are requests.
+    pub fn note_ran(&mut self, count: usize) {
+        assert!((1..=self.len()).contains(&count), "each job makes progress");
+        self.attempted = Some(count);
+    }
+
+    /// Answers the first requests, until `run` returns no outcome.
+    pub fn answer_first(
+        &mut self,
+        requests: &Requests,
+        mut run: impl FnMut(&mut ShardRequest) -> Option<Result<(), Error>>,
+    ) {
+        while let Some(outcome) = self.requests.front_mut().and_then(&mut run)
+            && let Some(mut request) = self.requests.pop_front()
+        {
+            request.answer(requests, outcome);
+        }
+    }
+
+    /// Answers the requests of the last attempt, and submits the rest. An error of the job replaces their own outcomes.
+    pub fn answer(mut self, requests: &Requests, shard: ShardAddress, result: Result<(), Error>) {
+        let attempted = self.attempted();
+        for request in self.requests.iter_mut().take(attempted) {
+            let outcome = match &result {
+                Ok(()) => request.failure.take().map_or(Ok(()), Err),
+                Err(error) if error.kind == ErrorKind::OutcomeUnknown && request.is_read() => {
+                    Err(Error::unavailable("the shard did not confirm the read in time; try again"))
+                }
+                Err(error) => Err(error.clone()),
+            };
+            request.answer(requests, outcome);
+        }
+        if attempted == self.len() {
+            return;
+        }
+        self.requests.drain(..attempted);
+        self.attempted = None;
+        self.encoding = None;
+        self.is_read = self.requests.iter().all(ShardRequest::is_read);
+        // A long pipeline must not time out while it makes progress. After a pause beyond the deadline, its client may have
+        // written newer values elsewhere, so the rest stays late.
+        let now = requests.local.now();
+        if result.is_ok() && now < self.deadline {
+            self.deadline = now.after(self.timeout);
+        }
+        match requests.shards.get().and_then(Weak::upgrade) {
+            Some(router) => router.resume(shard, self),
+            None => self.answer(requests, shard, Err(not_running())),
+        }
+    }
+
+    /// Hands a new pipeline to its shard.
+    pub(crate) fn submit(self, requests: &Requests, shard: ShardAddress) {
+        requests.local.stores.budget.serves();
+        match requests.shards.get().and_then(Weak::upgrade) {
+            Some(router) => router.submit(shard, self),
+            None => self.answer(requests, shard, Err(not_running())),
+        }
+    }
+
+    /// Publishes the events of a forwarded job that has succeeded.
+    pub fn publish(mut self, requests: &Requests) {
+        let attempted = self.attempted();
+        for request in self.requests.iter_mut().take(attempted).filter(|request| request.failure.is_none()) {
+            request.publish_events(requests);
+        }
+    }
+
+    /// Encodes the first requests for a leader with this protocol level.
+    ///
+    /// # Errors
+    /// `Invalid`: the first request has no binary form, or is too large.
+    pub fn encode(&mut self, level: u8) -> Result<(Encoding, Bytes), Error> {
+        let best = if self.len() > 1 && level >= LIST_LEVEL { Encoding::List } else { Encoding::Single };
+        let encoding = *self.encoding.get_or_insert(best);
+        let mut requests = self.requests.iter().take(limits::PIPELINE_IN_FLIGHT_MAX);
+        let first = requests.next().expect("a job has a request");
+        let attempted = self.attempted.insert(1);
+        let mut bytes = Vec::with_capacity(256);
+        if encoding == Encoding::Single {
+            first.encode(&mut bytes)?;
+            return Ok((encoding, bytes.into()));
+        }
+        put_part(&mut bytes, |bytes| first.encode(bytes))?;
+        for request in requests {
+            let end = bytes.len();
+            // Such a request is the first one of the next job, which reports its error.
+            if end > JOB_BYTES
+                || put_part(&mut bytes, |bytes| request.encode(bytes)).is_err()
+                || bytes.len() > JOB_BYTES
+            {
+                bytes.truncate(end);
+                break;
+            }
+            *attempted += 1;
+        }
+        Ok((encoding, bytes.into()))
+    }
+
+    /// Decodes a job that a peer has forwarded.
+    ///
+    /// # Errors
+    /// The list is invalid, or the single request is rejected.
+    pub fn decode(requests: &Requests, encoding: Encoding, mut bytes: Bytes) -> Result<Self, Error> {
+        let mut decoded = VecDeque::with_capacity(1);
+        match encoding {
+            Encoding::Single => decoded.push_back(ShardRequest::decode(requests, bytes)?),
+            Encoding::List => {
+                while decoded.is_empty()
+                    || !bytes.is_empty() && decoded.len() < limits::PIPELINE_IN_FLIGHT_MAX
+                {
+                    let request = take_part(&mut bytes).ok_or_else(invalid_request)?;
+                    decoded.push_back(
+                        ShardRequest::decode(requests, request).unwrap_or_else(ShardRequest::rejected),
+                    );
+                }
+            }
+        }
+        let is_read = decoded.iter().all(ShardRequest::is_read);
+        Ok(Self { requests: decoded, encoding: Some(encoding), is_read, ..Self::new(0, Duration::ZERO) })
+    }
+
+    /// An empty response to a forwarded job.
+    #[must_use]
+    pub fn begin_response(&self) -> EncodedOutcomes {
+        EncodedOutcomes {
+            encoding: self.encoding.unwrap_or(Encoding::Single),
+            bytes: Vec::with_capacity(16 * self.len()),
+            failure: None,
+            receipt_end: None,
+        }
+    }
+
+    /// Stores the outcomes that a leader has sent.
+    ///
+    /// # Errors
+    /// `OutcomeUnknown`: they are invalid.
+    pub fn take_response(&mut self, mut bytes: Bytes) -> Result<(), Error> {
+        let invalid = || Error::new(ErrorKind::OutcomeUnknown, "the leader sent an invalid response");
+        for (index, request) in self.requests.iter_mut().enumerate() {
+            let response = match self.encoding {
+                Some(Encoding::List) => take_outcome(&mut bytes).ok_or_else(invalid)?,
+                _ => Ok(std::mem::take(&mut bytes)),
+            };
+            request.failure = response.and_then(|response| request.take_response(response)).err();
+            if bytes.is_empty() {
+                self.attempted = Some(index + 1);
+                return Ok(());
+            }
+        }
+        Err(invalid())
+    }
+}
+
+impl EncodedOutcomes {
+    /// Whether this request may still run in the same job.
+    #[must_use]
+    pub fn has_room_for(&self, request: &ShardRequest) -> bool {
+        self.bytes.len() < RECEIPT_BYTES || self.bytes.len() < JOB_BYTES && request.is_read()
+    }
+
+    /// Adds the outcome of the next request.
+    pub fn push(&mut self, request: &ShardRequest) {
+        if self.encoding == Encoding::Single {
+            self.failure = request.encode_response(&mut self.bytes).err();
+            return;
+        }
+        let start = self.bytes.len();
+        self.bytes.push(SUCCEEDED);
+        if let Err(error) = put_part(&mut self.bytes, |bytes| request.encode_response(bytes)) {
+            self.bytes.truncate(start);
+            self.bytes.push(FAILED);
+            postcard::to_io(&error, &mut self.bytes).expect("an error is plain data");
+        }
+    }
+
+    /// Notes that the last request has changed the shard.
+    pub fn note_change(&mut self) {
+        self.receipt_end = Some(self.bytes.len());
+    }
+
+    /// Whether a repeated job must not run again.
+    #[must_use]
+    pub fn needs_receipt(&self) -> bool {
+        self.receipt_end.is_some()
+    }
+
+    /// The response for a repeated job. It contains the reads before the last change, which would see that change if they ran
+    /// again. Later requests have had no effect, so the next job runs them.
+    #[must_use]
+    pub fn receipt(&self) -> Option<&[u8]> {
+        self.bytes.get(..self.receipt_end?).filter(|_| self.failure.is_none())
+    }
+
+    /// The response.
+    ///
+    /// # Errors
+    /// The error of a single request.
+    pub fn finish(self) -> Result<Bytes, Error> {
+        self.failure.map_or_else(|| Ok(self.bytes.into()), Err)
+    }
+}
+
+fn take_outcome(bytes: &mut Bytes) -> Option<Result<Bytes, Error>> {
+    match bytes.try_get_u8().ok()? {
+        SUCCEEDED => take_part(bytes).map(Ok),
+        FAILED => {
+            let (error, rest) = postcard::take_from_bytes::<Error>(bytes).ok()?;
+            let length = bytes.len() - rest.len();
+            bytes.advance(length);
+            Some(Err(error))
+        }
+        _ => None,
+    }
+}
+
+fn not_running() -> Error {
+    Error::unavailable("the node is starting or stopping; nothing was done")
+}

@@ -1,0 +1,222 @@
+//! The request batch of one connection: requests that arrive together start together.
+//!
+//! Nothing waits for a batch to fill. Its owner runs it as soon as it has no more requests.
+
+use std::borrow::Cow;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use slipring_model::bucket::EngineKind;
+use slipring_model::{BucketId, Error, Position};
+use slipring_service::Service;
+use slipring_tasks::let_others_run;
+
+use crate::batching::mailbox::{Delivery, Mailbox};
+use crate::call::CallOptions;
+use crate::commit::Committers;
+use crate::entrance::{Address, ToMailbox, enter, enter_with_future};
+use crate::local_node::arrival::Arrival;
+use crate::requests::Requests;
+use crate::transaction::Transaction;
+
+/// A request batch: requests of one connection that start together. The owner must run it before it waits for their answers.
+///
+/// Between two runs, the requests for one shard of a strong bucket take effect in the order of their calls. In a quorum bucket,
+/// requests on one key have no order, so the owner must wait between them.
+pub struct Turn<T> {
+    batch: RequestBatch,
+    mailbox: Mailbox<T>,
+}
+
+/// The part of a turn that does not depend on the type of its answers.
+struct RequestBatch {
+    requests: Arc<Requests>,
+    committers: Committers,
+}
+
+impl<T: Send + 'static> Turn<T> {
+    /// An empty turn.
+    #[must_use]
+    pub fn new(requests: Arc<Requests>) -> Self {
+        Self { batch: RequestBatch::new(requests), mailbox: Mailbox::default() }
+    }
+
+    /// Reads the layout and the clock for the next requests.
+    #[must_use]
+    #[inline]
+    pub fn arrival(&self) -> Arrival {
+        Arrival::at(&self.batch.requests.local)
+    }
+
+    /// Prefetches the key of a single request together with those of other connections that are ready now. Returns whether it
+    /// has let them run. The turn must be empty.
+    pub async fn prefetch_shared(&self, bucket: BucketId, position: Position, is_write: bool) -> bool {
+        let (routing, shared) =
+            (&self.batch.requests.local.routing, self.batch.requests.shared_turns.prefetch());
+        // All other requests join a batch, which prefetches its own keys.
+        let runs_at_once = routing.load().place(bucket, position).is_some_and(|(known, place)| {
+            place.alone().is_some() && !(is_write && known.bucket.spec.engine() == EngineKind::Disk)
+        });
+        let Some(round) = runs_at_once.then(|| shared.join(bucket, position)).flatten() else { return false };
+        let_others_run().await;
+        if let Some(positions) = shared.end(round) {
+            routing.load().bucket(bucket).inspect(|known| known.bucket.prefetch(&positions));
+        }
+        true
+    }
+
+    /// Whether the node has so many requests that a pipeline must wait in [`Turn::queue`].
+    #[must_use]
+    #[inline]
+    pub fn is_queueing(&self) -> bool {
+        self.batch.requests.load.is_queueing()
+    }
+
+    /// Waits until the node has room for so many requests, which must follow at once. Returns `false` if that takes longer than
+    /// the time limit of a request. The owner must have all its answers.
+    pub async fn queue(&self, requests: usize) -> bool {
+        self.batch.requests.load.enqueue(requests, self.batch.requests.local.now()).await.is_ok()
+    }
+
+    /// Reports that the owner has all its answers, so that waiting pipelines start.
+    #[inline]
+    pub fn make_way(&self) {
+        self.batch.requests.load.advance();
+    }
+
+    /// Receives the answers to the requests that this turn takes.
+    #[must_use]
+    #[inline]
+    pub fn mailbox(&self) -> &Mailbox<T> {
+        &self.mailbox
+    }
+
+    /// As [`call`](crate::call()), but the request may wait until the turn runs. `convert` makes the answer from the response.
+    #[inline(always)]
+    pub fn call<S: Service, F>(
+        &mut self,
+        service: &'static S,
+        address: Address<'_>,
+        request: &S::Request,
+        convert: F,
+    ) -> Delivery<T>
+    where
+        F: FnOnce(S::Response) -> Result<T, Error> + Send + Sync + 'static,
+    {
+        self.call_with_ttl(service, address, request, None, convert)
+    }
+
+    /// As [`Turn::call`]. With `ttl_start_ms`, the expiry time in the request is a TTL added to that time.
+    #[inline(always)]
+    pub fn call_with_ttl<S: Service, F>(
+        &mut self,
+        service: &'static S,
+        address: Address<'_>,
+        request: &S::Request,
+        ttl_start_ms: Option<u64>,
+        convert: F,
+    ) -> Delivery<T>
+    where
+        F: FnOnce(S::Response) -> Result<T, Error> + Send + Sync + 'static,
+    {
+        let RequestBatch { requests, committers } = &mut self.batch;
+        let reply = ToMailbox { mailbox: &self.mailbox, convert };
+        enter(requests, committers, service, address, Cow::Borrowed(request), ttl_start_ms, reply)
+    }
+
+    /// As [`Turn::call`], without a clone of the request. The answer goes to `mailbox`.
+    pub fn submit<S: Service, U: Send + 'static, F>(
+        &mut self,
+        mailbox: &Mailbox<U>,
+        service: &'static S,
+        address: Address<'_>,
+        request: S::Request,
+        convert: F,
+    ) -> Delivery<U>
+    where
+        F: FnOnce(S::Response) -> Result<U, Error> + Send + Sync + 'static,
+    {
+        let RequestBatch { requests, committers } = &mut self.batch;
+        enter(
+            requests,
+            committers,
+            service,
+            address,
+            Cow::Owned(request),
+            None,
+            ToMailbox { mailbox, convert },
+        )
+    }
+
+    /// As [`Transaction::run`], but the transaction may wait until the turn runs, and has its place among the other requests.
+    pub fn add_transaction(&mut self, transaction: Transaction) {
+        transaction.add_to(&mut self.batch.committers);
+    }
+
+    /// Whether requests on one key of this bucket take effect in the order of their calls.
+    #[must_use]
+    #[inline]
+    pub fn keeps_order(&self, arrival: &Arrival, bucket: BucketId) -> bool {
+        arrival.view.bucket(bucket).is_some_and(|known| known.bucket.spec.is_strong())
+    }
+
+    /// Starts all requests that wait. The turn is empty afterwards.
+    #[inline]
+    pub fn run(&mut self) {
+        self.batch.committers.start(&self.batch.requests);
+    }
+
+    /// Starts all requests that wait, together with those of other connections that are ready now.
+    ///
+    /// The requests may start after this returns. So the owner must wait for all their answers before its next call.
+    pub async fn run_shared(&mut self) {
+        self.batch.start_shared().await;
+    }
+}
+
+impl<T> Drop for Turn<T> {
+    /// Starts the requests that wait, or leaves them to other connections.
+    fn drop(&mut self) {
+        self.batch.abandon();
+    }
+}
+
+impl RequestBatch {
+    fn new(requests: Arc<Requests>) -> Self {
+        Self { requests, committers: Committers::batching() }
+    }
+
+    fn start_shared(&mut self) -> impl Future<Output = ()> {
+        // The queue of a shard already joins the pipelines of all connections.
+        self.committers.raft.start(&self.requests);
+        self.committers.quorum.start_shared(&self.requests)
+    }
+
+    fn abandon(&mut self) {
+        self.committers.raft.start(&self.requests);
+        self.committers.quorum.abandon(&self.requests);
+    }
+}
+
+/// As [`call`](crate::call()), but in one batch with the requests of other tasks that are ready now. The request starts when
+/// this is awaited, and then continues even if the call is dropped.
+///
+/// # Errors
+/// Those of the request.
+pub async fn call_shared<S: Service>(
+    requests: &Arc<Requests>,
+    service: &'static S,
+    (bucket, key): (BucketId, Bytes),
+    request: S::Request,
+    options: CallOptions,
+) -> Result<S::Response, Error> {
+    let mut batch = RequestBatch::new(Arc::clone(requests));
+    let call = {
+        let arrival = &Arrival::at(&requests.local);
+        let address = Address { arrival, bucket, key: &key, position: None, options: &options };
+        enter_with_future(requests, &mut batch.committers, service, address, request, None)
+    };
+    // The batch is empty before the first wait, so a cancelled caller drops no request.
+    batch.start_shared().await;
+    call.await
+}

@@ -1,16 +1,17 @@
 //! Publishes messages to the subscribers of all nodes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::pin::Pin;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::FutureExt;
+use futures::stream::FuturesUnordered;
+use futures::{FutureExt, StreamExt};
 use slipring_accounts::Right;
 use slipring_model::{Error, ErrorKind, Mutant, NodeId, limits};
 use slipring_peering::Peering;
-use slipring_wire::{Publish, SkipEvents, Subscribed, Topic, TopicKind};
+use slipring_wire::{Publish, SkipEvents, Subscribed, SubscriberCounts, Topic, TopicKind};
 
 use crate::demand::{self, Demand};
 use crate::hub::{Hub, Subscriber, Subscriptions, check};
@@ -33,6 +34,28 @@ pub enum Receivers {
     Pending(Pin<Box<dyn Future<Output = u64> + Send + Sync>>),
 }
 
+/// Counts subscribers without waiting for peers. It does not keep its node alive.
+#[derive(Clone, Default)]
+#[doc(hidden)]
+pub struct SubscriberCounter {
+    hub: Weak<Hub>,
+    peering: Weak<Peering>,
+}
+
+impl SubscriberCounter {
+    /// The subscribers that would receive a message. Those of peers count as they were last reported.
+    ///
+    /// # Errors
+    /// `Invalid`: the name or the message is too long.
+    pub fn count(&self, topic: &Topic, message: &[u8]) -> Result<u64, Error> {
+        check(topic)?;
+        check_length(message)?;
+        let Some((hub, peering)) = self.hub.upgrade().zip(self.peering.upgrade()) else { return Ok(0) };
+        let (reachable, _) = peers::reachable_and_away(&peering);
+        Ok(hub.count(topic, &reachable))
+    }
+}
+
 impl Receivers {
     /// Waits for the answers of the other nodes. A node that does not answer counts as 0.
     pub async fn count(self) -> u64 {
@@ -51,12 +74,61 @@ impl Channels {
         Self { hub: Arc::new(Hub::new(Arc::clone(&demand))), peering, demand, patience }
     }
 
-    /// Tells the peers whenever this node needs no events of keys, until it stops.
+    /// Reports this node's subscriber counts and its demand for key events to the peers, until it stops.
     pub async fn run(self: Arc<Self>) {
+        let mut timer =
+            tokio::time::interval_at(tokio::time::Instant::now() + demand::INTERVAL, demand::INTERVAL);
+        timer.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        let mut reports = FuturesUnordered::new();
+        let mut busy_peers = BTreeSet::new();
         loop {
-            tokio::time::sleep(demand::INTERVAL).await;
-            self.demand.renew();
+            tokio::select! {
+                biased;
+                _ = timer.tick() => self.demand.renew(),
+                Some(peer) = reports.next() => {
+                    busy_peers.remove(&peer);
+                }
+                () = self.hub.changed.notified() => {}
+            }
+            for peer in self.peers_for_reports() {
+                if !busy_peers.contains(&peer)
+                    && let Some(report) = self.hub.next_report(peer)
+                {
+                    busy_peers.insert(peer);
+                    reports.push(self.send_report(peer, report).map(move |()| peer));
+                }
+            }
         }
+    }
+
+    fn peers_for_reports(&self) -> Vec<NodeId> {
+        let layout = self.peering.layout().filter(|layout| layout.level() >= SubscriberCounts::LEVEL);
+        let Some(layout) = layout else { return Vec::new() };
+        let (reachable, _) = peers::reachable_and_away(&self.peering);
+        // A new member may report before it is in this node's layout.
+        let is_member = |peer| layout.nodes().contains_key(&peer) || self.peering.is_reachable(peer);
+        self.hub.with_census(|census| census.retain(&reachable, is_member));
+        reachable
+    }
+
+    async fn send_report(&self, peer: NodeId, report: SubscriberCounts) {
+        if self.peering.ask(peer, report, self.patience).await.is_err() {
+            self.hub.with_census(|census| census.start_over(peer));
+            tokio::time::sleep(demand::INTERVAL).await;
+        }
+    }
+
+    /// Stores the subscriber counts that a peer reports.
+    #[doc(hidden)]
+    pub fn record_subscribers(&self, peer: NodeId, report: SubscriberCounts) {
+        self.hub.with_census(|census| census.record(peer, report));
+    }
+
+    /// A counter for `PUBLISH` in scripts.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn subscriber_counter(&self) -> SubscriberCounter {
+        SubscriberCounter { hub: Arc::downgrade(&self.hub), peering: Arc::downgrade(&self.peering) }
     }
 
     /// Notes that a peer needs no events of keys for a while.
@@ -67,6 +139,8 @@ impl Channels {
     /// Notes a new connection. The peer may have got subscribers while it could not say so.
     pub fn peer_connected(&self, peer: NodeId) {
         self.demand.note(peer, SkipEvents { for_ms: 0 });
+        self.hub.with_census(|census| census.start_over(peer));
+        self.hub.changed.notify_one();
     }
 
     /// The name, the description and the value of each counter, for the metrics.
@@ -145,6 +219,10 @@ impl Channels {
 fn check_message(Publish { topic, message }: &Publish) -> Result<(), Error> {
     check(topic)?;
     slipring_accounts::check(Right::Publish, None, &[], &[(&topic.name, false)])?;
+    check_length(message)
+}
+
+fn check_length(message: &[u8]) -> Result<(), Error> {
     if message.len() > limits::VALUE_BYTES_MAX {
         let text = format!("a message has at most {} bytes; nothing was sent", limits::VALUE_BYTES_MAX);
         return Err(Error::new(ErrorKind::Invalid, text));

@@ -7,10 +7,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use slipring_model::{Error, ErrorKind, Mutant, Pattern, limits};
+use slipring_model::{Error, ErrorKind, Mutant, NodeId, Pattern, limits};
 use slipring_tasks::{lock, run_for};
-use slipring_wire::{Publish, Subscribed, Topic, TopicKind};
+use slipring_wire::{Publish, Subscribed, SubscriberCounts, Topic, TopicKind};
 
+use crate::census::{Census, matching};
 use crate::counts::Counts;
 use crate::demand::{Demand, may_get_events};
 
@@ -56,6 +57,8 @@ pub trait Subscriber: Send + Sync {
 pub(crate) struct Hub {
     topics: Mutex<Topics>,
     last_id: AtomicU64,
+    /// Wakes the task that reports subscriber counts to peers.
+    pub(crate) changed: tokio::sync::Notify,
     /// `None` for a hub without a cluster.
     demand: Option<Arc<Demand>>,
     pub(crate) counts: Arc<Counts>,
@@ -65,6 +68,7 @@ pub(crate) struct Hub {
 struct Topics {
     subscribers: BTreeMap<Topic, BTreeMap<u64, Arc<dyn Subscriber>>>,
     patterns: BTreeMap<Topic, Pattern>,
+    census: Census,
 }
 
 /// The subscriptions of one subscriber. Dropping them ends them.
@@ -86,24 +90,31 @@ impl Hub {
     /// `is_local` tells whether the publisher is on this node.
     pub(crate) fn publish(&self, Publish { topic, message }: &Publish, is_local: bool) -> u64 {
         let mut topics = lock(&self.topics);
-        let Topics { subscribers, patterns } = &mut *topics;
+        let Topics { subscribers, patterns, .. } = &mut *topics;
         let mut count = 0;
-        let mut pass_to = |subscribed: &Topic| {
+        for subscribed in matching(topic, patterns) {
             let all = subscribers.get(subscribed).into_iter().flat_map(BTreeMap::values);
             let (channel, encoded) = (&topic.name, &Default::default());
             let delivery = Delivery { topic: subscribed, channel, message, is_local, encoded };
             count += all.filter(|subscriber| subscriber.receive(delivery)).count() as u64;
-        };
-        if topic.kind != TopicKind::Pattern {
-            pass_to(topic);
-        }
-        if topic.kind == TopicKind::Channel {
-            let matching = patterns
-                .iter_mut()
-                .filter_map(|(pattern, parsed)| parsed.matches(&topic.name).then_some(pattern));
-            matching.for_each(pass_to);
         }
         count
+    }
+
+    /// The subscribers that would receive a message, on this node and on reachable peers.
+    pub(crate) fn count(&self, channel: &Topic, reachable: &[NodeId]) -> u64 {
+        let Topics { subscribers, patterns, census } = &mut *lock(&self.topics);
+        let here = matching(channel, patterns).filter_map(|topic| subscribers.get(topic)).map(BTreeMap::len);
+        census.count(channel, |peer| reachable.contains(&peer)).saturating_add(here.sum::<usize>() as u64)
+    }
+
+    pub(crate) fn next_report(&self, peer: NodeId) -> Option<SubscriberCounts> {
+        let Topics { subscribers, census, .. } = &mut *lock(&self.topics);
+        census.next_report(peer, subscribers)
+    }
+
+    pub(crate) fn with_census(&self, change: impl FnOnce(&mut Census)) {
+        change(&mut lock(&self.topics).census);
     }
 
     /// The topics with subscribers, and the number of subscribers of each.
@@ -165,7 +176,9 @@ impl Subscriptions {
         topics.patterns.extend(pattern.map(|pattern| (topic.clone(), pattern)));
         let subscribers = topics.subscribers.entry(topic.clone()).or_default();
         subscribers.insert(self.id, Arc::clone(&self.subscriber));
+        topics.census.note_change(topic);
         drop(topics);
+        self.hub.changed.notify_one();
         self.topics.insert(topic.clone());
         self.demand_of(topic).into_iter().for_each(Demand::add);
         Ok(true)
@@ -198,6 +211,7 @@ impl Subscriptions {
 
     fn end(&self, topic: &Topic) {
         lock(&self.hub.topics).remove(topic, self.id);
+        self.hub.changed.notify_one();
         self.demand_of(topic).into_iter().for_each(Demand::remove);
     }
 }
@@ -225,6 +239,7 @@ impl Topics {
     fn remove(&mut self, topic: &Topic, id: u64) {
         let Some(subscribers) = self.subscribers.get_mut(topic) else { return };
         subscribers.remove(&id);
+        self.census.note_change(topic);
         if subscribers.is_empty() {
             self.subscribers.remove(topic);
             self.patterns.remove(topic);

@@ -3,6 +3,7 @@
 //! A node passes each message to its own subscribers and to every other member. Nothing is stored. A message arrives at
 //! most once, and the messages of one publisher to one channel arrive in their order.
 
+mod census;
 mod channels;
 mod counts;
 mod demand;
@@ -11,7 +12,7 @@ mod inbox;
 mod key_events;
 mod peers;
 
-pub use channels::{Channels, Receivers};
+pub use channels::{Channels, Receivers, SubscriberCounter};
 pub use hub::{Delivery, Subscriber, Subscriptions};
 pub use inbox::{Inbox, Received};
 pub use slipring_wire::{Topic, TopicKind};

@@ -8,9 +8,8 @@ use slipring_model::record_name;
 use slipring_oracle::cases::SOURCES;
 use slipring_oracle::{Deadline, Entry, Kind, Record, SKETCH, Value, parse, score};
 use slipring_replica::transaction::Uses;
-use slipring_service::keyspace::{KeyUse, Members};
 use slipring_service::{Footprint, RedisCall, RedisReply, Service};
-use slipring_types::{COMMANDS, Client, Command, Effects, key_uses};
+use slipring_types::{Client, Effects, Handler};
 
 use crate::replica::{Replica, tagged};
 
@@ -46,16 +45,14 @@ fn encode(request: &str) -> Vec<Vec<Bytes>> {
     parse(request).into_iter().map(|words| words.into_iter().enumerate().map(word).collect()).collect()
 }
 
-fn typed(words: &[Bytes]) -> Option<&'static Command> {
-    let name = words.first()?;
-    COMMANDS.iter().flat_map(|(_, commands)| *commands).find(|command| name == command.name)
+fn handler(words: &[Bytes]) -> Handler {
+    words.first().and_then(|name| Handler::named(&text(name))).expect("the command exists")
 }
 
 /// Returns `None` if the command needs a keyspace.
 fn run_on_header(replica: &Replica, words: &[Bytes]) -> Option<Result<(), String>> {
     let [name, key, arguments @ ..] = words else { return None };
-    let command =
-        KV.redis_commands().iter().find(|command| name == command.name && typed(words).is_none())?;
+    let command = KV.redis_commands().iter().find(|command| name == command.name && name != "restore")?;
     let made = (command.run)(&RedisCall::new(key, arguments, &|| replica.context.now_ms)).ok()?;
     if KV.footprint(&made.request) != Footprint::Header {
         return None;
@@ -75,13 +72,10 @@ fn uses_of(commands: &[Vec<Bytes>]) -> Uses {
     let tag = tagged("");
     for words in commands {
         uses.names.extend(words.iter().filter(|word| word.starts_with(&tag)).cloned());
-        for used in typed(words).map(|command| key_uses(command, words)).unwrap_or_default() {
+        let mut key_uses = Vec::new();
+        handler(words).add_key_uses(words, &mut key_uses);
+        for used in key_uses {
             uses.add(used);
-        }
-        if let [name, key] = &words[..]
-            && (name == "del" || name == "unlink")
-        {
-            uses.add(KeyUse { key: key.clone(), members: Members::Replaced });
         }
     }
     uses
@@ -98,13 +92,8 @@ fn transact(replica: &Replica, commands: &[Vec<Bytes>]) -> Vec<Reply> {
     let mut replies = Vec::new();
     replica.on_keyspace(uses_of(commands), &mut |keys| {
         for words in commands {
-            let call = (&words[..], Client::default());
-            let name = text(words.first().expect("a command has a name"));
             let mut out = Vec::new();
-            match typed(words) {
-                Some(command) => slipring_types::run(command, keys, call, &mut Effects::default(), &mut out)?,
-                None => slipring_types::run_on_strings(&name, keys, call, &mut Effects::default(), &mut out)?,
-            }
+            handler(words).run(keys, words, &Client::default(), &mut Effects::default(), &mut out)?;
             replies.push(decode(&out));
         }
         Ok(())

@@ -1,27 +1,29 @@
 //! The events of requests, under the names that Redis gives them.
 
 use bytes::Bytes;
-use slipring_service::{Cells, Change, EventClass, KeyEvent};
+use slipring_service::{EventClass, KeyEvent};
 
 use crate::bits::BitOperation;
+use crate::key::{Key, Written};
 use crate::request::{Expiry, Request, Response};
 
-/// The events of a request on `key`. `cells` has the values before it, and its changes.
-pub(crate) fn events(
+/// The events of a request on `key`. `own` has the values before it, and its changes.
+pub fn events<'c>(
     key: &Bytes,
-    (request, response): (&Request, &Response),
-    cells: &mut Cells<'_>,
+    request: &Request,
+    response: &Response,
+    own: &mut impl Key<'c>,
 ) -> Vec<KeyEvent> {
-    let mut events = missing(key, request, cells);
+    let mut events = missing(key, request, own);
     let mut add = |class, name| events.push(KeyEvent { key: key.clone(), class, name });
-    let before = cells.value();
-    match cells.change() {
+    let before = own.value();
+    match own.written() {
         _ if matches!(request, Request::CopyTo { .. }) => events.extend(copied(key, request, response)),
-        Some(Change::Remove { .. } | Change::Clear { value: None, .. } | Change::End) => {
+        Some(Written::Removal) => {
             before.iter().for_each(|_| add(EventClass::Generic, "del"));
         }
         Some(change) => {
-            let after = if let Change::Put { value, .. } = change { Some(value) } else { None };
+            let after = if let Written::Value(value) = change { Some(value) } else { None };
             let before = before.as_ref();
             let is_same = || {
                 before.zip(after).is_some_and(|(before, after)| before.bytes[..] == after[..])
@@ -106,7 +108,7 @@ fn copied(key: &Bytes, request: &Request, response: &Response) -> Vec<KeyEvent> 
 }
 
 /// An event for each key without a value that the request has read.
-fn missing(key: &Bytes, request: &Request, cells: &mut Cells<'_>) -> Vec<KeyEvent> {
+fn missing<'c>(key: &Bytes, request: &Request, own: &mut impl Key<'c>) -> Vec<KeyEvent> {
     let (reads_own, others) = match request {
         Request::Get | Request::Take | Request::GetAndExpire { .. } => (true, &[][..]),
         Request::Set { returns_previous, .. } => (*returns_previous, &[][..]),
@@ -117,7 +119,7 @@ fn missing(key: &Bytes, request: &Request, cells: &mut Cells<'_>) -> Vec<KeyEven
         Request::Combine { keys, .. } => (false, keys.as_slice()),
         _ => return Vec::new(),
     };
-    let own = (reads_own && cells.value().is_none()).then_some(key);
-    let missing = own.into_iter().chain(others.iter().filter(|key| cells.other(key).value().is_none()));
+    let first = (reads_own && own.value().is_none()).then_some(key);
+    let missing = first.into_iter().chain(others.iter().filter(|key| own.other(key).value().is_none()));
     missing.map(|key| KeyEvent { key: key.clone(), class: EventClass::Missing, name: "keymiss" }).collect()
 }

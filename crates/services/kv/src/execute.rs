@@ -1,4 +1,4 @@
-//! Executes each request on its cell.
+//! Executes each request on its key.
 
 use std::borrow::Cow;
 
@@ -9,83 +9,95 @@ use slipring_service::{Cell, Cells, Context};
 use crate::bits::BitOperation;
 use crate::bitwise::Bitwise;
 use crate::decimal::{self, NoSum};
+use crate::key::Key;
+use crate::precondition;
 use crate::request::{Condition, ExpireIf, Expiry, Found, PAST, Precondition, Request, Response};
-use crate::{payload, precondition};
 
-pub(crate) fn execute(context: &Context, request: Request, cells: &mut Cells<'_>) -> Response {
-    if cells.has_collection() && needs_string(&request, cells) {
+/// Runs a request.
+pub fn execute<'c>(context: &Context, request: Request, own: &mut impl Key<'c>) -> Response {
+    if own.has_collection() && needs_string(&request, own) {
         return Response::OTHER_KIND;
     }
     match request {
-        Request::Get => Response::Value(found(cells)),
-        Request::GetAll => all(context, cells),
+        Request::Get => Response::Value(own.found()),
+        Request::GetAll => on_cell(own, |cell| all(context, cell)),
         Request::Set { value, expiry, condition, returns_previous, seen, .. } => {
-            let previous = if returns_previous { found(cells).map(|found| found.value) } else { None };
-            if !holds(&condition, cells) {
+            let previous = if returns_previous { own.found().map(|found| found.value) } else { None };
+            if !holds(&condition, own) {
                 return Response::Written { done: false, previous };
             }
             if value.len() > limits::VALUE_BYTES_MAX {
                 return Response::TooLarge;
             }
-            let expires_at = expires_at(context, expiry, cells);
+            let expires_at = expires_at(context, expiry, own);
             match seen {
-                None => cells.put(value, expires_at),
-                Some(seen) => match having_seen(context, &seen, cells) {
-                    Some(seen) => cells.put_having_seen(seen, value, expires_at),
-                    None => return Response::Conflict,
-                },
+                None => own.put(value, expires_at),
+                Some(seen) => {
+                    let Some(cell) = own.cells() else { return Response::Conflict };
+                    let Some(seen) = having_seen(context, &seen, cell) else { return Response::Conflict };
+                    cell.put_having_seen(seen, value, expires_at);
+                }
             }
             Response::Written { done: true, previous }
         }
-        Request::Delete { seen, .. } => delete(context, seen, cells),
+        Request::Delete { seen, .. } => delete(context, seen, own),
         Request::Take => {
-            let taken = found(cells);
+            let taken = own.found();
             match taken {
-                Some(_) => cells.remove(),
-                None => cells.bury(),
+                Some(_) => own.remove(),
+                None => own.bury(),
             }
             Response::Value(taken)
         }
-        Request::Add { delta, .. } => add(context, delta, cells),
-        Request::AddFloat { delta, .. } => add_decimal(context, &delta, cells),
-        Request::Append { tail, .. } => splice(context, cells, None, &tail),
-        Request::SetRange { offset, part, .. } => splice(context, cells, Some(offset), &part),
-        Request::Expire { at, only, .. } => expire(at, only, cells),
-        Request::GetAndExpire { expiry, .. } => get_and_expire(expiry, cells),
-        Request::Persist => match found(cells) {
+        Request::Add { delta, .. } => add(context, delta, own),
+        Request::AddFloat { delta, .. } => add_decimal(context, &delta, own),
+        Request::Append { tail, .. } => splice(context, own, None, &tail),
+        Request::SetRange { offset, part, .. } => splice(context, own, Some(offset), &part),
+        Request::Expire { at, only, .. } => expire(at, only, own),
+        Request::GetAndExpire { expiry, .. } => get_and_expire(expiry, own),
+        Request::Persist => match own.found() {
             Some(Found { expires_at: Some(_), .. }) => {
-                cells.expire(None);
+                own.expire(None);
                 Response::Written { done: true, previous: None }
             }
             _ => Response::Written { done: false, previous: None },
         },
         Request::Put { value, expiry, only, .. } => {
-            let expires_at = expires_at(context, expiry, cells);
-            precondition::put(context, cells, (value, expires_at), &only)
+            let expires_at = expires_at(context, expiry, own);
+            on_cell(own, |cell| precondition::put(context, cell, (value, expires_at), &only))
         }
-        Request::Remove { only, .. } => precondition::remove(context, cells, &only),
-        Request::Replace { value, expiry, only } => replace(context, (value, expiry), &only, cells),
-        Request::Age => age(context, cells),
-        Request::Bits { operations } => change_bits(context, &operations, cells),
+        Request::Remove { only, .. } => on_cell(own, |cell| precondition::remove(context, cell, &only)),
+        Request::Replace { value, expiry, only } => {
+            on_cell(own, |cell| replace(context, value, expiry, &only, cell))
+        }
+        Request::Age => age(context, own),
+        Request::Bits { operations } => change_bits(context, &operations, own),
         // A copy of one sibling would lose the others.
-        Request::CopyTo { .. } if context.keeps_siblings && cells.has_conflict() => Response::Conflict,
-        Request::CopyTo { key, condition, moves } => copy_to(&key, &condition, moves, cells),
-        Request::Combine { operation, keys } => combine(context, operation, &keys, cells),
-        Request::GetWith { keys } => get_with(&keys, cells),
-        Request::Restore { payload, expiry, replaces } => {
-            restore(context, (&payload, expiry), replaces, cells)
+        Request::CopyTo { .. }
+            if context.keeps_siblings && own.cells().is_some_and(|cell| cell.has_conflict()) =>
+        {
+            Response::Conflict
         }
+        Request::CopyTo { key: target, condition, moves } => copy_to(&target, &condition, moves, own),
+        Request::Combine { operation, keys } => combine(context, operation, &keys, own),
+        Request::GetWith { keys } => get_with(&keys, own),
+        Request::Restore { payload, expiry, replaces } => restore(context, &payload, expiry, replaces, own),
     }
+}
+
+/// Runs a request that needs a causal context. A key without one matches none.
+fn on_cell<'c>(own: &mut impl Key<'c>, run: impl FnOnce(&mut Cells<'c>) -> Response) -> Response {
+    own.cells().map_or(Response::Conflict, run)
 }
 
 /// Whether a request would take a collection for a string. The others replace or delete a key of any kind.
 #[cold]
-fn needs_string(request: &Request, cells: &mut Cells<'_>) -> bool {
+fn needs_string<'c>(request: &Request, own: &mut impl Key<'c>) -> bool {
     match request {
         Request::Set { condition, returns_previous, .. } => {
             *returns_previous || matches!(condition, Condition::IfEquals(_))
         }
-        Request::Combine { keys, .. } => keys.iter().any(|key| cells.other(key).has_collection()),
+        Request::Combine { keys, .. } => keys.iter().any(|key| own.other(key).has_collection()),
         Request::Put { .. }
         | Request::Delete { .. }
         | Request::Remove { .. }
@@ -95,14 +107,8 @@ fn needs_string(request: &Request, cells: &mut Cells<'_>) -> bool {
     }
 }
 
-#[inline]
-fn found(cells: &Cells<'_>) -> Option<Found> {
-    let value = cells.value()?;
-    Some(Found { value: Bytes::from(value.bytes.into_owned()), expires_at: value.expires_at })
-}
-
 fn all(context: &Context, cells: &Cells<'_>) -> Response {
-    let found = found(cells);
+    let found = Key::found(cells);
     let expires_at = found.as_ref().and_then(|found| found.expires_at);
     let mut values: Vec<Bytes> = Vec::new();
     if context.keeps_siblings && cells.has_conflict() {
@@ -114,19 +120,19 @@ fn all(context: &Context, cells: &Cells<'_>) -> Response {
     Response::All { values, context: Cell::encode_context(cells.context()).into(), expires_at }
 }
 
-fn holds(condition: &Condition, cells: &Cells<'_>) -> bool {
+fn holds<'c>(condition: &Condition, own: &impl Key<'c>) -> bool {
     match condition {
         Condition::Always => true,
-        Condition::IfAbsent => cells.value().is_none(),
-        Condition::IfPresent => cells.value().is_some(),
-        Condition::IfEquals(expected) => cells.value().is_some_and(|value| value.bytes[..] == expected[..]),
+        Condition::IfAbsent => own.value().is_none(),
+        Condition::IfPresent => own.value().is_some(),
+        Condition::IfEquals(expected) => own.value().is_some_and(|value| value.bytes[..] == expected[..]),
     }
 }
 
-fn expires_at(context: &Context, expiry: Expiry, cells: &Cells<'_>) -> Option<u64> {
+fn expires_at<'c>(context: &Context, expiry: Expiry, own: &impl Key<'c>) -> Option<u64> {
     match expiry {
         Expiry::Default => fresh_expiry(context),
-        Expiry::Keep => cells.value().and_then(|value| value.expires_at),
+        Expiry::Keep => own.value().and_then(|value| value.expires_at),
         Expiry::At(at) => Some(at),
     }
 }
@@ -149,32 +155,33 @@ pub(crate) fn having_seen(context: &Context, seen: &[u8], cells: &Cells<'_>) -> 
     (has_room || covers).then_some(seen)
 }
 
-fn delete(context: &Context, seen: Option<Bytes>, cells: &mut Cells<'_>) -> Response {
-    let done = cells.value().is_some();
+fn delete<'c>(context: &Context, seen: Option<Bytes>, own: &mut impl Key<'c>) -> Response {
+    let done = own.value().is_some();
     match seen {
         // An emptied key may have members that arrived a moment ago.
-        None if done || cells.is_emptied() => cells.remove(),
-        None => cells.bury(),
-        Some(seen) => match having_seen(context, &seen, cells) {
-            Some(seen) => cells.remove_having_seen(seen),
-            None => return Response::Conflict,
-        },
+        None if done || own.cells().is_some_and(|cell| cell.is_emptied()) => own.remove(),
+        None => own.bury(),
+        Some(seen) => {
+            let Some(cell) = own.cells() else { return Response::Conflict };
+            let Some(seen) = having_seen(context, &seen, cell) else { return Response::Conflict };
+            cell.remove_having_seen(seen);
+        }
     }
     Response::Written { done, previous: None }
 }
 
-fn add(context: &Context, delta: i64, cells: &mut Cells<'_>) -> Response {
-    let Ok(before) = cells.integer() else { return Response::NotANumber };
+fn add<'c>(context: &Context, delta: i64, own: &mut impl Key<'c>) -> Response {
+    let Ok(before) = own.integer() else { return Response::NotANumber };
     let Some(after) = before.unwrap_or(0).checked_add(delta) else { return Response::Overflow };
     match fresh_expiry(context) {
-        Some(expires_at) if before.is_none() => cells.put_sum(delta.to_string(), Some(expires_at)),
-        _ => cells.add(delta),
+        Some(expires_at) if before.is_none() => own.put_sum(delta.to_string().into(), Some(expires_at)),
+        _ => own.add(delta),
     }
     Response::Integer(after)
 }
 
-fn add_decimal(context: &Context, delta: &[u8], cells: &mut Cells<'_>) -> Response {
-    let before = found(cells);
+fn add_decimal<'c>(context: &Context, delta: &[u8], own: &mut impl Key<'c>) -> Response {
+    let before = own.found();
     let expires_at = before.as_ref().map_or_else(|| fresh_expiry(context), |found| found.expires_at);
     let before = before.map_or_else(|| Bytes::from_static(b"0"), |found| found.value);
     match decimal::sum(&before, delta) {
@@ -182,15 +189,15 @@ fn add_decimal(context: &Context, delta: &[u8], cells: &mut Cells<'_>) -> Respon
         Err(NoSum::Overflow) => Response::Overflow,
         Ok(sum) => {
             let value = Bytes::from(sum);
-            cells.put_sum(value.clone(), expires_at);
+            own.put_sum(value.clone(), expires_at);
             Response::Value(Some(Found { value, expires_at }))
         }
     }
 }
 
 /// Writes `part` at `offset`, or appends it.
-fn splice(context: &Context, cells: &mut Cells<'_>, offset: Option<u64>, part: &[u8]) -> Response {
-    let before = cells.value();
+fn splice<'c>(context: &Context, own: &mut impl Key<'c>, offset: Option<u64>, part: &[u8]) -> Response {
+    let before = own.value();
     let expires_at = before.as_ref().map_or_else(|| fresh_expiry(context), |value| value.expires_at);
     let is_new_and_empty = before.is_none() && offset.is_none();
     let mut value = before.map(|value| value.bytes.into_owned()).unwrap_or_default();
@@ -210,20 +217,20 @@ fn splice(context: &Context, cells: &mut Cells<'_>, offset: Option<u64>, part: &
         target.copy_from_slice(part);
     }
     let length = value.len() as i64;
-    cells.put(value, expires_at);
+    own.put(value.into(), expires_at);
     Response::Integer(length)
 }
 
-fn get_and_expire(expiry: Expiry, cells: &mut Cells<'_>) -> Response {
-    let found = found(cells);
+fn get_and_expire<'c>(expiry: Expiry, own: &mut impl Key<'c>) -> Response {
+    let found = own.found();
     let has_ttl = found.as_ref().is_some_and(|found| found.expires_at.is_some());
     if found.is_some() && expiry != Expiry::Keep {
         let at = if let Expiry::At(at) = expiry { Some(at) } else { None };
         match at {
-            Some(PAST) => cells.remove(),
+            Some(PAST) => own.remove(),
             // Only a quorum bucket may have a concurrent TTL, which this write must override.
-            None if cells.is_strong() && !has_ttl => {}
-            at => cells.expire(at),
+            None if own.is_strong() && !has_ttl => {}
+            at => own.expire(at),
         }
     }
     Response::Value(found)
@@ -231,7 +238,8 @@ fn get_and_expire(expiry: Expiry, cells: &mut Cells<'_>) -> Response {
 
 fn replace(
     context: &Context,
-    (value, expiry): (Option<Bytes>, Expiry),
+    value: Option<Bytes>,
+    expiry: Expiry,
     only: &Precondition,
     cells: &mut Cells<'_>,
 ) -> Response {
@@ -240,7 +248,7 @@ fn replace(
     }
     // The change must replace exactly the value that it returns.
     let context = &Context { keeps_siblings: false, ..*context };
-    let previous = found(cells).map(|found| found.value);
+    let previous = Key::found(cells).map(|found| found.value);
     let Some(value) = value else {
         return match precondition::remove(context, cells, only) {
             Response::Written { done: true, .. } => Response::Written { done: true, previous },
@@ -254,79 +262,77 @@ fn replace(
     }
 }
 
-fn age(context: &Context, cells: &Cells<'_>) -> Response {
-    if cells.value().is_none() {
+fn age<'c>(context: &Context, own: &impl Key<'c>) -> Response {
+    if own.value().is_none() {
         return Response::Value(None);
     }
-    let age_ms = context.now_ms.saturating_sub(cells.written_at_ms());
+    let age_ms = context.now_ms.saturating_sub(own.written_at_ms());
     Response::Integer(i64::try_from(age_ms).unwrap_or(i64::MAX))
 }
 
-fn copy_to(key: &[u8], condition: &Condition, moves: bool, cells: &mut Cells<'_>) -> Response {
-    let Some(Found { value, expires_at }) = found(cells) else { return Response::Value(None) };
-    let target = cells.other(key);
-    let done = holds(condition, target);
+fn copy_to<'c>(target: &Bytes, condition: &Condition, moves: bool, own: &mut impl Key<'c>) -> Response {
+    if own.value().is_none() {
+        return Response::Value(None);
+    }
+    let done = holds(condition, own.other(target));
     if done {
-        target.put(value, expires_at);
+        own.copy_to(target);
     }
     if done && moves {
-        cells.remove();
+        own.remove();
     }
     Response::Written { done, previous: None }
 }
 
 /// Whether a request may hold the values of all these keys at once. The same key may be among them many times.
-fn fit_together(keys: &[Bytes], cells: &mut Cells<'_>) -> bool {
-    let length = |key: &Bytes| cells.other(key).value().map_or(0, |value| value.bytes.len());
+fn fit_together<'c>(keys: &[Bytes], own: &mut impl Key<'c>) -> bool {
+    let length = |key: &Bytes| own.other(key).value().map_or(0, |value| value.bytes.len());
     keys.iter().map(length).fold(0, usize::saturating_add) <= limits::TRANSACTION_BYTES_MAX
 }
 
-fn combine(context: &Context, operation: Bitwise, keys: &[Bytes], cells: &mut Cells<'_>) -> Response {
-    if !fit_together(keys, cells) {
+fn combine<'c>(context: &Context, operation: Bitwise, keys: &[Bytes], own: &mut impl Key<'c>) -> Response {
+    if !fit_together(keys, own) {
         return Response::TooLarge;
     }
-    let value = |key: &Bytes| found(cells.other(key)).map(|found| found.value).unwrap_or_default();
+    let value = |key: &Bytes| own.other(key).found().map(|found| found.value).unwrap_or_default();
     let result = operation.combine(&keys.iter().map(value).collect::<Vec<_>>());
     let length = result.len() as i64;
     if result.is_empty() {
-        cells.remove();
+        own.remove();
     } else {
-        cells.put(result, fresh_expiry(context));
+        own.put(result.into(), fresh_expiry(context));
     }
     Response::Integer(length)
 }
 
-fn get_with(keys: &[Bytes], cells: &mut Cells<'_>) -> Response {
-    if !fit_together(keys, cells) {
+fn get_with<'c>(keys: &[Bytes], own: &mut impl Key<'c>) -> Response {
+    if !fit_together(keys, own) {
         return Response::TooLarge;
     }
-    let mut values = vec![found(cells)];
-    values.extend(keys.iter().map(|key| found(cells.other(key))));
+    let mut values = vec![own.found()];
+    values.extend(keys.iter().map(|key| own.other(key).found()));
     Response::Values(values)
 }
 
-fn restore(
+fn restore<'c>(
     context: &Context,
-    (payload, expiry): (&[u8], Expiry),
+    payload: &[u8],
+    expiry: Expiry,
     replaces: bool,
-    cells: &mut Cells<'_>,
+    own: &mut impl Key<'c>,
 ) -> Response {
-    if !replaces && cells.value().is_some() {
+    if !replaces && own.value().is_some() {
         return Response::Written { done: false, previous: None };
     }
-    match payload::decode(payload) {
-        Ok(value) => {
-            let expires_at = expires_at(context, expiry, cells);
-            cells.put(value, expires_at);
-            Response::Written { done: true, previous: None }
-        }
+    match own.restore(payload, expires_at(context, expiry, own)) {
+        Ok(()) => Response::Written { done: true, previous: None },
         Err(invalid) => Response::InvalidPayload(invalid),
     }
 }
 
 /// Runs operations on bits, after it has made the value long enough for all of them.
-fn change_bits(context: &Context, operations: &[BitOperation], cells: &mut Cells<'_>) -> Response {
-    let found = cells.value();
+fn change_bits<'c>(context: &Context, operations: &[BitOperation], own: &mut impl Key<'c>) -> Response {
+    let found = own.value();
     let (is_found, expires_at) = (found.is_some(), found.as_ref().and_then(|found| found.expires_at));
     let before = found.map(|found| found.bytes).unwrap_or_default();
     let needed = operations.iter().map(|operation| operation.bytes()).max().unwrap_or_default();
@@ -339,13 +345,13 @@ fn change_bits(context: &Context, operations: &[BitOperation], cells: &mut Cells
     }
     let numbers = operations.iter().map(|operation| operation.run(&mut value)).collect();
     if let Cow::Owned(value) = value {
-        cells.put(value, if is_found { expires_at } else { fresh_expiry(context) });
+        own.put(value.into(), if is_found { expires_at } else { fresh_expiry(context) });
     }
     Response::Numbers { numbers, is_found, expires_at }
 }
 
-fn expire(at: u64, only: ExpireIf, cells: &mut Cells<'_>) -> Response {
-    let Some(expires_at) = cells.value().map(|value| value.expires_at) else {
+fn expire<'c>(at: u64, only: ExpireIf, own: &mut impl Key<'c>) -> Response {
+    let Some(expires_at) = own.value().map(|value| value.expires_at) else {
         return Response::Written { done: false, previous: None };
     };
     let is_refused = (only.none && expires_at.is_some())
@@ -354,9 +360,9 @@ fn expire(at: u64, only: ExpireIf, cells: &mut Cells<'_>) -> Response {
         || (only.earlier && expires_at.is_some_and(|now| at >= now));
     if !is_refused {
         if at == PAST {
-            cells.remove();
+            own.remove();
         } else {
-            cells.expire(Some(at));
+            own.expire(Some(at));
         }
     }
     Response::Written { done: !is_refused, previous: None }

@@ -10,6 +10,7 @@ mod decimal;
 mod events;
 mod execute;
 mod forwarded;
+mod key;
 mod payload;
 mod precondition;
 mod redis;
@@ -22,7 +23,15 @@ pub use bits::{BitField, BitOperation, Overflow};
 pub use bitwise::Bitwise;
 #[doc(hidden)]
 pub use decimal::{NoSum, sum as decimal_sum};
+#[doc(hidden)]
+pub use events::events;
+#[doc(hidden)]
+pub use execute::execute;
+#[doc(hidden)]
+pub use key::{Key, Stored, Written};
 pub use payload::InvalidPayload;
+#[doc(hidden)]
+pub use redis::RECORD_BYTES;
 pub use redis::WRONG_TYPE;
 pub use request::{Condition, ExpireIf, Expiry, Found, Precondition, Request, Response, Tags};
 pub use service::{KV, Kv};

@@ -15,6 +15,8 @@ use std::sync::LazyLock;
 use slipring_service::redis_flags::Flags;
 use slipring_service::{RedisCall, RedisCommand, RedisReply, RedisRequest};
 
+pub use keys::RECORD_BYTES;
+
 use crate::Kv;
 use crate::request::{Found, Request, Response};
 

@@ -6,6 +6,7 @@ use slipring_model::Error;
 use slipring_service::{Access, Cells, Context, Footprint, KeyEvent, Lookup, RedisCommand, Service};
 
 use crate::bits::BitOperation;
+use crate::payload::InvalidPayload;
 use crate::request::{Condition, Expiry, PAST, Precondition, Request, Response};
 use crate::{events, execute, forwarded, redis};
 
@@ -105,7 +106,8 @@ impl Service for Kv {
     }
 
     fn events(&self, key: &Bytes, run: (&Request, &Response), cells: &mut Cells<'_>) -> Vec<KeyEvent> {
-        events::events(key, run, cells)
+        let (request, response) = run;
+        events::events(key, request, response, cells)
     }
 
     #[inline]
@@ -117,6 +119,8 @@ impl Service for Kv {
                 let found = || values.iter().flatten();
                 found().next().map(|_| found().filter_map(|found| found.expires_at).min())
             }
+            // This is `OTHER_KIND`: the key exists, and is a collection.
+            Response::InvalidPayload(InvalidPayload::Type) => Some(None),
             _ => return None,
         };
         Some(expires_at.map_or(Lookup::Missing, |expires_at| Lookup::Found { expires_at }))

@@ -15,12 +15,14 @@ use crate::reply::Reply;
 /// The most memory for the members that one command collects, and the overhead of each.
 pub(crate) const COLLECTED_BYTES_MAX: usize = 64 * 1024 * 1024;
 const MEMBER_BYTES: usize = 64;
+/// No option is as long.
+const KEYWORD_BYTES_MAX: usize = 32;
 
 static ABSENT: Bytes = Bytes::new();
 
 /// The client of a command.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct Client {
+#[derive(Clone, Copy, Default)]
+pub struct Client<'c> {
     /// Whether it speaks RESP3.
     pub is_resp3: bool,
     /// Present if the command may block. In a script or a transaction it may not.
@@ -29,7 +31,11 @@ pub struct Client {
     pub is_retry: bool,
     /// Whether its user may not read all keys.
     pub is_limited: bool,
+    /// Selects the keys that a listing shows. Absent if it shows all.
+    pub is_visible: Option<&'c KeyFilter<'c>>,
 }
+
+type KeyFilter<'f> = dyn Fn(&[u8]) -> bool + 'f;
 
 /// The effects of commands for their client.
 #[derive(Clone, Debug, Default)]
@@ -58,9 +64,28 @@ pub(crate) struct Call<'c> {
     /// The name, and then the arguments.
     pub(crate) words: &'c [Bytes],
     pub(crate) out: Reply<'c>,
-    pub(crate) client: Client,
+    pub(crate) client: &'c Client<'c>,
     pub(crate) blocked: Option<Blocked>,
     collected_bytes: Cell<usize>,
+}
+
+/// An option in lower case.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Keyword {
+    letters: [u8; KEYWORD_BYTES_MAX],
+    length: usize,
+}
+
+impl Keyword {
+    pub(crate) fn as_str(&self) -> &str {
+        str::from_utf8(self.letters.split_at(self.length).0).unwrap_or_default()
+    }
+}
+
+impl PartialEq<&str> for Keyword {
+    fn eq(&self, other: &&str) -> bool {
+        self.as_str() == *other
+    }
 }
 
 impl Effects {
@@ -74,14 +99,14 @@ impl<'c> Call<'c> {
     pub(crate) fn new(
         keys: &'c Keyspace<'c>,
         words: &'c [Bytes],
-        client: Client,
+        client: &'c Client<'c>,
         out: &'c mut Vec<u8>,
     ) -> Self {
         keys.begin_command();
         Self {
             keys,
             words,
-            out: Reply::new(out, client.is_resp3).counted_in(keys),
+            out: Reply::new(out, client.is_resp3, keys),
             client,
             blocked: None,
             collected_bytes: Cell::new(0),
@@ -98,7 +123,7 @@ impl<'c> Call<'c> {
 
     /// The name in lower case.
     pub(crate) fn name(&self) -> String {
-        self.option(0)
+        self.option(0).as_str().to_owned()
     }
 
     /// A word by its index. Empty if it is absent.
@@ -119,9 +144,17 @@ impl<'c> Call<'c> {
         self.word(at).eq_ignore_ascii_case(option.as_bytes())
     }
 
-    /// A word in lower case, for comparisons with options. No option is long.
-    pub(crate) fn option(&self, at: usize) -> String {
-        String::from_utf8_lossy(self.word(at).get(..32).unwrap_or(self.word(at))).to_ascii_lowercase()
+    /// A word in lower case, for comparisons with options. Empty unless it begins with a letter.
+    pub(crate) fn option(&self, at: usize) -> Keyword {
+        let word = self.word(at);
+        let mut keyword = Keyword { letters: [0; KEYWORD_BYTES_MAX], length: 0 };
+        if word.first().is_some_and(u8::is_ascii_alphabetic) {
+            for (letter, byte) in keyword.letters.iter_mut().zip(word.iter()) {
+                *letter = byte.to_ascii_lowercase();
+            }
+            keyword.length = word.len().min(KEYWORD_BYTES_MAX);
+        }
+        keyword
     }
 
     pub(crate) fn integer(&self, at: usize) -> Done<i64> {

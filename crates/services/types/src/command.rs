@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use slipring_service::integer;
 use slipring_service::redis_flags::Flags;
+use smallvec::SmallVec;
 
 use crate::call::Call;
 use crate::fault::Done;
@@ -105,9 +106,9 @@ impl Command {
 
     /// The indices of its keys, each with its use.
     #[must_use]
-    pub fn key_indices(&self, words: &[Bytes]) -> Vec<(usize, Flags)> {
+    pub fn key_indices(&self, words: &[Bytes]) -> SmallVec<[(usize, Flags); 1]> {
         if self.keys.is_empty() {
-            return vec![(1 + usize::from(self.name.contains('|')), self.flags)];
+            return SmallVec::from_buf([(1 + usize::from(self.name.contains('|')), self.flags)]);
         }
         let of_spec =
             |(find, flags): &KeySpec| find.indices(words).into_iter().zip(std::iter::repeat(*flags));

@@ -9,6 +9,7 @@ mod hyperloglog;
 mod keys;
 mod list_pops;
 mod lists;
+mod open_key;
 mod ranges;
 mod sampling;
 mod scan;
@@ -28,17 +29,17 @@ mod strings;
 
 use bytes::Bytes;
 use slipring_model::{Error, EventClass};
-use slipring_service::keyspace::Keyspace;
+use slipring_service::keyspace::{KeyUse, Keyspace};
 use slipring_service::redis_flags::READONLY;
 
 use crate::call::{Call, Client, Effects};
 use crate::command::{Command, Group};
 use crate::fault::{Done, Fault};
+use crate::indexing;
+use strings::KvCommand;
 
-/// All commands with their groups. Those of the group `Generic` also exist for strings alone, in the key-value service.
+/// The commands for collections, with their groups.
 pub static COMMANDS: &[(Group, &[Command])] = &[
-    (Group::Generic, keys::COMMANDS),
-    (Group::Generic, dump::COMMANDS),
     (Group::Generic, sort::COMMANDS),
     (Group::Hash, hashes::COMMANDS),
     (Group::Hash, field_expiry::COMMANDS),
@@ -60,66 +61,75 @@ pub static COMMANDS: &[(Group, &[Command])] = &[
     (Group::HyperLogLog, hyperloglog::COMMANDS),
 ];
 
-/// Runs a command with a valid number of words, and appends its reply to `out`.
-///
-/// # Errors
-/// A limit, or a failure of the keyspace. The caller must drop all changes.
-pub fn run(
-    command: &Command,
-    keys: &Keyspace<'_>,
-    (words, client): (&[Bytes], Client),
-    effects: &mut Effects,
-    out: &mut Vec<u8>,
-) -> Result<(), Error> {
-    if command.flags & READONLY != 0 && !client.is_retry {
-        let named = command.key_indices(words);
-        named
-            .iter()
-            .filter_map(|(at, _)| words.get(*at))
-            .try_for_each(|key| count_read(keys, key, effects))?;
+/// Runs one command on a keyspace, for a client, a transaction, a script or the library.
+#[derive(Clone, Copy)]
+pub struct Handler(Body);
+
+#[derive(Clone, Copy)]
+enum Body {
+    Collection(&'static Command),
+    Kv(KvCommand),
+    /// A command on all keys of the shard.
+    Shard(fn(&mut Call<'_>) -> Done),
+}
+
+impl Handler {
+    /// The handler for a name such as `hset` or `object|encoding`. The search is slow, so keep the result.
+    #[must_use]
+    pub fn named(name: &str) -> Option<Self> {
+        let mut commands = COMMANDS.iter().flat_map(|(_, commands)| *commands);
+        Some(Self(match name {
+            "dbsize" | "keys" | "randomkey" | "scan" => Body::Shard(scan::keys),
+            "flushdb" => Body::Shard(scan::flush),
+            _ => match commands.find(|command| command.name == name) {
+                Some(command) => Body::Collection(command),
+                None => Body::Kv(KvCommand::named(name)?),
+            },
+        }))
     }
-    let mut call = Call::new(keys, words, client, out);
-    let done = (command.run)(&mut call);
-    effects.blocked = call.blocked.take();
-    reply(done, &mut call)
-}
 
-/// As [`run`], for a command of the key-value service. `name` is its name in that service.
-///
-/// # Errors
-/// As [`run`].
-pub fn run_on_strings(
-    name: &str,
-    keys: &Keyspace<'_>,
-    (words, client): (&[Bytes], Client),
-    effects: &mut Effects,
-    out: &mut Vec<u8>,
-) -> Result<(), Error> {
-    let mut call = Call::new(keys, words, client, out);
-    reply(strings::run(name, &mut call, effects), &mut call)
-}
-
-/// As [`run`], for `KEYS`, `SCAN`, `RANDOMKEY` and `DBSIZE` on the keys of one shard that `is_visible` accepts.
-///
-/// # Errors
-/// As [`run`].
-pub fn list_keys(
-    keys: &Keyspace<'_>,
-    (words, client): (&[Bytes], Client),
-    is_visible: &dyn Fn(&[u8]) -> bool,
-    out: &mut Vec<u8>,
-) -> Result<(), Error> {
-    let mut call = Call::new(keys, words, client, out);
-    reply(scan::keys(&mut call, is_visible), &mut call)
-}
-
-fn reply(done: Done, call: &mut Call<'_>) -> Result<(), Error> {
-    match done {
-        Ok(()) => {}
-        Err(Fault::Refused(text)) => call.out.error(&text),
-        Err(Fault::Failed(error)) => return Err(error),
+    /// Runs the command with a valid number of words, and appends its reply to `out`.
+    ///
+    /// # Errors
+    /// A limit, or a failure of the keyspace. The caller must drop all changes.
+    pub fn run(
+        &self,
+        keys: &Keyspace<'_>,
+        words: &[Bytes],
+        client: &Client<'_>,
+        effects: &mut Effects,
+        out: &mut Vec<u8>,
+    ) -> Result<(), Error> {
+        let mut call = Call::new(keys, words, client, out);
+        let done = match &self.0 {
+            Body::Collection(command) => {
+                if command.flags & READONLY != 0 && !client.is_retry {
+                    for key in command.key_indices(words).iter().filter_map(|(at, _)| words.get(*at)) {
+                        count_read(keys, key, effects)?;
+                    }
+                }
+                (command.run)(&mut call)
+            }
+            Body::Kv(command) => command.run(&mut call, effects),
+            Body::Shard(run) => run(&mut call),
+        };
+        effects.blocked = call.blocked;
+        match done {
+            Ok(()) => {}
+            Err(Fault::Refused(text)) => call.out.error(&text),
+            Err(Fault::Failed(error)) => return Err(error),
+        }
+        Ok(())
     }
-    Ok(())
+
+    /// Appends the keys of the command, and the members that it needs of each in a quorum bucket.
+    pub fn add_key_uses(&self, words: &[Bytes], uses: &mut Vec<KeyUse>) {
+        match &self.0 {
+            Body::Collection(command) => indexing::add_key_uses(command, words, uses),
+            Body::Kv(command) => command.add_key_uses(words, uses),
+            Body::Shard(_) => {}
+        }
+    }
 }
 
 fn count_read(keys: &Keyspace<'_>, key: &Bytes, effects: &mut Effects) -> Result<(), Error> {

@@ -1,8 +1,86 @@
 //! Numbers and strings in stored collections: LEB128, and bytes after their length.
 
+use std::ops::Range;
+
 use slipring_model::Error;
 use slipring_service::keyspace::damaged;
+use smallvec::SmallVec;
 
+const SCRATCH_BYTES: usize = 64;
+/// The longest encoding of a number.
+pub(crate) const NUMBER_BYTES_MAX: usize = 10;
+
+/// A key or a value on its way into a tree. A short one needs no allocation.
+pub(crate) type Scratch = SmallVec<[u8; SCRATCH_BYTES]>;
+
+#[inline]
+pub(crate) fn joined(head: &[u8], tail: &[u8]) -> Scratch {
+    let length = head.len() + tail.len();
+    if length > SCRATCH_BYTES {
+        return Scratch::from_vec([head, tail].concat());
+    }
+    let mut buffer = [0; SCRATCH_BYTES];
+    let mut gap = Gap(&mut buffer);
+    gap.raw(head);
+    gap.raw(tail);
+    Scratch::from_buf_and_len(buffer, length)
+}
+
+/// Room of a known size, which is filled from the front.
+pub(crate) struct Gap<'g>(pub(crate) &'g mut [u8]);
+
+impl<'g> Gap<'g> {
+    /// Replaces a range of a buffer by a gap, and moves the bytes behind it.
+    #[inline]
+    pub(crate) fn open(buffer: &'g mut Vec<u8>, replaced: Range<usize>, length: usize) -> Self {
+        let old_length = buffer.len();
+        let end = replaced.start + length;
+        if end != replaced.end {
+            let new_length = end + (old_length - replaced.end);
+            if new_length > old_length {
+                buffer.resize(new_length, 0);
+            }
+            buffer.copy_within(replaced.end..old_length, end);
+            buffer.truncate(new_length);
+        }
+        Self(buffer.get_mut(replaced.start..end).expect("the buffer has grown"))
+    }
+
+    #[inline(always)]
+    pub(crate) fn raw(&mut self, bytes: &[u8]) {
+        let (filled, rest) = std::mem::take(&mut self.0).split_at_mut(bytes.len());
+        filled.copy_from_slice(bytes);
+        self.0 = rest;
+    }
+
+    #[inline(always)]
+    pub(crate) fn number(&mut self, mut number: u64) {
+        while number >= 0x80 {
+            self.byte(number as u8 | 0x80);
+            number >>= 7;
+        }
+        self.byte(number as u8);
+    }
+
+    #[inline(always)]
+    pub(crate) fn bytes(&mut self, bytes: &[u8]) {
+        self.number(bytes.len() as u64);
+        self.raw(bytes);
+    }
+
+    #[inline(always)]
+    fn byte(&mut self, byte: u8) {
+        *self.0.split_off_first_mut().expect("the gap was measured") = byte;
+    }
+}
+
+/// The length of a number's encoding.
+#[inline(always)]
+pub(crate) fn number_bytes(number: u64) -> usize {
+    if number < 0x80 { 1 } else { number.ilog2() as usize / 7 + 1 }
+}
+
+#[inline(always)]
 pub(crate) fn put_number(out: &mut Vec<u8>, mut number: u64) {
     while number >= 0x80 {
         out.push(number as u8 | 0x80);
@@ -35,23 +113,35 @@ pub(crate) fn fields<const N: usize>(mut input: &[u8]) -> Result<([u64; N], &[u8
     Ok((numbers, input))
 }
 
-#[inline]
+#[inline(always)]
 pub(crate) fn take_number(input: &mut &[u8]) -> Option<u64> {
+    let (number, rest) = match **input {
+        [low @ ..0x80, ref rest @ ..] => (u64::from(low), rest),
+        [low, high @ ..0x80, ref rest @ ..] => (u64::from(low & 0x7f) | u64::from(high) << 7, rest),
+        _ => split_long_number(input)?,
+    };
+    *input = rest;
+    Some(number)
+}
+
+fn split_long_number(mut input: &[u8]) -> Option<(u64, &[u8])> {
     let mut number = 0;
     for shift in (0..64).step_by(7) {
         let byte = *input.split_off_first()?;
         number |= u64::from(byte & 0x7f) << shift;
         if byte < 0x80 {
-            return Some(number);
+            return Some((number, input));
         }
     }
     None
 }
 
-#[inline]
+#[inline(always)]
 pub(crate) fn take_bytes<'b>(input: &mut &'b [u8]) -> Option<&'b [u8]> {
     let length = usize::try_from(take_number(input)?).ok()?;
-    input.split_off(..length)
+    let (bytes, rest) = input.split_at_checked(length)?;
+    *input = rest;
+    Some(bytes)
 }
 
 /// Splits a sort key into its first eight bytes, as a big-endian number, and the rest.
@@ -59,6 +149,6 @@ pub(crate) fn split_number(key: &[u8]) -> (u64, &[u8]) {
     key.split_first_chunk().map_or((0, key), |(number, rest)| (u64::from_be_bytes(*number), rest))
 }
 
-pub(crate) fn join_number(number: u64, rest: &[u8]) -> Vec<u8> {
-    [&number.to_be_bytes(), rest].concat()
+pub(crate) fn join_number(number: u64, rest: &[u8]) -> Scratch {
+    joined(&number.to_be_bytes(), rest)
 }

@@ -11,9 +11,9 @@ use std::ops::Range;
 use bytes::Bytes;
 use slipring_model::Error;
 use slipring_service::Kind;
-use slipring_service::keyspace::{Intent, Keyspace};
+use slipring_service::keyspace::{Header, Intent, Keyspace};
 
-use crate::encoding::{fields, join_number, record, split_number};
+use crate::encoding::{fields, join_number, joined, record, split_number};
 use crate::fault::{Done, Fault};
 use crate::pages::Pages;
 use crate::table::Table;
@@ -42,7 +42,7 @@ impl<'k> Hash<'k> {
         let [is_large, own_expiry] = if header.is_empty() { [0, 0] } else { fields(&header)?.0 };
         let expires_at = if pages.exists && !keys.merges { time(own_expiry) } else { pages.expires_at };
         let mut hash = Self { pages, table: Table { tree, is_large: is_large == 1 }, ends, expires_at };
-        if keys.merges {
+        if keys.merges || !hash.has_expiring_fields() {
             return Ok(hash);
         }
         let expired = hash.ends.entries(&hash.pages, 0..hash.expired()?.min(PURGE_FIELDS_MAX))?;
@@ -55,9 +55,11 @@ impl<'k> Hash<'k> {
 
     pub(crate) fn save(&mut self, event: &'static str) -> Result<(), Error> {
         let is_mortal = !self.pages.keys.merges && self.ends.len() > 0 && self.ends.len() == self.table.len();
-        let last = if is_mortal { self.ends.at(&self.pages, self.ends.len() - 1)? } else { None };
-        self.pages.expires_at =
-            last.map(|(end, _)| split_number(&end).0).into_iter().chain(self.expires_at).min();
+        self.pages.expires_at = self.expires_at;
+        if is_mortal && let Some((last, _)) = self.ends.at(&self.pages, self.ends.len() - 1)? {
+            let (last_ms, _) = split_number(&last);
+            self.pages.expires_at = Some(self.expires_at.map_or(last_ms, |own_ms| own_ms.min(last_ms)));
+        }
         let numbers = [self.table.is_large.into(), self.expires_at.unwrap_or(0)];
         let header = (self.len()? > 0).then(|| Tree::header(&[&self.table.tree, &self.ends], &numbers));
         self.pages.save(header, event)
@@ -80,7 +82,11 @@ impl<'k> Hash<'k> {
 
     /// Writes a field. Returns whether it is new.
     pub(crate) fn put(&mut self, name: &[u8], value: &[u8], expires_at: Option<u64>) -> Result<bool, Error> {
-        let before = self.table.put(&mut self.pages, name, &record(&[expires_at.unwrap_or(0)], value))?;
+        let stored = match expires_at {
+            None => joined(&[0], value),
+            Some(at) => record(&[at], value).into(),
+        };
+        let before = self.table.put(&mut self.pages, name, &stored)?;
         let was_there = self.forget(name, before)?;
         self.pages.note_member(name, Some(value), expires_at);
         if let Some(at) = expires_at {
@@ -130,6 +136,9 @@ impl<'k> Hash<'k> {
 
     /// The number of fields that have expired and are still stored.
     fn expired(&self) -> Result<usize, Error> {
+        if !self.has_expiring_fields() {
+            return Ok(0);
+        }
         self.ends.rank(&self.pages, &(self.pages.keys.context.now_ms + 1).to_be_bytes())
     }
 
@@ -158,6 +167,20 @@ pub fn expire_fields(keys: &Keyspace<'_>, key: &Bytes) -> Result<bool, Error> {
         Err(Fault::Refused(_)) => Ok(true),
         Err(Fault::Failed(error)) => Err(error),
     }
+}
+
+/// Sets the expiry of a key of any kind, if it exists. A hash also stores it beside those of its fields.
+pub(crate) fn set_expiry(keys: &Keyspace<'_>, key: &Bytes, expires_at: Option<u64>) -> Done {
+    match keys.get(key)? {
+        Some(header) if header.kind == Kind::Hash && !keys.merges => {
+            let mut hash = Hash::open(keys, key)?;
+            hash.expires_at = expires_at;
+            hash.save("")?;
+        }
+        Some(header) => keys.put_with(key, Header { expires_at, ..header }, Intent::ttl())?,
+        None => {}
+    }
+    Ok(())
 }
 
 fn time(stored: u64) -> Option<u64> {

@@ -48,7 +48,7 @@ fn change(keys: &Keyspace<'_>, kind: Kind, cells: &[Member]) -> Done {
             let mut set = SortedSet::open(keys, key)?;
             all.try_for_each(|one| match one? {
                 (member, _, Member { is_removed: true, .. }) => set.remove(member).map(drop),
-                (member, score, _) => set.put(member, score_in(score), set.score(member)?),
+                (member, score, _) => set.put(member, score_in(score), set.find(member)?),
             })?;
             set.save("")?;
         }
@@ -71,9 +71,8 @@ pub(crate) fn copy(keys: &Keyspace<'_>, kind: Kind, from: &Bytes, to: &Bytes) ->
     }?)
 }
 
-/// The keys of a command with a valid number of words, and the members that it needs of each.
-#[must_use]
-pub fn key_uses(command: &Command, words: &[Bytes]) -> Vec<KeyUse> {
+/// Appends the keys of a command with a valid number of words, and the members that it needs of each.
+pub(crate) fn add_key_uses(command: &Command, words: &[Bytes], uses: &mut Vec<KeyUse>) {
     let rest = words.get(2..).unwrap_or_default();
     let each = |kind, step| rest.iter().step_by(step).map(|member| subkey(kind, member)).collect::<Vec<_>>();
     let each_last = |kind, step| rest.iter().rev().step_by(step).map(|member| subkey(kind, member)).collect();
@@ -97,11 +96,13 @@ pub fn key_uses(command: &Command, words: &[Bytes]) -> Vec<KeyUse> {
         ("zadd" | "zincrby", _) => Members::Named(each_last(Kind::SortedSet, 2)),
         ("geoadd", _) => Members::Named(each_last(Kind::SortedSet, 3)),
         ("zrem", _) => Members::Removed(each(Kind::SortedSet, 1)),
-        ("type" | "pfadd" | "pfcount" | "pfmerge", _) => Members::Named(Vec::new()),
-        ("restore", _) | ("copy" | "rename" | "renamenx", 2) => Members::Replaced,
+        ("pfadd" | "pfcount" | "pfmerge", _) => Members::Named(Vec::new()),
         _ if flags & OW != 0 => Members::Replaced,
         _ => Members::All,
     };
-    let key_use = |(at, flags)| Some(KeyUse { key: words.get(at).cloned()?, members: members(at, flags) });
-    command.key_indices(words).into_iter().filter_map(key_use).collect()
+    for &(at, flags) in &command.key_indices(words) {
+        if let Some(key) = words.get(at) {
+            uses.push(KeyUse { key: key.clone(), members: members(at, flags) });
+        }
+    }
 }

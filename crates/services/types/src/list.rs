@@ -6,8 +6,10 @@ use bytes::Bytes;
 use slipring_model::Error;
 use slipring_service::Kind;
 use slipring_service::keyspace::Keyspace;
+use smallvec::SmallVec;
 
 use crate::fault::Done;
+use crate::node::Entry;
 use crate::pages::Pages;
 use crate::tree::Tree;
 
@@ -54,7 +56,7 @@ impl<'k> List<'k> {
         ranks: Range<usize>,
         new: impl IntoIterator<Item = &'e Bytes>,
     ) -> Result<(), Error> {
-        let new: Vec<(&[u8], &[u8])> = new.into_iter().map(|element| (&[][..], &element[..])).collect();
+        let new: SmallVec<[Entry<'_>; 2]> = new.into_iter().map(|element| (&[][..], &element[..])).collect();
         self.tree.splice(&mut self.pages, ranks, &new)
     }
 }

@@ -24,7 +24,10 @@ pub fn needs_order() -> Error {
 
 pub(crate) fn subkey(kind: Kind, member: &[u8]) -> Bytes {
     if member.len() <= SHORT_BYTES_MAX {
-        return [&[kind as u8, SHORT], member].concat().into();
+        let mut subkey = Vec::with_capacity(2 + member.len());
+        subkey.extend_from_slice(&[kind as u8, SHORT]);
+        subkey.extend_from_slice(member);
+        return subkey.into();
     }
     // Files with the same SHA-1 digest are public, and someone may store both.
     let second = xxhash_rust::xxh3::xxh3_64(member).to_be_bytes();

@@ -31,7 +31,7 @@ impl<'k> OrderedMap<'k> {
 
     /// The value of a key.
     pub fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Error> {
-        Ok(self.tree.find(&self.pages, key)?.1)
+        Ok(self.tree.seek(&self.pages, key)?.value)
     }
 
     /// Writes a value. Returns the value before.

@@ -4,18 +4,23 @@
 
 use std::collections::BTreeMap;
 
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 use slipring_kv::WRONG_TYPE;
 use slipring_model::{Error, EventClass};
 use slipring_service::Kind;
 use slipring_service::keyspace::{Header, Intent, Keyspace, MemberChange, damaged};
 
-use crate::encoding::{fields, record};
+use crate::encoding::{Gap, fields, number_bytes};
 use crate::fault::Done;
 use crate::members;
+use crate::node::Node;
 
 /// The version of the format of collections. It is the first number of a header.
 const FORMAT: u64 = 1;
+/// The room that a changed node has for further entries.
+pub(crate) const SPARE_BYTES: usize = 48;
+/// Most commands change at most so many pages.
+const FEW_PAGES: usize = 8;
 
 pub(crate) struct Pages<'k> {
     pub(crate) keys: &'k Keyspace<'k>,
@@ -25,7 +30,10 @@ pub(crate) struct Pages<'k> {
     pub(crate) expires_at: Option<u64>,
     /// The number of the next page.
     next: u64,
-    changed: BTreeMap<u64, Option<Bytes>>,
+    /// The command's own copies of the first pages that it has changed. A freed page is empty.
+    changed: Vec<(u64, Vec<u8>)>,
+    /// Those beyond `FEW_PAGES`.
+    more_changed: BTreeMap<u64, Vec<u8>>,
     /// The changes of members by their subkeys, if keys merge.
     pub(crate) members: Vec<(Bytes, MemberChange)>,
 }
@@ -33,27 +41,36 @@ pub(crate) struct Pages<'k> {
 impl<'k> Pages<'k> {
     /// Opens a key, which may be absent. Also returns the rest of its header, which is empty then.
     pub(crate) fn open(keys: &'k Keyspace<'k>, key: &Bytes, kind: Kind) -> Done<(Self, Bytes)> {
-        let new = Self {
+        let mut rest = Bytes::new();
+        let mut exists = false;
+        let mut expires_at = default_expiry(keys);
+        let mut next = 1;
+        if let Some(header) = keys.get(key)? {
+            if header.kind != kind {
+                return Err(WRONG_TYPE.into());
+            }
+            rest = header.value;
+            exists = true;
+            expires_at = header.expires_at;
+            // A quorum bucket shows only the members that the command names, and there may be none.
+            if !keys.merges || !rest.is_empty() {
+                let ([FORMAT, stored_next], trees) = fields(&rest)? else { return Err(damaged().into()) };
+                next = stored_next;
+                rest.advance(rest.len() - trees.len());
+            }
+        }
+        let pages = Self {
             keys,
             key: key.clone(),
             kind,
-            exists: false,
-            expires_at: default_expiry(keys),
-            next: 1,
-            changed: BTreeMap::new(),
+            exists,
+            expires_at,
+            next,
+            changed: Vec::new(),
+            more_changed: BTreeMap::new(),
             members: Vec::new(),
         };
-        let Some(header) = keys.get(key)? else { return Ok((new, Bytes::new())) };
-        if header.kind != kind {
-            return Err(WRONG_TYPE.into());
-        }
-        let existing = Self { exists: true, expires_at: header.expires_at, ..new };
-        // A quorum bucket shows only the members that the command names, and there may be none.
-        if keys.merges && header.value.is_empty() {
-            return Ok((existing, Bytes::new()));
-        }
-        let ([FORMAT, next], rest) = fields(&header.value)? else { return Err(damaged().into()) };
-        Ok((Self { next, ..existing }, header.value.slice_ref(rest)))
+        Ok((pages, rest))
     }
 
     /// Notes that a member is written, even with the same value, or removed.
@@ -70,31 +87,54 @@ impl<'k> Pages<'k> {
         }
     }
 
-    pub(crate) fn get(&self, number: u64) -> Result<Bytes, Error> {
-        match self.changed.get(&number) {
-            Some(page) => self.keys.step().and_then(|()| page.clone().ok_or_else(damaged)),
-            None => self.keys.page(&self.key, number),
+    pub(crate) fn get(&self, number: u64) -> Result<Node<'_>, Error> {
+        let own = self.changed.iter().find(|(changed, _)| *changed == number).map(|(_, page)| page);
+        match own.or_else(|| self.more_changed.get(&number)) {
+            Some(page) if page.is_empty() => Err(damaged()),
+            Some(page) => self.keys.step().map(|()| Node::Borrowed(page)),
+            None => self.keys.page(&self.key, number).map(Node::Stored),
         }
     }
 
-    /// Writes a page under its number, or under a new one. Returns the number.
-    pub(crate) fn put(&mut self, number: Option<u64>, page: Bytes) -> u64 {
-        let number = number.unwrap_or(self.next);
-        self.next = self.next.max(number + 1);
-        self.changed.insert(number, Some(page));
-        number
+    /// Returns the number for a new page.
+    pub(crate) fn allocate(&mut self) -> u64 {
+        self.next += 1;
+        self.next - 1
+    }
+
+    /// Takes the command's own copy of a page. The page counts as freed until it is put back.
+    pub(crate) fn take(&mut self, number: u64) -> Vec<u8> {
+        self.exchange(number, Vec::new()).expect("the cursor has seen this copy")
+    }
+
+    pub(crate) fn put(&mut self, number: u64, page: Vec<u8>) {
+        self.exchange(number, page);
     }
 
     pub(crate) fn free(&mut self, number: u64) {
-        self.changed.insert(number, None);
+        self.exchange(number, Vec::new());
+    }
+
+    fn exchange(&mut self, number: u64, page: Vec<u8>) -> Option<Vec<u8>> {
+        if let Some((_, own)) = self.changed.iter_mut().find(|(changed, _)| *changed == number) {
+            return Some(std::mem::replace(own, page));
+        }
+        if self.changed.len() == FEW_PAGES {
+            return self.more_changed.insert(number, page);
+        }
+        self.changed.push((number, page));
+        None
     }
 
     /// Stores the changes with the rest of the header, and notes the event of the command. `None` deletes the key.
     pub(crate) fn save(&mut self, rest: Option<Vec<u8>>, event: &'static str) -> Result<(), Error> {
-        let (keys, key, changed) = (self.keys, &self.key, std::mem::take(&mut self.changed));
-        let members = std::mem::take(&mut self.members);
+        let keys = self.keys;
+        let key = &self.key;
         let existed = std::mem::replace(&mut self.exists, rest.is_some());
-        let Some(rest) = rest else {
+        let Some(mut header) = rest else {
+            self.changed.clear();
+            self.more_changed.clear();
+            self.members.clear();
             if keys.remove_empty(key)? {
                 self.note(event);
                 keys.note(key, EventClass::Generic, "del");
@@ -105,9 +145,22 @@ impl<'k> Pages<'k> {
         if keys.merges && matches!(self.kind, Kind::List | Kind::Stream) {
             return Err(members::needs_order());
         }
-        changed.into_iter().try_for_each(|(number, page)| keys.put_page(key, number, page))?;
-        members.into_iter().try_for_each(|(subkey, change)| keys.put_member(key, subkey, change))?;
-        let value = record(&[FORMAT, self.next], &rest).into();
+        while let Some((number, mut page)) = self.changed.pop().or_else(|| self.more_changed.pop_first()) {
+            // The memory budget counts only the length.
+            if page.capacity() > page.len() + 4 * SPARE_BYTES {
+                page.shrink_to_fit();
+            }
+            keys.put_page(key, number, (!page.is_empty()).then(|| page.into()))?;
+        }
+        if keys.merges {
+            for (subkey, change) in self.members.drain(..) {
+                keys.put_member(key, subkey, change)?;
+            }
+        }
+        let mut front = Gap::open(&mut header, 0..0, number_bytes(FORMAT) + number_bytes(self.next));
+        front.number(FORMAT);
+        front.number(self.next);
+        let value = header.into();
         keys.put(key, Header { kind: self.kind, value, expires_at: self.expires_at, written_at_ms: 0 })?;
         if !existed {
             keys.note(key, EventClass::New, "new");
@@ -125,7 +178,7 @@ impl<'k> Pages<'k> {
             Kind::Hash => EventClass::Hash,
             _ => EventClass::Stream,
         };
-        if !event.is_empty() {
+        if self.keys.wants_events && !event.is_empty() {
             self.keys.note(&self.key, class, event);
         }
     }

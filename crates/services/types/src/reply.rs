@@ -1,98 +1,72 @@
-//! Writes the reply to a command, in RESP2 or RESP3.
+//! The reply to one command: the sink, with the limits of a transaction.
 
-use std::io::Write as _;
+use std::ops::{Deref, DerefMut};
 
 use slipring_formats::double;
 use slipring_model::{Error, ErrorKind, limits};
+use slipring_resp::Sink;
 use slipring_service::RedisReply;
 use slipring_service::keyspace::Keyspace;
 
-/// The bytes around a string.
-const FRAMING_BYTES: usize = 16;
-
-/// The reply to one command.
-pub struct Reply<'r> {
-    out: &'r mut Vec<u8>,
+pub(crate) struct Reply<'r> {
+    sink: Sink<'r>,
     start: usize,
     /// Counts the memory of the reply.
-    keys: Option<&'r Keyspace<'r>>,
-    pub(crate) is_resp3: bool,
+    keys: &'r Keyspace<'r>,
+}
+
+impl<'r> Deref for Reply<'r> {
+    type Target = Sink<'r>;
+
+    fn deref(&self) -> &Sink<'r> {
+        &self.sink
+    }
+}
+
+impl DerefMut for Reply<'_> {
+    fn deref_mut(&mut self) -> &mut Self::Target {
+        &mut self.sink
+    }
 }
 
 impl<'r> Reply<'r> {
     /// A reply at the end of `out`.
-    pub fn new(out: &'r mut Vec<u8>, is_resp3: bool) -> Self {
-        Self { start: out.len(), out, keys: None, is_resp3 }
-    }
-
-    /// The same reply, which counts in the memory of a transaction.
-    pub(crate) fn counted_in(self, keys: &'r Keyspace<'r>) -> Self {
-        Self { keys: Some(keys), ..self }
+    pub(crate) fn new(out: &'r mut Vec<u8>, is_resp3: bool, keys: &'r Keyspace<'r>) -> Self {
+        Self { start: out.len(), sink: Sink { out, is_resp3 }, keys }
     }
 
     /// Replaces the reply by an error.
-    pub fn error(&mut self, text: &str) {
-        self.out.truncate(self.start);
-        self.out.push(b'-');
-        self.out.extend(text.bytes().map(|byte| if matches!(byte, b'\r' | b'\n') { b' ' } else { byte }));
-        self.out.extend_from_slice(b"\r\n");
+    pub(crate) fn error(&mut self, text: &str) {
+        self.sink.out.truncate(self.start);
+        self.sink.error(text.as_bytes());
     }
 
     /// Writes a string.
     ///
     /// # Errors
     /// The reply is too large, or the node has no memory for it.
-    pub fn bulk(&mut self, bytes: &[u8]) -> Result<(), Error> {
+    pub(crate) fn bulk(&mut self, bytes: &[u8]) -> Result<(), Error> {
         if self.mark() - self.start + bytes.len() > limits::RESPONSE_BYTES_MAX {
             let message = "the reply has more than 18 MiB; nothing was done: read the key in parts, by a range or a cursor";
             return Err(Error::new(ErrorKind::Invalid, message));
         }
-        let needed = self.out.len() + bytes.len() + FRAMING_BYTES;
-        if needed > self.out.capacity() {
-            let capacity = needed.max(2 * self.out.capacity());
-            if let Some(keys) = self.keys {
-                keys.hold_for_command(capacity - self.out.capacity())?;
-            }
-            self.out.reserve_exact(capacity - self.out.len());
+        let out = &mut *self.sink.out;
+        let needed = out.len() + Sink::bulk_bytes(bytes.len());
+        if needed > out.capacity() {
+            let capacity = needed.max(2 * out.capacity());
+            self.keys.hold_for_command(capacity - out.capacity())?;
+            out.reserve_exact(capacity - out.len());
         }
-        self.prefixed(b'$', bytes.len() as u64);
-        self.out.extend_from_slice(bytes);
-        self.out.extend_from_slice(b"\r\n");
+        self.sink.bulk(bytes);
         Ok(())
     }
 
-    /// Writes a number.
-    pub fn integer(&mut self, number: i64) {
-        match u64::try_from(number) {
-            Ok(number) => self.prefixed(b':', number),
-            Err(_) => self.line(':', number),
-        }
-    }
-
-    /// Begins an array.
-    pub fn array(&mut self, length: usize) {
-        self.prefixed(b'*', length as u64);
+    pub(crate) fn array(&mut self, length: usize) {
+        self.sink.array(length);
     }
 
     pub(crate) fn count(&mut self, count: usize) {
-        self.prefixed(b':', count as u64);
-    }
-
-    /// Writes a word, such as a status.
-    pub fn simple(&mut self, word: &str) {
-        self.line('+', word);
-    }
-
-    pub(crate) fn ok(&mut self) {
-        self.out.extend_from_slice(b"+OK\r\n");
-    }
-
-    pub(crate) fn null(&mut self) {
-        self.out.extend_from_slice(if self.is_resp3 { b"_\r\n" } else { b"$-1\r\n" });
-    }
-
-    pub(crate) fn null_array(&mut self) {
-        self.out.extend_from_slice(if self.is_resp3 { b"_\r\n" } else { b"*-1\r\n" });
+        self.integer(count as i64);
     }
 
     pub(crate) fn optional(&mut self, bytes: Option<&[u8]>) -> Result<(), Error> {
@@ -104,7 +78,7 @@ impl<'r> Reply<'r> {
     }
 
     /// Writes an array of strings.
-    pub fn bulks(&mut self, items: &[impl AsRef<[u8]>]) -> Result<(), Error> {
+    pub(crate) fn bulks(&mut self, items: &[impl AsRef<[u8]>]) -> Result<(), Error> {
         self.array(items.len());
         items.iter().try_for_each(|item| self.bulk(item.as_ref()))
     }
@@ -118,21 +92,13 @@ impl<'r> Reply<'r> {
         if !self.is_resp3 {
             return self.bulk(text.as_bytes());
         }
-        self.line(',', text);
+        self.line(b',', text.as_bytes());
         Ok(())
-    }
-
-    pub(crate) fn map(&mut self, pairs: usize) {
-        if self.is_resp3 { self.prefixed(b'%', pairs as u64) } else { self.array(2 * pairs) }
-    }
-
-    pub(crate) fn set(&mut self, length: usize) {
-        self.prefixed(if self.is_resp3 { b'~' } else { b'*' }, length as u64);
     }
 
     /// Begins an array of pairs, which is flat in RESP2. Each pair begins with [`Reply::pair`].
     pub(crate) fn pairs(&mut self, count: usize) {
-        self.array(if self.is_resp3 { count } else { 2 * count });
+        self.sink.array(if self.sink.is_resp3 { count } else { 2 * count });
     }
 
     pub(crate) fn pair(&mut self) {
@@ -173,23 +139,5 @@ impl<'r> Reply<'r> {
             }
         }
         Ok(())
-    }
-
-    fn line(&mut self, prefix: char, text: impl std::fmt::Display) {
-        write!(self.out, "{prefix}{text}\r\n").expect("a vector takes all bytes");
-    }
-
-    fn prefixed(&mut self, prefix: u8, mut number: u64) {
-        self.out.push(prefix);
-        let first = self.mark();
-        loop {
-            self.out.push(b'0' + (number % 10) as u8);
-            number /= 10;
-            if number == 0 {
-                break;
-            }
-        }
-        self.out.split_at_mut(first).1.reverse();
-        self.out.extend_from_slice(b"\r\n");
     }
 }

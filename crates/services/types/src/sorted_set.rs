@@ -7,14 +7,21 @@ use slipring_model::Error;
 use slipring_service::Kind;
 use slipring_service::keyspace::{Intent, Keyspace, score_of, sortable_score};
 
-use crate::encoding::{join_number, split_number};
+use crate::encoding::{Scratch, join_number, split_number};
 use crate::fault::Done;
 use crate::pages::Pages;
 use crate::table::{SMALL_BYTES_MAX, SMALL_COUNT_MAX, Table};
-use crate::tree::Tree;
+use crate::tree::{Cursor, Tree};
 
 /// A member and its score.
 pub(crate) type Scored = (Bytes, f64);
+
+/// The result of a search for a member. It is valid until the set changes.
+pub(crate) struct Found {
+    pub(crate) score: Option<f64>,
+    /// The member's place in the table of a large set.
+    cursor: Option<Cursor>,
+}
 
 pub(crate) struct SortedSet<'k> {
     pub(crate) pages: Pages<'k>,
@@ -44,29 +51,34 @@ impl<'k> SortedSet<'k> {
     }
 
     pub(crate) fn score(&self, member: &[u8]) -> Result<Option<f64>, Error> {
+        Ok(self.find(member)?.score)
+    }
+
+    pub(crate) fn find(&self, member: &[u8]) -> Result<Found, Error> {
         if self.scores.is_large {
-            return Ok(self.scores.get(&self.pages, member)?.map(|score| score_in(&score)));
+            let cursor = self.scores.seek(&self.pages, member)?;
+            return Ok(Found { score: cursor.value.as_deref().map(score_in), cursor: Some(cursor) });
         }
         let mut found = None;
         self.each(0..self.len(), false, |stored, score| {
             found = (stored == member).then_some(score);
             Ok(found.is_none())
         })?;
-        Ok(found)
+        Ok(Found { score: found, cursor: None })
     }
 
-    /// Gives a member a score. `before` is its score so far.
-    pub(crate) fn put(&mut self, member: &[u8], score: f64, before: Option<f64>) -> Result<(), Error> {
+    /// Gives a member a score.
+    pub(crate) fn put(&mut self, member: &[u8], score: f64, found: Found) -> Result<(), Error> {
         self.pages.note_member(member, Some(&stored(score)), None);
-        if before == Some(score) {
+        if found.score == Some(score) {
             return Ok(());
         }
-        if let Some(before) = before {
+        if let Some(before) = found.score {
             self.order.remove(&mut self.pages, &place(before, member))?;
         }
         self.order.put(&mut self.pages, &place(score, member), &[])?;
-        if self.scores.is_large {
-            self.scores.put(&mut self.pages, member, &stored(score))?;
+        if let Some(mut cursor) = found.cursor {
+            self.scores.put_at(&mut self.pages, &mut cursor, member, &stored(score))?;
         } else if self.len() > SMALL_COUNT_MAX || member.len() > SMALL_BYTES_MAX {
             let all = self.order.entries(&self.pages, 0..self.len())?;
             self.index(all.iter().map(|(place, _)| &place[..]))?;
@@ -75,9 +87,9 @@ impl<'k> SortedSet<'k> {
     }
 
     /// As [`SortedSet::put`], for a score that is the result of an increment.
-    pub(crate) fn put_sum(&mut self, member: &[u8], score: f64, before: Option<f64>) -> Result<(), Error> {
-        self.put(member, score, before)?;
-        let before = before.map(|before| Bytes::copy_from_slice(&stored(before)));
+    pub(crate) fn put_sum(&mut self, member: &[u8], score: f64, found: Found) -> Result<(), Error> {
+        let before = found.score.map(|before| Bytes::copy_from_slice(&stored(before)));
+        self.put(member, score, found)?;
         self.pages.note_intent(&stored(score), Intent::increment(before));
         Ok(())
     }
@@ -87,7 +99,8 @@ impl<'k> SortedSet<'k> {
         members
             .iter()
             .for_each(|(member, score)| self.pages.note_member(member, Some(&stored(*score)), None));
-        let mut places: Vec<Vec<u8>> = members.iter().map(|(member, score)| place(*score, member)).collect();
+        let mut places: Vec<Vec<u8>> =
+            members.iter().map(|(member, score)| place(*score, member).into_vec()).collect();
         places.sort_unstable();
         self.pages.keys.check_time()?;
         self.order.splice(
@@ -169,6 +182,6 @@ pub(crate) fn stored(score: f64) -> [u8; 8] {
     sortable_score(score).to_be_bytes()
 }
 
-fn place(score: f64, member: &[u8]) -> Vec<u8> {
+fn place(score: f64, member: &[u8]) -> Scratch {
     join_number(sortable_score(score), member)
 }

@@ -12,7 +12,7 @@ use slipring_service::keyspace::Keyspace;
 
 pub(crate) use id::Id;
 
-use crate::encoding::{fields, put_bytes, take_bytes};
+use crate::encoding::{NUMBER_BYTES_MAX, fields, put_bytes, take_bytes};
 use crate::fault::Done;
 use crate::pages::Pages;
 use crate::tree::Tree;
@@ -51,7 +51,7 @@ impl<'k> Stream<'k> {
 
     /// Adds an entry after all others. `words` are its fields and values in turn.
     pub(crate) fn add(&mut self, id: Id, words: &[Bytes]) -> Result<(), Error> {
-        let mut value = Vec::new();
+        let mut value = Vec::with_capacity(words.iter().map(|word| NUMBER_BYTES_MAX + word.len()).sum());
         words.iter().for_each(|word| put_bytes(&mut value, word));
         (self.last_id, self.entries_added) = (id, self.entries_added + 1);
         self.entries.splice(&mut self.pages, self.entries.len()..self.entries.len(), &[(&id.key(), &value)])
@@ -72,7 +72,7 @@ impl<'k> Stream<'k> {
 
     /// The stored fields of an entry.
     pub(crate) fn get(&self, id: Id) -> Result<Option<Bytes>, Error> {
-        Ok(self.entries.find(&self.pages, &id.key())?.1)
+        Ok(self.entries.seek(&self.pages, &id.key())?.value)
     }
 
     /// The id of the entry with a rank. Zero if there is none.

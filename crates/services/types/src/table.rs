@@ -7,8 +7,10 @@ use std::ops::Range;
 use bytes::Bytes;
 use slipring_model::Error;
 
+use crate::encoding::{Scratch, joined};
+use crate::node::Entry;
 use crate::pages::Pages;
-use crate::tree::{Entry, Tree, Visit};
+use crate::tree::{Cursor, Tree, Visit};
 
 /// A small collection has at most so many members, each of so many bytes.
 pub(crate) const SMALL_COUNT_MAX: usize = 128;
@@ -28,7 +30,7 @@ impl Table {
     }
 
     pub(crate) fn get(&self, pages: &Pages<'_>, member: &[u8]) -> Result<Option<Bytes>, Error> {
-        Ok(self.find(pages, member)?.1)
+        Ok(self.seek(pages, member)?.value)
     }
 
     /// Writes the value of a member. Returns the value before.
@@ -38,20 +40,30 @@ impl Table {
         member: &[u8],
         value: &[u8],
     ) -> Result<Option<Bytes>, Error> {
-        let (rank, before) = self.find(pages, member)?;
-        if before.as_deref() != Some(value) {
-            let key = if self.is_large { hashed(member) } else { member.to_vec() };
-            self.tree.splice(pages, rank..rank + usize::from(before.is_some()), &[(&key, value)])?;
+        let mut cursor = self.seek(pages, member)?;
+        self.put_at(pages, &mut cursor, member, value)?;
+        Ok(cursor.value)
+    }
+
+    /// Writes the value of the member for which a cursor has searched.
+    #[inline]
+    pub(crate) fn put_at(
+        &mut self,
+        pages: &mut Pages<'_>,
+        cursor: &mut Cursor,
+        member: &[u8],
+        value: &[u8],
+    ) -> Result<(), Error> {
+        if self.is_large {
+            return self.tree.put_at(pages, cursor, &hashed(member), value);
         }
+        self.tree.put_at(pages, cursor, member, value)?;
         // The value of a field has its expiry before it.
-        if !self.is_large
-            && (self.len() > SMALL_COUNT_MAX
-                || member.len().max(value.len().saturating_sub(1)) > SMALL_BYTES_MAX)
-        {
+        if self.len() > SMALL_COUNT_MAX || member.len().max(value.len().saturating_sub(1)) > SMALL_BYTES_MAX {
             let all = self.tree.entries(pages, 0..self.len())?;
             self.fill(pages, all.iter().map(|(member, value)| (&member[..], &value[..])).collect(), true)?;
         }
-        Ok(before)
+        Ok(())
     }
 
     /// Replaces all entries. Their members must differ.
@@ -68,7 +80,7 @@ impl Table {
             return self.tree.splice(pages, 0..self.len(), &entries);
         }
         let mut keyed: Vec<(Vec<u8>, &[u8])> =
-            entries.into_iter().map(|(member, value)| (hashed(member), value)).collect();
+            entries.into_iter().map(|(member, value)| (hashed(member).into_vec(), value)).collect();
         keyed.sort_unstable();
         self.tree.splice(
             pages,
@@ -79,8 +91,9 @@ impl Table {
 
     /// Removes a member. Returns its value.
     pub(crate) fn remove(&mut self, pages: &mut Pages<'_>, member: &[u8]) -> Result<Option<Bytes>, Error> {
-        let (rank, before) = self.find(pages, member)?;
-        self.tree.splice(pages, rank..rank + usize::from(before.is_some()), &[]).map(|()| before)
+        let mut cursor = self.seek(pages, member)?;
+        self.tree.replace(pages, &mut cursor, &[])?;
+        Ok(cursor.value)
     }
 
     /// Visits the members of some ranks with their values.
@@ -115,21 +128,17 @@ impl Table {
         Ok((first..end, next.filter(|_| end < self.len()).unwrap_or(0)))
     }
 
-    /// The rank of a member or of its place, and its value.
-    fn find(&self, pages: &Pages<'_>, member: &[u8]) -> Result<(usize, Option<Bytes>), Error> {
+    /// Selects a member, or the place for it.
+    #[inline]
+    pub(crate) fn seek(&self, pages: &Pages<'_>, member: &[u8]) -> Result<Cursor, Error> {
         if self.is_large {
-            return self.tree.find(pages, &hashed(member));
+            self.tree.seek(pages, &hashed(member))
+        } else {
+            self.tree.seek_unordered(pages, member)
         }
-        let (mut rank, mut found) = (0, None);
-        self.each(pages, 0..self.len(), &mut |stored, value| {
-            found = (stored == member).then(|| Bytes::copy_from_slice(value));
-            rank += usize::from(found.is_none());
-            Ok(found.is_none())
-        })?;
-        Ok((rank, found))
     }
 }
 
-fn hashed(member: &[u8]) -> Vec<u8> {
-    [&(xxhash_rust::xxh3::xxh3_64(member) as u32).to_be_bytes(), member].concat()
+fn hashed(member: &[u8]) -> Scratch {
+    joined(&(xxhash_rust::xxh3::xxh3_64(member) as u32).to_be_bytes(), member)
 }

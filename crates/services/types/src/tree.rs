@@ -3,67 +3,85 @@
 //! Entries are read and changed by their rank. If their keys are in order, `find` gives the rank of a key. Each of these steps takes
 //! O(log n), and needs nothing in memory beforehand.
 //!
-//! A node is its height and then its entries, each two strings with their lengths. An entry of an inner node has the beginning of the
-//! child's first key, its page and its count. A node is freed when it is empty, and never merged.
+//! A search leaves a [`Cursor`]. A change edits the node there in place, and then the entry of each ancestor. A node is freed when it is
+//! empty, and never merged.
 //!
 //! Invariant: only the root may be empty, and a node over `NODE_BYTES` has one entry.
 //! Source: Sen and Tarjan, "Deletion without rebalancing in multiway search trees" (2014).
 
+use std::cmp::Ordering;
 use std::ops::Range;
 
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 use slipring_model::Error;
 use slipring_service::keyspace::damaged;
 
-use crate::encoding::{fields, put_bytes, record, take_bytes};
-use crate::pages::Pages;
+use crate::encoding::{Gap, put_bytes, put_number, take_bytes, take_number};
+use crate::node::{
+    self, Child, Entries, Entry, HEIGHT_BYTES, NODE_BYTES, Node, SEPARATOR_BYTES, children, compare, height,
+    string_bytes,
+};
+use crate::pages::{Pages, SPARE_BYTES};
 
-/// A change rewrites one node on each level, so nodes are small.
-const NODE_BYTES: usize = 1024;
-/// An inner node has at most so many bytes of a key.
-const SEPARATOR_BYTES: usize = 40;
-
-/// A key and its value.
-pub(crate) type Entry<'e> = (&'e [u8], &'e [u8]);
 /// Gets entries until it returns `false`.
 pub(crate) type Visit<'v> = dyn FnMut(&[u8], &[u8]) -> Result<bool, Error> + 'v;
 
 #[derive(Clone, Default)]
 pub(crate) struct Tree {
-    root: Bytes,
+    /// The root as the header has it, until the first change.
+    stored_root: Option<Bytes>,
+    own_root: Vec<u8>,
     len: usize,
 }
 
-#[derive(Clone, Copy)]
-struct Child<'n> {
-    separator: &'n [u8],
-    page: u64,
+/// A place in a tree. It is valid until that tree changes.
+#[derive(Default)]
+pub(crate) struct Cursor {
+    /// The selected bytes of the root: the entry that leads to the first page, or else the selected entries.
+    in_root: Range<usize>,
+    path: Vec<Step>,
+    /// The number of selected entries, counted in the leaves.
     count: usize,
+    /// The value of the key that was found.
+    pub(crate) value: Option<Bytes>,
 }
 
-/// The entries of a node that are not read yet.
-struct Entries<'n>(&'n [u8]);
+/// A page on the path of a cursor.
+struct Step {
+    page: u64,
+    /// Absent if the command already has its own copy.
+    stored: Option<Bytes>,
+    /// The entry that leads to the next page, or else the selected entries.
+    selected: Range<usize>,
+}
 
 impl Tree {
     /// Reads a tree from a header, and moves past it. A header that has ended has empty trees.
+    #[inline]
     pub(crate) fn take(header: &mut Bytes) -> Result<Self, Error> {
         if header.is_empty() {
             return Ok(Self::default());
         }
-        let ([len], mut rest) = fields(header)?;
-        let root = header.slice_ref(take_bytes(&mut rest).ok_or_else(damaged)?);
-        *header = header.slice_ref(rest);
-        Ok(Self { root, len: len as usize })
+        let mut rest = &header[..];
+        let len = take_number(&mut rest).ok_or_else(damaged)? as usize;
+        let root = take_bytes(&mut rest).ok_or_else(damaged)?;
+        let stored_root = (!root.is_empty()).then(|| header.slice_ref(root));
+        header.advance(header.len() - rest.len());
+        Ok(Self { stored_root, own_root: Vec::new(), len })
     }
 
     /// A header with some trees, and then some numbers.
     pub(crate) fn header(trees: &[&Self], numbers: &[u64]) -> Vec<u8> {
-        let mut out = Vec::with_capacity(32 + trees.iter().map(|tree| tree.root.len()).sum::<usize>());
+        let mut out = Vec::with_capacity(
+            16 + 4 * numbers.len() + trees.iter().map(|tree| tree.root().len()).sum::<usize>(),
+        );
         for tree in trees {
-            crate::encoding::put_number(&mut out, tree.len as u64);
-            put_bytes(&mut out, &tree.root);
+            put_number(&mut out, tree.len as u64);
+            put_bytes(&mut out, tree.root());
         }
-        numbers.iter().for_each(|number| crate::encoding::put_number(&mut out, *number));
+        for number in numbers {
+            put_number(&mut out, *number);
+        }
         out
     }
 
@@ -73,18 +91,34 @@ impl Tree {
 
     /// The number of entries before a key, and the value of the key.
     pub(crate) fn find(&self, pages: &Pages<'_>, key: &[u8]) -> Result<(usize, Option<Bytes>), Error> {
-        let (mut node, mut rank) = (self.root.clone(), 0);
-        while height(&node) > 0 {
-            let (before, page) = child_with(pages, &node, key)?;
-            (rank, node) = (rank + before, pages.get(page)?);
+        let mut rank = 0;
+        let cursor = self.search::<true>(pages, key, &mut rank)?;
+        Ok((rank, cursor.value))
+    }
+
+    /// Selects the entry with a key, or the place for it.
+    #[inline]
+    pub(crate) fn seek(&self, pages: &Pages<'_>, key: &[u8]) -> Result<Cursor, Error> {
+        self.search::<false>(pages, key, &mut 0)
+    }
+
+    /// As [`Tree::seek`], in a small tree whose keys have no order. The place for a new key is the end.
+    pub(crate) fn seek_unordered(&self, pages: &Pages<'_>, key: &[u8]) -> Result<Cursor, Error> {
+        if height(self.root()) == 0 {
+            let mut cursor = Cursor::default();
+            let order = |stored: &[u8]| if stored == key { Ordering::Equal } else { Ordering::Less };
+            self.search_leaf(Node::Borrowed(self.root()), &mut cursor, order);
+            return Ok(cursor);
         }
-        for (stored, value) in Entries::of(&node) {
-            if stored >= key {
-                return Ok((rank, (stored == key).then(|| node.slice_ref(value))));
-            }
-            rank += 1;
-        }
-        Ok((rank, None))
+        let mut rank = 0;
+        let mut found = None;
+        self.each(pages, 0..self.len, false, &mut |stored, value| {
+            found = (stored == key).then(|| Bytes::copy_from_slice(value));
+            rank += usize::from(found.is_none());
+            Ok(found.is_none())
+        })?;
+        let cursor = self.seek_ranks(pages, rank, usize::from(found.is_some()))?;
+        Ok(Cursor { value: found, ..cursor })
     }
 
     pub(crate) fn rank(&self, pages: &Pages<'_>, key: &[u8]) -> Result<usize, Error> {
@@ -103,14 +137,32 @@ impl Tree {
         key: &[u8],
         value: &[u8],
     ) -> Result<Option<Bytes>, Error> {
-        let (rank, before) = self.find(pages, key)?;
-        self.splice(pages, rank..rank + usize::from(before.is_some()), &[(key, value)]).map(|()| before)
+        let mut cursor = self.seek(pages, key)?;
+        self.put_at(pages, &mut cursor, key, value)?;
+        Ok(cursor.value)
     }
 
     /// Removes a key. Returns its value.
     pub(crate) fn remove(&mut self, pages: &mut Pages<'_>, key: &[u8]) -> Result<Option<Bytes>, Error> {
-        let (rank, before) = self.find(pages, key)?;
-        self.splice(pages, rank..rank + usize::from(before.is_some()), &[]).map(|()| before)
+        let mut cursor = self.seek(pages, key)?;
+        self.replace(pages, &mut cursor, &[])?;
+        Ok(cursor.value)
+    }
+
+    /// Writes the value of the key for which a cursor has searched.
+    #[inline]
+    pub(crate) fn put_at(
+        &mut self,
+        pages: &mut Pages<'_>,
+        cursor: &mut Cursor,
+        key: &[u8],
+        value: &[u8],
+    ) -> Result<(), Error> {
+        if cursor.value.as_deref() == Some(value) {
+            Ok(())
+        } else {
+            self.replace(pages, cursor, &[(key, value)])
+        }
     }
 
     /// Visits the entries of some ranks, from the first or from the last.
@@ -121,7 +173,7 @@ impl Tree {
         is_reversed: bool,
         visit: &mut Visit<'_>,
     ) -> Result<(), Error> {
-        if ranks.is_empty() { Ok(()) } else { walk(pages, &self.root, ranks, is_reversed, visit).map(drop) }
+        if ranks.is_empty() { Ok(()) } else { walk(pages, self.root(), ranks, is_reversed, visit).map(drop) }
     }
 
     /// Copies of the entries of some ranks.
@@ -153,20 +205,67 @@ impl Tree {
         if ranks.is_empty() && new.is_empty() {
             return Ok(());
         }
-        self.len = self.len - ranks.len() + new.len();
-        let mut root = spliced(pages, &self.root, ranks, new)?;
-        while root.len() > NODE_BYTES && Entries::of(&root).nth(1).is_some() {
-            let mut parent = vec![height(&root) + 1];
-            store(pages, None, (&root, self.len), &mut parent)?;
-            root = parent.into();
+        let mut left = ranks.len();
+        loop {
+            let mut cursor = self.seek_ranks(pages, ranks.start, left)?;
+            left -= cursor.count;
+            if left == 0 {
+                return self.replace(pages, &mut cursor, new);
+            }
+            if cursor.count == 0 {
+                return Err(damaged());
+            }
+            self.replace(pages, &mut cursor, &[])?;
         }
-        while height(&root) > 0 && Entries::of(&root).nth(1).is_none() {
-            let Some(only) = children(&root)?.pop().map(|child| child.page) else { break };
-            root = pages.get(only)?;
-            pages.free(only);
+    }
+
+    /// Replaces the entries that a cursor selects. The cursor keeps only its value.
+    pub(crate) fn replace(
+        &mut self,
+        pages: &mut Pages<'_>,
+        cursor: &mut Cursor,
+        new: &[Entry<'_>],
+    ) -> Result<(), Error> {
+        if cursor.count == 0 && new.is_empty() {
+            return Ok(());
         }
-        self.root = if self.len == 0 { Bytes::new() } else { root };
-        Ok(())
+        let mut new_bytes = 0;
+        for (key, value) in new {
+            new_bytes += string_bytes(key.len()) + string_bytes(value.len());
+        }
+        let selected = cursor.selected();
+        let mut node = self.check_out(pages, cursor.path.last(), new_bytes);
+        if height(&node) > 0 {
+            let mut removed = Entries::at(&node, selected.start);
+            while removed.offset() < selected.end {
+                free(pages, removed.next_child()?.page, height(&node) - 1)?;
+            }
+        }
+        let mut gap = Gap::open(&mut node, selected, new_bytes);
+        for (key, value) in new {
+            gap.bytes(key);
+            gap.bytes(value);
+        }
+        self.len = (self.len + new.len()).checked_sub(cursor.count).ok_or_else(damaged)?;
+        while let Some(step) = cursor.path.pop() {
+            let selected = cursor.selected();
+            let mut parent = self.check_out(pages, cursor.path.last(), 0);
+            if (HEIGHT_BYTES + 1..=NODE_BYTES).contains(&node.len()) {
+                let count = Entries::at(&parent, selected.start).next_child()?.count;
+                let count = (count + new.len()).checked_sub(cursor.count).ok_or_else(damaged)?;
+                Child::new(&node, step.page, count)?.write(&mut parent, selected);
+                // A new value for an old key changes no inner node.
+                if cursor.count != new.len() || step.stored.as_deref() != Some(&node) {
+                    pages.put(step.page, node);
+                }
+            } else {
+                let entries = store_pieces(pages, &node, Some(&step))?;
+                Gap::open(&mut parent, selected, entries.len()).raw(&entries);
+            }
+            node = parent;
+        }
+        self.own_root = node;
+        if self.own_root.len() > NODE_BYTES || cursor.count > 0 { self.adjust_height(pages) } else { Ok(()) }
     }
 
     /// Visits all pages with their numbers.
@@ -175,12 +274,14 @@ impl Tree {
         pages: &Pages<'_>,
         visit: &mut dyn FnMut(u64, Bytes) -> Result<(), Error>,
     ) -> Result<(), Error> {
-        let mut nodes = vec![self.root.clone()];
+        let mut nodes = vec![Node::Borrowed(self.root())];
         while let Some(node) = nodes.pop() {
             for child in children(&node)? {
                 let page = pages.get(child.page)?;
-                nodes.extend((height(&page) > 0).then(|| page.clone()));
-                visit(child.page, page)?;
+                visit(child.page, page.share(&page))?;
+                if height(&page) > 0 {
+                    nodes.push(page);
+                }
             }
         }
         Ok(())
@@ -188,83 +289,227 @@ impl Tree {
 
     /// An estimate of the stored bytes, from the first leaf.
     pub(crate) fn bytes(&self, pages: &Pages<'_>) -> Result<usize, Error> {
-        let leaf = first_leaf(pages, self.root.clone())?;
+        let leaf = first_leaf(pages, Node::Borrowed(self.root()))?;
         Ok(leaf.len().saturating_mul(self.len) / Entries::of(&leaf).count().max(1))
     }
-}
 
-impl<'n> Child<'n> {
+    #[inline(always)]
+    fn root(&self) -> &[u8] {
+        self.stored_root.as_deref().unwrap_or(&self.own_root)
+    }
+
+    /// Takes a page or the root for a change. A stored node is copied, so the keyspace keeps its own until the command succeeds.
     #[inline]
-    fn of((separator, value): Entry<'n>) -> Result<Self, Error> {
-        fields(value).map(|([page, count], _)| Self { separator, page, count: count as usize })
+    fn check_out(&mut self, pages: &mut Pages<'_>, step: Option<&Step>, more_bytes: usize) -> Vec<u8> {
+        let copy = |stored: &[u8]| {
+            let mut node = Vec::with_capacity(stored.len() + more_bytes + SPARE_BYTES);
+            node.extend_from_slice(stored);
+            node
+        };
+        match step {
+            Some(Step { stored: Some(stored), .. }) => copy(stored),
+            Some(step) => pages.take(step.page),
+            None => match self.stored_root.take() {
+                Some(stored) => copy(&stored),
+                None if self.own_root.is_empty() => copy(&[0]),
+                None => std::mem::take(&mut self.own_root),
+            },
+        }
+    }
+
+    /// Splits a root that is too large, and replaces one with a single child by that child.
+    fn adjust_height(&mut self, pages: &mut Pages<'_>) -> Result<(), Error> {
+        let root = &mut self.own_root;
+        if self.len == 0 {
+            root.clear();
+        }
+        while root.len() > NODE_BYTES && Entries::of(root).advance(2) == 2 {
+            let entries = store_pieces(pages, root, None)?;
+            *root = [&[height(root) + 1], &entries[..]].concat();
+        }
+        while height(root) > 0 && Entries::of(root).advance(2) == 1 {
+            let only = Entries::of(root).next_child()?.page;
+            *root = pages.get(only)?.to_vec();
+            pages.free(only);
+        }
+        Ok(())
+    }
+
+    /// Descends to a key. `rank` gets the number of entries before it, but is valid only with `RANKS`.
+    #[inline(always)]
+    fn search<const RANKS: bool>(
+        &self,
+        pages: &Pages<'_>,
+        key: &[u8],
+        rank: &mut usize,
+    ) -> Result<Cursor, Error> {
+        let mut cursor = Cursor::default();
+        let mut node = Node::Borrowed(self.root());
+        while height(&node) > 0 {
+            let start = child_with(pages, &node, key)?;
+            let mut entries = Entries::at(&node, if RANKS { HEIGHT_BYTES } else { start });
+            while entries.offset() < start {
+                *rank += entries.next_child()?.count;
+            }
+            let page = entries.next_child()?.page;
+            let selected = start..entries.offset();
+            cursor.select(node, selected);
+            node = cursor.descend(pages, page)?;
+        }
+        *rank += self.search_leaf(node, &mut cursor, |stored| compare(stored, key));
+        Ok(cursor)
+    }
+
+    /// Stops at the first key that is not less. Returns the number of entries before it.
+    #[inline(always)]
+    fn search_leaf(&self, leaf: Node<'_>, cursor: &mut Cursor, order: impl Fn(&[u8]) -> Ordering) -> usize {
+        let mut entries = Entries::of(&leaf);
+        let mut passed = 0_usize;
+        let selected = loop {
+            let start = entries.offset();
+            let Some((stored, value)) = entries.next() else { break start..start };
+            match order(stored) {
+                Ordering::Less => passed = passed.wrapping_add(1),
+                Ordering::Greater => break start..start,
+                Ordering::Equal => {
+                    cursor.count = 1;
+                    cursor.value = Some(match &self.stored_root {
+                        Some(root) if cursor.path.is_empty() => root.slice_ref(value),
+                        _ => leaf.share(value),
+                    });
+                    break start..entries.offset();
+                }
+            }
+        };
+        cursor.select(leaf, selected);
+        passed
+    }
+
+    /// Selects as many of `count` entries from a rank on as one node covers.
+    ///
+    /// It selects whole children where it can, so that their leaves are freed without a read. The last of the entries is always selected in
+    /// its leaf, where new entries can take its place.
+    fn seek_ranks(&self, pages: &Pages<'_>, mut rank: usize, count: usize) -> Result<Cursor, Error> {
+        let is_append = rank == self.len;
+        let mut cursor = Cursor::default();
+        let mut node = Node::Borrowed(self.root());
+        while height(&node) > 0 {
+            let start = if is_append { last_child(&node) } else { child_at(&node, &mut rank)? };
+            let mut entries = Entries::at(&node, start);
+            let child = entries.next_child()?;
+            let page = child.page;
+            let mut selected = start..entries.offset();
+            if rank == 0 && child.count < count {
+                cursor.count = child.count;
+                while !entries.are_done()
+                    && let next = entries.next_child()?
+                    && cursor.count + next.count < count
+                {
+                    cursor.count += next.count;
+                    selected.end = entries.offset();
+                }
+                cursor.select(node, selected);
+                return Ok(cursor);
+            }
+            cursor.select(node, selected);
+            node = cursor.descend(pages, page)?;
+        }
+        let mut entries = Entries::at(&node, if is_append { node.len() } else { HEIGHT_BYTES });
+        entries.advance(rank);
+        let start = entries.offset();
+        cursor.count = entries.advance(count);
+        let selected = start..entries.offset();
+        cursor.select(node, selected);
+        Ok(cursor)
     }
 }
 
-impl<'n> Entries<'n> {
-    fn of(node: &'n [u8]) -> Self {
-        Self(node.get(1..).unwrap_or_default())
+impl Cursor {
+    /// The selected bytes of the lowest node.
+    #[inline(always)]
+    fn selected(&self) -> Range<usize> {
+        self.path.last().map_or(&self.in_root, |step| &step.selected).clone()
     }
 
-    /// Moves past some entries, and returns their bytes.
-    fn take_raw(&mut self, count: usize) -> &'n [u8] {
-        let all = self.0;
-        self.by_ref().take(count).for_each(drop);
-        all.split_at(all.len() - self.0.len()).0
+    #[inline(always)]
+    fn select(&mut self, lowest: Node<'_>, selected: Range<usize>) {
+        match self.path.last_mut() {
+            Some(step) => {
+                step.stored = lowest.into_stored();
+                step.selected = selected;
+            }
+            None => self.in_root = selected,
+        }
+    }
+
+    #[inline(always)]
+    fn descend<'p>(&mut self, pages: &'p Pages<'_>, page: u64) -> Result<Node<'p>, Error> {
+        self.path.push(Step { page, stored: None, selected: 0..0 });
+        pages.get(page)
     }
 }
 
-impl<'n> Iterator for Entries<'n> {
-    type Item = Entry<'n>;
-
-    #[inline]
-    fn next(&mut self) -> Option<Entry<'n>> {
-        Some((take_bytes(&mut self.0)?, take_bytes(&mut self.0)?))
-    }
-}
-
-fn height(node: &[u8]) -> u8 {
-    node.first().copied().unwrap_or(0)
-}
-
-/// The children of a node. A leaf has none.
-fn children(node: &[u8]) -> Result<Vec<Child<'_>>, Error> {
-    if height(node) == 0 { Ok(Vec::new()) } else { Entries::of(node).map(Child::of).collect() }
-}
-
-/// The page of the child that would have a key, after the number of entries before that child.
-fn child_with(pages: &Pages<'_>, node: &[u8], key: &[u8]) -> Result<(usize, u64), Error> {
-    let (mut found, mut before, mut doubtful) = (None, 0, Vec::new());
-    for entry in Entries::of(node) {
-        let child = Child::of(entry)?;
-        if found.is_some() && child.separator.len() == SEPARATOR_BYTES && key.starts_with(child.separator) {
-            doubtful.push((before, child.page));
-        } else if found.is_none() || child.separator <= key {
-            found = Some((before, child.page));
-        } else {
+/// The offset of the child that would have a key.
+fn child_with(pages: &Pages<'_>, node: &[u8], key: &[u8]) -> Result<usize, Error> {
+    let mut entries = Entries::of(node);
+    let mut found = entries.offset();
+    let mut ambiguous = Vec::new();
+    // The first child also takes the keys before its separator.
+    entries.next();
+    loop {
+        let start = entries.offset();
+        let Some((separator, _)) = entries.next() else { break };
+        if compare(separator, key).is_gt() {
             break;
         }
-        before += child.count;
+        if separator.len() == SEPARATOR_BYTES && key.starts_with(separator) {
+            ambiguous.push(start);
+        } else {
+            found = start;
+        }
     }
     // Only their whole first keys tell these children apart.
-    let mut doubtful = doubtful.as_slice();
-    while let (lower, [middle, upper @ ..]) = doubtful.split_at(doubtful.len() / 2) {
-        let leaf = first_leaf(pages, pages.get(middle.1)?)?;
-        let begins_by = Entries::of(&leaf).next().is_some_and(|(first, _)| first <= key);
-        (found, doubtful) = if begins_by { (Some(*middle), upper) } else { (found, lower) };
+    let mut ambiguous = ambiguous.as_slice();
+    while let (lower, [middle, upper @ ..]) = ambiguous.split_at(ambiguous.len() / 2) {
+        let leaf = first_leaf(pages, pages.get(Entries::at(node, *middle).next_child()?.page)?)?;
+        if Entries::of(&leaf).next().is_some_and(|(first, _)| first <= key) {
+            found = *middle;
+            ambiguous = upper;
+        } else {
+            ambiguous = lower;
+        }
     }
-    found.ok_or_else(damaged)
+    Ok(found)
 }
 
-fn first_leaf(pages: &Pages<'_>, mut node: Bytes) -> Result<Bytes, Error> {
+/// The offset of the child with a rank. Makes the rank relative to that child.
+fn child_at(node: &[u8], rank: &mut usize) -> Result<usize, Error> {
+    let mut entries = Entries::of(node);
+    loop {
+        let start = entries.offset();
+        match rank.checked_sub(entries.next_child()?.count) {
+            Some(rest) => *rank = rest,
+            None => return Ok(start),
+        }
+    }
+}
+
+/// The offset of the last child.
+fn last_child(node: &[u8]) -> usize {
+    let mut entries = Entries::of(node);
+    loop {
+        let start = entries.offset();
+        if entries.next().is_none() || entries.are_done() {
+            return start;
+        }
+    }
+}
+
+fn first_leaf<'p>(pages: &'p Pages<'_>, mut node: Node<'p>) -> Result<Node<'p>, Error> {
     while height(&node) > 0 {
-        node = pages.get(Child::of(Entries::of(&node).next().ok_or_else(damaged)?)?.page)?;
+        node = pages.get(Entries::of(&node).next_child()?.page)?;
     }
     Ok(node)
-}
-
-fn put_entry(node: &mut Vec<u8>, (key, value): Entry<'_>) {
-    put_bytes(node, key);
-    put_bytes(node, value);
 }
 
 /// The part of some ranks that is in a child, counted from its first entry.
@@ -281,23 +526,22 @@ fn walk(
     visit: &mut Visit<'_>,
 ) -> Result<bool, Error> {
     if height(node) == 0 {
-        let mut entries: Vec<Entry<'_>> = Entries::of(node).skip(ranks.start).take(ranks.len()).collect();
+        let mut entries = Entries::of(node);
+        entries.advance(ranks.start);
+        let entries = entries.take(ranks.len());
         if is_reversed {
-            entries.reverse();
+            return visit_all(entries.collect::<Vec<_>>().into_iter().rev(), visit);
         }
-        for (key, value) in entries {
-            if !visit(key, value)? {
-                return Ok(false);
-            }
-        }
-        return Ok(true);
+        return visit_all(entries, visit);
     }
-    let (mut parts, mut first) = (Vec::new(), 0);
-    for entry in Entries::of(node) {
-        let child = Child::of(entry)?;
-        parts.extend(
-            Some((child.page, within(&ranks, first, child.count))).filter(|(_, part)| !part.is_empty()),
-        );
+    let mut entries = Entries::of(node);
+    let mut parts = Vec::new();
+    let mut first = 0;
+    while first < ranks.end && !entries.are_done() {
+        let child = entries.next_child()?;
+        if ranks.start < first + child.count {
+            parts.push((child.page, within(&ranks, first, child.count)));
+        }
         first += child.count;
     }
     if is_reversed {
@@ -311,103 +555,44 @@ fn walk(
     Ok(true)
 }
 
-/// A node after a change. It may be empty or too large, and its parent stores it.
-fn spliced(
-    pages: &mut Pages<'_>,
-    node: &[u8],
-    ranks: Range<usize>,
-    mut new: &[Entry<'_>],
-) -> Result<Bytes, Error> {
-    let added: usize = new.iter().map(|(key, value)| key.len() + value.len() + 4).sum();
-    let (mut out, mut entries) =
-        (Vec::with_capacity(node.len() + 16 + if height(node) == 0 { added } else { 0 }), Entries::of(node));
-    out.push(height(node));
-    if height(node) == 0 {
-        out.extend_from_slice(entries.take_raw(ranks.start));
-        entries.take_raw(ranks.len());
-        new.iter().for_each(|entry| put_entry(&mut out, *entry));
-    }
-    let mut first = 0;
-    while height(node) > 0
-        && (first < ranks.end || !new.is_empty())
-        && let Some(entry) = entries.next()
-    {
-        let child = Child::of(entry)?;
-        let part = within(&ranks, first, child.count);
-        first += child.count;
-        let own = if ranks.start < first || entries.0.is_empty() { std::mem::take(&mut new) } else { &[] };
-        if own.is_empty() && part.is_empty() {
-            put_entry(&mut out, entry);
-        } else if own.is_empty() && part.len() == child.count {
-            free(pages, child.page, height(node) - 1)?;
-        } else {
-            let before = pages.get(child.page)?;
-            let count = child.count - part.len() + own.len();
-            let after = spliced(pages, &before, part, own)?;
-            store(pages, Some((child.page, &before)), (&after, count), &mut out)?;
+fn visit_all<'n>(entries: impl Iterator<Item = Entry<'n>>, visit: &mut Visit<'_>) -> Result<bool, Error> {
+    for (key, value) in entries {
+        if !visit(key, value)? {
+            return Ok(false);
         }
     }
-    out.extend_from_slice(entries.0);
-    Ok(out.into())
+    Ok(true)
 }
 
 fn free(pages: &mut Pages<'_>, page: u64, height: u8) -> Result<(), Error> {
     if height > 0 {
-        children(&pages.get(page)?)?.iter().try_for_each(|child| free(pages, child.page, height - 1))?;
+        let below: Vec<u64> = children(&pages.get(page)?)?.iter().map(|child| child.page).collect();
+        for page in below {
+            free(pages, page, height - 1)?;
+        }
     }
     pages.free(page);
     Ok(())
 }
 
-/// Stores a node with `total` entries below it in as many pages as it needs, and adds their entries to its parent. `before` is its page so far.
-fn store(
-    pages: &mut Pages<'_>,
-    before: Option<(u64, &Bytes)>,
-    (node, total): (&Bytes, usize),
-    parent: &mut Vec<u8>,
-) -> Result<(), Error> {
-    let pieces = split(node);
+/// Stores a node that is empty or too large in as many pages as it needs. Returns their entries for its parent.
+fn store_pieces(pages: &mut Pages<'_>, node: &[u8], before: Option<&Step>) -> Result<Vec<u8>, Error> {
+    let pieces = node::split(node);
     // A page that stays as it is keeps its number, so a large entry is not written again for its new neighbour.
-    let same = before.and_then(|(_, before)| pieces.iter().position(|piece| piece == before));
-    if let (Some((page, _)), true) = (before, pieces.is_empty()) {
-        pages.free(page);
+    let stored = before.and_then(|step| step.stored.as_deref());
+    let same = pieces.iter().position(|piece| Some(&piece[..]) == stored);
+    if let Some(step) = before.filter(|_| pieces.is_empty()) {
+        pages.free(step.page);
     }
+    let mut entries = Vec::with_capacity(SEPARATOR_BYTES * pieces.len());
     for (at, piece) in pieces.into_iter().enumerate() {
-        let count = match height(&piece) {
-            _ if piece.len() == node.len() => total,
-            0 => Entries::of(&piece).count(),
-            _ => {
-                Entries::of(&piece).map(|entry| Ok(Child::of(entry)?.count)).sum::<Result<usize, Error>>()?
-            }
-        };
-        let page = match before.filter(|_| at == same.unwrap_or(0)) {
-            Some((page, _)) if same.is_some() => page,
-            reused => pages.put(reused.map(|(page, _)| page), piece.clone()),
-        };
-        let (first, _) = Entries::of(&piece).next().ok_or_else(damaged)?;
-        put_entry(
-            parent,
-            (first.get(..SEPARATOR_BYTES).unwrap_or(first), &record(&[page, count as u64], &[])),
-        );
-    }
-    Ok(())
-}
-
-/// Cuts a node into nodes of about equal size.
-fn split(node: &Bytes) -> Vec<Bytes> {
-    match node.len() {
-        ..=1 => return Vec::new(),
-        2..=NODE_BYTES => return vec![node.clone()],
-        _ => {}
-    }
-    let (goal, mut entries) = (node.len() / node.len().div_ceil(NODE_BYTES), Entries::of(node));
-    let mut pieces: Vec<Vec<u8>> = Vec::new();
-    while let entry @ [_, ..] = entries.take_raw(1) {
-        match pieces.last_mut().filter(|piece| piece.len() < goal && piece.len() + entry.len() <= NODE_BYTES)
-        {
-            Some(piece) => piece.extend_from_slice(entry),
-            None => pieces.push([&[height(node)], entry].concat()),
+        let page =
+            before.filter(|_| at == same.unwrap_or(0)).map_or_else(|| pages.allocate(), |step| step.page);
+        let end = entries.len();
+        Child::new(&piece, page, node::count(&piece)?)?.write(&mut entries, end..end);
+        if same != Some(at) {
+            pages.put(page, piece);
         }
     }
-    pieces.into_iter().map(Bytes::from).collect()
+    Ok(entries)
 }

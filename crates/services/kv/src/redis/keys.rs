@@ -99,7 +99,7 @@ pub(super) const COMMANDS: &[RedisCommand<Kv>] = &[
 ];
 
 /// The approximate overhead of a record.
-const RECORD_BYTES: i64 = 96;
+pub const RECORD_BYTES: i64 = 96;
 /// The reply of a Redis server with an eviction policy that does not count reads.
 const NO_FREQUENCY: &str = "ERR An LFU maxmemory policy is not selected, access frequency not tracked. Please note that when \
                             switching between policies at runtime LRU and LFU data will take some time to adjust.";

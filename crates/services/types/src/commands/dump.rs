@@ -1,22 +1,16 @@
-//! DUMP and RESTORE for keys of any kind, in the format of Redis.
+//! Converts keys to and from the values in the payloads of DUMP and RESTORE.
 
 use bytes::Bytes;
 use slipring_formats::rdb::{self, Invalid, Value};
-use slipring_kv::{Expiry, Request};
 use slipring_model::{Error, ErrorKind, EventClass, limits};
-use slipring_service::Kind;
 use slipring_service::keyspace::{Header, Keyspace};
-use slipring_service::redis_flags::{READS, WRITE};
+use slipring_service::{Kind, RedisReply};
 
-use super::keys::shared;
 use super::sorted_sets::collect;
-use super::strings;
-use crate::call::{COLLECTED_BYTES_MAX, Call, Effects};
-use crate::command::Command;
-use crate::fault::{Done, ensure};
-use crate::hash::Hash;
+use crate::call::{COLLECTED_BYTES_MAX, Call};
+use crate::fault::Done;
+use crate::hash::{Hash, set_expiry};
 use crate::list::List;
-use crate::pages::default_expiry;
 use crate::set::Set;
 use crate::sorted_set::SortedSet;
 use crate::stream::{Id, Stream, words_of};
@@ -24,21 +18,12 @@ use crate::stream::{Id, Stream, words_of};
 /// The first limit for the value of a payload.
 const DECODED_BYTES_MIN: usize = 32 * 1024;
 
-pub(super) const COMMANDS: &[Command] = &[shared("dump", READS, dump), shared("restore", WRITE, restore)];
-
-fn dump(call: &mut Call<'_>) -> Done {
-    let payload = call
-        .keys
-        .get(call.word(1))?
-        .map(|header| value_of(call, header))
-        .transpose()?
-        .as_ref()
-        .map(rdb::dump);
-    Ok(call.out.optional(payload.as_deref())?)
+pub(super) fn dump(call: &Call<'_>, key: &Bytes, kind: Kind) -> Done<RedisReply> {
+    Ok(RedisReply::Text(rdb::dump(&value_of(call, key, kind)?).into()))
 }
 
 /// Decodes a payload. Compression hides the size of its value, so the limit doubles until the value fits.
-fn decode(call: &Call<'_>, payload: &[u8]) -> Result<Result<Value, rdb::Invalid>, Error> {
+pub(super) fn decode(call: &Call<'_>, payload: &[u8]) -> Result<Result<Value, rdb::Invalid>, Error> {
     let mut held = 0;
     let mut limit = (2 * payload.len()).clamp(DECODED_BYTES_MIN, COLLECTED_BYTES_MAX);
     loop {
@@ -48,15 +33,23 @@ fn decode(call: &Call<'_>, payload: &[u8]) -> Result<Result<Value, rdb::Invalid>
             Err(rdb::Invalid::TooLarge) if limit < COLLECTED_BYTES_MAX => {
                 limit = COLLECTED_BYTES_MAX.min(2 * limit)
             }
+            Err(Invalid::TooLarge) => {
+                let message = "the payload needs more than 64 MiB; nothing was done: copy the key in parts";
+                return Err(Error::new(ErrorKind::Invalid, message));
+            }
+            Ok(Value::String(string)) if string.len() > limits::VALUE_BYTES_MAX => {
+                return Ok(Err(Invalid::Value));
+            }
             decoded => return Ok(decoded),
         }
     }
 }
 
-fn value_of(call: &Call<'_>, header: Header) -> Done<Value> {
-    let (keys, key, mut elements) = (call.keys, call.word(1), Vec::new());
+fn value_of(call: &Call<'_>, key: &Bytes, kind: Kind) -> Done<Value> {
+    let keys = call.keys;
+    let mut elements = Vec::new();
     let add = |element: &[u8]| call.collect(element).map(|element| elements.push(element)).map(|()| true);
-    Ok(match header.kind {
+    Ok(match kind {
         Kind::List => {
             List::open(keys, key)?.each(0..usize::MAX, false, add).map(|()| Value::List(elements))?
         }
@@ -74,8 +67,7 @@ fn value_of(call: &Call<'_>, header: Header) -> Done<Value> {
             })?;
             Value::Hash(fields)
         }
-        Kind::Stream => Value::Stream(stream_of(call, &Stream::open(keys, key)?)?),
-        _ => Value::String(header.value),
+        _ => Value::Stream(stream_of(call, &Stream::open(keys, key)?)?),
     })
 }
 
@@ -117,37 +109,15 @@ fn stream_of(call: &Call<'_>, stream: &Stream<'_>) -> Result<rdb::Stream, Error>
     Ok(rdb::Stream { entries, last_id, max_deleted_id, entries_added: stream.entries_added, groups })
 }
 
-fn restore(call: &mut Call<'_>) -> Done {
-    let (keys, key) = (call.keys, call.word(1));
-    let Some(Request::Restore { payload, expiry, replaces }) = strings::request_of("restore", call) else {
-        // That has the errors for wrong arguments.
-        return strings::run("restore", call, &mut Effects::default());
-    };
-    ensure(replaces || keys.get(key)?.is_none(), "BUSYKEY Target key name already exists.")?;
-    let value = match decode(call, &payload)? {
-        Ok(Value::String(string)) if string.len() > limits::VALUE_BYTES_MAX => {
-            return Err("ERR Bad data format".into());
-        }
-        Ok(value) => value,
-        Err(Invalid::Checksum) => return Err("ERR DUMP payload version or checksum are wrong".into()),
-        Err(Invalid::Value | Invalid::Type) => return Err("ERR Bad data format".into()),
-        Err(Invalid::TooLarge) => {
-            return Err(Error::new(
-                ErrorKind::Invalid,
-                "the payload needs more than 64 MiB; nothing was done: copy the key in parts",
-            )
-            .into());
-        }
-    };
-    let (existed, expires_at) =
-        (keys.remove(key)?, if let Expiry::At(at) = expiry { Some(at) } else { default_expiry(keys) });
-    if expires_at.is_none_or(|at| at > call.now_ms()) {
+/// Replaces a key by a decoded value.
+pub(super) fn restore(keys: &Keyspace<'_>, key: &Bytes, value: Value, expires_at: Option<u64>) -> Done {
+    let existed = keys.remove(key)?;
+    if expires_at.is_none_or(|at| at > keys.context.now_ms) {
         write(keys, key, value, expires_at)?;
         keys.note(key, EventClass::Generic, "restore");
     } else if existed {
         keys.note(key, EventClass::Generic, "del");
     }
-    call.out.ok();
     Ok(())
 }
 
@@ -176,7 +146,7 @@ fn write(keys: &Keyspace<'_>, key: &Bytes, value: Value, expires_at: Option<u64>
         }
         Value::Stream(stream) => write_stream(Stream::open(keys, key)?, stream)?,
     }
-    strings::set_expiry(keys, key, expires_at)
+    set_expiry(keys, key, expires_at)
 }
 
 fn write_stream(mut stream: Stream<'_>, from: rdb::Stream) -> Result<(), Error> {

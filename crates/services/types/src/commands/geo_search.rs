@@ -8,7 +8,7 @@ use super::geo::{place, read_point, read_unit, write_distance, write_point};
 use super::set_algebra::STORES;
 use super::sorted_ranges::COPIED;
 use super::sorted_sets::store;
-use crate::call::Call;
+use crate::call::{Call, Keyword};
 use crate::command::{Command, Find, command};
 use crate::fault::{Done, SYNTAX, ensure, shown};
 use crate::sorted_set::SortedSet;
@@ -36,7 +36,7 @@ enum Form {
 struct Query<'c> {
     center: Option<Point>,
     /// The option that has named the center.
-    center_option: Option<String>,
+    center_option: Option<Keyword>,
     /// The shape, and the metres of its unit.
     area: Option<(Shape, f64)>,
     has_distances: bool,

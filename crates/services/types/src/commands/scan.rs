@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use slipring_model::{Cursor, Error, Pattern, Position, record_name};
 
-use crate::call::Call;
+use crate::call::{Call, Keyword};
 use crate::fault::{Done, SYNTAX, ensure};
 use crate::reply::Reply;
 
@@ -12,7 +12,7 @@ pub(super) struct Scan {
     pattern: Option<Pattern>,
     pub(super) count: usize,
     pub(super) has_values: bool,
-    kind: Option<String>,
+    kind: Option<Keyword>,
 }
 
 pub(super) fn read_cursor(word: &[u8]) -> Done<u64> {
@@ -73,7 +73,8 @@ pub(super) fn write_page(
 }
 
 /// Runs a command that lists keys.
-pub(super) fn keys(call: &mut Call<'_>, is_visible: &dyn Fn(&[u8]) -> bool) -> Done {
+pub(super) fn keys(call: &mut Call<'_>) -> Done {
+    let is_visible = call.client.is_visible.unwrap_or(&|_| true);
     let mut scan = Scan { pattern: None, count: usize::MAX, has_values: false, kind: None };
     match call.name().as_str() {
         "scan" => {
@@ -107,6 +108,18 @@ pub(super) fn keys(call: &mut Call<'_>, is_visible: &dyn Fn(&[u8]) -> bool) -> D
     Ok(())
 }
 
+/// Deletes all keys of the shard.
+pub(super) fn flush(call: &mut Call<'_>) -> Done {
+    ensure(call.len() == 1 || call.len() == 2 && (call.is(1, "async") || call.is(1, "sync")), SYNTAX)?;
+    let mut all = Scan { pattern: None, count: usize::MAX, has_values: false, kind: None };
+    let (found, _) = find_keys(call, Cursor::START, &mut all, &|_| true)?;
+    for key in &found {
+        call.keys.remove(key)?;
+    }
+    call.out.ok();
+    Ok(())
+}
+
 /// Looks at about `scan.count` keys. Returns those that match, and the cursor of the rest.
 fn find_keys(
     call: &Call<'_>,
@@ -128,7 +141,7 @@ fn find_keys(
             seen += 1;
             end = (seen >= scan.count).then_some(own);
             let is_wanted = is_visible(&key) && scan.matches(&key);
-            if is_wanted && scan.kind.as_ref().map_or(Ok(true), |kind| has_kind(call, &key, kind))? {
+            if is_wanted && scan.kind.as_ref().map_or(Ok(true), |kind| has_kind(call, &key, kind.as_str()))? {
                 found.push(call.collect(&key)?);
             }
         }

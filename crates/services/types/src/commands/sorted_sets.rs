@@ -6,6 +6,7 @@ use bytes::Bytes;
 use slipring_formats::double;
 use slipring_model::Error;
 use slipring_service::redis_flags::*;
+use smallvec::SmallVec;
 
 use super::sampling;
 use super::scan::{Scan, read_cursor, write_page};
@@ -125,7 +126,8 @@ pub(super) fn store(call: &mut Call<'_>, key: &Bytes, members: &[Scored], event:
 pub(super) fn add(call: &mut Call<'_>, options: Adding, members: &[(&Bytes, f64)]) -> Done {
     let (mut set, mut added, mut changed, mut last) = (open(call)?, 0, 0, None);
     for (member, number) in members {
-        let before = set.score(member)?;
+        let found = set.find(member)?;
+        let before = found.score;
         if if before.is_some() { options.only_new } else { options.only_existing } {
             continue;
         }
@@ -138,9 +140,9 @@ pub(super) fn add(call: &mut Call<'_>, options: Adding, members: &[(&Bytes, f64)
         }
         last = Some(score);
         if options.is_increment {
-            set.put_sum(member, score, before)?;
+            set.put_sum(member, score, found)?;
         } else {
-            set.put(member, score, before)?;
+            set.put(member, score, found)?;
         }
         (added, changed) =
             (added + usize::from(before.is_none()), changed + usize::from(before != Some(score)));
@@ -177,10 +179,10 @@ fn add_command(call: &mut Call<'_>, is_increment: bool) -> Done {
         [options.only_new, options.only_greater, options.only_less].into_iter().filter(|is_set| *is_set);
     ensure(conditions.count() <= 1, "ERR GT, LT, and/or NX options at the same time are not compatible")?;
     ensure(!options.is_increment || words == 2, "ERR INCR option supports a single increment-element pair")?;
-    let members = (at..call.len())
-        .step_by(2)
-        .map(|at| Ok((call.word(at + 1), call.double(at)?)))
-        .collect::<Done<Vec<_>>>()?;
+    let mut members = SmallVec::<[_; 4]>::new();
+    for at in (at..call.len()).step_by(2) {
+        members.push((call.word(at + 1), call.double(at)?));
+    }
     add(call, options, &members)
 }
 

@@ -43,7 +43,7 @@ fn text(out: &mut Reply<'_>, name: &str, text: &[u8]) -> Result<(), Error> {
 }
 
 fn id(out: &mut Reply<'_>, name: &str, id: Id) -> Result<(), Error> {
-    text(out, name, id.to_string().as_bytes())
+    text(out, name, &id.text())
 }
 
 fn number(out: &mut Reply<'_>, name: &str, number: impl Into<Option<i64>>) -> Result<(), Error> {

@@ -216,7 +216,7 @@ fn claim_idle(call: &mut Call<'_>) -> Done {
     for _ in 0..limit * LOOKS_PER_ENTRY {
         let Some(pending) = next.take_if(|_| count + deleted.len() < limit) else { break };
         match stream.get(pending.id)? {
-            None => deleted.push(stream.acknowledge(&group, pending.id).map(|_| pending.id.to_string())?),
+            None => deleted.push(stream.acknowledge(&group, pending.id).map(|_| pending.id.text())?),
             Some(stored) if now.saturating_sub(pending.delivered_ms) >= least_idle => {
                 stream.deliver(
                     &group,

@@ -126,7 +126,10 @@ fn read(call: &mut Call<'_>, is_of_group: bool) -> Done {
     let (head, _) = call.words.split_at(call.len() - starts.len());
     if let Some(blocked) = call.blocked.as_mut().filter(|_| !is_of_group && !call.client.is_retry) {
         blocked.again = Some(
-            head.iter().cloned().chain(starts.iter().flatten().map(|id| id.to_string().into())).collect(),
+            head.iter()
+                .cloned()
+                .chain(starts.iter().flatten().map(|id| id.text().into_vec().into()))
+                .collect(),
         );
     }
     Ok(())

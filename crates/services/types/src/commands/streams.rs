@@ -148,7 +148,7 @@ pub(super) fn open<'c>(call: &Call<'c>) -> Done<Stream<'c>> {
 }
 
 pub(super) fn write_id(out: &mut Reply<'_>, id: Id) -> Result<(), Error> {
-    out.bulk(id.to_string().as_bytes())
+    out.bulk(&id.text())
 }
 
 /// Writes an entry. One that was deleted has no fields.

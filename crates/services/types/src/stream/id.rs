@@ -1,10 +1,9 @@
 //! The id of an entry in a stream: a time in milliseconds, and a sequence number.
 
-use std::fmt;
-
+use slipring_resp::Digits;
 use slipring_service::integer;
 
-use crate::encoding::split_number;
+use crate::encoding::{Scratch, joined, split_number};
 use crate::fault::Done;
 
 const INVALID: &str = "ERR Invalid stream ID specified as stream command argument";
@@ -57,6 +56,10 @@ impl Id {
         self.number().checked_add(1).map(Self::of_number)
     }
 
+    pub(crate) fn text(self) -> Scratch {
+        joined(&joined(&Digits::unsigned(self.0), b"-"), &Digits::unsigned(self.1))
+    }
+
     /// The key in a tree.
     pub(crate) fn key(self) -> [u8; 16] {
         self.number().to_be_bytes()
@@ -83,12 +86,6 @@ impl Id {
 
     fn of_number(number: u128) -> Self {
         Self((number >> 64) as u64, number as u64)
-    }
-}
-
-impl fmt::Display for Id {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(out, "{}-{}", self.0, self.1)
     }
 }
 

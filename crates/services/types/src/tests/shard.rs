@@ -8,7 +8,7 @@ use slipring_model::{Actor, Dot, Error, Position, Timestamp, record_name};
 use slipring_service::keyspace::{Keyspace, Source};
 use slipring_service::{Cell, Change, Context, Kind};
 
-use crate::{COMMANDS, Client, Effects, run, run_on_strings};
+use crate::{Client, Effects, Handler};
 
 #[derive(Default)]
 pub(super) struct Shard {
@@ -68,13 +68,10 @@ impl Shard {
             words.first().expect("a name").to_lowercase(),
             words.iter().map(|word| Bytes::from(word.to_string())).collect::<Vec<_>>(),
         );
-        let command =
-            COMMANDS.iter().flat_map(|(_, commands)| *commands).find(|command| command.name == name);
-        let (asked, effects, mut reply) =
-            ((&words[..], Client::default()), &mut Effects::default(), Vec::new());
-        let ran = self.transact(|keys| match command {
-            Some(command) => run(command, keys, asked, effects, &mut reply),
-            None => run_on_strings(&name, keys, asked, effects, &mut reply),
+        let handler = Handler::named(&name).expect("a command");
+        let mut reply = Vec::new();
+        let ran = self.transact(|keys| {
+            handler.run(keys, &words, &Client::default(), &mut Effects::default(), &mut reply)
         });
         ran.expect("no limit");
         let value = |line: &str| match line {

@@ -88,3 +88,51 @@ fn one_member_of_a_large_key_costs_a_few_small_records() {
     }
     assert!(shard.records.is_empty());
 }
+
+#[test]
+fn splice_equals_that_of_a_vector_and_changes_nothing_before_the_save() {
+    for seed in 0..6 {
+        let mut rng = Rng::with_seed(seed);
+        let mut shard = Shard::default();
+        let mut saved: Vec<(Bytes, Bytes)> = Vec::new();
+        for _ in 0..40 {
+            let page_count = shard.transact(|keys| {
+                let mut page_count = 0;
+                for is_saved in [true, false, true] {
+                    let (mut pages, mut header) =
+                        Pages::open(keys, &"tree".into(), Kind::List).expect("opens");
+                    let mut tree = Tree::take(&mut header).expect("whole");
+                    let mut model = tree.entries(&pages, 0..tree.len()).expect("whole");
+                    assert!(model == saved, "seed {seed}");
+                    for _ in 0..3 {
+                        splice(&mut rng, &mut tree, &mut pages, &mut model);
+                    }
+                    page_count = 0;
+                    let mut count = |_, _| {
+                        page_count += 1;
+                        Ok(())
+                    };
+                    tree.each_page(&pages, &mut count).expect("whole");
+                    if is_saved {
+                        pages.save(Some(Tree::header(&[&tree], &[])), "").expect("fits");
+                        saved = model;
+                    }
+                }
+                page_count
+            });
+            assert_eq!(shard.records.len(), page_count + 1, "seed {seed}");
+        }
+    }
+}
+
+fn splice(rng: &mut Rng, tree: &mut Tree, pages: &mut Pages<'_>, model: &mut Vec<(Bytes, Bytes)>) {
+    let first = [0, model.len(), rng.usize(..=model.len())][rng.usize(..3)];
+    let most = model.len() - first;
+    let removed = [0, 0, 1.min(most), rng.usize(..=most), most][rng.usize(..5)];
+    let added = [0, 1, 5, 600][rng.usize(..4)];
+    let mut entry = || (key(rng), Bytes::from(vec![rng.u8(..); [0, 130, 1100][rng.usize(..3)]]));
+    let new: Vec<_> = (0..added).map(|_| entry()).collect();
+    let entries: Vec<_> = new.iter().map(|(key, value)| (&key[..], &value[..])).collect();
+    tree.splice(pages, first..first + removed, &entries).expect("whole");
+    model.splice(first..first + removed, new);
+}

@@ -1,0 +1,206 @@
+//! The bytes of one node of a tree.
+//!
+//! A node is its height and then its entries, each two strings with their lengths. An entry of an inner node has the beginning of the
+//! child's first key, its page and its count.
+
+use std::cmp::Ordering;
+use std::ops::{Deref, Range};
+
+use bytes::Bytes;
+use slipring_model::Error;
+use slipring_service::keyspace::damaged;
+
+use crate::encoding::{Gap, number_bytes, take_bytes, take_number};
+
+/// A change rewrites one node on each level, so nodes are small.
+pub(crate) const NODE_BYTES: usize = 1024;
+/// An inner node has at most so many bytes of a key.
+pub(crate) const SEPARATOR_BYTES: usize = 40;
+/// The offset of the first entry.
+pub(crate) const HEIGHT_BYTES: usize = 1;
+
+/// A key and its value.
+pub(crate) type Entry<'e> = (&'e [u8], &'e [u8]);
+
+/// A node that is being read.
+pub(crate) enum Node<'n> {
+    /// As the keyspace has it.
+    Stored(Bytes),
+    /// A root, or the command's own copy of a page.
+    Borrowed(&'n [u8]),
+}
+
+/// An entry of an inner node.
+pub(crate) struct Child<'n> {
+    pub(crate) count: usize,
+    pub(crate) page: u64,
+    pub(crate) separator: &'n [u8],
+}
+
+/// The entries of a node that are not read yet.
+pub(crate) struct Entries<'n> {
+    rest: &'n [u8],
+    node_bytes: usize,
+}
+
+impl Deref for Node<'_> {
+    type Target = [u8];
+
+    #[inline(always)]
+    fn deref(&self) -> &[u8] {
+        match self {
+            Self::Stored(bytes) => bytes,
+            Self::Borrowed(bytes) => bytes,
+        }
+    }
+}
+
+impl Node<'_> {
+    /// A part of this node that outlives later changes.
+    pub(crate) fn share(&self, part: &[u8]) -> Bytes {
+        match self {
+            Self::Stored(bytes) => bytes.slice_ref(part),
+            Self::Borrowed(_) => Bytes::copy_from_slice(part),
+        }
+    }
+
+    #[inline(always)]
+    pub(crate) fn into_stored(self) -> Option<Bytes> {
+        match self {
+            Self::Stored(bytes) => Some(bytes),
+            Self::Borrowed(_) => None,
+        }
+    }
+}
+
+impl<'n> Child<'n> {
+    /// The entry for a node that is not empty.
+    #[inline]
+    pub(crate) fn new(node: &'n [u8], page: u64, count: usize) -> Result<Self, Error> {
+        let (first, _) = Entries::of(node).next().ok_or_else(damaged)?;
+        Ok(Self { count, page, separator: first.get(..SEPARATOR_BYTES).unwrap_or(first) })
+    }
+
+    #[inline(always)]
+    pub(crate) fn of((separator, mut value): Entry<'n>) -> Result<Self, Error> {
+        let Some(page) = take_number(&mut value) else { return Err(damaged()) };
+        let Some(count) = take_number(&mut value) else { return Err(damaged()) };
+        Ok(Self { count: count as usize, page, separator })
+    }
+
+    /// Replaces some bytes of a node by this entry.
+    pub(crate) fn write(&self, parent: &mut Vec<u8>, replaced: Range<usize>) {
+        let value_bytes = number_bytes(self.page) + number_bytes(self.count as u64);
+        let mut gap =
+            Gap::open(parent, replaced, string_bytes(self.separator.len()) + string_bytes(value_bytes));
+        gap.bytes(self.separator);
+        gap.number(value_bytes as u64);
+        gap.number(self.page);
+        gap.number(self.count as u64);
+    }
+}
+
+impl<'n> Entries<'n> {
+    #[inline(always)]
+    pub(crate) fn of(node: &'n [u8]) -> Self {
+        Self::at(node, HEIGHT_BYTES)
+    }
+
+    #[inline(always)]
+    pub(crate) fn at(node: &'n [u8], offset: usize) -> Self {
+        // An empty root has not even a height.
+        Self { rest: node.get(offset..).unwrap_or_default(), node_bytes: node.len().max(HEIGHT_BYTES) }
+    }
+
+    /// The offset of the next entry in the node.
+    #[inline(always)]
+    pub(crate) fn offset(&self) -> usize {
+        self.node_bytes.wrapping_sub(self.rest.len())
+    }
+
+    #[inline(always)]
+    pub(crate) fn are_done(&self) -> bool {
+        self.rest.is_empty()
+    }
+
+    /// Moves past up to `count` entries, and returns their number.
+    #[inline]
+    pub(crate) fn advance(&mut self, count: usize) -> usize {
+        let mut passed = 0;
+        while passed < count && self.next().is_some() {
+            passed += 1;
+        }
+        passed
+    }
+
+    /// The next entry of an inner node, which must have one.
+    #[inline(always)]
+    pub(crate) fn next_child(&mut self) -> Result<Child<'n>, Error> {
+        let Some(entry) = self.next() else { return Err(damaged()) };
+        Child::of(entry)
+    }
+}
+
+impl<'n> Iterator for Entries<'n> {
+    type Item = Entry<'n>;
+
+    #[inline(always)]
+    fn next(&mut self) -> Option<Entry<'n>> {
+        Some((take_bytes(&mut self.rest)?, take_bytes(&mut self.rest)?))
+    }
+}
+
+#[inline(always)]
+pub(crate) fn height(node: &[u8]) -> u8 {
+    node.first().copied().unwrap_or(0)
+}
+
+/// The children of a node. A leaf has none.
+pub(crate) fn children(node: &[u8]) -> Result<Vec<Child<'_>>, Error> {
+    if height(node) == 0 { Ok(Vec::new()) } else { Entries::of(node).map(Child::of).collect() }
+}
+
+/// The number of entries in the leaves below a node.
+pub(crate) fn count(node: &[u8]) -> Result<usize, Error> {
+    if height(node) == 0 {
+        return Ok(Entries::of(node).count());
+    }
+    Entries::of(node).map(|entry| Ok(Child::of(entry)?.count)).sum()
+}
+
+/// Compares keys. Most differ in their first eight bytes, which are a score, a hash or a time.
+#[inline(always)]
+pub(crate) fn compare(one: &[u8], other: &[u8]) -> Ordering {
+    match (one.first_chunk(), other.first_chunk()) {
+        (Some(one), Some(other)) if one != other => u64::from_be_bytes(*one).cmp(&u64::from_be_bytes(*other)),
+        _ => one.cmp(other),
+    }
+}
+
+/// The length of a string's encoding.
+#[inline(always)]
+pub(crate) fn string_bytes(length: usize) -> usize {
+    number_bytes(length as u64) + length
+}
+
+/// Cuts a node into nodes of about equal size. An empty node gives none.
+pub(crate) fn split(node: &[u8]) -> Vec<Vec<u8>> {
+    let goal = node.len() / node.len().div_ceil(NODE_BYTES);
+    let piece = |bytes: Range<usize>| [&[height(node)], node.get(bytes).unwrap_or_default()].concat();
+    let mut pieces = Vec::new();
+    let mut entries = Entries::of(node);
+    let mut open = HEIGHT_BYTES..HEIGHT_BYTES;
+    while entries.next().is_some() {
+        let is_full =
+            HEIGHT_BYTES + open.len() >= goal || HEIGHT_BYTES + entries.offset() - open.start > NODE_BYTES;
+        if is_full && !open.is_empty() {
+            pieces.push(piece(open.clone()));
+            open.start = open.end;
+        }
+        open.end = entries.offset();
+    }
+    if !open.is_empty() {
+        pieces.push(piece(open));
+    }
+    pieces
+}

@@ -156,20 +156,9 @@ impl Engine {
         if self.run.limit(&self.lua, host).is_err() {
             return Err(Stopped::Interrupted);
         }
-        let result = self.lua.scope(|scope| {
-            let serve = |_: &Lua, ()| {
-                self.run.serve(host);
-                Ok(())
-            };
-            let bridge = with_small_input(&self.lua, 0, || Ok(scope.create_function_mut(serve)?));
-            let Ok(bridge) = bridge else { return Ok(Err(Fault::Stop)) };
-            self.run.bridge.replace(Some(bridge));
-            let result = task();
-            self.run.bridge.take();
-            Ok(result)
-        });
+        let result = Run::with_host(host, task);
         // The compiler runs before the next grant.
-        let result = self.lua.set_memory_limit(MEMORY_BYTES_MAX).and(result);
+        let result = self.lua.set_memory_limit(MEMORY_BYTES_MAX).map(|_| result);
         if let (Ok(Ok(value)), None) = (result, self.run.stop.get()) {
             return Ok(value);
         }
@@ -266,7 +255,7 @@ impl Engine {
         let table = self.lua.create_table_with_capacity(items.len(), 0)?;
         for (index, item) in items.iter().enumerate() {
             self.run.work(VALUE_WORK + item.len() / 16)?;
-            table.raw_set(index + 1, self.lua.create_string(item)?)?;
+            table.raw_seti(index + 1, self.lua.create_string(item)?)?;
         }
         Ok(table)
     }

@@ -37,6 +37,7 @@ impl Globals {
             ("cmsgpack", table(&msgpack::install)?),
             ("struct", table(&records::install)?),
             ("bit", table(&bit::install)?),
+            ("os", table(&|module| module.define("clock", clock))?),
         ])?;
         let loading_redis = table(&|module| {
             redis::install_for_loading(module)?;
@@ -58,6 +59,10 @@ fn install_for_prelude(module: &Module<'_>) -> mlua::Result<()> {
     module.define("step", |call| call.run.step(call.lua).map(|()| vec![]))?;
     module.define("integer", integer)?;
     module.define("loadstring", load_string)
+}
+
+fn clock(call: &Call<'_>) -> Results {
+    call.run.ask(|host| Ok(vec![Value::Number(host.clock())]))
 }
 
 /// Converts a value to an `int` of C. The other arguments are its position and the name of the function, for the error.

@@ -24,6 +24,11 @@ pub trait Host {
         Ok(MEMORY_BYTES_MAX)
     }
 
+    /// Answers `os.clock`: seconds from any origin, which advance while the script runs.
+    fn clock(&mut self) -> f64 {
+        0.0
+    }
+
     /// Takes a line of `redis.log`. Levels go from 0 (debug) to 3 (warning).
     fn log(&mut self, level: u8, text: &[u8]);
 }

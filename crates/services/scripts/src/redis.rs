@@ -2,14 +2,16 @@
 
 use bytes::Bytes;
 use mlua::Value;
+use slipring_resp::Digits;
 
 use crate::buffer::Buffer;
 use crate::native::{Call, Module, Results, number_of, until_zero};
-use crate::run::{Fault, Outcome, Request};
+use crate::run::{Fault, Outcome};
 use crate::{digest, number, resp_reader};
 
 /// The buffer for replies is kept between commands up to this size.
 const REPLY_BYTES_KEPT: usize = 64 << 10;
+const WORDS_KEPT: usize = 64;
 
 pub(crate) fn install(module: &Module<'_>) -> mlua::Result<()> {
     install_constants(module)?;
@@ -26,12 +28,18 @@ pub(crate) fn install(module: &Module<'_>) -> mlua::Result<()> {
     module.define("error_reply", |call| tagged_reply(call, true))?;
     module.define("status_reply", |call| tagged_reply(call, false))?;
     module.define("sha1hex", sha1hex)?;
-    module.define("log", |call| log(call).and_then(|line| call.run.ask(line)).map(|()| vec![]))?;
+    module.define("log", |call| {
+        let (level, line) = log(call)?;
+        call.run.ask(|host| {
+            host.log(level, &line);
+            Ok(vec![])
+        })
+    })?;
     module.define("setresp", set_resp)?;
     module.define("set_repl", set_repl)?;
     module.define("acl_check_cmd", |call| {
-        call.run.ask(Request::MayRun(command(call, &mut Buffer::new(call))?))?;
-        let permission = call.run.permission.take().unwrap_or(Ok(false));
+        let words = command(call, &mut Buffer::new(call))?;
+        let permission = call.run.ask(|host| Ok(host.may_run(&words)))?;
         Ok(vec![Value::Boolean(permission.map_err(|text| call.refusal(text))?)])
     })?;
     module.define("replicate_commands", |_| Ok(vec![Value::Boolean(true)]))?;
@@ -56,15 +64,19 @@ fn install_constants(module: &Module<'_>) -> mlua::Result<()> {
 /// An error reply comes as `Fault::Value`.
 fn run_command(call: &Call<'_>) -> Outcome<Value> {
     let mut memory = Buffer::new(call);
-    let command = command(call, &mut memory)?;
-    call.run.reply.borrow_mut().clear();
-    call.run.ask(Request::Call(command))?;
-    let reply = call.run.reply.take();
+    let mut words = command(call, &mut memory)?;
+    let mut reply = call.run.reply.take();
+    reply.clear();
+    call.run.ask(|host| host.call(&words, call.run.is_resp3.get(), &mut reply))?;
+    words.clear();
+    if words.capacity() <= WORDS_KEPT {
+        call.run.words.set(words);
+    }
     memory.hold(reply.len())?;
     let value = resp_reader::read(call, &reply)?;
     let is_error = matches!(reply.first(), Some(b'-' | b'!'));
     if reply.capacity() <= REPLY_BYTES_KEPT {
-        call.run.reply.replace(reply);
+        call.run.reply.set(reply);
     }
     // The sandbox cannot know the cost of a command, so it assumes a microsecond.
     call.run.work(200)?;
@@ -77,17 +89,23 @@ fn command(call: &Call<'_>, memory: &mut Buffer<'_>) -> Outcome<Vec<Bytes>> {
     if call.values.is_empty() {
         return Err(call.refusal("ERR Please specify at least one argument for this redis lib call"));
     }
-    let argument = |value| match (value, number_of(value)) {
-        (Value::String(text), _) => {
-            let bytes = text.as_bytes();
-            memory.hold(bytes.len())?;
-            call.run.work(bytes.len() / 16)?;
-            Ok(Bytes::copy_from_slice(&bytes))
-        }
-        (_, Some(number)) => Ok(Bytes::from(number::exact(number))),
-        _ => Err(call.refusal("ERR Lua redis lib command arguments must be strings or integers")),
-    };
-    call.values.iter().map(argument).collect()
+    let mut words = call.run.words.take();
+    for value in &call.values {
+        words.push(match (value, number_of(value)) {
+            (Value::String(text), _) => {
+                let bytes = text.as_bytes();
+                memory.hold(bytes.len())?;
+                call.run.work(bytes.len() / 16)?;
+                Bytes::copy_from_slice(&bytes)
+            }
+            (Value::Integer(integer), _) if integer.unsigned_abs() <= 1 << 62 => {
+                Bytes::copy_from_slice(&Digits::signed(*integer))
+            }
+            (_, Some(number)) => Bytes::from(number::exact(number)),
+            _ => return Err(call.refusal("ERR Lua redis lib command arguments must be strings or integers")),
+        });
+    }
+    Ok(words)
 }
 
 fn tagged_reply(call: &Call<'_>, is_error: bool) -> Results {
@@ -124,7 +142,8 @@ fn sha1hex(call: &Call<'_>) -> Results {
     Ok(vec![call.text(&digest::hex(&hasher))?])
 }
 
-fn log(call: &Call<'_>) -> Outcome<Request> {
+/// Returns the level and the line.
+fn log(call: &Call<'_>) -> Outcome<(u8, Vec<u8>)> {
     if call.values.len() < 2 {
         return Err(call.refusal("ERR redis.log() requires two arguments or more."));
     }
@@ -138,7 +157,7 @@ fn log(call: &Call<'_>) -> Outcome<Request> {
             line.push(&text.as_bytes())?;
         }
     }
-    Ok(Request::Log(level as u8, line.bytes().to_vec()))
+    Ok((level as u8, line.bytes().to_vec()))
 }
 
 fn set_resp(call: &Call<'_>) -> Results {

@@ -1,6 +1,7 @@
 //! Turns the reply of a command into a Lua value.
 
 use mlua::{Table, Value};
+use slipring_resp::{Element, Elements};
 
 use crate::limits::DEPTH_MAX;
 use crate::native::{Call, VALUE_WORK, with_small_input};
@@ -11,77 +12,75 @@ const CAPACITY_MAX: usize = 1024;
 const MALFORMED: &str = "the reply of the command is malformed";
 
 pub(crate) fn read(call: &Call<'_>, reply: &[u8]) -> Outcome<Value> {
-    with_small_input(call.lua, reply.len(), || Reader { call, rest: reply }.value(0))
+    let mut reader = Reader { call, elements: Elements::of(reply) };
+    // A number needs no memory in the Lua state.
+    if reply.starts_with(b":") {
+        return reader.value(0);
+    }
+    with_small_input(call.lua, reply.len(), || reader.value(0))
 }
 
 struct Reader<'a> {
     call: &'a Call<'a>,
-    rest: &'a [u8],
+    elements: Elements<'a>,
 }
 
-impl<'a> Reader<'a> {
+impl Reader<'_> {
     fn value(&mut self, depth: usize) -> Outcome<Value> {
         self.call.run.work(VALUE_WORK)?;
-        let end = memchr::memchr(b'\r', self.rest).filter(|_| depth < DEPTH_MAX).ok_or(MALFORMED)?;
-        let (kind, line) = self.take(end)?.split_first().ok_or(MALFORMED)?;
-        match kind {
-            b'$' | b'*' if line == b"-1" => Ok(Value::Boolean(false)),
-            b'*' | b'>' => Ok(Value::Table(self.table(*kind, parse(line)?, depth)?)),
-            b'%' | b'~' => {
-                let table = self.table(*kind, parse(line)?, depth)?;
-                self.call.tagged(if *kind == b'%' { "map" } else { "set" }, Value::Table(table))
-            }
+        let element = self.elements.next().filter(|_| depth < DEPTH_MAX).ok_or(MALFORMED)?;
+        let (Element::Array(count) | Element::Set(count) | Element::Map(count) | Element::Attributes(count)) =
+            element
+        else {
+            return self.scalar(element);
+        };
+        let table = Value::Table(self.table(&element, count, depth)?);
+        match element {
+            Element::Set(_) => self.call.tagged("set", table),
+            Element::Map(_) => self.call.tagged("map", table),
             // A script does not see attributes.
-            b'|' => self.table(b'%', parse(line)?, depth).and_then(|_| self.value(depth + 1)),
-            _ => self.scalar(*kind, line),
+            Element::Attributes(_) => self.value(depth + 1),
+            _ => Ok(table),
         }
     }
 
-    fn table(&mut self, kind: u8, count: usize, depth: usize) -> Outcome<Table> {
-        let capacity = if kind == b'*' { count.min(self.rest.len()).min(CAPACITY_MAX) } else { 0 };
+    fn table(&mut self, head: &Element<'_>, count: usize, depth: usize) -> Outcome<Table> {
+        let capacity = if matches!(head, Element::Array(_)) { count.min(CAPACITY_MAX) } else { 0 };
         let table = self.call.lua.create_table_with_capacity(capacity, 0)?;
         for index in 1..=count {
             let first = self.value(depth + 1)?;
-            match kind {
-                b'%' => table.raw_set(first, self.value(depth + 1)?)?,
-                b'~' => table.raw_set(first, true)?,
-                _ => table.raw_set(index, first)?,
+            match head {
+                Element::Array(_) => table.raw_seti(index, first)?,
+                Element::Set(_) => table.raw_set(first, true)?,
+                _ => table.raw_set(first, self.value(depth + 1)?)?,
             }
         }
         Ok(table)
     }
 
     #[inline(never)]
-    fn scalar(&mut self, kind: u8, line: &[u8]) -> Outcome<Value> {
+    fn scalar(&self, element: Element<'_>) -> Outcome<Value> {
         let call = self.call;
-        match kind {
-            b'$' => call.text(self.take(parse(line)?)?),
-            b':' => Ok(Value::Number(parse::<i64>(line)? as f64)),
-            b'+' => call.tagged("ok", call.text(line)?),
-            b'-' => call.tagged("err", call.text(line)?),
-            b'!' => call.tagged("err", call.text(self.take(parse(line)?)?)?),
-            b'_' => Ok(Value::Nil),
-            b'#' => Ok(Value::Boolean(line == b"t")),
-            b',' => call.tagged("double", Value::Number(parse(line)?)),
-            b'(' => call.tagged("big_number", call.text(line)?),
-            b'=' => {
-                let (body, table) = (self.take(parse(line)?)?, call.lua.create_table()?);
-                table.raw_set("string", call.text(body.get(4..).ok_or(MALFORMED)?)?)?;
-                table.raw_set("format", call.text(body.get(..3).ok_or(MALFORMED)?)?)?;
+        match element {
+            Element::Bulk(bytes) => call.text(bytes),
+            Element::Integer(number) => Ok(Value::Number(number as f64)),
+            Element::Simple(text) => call.tagged("ok", call.text(text)?),
+            Element::Error(text) => call.tagged("err", call.text(text)?),
+            Element::Absent => Ok(Value::Boolean(false)),
+            Element::Null => Ok(Value::Nil),
+            Element::Boolean(is_true) => Ok(Value::Boolean(is_true)),
+            Element::Double(text) => {
+                let number = str::from_utf8(text).ok().and_then(|text| text.parse().ok()).ok_or(MALFORMED)?;
+                call.tagged("double", Value::Number(number))
+            }
+            Element::BigNumber(digits) => call.tagged("big_number", call.text(digits)?),
+            Element::Verbatim { format, text } => {
+                let table = call.lua.create_table()?;
+                table.raw_set("string", call.text(text)?)?;
+                table.raw_set("format", call.text(format)?)?;
                 call.tagged("verbatim_string", Value::Table(table))
             }
             _ => Err(MALFORMED.into()),
         }
     }
-
-    /// Takes some bytes and the line break after them.
-    fn take(&mut self, length: usize) -> Outcome<&'a [u8]> {
-        let bytes = self.rest.split_off(..length).ok_or(MALFORMED)?;
-        self.rest = self.rest.strip_prefix(b"\r\n").ok_or(MALFORMED)?;
-        Ok(bytes)
-    }
-}
-
-fn parse<T: std::str::FromStr>(line: &[u8]) -> Outcome<T> {
-    Ok(std::str::from_utf8(line).ok().and_then(|text| text.parse().ok()).ok_or(MALFORMED)?)
 }

@@ -1,8 +1,7 @@
 //! Turns the result of a script into a reply. All reads are raw, so no code of the script runs here.
 
-use std::io::Write;
-
 use mlua::{Lua, Table, Value};
+use slipring_resp::Sink;
 
 use crate::host::{Invocation, Stopped};
 use crate::limits::DEPTH_MAX;
@@ -13,8 +12,7 @@ use crate::run::{Outcome, Run};
 pub(crate) struct Writer<'a> {
     lua: &'a Lua,
     run: &'a Run,
-    is_resp3: bool,
-    output: &'a mut Vec<u8>,
+    sink: Sink<'a>,
     output_bytes_max: usize,
 }
 
@@ -26,7 +24,7 @@ impl<'a> Writer<'a> {
         output: &'a mut Vec<u8>,
     ) -> Self {
         let output_bytes_max = output.len().saturating_add(invocation.reply_bytes_max);
-        Self { lua, run, is_resp3: invocation.is_resp3, output, output_bytes_max }
+        Self { lua, run, sink: Sink { out: output, is_resp3: invocation.is_resp3 }, output_bytes_max }
     }
 
     pub(crate) fn value(&mut self, value: &Value, depth: usize) -> Outcome<()> {
@@ -45,25 +43,18 @@ impl<'a> Writer<'a> {
             return self.collection(&set, false, depth);
         }
         let length = self.count(table.sequence_values::<Value>())?;
-        self.header(b'*', length as i64)?;
+        self.write(0, |sink| sink.array(length))?;
         (1..=length).try_for_each(|index| self.value(&table.raw_get(index)?, depth + 1))
     }
 
-    /// Writes a status or an error. Line breaks become spaces, so that a script cannot forge a second reply.
+    /// Writes a status or an error.
     pub(crate) fn line(&mut self, kind: u8, text: &[u8]) -> Outcome<()> {
-        self.reserve(text.len() + 3)?;
-        self.output.push(kind);
-        self.output.extend(on_one_line(text));
-        self.output.extend_from_slice(b"\r\n");
-        Ok(())
+        self.write(text.len(), |sink| sink.line(kind, text))
     }
 
     fn collection(&mut self, table: &Table, is_map: bool, depth: usize) -> Outcome<()> {
-        let count = self.count(table.pairs::<Value, Value>())? as i64;
-        match (self.is_resp3, is_map) {
-            (true, _) => self.header(if is_map { b'%' } else { b'~' }, count)?,
-            (false, _) => self.header(b'*', if is_map { 2 * count } else { count })?,
-        }
+        let count = self.count(table.pairs::<Value, Value>())?;
+        self.write(0, |sink| if is_map { sink.map(count) } else { sink.set(count) })?;
         for pair in table.pairs::<Value, Value>() {
             let (key, value) = pair?;
             self.value(&key, depth + 1)?;
@@ -85,15 +76,14 @@ impl<'a> Writer<'a> {
     #[inline(never)]
     fn scalar(&mut self, value: &Value) -> Outcome<()> {
         match (value, number_of(value)) {
-            (Value::String(text), _) => self.bulk(b'$', b"", &text.as_bytes()),
-            (_, Some(number)) => self.header(b':', number::truncate(number)),
-            (Value::Boolean(is_true), _) if self.run.is_resp3.get() => match self.is_resp3 {
+            (Value::String(text), _) => self.bulk(&text.as_bytes()),
+            (_, Some(number)) => self.integer(number::truncate(number)),
+            (Value::Boolean(is_true), _) if self.run.is_resp3.get() => match self.sink.is_resp3 {
                 true => self.line(b'#', if *is_true { b"t" } else { b"f" }),
-                false => self.header(b':', i64::from(*is_true)),
+                false => self.integer(i64::from(*is_true)),
             },
-            (Value::Boolean(true), _) => self.header(b':', 1),
-            _ if self.is_resp3 => self.line(b'_', b""),
-            _ => self.header(b'$', -1),
+            (Value::Boolean(true), _) => self.integer(1),
+            _ => self.write(0, Sink::null),
         }
     }
 
@@ -118,14 +108,13 @@ impl<'a> Writer<'a> {
             && let Value::String(format) = verbatim.raw_get("format")?
             && let Value::String(text) = verbatim.raw_get("string")?
         {
-            let mut prefix = *b"   :";
+            let mut prefix = *b"   ";
             prefix
                 .iter_mut()
                 .zip(until_zero(&format.as_bytes()).iter().take(3))
                 .for_each(|(to, from)| *to = *from);
-            let (kind, prefix) =
-                if self.is_resp3 { (b'=', prefix.as_slice()) } else { (b'$', b"".as_slice()) };
-            self.bulk(kind, prefix, &text.as_bytes())?;
+            let text = text.as_bytes();
+            self.write(text.len(), |sink| sink.verbatim(prefix, &text))?;
         } else {
             return Ok(false);
         }
@@ -134,30 +123,34 @@ impl<'a> Writer<'a> {
 
     /// RESP2 has no such type, and gets the text as a string.
     fn numeral(&mut self, kind: u8, text: &[u8]) -> Outcome<()> {
-        if self.is_resp3 { self.line(kind, text) } else { self.bulk(b'$', b"", text) }
+        if self.sink.is_resp3 { self.line(kind, text) } else { self.bulk(text) }
     }
 
-    fn bulk(&mut self, kind: u8, prefix: &[u8], bytes: &[u8]) -> Outcome<()> {
-        self.header(kind, (prefix.len() + bytes.len()) as i64)?;
-        self.reserve(prefix.len() + bytes.len() + 2)?;
-        [prefix, bytes, b"\r\n"].into_iter().for_each(|part| self.output.extend_from_slice(part));
-        Ok(())
+    fn bulk(&mut self, bytes: &[u8]) -> Outcome<()> {
+        self.write(bytes.len(), |sink| sink.bulk(bytes))
     }
 
-    fn header(&mut self, kind: u8, number: i64) -> Outcome<()> {
-        write!(self.output, "{}{number}\r\n", char::from(kind)).expect("a vector takes all bytes");
-        self.reserve(0)
+    fn integer(&mut self, number: i64) -> Outcome<()> {
+        self.write(0, |sink| sink.integer(number))
     }
 
-    fn reserve(&mut self, bytes: usize) -> Outcome<()> {
-        if self.output.len() + bytes > self.output_bytes_max {
+    /// Writes an element with so many bytes of content, within the limits of the run.
+    fn write(&mut self, bytes: usize, write: impl FnOnce(&mut Sink<'a>)) -> Outcome<()> {
+        self.check_length(bytes)?;
+        if self.sink.out.len() + Sink::bulk_bytes(bytes) > self.sink.out.capacity() {
+            // The buffer exists twice while it grows.
+            self.run.cover(self.lua, 2 * self.sink.out.len() + bytes)?;
+        }
+        self.run.work(bytes / 16)?;
+        write(&mut self.sink);
+        self.check_length(0)
+    }
+
+    fn check_length(&self, more: usize) -> Outcome<()> {
+        if self.sink.out.len() + more > self.output_bytes_max {
             return Err(self.run.halt(Stopped::LargeReply));
         }
-        if self.output.len() + bytes > self.output.capacity() {
-            // The buffer exists twice while it grows.
-            self.run.cover(self.lua, 2 * self.output.len() + bytes)?;
-        }
-        self.run.work(bytes / 16)
+        Ok(())
     }
 }
 

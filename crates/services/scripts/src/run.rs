@@ -1,7 +1,6 @@
 //! The state of the current run: its way to the host, its count of work and memory, and its stop.
 //!
-//! Library functions outlive a run, but the host is only borrowed. So they leave a request here, and call one scoped Lua
-//! function, the bridge, which owns the borrow.
+//! Library functions outlive a run, but the host is only borrowed. So they find it in a scoped thread-local.
 //!
 //! Invariant: after a stop, all work and all requests fail until the run ends.
 
@@ -10,6 +9,7 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use mlua::{HookTriggers, Lua, Value, VmState};
+use scoped_tls_hkt::scoped_thread_local;
 
 use crate::host::{Host, Interrupted, Stopped};
 use crate::limits::{FREE_BYTES, MEMORY_BYTES_MAX, TICK_WORK};
@@ -21,8 +21,8 @@ const HUGE_BYTES: usize = 8 << 20;
 const HOOK_STEPS_HUGE: u32 = 4;
 /// A run asks for so many times the memory that it uses, because a table or a string can double in one instruction.
 const GRANT_GROWTH: usize = 4;
-/// The ticks in a row that may fail because the stack has no room for the bridge.
-const MISSED_TICKS_MAX: u32 = 64;
+
+scoped_thread_local!(static mut HOST: for<'h> &'h mut (dyn Host + 'h));
 
 /// Why a library function gives no result.
 pub(crate) enum Fault {
@@ -51,14 +51,6 @@ impl From<&str> for Fault {
     }
 }
 
-pub(crate) enum Request {
-    Tick,
-    Grant { needed: usize, wanted: usize },
-    Call(Vec<Bytes>),
-    MayRun(Vec<Bytes>),
-    Log(u8, Vec<u8>),
-}
-
 #[derive(Default)]
 pub(crate) struct Run {
     pub(crate) stop: Cell<Option<Stopped>>,
@@ -73,14 +65,10 @@ pub(crate) struct Run {
     pub(crate) source_end: Cell<(&'static str, usize)>,
     /// The work that is left, if the run has such a limit.
     pub(crate) fuel: Cell<Option<usize>>,
-    pub(crate) bridge: RefCell<Option<mlua::Function>>,
-    /// The answer to `Request::Call`.
-    pub(crate) reply: RefCell<Vec<u8>>,
-    /// The answer to `Request::MayRun`.
-    pub(crate) permission: Cell<Option<Result<bool, &'static str>>>,
-    request: Cell<Option<Request>>,
+    /// The buffers for the words of a command and for its reply, between two commands.
+    pub(crate) words: Cell<Vec<Bytes>>,
+    pub(crate) reply: Cell<Vec<u8>>,
     work: Cell<usize>,
-    missed_ticks: Cell<u32>,
     held_bytes: Cell<usize>,
     /// The memory that needs no grant: the state before the run, and a little more.
     free_bytes: Cell<usize>,
@@ -104,7 +92,6 @@ impl Run {
         self.raised.take();
         self.error_place.take();
         self.work.set(0);
-        self.missed_ticks.set(0);
         self.held_bytes.set(0);
         self.seen_bytes.set(lua.used_memory());
         self.value_bytes_max.set(value_bytes_max);
@@ -113,9 +100,10 @@ impl Run {
     /// Limits a run that has just begun to the first grant of its host.
     pub(crate) fn limit(&self, lua: &Lua, host: &mut dyn Host) -> Outcome<()> {
         let granted = host.grant(0, 0).map_err(|Interrupted| self.halt(Stopped::Interrupted))?;
-        self.free_bytes.set(lua.used_memory() + FREE_BYTES);
+        let used = self.seen_bytes.get();
+        self.free_bytes.set(used + FREE_BYTES);
         self.granted_bytes.set(granted);
-        self.apply_grant(lua, lua.used_memory())
+        self.apply_grant(lua, used)
     }
 
     /// Makes sure that the grant covers the memory in use, and `more` bytes.
@@ -132,13 +120,8 @@ impl Run {
     #[cold]
     fn grow(&self, lua: &Lua, bytes: usize) -> Outcome<()> {
         let needed = bytes.saturating_sub(self.free_bytes.get()).min(MEMORY_BYTES_MAX);
-        match self.ask(Request::Grant { needed, wanted: GRANT_GROWTH * bytes }) {
-            Ok(()) => self.apply_grant(lua, bytes),
-            Err(Fault::Stop) => Err(Fault::Stop),
-            // The stack has no room for the bridge, so the last grant must do.
-            Err(_) if needed <= self.granted_bytes.get() => Ok(()),
-            Err(_) => Err(self.halt(Stopped::Memory)),
-        }
+        self.granted_bytes.set(self.ask(|host| host.grant(needed, GRANT_GROWTH * bytes))?);
+        self.apply_grant(lua, bytes)
     }
 
     fn apply_grant(&self, lua: &Lua, used: usize) -> Outcome<()> {
@@ -189,49 +172,29 @@ impl Run {
     /// Counts memory outside the Lua state. The caller releases it also after a failure.
     pub(crate) fn hold(&self, lua: &Lua, bytes: usize) -> Outcome<()> {
         self.held_bytes.set(self.held_bytes.get().saturating_add(bytes));
-        if self.held_bytes.get().saturating_add(lua.used_memory()) > MEMORY_BYTES_MAX {
+        let used = self.held_bytes.get().saturating_add(lua.used_memory());
+        if used > MEMORY_BYTES_MAX {
             return Err(self.halt(Stopped::Memory));
         }
         // Most of these bytes are about to be copied into the Lua state.
-        self.cover(lua, self.held_bytes.get())
+        self.cover_bytes(lua, used + self.held_bytes.get())
     }
 
     pub(crate) fn release(&self, bytes: usize) {
         self.held_bytes.set(self.held_bytes.get().saturating_sub(bytes));
     }
 
-    /// Sends a request over the bridge.
-    pub(crate) fn ask(&self, request: Request) -> Outcome<()> {
-        let bridge = self.bridge.borrow();
-        let (Some(bridge), None) = (bridge.as_ref(), self.stop.get()) else { return Err(Fault::Stop) };
-        self.request.set(Some(request));
-        bridge.call::<()>(())?;
-        self.stop.get().map_or(Ok(()), |_| Err(Fault::Stop))
+    /// Lends the host to the library functions while `task` runs.
+    pub(crate) fn with_host<T>(host: &mut dyn Host, task: impl FnOnce() -> T) -> T {
+        HOST.set(host, task)
     }
 
-    /// The far end of the bridge.
-    pub(crate) fn serve(&self, host: &mut dyn Host) {
-        let result = match self.request.take() {
-            Some(Request::Tick) => host.tick(),
-            Some(Request::Grant { needed, wanted }) => {
-                host.grant(needed, wanted).map(|bytes| self.granted_bytes.set(bytes))
-            }
-            Some(Request::Call(command)) => {
-                host.call(&command, self.is_resp3.get(), &mut self.reply.borrow_mut())
-            }
-            Some(Request::MayRun(command)) => {
-                self.permission.set(Some(host.may_run(&command)));
-                Ok(())
-            }
-            Some(Request::Log(level, text)) => {
-                host.log(level, &text);
-                Ok(())
-            }
-            None => Ok(()),
-        };
-        if result == Err(Interrupted) {
-            self.halt(Stopped::Interrupted);
+    /// Calls the host, unless the run is stopped.
+    pub(crate) fn ask<T>(&self, request: impl FnOnce(&mut dyn Host) -> Result<T, Interrupted>) -> Outcome<T> {
+        if self.stop.get().is_some() || !HOST.is_set() {
+            return Err(Fault::Stop);
         }
+        HOST.with(|host| request(host)).map_err(|Interrupted| self.halt(Stopped::Interrupted))
     }
 
     #[cold]
@@ -240,14 +203,7 @@ impl Run {
         if let Some(fuel) = self.fuel.get() {
             self.fuel.set(Some(fuel.checked_sub(work).ok_or_else(|| self.halt(Stopped::Interrupted))?));
         }
-        match self.ask(Request::Tick) {
-            Ok(()) => self.missed_ticks.set(0),
-            Err(Fault::Stop) => return Err(Fault::Stop),
-            // A script that stays at the end of its stack must not escape the host.
-            Err(_) if self.missed_ticks.get() >= MISSED_TICKS_MAX => return Err(self.halt(Stopped::Memory)),
-            Err(_) => self.missed_ticks.set(self.missed_ticks.get() + 1),
-        }
-        Ok(())
+        self.ask(|host| host.tick())
     }
 
     fn set_hook(self: &Rc<Self>, lua: &Lua, steps: u32) -> mlua::Result<()> {

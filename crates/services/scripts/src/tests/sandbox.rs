@@ -151,9 +151,7 @@ fn library_state_does_not_outlast_a_call() {
 
 #[test]
 fn dangerous_globals_are_absent() {
-    for name in
-        ["newproxy", "getfenv", "setfenv", "dofile", "loadfile", "require", "io", "os", "debug", "print"]
-    {
+    for name in ["newproxy", "getfenv", "setfenv", "dofile", "loadfile", "require", "io", "debug", "print"] {
         assert!(run(&format!("return {name}")).unwrap().contains("nonexistent global"), "{name}");
         assert!(
             run(&format!("return loadstring('return {name}')()")).unwrap().contains("nonexistent global")
@@ -238,4 +236,11 @@ fn long_argument_lists_never_panic() {
             assert!(run(&source).is_ok(), "{source}");
         }
     }
+}
+
+#[test]
+fn os_has_only_its_clock() {
+    let source =
+        "local names = {type(os.clock())} for name in pairs(os) do names[#names + 1] = name end return names";
+    assert_eq!(run(source).as_deref(), Ok("*2|$6|number|$5|clock|"));
 }

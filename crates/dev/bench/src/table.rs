@@ -40,8 +40,11 @@ const BOTH: &[Shape] = &[CONCURRENT, PIPELINED];
 // `template` explains the placeholders. Values of 96 digits compress, as text does; those of `Set` are random bytes.
 const SET: Operation = Write("SET k:{key} {n}{n}{n}{n}{n}{n}{n}{n}");
 const GET: Operation = Read("GET k:{key}");
+const INCR: Operation = Write("INCR i:{key}");
 const HSET: Operation = Write("HSET h:{key} a {n} b {n} c {n}");
 const HGETALL: Operation = Read("HGETALL h:{key}");
+const SADD: Operation = Write("SADD s:{key} {n}");
+const PFADD: Operation = Write("PFADD p:{key} {n}");
 const ZADD: Operation = Write("ZADD z {n} m:{key}");
 const LPUSH: Operation = Write("LPUSH l {n}{n}{n}{n}{n}{n}{n}{n}");
 const XADD: Operation = Write("XADD x MAXLEN ~ 100000 * f {n}{n}{n}{n}{n}{n}{n}{n}");
@@ -303,8 +306,9 @@ fn resources(table: &mut Table, parameters: &Parameters) {
     count("quorum", QUORUM, 20_000, &[Get, Set], &[16]);
     count("in-memory3", MEMORY_3, 20_000, &[Get, Set], &[100]);
     count("strong", STRONG, 5_000, &[Get, Set], &[16]);
-    count("types/quorum", QUORUM, 2_000, &[HSET, ZADD, EVAL], &[16]);
-    count("types/strong", STRONG, 2_000, &[HSET, ZADD, LPUSH, XADD, EVAL], &[16]);
+    count("cache", CACHE, 20_000, &[Get, Set], &[1, 16]);
+    count("types/quorum", QUORUM, 2_000, &[INCR, HSET, HGETALL, SADD, ZADD, PFADD, EVAL], &[16]);
+    count("types/strong", STRONG, 2_000, &[INCR, HSET, HGETALL, SADD, ZADD, PFADD, LPUSH, XADD, EVAL], &[16]);
 }
 
 /// The work of operators, and that of the nodes in the background.

@@ -63,9 +63,13 @@ impl Position {
         }
         let (header, subkey) = record_name::split(name);
         let position = Self::of_key(&record_name::key_of(header));
-        subkey.map_or(position, |subkey| {
-            Self(position.0 & !CELL_BITS | xxhash_rust::xxh3::xxh3_64(subkey) & CELL_BITS)
-        })
+        subkey.map_or(position, |subkey| position.of_cell(subkey))
+    }
+
+    /// The position of the cell with a subkey. `self` is the position of any record of its key.
+    #[must_use]
+    pub fn of_cell(self, subkey: &[u8]) -> Self {
+        Self(self.0 & !CELL_BITS | xxhash_rust::xxh3::xxh3_64(subkey) & CELL_BITS)
     }
 
     #[inline(always)]

@@ -43,7 +43,7 @@ pub fn of_cell(header: &[u8], subkey: &[u8]) -> Vec<u8> {
 #[must_use]
 pub fn split(name: &[u8]) -> (&[u8], Option<&[u8]>) {
     let mut from = 0;
-    while let Some(at) = name.get(from..).and_then(mark_in).map(|at| from + at) {
+    while let Some(at) = name.get(from..).and_then(find_mark).map(|at| from + at) {
         from = at + MARK.len();
         if name.get(from) == Some(&CELL) {
             return (name.get(..at).unwrap_or_default(), name.get(from + 1..));
@@ -74,7 +74,7 @@ pub fn key_of(name: &[u8]) -> Cow<'_, [u8]> {
 #[must_use]
 #[inline]
 pub fn is_cell(name: &[u8]) -> bool {
-    !is_plain(name) && split(name).1.is_some()
+    !name.is_ascii() && split(name).1.is_some()
 }
 
 /// Whether a name is a key without any escape, and so the name of a header. All text is.
@@ -82,15 +82,36 @@ pub fn is_cell(name: &[u8]) -> bool {
 #[inline]
 pub fn is_plain(name: &[u8]) -> bool {
     // The first test compares a word at a time, and most keys pass it.
-    name.is_ascii() || !name.contains(&0xff)
+    name.is_ascii() || first_0xff(name).is_none()
 }
 
 #[inline]
 fn mark_in(bytes: &[u8]) -> Option<usize> {
-    if is_plain(bytes) {
-        return None;
+    if bytes.is_ascii() { None } else { find_mark(bytes) }
+}
+
+fn find_mark(bytes: &[u8]) -> Option<usize> {
+    let mut at = first_0xff(bytes)?;
+    while *bytes.get(at..)?.first_chunk()? != MARK {
+        at += 1 + first_0xff(bytes.get(at + 1..)?)?;
     }
-    bytes.windows(MARK.len()).position(|window| window == MARK)
+    Some(at)
+}
+
+/// Compares eight bytes at once. Names are too short to repay the setup of `memchr`.
+#[inline]
+fn first_0xff(bytes: &[u8]) -> Option<usize> {
+    const ONES: u64 = u64::from_ne_bytes([1; 8]);
+    let mut rest = bytes;
+    while let Some((word, behind)) = rest.split_first_chunk() {
+        let word = u64::from_le_bytes(*word);
+        let found = (!word).wrapping_sub(ONES) & word & ONES << 7;
+        if found != 0 {
+            return Some(bytes.len() - rest.len() + found.trailing_zeros() as usize / 8);
+        }
+        rest = behind;
+    }
+    rest.iter().position(|byte| *byte == 0xff).map(|at| bytes.len() - rest.len() + at)
 }
 
 #[cfg(test)]
@@ -114,6 +135,13 @@ mod tests {
             prop_assert_eq!(&*key_of(&cell), &key[..]);
             prop_assert_eq!(of_key(&other) == header, other == key);
             prop_assert_ne!(&*of_key(&other), &cell[..]);
+        }
+
+        #[test]
+        fn first_mark_is_found_at_any_offset(noise: Vec<u8>, middle in bytes(), end in bytes()) {
+            let name = [noise, middle, end].concat();
+            prop_assert_eq!(mark_in(&name), name.windows(MARK.len()).position(|window| window == MARK));
+            prop_assert_eq!(is_plain(&name), !name.contains(&0xff));
         }
 
         #[test]

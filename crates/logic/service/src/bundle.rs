@@ -28,7 +28,28 @@ impl Bundle {
     /// The bytes of this bundle.
     #[must_use]
     pub fn encode(&self) -> Bytes {
-        postcard::to_extend(&self.0, vec![FORMAT]).expect("a bundle is plain data").into()
+        Self::encode_cells(self.0.iter().map(|(name, cell)| (&name[..], &cell[..])))
+    }
+
+    /// The bytes of a bundle with these names and cells. No name may occur twice.
+    #[doc(hidden)]
+    pub fn encode_cells<'c>(cells: impl Iterator<Item = (&'c [u8], &'c [u8])> + Clone) -> Bytes {
+        let mut count = 0;
+        let mut bytes = 1;
+        for (name, cell) in cells.clone() {
+            count += 1;
+            bytes += length_bytes(name.len()) + name.len() + length_bytes(cell.len()) + cell.len();
+        }
+        let mut out = Vec::with_capacity(bytes + length_bytes(count));
+        out.push(FORMAT);
+        put_length(&mut out, count);
+        for (name, cell) in cells {
+            put_length(&mut out, name.len());
+            out.extend_from_slice(name);
+            put_length(&mut out, cell.len());
+            out.extend_from_slice(cell);
+        }
+        out.into()
     }
 
     /// Reads a bundle.
@@ -39,6 +60,21 @@ impl Bundle {
         let cells = copy.strip_prefix(&[FORMAT]).ok_or(InvalidCell)?;
         postcard::from_bytes(cells).map(Self).map_err(|_| InvalidCell)
     }
+}
+
+/// Appends a length as postcard does, in LEB128.
+#[inline]
+fn put_length(out: &mut Vec<u8>, mut length: usize) {
+    while length >= 0x80 {
+        out.push(length as u8 | 0x80);
+        length >>= 7;
+    }
+    out.push(length as u8);
+}
+
+#[inline]
+fn length_bytes(length: usize) -> usize {
+    (length | 1).ilog2() as usize / 7 + 1
 }
 
 /// The records that a copy has besides the header of its first key.
@@ -148,6 +184,13 @@ mod tests {
         assert_eq!(keys, ["a", "b", "c"]);
         assert_eq!(digest_of(&merged), digest_of(&merge_copies(&other, &one).expect("bundles")));
         assert_ne!(digest_of(&merged), digest_of(&one));
+    }
+
+    #[test]
+    fn bundle_is_a_map_of_postcard() {
+        let bytes = |length| Bytes::from(vec![7; length]);
+        let bundle = Bundle((0..200).map(|length| (bytes(length), bytes(128 * length))).collect());
+        assert!(bundle.encode() == postcard::to_extend(&bundle.0, vec![FORMAT]).expect("plain data"));
     }
 
     #[test]

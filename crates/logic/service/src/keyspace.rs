@@ -9,6 +9,7 @@
 //! Invariant: the header of a key changes whenever one of its pages does.
 
 mod changes;
+mod entries;
 mod index;
 mod members;
 mod memory;
@@ -150,7 +151,9 @@ pub struct Keyspace<'s> {
 
 #[derive(Default)]
 struct State {
-    keys: BTreeMap<Bytes, Entry>,
+    keys: entries::Entries,
+    /// The numbers of the entries that the current command has deleted or left as strings, unless keys merge.
+    changed_strings: Vec<usize>,
     own_record: Option<Bytes>,
     outcome: Outcome,
     /// See [`Keyspace::set_consuming`].
@@ -174,6 +177,13 @@ struct Entry {
     is_deleted: bool,
     intent: Intent,
     members: BTreeMap<Bytes, MemberChange>,
+}
+
+impl Entry {
+    /// Whether it has a change that leaves no collection.
+    fn is_changed_string(&self) -> bool {
+        self.is_changed && self.header.as_ref().is_none_or(|header| header.kind == Kind::String)
+    }
 }
 
 impl State {
@@ -308,8 +318,8 @@ impl<'s> Keyspace<'s> {
             let position = Position::of(&record_name::of_key(key));
             from <= position && next.is_none_or(|next| position < next)
         };
-        keys.retain(|key| !state.keys.contains_key(key));
-        let known = state.keys.iter().filter(|(key, entry)| entry.header.is_some() && is_within(key));
+        keys.retain(|key| state.keys.number_of(key).is_none());
+        let known = state.keys.all.iter().filter(|(key, entry)| entry.header.is_some() && is_within(key));
         keys.extend(known.map(|(key, _)| key.clone()));
         Ok((keys, next))
     }
@@ -384,15 +394,21 @@ impl<'s> Keyspace<'s> {
         if self.steps.get().is_multiple_of(STEPS_PER_CHECK) { self.source.check_time() } else { Ok(()) }
     }
 
+    #[inline]
     fn with_entry<R>(&self, key: &Bytes, visit: impl FnOnce(&mut Entry) -> R) -> Result<R, Error> {
         self.step()?;
         let state = &mut *self.state.borrow_mut();
         if state.held_bytes > HELD_BYTES_MAX {
             return Err(too_large("uses keys with more than 128 MiB"));
         }
-        if let Some(entry) = state.keys.get_mut(key) {
-            return Ok(visit(entry));
-        }
+        let entry = match state.keys.get_mut(key) {
+            Some(entry) => entry,
+            None => self.load_entry(state, key)?,
+        };
+        Ok(visit(entry))
+    }
+
+    fn load_entry<'e>(&self, state: &'e mut State, key: &Bytes) -> Result<&'e mut Entry, Error> {
         if key.len() > limits::KEY_BYTES_MAX {
             return Err(Error::new(ErrorKind::Invalid, "the key is longer than 4096 bytes"));
         }
@@ -400,7 +416,7 @@ impl<'s> Keyspace<'s> {
         state.held_bytes +=
             key.len() + 4 * ENTRY_BYTES + header.as_ref().map_or(0, |header| header.value.len());
         self.cover(state)?;
-        Ok(visit(state.keys.entry(key.clone()).or_insert(Entry { header, ..Entry::default() })))
+        Ok(state.keys.add(key, Entry { header, ..Entry::default() }))
     }
 
     /// Changes a header, and counts its bytes.
@@ -408,11 +424,22 @@ impl<'s> Keyspace<'s> {
         let bytes = |entry: &Entry| {
             key.len() + ENTRY_BYTES + entry.header.as_ref().map_or(0, |header| header.value.len())
         };
-        let (before, result, after) = self.with_entry(key, |entry| {
-            let (before, result) = (if entry.is_changed { bytes(entry) } else { 0 }, change(entry));
+        let mut before = 0;
+        let mut after = 0;
+        let mut is_new_string = false;
+        let result = self.with_entry(key, |entry| {
+            let was_string = entry.is_changed_string();
+            before = if entry.is_changed { bytes(entry) } else { 0 };
+            let result = change(entry);
             entry.is_changed = true;
-            (before, result, bytes(entry))
+            after = bytes(entry);
+            is_new_string = !was_string && entry.is_changed_string();
+            result
         })?;
+        if is_new_string && !self.merges {
+            let state = &mut *self.state.borrow_mut();
+            state.changed_strings.push(state.keys.last);
+        }
         self.count_change(before, after).map(|()| result)
     }
 

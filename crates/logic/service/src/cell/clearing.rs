@@ -44,7 +44,8 @@ impl Cell<'_> {
     /// The same cell without the writes that a clearing of its key had seen.
     #[must_use]
     pub fn after(mut self, cleared: &VersionVector) -> Self {
-        if !Mutant::ForgetClearing.is_planted() {
+        let has_cleared_write = self.siblings.iter().any(|sibling| cleared.covers(sibling.dot));
+        if has_cleared_write && !Mutant::ForgetClearing.is_planted() {
             let baselines = self.baselines_of(|sibling| cleared.covers(sibling.dot));
             self.siblings.retain(|sibling| !cleared.covers(sibling.dot));
             self.keep_baselines(baselines, None);

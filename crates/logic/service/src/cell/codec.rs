@@ -11,7 +11,7 @@ use slipring_model::{Actor, Dot, Timestamp, VersionVector};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::notes::Note;
-use super::{Cell, Content, Sibling, Siblings};
+use super::{Cell, Content, Kind, Sibling, Siblings};
 use crate::Change;
 
 pub(super) const FORMAT: u8 = 2;
@@ -92,12 +92,56 @@ impl<'a> Cell<'a> {
             &Sibling { dot, stamp, expires_at, content, baselines: Vec::new(), cleared: None },
             true,
         );
+        self.put_context_beside(dot, out);
+        true
+    }
+
+    /// As [`Cell::encode_overwritten`], for a member of a collection, or with `has_cells` for its header.
+    #[doc(hidden)]
+    pub fn encode_overwritten_as(
+        &self,
+        kind: Kind,
+        has_cells: bool,
+        change: &Change,
+        dot: Dot,
+        stamp: Timestamp,
+        out: &mut Vec<u8>,
+    ) -> bool {
+        let Change::Put { value, expires_at, seen: None } = change else { return false };
+        let note = Note::Kind.of(kind as i64);
+        let cleared = match &*self.siblings {
+            _ if kind == Kind::String => return false,
+            [] => None,
+            [only] if !only.is_sum() && only.baselines == [note] => only.cleared.as_deref(),
+            _ => return false,
+        };
+        let has_cleared = has_cells || cleared.is_some();
+        out.extend_from_slice(&[FORMAT, 1]);
+        put_dot(out, dot);
+        out.extend_from_slice(&stamp.0.to_le_bytes());
+        let expiry = if expires_at.is_some() { HAS_EXPIRY } else { 0 };
+        out.push(REGISTER + expiry + HAS_BASELINES + if has_cleared { HAS_CLEARED } else { 0 });
+        if let Some(at) = expires_at {
+            put_number(out, *at);
+        }
+        put_baselines(out, &[note]);
+        if has_cleared {
+            put_vector(out, cleared.unwrap_or(&VersionVector::default()));
+        }
+        put_number(out, value.len() as u64);
+        out.extend_from_slice(value);
+        self.put_context_beside(dot, out);
+        true
+    }
+
+    /// Appends the part of the context that a single sibling with this dot does not imply.
+    #[inline(always)]
+    fn put_context_beside(&self, dot: Dot, out: &mut Vec<u8>) {
         let extra =
             || self.context.iter().filter(|seen| seen.actor != dot.actor || seen.counter > dot.counter);
         let count = extra().count();
         put_number(out, count as u64);
         extra().take(count).for_each(|dot| put_dot(out, dot));
-        true
     }
 
     /// A 64-bit digest of the cell's siblings and context.
@@ -164,6 +208,11 @@ impl Output for Vec<u8> {
     fn extend_from_slice(&mut self, bytes: &[u8]) {
         Self::extend_from_slice(self, bytes);
     }
+
+    #[inline]
+    fn push(&mut self, byte: u8) {
+        Self::push(self, byte);
+    }
 }
 
 /// A cell without its contents, on the stack. Bytes that do not fit only count in the length.
@@ -202,15 +251,10 @@ fn put_sibling(out: &mut impl Output, sibling: &Sibling<'_>, with_contents: bool
         put_number(out, at);
     }
     if !sibling.baselines.is_empty() {
-        put_number(out, sibling.baselines.len() as u64);
-        for (dot, sum) in &sibling.baselines {
-            put_dot(out, *dot);
-            put_number(out, zigzag(*sum));
-        }
+        put_baselines(out, &sibling.baselines);
     }
     if let Some(cleared) = cleared {
-        put_number(out, cleared.len() as u64);
-        cleared.iter().for_each(|dot| put_dot(out, dot));
+        put_vector(out, cleared);
     }
     match &sibling.content {
         _ if !with_contents => {}
@@ -220,6 +264,21 @@ fn put_sibling(out: &mut impl Output, sibling: &Sibling<'_>, with_contents: bool
         }
         Content::Sum(sum) => put_number(out, zigzag(*sum)),
         Content::Tombstone | Content::Expired => {}
+    }
+}
+
+fn put_baselines(out: &mut impl Output, baselines: &[(Dot, i64)]) {
+    put_number(out, baselines.len() as u64);
+    for (dot, sum) in baselines {
+        put_dot(out, *dot);
+        put_number(out, zigzag(*sum));
+    }
+}
+
+fn put_vector(out: &mut impl Output, vector: &VersionVector) {
+    put_number(out, vector.len() as u64);
+    for dot in vector.iter() {
+        put_dot(out, dot);
     }
 }
 
@@ -245,6 +304,8 @@ fn take_sibling<'a>(input: &mut &'a [u8]) -> Result<Sibling<'a>, InvalidCell> {
     let expires_at = if tag & HAS_EXPIRY == 0 { None } else { Some(take_number(input)?) };
     let mut baselines = Vec::new();
     if tag & HAS_BASELINES != 0 {
+        // Most have only the note of their kind.
+        baselines = Vec::with_capacity(1);
         for _ in 0..take_count(input)? {
             baselines.push((take_dot(input)?, unzigzag(take_number(input)?)));
         }
@@ -284,7 +345,9 @@ pub(super) fn take_dot(input: &mut &[u8]) -> Result<Dot, InvalidCell> {
 
 #[inline(always)]
 fn put_number(out: &mut impl Output, number: u64) {
-    let [low, middle, high] = [0, 7, 14].map(|shift| (number >> shift) as u8);
+    let low = number as u8;
+    let middle = (number >> 7) as u8;
+    let high = (number >> 14) as u8;
     match number {
         ..0x80 => out.push(low),
         0x80..0x4000 => out.extend_from_slice(&[low | 0x80, middle]),

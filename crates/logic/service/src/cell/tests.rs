@@ -392,6 +392,21 @@ proptest! {
                 prop_assert_eq!(&short, &encoded(&changed));
                 prop_assert!(PlainCell::of(&short).is_some());
             }
+            for has_cells in [false, true] {
+                let clearing = Change::Clear { value: Some("".into()), expires_at: None };
+                let mut stored = cell.clone();
+                for (counter, change) in (20_000..).zip([&change, &change, &clearing, &change]) {
+                    let next = dot(actor, counter);
+                    let mut short = Vec::new();
+                    let is_short = stored.encode_overwritten_as(Kind::Hash, has_cells, change, next, stamp, &mut short);
+                    stored = stored.changed(change, next, stamp).with_kind(next, Kind::Hash);
+                    if has_cells {
+                        stored = stored.with_cells(next);
+                    }
+                    prop_assert!(!is_short || short == encoded(&stored));
+                    prop_assert!(is_short || counter != 20_003 || stored.has_counted());
+                }
+            }
             for newer in [cell, changed] {
                 let bytes = encoded(&newer);
                 let Some(plain) = PlainCell::of(&bytes) else { continue };

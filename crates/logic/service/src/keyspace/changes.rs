@@ -8,7 +8,7 @@ use slipring_model::EventClass;
 use super::{
     Entry, Header, Intent, Keyspace, MemberChange, State, Wait, name_of, own_record_name, page_name,
 };
-use crate::{Cell, Change, KeyEvent, Kind};
+use crate::{Cell, Change, KeyEvent};
 
 /// All effects of a transaction.
 #[derive(Debug, Default)]
@@ -48,15 +48,19 @@ pub struct KeyChange {
 impl Keyspace<'_> {
     /// Separates the changes of strings so far from later ones, so that a watch reports each of them.
     pub fn end_command(&self) {
-        let State { keys, outcome, has_changed, .. } = &mut *self.state.borrow_mut();
+        let State { keys, changed_strings, outcome, has_changed, .. } = &mut *self.state.borrow_mut();
         *has_changed = false;
-        let is_string =
-            |entry: &Entry| entry.header.as_ref().is_none_or(|header| header.kind == Kind::String);
-        for (key, entry) in
-            keys.iter_mut().filter(|(_, entry)| entry.is_changed && !self.merges && is_string(entry))
-        {
-            let unchanged = Entry { header: entry.header.clone(), ..Entry::default() };
-            outcome.changes.push(std::mem::replace(entry, unchanged).into_change(key, false));
+        if changed_strings.is_empty() {
+            return;
+        }
+        changed_strings.sort_unstable_by_key(|number| keys.all.get(*number).map(|(key, _)| key));
+        for number in changed_strings.drain(..) {
+            if let Some((key, entry)) = keys.all.get_mut(number)
+                && entry.is_changed_string()
+            {
+                let unchanged = Entry { header: entry.header.clone(), ..Entry::default() };
+                outcome.changes.push(std::mem::replace(entry, unchanged).into_change(key, false));
+            }
         }
     }
 
@@ -64,36 +68,37 @@ impl Keyspace<'_> {
     #[must_use]
     pub fn finish(self) -> Outcome {
         let State { keys, own_record, mut outcome, .. } = self.state.into_inner();
-        let has_replaced_expired =
-            |(key, entry): &(&Bytes, &Entry)| entry.is_changed && self.source.has_just_expired(&name_of(key));
-        if self.wants_events {
-            let expired = |(key, _): (&Bytes, _)| KeyEvent {
-                key: key.clone(),
-                class: EventClass::Expired,
-                name: "expired",
-            };
-            outcome.events.splice(..0, keys.iter().filter(has_replaced_expired).map(expired));
+        let mut keys = keys.all;
+        keys.sort_unstable_by(|(one, _), (other, _)| one.cmp(other));
+        let mut expired = Vec::new();
+        for (key, entry) in keys {
+            if !entry.is_changed {
+                continue;
+            }
+            outcome.changes.push(entry.into_change(&key, self.merges));
+            if self.wants_events && self.source.has_just_expired(&name_of(&key)) {
+                expired.push(KeyEvent { key, class: EventClass::Expired, name: "expired" });
+            }
         }
-        let changed = keys.into_iter().filter(|(_, entry)| entry.is_changed);
-        outcome.changes.extend(changed.map(|(key, entry)| entry.into_change(&key, self.merges)));
-        outcome.changes.extend(own_record.map(|value| KeyChange {
-            name: own_record_name(),
-            header: Some(Header { value, ..Header::default() }),
-            ..KeyChange::default()
-        }));
+        if !expired.is_empty() {
+            outcome.events.splice(..0, expired);
+        }
+        if let Some(value) = own_record {
+            let header = Some(Header { value, ..Header::default() });
+            outcome.changes.push(KeyChange { name: own_record_name(), header, ..KeyChange::default() });
+        }
         outcome
     }
 }
 
 impl Entry {
     fn into_change(self, key: &Bytes, merges: bool) -> KeyChange {
-        let (name, Self { header, changed, members, is_cleared, is_deleted, intent, .. }) =
-            (name_of(key), self);
-        let pages = changed
-            .into_iter()
-            .filter(|_| !merges)
-            .map(|(number, page)| (page_name(&name, number), page))
-            .collect();
+        let Self { header, changed, members, is_cleared, is_deleted, intent, .. } = self;
+        let name = name_of(key);
+        let mut pages = Vec::new();
+        if !merges && !changed.is_empty() {
+            pages.extend(changed.into_iter().map(|(number, page)| (page_name(&name, number), page)));
+        }
         KeyChange { name, header, pages, members, is_cleared, is_deleted, intent }
     }
 }

@@ -76,7 +76,7 @@ impl Index {
         }
         let keys = Keyspace::new(self, TIMELESS, false);
         (self.indexer)(&keys, self.kind, members)?;
-        let Some((_, entry)) = keys.state.into_inner().keys.pop_first() else { return Ok(()) };
+        let Some((_, entry)) = keys.state.into_inner().keys.all.pop() else { return Ok(()) };
         if entry.is_cleared {
             (self.pages, self.page_bytes) = Default::default();
         }

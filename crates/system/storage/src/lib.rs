@@ -40,5 +40,5 @@ pub use memory::{MemoryEngine, hint_all};
 pub use meta::MetaStore;
 pub use migration::Migrated;
 pub use open_files::store_files_max;
-pub use packed::{PackedEngine, scan_unpacked};
+pub use packed::{PackCache, PackedEngine, scan_unpacked};
 pub use watched::{Observer, WatchedEngine};

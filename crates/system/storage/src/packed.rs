@@ -17,6 +17,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use parking_lot::RwLock;
 use slipring_model::{BucketId, Position, Room, Space, record_name};
 use slipring_tasks::lock_shared;
+use smallvec::SmallVec;
 
 use crate::{Engine, Error, RecordKey, Unreadable, Write};
 use filter::Filter;
@@ -32,14 +33,23 @@ pub struct PackedEngine {
     is_packing: AtomicBool,
     /// The positions that may have a pack. It spares strings and large keys a second lookup.
     packs: Filter,
-    /// Whether `packs` includes those that existed before this engine.
-    knows_all_packs: AtomicBool,
+    /// The positions that may have a loose member. It spares small keys the lookups of their new members, and never shrinks.
+    loose_members: Filter,
+    /// Whether these two filters include the records that existed before this engine.
+    are_filters_complete: AtomicBool,
     /// The keys that were too large for a pack. A wrong entry only leaves a small key loose.
     large_keys: Filter,
     /// Scans share it, and loose records move into a pack under it. A scan that had passed the pack would miss them.
     moving: RwLock<()>,
     /// Rises before and after each such move, so that a read needs no lock (a seqlock).
     moves: AtomicU64,
+}
+
+/// The pack that [`PackedEngine::read_cached`] has read last. It is valid until the next write to its key.
+#[derive(Default)]
+pub struct PackCache {
+    header: Option<SmallVec<[u8; 48]>>,
+    pack: codec::Decoded,
 }
 
 impl PackedEngine {
@@ -51,7 +61,8 @@ impl PackedEngine {
             bucket,
             is_packing: AtomicBool::new(false),
             packs: Filter::default(),
-            knows_all_packs: AtomicBool::new(false),
+            loose_members: Filter::default(),
+            are_filters_complete: AtomicBool::new(false),
             large_keys: Filter::default(),
             moving: RwLock::default(),
             moves: AtomicU64::new(0),
@@ -76,20 +87,30 @@ impl PackedEngine {
 
     /// Declares that scans have visited the whole bucket. Until then, every access looks for a pack.
     pub fn note_all_scanned(&self) {
-        self.knows_all_packs.store(true, Ordering::Release);
+        self.are_filters_complete.store(true, Ordering::Release);
     }
 
-    /// Appends the positions of packs, so that the next start needs no scan. Appends nothing if there are none.
+    /// Appends the positions of packs and of loose members, so that the next start needs no scan.
     pub fn save_filter(&self, bytes: &mut Vec<u8>) {
-        assert!(self.knows_all_packs.load(Ordering::Acquire), "an incomplete filter would hide keys");
+        assert!(self.has_complete_filters(), "an incomplete filter would hide keys");
+        let start = bytes.len();
         self.packs.save(bytes);
+        let pack_bytes = (bytes.len() - start) as u32;
+        self.loose_members.save(bytes);
+        bytes.extend_from_slice(&pack_bytes.to_le_bytes());
     }
 
     /// Uses the bytes that [`Self::save_filter`] wrote after the last write. Returns whether they are valid.
     #[must_use]
     pub fn restore_filter(&self, bytes: &[u8]) -> bool {
-        let is_valid = self.packs.restore(bytes).is_some();
-        self.knows_all_packs.fetch_or(is_valid, Ordering::Release);
+        let restore = || {
+            let (filters, pack_bytes) = bytes.split_last_chunk()?;
+            let (packs, loose_members) = filters.split_at_checked(u32::from_le_bytes(*pack_bytes) as usize)?;
+            self.packs.restore(packs)?;
+            self.loose_members.restore(loose_members)
+        };
+        let is_valid = restore().is_some();
+        self.are_filters_complete.fetch_or(is_valid, Ordering::Release);
         is_valid
     }
 
@@ -102,11 +123,7 @@ impl PackedEngine {
         if !self.may_have_pack(pack) || !is_pack(pack.position, header) {
             return None;
         }
-        let mut is_malformed = false;
-        let read = self.engine.read(pack, &mut |bytes| {
-            is_malformed = bytes.is_some_and(|bytes| codec::decode(bytes).is_err());
-        });
-        (is_malformed || matches!(read, Err(Error::Damaged { .. }))).then_some(pack)
+        matches!(self.read_pack(pack), Err(Error::Damaged { .. })).then_some(pack)
     }
 
     /// As [`Engine::apply`], but `apply` gets the writes for [`Self::inner`], and must apply them.
@@ -125,10 +142,62 @@ impl PackedEngine {
         apply(writes)
     }
 
+    /// As [`Engine::read`] at the position of the record's name, but consecutive reads of one key share a lookup of its pack.
+    ///
+    /// The caller must exclude writes to the key for as long as it uses `cache`.
+    ///
+    /// # Errors
+    /// As [`Engine::read`].
+    pub fn read_cached(
+        &self,
+        at: RecordKey<'_>,
+        cache: &mut PackCache,
+        with: &mut dyn FnMut(Option<&[u8]>),
+    ) -> Result<(), Error> {
+        let (header, subkey) = record_name::split(at.key);
+        if self.may_have_pack(at) {
+            if cache.header.as_deref() != Some(header) {
+                let place = RecordKey { position: pack_position(at.position), key: header, ..at };
+                let pack = if is_pack(place.position, header) { self.read_pack(place)? } else { None };
+                cache.pack = pack.unwrap_or_default();
+                cache.header = Some(SmallVec::from_slice(header));
+            }
+            if let Some((_, cell)) = cache.pack.records().find(|(packed, _)| *packed == subkey) {
+                with(Some(cell));
+                return Ok(());
+            }
+        }
+        if subkey.is_none() || self.may_have_loose_member(at) {
+            return self.engine.read(at, with);
+        }
+        with(None);
+        Ok(())
+    }
+
+    fn read_pack(&self, at: RecordKey<'_>) -> Result<Option<codec::Decoded>, Error> {
+        let mut pack = None;
+        self.engine.read(at, &mut |bytes| pack = bytes.map(codec::decode))?;
+        pack.transpose().map_err(|_| damaged(at))
+    }
+
+    #[inline]
+    fn has_complete_filters(&self) -> bool {
+        self.are_filters_complete.load(Ordering::Acquire)
+    }
+
+    fn note_loose(&self, position: Position, name: &[u8]) {
+        if record_name::is_cell(name) {
+            self.loose_members.insert(position);
+        }
+    }
+
+    fn may_have_loose_member(&self, at: RecordKey<'_>) -> bool {
+        at.bucket != self.bucket || !self.has_complete_filters() || self.loose_members.contains(at.position)
+    }
+
     #[inline]
     fn may_have_pack(&self, at: RecordKey<'_>) -> bool {
-        at.bucket == self.bucket
-            && (!self.knows_all_packs.load(Ordering::Acquire) || self.packs.contains(at.position))
+        at.bucket == self.bucket && (!self.has_complete_filters() || self.packs.contains(at.position))
     }
 
     /// Calls `with` and returns `true` if the record exists.

@@ -13,9 +13,6 @@
 //!
 //! Numbers are LEB128, of one or two bytes.
 
-use std::borrow::Cow;
-use std::collections::BTreeMap;
-
 use smallvec::SmallVec;
 
 /// The limits of a pack. Each write copies the whole pack, and each read searches it.
@@ -24,31 +21,54 @@ pub(super) const BYTES_MAX: usize = 2048;
 /// Only the first bytes of a cell are compared with the base.
 const COMPARED_BYTES_MAX: usize = 64;
 
-/// The cells of a key by their subkeys. The header has none.
-pub(super) type Pack<'p> = BTreeMap<Option<Cow<'p, [u8]>>, Cow<'p, [u8]>>;
+/// The subkey and the cell of a record. The header has no subkey.
+pub(super) type Record<'p> = (Option<&'p [u8]>, &'p [u8]);
+
+/// The records of a key, in the order of their subkeys.
+pub(super) type Pack<'p> = [Record<'p>];
+
+/// The records of a decoded pack, in one buffer.
+#[derive(Default)]
+pub(super) struct Decoded {
+    bytes: Vec<u8>,
+    /// The lengths of each subkey and its cell.
+    lengths: SmallVec<[(Option<u16>, u16); 8]>,
+}
+
+impl Decoded {
+    pub(super) fn records(&self) -> impl Iterator<Item = Record<'_>> {
+        let mut rest = self.bytes.as_slice();
+        self.lengths.iter().map(move |(subkey_bytes, cell_bytes)| {
+            let (subkey, behind) = rest.split_at(subkey_bytes.unwrap_or(0).into());
+            let (cell, behind) = behind.split_at((*cell_bytes).into());
+            rest = behind;
+            (subkey_bytes.and(Some(subkey)), cell)
+        })
+    }
+}
 
 /// The bytes are no pack.
 #[derive(Debug)]
 pub(super) struct Malformed;
 
 pub(super) fn members(pack: &Pack<'_>) -> usize {
-    pack.len() - usize::from(pack.contains_key(&None))
+    pack.len() - usize::from(matches!(pack, [(None, _), ..]))
 }
 
 pub(super) fn fits(pack: &Pack<'_>) -> bool {
-    let lengths = pack.iter().map(|(subkey, cell)| subkey.as_deref().unwrap_or_default().len() + cell.len());
+    let lengths = pack.iter().map(|(subkey, cell)| subkey.unwrap_or_default().len() + cell.len());
     members(pack) <= MEMBERS_MAX && lengths.sum::<usize>() <= BYTES_MAX
 }
 
 /// Encodes a pack that [`fits`].
 pub(super) fn encode(pack: &Pack<'_>) -> Vec<u8> {
-    let mut out = Vec::with_capacity(BYTES_MAX / 2);
+    let mut out = Vec::with_capacity(BYTES_MAX / 8);
     let mut base: Option<&[u8]> = None;
     let prefix = shared_prefix(pack);
     put_number(&mut out, prefix.len());
     out.extend_from_slice(prefix);
     for (subkey, cell) in pack {
-        let suffix = subkey.as_deref().map(|subkey| subkey.split_at(prefix.len()).1);
+        let suffix = subkey.map(|subkey| subkey.split_at(prefix.len()).1);
         put_number(&mut out, suffix.map_or(0, |suffix| suffix.len() + 1));
         out.extend_from_slice(suffix.unwrap_or_default());
         put_number(&mut out, cell.len());
@@ -60,18 +80,26 @@ pub(super) fn encode(pack: &Pack<'_>) -> Vec<u8> {
     out
 }
 
-pub(super) fn decode(bytes: &[u8]) -> Result<Pack<'_>, Malformed> {
+pub(super) fn decode(bytes: &[u8]) -> Result<Decoded, Malformed> {
     let mut reader = Reader { bytes, base: None };
     let prefix = reader.prefix().ok_or(Malformed)?;
-    let mut pack = Pack::new();
+    let mut out = Vec::with_capacity(BYTES_MAX.min(3 * bytes.len()));
+    let mut lengths = SmallVec::new();
     while !reader.bytes.is_empty() {
         let entry = reader.entry().ok_or(Malformed)?;
-        let mut cell = [entry.base, entry.rest].concat();
-        entry.patch(&mut cell);
-        let subkey = entry.suffix.map(|suffix| Cow::Owned([prefix, suffix].concat()));
-        pack.insert(subkey, Cow::Owned(cell));
+        if let Some(suffix) = entry.suffix {
+            out.extend_from_slice(prefix);
+            out.extend_from_slice(suffix);
+        }
+        let start = out.len();
+        out.extend_from_slice(entry.base);
+        out.extend_from_slice(entry.rest);
+        entry.patch(out.split_at_mut(start).1);
+        // Each number of a pack has at most 15 bits.
+        let subkey_bytes = entry.suffix.map(|suffix| (prefix.len() + suffix.len()) as u16);
+        lengths.push((subkey_bytes, (out.len() - start) as u16));
     }
-    Ok(pack)
+    Ok(Decoded { bytes: out, lengths })
 }
 
 /// Decodes one cell of a pack.
@@ -96,7 +124,7 @@ pub(super) fn find(bytes: &[u8], subkey: Option<&[u8]>) -> Result<Option<SmallVe
 
 /// The subkeys are sorted, so all share what the first and the last one share.
 fn shared_prefix<'p>(pack: &'p Pack<'_>) -> &'p [u8] {
-    let mut subkeys = pack.keys().filter_map(Option::as_deref);
+    let mut subkeys = pack.iter().filter_map(|(subkey, _)| *subkey);
     let first = subkeys.next().unwrap_or_default();
     let last = subkeys.next_back().unwrap_or_default();
     first.split_at(first.iter().zip(last).take_while(|(one, other)| one == other).count()).0

@@ -47,7 +47,7 @@ impl<'s> Unpacker<'s> {
         Self { bucket, range: start..=*range.end(), after, with, pending: Vec::new(), outcome: None }
     }
 
-    /// Scans `engine`. Uses the filter of `owner`, and adds each pack to it.
+    /// Scans `engine`. Uses the filters of `owner`, and adds each pack and each loose member to them.
     pub(super) fn run(mut self, engine: &dyn Engine, owner: Option<&PackedEngine>) -> Result<(), Error> {
         if self.range.is_empty() {
             return Ok(());
@@ -58,6 +58,7 @@ impl<'s> Unpacker<'s> {
         let starts_at_pack = first_pack == *range.start();
         // Packs before `after` may contain records behind it.
         let after = self.after.filter(|_| !starts_at_pack);
+        let learner = owner.filter(|owner| !owner.has_complete_filters());
         let visit = &mut |position, name: &[u8], record: Option<&[u8]>| {
             if is_pack(position, name) {
                 if let Some(owner) = owner {
@@ -65,6 +66,9 @@ impl<'s> Unpacker<'s> {
                 }
                 self.unpack(position, name, record);
             } else if self.is_wanted(position, name) {
+                if let Some(owner) = learner {
+                    owner.note_loose(position, name);
+                }
                 self.visit_loose(position, name, record);
             }
             self.outcome.is_none()
@@ -108,12 +112,12 @@ impl<'s> Unpacker<'s> {
         self.visit_pending_before(position, header);
         match bytes.map(codec::decode) {
             Some(Ok(pack)) => {
-                for (subkey, cell) in pack {
-                    let name = subkey
-                        .map_or_else(|| header.to_vec(), |subkey| record_name::of_cell(header, &subkey));
+                for (subkey, cell) in pack.records() {
+                    let name =
+                        subkey.map_or_else(|| header.to_vec(), |subkey| record_name::of_cell(header, subkey));
                     let position = Position::of(&name);
                     if self.is_wanted(position, &name) {
-                        self.pending.push(Unpacked { position, name, cell: Some(cell.into_owned()) });
+                        self.pending.push(Unpacked { position, name, cell: Some(cell.to_vec()) });
                     }
                 }
             }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use fastrand::Rng;
 
-use super::codec::{BYTES_MAX, MEMBERS_MAX, Pack};
+use super::codec::{BYTES_MAX, MEMBERS_MAX};
 use super::*;
 use crate::MemoryEngine;
 use crate::faults::FaultyEngine;
@@ -124,6 +124,13 @@ fn packed_engine_behaves_like_a_plain_one() {
             for at in writes.iter().map(|write| write.at).chain([at(&name), pack_of(at(&name))]) {
                 assert_eq!(read(&packed, at), read(&plain, at), "seed {seed}, step {step}");
             }
+            let mut cache = PackCache::default();
+            for name in batch.iter().map(|(_, name, _)| name).chain([&name]) {
+                let mut found = None;
+                let keep = &mut |record: Option<&[u8]>| found = record.map(<[u8]>::to_vec);
+                packed.read_cached(at(name), &mut cache, keep).expect("read");
+                assert_eq!(Ok(found), read(&plain, at(name)), "seed {seed}, step {step}");
+            }
             for range in [start..=end, start..=start, position.of_cells()] {
                 let after = rng.bool().then_some((position, name.as_slice()));
                 let limit = rng.usize(1..100);
@@ -159,6 +166,27 @@ fn small_key_is_one_record_whenever_its_header_arrives() {
         write(&packed, &member(b"key", 1), Some(b"small again"));
         assert_eq!(all(packed.inner()).len(), 1);
     }
+}
+
+#[test]
+fn large_batch_ends_a_pack_and_keeps_the_last_write_of_each_record() {
+    let packed = packing(MemoryEngine::new());
+    let plain = MemoryEngine::new();
+    let names: Vec<_> = (0..10 * MEMBERS_MAX).map(|number| member(b"key", number)).collect();
+    let mut writes = Vec::new();
+    for (step, record) in [(1, Some(&b"first"[..])), (2, None), (3, Some(b"last"))] {
+        writes.extend(names.iter().step_by(step).map(|name| Write { at: at(name), record }));
+    }
+    for engine in [&packed as &dyn Engine, &plain] {
+        write(engine, &member(b"key", 1), Some(b"packed"));
+        engine.apply(&writes).expect("stored");
+    }
+    assert_eq!(all(packed.inner()), all(&plain));
+}
+
+#[test]
+fn count_of_a_release_without_filters_is_rejected() {
+    assert!(!PackedEngine::new(Arc::new(MemoryEngine::new()), BUCKET).restore_filter(&[]));
 }
 
 #[test]
@@ -214,12 +242,10 @@ fn readers_never_miss_a_record_that_moves() {
 #[test]
 fn stored_form_of_a_pack_never_changes() {
     let records = [(None, "head"), (Some("f:a"), "same-1"), (Some("f:bb"), "same-2+")];
-    let pack: Pack<'_> = records
-        .map(|(subkey, cell)| (subkey.map(|subkey| subkey.as_bytes().into()), cell.as_bytes().into()))
-        .into();
+    let pack = records.map(|(subkey, cell)| (subkey.map(str::as_bytes), cell.as_bytes()));
     let bytes = b"\x02f:\x00\x04head\x02a\x06same-1\x03bb\x07\x202+";
     assert_eq!(codec::encode(&pack), bytes);
-    assert_eq!(codec::decode(bytes).expect("a pack"), pack);
+    assert_eq!(codec::decode(bytes).expect("a pack").records().collect::<Vec<_>>(), pack);
     let valid_lengths: Vec<_> =
         (1..bytes.len()).filter(|length| codec::decode(&bytes[..*length]).is_ok()).collect();
     assert_eq!(valid_lengths, [3, 9, 18]);

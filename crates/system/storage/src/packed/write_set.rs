@@ -3,19 +3,20 @@
 //! A key gets a pack when one of its members is written, whether or not its header has arrived. It loses the pack when it
 //! outgrows it, or has no member left.
 
-use std::borrow::Cow;
 use std::sync::atomic::Ordering;
 
 use parking_lot::RwLockWriteGuard;
 use slipring_model::{Position, record_name};
 
-use super::codec::{self, BYTES_MAX, MEMBERS_MAX, Pack};
+use super::codec::{self, BYTES_MAX, MEMBERS_MAX, Pack, Record};
 use super::filter::Filter;
 use super::{PackedEngine, is_pack, is_packable, pack_of};
 use crate::{Error, RecordKey, Write};
 
 /// The most records that a write scans near its key.
 const SCANNED_RECORDS_MAX: usize = 256;
+/// Once a batch has grown a pack to so many records, its other new records go to their own places at once.
+const GROWN_RECORDS_MAX: usize = 4 * MEMBERS_MAX;
 
 /// Applies a batch to the inner engine.
 type Apply<'a> = &'a dyn Fn(&[Write<'_>]) -> Result<(), Error>;
@@ -28,12 +29,22 @@ struct OwnedRecord {
 }
 
 /// A write of the batch, with the place of the pack of its key.
+#[derive(Clone, Copy)]
 struct KeyedWrite<'w> {
     pack: RecordKey<'w>,
     write: Write<'w>,
 }
 
-impl KeyedWrite<'_> {
+impl<'w> KeyedWrite<'w> {
+    /// As [`is_packable`], but a member needs no hash of its key. The caller has checked `pack` with [`is_pack`].
+    fn is_packable(&self, subkey: Option<&'w [u8]>) -> bool {
+        let RecordKey { position, key, .. } = self.write.at;
+        match subkey {
+            Some(subkey) => position != self.pack.position && position == position.of_cell(subkey),
+            None => is_packable(position, key),
+        }
+    }
+
     fn is_member(&self) -> bool {
         self.write.at.key.len() > self.pack.key.len()
     }
@@ -44,7 +55,8 @@ pub(super) struct WriteSet<'w> {
     owner: &'w PackedEngine,
     /// Writes of the batch that pass unchanged.
     loose: Vec<Write<'w>>,
-    /// Packs, and records that enter or leave them. They follow the loose writes.
+    packs: Vec<(RecordKey<'w>, Vec<u8>)>,
+    /// Removed packs, and records that enter or leave a pack. They follow the loose writes.
     derived: Vec<OwnedRecord>,
     removed_packs: Vec<Position>,
     /// Held if loose records move into a pack.
@@ -53,24 +65,43 @@ pub(super) struct WriteSet<'w> {
 
 impl<'w> WriteSet<'w> {
     pub(super) fn of(owner: &'w PackedEngine, writes: &[Write<'w>]) -> Result<Self, Error> {
-        let mut set =
-            Self { owner, loose: Vec::new(), derived: Vec::new(), removed_packs: Vec::new(), moving: None };
-        let mut keyed: Vec<_> =
+        let mut set = Self {
+            owner,
+            loose: Vec::new(),
+            packs: Vec::new(),
+            derived: Vec::new(),
+            removed_packs: Vec::new(),
+            moving: None,
+        };
+        let keyed: Vec<_> =
             writes.iter().map(|write| KeyedWrite { pack: pack_of(write.at), write: *write }).collect();
+        let is_same_key = |one: &KeyedWrite<'_>, other: &KeyedWrite<'_>| one.pack == other.pack;
+        let pack_of_run = |run: &[KeyedWrite<'w>]| run.first().expect("no run is empty").pack;
+        // The writes of a key are usually adjacent, so only their runs need sorting.
+        let mut runs: Vec<_> = keyed.chunk_by(is_same_key).collect();
         // The sort is stable, so writes to one record keep their order.
-        keyed.sort_by_key(|write| write.pack);
-        for writes in keyed.chunk_by(|one, other| one.pack == other.pack) {
-            set.add_key(writes.first().expect("no chunk is empty").pack, writes)?;
+        runs.sort_by_key(|run| pack_of_run(run));
+        for runs in runs.chunk_by(|one, other| pack_of_run(one) == pack_of_run(other)) {
+            let writes = if let [only] = runs { *only } else { &runs.concat() };
+            set.add_key(pack_of_run(writes), writes)?;
         }
         Ok(set)
     }
 
     pub(super) fn commit(self, apply: Apply<'_>) -> Result<(), Error> {
-        let Self { owner, loose, derived, removed_packs, moving } = self;
+        let Self { owner, loose, packs, derived, removed_packs, moving } = self;
         let mut writes: Vec<Write<'_>> = loose;
         for record in &derived {
             let at = RecordKey { bucket: owner.bucket, position: record.position, key: &record.name };
             writes.push(Write { at, record: record.bytes.as_deref() });
+        }
+        // The filters change before the write, which may be visible even if it fails.
+        for write in writes.iter().filter(|write| write.record.is_some()) {
+            owner.note_loose(write.at.position, write.at.key);
+        }
+        for (at, pack) in &packs {
+            owner.packs.insert(at.position);
+            writes.push(Write { at: *at, record: Some(pack) });
         }
         if let Some(_moving) = moving {
             owner.moves.fetch_add(1, Ordering::SeqCst);
@@ -109,13 +140,10 @@ impl<'w> WriteSet<'w> {
         if writes.iter().any(|keyed| keyed.write.at == at) {
             return Ok(Outcome::StaysLoose);
         }
-        let mut stored = None;
-        if owner.may_have_pack(at) {
-            owner.engine.read(at, &mut |bytes| stored = bytes.map(<[u8]>::to_vec))?;
-        }
-        if let Some(bytes) = stored {
-            let Ok(pack) = codec::decode(&bytes) else { return Ok(Outcome::StaysLoose) };
-            return self.update(at, pack, writes);
+        if owner.may_have_pack(at)
+            && let Some(stored) = owner.read_pack(at)?
+        {
+            return self.update(at, stored.records().collect(), writes);
         }
         // A sweep or an eviction may leave the key small.
         if writes.iter().all(|keyed| keyed.write.record.is_none()) {
@@ -138,13 +166,13 @@ impl<'w> WriteSet<'w> {
     fn update<'p>(
         &mut self,
         at: RecordKey<'w>,
-        mut pack: Pack<'p>,
+        mut pack: Vec<Record<'p>>,
         writes: &[KeyedWrite<'w>],
     ) -> Result<Outcome, Error>
     where
         'w: 'p,
     {
-        self.change(&mut pack, writes, &[])?;
+        self.change(&mut pack, writes, Loose::Any)?;
         if !codec::fits(&pack) {
             self.owner.large_keys.insert(scattered(at));
         } else if codec::members(&pack) > 0 {
@@ -152,11 +180,11 @@ impl<'w> WriteSet<'w> {
             return Ok(Outcome::Translated);
         }
         for (subkey, cell) in pack {
-            let name = subkey.map_or_else(|| at.key.to_vec(), |subkey| record_name::of_cell(at.key, &subkey));
+            let name = subkey.map_or_else(|| at.key.to_vec(), |subkey| record_name::of_cell(at.key, subkey));
             self.derived.push(OwnedRecord {
                 position: Position::of(&name),
                 name,
-                bytes: Some(cell.into_owned()),
+                bytes: Some(cell.to_vec()),
             });
         }
         self.derived.push(OwnedRecord { position: at.position, name: at.key.to_vec(), bytes: None });
@@ -170,12 +198,12 @@ impl<'w> WriteSet<'w> {
             owner.large_keys.insert(scattered(at));
             return Ok(Outcome::StaysLoose);
         };
-        let mut pack = Pack::new();
+        let mut pack = Vec::with_capacity(moved.len() + writes.len());
         for record in &moved {
-            let subkey = record_name::split(&record.name).1.map(Cow::Borrowed);
-            pack.insert(subkey, Cow::Borrowed(record.bytes.as_deref().unwrap_or_default()));
+            pack.push((record_name::split(&record.name).1, record.bytes.as_deref().unwrap_or_default()));
         }
-        self.change(&mut pack, writes, &moved)?;
+        pack.sort_unstable();
+        self.change(&mut pack, writes, if moved.is_empty() { Loose::Members } else { Loose::None })?;
         if !codec::fits(&pack) {
             owner.large_keys.insert(scattered(at));
             return Ok(Outcome::StaysLoose);
@@ -194,37 +222,45 @@ impl<'w> WriteSet<'w> {
         Ok(Outcome::Translated)
     }
 
-    /// Applies writes to a pack. `moved` is empty, or has all loose records of the key, which the pack then contains.
+    /// Applies writes to a pack.
     fn change<'p>(
         &mut self,
-        pack: &mut Pack<'p>,
+        pack: &mut Vec<Record<'p>>,
         writes: &[KeyedWrite<'w>],
-        moved: &[OwnedRecord],
+        loose: Loose,
     ) -> Result<(), Error>
     where
         'w: 'p,
     {
-        for KeyedWrite { write, .. } in writes {
-            let subkey = record_name::split(write.at.key).1.map(Cow::Borrowed);
-            // A loose record stays loose. A second copy in the pack would uncover the first one when it is removed.
-            let is_packed = is_packable(write.at.position, write.at.key)
-                && (pack.contains_key(&subkey)
-                    || !moved.is_empty()
-                    || write.record.is_some() && !self.is_loose(write.at)?);
-            match write.record {
-                _ if !is_packed => self.loose.push(*write),
-                Some(cell) => drop(pack.insert(subkey, Cow::Borrowed(cell))),
-                None => drop(pack.remove(&subkey)),
+        let mut is_full = false;
+        for keyed @ KeyedWrite { write, .. } in writes {
+            let subkey = record_name::split(write.at.key).1;
+            if !keyed.is_packable(subkey) {
+                self.loose.push(*write);
+                continue;
+            }
+            let may_be_loose = || match subkey {
+                Some(_) => loose != Loose::None && self.owner.may_have_loose_member(write.at),
+                None => loose == Loose::Any,
+            };
+            is_full |= pack.len() >= GROWN_RECORDS_MAX;
+            match (pack.binary_search_by_key(&subkey, |(subkey, _)| *subkey), write.record) {
+                (Ok(index), Some(cell)) => *pack.get_mut(index).expect("it was found") = (subkey, cell),
+                (Ok(index), None) => _ = pack.remove(index),
+                (Err(_), None) if loose == Loose::None => {}
+                (Err(_), None) => self.loose.push(*write),
+                // A loose record stays loose. A second copy in the pack would uncover the first one when it is removed.
+                (Err(_), _) if is_full || may_be_loose() && self.is_loose(write.at)? => {
+                    self.loose.push(*write)
+                }
+                (Err(index), Some(cell)) => pack.insert(index, (subkey, cell)),
             }
         }
         Ok(())
     }
 
-    fn put_pack(&mut self, at: RecordKey<'_>, pack: &Pack<'_>) {
-        // This precedes the write, which may be visible even if it fails.
-        self.owner.packs.insert(at.position);
-        let bytes = Some(codec::encode(pack));
-        self.derived.push(OwnedRecord { position: at.position, name: at.key.to_vec(), bytes });
+    fn put_pack(&mut self, at: RecordKey<'w>, pack: &Pack<'_>) {
+        self.packs.push((at, codec::encode(pack)));
     }
 
     fn is_loose(&self, at: RecordKey<'_>) -> Result<bool, Error> {
@@ -263,6 +299,14 @@ impl<'w> WriteSet<'w> {
         })?;
         Ok(fits.then_some(records))
     }
+}
+
+/// The records of a key that may exist outside of the pack that is being changed.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Loose {
+    Any,
+    Members,
+    None,
 }
 
 /// What became of the writes of one key.

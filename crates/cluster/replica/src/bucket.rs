@@ -2,7 +2,6 @@
 //!
 //! Requests on one partition run one at a time under a short lock. No task holds this lock while it waits.
 
-mod batch;
 pub mod changes;
 mod clear;
 mod count;
@@ -13,6 +12,7 @@ mod ends;
 mod eviction;
 mod execution;
 mod existence;
+mod indexes;
 mod inspect;
 mod invalidation;
 mod large;
@@ -21,7 +21,6 @@ mod load;
 mod memory;
 mod moves;
 mod notes;
-mod orders;
 mod partition;
 mod purge;
 mod restore;
@@ -31,11 +30,11 @@ mod shard;
 mod sizes;
 mod split;
 mod store;
-mod summaries;
 mod traces;
 pub mod transaction;
 mod tree;
 mod upkeep;
+mod write_set;
 mod writer;
 
 use std::collections::BTreeSet;
@@ -54,12 +53,11 @@ use slipring_model::{
 use slipring_replication::PageEntry;
 use slipring_service::keyspace::Intent;
 use slipring_service::{Bundle, Cell, Cells, Context, InvalidCell, with_cell};
-use slipring_storage::{Engine, PackedEngine, RecordKey, hint_all};
+use slipring_storage::{Engine, PackCache, PackedEngine, RecordKey, hint_all};
 use slipring_tasks::{lock, lock_unless_crowded};
 
 use crate::failure::{damaged, is_damage, stored, too_late};
 
-use batch::Batch;
 pub use clear::{Clearing, Page};
 use dead_cells::{Found, Headers};
 pub use draft::{Draft, Drafted, TtlChange};
@@ -67,20 +65,19 @@ use ends::Ends;
 use eviction::Evictor;
 use execution::is_overwrite;
 pub use execution::{CellAddress, Executed, StampClock};
+pub use indexes::{Compared, first_of};
 pub use inspect::Outline;
 use large::LargeRecords;
 use live::Live;
 pub use load::keys_of;
 pub use moves::{Refusal, Wiped};
 pub use notes::{Notes, Taken};
-use orders::Orders;
-pub use orders::first_of;
 use partition::{Edit, Merged, Partition, decode, not_a_cell};
 pub use room::Purpose;
 pub use shard::ShardPage;
-pub use summaries::Compared;
 use traces::Traces;
 pub use upkeep::{DropTimes, Dropped};
+use write_set::WriteSet;
 pub use writer::Writer;
 
 /// The number of damaged keys that a bucket remembers. The scrub finds the rest again.
@@ -114,8 +111,8 @@ pub struct Bucket {
     damaged: Arc<Mutex<BTreeSet<(Position, Bytes)>>>,
     /// Counts damage, failed writes and doubts.
     troubles: Arc<AtomicU64>,
-    orders: Orders,
-    summaries: summaries::Budget,
+    orders: Arc<indexes::Usage>,
+    summaries: Arc<indexes::Usage>,
     /// The pool in which its running requests count. Absent until a node serves the bucket.
     execution: OnceLock<ClientMemory>,
     large: Arc<LargeRecords>,
@@ -129,7 +126,7 @@ pub struct Bucket {
 struct Locked<'l> {
     partition: &'l mut Partition,
     /// Collects the change. Without it, the change goes to the engine at once.
-    batch: Option<&'l mut Batch>,
+    batch: Option<&'l mut WriteSet>,
 }
 
 impl Bucket {
@@ -161,7 +158,7 @@ impl Bucket {
         };
         let partitions = (0..1_u32 << bits).map(partition).collect();
         let (live, damaged, is_counted) = (Live::new(), Arc::default(), Arc::new(AtomicBool::new(true)));
-        let (orders, large) = (Orders::default(), Arc::new(LargeRecords::new()));
+        let large = Arc::new(LargeRecords::new());
         let evictor = Evictor::of(&spec, engine.as_ref()).map(Arc::new);
         let packed = (!spec.is_strong()).then(|| Arc::new(PackedEngine::new(Arc::clone(&engine), id)));
         let engine = packed.clone().map_or(engine, |packed| packed as Arc<dyn Engine>);
@@ -180,8 +177,8 @@ impl Bucket {
             is_counted,
             damaged,
             troubles: Arc::default(),
-            orders,
-            summaries: summaries::Budget::default(),
+            orders: Arc::default(),
+            summaries: Arc::default(),
             execution: OnceLock::new(),
             large,
             evictor,
@@ -321,7 +318,7 @@ impl Bucket {
         epoch: u64,
     ) -> Result<Option<Bytes>, Refusal> {
         if Bundle::is(cell) {
-            return transaction::merge(self, position, cell, epoch).map(|()| None);
+            return Writer::change_one(self, |writer| writer.merge(position, key, cell, epoch));
         }
         let mut partition = self.enter(position)?;
         partition.admit(epoch)?;
@@ -472,15 +469,42 @@ impl Bucket {
         key: &[u8],
         with: &mut dyn FnMut(Option<&[u8]>),
     ) -> Result<(), Error> {
+        self.read_from(position, key, None, with)
+    }
+
+    /// As [`Bucket::read`], for several records of a key. The caller must hold its partition for as long as it uses `pack`.
+    fn read_locked(
+        &self,
+        position: Position,
+        key: &[u8],
+        pack: &mut PackCache,
+        with: &mut dyn FnMut(Option<&[u8]>),
+    ) -> Result<(), Error> {
+        self.read_from(position, key, Some(pack), with)
+    }
+
+    #[inline(always)]
+    fn read_from(
+        &self,
+        position: Position,
+        key: &[u8],
+        pack: Option<&mut PackCache>,
+        with: &mut dyn FnMut(Option<&[u8]>),
+    ) -> Result<(), Error> {
         if let Some(evictor) = &self.evictor {
             evictor.note_use(position);
         }
         let mut bytes = 0;
         let read = || {
-            self.engine.read(self.at(position, key), &mut |record| {
+            let at = self.at(position, key);
+            let with = &mut |record: Option<&[u8]>| {
                 bytes = record.map_or(0, <[u8]>::len);
                 with(record);
-            })
+            };
+            match (pack, &self.packed) {
+                (Some(pack), Some(packed)) => packed.read_cached(at, pack, with),
+                _ => self.engine.read(at, with),
+            }
         };
         let read = self.large.read(position, read).map_err(stored);
         self.large.note(position, bytes);
@@ -520,6 +544,16 @@ impl Bucket {
             self.note_damage(position, key);
         }
         cell
+    }
+
+    /// Decodes a record that was read by its name. Notes damage for repair.
+    #[inline(always)]
+    fn decode_named<'r>(&self, name: &[u8], record: Option<&'r [u8]>) -> Result<Cell<'r>, Error> {
+        let Some(record) = record else { return Ok(Cell::default()) };
+        Cell::decode(record).map_err(|cause| {
+            self.note_damage(Position::of(name), name);
+            damaged(cause)
+        })
     }
 
     fn at<'k>(&self, position: Position, key: &'k [u8]) -> RecordKey<'k> {

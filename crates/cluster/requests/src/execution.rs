@@ -12,7 +12,7 @@ use crate::local_node::LocalNode;
 use crate::local_node::arrival::Arrival;
 use crate::on_demand::TimeSlice;
 use crate::operation::Operation;
-use crate::operation::together::Together;
+use crate::operation::transaction::QuorumTransaction;
 use crate::requests::Requests;
 use crate::target::Target;
 
@@ -87,14 +87,9 @@ impl Requests {
     ) -> Applied {
         let arrival = Arrival::at(&self.local);
         let keep = |_: &[u8], _: &[u8]| false;
-        let executed = Writer::change_all(
-            &target.bucket.bucket,
-            std::iter::once((target.position, ())),
-            |writer, _, ()| {
-                self.execute_with(writer, target, &arrival, operation, demands, TimeSlice::Extensible, keep)
-            },
-        )
-        .remove(0);
+        let executed = Writer::change_one(&target.bucket.bucket, |writer| {
+            self.execute_with(writer, target, &arrival, operation, demands, TimeSlice::Extensible, keep)
+        });
         self.note(&executed);
         executed
     }
@@ -167,7 +162,7 @@ impl Requests {
         let context = LocalNode::context_at(arrival.agreed_ms(), &bucket.spec);
         // The cell counts in the budget until the disk and all replicas have it.
         let track = |cell| self.clients.budget.track(cell);
-        let Some(transaction) = operation.together() else {
+        let Some(transaction) = operation.as_transaction() else {
             let changes = self.change_memory();
             let run = |context: &Context, cells: &mut Cells<'_>| {
                 self.run_counted((view, bucket.id), operation, context, cells, &changes)
@@ -187,11 +182,11 @@ impl Requests {
     /// Runs a transaction whose requests name their cells.
     fn execute_steps(
         &self,
-        _writer: &mut Writer<'_>,
+        writer: &mut Writer<'_>,
         Target { view, bucket, .. }: Target<'_>,
         address: &CellAddress<'_>,
         context: Context,
-        transaction: &mut Together,
+        transaction: &mut QuorumTransaction,
     ) -> Applied {
         let spec = &bucket.bucket.spec;
         // An error of the service itself names the service. One of the replica does not.
@@ -207,19 +202,15 @@ impl Requests {
         };
         let epoch = view.epoch();
         let executed = match (steps.first().and_then(|step| step.query()), steps) {
-            (Some((query, rules)), [step]) => transaction::execute_query(
-                &bucket.bucket,
-                address,
-                (context, epoch),
-                (&query, rules),
-                |queried| {
+            (Some((query, rules)), [step]) => {
+                writer.execute_query(address, context, epoch, &query, rules, |queried| {
                     step.set_queried(queried);
                     step_of(step.as_mut(), &run)
-                },
-            ),
+                })
+            }
             (_, steps) => {
                 let steps = steps.iter_mut().map(|step| step_of(step.as_mut(), &run)).collect();
-                transaction::execute(&bucket.bucket, address, context, epoch, (steps, is_all_or_none))
+                writer.execute_steps(address, context, epoch, steps, is_all_or_none)
             }
         };
         if is_all_or_none && executed.as_ref().is_ok_and(|executed| !executed.is_changed) {

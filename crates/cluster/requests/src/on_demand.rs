@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use slipring_clients::ClientMemory;
 use slipring_model::{Error, ErrorKind, Moment, limits};
-use slipring_replica::transaction::{self, Runner};
+use slipring_replica::transaction::Runner;
 use slipring_replica::{CellAddress, Refusal, Writer};
 use slipring_service::Context;
 use slipring_service::keyspace::{Keyspace, Outcome};
@@ -18,7 +18,7 @@ use slipring_tasks::{block_in_place, warn_limited};
 
 use crate::execution::{Applied, contain};
 use crate::operation::Operation;
-use crate::operation::together::Together;
+use crate::operation::transaction::QuorumTransaction;
 use crate::requests::Requests;
 use crate::target::Target;
 
@@ -82,14 +82,14 @@ impl Requests {
     /// Runs such a transaction on this node's copies. Stores all its changes or none.
     pub(crate) fn execute_on_demand(
         &self,
-        _writer: &mut Writer<'_>,
+        writer: &mut Writer<'_>,
         Target { view, bucket, .. }: Target<'_>,
         address: &CellAddress<'_>,
         context: Context,
-        transaction: &mut Together,
+        transaction: &mut QuorumTransaction,
         time_slice: TimeSlice,
     ) -> Applied {
-        let Together { steps, on_demand, events, .. } = transaction;
+        let QuorumTransaction { steps, on_demand, events, .. } = transaction;
         let on_demand = on_demand.as_ref().expect("the caller has checked the kind of the transaction");
         let local = &self.local;
         let wants_events = view.layout.key_events().are_on();
@@ -101,12 +101,7 @@ impl Requests {
             if is_over.get() { Err(too_long(longest)) } else { Ok(()) }
         };
         let runner = Runner { indexer: on_demand.indexer, rules: on_demand.rules, check_time };
-        let executed = transaction::execute_on_demand(
-            &bucket.bucket,
-            address,
-            (context, view.epoch()),
-            (&on_demand.uses, runner),
-            |source, context| {
+        let executed = writer.execute_on_demand(address, context, view.epoch(), &on_demand.uses, runner, |source, context| {
                 let mut attempt = |limit| -> Result<Outcome, Error> {
                     end.set(local.now().after(limit));
                     let keys = Keyspace::new(source, context, wants_events);

@@ -8,8 +8,8 @@ use slipring_kv::KV;
 use slipring_model::{
     Actor, BucketId, BucketPolicy, Error, Floors, PartitionId, Position, Room, record_name,
 };
-use slipring_replica::transaction::{self, Runner, Step, Uses};
-use slipring_replica::{Bucket, CellAddress, Clearing, DropTimes, dead_cells};
+use slipring_replica::transaction::{Runner, Step, Uses};
+use slipring_replica::{Bucket, CellAddress, Clearing, DropTimes, Writer, dead_cells};
 use slipring_service::keyspace::Keyspace;
 use slipring_service::{Cell, Cells, Context, Retired, Scope};
 use slipring_storage::MemoryEngine;
@@ -91,7 +91,9 @@ impl Replica {
     /// Runs a transaction of a service.
     pub(crate) fn on_cells(&self, key: &Bytes, steps: Vec<Step<'_>>) {
         let executed = self.at(key, |address| {
-            transaction::execute(&self.bucket, address, self.context, self.epoch, (steps, false))
+            Writer::change_one(&self.bucket, |writer| {
+                writer.execute_steps(address, self.context, self.epoch, steps, false)
+            })
         });
         executed.expect("the replica admits the request").response.expect("the request is valid");
     }
@@ -110,16 +112,19 @@ impl Replica {
         let executed = self.at(
             uses.names.iter().find(|name| !record_name::is_cell(name)).expect("a request has a key"),
             |address| {
-                transaction::execute_on_demand(
-                    &self.bucket,
-                    address,
-                    (self.context, self.epoch),
-                    (&uses, runner),
-                    |source, context| {
-                        let keys = Keyspace::new(source, context, false);
-                        run(&keys).map(|()| keys.finish())
-                    },
-                )
+                Writer::change_one(&self.bucket, |writer| {
+                    writer.execute_on_demand(
+                        address,
+                        self.context,
+                        self.epoch,
+                        &uses,
+                        runner,
+                        |source, context| {
+                            let keys = Keyspace::new(source, context, false);
+                            run(&keys).map(|()| keys.finish())
+                        },
+                    )
+                })
             },
         );
         executed.expect("the replica admits the request").response.expect("the request is valid");

@@ -6,6 +6,8 @@
 //!
 //! A blank is only its byte of flags. It keeps the revision of a change that a later one of the entry replaces.
 
+use std::ops::Range;
+
 use super::live::Counts;
 
 const WAS_LIVE: u8 = 1;
@@ -46,24 +48,27 @@ impl<'b> Changed<'b> {
         self.is.is_live
     }
 
-    pub(super) fn encode(&self, bytes: &mut Vec<u8>) {
-        let flags = [
-            (self.was.is_live, WAS_LIVE),
-            (self.was.end.is_some(), HAD_END),
-            (self.is.is_live, IS_LIVE),
-            (self.is.end.is_some(), HAS_END),
-            (self.record.is_some(), HAS_RECORD),
-        ];
-        bytes.push(flags.into_iter().filter(|(is_set, _)| *is_set).map(|(_, flag)| flag).sum());
+    /// Appends the change, and returns the place of its name. The record comes last.
+    pub(super) fn encode(&self, bytes: &mut Vec<u8>) -> Range<usize> {
+        let flag = |is_set: bool, flag: u8| if is_set { flag } else { 0 };
+        bytes.push(
+            flag(self.was.is_live, WAS_LIVE)
+                | flag(self.was.end.is_some(), HAD_END)
+                | flag(self.is.is_live, IS_LIVE)
+                | flag(self.is.end.is_some(), HAS_END)
+                | flag(self.record.is_some(), HAS_RECORD),
+        );
         for end in self.was.end.into_iter().chain(self.is.end) {
             bytes.extend_from_slice(&end.to_le_bytes());
         }
         bytes.extend_from_slice(&u16::try_from(self.name.len()).expect("names are short").to_le_bytes());
+        let name = bytes.len()..bytes.len() + self.name.len();
         bytes.extend_from_slice(self.name);
         if let Some(record) = self.record {
             bytes.extend_from_slice(&u32::try_from(record.len()).expect("records are small").to_le_bytes());
             bytes.extend_from_slice(record);
         }
+        name
     }
 
     /// Reads the change at the begin of `bytes`, and moves past it.
@@ -133,7 +138,7 @@ mod tests {
             Changed { name: b"", record: None, was: ending, is: absent, is_blank: false },
         ];
         let mut bytes = Vec::new();
-        all.iter().for_each(|change| change.encode(&mut bytes));
+        all.iter().for_each(|change| _ = change.encode(&mut bytes));
         assert_eq!(bytes, b"\x1c\x02\x01\0\0\0\0\0\0\x01\0k\x04\0\0\0cell\x03\x02\x01\0\0\0\0\0\0\0\0");
         assert_eq!(each(&bytes).collect::<Vec<_>>(), all);
         assert_eq!(each(&bytes[..bytes.len() - 1]).count(), 1);

@@ -10,12 +10,12 @@ use bytes::Bytes;
 use slipring_model::{Actor, Error, ErrorKind, Position, Room, limits, record_name};
 use slipring_service::{Cell, Change};
 
-use super::batch::Batch;
 use super::live::Counts;
 use super::live::Difference;
 use super::moves::Refusal;
 use super::partition::Edit;
 use super::room::{Demand, Purpose};
+use super::write_set::WriteSet;
 use super::{Bucket, Partition, StampClock, decode, not_a_cell};
 use crate::failure::{stored, too_late};
 
@@ -68,7 +68,7 @@ impl Bucket {
         let mut guard = self.enter(*range.start())?;
         let partition = &mut *guard;
         partition.admit(clearing.epoch)?;
-        let (mut batch, mut page, mut walk) = (Batch::default(), Page::default(), Walk::default());
+        let (mut batch, mut page, mut walk) = (WriteSet::default(), Page::default(), Walk::default());
         let (mut damaged, mut buried): (Vec<(Position, Bytes)>, _) = (Vec::new(), Ok(()));
         self.engine
             .scan(self.id, range, None, &mut |position, key, record| {
@@ -117,7 +117,7 @@ impl Bucket {
         let mut guard = self.enter(at)?;
         let partition = &mut *guard;
         partition.admit(clearing.epoch)?;
-        let mut batch = Batch::default();
+        let mut batch = WriteSet::default();
         for ((position, key), theirs) in told {
             let mut own = None;
             self.read(*position, key, &mut |record| own = record.map(Bytes::copy_from_slice))?;
@@ -144,7 +144,7 @@ impl Bucket {
         let mut guard = self.enter(*range.start())?;
         let partition = &mut *guard;
         partition.admit(epoch)?;
-        let mut batch = Batch::default();
+        let mut batch = WriteSet::default();
         let mut demand = Demand::default();
         let mut before: Option<(Position, &Bytes)> = None;
         for (key, cell) in cells {
@@ -194,7 +194,7 @@ impl Bucket {
     fn store_page(
         &self,
         partition: &mut Partition,
-        batch: &Batch,
+        batch: &WriteSet,
         clearing: &Clearing<'_>,
     ) -> Result<Vec<(Bytes, Bytes)>, Error> {
         if batch.is_empty() {
@@ -215,7 +215,7 @@ impl Partition {
     /// Adds the deletion of a key to a batch. `was` has the counts of this replica's record.
     fn bury(
         &mut self,
-        batch: &mut Batch,
+        batch: &mut WriteSet,
         position: Position,
         key: &[u8],
         was: Counts,

@@ -12,8 +12,8 @@ use slipring_model::{Dot, Error, Mutant, PartitionId, Position, record_name};
 use slipring_replication::PageEntry;
 use slipring_service::{Cell, Content};
 
-use super::batch::Batch;
 use super::live::{Counts, Difference};
+use super::write_set::WriteSet;
 use super::{Bucket, decode};
 use crate::budget::Backlog;
 use crate::failure::stored;
@@ -163,7 +163,7 @@ pub fn sweep_some(bucket: &Bucket, from: Position, is_alone: impl Fn() -> bool) 
         true
     };
     bucket.engine.scan(bucket.id, from..=end, None, visit).map_err(stored)?;
-    let (mut batch, mut bare) = (Batch::default(), Batch::default());
+    let (mut batch, mut bare) = (WriteSet::default(), WriteSet::default());
     let Verdicts { dead, half_dead, mut ended } = dead_among(bucket, cells)?;
     expired.retain(|name| !ended.contains(name));
     ended.extend(expired);
@@ -194,7 +194,7 @@ pub fn sweep_some(bucket: &Bucket, from: Position, is_alone: impl Fn() -> bool) 
     Ok(Swept { ended, found, next })
 }
 
-fn bury(bucket: &Bucket, headers: &mut Headers, cell: &Found, batch: &mut Batch) -> Result<(), Error> {
+fn bury(bucket: &Bucket, headers: &mut Headers, cell: &Found, batch: &mut WriteSet) -> Result<(), Error> {
     let header = decode(headers.of_member(bucket, &cell.name)?)?;
     let stored = bucket.cell(cell.position, &cell.name)?;
     let buried = decode(stored.as_deref())?.buried(&header);

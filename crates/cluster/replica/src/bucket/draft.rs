@@ -5,31 +5,29 @@
 //! Invariant: a request that fails leaves no change. An expired value is removed by a change of its own before a request misses it,
 //! so a later leader with a slower clock cannot bring it back.
 
+mod keyspace;
 mod load;
-mod on_demand;
 mod upkeep;
 
-use std::collections::HashMap;
 use std::collections::btree_map::Entry;
 use std::ops::Range;
 
 use bytes::Bytes;
-use foldhash::fast::RandomState;
 use slipring_clients::Reservation;
-use slipring_model::{Actor, Error, ErrorKind, Position, Room, Timestamp, limits, record_name};
+use slipring_model::{Actor, Error, ErrorKind, Position, Room, Timestamp, record_name};
 use slipring_service::keyspace::Wait;
 use slipring_service::{
-    Cell, Cells, Change, Context, Found, KeyEvent, Kind, Queried, Query, Rules, Scope, Search, with_cell,
+    Cell, Cells, Change, Context, Found, KeyEvent, Kind, Queried, Query, Rules, Scope, Search,
 };
+use slipring_storage::Write;
 
-use super::changes::{self, Changed};
-use super::live::Difference;
-use super::partition::Edit;
-use super::room::{Demand, Purpose};
-use super::transaction::Step;
+use super::indexes::Order;
+use super::room::Purpose;
 use super::transaction::records::{Records, Touched, cells_of};
-use super::{Bucket, CellAddress, Partition, decode, first_of};
-use crate::failure::damaged;
+use super::transaction::steps::StepState;
+use super::transaction::{CellVisitor, Step, Transaction, visit_cell};
+use super::write_set::WriteSet;
+use super::{Bucket, CellAddress, Partition, changes, decode};
 
 /// The most bytes of records that one transaction reads.
 const READ_BYTES_MAX: usize = 64 * 1024 * 1024;
@@ -44,12 +42,11 @@ pub struct Draft<'b> {
     context: Context,
     /// The room of the other replicas. `None` if the draft takes no changes.
     others: Option<Room>,
-    /// The purpose of the current request, and the room that its changes need so far.
+    /// The purpose of the current request.
     purpose: Purpose,
-    demand: Demand,
+    writes: WriteSet,
+    /// All results besides the changes.
     made: Drafted,
-    /// The place of the latest change of each record in `made.changes`.
-    latest: HashMap<Bytes, usize, RandomState>,
     bytes_read: usize,
     /// The memory of the request that runs, or that has run last.
     memory: Reservation<'b>,
@@ -110,15 +107,6 @@ impl Drafted {
     }
 }
 
-/// A state to which a draft can return.
-#[derive(Clone, Copy)]
-struct Mark {
-    length: usize,
-    revision: u64,
-    growth: i64,
-    demand: Demand,
-}
-
 impl<'b> Draft<'b> {
     /// A draft for reads alone, on the state with this revision. `context.random` is the seed of the requests' numbers.
     #[must_use]
@@ -129,9 +117,8 @@ impl<'b> Draft<'b> {
             context,
             others: None,
             purpose: Purpose::Write,
-            demand: Demand::default(),
             made: Drafted::default(),
-            latest: HashMap::default(),
+            writes: WriteSet::for_log(),
             bytes_read: 0,
             memory: bucket.reservation(),
             has_met_expired: false,
@@ -158,7 +145,7 @@ impl<'b> Draft<'b> {
     /// The bytes that the records of the shard gain so far.
     #[must_use]
     pub fn growth(&self) -> i64 {
-        self.made.growth
+        self.writes.mark().growth
     }
 
     /// The Unix time in milliseconds at which its requests run.
@@ -180,7 +167,7 @@ impl<'b> Draft<'b> {
     /// The bytes of the changes, and those of the records that were read.
     #[must_use]
     pub fn sizes(&self) -> (usize, usize) {
-        (self.made.changes.len(), self.bytes_read)
+        (self.writes.bytes(), self.bytes_read)
     }
 
     /// Whether a draft for reads has met an expired value since the last call.
@@ -191,7 +178,12 @@ impl<'b> Draft<'b> {
     /// Ends the draft.
     #[must_use]
     pub fn finish(self) -> Drafted {
-        Drafted { revision: self.partition.counter, ..self.made }
+        Drafted {
+            revision: self.revision(),
+            growth: self.growth(),
+            changes: self.writes.into_bytes(),
+            ..self.made
+        }
     }
 
     /// Runs a request on the header of a key.
@@ -210,7 +202,11 @@ impl<'b> Draft<'b> {
             Cells::new(&cell, self.context.now_ms).before(self.partition.next_dot(Actor::OF_SHARDS));
         run(&self.context, &mut cells)?;
         let Some(change) = cells.header_change().filter(|_| self.others.is_some()) else { return Ok(()) };
-        self.change(name, record.as_deref(), &cell, change)
+        let edit = ADDRESS.edit(change, self.stamp());
+        self.transact(|transaction| {
+            let difference = transaction.partition.change(record.as_deref(), &cell, &edit);
+            transaction.put_scratch(position, name, &difference)
+        })
     }
 
     /// Runs the requests of a transaction in order. The changes of a group of them count only if each has made some.
@@ -225,17 +221,13 @@ impl<'b> Draft<'b> {
         groups: &[Range<usize>],
     ) -> Result<Vec<Range<usize>>, Error> {
         // The removals of expired values must stay even if the requests' own changes do not.
-        let (mut records, before) = (Records::new(), self.bytes_read);
+        let mut records = Records::new();
+        let before = self.bytes_read;
         for step in &steps {
             self.load_all(&mut records, &step.key, &step.scope, before)?;
         }
-        let mark = self.mark();
-        let dropped = self.run_groups(&mut steps, groups, &mut records, mark);
-        if self.others.is_none() {
-            self.undo(mark);
-            return dropped;
-        }
-        self.end_request(mark, dropped)
+        let mut state = StepState { records, address: ADDRESS, stamp: self.stamp(), context: self.context };
+        self.transact(|transaction| transaction.run_groups(&mut steps, groups, &mut state))
     }
 
     /// The revision of the last change of a key, if it has a record or a change in this draft.
@@ -244,7 +236,7 @@ impl<'b> Draft<'b> {
     /// The record is damaged.
     pub fn last_change(&mut self, name: &Bytes) -> Result<Option<u64>, Error> {
         let record = self.load(Position::of(name), name)?;
-        if self.latest.contains_key(name) {
+        if self.has_changed(name) {
             return Ok(Some(self.revision()));
         }
         Ok(decode(record.as_deref())?.context.iter().map(|dot| dot.counter).max())
@@ -269,20 +261,11 @@ impl<'b> Draft<'b> {
         search: &Search,
         rules: &'static dyn Rules,
     ) -> Result<Option<Found>, Error> {
-        // An order follows the changes of a draft, but it can be built only from stored records.
-        if self.latest.contains_key(header) && !self.bucket.orders.is_whole(header) {
-            return Ok(None);
-        }
-        for _ in 0..SEARCH_PIECES_MAX {
-            if let Some((places, is_whole)) = first_of(self.bucket, header, search, rules)? {
-                let until = places.last().filter(|_| !is_whole).cloned();
-                return Ok(Some(Found {
-                    subkeys: places.into_iter().map(|(_, subkey)| subkey).collect(),
-                    until,
-                }));
-            }
-        }
-        Ok(None)
+        self.with_order(header, rules, |order| {
+            let (places, is_whole) = order.first(search);
+            let until = places.last().filter(|_| !is_whole).cloned();
+            Found { subkeys: places.into_iter().map(|(_, subkey)| subkey).collect(), until }
+        })
     }
 
     /// As [`Draft::search`], for a query.
@@ -295,73 +278,26 @@ impl<'b> Draft<'b> {
         query: &Query,
         rules: &'static dyn Rules,
     ) -> Result<Option<Queried>, Error> {
-        if self.search(header, &Search::default(), rules)?.is_none() {
-            return Ok(None);
-        }
-        let _unchanged = self.bucket.enter(Position::of(header))?;
-        super::orders::answer(self.bucket, header, query, rules)
+        self.with_order(header, rules, |order| order.answer(query))
     }
 
-    fn run_groups(
-        &mut self,
-        steps: &mut [Step<'_>],
-        groups: &[Range<usize>],
-        records: &mut Records,
-        began: Mark,
-    ) -> Result<Vec<Range<usize>>, Error> {
-        let invalid =
-            || Error::new(ErrorKind::Invalid, "the groups of the transaction overlap; nothing was done");
-        let (mut dropped, mut done) = (Vec::new(), 0);
-        for group in groups {
-            self.run_steps(steps.get_mut(done..group.start).ok_or_else(invalid)?, records, began)?;
-            let mark = self.mark();
-            if !self.run_steps(steps.get_mut(group.clone()).ok_or_else(invalid)?, records, began)? {
-                let made = changes::each(self.made.changes.split_at(mark.length).1);
-                let names: Vec<Bytes> = made.map(|change| Bytes::copy_from_slice(change.name)).collect();
-                self.undo(mark);
-                for name in names {
-                    let record = self.current(Position::of(&name), &name)?;
-                    records.insert(name, Touched { record, difference: None });
-                }
-                dropped.push(group.clone());
+    fn with_order<R>(
+        &self,
+        header: &[u8],
+        rules: &'static dyn Rules,
+        look: impl FnOnce(&Order) -> R,
+    ) -> Result<Option<R>, Error> {
+        for _ in 0..SEARCH_PIECES_MAX {
+            let mut partition = self.bucket.enter(Position::of(header))?;
+            // An order follows the changes of a draft, but it can be built only from stored records.
+            if self.has_changed(header) && partition.orders.complete(header).is_none() {
+                break;
             }
-            done = group.end;
-        }
-        self.run_steps(steps.split_at_mut(done).1, records, began)?;
-        Ok(dropped)
-    }
-
-    /// Returns whether each step has changed something.
-    fn run_steps(
-        &mut self,
-        steps: &mut [Step<'_>],
-        records: &mut Records,
-        began: Mark,
-    ) -> Result<bool, Error> {
-        let mut is_whole = true;
-        for step in steps {
-            self.context.random = self.partition.draw(Actor::OF_SHARDS);
-            let (address, stamp) = (address(), self.stamp());
-            let (response, made) = self.partition.run_step(records, step, &address, stamp, &self.context)?;
-            response?;
-            is_whole &= !made.is_empty();
-            for (name, record, mut difference) in made {
-                if !records.contains_key(&name) {
-                    // A request on all cells of a key does not load the dead ones, and this record may replace one.
-                    difference.before =
-                        self.current(Position::of(&name), &name)?.map_or(0, |dead| dead.len());
-                }
-                self.add_demand(&name, record.as_deref(), &difference)?;
-                self.push(&name, record.as_deref(), &difference);
-                records.insert(name, Touched { record, difference: None });
-            }
-            if self.made.changes.len() - began.length > limits::TRANSACTION_BYTES_MAX {
-                let message =
-                    "the changes of the transaction have more than 20 MiB; nothing was done, split it";
-                return Err(Error::new(ErrorKind::Invalid, message));
+            if let Some(order) = self.bucket.order(&mut partition, header, rules)? {
+                return Ok(Some(look(order)));
             }
         }
-        Ok(is_whole)
+        Ok(None)
     }
 
     fn load_all(
@@ -377,13 +313,10 @@ impl<'b> Draft<'b> {
             let is_its_cell =
                 |name: &&[u8]| matches!(record_name::split(name), (of, Some(_)) if of == header);
             // Each change of a cell also changes the header.
-            let changes = if self.latest.contains_key(header) { self.made.changes.as_slice() } else { &[] };
-            names.extend(
-                changes::each(changes)
-                    .map(|change| change.name)
-                    .filter(is_its_cell)
-                    .map(Bytes::copy_from_slice),
-            );
+            if self.has_changed(header) {
+                let changed = self.writes.records().map(|(_, name, _)| name);
+                names.extend(changed.filter(is_its_cell).map(Bytes::copy_from_slice));
+            }
         }
         for name in names {
             if let Entry::Vacant(entry) = records.entry(name) {
@@ -400,145 +333,84 @@ impl<'b> Draft<'b> {
         Ok(())
     }
 
-    /// The current record of a name, after the removal of an expired value.
+    /// A copy of the current record of a name, after the removal of an expired value.
     fn load(&mut self, position: Position, name: &Bytes) -> Result<Option<Vec<u8>>, Error> {
-        let record = self.current(position, name)?;
-        self.bytes_read += name.len() + record.as_ref().map_or(0, Vec::len);
-        let mut end = None;
-        let decoded = with_cell(record.as_deref(), |cell| end = cell.first_end());
-        self.bucket.noting(position, name, decoded.map_err(damaged))?;
-        if end.is_none_or(|end| end > self.context.now_ms) {
-            return Ok(record);
-        }
-        if self.others.is_none() {
-            self.has_met_expired = true;
-            return Ok(record);
-        }
-        self.remove(name, record.as_deref())?;
-        self.made.expired.extend((!record_name::is_cell(name)).then(|| name.clone()));
-        self.current(position, name)
+        let mut copy = None;
+        self.visit(position, name, &mut |record, _| copy = record.map(<[u8]>::to_vec))?;
+        Ok(copy)
     }
 
-    fn current(&self, position: Position, name: &Bytes) -> Result<Option<Vec<u8>>, Error> {
-        if let Some(mut bytes) = self.latest.get(name).and_then(|at| self.made.changes.get(*at..)) {
-            return Ok(Changed::take(&mut bytes).and_then(|change| change.record).map(<[u8]>::to_vec));
+    /// Calls `visit` once, with the current record of a name, after the removal of an expired value.
+    fn visit(&mut self, position: Position, name: &Bytes, visit: CellVisitor<'_>) -> Result<(), Error> {
+        let mut must_expire = false;
+        visit_cell(self.bucket, &self.writes, position, name, &mut |record, cell| {
+            self.bytes_read += name.len() + record.map_or(0, <[u8]>::len);
+            let is_expired = cell.first_end().is_some_and(|end| end <= self.context.now_ms);
+            must_expire = is_expired && self.others.is_some();
+            if !must_expire {
+                self.has_met_expired |= is_expired;
+                visit(record, cell);
+            }
+        })?;
+        if !must_expire {
+            return Ok(());
         }
-        let mut record = None;
-        self.bucket.read(position, name, &mut |found| record = found.map(<[u8]>::to_vec))?;
-        Ok(record)
+        self.remove(position, name)?;
+        self.made.expired.extend((!record_name::is_cell(name)).then(|| name.clone()));
+        visit_cell(self.bucket, &self.writes, position, name, visit)
+    }
+
+    fn has_changed(&self, name: &[u8]) -> bool {
+        !self.writes.is_empty() && self.writes.logged(Position::of(name), name).is_some()
     }
 
     /// Deletes a key with its cells, or one cell.
-    fn remove(&mut self, name: &Bytes, record: Option<&[u8]>) -> Result<(), Error> {
-        let cell = decode(record)?;
-        let change = if cell.cleared().is_some() { Change::End } else { Change::Remove { seen: None } };
-        self.change(name, record, &cell, &change)
+    fn remove(&mut self, position: Position, name: &[u8]) -> Result<(), Error> {
+        let stamp = self.stamp();
+        let remove = |partition: &mut Partition, record: Option<&[u8]>, cell: &Cell<'_>| {
+            let change = if cell.cleared().is_some() { Change::End } else { Change::Remove { seen: None } };
+            Some(partition.change(record, cell, &ADDRESS.edit(&change, stamp)))
+        };
+        self.transact(|transaction| transaction.update(position, name, remove).map(drop))
     }
 
-    fn change(
+    /// Runs a transaction. Its changes stay if it succeeds, the draft takes changes, and there is room for them.
+    fn transact<R>(
         &mut self,
-        name: &Bytes,
-        record: Option<&[u8]>,
-        cell: &Cell<'_>,
-        change: &Change,
-    ) -> Result<(), Error> {
-        let mark = self.mark();
-        let edited = self.edit(name, record, cell, &address().edit(change, self.stamp()));
-        self.end_request(mark, edited)
-    }
-
-    /// Adds one change. After an error, the caller must return to its mark.
-    fn edit(
-        &mut self,
-        name: &Bytes,
-        record: Option<&[u8]>,
-        cell: &Cell<'_>,
-        edit: &Edit<'_>,
-    ) -> Result<(), Error> {
-        let difference = self.partition.change(record, cell, edit);
-        let scratch = std::mem::take(&mut self.partition.scratch);
-        let record = difference.is_kept.then_some(scratch.as_slice());
-        let checked =
-            self.add_demand(name, record, &difference).map(|()| self.push(name, record, &difference));
-        self.partition.scratch = scratch;
-        checked
-    }
-
-    fn add_demand(
-        &mut self,
-        name: &[u8],
-        record: Option<&[u8]>,
-        difference: &Difference,
-    ) -> Result<(), Error> {
-        self.bucket.add_demand(&mut self.demand, name, record.map_or(0, <[u8]>::len), difference)
-    }
-
-    /// Keeps the changes since a mark if their request has succeeded, and there is room for them. Otherwise drops them.
-    fn end_request<R>(&mut self, mark: Mark, result: Result<R, Error>) -> Result<R, Error> {
-        let demand = std::mem::take(&mut self.demand);
-        let result =
-            result.and_then(|value| self.bucket.admit(&demand, self.purpose, self.others).map(|()| value));
-        match result {
-            Ok(_) => self.keep(mark),
-            Err(_) => self.undo(mark),
+        run: impl FnOnce(&mut Transaction<'_>) -> Result<R, Error>,
+    ) -> Result<R, Error> {
+        let mark = self.writes.mark();
+        let mut transaction = Transaction::begin(self.bucket, &mut self.partition, &mut self.writes);
+        let result = run(&mut transaction)?;
+        if self.others.is_some() {
+            transaction.commit(self.purpose, self.others)?;
         }
-        result
-    }
-
-    /// Adds a change that has taken its revision.
-    fn push(&mut self, name: &Bytes, record: Option<&[u8]>, difference: &Difference) {
-        let size = |bytes: usize| if bytes == 0 { 0 } else { (name.len() + bytes) as i64 };
-        self.made.growth += size(record.map_or(0, <[u8]>::len)) - size(difference.before);
-        self.latest.insert(name.clone(), self.made.changes.len());
-        Changed { name, record, was: difference.was, is: difference.is, is_blank: false }
-            .encode(&mut self.made.changes);
+        drop(transaction);
+        if std::mem::take(&mut self.partition.has_dead_cells) {
+            let headers = self.writes.since(mark).filter(|(_, name, _)| !record_name::is_cell(name));
+            self.made.cleared.extend(headers.map(|(position, ..)| position));
+        }
+        // The searches of later requests must see the changes.
+        if !self.bucket.orders.is_empty() {
+            for (position, name, record) in self.writes.since(mark) {
+                let write = Write { at: self.bucket.at(position, name), record };
+                self.bucket.note_in_order(&mut self.bucket.partition(position), &write);
+            }
+        }
+        Ok(result)
     }
 
     fn stamp(&self) -> Timestamp {
         Timestamp::from_unix_ms(self.context.now_ms)
     }
-
-    fn mark(&self) -> Mark {
-        Mark {
-            length: self.made.changes.len(),
-            revision: self.revision(),
-            growth: self.made.growth,
-            demand: self.demand,
-        }
-    }
-
-    /// Lets the searches of later requests see the changes since a mark.
-    fn keep(&mut self, mark: Mark) {
-        let has_cleared = std::mem::take(&mut self.partition.has_dead_cells);
-        if !has_cleared && self.bucket.orders.is_empty() {
-            return;
-        }
-        for Changed { name, record, .. } in changes::each(self.made.changes.split_at(mark.length).1) {
-            self.bucket.orders.note(Position::of(name), name, record);
-            self.made
-                .cleared
-                .extend((has_cleared && !record_name::is_cell(name)).then(|| Position::of(name)));
-        }
-    }
-
-    fn undo(&mut self, mark: Mark) {
-        (self.partition.counter, self.made.growth) = (mark.revision, mark.growth);
-        self.demand = mark.demand;
-        if self.made.changes.len() == mark.length {
-            return;
-        }
-        self.made.changes.truncate(mark.length);
-        self.latest.clear();
-        let (mut rest, mut at) = (self.made.changes.as_slice(), 0);
-        while let Some(change) = Changed::take(&mut rest) {
-            self.latest.extend((!change.is_blank).then(|| (Bytes::copy_from_slice(change.name), at)));
-            at = mark.length - rest.len();
-        }
-    }
 }
 
 /// The author of all changes. No other replica merges them, so a deletion needs no tombstone.
-fn address() -> CellAddress<'static> {
-    let (position, others) = (Position(0), Room::Ample);
-    CellAddress { position, key: &[], actor: Actor::OF_SHARDS, is_alone: true, others, wall_ms: &|| None }
-}
+const ADDRESS: &CellAddress<'static> = &CellAddress {
+    position: Position(0),
+    key: &[],
+    actor: Actor::OF_SHARDS,
+    is_alone: true,
+    others: Room::Ample,
+    wall_ms: &|| None,
+};

@@ -20,8 +20,8 @@ use slipring_storage::{Engine, PackedEngine, Write};
 use slipring_tasks::warn_limited;
 use smallvec::SmallVec;
 
-use super::batch::Batch;
 use super::live::Counts;
+use super::write_set::WriteSet;
 use super::{Bucket, Partition};
 use crate::failure::stored;
 use index::Index;
@@ -361,8 +361,8 @@ impl Evictor {
         partition: &mut Partition,
         position: Position,
     ) -> Result<(), Error> {
-        let (mut batch, mut keys) = (Batch::default(), 0);
-        let mut remove = |batch: &mut Batch, position, name: &[u8], record: Option<&[u8]>| {
+        let (mut batch, mut keys) = (WriteSet::default(), 0);
+        let mut remove = |batch: &mut WriteSet, position, name: &[u8], record: Option<&[u8]>| {
             if let Some(cell) = bucket.decode(position, name, record) {
                 if cell.has_value() && !record_name::is_cell(name) {
                     keys += 1;

@@ -11,9 +11,9 @@ use std::sync::atomic::Ordering;
 use slipring_model::{Error, Position, record_name};
 use slipring_service::{Cell, Content, PlainCell};
 
-use super::batch::Batch;
 use super::eviction::Evictor;
 use super::live::Counts;
+use super::write_set::WriteSet;
 use super::{Bucket, Locked, Partition, Refusal};
 use crate::failure::stored;
 
@@ -68,7 +68,7 @@ impl Bucket {
         if self.evictor.is_none() {
             return Ok(false);
         }
-        let (mut partition, mut batch) = (self.enter(position)?, Batch::default());
+        let (mut partition, mut batch) = (self.enter(position)?, WriteSet::default());
         if partition.is_over {
             return Err(Refusal::Stale.into());
         }

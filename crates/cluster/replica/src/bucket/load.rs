@@ -6,10 +6,10 @@ use bytes::Bytes;
 use slipring_model::{Error, ErrorKind, Position, Timestamp, limits, record_name};
 use slipring_service::{Cell, Change, Kind, SavedRecord};
 
-use super::batch::Batch;
 use super::execution::CellAddress;
 use super::live::Difference;
 use super::partition::{Edit, Partition};
+use super::write_set::WriteSet;
 use super::{Bucket, Refusal, decode};
 use crate::failure::too_late;
 
@@ -69,7 +69,7 @@ impl Bucket {
         let wall_ms = (address.wall_ms)().ok_or_else(too_late)?;
         let stamp = &|partition: &Partition, cell: &Cell<'_>| partition.next_stamp(wall_ms, cell);
         let (author, mut cells, mut batch) =
-            (Author { address, stamp, now_ms, has_members: true }, Vec::new(), Batch::default());
+            (Author { address, stamp, now_ms, has_members: true }, Vec::new(), WriteSet::default());
         for key in keys {
             if key.first().is_some_and(|header| batch.has(Position::of(&header.name))) {
                 self.store_batch(partition, &std::mem::take(&mut batch))?;

@@ -1,6 +1,7 @@
 //! Partitions that move: the requests that they accept, and the removal of their records.
 
 use std::ops::Bound;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -9,10 +10,10 @@ use slipring_model::{Error, Mutant, PartitionId, Position};
 use crate::budget::PIECE_RECORDS;
 use crate::failure::stored;
 
-use super::batch::Batch;
 use super::live::Counts;
 use super::traces::Traces;
-use super::{Bucket, Orders, Partition};
+use super::write_set::WriteSet;
+use super::{Bucket, Partition};
 
 /// The number of records that are removed under one lock.
 const WIPED_AT_ONCE: usize = PIECE_RECORDS;
@@ -74,7 +75,7 @@ impl Bucket {
         if guard.is_over || !is_left() {
             return Ok(Wiped::Nothing);
         }
-        let (mut batch, mut last) = (Batch::default(), from);
+        let (mut batch, mut last) = (WriteSet::default(), from);
         // Start at `from`: a scan needs time to skip records that were removed before.
         let range = from..=partition.end(self.bits);
         self.engine
@@ -85,10 +86,9 @@ impl Bucket {
                 batch.len() < WIPED_AT_ONCE
             })
             .map_err(stored)?;
-        guard.summaries.clear();
+        guard.drop_indexes();
         guard.tree = None;
         self.store_batch(&mut *guard, &batch)?;
-        self.orders.forget(|position| position.partition(self.bits) == partition);
         let next = (batch.len() >= WIPED_AT_ONCE).then_some(last);
         if next.is_none() {
             guard.uncounted = None;
@@ -127,8 +127,8 @@ impl Bucket {
             is_counted: self.is_counted.clone(),
             damaged: self.damaged.clone(),
             troubles: self.troubles.clone(),
-            orders: Orders::default(),
-            summaries: super::summaries::Budget::default(),
+            orders: Arc::default(),
+            summaries: Arc::default(),
             execution: self.execution.clone(),
             large: self.large.clone(),
             evictor: self.evictor.clone(),

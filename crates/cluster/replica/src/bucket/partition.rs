@@ -8,8 +8,8 @@ use slipring_service::{Cell, Change, Kind, PlainCell, Retired};
 
 use super::early_sums::EarlySums;
 use super::ends::Ends;
+use super::indexes::{Indexes, KeySummary, Order};
 use super::live::{Counts, Difference, Digest};
-use super::summaries::Summaries;
 use super::traces::Traces;
 use super::tree::Tree;
 use crate::failure::damaged;
@@ -56,7 +56,8 @@ pub(super) struct Partition {
     /// Whether this node has made a change that is not stored yet. Only a global bucket resets it.
     pub(super) has_own_change: bool,
     pub(super) early_sums: EarlySums,
-    pub(super) summaries: Summaries,
+    pub(super) summaries: Indexes<KeySummary>,
+    pub(super) orders: Indexes<Order>,
     pub(super) scratch: Vec<u8>,
 }
 
@@ -146,12 +147,14 @@ impl Partition {
         let names_parts =
             edit.intent.map_or(matches!(change, Change::Add(_)), |intent| !intent.is_overwrite());
         let follows_intent = names_parts && (self.merges(is_alone) || cell.has_roles());
-        if !has_cells
-            && !follows_intent
-            && kind == Kind::String
-            && cell.encode_overwritten(change, (dot, stamp), &mut self.scratch)
-            && let Change::Put { expires_at, .. } = change
-        {
+        let keeps_cleared_sums = edit.is_member && self.merges(is_alone);
+        let is_encoded = match kind {
+            _ if follows_intent => false,
+            Kind::String => !has_cells && cell.encode_overwritten(change, (dot, stamp), &mut self.scratch),
+            _ if keeps_cleared_sums && decode(record).is_ok_and(|stored| stored.has_counted()) => false,
+            _ => cell.encode_overwritten_as(kind, has_cells, change, dot, stamp, &mut self.scratch),
+        };
+        if is_encoded && let Change::Put { expires_at, .. } = change {
             return Difference::to_value(record, was, *expires_at);
         }
         let mut changed = if follows_intent {
@@ -169,10 +172,7 @@ impl Partition {
             let changed = changed.with_kind(dot, kind);
             if has_cells { changed.with_cells(dot) } else { changed }
         };
-        if edit.is_member
-            && self.merges(is_alone)
-            && let Ok(stored) = decode(record)
-        {
+        if keeps_cleared_sums && let Ok(stored) = decode(record) {
             changed.keep_cleared_sums(&stored, cell, Dot { counter: self.counter, ..dot });
         }
         if matches!(change, Change::Clear { .. })

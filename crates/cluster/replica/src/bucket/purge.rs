@@ -8,10 +8,10 @@ use std::sync::atomic::Ordering;
 use slipring_model::{Error, Floor, Floors, PartitionId, Position, Slot, Timestamp, limits, record_name};
 use slipring_service::{Cell, Retired};
 
-use super::batch::Batch;
 use super::dead_cells::{Found, has_cells, is_unended};
 use super::live::Counts;
 use super::traces::Pass;
+use super::write_set::WriteSet;
 use super::{Bucket, Partition};
 use crate::budget::PIECE_RECORDS;
 use crate::failure::stored;
@@ -19,7 +19,7 @@ use crate::failure::stored;
 /// The records that one piece of a pass has found.
 struct Piece {
     swept: Floor,
-    batch: Batch,
+    batch: WriteSet,
     /// Cleared headers under the floor.
     headers: Vec<(Found, Floor)>,
     staying: Vec<(Position, Floor)>,
@@ -86,7 +86,7 @@ impl Bucket {
         let swept = partition.floors.swept;
         let mut piece = Piece {
             swept,
-            batch: Batch::default(),
+            batch: WriteSet::default(),
             headers: Vec::new(),
             staying: Vec::new(),
             needs_sweep: false,
@@ -103,7 +103,7 @@ impl Bucket {
         for (_, name, _) in piece.batch.records().filter(|(_, name, _)| record_name::is_cell(name)) {
             self.doubt_key(name);
         }
-        let mut headers = Batch::default();
+        let mut headers = WriteSet::default();
         for (header, end) in piece.headers {
             if has_cells(self, &header)? {
                 piece.needs_sweep = true;

@@ -6,9 +6,9 @@ use bytes::Bytes;
 use slipring_model::{Error, Floor, Position, record_name};
 use slipring_service::Cell;
 
-use super::batch::Batch;
 use super::live::{Counts, Difference};
 use super::partition::{decode, not_a_cell};
+use super::write_set::WriteSet;
 use super::{Bucket, Locked, Partition, Refusal};
 use crate::failure::{is_damage, stored};
 
@@ -76,12 +76,11 @@ impl Bucket {
         let partition = &mut *self.enter(position)?;
         partition.admit(epoch)?;
         if let Some(pack) = self.packed.as_ref().and_then(|packed| packed.damaged_pack(header)) {
-            let mut batch = Batch::default();
+            let mut batch = WriteSet::default();
             batch.remove(pack.position, header, Counts::default());
             // These may include members that only the pack had.
             partition.tree = None;
-            partition.summaries.clear();
-            self.orders.forget(|at| position.of_cells().contains(&at));
+            partition.drop_indexes();
             self.store_batch(partition, &batch)?;
             // The damaged key has counted as live, and no other replica has sent a header in its place.
             if self.cell(position, header)?.is_none() {

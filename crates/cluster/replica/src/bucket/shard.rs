@@ -8,10 +8,10 @@ use bytes::Bytes;
 use slipring_model::{Error, ErrorKind, PartitionId, Position, limits};
 use slipring_storage::Write;
 
-use super::batch::Effect;
 use super::changes;
 use super::live::Counts;
 use super::store::Sorted;
+use super::write_set::Effect;
 use super::{Bucket, Refusal};
 use crate::failure::stored;
 
@@ -35,11 +35,12 @@ impl Bucket {
     /// # Errors
     /// `Stale`: the bucket was split, so the next view has its successor. Otherwise, the batch may be stored or not.
     pub fn apply(&self, changes: &[u8], also: &[Write<'_>]) -> Result<(), Refusal> {
-        let write = |change: changes::Changed<'_>| Effect { was: change.was, is: change.is };
-        let stored = || changes::each(changes).filter(|change| !change.is_blank);
-        let effects: Vec<Effect> = stored().map(write).collect();
-        let mut writes = Vec::with_capacity(effects.len() + also.len());
-        writes.extend(stored().map(|change| self.write(change.name, change.record)));
+        let mut effects = Vec::new();
+        let mut writes = Vec::new();
+        for change in changes::each(changes).filter(|change| !change.is_blank) {
+            effects.push(Effect { was: change.was, is: change.is });
+            writes.push(self.write(change.name, change.record));
+        }
         self.store_shard(writes, &effects, also)
     }
 
@@ -143,7 +144,9 @@ impl Bucket {
 
     /// Forgets the orders of a range, because they have followed a draft that may never be applied.
     pub fn forget_orders(&self, range: &RangeInclusive<Position>) {
-        self.orders.forget(|position| range.contains(&position));
+        for partition in self.partitions_of(range) {
+            self.partition(partition.start(self.bits)).orders.clear();
+        }
     }
 
     /// The names of some records of a range that have expired at `now_ms`.

@@ -10,10 +10,11 @@ use parking_lot::MutexGuard;
 use slipring_model::{Error, Mutant, PartitionId, Position, Room};
 use slipring_storage::{RecordKey, Write};
 use slipring_tasks::run_for;
+use smallvec::SmallVec;
 
-use super::batch::{Batch, Effect};
 use super::live::Difference;
 use super::room::Demand;
+use super::write_set::{Effect, WriteSet};
 use super::{Bucket, Locked, Merged, Notes, Partition, decode};
 use crate::failure::stored;
 
@@ -29,7 +30,10 @@ impl Held for Partition {
     }
 }
 
-impl Held for Vec<(PartitionId, MutexGuard<'_, Partition>)> {
+/// Partitions in the order in which they were locked.
+pub(super) type Guards<'b> = SmallVec<[(PartitionId, MutexGuard<'b, Partition>); 1]>;
+
+impl Held for Guards<'_> {
     fn partition(&mut self, id: PartitionId) -> &mut Partition {
         let found = self.iter_mut().rfind(|(locked, _)| *locked == id);
         &mut found.expect("each change is at the position of its item").1
@@ -75,7 +79,7 @@ impl Bucket {
     }
 
     /// Stores all changes of a batch. The caller has checked the room for them.
-    pub(super) fn store_batch(&self, held: &mut impl Held, batch: &Batch) -> Result<(), Error> {
+    pub(super) fn store_batch(&self, held: &mut impl Held, batch: &WriteSet) -> Result<(), Error> {
         if batch.is_empty() {
             return Ok(());
         }
@@ -95,7 +99,7 @@ impl Bucket {
     ) -> Result<(), Error> {
         let size = |write: &Write<'_>| write.record.map_or(0, <[u8]>::len);
         for write in writes.iter().take(effects.len()) {
-            self.note_in_summary(held.partition(write.at.position.partition(self.bits)), write);
+            self.note_in_indexes(held.partition(write.at.position.partition(self.bits)), write);
         }
         let result = run_for(writes.iter().map(size).sum(), || match &self.evictor {
             Some(evictor) => evictor.write(self, writes),
@@ -109,7 +113,6 @@ impl Bucket {
                 .take_if(|tree| result.is_err() || !tree.note(at.position, effect.was.digest, *record));
             self.large.note(at.position, size(write));
             if result.is_ok() {
-                self.orders.note(at.position, at.key, *record);
                 partition.note(&self.live, (at.position, at.key), effect.was, effect.is);
                 if effect.is.is_trace
                     && let Ok(cell) = decode(*record)
@@ -122,7 +125,7 @@ impl Bucket {
                     conflicts.add(at.key, record);
                 }
             } else {
-                partition.summaries.clear();
+                partition.drop_indexes();
             }
         }
         if let Some(written) = &self.written {
@@ -130,7 +133,6 @@ impl Bucket {
         }
         result.inspect_err(|_| {
             self.troubles.fetch_add(1, Ordering::Release);
-            self.orders.forget(|_| true);
         })
     }
 
@@ -150,7 +152,7 @@ impl Bucket {
     pub(super) fn add_merged(
         &self,
         partition: &mut Partition,
-        batch: &mut Batch,
+        batch: &mut WriteSet,
         demand: &mut Demand,
         key: &[u8],
         header: Option<&[u8]>,
@@ -173,9 +175,8 @@ impl Bucket {
         for partition in &self.partitions {
             let mut partition = partition.lock();
             partition.tree = None;
-            partition.summaries.clear();
+            partition.drop_indexes();
         }
-        self.orders.forget(|_| true);
         self.recount();
     }
 }

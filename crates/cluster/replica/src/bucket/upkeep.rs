@@ -5,8 +5,8 @@
 use slipring_model::{Bug, Error, Mutant, PartitionId, Position, record_name};
 use slipring_tasks::lock;
 
-use super::batch::{Batch, Effect};
 use super::live::Counts;
+use super::write_set::{Effect, WriteSet};
 use super::{Bucket, Partition};
 use crate::budget::{Backlog, Budget, Class, PIECE_RECORDS};
 use crate::failure::stored;
@@ -106,7 +106,7 @@ impl Bucket {
         let mut room = PIECE_RECORDS;
         for partition in (from.0..1 << self.bits).map(PartitionId) {
             let mut guard = self.partition(partition.start(self.bits));
-            let mut members = Batch::default();
+            let mut members = WriteSet::default();
             for (end, at) in guard.ends.announce(room, until_ms) {
                 let visit = &mut |position, name: &[u8], found: Option<&[u8]>| {
                     let cell = self.decode(position, name, found);
@@ -163,7 +163,7 @@ impl Bucket {
             return Ok(0);
         }
         let is_last = is_alone || Mutant::DropExpired.is_planted();
-        let (mut batch, mut lasting, mut have_cells_died) = (Batch::default(), Vec::new(), false);
+        let (mut batch, mut lasting, mut have_cells_died) = (WriteSet::default(), Vec::new(), false);
         let mut record = Vec::new();
         for at in positions {
             let visit = &mut |position, key: &[u8], found: Option<&[u8]>| {

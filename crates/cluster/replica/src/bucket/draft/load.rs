@@ -1,11 +1,10 @@
 //! The records of a backup, as changes of a shard.
 
-use slipring_model::{Error, Position, record_name};
+use slipring_model::{Error, record_name};
 use slipring_service::keyspace::OWN_RECORD_KEY;
 use slipring_service::{Cell, SavedRecord};
 
-use super::{Draft, Purpose, address};
-use crate::bucket::changes::BLANK;
+use super::{ADDRESS, Draft, Purpose, Transaction};
 use crate::bucket::load::{Author, Loaded, keys_of};
 use crate::bucket::partition::Partition;
 
@@ -15,9 +14,9 @@ impl Draft<'_> {
     /// Values may contain revisions of the saved shard, such as fencing tokens. Later ones must be higher.
     pub fn pass_revision(&mut self, revision: u64) -> bool {
         // The changes of an entry have consecutive revisions.
-        if self.revision() < revision && self.made.changes.is_empty() {
+        if self.revision() < revision && self.writes.bytes() == 0 {
             self.partition.counter = revision + 1;
-            self.made.changes.push(BLANK);
+            self.writes.add_blank();
         }
         self.revision() >= revision
     }
@@ -31,26 +30,31 @@ impl Draft<'_> {
             [only] if record_name::split(&only.name) == (OWN_RECORD_KEY, Some(&[])) => vec![records],
             _ => keys_of(records)?,
         };
-        let mark = self.mark();
-        let restored = keys.into_iter().try_for_each(|key| self.restore_key(key));
+        let stamp = self.stamp();
+        let stamp = &|_: &Partition, _: &Cell<'_>| stamp;
+        let author = Author { address: ADDRESS, stamp, now_ms: self.context.now_ms, has_members: false };
         self.purpose = Purpose::Write;
-        self.end_request(mark, restored)
+        self.transact(|transaction| {
+            keys.into_iter().try_for_each(|key| restore_key(transaction, key, &author))
+        })
     }
+}
 
-    fn restore_key(&mut self, key: &[SavedRecord]) -> Result<(), Error> {
-        let read = |record: &SavedRecord| self.current(Position::of(&record.name), &record.name);
-        let (stored, stamp) = (key.iter().map(read).collect::<Result<_, _>>()?, self.stamp());
-        let (address, stamp) = (&address(), &|_: &Partition, _: &Cell<'_>| stamp);
-        let author = Author { address, stamp, now_ms: self.context.now_ms, has_members: false };
-        let (before, mut count) = (self.revision(), 0);
-        for Loaded { name, record, difference } in self.partition.load(key, stored, &author)? {
-            let Some(difference) = difference else { continue };
-            self.add_demand(&name, record.as_deref(), &difference)?;
-            self.push(&name, record.as_deref(), &difference);
-            count += 1;
-        }
-        // A record with several writes has taken a revision for each.
-        self.made.changes.extend((before + count..self.revision()).map(|_| BLANK));
-        Ok(())
+fn restore_key(
+    transaction: &mut Transaction<'_>,
+    key: &[SavedRecord],
+    author: &Author<'_>,
+) -> Result<(), Error> {
+    let stored = key.iter().map(|record| transaction.read(&record.name)).collect::<Result<_, _>>()?;
+    let mut revision = transaction.partition.counter;
+    for Loaded { name, record, difference } in transaction.partition.load(key, stored, author)? {
+        let Some(difference) = difference else { continue };
+        transaction.put(&name, record.as_deref(), &difference)?;
+        revision += 1;
     }
+    // A record with several writes has taken a revision for each.
+    for _ in revision..transaction.partition.counter {
+        transaction.writes.add_blank();
+    }
+    Ok(())
 }

@@ -10,7 +10,7 @@ use slipring_model::{Error, Position, record_name};
 use super::super::dead_cells::{self, Found};
 use super::super::decode;
 use super::super::live::{Counts, Difference};
-use super::{Changed, Draft};
+use super::Draft;
 use crate::failure::stored;
 
 impl Draft<'_> {
@@ -19,7 +19,7 @@ impl Draft<'_> {
     /// # Errors
     /// The record is damaged, or the disk is full.
     pub fn expire(&mut self, name: &Bytes) -> Result<(), Error> {
-        self.load(Position::of(name), name).map(drop)
+        self.visit(Position::of(name), name, &mut |_, _| {})
     }
 
     /// Deletes the first keys of a range. Returns their number, and the position of the rest.
@@ -31,7 +31,7 @@ impl Draft<'_> {
         for (name, _) in page.records.iter().filter(|(name, _)| !record_name::is_cell(name)) {
             let record = self.load(Position::of(name), name)?;
             if decode(record.as_deref())?.has_value() {
-                self.remove(name, record.as_deref())?;
+                self.remove(Position::of(name), name)?;
                 count += 1;
             }
         }
@@ -48,7 +48,7 @@ impl Draft<'_> {
         let mut bare_headers = Vec::new();
         for (name, record) in &page.records {
             // The stored records say nothing about a key that this draft has changed.
-            if self.latest.contains_key(name) || self.latest.contains_key(record_name::split(name).0) {
+            if self.has_changed(name) || self.has_changed(record_name::split(name).0) {
                 continue;
             }
             let cell = decode(Some(record))?;
@@ -77,18 +77,14 @@ impl Draft<'_> {
     fn discard(&mut self, name: &Bytes, record: &[u8]) -> Result<(), Error> {
         let was = Counts::of(&decode(Some(record))?);
         self.partition.counter += 1;
-        self.push(
-            name,
-            None,
-            &Difference { before: record.len(), is_kept: false, was, is: Counts::default() },
-        );
+        let difference = Difference { before: record.len(), is_kept: false, was, is: Counts::default() };
+        self.writes.add_record(Position::of(name), name, &difference, None);
         Ok(())
     }
 
     /// Whether this draft removes a record.
     fn removes(&self, name: &[u8]) -> bool {
-        let bytes = self.latest.get(name).and_then(|at| self.made.changes.get(*at..));
-        bytes.and_then(|mut bytes| Changed::take(&mut bytes)).is_some_and(|change| change.record.is_none())
+        self.writes.logged(Position::of(name), name).is_some_and(|change| change.record.is_none())
     }
 
     /// Whether a key may have cells after this draft. If many were removed lately, only a later sweep can tell in a short time.

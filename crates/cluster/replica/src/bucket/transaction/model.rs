@@ -4,10 +4,11 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
-use slipring_model::{Actor, BucketId, BucketSpec, Room};
-use slipring_service::Value;
+use slipring_model::{Actor, BucketId, BucketSpec, Room, record_name};
+use slipring_service::{Cells, Context, Scope, Value};
 use slipring_storage::MemoryEngine;
 
 use super::super::{Draft, DropTimes, dead_cells};

@@ -1,4 +1,4 @@
-//! The records that a transaction uses, with its own changes.
+//! The records that the requests of services use in a transaction, with their changes.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -8,6 +8,7 @@ use slipring_clients::Reservation;
 use slipring_model::{Dot, Error, ErrorKind, Mutant, Position, limits, record_name};
 use slipring_service::keyspace::slice_of_name;
 use slipring_service::{Cell, Scope};
+use slipring_storage::PackCache;
 
 use super::super::live::Difference;
 use super::super::{Bucket, decode};
@@ -28,15 +29,17 @@ pub(in crate::bucket) struct Touched {
 /// Reads the records of a key that a request uses. `at` is in the partition that must have them.
 pub(super) fn touch(
     bucket: &Bucket,
-    (records, bytes): (&mut Records, &mut usize),
+    records: &mut Records,
+    bytes: &mut usize,
     at: Position,
     key: &Bytes,
     scope: &Scope,
     memory: &Reservation<'_>,
 ) -> Result<(), Error> {
+    let mut pack = PackCache::default();
     for name in std::iter::once(key).chain(&scope.names) {
         let Entry::Vacant(entry) = records.entry(name.clone()) else { continue };
-        let record = record_beside(bucket, at, name)?;
+        let record = record_beside(bucket, at, name, &mut pack)?;
         *bytes += name.len() + record.as_ref().map_or(0, Vec::len);
         check_size(*bytes)?;
         memory.resize(*bytes)?;
@@ -51,17 +54,28 @@ pub(super) fn touch(
     Ok(())
 }
 
-/// Reads a record that must be in the same partition as a position.
-pub(super) fn record_beside(bucket: &Bucket, at: Position, name: &Bytes) -> Result<Option<Vec<u8>>, Error> {
+/// Reads a record of the locked partition, which contains `at`.
+pub(super) fn record_beside(
+    bucket: &Bucket,
+    at: Position,
+    name: &[u8],
+    pack: &mut PackCache,
+) -> Result<Option<Vec<u8>>, Error> {
+    let position = position_beside(bucket, at, name)?;
+    let mut record = None;
+    bucket.read_locked(position, name, pack, &mut |found| record = found.map(<[u8]>::to_vec))?;
+    Ok(record)
+}
+
+/// The position of a record that must be in the same partition as `at`.
+pub(super) fn position_beside(bucket: &Bucket, at: Position, name: &[u8]) -> Result<Position, Error> {
     let position = Position::of(name);
     if position.partition(bucket.bits) != at.partition(bucket.bits) {
         let message =
             "the keys of a transaction must have the same hash tag, such as {user}; nothing was done";
         return Err(Error::new(ErrorKind::Invalid, message));
     }
-    let mut record = None;
-    bucket.read(position, name, &mut |found| record = found.map(<[u8]>::to_vec))?;
-    Ok(record)
+    Ok(position)
 }
 
 /// Reads all living cells of a key, or of a slice of it. Adds their size to `bytes`.

@@ -17,7 +17,7 @@ const CELL_BYTES: usize = 128;
 /// All members that a replica holds of one key.
 pub(super) struct HeldMembers<'m> {
     pub(super) bucket: &'m Bucket,
-    pub(super) name: &'m Bytes,
+    pub(super) name: &'m [u8],
     pub(super) header: &'m Cell<'m>,
     pub(super) summary: &'m Summary,
     pub(super) rules: &'m dyn Rules,

@@ -2,10 +2,12 @@
 
 use std::sync::Arc;
 
-use slipring_model::{Actor, BucketId, BucketSpec, Room};
-use slipring_service::Cell;
+use bytes::Bytes;
+use slipring_model::{Actor, BucketId, BucketSpec, ErrorKind, Room, record_name};
+use slipring_service::{Cell, Cells, Context, Queried, Query, Rules, Scope};
 use slipring_storage::{Engine, MemoryEngine};
 
+use super::super::{Writer, decode};
 use super::*;
 
 const KEYS: [&[u8]; 3] = [b"{t}a", b"{t}b", b"{t}c"];
@@ -14,6 +16,17 @@ fn bucket() -> Bucket {
     let engine: Arc<dyn Engine> = Arc::new(MemoryEngine::new());
     let name = "default".parse().expect("a name");
     Bucket::open(BucketId(0), name, BucketSpec::durable(), engine, 1).expect("a bucket")
+}
+
+/// Runs a transaction as a batch of one.
+pub(in crate::bucket) fn execute(
+    bucket: &Bucket,
+    address: &CellAddress<'_>,
+    context: Context,
+    epoch: u64,
+    (steps, is_all_or_none): (Vec<Step<'_>>, bool),
+) -> Ran {
+    Writer::change_one(bucket, |writer| writer.execute_steps(address, context, epoch, steps, is_all_or_none))
 }
 
 fn run(
@@ -267,7 +280,10 @@ fn clearing_after_a_query_leaves_a_cell_that_is_behind_its_header() {
             Ok(())
         })
     };
-    execute_query(&near, &address, (context, 1), (&Query::first(1), &BySubkey), clear).expect("it ran");
+    Writer::change_one(&near, |writer| {
+        writer.execute_query(&address, context, 1, &Query::first(1), &BySubkey, clear)
+    })
+    .expect("it ran");
 
     near.merge(position, key, &second, 1).expect("merged");
     let read = step(key, |_, cells| {

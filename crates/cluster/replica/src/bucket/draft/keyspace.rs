@@ -4,13 +4,13 @@ use std::cell::RefCell;
 use std::ops::RangeInclusive;
 
 use bytes::Bytes;
-use slipring_model::{Actor, Error, ErrorKind, Mutant, Position, limits, record_name};
-use slipring_service::keyspace::{KeyChange, Keyspace, Outcome, Source};
+use slipring_model::{Actor, Error, ErrorKind, Mutant, Position, Timestamp, limits, record_name};
+use slipring_service::keyspace::{Header, KeyChange, Keyspace, Outcome, Source};
 use slipring_service::{Change, Kind};
 
 use super::super::decode;
 use super::super::partition::Edit;
-use super::{Draft, Purpose, address};
+use super::{ADDRESS, Draft, Purpose, Transaction};
 
 struct Reader<'r, 'b> {
     draft: RefCell<&'r mut Draft<'b>>,
@@ -49,61 +49,86 @@ impl Draft<'_> {
         if Mutant::HalfScript.is_planted() && outcome.changes.len() > 2 {
             outcome.changes.pop();
         }
-        let (mark, replaced) = (self.mark(), self.made.replaced.len());
-        let stored = outcome.changes.iter().try_for_each(|change| self.change_key(change));
         if !outcome.produces {
             self.purpose = Purpose::Consume;
         }
-        let stored = self.end_request(mark, stored);
+        let stamp = self.stamp();
+        let mut replaced = std::mem::take(&mut self.made.replaced);
+        let replaced_before = replaced.len();
+        let stored = self.transact(|transaction| {
+            outcome.changes.iter().try_for_each(|key| change_key(transaction, key, stamp, &mut replaced))
+        });
         if stored.is_err() {
-            self.made.replaced.truncate(replaced);
+            replaced.truncate(replaced_before);
         }
+        self.made.replaced = replaced;
         self.note_deadline(outcome.deadline_ms);
         self.made.waits.append(&mut outcome.waits);
         stored.map(|()| true)
     }
+}
 
-    fn change_key(&mut self, key: &KeyChange) -> Result<(), Error> {
-        let mut has_cells = false;
-        for (name, page) in &key.pages {
-            let record = self.current(Position::of(name), name)?;
+/// Writes the pages of a key, and then its header. Adds the offsets of the changes that they make obsolete to `replaced`.
+fn change_key(
+    transaction: &mut Transaction<'_>,
+    key: &KeyChange,
+    stamp: Timestamp,
+    replaced: &mut Vec<usize>,
+) -> Result<(), Error> {
+    let mut has_cells = false;
+    for (name, page) in &key.pages {
+        let position = Position::of(name);
+        let earlier = transaction.writes.logged(position, name).map(|change| change.offset);
+        has_cells |= transaction.update(position, name, |partition, record, cell| {
             let change = match page.clone() {
                 Some(value) => Change::Put { value, expires_at: None, seen: None },
                 None if record.is_some() => Change::Remove { seen: None },
-                None => continue,
+                None => return None,
             };
-            has_cells = true;
-            self.made.replaced.extend(self.latest.get(name));
-            self.edit(
-                name,
-                record.as_deref(),
-                &decode(record.as_deref())?,
-                &address().edit(&change, self.stamp()),
-            )?;
-        }
-        let record = self.current(Position::of(&key.name), &key.name)?;
-        let cell = decode(record.as_deref())?;
-        let Some(change) = key.of_header(&cell) else { return Ok(()) };
-        self.made.replaced.extend(self.latest.get(&key.name).filter(|_| cell.kind() != Kind::String));
-        let kind = key.header.as_ref().map_or(Kind::String, |header| header.kind);
-        self.edit(
-            &key.name,
-            record.as_deref(),
-            &cell,
-            &Edit { has_cells, kind, ..address().edit(&change, self.stamp()) },
-        )
+            replaced.extend(earlier);
+            Some(partition.change(record, cell, &ADDRESS.edit(&change, stamp)))
+        })?;
     }
+    let position = Position::of(&key.name);
+    let earlier = transaction.writes.logged(position, &key.name).map(|change| change.offset);
+    let kind = key.header.as_ref().map_or(Kind::String, |header| header.kind);
+    transaction.update(position, &key.name, |partition, record, cell| {
+        let change = key.of_header(cell)?;
+        // A watch reports each value of a string.
+        replaced.extend(earlier.filter(|_| cell.kind() != Kind::String));
+        Some(partition.change(record, cell, &Edit { has_cells, kind, ..ADDRESS.edit(&change, stamp) }))
+    })?;
+    Ok(())
 }
 
-impl Source for Reader<'_, '_> {
-    fn read(&self, name: &Bytes) -> Result<Option<Bytes>, Error> {
+impl Reader<'_, '_> {
+    fn position(&self, name: &[u8]) -> Result<Position, Error> {
         let position = Position::of(name);
         if !self.shard.contains(&position) {
             let message = "the request uses keys of several shards; nothing was done: give them the same hash tag, or use a \
                            bucket with one shard";
             return Err(Error::new(ErrorKind::Invalid, message));
         }
-        Ok(self.draft.borrow_mut().load(position, name)?.map(Bytes::from))
+        Ok(position)
+    }
+}
+
+impl Source for Reader<'_, '_> {
+    fn read(&self, name: &Bytes) -> Result<Option<Bytes>, Error> {
+        Ok(self.draft.borrow_mut().load(self.position(name)?, name)?.map(Bytes::from))
+    }
+
+    fn header(&self, name: &Bytes, now_ms: u64) -> Result<Option<Header>, Error> {
+        let mut header = None;
+        self.draft.borrow_mut().visit(self.position(name)?, name, &mut |_, cell| {
+            header = cell.value(now_ms).map(|value| Header {
+                kind: cell.kind(),
+                value: value.bytes.into_owned().into(),
+                expires_at: value.expires_at,
+                written_at_ms: cell.last_stamp().unix_ms(),
+            });
+        })?;
+        Ok(header)
     }
 
     fn revision(&self) -> u64 {
@@ -114,12 +139,12 @@ impl Source for Reader<'_, '_> {
         let (draft, from) = (&mut **self.draft.borrow_mut(), from.max(*self.shard.start()));
         // No value has expired at time 0. A request must miss one only after a change has removed it.
         let (stored, next) = draft.bucket.keys(from..=*self.shard.end(), limits::PAGE_RECORDS_MAX, 0)?;
-        let is_within = |name: &&Bytes| {
-            !record_name::is_cell(name)
-                && from <= Position::of(name)
-                && next.is_none_or(|next| Position::of(name) < next)
-        };
-        let mut names: Vec<Bytes> = draft.latest.keys().filter(is_within).cloned().collect();
+        let mut names = Vec::new();
+        for (position, name, _) in draft.writes.records() {
+            if !record_name::is_cell(name) && from <= position && next.is_none_or(|next| position < next) {
+                names.push(Bytes::copy_from_slice(name));
+            }
+        }
         names.extend(stored.iter().map(|key| Bytes::copy_from_slice(&record_name::of_key(key))));
         names.sort_unstable();
         names.dedup();

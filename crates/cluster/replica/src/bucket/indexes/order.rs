@@ -1,22 +1,15 @@
-//! The cells of a key in the order of their service, in memory.
-//!
-//! The first search of a key reads all its cells, piece by piece. After that, each change of a record also changes the
-//! order, until another key needs the memory.
-
-mod places;
+//! The cells of a key in the order of their service.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use parking_lot::Mutex;
-use slipring_model::limits::SCAN_PIECE_RECORDS;
 use slipring_model::{Error, ErrorKind, Mutant, Position, VersionVector, record_name};
-use slipring_service::{Cursor, Place, Queried, Query, Rules, Search, value_of};
+use slipring_service::{Cell, Cursor, Place, Queried, Query, Rules, Search, value_of};
+use slipring_storage::Write;
 
-use super::{Bucket, decode};
-use crate::failure::stored;
-use places::Places;
+use super::places::Places;
+use super::{Bucket, KeyIndex, Partition, decode};
 
 /// The most keys, and the most cells, that a bucket keeps in order.
 const KEYS_MAX: usize = 1024;
@@ -26,105 +19,49 @@ const BYTES_PER_CELL: u64 = 512;
 /// The most bytes of places in one answer. The last place may exceed it.
 const ANSWER_BYTES_MAX: usize = 8 * 1024 * 1024;
 
-/// The orders of some keys of a bucket.
-#[derive(Default)]
-pub(super) struct Orders {
-    table: Mutex<Table>,
-    /// The number of keys. Changes only under the lock of the table.
-    count: AtomicUsize,
-}
-
-#[derive(Default)]
-struct Table {
-    /// By the names of the headers.
-    by_key: BTreeMap<Bytes, Order>,
-    cells: usize,
-    searches: u64,
-}
-
 /// The living cells of one key.
-struct Order {
+pub(in crate::bucket) struct Order {
     rules: &'static dyn Rules,
     /// The writes that clearings of the key had seen.
     cleared: Box<VersionVector>,
     places: Places,
     /// The sort keys by subkey.
     sort_keys: BTreeMap<Bytes, Bytes>,
-    /// The last record that was read. Later ones are not in the order yet.
-    read: (Position, Bytes),
-    is_whole: bool,
-    /// The number of the last search.
-    used: u64,
 }
 
-impl Orders {
-    /// Notes the new record of a name.
-    pub(super) fn note(&self, at: Position, name: &[u8], record: Option<&[u8]>) {
-        if self.is_empty() || Mutant::ForgetOrder.is_planted() {
-            return;
+impl KeyIndex for Order {
+    fn holds_under(&self, header: &Cell<'_>) -> bool {
+        header.cleared().unwrap_or_default() == self.cleared
+    }
+
+    fn load(&mut self, _: Position, subkey: &[u8], cell: Option<Cell<'_>>, _: usize) -> Result<(), Error> {
+        // A damaged cell has no place until it is repaired.
+        self.set(subkey, cell.unwrap_or_default());
+        Ok(())
+    }
+
+    fn change(&mut self, _: &Bucket, subkey: &[u8], write: &Write<'_>) -> Result<(), Error> {
+        decode(write.record).map(|cell| self.set(subkey, cell))
+    }
+
+    fn settle(&mut self, _: &[u8]) -> Result<usize, Error> {
+        if self.places.len() <= cells_max() {
+            return Ok(self.places.len());
         }
-        let (header, subkey) = record_name::split(name);
-        let mut table = self.table.lock();
-        let Some(order) = table.by_key.get_mut(header) else { return };
-        let before = order.places.len();
-        let is_valid = match subkey {
-            Some(subkey) if order.is_whole || (at, name) <= (order.read.0, &order.read.1) => {
-                order.set(subkey, record).is_ok()
-            }
-            Some(_) => true,
-            None => decode(record).is_ok_and(|header| header.cleared().unwrap_or_default() == order.cleared),
-        };
-        let after = order.places.len();
-        table.cells = table.cells + after - before;
-        if !is_valid || table.cells > cells_max() {
-            table.remove(header);
-        }
-        self.count.store(table.by_key.len(), Ordering::Relaxed);
-    }
-
-    #[inline]
-    pub(super) fn is_empty(&self) -> bool {
-        self.count.load(Ordering::Relaxed) == 0
-    }
-
-    /// Whether all cells of a key are in an order.
-    pub(super) fn is_whole(&self, header: &Bytes) -> bool {
-        self.table.lock().by_key.get(header).is_some_and(|order| order.is_whole)
-    }
-
-    /// Forgets the orders of keys at some positions, because their records have changed in another way.
-    pub(super) fn forget(&self, is_at: impl Fn(Position) -> bool) {
-        let mut table = self.table.lock();
-        table.by_key.retain(|header, _| !is_at(Position::of(header)));
-        table.cells = table.by_key.values().map(|order| order.places.len()).sum();
-        self.count.store(table.by_key.len(), Ordering::Relaxed);
-    }
-}
-
-impl Table {
-    fn remove(&mut self, header: &[u8]) {
-        let order = self.by_key.remove(header);
-        self.cells -= order.map_or(0, |order| order.places.len());
-    }
-
-    /// Forgets the order that was not used for the longest time. Returns `false` if there is no other one.
-    fn evict(&mut self, except: &Bytes) -> bool {
-        let others = self.by_key.iter().filter(|(header, _)| *header != except);
-        let oldest = others.min_by_key(|(_, order)| order.used).map(|(header, _)| header.clone());
-        oldest.iter().for_each(|header| self.remove(header));
-        oldest.is_some()
+        let message = format!("a key with more than {} cells cannot be searched; divide it", cells_max());
+        Err(Error::new(ErrorKind::Invalid, message))
     }
 }
 
 impl Order {
-    fn set(&mut self, subkey: &[u8], record: Option<&[u8]>) -> Result<(), Error> {
-        let cell = decode(record)?.after(&self.cleared);
+    fn set(&mut self, subkey: &[u8], cell: Cell<'_>) {
+        let cell = cell.after(&self.cleared);
         // A value counts until its expiry is stored.
         let value = value_of(&cell, 0, Some(self.rules));
         let sort_key = value.and_then(|value| self.rules.sort_key_of(subkey, &value.bytes));
         // A leader notes each change twice: in its draft, and when it is stored.
         if self.sort_keys.get(subkey) == sort_key.as_ref() {
-            return Ok(());
+            return;
         }
         let before = self.sort_keys.remove_entry(subkey).map(|(subkey, before)| (before, subkey));
         before.iter().for_each(|place| self.places.remove(place));
@@ -133,11 +70,10 @@ impl Order {
             self.sort_keys.insert(subkey.clone(), sort_key.clone());
             self.places.insert((sort_key, subkey));
         }
-        Ok(())
     }
 
     /// The first places of a search, and whether no other places follow.
-    fn first(&self, search: &Search) -> (Vec<Place>, bool) {
+    pub(in crate::bucket) fn first(&self, search: &Search) -> (Vec<Place>, bool) {
         let mut rest = self.places.from(self.places.rank(|(sort_key, _)| *sort_key < search.from)).peekable();
         let (mut places, mut bytes) = (Vec::new(), 0);
         while places.len() < search.limit && bytes < ANSWER_BYTES_MAX {
@@ -148,7 +84,7 @@ impl Order {
         (places, rest.peek().is_none())
     }
 
-    fn answer(&self, query: &Query) -> Queried {
+    pub(in crate::bucket) fn answer(&self, query: &Query) -> Queried {
         let ((page, has_more), count) = (self.places.page(query), self.places.len());
         let ranked = query
             .ranked
@@ -175,63 +111,48 @@ pub fn first_of(
     search: &Search,
     rules: &'static dyn Rules,
 ) -> Result<Option<(Vec<Place>, bool)>, Error> {
-    // No record of the key changes under this lock.
-    let _unchanged = bucket.enter(Position::of(header))?;
-    with_order(bucket, header, rules, |order| order.first(search))
+    let mut partition = bucket.enter(Position::of(header))?;
+    Ok(bucket.order(&mut partition, header, rules)?.map(|order| order.first(search)))
 }
 
-/// As [`first_of`], for a query. The caller holds the partition of the key.
-pub(super) fn answer(
-    bucket: &Bucket,
-    header: &Bytes,
-    query: &Query,
-    rules: &'static dyn Rules,
-) -> Result<Option<Queried>, Error> {
-    with_order(bucket, header, rules, |order| order.answer(query))
-}
+impl Bucket {
+    /// Reads the next piece of a key. Returns its order if that then has all cells.
+    pub(in crate::bucket) fn order<'p>(
+        &self,
+        partition: &'p mut Partition,
+        header: &[u8],
+        rules: &'static dyn Rules,
+    ) -> Result<Option<&'p Order>, Error> {
+        partition.orders.advance(self, &self.orders, header, |cell| Order {
+            rules,
+            cleared: cell.cleared().unwrap_or_default(),
+            places: Places::default(),
+            sort_keys: BTreeMap::new(),
+        })?;
+        self.make_room_for_order(partition, header);
+        Ok(partition.orders.complete(header))
+    }
 
-/// Reads the next piece of a key, and calls `look` if its order then has all cells.
-fn with_order<R>(
-    bucket: &Bucket,
-    header: &Bytes,
-    rules: &'static dyn Rules,
-    look: impl FnOnce(&Order) -> R,
-) -> Result<Option<R>, Error> {
-    let position = Position::of(header);
-    let mut guard = bucket.orders.table.lock();
-    let table = &mut *guard;
-    table.searches += 1;
-    if !table.by_key.contains_key(header) {
-        if table.by_key.len() >= KEYS_MAX {
-            table.evict(header);
-        }
-        let cleared = bucket.cell(position, header)?;
-        let cleared = decode(cleared.as_deref())?.cleared().unwrap_or_default();
-        let read = (*position.of_cells().start(), Bytes::new());
-        let (places, sort_keys) = (Places::default(), BTreeMap::new());
-        let order = Order { rules, cleared, places, sort_keys, read, is_whole: false, used: 0 };
-        table.by_key.insert(header.clone(), order);
-        bucket.orders.count.store(table.by_key.len(), Ordering::Relaxed);
-    }
-    let order = table.by_key.get_mut(header).expect("it was just inserted");
-    order.used = table.searches;
-    if order.is_whole {
-        return Ok(Some(look(order)));
-    }
-    let before = order.places.len();
-    read_some(bucket, header, order)?;
-    let (after, found) = (order.places.len(), order.is_whole.then(|| look(order)));
-    table.cells = table.cells + after - before;
-    while table.cells > cells_max() {
-        if !table.evict(header) {
-            table.remove(header);
-            bucket.orders.count.store(table.by_key.len(), Ordering::Relaxed);
-            let message = format!("a key with more than {} cells cannot be searched; divide it", cells_max());
-            return Err(Error::new(ErrorKind::Invalid, message));
+    pub(in crate::bucket) fn note_in_order(&self, partition: &mut Partition, write: &Write<'_>) {
+        if !Mutant::ForgetOrder.is_planted() {
+            partition.orders.note(self, write);
+            self.make_room_for_order(partition, record_name::split(write.at.key).0);
         }
     }
-    bucket.orders.count.store(table.by_key.len(), Ordering::Relaxed);
-    Ok(found)
+
+    /// Drops the orders of other keys while the bucket has too many.
+    fn make_room_for_order(&self, held: &mut Partition, header: &[u8]) {
+        let usage = &self.orders;
+        let is_full = || usage.keys.load(Ordering::Relaxed) > KEYS_MAX || usage.weight() > cells_max();
+        let evict = |partition: &mut Partition| partition.orders.evict(|key| key != header && is_full());
+        usage.sweep(self, &is_full, &mut |partition| {
+            if std::ptr::eq(partition, self.mutex(Position::of(header))) {
+                evict(held);
+            } else if let Some(mut partition) = partition.try_lock() {
+                evict(&mut partition);
+            }
+        });
+    }
 }
 
 fn cells_max() -> usize {
@@ -240,40 +161,18 @@ fn cells_max() -> usize {
     share.unwrap_or(CELLS_MAX).min(CELLS_MAX)
 }
 
-/// Reads the next cells of a key into its order.
-fn read_some(bucket: &Bucket, header: &Bytes, order: &mut Order) -> Result<(), Error> {
-    let (mut found, mut last) = (Vec::new(), None);
-    let (range, after) = (order.read.0.of_cells(), (order.read.0, &order.read.1[..]));
-    let mut visited = 0;
-    let visit = &mut |position, name: &[u8], record: Option<&[u8]>| {
-        let (of, subkey) = record_name::split(name);
-        if let Some(subkey) = subkey.filter(|_| of == header) {
-            found.push((Bytes::copy_from_slice(subkey), record.map(Bytes::copy_from_slice)));
-        }
-        last = Some((position, Bytes::copy_from_slice(name)));
-        visited += 1;
-        visited < SCAN_PIECE_RECORDS
-    };
-    bucket.engine.scan(bucket.id, range, Some(after), visit).map_err(stored)?;
-    order.is_whole = visited < SCAN_PIECE_RECORDS;
-    order.read = last.unwrap_or_else(|| order.read.clone());
-    // A damaged cell has no place until it is repaired.
-    found.iter().for_each(|(subkey, record)| drop(order.set(subkey, record.as_deref())));
-    Ok(())
-}
-
 #[cfg(test)]
 mod tests {
     use std::sync::Arc;
 
-    use slipring_model::limits::SUBKEY_BYTES_MAX;
+    use slipring_model::limits::{SCAN_PIECE_RECORDS, SUBKEY_BYTES_MAX};
     use slipring_model::{Actor, BucketId, BucketSpec, Room};
     use slipring_service::{Cells, Context, Scope};
     use slipring_storage::{Engine, MemoryEngine};
 
-    use super::super::CellAddress;
-    use super::super::transaction::{self, Step};
     use super::*;
+    use crate::bucket::CellAddress;
+    use crate::bucket::transaction::{self, Step};
 
     const KEY: &[u8] = b"k";
     const FIELDS: usize = 3 * SCAN_PIECE_RECORDS;
@@ -344,7 +243,7 @@ mod tests {
     fn order_follows_every_change() {
         let bucket = bucket();
         assert_eq!(first(&bucket, ""), (vec![], 1));
-        bucket.orders.forget(|_| true);
+        bucket.forget_orders(&Position::of(KEY).of_cells());
         put_fields(&bucket, 0);
         let two = |one: &str, other: &str| vec![one.to_owned(), other.to_owned()];
         let (names, calls) = first(&bucket, "");
@@ -359,7 +258,7 @@ mod tests {
         run(&bucket, |cells| cells.clear());
         run(&bucket, |cells| cells.put_at("later", "1", None));
         assert_eq!(first(&bucket, "").0, ["later"]);
-        bucket.orders.forget(|_| true);
+        bucket.forget_orders(&Position::of(KEY).of_cells());
         assert_eq!(first(&bucket, "").0, ["later"], "dead cells have no place");
     }
 
@@ -387,8 +286,8 @@ mod tests {
         for number in 0..=KEYS_MAX {
             first_of(&bucket, &format!("{{t}}{number}").into(), &search, &ByValue).expect("read");
         }
-        let table = bucket.orders.table.lock();
-        assert!(table.by_key.len() == KEYS_MAX && !table.by_key.contains_key(&b"{t}0"[..]));
+        let table = &bucket.partition(Position::of(b"{t}")).orders.0;
+        assert!(table.len() == KEYS_MAX && !table.contains_key(&b"{t}0"[..]));
     }
     #[test]
     fn answer_is_bounded_and_says_that_more_cells_follow() {

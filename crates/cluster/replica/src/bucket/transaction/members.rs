@@ -1,0 +1,240 @@
+//! Turns the changes of a keyspace into the cells of headers and members, in a quorum bucket.
+
+use std::borrow::Cow;
+
+use bytes::Bytes;
+use slipring_model::{Bug, Dot, Error, Timestamp, record_name};
+use slipring_service::keyspace::{KeyChange, Removal, Write, revival, undeclared};
+use slipring_service::{Cell, Cells, Change, Kind, Rules};
+
+use super::super::CellAddress;
+use super::super::partition::Edit;
+use super::Transaction;
+use super::read_set::{ReadSet, Stored};
+use super::removal::{HeldMembers, room_beside};
+use super::uses::Witness;
+
+/// The records that a transaction has read of one key.
+pub(super) struct DeclaredKey<'r> {
+    pub(super) header: &'r Stored<'r>,
+    /// The named members, in the order of their subkeys.
+    pub(super) members: Vec<(&'r [u8], &'r Stored<'r>)>,
+    pub(super) witness: Option<Box<Witness>>,
+    /// Whether this copy has all that a quorum has of the key. If the key may have members, it then has a summary.
+    pub(super) is_whole: bool,
+}
+
+impl<'r> DeclaredKey<'r> {
+    /// Groups records by their keys, in the order of the names. Members must be sorted, and come after their header.
+    pub(super) fn all_of(records: &'r [Stored<'r>]) -> Vec<Self> {
+        let mut keys: Vec<Self> = Vec::with_capacity(1);
+        for stored in records {
+            let (header, subkey) = record_name::split(stored.name);
+            let index = keys.partition_point(|key| key.header.name < header);
+            match subkey {
+                None => keys.insert(
+                    index,
+                    Self { header: stored, members: Vec::new(), witness: None, is_whole: false },
+                ),
+                Some(subkey) => {
+                    if let Some(key) = keys.get_mut(index).filter(|key| key.header.name == header) {
+                        key.members.push((subkey, stored));
+                    }
+                }
+            }
+        }
+        keys
+    }
+
+    fn member(&self, subkey: &[u8]) -> Option<&'r Stored<'r>> {
+        let index = self.members.binary_search_by_key(&subkey, |(subkey, _)| subkey).ok()?;
+        self.members.get(index).map(|(_, stored)| *stored)
+    }
+}
+
+/// Writes the changed keys of one transaction.
+pub(super) struct MemberWriter<'w, 't> {
+    pub(super) transaction: &'w mut Transaction<'t>,
+    pub(super) keys: &'w [DeclaredKey<'w>],
+    pub(super) address: &'w CellAddress<'w>,
+    pub(super) rules: &'static dyn Rules,
+    pub(super) now_ms: u64,
+}
+
+impl<'w> MemberWriter<'w, '_> {
+    pub(super) fn change_keys(&mut self, mut keys: Vec<KeyChange>) -> Result<(), Error> {
+        if keys.is_empty() {
+            return Ok(());
+        }
+        let bucket = self.transaction.bucket;
+        let mut room = if keys.iter().any(|key| key.is_cleared) { room_beside(&keys) } else { 0 };
+        let mut removals = Vec::with_capacity(keys.len());
+        // The timestamp must follow that of every replaced write, so all reads come first.
+        let mut unnamed = ReadSet::with_room_for(0, self.address.position);
+        for key in &mut keys {
+            let declared = self.declared(&key.name)?;
+            removals.push((declared, self.removal(declared, key, &mut room)?));
+            for subkey in key.members.keys().filter(|subkey| declared.member(subkey).is_none()) {
+                unnamed.load(bucket, &record_name::of_cell(&key.name, subkey))?;
+            }
+        }
+        let unnamed = unnamed.decode(bucket)?;
+        let stamp = self.stamp(&unnamed)?;
+        let mut unnamed = unnamed.iter();
+        for (key, (declared, removal)) in keys.into_iter().zip(removals) {
+            self.change_key(declared, key, removal, &mut unnamed, stamp)?;
+        }
+        Ok(())
+    }
+
+    /// Makes a header say whether its key has members. Members that expire after `expired_ms` keep it alive.
+    pub(super) fn reconcile(&mut self, name: &[u8], expired_ms: u64) -> Result<(), Error> {
+        let declared = self.declared(name)?;
+        let header = &declared.header.cell;
+        let Some(members) = self.held_members(declared) else { return Ok(()) };
+        if header.is_emptied() && members.has_any(self.now_ms)? {
+            let stamp = self.stamp(&[])?;
+            return self.write_header(declared.header, header, &revival(header), header.member_kind(), stamp);
+        }
+        // Without intents the key would be cleared, together with members that are still on their way.
+        let may_end = self.merges() || self.address.is_alone || !self.transaction.partition.keeps_traces;
+        let is_collection = Cells::new(header, self.now_ms).kind() != Kind::String;
+        if may_end && (header.is_emptied() || is_collection && !members.has_any(expired_ms)?) {
+            self.change_keys(vec![KeyChange::emptied(Bytes::copy_from_slice(name))])?;
+        }
+        Ok(())
+    }
+
+    fn declared(&self, name: &[u8]) -> Result<&'w DeclaredKey<'w>, Error> {
+        let index = self.keys.binary_search_by_key(&name, |key| key.header.name).ok();
+        index.and_then(|index| self.keys.get(index)).ok_or_else(undeclared)
+    }
+
+    fn merges(&self) -> bool {
+        self.transaction.partition.merges(self.address.is_alone)
+    }
+
+    /// A timestamp after those of all declared records, and of some others.
+    fn stamp(&self, unnamed: &[Stored<'_>]) -> Result<Timestamp, Error> {
+        let mut last = unnamed.iter().map(|stored| stored.cell.last_stamp()).max().unwrap_or_default();
+        for key in self.keys {
+            last = last.max(key.header.cell.last_stamp());
+            last = key.witness.as_ref().map_or(last, |witness| last.max(witness.stamp));
+            for (_, member) in &key.members {
+                last = last.max(member.cell.last_stamp());
+            }
+        }
+        self.transaction.stamp_after(last, self.address)
+    }
+
+    fn held_members(&self, key: &DeclaredKey<'w>) -> Option<HeldMembers<'_>> {
+        let Stored { name, cell, .. } = key.header;
+        let summary = self.transaction.partition.summaries.whole(name).filter(|_| key.is_whole)?;
+        Some(HeldMembers { bucket: self.transaction.bucket, name, header: cell, summary, rules: self.rules })
+    }
+
+    /// Decides how a key loses its old members, and adds their removals to its changes.
+    fn removal(
+        &self,
+        declared: &DeclaredKey<'w>,
+        key: &mut KeyChange,
+        room: &mut usize,
+    ) -> Result<Removal, Error> {
+        if !key.is_cleared || !self.merges() || Bug::LastRemovalClears.is_planted() {
+            return Ok(Removal::Clearing);
+        }
+        let header = &declared.header.cell;
+        let had_members = Cells::new(header, self.now_ms).kind() != Kind::String
+            || header.is_emptied_at(self.now_ms)
+            || header.is_emptied() && key.header.is_none();
+        let keeps_kind = key.header.as_ref().is_none_or(|new| new.kind == header.member_kind());
+        let Some(members) = self.held_members(declared).filter(|_| had_members && keeps_kind) else {
+            return Ok(Removal::Clearing);
+        };
+        let awaits_member =
+            header.awaits_member(members.summary.held(), self.transaction.partition.floors.seen);
+        members.remove(key, awaits_member, self.now_ms, room)
+    }
+
+    /// `unnamed` yields the records of the changed members that `declared` lacks, in their order.
+    fn change_key<'r>(
+        &mut self,
+        declared: &DeclaredKey<'r>,
+        key: KeyChange,
+        removal: Removal,
+        unnamed: &mut std::slice::Iter<'r, Stored<'r>>,
+        stamp: Timestamp,
+    ) -> Result<(), Error> {
+        let mut stored_member =
+            |subkey: &[u8]| declared.member(subkey).or_else(|| unnamed.next()).expect("each member was read");
+        let mut header = Cow::Borrowed(&declared.header.cell);
+        let may_lack_keys = self.transaction.bucket.may_lack_keys(self.address);
+        let mut cells = Cells::new(&header, self.now_ms);
+        cells.follow(self.rules);
+        cells.expect_late_writes(self.merges());
+        if may_lack_keys {
+            cells.expect_other_keys();
+        }
+        let mut cleared = header.cleared().map(|cleared| *cleared).unwrap_or_default();
+        let kind = match (&key.header, &removal) {
+            (Some(new), _) => new.kind,
+            (None, Removal::Clearing) => Kind::String,
+            (None, _) => header.member_kind(),
+        };
+        if let Removal::Held(held) = &removal {
+            cleared.join(held);
+        }
+        let Some(write) = key.of_merging_header(&header, cells, removal, self.now_ms) else {
+            // The next key must find its own records in `unnamed`.
+            for subkey in key.members.keys() {
+                stored_member(subkey);
+            }
+            return Ok(());
+        };
+        if matches!(write.change, Change::Clear { .. }) {
+            let partition = &mut *self.transaction.partition;
+            if may_lack_keys {
+                // Other replicas may have members that this one has evicted. A clearing that covers no write would add to them.
+                partition.counter = partition.counter.max(1);
+                header.to_mut().context.add(Dot { actor: self.address.actor, counter: partition.counter });
+            }
+            cleared.join(&header.context);
+            self.transaction.bucket.find_early_sums(partition, &key.name, self.address.is_alone)?;
+            if let Some(sums) = partition.early_sums.under(&key.name, &header) {
+                cleared.join(sums);
+            }
+        }
+        let mark = self.transaction.writes.mark();
+        for (subkey, member) in key.members {
+            let stored = stored_member(&subkey);
+            let rest = stored.without(&cleared);
+            let cell = rest.as_ref().unwrap_or(&stored.cell);
+            let Some(write) = member.of_cell(cell, kind, self.now_ms) else { continue };
+            let kind = if matches!(write.change, Change::Put { .. }) { kind } else { Kind::String };
+            let edit = Edit { kind, is_member: true, ..self.address.write(&write, stamp) };
+            let mut difference = self.transaction.partition.change(stored.record, cell, &edit);
+            if rest.is_some() {
+                difference.was = self.transaction.partition.counts_of(&stored.cell);
+            }
+            self.transaction.put_scratch(stored.position, stored.name, &difference)?;
+        }
+        // The header gets the last dot, so that its context covers the cells. It travels first, because it gives them their meaning.
+        self.write_header(declared.header, &header, &write, kind, stamp)?;
+        self.transaction.writes.move_last_to(mark);
+        Ok(())
+    }
+
+    fn write_header(
+        &mut self,
+        stored: &Stored<'_>,
+        cell: &Cell<'_>,
+        write: &Write,
+        kind: Kind,
+        stamp: Timestamp,
+    ) -> Result<(), Error> {
+        let has_cells = kind != Kind::String;
+        let edit = Edit { key: stored.name, has_cells, kind, ..self.address.write(write, stamp) };
+        let difference = self.transaction.partition.change(stored.record, cell, &edit);
+        self.transaction.put_scratch(stored.position, stored.name, &difference)
+    }
+}

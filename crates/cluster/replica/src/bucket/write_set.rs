@@ -1,0 +1,262 @@
+//! The changed records that are stored together, in the order of their changes.
+//!
+//! A quorum bucket passes a write set to its engine, under the locks of the partitions. In a strong bucket it becomes an entry of
+//! the Raft log, so its buffer already has the format of [`changes`](super::changes), and later transactions read from it.
+
+use std::collections::HashMap;
+use std::ops::Range;
+
+use foldhash::fast::RandomState;
+use slipring_model::Position;
+
+use super::changes::{BLANK, Changed};
+use super::live::{Counts, Difference};
+
+/// The effect of one write on the counts of its partition.
+#[derive(Clone, Copy)]
+pub(super) struct Effect {
+    pub(super) was: Counts,
+    pub(super) is: Counts,
+}
+
+/// The changes. One buffer contains all names and records.
+#[derive(Default)]
+pub(super) struct WriteSet {
+    bytes: Vec<u8>,
+    entries: Vec<Entry>,
+    /// Empty in a log entry, whose bytes contain the effects.
+    effects: Vec<Effect>,
+    log: Option<LogIndex>,
+}
+
+/// The place of one change in the buffer.
+struct Entry {
+    position: Position,
+    name: Range<usize>,
+    record: Option<Range<usize>>,
+}
+
+/// Finds the changes of a log entry by their positions.
+#[derive(Default)]
+struct LogIndex {
+    /// The number of the latest change at each position.
+    latest: HashMap<Position, usize, RandomState>,
+    links: Vec<Link>,
+    growth: i64,
+}
+
+struct Link {
+    offset: usize,
+    /// The number of the preceding change at the same position.
+    previous: Option<usize>,
+}
+
+/// The latest change of a record in a log entry.
+pub(super) struct Logged<'w> {
+    /// The first byte of the change in the entry.
+    pub(super) offset: usize,
+    pub(super) record: Option<&'w [u8]>,
+}
+
+/// A size to which a write set can return.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Mark {
+    pub(super) changes: usize,
+    pub(super) bytes: usize,
+    /// In a log entry: the bytes that the records of the shard gain.
+    pub(super) growth: i64,
+}
+
+impl WriteSet {
+    /// An empty set with room for so many usual changes.
+    pub(super) fn with_room_for(count: usize) -> Self {
+        Self {
+            bytes: Vec::with_capacity(count * 192),
+            entries: Vec::with_capacity(count),
+            effects: Vec::with_capacity(count),
+            log: None,
+        }
+    }
+
+    /// Makes room for a few small records, so that the buffer does not grow with each of them.
+    pub(super) fn reserve_for_transaction(&mut self) {
+        self.bytes.reserve(512);
+    }
+
+    /// An empty entry of a Raft log.
+    pub(super) fn for_log() -> Self {
+        Self { log: Some(LogIndex::default()), ..Self::default() }
+    }
+
+    pub(super) fn is_for_log(&self) -> bool {
+        self.log.is_some()
+    }
+
+    /// Replaces a record with another one. `None` removes it.
+    pub(super) fn add_record(
+        &mut self,
+        position: Position,
+        name: &[u8],
+        difference: &Difference,
+        record: Option<&[u8]>,
+    ) {
+        let Difference { before, was, is, .. } = *difference;
+        let Some(log) = &mut self.log else { return self.add(position, name, record, Effect { was, is }) };
+        let size = |bytes: usize| if bytes == 0 { 0 } else { (name.len() + bytes) as i64 };
+        log.growth += size(record.map_or(0, <[u8]>::len)) - size(before);
+        let previous = log.latest.insert(position, self.entries.len());
+        log.links.push(Link { offset: self.bytes.len(), previous });
+        let name = Changed { name, record, was, is, is_blank: false }.encode(&mut self.bytes);
+        let record = record.map(|record| self.bytes.len() - record.len()..self.bytes.len());
+        self.entries.push(Entry { position, name, record });
+    }
+
+    /// Removes a record that has these counts.
+    pub(super) fn remove(&mut self, position: Position, name: &[u8], was: Counts) {
+        self.add(position, name, None, Effect { was, is: Counts::default() });
+    }
+
+    /// Replaces or removes a record of a quorum bucket, with any effect.
+    pub(super) fn add(&mut self, position: Position, name: &[u8], record: Option<&[u8]>, effect: Effect) {
+        let name = append(&mut self.bytes, name);
+        let record = record.map(|record| append(&mut self.bytes, record));
+        self.entries.push(Entry { position, name, record });
+        self.effects.push(effect);
+    }
+
+    /// Uses up a revision of the shard.
+    pub(super) fn add_blank(&mut self) {
+        self.bytes.push(BLANK);
+    }
+
+    /// Puts the last change in front of all others since a mark.
+    pub(super) fn move_last_to(&mut self, mark: Mark) {
+        assert!(!self.is_for_log(), "the order of a log entry decides its revisions");
+        if let (Some(entry), Some(effect)) = (self.entries.pop(), self.effects.pop()) {
+            self.entries.insert(mark.changes, entry);
+            self.effects.insert(mark.changes, effect);
+        }
+    }
+
+    /// The latest change of a record, if this is a log entry.
+    pub(super) fn logged(&self, position: Position, name: &[u8]) -> Option<Logged<'_>> {
+        let log = self.log.as_ref()?;
+        let mut number = *log.latest.get(&position)?;
+        loop {
+            let (_, changed, record) = self.parts(self.entries.get(number)?);
+            let link = log.links.get(number)?;
+            if changed == name {
+                return Some(Logged { offset: link.offset, record });
+            }
+            number = link.previous?;
+        }
+    }
+
+    #[inline]
+    pub(super) fn mark(&self) -> Mark {
+        let growth = self.log.as_ref().map_or(0, |log| log.growth);
+        Mark { changes: self.len(), bytes: self.bytes(), growth }
+    }
+
+    /// Drops the changes since a mark.
+    pub(super) fn truncate(&mut self, mark: Mark) {
+        if let Some(log) = &mut self.log {
+            log.growth = mark.growth;
+            for (link, entry) in log.links.drain(mark.changes..).rev().zip(self.entries.iter().rev()) {
+                match link.previous {
+                    Some(previous) => log.latest.insert(entry.position, previous),
+                    None => log.latest.remove(&entry.position),
+                };
+            }
+        }
+        self.bytes.truncate(mark.bytes);
+        self.entries.truncate(mark.changes);
+        self.effects.truncate(mark.changes);
+    }
+
+    /// The effect of each change.
+    pub(super) fn effects(&self) -> &[Effect] {
+        &self.effects
+    }
+
+    /// Whether a record at this position changes.
+    pub(super) fn has(&self, position: Position) -> bool {
+        self.entries.iter().any(|entry| entry.position == position)
+    }
+
+    /// The length of the buffer.
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes.len()
+    }
+
+    pub(super) fn into_bytes(self) -> Vec<u8> {
+        self.bytes
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.entries.is_empty()
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.entries.len()
+    }
+
+    /// All names with their new records.
+    pub(super) fn records(&self) -> impl Iterator<Item = (Position, &[u8], Option<&[u8]>)> {
+        self.since(Mark::default())
+    }
+
+    /// The names and records of the changes since a mark.
+    pub(super) fn since(&self, mark: Mark) -> impl Iterator<Item = (Position, &[u8], Option<&[u8]>)> + Clone {
+        self.entries.split_at(mark.changes).1.iter().map(|entry| self.parts(entry))
+    }
+
+    #[inline]
+    fn parts(&self, entry: &Entry) -> (Position, &[u8], Option<&[u8]>) {
+        let bytes = |range: &Range<usize>| self.bytes.get(range.clone()).unwrap_or_default();
+        (entry.position, bytes(&entry.name), entry.record.as_ref().map(bytes))
+    }
+}
+
+/// Appends bytes to a buffer, and returns their place.
+#[inline]
+pub(super) fn append(buffer: &mut Vec<u8>, bytes: &[u8]) -> Range<usize> {
+    let start = buffer.len();
+    buffer.extend_from_slice(bytes);
+    start..buffer.len()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::changes;
+    use super::*;
+
+    #[test]
+    fn log_entry_shows_the_latest_changes_after_any_rollback() {
+        let mut rng = fastrand::Rng::with_seed(1);
+        let mut writes = WriteSet::for_log();
+        let mut model: Vec<(Mark, u8, Option<Vec<u8>>)> = Vec::new();
+        // Three names share each position.
+        let position = |name: u8| Position(u64::from(name / 3));
+        for _ in 0..2_000 {
+            let name = rng.u8(..9);
+            let record = rng.bool().then(|| vec![rng.u8(..); rng.usize(..4)]);
+            model.push((writes.mark(), name, record.clone()));
+            let difference = Difference::to_value(None, Counts::default(), rng.bool().then_some(7));
+            writes.add_record(position(name), &[name], &difference, record.as_deref());
+            if rng.u8(..8) == 0 {
+                let dropped = model.split_off(rng.usize(..model.len()));
+                writes.truncate(dropped[0].0);
+            }
+            for name in 0..9 {
+                let expected = model.iter().rfind(|(_, changed, _)| *changed == name);
+                assert_eq!(
+                    writes.logged(position(name), &[name]).map(|found| (found.offset, found.record)),
+                    expected.map(|(mark, _, record)| (mark.bytes, record.as_deref()))
+                );
+            }
+            let encoded = changes::each(&writes.bytes).map(|change| change.record);
+            assert!(encoded.eq(model.iter().map(|(.., record)| record.as_deref())));
+        }
+    }
+}

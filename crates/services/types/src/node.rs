@@ -183,10 +183,13 @@ pub(crate) fn string_bytes(length: usize) -> usize {
     number_bytes(length as u64) + length
 }
 
-/// Cuts a node into nodes of about equal size. An empty node gives none.
-pub(crate) fn split(node: &[u8]) -> Vec<Vec<u8>> {
+/// Cuts a node at the offset `cut` if both sides fit, and otherwise into nodes of about equal size. An empty node gives none.
+pub(crate) fn split(node: &[u8], cut: Option<usize>) -> Vec<Vec<u8>> {
     let goal = node.len() / node.len().div_ceil(NODE_BYTES);
     let piece = |bytes: Range<usize>| [&[height(node)], node.get(bytes).unwrap_or_default()].concat();
+    if let Some(cut) = cut.filter(|cut| *cut <= NODE_BYTES && HEIGHT_BYTES + node.len() - cut <= NODE_BYTES) {
+        return vec![piece(HEIGHT_BYTES..cut), piece(cut..node.len())];
+    }
     let mut pieces = Vec::new();
     let mut entries = Entries::of(node);
     let mut open = HEIGHT_BYTES..HEIGHT_BYTES;

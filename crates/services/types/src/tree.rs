@@ -42,8 +42,16 @@ pub(crate) struct Cursor {
     path: Vec<Step>,
     /// The number of selected entries, counted in the leaves.
     count: usize,
+    /// Present if new entries would extend a list or a stream.
+    edge: Option<Edge>,
     /// The value of the key that was found.
     pub(crate) value: Option<Bytes>,
+}
+
+#[derive(Clone, Copy)]
+enum Edge {
+    Front,
+    Back,
 }
 
 /// A page on the path of a cursor.
@@ -241,6 +249,11 @@ impl Tree {
                 free(pages, removed.next_child()?.page, height(&node) - 1)?;
             }
         }
+        // More entries will follow at this end. So a leaf that overflows stays full, and the new entries begin another one.
+        let mut cut = cursor.edge.map(|edge| match edge {
+            Edge::Front => selected.start + new_bytes,
+            Edge::Back => selected.start,
+        });
         let mut gap = Gap::open(&mut node, selected, new_bytes);
         for (key, value) in new {
             gap.bytes(key);
@@ -259,9 +272,10 @@ impl Tree {
                     pages.put(step.page, node);
                 }
             } else {
-                let entries = store_pieces(pages, &node, Some(&step))?;
+                let entries = store_pieces(pages, node::split(&node, cut), Some(&step))?;
                 Gap::open(&mut parent, selected, entries.len()).raw(&entries);
             }
+            cut = None;
             node = parent;
         }
         self.own_root = node;
@@ -324,7 +338,7 @@ impl Tree {
             root.clear();
         }
         while root.len() > NODE_BYTES && Entries::of(root).advance(2) == 2 {
-            let entries = store_pieces(pages, root, None)?;
+            let entries = store_pieces(pages, node::split(root, None), None)?;
             *root = [&[height(root) + 1], &entries[..]].concat();
         }
         while height(root) > 0 && Entries::of(root).advance(2) == 1 {
@@ -391,7 +405,9 @@ impl Tree {
     /// its leaf, where new entries can take its place.
     fn seek_ranks(&self, pages: &Pages<'_>, mut rank: usize, count: usize) -> Result<Cursor, Error> {
         let is_append = rank == self.len;
-        let mut cursor = Cursor::default();
+        let edge =
+            if is_append { Some(Edge::Back) } else { (rank == 0 && count == 0).then_some(Edge::Front) };
+        let mut cursor = Cursor { edge, ..Cursor::default() };
         let mut node = Node::Borrowed(self.root());
         while height(&node) > 0 {
             let start = if is_append { last_child(&node) } else { child_at(&node, &mut rank)? };
@@ -575,9 +591,12 @@ fn free(pages: &mut Pages<'_>, page: u64, height: u8) -> Result<(), Error> {
     Ok(())
 }
 
-/// Stores a node that is empty or too large in as many pages as it needs. Returns their entries for its parent.
-fn store_pieces(pages: &mut Pages<'_>, node: &[u8], before: Option<&Step>) -> Result<Vec<u8>, Error> {
-    let pieces = node::split(node);
+/// Stores the pieces of a node that is empty or too large. Returns their entries for its parent.
+fn store_pieces(
+    pages: &mut Pages<'_>,
+    pieces: Vec<Vec<u8>>,
+    before: Option<&Step>,
+) -> Result<Vec<u8>, Error> {
     // A page that stays as it is keeps its number, so a large entry is not written again for its new neighbour.
     let stored = before.and_then(|step| step.stored.as_deref());
     let same = pieces.iter().position(|piece| Some(&piece[..]) == stored);

@@ -120,6 +120,30 @@ def test_message_of_a_script_follows_its_commit(ring, wires):
     assert [listener.read(), wires[2].ask("GET", "k")] == [[b"message", b"news", b"set"], b"v"]
 
 
+def test_publish_in_a_script_counts_the_subscribers_of_all_nodes(ring, wires):
+    script = "return {redis.call('PUBLISH', 'counted', 'm'), redis.call('SPUBLISH', 'counted', 'm')}"
+
+    def all_count(expected):
+        return all(wire.ask("EVAL", script, 0) == expected for wire in wires)
+
+    listeners = [Wire(node.redis_port) for node in ring.nodes]
+    for listener in listeners:
+        listener.pipeline(["SUBSCRIBE", "counted"], ["PSUBSCRIBE", "count*"], ["SSUBSCRIBE", "counted"])
+    wait_until("all subscribers count", lambda: all_count([6, 3]))
+    for listener in listeners:
+        listener.close()
+    wait_until("no subscriber counts", lambda: all_count([0, 0]))
+    long_name = "c" * 5000
+    in_script = wires[0].ask("EVAL", "return redis.pcall('PUBLISH', ARGV[1], 'm')", 0, long_name)
+    assert error_of(in_script) == error_of(wires[0].ask("PUBLISH", long_name, "m"))
+
+
+def test_script_flushes_no_part_of_a_bucket(ring):
+    for number in (0, strong.create(ring, "flushed-shards", "shards=2")):
+        wire = Wire(ring.nodes[0].redis_port, number)
+        assert "not allowed from script" in error_of(wire.ask("EVAL", "return redis.call('FLUSHDB')", 1, "k"))
+
+
 def test_script_over_a_limit_has_no_effect_and_keeps_the_lead(ring, wires):
     endless = [
         ("while true do pcall(function() while true do end end) end", "stopped after"),

@@ -3,22 +3,26 @@
 //! It gets a batch of requests, and answers the first ones. A request is a whole command, and its response is the encoded reply. The client's node has checked the command and its named keys.
 //! A request says the permissions of its client for all other keys, so no other gateway may reach this service.
 
+mod codec;
 mod host;
+pub(crate) mod keyless;
 pub(crate) mod local;
 pub(crate) mod message;
+mod table;
 
 use std::sync::OnceLock;
 use std::time::Duration;
 
 use bytes::{Buf, Bytes};
 use slipring_model::{Error, ErrorKind};
+use slipring_node::{Builder, SubscriberCounter};
 use slipring_service::keyspace::{Indexer, KeyUse, Keyspace, Members};
 use slipring_service::{Access, Cells, Consistency, Context, Service};
 use slipring_types::{Client, Effects};
 
 use crate::spec::catalogue::Catalogue;
-use crate::spec::keys;
 use message::{Request, Response, Task};
+use table::Table;
 
 /// The interval of the attempts of a blocked command without a wake-up, which an election or a lost message may have swallowed.
 pub(crate) const RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -28,11 +32,27 @@ pub(crate) const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 const BATCH_STEPS_MAX: u64 = 2048;
 const BATCH_BYTES_MAX: usize = 64 * 1024;
 
-pub(crate) static EXECUTOR: Executor = Executor { catalogue: OnceLock::new() };
+/// The room that a reply begins with. Most need no more.
+const REPLY_BYTES: usize = 64;
+
+/// The service for the requests of a node's own clients.
+pub(crate) static EXECUTOR: Executor = Executor { subscribers: OnceLock::new() };
+/// The built-in commands. Set before a node has the service.
+static TABLE: OnceLock<Table> = OnceLock::new();
 
 pub(crate) struct Executor {
-    /// The built-in commands. Set before a node has the service.
-    pub(crate) catalogue: OnceLock<&'static Catalogue>,
+    /// The counter for the scripts that peers send.
+    subscribers: OnceLock<SubscriberCounter>,
+}
+
+/// Lets a node run the requests that its peers send.
+pub(crate) fn install(builder: Builder, built_in: impl FnOnce() -> &'static Catalogue) -> Builder {
+    TABLE.get_or_init(|| Table::new(built_in()));
+    // A service must be static, and a process may have several nodes. Only weak references outlive a node here.
+    let executor: &Executor = Box::leak(Box::new(Executor { subscribers: OnceLock::new() }));
+    builder.internal(executor).on_start(move |node| {
+        executor.subscribers.get_or_init(|| node.channels().subscriber_counter());
+    })
 }
 
 impl Service for Executor {
@@ -58,9 +78,11 @@ impl Service for Executor {
         requests: &Vec<Request>,
         keys: &Keyspace<'_>,
     ) -> Result<Vec<Response>, Error> {
-        let (mut responses, mut bytes) = (Vec::with_capacity(requests.len()), 0);
+        let mut responses = Vec::with_capacity(requests.len());
+        let mut bytes = 0;
         for request in requests {
-            let response = self.run(request, keys)?;
+            let mut response = Response::default();
+            run(request, keys, &mut response)?;
             bytes += response.bytes();
             responses.push(response);
             if responses.len() == requests.len()
@@ -75,7 +97,23 @@ impl Service for Executor {
     }
 
     fn key_uses(&self, requests: &Vec<Request>) -> Vec<KeyUse> {
-        requests.iter().flat_map(|request| self.uses_of(request)).collect()
+        let mut uses = Vec::with_capacity(requests.len());
+        for Request { task, words, .. } in requests {
+            match task {
+                Task::Command { .. } => {
+                    if let Some(command) = table().on_keys(words) {
+                        command.handler.add_key_uses(words, &mut uses);
+                    }
+                }
+                Task::Script(script) => {
+                    for key in words.iter().take(script.keys) {
+                        uses.push(KeyUse { key: key.clone(), members: Members::All });
+                    }
+                }
+                Task::ReadFunctions { .. } | Task::WriteFunctions { .. } => {}
+            }
+        }
+        uses
     }
 
     fn merge(&self, one: &[u8], other: &[u8]) -> Option<Vec<u8>> {
@@ -85,82 +123,66 @@ impl Service for Executor {
     fn response_bytes(&self, responses: &Vec<Response>) -> usize {
         responses.iter().map(Response::bytes).sum()
     }
+
+    fn encode_request(&self, requests: &Vec<Request>, bytes: &mut Vec<u8>) -> Result<(), Error> {
+        codec::encode_requests(requests, bytes);
+        Ok(())
+    }
+
+    fn decode_request(&self, bytes: Bytes) -> Result<Vec<Request>, Error> {
+        codec::decode_requests(&bytes, self.subscribers.get())
+    }
+
+    fn encode_response(&self, responses: &Vec<Response>, bytes: &mut Vec<u8>) -> Result<(), Error> {
+        codec::encode_responses(responses, bytes);
+        Ok(())
+    }
+
+    fn decode_response(&self, bytes: Bytes) -> Result<Vec<Response>, Error> {
+        codec::decode_responses(&bytes)
+    }
 }
 
-impl Executor {
-    fn run(&self, request: &Request, keys: &Keyspace<'_>) -> Result<Response, Error> {
-        let catalogue = self.catalogue.get().expect("a node has the service only after that");
-        let (mut response, mut effects, mut reply) =
-            (Response::default(), Effects::default(), Vec::with_capacity(32));
-        match &request.task {
-            Task::Command { waiter, is_retry, is_limited } => {
-                let client = Client {
-                    is_resp3: request.is_resp3,
-                    waiter: *waiter,
-                    is_retry: *is_retry,
-                    is_limited: *is_limited,
-                };
-                let words = request.words.iter().cloned().collect();
-                if !host::run_on_keys(
-                    catalogue.find(&words),
-                    keys,
-                    (&words, client),
-                    &mut effects,
-                    &mut reply,
-                )? {
-                    return Err(Error::new(
-                        ErrorKind::Invalid,
-                        "the leader of the shard does not know the command; upgrade it",
-                    ));
-                }
-            }
-            Task::Script(script) => host::run_script(
-                catalogue,
-                keys,
-                (request, script),
-                (&mut response, &mut effects),
-                &mut reply,
-            )?,
-            Task::ReadFunctions { unless } => {
-                let record = keys.own_record()?;
-                response.version = record.clone().try_get_u64().unwrap_or(0);
-                reply.extend(
-                    record
-                        .get(size_of::<u64>()..)
-                        .filter(|_| response.version != *unless)
-                        .unwrap_or_default(),
-                );
-            }
-            Task::WriteFunctions { instead_of, payload } => {
-                response.version = keys.own_record()?.try_get_u64().unwrap_or(0);
-                if response.version == *instead_of {
-                    keys.put_own_record([&(instead_of + 1).to_be_bytes()[..], payload].concat().into());
-                }
-            }
-        }
-        let Effects { hits, misses, expires_at, blocked } = effects;
-        let blocked = blocked.map(|blocked| (blocked.timeout_ms, blocked.again));
-        Ok(Response { reply: Bytes::from(reply), hits, misses, expires_at, blocked, ..response })
-    }
+fn table() -> &'static Table {
+    TABLE.get().expect("a node has the service only after `install`")
+}
 
-    fn uses_of(&self, request: &Request) -> Vec<KeyUse> {
-        let catalogue = self.catalogue.get().expect("a node has the service only after that");
-        let using =
-            |members: Members| move |key: &Bytes| KeyUse { key: key.clone(), members: members.clone() };
-        match &request.task {
-            Task::Command { .. } => {
-                let words = request.words.iter().cloned().collect();
-                let spec = catalogue.find(&words);
-                match spec.typed {
-                    Some(typed) => slipring_types::key_uses(typed, &words),
-                    None if matches!(spec.name.as_str(), "del" | "unlink") => {
-                        keys(spec, &words).map(using(Members::Replaced)).collect()
-                    }
-                    None => keys(spec, &words).map(using(Members::Named(Vec::new()))).collect(),
-                }
+fn run(request: &Request, keys: &Keyspace<'_>, response: &mut Response) -> Result<(), Error> {
+    let mut effects = Effects::default();
+    let mut reply = Vec::with_capacity(REPLY_BYTES);
+    match &request.task {
+        &Task::Command { waiter, is_retry, is_limited } => {
+            let command = table().on_keys(&request.words).ok_or_else(|| {
+                Error::new(
+                    ErrorKind::Invalid,
+                    "the leader of the shard does not know the command; upgrade it",
+                )
+            })?;
+            let client =
+                Client { is_resp3: request.is_resp3, waiter, is_retry, is_limited, is_visible: None };
+            command.run(keys, &request.words, &client, &mut effects, &mut reply)?;
+        }
+        Task::Script(script) => {
+            effects = host::run_script(table(), keys, request, script, response, &mut reply)?
+        }
+        Task::ReadFunctions { unless } => {
+            let mut record = keys.own_record()?;
+            response.version = record.try_get_u64().unwrap_or(0);
+            if response.version != *unless {
+                reply.extend_from_slice(&record);
             }
-            Task::Script(script) => request.words.iter().take(script.keys).map(using(Members::All)).collect(),
-            Task::ReadFunctions { .. } | Task::WriteFunctions { .. } => Vec::new(),
+        }
+        Task::WriteFunctions { instead_of, payload } => {
+            response.version = keys.own_record()?.try_get_u64().unwrap_or(0);
+            if response.version == *instead_of {
+                keys.put_own_record([&(instead_of + 1).to_be_bytes()[..], payload].concat().into());
+            }
         }
     }
+    response.reply = reply.into();
+    response.hits = effects.hits;
+    response.misses = effects.misses;
+    response.expires_at = effects.expires_at;
+    response.blocked = effects.blocked.map(|blocked| (blocked.timeout_ms, blocked.again));
+    Ok(())
 }

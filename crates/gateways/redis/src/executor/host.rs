@@ -2,20 +2,25 @@
 
 use bytes::Bytes;
 use slipring_model::{BucketId, Error, ErrorKind, limits};
-use slipring_node::accounts::{Caller, Denied};
-use slipring_node::{Topic, TopicKind};
-use slipring_resp::Command;
+use slipring_node::TopicKind;
+use slipring_node::accounts::Caller;
+use slipring_resp::Sink;
 use slipring_scripts::{COMPILED_GROWTH, Interrupted, Invocation, MEMORY_BYTES_MAX, Stopped, call_function};
 use slipring_service::keyspace::{Keyspace, undeclared};
 use slipring_tasks::warn_limited;
-use slipring_types::{Client, Effects, Reply};
+use slipring_types::{Client, Effects};
+use tokio::time::Instant;
 
-use super::message::{Request, Response, Script};
-use crate::spec::catalogue::Catalogue;
-use crate::spec::flags::{NOSCRIPT, PUBLISHES, WRITE};
+use super::keyless;
+use super::message::{Request, Response, Script, ScriptCall, WriteAcks, traced_bytes};
+use super::table::{Body, Table};
+use crate::admit::{self, Rejection};
+use crate::reply::error_text;
 use crate::spec::{Spec, keys};
 
-const NOT_ALLOWED: &str = "ERR This Redis command is not allowed from script";
+/// A trace ends at this size, and has the beginning of each word. `MONITOR` shows no more of a word, and keys are shorter.
+const TRACE_BYTES_MAX: usize = 2 * 1024 * 1024;
+const TRACED_WORD_BYTES_MAX: usize = 16 * 1024;
 /// The memory of a message besides its bytes.
 const MESSAGE_BYTES: usize = 128;
 /// The level of `redis.LOG_NOTICE`, and the most bytes of a line in the log.
@@ -25,48 +30,33 @@ const LOGGED_BYTES_MAX: usize = 1024;
 const OWN_BUCKET: BucketId = BucketId(0);
 
 struct Host<'h> {
-    catalogue: &'static Catalogue,
+    table: &'static Table,
+    script: &'h Script,
     keys: &'h Keyspace<'h>,
     /// The keys that the script has declared.
     declared: &'h [Bytes],
     caller: Option<Caller>,
     is_read: bool,
     response: &'h mut Response,
-    effects: &'h mut Effects,
+    effects: Effects,
     message_bytes: usize,
+    trace_bytes: usize,
+    /// The time of the first call of `os.clock`.
+    clock_start: Option<Instant>,
     /// The memory that the script may use.
     granted_bytes: usize,
     /// The reason for an interruption.
     failure: Option<Error>,
 }
 
-/// Runs a command for strings or collections. Returns `false` if it is another one.
-pub(super) fn run_on_keys(
-    spec: &Spec,
-    keys: &Keyspace<'_>,
-    command: (&[Bytes], Client),
-    effects: &mut Effects,
-    reply: &mut Vec<u8>,
-) -> Result<bool, Error> {
-    keys.set_consuming(spec.consumes());
-    match spec.typed {
-        Some(_) if keys.merges && spec.is_of_lists() => return Err(slipring_types::needs_order()),
-        Some(typed) => slipring_types::run(typed, keys, command, effects, reply)?,
-        None if spec.is_of_strings() => {
-            slipring_types::run_on_strings(&spec.name, keys, command, effects, reply)?
-        }
-        None => return Ok(false),
-    }
-    Ok(true)
-}
-
 pub(super) fn run_script(
-    catalogue: &'static Catalogue,
+    table: &'static Table,
     keys: &Keyspace<'_>,
-    (request, script): (&Request, &Script),
-    (response, effects): (&mut Response, &mut Effects),
+    request: &Request,
+    script: &Script,
+    response: &mut Response,
     reply: &mut Vec<u8>,
-) -> Result<(), Error> {
+) -> Result<Effects, Error> {
     let refused = |problem: &str| {
         Error::new(ErrorKind::Invalid, format!("the script was stopped, because {problem}; nothing was done"))
     };
@@ -83,14 +73,17 @@ pub(super) fn run_script(
     };
     let caller = script.permissions.as_deref().map(Caller::with_permissions);
     let mut host = Host {
-        catalogue,
+        table,
+        script,
         keys,
         declared: named,
         caller,
         is_read: request.is_read,
         response,
-        effects,
+        effects: Effects::default(),
         message_bytes: 0,
+        trace_bytes: 0,
+        clock_start: None,
         granted_bytes: 0,
         failure: None,
     };
@@ -106,7 +99,7 @@ pub(super) fn run_script(
             call_function(&script.code, &String::from_utf8_lossy(&script.name), &invocation, &mut host, reply)
         }
     };
-    ran.map_err(|stopped| match (stopped, host.failure) {
+    ran.map(|()| host.effects).map_err(|stopped| match (stopped, host.failure) {
         (_, Some(failure)) => failure,
         (Stopped::LargeReply, _) => refused("its reply has more than 18 MiB"),
         _ if host.granted_bytes < MEMORY_BYTES_MAX => {
@@ -121,87 +114,100 @@ pub(super) fn run_script(
 }
 
 impl Host<'_> {
-    /// The row of a command, or the error for one that is malformed.
-    fn find(&self, command: &Command) -> Result<&'static Spec, &'static str> {
-        match self.catalogue.find(command) {
-            spec if !self.catalogue.is_listed(spec) => Err("ERR Unknown Redis command called from script"),
-            spec if !spec.accepts(command.len()) => {
-                Err("ERR Wrong number of args calling Redis command from script")
-            }
-            spec => Ok(spec),
-        }
+    fn admit(&self, spec: &Spec, words: &[Bytes]) -> Result<&'static Body, Rejection> {
+        admit::in_script(spec, words, self.caller.as_ref(), self.is_read)?;
+        let is_allowed = self.script.may_flush || spec.name != "flushdb";
+        self.table.body(spec).filter(|_| is_allowed).ok_or(Rejection::NotInScript)
     }
 
-    fn check(&self, spec: &Spec, command: &Command) -> Result<(), Denied> {
-        self.caller.as_ref().map_or(Ok(()), |caller| spec.check(caller, None, command))
-    }
-
-    /// The row of a command that may run, or its error.
-    fn admit(&mut self, command: &Command) -> Result<&'static Spec, String> {
-        let spec = self.find(command)?;
-        if spec.has(NOSCRIPT) {
-            return Err(NOT_ALLOWED.to_owned());
-        }
-        if let Err(denied) = self.check(spec, command) {
-            self.response.denied.get_or_insert_with(|| command.to_vec());
-            return Err(match denied {
-                Denied::Key(_) => "ERR ACL failure in script: No permissions to access a key".to_owned(),
-                Denied::Channel(_) => {
-                    "ERR ACL failure in script: No permissions to access a channel".to_owned()
+    fn run(&mut self, words: &[Bytes], sink: &mut Sink<'_>) -> Result<(), Error> {
+        let spec = self.table.catalogue.find(words);
+        let start = sink.out.len();
+        match self.admit(spec, words) {
+            Ok(Body::OnKeys(command)) => {
+                // Other commands of the batch or transaction may have brought such a key, but only with the members that they name.
+                if self.keys.merges && !spec.is_of_lists() && !self.has_declared(spec, words) {
+                    return Err(undeclared());
                 }
-                _ => format!(
-                    "ERR ACL failure in script: this user has no permissions to run the '{}' command",
-                    spec.name
-                ),
-            });
+                let caller = self.caller.as_ref();
+                let client = Client {
+                    is_resp3: sink.is_resp3,
+                    is_limited: caller.is_some_and(|caller| !caller.reads_all(OWN_BUCKET)),
+                    is_visible: Some(&|key| caller.is_none_or(|caller| caller.sees(OWN_BUCKET, key))),
+                    ..Client::default()
+                };
+                command.run(self.keys, words, &client, &mut self.effects, sink.out)?;
+            }
+            Ok(Body::Keyless(run)) => {
+                if let Err(text) = run(words, self, sink) {
+                    sink.error(text.as_bytes());
+                }
+            }
+            Ok(Body::Publish(kind)) => self.publish(words, *kind, sink)?,
+            Err(rejection) => {
+                if matches!(rejection, Rejection::Denied(_)) {
+                    self.response.denied.get_or_insert_with(|| words.to_vec());
+                }
+                if spec.facts.is_listed {
+                    let calls = self.calls_of(spec);
+                    calls.rejected = calls.rejected.saturating_add(1);
+                }
+                sink.error(rejection.script_text(spec).as_bytes());
+                return Ok(());
+            }
         }
-        if self.is_read && spec.has(WRITE | PUBLISHES) {
-            return Err("ERR Write commands are not allowed from read-only scripts.".to_owned());
-        }
-        Ok(spec)
+        let calls = self.calls_of(spec);
+        calls.count = calls.count.saturating_add(1);
+        calls.failed = calls.failed.saturating_add((sink.out.get(start) == Some(&b'-')).into());
+        self.trace(words)
     }
 
-    fn run(&mut self, spec: &Spec, words: &Command, is_resp3: bool, out: &mut Vec<u8>) -> Result<(), Error> {
-        // Other commands of the batch or transaction may have brought such a key, but only with the members that they name.
-        if self.keys.merges
-            && !spec.is_of_lists()
-            && !spec.has(PUBLISHES)
-            && !keys(spec, words).all(|key| self.declared.contains(key))
-        {
-            return Err(undeclared());
+    fn has_declared(&self, spec: &Spec, words: &[Bytes]) -> bool {
+        keys(spec, words).all(|key| self.declared.contains(key))
+    }
+
+    fn calls_of(&mut self, spec: &'static Spec) -> &mut ScriptCall {
+        let name = spec.name.as_bytes();
+        let calls = &mut self.response.calls;
+        let at = calls.iter().position(|call| call.name == name).unwrap_or(calls.len());
+        if at == calls.len() {
+            calls.push(ScriptCall { name: Bytes::from_static(name), count: 0, failed: 0, rejected: 0 });
         }
-        let words = &words[..];
-        let is_limited = self.caller.as_ref().is_some_and(|caller| !caller.reads_all(OWN_BUCKET));
-        let (keys, client) = (self.keys, Client { is_resp3, is_limited, ..Client::default() });
-        if run_on_keys(spec, keys, (words, client), self.effects, out)? {
+        calls.get_mut(at).expect("it was found or added")
+    }
+
+    fn trace(&mut self, words: &[Bytes]) -> Result<(), Error> {
+        if !self.script.is_observed || self.trace_bytes > TRACE_BYTES_MAX {
             return Ok(());
         }
-        if matches!(spec.name.as_str(), "dbsize" | "keys" | "randomkey" | "scan") {
-            let is_visible =
-                |key: &[u8]| self.caller.as_ref().is_none_or(|caller| caller.sees(OWN_BUCKET, key));
-            return slipring_types::list_keys(keys, (words, client), &is_visible, out);
-        }
-        let (mut reply, now_ms) = (Reply::new(out, is_resp3), keys.context.now_ms);
-        match (spec.name.as_str(), words) {
-            ("time", _) => reply.bulks(&[(now_ms / 1000).to_string(), (now_ms % 1000 * 1000).to_string()])?,
-            ("ping", [_]) => reply.simple("PONG"),
-            ("ping" | "echo", [_, text]) => reply.bulk(text)?,
-            ("ping", _) => reply.error("ERR wrong number of arguments for 'ping' command"),
-            (name @ ("publish" | "spublish"), [_, channel, message]) => {
-                let kind = if name == "publish" { TopicKind::Channel } else { TopicKind::Sharded };
-                self.publish(Topic { kind, name: channel.clone() }, message)?;
-                reply.integer(0);
-            }
-            _ => reply.error(NOT_ALLOWED),
+        // A slice would keep the whole word in memory.
+        let beginning = |word: &Bytes| {
+            word.get(..TRACED_WORD_BYTES_MAX).map_or_else(|| word.clone(), Bytes::copy_from_slice)
+        };
+        let traced: Vec<Bytes> = words.iter().map(beginning).collect();
+        let bytes = traced_bytes(&traced);
+        self.trace_bytes += bytes;
+        if self.trace_bytes <= TRACE_BYTES_MAX {
+            self.keys.hold(bytes)?;
+            self.response.trace.push(traced);
         }
         Ok(())
     }
 
-    fn publish(&mut self, topic: Topic, message: &Bytes) -> Result<(), Error> {
+    /// The message leaves only after the commit, so the reply counts the subscribers that would receive it now.
+    fn publish(&mut self, words: &[Bytes], kind: TopicKind, sink: &mut Sink<'_>) -> Result<(), Error> {
+        let (topic, message) = keyless::publication(words, kind);
+        match self.script.subscribers.count(&topic, &message) {
+            Ok(count) => sink.integer(i64::try_from(count).unwrap_or(i64::MAX)),
+            Err(error) => {
+                sink.error(error_text(&error).as_bytes());
+                return Ok(());
+            }
+        }
         let bytes = topic.name.len() + message.len() + MESSAGE_BYTES;
         self.keys.hold(bytes)?;
         self.message_bytes += bytes;
-        self.response.messages.push((topic, message.clone()));
+        self.response.messages.push((topic, message));
         match self.message_bytes > limits::RESPONSE_BYTES_MAX {
             true => Err(Error::new(
                 ErrorKind::Invalid,
@@ -219,26 +225,28 @@ impl Host<'_> {
     }
 }
 
+impl keyless::Context for Host<'_> {
+    fn now_ms(&self) -> u64 {
+        self.keys.context.now_ms
+    }
+
+    fn write_acks(&self) -> WriteAcks {
+        self.script.write_acks
+    }
+}
+
 impl slipring_scripts::Host for Host<'_> {
     fn call(&mut self, words: &[Bytes], is_resp3: bool, reply: &mut Vec<u8>) -> Result<(), Interrupted> {
-        let command = words.iter().cloned().collect();
-        let ran = match self.admit(&command) {
-            Ok(spec) => self.run(spec, &command, is_resp3, reply),
-            Err(refusal) => {
-                Reply::new(reply, is_resp3).error(&refusal);
-                Ok(())
-            }
-        };
+        let ran = self.run(words, &mut Sink { out: reply, is_resp3 });
         self.interrupt(ran)
     }
 
     fn may_run(&mut self, words: &[Bytes]) -> Result<bool, &'static str> {
-        let command = words.iter().cloned().collect();
-        let spec = self.catalogue.find(&command);
-        if !self.catalogue.is_listed(spec) {
+        let spec = self.table.catalogue.find(words);
+        if !spec.facts.is_listed {
             return Err("ERR Invalid command passed to redis.acl_check_cmd()");
         }
-        Ok(self.check(spec, &command).is_ok())
+        Ok(self.caller.as_ref().is_none_or(|caller| spec.check(caller, None, words).is_ok()))
     }
 
     fn tick(&mut self) -> Result<(), Interrupted> {
@@ -251,6 +259,12 @@ impl slipring_scripts::Host for Host<'_> {
         let granted =
             self.keys.grant_script(needed, wanted, MEMORY_BYTES_MAX).map(|bytes| self.granted_bytes = bytes);
         self.interrupt(granted).map(|()| self.granted_bytes)
+    }
+
+    fn clock(&mut self) -> f64 {
+        // The time of a transaction stands still. The remainder keeps the precision of microseconds.
+        let origin = f64::from(self.keys.context.now_ms as u32) / 1000.0;
+        origin + self.clock_start.get_or_insert_with(Instant::now).elapsed().as_secs_f64()
     }
 
     fn log(&mut self, level: u8, text: &[u8]) {

@@ -2,13 +2,14 @@
 
 use std::time::Duration;
 
-use bytes::{Buf, Bytes};
+use bytes::Bytes;
 use slipring_model::{BucketId, Error, ErrorKind};
 use slipring_node::{CallOptions, Node};
+use slipring_resp::{Command, Digits, Element, Elements};
 use tokio::time::{Instant, timeout};
 
 use super::message::{Request, Response, Task};
-use super::{EXECUTOR, RETRY_INTERVAL};
+use super::{EXECUTOR, RETRY_INTERVAL, TABLE};
 use crate::spec::flags::{BLOCKING, READONLY};
 
 /// Runs a valid command on the key that is its first argument. Returns the strings, numbers and absent values of its reply.
@@ -26,11 +27,13 @@ pub async fn run_command(
     let invalid = |message: String| Error::new(ErrorKind::Invalid, message);
     node.check_collections(bucket)
         .map_err(|problem| invalid(format!("the bucket has no collections, because {problem}")))?;
-    let catalogue =
-        EXECUTOR.catalogue.get().ok_or_else(|| invalid("the node has no Redis commands".to_owned()))?;
-    let (spec, key) =
-        (catalogue.find(&words.iter().cloned().collect()), words.get(1).cloned().unwrap_or_default());
-    let (wake_up, began, mut is_retry) = (spec.has(BLOCKING).then(|| node.waiter()), Instant::now(), false);
+    let table = TABLE.get().ok_or_else(|| invalid("the node has no Redis commands".to_owned()))?;
+    let words = Command::from_vec(words);
+    let spec = table.catalogue.find(&words);
+    let key = words.get(1).cloned().unwrap_or_default();
+    let wake_up = spec.has(BLOCKING).then(|| node.waiter());
+    let began = Instant::now();
+    let mut is_retry = false;
     loop {
         let task = Task::Command {
             waiter: wake_up.as_ref().map(|wake_up| wake_up.waiter),
@@ -44,7 +47,7 @@ pub async fn run_command(
             .blocked
             .and_then(|(limit_ms, _)| Duration::from_millis(limit_ms).checked_sub(began.elapsed()));
         let (Some(left), Some(wake_up)) = (left, &wake_up) else {
-            return values(response.reply).map_err(invalid);
+            return values(&response.reply).map_err(invalid);
         };
         // The next attempt follows in either case.
         let _ = timeout(left.min(RETRY_INTERVAL), wake_up.next()).await;
@@ -53,22 +56,17 @@ pub async fn run_command(
 }
 
 /// The values in a reply of RESP2, without the arrays around them.
-fn values(mut reply: Bytes) -> Result<Vec<Option<Bytes>>, String> {
+fn values(reply: &Bytes) -> Result<Vec<Option<Bytes>>, String> {
     let mut values = Vec::new();
-    while let Some(end) = reply.iter().position(|byte| *byte == b'\r') {
-        let mut line = reply.split_to(end);
-        reply.advance(2);
-        match (
-            line.get_u8(),
-            slipring_service::integer(&line).and_then(|length| usize::try_from(length).ok()),
-        ) {
-            (b'-', _) => {
-                return Err(String::from_utf8_lossy(line.strip_prefix(b"ERR ").unwrap_or(&line)).into_owned());
+    for element in Elements::of(reply) {
+        match element {
+            Element::Error(text) => {
+                return Err(String::from_utf8_lossy(text.strip_prefix(b"ERR ").unwrap_or(text)).into_owned());
             }
-            (b'$', Some(length)) => values.push(Some(reply.split_to(length + 2).slice(..length))),
-            (b'$' | b'*', None) => values.push(None),
-            (b'*', Some(_)) => {}
-            _ => values.push(Some(line)),
+            Element::Bulk(bytes) | Element::Simple(bytes) => values.push(Some(reply.slice_ref(bytes))),
+            Element::Integer(number) => values.push(Some(Bytes::copy_from_slice(&Digits::signed(number)))),
+            Element::Absent => values.push(None),
+            _ => {}
         }
     }
     Ok(values)

@@ -1,16 +1,19 @@
-//! The requests and responses of the executor. Nodes exchange them, so new variants must come at the end, and fields must not change.
+//! The requests and responses of the executor. Nodes exchange them, so new variants must come at the end, and new fields
+//! travel in the trailer of `codec`.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use slipring_model::{Error, ErrorKind};
-use slipring_node::Topic;
+use slipring_node::{SubscriberCounter, Topic};
+use slipring_resp::Command;
 use slipring_service::keyspace::Waiter;
 
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct Request {
     pub(crate) task: Task,
     /// The command, or the keys and the arguments of a script.
-    pub(crate) words: Vec<Bytes>,
+    #[serde(with = "words")]
+    pub(crate) words: Command,
     pub(crate) is_resp3: bool,
     pub(crate) is_read: bool,
 }
@@ -35,7 +38,7 @@ pub(crate) enum Task {
     },
 }
 
-#[derive(Clone, Serialize, Deserialize)]
+#[derive(Clone, Default, Serialize, Deserialize)]
 pub(crate) struct Script {
     pub(crate) code: Bytes,
     /// The digest of a script, or the name of a function in the code.
@@ -45,6 +48,17 @@ pub(crate) struct Script {
     pub(crate) keys: usize,
     /// Those of the client's user, unless it may do everything.
     pub(crate) permissions: Option<String>,
+    /// Whether the response needs a trace.
+    #[serde(skip)]
+    pub(crate) is_observed: bool,
+    /// Whether it may call `FLUSHDB`: its shard has all keys of the bucket, and its user may delete them.
+    #[serde(skip)]
+    pub(crate) may_flush: bool,
+    #[serde(skip)]
+    pub(crate) write_acks: WriteAcks,
+    /// The counter of the node that holds the request. It does not travel.
+    #[serde(skip)]
+    pub(crate) subscribers: SubscriberCounter,
 }
 
 #[derive(Default, Serialize, Deserialize)]
@@ -61,6 +75,32 @@ pub(crate) struct Response {
     pub(crate) denied: Option<Vec<Bytes>>,
     /// The version of the libraries before the request.
     pub(crate) version: u64,
+    /// The commands that a script has called, for the statistics.
+    #[serde(skip)]
+    pub(crate) calls: Vec<ScriptCall>,
+    /// The words of each call of an observed script, for `MONITOR` and client-side caching.
+    #[serde(skip)]
+    pub(crate) trace: Vec<Vec<Bytes>>,
+}
+
+/// The acknowledgements that every write of a client has got, for `WAIT` and `WAITAOF`.
+#[derive(Clone, Copy, Default, Serialize, Deserialize)]
+pub(crate) struct WriteAcks {
+    /// The replicas besides the coordinator.
+    pub(crate) other_replicas: u8,
+    pub(crate) are_synced: bool,
+}
+
+/// All calls of one command in a script.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct ScriptCall {
+    /// The name of the command's row.
+    pub(crate) name: Bytes,
+    pub(crate) count: u32,
+    /// The calls that have replied with an error.
+    pub(crate) failed: u32,
+    /// The calls that admission has rejected. They are not part of `count`.
+    pub(crate) rejected: u32,
 }
 
 impl Request {
@@ -82,9 +122,29 @@ impl Response {
         Error::new(ErrorKind::OutcomeUnknown, "a peer ran the command, but sent an invalid response")
     }
 
-    /// The bytes of its reply and its messages.
+    /// The bytes of its reply, its messages and its trace.
     pub(crate) fn bytes(&self) -> usize {
         self.reply.len()
+            + self.trace.iter().map(|words| traced_bytes(words)).sum::<usize>()
             + self.messages.iter().map(|(topic, message)| topic.name.len() + message.len()).sum::<usize>()
+    }
+}
+
+/// The memory of a command in a trace.
+pub(super) fn traced_bytes(words: &[Bytes]) -> usize {
+    size_of_val(words) + words.iter().map(Bytes::len).sum::<usize>()
+}
+
+/// Words travel as a sequence.
+mod words {
+    use serde::{Deserialize, Deserializer, Serializer};
+    use slipring_resp::Command;
+
+    pub(super) fn serialize<S: Serializer>(words: &Command, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_seq(words)
+    }
+
+    pub(super) fn deserialize<'d, D: Deserializer<'d>>(deserializer: D) -> Result<Command, D::Error> {
+        Vec::deserialize(deserializer).map(Command::from_vec)
     }
 }

@@ -1,0 +1,105 @@
+//! The encoding of batches between nodes.
+//!
+//! A batch has the default encoding of services, and then a trailer with the fields that release 0.1.2 lacks. That release reads no
+//! further than its last field, and sends no trailer.
+
+use bytes::Bytes;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use slipring_model::{Error, ErrorKind};
+use slipring_node::SubscriberCounter;
+
+use super::message::{Request, Response, Task};
+
+const VERSION: u8 = 1;
+
+pub(super) fn encode_requests(requests: &[Request], out: &mut Vec<u8>) {
+    out.push(VERSION);
+    put(&requests, out);
+    for request in requests {
+        if let Task::Script(script) = &request.task {
+            put(&script.is_observed, out);
+            put(&script.may_flush, out);
+            put(&script.write_acks, out);
+        }
+    }
+}
+
+/// `subscribers` belongs to the node that will run the requests.
+pub(super) fn decode_requests(
+    bytes: &Bytes,
+    subscribers: Option<&SubscriberCounter>,
+) -> Result<Vec<Request>, Error> {
+    let mut rest = bytes.strip_prefix(&[VERSION]).ok_or_else(malformed)?;
+    let mut requests: Vec<Request> = take(&mut rest)?;
+    for request in &mut requests {
+        if let Task::Script(script) = &mut request.task {
+            script.subscribers = subscribers.cloned().unwrap_or_default();
+            if !rest.is_empty() {
+                script.is_observed = take(&mut rest)?;
+                script.may_flush = take(&mut rest)?;
+                script.write_acks = take(&mut rest)?;
+            }
+        }
+    }
+    Ok(requests)
+}
+
+pub(super) fn encode_responses(responses: &[Response], out: &mut Vec<u8>) {
+    out.push(VERSION);
+    put(&responses, out);
+    if responses.iter().any(|response| !response.calls.is_empty()) {
+        for response in responses {
+            put(&response.calls, out);
+            put(&response.trace, out);
+        }
+    }
+}
+
+pub(super) fn decode_responses(bytes: &Bytes) -> Result<Vec<Response>, Error> {
+    let mut rest = bytes.strip_prefix(&[VERSION]).ok_or_else(malformed)?;
+    let mut responses: Vec<Response> = take(&mut rest)?;
+    if !rest.is_empty() {
+        for response in &mut responses {
+            response.calls = take(&mut rest)?;
+            response.trace = take(&mut rest)?;
+        }
+    }
+    Ok(responses)
+}
+
+fn put(value: &impl Serialize, out: &mut Vec<u8>) {
+    postcard::to_io(value, out).expect("a vector takes plain data");
+}
+
+fn take<T: DeserializeOwned>(input: &mut &[u8]) -> Result<T, Error> {
+    let (value, rest) = postcard::take_from_bytes(input).map_err(|_| malformed())?;
+    *input = rest;
+    Ok(value)
+}
+
+fn malformed() -> Error {
+    Error::new(ErrorKind::Invalid, "a peer sent an invalid batch of Redis commands; upgrade the older node")
+}
+
+#[cfg(test)]
+mod tests {
+    use slipring_service::decode_message;
+
+    use super::super::message::ScriptCall;
+    use super::*;
+
+    #[test]
+    fn trailer_is_optional_for_sender_and_receiver() {
+        let calls = vec![ScriptCall { name: "get".into(), count: 2, failed: 1, rejected: 0 }];
+        let responses =
+            vec![Response::default(), Response { hits: 7, calls: calls.clone(), ..Response::default() }];
+        let mut new = Vec::new();
+        encode_responses(&responses, &mut new);
+        assert_eq!(decode_message::<Vec<Response>>("", &new).unwrap()[1].hits, 7);
+        assert_eq!(decode_responses(&new.into()).unwrap()[1].calls, calls);
+        let mut old = vec![VERSION];
+        put(&responses, &mut old);
+        assert_eq!(decode_responses(&old.into()).unwrap()[1].hits, 7);
+    }
+}

@@ -1,0 +1,81 @@
+//! The function of each row of the command table that the executor can run.
+
+use bytes::Bytes;
+use slipring_model::Error;
+use slipring_node::TopicKind;
+use slipring_service::keyspace::Keyspace;
+use slipring_types::{Client, Effects, Handler};
+
+use super::keyless::{self, Keyless};
+use crate::spec::Spec;
+use crate::spec::catalogue::Catalogue;
+
+pub(super) struct Table {
+    pub(super) catalogue: &'static Catalogue,
+    /// By the id of the row.
+    bodies: Vec<Option<Body>>,
+}
+
+#[derive(Clone)]
+pub(super) enum Body {
+    OnKeys(OnKeys),
+    Keyless(Keyless),
+    Publish(TopicKind),
+}
+
+/// A command that runs on a keyspace.
+#[derive(Clone)]
+pub(super) struct OnKeys {
+    spec: &'static Spec,
+    pub(super) handler: Handler,
+}
+
+impl Table {
+    pub(super) fn new(catalogue: &'static Catalogue) -> Self {
+        let mut bodies = Vec::new();
+        for spec in catalogue.all().iter().flat_map(Spec::with_subcommands) {
+            bodies.resize(bodies.len().max(spec.id + 1), None);
+            *bodies.get_mut(spec.id).expect("the table has grown") = match spec.name.as_str() {
+                "ping" | "echo" => Some(Body::Keyless(keyless::ping)),
+                "time" => Some(Body::Keyless(keyless::time)),
+                "wait" => Some(Body::Keyless(keyless::wait)),
+                "waitaof" => Some(Body::Keyless(keyless::wait_for_disks)),
+                "publish" => Some(Body::Publish(TopicKind::Channel)),
+                "spublish" => Some(Body::Publish(TopicKind::Sharded)),
+                name => Handler::named(name).map(|handler| Body::OnKeys(OnKeys { spec, handler })),
+            };
+        }
+        Self { catalogue, bodies }
+    }
+
+    /// `None` for a command that needs a connection.
+    pub(super) fn body(&self, spec: &Spec) -> Option<&Body> {
+        self.bodies.get(spec.id)?.as_ref()
+    }
+
+    pub(super) fn on_keys(&self, words: &[Bytes]) -> Option<&OnKeys> {
+        match self.body(self.catalogue.find(words))? {
+            Body::OnKeys(command) => Some(command),
+            Body::Keyless(_) | Body::Publish(_) => None,
+        }
+    }
+}
+
+impl OnKeys {
+    /// Runs the command for a client, a transaction, a script or the library, and appends its reply.
+    #[inline]
+    pub(super) fn run(
+        &self,
+        keys: &Keyspace<'_>,
+        words: &[Bytes],
+        client: &Client<'_>,
+        effects: &mut Effects,
+        reply: &mut Vec<u8>,
+    ) -> Result<(), Error> {
+        if keys.merges && self.spec.is_of_lists() {
+            return Err(slipring_types::needs_order());
+        }
+        keys.set_consuming(self.spec.consumes());
+        self.handler.run(keys, words, client, effects, reply)
+    }
+}

@@ -134,3 +134,37 @@ def test_expiries_of_strings_share_their_messages(cluster):
     before = metric(node, "requests_grouped_total")
     assert pipeline(wire, [["EXPIRE", key, 1000] for key in keys]) == [1] * 200
     assert metric(node, "requests_grouped_total") > before
+
+
+@pytest.mark.parametrize(
+    ("name", "words", "reply"),
+    [
+        ("hash", ["HSET", "KEY", "f", 1], 1),
+        ("count", ["HLEN", "KEY"], 0),
+        ("script", ["EVAL", "return redis.call('SADD', KEYS[1], 'a', 'b')", 1, "KEY"], 2),
+    ],
+)
+def test_collections_and_scripts_on_any_keys_share_their_messages(cluster, name, words, reply):
+    wire = Wire(cluster.nodes[0].redis_port)
+    # The first write to a partition claims it, and runs alone.
+    for suffix in ("first", "second"):
+        keys = [f"{{{number}}}{name}{suffix}" for number in range(100)]
+        commands = [[key if word == "KEY" else word for word in words] for key in keys]
+        before = sum(metric(node, "requests_grouped_total") for node in cluster.nodes)
+        assert pipeline(wire, commands) == [reply] * 100
+    assert sum(metric(node, "requests_grouped_total") for node in cluster.nodes) - before > 50
+
+
+def test_slow_script_leaves_its_batch_and_runs_once(cluster):
+    script = "local n = redis.call('INCR', KEYS[1]) for i = 1, tonumber(ARGV[1]) do end return n"
+    commands = [["EVAL", script, 1, f"slow{number}", 2_000_000 if number == 10 else 1] for number in range(20)]
+    for count, node in enumerate(cluster.nodes, start=1):
+        assert pipeline(Wire(node.redis_port), commands) == [count] * 20
+
+
+def test_pipeline_that_needs_several_jobs_keeps_its_order(cluster, numbers):
+    values = [bytes([letter]) * 300_000 for letter in b"abcdef"]
+    commands = [words for value in values for words in (["SET", "jobs", value, "EX", 100], ["GET", "jobs"])]
+    for node in cluster.nodes:
+        replies = pipeline(Wire(node.redis_port, numbers["strong"]), commands)
+        assert replies == [reply for value in values for reply in (OK, value)]

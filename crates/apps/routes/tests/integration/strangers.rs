@@ -244,6 +244,13 @@ fn changes() -> Vec<Request> {
             request,
             is_transaction: false,
         }),
+        Request::TransactMany(ExecuteMany {
+            bucket,
+            epoch: 1,
+            deadline_ms,
+            requests: requests.clone(),
+            deadline: None,
+        }),
         Request::ExecuteMany(ExecuteMany { bucket, epoch: 1, deadline_ms, requests, deadline: None }),
     ]
 }
@@ -261,6 +268,11 @@ fn questions() -> Vec<Request> {
     vec![
         Request::Fetch(Fetch { bucket, epoch, key: key.clone(), more: Default::default() }),
         Request::Digest(Digest { bucket, epoch, key, more: Default::default() }),
+        Request::DigestScopes(wire::DigestMany {
+            bucket,
+            epoch,
+            keys: wire::Packed::of([[&b"\xff"[..]]].into_iter()),
+        }),
         Request::Scan(Scan { bucket, from, to, limit: 9 }),
         Request::Count(Count { bucket, bits: 4, partitions, is_ending: false }),
         Request::Roots(Roots { bucket, bits: 4, roots }),
@@ -285,6 +297,7 @@ fn questions() -> Vec<Request> {
         Request::Clock,
         Request::AgreedTime,
         Request::Room(StoreRooms { disk: Room::Ample, memory: Room::Ample }),
+        Request::SubscriberCounts(wire::SubscriberCounts { is_first: true, counts: Vec::new() }),
         Request::SkipEvents(wire::SkipEvents { for_ms: 9 }),
         Request::Publish(Publish { topic: topic.clone(), message: topic.name.clone() }),
         Request::Subscribed(Subscribed { kind: topic.kind, names: vec![topic.name] }),

@@ -357,3 +357,6 @@ fn take_outcome(bytes: &mut Bytes) -> Option<Result<Bytes, Error>> {
 fn not_running() -> Error {
     Error::unavailable("the node is starting or stopping; nothing was done")
 }
+
+#[cfg(test)]
+mod tests;

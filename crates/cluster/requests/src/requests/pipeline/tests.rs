@@ -1,0 +1,107 @@
+//! The formats of forwarded jobs, and of their outcomes.
+
+use slipring_service::{Access, Cells, Context, Service};
+
+use super::*;
+use crate::operation::Typed;
+
+/// An empty request is a read.
+struct Echo;
+
+impl Service for Echo {
+    type Request = String;
+    type Response = u8;
+
+    const NAME: &'static str = "e";
+
+    fn access(&self, request: &String) -> Access {
+        if request.is_empty() { Access::Read } else { Access::BlindWrite }
+    }
+
+    fn execute(&self, _: &Context, request: String, _: &mut Cells<'_>) -> u8 {
+        request.len() as u8
+    }
+}
+
+fn pipeline(sizes: &[usize]) -> Pipeline {
+    let mut pipeline = Pipeline::new(0, Duration::ZERO);
+    for size in sizes {
+        let operation = Typed::<Echo>::new(&Echo, "k".into(), "x".repeat(*size), None, None);
+        pipeline.push(ShardRequest::of(Box::new(operation)), Moment(0));
+    }
+    pipeline
+}
+
+fn sent(sizes: &[usize]) -> Pipeline {
+    let mut pipeline = pipeline(sizes);
+    pipeline.encode(LIST_LEVEL).expect("small requests");
+    pipeline
+}
+
+fn outcomes(pipeline: &Pipeline, count: usize) -> Vec<Result<Vec<u8>, Error>> {
+    let outcome = |request: &ShardRequest| {
+        let mut bytes = Vec::new();
+        request.encode_response(&mut bytes).map(|()| bytes)
+    };
+    pipeline.requests.iter().take(count).map(outcome).collect()
+}
+
+#[test]
+fn old_leader_gets_one_request_and_its_repeat_keeps_that_format() {
+    let mut pipeline = pipeline(&[1, 2]);
+    let expected = Bytes::from_static(b"\0\0\0\0\x01\0\0\0e\x01\0\0\0k\x02\0\0\0\x01x");
+    for level in [LIST_LEVEL - 1, LIST_LEVEL] {
+        assert_eq!(pipeline.encode(level), Ok((Encoding::Single, expected.clone())));
+        assert_eq!(pipeline.attempted(), 1);
+    }
+}
+
+#[test]
+fn job_ends_before_a_request_that_does_not_fit() {
+    assert_eq!(sent(&[1, 1, JOB_BYTES, 1]).attempted(), 2);
+    assert_eq!(sent(&[JOB_BYTES, 1]).attempted(), 1);
+    assert_eq!(sent(&[1; limits::PIPELINE_IN_FLIGHT_MAX + 1]).attempted(), limits::PIPELINE_IN_FLIGHT_MAX);
+}
+
+/// Tries every sequence of five reads, changes and failures.
+#[test]
+fn response_has_each_outcome_and_receipt_ends_at_the_last_change() {
+    const CHANGE: usize = 1;
+    const FAILURE: usize = 2;
+    for case in 0..3_usize.pow(5) {
+        let kinds: Vec<usize> = (0..5).map(|digit| case / 3_usize.pow(digit) % 3).collect();
+        let mut leader = sent(&kinds);
+        let mut encoded = leader.begin_response();
+        for ((request, kind), number) in leader.requests_mut().zip(&kinds).zip(0..) {
+            request.take_response(vec![1, 0, 0, 0, number].into()).expect("a response");
+            if *kind == FAILURE {
+                request.set_outcome(Err(Error::unavailable(number.to_string())));
+            }
+            encoded.push(request);
+            if *kind == CHANGE {
+                encoded.note_change();
+            }
+        }
+        let received = |bytes: &[u8]| {
+            let mut origin = sent(&kinds);
+            origin.take_response(Bytes::copy_from_slice(bytes)).expect("valid outcomes");
+            outcomes(&origin, origin.attempted())
+        };
+        let last_change = kinds.iter().rposition(|kind| *kind == CHANGE);
+        assert_eq!(encoded.receipt().map(received), last_change.map(|last| outcomes(&leader, last + 1)));
+        assert_eq!(received(&encoded.finish().expect("a list")), outcomes(&leader, 5));
+    }
+}
+
+#[test]
+fn invalid_response_leaves_all_sent_requests_unknown() {
+    let one = [SUCCEEDED, 5, 0, 0, 0, 1, 0, 0, 0, 7];
+    for bytes in [vec![], vec![9], vec![FAILED], [&one[..], &[SUCCEEDED]].concat(), one.repeat(3)] {
+        let mut origin = sent(&[1, 1]);
+        assert_eq!(
+            origin.take_response(bytes.into()).map_err(|error| error.kind),
+            Err(ErrorKind::OutcomeUnknown)
+        );
+        assert_eq!(origin.attempted(), 2);
+    }
+}

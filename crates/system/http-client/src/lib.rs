@@ -7,6 +7,8 @@ mod connection;
 mod error;
 mod request;
 mod response_first;
+#[cfg(test)]
+mod tests;
 
 pub use body::{RequestBody, ResponseBody};
 pub use connection::{Connection, Duplex};

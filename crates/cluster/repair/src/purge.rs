@@ -203,5 +203,5 @@ pub(crate) fn held(bucket: &BucketView) -> impl Iterator<Item = (PartitionId, &P
 }
 
 fn tombstones(bucket: &BucketView) -> u64 {
-    held(bucket).map(|(partition, _)| bucket.bucket.traces(partition)).sum()
+    held(bucket).map(|(partition, _)| bucket.bucket.tombstones(partition)).sum()
 }

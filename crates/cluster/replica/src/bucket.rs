@@ -6,12 +6,11 @@ pub mod changes;
 mod clear;
 mod count;
 pub mod dead_cells;
-mod draft;
 mod early_sums;
-mod ends;
 mod eviction;
 mod execution;
 mod existence;
+mod expiries;
 mod indexes;
 mod inspect;
 mod invalidation;
@@ -22,6 +21,7 @@ mod memory;
 mod moves;
 mod notes;
 mod partition;
+mod proposal;
 mod purge;
 mod restore;
 mod room;
@@ -30,7 +30,7 @@ mod shard;
 mod sizes;
 mod split;
 mod store;
-mod traces;
+mod tombstones;
 pub mod transaction;
 mod tree;
 mod upkeep;
@@ -60,11 +60,10 @@ use crate::failure::{damaged, is_damage, stored, too_late};
 
 pub use clear::{Clearing, Page};
 use dead_cells::{Found, Headers};
-pub use draft::{Draft, Drafted, TtlChange};
-use ends::Ends;
 use eviction::Evictor;
 use execution::is_overwrite;
 pub use execution::{CellAddress, Executed, StampClock};
+use expiries::Expiries;
 pub use indexes::{Compared, first_of};
 pub use inspect::Outline;
 use large::LargeRecords;
@@ -73,9 +72,10 @@ pub use load::keys_of;
 pub use moves::{Refusal, Wiped};
 pub use notes::{Notes, Taken};
 use partition::{Edit, Merged, Partition, decode, not_a_cell};
+pub use proposal::{Proposal, Proposed, TtlChange};
 pub use room::Purpose;
 pub use shard::ShardPage;
-use traces::Traces;
+use tombstones::Tombstones;
 pub use upkeep::{DropTimes, Dropped};
 use write_set::WriteSet;
 pub use writer::Writer;
@@ -138,20 +138,20 @@ impl Bucket {
         engine: Arc<dyn Engine>,
         bits: u8,
     ) -> Result<Self, Error> {
-        let (is_latest, keeps_traces) = (!spec.keeps_siblings(), spec.keeps_tombstones());
+        let (is_latest, keeps_tombstones) = (!spec.keeps_siblings(), spec.keeps_tombstones());
         // Two clusters would fold different sums, and only one of their registers could win.
         let may_fold = is_latest && !spec.is_global();
         let (written, conflicts) =
-            (spec.is_global().then(Arc::default), (is_latest && keeps_traces).then(Arc::default));
+            (spec.is_global().then(Arc::default), (is_latest && keeps_tombstones).then(Arc::default));
         let empty = Partition::default();
         let partition = |_| {
             Mutex::new(Partition {
-                ends: Ends::new(bits),
+                expiries: Expiries::new(bits),
                 floors: Arc::clone(&empty.floors),
                 retired: Arc::clone(&empty.retired),
-                traces: Traces::new(bits),
+                tombstones: Tombstones::new(bits),
                 may_fold,
-                keeps_traces,
+                keeps_tombstones,
                 is_global: spec.is_global(),
                 ..Partition::default()
             })
@@ -272,7 +272,7 @@ impl Bucket {
         let at = self.at(address.position, address.key);
         self.store_one(Locked { partition, batch }, at, difference, Some(address.others))?;
         let cell = if address.is_alone { None } else { keep(&partition.scratch) };
-        partition.tidy();
+        partition.trim_scratch();
         Ok(Executed { response, cell, is_changed: true, overwrite: *overwrite })
     }
 
@@ -350,7 +350,7 @@ impl Bucket {
         self.note_merged(key, header, &merged, partition);
         if let Some(difference) = merged.difference {
             self.store_one(Locked { partition, batch }, self.at(position, key), &difference, None)?;
-            partition.tidy();
+            partition.trim_scratch();
         }
         Ok(winning)
     }
@@ -401,7 +401,7 @@ impl Bucket {
 
     /// Returns a page of the keys and digests in `range`, and the position of the next page, if keys are left.
     ///
-    /// Dead cells are left out, and so are traces that wait only for their removal.
+    /// Dead cells are left out, and so are tombstones that wait only for their removal.
     pub fn page(
         &self,
         range: RangeInclusive<Position>,
@@ -458,7 +458,7 @@ impl Bucket {
         let (start, end) = (partition.start(bits), partition.end(bits));
         let parts = start.partition(self.bits).index()..=end.partition(self.bits).index();
         let parts = self.partitions.get(parts).unwrap_or_default();
-        parts.iter().map(|part| lock(part).ends.passed(now_ms, start, end) as u64).sum()
+        parts.iter().map(|part| lock(part).expiries.passed(now_ms, start, end) as u64).sum()
     }
 
     /// Calls `with` once, with the record of a key. `with` must not use the bucket. Notes damage for repair.

@@ -12,8 +12,8 @@ mod syncer;
 mod view;
 
 pub use bucket::{
-    Bucket, CellAddress, Clearing, Compared, Draft, Drafted, DropTimes, Dropped, Executed, Notes, Outline,
-    Page, Purpose, Refusal, ShardPage, StampClock, Taken, TtlChange, Wiped, Writer, changes, dead_cells,
+    Bucket, CellAddress, Clearing, Compared, DropTimes, Dropped, Executed, Notes, Outline, Page, Proposal,
+    Proposed, Purpose, Refusal, ShardPage, StampClock, Taken, TtlChange, Wiped, Writer, changes, dead_cells,
     first_of, keys_of, transaction,
 };
 pub use budget::{Backlog, Budget, Class, PIECE_RECORDS};

@@ -18,7 +18,7 @@ mod retired;
 mod saved;
 mod siblings;
 mod sums;
-mod traces;
+mod tombstones;
 mod ttl;
 
 use std::borrow::Cow;

@@ -161,7 +161,7 @@ impl Bucket {
             self.add_merged(partition, &mut batch, &mut demand, key, None, outcome)?;
         }
         self.admit(&demand, Purpose::Write, None)?;
-        self.store_batch(partition, &batch)?;
+        self.store_all(partition, &batch)?;
         self.still_there(range)
     }
 
@@ -203,7 +203,7 @@ impl Bucket {
         let deletion =
             Difference { before: 1, is_kept: true, was: Counts::of_damaged(), is: Counts::default() };
         self.check_room(b"", 0, &deletion, Some(clearing.others))?;
-        self.store_batch(partition, batch)?;
+        self.store_all(partition, batch)?;
         let copy = |(_, key, record): (Position, &[u8], Option<&[u8]>)| {
             Some((Bytes::copy_from_slice(key), Bytes::copy_from_slice(record?)))
         };

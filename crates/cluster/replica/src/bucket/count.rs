@@ -61,9 +61,11 @@ impl Bucket {
                     true => self.live.note_cell(worth),
                     false => self.live.note(position, Counts::default(), worth),
                 }
-                self.live.note_trace(position, Counts::default(), worth);
-                cell.iter().filter(|_| worth.is_trace).for_each(|cell| guard.note_trace(position, cell));
-                guard.ends.note(position, key, None, worth.end);
+                self.live.note_tombstone(position, Counts::default(), worth);
+                cell.iter()
+                    .filter(|_| worth.is_tombstone)
+                    .for_each(|cell| guard.note_tombstone(position, cell));
+                guard.expiries.note(position, key, None, worth.end);
                 if record_name::is_cell(key) && cell.is_some_and(|cell| cell.has_exact_sums()) {
                     counters.extend(record.map(|record| (key.to_vec(), record.to_vec())));
                 }
@@ -121,10 +123,10 @@ impl Bucket {
             guard.uncounted = None;
             // The count has only the number of expiring values. The node reads their keys and times later.
             if do_cells_end || self.live.ending(PartitionId(index as u16), self.bits) > 0 {
-                guard.ends.doubt();
+                guard.expiries.doubt();
             }
-            if self.live.traces(PartitionId(index as u16), self.bits) > 0 {
-                guard.traces.doubt();
+            if self.live.tombstones(PartitionId(index as u16), self.bits) > 0 {
+                guard.tombstones.doubt();
             }
         }
         self.is_counted.store(true, Ordering::Release);
@@ -153,7 +155,7 @@ impl Bucket {
             let mut guard = self.partition(partition.start(self.bits));
             self.live.clear(partition, self.bits);
             guard.uncounted = Some(partition.start(self.bits));
-            guard.ends.clear();
+            guard.expiries.clear();
         }
     }
 
@@ -182,9 +184,9 @@ impl Partition {
             live.note(at, was, is);
         }
         if is_counted {
-            live.note_trace(at, was, is);
+            live.note_tombstone(at, was, is);
         }
-        self.ends.note(at, name, was.end, is.end);
+        self.expiries.note(at, name, was.end, is.end);
     }
 
     /// The position from which a part of this partition, from `start` to `end`, is not counted yet.

@@ -181,7 +181,7 @@ pub fn sweep_some(bucket: &Bucket, from: Position, is_alone: impl Fn() -> bool) 
         bury(bucket, &mut owners, cell, &mut batch)?;
     }
     partition.has_dead_cells |= !ended.is_empty();
-    bucket.store_batch(&mut *partition, &batch)?;
+    bucket.store_all(&mut *partition, &batch)?;
     for header in headers {
         if has_cells(bucket, &header)? {
             partition.has_dead_cells = true;
@@ -189,7 +189,7 @@ pub fn sweep_some(bucket: &Bucket, from: Position, is_alone: impl Fn() -> bool) 
             bare.remove(header.position, &header.name, header.counts);
         }
     }
-    bucket.store_batch(&mut *partition, &bare)?;
+    bucket.store_all(&mut *partition, &bare)?;
     let found = Backlog { due: (batch.len() + bare.len() + ended.len()) as u64, kept: visited as u64 };
     Ok(Swept { ended, found, next })
 }

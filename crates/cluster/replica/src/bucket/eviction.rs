@@ -391,7 +391,7 @@ impl Evictor {
         if has_more || self.has_leaving.load(Ordering::Relaxed) {
             self.note_leaving(position, has_more);
         }
-        bucket.store_batch(partition, &batch)?;
+        bucket.store_all(partition, &batch)?;
         self.evicted.fetch_add(keys, Ordering::Relaxed);
         Ok(())
     }

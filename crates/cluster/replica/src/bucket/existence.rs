@@ -17,7 +17,7 @@ impl Bucket {
     pub fn use_intents(&self, is_allowed: bool) {
         for partition in &self.partitions {
             let mut partition = slipring_tasks::lock(partition);
-            partition.uses_intents = is_allowed && partition.keeps_traces;
+            partition.uses_intents = is_allowed && partition.keeps_tombstones;
         }
     }
 

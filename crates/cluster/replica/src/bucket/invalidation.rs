@@ -81,7 +81,7 @@ impl Bucket {
         if !batch.is_empty() {
             self.note_forgetting();
         }
-        self.store_batch(&mut *partition, &batch).map(|()| !batch.is_empty())
+        self.store_all(&mut *partition, &batch).map(|()| !batch.is_empty())
     }
 }
 

@@ -1,4 +1,4 @@
-//! The numbers of live keys, of expiring ones and of traces, for each slot. A split never divides a slot, so the numbers stay
+//! The numbers of live keys, of expiring ones and of tombstones, for each slot. A split never divides a slot, so the numbers stay
 //! valid.
 
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
@@ -15,7 +15,7 @@ pub(super) struct Counts {
     /// The time at which the first of its values expires, in Unix milliseconds.
     pub(super) end: Option<u64>,
     /// Whether it has only deletions and expired values.
-    pub(super) is_trace: bool,
+    pub(super) is_tombstone: bool,
     /// The tree needs it only for a record that is replaced.
     pub(super) digest: Digest,
 }
@@ -41,14 +41,14 @@ impl Counts {
     #[inline]
     pub(super) fn without_digest(cell: &Cell<'_>) -> Self {
         let is_live = cell.has_value();
-        let is_trace = !is_live && !cell.siblings.is_empty() && cell.is_spent();
-        Self { is_live, end: cell.first_end(), is_trace, digest: Digest::Unknown }
+        let is_tombstone = !is_live && !cell.siblings.is_empty() && cell.is_spent();
+        Self { is_live, end: cell.first_end(), is_tombstone, digest: Digest::Unknown }
     }
 
     /// The counts of a single value.
     #[inline]
     pub(super) const fn of_value(end: Option<u64>) -> Self {
-        Self { is_live: true, end, is_trace: false, digest: Digest::Unknown }
+        Self { is_live: true, end, is_tombstone: false, digest: Digest::Unknown }
     }
 
     /// The counts of a damaged record. Other replicas know its value.
@@ -88,8 +88,8 @@ pub(super) struct Live {
     keys: Arc<SlotCounters>,
     /// The number of keys with a value that expires.
     ending: Arc<SlotCounters>,
-    /// The number of traces, also among cells with subkeys.
-    traces: Arc<SlotCounters>,
+    /// The number of tombstones, also among cells with subkeys.
+    tombstones: Arc<SlotCounters>,
     /// Whether cells with subkeys may expire. They are no keys.
     have_cells_ends: Arc<AtomicBool>,
 }
@@ -99,7 +99,7 @@ impl Live {
         Self {
             keys: Arc::default(),
             ending: Arc::default(),
-            traces: Arc::default(),
+            tombstones: Arc::default(),
             have_cells_ends: Arc::default(),
         }
     }
@@ -110,7 +110,7 @@ impl Live {
     }
 
     fn all(&self) -> [&SlotCounters; 3] {
-        [&self.keys, &self.ending, &self.traces]
+        [&self.keys, &self.ending, &self.tombstones]
     }
 
     /// Notes the change of a record.
@@ -122,18 +122,18 @@ impl Live {
 
     /// Notes the change of a header or a cell.
     #[inline]
-    pub(super) fn note_trace(&self, at: Position, was: Counts, is: Counts) {
-        self.traces.change(usize::from(at.slot().0), was.is_trace, is.is_trace);
+    pub(super) fn note_tombstone(&self, at: Position, was: Counts, is: Counts) {
+        self.tombstones.change(usize::from(at.slot().0), was.is_tombstone, is.is_tombstone);
     }
 
-    /// The number of traces of a partition, one of `1 << bits`.
-    pub(super) fn traces(&self, partition: PartitionId, bits: u8) -> u64 {
-        sum(&self.traces, partition, bits)
+    /// The number of tombstones of a partition, one of `1 << bits`.
+    pub(super) fn tombstones(&self, partition: PartitionId, bits: u8) -> u64 {
+        sum(&self.tombstones, partition, bits)
     }
 
-    /// Whether a slot has traces.
-    pub(super) fn has_traces(&self, slot: u16) -> bool {
-        self.traces.get(usize::from(slot)) > 0
+    /// Whether a slot has tombstones.
+    pub(super) fn has_tombstones(&self, slot: u16) -> bool {
+        self.tombstones.get(usize::from(slot)) > 0
     }
 
     /// Notes the expiry of a cell with a subkey.
@@ -230,7 +230,7 @@ fn of(counts: &SlotCounters, partition: PartitionId, bits: u8) -> impl Iterator<
 mod tests {
     use super::*;
 
-    const GONE: Counts = Counts { is_live: false, end: None, is_trace: false, digest: Digest::Absent };
+    const GONE: Counts = Counts { is_live: false, end: None, is_tombstone: false, digest: Digest::Absent };
     const LIVE: Counts = Counts::of_value(None);
     const ENDING: Counts = Counts::of_value(Some(7));
 

@@ -72,7 +72,7 @@ impl Bucket {
             (Author { address, stamp, now_ms, has_members: true }, Vec::new(), WriteSet::default());
         for key in keys {
             if key.first().is_some_and(|header| batch.has(Position::of(&header.name))) {
-                self.store_batch(partition, &std::mem::take(&mut batch))?;
+                self.store_all(partition, &std::mem::take(&mut batch))?;
             }
             let read = |record: &SavedRecord| {
                 Ok(self.cell(Position::of(&record.name), &record.name)?.map(Vec::from))
@@ -91,8 +91,8 @@ impl Bucket {
                 cells.extend(record.map(|record| (name, record.into())));
             }
         }
-        partition.tidy();
-        self.store_batch(partition, &batch)?;
+        partition.trim_scratch();
+        self.store_all(partition, &batch)?;
         Ok(cells)
     }
 }

@@ -11,7 +11,7 @@ use crate::budget::PIECE_RECORDS;
 use crate::failure::stored;
 
 use super::live::Counts;
-use super::traces::Traces;
+use super::tombstones::Tombstones;
 use super::write_set::WriteSet;
 use super::{Bucket, Partition};
 
@@ -88,12 +88,12 @@ impl Bucket {
             .map_err(stored)?;
         guard.drop_indexes();
         guard.tree = None;
-        self.store_batch(&mut *guard, &batch)?;
+        self.store_all(&mut *guard, &batch)?;
         let next = (batch.len() >= WIPED_AT_ONCE).then_some(last);
         if next.is_none() {
             guard.uncounted = None;
-            guard.ends.clear();
-            guard.traces = Traces::new(self.bits);
+            guard.expiries.clear();
+            guard.tombstones = Tombstones::new(self.bits);
             self.live.clear(partition, self.bits);
             let mut damaged = self.damaged.lock();
             damaged.retain(|(position, _)| position.partition(self.bits) != partition);

@@ -7,10 +7,10 @@ use slipring_service::keyspace::Intent;
 use slipring_service::{Cell, Change, Kind, PlainCell, Retired};
 
 use super::early_sums::EarlySums;
-use super::ends::Ends;
+use super::expiries::Expiries;
 use super::indexes::{Indexes, KeySummary, Order};
 use super::live::{Counts, Difference, Digest};
-use super::traces::Traces;
+use super::tombstones::Tombstones;
 use super::tree::Tree;
 use crate::failure::damaged;
 
@@ -37,18 +37,18 @@ pub(super) struct Partition {
     /// The stamp of a write that could have dropped entries of its context, if they had been retired.
     pub(super) crowded: Timestamp,
     /// Whether its bucket has a purge.
-    pub(super) keeps_traces: bool,
+    pub(super) keeps_tombstones: bool,
     /// Whether all replicas read the siblings that an [`Intent`] leaves.
     pub(super) uses_intents: bool,
     /// Whether expired values wait for a round of the purge.
     pub(super) awaits_floor: bool,
     /// Whether other clusters write to its bucket too.
     pub(super) is_global: bool,
-    pub(super) traces: Traces,
+    pub(super) tombstones: Tombstones,
     /// Present from the first exchange on.
     pub(super) tree: Option<Box<Tree>>,
     /// The times at which the values of this partition expire.
-    pub(super) ends: Ends,
+    pub(super) expiries: Expiries,
     /// The position from which the keys are not counted yet.
     pub(super) uncounted: Option<Position>,
     /// Whether cells may have died since the last sweep.
@@ -309,7 +309,7 @@ impl Partition {
     }
 
     #[inline]
-    pub(super) fn tidy(&mut self) {
+    pub(super) fn trim_scratch(&mut self) {
         if self.scratch.capacity() > SCRATCH_BYTES_MAX {
             self.scratch = Vec::new();
         }

@@ -1,4 +1,4 @@
-//! The purge on one replica: it follows the floors of its partitions, and removes the traces under them.
+//! The purge on one replica: it follows the floors of its partitions, and removes the tombstones under them.
 //!
 //! Invariant: the header of a key goes after all its cells.
 
@@ -10,7 +10,7 @@ use slipring_service::{Cell, Retired};
 
 use super::dead_cells::{Found, has_cells, is_unended};
 use super::live::Counts;
-use super::traces::Pass;
+use super::tombstones::Pass;
 use super::write_set::WriteSet;
 use super::{Bucket, Partition};
 use crate::budget::PIECE_RECORDS;
@@ -33,7 +33,7 @@ impl Bucket {
     /// When this returns, all requests that were admitted before have finished.
     pub fn raise(&self, id: PartitionId, since: Option<u64>, (floors, retired): (Floors, Retired)) {
         let partition = &mut *self.partition(id.start(self.bits));
-        partition.traces.is_due |= partition.floors.swept != floors.swept;
+        partition.tombstones.is_due |= partition.floors.swept != floors.swept;
         partition.last_stamp = partition.last_stamp.max(floors.sealed.stamp);
         // The first write may need a dot before its own.
         partition.counter = partition.counter.max((!retired.last.is_empty()).into());
@@ -46,17 +46,18 @@ impl Bucket {
         }
     }
 
-    /// The number of traces in a partition. Waits for no lock.
-    pub fn traces(&self, partition: PartitionId) -> u64 {
-        self.live.traces(partition, self.bits)
+    /// The number of tombstones in a partition. Waits for no lock.
+    pub fn tombstones(&self, partition: PartitionId) -> u64 {
+        self.live.tombstones(partition, self.bits)
     }
 
     /// The latest stamp of a partition, and whether a round of the purge would let it remove something.
     pub fn stock(&self, id: PartitionId) -> (Timestamp, bool) {
         let partition = self.partition(id.start(self.bits));
-        let wants_round =
-            self.traces(id) > 0 || partition.awaits_floor || partition.crowded > partition.floors.seen.stamp;
-        (partition.last_stamp.max(partition.traces.latest), wants_round)
+        let wants_round = self.tombstones(id) > 0
+            || partition.awaits_floor
+            || partition.crowded > partition.floors.seen.stamp;
+        (partition.last_stamp.max(partition.tombstones.latest), wants_round)
     }
 
     /// A number that changes with each damaged record and each failed write. `None` while damage is not repaired.
@@ -68,18 +69,18 @@ impl Bucket {
     /// Whether [`Bucket::purge_some`] has work.
     pub fn is_purge_due(&self, id: PartitionId) -> bool {
         let partition = self.partition(id.start(self.bits));
-        !partition.is_over && (partition.traces.is_due || partition.traces.pass.is_some())
+        !partition.is_over && (partition.tombstones.is_due || partition.tombstones.pass.is_some())
     }
 
-    /// Removes some traces of a partition. Returns their number.
+    /// Removes some tombstones of a partition. Returns their number.
     ///
     /// # Errors
     /// The engine has failed. A later call reads the partition again.
     pub fn purge_some(&self, id: PartitionId) -> Result<usize, Error> {
         let partition = &mut *self.partition(id.start(self.bits));
-        let pass = partition.traces.go_on(id.start(self.bits), partition.floors.swept);
+        let pass = partition.tombstones.go_on(id.start(self.bits), partition.floors.swept);
         let Some(pass) = pass.filter(|_| !partition.is_over) else { return Ok(0) };
-        self.purge_piece(partition, pass, id.end(self.bits)).inspect_err(|_| partition.traces.doubt())
+        self.purge_piece(partition, pass, id.end(self.bits)).inspect_err(|_| partition.tombstones.doubt())
     }
 
     fn purge_piece(&self, partition: &mut Partition, pass: Pass, end: Position) -> Result<usize, Error> {
@@ -94,11 +95,11 @@ impl Bucket {
         let next = if pass.reads_slots {
             self.read_slots(pass.next..=end, &mut piece)?
         } else {
-            let positions = partition.traces.take_under(swept, pass.next, PIECE_RECORDS);
-            positions.iter().try_for_each(|at| self.read_traces(*at..=*at, &mut piece).map(drop))?;
+            let positions = partition.tombstones.take_under(swept, pass.next, PIECE_RECORDS);
+            positions.iter().try_for_each(|at| self.read_tombstones(*at..=*at, &mut piece).map(drop))?;
             positions.last().filter(|last| **last < end).map(|last| Position(last.0 + 1))
         };
-        self.store_batch(partition, &piece.batch)?;
+        self.store_all(partition, &piece.batch)?;
         // The tombstones are the last sign that a header may have outlived its members.
         for (_, name, _) in piece.batch.records().filter(|(_, name, _)| record_name::is_cell(name)) {
             self.doubt_key(name);
@@ -112,30 +113,30 @@ impl Bucket {
                 headers.remove(header.position, &header.name, header.counts);
             }
         }
-        self.store_batch(partition, &headers)?;
-        piece.staying.into_iter().for_each(|(at, end)| partition.traces.note(at, end));
+        self.store_all(partition, &headers)?;
+        piece.staying.into_iter().for_each(|(at, end)| partition.tombstones.note(at, end));
         partition.has_dead_cells |= piece.needs_sweep;
-        partition.traces.pass = next.map(|next| Pass { next, ..pass });
+        partition.tombstones.pass = next.map(|next| Pass { next, ..pass });
         Ok(piece.batch.len() + headers.len())
     }
 
-    /// Reads on in the first slots that have traces. Returns the position of the next piece.
+    /// Reads on in the first slots that have tombstones. Returns the position of the next piece.
     fn read_slots(
         &self,
         range: RangeInclusive<Position>,
         piece: &mut Piece,
     ) -> Result<Option<Position>, Error> {
         let (from, end) = range.into_inner();
-        let slots = (from.slot().0..=end.slot().0).skip_while(|slot| !self.live.has_traces(*slot));
-        let mut slots = slots.take_while(|slot| self.live.has_traces(*slot)).map(Slot);
+        let slots = (from.slot().0..=end.slot().0).skip_while(|slot| !self.live.has_tombstones(*slot));
+        let mut slots = slots.take_while(|slot| self.live.has_tombstones(*slot)).map(Slot);
         let Some(first) = slots.next() else { return Ok(None) };
         let to = slots.last().unwrap_or(first).end();
-        let next = self.read_traces(from.max(first.start())..=to, piece)?;
+        let next = self.read_tombstones(from.max(first.start())..=to, piece)?;
         Ok(next.or_else(|| (to < end).then(|| Position(to.0 + 1))))
     }
 
-    /// Adds the traces among the first records of a range to a piece. Returns the position of the next record.
-    fn read_traces(
+    /// Adds the tombstones among the first records of a range to a piece. Returns the position of the next record.
+    fn read_tombstones(
         &self,
         range: RangeInclusive<Position>,
         piece: &mut Piece,
@@ -174,11 +175,11 @@ impl Piece {
 }
 
 impl Partition {
-    /// Notes a stored trace.
-    pub(super) fn note_trace(&mut self, at: Position, cell: &Cell<'_>) {
-        if let Some(end) = cell.end().filter(|_| self.keeps_traces) {
-            self.traces.note(at, end);
-            self.traces.is_due |= self.floors.swept.covers(end);
+    /// Notes a stored tombstone.
+    pub(super) fn note_tombstone(&mut self, at: Position, cell: &Cell<'_>) {
+        if let Some(end) = cell.end().filter(|_| self.keeps_tombstones) {
+            self.tombstones.note(at, end);
+            self.tombstones.is_due |= self.floors.swept.covers(end);
         }
     }
 }

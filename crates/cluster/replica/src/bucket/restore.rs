@@ -81,7 +81,7 @@ impl Bucket {
             // These may include members that only the pack had.
             partition.tree = None;
             partition.drop_indexes();
-            self.store_batch(partition, &batch)?;
+            self.store_all(partition, &batch)?;
             // The damaged key has counted as live, and no other replica has sent a header in its place.
             if self.cell(position, header)?.is_none() {
                 partition.note(&self.live, (position, header), Counts::of_damaged(), Counts::default());
@@ -119,7 +119,7 @@ impl Bucket {
         let is = cell.as_ref().map(Counts::of).unwrap_or_default();
         let difference = Difference { before: 0, is_kept: cell.is_some(), was, is };
         self.store_one(Locked { partition, batch: None }, self.at(position, key), &difference, None)?;
-        partition.tidy();
+        partition.trim_scratch();
         Ok(())
     }
 }

@@ -142,7 +142,7 @@ impl Bucket {
         range.contains(position).then_some(*position)
     }
 
-    /// Forgets the orders of a range, because they have followed a draft that may never be applied.
+    /// Forgets the orders of a range, because they have followed a proposal that may never be applied.
     pub fn forget_orders(&self, range: &RangeInclusive<Position>) {
         for partition in self.partitions_of(range) {
             self.partition(partition.start(self.bits)).orders.clear();
@@ -157,22 +157,23 @@ impl Bucket {
         let mut names = Vec::new();
         for partition in self.partitions_of(range) {
             let mut guard = self.partition(partition.start(self.bits));
-            if guard.is_over || !guard.ends.is_due(now_ms) {
+            if guard.is_over || !guard.expiries.is_due(now_ms) {
                 continue;
             }
-            for at in guard.ends.take_passed(limits::PAGE_RECORDS_MAX.saturating_sub(names.len()), now_ms) {
+            for at in guard.expiries.take_passed(limits::PAGE_RECORDS_MAX.saturating_sub(names.len()), now_ms)
+            {
                 let visit = &mut |position, name: &[u8], record: Option<&[u8]>| {
                     // The time stays noted until the entry that removes the value is applied.
                     if let Some(end) = self.decode(position, name, record).and_then(|cell| cell.first_end()) {
-                        guard.ends.add(end, position, name);
+                        guard.expiries.add(end, position, name);
                         names.extend((end <= now_ms).then(|| Bytes::copy_from_slice(name)));
                     }
                     true
                 };
                 let scanned = self.engine.scan(self.id, at..=at, None, visit);
-                scanned.map_err(stored).inspect_err(|_| guard.ends.doubt())?;
+                scanned.map_err(stored).inspect_err(|_| guard.expiries.doubt())?;
             }
-            self.read_ends(&mut guard, partition, now_ms)?;
+            self.read_expiries(&mut guard, partition, now_ms)?;
         }
         Ok(names)
     }

@@ -24,11 +24,11 @@ impl Partition {
             uses_intents: self.uses_intents,
             early_sums: self.early_sums.clone(),
             may_fold: self.may_fold,
-            keeps_traces: self.keeps_traces,
+            keeps_tombstones: self.keeps_tombstones,
             is_global: self.is_global,
-            traces: self.traces.within(id.start(bits), id.end(bits), bits),
+            tombstones: self.tombstones.within(id.start(bits), id.end(bits), bits),
             has_dead_cells: self.has_dead_cells,
-            ends: self.ends.within(id.start(bits), id.end(bits), bits),
+            expiries: self.expiries.within(id.start(bits), id.end(bits), bits),
             ..Self::default()
         }
     }

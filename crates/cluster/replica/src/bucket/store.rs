@@ -1,6 +1,6 @@
 //! The only way from a bucket to its engine: stores records, and updates all that is derived from them.
 //!
-//! Invariant: the counts of keys, the expiry times, the traces, the orders, the summaries, the trees and the sizes of a cache change together with their
+//! Invariant: the counts of keys, the expiry times, the tombstones, the orders, the summaries, the trees and the sizes of a cache change together with their
 //! records, under the locks of the partitions.
 
 use std::mem::take;
@@ -65,7 +65,7 @@ impl Bucket {
             return Ok(());
         }
         // The caller returns at once after an error, so a large record would stay in each partition.
-        room.inspect_err(|_| partition.tidy())?;
+        room.inspect_err(|_| partition.trim_scratch())?;
         if let Some(batch) = batch {
             batch.add_record(at.position, at.key, difference, partition.record(difference));
             return Ok(());
@@ -75,11 +75,11 @@ impl Bucket {
         let effect = Effect { was: difference.was, is: difference.is };
         let result = self.store(partition, &[write], &[effect]);
         partition.scratch = scratch;
-        result.inspect_err(|_| partition.tidy())
+        result.inspect_err(|_| partition.trim_scratch())
     }
 
     /// Stores all changes of a batch. The caller has checked the room for them.
-    pub(super) fn store_batch(&self, held: &mut impl Held, batch: &WriteSet) -> Result<(), Error> {
+    pub(super) fn store_all(&self, held: &mut impl Held, batch: &WriteSet) -> Result<(), Error> {
         if batch.is_empty() {
             return Ok(());
         }
@@ -114,10 +114,10 @@ impl Bucket {
             self.large.note(at.position, size(write));
             if result.is_ok() {
                 partition.note(&self.live, (at.position, at.key), effect.was, effect.is);
-                if effect.is.is_trace
+                if effect.is.is_tombstone
                     && let Ok(cell) = decode(*record)
                 {
-                    partition.note_trace(at.position, &cell);
+                    partition.note_tombstone(at.position, &cell);
                 } else if let Some((conflicts, record)) = self.conflicts.as_ref().zip(*record)
                     && !effect.is.is_live
                 {
@@ -163,9 +163,9 @@ impl Bucket {
         self.note_merged(key, header, &merged, partition);
         let Some(difference) = merged.difference else { return Ok(()) };
         self.add_demand(demand, key, partition.scratch.len(), &difference)
-            .inspect_err(|_| partition.tidy())?;
+            .inspect_err(|_| partition.trim_scratch())?;
         batch.add_record(position, key, &difference, partition.record(&difference));
-        partition.tidy();
+        partition.trim_scratch();
         Ok(())
     }
 

@@ -1,7 +1,7 @@
 //! A transaction: the changes of some requests, which join a write set together or not at all.
 //!
 //! Both kinds of bucket use it. A [`Writer`](super::Writer) begins one under the lock of a partition, and passes its write set to the
-//! engine. A [`Draft`](super::Draft) begins one on the leader of a shard, and its write set becomes an entry of the Raft log.
+//! engine. A [`Proposal`](super::Proposal) begins one on the leader of a shard, and its write set becomes an entry of the Raft log.
 //!
 //! All changes of a transaction share one timestamp. So if two transactions change the same records at the same time on
 //! different replicas, the same one wins for every record.
@@ -160,9 +160,9 @@ impl Drop for Transaction<'_> {
         if !self.is_committed {
             self.roll_back_to(self.start);
         }
-        // The scratch space of a draft ends with the draft.
+        // The scratch space of a proposal ends with the proposal.
         if !self.writes.is_for_log() {
-            self.partition.tidy();
+            self.partition.trim_scratch();
         }
     }
 }

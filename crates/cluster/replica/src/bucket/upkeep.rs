@@ -64,18 +64,18 @@ impl Bucket {
                 break;
             }
             let mut guard = lock(part);
-            guard.awaits_floor = self.spec.is_global() && guard.ends.is_due(times.drop_ms);
-            if guard.is_over || !guard.ends.is_due(times.now_ms) {
+            guard.awaits_floor = self.spec.is_global() && guard.expiries.is_due(times.drop_ms);
+            if guard.is_over || !guard.expiries.is_due(times.now_ms) {
                 continue;
             }
             let Some(is_alone) = is_alone(partition) else { continue };
             let limit = PIECE_RECORDS - piece.count;
             let drop_ms = self.safe_drop_ms(&guard, times.drop_ms);
-            let taken = guard.ends.take_passed(limit, drop_ms);
+            let taken = guard.expiries.take_passed(limit, drop_ms);
             let done = self.drop_at(&mut guard, &taken, (drop_ms, is_alone), note);
-            let is_reading = self.read_ends(&mut guard, partition, times.now_ms);
+            let is_reading = self.read_expiries(&mut guard, partition, times.now_ms);
             // After a failure, read the partition again to find the entries that were taken.
-            piece.count += done.inspect_err(|_| guard.ends.doubt())?;
+            piece.count += done.inspect_err(|_| guard.expiries.doubt())?;
             if is_reading? || taken.len() == limit {
                 piece.next = Some(partition);
                 break;
@@ -107,7 +107,7 @@ impl Bucket {
         for partition in (from.0..1 << self.bits).map(PartitionId) {
             let mut guard = self.partition(partition.start(self.bits));
             let mut members = WriteSet::default();
-            for (end, at) in guard.ends.announce(room, until_ms) {
+            for (end, at) in guard.expiries.announce(room, until_ms) {
                 let visit = &mut |position, name: &[u8], found: Option<&[u8]>| {
                     let cell = self.decode(position, name, found);
                     let Some(cell) = cell.filter(|cell| cell.first_end() == Some(end)) else { return true };
@@ -125,7 +125,7 @@ impl Bucket {
             }
             // Clients that cache a key learn of changes from the writes to its records, so these are stored again.
             if !guard.is_over {
-                self.store_batch(&mut *guard, &members)?;
+                self.store_all(&mut *guard, &members)?;
             }
             if room == 0 {
                 return Ok(Some(partition));
@@ -139,7 +139,7 @@ impl Bucket {
         let mine = || (0..1 << self.bits).map(PartitionId).filter(|partition| is_mine(*partition));
         let due_in = |id: PartitionId| {
             let partition = self.partition(id.start(self.bits));
-            partition.ends.passed_up_to(BACKLOG_COUNTED, self.safe_drop_ms(&partition, drop_ms)) as u64
+            partition.expiries.passed_up_to(BACKLOG_COUNTED, self.safe_drop_ms(&partition, drop_ms)) as u64
         };
         let due = mine().map(due_in).sum();
         let kept = if due == 0 { 0 } else { mine().map(|at| self.live.keys(at, self.bits)).sum() };
@@ -148,7 +148,7 @@ impl Bucket {
 
     /// The earliest expiry time among the stored values of a partition, in Unix milliseconds.
     pub fn earliest_expiry_ms(&self, partition: PartitionId) -> Option<u64> {
-        self.partition(partition.start(self.bits)).ends.earliest_ms()
+        self.partition(partition.start(self.bits)).expiries.earliest_ms()
     }
 
     /// Removes the values that have expired at some positions.
@@ -189,29 +189,29 @@ impl Bucket {
             };
             self.engine.scan(self.id, *at..=*at, None, visit).map_err(stored)?;
         }
-        self.store_batch(partition, &batch)?;
+        self.store_all(partition, &batch)?;
         let expired = batch.records().map(|(_, name, _)| name).zip(batch.effects());
         expired
             .filter(|(name, _)| !record_name::is_cell(name))
             .filter(|(name, effect)| {
-                effect.was.end.is_none_or(|end| !partition.ends.is_announced(end, Position::of(name)))
+                effect.was.end.is_none_or(|end| !partition.expiries.is_announced(end, Position::of(name)))
             })
             .for_each(|(name, effect)| note(name, effect.was.end.unwrap_or_default()));
-        lasting.into_iter().for_each(|(end, position, name)| partition.ends.add(end, position, &name));
+        lasting.into_iter().for_each(|(end, position, name)| partition.expiries.add(end, position, &name));
         partition.has_dead_cells |= have_cells_died;
         Ok(batch.len())
     }
 
     /// Reads on for expiry times that the bucket has forgotten, if one of them may have passed. Returns whether more
     /// records are left.
-    pub(super) fn read_ends(
+    pub(super) fn read_expiries(
         &self,
         partition: &mut Partition,
         id: PartitionId,
         now_ms: u64,
     ) -> Result<bool, Error> {
         let (start, end) = (id.start(self.bits), id.end(self.bits));
-        let Some(from) = partition.ends.read_on(now_ms, start) else { return Ok(false) };
+        let Some(from) = partition.expiries.read_on(now_ms, start) else { return Ok(false) };
         let (mut visited, mut last, mut next) = (0, None, None);
         let read = self.engine.scan(self.id, from..=end, None, &mut |position, key, record| {
             if visited >= PIECE_RECORDS && last != Some(position) {
@@ -220,11 +220,11 @@ impl Bucket {
             }
             (visited, last) = (visited + 1, Some(position));
             let ends = self.decode(position, key, record).and_then(|cell| cell.first_end());
-            ends.into_iter().for_each(|end| partition.ends.add(end, position, key));
+            ends.into_iter().for_each(|end| partition.expiries.add(end, position, key));
             true
         });
-        read.map_err(stored).inspect_err(|_| partition.ends.doubt())?;
-        partition.ends.read_until(next);
+        read.map_err(stored).inspect_err(|_| partition.expiries.doubt())?;
+        partition.expiries.read_until(next);
         Ok(next.is_some())
     }
 }

@@ -228,7 +228,7 @@ impl<'b> Writer<'b> {
     fn end_batch(&mut self) {
         if !self.writes.is_empty() {
             if !(self.is_batching && Mutant::AckBeforeBatch.is_planted())
-                && let Err(error) = self.bucket.store_batch(&mut self.locked, &self.writes)
+                && let Err(error) = self.bucket.store_all(&mut self.locked, &self.writes)
             {
                 self.failures.push((self.items.clone(), error));
             }

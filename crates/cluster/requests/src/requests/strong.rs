@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use slipring_clients::{Held, REQUEST_BYTES, Waiting};
 use slipring_model::{BucketId, BucketName, Error, ErrorKind, Position, limits};
 use slipring_replica::transaction::Step;
-use slipring_replica::{Bucket, Draft, Purpose, View};
+use slipring_replica::{Bucket, Proposal, Purpose, View};
 use slipring_service::{Cells, Context};
 use slipring_traces::Trace;
 
@@ -80,7 +80,7 @@ pub(crate) struct TtlStart {
 pub enum Progress {
     /// It has its response.
     Done,
-    /// It has had no effect, and needs a later draft that takes changes.
+    /// It has had no effect, and needs a later proposal that takes changes.
     Later,
 }
 
@@ -287,7 +287,7 @@ impl ShardRequest {
         Ok(())
     }
 
-    /// Runs the request on a draft. It may run again, and then the last run counts.
+    /// Runs the request on a proposal. It may run again, and then the last run counts.
     ///
     /// The caller must have checked the [watched keys](Self::watched). A request that runs for long calls
     /// `check_time` often, and ends with its error.
@@ -297,24 +297,24 @@ impl ShardRequest {
     pub fn run(
         &mut self,
         on: (&Requests, &View, &Bucket),
-        draft: &mut Draft<'_>,
+        proposal: &mut Proposal<'_>,
         check_time: &dyn Fn() -> Result<(), Error>,
     ) -> Result<Progress, Error> {
         if let Some(error) = self.transaction.as_ref().and_then(|state| state.rejection.clone()) {
             return Err(error);
         }
-        self.start_ttls(draft.now_ms())?;
+        self.start_ttls(proposal.now_ms())?;
         let first_write = self.steps.iter().find(|step| !step.is_read());
-        draft.set_purpose(Purpose::consume_if(first_write.is_some_and(|step| step.consumes())));
-        let revision = draft.revision();
+        proposal.set_purpose(Purpose::consume_if(first_write.is_some_and(|step| step.consumes())));
+        let revision = proposal.revision();
         let progress = if self.is_on_demand() {
-            self.run_on_demand(on, draft, check_time)
+            self.run_on_demand(on, proposal, check_time)
         } else {
-            self.run_on_cells(on, draft)
+            self.run_on_cells(on, proposal)
         };
-        if draft.revision() > revision {
+        if proposal.revision() > revision {
             let lease_ms = self.steps.iter().filter_map(|step| step.lease_ms()).max();
-            draft.note_deadline(lease_ms.map(|lease_ms| draft.now_ms().saturating_add(lease_ms)));
+            proposal.note_deadline(lease_ms.map(|lease_ms| proposal.now_ms().saturating_add(lease_ms)));
         }
         progress
     }
@@ -322,16 +322,16 @@ impl ShardRequest {
     fn run_on_demand(
         &mut self,
         (requests, view, bucket): (&Requests, &View, &Bucket),
-        draft: &mut Draft<'_>,
+        proposal: &mut Proposal<'_>,
         check_time: &dyn Fn() -> Result<(), Error>,
     ) -> Result<Progress, Error> {
         let shards = bucket.spec.shards().unwrap_or(1);
         let shard = self.steps.first().map_or(0, |step| Position::of(step.key()).shard(shards));
         let (range, wants_events) = (Position::of_shard(shard, shards), view.layout.key_events().are_on());
-        let mut outcome = draft.run_on_demand(range, wants_events, check_time, |keys| {
+        let mut outcome = proposal.run_on_demand(range, wants_events, check_time, |keys| {
             run_steps(&mut self.steps, keys, &requests.clients.memory)
         })?;
-        let is_taken = draft.take(&mut outcome)?;
+        let is_taken = proposal.take(&mut outcome)?;
         self.events = outcome.events.into_iter().map(|event| (bucket.id, event)).collect();
         Ok(if is_taken { Progress::Done } else { Progress::Later })
     }
@@ -339,7 +339,7 @@ impl ShardRequest {
     fn run_on_cells(
         &mut self,
         (requests, view, bucket): (&Requests, &View, &Bucket),
-        draft: &mut Draft<'_>,
+        proposal: &mut Proposal<'_>,
     ) -> Result<Progress, Error> {
         let changes = requests.change_memory();
         let run = |step: &mut dyn Operation, context: &Context, cells: &mut Cells<'_>| {
@@ -355,7 +355,7 @@ impl ShardRequest {
             (None, steps) => {
                 let step = steps.first_mut().expect("a single request has a step");
                 let (name, service) = (step.key().clone(), step.service());
-                draft.run_one((Position::of(&name), &name), |context, cells| {
+                proposal.run_one((Position::of(&name), &name), |context, cells| {
                     run(step.as_mut(), context, cells)?;
                     // A service that changes a subkey outside of its footprint must fail here, and not stop the shard.
                     contain(service, || _ = cells.header_change())
@@ -365,19 +365,19 @@ impl ShardRequest {
         };
         for step in steps.iter_mut() {
             if let Some((search, rules)) = step.search() {
-                let Some(found) = draft.search(step.key(), &search, rules)? else {
+                let Some(found) = proposal.search(step.key(), &search, rules)? else {
                     return Ok(Progress::Later);
                 };
                 step.set_found(found);
             }
             if let Some((query, rules)) = step.query() {
-                let Some(queried) = draft.query(step.key(), &query, rules)? else {
+                let Some(queried) = proposal.query(step.key(), &query, rules)? else {
                     return Ok(Progress::Later);
                 };
                 step.set_queried(queried);
             }
         }
-        let (revision, service) = (draft.revision(), steps.first().map_or("", |step| step.service()));
+        let (revision, service) = (proposal.revision(), steps.first().map_or("", |step| step.service()));
         let is_named = std::cell::Cell::new(false);
         let all = steps.iter_mut().map(|step| {
             let (key, scope, is_named) = (step.key().clone(), step.scope(), &is_named);
@@ -386,7 +386,7 @@ impl ShardRequest {
             };
             Step { key, scope, run: Box::new(run) }
         });
-        let dropped = draft.run_all(all.collect(), &conditions.groups);
+        let dropped = proposal.run_all(all.collect(), &conditions.groups);
         for group in
             dropped.map_err(|error| if is_named.get() { error } else { with_service(error, service) })?
         {
@@ -395,7 +395,7 @@ impl ShardRequest {
         // A search is the only step of its request. It finds too few cells if some have just expired.
         match steps.iter().any(|step| step.is_too_short()) {
             false => Ok(Progress::Done),
-            true if draft.revision() > revision || draft.take_met_expired() => Ok(Progress::Later),
+            true if proposal.revision() > revision || proposal.take_met_expired() => Ok(Progress::Later),
             true => Err(Error::new(
                 ErrorKind::Invalid,
                 "the first cells of the key are too large; search for fewer",

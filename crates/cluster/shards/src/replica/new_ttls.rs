@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use slipring_replica::Drafted;
+use slipring_replica::Proposed;
 
 /// The memory for all shards of a bucket. Beyond it, the latest deadlines wait like old ones.
 const BYTES_MAX: usize = 4 * 1024 * 1024;
@@ -37,8 +37,8 @@ impl NewTtls {
     }
 
     /// Notes the changes of the next entry.
-    pub(super) fn note(&mut self, drafted: &Drafted, now_ms: u64) {
-        for change in drafted.ttl_changes() {
+    pub(super) fn note(&mut self, proposed: &Proposed, now_ms: u64) {
+        for change in proposed.ttl_changes() {
             let deadline = |at_ms| Deadline { at_ms, name: Bytes::copy_from_slice(change.name) };
             if let Some(replaced) = change.before_ms.and_then(|at_ms| self.deadlines.take(&deadline(at_ms))) {
                 self.bytes -= replaced.bytes();

@@ -59,7 +59,7 @@ impl Order {
         // A value counts until its expiry is stored.
         let value = value_of(&cell, 0, Some(self.rules));
         let sort_key = value.and_then(|value| self.rules.sort_key_of(subkey, &value.bytes));
-        // A leader notes each change twice: in its draft, and when it is stored.
+        // A leader notes each change twice: in its proposal, and when it is stored.
         if self.sort_keys.get(subkey) == sort_key.as_ref() {
             return;
         }

@@ -7,7 +7,7 @@ use slipring_model::{Actor, BucketId, BucketSpec, Room};
 use slipring_service::{Bundle, Cells, Context, Scope};
 use slipring_storage::{Engine, MemoryEngine};
 
-use super::super::traces::Traces;
+use super::super::tombstones::Tombstones;
 use super::super::transaction::{self, Step};
 use super::super::{CellAddress, DropTimes, Refusal, dead_cells};
 use super::*;
@@ -80,7 +80,7 @@ impl Replica {
         removed
     }
 
-    /// The numbers of records and of traces.
+    /// The numbers of records and of tombstones.
     fn counts(&self) -> (usize, u64) {
         let mut records = 0;
         let visit = &mut |_, _: &[u8], _: Option<&[u8]>| {
@@ -88,7 +88,7 @@ impl Replica {
             true
         };
         self.bucket.engine.scan(BucketId(0), Position(0)..=Position(u64::MAX), None, visit).expect("read");
-        (records, HALVES.map(|half| self.bucket.traces(half)).iter().sum())
+        (records, HALVES.map(|half| self.bucket.tombstones(half)).iter().sum())
     }
 
     /// Writes a thousand keys, deletes a quarter of them, and lets another quarter expire.
@@ -108,11 +108,13 @@ impl Replica {
 }
 
 #[test]
-fn traces_go_in_the_third_round_and_values_stay() {
+fn tombstones_go_in_the_third_round_and_values_stay() {
     // With 20 bits, a partition remembers one position.
     for bits in [1, 20] {
         let mut replica = Replica::new();
-        HALVES.iter().for_each(|half| replica.bucket.partition(half.start(1)).traces = Traces::new(bits));
+        HALVES
+            .iter()
+            .for_each(|half| replica.bucket.partition(half.start(1)).tombstones = Tombstones::new(bits));
         replica.fill();
         assert_eq!((replica.rounds(1), replica.counts()), (0, (1_000, 500)));
         replica.run("2", |cells| cells.remove());
@@ -126,7 +128,7 @@ fn traces_go_in_the_third_round_and_values_stay() {
 }
 
 #[test]
-fn traces_from_before_a_start_go_too() {
+fn tombstones_from_before_a_start_go_too() {
     for is_clean in [false, true] {
         let first = Replica::new();
         first.fill();

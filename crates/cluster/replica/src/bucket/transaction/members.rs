@@ -97,7 +97,7 @@ impl<'w> MemberWriter<'w, '_> {
             return self.write_header(declared.header, header, &revival(header), header.member_kind(), stamp);
         }
         // Without intents the key would be cleared, together with members that are still on their way.
-        let may_end = self.merges() || self.address.is_alone || !self.transaction.partition.keeps_traces;
+        let may_end = self.merges() || self.address.is_alone || !self.transaction.partition.keeps_tombstones;
         let is_collection = Cells::new(header, self.now_ms).kind() != Kind::String;
         if may_end && (header.is_emptied() || is_collection && !members.has_any(expired_ms)?) {
             self.change_keys(vec![KeyChange::emptied(Bytes::copy_from_slice(name))])?;

@@ -7,11 +7,12 @@ use std::sync::Arc;
 use bytes::Bytes;
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
-use slipring_model::{Actor, BucketId, BucketSpec, Room, record_name};
+use slipring_model::{Actor, BucketId, BucketSpec, Dot, Room, record_name};
 use slipring_service::{Cells, Context, Scope, Value};
 use slipring_storage::MemoryEngine;
 
-use super::super::{Draft, DropTimes, dead_cells};
+use super::super::{DropTimes, Proposal, dead_cells};
+use super::steps::Run;
 use super::*;
 
 const KEY: &[u8] = b"key";
@@ -186,7 +187,7 @@ fn check(count: usize, requests: &[Request]) {
 }
 
 /// Runs the requests on a strong bucket. The first replica of a request says whether it begins a new entry.
-fn check_drafts(requests: &[Request]) {
+fn check_proposals(requests: &[Request]) {
     let (Replicas(buckets), all) = (Replicas::new(1), Position(0)..=Position(u64::MAX));
     let (bucket, mut key, mut revision, mut bytes) = (&buckets[0], None, 0, 0);
     let read = Request { calls: Vec::new(), footprint: Footprint::Whole, at: 0, tidies: true };
@@ -195,7 +196,7 @@ fn check_drafts(requests: &[Request]) {
     for (turn, now_ms) in requests.chunk_by(|_, next| next.at == 1).zip((1..).map(|number| number * STEP_MS))
     {
         let context = Context { now_ms, random: 0, default_ttl_ms: None, keeps_siblings: false };
-        let mut draft = Draft::new(bucket, revision, context).writing(Room::Ample);
+        let mut proposal = Proposal::new(bucket, revision, context).writing(Room::Ample);
         for Request { calls, footprint, tidies, .. } in turn {
             let step = |scope, run| Step { key: Bytes::from_static(KEY), scope, run };
             let change = || -> Run<'_> {
@@ -205,19 +206,19 @@ fn check_drafts(requests: &[Request]) {
                 })
             };
             if *tidies {
-                draft.sweep(all.clone()).expect("it sweeps");
+                proposal.sweep(all.clone()).expect("it sweeps");
                 // The second step changes nothing, so the changes of the first are dropped.
                 let steps = vec![
                     step(scope(*footprint, calls), change()),
                     step(Scope::default(), Box::new(|_, _| Ok(()))),
                 ];
-                assert_eq!(draft.run_all(steps, std::slice::from_ref(&(0..2))).expect("it runs").len(), 1);
+                assert_eq!(proposal.run_all(steps, std::slice::from_ref(&(0..2))).expect("it runs").len(), 1);
             }
             match scope(*footprint, calls) {
                 none if none.is_empty() => {
-                    draft.run_one((Position::of(KEY), &Bytes::from_static(KEY)), change())
+                    proposal.run_one((Position::of(KEY), &Bytes::from_static(KEY)), change())
                 }
-                scope => draft.run_all(vec![step(scope, change())], &[]).map(drop),
+                scope => proposal.run_all(vec![step(scope, change())], &[]).map(drop),
             }
             .expect("it runs");
             key = on_map(&at_time(key, now_ms), calls, now_ms);
@@ -229,12 +230,15 @@ fn check_drafts(requests: &[Request]) {
                     Ok(())
                 }),
             );
-            draft.run_all(vec![look], &[]).expect("it reads");
+            proposal.run_all(vec![look], &[]).expect("it reads");
         }
-        let drafted = draft.finish();
-        assert_eq!(drafted.revision - revision, super::super::changes::each(&drafted.changes).count() as u64);
-        bucket.apply(&drafted.changes, &[]).expect("it is stored");
-        (revision, bytes) = (drafted.revision, bytes + drafted.growth);
+        let proposed = proposal.finish();
+        assert_eq!(
+            proposed.revision - revision,
+            super::super::changes::each(&proposed.changes).count() as u64
+        );
+        bucket.apply(&proposed.changes, &[]).expect("it is stored");
+        (revision, bytes) = (proposed.revision, bytes + proposed.growth);
         let records = bucket.shard_page(all.clone()).expect("a page").records;
         assert_eq!(
             records.iter().map(|(name, record)| (name.len() + record.len()) as i64).sum::<i64>(),
@@ -268,15 +272,15 @@ proptest! {
     }
 
     #[test]
-    fn drafts_equal_a_plain_map(requests in prop::collection::vec(request(), 1..12)) {
-        check_drafts(&requests);
+    fn proposals_equal_a_plain_map(requests in prop::collection::vec(request(), 1..12)) {
+        check_proposals(&requests);
     }
 }
 
 #[test]
 fn shard_does_not_count_a_replaced_dead_cell() {
     let calls = [Call::PutAt("a", 0, None), Call::Remove, Call::PutAt("a", 0, None)];
-    check_drafts(&calls.map(|call| Request {
+    check_proposals(&calls.map(|call| Request {
         calls: vec![call],
         footprint: Footprint::Whole,
         at: 0,

@@ -26,7 +26,7 @@ pub struct Step<'s> {
     pub run: Run<'s>,
 }
 
-type Run<'s> = Box<dyn FnMut(&Context, &mut Cells<'_>) -> Result<(), Error> + 's>;
+pub(super) type Run<'s> = Box<dyn FnMut(&Context, &mut Cells<'_>) -> Result<(), Error> + 's>;
 
 impl Step<'_> {
     /// The same request, which knows that this replica may have evicted its keys.

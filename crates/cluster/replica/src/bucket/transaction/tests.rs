@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use slipring_model::{Actor, BucketId, BucketSpec, ErrorKind, Room, record_name};
+use slipring_model::{Actor, BucketId, BucketSpec, ErrorKind, Room, limits, record_name};
 use slipring_service::{Cell, Cells, Context, Queried, Query, Rules, Scope};
 use slipring_storage::{Engine, MemoryEngine};
 
-use super::super::{Writer, decode};
+use super::super::Writer;
 use super::*;
 
 const KEYS: [&[u8]; 3] = [b"{t}a", b"{t}b", b"{t}c"];

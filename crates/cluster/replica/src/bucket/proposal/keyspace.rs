@@ -1,4 +1,4 @@
-//! Requests that find their keys while they run. They read from the draft, and their changes join it at their end.
+//! Requests that find their keys while they run. They read from the proposal, and their changes join it at their end.
 
 use std::cell::RefCell;
 use std::ops::RangeInclusive;
@@ -10,16 +10,16 @@ use slipring_service::{Change, Kind};
 
 use super::super::decode;
 use super::super::partition::Edit;
-use super::{ADDRESS, Draft, Purpose, Transaction};
+use super::{ADDRESS, Proposal, Purpose, Transaction};
 
 struct Reader<'r, 'b> {
-    draft: RefCell<&'r mut Draft<'b>>,
+    proposal: RefCell<&'r mut Proposal<'b>>,
     shard: RangeInclusive<Position>,
     check_time: &'r dyn Fn() -> Result<(), Error>,
 }
 
-impl Draft<'_> {
-    /// Runs requests on any keys of a shard. Only [`Draft::take`] adds their changes.
+impl Proposal<'_> {
+    /// Runs requests on any keys of a shard. Only [`Proposal::take`] adds their changes.
     ///
     /// # Errors
     /// That of `run`.
@@ -33,12 +33,12 @@ impl Draft<'_> {
         self.context.random = self.partition.draw(Actor::OF_SHARDS);
         self.memory.resize(0)?;
         let context = self.context;
-        let reader = Reader { draft: RefCell::new(self), shard, check_time };
+        let reader = Reader { proposal: RefCell::new(self), shard, check_time };
         let keyspace = Keyspace::new(&reader, context, wants_events);
         run(&keyspace).map(|()| keyspace.finish())
     }
 
-    /// Adds all changes of an outcome, or none. Returns `false` if they need a draft that takes changes.
+    /// Adds all changes of an outcome, or none. Returns `false` if they need a proposal that takes changes.
     ///
     /// # Errors
     /// A record is damaged, or there is no room.
@@ -115,12 +115,12 @@ impl Reader<'_, '_> {
 
 impl Source for Reader<'_, '_> {
     fn read(&self, name: &Bytes) -> Result<Option<Bytes>, Error> {
-        Ok(self.draft.borrow_mut().load(self.position(name)?, name)?.map(Bytes::from))
+        Ok(self.proposal.borrow_mut().load(self.position(name)?, name)?.map(Bytes::from))
     }
 
     fn header(&self, name: &Bytes, now_ms: u64) -> Result<Option<Header>, Error> {
         let mut header = None;
-        self.draft.borrow_mut().visit(self.position(name)?, name, &mut |_, cell| {
+        self.proposal.borrow_mut().visit(self.position(name)?, name, &mut |_, cell| {
             header = cell.value(now_ms).map(|value| Header {
                 kind: cell.kind(),
                 value: value.bytes.into_owned().into(),
@@ -132,15 +132,15 @@ impl Source for Reader<'_, '_> {
     }
 
     fn revision(&self) -> u64 {
-        self.draft.borrow().revision()
+        self.proposal.borrow().revision()
     }
 
     fn keys(&self, from: Position) -> Result<(Vec<Bytes>, Option<Position>), Error> {
-        let (draft, from) = (&mut **self.draft.borrow_mut(), from.max(*self.shard.start()));
+        let (proposal, from) = (&mut **self.proposal.borrow_mut(), from.max(*self.shard.start()));
         // No value has expired at time 0. A request must miss one only after a change has removed it.
-        let (stored, next) = draft.bucket.keys(from..=*self.shard.end(), limits::PAGE_RECORDS_MAX, 0)?;
+        let (stored, next) = proposal.bucket.keys(from..=*self.shard.end(), limits::PAGE_RECORDS_MAX, 0)?;
         let mut names = Vec::new();
-        for (position, name, _) in draft.writes.records() {
+        for (position, name, _) in proposal.writes.records() {
             if !record_name::is_cell(name) && from <= position && next.is_none_or(|next| position < next) {
                 names.push(Bytes::copy_from_slice(name));
             }
@@ -150,8 +150,8 @@ impl Source for Reader<'_, '_> {
         names.dedup();
         let mut keys = Vec::with_capacity(names.len());
         for name in names {
-            if decode(draft.load(Position::of(&name), &name)?.as_deref())?
-                .value(draft.context.now_ms)
+            if decode(proposal.load(Position::of(&name), &name)?.as_deref())?
+                .value(proposal.context.now_ms)
                 .is_some()
             {
                 keys.push(Bytes::copy_from_slice(&record_name::key_of(&name)));
@@ -161,11 +161,11 @@ impl Source for Reader<'_, '_> {
     }
 
     fn reserve(&self, bytes: usize) -> Result<(), Error> {
-        self.draft.borrow().memory.resize(bytes)
+        self.proposal.borrow().memory.resize(bytes)
     }
 
     fn available_bytes(&self) -> usize {
-        self.draft.borrow().memory.available()
+        self.proposal.borrow().memory.available()
     }
 
     fn check_time(&self) -> Result<(), Error> {

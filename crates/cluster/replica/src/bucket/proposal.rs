@@ -1,6 +1,6 @@
 //! The next entry of a shard's log, while its leader runs requests. They see the stored records and the changes before theirs.
 //!
-//! A draft stores nothing. Its cells have one actor, and the revision of the shard as their counter.
+//! A proposal stores nothing. Its cells have one actor, and the revision of the shard as their counter.
 //!
 //! Invariant: a request that fails leaves no change. An expired value is removed by a change of its own before a request misses it,
 //! so a later leader with a slower clock cannot bring it back.
@@ -31,31 +31,31 @@ use super::{Bucket, CellAddress, Partition, changes, decode};
 
 /// The most bytes of records that one transaction reads.
 const READ_BYTES_MAX: usize = 64 * 1024 * 1024;
-/// A search reads at most so many pieces of a key for one draft.
+/// A search reads at most so many pieces of a key for one proposal.
 const SEARCH_PIECES_MAX: usize = 16;
 
 /// The changes of one entry so far.
-pub struct Draft<'b> {
+pub struct Proposal<'b> {
     bucket: &'b Bucket,
     /// Its counter is the revision.
     partition: Partition,
     context: Context,
-    /// The room of the other replicas. `None` if the draft takes no changes.
+    /// The room of the other replicas. `None` if the proposal takes no changes.
     others: Option<Room>,
     /// The purpose of the current request.
     purpose: Purpose,
     writes: WriteSet,
     /// All results besides the changes.
-    made: Drafted,
+    made: Proposed,
     bytes_read: usize,
     /// The memory of the request that runs, or that has run last.
     memory: Reservation<'b>,
     has_met_expired: bool,
 }
 
-/// A finished draft.
+/// A finished proposal.
 #[derive(Debug, Default)]
-pub struct Drafted {
+pub struct Proposed {
     /// The changes, for [`changes::each`].
     pub changes: Vec<u8>,
     /// The revision of the last one.
@@ -86,7 +86,7 @@ pub struct TtlChange<'d> {
     pub after_ms: Option<u64>,
 }
 
-impl Drafted {
+impl Proposed {
     /// The changes that set, move or remove a deadline.
     pub fn ttl_changes(&self) -> impl Iterator<Item = TtlChange<'_>> {
         changes::each(&self.changes)
@@ -107,8 +107,8 @@ impl Drafted {
     }
 }
 
-impl<'b> Draft<'b> {
-    /// A draft for reads alone, on the state with this revision. `context.random` is the seed of the requests' numbers.
+impl<'b> Proposal<'b> {
+    /// A proposal for reads alone, on the state with this revision. `context.random` is the seed of the requests' numbers.
     #[must_use]
     pub fn new(bucket: &'b Bucket, revision: u64, context: Context) -> Self {
         Self {
@@ -117,7 +117,7 @@ impl<'b> Draft<'b> {
             context,
             others: None,
             purpose: Purpose::Write,
-            made: Drafted::default(),
+            made: Proposed::default(),
             writes: WriteSet::for_log(),
             bytes_read: 0,
             memory: bucket.reservation(),
@@ -125,7 +125,7 @@ impl<'b> Draft<'b> {
         }
     }
 
-    /// The same draft for changes. A majority of the replicas has this room.
+    /// The same proposal for changes. A majority of the replicas has this room.
     #[must_use]
     pub fn writing(self, others: Room) -> Self {
         Self { others: Some(others), ..self }
@@ -170,15 +170,15 @@ impl<'b> Draft<'b> {
         (self.writes.bytes(), self.bytes_read)
     }
 
-    /// Whether a draft for reads has met an expired value since the last call.
+    /// Whether a proposal for reads has met an expired value since the last call.
     pub fn take_met_expired(&mut self) -> bool {
         std::mem::take(&mut self.has_met_expired)
     }
 
-    /// Ends the draft.
+    /// Ends the proposal.
     #[must_use]
-    pub fn finish(self) -> Drafted {
-        Drafted {
+    pub fn finish(self) -> Proposed {
+        Proposed {
             revision: self.revision(),
             growth: self.growth(),
             changes: self.writes.into_bytes(),
@@ -214,7 +214,7 @@ impl<'b> Draft<'b> {
     /// Returns the groups that do not count.
     ///
     /// # Errors
-    /// As [`Draft::run_one`], or the changes are too large for one entry.
+    /// As [`Proposal::run_one`], or the changes are too large for one entry.
     pub fn run_all(
         &mut self,
         mut steps: Vec<Step<'_>>,
@@ -230,7 +230,7 @@ impl<'b> Draft<'b> {
         self.transact(|transaction| transaction.run_groups(&mut steps, groups, &mut state))
     }
 
-    /// The revision of the last change of a key, if it has a record or a change in this draft.
+    /// The revision of the last change of a key, if it has a record or a change in this proposal.
     ///
     /// # Errors
     /// The record is damaged.
@@ -251,7 +251,7 @@ impl<'b> Draft<'b> {
         Ok(decode(record.as_deref())?.kind())
     }
 
-    /// Finds the first cells of a key. Returns `None` if the search needs a later draft.
+    /// Finds the first cells of a key. Returns `None` if the search needs a later proposal.
     ///
     /// # Errors
     /// The key has too many cells.
@@ -268,7 +268,7 @@ impl<'b> Draft<'b> {
         })
     }
 
-    /// As [`Draft::search`], for a query.
+    /// As [`Proposal::search`], for a query.
     ///
     /// # Errors
     /// The key has too many cells.
@@ -289,7 +289,7 @@ impl<'b> Draft<'b> {
     ) -> Result<Option<R>, Error> {
         for _ in 0..SEARCH_PIECES_MAX {
             let mut partition = self.bucket.enter(Position::of(header))?;
-            // An order follows the changes of a draft, but it can be built only from stored records.
+            // An order follows the changes of a proposal, but it can be built only from stored records.
             if self.has_changed(header) && partition.orders.complete(header).is_none() {
                 break;
             }
@@ -374,7 +374,7 @@ impl<'b> Draft<'b> {
         self.transact(|transaction| transaction.update(position, name, remove).map(drop))
     }
 
-    /// Runs a transaction. Its changes stay if it succeeds, the draft takes changes, and there is room for them.
+    /// Runs a transaction. Its changes stay if it succeeds, the proposal takes changes, and there is room for them.
     fn transact<R>(
         &mut self,
         run: impl FnOnce(&mut Transaction<'_>) -> Result<R, Error>,

@@ -1,6 +1,6 @@
-//! Traces: cells that have only deletions and expired values, and the rules by which replicas remove them at different times.
+//! Tombstones: cells that have only deletions and expired values, and the rules by which replicas remove them at different times.
 //!
-//! Invariant: a write on a replica that has removed a trace has the same effect as on one that still has it.
+//! Invariant: a write on a replica that has removed a tombstone has the same effect as on one that still has it.
 
 use slipring_model::{Dot, Floor, Mutant, Timestamp};
 
@@ -33,7 +33,7 @@ impl<'a> Cell<'a> {
             && self.siblings.iter().all(|sibling| sibling.cleared.is_none())
     }
 
-    /// Whether this cell is a trace that the author of a newer one may have removed. All replicas have `seen`.
+    /// Whether this cell is a tombstone that the author of a newer one may have removed. All replicas have `seen`.
     #[must_use]
     #[inline]
     #[doc(hidden)]

@@ -10,10 +10,10 @@ use slipring_model::{Error, Position, record_name};
 use super::super::dead_cells::{self, Found};
 use super::super::decode;
 use super::super::live::{Counts, Difference};
-use super::Draft;
+use super::Proposal;
 use crate::failure::stored;
 
-impl Draft<'_> {
+impl Proposal<'_> {
     /// Removes the value of a record if it has expired.
     ///
     /// # Errors
@@ -47,7 +47,7 @@ impl Draft<'_> {
         let mut cells = Vec::new();
         let mut bare_headers = Vec::new();
         for (name, record) in &page.records {
-            // The stored records say nothing about a key that this draft has changed.
+            // The stored records say nothing about a key that this proposal has changed.
             if self.has_changed(name) || self.has_changed(record_name::split(name).0) {
                 continue;
             }
@@ -82,12 +82,12 @@ impl Draft<'_> {
         Ok(())
     }
 
-    /// Whether this draft removes a record.
+    /// Whether this proposal removes a record.
     fn removes(&self, name: &[u8]) -> bool {
         self.writes.logged(Position::of(name), name).is_some_and(|change| change.record.is_none())
     }
 
-    /// Whether a key may have cells after this draft. If many were removed lately, only a later sweep can tell in a short time.
+    /// Whether a key may have cells after this proposal. If many were removed lately, only a later sweep can tell in a short time.
     fn may_have_cells(&self, header: &Bytes) -> Result<bool, Error> {
         let mut has_cells = false;
         let visit = &mut |_, name: &[u8], _: Option<&[u8]>| {

@@ -4,12 +4,12 @@ use slipring_model::{Error, record_name};
 use slipring_service::keyspace::OWN_RECORD_KEY;
 use slipring_service::{Cell, SavedRecord};
 
-use super::{ADDRESS, Draft, Purpose, Transaction};
+use super::{ADDRESS, Proposal, Purpose, Transaction};
 use crate::bucket::load::{Author, Loaded, keys_of};
 use crate::bucket::partition::Partition;
 
-impl Draft<'_> {
-    /// Raises the revision above another one. Returns `false` if that needs a draft without changes.
+impl Proposal<'_> {
+    /// Raises the revision above another one. Returns `false` if that needs a proposal without changes.
     ///
     /// Values may contain revisions of the saved shard, such as fencing tokens. Later ones must be higher.
     pub fn pass_revision(&mut self, revision: u64) -> bool {

@@ -26,7 +26,7 @@ pub(super) fn most_remembered() -> usize {
 }
 
 /// The expiry times of one partition.
-pub(super) struct Ends {
+pub(super) struct Expiries {
     /// The expiry time in Unix milliseconds, and the position of the record. The value says whether it is a header.
     soonest: BTreeMap<(u64, u64), bool>,
     known_before: u64,
@@ -38,13 +38,13 @@ pub(super) struct Ends {
     announced: (u64, u64),
 }
 
-impl Default for Ends {
+impl Default for Expiries {
     fn default() -> Self {
         Self::new(0)
     }
 }
 
-impl Ends {
+impl Expiries {
     /// Creates an empty set for a partition that is one of `1 << bits`.
     pub(super) fn new(bits: u8) -> Self {
         Self {
@@ -179,8 +179,8 @@ mod tests {
     const BITS: u8 = 18;
     const MAX: u64 = 4;
 
-    fn filled(ends: impl Iterator<Item = u64>) -> Ends {
-        let mut found = Ends::new(BITS);
+    fn filled(ends: impl Iterator<Item = u64>) -> Expiries {
+        let mut found = Expiries::new(BITS);
         ends.for_each(|end| found.add(end, Position(end), b"key"));
         found
     }
@@ -197,7 +197,7 @@ mod tests {
 
     #[test]
     fn expiry_times_are_returned_once_and_in_order() {
-        let mut ends = Ends::new(BITS);
+        let mut ends = Expiries::new(BITS);
         ends.note(Position(1), b"key", None, Some(30));
         ends.note(Position(2), b"key", None, Some(10));
         ends.note(Position(3), b"key", None, Some(20));
@@ -220,7 +220,7 @@ mod tests {
 
     #[test]
     fn expired_member_is_due_but_no_expired_key() {
-        let mut ends = Ends::new(BITS);
+        let mut ends = Expiries::new(BITS);
         ends.add(1, Position(1), &record_name::of_cell(b"key", b"field"));
         assert!(ends.is_due(1));
         assert_eq!(ends.passed(1, Position(0), Position(9)), 0);

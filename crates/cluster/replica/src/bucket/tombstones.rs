@@ -1,22 +1,22 @@
-//! The positions of a partition's traces, so that the purge reads no other records.
+//! The positions of a partition's tombstones, so that the purge reads no other records.
 //!
 //! A bucket remembers as many of them as it does expiry times. If a partition has more, the purge reads all its slots that have any.
 //!
-//! Invariant: each trace is in `noted`, lies above `unnoted`, or is ahead of the current pass or of the count.
+//! Invariant: each tombstone is in `noted`, lies above `unnoted`, or is ahead of the current pass or of the count.
 
 use std::collections::BTreeMap;
 
 use slipring_model::{Floor, Position, Timestamp};
 
-use super::ends::most_remembered;
+use super::expiries::most_remembered;
 
-/// The traces of one partition.
+/// The tombstones of one partition.
 #[derive(Default)]
-pub(super) struct Traces {
-    /// Absent until the first trace, so that an empty bucket stays small.
+pub(super) struct Tombstones {
+    /// Absent until the first tombstone, so that an empty bucket stays small.
     known: Option<Box<Known>>,
     max: usize,
-    /// The stamp of the newest trace.
+    /// The stamp of the newest tombstone.
     pub(super) latest: Timestamp,
     /// Whether a pass may find something that the last one has not.
     pub(super) is_due: bool,
@@ -31,7 +31,7 @@ struct Known {
     unnoted: Option<Floor>,
 }
 
-/// One walk through the traces of a partition.
+/// One walk through the tombstones of a partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Pass {
     pub(super) next: Position,
@@ -39,13 +39,13 @@ pub(super) struct Pass {
     pub(super) reads_slots: bool,
 }
 
-impl Traces {
+impl Tombstones {
     /// Creates an empty set for a partition that is one of `1 << bits`.
     pub(super) fn new(bits: u8) -> Self {
         Self { max: most_remembered() >> bits, ..Self::default() }
     }
 
-    /// Notes a trace, and the floor that frees it.
+    /// Notes a tombstone, and the floor that frees it.
     pub(super) fn note(&mut self, at: Position, end: Floor) {
         self.latest = self.latest.max(end.stamp);
         let known = self.known.get_or_insert_default();
@@ -56,7 +56,7 @@ impl Traces {
         }
     }
 
-    /// Notes that any record may be a trace.
+    /// Notes that any record may be a tombstone.
     pub(super) fn doubt(&mut self) {
         self.known.get_or_insert_default().unnoted = Some(Floor::default());
         self.pass = None;
@@ -85,7 +85,7 @@ impl Traces {
         under.take(limit).map(|(at, _)| at).collect()
     }
 
-    /// The traces of a part of this partition, one of `1 << bits`.
+    /// The tombstones of a part of this partition, one of `1 << bits`.
     pub(super) fn within(&self, from: Position, to: Position, bits: u8) -> Self {
         let mut part = Self { latest: self.latest, is_due: true, ..Self::new(bits) };
         let Some(known) = &self.known else { return part };

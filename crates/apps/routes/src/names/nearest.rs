@@ -104,7 +104,7 @@ impl Nearest {
     ) -> Result<Put, Error> {
         let path = format!("/v1/names/{}?request_id={}", escaped(name.as_ref()), escaped(id.as_bytes()));
         let advised = |error: Error| match error.kind {
-            ErrorKind::OutcomeUnknown if !error.message.contains(id) => {
+            ErrorKind::OutcomeUnknown if !error.message.ends_with(&format!("the id {id}")) => {
                 Error::new(error.kind, format!("{}; repeat the request with the id {id}", error.message))
             }
             _ => error,
@@ -124,7 +124,7 @@ impl Nearest {
         let path = format!("/v1/names/{}?local={}", escaped(name.as_ref()), reading == Reading::Local);
         match self.ask("GET", &path, &[]).await? {
             (200, body) => owner(Some(&body)).map(Some),
-            // A node of an older release has no such route.
+            // An older release lacks this route. It sends the same status and kind as for a free name, so only the text differs.
             (404, body) if !failure(404, &body).message.contains("no such path") => Ok(None),
             (status, body) => Err(failure(status, &body)),
         }

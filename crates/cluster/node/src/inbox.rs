@@ -11,7 +11,7 @@ use slipring_consensus::AnswerError;
 use slipring_model::{Error, NodeId, TraceContext};
 use slipring_peering::{Peering, Standing, is_question, may_ask, outdates};
 use slipring_replica::Stores;
-use slipring_requests::{PeerTurn, compare_here, first_here};
+use slipring_requests::{PeerBatch, compare_here, first_here};
 use slipring_tasks::warn_limited;
 use slipring_transport::Inbox;
 use slipring_wire::{
@@ -135,7 +135,7 @@ impl Inbox for Receiver {
             match message {
                 Message::Request { id, request, trace } => match &node {
                     Present::Running(node) if may_ask(standing, &request) => {
-                        let turn = turn.get_or_insert_with(|| PeerTurn::new(Arc::clone(&node.requests)));
+                        let turn = turn.get_or_insert_with(|| PeerBatch::new(Arc::clone(&node.requests)));
                         node.serve(turn, (from, id), request, trace);
                     }
                     _ => deny(&node, (from, standing), id, request),
@@ -151,7 +151,7 @@ impl Inbox for Receiver {
                 }
             }
         }
-        turn.iter_mut().for_each(PeerTurn::run);
+        turn.iter_mut().for_each(PeerBatch::run);
     }
 
     fn asked(&self, hello: &Hello, request: Request) -> BoxFuture<'static, Reply> {
@@ -231,7 +231,7 @@ impl Running {
     /// Answers a request of a peer that may send it.
     fn serve(
         self: &Arc<Self>,
-        turn: &mut PeerTurn,
+        turn: &mut PeerBatch,
         (from, id): (NodeId, u64),
         request: Request,
         trace: Option<TraceContext>,

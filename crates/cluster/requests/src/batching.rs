@@ -1,6 +1,6 @@
 //! Batching: requests that arrive together share their messages, their timer and their writes to the disk.
 //!
-//! A **turn** collects the requests of one read from a client, or of one frame of a peer (`peer_turn`).
+//! A **turn** collects the requests of one read from a client, or of one frame of a peer (`peer`).
 //! Connections that are ready at the same time share a turn (`shared`, `prefetch`). Requests of a turn with the same
 //! coordinator and replicas become a **batch** (`forming`, `start`), and their answers return through a `mailbox`.
 //! `read`, `write` and `forward` drive a `batch` in flight, and `replica` answers it on the other nodes.
@@ -13,7 +13,7 @@ mod forward;
 pub(crate) mod list;
 pub(crate) mod mailbox;
 pub(crate) mod members;
-pub(crate) mod peer_turn;
+pub(crate) mod peer;
 mod prefetch;
 pub(crate) mod read;
 mod read_set;

@@ -47,14 +47,14 @@ impl Requests {
         if work.tenure.is_some() || !work.needs_tenure() || self.tenures.is_uncontested(target.place) {
             return Some(work);
         }
-        let terms = work.terms;
+        let params = work.params;
         let position = work.position;
-        if let Some(mut held) = self.tenures.held(terms.bucket, &[position]) {
+        if let Some(mut held) = self.tenures.held(params.bucket, &[position]) {
             work.tenure = held.pop();
             return Some(work);
         }
-        let id = self.in_flight.insert(Entry::Parked(work), terms.deadline);
-        match self.tenures.admit(terms.bucket, Parked { id, position }) {
+        let id = self.in_flight.insert(Entry::Parked(work), params.deadline);
+        match self.tenures.admit(params.bucket, Parked { id, position }) {
             Admission::Admitted(tenure) => return Some(Work { tenure: Some(tenure), ..self.unpark(id)? }),
             Admission::MustClaim(claim) => self.start_claim(claim),
             Admission::Parked => {}
@@ -79,7 +79,7 @@ impl Requests {
     fn start_parked(self: &Arc<Self>, write: Parked, tenure: &Arc<Tenure>) {
         let Some(work) = self.unpark(write.id) else { return };
         let view = self.local.view();
-        match Target::of(&view, work.terms.bucket, work.position) {
+        match Target::of(&view, work.params.bucket, work.position) {
             // A new choice of the coordinator could return the write to a replica that has already refused it.
             Ok(target) if target.place.mine.is_some() && self.local.peering.may_serve() => {
                 self.coordinate(target, Work { tenure: Some(Arc::clone(tenure)), ..work });

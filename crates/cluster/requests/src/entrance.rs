@@ -171,8 +171,8 @@ pub(crate) fn enter<S: Service, C: ReplyTo<S::Response>>(
     {
         let access = service.access(&request);
         if quorum.gains_from_batch(target, access == Access::BlindWrite) {
-            let terms = requests.terms(bucket, access, options, arrival.now);
-            if let Some(list) = quorum.join(admitted(), terms, Kind::of::<Typed<S, C::Recipient>>()) {
+            let params = requests.params(bucket, access, options, arrival.now);
+            if let Some(list) = quorum.join(admitted(), params, Kind::of::<Typed<S, C::Recipient>>()) {
                 let waiting = requests.accept(requests.can_answer_now(target, access));
                 let (recipient, answer) = reply.later();
                 let client = Some(Client::Here(recipient));

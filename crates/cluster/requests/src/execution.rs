@@ -86,9 +86,9 @@ impl Requests {
         operation: &mut dyn Operation,
     ) -> Applied {
         let arrival = Arrival::at(&self.local);
-        let keep = |_: &[u8], _: &[u8]| false;
+        let pack = |_: &[u8], _: &[u8]| false;
         let executed = Writer::change_one(&target.bucket.bucket, |writer| {
-            self.execute_with(writer, target, &arrival, operation, demands, TimeSlice::Extensible, keep)
+            self.execute_with(writer, target, &arrival, operation, demands, TimeSlice::Extensible, pack)
         });
         self.note(&executed);
         executed

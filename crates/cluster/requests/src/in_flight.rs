@@ -27,7 +27,7 @@ const DEADLINE_SPREAD_US: u64 = 10_000;
 
 /// The facts of a request that all requests of a batch share.
 #[derive(Clone, Copy)]
-pub(crate) struct Terms {
+pub(crate) struct RequestParams {
     pub(crate) bucket: BucketId,
     /// For a transaction it is always `ReadModifyWrite`, because even its reads run under the lock of a partition.
     pub(crate) access: Access,
@@ -56,7 +56,7 @@ pub(crate) enum Origin {
 
 /// One request of a client, on any node.
 pub(crate) struct Work {
-    pub(crate) terms: Terms,
+    pub(crate) params: RequestParams,
     pub(crate) position: Position,
     pub(crate) operation: Box<dyn Operation>,
     pub(crate) read_acks: Option<u8>,
@@ -84,24 +84,24 @@ impl Work {
     pub(crate) fn needs_tenure(&self) -> bool {
         // Such a client wants an answer without a wait for any other replica.
         let asks_one_copy = self.read_acks == Some(1) && self.write_acks == Some(1);
-        self.terms.needs_tenure() && !asks_one_copy
+        self.params.needs_tenure() && !asks_one_copy
     }
 }
 
-impl Terms {
-    /// Whether requests with these terms must wait until no other node coordinates their keys.
+impl RequestParams {
+    /// Whether requests with these parameters must wait until no other node coordinates their keys.
     #[inline]
     pub(crate) fn needs_tenure(&self) -> bool {
         let has_chosen_coordinator = self.origin == Origin::Client && self.stays_here;
         !self.is_read && !has_chosen_coordinator && !Bug::SecondCoordinator.is_planted()
     }
 
-    /// The same terms for a transaction.
+    /// The same parameters for a transaction.
     pub(crate) fn for_transaction(self, transaction: &dyn Operation) -> Self {
         Self { access: Access::ReadModifyWrite, is_read: transaction.is_read(), is_transaction: true, ..self }
     }
 
-    /// Whether a request with other terms can join a batch with these.
+    /// Whether a request with other parameters can join a batch with these.
     #[inline]
     pub(crate) fn admit(&self, other: &Self) -> bool {
         self.bucket == other.bucket
@@ -127,10 +127,10 @@ impl Terms {
         }
     }
 
-    /// A request with these terms, and with the acknowledgements of its bucket.
+    /// A request with these parameters, and with the acknowledgements of its bucket.
     pub(crate) fn work(self, position: Position, operation: Box<dyn Operation>) -> Work {
         Work {
-            terms: self,
+            params: self,
             position,
             operation,
             read_acks: None,
@@ -181,10 +181,10 @@ pub(crate) enum Forwarded {
 }
 
 impl Forward {
-    pub(crate) fn terms(&self) -> Terms {
-        let (Forwarded::Single(Work { terms, .. }) | Forwarded::Batch(Members { terms, .. })) =
+    pub(crate) fn params(&self) -> RequestParams {
+        let (Forwarded::Single(Work { params, .. }) | Forwarded::Batch(Members { params, .. })) =
             &self.requests;
-        *terms
+        *params
     }
 
     /// Calls `with` for each request, and the nodes that it has tried.

@@ -42,7 +42,7 @@ mod turn;
 mod write;
 
 pub use batching::mailbox::{Delivery, Mailbox, Ticket};
-pub use batching::peer_turn::PeerTurn;
+pub use batching::peer::PeerBatch;
 pub use batching::write::regroup;
 pub use call::{Call, CallOptions, Pending};
 pub use copies::Copies;

@@ -6,7 +6,7 @@ pub(crate) mod events;
 pub(crate) mod forwarder;
 pub(crate) mod needs;
 pub(crate) mod services;
-pub(crate) mod together;
+pub(crate) mod transaction;
 
 use bytes::Bytes;
 use slipring_model::record_name::{of_cell, of_key};
@@ -145,7 +145,7 @@ pub(crate) trait Operation: Send + Sync {
     }
 
     /// Itself, if it is a transaction.
-    fn together(&mut self) -> Option<&mut together::Together> {
+    fn as_transaction(&mut self) -> Option<&mut transaction::QuorumTransaction> {
         None
     }
 

@@ -17,7 +17,7 @@ use tokio::sync::oneshot;
 use crate::call::{Call, CallOptions, Pending};
 use crate::in_flight::Origin;
 use crate::operation::needs::OnDemand;
-use crate::operation::together::Together;
+use crate::operation::transaction::QuorumTransaction;
 use crate::operation::{Client, Operation, Steps, Typed};
 use crate::requests::Requests;
 use crate::target::Target;
@@ -136,7 +136,7 @@ pub fn reconcile(
         let uses = Uses { whole: names.clone(), names, reconciles: true, clock_lead_ms, ..Uses::default() };
         let (client, answer) = oneshot::channel();
         let step = Typed::new(&Reconciliation, name, (), Some(Client::Here(client)), None);
-        let mut transaction = Together::new(Steps::from_buf([Box::new(step)]), false, None);
+        let mut transaction = QuorumTransaction::new(Steps::from_buf([Box::new(step)]), false, None);
         transaction.on_demand = Some(OnDemand { uses, indexer: |_, _, _| Ok(()), rules });
         run_here(requests, target, Box::new(transaction))?;
         Call::Pending(Pending::new(answer)).await
@@ -189,7 +189,7 @@ fn start(
     let mut operation: Box<dyn Operation> =
         Box::new(Typed::new(&OWN_WRITES, name, write, Some(Client::Here(client)), None));
     if !matches!(footprint, Footprint::Header) {
-        operation = Box::new(Together::new(Steps::from_buf([operation]), false, None));
+        operation = Box::new(QuorumTransaction::new(Steps::from_buf([operation]), false, None));
     }
     run_here(requests, target, operation)?;
     Ok(Call::Pending(Pending::new(answer)))
@@ -206,7 +206,7 @@ fn run_here(
     let read_acks = r.max(n + 1 - w.min(n));
     let options = CallOptions { read_acks: Some(read_acks), stays_here: true, ..CallOptions::default() };
     let mut work = requests.work(target, operation, options, requests.local.now());
-    work.terms.origin = Origin::Node;
+    work.params.origin = Origin::Node;
     requests.coordinate(target, work);
     Ok(())
 }

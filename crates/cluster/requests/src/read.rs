@@ -26,9 +26,9 @@ impl Requests {
         }
         let peering = &self.local.peering;
         let reads = target.place.read_quorums(work.read_acks);
-        let only_reads = work.terms.is_read;
+        let only_reads = work.params.is_read;
         let writes = (!only_reads).then(|| target.place.write_quorums(work.write_acks));
-        let needs_read = only_reads || work.terms.access == Access::ReadModifyWrite;
+        let needs_read = only_reads || work.params.access == Access::ReadModifyWrite;
         let needed = [needs_read.then_some(&reads), writes.as_ref()];
         // This check comes before any change here. If a replica is overloaded later, the outcome of the write is
         // unknown.
@@ -53,8 +53,8 @@ impl Requests {
     pub(crate) fn read_and_write(self: &Arc<Self>, target: Target<'_>, work: Work) {
         let reads = target.place.read_quorums(work.read_acks);
         let is_enough_alone = reads.is_met(|node| node == self.local.me);
-        if work.terms.access == Access::BlindWrite
-            || is_enough_alone && work.terms.access == Access::ReadModifyWrite
+        if work.params.access == Access::BlindWrite
+            || is_enough_alone && work.params.access == Access::ReadModifyWrite
         {
             return self.write(target, work);
         }
@@ -83,7 +83,7 @@ impl Requests {
             Err(error) if is_damage(&error) => return self.pass_on(work, &error),
             Err(error) => return self.answer(work.operation, Err(error)),
         };
-        if is_enough_alone && !self.still_holds(view.epoch(), (work.terms.bucket, position)) {
+        if is_enough_alone && !self.still_holds(view.epoch(), (work.params.bucket, position)) {
             return self.submit_again(work, view.epoch());
         }
         if is_enough_alone {
@@ -102,7 +102,7 @@ impl Requests {
         others.sort_by_key(|node| !peering.is_reachable(*node));
         let machine =
             Box::new(ReadCoordinator::new(me, needed, own.zip(digest), others).above(place.floors.seen));
-        let deadline = work.terms.deadline;
+        let deadline = work.params.deadline;
         let entry = Entry::Read { machine, work, epoch: view.epoch(), asked: Nodes::new() };
         let id = self.in_flight.insert(entry, deadline);
         self.in_flight.arm_hedge(id, self.local.now().after(self.local.timeouts.hedge));
@@ -129,7 +129,7 @@ impl Requests {
                 let names_keys = effects.iter().any(|effect| !matches!(effect, ReadEffect::Settle(_)));
                 let keys = names_keys.then(|| (work.operation.key().clone(), work.operation.scope()));
                 let trace = work.trace.as_ref().map(|trace| trace.context());
-                (Some((work.terms.bucket, keys, (*epoch, trace))), is_over)
+                (Some((work.params.bucket, keys, (*epoch, trace))), is_over)
             });
             let Some((Some((bucket, keys, (epoch, trace))), mut settled)) = handled else { return };
             for effect in effects {
@@ -190,14 +190,14 @@ impl Requests {
     /// Completes a read that ran under the layout `epoch`.
     fn settle_read(self: &Arc<Self>, mut work: Work, outcome: ReadOutcome, epoch: u64) {
         let view = self.local.view();
-        let Ok(target) = Target::of(&view, work.terms.bucket, work.position) else {
+        let Ok(target) = Target::of(&view, work.params.bucket, work.position) else {
             let error = Error::unavailable("the bucket was deleted during the request");
             return self.answer(work.operation, Err(error));
         };
         if epoch < target.place.since && !Mutant::IgnoreFence.is_planted() {
             return self.submit_again(work, view.epoch());
         }
-        match (outcome, work.terms.access) {
+        match (outcome, work.params.access) {
             (ReadOutcome::TooFew { answered }, _) => {
                 let error = if work.is_overloaded { overloaded(answered) } else { too_few(answered) };
                 self.answer(work.operation, Err(error));

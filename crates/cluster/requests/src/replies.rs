@@ -22,8 +22,8 @@ use crate::requests::Requests;
 
 /// The interval between two checks of the timers. All timeouts of requests have this resolution.
 const TICK: Duration = Duration::from_millis(10);
-/// The further rest while no request has a timer. It ends, because a shared turn may have lost its first connection.
-const IDLE_REST: Duration = Duration::from_millis(100);
+/// The further rest while no request has a timer. It ends, because a shared batch may have lost its first connection.
+const IDLE_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The kind of request that a reply belongs to.
 enum Waiting {
@@ -140,7 +140,7 @@ impl Requests {
     }
 
     fn forward_replied(self: &Arc<Self>, forward: Forward, reply: Reply) {
-        let (from, after) = (forward.to, self.local.now().since(forward.terms().began));
+        let (from, after) = (forward.to, self.local.now().since(forward.params().began));
         let is_given = match (forward.requests, reply) {
             (Forwarded::Single(work), Reply::Executed(response)) => {
                 self.finish_forward(work, &forward.tried, Ok(response))
@@ -175,7 +175,7 @@ impl Requests {
                 continue;
             };
             // A large response was lost. A read can run again.
-            if members.terms.is_read && error.kind == ErrorKind::OutcomeUnknown {
+            if members.params.is_read && error.kind == ErrorKind::OutcomeUnknown {
                 error.kind = ErrorKind::Unavailable;
             }
             is_given |= members.take(index).is_some_and(|work| self.finish_forward(work, tried, Err(error)));
@@ -270,7 +270,7 @@ impl Requests {
         }
     }
 
-    /// Ends requests at their deadline and starts abandoned shared turns, until the node stops.
+    /// Ends requests at their deadline and starts abandoned shared batches, until the node stops.
     async fn run_timers(self: Arc<Self>) {
         loop {
             tokio::time::sleep(TICK).await;
@@ -284,7 +284,7 @@ impl Requests {
                     biased;
                     () = self.in_flight.in_use() => {}
                     () = self.batches.in_use() => {}
-                    () = tokio::time::sleep(IDLE_REST) => {}
+                    () = tokio::time::sleep(IDLE_INTERVAL) => {}
                 }
             }
         }
@@ -299,8 +299,8 @@ impl Requests {
         if self.summarizing.try_lock().is_ok() {
             limit_summaries(&view, None);
         }
-        // A connection that has ended may have left its batches in a shared turn.
-        self.shared_turns.all().for_each(|shared| start::start_abandoned(self, shared));
+        // A connection that has ended may have left its batches in a shared batch.
+        self.shared_batches.all().for_each(|shared| start::start_abandoned(self, shared));
         let mut late = Vec::new();
         for (id, timer) in self.in_flight.due(self.local.now()) {
             match timer {
@@ -354,7 +354,7 @@ impl Requests {
         }
         for (id, entry) in late {
             let Entry::Forward(forward) = entry else { continue };
-            self.judge(forward.to, Outcome::None { after: self.local.now().since(forward.terms().began) });
+            self.judge(forward.to, Outcome::None { after: self.local.now().since(forward.params().began) });
             let is_unsent = of_peers.get(&forward.to).is_some_and(|unsent| unsent.contains(&id));
             forward.each(|work, tried| match is_unsent {
                 true => self.answer(work.operation, Err(not_sent_in_time())),

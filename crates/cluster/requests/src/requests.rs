@@ -11,12 +11,12 @@ use std::sync::{Arc, OnceLock, Weak};
 use crate::absences::Absences;
 use crate::batching::batch::Batch;
 use crate::batching::members::Members;
-use crate::batching::shared::SharedTurns;
+use crate::batching::shared::SharedBatches;
 use crate::call::CallOptions;
 use crate::failure::unsent;
 use crate::hot_keys::HotKeys;
 use crate::in_flight::table::Table;
-use crate::in_flight::{Entry, Forward, Forwarded, InFlight, Nodes, Origin, Terms, Work};
+use crate::in_flight::{Entry, Forward, Forwarded, InFlight, Nodes, Origin, RequestParams, Work};
 use crate::local_node::LocalNode;
 use crate::metrics::RequestMetrics;
 use crate::operation::events::Events;
@@ -60,7 +60,7 @@ pub struct Requests {
     pub(crate) shards: OnceLock<Weak<dyn ShardRouter>>,
     pub(crate) in_flight: InFlight,
     pub(crate) batches: Table<Batch>,
-    pub(crate) shared_turns: SharedTurns,
+    pub(crate) shared_batches: SharedBatches,
     pub(crate) load: Load,
     pub(crate) tenures: Tenures,
     pub(crate) absences: Absences,
@@ -93,7 +93,7 @@ impl Requests {
             shards: OnceLock::new(),
             in_flight: Table::new(0, incarnation),
             batches: Table::new(1, incarnation),
-            shared_turns: SharedTurns::default(),
+            shared_batches: SharedBatches::default(),
             load: Load::default(),
             summarizing: tokio::sync::Mutex::default(),
         }
@@ -128,20 +128,20 @@ impl Requests {
         events.iter().for_each(|(bucket, event)| self.local.events.happened(selected, *bucket, event));
     }
 
-    /// The terms of a request. Its time limit counts from `began`.
+    /// The parameters of a request. Its time limit counts from `began`.
     #[inline]
-    pub(crate) fn terms(
+    pub(crate) fn params(
         &self,
         bucket: BucketId,
         access: Access,
         options: &CallOptions,
         began: Moment,
-    ) -> Terms {
+    ) -> RequestParams {
         let limit = self.local.timeouts.request;
         let deadline = began.after(options.deadline.map_or(limit, |asked| asked.min(limit)));
         let stays_here = options.stays_here;
         let is_read = access == Access::Read;
-        Terms {
+        RequestParams {
             bucket,
             access,
             is_read,
@@ -162,11 +162,11 @@ impl Requests {
         options: CallOptions,
         began: Moment,
     ) -> Work {
-        let mut terms = self.terms(target.bucket.bucket.id, operation.access(), &options, began);
-        if let Some(transaction) = operation.together() {
-            terms = terms.for_transaction(transaction);
+        let mut params = self.params(target.bucket.bucket.id, operation.access(), &options, began);
+        if let Some(transaction) = operation.as_transaction() {
+            params = params.for_transaction(transaction);
         }
-        terms.work(target.position, operation).with(&options)
+        params.work(target.position, operation).with(&options)
     }
 
     /// Starts the requests of a batch as single ones, in order.
@@ -181,11 +181,11 @@ impl Requests {
 
     /// Sends a request to a replica that was not tried yet. `refusal` is the error of the last replica.
     pub(crate) fn submit(self: &Arc<Self>, work: Work, tried: Nodes, refusal: Option<Error>) {
-        if work.terms.access != Access::Read && self.local.now() >= work.terms.deadline {
+        if work.params.access != Access::Read && self.local.now() >= work.params.deadline {
             return self.answer(work.operation, Err(refusal.unwrap_or_else(too_late)));
         }
         let view = self.local.view();
-        match Target::of(&view, work.terms.bucket, work.position) {
+        match Target::of(&view, work.params.bucket, work.position) {
             Ok(target) => self.begin(target, work, tried, refusal),
             Err(error) => self.answer(work.operation, Err(error)),
         }
@@ -203,7 +203,7 @@ impl Requests {
             let message = "too many requests are under way on this node; back off";
             return self.answer(work.operation, Err(Error::new(ErrorKind::Overloaded, message)));
         }
-        match self.coordinator(target.place, &work.terms, (target.bucket, &tried)) {
+        match self.coordinator(target.place, &work.params, (target.bucket, &tried)) {
             Some(node) if node == self.local.me => self.coordinate(target, work),
             Some(node) => self.forward(work, node, tried, target.view.epoch()),
             None => {
@@ -220,34 +220,34 @@ impl Requests {
     pub(crate) fn coordinator(
         &self,
         place: &Place,
-        terms: &Terms,
+        params: &RequestParams,
         (bucket, tried): (&BucketView, &[NodeId]),
     ) -> Option<NodeId> {
         let LocalNode { me, peering, .. } = &self.local;
         let spec = &bucket.bucket.spec;
         let may_serve = peering.may_serve();
         // A peer that chooses a next replica may already know that the move has ended.
-        let has_copy = place.is_held_by(*me) || terms.origin == Origin::Peer && place.mine.is_some();
-        if has_copy && may_serve && terms.is_free && !tried.contains(me) {
+        let has_copy = place.is_held_by(*me) || params.origin == Origin::Peer && place.mine.is_some();
+        if has_copy && may_serve && params.is_free && !tried.contains(me) {
             return Some(*me);
         }
         let is_up = |node: NodeId| if node == *me { may_serve } else { peering.is_reachable(node) };
         let usable = |node: &NodeId| is_up(*node) && !tried.contains(node);
         let best = || place.members().find(|node| usable(node) && !peering.is_doubtful(*node));
-        let has_room = |node: &NodeId| terms.access == Access::Read || self.local.has_room(*node, spec);
+        let has_room = |node: &NodeId| params.access == Access::Read || self.local.has_room(*node, spec);
         let roomy =
             place.members().find(|node| usable(node) && !peering.is_doubtful(*node) && has_room(node));
         roomy
             .or_else(best)
             .or_else(|| place.members().find(usable))
-            .filter(|node| node == me || !terms.stays_here)
+            .filter(|node| node == me || !params.stays_here)
     }
 
     pub(crate) fn forward(self: &Arc<Self>, mut work: Work, to: NodeId, mut tried: Nodes, epoch: u64) {
         // The claim of the other coordinator would wait for this request.
         work.tenure = None;
         let now = self.local.now();
-        let Some(deadline) = work.terms.deadline_for(&self.local.peering, to, now) else {
+        let Some(deadline) = work.params.deadline_for(&self.local.peering, to, now) else {
             return self.forward_when_timed(work, to, tried);
         };
         tried.push(to);
@@ -261,15 +261,15 @@ impl Requests {
             return self.answer(work.operation, Err(Error::new(ErrorKind::Invalid, message)));
         }
         let execute = Execute {
-            bucket: work.terms.bucket,
+            bucket: work.params.bucket,
             epoch,
             read_acks: work.read_acks.unwrap_or(0),
             write_acks: work.write_acks.unwrap_or(0),
-            deadline_ms: work.terms.time_left_ms(now),
+            deadline_ms: work.params.time_left_ms(now),
             deadline,
             key: work.operation.key().clone(),
             request,
-            is_transaction: work.terms.is_transaction,
+            is_transaction: work.params.is_transaction,
         };
         let forward = Forward { requests: Forwarded::Single(work), to, tried };
         self.send_forward(forward, Request::Execute(execute));
@@ -279,7 +279,7 @@ impl Requests {
     fn forward_when_timed(self: &Arc<Self>, work: Work, to: NodeId, mut tried: Nodes) {
         let requests = Arc::clone(self);
         self.local.peering.tasks.spawn("write for a peer with an unknown clock", async move {
-            let refusal = requests.local.peering.deadline_for(to, work.terms.deadline).await.err();
+            let refusal = requests.local.peering.deadline_for(to, work.params.deadline).await.err();
             tried.extend(refusal.is_some().then_some(to));
             requests.submit(work, tried, refusal);
         });
@@ -287,7 +287,7 @@ impl Requests {
 
     /// Sends the message of forwarded requests. If it cannot leave, they go to another node.
     pub(crate) fn send_forward(self: &Arc<Self>, forward: Forward, request: Request) {
-        let (to, deadline) = (forward.to, forward.terms().deadline);
+        let (to, deadline) = (forward.to, forward.params().deadline);
         let (count, trace) = match &forward.requests {
             Forwarded::Single(work) => (1, work.trace.as_ref().map(|trace| trace.context())),
             Forwarded::Batch(members) => (members.len(), None),
@@ -304,7 +304,7 @@ impl Requests {
     /// Handles a forwarded request without an answer: its peer was lost, or its deadline has passed.
     pub(crate) fn forward_failed(self: &Arc<Self>, work: Work, tried: Nodes, is_late: bool) {
         // A transaction runs where a write would, also if it only reads.
-        match if work.operation.is_read() { Access::Read } else { work.terms.access } {
+        match if work.operation.is_read() { Access::Read } else { work.params.access } {
             Access::Read if !is_late => self.submit(work, tried, None),
             Access::Read => {
                 self.answer(work.operation, Err(Error::unavailable("no replica answered in time")));
@@ -323,7 +323,7 @@ impl Requests {
             ErrorKind::Overloaded => reason.clone(),
             _ => Error::unavailable(reason.message.clone()),
         };
-        if work.terms.stays_here {
+        if work.params.stays_here {
             return self.answer(work.operation, Err(error));
         }
         self.submit(work, SmallVec::from_slice(&[self.local.me]), Some(error));
@@ -334,7 +334,7 @@ impl Requests {
         let requests = Arc::clone(self);
         self.metrics.restarted.inc();
         self.local.peering.tasks.spawn("request of an older layout", async move {
-            let patience = work.terms.deadline.since(requests.local.now());
+            let patience = work.params.deadline.since(requests.local.now());
             if requests.local.routing.at_least(epoch, patience).await {
                 return requests.submit(work, Nodes::new(), None);
             }

@@ -21,8 +21,8 @@ use tokio::sync::oneshot;
 use crate::call::{CallOptions, dropped};
 use crate::copies::wait_for_copy;
 use crate::failure::{too_few, unknown_bucket, unreachable};
-use crate::in_flight::Terms;
-use crate::operation::together::{Owner, Together};
+use crate::in_flight::RequestParams;
+use crate::operation::transaction::{Owner, QuorumTransaction};
 use crate::operation::{Operation, Steps};
 use crate::requests::Requests;
 use crate::target::Target;
@@ -34,13 +34,13 @@ const MORE: usize = 16;
 pub(crate) fn start(
     requests: &Arc<Requests>,
     operation: Box<dyn Operation>,
-    terms: Terms,
+    params: RequestParams,
     options: CallOptions,
 ) {
     let own = Arc::clone(requests);
     requests.local.peering.tasks.spawn("search", async move {
         let mut steps = Steps::from_buf([operation]);
-        let result = run(&own, &mut steps, terms, options).await;
+        let result = run(&own, &mut steps, params, options).await;
         for mut step in steps {
             step.answer(result.clone(), &own.local.peering, &own.clients.memory);
         }
@@ -51,7 +51,7 @@ pub(crate) fn start(
 async fn run(
     requests: &Arc<Requests>,
     steps: &mut Steps,
-    terms: Terms,
+    params: RequestParams,
     options: CallOptions,
 ) -> Result<(), Error> {
     let mut more = MORE;
@@ -61,21 +61,22 @@ async fn run(
         let position = Position::of(step.key());
         let deeper = Search { limit: search.limit + more, ..search };
         let epoch = requests.local.routing.load().epoch();
-        let found = match find(requests, (terms.bucket, step.key()), &deeper, options.read_acks).await {
-            Err(error) if requests.local.is_layout_change(&error, epoch, terms.deadline).await => continue,
+        let found = match find(requests, (params.bucket, step.key()), &deeper, options.read_acks).await {
+            Err(error) if requests.local.is_layout_change(&error, epoch, params.deadline).await => continue,
             found => found?,
         };
         step.set_found(found);
         let (owner, outcome) = oneshot::channel();
         let view = requests.local.view();
-        let target = Target::of(&view, terms.bucket, position)?;
-        let mut transaction = Together::new(std::mem::take(steps), false, Some(Owner::Search(owner)));
+        let target = Target::of(&view, params.bucket, position)?;
+        let mut transaction =
+            QuorumTransaction::new(std::mem::take(steps), false, Some(Owner::Search(owner)));
         transaction._waiting =
             Some(requests.accept(requests.can_answer_now(target, Access::ReadModifyWrite)));
         let mut work = requests.work(target, Box::new(transaction), options, requests.local.now());
         // The time of the search counts for a write, or it could begin long after its client has given up.
-        if !terms.is_read {
-            work.terms.deadline = terms.deadline;
+        if !params.is_read {
+            work.params.deadline = params.deadline;
         }
         requests.start_transaction(target, work);
         drop(view);

@@ -52,7 +52,7 @@ impl<T: Send + 'static> Turn<T> {
     /// has let them run. The turn must be empty.
     pub async fn prefetch_shared(&self, bucket: BucketId, position: Position, is_write: bool) -> bool {
         let (routing, shared) =
-            (&self.batch.requests.local.routing, self.batch.requests.shared_turns.prefetch());
+            (&self.batch.requests.local.routing, self.batch.requests.shared_batches.prefetch());
         // All other requests join a batch, which prefetches its own keys.
         let runs_at_once = routing.load().place(bucket, position).is_some_and(|(known, place)| {
             place.alone().is_some() && !(is_write && known.bucket.spec.engine() == EngineKind::Disk)
@@ -151,13 +151,6 @@ impl<T: Send + 'static> Turn<T> {
     /// As [`Transaction::run`], but the transaction may wait until the turn runs, and has its place among the other requests.
     pub fn add_transaction(&mut self, transaction: Transaction) {
         transaction.add_to(&mut self.batch.committers);
-    }
-
-    /// Whether requests on one key of this bucket take effect in the order of their calls.
-    #[must_use]
-    #[inline]
-    pub fn keeps_order(&self, arrival: &Arrival, bucket: BucketId) -> bool {
-        arrival.view.bucket(bucket).is_some_and(|known| known.bucket.spec.is_strong())
     }
 
     /// Starts all requests that wait. The turn is empty afterwards.

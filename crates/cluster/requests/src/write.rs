@@ -20,16 +20,19 @@ use crate::target::Target;
 impl Requests {
     pub(crate) fn write(self: &Arc<Self>, target: Target<'_>, mut work: Work) {
         let is_alone = target.place.alone().is_some();
-        let demands = Demands { is_alone, write_acks: work.write_acks, deadline: work.terms.deadline };
+        let demands = Demands { is_alone, write_acks: work.write_acks, deadline: work.params.deadline };
         let executed = self.execute_operation(target, demands, work.operation.as_mut());
         self.replicate(target, work, executed);
     }
 
     /// Starts a transaction outside of all batches. The only copy runs it at once.
     pub(crate) fn start_transaction(self: &Arc<Self>, target: Target<'_>, mut work: Work) {
-        if self.can_answer_now(target, work.terms.access) {
-            match self.execute_operation(target, Demands::alone(work.terms.deadline), work.operation.as_mut())
-            {
+        if self.can_answer_now(target, work.params.access) {
+            match self.execute_operation(
+                target,
+                Demands::alone(work.params.deadline),
+                work.operation.as_mut(),
+            ) {
                 Ok(executed) => return self.answer(work.operation, executed.response),
                 Err(Refusal::Failed(error)) => return self.answer(work.operation, Err(error)),
                 // The layout has changed, or a large key needs its summary first.
@@ -67,17 +70,17 @@ impl Requests {
             return self.answer(work.operation, executed.response);
         }
         let quorums = place.write_quorums(work.write_acks);
-        let overwrite = executed.overwrite.filter(|_| is_ordered(work.terms.access, spec, &quorums));
+        let overwrite = executed.overwrite.filter(|_| is_ordered(work.params.access, spec, &quorums));
         // Without other replicas, no node needs the cell now. But the partition may begin to move before the disk has
         // the cell.
         let copy =
             || transaction::copy(&bucket.bucket, position, &key, &work.operation.scope()).ok().flatten();
         let cell = executed.cell.or_else(|| copy().map(|cell| self.clients.budget.track(cell)));
-        let deadline = work.terms.deadline;
+        let deadline = work.params.deadline;
         let entry = WriteEntry {
             machine: WriteCoordinator::new(self.local.me, quorums),
             asked: Nodes::new(),
-            bucket: work.terms.bucket,
+            bucket: work.params.bucket,
             key,
             cell: cell.unwrap_or_default(),
             write_acks: work.write_acks,

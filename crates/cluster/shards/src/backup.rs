@@ -1,6 +1,6 @@
 //! The part of a shard in backups and restores.
 //!
-//! A backup notes a mark in the log, and then reads pages and the entries after the mark in turns. Entries have whole records, so
+//! A backup notes a mark in the log, and then reads pages and the entries after the mark alternately. Entries have whole records, so
 //! the pages and the entries up to any index after the last page are the shard at that index.
 
 use std::collections::BTreeSet;
@@ -17,9 +17,9 @@ use slipring_tasks::Boxed;
 use slipring_wire::SavedPage;
 use tokio::time::Instant;
 
-use crate::chores;
+use crate::admin;
 use crate::holds::LogHold;
-use crate::message::{Body, Chore, LogMark, Page};
+use crate::message::{AdminTask, Body, LogMark, Page};
 use crate::shard::Shard;
 
 /// An answer ends once it has so many bytes, or after this time.
@@ -49,7 +49,7 @@ impl ShardBackup {
     /// `Unavailable`: the shard has no leader.
     pub fn mark(&self) -> Boxed<'_, Result<LogMark, Error>> {
         Boxed::new(async move {
-            let revision = chores::revision(&self.0).await?;
+            let revision = admin::revision(&self.0).await?;
             let (mark, _) = self.ask_log(None).await?;
             // A former leader may have answered.
             Some(mark).filter(|mark| mark.revision >= revision).ok_or_else(no_leader)
@@ -62,10 +62,10 @@ impl ShardBackup {
     /// `Unavailable`: the shard has no leader.
     pub fn page(&self, from: Position, index: u64) -> Boxed<'_, Result<(SavedPage, u64), Error>> {
         Boxed::new(async move {
-            let (shard, site) = (&self.0, &self.0.site);
+            let (shard, host) = (&self.0, &self.0.host);
             match shard.leader().ok_or_else(no_leader)?.node {
-                node if node == site.local.me => save(Arc::clone(shard), from, index).await,
-                node => site.ask((node, shard.id), &Body::Save { from, applied: index }, PATIENCE).await,
+                node if node == host.local.me => save(Arc::clone(shard), from, index).await,
+                node => host.ask((node, shard.id), &Body::Save { from, applied: index }, PATIENCE).await,
             }
         })
     }
@@ -94,52 +94,52 @@ impl ShardBackup {
     /// # Errors
     /// Those of a write. The caller may send the records again.
     pub fn load(&self, records: Vec<SavedRecord>, revision: u64) -> Boxed<'_, Result<(), Error>> {
-        Boxed::new(async move { chores::run(&self.0, Chore::Load { records, revision }).await.map(drop) })
+        Boxed::new(async move { admin::run(&self.0, AdminTask::Load { records, revision }).await.map(drop) })
     }
 
     /// Tells the replicas which entries a reader still needs. Followers keep them too, because one of them may lead next.
     pub fn hold(&self, hold: LogHold) {
         let shard = &self.0;
-        let view = shard.site.local.view();
+        let view = shard.host.local.view();
         let holders = view.layout.shard_holders(shard.id.bucket, shard.id.number);
         let Some(holders) = holders.filter(|_| view.level >= INTENTS_LEVEL) else { return };
         let nodes: BTreeSet<_> =
             holders.replicas.iter().chain(holders.target()).map(|replica| replica.node).collect();
         for node in nodes {
-            if node == shard.site.local.me {
+            if node == shard.host.local.me {
                 note_hold(shard, hold);
             } else {
-                shard.site.send(node, shard.id, &Body::Hold(hold));
+                shard.host.send(node, shard.id, &Body::Hold(hold));
             }
         }
     }
 
     async fn ask_log(&self, after: Option<LogMark>) -> Result<(LogMark, Vec<Entry>), Error> {
-        let (shard, site) = (&self.0, &self.0.site);
+        let (shard, host) = (&self.0, &self.0.host);
         match shard.leader().ok_or_else(no_leader)?.node {
-            node if node == site.local.me => serve(shard, after),
-            node => site.ask((node, shard.id), &Body::Entries { after }, PATIENCE).await,
+            node if node == host.local.me => serve(shard, after),
+            node => host.ask((node, shard.id), &Body::Entries { after }, PATIENCE).await,
         }
     }
 }
 
 pub(crate) fn note_hold(shard: &Shard, hold: LogHold) {
-    shard.holds.lock().note(hold, shard.site.local.now());
+    shard.holds.lock().note(hold, shard.host.local.now());
     // Writes may have waited for this report.
     shard.wake_replica.notify_one();
 }
 
 /// The next records of this node's replica, as in [`ShardBackup::page`].
 pub(crate) async fn save(shard: Arc<Shard>, from: Position, index: u64) -> Result<(SavedPage, u64), Error> {
-    let (local, range) = (&shard.site.local, shard.id.range());
+    let (local, range) = (&shard.host.local, shard.id.range());
     local.peering.check_may_serve()?;
     let (began, mut bytes, mut latest) = (Instant::now(), 0, index);
     let mut page = SavedPage { records: Vec::new(), next: Some(from.max(*range.start())) };
     while let Some(from) = page.next.filter(|_| bytes < ANSWER_BYTES && began.elapsed() < ANSWER_TIME) {
         // Requests wait for the replica's lock, so a piece is short. Its conversion needs no lock, but counts for the budget.
         let piece = || {
-            let Page { applied, records, next } = shard
-                .with(|replica, scene| replica.page(scene, from..=*range.end(), index, PIECE_RECORDS))?;
+            let Page { applied, records, next } =
+                shard.with(|replica, ctx| replica.page(ctx, from..=*range.end(), index, PIECE_RECORDS))?;
             for (name, record) in records {
                 let record = saved(&name, Some(&record))?;
                 bytes += record.bytes();
@@ -156,7 +156,7 @@ pub(crate) async fn save(shard: Arc<Shard>, from: Position, index: u64) -> Resul
 /// The last applied entry, and the first ones after a mark.
 pub(crate) fn serve(shard: &Shard, after: Option<LogMark>) -> Result<(LogMark, Vec<Entry>), Error> {
     // The rests of background work would let the log of a busy shard outrun the backup.
-    shard.with(|replica, scene| {
+    shard.with(|replica, ctx| {
         let (log, last) = (replica.raft.log(), mark_of(replica.raft.applied()));
         let Some(after) = after else { return Ok((last, Vec::new())) };
         let first = after.index.saturating_add(1);
@@ -167,7 +167,7 @@ pub(crate) fn serve(shard: &Shard, after: Option<LogMark>) -> Result<(LogMark, V
             Some(mark) if mark == after => return Err(no_leader()),
             _ => return Err(gone()),
         };
-        let entries = indices.map(|index| replica.entry(scene, index)).collect::<Option<_>>();
+        let entries = indices.map(|index| replica.entry(ctx, index)).collect::<Option<_>>();
         Ok((last, entries.ok_or_else(gone)?))
     })
 }

@@ -27,10 +27,10 @@ pub(crate) async fn serve(
     range: RangeInclusive<Position>,
     applied: u64,
 ) -> Result<Page, Error> {
-    let local = &shard.site.local;
+    let local = &shard.host.local;
     local.peering.check_may_serve()?;
     let page = local.stores.budget.run(Class::Asked, || {
-        shard.with(|replica, scene| replica.page(scene, range, applied, limits::PAGE_RECORDS_MAX))
+        shard.with(|replica, ctx| replica.page(ctx, range, applied, limits::PAGE_RECORDS_MAX))
     });
     let late = |_| Error::unavailable("other background work came first; ask again");
     tokio::time::timeout(local.timeouts.request * PAGE_TIMEOUTS, page).await.map_err(late)?
@@ -38,21 +38,21 @@ pub(crate) async fn serve(
 
 /// Returns whether a page was stored.
 async fn fetch(shard: &Shard) -> Result<bool, Error> {
-    let site = &shard.site;
-    let Some((leader, range, applied)) = shard.with(|replica, scene| Ok(replica.begin_page(scene)))? else {
+    let host = &shard.host;
+    let Some((leader, range, applied)) = shard.with(|replica, ctx| Ok(replica.begin_page(ctx)))? else {
         return Ok(false);
     };
     let question = Body::Page { from: *range.start(), to: *range.end(), applied };
-    let page = site
-        .ask::<Page>((leader, shard.id), &question, site.local.timeouts.request * PAGE_TIMEOUTS)
+    let page = host
+        .ask::<Page>((leader, shard.id), &question, host.local.timeouts.request * PAGE_TIMEOUTS)
         .await
         .ok();
     let bytes: usize =
         page.iter().flat_map(|page| &page.records).map(|(name, record)| name.len() + record.len()).sum();
-    let is_stored = shard.with(|replica, scene| Ok(replica.end_page(scene, &range, page)))?;
+    let is_stored = shard.with(|replica, ctx| Ok(replica.end_page(ctx, &range, page)))?;
     if is_stored {
-        site.metrics.pages.inc();
-        site.metrics.page_bytes.inc_by(bytes as u64);
+        host.metrics.pages.inc();
+        host.metrics.page_bytes.inc_by(bytes as u64);
     }
     // The replica applies the entries that have waited for the page.
     tokio::task::yield_now().await;

@@ -10,8 +10,8 @@ use crate::message::{Body, Doubt, EncodedTask, Forwarded, Outcome};
 use crate::queues::{Leader, Sent};
 use crate::shard::Shard;
 
-/// The rest between two questions for the leader.
-const ASK_REST: Duration = Duration::from_millis(40);
+/// The backoff between two questions for the leader.
+const ASK_BACKOFF: Duration = Duration::from_millis(40);
 /// If a job has no answer for so long, the shard may have a leader that this node has not heard of.
 const SUSPICIOUS: Duration = Duration::from_millis(300);
 /// The time of a job divided by this number is reserved for the way back of its answer.
@@ -24,7 +24,7 @@ pub(crate) async fn run(shard: Arc<Shard>) {
         // All connections with input add their jobs to the same message. A message costs more than a look at the sockets.
         tokio::task::yield_now().await;
         while forward_some(&shard) {}
-        let now = shard.site.local.now();
+        let now = shard.host.local.now();
         let queues = shard.queues.lock();
         let is_slow = queues.sent.first_key_value().is_some_and(|(_, sent)| now.since(sent.at) > SUSPICIOUS);
         let is_lost = queues.leader.is_none() && queues.len() > 0;
@@ -37,9 +37,9 @@ pub(crate) async fn run(shard: Arc<Shard>) {
 
 /// Asks all nodes that may lead the shard.
 pub(crate) fn find_leader(shard: &Shard) {
-    let (local, id) = (&shard.site.local, shard.id);
+    let (local, id) = (&shard.host.local, shard.id);
     let (now, view, mut queues) = (local.now(), local.view(), shard.queues.lock());
-    if queues.asked_at.is_some_and(|at| now.since(at) < ASK_REST) {
+    if queues.asked_at.is_some_and(|at| now.since(at) < ASK_BACKOFF) {
         return;
     }
     queues.asked_at = Some(now);
@@ -52,7 +52,7 @@ pub(crate) fn find_leader(shard: &Shard) {
         .nodes()
         .keys()
         .filter(may_lead)
-        .for_each(|node| _ = shard.site.send(*node, id, &Body::FindLeader));
+        .for_each(|node| _ = shard.host.send(*node, id, &Body::FindLeader));
 }
 
 /// Takes the outcomes of jobs that were sent in a term.
@@ -85,7 +85,7 @@ pub(crate) fn ran(shard: &Shard, from: Leader, commit: u64, outcomes: Vec<(u64, 
 
 /// Sends one message with jobs. Returns whether more may wait.
 fn forward_some(shard: &Shard) -> bool {
-    let (local, mut answers) = (&shard.site.local, shard.answers());
+    let (local, mut answers) = (&shard.host.local, shard.answers());
     let mut queues = shard.queues.lock();
     let Some(leader) = queues.leader.filter(|leader| leader.node != local.me) else { return false };
     let queues_now = &mut *queues;
@@ -103,7 +103,7 @@ fn forward_some(shard: &Shard) -> bool {
             Ok(task) => {
                 bytes += match &task {
                     EncodedTask::Request(encoded) | EncodedTask::Pipeline(encoded) => 32 + encoded.len(),
-                    EncodedTask::Chore(_) => 64,
+                    EncodedTask::Admin(_) => 64,
                 };
                 forwarded.push(describe(shard, &job, (leader.node, now), task));
                 jobs.push(job);
@@ -119,7 +119,7 @@ fn forward_some(shard: &Shard) -> bool {
     if jobs.is_empty() {
         return false;
     }
-    if queues.leader != Some(leader) || !shard.site.send(leader.node, shard.id, &message) {
+    if queues.leader != Some(leader) || !shard.host.send(leader.node, shard.id, &message) {
         queues.put_back(jobs.into_iter());
         match queues.leader == Some(leader) {
             true => queues.lose(leader.node, &mut answers),
@@ -127,7 +127,7 @@ fn forward_some(shard: &Shard) -> bool {
         }
         return false;
     }
-    shard.site.requests().metrics.forwarded.inc_by(jobs.iter().map(|job| job.task.attempted() as u64).sum());
+    shard.host.requests().metrics.forwarded.inc_by(jobs.iter().map(|job| job.task.attempted() as u64).sum());
     let attempt = Doubt { term: leader.term, after: queues.commit };
     queues.sent.extend(jobs.into_iter().map(|job| (job.number, Sent { job, attempt, at: now })));
     has_more
@@ -136,6 +136,6 @@ fn forward_some(shard: &Shard) -> bool {
 fn describe(shard: &Shard, job: &Job, (to, now): (NodeId, Moment), task: EncodedTask) -> Forwarded {
     let left = job.deadline.since(now);
     let left_ms = u32::try_from((left - left / ANSWER_SHARE).as_millis()).unwrap_or(u32::MAX);
-    let deadline = shard.site.local.peering.known_deadline(to, job.deadline, now).flatten().map(|at| at.0);
+    let deadline = shard.host.local.peering.known_deadline(to, job.deadline, now).flatten().map(|at| at.0);
     Forwarded { number: job.number, doubt: job.doubt, left_ms, deadline, task }
 }

@@ -12,8 +12,8 @@ use slipring_requests::{
 use slipring_wire::{Message, Request};
 use tokio::sync::oneshot;
 
-use crate::message::{Body, Chore, Doubt, EncodedTask, Outcome, ShardId, Tally, encode};
-use crate::site::Site;
+use crate::host::ShardHost;
+use crate::message::{AdminOutcome, AdminTask, Body, Doubt, EncodedTask, Outcome, ShardId, encode};
 
 /// A message with outcomes or jobs ends once it has so many bytes.
 pub(crate) const MESSAGE_BYTES: usize = 1024 * 1024;
@@ -30,7 +30,11 @@ pub(crate) struct Job {
 
 pub(crate) enum Task {
     Pipeline(Pipeline),
-    Chore { chore: Chore, tally: Tally, client: Option<oneshot::Sender<Result<Tally, Error>>> },
+    Admin {
+        task: AdminTask,
+        outcome: AdminOutcome,
+        client: Option<oneshot::Sender<Result<AdminOutcome, Error>>>,
+    },
 }
 
 /// The node that has forwarded a job.
@@ -46,7 +50,7 @@ pub(crate) struct Peer {
 
 /// Answers jobs. Outcomes for one peer share a message, which leaves when this is dropped.
 pub(crate) struct Answers<'s> {
-    site: &'s Site,
+    host: &'s ShardHost,
     shard: ShardId,
     /// A committed index, for the peers.
     pub(crate) commit: u64,
@@ -66,15 +70,17 @@ impl Job {
 }
 
 impl Task {
-    pub(crate) fn decode(site: &Site, task: EncodedTask) -> Result<Self, Error> {
+    pub(crate) fn decode(host: &ShardHost, task: EncodedTask) -> Result<Self, Error> {
         match task {
             EncodedTask::Request(bytes) => {
-                Pipeline::decode(site.requests(), Encoding::Single, bytes).map(Self::Pipeline)
+                Pipeline::decode(host.requests(), Encoding::Single, bytes).map(Self::Pipeline)
             }
             EncodedTask::Pipeline(bytes) => {
-                Pipeline::decode(site.requests(), Encoding::List, bytes).map(Self::Pipeline)
+                Pipeline::decode(host.requests(), Encoding::List, bytes).map(Self::Pipeline)
             }
-            EncodedTask::Chore(chore) => Ok(Self::Chore { chore, tally: Tally::default(), client: None }),
+            EncodedTask::Admin(task) => {
+                Ok(Self::Admin { task, outcome: AdminOutcome::default(), client: None })
+            }
         }
     }
 
@@ -85,14 +91,14 @@ impl Task {
                 (Encoding::Single, bytes) => EncodedTask::Request(bytes),
                 (Encoding::List, bytes) => EncodedTask::Pipeline(bytes),
             }),
-            Self::Chore { chore, .. } => Ok(EncodedTask::Chore(chore.clone())),
+            Self::Admin { task, .. } => Ok(EncodedTask::Admin(task.clone())),
         }
     }
 
     pub(crate) fn is_read(&self) -> bool {
         match self {
             Self::Pipeline(pipeline) => pipeline.is_read(),
-            Self::Chore { chore, .. } => matches!(chore, Chore::Revision | Chore::RevisionOf(_)),
+            Self::Admin { task, .. } => matches!(task, AdminTask::Revision | AdminTask::RevisionOf(_)),
         }
     }
 
@@ -109,18 +115,18 @@ impl Task {
     fn take_response(&mut self, response: Bytes) -> Result<(), Error> {
         match self {
             Self::Pipeline(pipeline) => pipeline.take_response(response),
-            Self::Chore { tally, .. } => {
+            Self::Admin { outcome, .. } => {
                 let invalid =
                     |_| Error::new(ErrorKind::OutcomeUnknown, "the leader sent an invalid response");
-                postcard::from_bytes(&response).map(|sent| *tally = sent).map_err(invalid)
+                postcard::from_bytes(&response).map(|sent| *outcome = sent).map_err(invalid)
             }
         }
     }
 }
 
 impl<'s> Answers<'s> {
-    pub(crate) fn new(site: &'s Site, shard: ShardId) -> Self {
-        Self { site, shard, commit: 0, outcomes: BTreeMap::new() }
+    pub(crate) fn new(host: &'s ShardHost, shard: ShardId) -> Self {
+        Self { host, shard, commit: 0, outcomes: BTreeMap::new() }
     }
 
     /// Answers a job with the response of its last run, or with an error.
@@ -137,22 +143,22 @@ impl<'s> Answers<'s> {
                 let response =
                     result.and_then(|()| peer.response.expect("a job that has run has a response"));
                 let response = response.and_then(|response| {
-                    let peering = &self.site.local.peering;
+                    let peering = &self.host.local.peering;
                     let bytes_each = response.len() / task.attempted();
                     check_room_for_response(peering, peer.node, bytes_each, task.is_read()).map(|()| response)
                 });
                 self.tell(to, job.number, response.map_or_else(Outcome::Failed, Outcome::Done));
                 if is_done && let Task::Pipeline(pipeline) = task {
-                    pipeline.publish(self.site.requests());
+                    pipeline.publish(self.host.requests());
                 }
             }
             (None, Task::Pipeline(pipeline)) => {
                 let shard = ShardAddress { bucket: self.shard.bucket, shard: self.shard.number };
-                pipeline.answer(self.site.requests(), shard, result);
+                pipeline.answer(self.host.requests(), shard, result);
             }
             // A client that is gone needs no answer.
-            (None, Task::Chore { tally, client, .. }) => {
-                drop(client.map(|client| client.send(result.map(|()| tally))))
+            (None, Task::Admin { outcome, client, .. }) => {
+                drop(client.map(|client| client.send(result.map(|()| outcome))))
             }
         }
     }
@@ -200,9 +206,9 @@ impl<'s> Answers<'s> {
     pub(crate) fn send(&mut self) {
         for ((node, term), (outcomes, _)) in std::mem::take(&mut self.outcomes) {
             let body = Body::Ran { term, commit: self.commit, outcomes };
-            if !self.site.send(node, self.shard, &body) {
+            if !self.host.send(node, self.shard, &body) {
                 let message = Message::request(0, Request::Shard(encode(&(self.shard, &body))));
-                send_past_queue(&self.site.local.peering, node, message);
+                send_past_queue(&self.host.local.peering, node, message);
             }
         }
     }

@@ -1,18 +1,18 @@
 //! The shards of strong buckets on one node: its replicas, and the way of each request to its leader.
 //!
 //! The leader alone runs a request, and its log carries the changed records. Reading order: `shards` has all shards of the node.
-//! In `queues`, a `job` waits for the leader; `forward` sends it to another node, and `replica` runs it here. `tend` begins and ends
+//! In `queues`, a `job` waits for the leader; `forward` sends it to another node, and `replica` runs it here. `supervise` begins and ends
 //! replicas, `fill` fetches the records that one lacks, and `watch` reads the log for clients.
 
+mod admin;
 mod backup;
-mod chores;
 mod clock;
 mod fill;
 mod forward;
-mod heir;
+mod generations;
 mod holds;
+mod host;
 mod job;
-mod lives;
 mod message;
 mod metrics;
 mod queues;
@@ -21,9 +21,9 @@ mod receive;
 mod replica;
 mod shard;
 mod shards;
-mod site;
 mod store;
-mod tend;
+mod supervise;
+mod unsafe_recovery;
 mod waiters;
 mod wake_ups;
 mod watch;

@@ -94,14 +94,14 @@ pub(crate) struct Forwarded {
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum EncodedTask {
     Request(Bytes),
-    Chore(Chore),
+    Admin(AdminTask),
     /// Several requests of one connection, in order. Since version 13.
     Pipeline(Bytes),
 }
 
-/// Work on a shard that belongs to no service. Its response is a [`Tally`].
+/// Work on a shard that belongs to no service. Its response is a [`AdminOutcome`].
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) enum Chore {
+pub(crate) enum AdminTask {
     Revision,
     /// Deletes the first keys of a range.
     Clear {
@@ -118,7 +118,7 @@ pub(crate) enum Chore {
 }
 
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
-pub(crate) struct Tally {
+pub(crate) struct AdminOutcome {
     pub(crate) revision: u64,
     pub(crate) deleted: u64,
     pub(crate) next: Option<Position>,

@@ -46,7 +46,7 @@ pub(crate) enum Proof {
     /// This entry is applied.
     Entry(EntryId),
     /// They have changed nothing, and this round of the current term is confirmed.
-    Round { round: u64, is_of_reads: bool },
+    ReadIndex { round: u64, is_of_reads: bool },
 }
 
 /// The message that the timer sends for a replica during a long step.

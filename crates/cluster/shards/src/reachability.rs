@@ -19,7 +19,7 @@ const CONFIRM_AFTER: Duration = Duration::from_secs(1);
 
 /// Updates `Queues::unreachable_leader`. It sends no message while this node reaches all replicas, or its own replica has a leader.
 pub(crate) fn probe(shard: &Arc<Shard>) {
-    let peering = &shard.site.local.peering;
+    let peering = &shard.host.local.peering;
     let has_leader = shard.candidate().is_some_and(|(own, _)| own.leader.is_some());
     if has_leader || holders(shard).into_iter().all(|node| peering.is_reachable(node)) {
         shard.queues.lock().unreachable_leader = None;
@@ -39,18 +39,18 @@ pub(crate) fn probe(shard: &Arc<Shard>) {
 
 /// The leader that the other replicas follow, if this node has no connection to it.
 async fn unreachable_leader(shard: &Shard) -> Option<NodeId> {
-    let site = &shard.site;
+    let host = &shard.host;
     let question = Body::Report { epoch: 0 };
-    let ask = |node| site.ask::<(EntryId, Option<(OwnShard, u64)>)>((node, shard.id), &question, TIMEOUT);
+    let ask = |node| host.ask::<(EntryId, Option<(OwnShard, u64)>)>((node, shard.id), &question, TIMEOUT);
     let answers = join_all(holders(shard).into_iter().map(ask)).await;
     let replicas = answers.into_iter().flatten().filter_map(|(_, replica)| replica);
     let (_, leader) = replicas.map(|(own, _)| (own.term, own.leader)).max()?;
-    leader.filter(|leader| !site.local.peering.is_reachable(*leader))
+    leader.filter(|leader| !host.local.peering.is_reachable(*leader))
 }
 
 /// The other nodes to which the layout gives a replica.
 fn holders(shard: &Shard) -> Vec<NodeId> {
-    let local = &shard.site.local;
+    let local = &shard.host.local;
     let view = local.view();
     let Some(holders) = view.layout.shard_holders(shard.id.bucket, shard.id.number) else {
         return Vec::new();

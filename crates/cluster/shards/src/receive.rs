@@ -14,20 +14,20 @@ use crate::{fill, forward, watch};
 
 /// Handles a message. `id` is its number, for the answer to a question.
 pub(crate) fn receive(shard: &Arc<Shard>, (from, id): (NodeId, u64), body: Body) {
-    let (site, own) = (&shard.site, || Arc::clone(shard));
+    let (host, own) = (&shard.host, || Arc::clone(shard));
     match body {
         Body::Raft(envelope) => shard.post(Event::Raft(from, envelope)),
         Body::Sum(sum) => shard.post(Event::Sum(sum)),
         Body::Wake { number, name } => {
-            if !site.wake_ups.wake(number) {
-                site.send(from, shard.id, &Body::Unwoken { name });
+            if !host.wake_ups.wake(number) {
+                host.send(from, shard.id, &Body::Unwoken { name });
             }
         }
         Body::Unwoken { name } => shard.post(Event::Unwoken(name)),
         Body::FindLeader => {
             let queues = shard.queues.lock();
-            if let Some(Leader { term, .. }) = queues.leader.filter(|leader| leader.node == site.local.me) {
-                site.send(from, shard.id, &Body::Leads { term, commit: queues.commit });
+            if let Some(Leader { term, .. }) = queues.leader.filter(|leader| leader.node == host.local.me) {
+                host.send(from, shard.id, &Body::Leads { term, commit: queues.commit });
             }
         }
         Body::Leads { term, commit } => shard.follow(Leader { node: from, term }, commit),
@@ -48,7 +48,7 @@ pub(crate) fn receive(shard: &Arc<Shard>, (from, id): (NodeId, u64), body: Body)
         Body::Hold(hold) => crate::backup::note_hold(shard, hold),
         Body::Report { epoch } => {
             let report = shard.report.lock().clone();
-            let is_known = site.local.view().epoch() >= epoch && !matches!(report, Report::Closed);
+            let is_known = host.local.view().epoch() >= epoch && !matches!(report, Report::Closed);
             let report = if is_known {
                 Ok((shard.heard(), shard.candidate()))
             } else {
@@ -64,8 +64,8 @@ fn answer<A: serde::Serialize>(
     (to, id): (NodeId, u64),
     work: impl Future<Output = Result<A, Error>> + Send + 'static,
 ) {
-    let peering = Arc::clone(&shard.site.local.peering);
-    shard.site.local.peering.tasks.spawn("question about a shard", async move {
+    let peering = Arc::clone(&shard.host.local.peering);
+    shard.host.local.peering.tasks.spawn("question about a shard", async move {
         let answer: Result<Bytes, Error> = work.await.map(|answer| encode(&answer));
         peering.answer(to, id, answer.map_or_else(Reply::from, Reply::Executed));
     });
@@ -73,19 +73,19 @@ fn answer<A: serde::Serialize>(
 
 /// Queues the jobs of a peer, if this node leads in their term.
 fn accept(shard: &Shard, (node, origin): (NodeId, u64), term: u64, forwarded: Vec<Forwarded>) {
-    let (site, mut answers) = (&shard.site, shard.answers());
-    let (now, mut jobs) = (site.local.now(), Vec::with_capacity(forwarded.len()));
-    site.local.stores.budget.serves();
+    let (host, mut answers) = (&shard.host, shard.answers());
+    let (now, mut jobs) = (host.local.now(), Vec::with_capacity(forwarded.len()));
+    host.local.stores.budget.serves();
     for one in forwarded {
         let (number, deadline, doubt) = (one.number, one.deadline(now), one.doubt);
         let peer = Some(Peer { node, origin, term, response: None });
-        match Task::decode(site, one.task) {
+        match Task::decode(host, one.task) {
             Ok(task) => jobs.push(Job { task, number, deadline, doubt, peer }),
             Err(error) => answers.tell((node, term), number, Outcome::Failed(error)),
         }
     }
     let mut queues = shard.queues.lock();
-    let (leads, mut must_wake) = (queues.leader == Some(Leader { node: site.local.me, term }), false);
+    let (leads, mut must_wake) = (queues.leader == Some(Leader { node: host.local.me, term }), false);
     for job in jobs {
         match leads {
             false => drop(answers.send_back(job)),

@@ -13,9 +13,9 @@ mod memory;
 mod new_ttls;
 mod open;
 mod pages;
+mod propose;
 mod receipts;
 mod time;
-mod turn;
 mod upkeep;
 mod watched_keys;
 
@@ -41,7 +41,7 @@ pub(crate) use long_run::check_moment;
 pub(crate) use pages::{no_other_copy, overlap};
 
 /// The shard of a replica, and the layout for one piece of its work.
-pub(crate) struct Scene<'s> {
+pub(crate) struct ReplicaContext<'s> {
     pub(crate) shard: &'s Shard,
     pub(crate) local: &'s LocalNode,
     pub(crate) view: &'s View,
@@ -90,11 +90,11 @@ pub(crate) struct Stepped {
     pub(crate) has_more: bool,
 }
 
-impl<'s> Scene<'s> {
+impl<'s> ReplicaContext<'s> {
     /// Returns `None` if the view does not have the bucket.
     pub(crate) fn of(shard: &'s Shard, view: &'s View) -> Option<Self> {
         let known = view.bucket(shard.id.bucket)?;
-        Some(Self { shard, local: &shard.site.local, view, known, bucket: &known.bucket })
+        Some(Self { shard, local: &shard.host.local, view, known, bucket: &known.bucket })
     }
 
     fn disk(&self) -> &dyn Engine {
@@ -120,46 +120,46 @@ impl Replica {
     ///
     /// # Errors
     /// A write has failed, and the replica must be closed.
-    pub(crate) fn step(&mut self, scene: &Scene<'_>, is_synced: bool) -> Result<Stepped, Error> {
+    pub(crate) fn step(&mut self, ctx: &ReplicaContext<'_>, is_synced: bool) -> Result<Stepped, Error> {
         self.failure.take().map_or(Ok(()), Err)?;
         if is_synced {
             self.input(Input::Synced);
         }
-        if self.epoch != scene.view.epoch() {
-            self.aim(scene);
+        if self.epoch != ctx.view.epoch() {
+            self.aim(ctx);
         }
-        let events = scene.shard.queues.lock().events.replace(Vec::new()).unwrap_or_default();
+        let events = ctx.shard.queues.lock().events.replace(Vec::new()).unwrap_or_default();
         let has_ticked = events.iter().any(|event| matches!(event, Event::Tick));
-        match scene.local.peering.may_serve() {
-            true => events.into_iter().for_each(|event| self.handle(scene, event)),
+        match ctx.local.peering.may_serve() {
+            true => events.into_iter().for_each(|event| self.handle(ctx, event)),
             false => self.input(Input::Suspended),
         }
-        self.renew_keepalive(scene, has_ticked);
+        self.renew_keepalive(ctx, has_ticked);
         self.raft.count_answers();
-        self.persist(scene)?;
-        let mut answers = scene.shard.answers();
+        self.persist(ctx)?;
+        let mut answers = ctx.shard.answers();
         answers.commit = self.raft.commit();
-        let mut has_more = self.apply(scene, &mut answers)?;
-        self.follow_role(scene, &mut answers);
-        self.answer_rounds(scene, &mut answers);
+        let mut has_more = self.apply(ctx, &mut answers)?;
+        self.follow_role(ctx, &mut answers);
+        self.answer_confirmed(ctx, &mut answers);
         answers.send();
-        has_more |= self.run_jobs(scene, &mut answers);
+        has_more |= self.run_jobs(ctx, &mut answers);
         self.raft.flush(&mut self.effects);
         // The store may block this thread while other shards run their requests.
         self.count_memory();
-        self.persist(scene)?;
-        self.send(scene);
-        self.follow_role(scene, &mut answers);
+        self.persist(ctx)?;
+        self.send(ctx);
+        self.follow_role(ctx, &mut answers);
         // The only voter confirms its own rounds at once.
-        has_more |= self.answer_rounds(scene, &mut answers);
+        has_more |= self.answer_confirmed(ctx, &mut answers);
         Ok(Stepped { must_sync: self.raft.begin_sync(), has_more })
     }
 
     /// Ends the lead, before the replica is dropped.
     pub(crate) fn close(mut self, shard: &Shard, view: &View) {
         self.input(Input::Suspended);
-        Scene::of(shard, view)
-            .inspect(|scene| self.follow_role(scene, &mut Answers::new(&shard.site, shard.id)));
+        ReplicaContext::of(shard, view)
+            .inspect(|ctx| self.follow_role(ctx, &mut Answers::new(&shard.host, shard.id)));
     }
 
     /// Whether the records are the state after the applied entry.
@@ -168,7 +168,7 @@ impl Replica {
     }
 
     /// Whether it leads, and has an entry that is not applied.
-    pub(crate) fn is_drafting(&self) -> bool {
+    pub(crate) fn is_proposaling(&self) -> bool {
         self.leading.is_some() && self.raft.applied().0 != self.raft.log().last()
     }
 
@@ -178,7 +178,7 @@ impl Replica {
         let own = OwnShard {
             bucket: id.bucket.0,
             shard: id.number,
-            life: raft.me().life,
+            life: raft.me().generation,
             term: raft.vote().term,
             leader: raft.leader(),
             is_voter: raft.is_voter(),
@@ -207,29 +207,29 @@ impl Replica {
         self.raft.handle(input, &mut self.effects);
     }
 
-    fn handle(&mut self, scene: &Scene<'_>, event: Event) {
+    fn handle(&mut self, ctx: &ReplicaContext<'_>, event: Event) {
         match event {
             Event::Raft(from, envelope) => self.input(Input::Received(from, envelope)),
             Event::Disconnected(node) => self.input(Input::Disconnected(node)),
             Event::Sum(sum) => self.sum = Some(sum),
             Event::Unwoken(name) => {
-                self.leading.iter_mut().for_each(|leading| leading.wake(scene, &name, true))
+                self.leading.iter_mut().for_each(|leading| leading.wake(ctx, &name, true))
             }
             Event::Tick => {
                 self.paused_ticks = self.paused_ticks.saturating_sub(1);
-                self.input(Input::Upgraded(scene.view.layout.level()));
-                self.examine(scene);
-                self.input(Input::Ticked { time_ms: scene.local.peering.time.agreed_ms() });
-                self.tick_leader(scene);
-                if self.range_to_fetch(scene).is_some() {
-                    scene.shard.wake_filler.notify_one();
+                self.input(Input::Upgraded(ctx.view.layout.level()));
+                self.examine(ctx);
+                self.input(Input::Ticked { time_ms: ctx.local.peering.time.agreed_ms() });
+                self.tick_leader(ctx);
+                if self.range_to_fetch(ctx).is_some() {
+                    ctx.shard.wake_filler.notify_one();
                 }
             }
         }
     }
 
-    fn aim(&mut self, scene: &Scene<'_>) {
-        let (layout, id) = (&scene.view.layout, scene.shard.id);
+    fn aim(&mut self, ctx: &ReplicaContext<'_>) {
+        let (layout, id) = (&ctx.view.layout, ctx.shard.id);
         let Some(holders) = layout.shard_holders(id.bucket, id.number) else { return };
         self.epoch = layout.epoch();
         self.target = holders.target().iter().map(|replica| replica.node).collect();
@@ -246,29 +246,28 @@ impl Replica {
             lost,
         };
         self.input(Input::Aimed(aim));
-        self.examine(scene);
+        self.examine(ctx);
     }
 
     /// Tells the machine the health of this replica.
-    fn examine(&mut self, scene: &Scene<'_>) {
-        let (site, spec) = (&scene.shard.site, &scene.bucket.spec);
-        let room = scene.disk().room_for_copy(0);
+    fn examine(&mut self, ctx: &ReplicaContext<'_>) {
+        let (host, spec) = (&ctx.shard.host, &ctx.bucket.spec);
+        let room = ctx.disk().room_for_copy(0);
         let with_room = self
             .target
             .iter()
-            .filter(|node| **node != scene.local.me && scene.local.peering.is_reachable(**node));
+            .filter(|node| **node != ctx.local.me && ctx.local.peering.is_reachable(**node));
         let others_suffice = || {
-            2 * with_room.clone().filter(|node| scene.local.has_room(**node, spec)).count()
-                > self.target.len()
+            2 * with_room.clone().filter(|node| ctx.local.has_room(**node, spec)).count() > self.target.len()
         };
         let is_sound = self.missing.is_none()
             && self.differing.is_none()
-            && !scene.disk().has_damaged_table()
-            && scene.bucket.first_damage(&scene.range()).is_none();
+            && !ctx.disk().has_damaged_table()
+            && ctx.bucket.first_damage(&ctx.range()).is_none();
         let wants_lead = is_sound
-            && scene.disk().room(0) == Room::Ample
-            && !site.is_stopping.load(Ordering::Relaxed)
-            && site.requests().runs(spec.service());
+            && ctx.disk().room(0) == Room::Ample
+            && !host.is_stopping.load(Ordering::Relaxed)
+            && host.requests().runs(spec.service());
         // A log cannot skip entries. So a replica with little room keeps its reserve, unless deletions need it for a majority.
         let has_room = room == Room::Ample || room == Room::Scarce && !others_suffice();
         self.input(Input::Examined(Health { is_whole: self.missing.is_none(), has_room, wants_lead }));
@@ -277,7 +276,7 @@ impl Replica {
     fn state(&self) -> State {
         let voters = self.raft.log().voters_at(self.raft.applied().0.index).clone();
         State {
-            life: self.raft.me().life,
+            generation: self.raft.me().generation,
             vote: self.raft.vote(),
             voters,
             missing: self.missing.clone(),
@@ -291,12 +290,12 @@ impl Replica {
     }
 
     /// Stores the effects of the machine in one batch, and keeps its messages for later.
-    fn persist(&mut self, scene: &Scene<'_>) -> Result<(), Error> {
-        self.take_effects(scene).apply(scene.disk())
+    fn persist(&mut self, ctx: &ReplicaContext<'_>) -> Result<(), Error> {
+        self.take_effects(ctx).apply(ctx.disk())
     }
 
     /// Returns the writes for the effects of the machine. The caller must store them.
-    fn take_effects(&mut self, scene: &Scene<'_>) -> Batch {
+    fn take_effects(&mut self, ctx: &ReplicaContext<'_>) -> Batch {
         let (mut batch, mut has_restarted) = (self.store.batch(), false);
         for effect in self.effects.drain(..) {
             match effect {
@@ -306,7 +305,7 @@ impl Replica {
                     self.raft.excuse_silence(apply::ticks_for(&entry));
                     if matches!(entry.body, slipring_shard::Body::Changes { .. }) {
                         self.heard_time =
-                            Some(time::HeardTime { time_ms: entry.totals.time_ms, at: scene.local.now() });
+                            Some(time::HeardTime { time_ms: entry.totals.time_ms, at: ctx.local.now() });
                     }
                     batch.entry(&entry);
                     self.tail.push_back(entry);
@@ -316,10 +315,10 @@ impl Replica {
                     batch.remove(indices);
                 }
                 Effect::ReportDivergence => {
-                    scene.shard.site.metrics.differences.inc();
+                    ctx.shard.host.metrics.differences.inc();
                     tracing::error!(
-                        bucket = %scene.bucket.name,
-                        shard = scene.shard.id.number,
+                        bucket = %ctx.bucket.name,
+                        shard = ctx.shard.id.number,
                         "the majority of a shard lacks writes that this replica has committed, so they are lost, and the replica \
                          fetches the shard again; find the node whose disk was restored from a snapshot, or drops synced writes"
                     );
@@ -332,11 +331,11 @@ impl Replica {
             }
         }
         if has_restarted {
-            tracing::info!(shard = %scene.shard.id, "the log of a replica begins again, so it fetches all records");
+            tracing::info!(shard = %ctx.shard.id, "the log of a replica begins again, so it fetches all records");
             self.kept_from = self.raft.log().base().index;
             // Earlier pages may belong to another history, with higher indices. All of them are fetched again.
             self.whole_at = 0;
-            self.lose(scene, scene.range());
+            self.lose(ctx, ctx.range());
             batch.applied(&self.applied());
         }
         if std::mem::take(&mut self.is_state_changed) {
@@ -345,26 +344,26 @@ impl Replica {
         batch
     }
 
-    fn send(&mut self, scene: &Scene<'_>) {
+    fn send(&mut self, ctx: &ReplicaContext<'_>) {
         for (to, mut envelope, indices) in std::mem::take(&mut self.outbox) {
             if let (Message::Append { entries, .. }, Some(indices)) = (&mut envelope.message, indices) {
-                *entries = indices.map_while(|index| self.entry(scene, index)).collect();
+                *entries = indices.map_while(|index| self.entry(ctx, index)).collect();
             }
-            scene.shard.site.send(to, scene.shard.id, &Body::Raft(envelope));
+            ctx.shard.host.send(to, ctx.shard.id, &Body::Raft(envelope));
         }
     }
 
     /// An entry of the log. If it is damaged, the log begins after it from now on.
-    pub(crate) fn entry(&mut self, scene: &Scene<'_>, index: u64) -> Option<Entry> {
+    pub(crate) fn entry(&mut self, ctx: &ReplicaContext<'_>, index: u64) -> Option<Entry> {
         let first = self.tail.front().map_or(u64::MAX, |entry| entry.id.index);
         if let Some(at) = index.checked_sub(first) {
             return self.tail.get(at as usize).cloned();
         }
-        let found = self.store.entry(scene.disk(), index);
+        let found = self.store.entry(ctx.disk(), index);
         if found.as_ref().map_or_else(slipring_replica::is_damage, Option::is_none)
             && index > self.raft.log().base().index
         {
-            tracing::warn!(shard = %scene.shard.id, index, "an applied entry is damaged, so the log begins after it");
+            tracing::warn!(shard = %ctx.shard.id, index, "an applied entry is damaged, so the log begins after it");
             self.raft.skip_damage(index);
         }
         found.ok().flatten()

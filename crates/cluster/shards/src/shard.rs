@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 use slipring_model::{Error, ErrorKind, Moment, Room, limits};
-use slipring_replica::{Draft, View, too_late};
+use slipring_replica::{Proposal, View, too_late};
 use slipring_requests::{Progress, ShardRequest};
 use slipring_shard::EntryId;
 use slipring_tasks::lock_unless_crowded;
@@ -15,11 +15,11 @@ use slipring_wire::OwnShard;
 use tokio::sync::{Notify, watch};
 
 use crate::holds::Holds;
+use crate::host::ShardHost;
 use crate::job::{Answers, Job, Task};
 use crate::message::ShardId;
 use crate::queues::{Event, Leader, Queues};
-use crate::replica::{Replica, Scene, check_moment};
-use crate::site::Site;
+use crate::replica::{Replica, ReplicaContext, check_moment};
 use crate::watch_index::WatchIndex;
 
 /// A replica that is so many events behind drops messages. Raft sends them again.
@@ -27,7 +27,7 @@ const EVENTS_MAX: usize = 1024;
 
 pub(crate) struct Shard {
     pub(crate) id: ShardId,
-    pub(crate) site: Arc<Site>,
+    pub(crate) host: Arc<ShardHost>,
     pub(crate) queues: Mutex<Queues>,
     pub(crate) slot: Mutex<Slot>,
     pub(crate) report: Mutex<Report>,
@@ -70,10 +70,10 @@ pub(crate) enum Report {
 }
 
 impl Shard {
-    pub(crate) fn new(site: Arc<Site>, id: ShardId) -> Self {
+    pub(crate) fn new(host: Arc<ShardHost>, id: ShardId) -> Self {
         Self {
             id,
-            site,
+            host,
             queues: Mutex::default(),
             slot: Mutex::default(),
             report: Mutex::default(),
@@ -88,7 +88,7 @@ impl Shard {
     }
 
     pub(crate) fn answers(&self) -> Answers<'_> {
-        Answers::new(&self.site, self.id)
+        Answers::new(&self.host, self.id)
     }
 
     pub(crate) fn leader(&self) -> Option<Leader> {
@@ -109,7 +109,7 @@ impl Shard {
     pub(crate) fn candidate(&self) -> Option<(OwnShard, u64)> {
         if let Report::Open { own, last_term, .. } = &*self.report.lock() {
             // The report of a replica that waits for its disk may name a leader that has died since.
-            let leader = own.leader.filter(|leader| self.site.local.peering.is_reachable(*leader));
+            let leader = own.leader.filter(|leader| self.host.local.peering.is_reachable(*leader));
             Some((OwnShard { leader, ..own.clone() }, *last_term))
         } else {
             None
@@ -118,11 +118,11 @@ impl Shard {
 
     /// Takes a task of a client of this node.
     pub(crate) fn submit(&self, task: Task, deadline: Moment) {
-        let number = self.site.next_job.fetch_add(1, Ordering::Relaxed);
+        let number = self.host.next_job.fetch_add(1, Ordering::Relaxed);
         let job = Job { task, number, deadline, doubt: None, peer: None };
         let mut queues = self.queues.lock();
         // A pause may have caught this write on its way here, so that a newer one is ahead of it.
-        let is_overtaken = || self.site.local.now() >= deadline && !job.task.is_read();
+        let is_overtaken = || self.host.local.now() >= deadline && !job.task.is_read();
         let rejection = queues.end.clone().or_else(|| is_full(&queues).then(overloaded));
         if let Some(error) = rejection.or_else(|| is_overtaken().then(too_late)) {
             drop(queues);
@@ -135,13 +135,13 @@ impl Shard {
 
     /// Wakes the task that takes the waiting jobs.
     pub(crate) fn wake(&self, queues: &Queues) {
-        if queues.is_led_by(self.site.local.me) { &self.wake_replica } else { &self.wake_forwarder }
+        if queues.is_led_by(self.host.local.me) { &self.wake_replica } else { &self.wake_forwarder }
             .notify_one();
     }
 
     pub(crate) fn follow(&self, leader: Leader, commit: u64) {
         let (mut answers, mut queues) = (self.answers(), self.queues.lock());
-        self.site.metrics.repeats.inc_by(queues.follow(leader, commit, &mut answers));
+        self.host.metrics.repeats.inc_by(queues.follow(leader, commit, &mut answers));
         self.wake(&queues);
     }
 
@@ -156,7 +156,7 @@ impl Shard {
     /// Passes a tick to the replica, or speaks for it if it has not taken the last one. A busy replica reads no messages, so more
     /// ticks would count as the silence of the others.
     pub(crate) fn tick(&self) {
-        let local = &self.site.local;
+        let local = &self.host.local;
         let queues = self.queues.lock();
         let is_busy = queues.events.iter().flatten().any(|event| matches!(event, Event::Tick));
         if let Some(keepalive) = &queues.keepalive
@@ -165,7 +165,7 @@ impl Shard {
             && !local.peering.stalls.is_disk_hung()
         {
             for node in &keepalive.receivers {
-                self.site.send(*node, self.id, &keepalive.body);
+                self.host.send(*node, self.id, &keepalive.body);
             }
             return;
         }
@@ -179,7 +179,7 @@ impl Shard {
         if queues.len() == 0 {
             return;
         }
-        let local = &self.site.local;
+        let local = &self.host.local;
         // After a pause, the answers of the disk and of the leader are about to arrive.
         if queues.end.is_none() && local.peering.stalls.is_waking(now) {
             for job in queues.jobs_mut() {
@@ -213,7 +213,7 @@ impl Shard {
     /// records are as good as a leader's then. Returns `None` if the read needs the leader.
     pub(crate) fn read_here(&self, request: &mut ShardRequest) -> Option<Result<(), Error>> {
         let is_allowed = request.accepts_stale();
-        let local = &self.site.local;
+        let local = &self.host.local;
         let is_stuck =
             || request.is_read() && self.leader().is_none() && local.stores.disk.room(0) != Room::Ample;
         if !(is_allowed || is_stuck()) || !local.peering.may_serve() {
@@ -232,15 +232,17 @@ impl Shard {
         let view = local.view();
         let bucket = &view.bucket(self.id.bucket)?.bucket;
         // The orders of a leader follow changes that are not committed.
-        if slot.replica.as_ref().is_some_and(Replica::is_drafting) && request.is_search() {
+        if slot.replica.as_ref().is_some_and(Replica::is_proposaling) && request.is_search() {
             return None;
         }
         let revision = *self.revision.borrow();
-        let mut draft = Draft::new(bucket, revision, local.context(&bucket.spec));
+        let mut proposal = Proposal::new(bucket, revision, local.context(&bucket.spec));
         let began = local.now();
-        match request.run((self.site.requests(), &view, bucket), &mut draft, &|| check_moment(local, began)) {
+        match request
+            .run((self.host.requests(), &view, bucket), &mut proposal, &|| check_moment(local, began))
+        {
             // Only the leader has the shard's clock.
-            Ok(Progress::Done) if draft.take_met_expired() && self.leader().is_some() => None,
+            Ok(Progress::Done) if proposal.take_met_expired() && self.leader().is_some() => None,
             Ok(Progress::Done) => Some(Ok(())),
             Err(error) if slot.is_only_copy && error.kind != ErrorKind::Unavailable => Some(Err(error)),
             Ok(Progress::Later) | Err(_) => None,
@@ -253,12 +255,12 @@ impl Shard {
     /// `Unavailable`: there is none, or it waits for the disk.
     pub(crate) fn with<R>(
         &self,
-        work: impl FnOnce(&mut Replica, &Scene<'_>) -> Result<R, Error>,
+        work: impl FnOnce(&mut Replica, &ReplicaContext<'_>) -> Result<R, Error>,
     ) -> Result<R, Error> {
         let none = || Error::unavailable("this node cannot use its replica of the shard now; try again");
         let mut slot = lock_unless_crowded(&self.slot).ok_or_else(none)?;
-        let view: Arc<View> = self.site.local.view();
-        work(slot.replica.as_mut().ok_or_else(none)?, &Scene::of(self, &view).ok_or_else(none)?)
+        let view: Arc<View> = self.host.local.view();
+        work(slot.replica.as_mut().ok_or_else(none)?, &ReplicaContext::of(self, &view).ok_or_else(none)?)
     }
 }
 

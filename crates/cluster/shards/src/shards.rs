@@ -9,7 +9,7 @@ use arc_swap::ArcSwap;
 use bytes::Bytes;
 use futures::future::{join_all, try_join_all};
 use prometheus_client::registry::Registry;
-use slipring_model::{BucketId, Error, ErrorKind, Moment, NodeId, PartitionId, Position};
+use slipring_model::{BucketId, Error, ErrorKind, NodeId, PartitionId, Position};
 use slipring_replica::View;
 use slipring_requests::{
     LocalNode, Pipeline, Region, Requests, ShardAddress, ShardLeaders, ShardRequest, ShardRouter,
@@ -23,28 +23,28 @@ use tokio::sync::Notify;
 use tokio::time::sleep;
 
 use crate::backup::ShardBackup;
+use crate::generations::Generations;
+use crate::host::ShardHost;
 use crate::job::Task;
-use crate::lives::Lives;
 use crate::message::{Body, ShardId};
 use crate::metrics::Metrics;
 use crate::queues::Event;
-use crate::replica::{Scene, no_other_copy, overlap};
+use crate::replica::{ReplicaContext, no_other_copy, overlap};
 use crate::shard::{Report, Shard};
-use crate::site::Site;
 use crate::wake_ups::{WakeUp, WakeUps};
 use crate::watch::{Watch, Watched};
-use crate::{chores, fill, forward, heir, reachability, receive, tend};
+use crate::{admin, fill, forward, reachability, receive, supervise, unsafe_recovery};
 
 /// The interval of heartbeats. One timer serves all shards, so that their messages share frames.
 const TICK: Duration = Duration::from_millis(100);
-/// The interval at which a node looks for shards that need an heir, and for leaders that it cannot reach.
-const HEIR_INTERVAL: Duration = Duration::from_secs(1);
+/// The interval at which a node looks for shards that need an unsafe recovery, and for leaders that it cannot reach.
+const RECOVERY_INTERVAL: Duration = Duration::from_secs(1);
 /// A node that stops waits so long for its successors.
 const HAND_OVER_PATIENCE: Duration = Duration::from_secs(1);
 
 /// The shards of all strong buckets.
 pub struct Shards {
-    site: Arc<Site>,
+    host: Arc<ShardHost>,
     buckets: ArcSwap<BTreeMap<BucketId, Vec<Arc<Shard>>>>,
     /// Wakes the timers, which rest while there is no strong bucket.
     has_any: Notify,
@@ -61,9 +61,9 @@ impl Shards {
         registry: &mut Registry,
     ) -> Result<Arc<Self>, slipring_storage::Error> {
         let local = local.clone();
-        let site = Arc::new(Site {
+        let host = Arc::new(ShardHost {
             metrics: Metrics::register(registry),
-            lives: Lives::open(local.stores.meta.clone())?,
+            generations: Generations::open(local.stores.meta.clone())?,
             log_entries,
             next_job: AtomicU64::new(local.peering.own.incarnation << 40),
             wake_ups: WakeUps::default(),
@@ -71,18 +71,18 @@ impl Shards {
             requests: OnceLock::new(),
             local,
         });
-        Ok(Arc::new(Self { site, buckets: ArcSwap::default(), has_any: Notify::new() }))
+        Ok(Arc::new(Self { host, buckets: ArcSwap::default(), has_any: Notify::new() }))
     }
 
     /// Starts the workers, and takes the requests for strong buckets from now on.
     pub fn start(self: &Arc<Self>, requests: &Arc<Requests>) {
-        self.site.requests.get_or_init(|| Arc::clone(requests));
-        let (local, view) = (&self.site.local, self.site.local.view());
-        for id in self.site.lives.shards().into_iter().filter(|id| view.layout.has_deleted(id.bucket)) {
+        self.host.requests.get_or_init(|| Arc::clone(requests));
+        let (local, view) = (&self.host.local, self.host.local.view());
+        for id in self.host.generations.shards().into_iter().filter(|id| view.layout.has_deleted(id.bucket)) {
             local
                 .peering
                 .tasks
-                .run("removal of a shard", tend::run(Arc::new(Shard::new(Arc::clone(&self.site), id))));
+                .run("removal of a shard", supervise::run(Arc::new(Shard::new(Arc::clone(&self.host), id))));
         }
         self.adopt(&view);
         requests.route_with(Arc::downgrade(self) as Weak<dyn ShardRouter>);
@@ -91,10 +91,10 @@ impl Shards {
 
     /// Adds the shards of a view before requests use it.
     pub fn adopt(&self, view: &View) {
-        let (tasks, before) = (&self.site.local.peering.tasks, self.buckets.load());
+        let (tasks, before) = (&self.host.local.peering.tasks, self.buckets.load());
         let start = |id: ShardId| {
-            let shard = Arc::new(Shard::new(Arc::clone(&self.site), id));
-            tasks.run("shard", tend::run(Arc::clone(&shard)));
+            let shard = Arc::new(Shard::new(Arc::clone(&self.host), id));
+            tasks.run("shard", supervise::run(Arc::clone(&shard)));
             tasks.run("forwarding to a shard", forward::run(Arc::clone(&shard)));
             tasks.run("filling of a shard", fill::run(Arc::clone(&shard)));
             shard
@@ -108,9 +108,9 @@ impl Shards {
             self.has_any.notify_one();
         }
         for shard in before.values().flatten() {
-            let lost = shard
-                .leader()
-                .filter(|leader| leader.node != self.site.local.me && heir::is_lost(view, leader.node));
+            let lost = shard.leader().filter(|leader| {
+                leader.node != self.host.local.me && unsafe_recovery::is_lost(view, leader.node)
+            });
             lost.inspect(|leader| shard.queues.lock().lose(leader.node, &mut shard.answers()));
         }
         self.buckets.store(Arc::new(buckets));
@@ -125,7 +125,7 @@ impl Shards {
     /// Handles a message of a member.
     pub fn receive(&self, from: NodeId, id: u64, message: &[u8]) {
         let Ok((shard, body)) = postcard::from_bytes::<(ShardId, Body)>(message) else {
-            self.site.metrics.invalid_messages.inc();
+            self.host.metrics.invalid_messages.inc();
             return warn_limited!(peer = %from.short(), "a message about a shard cannot be read; upgrade the older node");
         };
         let buckets = self.buckets.load();
@@ -133,7 +133,7 @@ impl Shards {
             Some(shard) => receive::receive(shard, (from, id), body),
             // This node has another layout. The sender repeats all messages that are no questions.
             None if id != 0 => {
-                self.site.local.peering.answer(
+                self.host.local.peering.answer(
                     from,
                     id,
                     Error::unavailable("this node does not know that shard").into(),
@@ -159,7 +159,7 @@ impl Shards {
         Boxed::new(async move {
             let all = self.of(bucket)?;
             let number = Position::of(&name).shard(all.len() as u8);
-            chores::revision_of(all.get(usize::from(number)).ok_or_else(no_bucket)?, name).await
+            admin::revision_of(all.get(usize::from(number)).ok_or_else(no_bucket)?, name).await
         })
     }
 
@@ -176,7 +176,7 @@ impl Shards {
         Boxed::new(async move {
             let all = self.of(bucket).unwrap_or_default();
             let within = all.iter().filter(|shard| region.within(&shard.id.range()).next().is_some());
-            try_join_all(within.map(|shard| chores::revision(shard))).await.map(drop)
+            try_join_all(within.map(|shard| admin::revision(shard))).await.map(drop)
         })
     }
 
@@ -190,7 +190,7 @@ impl Shards {
             let mut deleted = 0;
             for shard in self.of(bucket)? {
                 for range in region.within(&shard.id.range()).collect::<Vec<_>>() {
-                    chores::clear(&shard, range, &mut deleted).await?;
+                    admin::clear(&shard, range, &mut deleted).await?;
                 }
             }
             Ok(deleted)
@@ -224,8 +224,8 @@ impl Shards {
     /// A new waiter, for a client that may wait for a change of keys.
     #[must_use]
     pub fn waiter(&self) -> WakeUp {
-        let (local, number) = (&self.site.local, self.site.next_job.fetch_add(1, Ordering::Relaxed));
-        self.site.wake_ups.add(Waiter { since_ms: local.peering.time.agreed_ms(), node: local.me, number })
+        let (local, number) = (&self.host.local, self.host.next_job.fetch_add(1, Ordering::Relaxed));
+        self.host.wake_ups.add(Waiter { since_ms: local.peering.time.agreed_ms(), node: local.me, number })
     }
 
     /// Checks that this node reaches every leader that other nodes reach.
@@ -235,7 +235,7 @@ impl Shards {
     pub fn check_leaders_reachable(&self) -> Result<(), String> {
         for shard in self.buckets.load().values().flatten() {
             let leader = shard.queues.lock().unreachable_leader;
-            if leader.is_some_and(|leader| !self.site.local.peering.is_reachable(leader)) {
+            if leader.is_some_and(|leader| !self.host.local.peering.is_reachable(leader)) {
                 return Err(format!(
                     "this node cannot reach the leader of shard {}, but other nodes can; check the network between the nodes",
                     shard.id
@@ -267,26 +267,26 @@ impl Shards {
     /// # Errors
     /// The table must stay for now.
     pub fn give_up(&self, part: &Unreadable) -> Result<(), Error> {
-        let (local, view) = (&self.site.local, self.site.local.view());
+        let (local, view) = (&self.host.local, self.host.local.view());
         for shard in self.buckets.load_full().values().flatten() {
             let (log, positions) = crate::store::Store(shard.id).places();
             let has_records = overlap(part.within(shard.id.bucket), &shard.id.range()).is_some();
             let note = self
-                .site
-                .lives
+                .host
+                .generations
                 .get(shard.id)
                 .filter(|_| has_records || overlap(part.within(log), &positions).is_some());
             let is_holder = view
                 .layout
                 .shard_holders(shard.id.bucket, shard.id.number)
                 .is_some_and(|all| all.of(local.me).is_some());
-            match (note.map(|note| note.stage), Scene::of(shard, &view)) {
-                (Some(crate::lives::Stage::Living), _) => {
-                    shard.with(|replica, scene| replica.give_up(scene, part))?
+            match (note.map(|note| note.stage), ReplicaContext::of(shard, &view)) {
+                (Some(crate::generations::Stage::Active), _) => {
+                    shard.with(|replica, ctx| replica.give_up(ctx, part))?
                 }
-                (Some(_), Some(scene)) if has_records && is_holder && shard.leader().is_none() => {
+                (Some(_), Some(ctx)) if has_records && is_holder && shard.leader().is_none() => {
                     forward::find_leader(shard);
-                    return Err(no_other_copy(&scene));
+                    return Err(no_other_copy(&ctx));
                 }
                 _ => {}
             }
@@ -319,7 +319,7 @@ impl Shards {
 
     /// Updates the gauges before they are read.
     pub fn refresh_metrics(&self) {
-        let (own, metrics, me) = (self.own(), &self.site.metrics, self.site.local.me);
+        let (own, metrics, me) = (self.own(), &self.host.metrics, self.host.local.me);
         let count =
             |is_counted: &dyn Fn(&OwnShard) -> bool| own.iter().filter(|own| is_counted(own)).count() as i64;
         metrics.replicas.set(own.len() as i64);
@@ -334,8 +334,8 @@ impl Shards {
     /// Gives the lead of all shards to other replicas, because this node stops.
     pub fn hand_over(&self) -> Boxed<'_, ()> {
         Boxed::new(async move {
-            self.site.is_stopping.store(true, Ordering::Relaxed);
-            let (buckets, me) = (self.buckets.load_full(), self.site.local.me);
+            self.host.is_stopping.store(true, Ordering::Relaxed);
+            let (buckets, me) = (self.buckets.load_full(), self.host.local.me);
             let hand_over = async |shard: &Arc<Shard>| {
                 let can_hand_over = matches!(*shard.report.lock(), Report::Open { can_hand_over: true, .. });
                 shard.post(Event::Tick);
@@ -357,7 +357,7 @@ impl Shards {
     }
 
     fn of(&self, bucket: BucketId) -> Result<Vec<Arc<Shard>>, Error> {
-        self.buckets.load().get(&bucket).cloned().ok_or_else(|| match self.site.local.view().bucket(bucket) {
+        self.buckets.load().get(&bucket).cloned().ok_or_else(|| match self.host.local.view().bucket(bucket) {
             Some(known) => slipring_requests::needs_strong(&known.bucket.name, "a revision or a watch"),
             None => no_bucket(),
         })
@@ -365,15 +365,15 @@ impl Shards {
 
     /// Wakes the replica of a deleted bucket once it sees the deletion, because it gets no more ticks.
     fn wake_after(&self, shard: Arc<Shard>, epoch: u64) {
-        self.site.local.peering.tasks.spawn("end of a shard", async move {
-            shard.site.local.routing.at_least(epoch, Duration::from_secs(3_600)).await;
+        self.host.local.peering.tasks.spawn("end of a shard", async move {
+            shard.host.local.routing.at_least(epoch, Duration::from_secs(3_600)).await;
             shard.wake_replica.notify_one();
         });
     }
 
     async fn run_timer(self: Arc<Self>) {
-        let local = &self.site.local;
-        for half_tick in (0..2 * HEIR_INTERVAL.as_millis() / TICK.as_millis()).rev().cycle() {
+        let local = &self.host.local;
+        for half_tick in (0..2 * RECOVERY_INTERVAL.as_millis() / TICK.as_millis()).rev().cycle() {
             if self.buckets.load().is_empty() {
                 self.has_any.notified().await;
             }
@@ -388,9 +388,9 @@ impl Shards {
                     reachability::probe(shard);
                 }
                 if half_tick == 0 && shard.leader().is_none() {
-                    let look = heir::look(Arc::clone(shard));
+                    let look = unsafe_recovery::attempt(Arc::clone(shard));
                     // The next interval tries again.
-                    local.peering.tasks.spawn("search for an heir", async { drop(look.await) });
+                    local.peering.tasks.spawn("unsafe recovery of a shard", async { drop(look.await) });
                 }
             }
         }
@@ -406,11 +406,11 @@ impl Shards {
         let buckets = self.buckets.load();
         let shard = buckets.get(&to.bucket).and_then(|all| all.get(usize::from(to.shard)));
         let shard =
-            match self.site.local.peering.check_undisputed().and_then(|()| shard.ok_or_else(no_bucket)) {
+            match self.host.local.peering.check_undisputed().and_then(|()| shard.ok_or_else(no_bucket)) {
                 Ok(shard) => shard,
-                Err(error) => return pipeline.answer(self.site.requests(), to, Err(error)),
+                Err(error) => return pipeline.answer(self.host.requests(), to, Err(error)),
             };
-        pipeline.answer_first(self.site.requests(), |request| read_here(shard, request));
+        pipeline.answer_first(self.host.requests(), |request| read_here(shard, request));
         if !pipeline.is_empty() {
             let deadline = pipeline.deadline();
             shard.submit(Task::Pipeline(pipeline), deadline);
@@ -434,7 +434,7 @@ impl ShardLeaders for Shards {
         let shard =
             buckets.get(&bucket).and_then(|all| all.get(usize::from(position.shard(all.len() as u8))));
         let lag_ms = shard.map_or(0, |shard| shard.lag_ms.load(Ordering::Relaxed));
-        self.site.local.peering.time.agreed_ms().saturating_sub(lag_ms)
+        self.host.local.peering.time.agreed_ms().saturating_sub(lag_ms)
     }
 
     fn leader(&self, bucket: BucketId, position: Position) -> Option<NodeId> {

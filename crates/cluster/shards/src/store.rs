@@ -25,7 +25,7 @@ const APPLIED: &[u8] = b"applied";
 /// The part of the state that rarely changes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct State {
-    pub(crate) life: u64,
+    pub(crate) generation: u64,
     pub(crate) vote: Vote,
     /// The voters at the applied entry.
     pub(crate) voters: Voters,

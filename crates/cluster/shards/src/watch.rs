@@ -128,14 +128,14 @@ impl Watch {
         if filter.is_prefix {
             check(Right::List, bucket, &[], &[])?;
         }
-        let (caller, now) = (current_caller(), crate::chores::revision(&shard).await?);
+        let (caller, now) = (current_caller(), crate::admin::revision(&shard).await?);
         if let Some(after) = after.filter(|after| *after > now) {
             let message = format!(
                 "the shard is at revision {now}, and has no revision {after}; watch from an earlier one"
             );
             return Err(Error::new(ErrorKind::Invalid, message));
         }
-        let memory = shard.site.requests().clients.memory.hold(WATCH_BYTES + filter.key.len())?;
+        let memory = shard.host.requests().clients.memory.hold(WATCH_BYTES + filter.key.len())?;
         Ok(Self { shard, filter, revision: after.unwrap_or(now), caller, _memory: memory })
     }
 
@@ -153,7 +153,7 @@ impl Watch {
     /// - `Overloaded`: the leader has no memory for the changes. A later call goes on at the same revision.
     /// - `Invalid`: the bucket was deleted.
     pub async fn next(&mut self) -> Result<Vec<Changed>, Error> {
-        let deadline = Instant::now() + self.shard.site.local.timeouts.request;
+        let deadline = Instant::now() + self.shard.host.local.timeouts.request;
         let Changes { mut changes, revision, .. } = loop {
             self.shard.queues.lock().end.clone().map_or(Ok(()), Err)?;
             match self.ask().await {
@@ -176,10 +176,10 @@ impl Watch {
 
     fn ask(&self) -> Boxed<'_, Result<Changes, Error>> {
         Boxed::new(async move {
-            let (site, after, filter) = (&self.shard.site, self.revision, self.filter.clone());
+            let (host, after, filter) = (&self.shard.host, self.revision, self.filter.clone());
             match self.shard.leader().ok_or_else(no_leader)?.node {
-                node if node == site.local.me => serve(Arc::clone(&self.shard), after, filter).await,
-                node => site.ask((node, self.shard.id), &Body::Changes { after, filter }, 2 * WAIT).await,
+                node if node == host.local.me => serve(Arc::clone(&self.shard), after, filter).await,
+                node => host.ask((node, self.shard.id), &Body::Changes { after, filter }, 2 * WAIT).await,
             }
         })
     }
@@ -188,10 +188,10 @@ impl Watch {
 /// Waits on the leader for changes after a revision.
 pub(crate) async fn serve(shard: Arc<Shard>, mut after: u64, filter: Filter) -> Result<Changes, Error> {
     let deadline = Instant::now() + WAIT;
-    let memory = &shard.site.requests().clients.memory;
+    let memory = &shard.host.requests().clients.memory;
     let _question = memory.hold(WATCH_BYTES + filter.key.len())?;
     loop {
-        if !shard.queues.lock().is_led_by(shard.site.local.me) {
+        if !shard.queues.lock().is_led_by(shard.host.local.me) {
             return Err(no_leader());
         }
         let Skipped { revision, next_match } = shard.watches.lock().skip(&filter, after);
@@ -227,7 +227,7 @@ fn read_page(shard: &Shard, after: u64, filter: &Filter) -> Result<Changes, Erro
     });
     match restore {
         Some(0) => {
-            shard.site.metrics.watches_gone.inc();
+            shard.host.metrics.watches_gone.inc();
             return Err(restored(after));
         }
         // The client gets the changes before the restore, and the error with the next page.
@@ -238,7 +238,7 @@ fn read_page(shard: &Shard, after: u64, filter: &Filter) -> Result<Changes, Erro
     let bytes = found
         .iter()
         .map(|(change, _)| size_of::<Changed>() + change.name.len() + change.record.map_or(0, <[u8]>::len));
-    let memory = shard.site.requests().clients.memory.hold(bytes.sum())?;
+    let memory = shard.host.requests().clients.memory.hold(bytes.sum())?;
     Ok(Changes {
         changes: found.into_iter().map(|(change, revision)| copy(change, revision)).collect(),
         revision: entries.last().map_or(after, |entry| after.max(entry.totals.revision)),
@@ -247,10 +247,10 @@ fn read_page(shard: &Shard, after: u64, filter: &Filter) -> Result<Changes, Erro
 }
 
 fn entries_after(shard: &Shard, revision: u64) -> Result<Vec<Entry>, Error> {
-    shard.with(|replica, scene| {
+    shard.with(|replica, ctx| {
         let (log, applied) = (replica.raft.log(), replica.raft.applied().0.index);
         let Some(last) = log.last_up_to(revision) else {
-            shard.site.metrics.watches_gone.inc();
+            shard.host.metrics.watches_gone.inc();
             let oldest = log.at(log.base().index).map_or(0, |(_, totals)| totals.revision);
             let message = format!(
                 "the changes after revision {revision} have left the log, which begins after revision {oldest}; read the \
@@ -259,7 +259,7 @@ fn entries_after(shard: &Shard, revision: u64) -> Result<Vec<Entry>, Error> {
             return Err(Error::new(ErrorKind::Conflict, message));
         };
         let indices = last + 1..=log.run_end(last + 1, PAGE_BYTES).min(applied);
-        Ok(indices.map_while(|index| replica.entry(scene, index)).collect())
+        Ok(indices.map_while(|index| replica.entry(ctx, index)).collect())
     })
 }
 

@@ -14,7 +14,7 @@ use crate::crates::{self, Crate};
 const MODULES: &[(&str, &str)] = &[
     (
         "routes",
-        "kv txn limiter body target waiting lock queue names logs federation diagnosis transfers backups blobs envoy compatibility",
+        "replies kv txn limiter body target waiting lock queue names logs federation diagnosis transfers backups blobs envoy compatibility",
     ),
     (
         "backup",
@@ -61,7 +61,7 @@ const MODULES: &[(&str, &str)] = &[
     ),
     ("interchange", "text command writes native aof json manifest fit steps replay changes digest state"),
     ("input", "address boolean number duration rate size text field"),
-    ("interfaces", "proto library commands node record markdown pages"),
+    ("interfaces", "tree openapi proto generated library commands node record markdown pages"),
     (
         "kv",
         "bits bitwise common_runs decimal payload request forwarded key execute+precondition events redis+service tests",
@@ -103,7 +103,7 @@ const MODULES: &[(&str, &str)] = &[
         "model",
         "backoff bug causality cursor identity key_events limits copies mutant outcome parts pattern record_name position quorum room time floor trace versions bucket",
     ),
-    ("http-client", "error response_first body connection request"),
+    ("http-client", "error response_first body connection request tests"),
     ("names", "mutant members message register proposer"),
     ("oracle", "entry commands history cases table bounds"),
     ("merges", "case replica custom redis run search"),
@@ -143,7 +143,7 @@ const MODULES: &[(&str, &str)] = &[
     ("shard", "voters log message raft"),
     (
         "shards",
-        "clock holds message watch_index metrics lives waiters wake_ups site store job queues replica+shard chores forward fill backup watch heir reachability receive tend shards",
+        "clock holds message watch_index metrics generations waiters wake_ups host store job queues replica+shard admin forward fill backup watch unsafe_recovery reachability receive supervise shards",
     ),
     ("slipring", "bucket node+builder handles collections logs"),
     ("accounts", "vocabulary glob rights passwords selector tokens users gates logins caller accounts"),

@@ -12,8 +12,8 @@ pub const HEARTBEAT_LEVEL: u8 = 13;
 pub struct Envelope {
     /// The sender's term.
     pub term: u64,
-    /// The sender's life.
-    pub life: u64,
+    /// The sender's generation.
+    pub generation: u64,
     /// The message.
     pub message: Message,
 }

@@ -171,7 +171,7 @@ impl Raft {
             time_ms: 0,
             random: seed,
         };
-        raft.absent.lives.insert(me.node, me.life);
+        raft.absent.generations.insert(me.node, me.generation);
         // A trial disturbs no leader, so the first one need not wait long.
         let is_first = raft.log.voters().members.first() == Some(&me);
         raft.timer = if is_first { 0 } else { raft.draw(3, 4) };
@@ -369,18 +369,18 @@ impl Raft {
     fn received(
         &mut self,
         from: NodeId,
-        Envelope { term, life, message }: Envelope,
+        Envelope { term, generation, message }: Envelope,
         effects: &mut Vec<Effect>,
     ) {
-        let known = self.absent.lives.entry(from).or_insert(life);
-        if life < *known || from == self.me.node || self.absent.lost.contains(&from) {
+        let known = self.absent.generations.entry(from).or_insert(generation);
+        if generation < *known || from == self.me.node || self.absent.lost.contains(&from) {
             return;
         }
-        *known = life;
+        *known = generation;
         if term > self.vote.term {
             self.enter_term(term, effects);
         }
-        let sender = Member { node: from, life };
+        let sender = Member { node: from, generation };
         match message {
             // Any answer tells the sender the newer term.
             Message::Vote { .. }
@@ -490,7 +490,7 @@ impl Raft {
     }
 
     fn envelope(&self, message: Message) -> Envelope {
-        Envelope { term: self.vote.term, life: self.me.life, message }
+        Envelope { term: self.vote.term, generation: self.me.generation, message }
     }
 
     fn send(&self, to: NodeId, message: Message, effects: &mut Vec<Effect>) {

@@ -5,13 +5,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 use slipring_model::NodeId;
 
-/// The id of a replica. A node that loses its log begins its next life, so a promise is never forgotten under the same id.
+/// The id of a replica. A node that loses its log begins its next generation, so a promise is never forgotten under the same id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Member {
     /// The node.
     pub node: NodeId,
     /// 0 for the first log of a founder, and higher for each later one.
-    pub life: u64,
+    pub generation: u64,
 }
 
 /// The voters of a group. They change one at a time.
@@ -28,8 +28,8 @@ pub struct Voters {
 pub(crate) struct Absent {
     /// The nodes that the operator has given up.
     pub(crate) lost: BTreeSet<NodeId>,
-    /// The latest life that was heard of each node.
-    pub(crate) lives: BTreeMap<NodeId, u64>,
+    /// The latest generation that was heard of each node.
+    pub(crate) generations: BTreeMap<NodeId, u64>,
 }
 
 impl Absent {
@@ -38,7 +38,7 @@ impl Absent {
     }
 
     fn has_ended(&self, member: &Member) -> bool {
-        self.lives.get(&member.node).is_some_and(|life| *life > member.life)
+        self.generations.get(&member.node).is_some_and(|generation| *generation > member.generation)
     }
 }
 
@@ -46,7 +46,7 @@ impl Voters {
     /// The first voters of a group.
     #[must_use]
     pub fn founding(nodes: &[NodeId]) -> Self {
-        Self { members: nodes.iter().map(|node| Member { node: *node, life: 0 }).collect(), epoch: 0 }
+        Self { members: nodes.iter().map(|node| Member { node: *node, generation: 0 }).collect(), epoch: 0 }
     }
 
     /// Whether a replica of this node votes.

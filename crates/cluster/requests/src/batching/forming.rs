@@ -7,7 +7,7 @@ use smallvec::SmallVec;
 
 use crate::batching::list::{Kind, List};
 use crate::batching::members::Members;
-use crate::in_flight::Terms;
+use crate::in_flight::RequestParams;
 
 /// A new batch has room for at least so many requests.
 const ROOM_MIN: usize = 2;
@@ -21,14 +21,14 @@ pub(crate) struct Forming {
     usual: usize,
 }
 
-/// Requests with the same terms, type, coordinator and replicas.
+/// Requests with the same parameters, type, coordinator and replicas.
 pub(crate) struct Formed {
     pub(crate) members: Members,
     pub(crate) coordinator: NodeId,
     /// The epoch of the layout that has these replicas.
     pub(crate) epoch: u64,
-    /// The terms of the first request. The deadline of the members falls as others join, and this one stays.
-    first: Terms,
+    /// The parameters of the first request. The deadline of the members falls as others join, and this one stays.
+    first: RequestParams,
     replica_set: usize,
     kind: TypeId,
 }
@@ -36,7 +36,7 @@ pub(crate) struct Formed {
 /// A request that looks for a batch.
 #[derive(Clone, Copy)]
 pub(crate) struct Candidate {
-    pub(crate) terms: Terms,
+    pub(crate) params: RequestParams,
     pub(crate) kind: Kind,
     pub(crate) position: Position,
     pub(crate) replica_set: usize,
@@ -55,9 +55,9 @@ impl Forming {
         self.usual = requests;
     }
 
-    /// Whether a request with other terms has this position.
-    pub(crate) fn conflicts(&self, position: Position, terms: &Terms) -> bool {
-        let mut others = self.batches.iter().filter(|batch| !batch.first.admit(terms));
+    /// Whether a request with other parameters has this position.
+    pub(crate) fn conflicts(&self, position: Position, params: &RequestParams) -> bool {
+        let mut others = self.batches.iter().filter(|batch| !batch.first.admit(params));
         others.any(|batch| batch.members.positions.contains(&position))
     }
 
@@ -68,21 +68,21 @@ impl Forming {
             batch.coordinator == *coordinator
                 && (batch.replica_set, batch.epoch, batch.kind)
                     == (candidate.replica_set, candidate.epoch, candidate.kind.id)
-                && batch.first.admit(&candidate.terms)
+                && batch.first.admit(&candidate.params)
         })
     }
 
     /// Adds an empty batch for a request. Returns its number.
     pub(crate) fn open(&mut self, candidate: &Candidate, coordinator: NodeId) -> usize {
-        let Candidate { terms, kind, replica_set, epoch, .. } = *candidate;
+        let Candidate { params, kind, replica_set, epoch, .. } = *candidate;
         let room = self.usual.max(ROOM_MIN);
         let members = Members {
-            terms,
+            params,
             positions: SmallVec::with_capacity(room),
             operations: (kind.list)(room),
             tenures: SmallVec::new(),
         };
-        self.batches.push(Formed { members, coordinator, epoch, first: terms, replica_set, kind: kind.id });
+        self.batches.push(Formed { members, coordinator, epoch, first: params, replica_set, kind: kind.id });
         self.batches.len() - 1
     }
 
@@ -90,7 +90,7 @@ impl Forming {
     #[inline]
     pub(crate) fn join(&mut self, number: usize, candidate: &Candidate) -> &mut dyn List {
         let members = &mut self.batches.get_mut(number).expect("the batch was found or opened").members;
-        members.terms.deadline = members.terms.deadline.min(candidate.terms.deadline);
+        members.params.deadline = members.params.deadline.min(candidate.params.deadline);
         members.positions.push(candidate.position);
         self.requests += 1;
         members.operations.as_mut()

@@ -14,14 +14,14 @@ use crate::target::Target;
 
 /// Forwards requests to the coordinator `to`, in order.
 pub(super) fn start(requests: &Arc<Requests>, target: Target<'_>, mut members: Members, to: NodeId) {
-    let (bucket, epoch) = (members.terms.bucket, target.view.epoch());
+    let (bucket, epoch) = (members.params.bucket, target.view.epoch());
     let now = requests.local.now();
     let (deadline_ms, deadline) =
-        (members.terms.time_left_ms(now), members.terms.deadline_for(&requests.local.peering, to, now));
+        (members.params.time_left_ms(now), members.params.deadline_for(&requests.local.peering, to, now));
     let Some((deadline, packed)) = deadline.and_then(|deadline| Some((deadline, pack(&mut members)?))) else {
         return members.into_works().for_each(|work| requests.forward(work, to, Nodes::new(), epoch));
     };
-    let request = if members.terms.is_transaction { Request::TransactMany } else { Request::ExecuteMany };
+    let request = if members.params.is_transaction { Request::TransactMany } else { Request::ExecuteMany };
     let forward = Forward { requests: Forwarded::Batch(members), to, tried: Nodes::from_slice(&[to]) };
     let message = ExecuteMany { bucket, epoch, deadline_ms, requests: packed, deadline };
     requests.send_forward(forward, request(message));

@@ -1,15 +1,15 @@
-//! The requests of a batch. They share their terms and one array. A request gets a box only if it leaves the batch.
+//! The requests of a batch. They share their parameters and one array. A request gets a box only if it leaves the batch.
 
 use slipring_model::Position;
 use smallvec::SmallVec;
 
 use crate::batching::list::List;
-use crate::in_flight::{Terms, Work};
+use crate::in_flight::{RequestParams, Work};
 use crate::tenures::BatchTenures;
 
 /// Requests by their index.
 pub(crate) struct Members {
-    pub(crate) terms: Terms,
+    pub(crate) params: RequestParams,
     /// The positions of all requests, also of those that have left.
     pub(crate) positions: SmallVec<[Position; 4]>,
     pub(crate) operations: Box<dyn List>,
@@ -24,7 +24,7 @@ impl Members {
 
     /// Removes a request, so that it can go on alone.
     pub(crate) fn take(&mut self, index: usize) -> Option<Work> {
-        let work = self.terms.work(*self.positions.get(index)?, self.operations.take(index)?);
+        let work = self.params.work(*self.positions.get(index)?, self.operations.take(index)?);
         Some(Work { tenure: self.tenures.get(index).cloned(), ..work })
     }
 

@@ -30,10 +30,10 @@ pub(super) fn start(requests: &Arc<Requests>, target: Target<'_>, mut members: M
     let local = &requests.local;
     let epoch = target.view.epoch();
     if target.place.quorum.r < QUORUM_MAX {
-        if members.terms.access == Access::Read {
+        if members.params.access == Access::Read {
             return answer(requests, members, epoch, None);
         }
-        if members.terms.is_transaction && target.place.alone().is_none() {
+        if members.params.is_transaction && target.place.alone().is_none() {
             widen(requests, target, &mut members);
         }
         return write::start(requests, target, members);
@@ -41,14 +41,14 @@ pub(super) fn start(requests: &Arc<Requests>, target: Target<'_>, mut members: M
     let mut others = target.place.others(local.me).filter(|node| local.peering.is_reachable(*node));
     let Some(to) = others.next() else { return requests.submit_each(members) };
     let mut rows = Packer::with_room_for(members.len());
-    let own = if members.terms.is_transaction {
+    let own = if members.params.is_transaction {
         pack_read_sets(requests, target, &mut members, &mut rows)
     } else {
         pack_keys(target, &members, &mut rows)
     };
-    let message = DigestMany { bucket: members.terms.bucket, epoch, keys: rows.finish() };
+    let message = DigestMany { bucket: members.params.bucket, epoch, keys: rows.finish() };
     let count = members.len();
-    let deadline = members.terms.deadline;
+    let deadline = members.params.deadline;
     let reads = Reads { members, own, message, asked: Nodes::from_slice(&[to]), spare: others.next() };
     let request = request_of(&reads);
     let id = requests.batches.insert_for(count, Batch::Reads(reads), deadline);
@@ -61,7 +61,7 @@ fn widen(requests: &Requests, target: Target<'_>, members: &mut Members) {
     let bucket = &target.bucket.bucket;
     let now_ms = requests.local.peering.time.agreed_ms();
     for index in 0..members.len() {
-        let transaction = members.operations.get(index).and_then(|operation| operation.together());
+        let transaction = members.operations.get(index).and_then(|operation| operation.as_transaction());
         if let Some(on_demand) = transaction.and_then(|transaction| transaction.on_demand.as_mut()) {
             on_demand.uses.widen(bucket, now_ms);
         }
@@ -72,14 +72,14 @@ fn widen(requests: &Requests, target: Target<'_>, members: &mut Members) {
 fn pack_keys(target: Target<'_>, members: &Members, rows: &mut Packer<1>) -> Vec<Option<Digest>> {
     let bucket = &target.bucket.bucket;
     let mut own = Vec::new();
-    if !members.terms.is_read {
+    if !members.params.is_read {
         bucket.prefetch(&members.positions);
         own.reserve(members.len());
     }
     for (index, position) in members.positions.iter().enumerate() {
         let key = members.operations.key(index).expect("no request leaves a batch before its start");
         rows.push(key);
-        if !members.terms.is_read {
+        if !members.params.is_read {
             own.push(transaction::digest(bucket, *position, key, &Scope::default()).ok());
         }
     }
@@ -98,7 +98,7 @@ fn pack_read_sets(
     let mut own = Vec::with_capacity(members.len());
     bucket.prefetch(&members.positions);
     for (index, position) in members.positions.iter().enumerate() {
-        let transaction = members.operations.get(index).and_then(|operation| operation.together());
+        let transaction = members.operations.get(index).and_then(|operation| operation.as_transaction());
         let set = transaction.and_then(|transaction| ReadSet::of(transaction, bucket, now_ms));
         rows.push_with(|row| {
             if let Some(set) = &set {
@@ -112,7 +112,7 @@ fn pack_read_sets(
 
 fn request_of(reads: &Reads) -> Request {
     let message = reads.message.clone();
-    if reads.members.terms.is_transaction {
+    if reads.members.params.is_transaction {
         Request::DigestScopes(message)
     } else {
         Request::DigestMany(message)
@@ -148,7 +148,7 @@ pub(crate) fn split(requests: &Arc<Requests>, id: u64) {
 pub(crate) fn give_up(requests: &Requests, id: u64) {
     let view = requests.local.view();
     for work in remove(requests, id).into_iter().flat_map(|reads| reads.members.into_works()) {
-        let error = match view.place(work.terms.bucket, work.position) {
+        let error = match view.place(work.params.bucket, work.position) {
             Some((_, place)) => too_few(place.read_quorums(None).shortfall(|node| node == requests.local.me)),
             None => Error::unavailable("the bucket was deleted during the request"),
         };
@@ -162,7 +162,7 @@ pub(crate) fn digested(requests: &Arc<Requests>, id: u64, digests: &[Digest]) {
     if digests.len() != members.len() {
         return requests.submit_each(members);
     }
-    if members.terms.access == Access::Read {
+    if members.params.access == Access::Read {
         return answer(requests, members, message.epoch, Some(digests));
     }
     let view = requests.local.view();
@@ -180,7 +180,7 @@ pub(crate) fn digested(requests: &Arc<Requests>, id: u64, digests: &[Digest]) {
 
 /// Runs reads that began under the layout `epoch`. Without `digests`, this node's copy is enough.
 fn answer(requests: &Arc<Requests>, mut members: Members, epoch: u64, digests: Option<&[Digest]>) {
-    let (view, bucket) = (requests.local.view(), members.terms.bucket);
+    let (view, bucket) = (requests.local.view(), members.params.bucket);
     let Some(known) = view.bucket(bucket) else { return requests.submit_each(members) };
     known.bucket.prefetch(&members.positions);
     let context = requests.local.context(&known.bucket.spec);

@@ -11,7 +11,7 @@ use slipring_service::Scope;
 
 use crate::on_demand::compare::WholeKeys;
 use crate::operation::Operation;
-use crate::operation::together::Together;
+use crate::operation::transaction::QuorumTransaction;
 
 #[derive(Serialize, Deserialize)]
 pub(super) struct ReadSet {
@@ -25,7 +25,7 @@ pub(super) struct ReadSet {
 
 impl ReadSet {
     /// Returns `None` if the row would be large, or if this node has not summarized a key yet.
-    pub(super) fn of(transaction: &mut Together, bucket: &Bucket, now_ms: u64) -> Option<Self> {
+    pub(super) fn of(transaction: &mut QuorumTransaction, bucket: &Bucket, now_ms: u64) -> Option<Self> {
         let keys = WholeKeys::of(transaction, bucket, now_ms);
         let scope = transaction.scope();
         if scope.weight() > limits::TURN_ITEM_BYTES_MAX {

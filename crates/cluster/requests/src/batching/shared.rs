@@ -1,4 +1,4 @@
-//! Shared turns: the requests of connections that are ready at the same time.
+//! Shared batches: the requests of connections that are ready at the same time.
 //!
 //! Without pipelines, the turn of a connection has one request. So the connection leaves its batches here. The next connection
 //! takes them, adds its own requests, and puts them back. The first one lets the other ready tasks of its thread run, and then
@@ -20,18 +20,18 @@ const THREADS: usize = 16;
 
 /// The turns of all threads.
 #[derive(Default)]
-pub(crate) struct SharedTurns([OfThread; THREADS]);
+pub(crate) struct SharedBatches([OfThread; THREADS]);
 
 #[derive(Default)]
 struct OfThread {
-    turns: [SharedTurn; 2],
+    queues: [SharedBatch; 2],
     prefetch: SharedPrefetch,
 }
 
 /// Batches of several connections.
 #[derive(Default)]
 #[repr(align(64))]
-pub(crate) struct SharedTurn(Mutex<State>);
+pub(crate) struct SharedBatch(Mutex<State>);
 
 #[derive(Default)]
 struct State {
@@ -48,16 +48,16 @@ struct State {
 pub(crate) enum Duty {
     /// It must start its batches at once.
     StartOwn,
-    /// It must let other tasks run, and then start the shared turn.
+    /// It must let other tasks run, and then start the shared batch.
     Lead,
     /// Another connection starts its batches.
     Wait,
 }
 
-impl SharedTurns {
+impl SharedBatches {
     /// The turns of this thread: that of reads, and that of writes.
-    pub(crate) fn here(&self) -> &[SharedTurn; 2] {
-        &self.of_this_thread().turns
+    pub(crate) fn here(&self) -> &[SharedBatch; 2] {
+        &self.of_this_thread().queues
     }
 
     /// The prefetch of this thread.
@@ -65,8 +65,8 @@ impl SharedTurns {
         &self.of_this_thread().prefetch
     }
 
-    pub(crate) fn all(&self) -> impl Iterator<Item = &SharedTurn> {
-        self.0.iter().flat_map(|thread| &thread.turns)
+    pub(crate) fn all(&self) -> impl Iterator<Item = &SharedBatch> {
+        self.0.iter().flat_map(|thread| &thread.queues)
     }
 
     fn of_this_thread(&self) -> &OfThread {
@@ -75,7 +75,7 @@ impl SharedTurns {
     }
 }
 
-impl SharedTurn {
+impl SharedBatch {
     /// Decides whether to share the next turn. A connection without company does so only rarely.
     pub(crate) fn try_next(&self) -> bool {
         self.0.lock().company.try_next()

@@ -35,7 +35,7 @@ pub(super) fn start(requests: &Arc<Requests>, target: Target<'_>, mut members: M
         return requests.submit_each(members);
     }
     let (results, mut rows, mut cells) = apply(requests, target, &mut members);
-    let is_ordered = is_ordered(members.terms.access, spec, &quorums);
+    let is_ordered = is_ordered(members.params.access, spec, &quorums);
     let mut postponed = Vec::new();
     let mut in_message = rows.iter_mut().peekable();
     for (index, applied) in results.into_iter().enumerate() {
@@ -46,10 +46,12 @@ pub(super) fn start(requests: &Arc<Requests>, target: Target<'_>, mut members: M
             (Ok(executed), None) if is_alone || !executed.is_changed => {
                 requests.answer_member(&mut members, index, executed.response);
             }
-            (Err(Refusal::Failed(error)), _) if is_alone && !members.terms.stays_here => {
+            (Err(Refusal::Failed(error)), _) if is_alone && !members.params.stays_here => {
                 requests.answer_member(&mut members, index, Err(error));
             }
-            (Err(Refusal::Stale), _) if members.terms.is_transaction => postponed.extend(members.take(index)),
+            (Err(Refusal::Stale), _) if members.params.is_transaction => {
+                postponed.extend(members.take(index))
+            }
             (executed, _) => {
                 let Some(work) = members.take(index) else { continue };
                 requests.replicate(target.at(work.position), work, executed);
@@ -80,13 +82,13 @@ fn apply(
     members: &mut Members,
 ) -> (Vec<Applied>, Vec<Row>, Packed<2>) {
     let (bucket, arrival) = (&target.bucket.bucket, Arrival::at(&requests.local));
-    let Members { terms, positions, operations, .. } = members;
+    let Members { params, positions, operations, .. } = members;
     bucket.prefetch(positions);
     let room = if target.place.alone().is_some() { 0 } else { positions.len() };
     let (mut rows, mut cells) = (Vec::with_capacity(room), Packer::with_room_for(room));
     let items = positions.iter().enumerate().map(|(index, position)| (*position, index));
     let is_alone = target.place.alone().is_some();
-    let demands = Demands { is_alone, write_acks: None, deadline: terms.deadline };
+    let demands = Demands { is_alone, write_acks: None, deadline: params.deadline };
     let time_slice = if positions.len() == 1 { TimeSlice::Extensible } else { TimeSlice::Fixed };
     let mut has_postponed = false;
     let results = Writer::change_all(bucket, items, |writer, position, index| {
@@ -113,7 +115,7 @@ fn apply(
             time_slice,
             pack,
         );
-        has_postponed = is_alone && terms.is_transaction && matches!(executed, Err(Refusal::Stale));
+        has_postponed = is_alone && params.is_transaction && matches!(executed, Err(Refusal::Stale));
         executed.map(Some)
     });
     (results, rows, cells.finish())
@@ -132,7 +134,7 @@ fn launch(
     let is_overwrite = rows.iter().any(|row| row.overwrite.is_some());
     let message = StoreMany { bucket: bucket.id, epoch: target.view.epoch(), is_overwrite, cells };
     let (machine, asked) = (WriteCoordinator::new(me, quorums), target.place.others(me).collect());
-    let (deadline, waits_for_sync) = (members.terms.deadline, bucket.spec.durability() == Durability::Fsync);
+    let (deadline, waits_for_sync) = (members.params.deadline, bucket.spec.durability() == Durability::Fsync);
     let writes = Writes {
         machine,
         message,

@@ -15,10 +15,10 @@ use super::{Admitted, Committer, TransactionBody};
 use crate::admission::Lookup;
 use crate::batching::forming::Forming;
 use crate::batching::list::{Kind, List};
-use crate::batching::shared::{Duty, SharedTurn};
+use crate::batching::shared::{Duty, SharedBatch};
 use crate::batching::start::{self, can_share};
-use crate::in_flight::{Nodes, Terms};
-use crate::operation::together::Together;
+use crate::in_flight::{Nodes, RequestParams};
+use crate::operation::transaction::QuorumTransaction;
 use crate::operation::{Operation, Steps};
 use crate::requests::Requests;
 use crate::requests::strong::needs_strong;
@@ -54,12 +54,17 @@ impl QuorumCommitter {
 
     /// Makes a request a member of a batch, and returns the list to which the caller must add it.
     #[inline]
-    pub(crate) fn join(&mut self, admitted: Admitted<'_>, terms: Terms, kind: Kind) -> Option<&mut dyn List> {
+    pub(crate) fn join(
+        &mut self,
+        admitted: Admitted<'_>,
+        params: RequestParams,
+        kind: Kind,
+    ) -> Option<&mut dyn List> {
         let Admitted { requests, target, options, .. } = admitted;
-        let [shared_reads, shared_writes] = requests.shared_turns.here();
+        let [shared_reads, shared_writes] = requests.shared_batches.here();
         let is_only_copy = target.place.alone().is_some();
         let may_join = (!is_only_copy || self.previous_write.is_some() || shared_writes.try_next())
-            && can_share(target, &terms)
+            && can_share(target, &params)
             && options.read_acks.or(options.write_acks).is_none()
             && options.deadline.is_none_or(|timeout| timeout >= TIMEOUT_MIN)
             && slipring_traces::current().is_none();
@@ -71,11 +76,11 @@ impl QuorumCommitter {
         if previous.is_some_and(|previous| previous != kind.id) {
             self.start_earlier(requests);
         }
-        let batches = self.batches_for(&terms);
+        let batches = self.batches_for(&params);
         if batches.len() == 0 {
-            if terms.is_read { shared_reads } else { shared_writes }.lend(batches);
+            if params.is_read { shared_reads } else { shared_writes }.lend(batches);
         }
-        let most = if is_only_copy && terms.is_transaction {
+        let most = if is_only_copy && params.is_transaction {
             LOCAL_TRANSACTIONS_MAX
         } else {
             limits::TURN_REQUESTS_MAX
@@ -84,13 +89,13 @@ impl QuorumCommitter {
         if batches.len() >= most {
             self.start_earlier(requests);
         }
-        start::join(requests, self.batches_for(&terms), target, terms, kind)
+        start::join(requests, self.batches_for(&params), target, params, kind)
     }
 
     #[inline]
-    fn batches_for(&mut self, terms: &Terms) -> &mut Forming {
+    fn batches_for(&mut self, params: &RequestParams) -> &mut Forming {
         let [reads, writes] = &mut self.batches;
-        if terms.is_read { reads } else { writes }
+        if params.is_read { reads } else { writes }
     }
 
     /// Starts all batches.
@@ -111,9 +116,9 @@ impl QuorumCommitter {
     /// Starts all batches together with those of other callers that are ready now.
     pub(crate) async fn start_shared(&mut self, requests: &Arc<Requests>) {
         let count = self.batches.iter().filter(|batches| batches.len() > 0).count();
-        let mut turns = self.batches.iter_mut().zip(requests.shared_turns.here());
+        let mut queues = self.batches.iter_mut().zip(requests.shared_batches.here());
         // A caller with reads and writes would have to lead two shared batches.
-        if let Some((batches, shared)) = turns.find(|(batches, _)| count == 1 && batches.len() > 0)
+        if let Some((batches, shared)) = queues.find(|(batches, _)| count == 1 && batches.len() > 0)
             && shared.offer(batches) == Duty::Lead
         {
             let guard = StartOnDrop(requests, shared);
@@ -126,7 +131,7 @@ impl QuorumCommitter {
 
     /// Leaves the batches to other callers, who may wait for some of their requests.
     pub(crate) fn abandon(&mut self, requests: &Requests) {
-        for (batches, shared) in self.batches.iter_mut().zip(requests.shared_turns.here()) {
+        for (batches, shared) in self.batches.iter_mut().zip(requests.shared_batches.here()) {
             if batches.len() > 0 {
                 shared.keep(batches);
             }
@@ -134,18 +139,23 @@ impl QuorumCommitter {
     }
 
     /// `access` chooses the coordinator: any replica may coordinate a read.
-    fn push_transaction(&mut self, admitted: Admitted<'_>, mut transaction: Together, access: Access) {
+    fn push_transaction(
+        &mut self,
+        admitted: Admitted<'_>,
+        mut transaction: QuorumTransaction,
+        access: Access,
+    ) {
         let Admitted { requests, target, options, began } = admitted;
-        let terms =
-            requests.terms(target.bucket.bucket.id, access, options, began).for_transaction(&transaction);
-        transaction._waiting = Some(requests.accept(requests.can_answer_now(target, terms.access)));
-        if !self.gains_from_batch(target, !terms.is_read) || !transaction.fits_batch() {
+        let params =
+            requests.params(target.bucket.bucket.id, access, options, began).for_transaction(&transaction);
+        transaction._waiting = Some(requests.accept(requests.can_answer_now(target, params.access)));
+        if !self.gains_from_batch(target, !params.is_read) || !transaction.fits_batch() {
             self.start(requests);
-        } else if let Some(list) = self.join(admitted, terms, Kind::of::<Together>()) {
+        } else if let Some(list) = self.join(admitted, params, Kind::of::<QuorumTransaction>()) {
             return list.push(|| transaction);
         }
         self.start_earlier(requests);
-        requests.start_transaction(target, terms.work(target.position, Box::new(transaction)).with(options));
+        requests.start_transaction(target, params.work(target.position, Box::new(transaction)).with(options));
     }
 }
 
@@ -173,8 +183,8 @@ impl Committer for QuorumCommitter {
             }
             Lookup::Search => {
                 self.start(requests);
-                let terms = requests.terms(target.bucket.bucket.id, access, options, began);
-                return search::start(requests, operation, terms, *options);
+                let params = requests.params(target.bucket.bucket.id, access, options, began);
+                return search::start(requests, operation, params, *options);
             }
             Lookup::Query => operation.set_found(Found::default()),
             Lookup::Named | Lookup::OnDemand => {}
@@ -182,7 +192,11 @@ impl Committer for QuorumCommitter {
         if !operation.is_on_demand() {
             access = Access::ReadModifyWrite;
         }
-        self.push_transaction(admitted, Together::new(Steps::from_buf([operation]), false, None), access);
+        self.push_transaction(
+            admitted,
+            QuorumTransaction::new(Steps::from_buf([operation]), false, None),
+            access,
+        );
     }
 
     fn add_transaction(&mut self, admitted: Admitted<'_>, mut body: TransactionBody) {
@@ -196,13 +210,13 @@ impl Committer for QuorumCommitter {
         if checked.is_err() || body.steps.is_empty() {
             return body.answer(admitted.requests, checked);
         }
-        let transaction = Together::new(body.steps, body.is_all_or_none, None);
+        let transaction = QuorumTransaction::new(body.steps, body.is_all_or_none, None);
         self.push_transaction(admitted, transaction, Access::ReadModifyWrite);
     }
 }
 
 /// Starts shared batches if their first request is cancelled. Otherwise the others would wait for the next tick.
-struct StartOnDrop<'a>(&'a Arc<Requests>, &'a SharedTurn);
+struct StartOnDrop<'a>(&'a Arc<Requests>, &'a SharedBatch);
 
 impl Drop for StartOnDrop<'_> {
     fn drop(&mut self) {

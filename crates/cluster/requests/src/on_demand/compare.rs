@@ -21,12 +21,12 @@ use tokio::sync::oneshot;
 
 use crate::copies::wait_for_copy;
 use crate::failure::{too_few, unknown_bucket};
-use crate::in_flight::{Nodes, Terms, Work};
+use crate::in_flight::{Nodes, RequestParams, Work};
 use crate::memory::limit_summaries;
 use crate::operation::Operation;
 use crate::operation::events::Events;
 use crate::operation::needs::OnDemand;
-use crate::operation::together::Together;
+use crate::operation::transaction::QuorumTransaction;
 use crate::requests::Requests;
 use crate::target::Target;
 use slipring_clients::ClientMemory;
@@ -50,7 +50,7 @@ pub(crate) struct WholeKeys {
 }
 
 impl WholeKeys {
-    pub(crate) fn of(transaction: &mut Together, bucket: &Bucket, now_ms: u64) -> Option<Self> {
+    pub(crate) fn of(transaction: &mut QuorumTransaction, bucket: &Bucket, now_ms: u64) -> Option<Self> {
         if let Some((_, rules)) = transaction.steps.first()?.query() {
             let has_others = transaction.scope().names.iter().any(|name| !record_name::is_cell(name));
             return Some(Self {
@@ -73,15 +73,17 @@ impl Requests {
     /// Starts the comparison of the whole keys of a request. Returns the request if it has none.
     pub(crate) fn compare_first(self: &Arc<Self>, target: Target<'_>, mut work: Work) -> Option<Work> {
         let now_ms = || self.local.context(&target.bucket.bucket.spec).now_ms;
-        let Some(keys) =
-            work.operation.together().and_then(|all| WholeKeys::of(all, &target.bucket.bucket, now_ms()))
+        let Some(keys) = work
+            .operation
+            .as_transaction()
+            .and_then(|all| WholeKeys::of(all, &target.bucket.bucket, now_ms()))
         else {
             return Some(work);
         };
         let (requests, epoch) = (Arc::clone(self), target.view.epoch());
         self.local.peering.tasks.spawn("comparison of keys", async move {
-            let mut aligning = std::pin::pin!(requests.align((work.terms, work.read_acks, epoch), &keys));
-            let patience = work.terms.deadline.since(requests.local.now());
+            let mut aligning = std::pin::pin!(requests.align((work.params, work.read_acks, epoch), &keys));
+            let patience = work.params.deadline.since(requests.local.now());
             let Ok(compared) = tokio::time::timeout(patience, &mut aligning).await else {
                 requests.answer(work.operation, Err(still_reading()));
                 // The summary may take long, and the next coordinator need not wait for it.
@@ -90,14 +92,14 @@ impl Requests {
             };
             // An error would send the request to another coordinator.
             if let Err(error) = &compared
-                && requests.local.is_layout_change(error, epoch, work.terms.deadline).await
+                && requests.local.is_layout_change(error, epoch, work.params.deadline).await
             {
                 return requests.submit_again(work, epoch + 1);
             }
             let view = requests.local.view();
-            match (compared, Target::of(&view, work.terms.bucket, work.position)) {
+            match (compared, Target::of(&view, work.params.bucket, work.position)) {
                 (_, Err(error)) => requests.answer(work.operation, Err(error)),
-                _ if !requests.still_holds(epoch, (work.terms.bucket, work.position)) => {
+                _ if !requests.still_holds(epoch, (work.params.bucket, work.position)) => {
                     requests.submit_again(work, view.epoch_to_wait_for());
                 }
                 (Err(error), _) if is_damage(&error) => requests.pass_on(work, &error),
@@ -111,27 +113,27 @@ impl Requests {
 
     async fn align(
         self: &Arc<Self>,
-        (terms, read_acks, epoch): (Terms, Option<u8>, u64),
+        (params, read_acks, epoch): (RequestParams, Option<u8>, u64),
         keys: &WholeKeys,
     ) -> Result<(), Error> {
         let (mut digests, indexer) = (Vec::with_capacity(keys.headers.len()), keys.indexer);
         for key in &keys.headers {
             digests.push((
                 key.clone(),
-                self.summarized((terms.bucket, key), |bucket| bucket.digest_of_key(key, indexer)).await?,
+                self.summarized((params.bucket, key), |bucket| bucket.digest_of_key(key, indexer)).await?,
             ));
         }
         while !digests.is_empty() && !Mutant::CountStaleCopy.is_planted() {
-            let compare = Compare { bucket: terms.bucket, epoch, keys: digests };
-            let answers = self.ask_quorum(&compare, read_acks, terms.deadline).await?;
+            let compare = Compare { bucket: params.bucket, epoch, keys: digests };
+            let answers = self.ask_quorum(&compare, read_acks, params.deadline).await?;
             let Some(first) = answers.iter().map(|answer| answer.index).min() else { break };
             let (key, _) = compare.keys.get(first as usize).ok_or_else(moving)?;
             if let Compared::Slices(own) =
-                self.summarized((terms.bucket, key), |bucket| bucket.compare_key(key, None, indexer)).await?
+                self.summarized((params.bucket, key), |bucket| bucket.compare_key(key, None, indexer)).await?
             {
                 let theirs =
                     answers.iter().filter(|answer| answer.index == first).map(|answer| &answer.slices);
-                self.repair((terms, read_acks), key, differences(&own, theirs)).await?;
+                self.repair((params, read_acks), key, differences(&own, theirs)).await?;
             }
             digests = compare.keys.into_iter().skip(first as usize + 1).collect();
         }
@@ -141,7 +143,7 @@ impl Requests {
                 Some(rules) => Ok(first_of(bucket, key, &Search::default(), rules)?.map(drop)),
                 None => Ok(bucket.digest_of_key(key, indexer)?.map(drop)),
             };
-            self.summarized((terms.bucket, key), is_ready).await?;
+            self.summarized((params.bucket, key), is_ready).await?;
         }
         Ok(())
     }
@@ -154,8 +156,8 @@ impl Requests {
     ) -> Result<R, Error> {
         let (position, end) =
             (Position::of(key), self.local.now().after(self.local.timeouts.request * SUMMARY_TIMEOUTS));
-        let mut turn = None;
-        let mut keeps_turn = false;
+        let mut lock = None;
+        let mut keeps_lock = false;
         while self.local.now() < end {
             let view = self.local.view();
             let (bucket, place) = view.place(bucket, position).ok_or_else(unknown_bucket)?;
@@ -166,11 +168,11 @@ impl Requests {
                 return Ok(found);
             }
             // Keys that do not fit together would displace each other before any is whole, so they are read one after another.
-            keeps_turn |= turn.is_some() && limit_summaries(&view, Some(&bucket.bucket));
+            keeps_lock |= lock.is_some() && limit_summaries(&view, Some(&bucket.bucket));
             tokio::task::yield_now().await;
-            if !keeps_turn {
-                drop(turn.take());
-                turn = Some(self.summarizing.lock().await);
+            if !keeps_lock {
+                drop(lock.take());
+                lock = Some(self.summarizing.lock().await);
             }
         }
         Err(still_reading())
@@ -209,7 +211,7 @@ impl Requests {
     /// Reads slices of a key from a quorum. Each has its number and its bytes.
     async fn repair(
         self: &Arc<Self>,
-        (terms, read_acks): (Terms, Option<u8>),
+        (params, read_acks): (RequestParams, Option<u8>),
         key: &Bytes,
         slices: BTreeMap<u16, u64>,
     ) -> Result<(), Error> {
@@ -225,15 +227,15 @@ impl Requests {
         let read = async |scope: Scope| {
             let (done, result) = oneshot::channel();
             let operation = Box::new(Repair { key: key.clone(), scope, done: Some(done) });
-            let terms = Terms {
+            let params = RequestParams {
                 access: Access::Read,
                 is_read: true,
                 is_transaction: false,
                 stays_here: true,
                 is_free: true,
-                ..terms
+                ..params
             };
-            self.submit(Work { read_acks, ..terms.work(Position::of(key), operation) }, Nodes::new(), None);
+            self.submit(Work { read_acks, ..params.work(Position::of(key), operation) }, Nodes::new(), None);
             result.await.unwrap_or_else(|_| Err(moving()))
         };
         let mut reads = futures::stream::iter(scopes).map(read).buffer_unordered(REPAIRS_MAX);

@@ -9,7 +9,7 @@ use slipring_service::{Consistency, Rules, Service};
 
 use crate::batching::list::{Kind, Lists};
 use crate::operation::forwarder::Forwarder;
-use crate::operation::together::{Encoded, Owner, Together};
+use crate::operation::transaction::{Encoded, Owner, QuorumTransaction};
 use crate::operation::{Client, Operation, Steps, Typed};
 
 /// Decodes the requests of one service that peers forward.
@@ -39,7 +39,7 @@ impl Services {
         reader: &dyn Reader,
         bytes: &[u8],
         client: &Forwarder,
-    ) -> Result<Together, Error> {
+    ) -> Result<QuorumTransaction, Error> {
         let (transaction, service): (Encoded, _) = postcard::take_from_bytes(bytes)
             .map_err(|_| Error::new(ErrorKind::Invalid, "a peer sent an invalid transaction"))?;
         let reader =
@@ -55,7 +55,7 @@ impl Services {
         if steps.is_empty() {
             return Err(Error::new(ErrorKind::Invalid, "a peer sent a transaction without requests"));
         }
-        Ok(Together::new(steps, transaction.is_all_or_none, Some(Owner::Peer(client.clone()))))
+        Ok(QuorumTransaction::new(steps, transaction.is_all_or_none, Some(Owner::Peer(client.clone()))))
     }
 }
 

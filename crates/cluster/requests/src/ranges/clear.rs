@@ -1,7 +1,7 @@
 //! Clearing a bucket: every key that was acknowledged before is deleted. One replica of each partition does the work.
 //!
 //! The replica goes page by page. It writes tombstones for the keys that it has, and sends them to the other replicas
-//! in one message. Each of these replies with the keys of the range that still have a value. Together, a quorum of
+//! in one message. Each of these replies with the keys of the range that still have a value. QuorumTransaction, a quorum of
 //! replies contains every acknowledged key. The replica deletes the reported keys with a second message. A page is
 //! complete when a quorum has stored all of it. A failed page is repeated, perhaps by another replica.
 //!

@@ -8,7 +8,7 @@ use slipring_shard::{Body, Entry, EntryId};
 use slipring_tasks::block_in_place;
 
 use super::memory::{INDEX_ENTRY_BYTES, history_bytes_max};
-use super::{Replica, Scene};
+use super::{Replica, ReplicaContext};
 use crate::job::{Answers, Job};
 use crate::queues::Proof;
 use crate::store::{Applied, State};
@@ -41,26 +41,28 @@ pub(super) fn ticks_for(entry: &Entry) -> u32 {
 
 impl Replica {
     /// Returns whether more entries wait.
-    pub(super) fn apply(&mut self, scene: &Scene<'_>, answers: &mut Answers<'_>) -> Result<bool, Error> {
-        let (began, is_paused) = (
-            self.raft.applied().0.index,
-            self.paused_ticks > 0 && self.raft.leader() != Some(scene.local.me),
-        );
-        if scene.disk().room(0) == Room::Scarce {
-            self.shorten_log(scene)?;
+    pub(super) fn apply(
+        &mut self,
+        ctx: &ReplicaContext<'_>,
+        answers: &mut Answers<'_>,
+    ) -> Result<bool, Error> {
+        let (began, is_paused) =
+            (self.raft.applied().0.index, self.paused_ticks > 0 && self.raft.leader() != Some(ctx.local.me));
+        if ctx.disk().room(0) == Room::Scarce {
+            self.shorten_log(ctx)?;
         }
         loop {
-            self.compare(scene);
+            self.compare(ctx);
             let applied = self.raft.applied().0.index;
             if applied >= self.whole_at && self.missing.is_none() {
-                self.uncounted.take().inspect(|range| scene.bucket.recount_within(range));
+                self.uncounted.take().inspect(|range| ctx.bucket.recount_within(range));
             }
             let has_more = applied < self.raft.commit() && !is_paused;
             if !has_more || self.raft.log().bytes_between(began, applied) >= STEP_BYTES {
                 return Ok(has_more);
             }
-            match self.apply_next(scene) {
-                Ok(id) => self.answer_entry(scene, id, answers),
+            match self.apply_next(ctx) {
+                Ok(id) => self.answer_entry(ctx, id, answers),
                 // The next view has the split bucket, and the next tick uses it.
                 Err(Refusal::Stale) => return Ok(false),
                 Err(Refusal::Failed(error)) => return Err(error),
@@ -68,10 +70,10 @@ impl Replica {
         }
     }
 
-    fn apply_next(&mut self, scene: &Scene<'_>) -> Result<EntryId, Refusal> {
+    fn apply_next(&mut self, ctx: &ReplicaContext<'_>) -> Result<EntryId, Refusal> {
         let index = self.raft.applied().0.index + 1;
-        let entry = self.entry(scene, index).expect("entries stay in memory until they are applied");
-        self.compact(scene);
+        let entry = self.entry(ctx, index).expect("entries stay in memory until they are applied");
+        self.compact(ctx);
         let (mut batch, kept_from) = (self.store.batch(), self.raft.log().base().index);
         batch.remove(self.kept_from..kept_from);
         batch.applied(&Applied { id: entry.id, totals: entry.totals, kept_from });
@@ -85,11 +87,11 @@ impl Replica {
                 &[]
             }
         };
-        let (ticks, apply) = (ticks_for(&entry), || scene.bucket.apply(changes, &batch.writes()));
+        let (ticks, apply) = (ticks_for(&entry), || ctx.bucket.apply(changes, &batch.writes()));
         if ticks > 0 { block_in_place(apply) } else { apply() }?;
         // The followers hear of the commit only after this step.
         self.raft.excuse_silence(ticks);
-        scene.local.stores.syncer.mark_dirty();
+        ctx.local.stores.syncer.mark_dirty();
         self.kept_from = kept_from;
         // A restore skips revisions. The index must see that gap, so that even the watchers of quiet keys get their error.
         let before = match changes::each(changes).next() {
@@ -100,10 +102,10 @@ impl Replica {
         let changed_keys = changes::each(changes)
             .filter(|change| change.is_visible() && !record_name::is_cell(change.name))
             .map(|change| record_name::key_of(change.name));
-        scene.shard.watches.lock().note(revisions, changed_keys);
+        ctx.shard.watches.lock().note(revisions, changed_keys);
         self.raft.note_applied();
         let log = self.raft.log();
-        let tail_bytes = TAIL_BYTES.min(history_bytes_max(scene));
+        let tail_bytes = TAIL_BYTES.min(history_bytes_max(ctx));
         while self
             .tail
             .pop_front_if(|entry| log.bytes_between(entry.id.index - 1, index) > tail_bytes)
@@ -113,8 +115,8 @@ impl Replica {
     }
 
     /// Compacts the log without a new entry. If the log itself has filled the disk, no write would bring one.
-    fn shorten_log(&mut self, scene: &Scene<'_>) -> Result<(), Error> {
-        self.compact(scene);
+    fn shorten_log(&mut self, ctx: &ReplicaContext<'_>) -> Result<(), Error> {
+        self.compact(ctx);
         let kept_from = self.raft.log().base().index;
         if kept_from <= self.kept_from {
             return Ok(());
@@ -122,32 +124,32 @@ impl Replica {
         let mut batch = self.store.batch();
         batch.remove(self.kept_from..kept_from);
         batch.applied(&Applied { kept_from, ..self.applied() });
-        batch.apply(scene.disk())?;
-        scene.local.stores.syncer.mark_dirty();
+        batch.apply(ctx.disk())?;
+        ctx.local.stores.syncer.mark_dirty();
         self.kept_from = kept_from;
         Ok(())
     }
 
-    fn compact(&mut self, scene: &Scene<'_>) {
-        let (log, shards) = (self.raft.log(), u64::from(scene.shard.id.of));
+    fn compact(&mut self, ctx: &ReplicaContext<'_>) {
+        let (log, shards) = (self.raft.log(), u64::from(ctx.shard.id.of));
         let (entries, bytes) =
-            (scene.shard.site.log_entries / shards, (limits::SHARD_LOG_BYTES / shards).max(LOG_BYTES_MIN));
+            (ctx.shard.host.log_entries / shards, (limits::SHARD_LOG_BYTES / shards).max(LOG_BYTES_MIN));
         // Each pop logs a whole page. So on a full disk, a log that may still grow would use up the room of the consumers.
-        let bytes = match scene.disk().room(0) {
+        let bytes = match ctx.disk().room(0) {
             Room::Ample => bytes,
             Room::Scarce | Room::Spent => {
-                bytes.min((scene.disk().space().reserve / RESERVE_SHARE / shards).max(TAIL_BYTES))
+                bytes.min((ctx.disk().space().reserve / RESERVE_SHARE / shards).max(TAIL_BYTES))
             }
         };
-        let entries = entries.min(history_bytes_max(scene) / INDEX_ENTRY_BYTES);
+        let entries = entries.min(history_bytes_max(ctx) / INDEX_ENTRY_BYTES);
         let (applied, slowest) =
             (self.raft.applied().0.index, self.raft.slowest_follower().unwrap_or(u64::MAX));
-        let lacks_room = scene.disk().room(0) != Room::Ample || history_bytes_max(scene) < u64::MAX;
-        let mut holds = scene.shard.holds.lock();
+        let lacks_room = ctx.disk().room(0) != Room::Ample || history_bytes_max(ctx) < u64::MAX;
+        let mut holds = ctx.shard.holds.lock();
         if lacks_room {
-            holds.release_silent(scene.local.now());
+            holds.release_silent(ctx.local.now());
         }
-        let slowest = slowest.min(holds.compactable(log, scene.shard.id.of, scene.local.now()));
+        let slowest = slowest.min(holds.compactable(log, ctx.shard.id.of, ctx.local.now()));
         drop(holds);
         let may_go = |index: &u64| {
             let kept = log.bytes_between(*index, applied);
@@ -159,28 +161,28 @@ impl Replica {
     }
 
     /// Answers the jobs that waited for the entry at this index.
-    fn answer_entry(&mut self, scene: &Scene<'_>, applied: EntryId, answers: &mut Answers<'_>) {
-        let mut queues = scene.shard.queues.lock();
+    fn answer_entry(&mut self, ctx: &ReplicaContext<'_>, applied: EntryId, answers: &mut Answers<'_>) {
+        let mut queues = ctx.shard.queues.lock();
         queues.note_commit(applied.term, applied.index);
         let due = queues.take_ran(|proof| matches!(proof, Proof::Entry(id) if id.index == applied.index));
         drop(queues);
         // A job may have written one of these keys again, and its events must come later.
-        self.leading.iter_mut().for_each(|leading| leading.publish_expired(scene));
+        self.leading.iter_mut().for_each(|leading| leading.publish_expired(ctx));
         for (proof, jobs) in due {
             if proof == Proof::Entry(applied) {
                 jobs.into_iter().for_each(|job| answers.give(job, Ok(())));
             } else {
                 // Another leader's entry has this index, so these jobs have had no effect.
-                run_again(scene, jobs, answers);
+                run_again(ctx, jobs, answers);
             }
         }
     }
 }
 
 /// Gives jobs that have had no effect to the next leader.
-pub(super) fn run_again(scene: &Scene<'_>, jobs: Vec<Job>, answers: &mut Answers<'_>) {
+pub(super) fn run_again(ctx: &ReplicaContext<'_>, jobs: Vec<Job>, answers: &mut Answers<'_>) {
     let own: Vec<Job> = jobs.into_iter().filter_map(|job| answers.send_back(job)).collect();
-    let mut queues = scene.shard.queues.lock();
+    let mut queues = ctx.shard.queues.lock();
     queues.put_back(own.into_iter());
-    scene.shard.wake(&queues);
+    ctx.shard.wake(&queues);
 }

@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use slipring_model::{Error, EventClass, Mutant, Position, limits, record_name};
-use slipring_replica::{Draft, Drafted, changes};
+use slipring_replica::{Proposal, Proposed, changes};
 use slipring_service::keyspace::Waiter;
 use slipring_service::{Cell, KeyEvent};
 use slipring_tasks::warn_limited;
@@ -15,7 +15,7 @@ use super::pages::sum_of;
 use super::time::LeaderTime;
 use super::upkeep::Upkeep;
 use super::watched_keys::RecentDeletions;
-use super::{Replica, Scene};
+use super::{Replica, ReplicaContext};
 use crate::job::Answers;
 use crate::message::{Body, Sum};
 use crate::queues::{Leader, Proof};
@@ -44,67 +44,67 @@ pub(super) struct Leading {
 
 impl Replica {
     /// Begins or ends the service of requests, as the machine's role says.
-    pub(super) fn follow_role(&mut self, scene: &Scene<'_>, answers: &mut Answers<'_>) {
-        let (shard, me) = (scene.shard, scene.local.me);
+    pub(super) fn follow_role(&mut self, ctx: &ReplicaContext<'_>, answers: &mut Answers<'_>) {
+        let (shard, me) = (ctx.shard, ctx.local.me);
         let term = self.raft.leads_since().map(|_| self.raft.vote().term);
         if self.leading.take_if(|leading| Some(leading.term) != term).is_some() {
-            scene.bucket.forget_orders(&scene.range());
+            ctx.bucket.forget_orders(&ctx.range());
             shard.lag_ms.store(0, Ordering::Relaxed);
             let mut queues = shard.queues.lock();
             queues.lose(me, answers);
-            let unconfirmed = queues.take_ran(|proof| matches!(proof, Proof::Round { .. }));
+            let unconfirmed = queues.take_ran(|proof| matches!(proof, Proof::ReadIndex { .. }));
             drop(queues);
-            run_again(scene, unconfirmed.into_iter().flat_map(|(_, jobs)| jobs).collect(), answers);
+            run_again(ctx, unconfirmed.into_iter().flat_map(|(_, jobs)| jobs).collect(), answers);
         }
         let Some(term) = term.filter(|_| self.leading.is_none()) else { return };
-        tracing::info!(bucket = %scene.bucket.name, shard = shard.id.number, term, "this node leads a shard");
-        shard.site.metrics.elections.inc();
+        tracing::info!(bucket = %ctx.bucket.name, shard = shard.id.number, term, "this node leads a shard");
+        shard.host.metrics.elections.inc();
         self.leading = Some(Leading {
             term,
-            time: self.resume_time(scene),
+            time: self.resume_time(ctx),
             deletions: RecentDeletions::new(self.raft.applied().1.revision, shard.id.of),
             upkeep: Upkeep::default(),
             expired: Vec::new(),
             events: Vec::new(),
             new_ttls: NewTtls::new(shard.id.of),
-            compared: *scene.range().start(),
+            compared: *ctx.range().start(),
             waiters: Waiters::default(),
             ticks: 0,
         });
         let commit = self.raft.commit();
         shard.follow(Leader { node: me, term }, commit);
-        for node in scene.view.layout.nodes().keys().filter(|node| **node != me) {
-            shard.site.send(*node, shard.id, &Body::Leads { term, commit });
+        for node in ctx.view.layout.nodes().keys().filter(|node| **node != me) {
+            shard.host.send(*node, shard.id, &Body::Leads { term, commit });
         }
     }
 
     /// Answers the jobs of confirmed rounds. Returns whether there were any.
-    pub(super) fn answer_rounds(&self, scene: &Scene<'_>, answers: &mut Answers<'_>) -> bool {
+    pub(super) fn answer_confirmed(&self, ctx: &ReplicaContext<'_>, answers: &mut Answers<'_>) -> bool {
         if self.leading.is_none() {
             return false;
         }
         let confirmed = self.raft.confirmed();
-        let due = scene
+        let due = ctx
             .shard
             .queues
             .lock()
-            .take_ran(|proof| matches!(proof, Proof::Round { round, .. } if *round <= confirmed));
+            .take_ran(|proof| matches!(proof, Proof::ReadIndex { round, .. } if *round <= confirmed));
         let has_any = !due.is_empty();
         due.into_iter().flat_map(|(_, jobs)| jobs).for_each(|job| answers.give(job, Ok(())));
         has_any
     }
 
-    pub(super) fn tick_leader(&mut self, scene: &Scene<'_>) {
+    pub(super) fn tick_leader(&mut self, ctx: &ReplicaContext<'_>) {
         let Some(leading) = &mut self.leading else { return };
         leading.upkeep.tick();
         leading.waiters.tick();
-        leading.ticks = (leading.ticks + 1) % (TICKS_PER_SUM * u32::from(scene.shard.id.of));
+        leading.ticks = (leading.ticks + 1) % (TICKS_PER_SUM * u32::from(ctx.shard.id.of));
         if leading.ticks != 0 {
             return;
         }
-        let (from, range) = (leading.compared, scene.range());
+        let (from, range) = (leading.compared, ctx.range());
         // The bucket notes damage, and this replica repairs it once another one leads.
-        let Ok(page) = scene.bucket.brief_page(from..=*range.end()) else {
+        let Ok(page) = ctx.bucket.brief_page(from..=*range.end()) else {
             return leading.compared = *range.start();
         };
         leading.compared = page.next.unwrap_or(*range.start());
@@ -114,14 +114,14 @@ impl Replica {
             leading.upkeep.patrol_from(from);
         }
         let sum = Body::Sum(Sum { applied: self.raft.applied().0.index, from, to, sum: sum_of(&page) });
-        self.raft.followers().for_each(|node| _ = scene.shard.site.send(node, scene.shard.id, &sum));
+        self.raft.followers().for_each(|node| _ = ctx.shard.host.send(node, ctx.shard.id, &sum));
     }
 }
 
 impl Leading {
-    /// Adds the removal of expired values and dead cells to a draft.
-    pub(super) fn upkeep(&mut self, scene: &Scene<'_>, draft: &mut Draft<'_>, now_ms: u64) {
-        let time = &scene.local.peering.time;
+    /// Adds the removal of expired values and dead cells to a proposal.
+    pub(super) fn upkeep(&mut self, ctx: &ReplicaContext<'_>, proposal: &mut Proposal<'_>, now_ms: u64) {
+        let time = &ctx.local.peering.time;
         let expired_ms = match time.drop_ms().filter(|_| !Mutant::ExpireWithoutEntry.is_planted()) {
             // A clock that only this node believes must not remove values that no client asks for.
             None => 0,
@@ -129,59 +129,63 @@ impl Leading {
             Some(_) if time.judgement().is_disputed => now_ms,
             Some(drop_ms) => now_ms.min(drop_ms + DROP_MARGIN_MS),
         };
-        let removed = self.upkeep.run(scene.bucket, &scene.range(), draft, expired_ms);
-        if let Err(error) = removed.and(self.expire_new_ttls(scene, draft)) {
-            warn_limited!(bucket = %scene.bucket.name, %error, "expired values or dead cells could not be removed");
+        let removed = self.upkeep.run(ctx.bucket, &ctx.range(), proposal, expired_ms);
+        if let Err(error) = removed.and(self.expire_new_ttls(ctx, proposal)) {
+            warn_limited!(bucket = %ctx.bucket.name, %error, "expired values or dead cells could not be removed");
         }
     }
 
-    fn expire_new_ttls(&mut self, scene: &Scene<'_>, draft: &mut Draft<'_>) -> Result<(), Error> {
-        if !doubts_own_clock(scene) {
+    fn expire_new_ttls(
+        &mut self,
+        ctx: &ReplicaContext<'_>,
+        proposal: &mut Proposal<'_>,
+    ) -> Result<(), Error> {
+        if !doubts_own_clock(ctx) {
             self.new_ttls.clear();
         }
         for _ in 0..limits::PAGE_RECORDS_MAX {
-            let Some(name) = self.new_ttls.take_due(draft.now_ms()) else { return Ok(()) };
-            draft.expire(&name)?;
+            let Some(name) = self.new_ttls.take_due(proposal.now_ms()) else { return Ok(()) };
+            proposal.expire(&name)?;
         }
-        // The next turn removes the rest.
+        // The next proposal removes the rest.
         self.upkeep.tick();
         Ok(())
     }
 
     /// Notes the changes of the next entry.
-    pub(super) fn note(&mut self, scene: &Scene<'_>, drafted: &mut Drafted, now_ms: u64) {
-        let restore = scene.view.layout.backups().restores.get(&scene.bucket.id);
+    pub(super) fn note(&mut self, ctx: &ReplicaContext<'_>, proposed: &mut Proposed, now_ms: u64) {
+        let restore = ctx.view.layout.backups().restores.get(&ctx.bucket.id);
         // The deadlines in a backup come from another clock.
-        if doubts_own_clock(scene) && restore.is_none_or(|restore| restore.is_served) {
-            self.new_ttls.note(drafted, now_ms);
+        if doubts_own_clock(ctx) && restore.is_none_or(|restore| restore.is_served) {
+            self.new_ttls.note(proposed, now_ms);
         }
-        self.events = std::mem::take(&mut drafted.events);
-        self.deletions.note(drafted);
-        self.upkeep.note(drafted);
-        self.expired = std::mem::take(&mut drafted.expired);
+        self.events = std::mem::take(&mut proposed.events);
+        self.deletions.note(proposed);
+        self.upkeep.note(proposed);
+        self.expired = std::mem::take(&mut proposed.expired);
     }
 
-    /// Notes the waiters of a draft, and wakes those of its changed keys. Their next requests run after its entry, so they need not
+    /// Notes the waiters of a proposal, and wakes those of its changed keys. Their next requests run after its entry, so they need not
     /// wait for the commit.
-    pub(super) fn wake_for(&mut self, scene: &Scene<'_>, drafted: &mut Drafted) {
-        drafted.waits.drain(..).for_each(|wait| self.waiters.add(wait));
+    pub(super) fn wake_for(&mut self, ctx: &ReplicaContext<'_>, proposed: &mut Proposed) {
+        proposed.waits.drain(..).for_each(|wait| self.waiters.add(wait));
         if self.waiters.is_empty() {
             return;
         }
-        for change in changes::each(&drafted.changes)
+        for change in changes::each(&proposed.changes)
             .filter(|change| change.is_visible() && !record_name::is_cell(change.name))
         {
-            self.wake(scene, &Bytes::copy_from_slice(change.name), change.has_value());
+            self.wake(ctx, &Bytes::copy_from_slice(change.name), change.has_value());
         }
     }
 
-    pub(super) fn wake(&mut self, scene: &Scene<'_>, name: &Bytes, has_value: bool) {
-        let site = &scene.shard.site;
-        let reaches = |waiter: &Waiter| match waiter.node == scene.local.me {
-            true => site.wake_ups.wake(waiter.number),
-            false => site.send(
+    pub(super) fn wake(&mut self, ctx: &ReplicaContext<'_>, name: &Bytes, has_value: bool) {
+        let host = &ctx.shard.host;
+        let reaches = |waiter: &Waiter| match waiter.node == ctx.local.me {
+            true => host.wake_ups.wake(waiter.number),
+            false => host.send(
                 waiter.node,
-                scene.shard.id,
+                ctx.shard.id,
                 &Body::Wake { number: waiter.number, name: name.clone() },
             ),
         };
@@ -190,20 +194,20 @@ impl Leading {
     }
 
     /// Publishes the events of the keys and fields that the applied entry has removed.
-    pub(super) fn publish_expired(&mut self, scene: &Scene<'_>) {
-        let selected = scene.view.layout.key_events();
+    pub(super) fn publish_expired(&mut self, ctx: &ReplicaContext<'_>) {
+        let selected = ctx.view.layout.key_events();
         for name in self.expired.drain(..).filter(|_| selected.has(EventClass::Expired)) {
             let key = Bytes::copy_from_slice(&record_name::key_of(&name));
             let event = KeyEvent { key, class: EventClass::Expired, name: "expired" };
-            scene.local.events.happened(selected, scene.bucket.id, &event);
+            ctx.local.events.happened(selected, ctx.bucket.id, &event);
         }
         for event in self.events.drain(..).filter(|event| selected.has(event.class)) {
-            scene.local.events.happened(selected, scene.bucket.id, &event);
+            ctx.local.events.happened(selected, ctx.bucket.id, &event);
         }
     }
 }
 
 /// Whether this is a single node after a restart or a step of its clock.
-fn doubts_own_clock(scene: &Scene<'_>) -> bool {
-    scene.view.layout.nodes().len() == 1 && scene.local.peering.time.drop_ms().is_none()
+fn doubts_own_clock(ctx: &ReplicaContext<'_>) -> bool {
+    ctx.view.layout.nodes().len() == 1 && ctx.local.peering.time.drop_ms().is_none()
 }

@@ -5,7 +5,7 @@
 
 use slipring_requests::Held;
 
-use super::{Replica, Scene};
+use super::{Replica, ReplicaContext};
 
 /// The memory of one entry in the index of a log.
 pub(super) const INDEX_ENTRY_BYTES: u64 = 64;
@@ -22,8 +22,8 @@ pub(super) struct LogMemory {
 }
 
 impl LogMemory {
-    pub(super) fn new(scene: &Scene<'_>) -> Self {
-        let budget = &scene.shard.site.requests().clients.budget;
+    pub(super) fn new(ctx: &ReplicaContext<'_>) -> Self {
+        let budget = &ctx.shard.host.requests().clients.budget;
         Self { history: budget.shards().held(), unapplied: budget.execution().held() }
     }
 }
@@ -41,10 +41,10 @@ impl Replica {
 }
 
 /// The bytes that a replica may use for the index of its applied entries, and again for those entries themselves.
-pub(super) fn history_bytes_max(scene: &Scene<'_>) -> u64 {
-    let pool = scene.shard.site.requests().clients.budget.shards();
+pub(super) fn history_bytes_max(ctx: &ReplicaContext<'_>) -> u64 {
+    let pool = ctx.shard.host.requests().clients.budget.shards();
     if pool.bytes() <= pool.bytes_max() {
         return u64::MAX;
     }
-    (pool.bytes_max() / scene.view.layout.shards().count().max(1) / 2) as u64
+    (pool.bytes_max() / ctx.view.layout.shards().count().max(1) / 2) as u64
 }

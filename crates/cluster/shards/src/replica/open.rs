@@ -5,16 +5,16 @@ use std::collections::VecDeque;
 use slipring_model::{Error, ErrorKind};
 use slipring_shard::{Base, Log, Member, Raft};
 
-use super::{Replica, Scene};
+use super::{Replica, ReplicaContext};
 use crate::store::Store;
 
 impl Replica {
     /// # Errors
     /// `Corrupt`: its vote is lost, or an entry that it has not applied. Otherwise, a later attempt may work.
-    pub(crate) fn open(scene: &Scene<'_>, life: u64) -> Result<Self, Error> {
-        let (store, disk) = (Store(scene.shard.id), scene.disk());
+    pub(crate) fn open(ctx: &ReplicaContext<'_>, generation: u64) -> Result<Self, Error> {
+        let (store, disk) = (Store(ctx.shard.id), ctx.disk());
         let (state, applied) = store.state(disk)?;
-        if state.life != life {
+        if state.generation != generation {
             return Err(Error::new(ErrorKind::Corrupt, "the log belongs to another life of the replica"));
         }
         let mut log = Log::new(Base { id: applied.id, totals: applied.totals, voters: state.voters });
@@ -34,12 +34,12 @@ impl Replica {
             log.push(&entry);
             tail.push_back(entry);
         }
-        let seed = u64::from_le_bytes(scene.local.peering.own.entropy.bytes());
+        let seed = u64::from_le_bytes(ctx.local.peering.own.entropy.bytes());
         let is_whole = state.missing.is_none() && applied.id.index >= state.whole_at;
         // A log that has begun again has no entry at its base.
         let is_damaged = log.base().index > applied.kept_from + 1;
         let mut raft =
-            Raft::new(Member { node: scene.local.me, life }, (state.vote, log, applied.id.index), seed);
+            Raft::new(Member { node: ctx.local.me, generation }, (state.vote, log, applied.id.index), seed);
         if is_damaged {
             raft.skip_damage(0);
         }
@@ -49,13 +49,13 @@ impl Replica {
             effects: Vec::new(),
             outbox: Vec::new(),
             tail,
-            memory: super::memory::LogMemory::new(scene),
+            memory: super::memory::LogMemory::new(ctx),
             missing: state.missing,
             whole_at: state.whole_at,
             kept_from: applied.kept_from,
             is_state_changed: false,
             differing: None,
-            uncounted: (!is_whole).then(|| scene.range()),
+            uncounted: (!is_whole).then(|| ctx.range()),
             sum: None,
             paused_ticks: 0,
             page_ticks: super::pages::PAUSE_TICKS,

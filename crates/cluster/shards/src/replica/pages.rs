@@ -14,7 +14,7 @@ use slipring_shard::EntryId;
 use slipring_storage::Unreadable;
 use xxhash_rust::xxh3::Xxh3Default;
 
-use super::{Replica, Scene};
+use super::{Replica, ReplicaContext};
 use crate::message::{Page, Sum};
 use crate::store::State;
 
@@ -27,12 +27,11 @@ impl Replica {
     /// The leader to ask for a page, the range of the page, and the applied index.
     pub(crate) fn begin_page(
         &mut self,
-        scene: &Scene<'_>,
+        ctx: &ReplicaContext<'_>,
     ) -> Option<(NodeId, RangeInclusive<Position>, u64)> {
-        let leader = self.raft.leader().filter(|leader| *leader != scene.local.me)?;
-        let range = self
-            .range_to_fetch(scene)
-            .filter(|_| scene.local.has_room(scene.local.me, &scene.bucket.spec))?;
+        let leader = self.raft.leader().filter(|leader| *leader != ctx.local.me)?;
+        let range =
+            self.range_to_fetch(ctx).filter(|_| ctx.local.has_room(ctx.local.me, &ctx.bucket.spec))?;
         self.paused_ticks = self.page_ticks;
         Some((leader, range, self.raft.applied().0.index))
     }
@@ -40,24 +39,24 @@ impl Replica {
     /// Stores the page for a range, if one has come. Returns whether it has.
     pub(crate) fn end_page(
         &mut self,
-        scene: &Scene<'_>,
+        ctx: &ReplicaContext<'_>,
         range: &RangeInclusive<Position>,
         page: Option<Page>,
     ) -> bool {
         self.paused_ticks = 0;
-        scene.shard.wake_replica.notify_one();
+        ctx.shard.wake_replica.notify_one();
         let is_late = page.as_ref().is_some_and(|page| page.applied < self.raft.applied().0.index);
         let ticks = if is_late { 2 * self.page_ticks } else { self.page_ticks - 1 };
         self.page_ticks = ticks.clamp(PAUSE_TICKS, PAUSE_TICKS_MAX);
         let is_valid = |page: &Page| {
             let goes_on = page.next.is_none_or(|next| range.contains(&next) && next > *range.start());
-            goes_on && !is_late && self.raft.leader() != Some(scene.local.me)
+            goes_on && !is_late && self.raft.leader() != Some(ctx.local.me)
         };
         let Some(page) = page.filter(is_valid).filter(|_| self.failure.is_none()) else { return false };
         let (from, to) = (*range.start(), page.next.map_or(*range.end(), |next| Position(next.0 - 1)));
         let (mut batch, whole_at) = (self.store.batch(), self.whole_at.max(page.applied));
         batch.state(&State { whole_at, ..self.state() });
-        let next = match scene.bucket.replace_range(from..=to, &page.records, &batch.writes()) {
+        let next = match ctx.bucket.replace_range(from..=to, &page.records, &batch.writes()) {
             Ok(rest) => rest.or(page.next),
             Err(Refusal::Failed(error)) if !is_damage(&error) => {
                 self.failure = Some(error);
@@ -65,7 +64,7 @@ impl Replica {
             }
             Err(_) => return false,
         };
-        scene.local.stores.syncer.mark_dirty();
+        ctx.local.stores.syncer.mark_dirty();
         (self.whole_at, self.is_state_changed) = (whole_at, true);
         self.uncounted = Some(hull(self.uncounted.take(), from..=to));
         for pending in [&mut self.missing, &mut self.differing]
@@ -74,26 +73,26 @@ impl Replica {
         {
             *pending = next.map(|next| next..=*range.end());
         }
-        self.examine(scene);
+        self.examine(ctx);
         true
     }
 
     /// The first records of a range, for a replica that has applied this index.
     pub(crate) fn page(
         &self,
-        scene: &Scene<'_>,
+        ctx: &ReplicaContext<'_>,
         range: RangeInclusive<Position>,
         applied: u64,
         records_max: usize,
     ) -> Result<Page, Error> {
-        let (own, all) = (self.raft.applied().0.index, scene.range());
+        let (own, all) = (self.raft.applied().0.index, ctx.range());
         if !self.is_readable() || own < applied || !all.contains(range.start()) || !all.contains(range.end())
         {
             return Err(Error::unavailable(
                 "this replica does not have the records of that range; ask again",
             ));
         }
-        let ShardPage { records, next } = scene.bucket.short_page(range, records_max)?;
+        let ShardPage { records, next } = ctx.bucket.short_page(range, records_max)?;
         Ok(Page { applied: own, records, next })
     }
 
@@ -101,15 +100,15 @@ impl Replica {
     ///
     /// # Errors
     /// The table must stay for now, because no other replica is known to have its records.
-    pub(crate) fn give_up(&mut self, scene: &Scene<'_>, part: &Unreadable) -> Result<(), Error> {
+    pub(crate) fn give_up(&mut self, ctx: &ReplicaContext<'_>, part: &Unreadable) -> Result<(), Error> {
         self.failure.clone().map_or(Ok(()), Err)?;
-        if let Some(range) = overlap(part.within(scene.bucket.id), &scene.range()) {
-            if scene.shard.leader().is_none_or(|leader| leader.node == scene.local.me)
+        if let Some(range) = overlap(part.within(ctx.bucket.id), &ctx.range()) {
+            if ctx.shard.leader().is_none_or(|leader| leader.node == ctx.local.me)
                 || self.raft.leader().is_none()
             {
-                return Err(no_other_copy(scene));
+                return Err(no_other_copy(ctx));
             }
-            self.lose(scene, range);
+            self.lose(ctx, range);
         }
         let ((log, positions), mut batch) = (self.store.places(), self.store.batch());
         if overlap(part.within(log), &positions).is_some() {
@@ -118,62 +117,62 @@ impl Replica {
             batch.applied(&self.applied());
         }
         batch.state(&self.state());
-        batch.apply(scene.disk()).inspect_err(|error| self.failure = Some(error.clone()))
+        batch.apply(ctx.disk()).inspect_err(|error| self.failure = Some(error.clone()))
     }
 
     /// Makes this replica the only voter, with the records and the entries that it has.
     pub(crate) fn take_over_alone(
         &mut self,
-        scene: &Scene<'_>,
+        ctx: &ReplicaContext<'_>,
         beyond: EntryId,
         revision: u64,
     ) -> Result<(), Error> {
         self.raft.commit_alone();
         self.paused_ticks = 0;
         let stored = (|| {
-            while self.apply(scene, &mut scene.shard.answers())? {}
+            while self.apply(ctx, &mut ctx.shard.answers())? {}
             if self.raft.applied().0 != self.raft.log().last() {
                 return Err(Error::unavailable("the partitions were just split"));
             }
             self.raft.take_over_alone(beyond, revision, &mut self.effects);
-            let mut batch = self.take_effects(scene);
+            let mut batch = self.take_effects(ctx);
             // In the same batch: after a crash, the only voter could never fetch the records that a new log lacks.
             (self.missing, self.whole_at) = (None, 0);
             batch.state(&self.state());
-            self.examine(scene);
-            batch.apply(scene.disk())
+            self.examine(ctx);
+            batch.apply(ctx.disk())
         })();
         stored.inspect_err(|error| self.failure = Some(error.clone()))
     }
 
-    pub(super) fn range_to_fetch(&self, scene: &Scene<'_>) -> Option<RangeInclusive<Position>> {
-        let damaged = || scene.bucket.first_damage(&scene.range()).map(|position| position..=position);
+    pub(super) fn range_to_fetch(&self, ctx: &ReplicaContext<'_>) -> Option<RangeInclusive<Position>> {
+        let damaged = || ctx.bucket.first_damage(&ctx.range()).map(|position| position..=position);
         self.missing.clone().or_else(|| self.differing.clone()).or_else(damaged)
     }
 
     /// Notes that the records of a range do not fit the log.
-    pub(super) fn lose(&mut self, scene: &Scene<'_>, range: RangeInclusive<Position>) {
+    pub(super) fn lose(&mut self, ctx: &ReplicaContext<'_>, range: RangeInclusive<Position>) {
         self.missing = Some(hull(self.missing.take(), range));
         self.is_state_changed = true;
-        self.examine(scene);
+        self.examine(ctx);
     }
 
     /// Compares the records with the leader's sum, if that belongs to the applied entry.
-    pub(super) fn compare(&mut self, scene: &Scene<'_>) {
+    pub(super) fn compare(&mut self, ctx: &ReplicaContext<'_>) {
         let applied = self.raft.applied().0.index;
         let Some(Sum { applied: at, from, to, sum }) = self.sum.take_if(|sum| sum.applied <= applied) else {
             return;
         };
-        let is_inside = [from, to].iter().all(|position| scene.range().contains(position)) && from <= to;
+        let is_inside = [from, to].iter().all(|position| ctx.range().contains(position)) && from <= to;
         if at < applied || !is_inside || !self.is_readable() || self.differing.is_some() {
             return;
         }
         // Damage is noted and mended on its own.
-        let Ok(page) = scene.bucket.shard_page(from..=to) else { return };
-        scene.shard.site.metrics.comparisons.inc();
+        let Ok(page) = ctx.bucket.shard_page(from..=to) else { return };
+        ctx.shard.host.metrics.comparisons.inc();
         if page.next.is_some() || sum_of(&page) != sum {
-            scene.shard.site.metrics.differences.inc();
-            let (bucket, shard) = (&scene.bucket.name, scene.shard.id.number);
+            ctx.shard.host.metrics.differences.inc();
+            let (bucket, shard) = (&ctx.bucket.name, ctx.shard.id.number);
             tracing::error!(%bucket, shard, "some records differ from the leader's, and are fetched again; check the disks");
             self.differing = Some(from..=to);
         }
@@ -189,10 +188,10 @@ pub(super) fn sum_of(page: &ShardPage) -> u64 {
     sum.digest()
 }
 
-pub(crate) fn no_other_copy(scene: &Scene<'_>) -> Error {
+pub(crate) fn no_other_copy(ctx: &ReplicaContext<'_>) -> Error {
     Error::unavailable(format!(
         "no other replica of the bucket {} is known to have these records",
-        scene.bucket.name
+        ctx.bucket.name
     ))
 }
 

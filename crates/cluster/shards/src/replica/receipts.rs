@@ -9,14 +9,14 @@ use bytes::Bytes;
 use slipring_model::Mutant;
 use slipring_shard::Body;
 
-use super::{Replica, Scene};
+use super::{Replica, ReplicaContext};
 use crate::clock::Lag;
 use crate::job::Job;
 use crate::message::Doubt;
 
 /// A larger response is left out. If its write is repeated, the client hears that the outcome is unknown.
 const RESPONSE_BYTES_MAX: usize = 256 * 1024;
-/// A leader reads at most so many bytes of its log for the repeated writes of a turn.
+/// A leader reads at most so many bytes of its log for the repeated writes of a proposal.
 const SEARCH_BYTES_MAX: u64 = 16 * 1024 * 1024;
 /// These bytes and the lag of the shard's clock may follow the last receipt. No receipt begins like this, so a search ends here,
 /// also in release 0.1.2.
@@ -54,7 +54,7 @@ pub(super) fn lag(mut receipts: &[u8]) -> Option<Lag> {
 
 impl Replica {
     /// Reads the entries in which earlier attempts of these jobs may be.
-    pub(super) fn earlier(&mut self, scene: &Scene<'_>, jobs: &VecDeque<Job>) -> Earlier {
+    pub(super) fn earlier(&mut self, ctx: &ReplicaContext<'_>, jobs: &VecDeque<Job>) -> Earlier {
         let (mut earlier, first) = (Earlier::default(), self.raft.leads_since().unwrap_or(0));
         let doubts = || jobs.iter().filter_map(|job| job.doubt);
         let Some((term, after)) =
@@ -68,7 +68,7 @@ impl Replica {
             earlier.unread = (log.at(index).map_or(u64::MAX, |(id, _)| id.term), index);
             let is_readable = index > log.base().index && log.bytes_between(index, first) < SEARCH_BYTES_MAX;
             let wanted = is_readable && earlier.may_miss(Doubt { term, after });
-            let Some(entry) = wanted.then(|| self.entry(scene, index)).flatten() else { return earlier };
+            let Some(entry) = wanted.then(|| self.entry(ctx, index)).flatten() else { return earlier };
             if let Body::Changes { receipts, .. } = &entry.body {
                 let mut rest = &receipts[..];
                 while let Ok(((id, response), more)) = postcard::take_from_bytes(rest) {
@@ -86,9 +86,9 @@ impl Earlier {
     ///
     /// # Errors
     /// The log does not tell.
-    pub(super) fn of(&self, scene: &Scene<'_>, job: &Job) -> Result<Option<Bytes>, ()> {
+    pub(super) fn of(&self, ctx: &ReplicaContext<'_>, job: &Job) -> Result<Option<Bytes>, ()> {
         let Some(doubt) = job.doubt.filter(|_| !Mutant::RunRepeatAgain.is_planted()) else { return Ok(None) };
-        let own = || scene.view.layout.nodes().get(&scene.local.me).map(|entry| entry.raft_id);
+        let own = || ctx.view.layout.nodes().get(&ctx.local.me).map(|entry| entry.raft_id);
         let origin = job.peer.as_ref().map(|peer| peer.origin).or_else(own).ok_or(())?;
         match self.responses.get(&(origin, job.number)) {
             Some(response) => response.clone().map(Some).ok_or(()),

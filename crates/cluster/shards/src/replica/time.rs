@@ -1,15 +1,15 @@
-//! Connects the clock of a shard with the agreed time, the turns and the log.
+//! Connects the clock of a shard with the agreed time, the proposals and the log.
 //!
 //! Invariant: an entry with a lease carries the lag of the clock that has granted it, so every later leader knows that lag.
 
 use std::sync::atomic::Ordering;
 
 use slipring_model::{Moment, Mutant, Room};
-use slipring_replica::Drafted;
+use slipring_replica::Proposed;
 use slipring_service::Context;
 use slipring_shard::{Body, Totals};
 
-use super::{Replica, Scene, receipts};
+use super::{Replica, ReplicaContext, receipts};
 use crate::clock::{Lag, ShardClock};
 
 /// The time of a shard waits for its clock if the log is ahead by less than so many milliseconds. With a larger lead, most
@@ -34,17 +34,17 @@ pub(super) struct LeaderTime {
 
 impl Replica {
     /// Continues the time of the last leader.
-    pub(super) fn resume_time(&mut self, scene: &Scene<'_>) -> LeaderTime {
+    pub(super) fn resume_time(&mut self, ctx: &ReplicaContext<'_>) -> LeaderTime {
         let time_ms = self.raft.log().totals().time_ms;
         let heard = self.heard_time.filter(|heard| heard.time_ms == time_ms);
-        let at = heard.map_or_else(|| scene.local.now(), |heard| heard.at);
-        let lag = self.logged_lag(scene);
+        let at = heard.map_or_else(|| ctx.local.now(), |heard| heard.at);
+        let lag = self.logged_lag(ctx);
         LeaderTime { clock: ShardClock::resume(time_ms, at, lag), is_lag_logged: lag.is_some() }
     }
 
-    fn logged_lag(&mut self, scene: &Scene<'_>) -> Option<Lag> {
+    fn logged_lag(&mut self, ctx: &ReplicaContext<'_>) -> Option<Lag> {
         for index in (self.raft.log().base().index + 1..=self.raft.log().last().index).rev() {
-            if let Body::Changes { receipts, .. } = self.entry(scene, index)?.body {
+            if let Body::Changes { receipts, .. } = self.entry(ctx, index)?.body {
                 return receipts::lag(&receipts);
             }
         }
@@ -52,10 +52,10 @@ impl Replica {
     }
 
     /// Steers the clock of a leader. Returns whether the leader knows the time well enough to run jobs.
-    pub(super) fn steer_clock(&mut self, scene: &Scene<'_>) -> bool {
+    pub(super) fn steer_clock(&mut self, ctx: &ReplicaContext<'_>) -> bool {
         let Some(leading) = &mut self.leading else { return false };
         let clock = &mut leading.time.clock;
-        let time = &scene.local.peering.time;
+        let time = &ctx.local.peering.time;
         let judgement = time.judgement();
         let now = time.now();
         if !judgement.possible_us.is_empty() {
@@ -67,13 +67,13 @@ impl Replica {
             return false;
         }
         let lag_ms = time.agreed_ms_at(now).saturating_sub(clock.time_ms(now));
-        scene.shard.lag_ms.store(lag_ms, Ordering::Relaxed);
+        ctx.shard.lag_ms.store(lag_ms, Ordering::Relaxed);
         true
     }
 
-    /// The context of a turn that runs on the state with these totals.
-    pub(super) fn context(&self, scene: &Scene<'_>, totals: Totals, is_of_reads: bool) -> Context {
-        let peering = &scene.local.peering;
+    /// The context of a proposal that runs on the state with these totals.
+    pub(super) fn context(&self, ctx: &ReplicaContext<'_>, totals: Totals, is_of_reads: bool) -> Context {
+        let peering = &ctx.local.peering;
         let leading = self.leading.as_ref().expect("only a leader runs turns");
         let now = peering.now();
         let mut now_ms = leading.time.clock.time_ms(now);
@@ -84,23 +84,23 @@ impl Replica {
             now_ms = peering.time.wall_ms();
         }
         let random = (totals.revision ^ peering.own.boot).wrapping_add(now.0 << 20);
-        Context { now_ms, random, ..scene.local.context(&scene.bucket.spec) }
+        Context { now_ms, random, ..ctx.local.context(&ctx.bucket.spec) }
     }
 
-    /// Whether a turn of writes at this time needs an entry even without changes, to repeat the lag or to end it.
-    pub(super) fn must_log_lag(&self, scene: &Scene<'_>, now_ms: u64) -> bool {
+    /// Whether a proposal of writes at this time needs an entry even without changes, to repeat the lag or to end it.
+    pub(super) fn must_log_lag(&self, ctx: &ReplicaContext<'_>, now_ms: u64) -> bool {
         self.leading.as_ref().is_some_and(|leading| leading.time.is_lag_logged)
             && now_ms.abs_diff(self.raft.log().totals().time_ms) >= LAG_INTERVAL_MS
-            && scene.disk().room(0) == Room::Ample
-            && scene.room_of_others() == Room::Ample
+            && ctx.disk().room(0) == Room::Ample
+            && ctx.room_of_others() == Room::Ample
     }
 }
 
 impl LeaderTime {
     /// Notes the leases in the next entry, and appends the lag to its receipts.
-    pub(super) fn note(&mut self, drafted: &Drafted, receipts: &mut Vec<u8>) {
+    pub(super) fn note(&mut self, proposed: &Proposed, receipts: &mut Vec<u8>) {
         if self.clock.may_lag()
-            && let Some(until_ms) = drafted.last_deadline_ms()
+            && let Some(until_ms) = proposed.last_deadline_ms()
         {
             self.clock.grant(until_ms);
         }

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
 use slipring_model::{Error, Position, limits};
-use slipring_replica::{Bucket, Draft, Drafted, changes};
+use slipring_replica::{Bucket, Proposal, Proposed, changes};
 
 const UNIT_BYTES: u64 = 1024;
 /// A record may need two changes to disappear: its expiry, and its sweep.
@@ -42,30 +42,30 @@ struct Sweep {
     repeats: bool,
 }
 
-/// The state of a draft before some removals.
+/// The state of a proposal before some removals.
 struct Meter {
     revision: u64,
     growth: i64,
 }
 
 impl Meter {
-    fn start(draft: &Draft<'_>) -> Self {
-        Self { revision: draft.revision(), growth: draft.growth() }
+    fn start(proposal: &Proposal<'_>) -> Self {
+        Self { revision: proposal.revision(), growth: proposal.growth() }
     }
 
-    fn removed_units(&self, draft: &Draft<'_>) -> u64 {
-        let freed = u64::try_from(self.growth - draft.growth()).unwrap_or(0);
-        draft.revision() - self.revision + freed / UNIT_BYTES
+    fn removed_units(&self, proposal: &Proposal<'_>) -> u64 {
+        let freed = u64::try_from(self.growth - proposal.growth()).unwrap_or(0);
+        proposal.revision() - self.revision + freed / UNIT_BYTES
     }
 }
 
 impl Upkeep {
-    /// Whether the next turn must call [`Upkeep::run`].
+    /// Whether the next proposal must call [`Upkeep::run`].
     pub(super) fn is_due(&self) -> bool {
         self.is_due || self.debt >= PAGE_UNITS
     }
 
-    /// Whether writes must wait for a later turn.
+    /// Whether writes must wait for a later proposal.
     pub(super) fn holds_writes(&self) -> bool {
         self.debt > DEBT_MAX
     }
@@ -80,35 +80,35 @@ impl Upkeep {
     }
 
     /// Notes the changes of the next entry.
-    pub(super) fn note(&mut self, drafted: &Drafted) {
-        for position in &drafted.cleared {
+    pub(super) fn note(&mut self, proposed: &Proposed) {
+        for position in &proposed.cleared {
             self.plan_sweep(*position.of_cells().start());
         }
         if self.is_behind || !self.sweeps.is_empty() {
-            let values = changes::each(&drafted.changes).filter(changes::Changed::has_value);
+            let values = changes::each(&proposed.changes).filter(changes::Changed::has_value);
             let records = values.filter_map(|change| change.record);
             let written: u64 = records.map(|record| 1 + record.len() as u64 / UNIT_BYTES).sum();
-            self.debt += DEBT_PER_UNIT * (written + drafted.cleared.len() as u64);
+            self.debt += DEBT_PER_UNIT * (written + proposed.cleared.len() as u64);
         }
     }
 
-    /// Adds removals to a draft without other changes. Values go if they have expired at `expired_ms`.
+    /// Adds removals to a proposal without other changes. Values go if they have expired at `expired_ms`.
     ///
     /// # Errors
-    /// A record is damaged, or the disk is full. The draft has the removals that were possible.
+    /// A record is damaged, or the disk is full. The proposal has the removals that were possible.
     pub(super) fn run(
         &mut self,
         bucket: &Bucket,
         shard: &RangeInclusive<Position>,
-        draft: &mut Draft<'_>,
+        proposal: &mut Proposal<'_>,
         expired_ms: u64,
     ) -> Result<(), Error> {
-        let meter = Meter::start(draft);
+        let meter = Meter::start(proposal);
         self.is_behind = false;
-        let expired = self.expire(bucket, shard, draft, expired_ms);
-        let swept = self.sweep(draft);
-        let patrolled = self.patrol(shard, draft);
-        let removed = meter.removed_units(draft);
+        let expired = self.expire(bucket, shard, proposal, expired_ms);
+        let swept = self.sweep(proposal);
+        let patrolled = self.patrol(shard, proposal);
+        let removed = meter.removed_units(proposal);
         self.debt = if self.is_behind { self.debt.saturating_sub(removed) } else { 0 };
         self.is_due = self.is_behind || removed > 0;
         expired.and(swept).and(patrolled)
@@ -118,30 +118,30 @@ impl Upkeep {
         &mut self,
         bucket: &Bucket,
         shard: &RangeInclusive<Position>,
-        draft: &mut Draft<'_>,
+        proposal: &mut Proposal<'_>,
         expired_ms: u64,
     ) -> Result<(), Error> {
         // Each expired collection needs a place among the sweeps.
         if self.sweeps.len() > SWEEPS_MAX / 2 {
             return Ok(());
         }
-        let before = draft.revision();
+        let before = proposal.revision();
         for name in bucket.due(shard, expired_ms)? {
-            draft.expire(&name)?;
+            proposal.expire(&name)?;
         }
-        self.is_behind |= draft.revision() - before >= PAGE_UNITS / 2;
+        self.is_behind |= proposal.revision() - before >= PAGE_UNITS / 2;
         Ok(())
     }
 
-    fn sweep(&mut self, draft: &mut Draft<'_>) -> Result<(), Error> {
+    fn sweep(&mut self, proposal: &mut Proposal<'_>) -> Result<(), Error> {
         let mut budget = self.debt.clamp(PAGE_UNITS, DEBT_MAX);
         let mut repeated = Vec::new();
         while budget > 0
             && let Some((first, sweep)) = self.sweeps.pop_first()
         {
-            let meter = Meter::start(draft);
-            let rest = draft.sweep(sweep.next..=*first.of_cells().end())?;
-            let removed = meter.removed_units(draft);
+            let meter = Meter::start(proposal);
+            let rest = proposal.sweep(sweep.next..=*first.of_cells().end())?;
+            let removed = meter.removed_units(proposal);
             let is_one_page = sweep.next == first && rest.is_none();
             let repeats = !is_one_page && (sweep.repeats || removed > 0);
             match rest {
@@ -153,18 +153,18 @@ impl Upkeep {
             budget = budget.saturating_sub(if rest.is_some() { PAGE_UNITS } else { 1 + removed });
         }
         self.is_behind |= !self.sweeps.is_empty();
-        // This draft would read the removed cells again, so the next pass begins in a later one.
+        // This proposal would read the removed cells again, so the next pass begins in a later one.
         for first in repeated {
             self.plan_sweep(first);
         }
         Ok(())
     }
 
-    fn patrol(&mut self, shard: &RangeInclusive<Position>, draft: &mut Draft<'_>) -> Result<(), Error> {
+    fn patrol(&mut self, shard: &RangeInclusive<Position>, proposal: &mut Proposal<'_>) -> Result<(), Error> {
         let Some(from) = self.patrol.take() else { return Ok(()) };
-        let meter = Meter::start(draft);
-        let rest = draft.sweep(from..=*shard.end())?;
-        let removed = meter.removed_units(draft);
+        let meter = Meter::start(proposal);
+        let rest = proposal.sweep(from..=*shard.end())?;
+        let removed = meter.removed_units(proposal);
         if removed > 0 {
             self.patrol = Some(rest.unwrap_or(*shard.start()));
         }

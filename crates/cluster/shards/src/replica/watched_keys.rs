@@ -9,13 +9,13 @@ use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 use slipring_model::{Bug, Error, ErrorKind, record_name};
-use slipring_replica::{Draft, Drafted, changes};
+use slipring_replica::{Proposal, Proposed, changes};
 use slipring_requests::Progress;
 use slipring_service::Kind;
 use slipring_shard::Body;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::{Replica, Scene};
+use super::{Replica, ReplicaContext};
 
 /// The leaders of a bucket remember so many deletions.
 const DELETIONS_MAX: usize = 65_536;
@@ -43,7 +43,7 @@ type AbsentKeys = BTreeMap<u64, u64>;
 pub(super) enum ExpiredFields {
     None,
     Removed,
-    /// Some need a later draft that takes changes.
+    /// Some need a later proposal that takes changes.
     Left,
 }
 
@@ -54,8 +54,8 @@ impl RecentDeletions {
     }
 
     /// Notes the deletions of the next entry.
-    pub(super) fn note(&mut self, drafted: &Drafted) {
-        for deletion in deletions(&drafted.changes, drafted.revision) {
+    pub(super) fn note(&mut self, proposed: &Proposed) {
+        for deletion in deletions(&proposed.changes, proposed.revision) {
             if self.deletions.len() == self.capacity
                 && let Some(oldest) = self.deletions.pop_front()
             {
@@ -79,21 +79,21 @@ impl Replica {
     /// `Conflict`: a key has changed, or the log cannot tell.
     pub(super) fn check_watched(
         &self,
-        scene: &Scene<'_>,
+        ctx: &ReplicaContext<'_>,
         watched: &[(Bytes, u64)],
-        draft: &mut Draft<'_>,
+        proposal: &mut Proposal<'_>,
     ) -> Result<Progress, Error> {
         let applied = self.raft.applied().1.revision;
         let mut absent = AbsentKeys::new();
         for (name, revision) in watched {
-            match draft.last_change(name)? {
-                // A change in this draft may never be committed, or may only free the space of an old deletion.
-                Some(changed) if changed > applied && draft.revision() > applied => {
+            match proposal.last_change(name)? {
+                // A change in this proposal may never be committed, or may only free the space of an old deletion.
+                Some(changed) if changed > applied && proposal.revision() > applied => {
                     return Ok(Progress::Later);
                 }
                 Some(changed) if changed > *revision => return Err(has_changed()),
-                // The next turn finds the removal of a field as a committed change.
-                Some(_) if expire(scene, draft, name)? != ExpiredFields::None => return Ok(Progress::Later),
+                // The next proposal finds the removal of a field as a committed change.
+                Some(_) if expire(ctx, proposal, name)? != ExpiredFields::None => return Ok(Progress::Later),
                 Some(_) => {}
                 None => {
                     let earliest = absent.entry(fingerprint(name)).or_insert(*revision);
@@ -101,11 +101,11 @@ impl Replica {
                 }
             }
         }
-        match self.has_deleted(scene, &absent) {
+        match self.has_deleted(ctx, &absent) {
             Some(false) => Ok(Progress::Done),
             Some(true) => Err(has_changed()),
             None => {
-                scene.shard.site.metrics.unproven_aborts.inc();
+                ctx.shard.host.metrics.unproven_aborts.inc();
                 let message = "the log no longer shows whether a key of the transaction has changed; nothing was done: read it \
                                again, and repeat";
                 Err(Error::new(ErrorKind::Conflict, message))
@@ -114,7 +114,7 @@ impl Replica {
     }
 
     /// Whether an applied entry has deleted one of the keys after its revision. `None` if the log cannot tell.
-    fn has_deleted(&self, scene: &Scene<'_>, keys: &AbsentKeys) -> Option<bool> {
+    fn has_deleted(&self, ctx: &ReplicaContext<'_>, keys: &AbsentKeys) -> Option<bool> {
         let Some(since) = keys.values().copied().min() else { return Some(false) };
         let recent = &self.leading.as_ref()?.deletions;
         let (applied, totals) = self.raft.applied();
@@ -130,7 +130,7 @@ impl Replica {
         let last = applied.index.min(log.last_up_to(recent.after)? + 1);
         let search = || {
             for index in before + 1..=last {
-                let entry = self.store.entry(scene.disk(), index).ok()??;
+                let entry = self.store.entry(ctx.disk(), index).ok()??;
                 if let Body::Changes { changes, .. } = &entry.body
                     && deletions(changes, entry.totals.revision).any(|deletion| deletion.aborts(keys))
                 {
@@ -140,7 +140,7 @@ impl Replica {
             Some(false)
         };
         if log.bytes_between(before, last) > LONG_SEARCH_BYTES {
-            self.run_apart(scene, search)
+            self.run_apart(ctx, search)
         } else {
             search()
         }
@@ -148,14 +148,18 @@ impl Replica {
 }
 
 /// Removes a key that has expired, or its expired fields. A field has no record, so its expiry has no revision until then.
-pub(super) fn expire(scene: &Scene<'_>, draft: &mut Draft<'_>, name: &Bytes) -> Result<ExpiredFields, Error> {
-    if draft.kind(name)? != Kind::Hash {
+pub(super) fn expire(
+    ctx: &ReplicaContext<'_>,
+    proposal: &mut Proposal<'_>,
+    name: &Bytes,
+) -> Result<ExpiredFields, Error> {
+    if proposal.kind(name)? != Kind::Hash {
         return Ok(ExpiredFields::None);
     }
     let key = Bytes::copy_from_slice(&record_name::key_of(name));
-    let wants_events = scene.view.layout.key_events().are_on();
+    let wants_events = ctx.view.layout.key_events().are_on();
     let mut is_complete = true;
-    let mut outcome = draft.run_on_demand(scene.range(), wants_events, &|| Ok(()), |keys| {
+    let mut outcome = proposal.run_on_demand(ctx.range(), wants_events, &|| Ok(()), |keys| {
         is_complete = slipring_types::expire_fields(keys, &key)?;
         Ok(())
     })?;
@@ -164,10 +168,10 @@ pub(super) fn expire(scene: &Scene<'_>, draft: &mut Draft<'_>, name: &Bytes) -> 
     }
     // A full disk must accept the removal.
     outcome.produces = false;
-    if !draft.take(&mut outcome)? {
+    if !proposal.take(&mut outcome)? {
         return Ok(ExpiredFields::Left);
     }
-    draft.note_events(outcome.events);
+    proposal.note_events(outcome.events);
     Ok(if is_complete { ExpiredFields::Removed } else { ExpiredFields::Left })
 }
 

@@ -49,7 +49,7 @@ struct TimedRound {
 #[derive(Default)]
 pub(super) struct Progress {
     /// `None` until it has answered.
-    pub(super) life: Option<u64>,
+    pub(super) generation: Option<u64>,
     /// The next index to send.
     pub(super) next: u64,
     /// Whether its log is known to end before `next`. Until then it gets no entries.
@@ -119,7 +119,7 @@ impl Raft {
     pub fn slowest_follower(&self) -> Option<u64> {
         let Role::Leader(leading) = &self.role else { return None };
         let answers = |peer: &&Progress| {
-            peer.life.is_some() && peer.silent_ticks < SILENT_TICKS && peer.health.has_room
+            peer.generation.is_some() && peer.silent_ticks < SILENT_TICKS && peer.health.has_room
         };
         leading.peers.values().filter(answers).map(|peer| peer.synced).min()
     }
@@ -192,9 +192,12 @@ impl Raft {
     pub(super) fn hear_follower(&mut self, from: Member, round: u64) -> Option<&mut Progress> {
         let Role::Leader(leading) = &mut self.role else { return None };
         let peer = leading.peers.get_mut(&from.node)?;
-        if peer.life.replace(from.life).is_some_and(|life| life != from.life) {
-            *peer =
-                Progress { life: Some(from.life), next: self.log.last().index + 1, ..Progress::default() };
+        if peer.generation.replace(from.generation).is_some_and(|generation| generation != from.generation) {
+            *peer = Progress {
+                generation: Some(from.generation),
+                next: self.log.last().index + 1,
+                ..Progress::default()
+            };
         }
         peer.silent_ticks = 0;
         peer.round = peer.round.max(round.min(leading.round));
@@ -279,7 +282,7 @@ impl Raft {
 
     pub(super) fn replicate(&mut self, effects: &mut Vec<Effect>) {
         let Self { role: Role::Leader(leading), log, commit, .. } = self else { return };
-        let (news, (term, life)) = ((leading.round, *commit), (self.vote.term, self.me.life));
+        let (news, (term, generation)) = ((leading.round, *commit), (self.vote.term, self.me.generation));
         for (node, peer) in &mut leading.peers {
             if peer.next <= log.base().index {
                 (peer.next, peer.is_streaming) = (log.base().index + 1, false);
@@ -297,7 +300,7 @@ impl Raft {
                     Message::Append { previous, entries: Vec::new(), commit: news.1, round: news.0 };
                 effects.push(Effect::Send {
                     to: *node,
-                    envelope: crate::Envelope { term, life, message },
+                    envelope: crate::Envelope { term, generation, message },
                     entries,
                 });
             }
@@ -306,16 +309,16 @@ impl Raft {
 }
 
 impl Leading {
-    /// The progress of a member, if this life of its node has answered.
+    /// The progress of a member, if this generation of its node has answered.
     pub(super) fn peer(&self, member: &Member) -> Option<&Progress> {
-        self.peers.get(&member.node).filter(|peer| peer.life == Some(member.life))
+        self.peers.get(&member.node).filter(|peer| peer.generation == Some(member.generation))
     }
 }
 
 impl Progress {
     /// Whether it has answered in the last ticks, and has all records.
     pub(super) fn is_useful(&self) -> bool {
-        self.life.is_some()
+        self.generation.is_some()
             && self.silent_ticks < SILENT_TICKS / 2
             && self.health.is_whole
             && self.health.has_room

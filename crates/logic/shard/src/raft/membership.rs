@@ -63,7 +63,7 @@ impl Raft {
         let learner = |node: &NodeId| {
             let peer =
                 leading.peers.get(node).filter(|peer| peer.is_useful() && self.has_caught_up(peer.synced))?;
-            Some(Member { node: *node, life: peer.life? })
+            Some(Member { node: *node, generation: peer.generation? })
         };
         if let Some(member) = target.iter().filter(|node| !voters.has_node(**node)).find_map(learner) {
             return Some(voters.members.iter().copied().chain([member]).collect());

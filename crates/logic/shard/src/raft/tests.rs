@@ -176,7 +176,7 @@ fn survivor_goes_on_once_the_others_are_given_up() {
 
 #[test]
 fn entry_of_an_earlier_term_needs_one_of_this_term() {
-    let (me, voters) = (Member { node: node(0), life: 0 }, Voters::founding(&[0, 1, 2].map(node)));
+    let (me, voters) = (Member { node: node(0), generation: 0 }, Voters::founding(&[0, 1, 2].map(node)));
     let mut log = Log::new(Base { voters, ..Base::default() });
     log.push(&Entry { id: EntryId { term: 1, index: 1 }, totals: Totals::default(), body: Body::Empty });
     let (mut raft, effects) =
@@ -188,7 +188,7 @@ fn entry_of_an_earlier_term_needs_one_of_this_term() {
     for (synced, commit) in [(1, 0), (2, 2)] {
         let message =
             Message::Appended { is_accepted: true, index: 2, synced, round: 1, health: Health::GOOD };
-        raft.handle(Input::Received(node(1), Envelope { term: 3, life: 0, message }), effects);
+        raft.handle(Input::Received(node(1), Envelope { term: 3, generation: 0, message }), effects);
         raft.flush(effects);
         assert_eq!(raft.commit(), commit);
     }

@@ -12,7 +12,7 @@ use super::*;
 
 const ALL: RangeInclusive<Position> = Position(0)..=Position(u64::MAX);
 
-/// The turns of a leader, without a log. Each takes a millisecond.
+/// The proposals of a leader, without a log. Each takes a millisecond.
 struct Leader {
     bucket: Bucket,
     upkeep: Upkeep,
@@ -34,24 +34,24 @@ impl Leader {
         }
     }
 
-    /// Runs a request. Returns the number of turns for which it has waited.
+    /// Runs a request. Returns the number of proposals for which it has waited.
     fn write(&mut self, request: impl Fn(&Keyspace<'_>) -> Result<(), Error>) -> usize {
         for waited in 0..100 {
             self.now_ms += 1;
             let context =
                 Context { now_ms: self.now_ms, random: 0, default_ttl_ms: None, keeps_siblings: false };
-            let mut draft = Draft::new(&self.bucket, self.revision, context).writing(Room::Ample);
-            self.upkeep.run(&self.bucket, &ALL, &mut draft, self.now_ms).expect("the records are sound");
+            let mut proposal = Proposal::new(&self.bucket, self.revision, context).writing(Room::Ample);
+            self.upkeep.run(&self.bucket, &ALL, &mut proposal, self.now_ms).expect("the records are sound");
             let is_held = self.upkeep.holds_writes();
             if !is_held {
-                let mut outcome = draft.run_on_demand(ALL, false, &|| Ok(()), &request).expect("it runs");
-                draft.take(&mut outcome).expect("there is room");
+                let mut outcome = proposal.run_on_demand(ALL, false, &|| Ok(()), &request).expect("it runs");
+                proposal.take(&mut outcome).expect("there is room");
             }
-            let drafted = draft.finish();
-            self.upkeep.note(&drafted);
-            self.bucket.apply(&drafted.changes, &[]).expect("it is stored");
-            self.revision = drafted.revision;
-            self.bytes += drafted.growth;
+            let proposed = proposal.finish();
+            self.upkeep.note(&proposed);
+            self.bucket.apply(&proposed.changes, &[]).expect("it is stored");
+            self.revision = proposed.revision;
+            self.bytes += proposed.growth;
             if !is_held {
                 return waited;
             }
@@ -80,7 +80,7 @@ fn create(keys: &Keyspace<'_>, number: u64, pages: u64, ttl_ms: Option<u64>) -> 
 
 #[test]
 fn garbage_stays_bounded_for_any_shape_of_keys() {
-    // Each round writes more than one turn can remove.
+    // Each round writes more than one proposal can remove.
     const ROUND_RECORDS: u64 = 6000;
     for (pages, ttl_ms) in [(0, Some(1)), (1, Some(1)), (1, None), (2999, Some(1)), (2999, None)] {
         let mut leader = Leader::new();

@@ -77,8 +77,10 @@ impl Group {
             random: seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1,
         };
         for at in 0..NODES {
-            let host = group
-                .open(Member { node: node(at), life: u64::from(!founders.contains(&at)) }, group.empty());
+            let host = group.open(
+                Member { node: node(at), generation: u64::from(!founders.contains(&at)) },
+                group.empty(),
+            );
             group.hosts.push(host);
         }
         group
@@ -95,10 +97,10 @@ impl Group {
     pub(super) fn describe(&self) -> String {
         let describe = |Host { raft, .. }: &Host| {
             let voters: Vec<_> =
-                raft.log().voters().members.iter().map(|one| (one.node.0[0], one.life)).collect();
+                raft.log().voters().members.iter().map(|one| (one.node.0[0], one.generation)).collect();
             format!(
                 "life {}, term {}, {:?}, voters {voters:?}\n",
-                raft.me().life,
+                raft.me().generation,
                 raft.vote().term,
                 raft.log().last()
             )
@@ -127,7 +129,7 @@ impl Group {
 
     pub(super) fn lose_log(&mut self, at: usize) {
         let me = self.hosts[at].raft.me();
-        self.hosts[at] = self.open(Member { life: me.life + 1, ..me }, self.empty());
+        self.hosts[at] = self.open(Member { generation: me.generation + 1, ..me }, self.empty());
     }
 
     pub(super) fn disk(&self, at: usize) -> Disk {

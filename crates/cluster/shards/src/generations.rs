@@ -1,6 +1,6 @@
-//! The life of each replica that this node has had. The notes are in the meta store, apart from the logs that may be lost.
+//! The generation of each replica that this node has had. The notes are in the meta store, apart from the logs that may be lost.
 //!
-//! Invariant: a replica takes part only while its note says so. Its first records are on disk before the note, so a noted life
+//! Invariant: a replica takes part only while its note says so. Its first records are on disk before the note, so a noted generation
 //! without records has lost them.
 
 use std::collections::BTreeMap;
@@ -18,28 +18,30 @@ const NAME: &str = "shards/lives";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Note {
-    pub(crate) life: u64,
+    #[serde(rename = "life")]
+    pub(crate) generation: u64,
     pub(crate) stage: Stage,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Stage {
-    Living,
+    #[serde(rename = "living")]
+    Active,
     /// It takes no part any more, and may have left records.
     Ended,
     /// Its records are gone.
     Removed,
 }
 
-pub(crate) struct Lives {
+pub(crate) struct Generations {
     meta: MetaStore,
     notes: Mutex<BTreeMap<ShardId, Note>>,
     /// Held while the disk writes, so that readers of the notes need not wait.
     writing: Mutex<()>,
 }
 
-impl Lives {
+impl Generations {
     pub(crate) fn open(meta: MetaStore) -> Result<Self, slipring_storage::Error> {
         let damaged = |error: serde_json::Error| slipring_storage::Error::Damaged {
             place: "the notes on shards".to_owned(),

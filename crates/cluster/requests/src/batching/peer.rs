@@ -1,4 +1,4 @@
-//! The turn of a peer: the requests that it has forwarded in one frame.
+//! The request batch of a peer: the requests that it has forwarded in one frame.
 //!
 //! Invariant: requests on one key start in the order in which the peer has sent them.
 
@@ -17,23 +17,23 @@ use crate::batching::list::{Kind, List, Lists};
 use crate::batching::start::{self, can_share};
 use crate::call::CallOptions;
 use crate::failure::unknown_bucket;
-use crate::in_flight::{Nodes, Origin, Terms};
+use crate::in_flight::{Nodes, Origin, RequestParams};
 use crate::operation::forwarder::Forwarder;
 use crate::operation::services::Reader;
-use crate::operation::together::Together;
+use crate::operation::transaction::QuorumTransaction;
 use crate::requests::Requests;
 use crate::target::Target;
 use slipring_traces::Trace;
 
-/// Forwarded requests that start together. The owner must call [`PeerTurn::run`] after the last one.
-pub struct PeerTurn {
+/// Forwarded requests that start together. The owner must call [`PeerBatch::run`] after the last one.
+pub struct PeerBatch {
     requests: Arc<Requests>,
     batches: Forming,
 }
 
 /// One forwarded request on its way into a batch.
 struct Joining<'a> {
-    turn: &'a mut PeerTurn,
+    batch: &'a mut PeerBatch,
     target: Target<'a>,
     options: &'a CallOptions,
     began: Moment,
@@ -48,8 +48,8 @@ enum Payload {
     Transaction,
 }
 
-impl PeerTurn {
-    /// An empty turn.
+impl PeerBatch {
+    /// An empty batch.
     #[must_use]
     pub fn new(requests: Arc<Requests>) -> Self {
         Self { requests, batches: Forming::default() }
@@ -70,7 +70,7 @@ impl PeerTurn {
         }
     }
 
-    /// As [`PeerTurn::coordinate_many`], where each request is a transaction.
+    /// As [`PeerBatch::coordinate_many`], where each request is a transaction.
     pub fn coordinate_transactions(&mut self, from: NodeId, id: u64, many: &ExecuteMany) {
         if let Err(refusal) = self.accept_many(from, id, many, Payload::Transaction) {
             self.requests.local.peering.answer(from, id, refusal);
@@ -104,7 +104,7 @@ impl PeerTurn {
         };
         let payload = if execute.is_transaction { Payload::Transaction } else { Payload::Request };
         let joining =
-            Joining { turn: self, target, options: &options, began, trace, bytes: execute.request.len() };
+            Joining { batch: self, target, options: &options, began, trace, bytes: execute.request.len() };
         Ok(joining.accept(reader, payload, execute.key, execute.request, forwarder)?)
     }
 
@@ -129,7 +129,7 @@ impl PeerTurn {
         for (forwarder, [key, request]) in Forwarder::of_batch(from, id, rows.len()).zip(rows) {
             let target = Target::within(&view, bucket, Position::of(key));
             let joining =
-                Joining { turn: self, target, options: &options, began, trace: None, bytes: request.len() };
+                Joining { batch: self, target, options: &options, began, trace: None, bytes: request.len() };
             let key = many.requests.share(key);
             if let Err(error) = joining.accept(reader, payload, key, many.requests.share(request), &forwarder)
             {
@@ -155,10 +155,10 @@ impl Joining<'_> {
             Payload::Request => reader.read_into(&mut self, (key, request), forwarder.clone())?,
             Payload::Transaction => {
                 let transaction =
-                    self.turn.requests.services.read_transaction(reader, &request, forwarder)?;
-                let terms = self.terms(Access::ReadModifyWrite).for_transaction(&transaction);
+                    self.batch.requests.services.read_transaction(reader, &request, forwarder)?;
+                let params = self.params(Access::ReadModifyWrite).for_transaction(&transaction);
                 if transaction.fits_batch()
-                    && let Some(list) = self.join(terms, Kind::of::<Together>())
+                    && let Some(list) = self.join(params, Kind::of::<QuorumTransaction>())
                 {
                     list.push(|| transaction);
                     return Ok(());
@@ -167,40 +167,42 @@ impl Joining<'_> {
             }
         };
         if let Some(operation) = operation {
-            let mut work = self.turn.requests.work(self.target, operation, *self.options, self.began);
-            work.terms.origin = Origin::Peer;
+            let mut work = self.batch.requests.work(self.target, operation, *self.options, self.began);
+            work.params.origin = Origin::Peer;
             work.trace = Trace::new(self.trace);
-            self.turn.run();
-            self.turn.requests.submit(work, Nodes::new(), None);
+            self.batch.run();
+            self.batch.requests.submit(work, Nodes::new(), None);
         }
         Ok(())
     }
 
-    fn terms(&self, access: Access) -> Terms {
-        let terms = self.turn.requests.terms(self.target.bucket.bucket.id, access, self.options, self.began);
-        Terms { origin: Origin::Peer, ..terms }
+    fn params(&self, access: Access) -> RequestParams {
+        let params =
+            self.batch.requests.params(self.target.bucket.bucket.id, access, self.options, self.began);
+        RequestParams { origin: Origin::Peer, ..params }
     }
 
     #[inline]
-    fn join(&mut self, terms: Terms, kind: Kind) -> Option<&mut dyn List> {
-        let Self { turn, target, options, .. } = self;
+    fn join(&mut self, params: RequestParams, kind: Kind) -> Option<&mut dyn List> {
+        let Self { batch, target, options, .. } = self;
         let is_usual = self.bytes <= limits::TURN_ITEM_BYTES_MAX
             && options.read_acks.or(options.write_acks).is_none()
             && self.trace.is_none();
-        if !is_usual || !can_share(*target, &terms) {
+        if !is_usual || !can_share(*target, &params) {
             return None;
         }
-        if turn.batches.len() >= limits::TURN_REQUESTS_MAX || turn.batches.conflicts(target.position, &terms)
+        if batch.batches.len() >= limits::TURN_REQUESTS_MAX
+            || batch.batches.conflicts(target.position, &params)
         {
-            turn.run();
+            batch.run();
         }
-        start::join(&turn.requests, &mut turn.batches, *target, terms, kind)
+        start::join(&batch.requests, &mut batch.batches, *target, params, kind)
     }
 }
 
 impl Lists for Joining<'_> {
     fn choose(&mut self, access: Access, kind: Kind) -> Option<&mut dyn List> {
-        self.join(self.terms(access), kind)
+        self.join(self.params(access), kind)
     }
 }
 

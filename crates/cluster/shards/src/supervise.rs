@@ -11,18 +11,18 @@ use slipring_shard::{Vote, Voters};
 use slipring_tasks::{block_in_place, let_others_run, lock, warn_limited};
 use tokio::sync::oneshot;
 
-use crate::lives::{Note, Stage};
-use crate::replica::{Replica, Scene, Stepped};
+use crate::generations::{Note, Stage};
+use crate::replica::{Replica, ReplicaContext, Stepped};
 use crate::shard::{Report, Shard, Slot};
 use crate::store::{Applied, State, Store};
 
 /// The rest after a failure.
 const RETRY_AFTER: Duration = Duration::from_millis(250);
 
-/// Tends the shard until its bucket is deleted and its records are gone.
+/// Supervises the shard until its bucket is deleted and its records are gone.
 pub(crate) async fn run(shard: Arc<Shard>) {
     loop {
-        match tend(&shard).await {
+        match supervise(&shard).await {
             Ok(true) => {}
             Ok(false) => return,
             Err(error) => {
@@ -34,30 +34,30 @@ pub(crate) async fn run(shard: Arc<Shard>) {
 }
 
 /// Does the next thing that is due. Returns `false` if nothing will ever be.
-async fn tend(shard: &Shard) -> Result<bool, Error> {
-    let (site, id) = (&shard.site, shard.id);
-    let mut epochs = site.local.routing.epochs();
-    let (view, note) = (site.local.view(), site.lives.get(id));
+async fn supervise(shard: &Shard) -> Result<bool, Error> {
+    let (host, id) = (&shard.host, shard.id);
+    let mut epochs = host.local.routing.epochs();
+    let (view, note) = (host.local.view(), host.generations.get(id));
     let is_wanted = is_wanted(shard, &view);
-    let is_living = note.is_some_and(|note| note.stage == Stage::Living);
-    *shard.report.lock() = if is_wanted || is_living { Report::Closed } else { Report::Absent };
+    let is_active = note.is_some_and(|note| note.stage == Stage::Active);
+    *shard.report.lock() = if is_wanted || is_active { Report::Closed } else { Report::Absent };
     match note {
         _ if view.layout.has_deleted(id.bucket) => {
             if note.is_some() {
                 remove_records(shard).await?;
-                site.lives.set(id, None)?;
+                host.generations.set(id, None)?;
             }
             return Ok(false);
         }
-        Some(Note { life, .. }) if is_living && view.bucket(id.bucket).is_some() => {
+        Some(Note { generation, .. }) if is_active && view.bucket(id.bucket).is_some() => {
             // A view has all buckets. If each shard kept one, memory would grow with the square of their number.
             drop(view);
-            live(shard, life).await?;
+            live(shard, generation).await?;
         }
         _ if is_wanted => begin(shard, &view, note).await?,
-        Some(Note { life, stage: Stage::Ended }) => {
+        Some(Note { generation, stage: Stage::Ended }) => {
             if remove_records(shard).await? {
-                site.lives.set(id, Some(Note { life, stage: Stage::Removed }))?;
+                host.generations.set(id, Some(Note { generation, stage: Stage::Removed }))?;
             }
         }
         _ => {
@@ -71,12 +71,12 @@ async fn tend(shard: &Shard) -> Result<bool, Error> {
 /// Whether the layout gives this node a replica.
 fn is_wanted(shard: &Shard, view: &View) -> bool {
     let holders = view.layout.shard_holders(shard.id.bucket, shard.id.number);
-    holders.is_some_and(|holders| holders.of(shard.site.local.me).is_some())
+    holders.is_some_and(|holders| holders.of(shard.host.local.me).is_some())
 }
 
-/// Begins the next life. Records of an earlier one stay until pages replace them.
+/// Begins the next generation. Records of an earlier one stay until pages replace them.
 async fn begin(shard: &Shard, view: &View, last: Option<Note>) -> Result<(), Error> {
-    let (local, id, store) = (&shard.site.local, shard.id, Store(shard.id));
+    let (local, id, store) = (&shard.host.local, shard.id, Store(shard.id));
     if !local.peering.may_serve() {
         // The notes may be those of an older copy of the data directory.
         tokio::time::sleep(RETRY_AFTER / 10).await;
@@ -84,15 +84,16 @@ async fn begin(shard: &Shard, view: &View, last: Option<Note>) -> Result<(), Err
     }
     let founders = view.layout.founders(id.bucket, id.number);
     let is_founding = last.is_none() && founders.contains(&local.me);
-    let life =
-        last.map_or(u64::from(!is_founding), |last| last.life + u64::from(!Mutant::ReuseRaftId.is_planted()));
+    let generation = last.map_or(u64::from(!is_founding), |last| {
+        last.generation + u64::from(!Mutant::ReuseRaftId.is_planted())
+    });
     if last.is_some() {
         local.stores.remove_range(Disk, store.places(), || true).await?;
     }
     let missing = (!is_founding).then(|| id.range());
     let mut batch = store.batch();
     batch.state(&State {
-        life,
+        generation,
         vote: Vote::default(),
         voters: Voters::founding(founders),
         missing,
@@ -101,26 +102,26 @@ async fn begin(shard: &Shard, view: &View, last: Option<Note>) -> Result<(), Err
     batch.applied(&Applied::default());
     batch.apply(local.stores.disk.as_ref())?;
     sync(shard).await.map_err(|_| not_synced())?;
-    shard.site.lives.set(id, Some(Note { life, stage: Stage::Living }))
+    shard.host.generations.set(id, Some(Note { generation, stage: Stage::Active }))
 }
 
 /// Opens the replica, and runs it until it fails or the group does not need it any more.
-async fn live(shard: &Shard, life: u64) -> Result<(), Error> {
-    let (site, id) = (&shard.site, shard.id);
+async fn live(shard: &Shard, generation: u64) -> Result<(), Error> {
+    let (host, id) = (&shard.host, shard.id);
     let end = || {
         *lock(&shard.slot) = Slot::default();
-        site.lives.set(id, Some(Note { life, stage: Stage::Ended }))
+        host.generations.set(id, Some(Note { generation, stage: Stage::Ended }))
     };
     // The write that has failed may still appear when the engine opens its files again.
     let has_run = lock(&shard.slot).is_readable;
-    if has_run && site.local.stores.disk.room(0) == Room::Spent || site.local.stores.disk.batches().is_none()
+    if has_run && host.local.stores.disk.room(0) == Room::Spent || host.local.stores.disk.batches().is_none()
     {
         return Err(Error::unavailable("the disk takes no writes"));
     }
-    match block_in_place(|| open(shard, life)) {
+    match block_in_place(|| open(shard, generation)) {
         Err(error) if is_damage(&error) => {
             tracing::error!(shard = %id, %error, "a replica has lost its log, and joins its group under a new id; check the disk");
-            site.metrics.lost_logs.inc();
+            host.metrics.lost_logs.inc();
             return end();
         }
         opened => opened?,
@@ -128,14 +129,14 @@ async fn live(shard: &Shard, life: u64) -> Result<(), Error> {
     let served = serve(shard).await;
     shard.queues.lock().events = None;
     let replica = lock(&shard.slot).replica.take();
-    replica.into_iter().for_each(|replica| replica.close(shard, &site.local.view()));
+    replica.into_iter().for_each(|replica| replica.close(shard, &host.local.view()));
     served.and_then(|()| end())
 }
 
-fn open(shard: &Shard, life: u64) -> Result<(), Error> {
-    let (mut slot, view) = (shard.slot.lock(), shard.site.local.view());
-    let scene = Scene::of(shard, &view).ok_or_else(|| Error::unavailable("the bucket was deleted"))?;
-    slot.replica = Some(Replica::open(&scene, life)?);
+fn open(shard: &Shard, generation: u64) -> Result<(), Error> {
+    let (mut slot, view) = (shard.slot.lock(), shard.host.local.view());
+    let ctx = ReplicaContext::of(shard, &view).ok_or_else(|| Error::unavailable("the bucket was deleted"))?;
+    slot.replica = Some(Replica::open(&ctx, generation)?);
     publish(shard, &mut slot);
     Ok(())
 }
@@ -158,7 +159,7 @@ async fn serve(shard: &Shard) -> Result<(), Error> {
         if is_synced {
             syncing = None;
         } else {
-            // The connections that are ready now add their jobs to the same turn.
+            // The connections that are ready now add their jobs to the same proposal.
             let_others_run().await;
         }
     }
@@ -167,15 +168,17 @@ async fn serve(shard: &Shard) -> Result<(), Error> {
 
 /// Returns `None` if the replica must end.
 fn step(shard: &Shard, is_synced: bool) -> Result<Option<Stepped>, Error> {
-    let (mut slot, view) = (lock(&shard.slot), shard.site.local.view());
-    let (Some(replica), Some(scene)) = (&mut slot.replica, Scene::of(shard, &view)) else { return Ok(None) };
+    let (mut slot, view) = (lock(&shard.slot), shard.host.local.view());
+    let (Some(replica), Some(ctx)) = (&mut slot.replica, ReplicaContext::of(shard, &view)) else {
+        return Ok(None);
+    };
     let Some(holders) = view.layout.shard_holders(shard.id.bucket, shard.id.number) else { return Ok(None) };
     // A move ends only after the group has its target as voters. Voters that are newer than the layout show a later move.
-    let is_left = holders.next.is_none() && holders.of(scene.local.me).is_none();
+    let is_left = holders.next.is_none() && holders.of(ctx.local.me).is_none();
     if is_left && replica.raft.log().voters().epoch <= view.epoch() {
         return Ok(None);
     }
-    let stepped = replica.step(&scene, is_synced)?;
+    let stepped = replica.step(&ctx, is_synced)?;
     publish(shard, &mut slot);
     Ok(Some(stepped))
 }
@@ -195,7 +198,7 @@ fn publish(shard: &Shard, slot: &mut Slot) {
 
 fn sync(shard: &Shard) -> oneshot::Receiver<()> {
     let (done, synced) = oneshot::channel();
-    shard.site.local.stores.syncer.wait(Waiter::Client(done));
+    shard.host.local.stores.syncer.wait(Waiter::Client(done));
     synced
 }
 
@@ -205,7 +208,7 @@ fn not_synced() -> Error {
 
 /// Removes the log and the records of an ended replica. Returns `false` if the layout wants a new one first.
 async fn remove_records(shard: &Shard) -> Result<bool, Error> {
-    let (local, id) = (&shard.site.local, shard.id);
+    let (local, id) = (&shard.host.local, shard.id);
     *lock(&shard.slot) = Slot::default();
     let goes_on = || !is_wanted(shard, &local.view());
     local.stores.remove_range(Disk, Store(id).places(), goes_on).await?;

@@ -1,6 +1,6 @@
-//! A leader runs the waiting jobs: all writes in one turn, which becomes one entry, and all reads with one round.
+//! A leader runs the waiting jobs: all writes in one proposal, which becomes one entry, and all reads with one round.
 //!
-//! A turn begins only when the last entry is applied. So each entry is computed on the state after its predecessor, and the jobs
+//! A proposal begins only when the last entry is applied. So each entry is computed on the state after its predecessor, and the jobs
 //! that arrive during one sync share the next one.
 //!
 //! Invariant: a job is answered after its entry is applied. If it has none, it is answered after a round that began after its run.
@@ -9,15 +9,15 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use slipring_model::{Error, Moment, Mutant};
-use slipring_replica::{Draft, is_damage, too_late};
+use slipring_replica::{Proposal, is_damage, too_late};
 use slipring_requests::{EncodedOutcomes, Pipeline, Progress, ShardRequest};
 use slipring_shard::Totals;
 
 use super::receipts::{self, Earlier};
 use super::watched_keys::{self, ExpiredFields};
-use super::{Replica, Scene};
+use super::{Replica, ReplicaContext};
 use crate::job::{Answers, Job, Task, unknown};
-use crate::message::{Chore, Tally, encode};
+use crate::message::{AdminOutcome, AdminTask, encode};
 use crate::queues::{Leader, Proof};
 
 /// A proposal takes no further job after so many requests.
@@ -29,7 +29,7 @@ const READ_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// A proposal with scripts, collections or large requests also ends after this time.
 const TIME_SLICE: Duration = Duration::from_millis(10);
 
-/// The jobs that run on one draft, sorted by their results.
+/// The jobs that run on one proposal, sorted by their results.
 #[derive(Default)]
 struct JobBatch {
     is_of_reads: bool,
@@ -51,101 +51,100 @@ enum Deferral {
 }
 
 impl JobBatch {
-    fn has_room(&self, draft: &Draft<'_>) -> bool {
-        let (changed, read) = draft.sizes();
+    fn has_room(&self, proposal: &Proposal<'_>) -> bool {
+        let (changed, read) = proposal.sizes();
         !self.is_out_of_time && changed + self.receipts.len() < CHANGED_BYTES_MAX && read < READ_BYTES_MAX
     }
 }
 
 impl Replica {
     /// Returns whether more jobs can run at once.
-    pub(super) fn run_jobs(&mut self, scene: &Scene<'_>, answers: &mut Answers<'_>) -> bool {
-        if !self.steer_clock(scene) {
+    pub(super) fn run_jobs(&mut self, ctx: &ReplicaContext<'_>, answers: &mut Answers<'_>) -> bool {
+        if !self.steer_clock(ctx) {
             return false;
         }
         let Some(leading) = &self.leading else { return false };
-        let mut queues = scene.shard.queues.lock();
-        if queues.leader != Some(Leader { node: scene.local.me, term: leading.term }) {
+        let mut queues = ctx.shard.queues.lock();
+        if queues.leader != Some(Leader { node: ctx.local.me, term: leading.term }) {
             return false;
         }
         let is_free = |wanted| {
-            !queues
-                .ran
-                .iter()
-                .any(|(proof, _)| matches!(proof, Proof::Round { is_of_reads, .. } if *is_of_reads == wanted))
+            !queues.ran.iter().any(
+                |(proof, _)| matches!(proof, Proof::ReadIndex { is_of_reads, .. } if *is_of_reads == wanted),
+            )
         };
         let (may_read, may_write) = (is_free(true), is_free(false) && self.raft.accepts_changes());
         let may_write = may_write
-            && scene.shard.holds.lock().admits_writes(self.raft.log(), scene.shard.id.of, scene.local.now());
+            && ctx.shard.holds.lock().admits_writes(self.raft.log(), ctx.shard.id.of, ctx.local.now());
         let take = |queue: &mut VecDeque<Job>, may: bool| -> VecDeque<Job> {
             queue.drain(..if may { queue.len().min(REQUESTS_MAX) } else { 0 }).collect()
         };
         let (reads, writes) = (take(&mut queues.reads, may_read), take(&mut queues.writes, may_write));
         drop(queues);
-        // Reads come first, because the orders of keys follow the draft of the writes.
+        // Reads come first, because the orders of keys follow the proposal of the writes.
         let (has_upkeep, mut has_run) = (may_write && leading.upkeep.is_due(), !reads.is_empty());
         if has_run {
-            self.turn(scene, reads, true, answers);
+            self.propose(ctx, reads, true, answers);
         }
         if has_upkeep || !writes.is_empty() {
             has_run = true;
-            self.turn(scene, writes, false, answers);
+            self.propose(ctx, writes, false, answers);
         }
-        let queues = scene.shard.queues.lock();
+        let queues = ctx.shard.queues.lock();
         has_run && (!queues.reads.is_empty() || self.raft.accepts_changes() && !queues.writes.is_empty())
     }
 
-    fn turn(
+    fn propose(
         &mut self,
-        scene: &Scene<'_>,
+        ctx: &ReplicaContext<'_>,
         mut jobs: VecDeque<Job>,
         is_of_reads: bool,
         answers: &mut Answers<'_>,
     ) {
         let totals = if is_of_reads { self.raft.applied().1 } else { self.raft.log().totals() };
-        let context = self.context(scene, totals, is_of_reads);
-        let mut draft = Draft::new(scene.bucket, totals.revision, context);
+        let context = self.context(ctx, totals, is_of_reads);
+        let mut proposal = Proposal::new(ctx.bucket, totals.revision, context);
         if !is_of_reads {
-            draft = draft.writing(scene.room_of_others());
+            proposal = proposal.writing(ctx.room_of_others());
             let leading = self.leading.as_mut().filter(|leading| leading.upkeep.is_due());
-            leading.into_iter().for_each(|leading| leading.upkeep(scene, &mut draft, context.now_ms));
+            leading.into_iter().for_each(|leading| leading.upkeep(ctx, &mut proposal, context.now_ms));
         }
         let is_held =
             !is_of_reads && self.leading.as_ref().is_some_and(|leading| leading.upkeep.holds_writes());
         if is_held && !jobs.is_empty() {
-            scene.shard.site.metrics.write_stalls.inc();
+            ctx.shard.host.metrics.write_stalls.inc();
         }
-        let earlier = self.earlier(scene, &jobs);
-        let mut batch = JobBatch { is_of_reads, began: scene.local.now(), ..JobBatch::default() };
+        let earlier = self.earlier(ctx, &jobs);
+        let mut batch = JobBatch { is_of_reads, began: ctx.local.now(), ..JobBatch::default() };
         while !is_held
             && batch.requests < REQUESTS_MAX
-            && batch.has_room(&draft)
+            && batch.has_room(&proposal)
             && let Some(job) = jobs.pop_front()
         {
-            if let Some(job) = self.admit(scene, job, &earlier, answers) {
-                self.run(scene, job, &mut draft, &mut batch, answers);
+            if let Some(job) = self.admit(ctx, job, &earlier, answers) {
+                self.run(ctx, job, &mut proposal, &mut batch, answers);
             }
         }
-        let mut drafted = draft.finish();
-        self.leading.iter_mut().for_each(|leading| leading.wake_for(scene, &mut drafted));
-        let must_log_lag = !is_of_reads && self.must_log_lag(scene, context.now_ms);
-        let proof = if drafted.changes.is_empty() && !must_log_lag {
-            (!batch.done.is_empty()).then(|| Proof::Round { round: self.raft.begin_round(), is_of_reads })
+        let mut proposed = proposal.finish();
+        self.leading.iter_mut().for_each(|leading| leading.wake_for(ctx, &mut proposed));
+        let must_log_lag = !is_of_reads && self.must_log_lag(ctx, context.now_ms);
+        let proof = if proposed.changes.is_empty() && !must_log_lag {
+            (!batch.done.is_empty()).then(|| Proof::ReadIndex { round: self.raft.begin_round(), is_of_reads })
         } else {
             if let Some(leading) = &mut self.leading {
-                leading.note(scene, &mut drafted, context.now_ms);
-                leading.time.note(&drafted, &mut batch.receipts);
+                leading.note(ctx, &mut proposed, context.now_ms);
+                leading.time.note(&proposed, &mut batch.receipts);
             }
-            scene.shard.site.metrics.entries.inc();
-            let bytes = totals.bytes.saturating_add_signed(drafted.growth);
-            let totals = Totals { revision: drafted.revision, time_ms: context.now_ms, bytes };
+            ctx.shard.host.metrics.entries.inc();
+            let bytes = totals.bytes.saturating_add_signed(proposed.growth);
+            let totals = Totals { revision: proposed.revision, time_ms: context.now_ms, bytes };
             Some(Proof::Entry(self.raft.propose(
                 totals,
-                (drafted.into_entry().into(), batch.receipts.into()),
+                (proposed.into_entry().into(), batch.receipts.into()),
                 &mut self.effects,
             )))
         };
-        let mut queues = scene.shard.queues.lock();
+        let mut queues = ctx.shard.queues.lock();
         queues.ran.extend(proof.filter(|_| !batch.done.is_empty()).map(|proof| (proof, batch.done)));
         queues.parked.extend(batch.parked);
         queues.put_back(jobs.into_iter());
@@ -155,7 +154,7 @@ impl Replica {
     /// Returns the job if it must run. Otherwise answers it.
     fn admit(
         &self,
-        scene: &Scene<'_>,
+        ctx: &ReplicaContext<'_>,
         mut job: Job,
         earlier: &Earlier,
         answers: &mut Answers<'_>,
@@ -163,13 +162,13 @@ impl Replica {
         if job.peer.as_ref().is_some_and(|peer| peer.term != self.raft.vote().term) {
             return answers.send_back(job);
         }
-        let now = scene.local.now();
-        job.excuse_pause(scene.local, now);
-        match earlier.of(scene, &job) {
+        let now = ctx.local.now();
+        job.excuse_pause(ctx.local, now);
+        match earlier.of(ctx, &job) {
             Ok(None) if now < job.deadline => return Some(job),
             Ok(None) => answers.give(job, Err(too_late())),
             Ok(Some(response)) => {
-                scene.shard.site.metrics.repeats_found.inc();
+                ctx.shard.host.metrics.repeats_found.inc();
                 answers.give_response(job, response);
             }
             Err(()) => answers.give(job, Err(unknown())),
@@ -179,16 +178,16 @@ impl Replica {
 
     fn run(
         &self,
-        scene: &Scene<'_>,
+        ctx: &ReplicaContext<'_>,
         mut job: Job,
-        draft: &mut Draft<'_>,
+        proposal: &mut Proposal<'_>,
         batch: &mut JobBatch,
         answers: &mut Answers<'_>,
     ) {
         let ran = match &mut job.task {
             Task::Pipeline(pipeline) => {
                 let mut outcomes = job.peer.is_some().then(|| pipeline.begin_response());
-                let ran = self.run_pipeline(scene, pipeline, outcomes.as_mut(), draft, batch);
+                let ran = self.run_pipeline(ctx, pipeline, outcomes.as_mut(), proposal, batch);
                 if let Some((peer, outcomes)) = job.peer.as_mut().zip(outcomes) {
                     if outcomes.needs_receipt() {
                         receipts::add(&mut batch.receipts, (peer.origin, job.number), outcomes.receipt());
@@ -197,13 +196,13 @@ impl Replica {
                 }
                 ran.map(Ok)
             }
-            Task::Chore { chore, tally, .. } => {
-                let before = draft.revision();
-                let result = run_chore(scene, chore, tally, draft);
-                let ran = self.outcome_of(result, draft);
+            Task::Admin { task, outcome, .. } => {
+                let before = proposal.revision();
+                let result = run_admin_task(ctx, task, outcome, proposal);
+                let ran = self.outcome_of(result, proposal);
                 if let Some(peer) = job.peer.as_mut().filter(|_| matches!(ran, Ok(Ok(())))) {
-                    let response = encode(tally);
-                    if draft.revision() > before {
+                    let response = encode(outcome);
+                    if proposal.revision() > before {
                         receipts::add(&mut batch.receipts, (peer.origin, job.number), Some(&response));
                     }
                     peer.response = Some(Ok(response));
@@ -222,20 +221,20 @@ impl Replica {
     /// Runs the first requests of a pipeline. It stops before the first one that must wait, so no later request overtakes it.
     fn run_pipeline(
         &self,
-        scene: &Scene<'_>,
+        ctx: &ReplicaContext<'_>,
         pipeline: &mut Pipeline,
         mut outcomes: Option<&mut EncodedOutcomes>,
-        draft: &mut Draft<'_>,
+        proposal: &mut Proposal<'_>,
         batch: &mut JobBatch,
     ) -> Result<(), Deferral> {
         let mut count = 0;
         for request in pipeline.requests_mut().take(REQUESTS_MAX) {
-            if !batch.has_room(draft) || outcomes.as_ref().is_some_and(|all| !all.has_room_for(request)) {
+            if !batch.has_room(proposal) || outcomes.as_ref().is_some_and(|all| !all.has_room_for(request)) {
                 break;
             }
-            let before = draft.revision();
-            let result = self.run_request(scene, request, draft, batch);
-            match self.outcome_of(result, draft) {
+            let before = proposal.revision();
+            let result = self.run_request(ctx, request, proposal, batch);
+            match self.outcome_of(result, proposal) {
                 Ok(outcome) => request.set_outcome(outcome),
                 Err(deferral) if count == 0 => return Err(deferral),
                 Err(_) => break,
@@ -244,7 +243,7 @@ impl Replica {
             if let Some(outcomes) = &mut outcomes {
                 outcomes.push(request);
                 // A read may remove an expired key, but it can run again.
-                if draft.revision() > before && !request.is_read() {
+                if proposal.revision() > before && !request.is_read() {
                     outcomes.note_change();
                 }
             }
@@ -256,30 +255,30 @@ impl Replica {
 
     fn run_request(
         &self,
-        scene: &Scene<'_>,
+        ctx: &ReplicaContext<'_>,
         request: &mut ShardRequest,
-        draft: &mut Draft<'_>,
+        proposal: &mut Proposal<'_>,
         batch: &mut JobBatch,
     ) -> Result<Progress, Error> {
         // A collection is broken until all its pages are there.
-        if is_restoring(scene) {
+        if is_restoring(ctx) {
             let message = "a restore is filling the bucket; nothing was done: see `slipring backup status`";
             return Err(Error::unavailable(message));
         }
-        if batch.is_of_reads && self.is_drafting() && request.is_search()
-            || self.check_watched(scene, request.watched(), draft)? == Progress::Later
+        if batch.is_of_reads && self.is_proposaling() && request.is_search()
+            || self.check_watched(ctx, request.watched(), proposal)? == Progress::Later
         {
             return Ok(Progress::Later);
         }
-        let on = (scene.shard.site.requests(), scene.view, scene.bucket);
+        let on = (ctx.shard.host.requests(), ctx.view, ctx.bucket);
         let result = if request.is_on_demand() {
-            self.run_long(scene, |check_time| request.run(on, draft, check_time))
+            self.run_long(ctx, |check_time| request.run(on, proposal, check_time))
         } else if request.is_large() {
-            self.run_apart(scene, || request.run(on, draft, &|| Ok(())))
+            self.run_apart(ctx, || request.run(on, proposal, &|| Ok(())))
         } else {
-            return request.run(on, draft, &|| Ok(()));
+            return request.run(on, proposal, &|| Ok(()));
         };
-        batch.is_out_of_time = scene.local.now().since(batch.began) > TIME_SLICE;
+        batch.is_out_of_time = ctx.local.now().since(batch.began) > TIME_SLICE;
         result
     }
 
@@ -287,10 +286,10 @@ impl Replica {
     fn outcome_of(
         &self,
         result: Result<Progress, Error>,
-        draft: &mut Draft<'_>,
+        proposal: &mut Proposal<'_>,
     ) -> Result<Result<(), Error>, Deferral> {
         // The log must have the expiry before a client hears of it.
-        let needs_entry = draft.take_met_expired() && !Mutant::ExpireWithoutEntry.is_planted();
+        let needs_entry = proposal.take_met_expired() && !Mutant::ExpireWithoutEntry.is_planted();
         match result {
             Ok(Progress::Done) if !needs_entry => Ok(Ok(())),
             Ok(_) => Err(Deferral::NextProposal),
@@ -303,35 +302,35 @@ impl Replica {
     }
 }
 
-fn is_restoring(scene: &Scene<'_>) -> bool {
-    scene.view.layout.backups().restores.get(&scene.bucket.id).is_some_and(|restore| !restore.is_served)
+fn is_restoring(ctx: &ReplicaContext<'_>) -> bool {
+    ctx.view.layout.backups().restores.get(&ctx.bucket.id).is_some_and(|restore| !restore.is_served)
 }
 
-fn run_chore(
-    scene: &Scene<'_>,
-    chore: &Chore,
-    tally: &mut Tally,
-    draft: &mut Draft<'_>,
+fn run_admin_task(
+    ctx: &ReplicaContext<'_>,
+    task: &AdminTask,
+    outcome: &mut AdminOutcome,
+    proposal: &mut Proposal<'_>,
 ) -> Result<Progress, Error> {
-    let is_restoring = is_restoring(scene);
-    let (deleted, next) = match *chore {
-        Chore::Revision => (0, None),
-        Chore::RevisionOf(_) if is_restoring => (0, None),
-        Chore::RevisionOf(ref name) => match watched_keys::expire(scene, draft, name)? {
+    let is_restoring = is_restoring(ctx);
+    let (deleted, next) = match *task {
+        AdminTask::Revision => (0, None),
+        AdminTask::RevisionOf(_) if is_restoring => (0, None),
+        AdminTask::RevisionOf(ref name) => match watched_keys::expire(ctx, proposal, name)? {
             ExpiredFields::Left => return Ok(Progress::Later),
             ExpiredFields::None | ExpiredFields::Removed => (0, None),
         },
-        Chore::Load { .. } if !is_restoring => {
+        AdminTask::Load { .. } if !is_restoring => {
             return Err(Error::unavailable("the leader knows of no restore of the bucket"));
         }
-        Chore::Load { revision, .. } if !draft.pass_revision(revision) => {
+        AdminTask::Load { revision, .. } if !proposal.pass_revision(revision) => {
             return Ok(Progress::Later);
         }
-        Chore::Load { ref records, .. } => draft.restore(records).map(|()| (0, None))?,
-        Chore::Clear { from, to } => {
-            draft.clear(from.max(*scene.range().start())..=to.min(*scene.range().end()))?
+        AdminTask::Load { ref records, .. } => proposal.restore(records).map(|()| (0, None))?,
+        AdminTask::Clear { from, to } => {
+            proposal.clear(from.max(*ctx.range().start())..=to.min(*ctx.range().end()))?
         }
     };
-    *tally = Tally { revision: draft.revision(), deleted, next };
+    *outcome = AdminOutcome { revision: proposal.revision(), deleted, next };
     Ok(Progress::Done)
 }

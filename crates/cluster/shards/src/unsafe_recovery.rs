@@ -1,7 +1,7 @@
-//! A shard that can never elect a leader again gets a new first voter, its heir: the replica with the most data.
+//! Unsafe recovery: a shard that can never elect a leader again gets a new first voter, the replica with the most data.
 //!
 //! That is so if the operator has given up half of its voters, if one of two has lost its log, if no voter with all records is
-//! left, or if too many of the voters that the heir knows have left the shard. In all other cases the shard waits, because a
+//! left, or if too many of the voters that this replica knows have left the shard. In all other cases the shard waits, because a
 //! replica that is away may have acknowledged writes.
 //!
 //! Invariant: every node that is not given up must answer first. The voters that one replica knows may be out of date.
@@ -21,20 +21,20 @@ use crate::shard::{Report, Shard};
 
 const PATIENCE: Duration = Duration::from_millis(900);
 
-/// Takes the shard over, if it needs an heir and this node is the one.
-pub(crate) async fn look(shard: Arc<Shard>) -> Result<(), Error> {
-    let (site, view) = (&shard.site, shard.site.local.view());
-    let (me, Some(before)) = (site.local.me, shard.candidate()) else { return Ok(()) };
+/// Takes the shard over, if it needs an unsafe recovery and this node has the most data.
+pub(crate) async fn attempt(shard: Arc<Shard>) -> Result<(), Error> {
+    let (host, view) = (&shard.host, shard.host.local.view());
+    let (me, Some(before)) = (host.local.me, shard.candidate()) else { return Ok(()) };
     let is_stranded =
         matches!(*shard.report.lock(), Report::Open { is_stranded: true, .. }) && before.0.is_whole;
-    if !site.local.peering.may_serve() || !is_stranded && !may_lack_voters(&shard, &view) {
+    if !host.local.peering.may_serve() || !is_stranded && !may_lack_voters(&shard, &view) {
         return Ok(());
     }
     let question = Body::Report { epoch: view.epoch() };
     let others = view.layout.nodes().keys().filter(|node| **node != me && !is_lost(&view, **node));
     let asked = others.map(async |node| {
         let answer =
-            site.ask::<(EntryId, Option<(OwnShard, u64)>)>((*node, shard.id), &question, PATIENCE).await;
+            host.ask::<(EntryId, Option<(OwnShard, u64)>)>((*node, shard.id), &question, PATIENCE).await;
         answer.map(|(heard, candidate)| (heard, candidate.map(|candidate| (*node, candidate))))
     });
     let own = (shard.heard(), Some((me, before.clone())));
@@ -45,11 +45,12 @@ pub(crate) async fn look(shard: Arc<Shard>) -> Result<(), Error> {
     let is_stranded = is_stranded
         || can_lead(&before.0)
             && !shard.with(|replica, _| Ok(replica.raft.log().voters().is_quorum(has_replica)))?;
-    let heir = all.iter().max_by_key(|(node, (own, last_term))| (own.is_whole, *last_term, own.last, *node));
+    let unsafe_recovery =
+        all.iter().max_by_key(|(node, (own, last_term))| (own.is_whole, *last_term, own.last, *node));
     let may_go_on = |(node, (own, _)): &(NodeId, (OwnShard, u64))| {
         can_lead(own) && (!is_stranded || own.leader == Some(*node))
     };
-    if heir.map(|(node, _)| *node) != Some(me) || all.iter().any(may_go_on) {
+    if unsafe_recovery.map(|(node, _)| *node) != Some(me) || all.iter().any(may_go_on) {
         return Ok(());
     }
     let highest = |of: fn(&OwnShard) -> u64| all.iter().map(|(_, (own, _))| of(own)).max().unwrap_or(0);
@@ -57,7 +58,7 @@ pub(crate) async fn look(shard: Arc<Shard>) -> Result<(), Error> {
         term: heard.iter().map(|id| id.term).fold(highest(|own| own.term), u64::max),
         index: heard.iter().map(|id| id.index).fold(highest(|own| own.last), u64::max),
     };
-    shard.with(|replica, scene| {
+    shard.with(|replica, ctx| {
         // A leader may have appeared during the questions.
         if replica.raft.log().last() != (EntryId { term: before.1, index: before.0.last })
             || shard.leader().is_some()
@@ -65,11 +66,11 @@ pub(crate) async fn look(shard: Arc<Shard>) -> Result<(), Error> {
             return Ok(());
         }
         tracing::error!(
-            bucket = %scene.bucket.name,
+            bucket = %ctx.bucket.name,
             shard = shard.id.number,
             "a shard has lost its majority for good, and goes on with the copy of this node"
         );
-        replica.take_over_alone(scene, beyond, highest(|own| own.revision))
+        replica.take_over_alone(ctx, beyond, highest(|own| own.revision))
     })
 }
 
@@ -86,5 +87,5 @@ fn may_lack_voters(shard: &Shard, view: &View) -> bool {
     let Some(holders) = view.layout.shard_holders(shard.id.bucket, shard.id.number) else { return false };
     let left: Vec<NodeId> =
         holders.replicas.iter().map(|replica| replica.node).filter(|node| !is_lost(view, *node)).collect();
-    2 * left.len() <= holders.replicas.len() || left == [shard.site.local.me]
+    2 * left.len() <= holders.replicas.len() || left == [shard.host.local.me]
 }

@@ -21,7 +21,7 @@ const LARGE_RESPONSE: &str = "the transaction was run, but its responses do not 
                               read less in one transaction";
 
 /// The requests of a transaction that runs.
-pub(crate) struct Together {
+pub(crate) struct QuorumTransaction {
     pub(crate) steps: Steps,
     /// Present if they run on a keyspace.
     pub(crate) on_demand: Option<OnDemand>,
@@ -50,7 +50,7 @@ pub(crate) struct Encoded {
     pub(crate) is_all_or_none: bool,
 }
 
-impl Together {
+impl QuorumTransaction {
     pub(crate) fn new(steps: Steps, is_all_or_none: bool, owner: Option<Owner>) -> Self {
         let on_demand = OnDemand::of(&steps);
         Self { steps, on_demand, events: Events::new(), is_all_or_none, owner, _waiting: None }
@@ -62,7 +62,7 @@ impl Together {
     }
 }
 
-impl Operation for Together {
+impl Operation for QuorumTransaction {
     fn key(&self) -> &Bytes {
         self.steps.first().expect("a transaction has a request").key()
     }
@@ -106,7 +106,7 @@ impl Operation for Together {
         self.events.drain(..).chain(self.steps.iter_mut().flat_map(|step| step.take_events())).collect()
     }
 
-    fn together(&mut self) -> Option<&mut Self> {
+    fn as_transaction(&mut self) -> Option<&mut Self> {
         Some(self)
     }
 

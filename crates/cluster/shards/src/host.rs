@@ -9,17 +9,17 @@ use slipring_model::{Bug, Error, NodeId};
 use slipring_requests::{LocalNode, Requests};
 use slipring_wire::{Message, Reply, Request, Unanswered};
 
-use crate::lives::Lives;
+use crate::generations::Generations;
 use crate::message::{Body, ShardId, encode};
 use crate::metrics::Metrics;
 use crate::wake_ups::WakeUps;
 
-pub(crate) struct Site {
+pub(crate) struct ShardHost {
     pub(crate) local: LocalNode,
     /// Set before the first shard exists. The requests are created after the repair, which needs the shards.
     pub(crate) requests: OnceLock<Arc<Requests>>,
     pub(crate) metrics: Metrics,
-    pub(crate) lives: Lives,
+    pub(crate) generations: Generations,
     /// The entries that the logs of one bucket keep.
     pub(crate) log_entries: u64,
     /// The number of the next job.
@@ -28,7 +28,7 @@ pub(crate) struct Site {
     pub(crate) is_stopping: AtomicBool,
 }
 
-impl Site {
+impl ShardHost {
     pub(crate) fn requests(&self) -> &Requests {
         self.requests.get().expect("shards exist only after their start")
     }

@@ -5,15 +5,14 @@ use axum::extract::{DefaultBodyLimit, State};
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::routing::{delete, get, post, put};
 use axum::{Json, Router};
-use serde::Deserialize;
-use serde_json::{Value, json};
+use serde::{Deserialize, Serialize};
 use slipring_http::{Failure, JsonBody, Routes, erased, grpc, parse_json};
-use slipring_model::limits;
+use slipring_model::{BucketName, limits};
 use slipring_node::Node;
 use slipring_node::accounts::{Right, check};
-use slipring_ring::{BackupChange, BackupSchedule};
+use slipring_ring::{BackupChange, BackupSchedule, FailedBackup, TakenBackup};
 
-/// The description of the routes, in OpenAPI 3.1.
+/// The routes in OpenAPI 3.1. `cargo xtask fix` derives the file from the handlers.
 const OPENAPI: &str = include_str!("backups/openapi.json");
 const EVERY_MS_MIN: u64 = 1_000;
 const KEEP_DEFAULT: u32 = 2;
@@ -27,22 +26,59 @@ pub(crate) fn routes() -> Routes {
     Routes { http, openapi: OPENAPI, grpc: grpc::Services::default() }
 }
 
+/// A schedule of backups.
+/// `{ required = ["target", "every_ms"], example = { target = "/mnt/backups", every_ms = "1h" } }`
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct NewSchedule {
+    /// A folder that all nodes have, or s3://BUCKET/PREFIX.
     target: String,
+    /// The interval: milliseconds, or a time with units. At least one second. `{ type = ["integer", "string"] }`
     #[serde(default, deserialize_with = "slipring_input::field::milliseconds")]
     every_ms: Option<u64>,
+    /// The full backups that stay, with their increments. `{ minimum = 1, default = 2 }`
     keep: Option<u32>,
+    /// The file on the nodes with the key that encrypts the backups.
     key_file: Option<String>,
 }
 
-async fn state(State(node): State<Node>) -> Result<Json<Value>, Failure> {
+#[derive(Serialize)]
+struct BackupState {
+    failure: Option<FailedBackup>,
+    last: Option<TakenBackup>,
+    now_ms: u64,
+    restores: Vec<RestoreProgress>,
+    schedule: Option<BackupSchedule>,
+}
+
+#[derive(Serialize)]
+struct RestoreProgress {
+    at_ms: Option<u64>,
+    backup: String,
+    bucket: Option<BucketName>,
+    /// The restored share, from 0 to 1.
+    done: f64,
+    source: String,
+}
+
+/// The state of the backups.
+///
+/// # Operation
+/// - 200: now_ms; schedule, with target, every_ms, keep, key_file and since_ms; last, the last good backup, with id,
+///   target and started_ms; failure, with at_ms and message, if the last scheduled backup has failed; and restores,
+///   those that have not ended, each with bucket, backup, source, at_ms and the share that is done.
+async fn state(State(node): State<Node>) -> Result<Json<BackupState>, Failure> {
     check(Right::Observe, None, &[], &[])?;
     Ok(described(&node))
 }
 
-async fn schedule(State(node): State<Node>, JsonBody(body): JsonBody) -> Result<Json<Value>, Failure> {
+/// Let the cluster take backups by itself.
+///
+/// # Operation
+/// - Body [`NewSchedule`]
+/// - 200: The state of the backups.
+/// - 400: The schedule is invalid.
+async fn schedule(State(node): State<Node>, JsonBody(body): JsonBody) -> Result<Json<BackupState>, Failure> {
     check(Right::Govern, None, &[], &[])?;
     let NewSchedule { target, every_ms, keep, key_file } =
         parse_json(&body).map_err(|error| Failure::invalid(format!("the schedule is invalid: {error}")))?;
@@ -65,14 +101,27 @@ async fn schedule(State(node): State<Node>, JsonBody(body): JsonBody) -> Result<
     Err(Failure::invalid(problem))
 }
 
-async fn end_schedule(State(node): State<Node>) -> Result<Json<Value>, Failure> {
+/// End the schedule. The backups stay.
+///
+/// # Operation
+/// - 200: The state of the backups.
+async fn end_schedule(State(node): State<Node>) -> Result<Json<BackupState>, Failure> {
     change(&node, BackupChange::Schedule(None)).await
 }
 
-async fn abandon(State(node): State<Node>) -> Result<Json<Value>, Failure> {
+/// Give up all restores that have not ended. Their buckets keep the keys that they have.
+///
+/// # Operation
+/// - 200: The state of the backups.
+async fn abandon(State(node): State<Node>) -> Result<Json<BackupState>, Failure> {
     change(&node, BackupChange::End(node.layout().backups().restores.keys().copied().collect())).await
 }
 
+/// One step of a backup or a restore. Only the command slipring backup knows the form of the bodies.
+///
+/// # Operation
+/// - 200: The answer to the step.
+/// - 400: The body is no step.
 async fn step(State(node): State<Node>, headers: HeaderMap, question: Bytes) -> Result<Bytes, Failure> {
     if headers.contains_key(header::ORIGIN) {
         let message = "a web page may send only application/json, and a step is none; use `slipring backup`";
@@ -81,21 +130,31 @@ async fn step(State(node): State<Node>, headers: HeaderMap, question: Bytes) -> 
     Ok(node.backup_step(&question).await?)
 }
 
-async fn change(node: &Node, change: BackupChange) -> Result<Json<Value>, Failure> {
+async fn change(node: &Node, change: BackupChange) -> Result<Json<BackupState>, Failure> {
     node.change_backups(change).await?;
     Ok(described(node))
 }
 
-fn described(node: &Node) -> Json<Value> {
+fn described(node: &Node) -> Json<BackupState> {
     let layout = node.layout();
     let backups = layout.backups();
     let restores = backups.restores.iter().map(|(bucket, restoring)| {
         let done = restoring.next.map_or(1.0, |next| next as f64 / u64::MAX as f64);
-        let name = layout.buckets().get(bucket).map(|entry| &entry.name);
-        json!({ "bucket": name, "backup": restoring.backup, "source": restoring.source, "at_ms": restoring.at_ms, "done": done })
+        let name = layout.buckets().get(bucket).map(|entry| entry.name.clone());
+        RestoreProgress {
+            bucket: name,
+            backup: restoring.backup.clone(),
+            source: restoring.source.clone(),
+            at_ms: restoring.at_ms,
+            done,
+        }
     });
-    let restores: Vec<Value> = restores.collect();
-    Json(
-        json!({ "now_ms": node.wall_ms(), "schedule": backups.schedule, "last": backups.last, "failure": backups.failure, "restores": restores }),
-    )
+    let restores = restores.collect();
+    Json(BackupState {
+        now_ms: node.wall_ms(),
+        schedule: backups.schedule.clone(),
+        last: backups.last.clone(),
+        failure: backups.failure.clone(),
+        restores,
+    })
 }

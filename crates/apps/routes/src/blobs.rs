@@ -6,8 +6,8 @@ use axum::extract::{Path, State};
 use axum::http::StatusCode;
 use axum::routing::get;
 use axum::{Json, Router};
-use serde::Deserialize;
-use serde_json::{Value, json};
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
 #[doc(hidden)]
 pub use slipring_blobs::steps::SERVICE;
 pub use slipring_blobs::{
@@ -17,10 +17,11 @@ pub use slipring_blobs::{
     Reader, Sample, Settings, ShardFiles, Standing, Tags, Tally, Upload, UploadId, Writer, install,
 };
 use slipring_http::{Failure, KeyEncoding, Parameters, Routes, base64, erased, grpc};
+use slipring_model::NodeId;
 use slipring_node::Node;
 use slipring_node::accounts::{Right, check};
 
-/// The description of the routes, in OpenAPI 3.1.
+/// The routes in OpenAPI 3.1. `cargo xtask fix` derives the file from the handlers.
 const OPENAPI: &str = include_str!("blobs/openapi.json");
 
 pub(crate) fn routes() -> Routes {
@@ -46,41 +47,121 @@ struct ListQuery {
     key_encoding: KeyEncoding,
 }
 
+#[derive(Serialize)]
+struct Credits {
+    at_ms: u64,
+    nodes: Vec<NodeCredits>,
+}
+
+#[derive(Serialize)]
+struct NodeCredits {
+    audits: Tally,
+    credits: u64,
+    id: NodeId,
+    is_trusted: bool,
+    presence: f64,
+    reputation: f64,
+}
+
+#[derive(Serialize)]
+struct CreatedBucket {
+    name: String,
+    number: u32,
+}
+
+#[derive(Serialize)]
+struct BlobPage {
+    blobs: Vec<BlobReply>,
+    cursor: Option<String>,
+}
+
+#[derive(Serialize)]
+struct BlobReply {
+    bytes: u64,
+    etag: String,
+    modified_ms: u64,
+    name: String,
+    root: Hash,
+}
+
+/// The state of the blobs.
+///
+/// # Operation
+/// - 200: code for new blobs, buckets with their last survey, and nodes with their shards.
 async fn status(State(node): State<Node>) -> Result<Json<BlobStatus>, Failure> {
     Ok(Json(Blobs::of(&node)?.status().await?))
 }
 
-async fn credits(State(node): State<Node>) -> Result<Json<Value>, Failure> {
-    Ok(Json(standings(&Blobs::of(&node)?.credits().await?)))
+/// The reputation and the credits of the nodes.
+///
+/// # Operation
+/// - 200: at_ms of the last round, and nodes with id, reputation, presence, is_trusted, credits in byte-hours, and
+///   audits.
+async fn credits(State(node): State<Node>) -> Result<Json<Credits>, Failure> {
+    Ok(Json(credits_of(&Blobs::of(&node)?.credits().await?)))
 }
 
 /// A ledger as JSON, with its scores from 0 to 1.
 #[must_use]
 #[doc(hidden)]
 pub fn standings(ledger: &Ledger) -> Value {
+    serde_json::to_value(credits_of(ledger)).expect("credits are plain data")
+}
+
+fn credits_of(ledger: &Ledger) -> Credits {
     let nodes = ledger.nodes.iter().map(|(id, standing)| {
         let [reputation, presence] = [standing.reputation, standing.presence].map(|score| score as f64 / 1e9);
-        let (is_trusted, Standing { credits, audits, .. }) = (standing.is_trusted(), standing);
-        json!({ "id": id, "reputation": reputation, "presence": presence, "is_trusted": is_trusted, "credits": credits, "audits": audits })
+        NodeCredits {
+            audits: standing.audits,
+            credits: standing.credits,
+            id: *id,
+            is_trusted: standing.is_trusted(),
+            presence,
+            reputation,
+        }
     });
-    json!({ "at_ms": ledger.at_ms, "nodes": nodes.collect::<Vec<_>>() })
+    Credits { at_ms: ledger.at_ms, nodes: nodes.collect() }
 }
 
-async fn create(State(node): State<Node>, Path(name): Path<String>) -> Result<Json<Value>, Failure> {
+/// Creates a bucket of blobs, unless it exists.
+///
+/// # Operation
+/// - 200: Its name and number.
+/// - 409: A bucket with other data has the name.
+async fn create(State(node): State<Node>, Path(name): Path<String>) -> Result<Json<CreatedBucket>, Failure> {
     let bucket = Blobs::of(&node)?.create_bucket(&name).await.map_err(failure)?;
-    Ok(Json(json!({ "name": name, "number": bucket.id().0 })))
+    Ok(Json(CreatedBucket { name, number: bucket.id().0 }))
 }
 
+/// Deletes a bucket without blobs.
+///
+/// # Operation
+/// - 204: Deleted.
+/// - 404: No such bucket.
+/// - 409: It still has blobs.
 async fn delete(State(node): State<Node>, Path(name): Path<String>) -> Result<StatusCode, Failure> {
     let existed = Blobs::of(&node)?.delete_bucket(&name).await.map_err(failure)?;
     existed.then_some(StatusCode::NO_CONTENT).ok_or_else(no_bucket)
 }
 
+/// Lists blobs in the order of their names.
+///
+/// # Operation
+/// - Query `prefix`: The beginning of the names.
+/// - Query `cursor`: The cursor of the last page.
+/// - Query `limit`: The most blobs. `{ type = "integer", minimum = 1, maximum = 1000, default = 1000 }`
+/// - Query `key_encoding`: The encoding of names. `{ enum = ["text", "base64"], default = "text" }`
+/// - 200: blobs, each with name, bytes, root, etag and modified_ms, and the cursor of the next page, which is null at
+///   the end.
+/// - 404: No such bucket.
+///
+/// # Parameters of all methods
+/// - Path `bucket`: A bucket of blobs. The first upload to the bucket blobs creates it.
 async fn list(
     State(node): State<Node>,
     Path(name): Path<String>,
     Parameters(query): Parameters<ListQuery>,
-) -> Result<Json<Value>, Failure> {
+) -> Result<Json<BlobPage>, Failure> {
     let from = base64::decode(query.cursor.as_bytes())
         .ok_or_else(|| Failure::invalid("the cursor is not that of a page"))?;
     let prefix = match query.key_encoding {
@@ -99,9 +180,7 @@ async fn list(
         KeyEncoding::Text => described(&String::from_utf8_lossy(name), info),
         KeyEncoding::Base64 => described(&base64::encode(name), info),
     });
-    Ok(Json(
-        json!({ "blobs": blobs.collect::<Vec<_>>(), "cursor": listing.next.map(|name| base64::encode(&name)) }),
-    ))
+    Ok(Json(BlobPage { blobs: blobs.collect(), cursor: listing.next.map(|name| base64::encode(&name)) }))
 }
 
 /// Only a caller with the right learns that a bucket is missing.
@@ -111,8 +190,14 @@ fn find(node: &Node, name: &str, right: Right) -> Result<Option<BlobBucket>, Fai
     Ok(bucket)
 }
 
-fn described(name: &str, Info { bytes, root, modified_ms, attributes }: &Info) -> Value {
-    json!({ "name": name, "bytes": bytes, "root": root, "etag": attributes.etag, "modified_ms": modified_ms })
+fn described(name: &str, Info { bytes, root, modified_ms, attributes }: &Info) -> BlobReply {
+    BlobReply {
+        bytes: *bytes,
+        etag: attributes.etag.clone(),
+        modified_ms: *modified_ms,
+        name: name.to_owned(),
+        root: *root,
+    }
 }
 
 fn failure(error: BlobError) -> Failure {

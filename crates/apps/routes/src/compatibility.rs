@@ -18,7 +18,7 @@ use slipring_node::{CallOptions, Node};
 use crate::kv::ttl::Ttl;
 use crate::kv::{Condition, KV, Request, Response as Outcome};
 
-/// The description of the routes, in OpenAPI 3.1.
+/// The routes in OpenAPI 3.1. `cargo xtask fix` derives the file from the handlers.
 const OPENAPI: &str = include_str!("compatibility/openapi.json");
 
 /// The routes.

@@ -13,6 +13,7 @@ pub mod lock;
 pub mod logs;
 pub mod names;
 pub mod queue;
+mod replies;
 mod target;
 mod transfers;
 pub mod txn;

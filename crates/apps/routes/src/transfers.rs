@@ -18,15 +18,20 @@ use slipring_tasks::run_for;
 
 use crate::target::Target;
 
-/// The description of the route, in OpenAPI 3.1.
+/// The routes in OpenAPI 3.1. `cargo xtask fix` derives the file from the handlers.
 const OPENAPI: &str = include_str!("transfers/openapi.json");
 
 pub(crate) fn routes() -> Routes {
-    let step = post(erased(step)).layer(DefaultBodyLimit::max(limits::FRAME_BYTES_MAX));
-    let http = Router::new().route("/v1/transfers/steps", step);
+    let limit = DefaultBodyLimit::max(limits::FRAME_BYTES_MAX);
+    let http = Router::new().route("/v1/transfers/steps", post(erased(step)).layer(limit));
     Routes { http, openapi: OPENAPI, grpc: grpc::Services::default() }
 }
 
+/// One step of an export or an import. Only these two commands know the form of the bodies.
+///
+/// # Operation
+/// - 200: The answer to the step.
+/// - 400: The body is no step.
 async fn step(State(node): State<Node>, headers: HeaderMap, body: Bytes) -> Result<Bytes, Failure> {
     if headers.contains_key(header::ORIGIN) {
         let message = "a web page may send only application/json, and a step is none; use `slipring export` or `slipring import`";

@@ -5,14 +5,13 @@
 
 mod future;
 mod signature;
-mod tree;
 
 use std::collections::BTreeSet;
 use std::path::Path;
 
 use anyhow::Result;
 
-use tree::{Place, Tree};
+use crate::tree::{Place, Tree};
 
 /// The crates that programs depend on.
 const OFFERED: [&str; 2] = ["slipring", "slipring_sim"];

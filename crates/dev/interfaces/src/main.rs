@@ -1,15 +1,19 @@
-//! The interfaces that a release offers: generates their gRPC code, and compares them with their record in `tests/offered`.
+//! The interfaces that a release offers: generates their gRPC code and OpenAPI documents, and compares them with
+//! their record in `tests/offered`.
 //!
-//! `library` and `proto` read source files. `commands` and `node` ask a binary, so they have the view of users.
+//! `library`, `openapi` and `proto` read source files. `commands` and `node` ask a binary, so they have the view of users.
 //! `pages` writes the reference of settings, metrics and limits.
 
 mod commands;
+mod generated;
 mod library;
 mod markdown;
 mod node;
+mod openapi;
 mod pages;
 mod proto;
 mod record;
+mod tree;
 
 use std::path::{Path, PathBuf};
 
@@ -23,7 +27,7 @@ use record::Record;
 
 #[derive(Parser)]
 enum Task {
-    /// Write the code that is generated from the protos.
+    /// Write the code that is generated from the protos, and the OpenAPI documents.
     Generate,
     /// Fail if generated code or a generated page is out of date, or if the offer differs from the record.
     Check { binary: PathBuf },
@@ -39,9 +43,9 @@ enum Task {
 fn main() -> Result<()> {
     let folder = root().join("tests/offered");
     match Task::parse() {
-        Task::Generate => proto::write(),
+        Task::Generate => generated::write(),
         Task::Check { binary } => {
-            proto::check()?;
+            generated::check()?;
             let node = Node::start(&binary)?;
             record::check(&offered(&binary, &node, &root())?, &folder)?;
             pages::check(&pages::generate(&binary, &node)?)

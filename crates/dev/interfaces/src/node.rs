@@ -138,7 +138,9 @@ fn describe_schema(path: &str, value: &Value, lines: &mut BTreeSet<String>) {
         Value::Object(members) => {
             let is_prose = |key: &str| PROSE.contains(&key) && !path.ends_with(" properties");
             let members: Vec<_> = members.iter().filter(|(key, _)| !is_prose(key)).collect();
-            lines.extend(members.is_empty().then(|| path.to_owned()));
+            // A status code or a media type is offered with or without a schema.
+            let is_offer = matches!(path.rsplit(' ').nth(1), Some("responses" | "content"));
+            lines.extend((is_offer || members.is_empty()).then(|| path.to_owned()));
             members.iter().for_each(|(key, inner)| describe_schema(&format!("{path} {key}"), inner, lines));
         }
         Value::Array(items) => items.iter().for_each(|item| match item.get("name").and_then(Value::as_str) {

@@ -45,29 +45,12 @@ const PARTS: [(&str, &str, &[&str]); 9] = [
 /// The message that all parts share, and its Rust type outside of the first part.
 const SHARED: (&str, &str) = (".slipring.v1.Options", "::slipring_http::grpc::Options");
 
-/// Writes the generated files.
-pub(crate) fn write() -> Result<()> {
-    for (path, bytes) in generate()? {
-        // An unchanged file must keep its time, or cargo would build its crate again.
-        if fs::read(&path).ok().as_ref() != Some(&bytes) {
-            fs::write(&path, bytes).with_context(|| path.display().to_string())?;
-        }
-    }
-    Ok(())
-}
-
-/// Fails if a generated file differs from the protos, or if a proto belongs to no part.
-pub(crate) fn check() -> Result<()> {
+/// Fails if a proto belongs to no part.
+pub(crate) fn check_parts() -> Result<()> {
     let own = PARTS.iter().filter(|(_, package, _)| *package == PACKAGE);
     let parts: usize = own.map(|(.., names)| names.len()).sum();
     if fs::read_dir(root().join(PROTOS)).context(PROTOS)?.count() != parts {
         bail!("a file of {PROTOS} is missing in `PARTS` of proto.rs");
-    }
-    let differs = |(path, bytes): &(PathBuf, Vec<u8>)| fs::read(path).ok().as_ref() != Some(bytes);
-    let stale: Vec<String> =
-        generate()?.iter().filter(|file| differs(file)).map(|(path, _)| path.display().to_string()).collect();
-    if !stale.is_empty() {
-        bail!("differs from the protos; run `cargo xtask fix`:\n  {}", stale.join("\n  "));
     }
     Ok(())
 }
@@ -129,7 +112,7 @@ fn describe(
 }
 
 /// Each generated file, and its content.
-fn generate() -> Result<Vec<(PathBuf, Vec<u8>)>> {
+pub(crate) fn generate() -> Result<Vec<(PathBuf, Vec<u8>)>> {
     let mut files = Vec::new();
     for (folder, package, names) in PARTS {
         let (code, descriptors) = generate_part(package, names)?;

@@ -14,8 +14,9 @@ const DEFAULT: &str = "http";
 const SUBJECTS: &[(&str, &str)] = &[
     (
         "redis",
-        "batches blocking channels collection_events commands differential event_delivery key_events many_keys \
-         merging random_scripts redis_reports scan scripts server_state tracking transactions turns types",
+        "batches blocking channels collection_events command_table commands differential entrances event_delivery \
+         key_events many_keys merging random_scripts redis_reports scan scripts server_state tracking \
+         transactions turns types",
     ),
     ("clients", "announced cli clients cluster_clients command_line matrix programs progress_bars views"),
     (
@@ -47,7 +48,7 @@ const SUBJECTS: &[(&str, &str)] = &[
         "blobs",
         "blob_disks blob_faults blobs log_history s3 s3_browser s3_forms s3_input s3_lifecycle s3_programs s3_web",
     ),
-    ("monitoring", "alerts dashboard explorer incidents key_usage monitoring otlp traces"),
+    ("monitoring", "alerts dashboard explorer incidents key_usage monitoring openapi otlp traces"),
     ("packaging", "chart_settings containers first_day kubernetes packaging"),
 ];
 

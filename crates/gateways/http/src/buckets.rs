@@ -3,32 +3,44 @@
 use axum::extract::{Path, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Json};
-use serde::Deserialize;
-use serde_json::{Value, json};
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
 use slipring_model::{BucketId, BucketName, BucketPolicy};
 use slipring_node::{Force, Node};
 use slipring_ring::{Changes, Command, Spread};
 
 use super::failure::Failure;
 use super::json::JsonBody;
-use super::layout::progress;
+use super::layout::{Progress, progress};
 use super::policy;
 
 /// The request for a new bucket: a preset, and the fields of the policy that differ from it.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Creation {
+    /// `{ pattern = "^[a-z0-9_-]{1,64}$" }`
     name: String,
+    /// `{ enum = ["durable", "cache", "everywhere", "strong"] }`
     #[serde(default)]
     preset: Option<String>,
+    /// Fields that differ from the preset: service (an application that the node runs), replicas, read_acks,
+    /// write_acks, on_conflict, engine, durability, ttl_ms, on_full (refuse or evict), max_bytes, consistency, shards,
+    /// scope. With on_conflict = merge, the service resolves concurrent writes. All clusters of a federation have a
+    /// global bucket. A strong bucket is linearizable; it has one shard by default, and a transaction stays in one
+    /// shard. consistency, shards and scope cannot change, and responses have them only for strong or global buckets.
+    /// `{ properties = { on_conflict.enum = ["latest", "siblings", "merge"], scope.enum = ["local", "global"],
+    /// consistency.enum = ["quorum", "strong"], shards.enum = [1, 2, 4, 8, 16, 32, 64] } }`
     #[serde(default)]
     policy: serde_json::Map<String, Value>,
 }
 
-/// The request for a change of a bucket.
+/// The request for a change of a bucket. `{ properties = { max_bytes = { type = ["integer", "string", "null"],
+/// description = "The memory of a cache on each node, such as \"1GB\". Null lifts the limit" }, replicas = {
+/// type = ["integer", "string"], minimum = 1, maximum = 7, description = "A number, or \"all\" for a copy on each node"
+/// } } }`
 #[derive(Deserialize)]
 struct Modification {
-    /// The epoch of the layout that this was planned for.
+    /// Reject the change if the layout has another epoch.
     #[serde(default)]
     epoch: Option<u64>,
     /// Whether to make the change despite an objection.
@@ -39,26 +51,77 @@ struct Modification {
     policy: serde_json::Map<String, Value>,
 }
 
-pub(super) async fn list(State(node): State<Node>) -> impl IntoResponse {
+#[derive(Serialize)]
+pub(super) struct BucketList {
+    buckets: Vec<BucketReply>,
+}
+
+#[derive(Serialize)]
+pub(super) struct BucketReply {
+    name: String,
+    /// The argument of `SELECT` on the Redis port.
+    number: u32,
+    policy: BucketPolicy,
+}
+
+#[derive(Serialize)]
+pub(super) struct CreatedBucket {
+    name: BucketName,
+    /// `None` if this node does not know the bucket yet.
+    number: Option<u32>,
+    policy: BucketPolicy,
+}
+
+#[derive(Serialize)]
+pub(super) struct ChangedBucket {
+    #[serde(flatten)]
+    bucket: BucketReply,
+    #[serde(flatten)]
+    progress: Progress,
+}
+
+/// Every bucket and its policy.
+///
+/// # Operation
+/// - Tag: Buckets
+/// - 200: The buckets.
+pub(super) async fn list(State(node): State<Node>) -> Json<BucketList> {
     let layout = node.layout();
     let buckets =
         layout.buckets().iter().map(|(id, entry)| describe(id.0, &entry.name.to_string(), &entry.policy));
-    Json(json!({ "buckets": buckets.collect::<Vec<_>>() }))
+    Json(BucketList { buckets: buckets.collect() })
 }
 
+/// One bucket.
+///
+/// # Operation
+/// - Tag: Buckets
+/// - 200: The bucket.
+/// - 404: No such bucket.
+///
+/// # Parameters of all methods
+/// - Path `bucket`
 pub(super) async fn show(
     State(node): State<Node>,
     Path(name): Path<String>,
-) -> Result<impl IntoResponse, Failure> {
+) -> Result<Json<BucketReply>, Failure> {
     let layout = node.layout();
     let (id, entry) = layout.bucket_named(&name).ok_or_else(|| no_such(&name))?;
     Ok(Json(describe(id.0, &name, &entry.policy)))
 }
 
+/// Creates a bucket.
+///
+/// # Operation
+/// - Tag: Buckets
+/// - Body [`Creation`]
+/// - 201: The bucket exists.
+/// - 400: The policy is invalid.
+/// - 409: A bucket with this name has another policy.
 pub(super) async fn create(
     State(node): State<Node>,
     JsonBody(body): JsonBody,
-) -> Result<impl IntoResponse, Failure> {
+) -> Result<(StatusCode, Json<CreatedBucket>), Failure> {
     let creation: Creation = serde_json::from_slice(&body)
         .map_err(|error| Failure::invalid(format!("the body must describe a bucket: {error}")))?;
     let name: BucketName =
@@ -72,14 +135,24 @@ pub(super) async fn create(
     let policy = policy::changed(&base, creation.policy)?;
     node.propose(Command::CreateBucket { name: name.clone(), policy: policy.clone() }).await?;
     let number = node.bucket_named(&creation.name).map(|id| id.0);
-    Ok((StatusCode::CREATED, Json(json!({ "name": name, "number": number, "policy": policy }))))
+    Ok((StatusCode::CREATED, Json(CreatedBucket { name, number, policy })))
 }
 
+/// Changes the number of copies of a bucket, so that data begins to move, or the memory of a cache.
+///
+/// # Operation
+/// - Tag: Buckets
+/// - Body [`Modification`]
+/// - 200: Committed: the bucket, the epoch, and the number of moving partitions.
+/// - 400: The number is invalid, or the field cannot change.
+/// - 404: No such bucket.
+/// - 409: Refused, planned for another epoch, or needs force; the message gives the reason.
+/// - 503: The layout group has no majority.
 pub(super) async fn change(
     State(node): State<Node>,
     Path(name): Path<String>,
     JsonBody(body): JsonBody,
-) -> Result<impl IntoResponse, Failure> {
+) -> Result<Json<ChangedBucket>, Failure> {
     let modification: Modification = serde_json::from_slice(&body).map_err(|error| {
         Failure::invalid(format!("the body must describe a change of the bucket: {error}"))
     })?;
@@ -113,13 +186,15 @@ pub(super) async fn change(
     }
     let layout = node.layout();
     let (id, entry) = layout.bucket_named(&name).ok_or_else(|| no_such(&name))?;
-    let mut description = describe(id.0, &name, &entry.policy);
-    if let (Some(fields), Value::Object(progress)) = (description.as_object_mut(), progress(&layout)) {
-        fields.extend(progress);
-    }
-    Ok(Json(description))
+    Ok(Json(ChangedBucket { bucket: describe(id.0, &name, &entry.policy), progress: progress(&layout) }))
 }
 
+/// Deletes a bucket and all its data.
+///
+/// # Operation
+/// - Tag: Buckets
+/// - 204: Deleted.
+/// - 404: No such bucket.
 pub(super) async fn delete(
     State(node): State<Node>,
     Path(name): Path<String>,
@@ -146,7 +221,7 @@ pub(super) fn no_such(name: &str) -> Failure {
 fn check_consistency(policy: &BucketPolicy, fields: &serde_json::Map<String, Value>) -> Result<(), Failure> {
     let consistency = if policy.is_strong() { "strong" } else { "quorum" };
     for (name, own) in
-        [("consistency", consistency.to_owned()), ("shards", json!(policy.shards()).to_string())]
+        [("consistency", consistency.to_owned()), ("shards", Value::from(policy.shards()).to_string())]
     {
         let text = |value: &Value| {
             value.as_str().map_or_else(|| value.to_string(), |text| text.trim().to_lowercase())
@@ -165,6 +240,6 @@ fn force(is_forced: bool) -> Force {
     if is_forced { Force::On { named: Vec::new() } } else { Force::Off }
 }
 
-fn describe(number: u32, name: &str, policy: &BucketPolicy) -> Value {
-    json!({ "number": number, "name": name, "policy": policy })
+fn describe(number: u32, name: &str, policy: &BucketPolicy) -> BucketReply {
+    BucketReply { name: name.to_owned(), number, policy: policy.clone() }
 }

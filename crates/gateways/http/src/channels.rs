@@ -5,16 +5,15 @@
 use std::convert::Infallible;
 
 use axum::extract::State;
+use axum::response::Json;
 use axum::response::sse::{Event, KeepAlive, Sse};
-use axum::response::{IntoResponse, Json};
 use futures::Stream;
 use futures::stream::unfold;
-use serde::Deserialize;
-use serde_json::{Value, json};
+use serde::{Deserialize, Serialize};
 use slipring_node::{Node, Received, Topic, TopicKind};
 
 use super::base64;
-use super::bytes_field::bytes_field;
+use super::bytes_field::BytesField;
 use super::disconnection::Disconnection;
 use super::failure::Failure;
 use super::json::JsonBody;
@@ -41,11 +40,30 @@ pub(super) struct Subscription {
     pattern: bool,
 }
 
+#[derive(Serialize)]
+pub(super) struct Published {
+    receivers: u64,
+}
+
+#[derive(Serialize)]
+struct MessageEvent {
+    #[serde(flatten)]
+    channel: BytesField,
+    #[serde(flatten)]
+    message: BytesField,
+}
+
+/// Sends a message to all subscribers of a channel, on every node.
+///
+/// # Operation
+/// - Tag: Channels
+/// - Body [`Publication`]
+/// - 200: The number of receivers.
 pub(super) async fn publish(
     State(node): State<Node>,
     path: KeyPath,
     JsonBody(body): JsonBody,
-) -> Result<impl IntoResponse, Failure> {
+) -> Result<Json<Published>, Failure> {
     let publication = serde_json::from_slice(&body)
         .map_err(|error| Failure::invalid(format!("the body must be {{\"message\": \"TEXT\"}}: {error}")))?;
     let message = match publication {
@@ -55,9 +73,20 @@ pub(super) async fn publish(
     };
     let topic = Topic { kind: TopicKind::Channel, name: path.key };
     let receivers = node.channels().publish(topic, message.into())?.count().await;
-    Ok(Json(json!({ "receivers": receivers })))
+    Ok(Json(Published { receivers }))
 }
 
+/// Receives the messages of a channel as server-sent events. Each event is JSON with channel and message, or
+/// message_base64 if the message is not text. The stream ends if the client is too slow.
+///
+/// # Operation
+/// - Tag: Channels
+/// - Query `pattern`: The name is a pattern, such as news.*. `{ type = "boolean", default = false }`
+/// - 200 `text/event-stream`: The events.
+///
+/// # Parameters of all methods
+/// - Path `key`: The name of the channel; any byte may be a %-escape. `{ maxLength = 4096 }`
+/// - Query `key_encoding`: The encoding of the name in the path. `{ enum = ["text", "base64"], default = "text" }`
 pub(super) async fn subscribe(
     State(node): State<Node>,
     path: KeyPath,
@@ -71,9 +100,12 @@ pub(super) async fn subscribe(
             Disconnection::Subscriber.note("HTTP");
             return None;
         };
-        let fields = [bytes_field("channel", &channel), bytes_field("message", &message)];
-        let data = Value::Object(fields.into_iter().collect());
-        Some((Ok(Event::default().data(data.to_string())), inbox))
+        let event = MessageEvent {
+            channel: BytesField::new("channel", &channel),
+            message: BytesField::new("message", &message),
+        };
+        let data = serde_json::to_string(&event).expect("an event is plain data");
+        Some((Ok(Event::default().data(data)), inbox))
     });
     Ok(Sse::new(events).keep_alive(KeepAlive::default()))
 }

@@ -67,10 +67,24 @@ static PAGE: LazyLock<String> = LazyLock::new(|| {
     include_str!("../dashboard/index.html").replace("<!-- views -->", &scripts.join("\n"))
 });
 
+/// The dashboard, with links to the explorer, the status and the metrics.
+///
+/// # Operation
+/// - Tag: Documentation
+/// - 200: The page.
 pub(super) async fn page() -> Response {
     response("text/html; charset=utf-8", PAGE.as_str())
 }
 
+/// A file of the dashboard.
+///
+/// # Operation
+/// - Tag: Documentation
+/// - 200: The file.
+/// - 404: No such file.
+///
+/// # Parameters of all methods
+/// - Path `key`: The name of the file. Each release has its own files. `{ example = "style.css" }`
 pub(super) async fn file(Path(name): Path<String>) -> Result<Response, Failure> {
     let found = VIEWS.iter().chain(PARTS).find(|(known, _)| *known == name);
     let (_, text) =

@@ -21,6 +21,11 @@ static POLICY: LazyLock<String> = LazyLock::new(|| {
     )
 });
 
+/// A page to try these operations in a browser.
+///
+/// # Operation
+/// - Tag: Documentation
+/// - 200: The page.
 pub(super) async fn show() -> impl IntoResponse {
     let headers = [
         ("content-security-policy", POLICY.as_str()),

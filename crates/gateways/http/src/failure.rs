@@ -2,7 +2,7 @@
 
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Json, Response};
-use serde_json::json;
+use serde::Serialize;
 use slipring_model::{Error, ErrorKind};
 
 /// An error response.
@@ -11,6 +11,23 @@ pub struct Failure {
     status: StatusCode,
     pub(crate) kind: &'static str,
     pub(crate) message: String,
+}
+
+/// The body of an error response.
+///
+/// Component: `Error`
+#[derive(Serialize)]
+struct ErrorReply {
+    error: ErrorDetail,
+}
+
+/// An error in JSON.
+#[derive(Serialize)]
+pub struct ErrorDetail {
+    /// The kind, which a program can compare.
+    pub kind: &'static str,
+    /// What happened, and what to do next.
+    pub message: String,
 }
 
 impl Failure {
@@ -55,7 +72,7 @@ impl From<Error> for Failure {
 
 impl IntoResponse for Failure {
     fn into_response(self) -> Response {
-        let body = Json(json!({ "error": { "kind": self.kind, "message": self.message } }));
+        let body = Json(ErrorReply { error: ErrorDetail { kind: self.kind, message: self.message.clone() } });
         let mut response = (self.status, body).into_response();
         if self.status == StatusCode::TOO_MANY_REQUESTS || self.status == StatusCode::SERVICE_UNAVAILABLE {
             response.headers_mut().insert("retry-after", axum::http::HeaderValue::from_static("1"));

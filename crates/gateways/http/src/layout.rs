@@ -4,10 +4,9 @@
 use axum::extract::{Path, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Json};
-use serde::Deserialize;
-use serde_json::{Value, json};
+use serde::{Deserialize, Serialize};
 use slipring_model::{NodeId, PartitionId, copies};
-use slipring_node::{Force, Node};
+use slipring_node::{Force, Node, Proposal};
 use slipring_ring::{Change, Changes, Command, Layout, NodeChange, NodeState, NotOneMember, Replica, Spread};
 
 use super::buckets::no_such;
@@ -15,19 +14,23 @@ use super::failure::Failure;
 use super::json::JsonBody;
 
 /// The request for changes of the layout.
+///
+/// Component: `Changes`
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct ChangeRequest {
     #[serde(default)]
     changes: Vec<NodeRequest>,
-    /// The new number of partitions. Excludes every other change.
+    /// The new number of partitions: twice the current number. The current number changes nothing. Excludes all other
+    /// changes. `{ minimum = 2, maximum = 16_384 }`
     #[serde(default)]
     partitions: Option<u32>,
     #[serde(default)]
     buckets: Vec<BucketRequest>,
+    /// Refuse the change if the layout has another epoch.
     #[serde(default)]
     epoch: Option<u64>,
-    /// Whether to make the change even if copies would be missing, or acknowledged writes might be lost.
+    /// Make the change even if copies would be missing, or acknowledged writes might be lost.
     #[serde(default)]
     force: bool,
 }
@@ -36,15 +39,18 @@ struct ChangeRequest {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct NodeRequest {
-    /// The node's name, the beginning of its id, or one of its addresses. Must be the whole id to give up a live node by force.
+    /// The node's name, the beginning of its id, or one of its addresses. Must be the whole id to give up a live node
+    /// by force.
     node: String,
+    /// `{ minimum = 1, maximum = 1_000_000 }`
     #[serde(default)]
     weight: Option<u32>,
     #[serde(default)]
     zone: Option<String>,
     #[serde(default)]
     state: Option<NodeState>,
-    /// The dead node that this one replaces, named in the same way.
+    /// A dead node, named in the same way. This node takes over its zone, its weight and its partitions, and the dead
+    /// node counts as lost. Excludes other changes of the two nodes.
     #[serde(default)]
     replaces: Option<String>,
 }
@@ -53,11 +59,42 @@ struct NodeRequest {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct BucketRequest {
+    /// The name of the bucket.
     bucket: String,
+    /// The new number of copies of each key, or "all" for a copy on each node. `{ minimum = 1, maximum = 7 }`
     #[serde(with = "copies")]
     replicas: u8,
 }
 
+/// The progress of rebalancing.
+#[derive(Serialize)]
+pub(super) struct Progress {
+    epoch: u64,
+    /// The partitions that are moving.
+    moving: usize,
+    partitions: u16,
+    /// The partitions that lack copies.
+    under_replicated: usize,
+}
+
+#[derive(Serialize)]
+pub(super) struct PartitionTable {
+    epoch: u64,
+    nodes: Vec<NodeId>,
+    partitions: Vec<PartitionHolders>,
+}
+
+#[derive(Serialize)]
+struct PartitionHolders {
+    next: Option<Vec<usize>>,
+    replicas: Vec<usize>,
+}
+
+/// The layout document: the nodes that hold each partition.
+///
+/// # Operation
+/// - Tag: Layout
+/// - 200 `application/json`: The layout.
 pub(super) async fn show(State(node): State<Node>) -> Result<impl IntoResponse, Failure> {
     // With many partitions this takes long, so it must not block the threads that serve clients.
     let layout = node.layout();
@@ -72,10 +109,19 @@ pub(super) async fn show(State(node): State<Node>) -> Result<impl IntoResponse, 
     Ok(([("content-type", "application/json")], body))
 }
 
+/// Previews changes: the partitions and bytes that would move, and the failures that the new layout would survive.
+/// Changes nothing.
+///
+/// # Operation
+/// - Tag: Layout
+/// - Body [`ChangeRequest`]
+/// - 200: The plan.
+/// - 404: No such node or bucket.
+/// - 409: The changes would be refused; the message gives the reason.
 pub(super) async fn plan(
     State(node): State<Node>,
     JsonBody(body): JsonBody,
-) -> Result<impl IntoResponse, Failure> {
+) -> Result<Json<Proposal>, Failure> {
     let (changes, request) = changes(&node.layout(), &body)?;
     Ok(Json(match request.partitions {
         Some(partitions) => node.plan_split(partitions)?,
@@ -83,10 +129,20 @@ pub(super) async fn plan(
     }))
 }
 
+/// Changes weights, zones or states of nodes, and copies of buckets: data begins to move. Or splits every partition: no
+/// data moves.
+///
+/// # Operation
+/// - Tag: Layout
+/// - Body [`ChangeRequest`]
+/// - 200: Committed: the epoch, and the number of moving partitions.
+/// - 404: No such node or bucket.
+/// - 409: Refused, planned for another epoch, or needs force; the message gives the reason.
+/// - 503: The layout group has no majority.
 pub(super) async fn commit(
     State(node): State<Node>,
     JsonBody(body): JsonBody,
-) -> Result<impl IntoResponse, Failure> {
+) -> Result<Json<Progress>, Failure> {
     let (changes, request) = changes(&node.layout(), &body)?;
     match request.partitions {
         Some(partitions) => node.split(partitions, request.epoch).await?,
@@ -95,42 +151,63 @@ pub(super) async fn commit(
     Ok(Json(progress(&node.layout())))
 }
 
-pub(super) async fn revert(State(node): State<Node>, _: JsonBody) -> Result<impl IntoResponse, Failure> {
+/// Reverts the changes that caused the current moves.
+///
+/// # Operation
+/// - Tag: Layout
+/// - 200: The epoch, and the number of moving partitions.
+pub(super) async fn revert(State(node): State<Node>, _: JsonBody) -> Result<Json<Progress>, Failure> {
     node.propose(Command::Revert).await?;
     Ok(Json(progress(&node.layout())))
 }
 
-pub(super) async fn moves(State(node): State<Node>) -> impl IntoResponse {
+/// The number of partitions that move, and of those that lack copies.
+///
+/// # Operation
+/// - Tag: Layout
+/// - 200: epoch, partitions, moving, under_replicated.
+pub(super) async fn moves(State(node): State<Node>) -> Json<Progress> {
     Json(progress(&node.layout()))
 }
 
-/// The holders of each partition of a bucket. A node is its index in the list of nodes, which keeps the response small.
+/// The nodes that hold each partition of a bucket.
+///
+/// A node is its index in the list of nodes, which keeps the response small.
+///
+/// # Operation
+/// - Tag: Layout
+/// - 200: epoch, nodes and partitions. Each partition has replicas in preference order, and next, which is null unless
+///   it moves. Both are indexes into nodes.
+/// - 404: No such bucket.
+///
+/// # Parameters of all methods
+/// - Path `bucket`: `{ example = "default" }`
 pub(super) async fn partitions(
     State(node): State<Node>,
     Path(name): Path<String>,
-) -> Result<impl IntoResponse, Failure> {
+) -> Result<Json<PartitionTable>, Failure> {
     let layout = node.layout();
     let (bucket, _) = layout.bucket_named(&name).ok_or_else(|| no_such(&name))?;
-    let nodes: Vec<&NodeId> = layout.nodes().keys().collect();
+    let nodes: Vec<NodeId> = layout.nodes().keys().copied().collect();
     let indexes = |replicas: &[Replica]| -> Vec<usize> {
-        replicas.iter().filter_map(|replica| nodes.binary_search(&&replica.node).ok()).collect()
+        replicas.iter().filter_map(|replica| nodes.binary_search(&replica.node).ok()).collect()
     };
     let described = |partition| {
         let holders = layout.holders(bucket, PartitionId(partition));
         let next = holders.and_then(|holders| holders.next.as_ref()).map(|next| indexes(&next.replicas));
-        json!({ "replicas": indexes(holders.map_or(&[], |holders| &holders.replicas)), "next": next })
+        PartitionHolders { replicas: indexes(holders.map_or(&[], |holders| &holders.replicas)), next }
     };
-    let partitions: Vec<Value> = (0..layout.partition_count()).map(described).collect();
-    Ok(Json(json!({ "epoch": layout.epoch(), "nodes": nodes, "partitions": partitions })))
+    let partitions = (0..layout.partition_count()).map(described).collect();
+    Ok(Json(PartitionTable { epoch: layout.epoch(), nodes, partitions }))
 }
 
-pub(super) fn progress(layout: &Layout) -> Value {
-    json!({
-        "epoch": layout.epoch(),
-        "partitions": layout.partition_count(),
-        "moving": layout.moves().count(),
-        "under_replicated": layout.under_replicated(),
-    })
+pub(super) fn progress(layout: &Layout) -> Progress {
+    Progress {
+        epoch: layout.epoch(),
+        partitions: layout.partition_count(),
+        moving: layout.moves().count(),
+        under_replicated: layout.under_replicated(),
+    }
 }
 
 fn changes(layout: &Layout, body: &[u8]) -> Result<(Changes, ChangeRequest), Failure> {

@@ -47,9 +47,9 @@ mod watch;
 mod watch_pages;
 
 pub use buckets::bucket_of;
-pub use bytes_field::bytes_field;
+pub use bytes_field::{BytesField, bytes_field};
 pub use call_options::{Options, milliseconds, number};
-pub use failure::Failure;
+pub use failure::{ErrorDetail, Failure};
 pub use handler::{ErasedHandler, erased};
 pub use hosts::{Foreign, HostName, Hosts, Origin};
 pub use json::{JsonBody, RawBody, parse_json};

@@ -1,5 +1,10 @@
 //! The description of all routes: one OpenAPI document, made of those of the port and of the applications.
 
+use std::sync::Arc;
+
+use axum::extract::State;
+use axum::response::IntoResponse;
+use bytes::Bytes;
 use serde_json::Value;
 
 /// The prefix of Slipring's own headers.
@@ -11,7 +16,7 @@ const REST: &str = "{key}";
 /// The description of all routes.
 pub(super) struct Description {
     /// The OpenAPI document, as JSON.
-    pub(super) text: String,
+    text: Bytes,
     routes: Vec<Route>,
 }
 
@@ -33,7 +38,7 @@ impl Description {
         let documents =
             documents.map(|text| serde_json::from_str(text).expect("an OpenAPI document is JSON"));
         let document = documents.reduce(merged).unwrap_or_default();
-        Self { text: document.to_string(), routes: routes(&document) }
+        Self { text: document.to_string().into(), routes: routes(&document) }
     }
 
     /// The route of a request, if there is one.
@@ -42,6 +47,15 @@ impl Description {
             |route: &&Route| route.method.eq_ignore_ascii_case(method) && is_path_of(&route.path, path);
         self.routes.iter().find(is_asked)
     }
+}
+
+/// This document.
+///
+/// # Operation
+/// - Tag: Documentation
+/// - 200 `application/json`: The document.
+pub(super) async fn show(State(description): State<Arc<Description>>) -> impl IntoResponse {
+    ([("content-type", "application/json")], description.text.clone())
 }
 
 /// Adds the fields of `more` to those of `all`, at every depth.
@@ -121,7 +135,7 @@ mod tests {
         {
             assert_eq!(of(path, method), None, "{path}");
         }
-        let document: Value = serde_json::from_str(&description.text).expect("JSON");
+        let document: Value = serde_json::from_slice(&description.text).expect("JSON");
         assert_eq!(
             document.get("openapi"),
             Some(&Value::from("3.1.0")),

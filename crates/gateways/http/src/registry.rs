@@ -11,8 +11,7 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse, Json};
 use axum::routing::{MethodRouter, get};
 use parking_lot::Mutex;
-use serde::Deserialize;
-use serde_json::json;
+use serde::{Deserialize, Serialize};
 use slipring_discovery::{Book, Refusal};
 use slipring_model::Moment;
 
@@ -34,7 +33,13 @@ struct Registry {
 #[serde(deny_unknown_fields)]
 struct Entry {
     address: String,
+    /// `{ minimum = 1000, maximum = 300_000 }`
     ttl_ms: u64,
+}
+
+#[derive(Serialize)]
+struct AddressList {
+    addresses: Vec<String>,
 }
 
 /// The address to remove.
@@ -55,10 +60,27 @@ pub(super) fn routes<S: Clone + Send + Sync + 'static>() -> MethodRouter<S> {
     get(list).put(keep).delete(remove).layer(DefaultBodyLimit::max(ENTRY_BYTES_MAX)).with_state(registry)
 }
 
-async fn list(State(registry): State<Arc<Registry>>, Path(name): Path<String>) -> impl IntoResponse {
-    Json(json!({ "addresses": registry.book.lock().get(registry.now(), &name) }))
+/// The addresses that are registered at this node under a name.
+///
+/// # Operation
+/// - Tag: Registry
+/// - 200: {"addresses": ["host:port"]}.
+///
+/// # Parameters of all methods
+/// - Path `name`: `{ pattern = "^[a-z0-9._-]{1,64}$" }`
+async fn list(State(registry): State<Arc<Registry>>, Path(name): Path<String>) -> Json<AddressList> {
+    let addresses = registry.book.lock().get(registry.now(), &name).into_iter().map(str::to_owned).collect();
+    Json(AddressList { addresses })
 }
 
+/// Registers an address under a name until its time to live ends.
+///
+/// # Operation
+/// - Tag: Registry
+/// - Body [`Entry`]
+/// - 204: Registered.
+/// - 400: The entry is invalid.
+/// - 429: The registry is full.
 async fn keep(
     State(registry): State<Arc<Registry>>,
     Path(name): Path<String>,
@@ -76,6 +98,12 @@ async fn keep(
     Ok(StatusCode::NO_CONTENT)
 }
 
+/// Removes an address.
+///
+/// # Operation
+/// - Tag: Registry
+/// - Required query `address`
+/// - 204: Removed.
 async fn remove(
     State(registry): State<Arc<Registry>>,
     Path(name): Path<String>,

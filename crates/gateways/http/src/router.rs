@@ -13,7 +13,7 @@ use tokio::sync::watch::Receiver;
 
 use super::handler::erased;
 use super::measured::measure_http;
-use super::openapi::Description;
+use super::openapi::{self, Description};
 use super::routes::Routes;
 use super::watch_pages::WatchPages;
 use super::{
@@ -21,7 +21,7 @@ use super::{
     parameters, registry, services, status, tokens, users, watch,
 };
 
-/// The description of the routes of this crate, in OpenAPI 3.1.
+/// The routes in OpenAPI 3.1. `cargo xtask fix` derives the file from the handlers.
 pub(super) const OPENAPI: &str = include_str!("openapi.json");
 
 /// The routes of HTTP and gRPC. `added` are those of applications.
@@ -58,7 +58,6 @@ fn http_router(
                 .route_layer(from_fn(access::check_cluster)),
         )
         .route_layer(check());
-    let openapi = description.text.clone();
     let cluster = Router::new()
         .route("/v1/authority", get(erased(tokens::authority)))
         .route("/v1/authority/replace", post(erased(tokens::replace_authority)))
@@ -97,7 +96,7 @@ fn http_router(
         .route("/v1/users/{name}/tokens", post(erased(users::create_token)))
         .route("/v1/watch/{bucket}", get(watch::bucket).with_state(pages.clone()))
         .route("/v1/watch/{bucket}/{*key}", get(watch::keys).with_state(pages))
-        .route("/openapi.json", get(|| async { ([("content-type", "application/json")], openapi) }))
+        .route("/openapi.json", get(openapi::show).with_state(Arc::clone(&description)))
         .merge(cluster)
         .route_layer(from_fn_with_state(node.client_memory().clone(), decoded::hold_json));
     added

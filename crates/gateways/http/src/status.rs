@@ -9,11 +9,29 @@ use slipring_node::{Node, StopAdvice};
 
 use super::parameters::Parameters;
 
-/// Whether the process runs.
+/// Whether the process runs. /health is the same as /healthz, for clients of older systems.
+///
+/// # Operation
+/// - Tag: Health
+/// - 200: The process runs.
 pub(super) async fn alive() -> &'static str {
     "ok\n"
 }
 
+/// The cluster as this node sees it.
+///
+/// # Operation
+/// - Tag: Cluster
+/// - 200 [`slipring_node::Status`]: Members, buckets, the leader (layout_leader) and the voters (layout_voters) of the
+///   layout group, and the status that each member reports of itself. That status includes the leader, the term and the
+///   last entry of the layout group that the member knows (own.group). version is the release number, of this node and
+///   of each member; it is null for a member that does not answer, or runs a release before 0.1.3. A strong bucket has
+///   shards, each with shard, leader, term, revision, bytes and replicas. Each replica that answered has node,
+///   is_voter, is_whole and lag, in log entries. own.load has the requests of a member's clients since its start:
+///   rejected, unknown, and the histograms reads and writes, in which entry n counts durations of up to 2^n
+///   microseconds that no earlier entry counts. Its at_ms is the time of the report on a steady clock of that member.
+///   `{ properties = { version.type = "string", nodes.items.properties.version.type = ["string", "null"],
+///   wholeness.properties.outage = { type = "array", items.type = "string" } } }`
 pub(super) async fn cluster(State(node): State<Node>) -> impl IntoResponse {
     Json(slipring_node::status_json(&node).await)
 }
@@ -26,11 +44,18 @@ pub(super) struct Stop {
     strict: bool,
 }
 
-/// Whether one node may be stopped now.
+/// Whether any one node may be stopped now: no partition lacks a copy that it could have, and the layout group would
+/// keep a majority of its voters.
+///
+/// # Operation
+/// - Tag: Cluster
+/// - Query `strict`: Also answer 503 if a stop is an outage of a bucket. `{ type = "boolean" }`
+/// - 200: A node may be stopped. outage lists the buckets that need every copy, and so fail until it returns.
+/// - 503 [`StopAdvice`]: No node should be stopped: is_whole, short, moving, reasons, outage.
 pub(super) async fn ok_to_stop(
     State(node): State<Node>,
     Parameters(stop): Parameters<Stop>,
-) -> impl IntoResponse {
+) -> (StatusCode, Json<StopAdvice>) {
     let advice = StopAdvice::of(&node.status().await);
     let status =
         if advice.allows_stop(stop.strict) { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
@@ -45,6 +70,15 @@ pub(super) struct Probe {
     whole: bool,
 }
 
+/// Whether this node is ready for clients: it serves, and has caught up since its start.
+///
+/// # Operation
+/// - Tag: Health
+/// - Query `whole`: Also require that every partition of the cluster has all its copies. For rolling restarts, not for
+///   load balancers. `{ type = "boolean", default = false }`
+/// - 200: The node is ready. If its disk is full, the body says that it is ready for reads only: it forwards writes to
+///   replicas with free space.
+/// - 503: The node is not ready; the body gives the reason.
 pub(super) async fn ready(
     State(node): State<Node>,
     Parameters(probe): Parameters<Probe>,
@@ -72,6 +106,11 @@ fn ready_to_read(reason: String) -> String {
     format!("ready for reads only: {reason}\n")
 }
 
+/// Counters in the text format of Prometheus.
+///
+/// # Operation
+/// - Tag: Health
+/// - 200: The counters.
 pub(super) async fn metrics(State(node): State<Node>) -> impl IntoResponse {
     ([("content-type", "application/openmetrics-text; version=1.0.0; charset=utf-8")], node.metrics())
 }

@@ -11,16 +11,15 @@ use axum::http::request::Parts;
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use futures::StreamExt;
-use serde::Deserialize;
-use serde_json::{Map, Value, json};
+use serde::{Deserialize, Serialize};
 use slipring_model::Error;
 use slipring_node::{Changed, ClientMemory};
 use slipring_tasks::run_for;
 
 use super::buckets::bucket_of;
-use super::bytes_field::bytes_field;
+use super::bytes_field::BytesField;
 use super::call_options::number;
-use super::failure::Failure;
+use super::failure::{ErrorDetail, Failure};
 use super::key_path::KeyPath;
 use super::parameters::Parameters;
 use super::watch_pages::{Asked, Page, WatchPages};
@@ -47,7 +46,45 @@ impl<S: Sync> FromRequestParts<S> for Watching {
     }
 }
 
-/// Watches a key or a prefix.
+/// The data of a server-sent event.
+#[derive(Default, Serialize)]
+struct WatchEvent {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    error: Option<ErrorDetail>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    expires_at_ms: Option<u64>,
+    #[serde(flatten)]
+    key: Option<BytesField>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    revision: Option<u64>,
+    #[serde(rename = "type")]
+    kind: &'static str,
+    #[serde(flatten)]
+    value: Option<BytesField>,
+}
+
+/// The changes of a key or a prefix, as server-sent events.
+///
+/// # Operation
+/// - Tag: Keys
+/// - 200 `text/event-stream`: A stream of the events put, delete and progress. The id of each is its revision, and its
+///   data is JSON with type and revision. A change also has key or key_base64; put has value or value_base64, and
+///   expires_at_ms if the value expires. An event error ends the stream.
+/// - 400: The bucket is not strong, or the shard is missing.
+/// - 404: No such bucket.
+/// - 409: The revision has left the log.
+/// - 503: The shard has no leader.
+///
+/// # Parameters of all methods
+/// - Path `bucket`: A strong bucket. `{ example = "default" }`
+/// - Path `key`: The key or the prefix; any byte may be a %-escape. `{ maxLength = 4096, example = "greeting" }`
+/// - Query `key_encoding`: The encoding of the key in the path. `{ enum = ["text", "base64"], default = "text" }`
+/// - Query `prefix`: Watch all keys that begin with the key. `{ type = "boolean", default = false }`
+/// - Query `after`: Send the changes after this revision. Default: the current revision.
+///   `{ type = "integer", minimum = 0 }`
+/// - Query `shard`: The shard to watch. Needed for a prefix without a hash tag, if the bucket has several shards.
+///   `{ type = "integer", minimum = 0, maximum = 63 }`
+/// - Header `Last-Event-ID`: As after, and counts before it. `{ type = "integer", minimum = 0 }`
 pub(super) async fn keys(
     State(pages): State<WatchPages>,
     path: KeyPath,
@@ -56,7 +93,25 @@ pub(super) async fn keys(
     stream(pages, &path.bucket, path.key, watching).await
 }
 
-/// Watches all keys of a bucket.
+/// The changes of all keys of a shard, as server-sent events.
+///
+/// # Operation
+/// - Tag: Keys
+/// - 200 `text/event-stream`: A stream of the events put, delete and progress. The id of each is its revision, and its
+///   data is JSON with type and revision. A change also has key or key_base64; put has value or value_base64, and
+///   expires_at_ms if the value expires. An event error ends the stream.
+/// - 400: The bucket is not strong, or the shard is missing.
+/// - 404: No such bucket.
+/// - 409: The revision has left the log.
+/// - 503: The shard has no leader.
+///
+/// # Parameters of all methods
+/// - Path `bucket`: A strong bucket. `{ example = "default" }`
+/// - Query `after`: Send the changes after this revision. Default: the current revision.
+///   `{ type = "integer", minimum = 0 }`
+/// - Query `shard`: The shard to watch. Needed if the bucket has several shards.
+///   `{ type = "integer", minimum = 0, maximum = 63 }`
+/// - Header `Last-Event-ID`: As after, and counts before it. `{ type = "integer", minimum = 0 }`
 pub(super) async fn bucket(
     State(pages): State<WatchPages>,
     Path(bucket): Path<String>,
@@ -83,27 +138,37 @@ async fn stream(
 
 fn events(page: &Page) -> String {
     if page.changes.is_empty() {
-        return event("progress", page.revision, Map::new());
+        return encode(&WatchEvent {
+            kind: "progress",
+            revision: Some(page.revision),
+            ..WatchEvent::default()
+        });
     }
     page.changes.iter().map(change_event).collect()
 }
 
 fn change_event(Changed { key, value, expires_at, revision, .. }: &Changed) -> String {
-    let mut fields = Map::from_iter([bytes_field("key", key)]);
-    fields.extend(value.as_ref().map(|value| bytes_field("value", value)));
-    fields.extend(expires_at.map(|at| ("expires_at_ms".to_owned(), at.into())));
-    event(if value.is_some() { "put" } else { "delete" }, *revision, fields)
+    encode(&WatchEvent {
+        error: None,
+        expires_at_ms: *expires_at,
+        key: Some(BytesField::new("key", key)),
+        revision: Some(*revision),
+        kind: if value.is_some() { "put" } else { "delete" },
+        value: value.as_ref().map(|value| BytesField::new("value", value)),
+    })
 }
 
 /// JSON escapes line breaks, so no key or value can end the event.
-fn event(name: &str, revision: u64, mut fields: Map<String, Value>) -> String {
-    fields.extend([("type".to_owned(), name.into()), ("revision".to_owned(), revision.into())]);
-    format!("event: {name}\nid: {revision}\ndata: {}\n\n", Value::Object(fields))
+fn encode(event: &WatchEvent) -> String {
+    let data = serde_json::to_string(event).expect("an event is plain data");
+    match event.revision {
+        Some(revision) => format!("event: {}\nid: {revision}\ndata: {data}\n\n", event.kind),
+        None => format!("event: {}\ndata: {data}\n\n", event.kind),
+    }
 }
 
 /// The event has no id, so the client keeps its revision.
 fn last_event(error: Error) -> String {
     let Failure { kind, message, .. } = error.into();
-    let data = json!({ "type": "error", "error": { "kind": kind, "message": message } });
-    format!("event: error\ndata: {data}\n\n")
+    encode(&WatchEvent { kind: "error", error: Some(ErrorDetail { kind, message }), ..WatchEvent::default() })
 }

@@ -10,10 +10,10 @@ use axum::http::header::{self, HeaderName};
 use axum::http::{HeaderMap, HeaderValue, Method, StatusCode};
 use axum::response::{IntoResponse, Response};
 use futures::StreamExt;
-use serde::Deserialize;
-use serde_json::json;
+use serde::{Deserialize, Serialize};
 use slipring_blobs::{
-    Attributes, BLOB_BYTES_MAX, Blob, BlobBucket, BlobError, Blobs, Condition, DEFAULT_BUCKET, Info, Wanted,
+    Attributes, BLOB_BYTES_MAX, Blob, BlobBucket, BlobError, Blobs, Condition, Content, DEFAULT_BUCKET, Hash,
+    Info, Wanted,
 };
 use slipring_http::{Failure, KeyPath, Parameters, base64};
 use slipring_node::Node;
@@ -32,6 +32,31 @@ pub(super) struct ReadQuery {
     chunk: Option<usize>,
 }
 
+#[derive(Serialize)]
+struct ExtentList {
+    extents: Vec<Content>,
+    root: Hash,
+}
+
+#[derive(Serialize)]
+struct ChunkProof {
+    chunk: String,
+    hashes: String,
+}
+
+/// Stores a blob.
+///
+/// # Operation
+/// - Header `If-Match`: The entity tag that the blob must have.
+/// - Header `If-None-Match`: The name must have no blob. `{ enum = ["*"] }`
+/// - Body `application/octet-stream`: Up to 1 TiB, with any content type. `{ type = "string" }`
+/// - 201 [`super::BlobReply`]: name, bytes, root, etag and modified_ms.
+/// - 404: No such bucket.
+/// - 408: The upload has stalled.
+/// - 412: The condition does not hold.
+/// - 413: The blob is too large.
+/// - 503: Too few nodes take shards; nothing was changed.
+/// - 504: The name may have the blob.
 pub(super) async fn put(
     State(node): State<Node>,
     path: KeyPath,
@@ -67,6 +92,13 @@ pub(super) async fn put(
         .into_response())
 }
 
+/// Deletes a blob.
+///
+/// # Operation
+/// - Header `If-Match`: The entity tag that the blob must have.
+/// - 204: Deleted.
+/// - 404: No such blob.
+/// - 412: The blob has another entity tag.
 pub(super) async fn delete(
     State(node): State<Node>,
     path: KeyPath,
@@ -77,6 +109,32 @@ pub(super) async fn delete(
     existed.then_some(StatusCode::NO_CONTENT).ok_or_else(no_blob)
 }
 
+/// Reads a blob, a range of it, or a sample with its proof.
+///
+/// # Operation
+/// - Header `Range`: One range of bytes.
+/// - Header `If-Range`: The entity tag for which the range counts.
+/// - Header `If-Match`: The entity tag that the blob must have.
+/// - Header `If-None-Match`: An entity tag that the client has.
+/// - Query `extents`: Return root and extents instead, each with bytes and hash.
+///   `{ type = "boolean", default = false }`
+/// - Query `chunk`: Return this chunk of an extent instead, and the hashes of all its chunks, in base64.
+///   `{ type = "integer", minimum = 0 }`
+/// - Query `extent`: The extent of that chunk. `{ type = "integer", minimum = 0, default = 0 }`
+/// - 200 `application/octet-stream`, [`ExtentList`] or [`ChunkProof`]: The bytes, with ETag and Slipring-Root.
+/// - 206: The range.
+/// - 304: The client has this blob.
+/// - 404: No such blob.
+/// - 412: The blob has another entity tag.
+/// - 416: The range begins beyond the end.
+/// - 500: Too many shards are lost.
+/// - 503: Too many nodes are down.
+///
+/// # Parameters of all methods
+/// - Path `bucket`: A bucket of blobs. The first upload to the bucket blobs creates it.
+/// - Path `key`: The name: 1 to 1024 bytes, which may include slashes; any byte may be a %-escape.
+///   `{ maxLength = 1024 }`
+/// - Query `key_encoding`: The encoding of names. `{ enum = ["text", "base64"], default = "text" }`
 pub(super) async fn get(
     State(node): State<Node>,
     (method, path): (Method, KeyPath),
@@ -96,15 +154,16 @@ pub(super) async fn get(
     if query.extents {
         return Ok((
             identity(&blob.info),
-            Json(json!({ "root": blob.info.root, "extents": blob.extents() })),
+            Json(ExtentList { root: blob.info.root, extents: blob.extents() }),
         )
             .into_response());
     }
     if let Some(chunk) = query.chunk {
         let sample = blob.sample(query.extent.unwrap_or(0), chunk).await.map_err(failure)?;
-        return Ok(Json(
-            json!({ "hashes": base64::encode(&sample.hashes), "chunk": base64::encode(&sample.chunk) }),
-        )
+        return Ok(Json(ChunkProof {
+            hashes: base64::encode(&sample.hashes),
+            chunk: base64::encode(&sample.chunk),
+        })
         .into_response());
     }
     let range =

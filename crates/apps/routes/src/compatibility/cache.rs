@@ -20,12 +20,27 @@ const MILLISECOND: u64 = 1_000_000;
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Entry<'b> {
+    /// Any JSON.
     #[serde(borrow)]
     value: &'b RawValue,
+    /// The time to live: a number of nanoseconds, or a number with a unit such as 30s, 250ms or 2h.
+    /// `{ type = "string", example = "30s" }`
     #[serde(borrow)]
     duration: &'b RawValue,
 }
 
+/// A value of the bucket cache.
+///
+/// # Operation
+/// - Tag: Older routes
+/// - 200: The value. A string has no quotes.
+/// - 404: No such key.
+/// - 503: Too few replicas answered.
+///
+/// # Parameters of all methods
+/// - Path `key`: 1 to 4096 bytes; any byte may be a %-escape. The key members has no route here. `{ maxLength = 4096 }`
+/// - Header `X-Is-Sync`: With true, the request uses this node's own copy only. A node without a copy forwards the
+///   request. The other copies still receive a written value. `{ enum = ["true", "false"] }`
 pub(super) async fn read(
     State(node): State<Node>,
     KeyPath { key, .. }: KeyPath,
@@ -34,6 +49,15 @@ pub(super) async fn read(
     target(&node, key, &headers)?.read().await.map(typed)
 }
 
+/// Writes a value that expires.
+///
+/// # Operation
+/// - Tag: Older routes
+/// - Body [`Entry`]
+/// - 200: Written.
+/// - 400: The body is invalid; nothing was written.
+/// - 503: Nothing was written.
+/// - 504: The value may have been written.
 pub(super) async fn write(
     State(node): State<Node>,
     KeyPath { key, .. }: KeyPath,
@@ -59,6 +83,14 @@ pub(super) async fn write(
     Ok(StatusCode::OK)
 }
 
+/// Deletes a value.
+///
+/// # Operation
+/// - Tag: Older routes
+/// - 200: Deleted.
+/// - 404: No such key.
+/// - 503: Nothing was deleted.
+/// - 504: The value may have been deleted.
 pub(super) async fn delete(
     State(node): State<Node>,
     KeyPath { key, .. }: KeyPath,

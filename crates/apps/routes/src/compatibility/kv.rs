@@ -9,13 +9,13 @@ use axum::http::header::{ACCEPT, VARY};
 use axum::http::{HeaderMap, Method, StatusCode};
 use axum::response::{IntoResponse, Json, Response};
 use serde::Deserialize;
-use serde_json::json;
 use serde_json::value::RawValue;
 use slipring_http::{Failure, JsonBody, KeyPath, Parameters, bucket_of, parse_json};
 use slipring_model::limits;
 use slipring_node::{CallOptions, Node};
 
 use super::{Target, typed};
+use crate::replies::Empty;
 
 const BUCKET: &str = "default";
 /// The header of a response with the number of copies that the key has.
@@ -35,10 +35,14 @@ pub(super) struct Copies {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 struct Entry<'b> {
+    /// `{ maxLength = 4096 }`
     key: String,
+    /// Any JSON.
     #[serde(borrow)]
     value: &'b RawValue,
+    /// As the query parameter.
     replication_factor: Option<u32>,
+    /// As the query parameter.
     quorum_count: Option<u32>,
 }
 
@@ -88,6 +92,20 @@ impl Quorum {
     }
 }
 
+/// A value of the bucket default, as it was written.
+///
+/// # Operation
+/// - Tag: Older routes
+/// - 200: The value. A string from POST /kv has no quotes, unless Accept names application/json.
+/// - 404: No such key.
+/// - 503: Too few replicas answered.
+///
+/// # Parameters of all methods
+/// - Path `key`: 1 to 4096 bytes; any byte may be a %-escape. `{ maxLength = 4096 }`
+/// - Query `replicationFactor`: The bucket decides the number of copies. The header Slipring-Copies of the response has
+///   that number. `{ type = "integer", minimum = 1 }`
+/// - Query `quorumCount`: The number of replicas that must answer a read or acknowledge a change. Above the copies of
+///   the bucket and up to replicationFactor, it means every copy. `{ type = "integer", minimum = 1 }`
 pub(super) async fn read(
     State(node): State<Node>,
     KeyPath { key, .. }: KeyPath,
@@ -106,6 +124,15 @@ pub(super) async fn read(
     Ok(quorum.report(([(VARY, "accept")], response)))
 }
 
+/// Writes a JSON value. POST also responds with OK.
+///
+/// # Operation
+/// - Tag: Older routes
+/// - Body `application/json`: Any JSON. `{}`
+/// - 200: Written.
+/// - 400: The body is no JSON, or a number is invalid; nothing was written.
+/// - 503: Nothing was written.
+/// - 504: The value may have been written.
 pub(super) async fn write(
     State(node): State<Node>,
     method: Method,
@@ -118,6 +145,19 @@ pub(super) async fn write(
     Ok(if method == Method::POST { quorum.report("OK") } else { quorum.report(StatusCode::OK) })
 }
 
+/// Writes a JSON value to the bucket default.
+///
+/// # Operation
+/// - Tag: Older routes
+/// - Query `replicationFactor`: The bucket decides the number of copies. The header Slipring-Copies of the response has
+///   that number. `{ type = "integer", minimum = 1 }`
+/// - Query `quorumCount`: The number of replicas that must acknowledge the write. Above the copies of the bucket and up
+///   to replicationFactor, it means every copy. `{ type = "integer", minimum = 1 }`
+/// - Body [`Entry`]
+/// - 201 [`Empty`]: Written.
+/// - 400: The body or a number is invalid; nothing was written.
+/// - 503: Nothing was written.
+/// - 504: The value may have been written.
 pub(super) async fn create(
     State(node): State<Node>,
     Parameters(copies): Parameters<Copies>,
@@ -139,9 +179,17 @@ pub(super) async fn create(
         quorum_count: entry.quorum_count.or(copies.quorum_count),
     };
     let quorum = put(&node, entry.key.into(), value, &copies).await?;
-    Ok(quorum.report((StatusCode::CREATED, Json(json!({})))))
+    Ok(quorum.report((StatusCode::CREATED, Json(Empty {}))))
 }
 
+/// Deletes a value.
+///
+/// # Operation
+/// - Tag: Older routes
+/// - 200: Deleted.
+/// - 404: No such key.
+/// - 503: Nothing was deleted.
+/// - 504: The value may have been deleted.
 pub(super) async fn delete(
     State(node): State<Node>,
     KeyPath { key, .. }: KeyPath,

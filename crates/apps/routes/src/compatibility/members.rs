@@ -3,12 +3,11 @@
 use std::collections::BTreeMap;
 
 use axum::extract::State;
-use axum::response::{IntoResponse, Json, Response};
-use serde::Deserialize;
-use serde_json::json;
+use axum::response::Json;
+use serde::{Deserialize, Serialize};
 use slipring_federation::{ClusterStatus, Federation};
 use slipring_http::{Failure, Parameters};
-use slipring_model::NodeId;
+use slipring_model::{ClusterId, NodeId};
 use slipring_node::Node;
 use slipring_node::accounts::{Right, check};
 
@@ -18,8 +17,38 @@ pub(super) struct Query {
     details: bool,
 }
 
-/// All nodes, with the cluster of each.
-pub(super) async fn peers(State(node): State<Node>) -> Result<impl IntoResponse, Failure> {
+#[derive(Serialize)]
+pub(super) struct Peer {
+    addresses: [String; 1],
+    cluster_id: ClusterId,
+    http: String,
+    id: NodeId,
+    is_connected: bool,
+    peers: Vec<NodeId>,
+}
+
+/// The clusters of the federation, by id.
+#[derive(Serialize)]
+#[serde(untagged)]
+pub(super) enum Clusters {
+    NodeIds(BTreeMap<String, Vec<NodeId>>),
+    Details(BTreeMap<String, ClusterStatus>),
+}
+
+#[derive(Serialize)]
+pub(super) struct CacheMember {
+    addr: String,
+    http_port: Option<u16>,
+    name: NodeId,
+    port: Option<u16>,
+}
+
+/// All nodes of the cluster and of its federation.
+///
+/// # Operation
+/// - Tag: Older routes
+/// - 200: A list of id, cluster_id, addresses, peers, http and is_connected.
+pub(super) async fn peers(State(node): State<Node>) -> Result<Json<Vec<Peer>>, Failure> {
     let (others, layout) = (other_clusters(&node)?, node.layout());
     let own = layout.nodes().iter().map(|(id, entry)| {
         (*id, layout.cluster(), &entry.addresses.peer, &entry.addresses.http, node.is_connected(*id))
@@ -29,34 +58,38 @@ pub(super) async fn peers(State(node): State<Node>) -> Result<impl IntoResponse,
     });
     let all: Vec<_> = own.chain(remote).collect();
     let ids: Vec<NodeId> = all.iter().map(|(id, ..)| *id).collect();
-    let described = all.into_iter().map(|(id, cluster, peer, http, is_connected)| {
-        json!({
-            "id": id,
-            "cluster_id": cluster,
-            "addresses": [peer],
-            "peers": ids,
-            "http": http,
-            "is_connected": is_connected,
-        })
+    let described = all.into_iter().map(|(id, cluster, peer, http, is_connected)| Peer {
+        addresses: [peer.clone()],
+        cluster_id: cluster,
+        http: http.clone(),
+        id,
+        is_connected,
+        peers: ids.clone(),
     });
     Ok(Json(described.collect::<Vec<_>>()))
 }
 
-/// The ids of the nodes, by cluster. With details, each cluster has its region, its addresses and its round trip instead.
+/// The ids of all nodes, by cluster of the federation.
+///
+/// # Operation
+/// - Tag: Older routes
+/// - Query `details`: In place of its ids, each cluster has its region, round_trip_ms from this node, and its nodes
+///   with their addresses. `{ type = "boolean", default = false }`
+/// - 200: An object with one field for each cluster.
 pub(super) async fn clusters(
     State(node): State<Node>,
     Parameters(query): Parameters<Query>,
-) -> Result<Response, Failure> {
+) -> Result<Json<Clusters>, Failure> {
     if query.details {
         let all =
             Federation::of(&node)?.clusters()?.into_iter().map(|cluster| (cluster.id.to_string(), cluster));
-        return Ok(Json(all.collect::<BTreeMap<_, _>>()).into_response());
+        return Ok(Json(Clusters::Details(all.collect())));
     }
     let ids =
         |cluster: ClusterStatus| (cluster.id.to_string(), cluster.nodes.iter().map(|one| one.id).collect());
     let mut all: BTreeMap<String, Vec<NodeId>> = other_clusters(&node)?.into_iter().map(ids).collect();
     all.insert(node.cluster().to_string(), node.layout().nodes().keys().copied().collect());
-    Ok(Json(all).into_response())
+    Ok(Json(Clusters::NodeIds(all)))
 }
 
 fn other_clusters(node: &Node) -> Result<Vec<ClusterStatus>, Failure> {
@@ -67,13 +100,17 @@ fn other_clusters(node: &Node) -> Result<Vec<ClusterStatus>, Failure> {
 }
 
 /// The members that this node can reach.
-pub(super) async fn of_cache(State(node): State<Node>) -> Result<impl IntoResponse, Failure> {
+///
+/// # Operation
+/// - Tag: Older routes
+/// - 200: A list of name, addr, port and http_port.
+pub(super) async fn of_cache(State(node): State<Node>) -> Result<Json<Vec<CacheMember>>, Failure> {
     check(Right::Observe, None, &[], &[])?;
     let layout = node.layout();
     let port = |address: &str| address.rsplit(':').next().and_then(|port| port.parse::<u16>().ok());
     let members = layout.nodes().iter().filter(|(id, _)| node.is_connected(**id)).map(|(id, entry)| {
         let (peer, http) = (&entry.addresses.peer, &entry.addresses.http);
-        json!({ "name": id, "addr": peer, "port": port(peer), "http_port": port(http) })
+        CacheMember { addr: peer.clone(), http_port: port(http), name: *id, port: port(peer) }
     });
     Ok(Json(members.collect::<Vec<_>>()))
 }

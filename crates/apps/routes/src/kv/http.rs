@@ -10,8 +10,7 @@ use axum::extract::{Path, State};
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Json, Response};
 use axum::routing::get;
-use serde::Deserialize;
-use serde_json::json;
+use serde::{Deserialize, Serialize};
 use slipring_http::{
     Failure, KeyEncoding, KeyPath, Options, Parameters, base64, bucket_of, erased, milliseconds,
 };
@@ -22,7 +21,7 @@ use super::KV;
 use super::ttl::Ttl;
 use slipring_kv::{Expiry, Request, Response as Outcome};
 
-/// The description of the routes, in OpenAPI 3.1.
+/// The routes in OpenAPI 3.1. `cargo xtask fix` derives the file from the handlers.
 pub(super) const OPENAPI: &str = include_str!("http/openapi.json");
 
 pub(super) fn router() -> Router<Node> {
@@ -55,11 +54,37 @@ fn default_count() -> usize {
     100
 }
 
+#[derive(Serialize)]
+struct KeyPage {
+    cursor: String,
+    keys: Vec<String>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    keys_base64: Vec<String>,
+}
+
+#[derive(Serialize)]
+struct Siblings {
+    siblings_hex: Vec<String>,
+}
+
+/// A page of keys.
+///
+/// # Operation
+/// - Tag: Keys
+/// - Query `cursor`: `{ pattern = "^[0-9]+$", default = "0" }`
+/// - Query `count`: `{ type = "integer", minimum = 1, maximum = 1024, default = 100 }`
+/// - Query `key_encoding`: The encoding of keys; base64 has no padding, and uses - and _.
+///   `{ enum = ["text", "base64"], default = "text" }`
+/// - 200: Keys, and the cursor of the next page as text; "0" after the last page. Keys that are not UTF-8 are in
+///   keys_base64; with key_encoding=base64, all keys are in keys.
+///
+/// # Parameters of all methods
+/// - Path `bucket`: `{ example = "default" }`
 async fn list(
     State(node): State<Node>,
     Path(bucket): Path<String>,
     Parameters(paging): Parameters<Paging>,
-) -> Result<impl IntoResponse, Failure> {
+) -> Result<Json<KeyPage>, Failure> {
     if !(1..=limits::PAGE_RECORDS_MAX).contains(&paging.count) {
         return Err(Failure::invalid(format!("count must be 1 to {}", limits::PAGE_RECORDS_MAX)));
     }
@@ -77,15 +102,36 @@ async fn list(
         }
     }
     // The cursor is text, because many JSON parsers round large numbers.
-    let mut list = json!({ "keys": texts, "cursor": page.cursor.number().to_string() });
-    if !others.is_empty()
-        && let Some(fields) = list.as_object_mut()
-    {
-        fields.insert("keys_base64".to_owned(), others.into());
-    }
-    Ok(Json(list))
+    Ok(Json(KeyPage { cursor: page.cursor.number().to_string(), keys: texts, keys_base64: others }))
 }
 
+/// The value; its ETag is its causal context.
+///
+/// # Operation
+/// - Tag: Keys
+/// - Header `If-Match`: * or a list of ETags: return the value only if it matches one of them.
+/// - Header `If-None-Match`: * or a list of ETags: return the value only if it matches none of them.
+/// - 200: The bytes.
+/// - 304: The value matches If-None-Match.
+/// - 300 [`Siblings`]: Concurrent values, in a bucket that keeps siblings.
+/// - 404: No such key.
+/// - 412: The value does not match If-Match.
+/// - 503: Too few replicas answered.
+///
+/// # Parameters of all methods
+/// - Path `bucket`: `{ example = "default" }`
+/// - Path `key`: 1 to 4096 bytes, which may include slashes; any byte may be a %-escape.
+///   `{ maxLength = 4096, example = "greeting" }`
+/// - Query `key_encoding`: The encoding of the key in the path. `{ enum = ["text", "base64"], default = "text" }`
+/// - Query `read_acks`: As Slipring-Read-Acks. `{ type = "integer", minimum = 1, maximum = 7 }`
+/// - Query `write_acks`: As Slipring-Write-Acks. `{ type = "integer", minimum = 1, maximum = 7 }`
+/// - Query `timeout_ms`: As Slipring-Timeout-Ms. `{ type = "integer", minimum = 1 }`
+/// - Header `Slipring-Read-Acks`: The number of replicas that must answer a read, instead of the bucket's. Refused if
+///   above the bucket's copies (400), or if too few copies exist now (503). In a strong bucket, 1 asks for a local
+///   read, which may be stale. `{ type = "integer", minimum = 1 }`
+/// - Header `Slipring-Write-Acks`: The number of replicas that must acknowledge a write, instead of the bucket's, with
+///   the same limits. `{ type = "integer", minimum = 1 }`
+/// - Header `Slipring-Timeout-Ms`: `{ type = "integer", minimum = 1 }`
 async fn read(
     State(node): State<Node>,
     path: KeyPath,
@@ -109,7 +155,7 @@ async fn read(
         [value] => value_response(value.clone()),
         several => {
             let texts: Vec<_> = several.iter().map(hex::encode).collect();
-            (StatusCode::MULTIPLE_CHOICES, Json(json!({ "siblings_hex": texts }))).into_response()
+            (StatusCode::MULTIPLE_CHOICES, Json(Siblings { siblings_hex: texts })).into_response()
         }
     };
     add_tag(&mut response, &context);
@@ -119,6 +165,25 @@ async fn read(
     Ok(response)
 }
 
+/// Writes a value.
+///
+/// # Operation
+/// - Tag: Keys
+/// - Header `If-Match`: * or a list of ETags: write only if the current value matches one of them.
+/// - Header `If-None-Match`: * or a list of ETags: write only if the key has no value, or a value that matches none of
+///   them.
+/// - Header `Slipring-TTL-Ms`: The time to live, instead of the bucket's. `{ type = "integer", minimum = 1 }`
+/// - Query `ttl_ms`: As Slipring-TTL-Ms. `{ type = "integer", minimum = 1 }`
+/// - Query `return_previous`: Return the previous value. If the key has concurrent values, the status is 412 and
+///   nothing changes: read them all, and write without return_previous. `{ type = "boolean", default = false }`
+/// - Body `application/octet-stream`
+/// - 200: Written. The body is the previous value. Only with return_previous.
+/// - 204: Written. With return_previous: the key had no value. The ETag is that of the new value; it is absent if the
+///   key has concurrent values.
+/// - 412: The condition does not hold.
+/// - 413: The value is too large.
+/// - 503: Nothing was written.
+/// - 504: The value may have been written.
 async fn write(
     State(node): State<Node>,
     path: KeyPath,
@@ -153,6 +218,19 @@ async fn write(
     }
 }
 
+/// Deletes a value.
+///
+/// # Operation
+/// - Tag: Keys
+/// - Header `If-Match`: * or a list of ETags: delete only if the value matches one of them.
+/// - Header `If-None-Match`: * or a list of ETags: delete only if the value matches none of them.
+/// - Query `return_previous`: Return the deleted value. `{ type = "boolean", default = false }`
+/// - 200: Deleted. The body is the deleted value. Only with return_previous.
+/// - 204: Deleted.
+/// - 404: No such key.
+/// - 412: The condition does not hold.
+/// - 503: Nothing was deleted.
+/// - 504: The value may have been deleted.
 async fn delete(
     State(node): State<Node>,
     path: KeyPath,

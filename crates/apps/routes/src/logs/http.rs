@@ -10,8 +10,7 @@ use axum::http::header::{CACHE_CONTROL, CONTENT_TYPE};
 use axum::response::{IntoResponse, Json, Response};
 use axum::routing::{get, post};
 use futures::{StreamExt, stream};
-use serde::Deserialize;
-use serde_json::{Value, json};
+use serde::{Deserialize, Serialize};
 use slipring_http::{Failure, JsonBody, Parameters, RawBody, base64, erased};
 use slipring_logs::tlog::{Tile, bundle};
 use slipring_logs::{Log, LogStatus, Logs};
@@ -19,8 +18,9 @@ use slipring_model::{Error, ErrorKind};
 use slipring_node::Node;
 
 use super::{NO_ENTRY, NO_LOG, NOT_WITNESSED};
+use crate::replies::Done;
 
-/// The description of the routes, in OpenAPI 3.1.
+/// The routes in OpenAPI 3.1. `cargo xtask fix` derives the file from the handlers.
 pub(super) const OPENAPI: &str = include_str!("http/openapi.json");
 const BYTES: &str = "application/octet-stream";
 /// A tile may need a login, and a restore may change it. So only its client keeps it, and not for good.
@@ -46,29 +46,85 @@ struct Choice {
     witnessed: bool,
 }
 
-async fn list(State(node): State<Node>) -> Result<Json<Value>, Failure> {
-    let (logs, witness) = Logs::of(&node)?.list().await?;
-    let logs: Vec<Value> =
-        logs.into_iter().map(|(name, size)| json!({ "name": name, "size": size })).collect();
-    Ok(Json(json!({ "logs": logs, "witness_key": witness.map(|key| key.to_string()) })))
+#[derive(Serialize)]
+struct LogList {
+    logs: Vec<LogSize>,
+    witness_key: Option<String>,
 }
 
-async fn status(State(node): State<Node>, Path(name): Path<String>) -> Result<Json<Value>, Failure> {
+#[derive(Serialize)]
+struct LogSize {
+    name: String,
+    size: u64,
+}
+
+#[derive(Serialize)]
+struct LogReply {
+    checkpoint: String,
+    key: String,
+    origin: String,
+    renewals: u32,
+    root: String,
+    size: u64,
+    witness_keys: Vec<String>,
+    witnessed: Option<String>,
+}
+
+#[derive(Serialize)]
+struct Appended {
+    index: u64,
+    proof: String,
+    size: u64,
+}
+
+/// Lists the audit logs.
+///
+/// # Operation
+/// - 200: logs, each with name and size, and witness_key: the key with which this cluster signs for others.
+/// - 503: The bucket of the logs does not answer.
+async fn list(State(node): State<Node>) -> Result<Json<LogList>, Failure> {
+    let (logs, witness) = Logs::of(&node)?.list().await?;
+    let logs = logs.into_iter().map(|(name, size)| LogSize { name, size }).collect();
+    Ok(Json(LogList { logs, witness_key: witness.map(|key| key.to_string()) }))
+}
+
+/// The state of an audit log.
+///
+/// # Operation
+/// - 200: origin, size, root, checkpoint, key, renewals, witnessed and witness_keys.
+/// - 404: There is no such log.
+/// - 503: The bucket of the logs does not answer.
+///
+/// # Parameters of all methods
+/// - Path `log`: The name of the log: letters, digits, '.', '_' and '-'. Only the cluster writes those that begin with
+///   '_'. `{ maxLength = 100 }`
+async fn status(State(node): State<Node>, Path(name): Path<String>) -> Result<Json<LogReply>, Failure> {
     let LogStatus { checkpoint, key, renewals, witnessed, witness_keys, .. } =
         status_of(&node, &name).await?;
     let tree = checkpoint.claimed();
-    Ok(Json(json!({
-        "origin": tree.origin,
-        "size": tree.size,
-        "root": base64::encode(&tree.root),
-        "checkpoint": checkpoint.to_string(),
-        "key": key.to_string(),
-        "renewals": renewals,
-        "witnessed": witnessed.map(|witnessed| witnessed.to_string()),
-        "witness_keys": witness_keys.iter().map(ToString::to_string).collect::<Vec<_>>(),
-    })))
+    Ok(Json(LogReply {
+        origin: tree.origin.clone(),
+        size: tree.size,
+        root: base64::encode(&tree.root),
+        checkpoint: checkpoint.to_string(),
+        key: key.to_string(),
+        renewals,
+        witnessed: witnessed.map(|witnessed| witnessed.to_string()),
+        witness_keys: witness_keys.iter().map(ToString::to_string).collect(),
+    }))
 }
 
+/// The signed checkpoint, in the format of c2sp.org/tlog-checkpoint.
+///
+/// # Operation
+/// - Query `witnessed`: Use the latest checkpoint that other clusters of the federation have signed.
+///   `{ type = "boolean", default = false }`
+/// - 200: A signed note.
+/// - 404: There is no such log, or no witness has signed yet.
+/// - 503: The bucket of the logs does not answer.
+///
+/// # Parameters of all methods
+/// - As for [`status`]
 async fn checkpoint(
     State(node): State<Node>,
     Path(name): Path<String>,
@@ -78,6 +134,17 @@ async fn checkpoint(
     text(if choice.witnessed { status.witnessed } else { Some(status.checkpoint) }, NOT_WITNESSED)
 }
 
+/// Appends an entry. The first one creates the log.
+///
+/// # Operation
+/// - Body `application/octet-stream`: The entry. `{ type = "string", maxLength = 65_535 }`
+/// - 201 [`Appended`]: index, size, and proof in the format of c2sp.org/tlog-proof.
+/// - 413: The entry has more than 65,535 bytes.
+/// - 503: The log does not have the entry.
+/// - 504: The log may have the entry.
+///
+/// # Parameters of all methods
+/// - As for [`status`]
 async fn append(
     State(node): State<Node>,
     Path(name): Path<String>,
@@ -92,10 +159,20 @@ async fn append(
         }
     })?;
     let size = proof.checkpoint.claimed().size;
-    Ok((StatusCode::CREATED, Json(json!({ "index": proof.index, "size": size, "proof": proof.to_string() })))
+    Ok((StatusCode::CREATED, Json(Appended { index: proof.index, size, proof: proof.to_string() }))
         .into_response())
 }
 
+/// One entry.
+///
+/// # Operation
+/// - 200: The bytes of the entry.
+/// - 404: There is no such log, or it is too short.
+/// - 503: The bucket of the logs does not answer.
+///
+/// # Parameters of all methods
+/// - As for [`status`]
+/// - Path `index`: The index of the entry. The first has index 0. `{ type = "integer", minimum = 0 }`
 async fn entry(
     State(node): State<Node>,
     Path((name, index)): Path<(String, String)>,
@@ -104,6 +181,17 @@ async fn entry(
     Ok(([(CONTENT_TYPE, BYTES)], entry).into_response())
 }
 
+/// Proves that the log has an entry.
+///
+/// # Operation
+/// - Query `witnessed`: Use the latest checkpoint that other clusters of the federation have signed.
+///   `{ type = "boolean", default = false }`
+/// - 200: The proof, in the format of c2sp.org/tlog-proof.
+/// - 404: There is no such log, or it is too short.
+/// - 503: The bucket of the logs does not answer.
+///
+/// # Parameters of all methods
+/// - As for [`entry`]
 async fn proof(
     State(node): State<Node>,
     Path((name, index)): Path<(String, String)>,
@@ -116,6 +204,16 @@ async fn proof(
     }
 }
 
+/// Proves that the log has only grown since an earlier size.
+///
+/// # Operation
+/// - 200: The earlier size, the hashes and the present checkpoint, as text.
+/// - 404: There is no such log, or it is too short.
+/// - 503: The bucket of the logs does not answer.
+///
+/// # Parameters of all methods
+/// - As for [`status`]
+/// - Path `size`: The size of an earlier checkpoint. `{ type = "integer", minimum = 0 }`
 async fn consistency(
     State(node): State<Node>,
     Path((name, size)): Path<(String, String)>,
@@ -123,24 +221,53 @@ async fn consistency(
     text(log(&node, &name)?.prove_consistency(number(&size)?).await?, NO_ENTRY)
 }
 
+/// Creates a log. For _cluster and _bucket.NAME, the cluster then writes its changes there.
+///
+/// # Operation
+/// - 200: The log exists.
+/// - 400: The bucket does not exist, or is not strong.
+/// - 409: Another request came first: repeat this one.
+/// - 503: The bucket of the logs does not answer.
+///
+/// # Parameters of all methods
+/// - As for [`status`]
 async fn enable(
     State(node): State<Node>,
     Path(name): Path<String>,
     _: JsonBody,
-) -> Result<Json<Value>, Failure> {
+) -> Result<Json<Done>, Failure> {
     log(&node, &name)?.enable().await?;
-    Ok(Json(json!({ "ok": true })))
+    Ok(Json(Done { ok: true }))
 }
 
+/// Ends the log _bucket.NAME. Its entries stay.
+///
+/// # Operation
+/// - 200: The log ends after all earlier changes of the bucket.
+/// - 400: The log has another name.
+/// - 503: The bucket of the logs does not answer.
+///
+/// # Parameters of all methods
+/// - As for [`status`]
 async fn disable(
     State(node): State<Node>,
     Path(name): Path<String>,
     _: JsonBody,
-) -> Result<Json<Value>, Failure> {
+) -> Result<Json<Done>, Failure> {
     log(&node, &name)?.disable().await?;
-    Ok(Json(json!({ "ok": true })))
+    Ok(Json(Done { ok: true }))
 }
 
+/// A tile of hashes or a bundle of entries, in the format of c2sp.org/tlog-tiles.
+///
+/// # Operation
+/// - 200: The bytes of the tile.
+/// - 404: There is no such log or tile.
+/// - 503: The bucket of the logs does not answer.
+///
+/// # Parameters of all methods
+/// - As for [`status`]
+/// - Path `key`: The path of the tile, such as 0/x001/234, 1/000.p/17 or entries/005.
 async fn tile(
     State(node): State<Node>,
     Path((name, path)): Path<(String, String)>,

@@ -7,15 +7,17 @@ use axum::http::header::CONTENT_TYPE;
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Json, Response};
 use axum::routing::get;
-use serde::Deserialize;
-use serde_json::{Map, Value, json};
+use serde::{Deserialize, Serialize};
 use slipring_federation::{
     Federation, LIST_NAMES_DEFAULT, Listed, Names, Owner, Put, Reading, VALUE_BYTES_MAX,
 };
-use slipring_http::{Failure, KeyEncoding, KeyPath, Parameters, base64, bytes_field, erased};
+use slipring_http::{BytesField, ErrorDetail, Failure, KeyEncoding, KeyPath, Parameters, base64, erased};
+use slipring_model::{ClusterId, NodeId};
 use slipring_node::Node;
 
-/// The description of the routes, in OpenAPI 3.1.
+use crate::replies::Empty;
+
+/// The routes in OpenAPI 3.1. `cargo xtask fix` derives the file from the handlers.
 pub(super) const OPENAPI: &str = include_str!("http/openapi.json");
 
 pub(super) fn router() -> Router<Node> {
@@ -50,6 +52,71 @@ struct ListQuery {
     key_encoding: KeyEncoding,
 }
 
+#[derive(Serialize)]
+struct Won {
+    outcome: &'static str,
+}
+
+/// The reply if another request has the name.
+#[derive(Serialize)]
+struct Taken {
+    error: ErrorDetail,
+    /// Only for `/store`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    errors: Vec<PeerError>,
+    outcome: &'static str,
+    owner: OwnerReply,
+}
+
+#[derive(Serialize)]
+struct PeerError {
+    #[serde(rename = "clusterID")]
+    cluster: ClusterId,
+    error: &'static str,
+    #[serde(rename = "peerId")]
+    node: NodeId,
+}
+
+#[derive(Serialize)]
+struct OwnerReply {
+    at_ms: u64,
+    cluster: ClusterId,
+    node: NodeId,
+    region: String,
+    #[serde(flatten)]
+    value: BytesField,
+}
+
+/// The owner of a name, or its state in this cluster.
+#[derive(Serialize)]
+#[serde(untagged)]
+enum NameReply {
+    Owner(Box<OwnerReply>),
+    Inspected {
+        former: Option<Box<OwnerReply>>,
+        reserved: Option<Box<OwnerReply>>,
+        stored: Option<Box<OwnerReply>>,
+    },
+}
+
+#[derive(Serialize)]
+struct NamePage {
+    cursor: Option<u64>,
+    names: Vec<String>,
+}
+
+/// Takes a unique name.
+///
+/// # Operation
+/// - Query `request_id`: An id that no other request has, such as a UUID. Any cluster gives a repeated request the
+///   outcome of the first. `{ maxLength = 256 }`
+/// - Header `Idempotency-Key`: The same as request_id. `{ maxLength = 256 }`
+/// - Body `application/octet-stream`: The value. `{ type = "string", maxLength = 65_536 }`
+/// - 201 [`Won`]: The request has the name.
+/// - 409 [`Taken`]: outcome is stored or reserved, and owner describes the other request.
+/// - 413: The value has more than 64 KiB.
+/// - 503: No majority of the clusters answers; this attempt has not taken the name.
+/// - 504: The request may still get the name: repeat it with its id.
 async fn put(
     State(node): State<Node>,
     path: KeyPath,
@@ -58,11 +125,24 @@ async fn put(
     value: Bytes,
 ) -> Result<Response, Failure> {
     Ok(match take(&node, path.key, (query, &headers), value).await? {
-        None => (StatusCode::CREATED, Json(json!({ "outcome": "won" }))).into_response(),
-        Some((state, owner)) => refusal(state, &owner, Map::new()),
+        None => (StatusCode::CREATED, Json(Won { outcome: "won" })).into_response(),
+        Some((state, owner)) => refusal(state, &owner, Vec::new()),
     })
 }
 
+/// Takes a unique name.
+///
+/// # Operation
+/// - Tag: Older routes
+/// - Query `request_id`: An id that no other request has, such as a UUID. Any cluster gives a repeated request the
+///   outcome of the first. `{ maxLength = 256 }`
+/// - Header `Idempotency-Key`: The same as request_id. `{ maxLength = 256 }`
+/// - Body `application/octet-stream`: The value. `{ type = "string", maxLength = 65_536 }`
+/// - 200 [`Empty`]: The request has the name.
+/// - 409 [`Taken`]: As for /v1/names, and errors: a list of peerId, clusterID and error.
+/// - 413: The value has more than 64 KiB.
+/// - 503: No majority of the clusters answers; this attempt has not taken the name.
+/// - 504: The request may still get the name: repeat it with its id.
 async fn put_raw(
     State(node): State<Node>,
     path: KeyPath,
@@ -71,28 +151,51 @@ async fn put_raw(
     value: Bytes,
 ) -> Result<Response, Failure> {
     let Some((state, owner)) = take(&node, path.key, (query, &headers), value).await? else {
-        return Ok(Json(json!({})).into_response());
+        return Ok(Json(Empty {}).into_response());
     };
     // Clients of the original read this list.
     let error = if state == "stored" { "duplicate key" } else { "key already proposed" };
-    let errors = json!([{ "peerId": owner.node, "clusterID": owner.cluster, "error": error }]);
-    Ok(refusal(state, &owner, Map::from_iter([("errors".to_owned(), errors)])))
+    let errors = vec![PeerError { cluster: owner.cluster, error, node: owner.node }];
+    Ok(refusal(state, &owner, errors))
 }
 
+/// The owner of a unique name.
+///
+/// # Operation
+/// - Query `local`: Ask only this cluster, which may not know a new name yet. `{ type = "boolean", default = false }`
+/// - Query `inspect`: Return the state in this cluster instead: stored, reserved and former, each an owner or null.
+///   `{ type = "boolean", default = false }`
+/// - 200: value or value_base64, cluster, region, node and at_ms.
+/// - 404: The name is free.
+/// - 503: No majority of the clusters answers.
+///
+/// # Parameters of all methods
+/// - As for [`proposed`]
 async fn read(
     State(node): State<Node>,
     path: KeyPath,
     Parameters(query): Parameters<ReadQuery>,
-) -> Result<Json<Value>, Failure> {
+) -> Result<Json<NameReply>, Failure> {
     if !query.inspect {
-        return Ok(Json(described(&find(&node, path.key, query.local).await?)));
+        return Ok(Json(NameReply::Owner(Box::new(described(&find(&node, path.key, query.local).await?)))));
     }
     let found = names(&node)?.inspect(path.key).await?;
-    let [stored, reserved, former] =
-        [found.stored, found.reserved, found.former].map(|owner| owner.map(|owner| described(&owner)));
-    Ok(Json(json!({ "stored": stored, "reserved": reserved, "former": former })))
+    let [stored, reserved, former] = [found.stored, found.reserved, found.former]
+        .map(|owner| owner.map(|owner| Box::new(described(&owner))));
+    Ok(Json(NameReply::Inspected { stored, reserved, former }))
 }
 
+/// The value of a unique name.
+///
+/// # Operation
+/// - Tag: Older routes
+/// - Query `local`: Ask only this cluster, which may not know a new name yet. `{ type = "boolean", default = false }`
+/// - 200: The value.
+/// - 404: The name is free.
+/// - 503: No majority of the clusters answers.
+///
+/// # Parameters of all methods
+/// - As for [`proposed`]
 async fn read_raw(
     State(node): State<Node>,
     path: KeyPath,
@@ -101,19 +204,50 @@ async fn read_raw(
     find(&node, path.key, query.local).await.map(raw)
 }
 
+/// The value of a name, if this cluster knows it.
+///
+/// # Operation
+/// - Tag: Older routes
+/// - 200: The value.
+/// - 404: No known value.
+///
+/// # Parameters of all methods
+/// - As for [`proposed`]
 async fn stored(State(node): State<Node>, path: KeyPath) -> Result<Response, Failure> {
     find(&node, path.key, true).await.map(raw)
 }
 
+/// The value that has this cluster's vote, while it knows no decision.
+///
+/// # Operation
+/// - Tag: Older routes
+/// - 200: The value.
+/// - 404: No open vote.
+///
+/// # Parameters of all methods
+/// - Path `key`: The name: 1 to 4096 bytes, which may include slashes; any byte may be a %-escape.
+///   `{ maxLength = 4096 }`
+/// - Query `key_encoding`: The encoding of the name in the path. `{ enum = ["text", "base64"], default = "text" }`
 async fn proposed(State(node): State<Node>, path: KeyPath) -> Result<Response, Failure> {
     let reserved = names(&node)?.inspect(path.key).await?.reserved;
     reserved.map(raw).ok_or_else(|| Failure::not_found("this cluster has no open vote for the name"))
 }
 
+/// Lists the unique names that this cluster knows.
+///
+/// # Operation
+/// - Query `state`: lost: the cluster had given the name to another owner than the federation.
+///   `{ enum = ["stored", "reserved", "lost"], default = "stored" }`
+/// - Query `cursor`: The cursor of the last page. `{ type = "integer", default = 0 }`
+/// - Query `limit`: The most names. `{ type = "integer", minimum = 1, maximum = 10_000, default = 1000 }`
+/// - Query `key_encoding`: The encoding of the names. Text replaces bytes that are no UTF-8.
+///   `{ enum = ["text", "base64"], default = "text" }`
+/// - 200: names, and the cursor of the next page, which is null at the end. A page may be empty before that.
+/// - 503: The bucket of names does not answer.
 async fn list(
     State(node): State<Node>,
     Parameters(query): Parameters<ListQuery>,
-) -> Result<Json<Value>, Failure> {
+) -> Result<Json<NamePage>, Failure> {
     let listed = match query.state.as_deref() {
         None | Some("stored") => Listed::Stored,
         Some("reserved") => Listed::Reserved,
@@ -125,7 +259,7 @@ async fn list(
         KeyEncoding::Text => String::from_utf8_lossy(name).into_owned(),
         KeyEncoding::Base64 => base64::encode(name),
     });
-    Ok(Json(json!({ "names": shown.collect::<Vec<_>>(), "cursor": listing.cursor })))
+    Ok(Json(NamePage { names: shown.collect(), cursor: listing.cursor }))
 }
 
 /// Returns the state of the name and the other request, unless this one has won.
@@ -163,22 +297,27 @@ fn names(node: &Node) -> Result<Names, Failure> {
 }
 
 /// A taken name is an ordinary outcome, so the port does not count it as a refused request.
-fn refusal(state: &str, owner: &Owner, mut body: Map<String, Value>) -> Response {
+fn refusal(state: &'static str, owner: &Owner, errors: Vec<PeerError>) -> Response {
     let region = if owner.region.is_empty() { String::new() } else { format!(" ({})", owner.region) };
     let message = format!(
         "the name is {state} for a request to node {} of cluster {}{region}; nothing was changed",
         owner.node.short(),
         owner.cluster.short()
     );
-    body.insert("error".to_owned(), json!({ "kind": "conflict", "message": message }));
-    body.extend([("outcome".to_owned(), state.into()), ("owner".to_owned(), described(owner))]);
+    let error = ErrorDetail { kind: "conflict", message };
+    let body = Taken { error, errors, outcome: state, owner: described(owner) };
     (StatusCode::CONFLICT, Json(body)).into_response()
 }
 
-fn described(owner: &Owner) -> Value {
+fn described(owner: &Owner) -> OwnerReply {
     let Owner { value, cluster, region, node, at_ms, .. } = owner;
-    let (name, value) = bytes_field("value", value);
-    json!({ name: value, "cluster": cluster, "region": region, "node": node, "at_ms": at_ms })
+    OwnerReply {
+        at_ms: *at_ms,
+        cluster: *cluster,
+        node: *node,
+        region: region.clone(),
+        value: BytesField::new("value", value),
+    }
 }
 
 fn raw(owner: Owner) -> Response {

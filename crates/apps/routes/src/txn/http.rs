@@ -6,20 +6,71 @@ use axum::Router;
 use axum::extract::{Path, State};
 use axum::response::{IntoResponse, Json, Response};
 use axum::routing::post;
-use serde_json::{Map, Value, json};
-use slipring_http::{Failure, JsonBody, Options, bucket_of, bytes_field, erased};
+use serde::Serialize;
+use slipring_http::{BytesField, Failure, JsonBody, Options, bucket_of, erased};
 use slipring_model::Error;
 use slipring_node::Node;
 use slipring_tasks::run_for;
 use slipring_txn::{Found, Outcome, Reply, Request, TXN};
 
-/// The description of the route, in OpenAPI 3.1.
+/// The routes in OpenAPI 3.1. `cargo xtask fix` derives the file from the handlers.
 pub(super) const OPENAPI: &str = include_str!("http/openapi.json");
 
 pub(super) fn router() -> Router<Node> {
     Router::new().route("/v1/txn/{bucket}", post(erased(run)))
 }
 
+#[derive(Serialize)]
+struct TxnReply {
+    results: Vec<OperationResult>,
+    revision: u64,
+    succeeded: bool,
+}
+
+/// The result of one operation.
+#[derive(Serialize)]
+#[serde(untagged)]
+enum OperationResult {
+    Get {
+        #[serde(skip_serializing_if = "Option::is_none")]
+        expires_at_ms: Option<u64>,
+        found: bool,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        revision: Option<u64>,
+        #[serde(flatten)]
+        value: Option<BytesField>,
+    },
+    Put {},
+    Delete {
+        deleted: bool,
+    },
+    Add {
+        sum: i64,
+    },
+}
+
+/// Checks conditions, and runs one of two lists of operations on keys of one shard.
+///
+/// # Operation
+/// - Tag: Keys
+/// - Body [`body::Body`]
+/// - 200 [`TxnReply`]: One branch has run. succeeded tells whether it was then, revision is that of the shard at the
+///   end, and results has one object for each operation. That of get has found, value or value_base64, revision and
+///   expires_at_ms; that of delete has deleted; that of add has sum.
+/// - 400: Nothing was changed: the bucket is not strong, the keys are in several shards, an addition is impossible, or
+///   the transaction is invalid.
+/// - 404: No such bucket.
+/// - 413: The body is larger than 16 MiB.
+/// - 503: Nothing was changed.
+/// - 504: The transaction may have run.
+///
+/// # Parameters of all methods
+/// - Path `bucket`: A strong bucket. `{ example = "default" }`
+/// - Query `read_acks`: As Slipring-Read-Acks. `{ type = "integer", minimum = 1, maximum = 7 }`
+/// - Query `timeout_ms`: As Slipring-Timeout-Ms. `{ type = "integer", minimum = 1 }`
+/// - Header `Slipring-Read-Acks`: 1 asks for a local read, which may be stale. Only for a transaction in which every
+///   operation is get. `{ type = "integer", minimum = 1 }`
+/// - Header `Slipring-Timeout-Ms`: `{ type = "integer", minimum = 1 }`
 async fn run(
     State(node): State<Node>,
     Path(bucket): Path<String>,
@@ -33,24 +84,24 @@ async fn run(
 }
 
 fn response(Outcome { succeeded, revision, results }: &Outcome) -> Response {
-    let mut body = Map::new();
-    body.insert("succeeded".to_owned(), (*succeeded).into());
-    body.insert("revision".to_owned(), (*revision).into());
-    body.insert("results".to_owned(), results.iter().map(result).collect());
+    let results = results.iter().map(result).collect();
+    let body = TxnReply { results, revision: *revision, succeeded: *succeeded };
     Json(body).into_response()
 }
 
-fn result(reply: &Reply) -> Value {
+fn result(reply: &Reply) -> OperationResult {
     match reply {
-        Reply::Value(Some(Found { value, expires_at, revision })) => {
-            let mut fields = Map::from_iter([("found".to_owned(), true.into()), bytes_field("value", value)]);
-            fields.extend(revision.map(|revision| ("revision".to_owned(), revision.into())));
-            fields.extend(expires_at.map(|at| ("expires_at_ms".to_owned(), at.into())));
-            fields.into()
+        Reply::Value(Some(Found { value, expires_at, revision })) => OperationResult::Get {
+            expires_at_ms: *expires_at,
+            found: true,
+            revision: *revision,
+            value: Some(BytesField::new("value", value)),
+        },
+        Reply::Value(None) => {
+            OperationResult::Get { expires_at_ms: None, found: false, revision: Some(0), value: None }
         }
-        Reply::Value(None) => json!({ "found": false, "revision": 0 }),
-        Reply::Stored => json!({}),
-        Reply::Deleted(deleted) => json!({ "deleted": deleted }),
-        Reply::Sum(sum) => json!({ "sum": sum }),
+        Reply::Stored => OperationResult::Put {},
+        Reply::Deleted(deleted) => OperationResult::Delete { deleted: *deleted },
+        Reply::Sum(sum) => OperationResult::Add { sum: *sum },
     }
 }

@@ -9,38 +9,59 @@ use serde::{Deserialize, Deserializer};
 use slipring_http::{Failure, base64};
 use slipring_txn::{Action, Condition, LIST_ITEMS_MAX, Operation, Test, Txn};
 
+/// A transaction. `{ example = { if = [{ key = "greeting", exists = false }], then = [{ op = "put", key = "greeting",
+/// value = "hello" }], else = [{ op = "get", key = "greeting" }] } }`
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Body {
+pub(super) struct Body {
+    /// The conditions. They see the keys as they were before the transaction. `{ maxItems = 1024 }`
     #[serde(rename = "if", default, deserialize_with = "short_list")]
     conditions: Vec<JsonCondition>,
+    /// The operations that run if all conditions hold. Each sees the changes of those before it. `{ maxItems = 1024 }`
     #[serde(default, deserialize_with = "short_list")]
     then: Vec<JsonOperation>,
+    /// The operations that run if a condition does not hold. `{ maxItems = 1024 }`
     #[serde(rename = "else", default, deserialize_with = "short_list")]
     otherwise: Vec<JsonOperation>,
 }
 
+/// A key, and exactly one test.
+///
+/// Component: `TxnCondition`
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct JsonCondition {
     key: Option<String>,
+    /// Instead of key, for any bytes.
     key_base64: Option<String>,
+    /// The key has this value.
     value: Option<String>,
+    /// Instead of value, for any bytes.
     value_base64: Option<String>,
+    /// Whether the key has a value.
     exists: Option<bool>,
+    /// The last write of the key has this revision. A key without a value has revision 0. `{ minimum = 0 }`
     revision: Option<u64>,
 }
 
+/// An operation on one key.
+///
+/// Component: `TxnOperation`
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct JsonOperation {
     op: Op,
     key: Option<String>,
+    /// Instead of key, for any bytes.
     key_base64: Option<String>,
+    /// For put.
     value: Option<String>,
+    /// Instead of value, for any bytes.
     value_base64: Option<String>,
+    /// For put: the time to live, instead of the bucket's. `{ type = ["integer", "string"], minimum = 1 }`
     #[serde(default, deserialize_with = "slipring_input::field::milliseconds")]
     ttl_ms: Option<u64>,
+    /// For add: the amount. A key without a value counts as 0.
     delta: Option<i64>,
 }
 

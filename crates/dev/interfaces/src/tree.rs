@@ -14,13 +14,13 @@ const DEPTH_MAX: u8 = 12;
 
 /// A module, or an item of a module.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Place {
+pub(crate) enum Place {
     Module(usize),
     Item { module: usize, index: usize },
 }
 
 #[derive(Default)]
-pub(super) struct Tree {
+pub(crate) struct Tree {
     modules: Vec<Module>,
     roots: BTreeMap<String, usize>,
 }
@@ -47,7 +47,7 @@ enum Target {
 
 impl Tree {
     /// Reads the libraries of a workspace.
-    pub(super) fn of_workspace(checkout: &Path) -> Result<Self> {
+    pub(crate) fn of_workspace(checkout: &Path) -> Result<Self> {
         let manifest = format!("--manifest-path={}", checkout.join("Cargo.toml").display());
         let metadata: Value = serde_json::from_str(&output(
             "cargo",
@@ -65,7 +65,7 @@ impl Tree {
         Ok(tree)
     }
 
-    pub(super) fn add_crate(&mut self, name: &str, file: &Path) -> Result<()> {
+    pub(crate) fn add_crate(&mut self, name: &str, file: &Path) -> Result<()> {
         let root = self.modules.len();
         self.roots.insert(name.to_owned(), root);
         self.add_module(
@@ -118,12 +118,17 @@ impl Tree {
         Ok(id)
     }
 
-    pub(super) fn root(&self, name: &str) -> Option<Place> {
+    pub(crate) fn root(&self, name: &str) -> Option<Place> {
         self.roots.get(name).copied().map(Place::Module)
     }
 
+    /// The items that a module contains.
+    pub(crate) fn items(&self, module: usize) -> &[Item] {
+        &self.module(module).items
+    }
+
     /// The public names of a module. A name has no place if it belongs to another library, or if a macro defines it.
-    pub(super) fn exports(&self, place: Place) -> Vec<(String, Option<Place>)> {
+    pub(crate) fn exports(&self, place: Place) -> Vec<(String, Option<Place>)> {
         let Place::Module(module) = place else { return Vec::new() };
         let mut exports = Vec::new();
         for name in self.module(module).names.iter().filter(|name| name.is_public) {
@@ -136,7 +141,7 @@ impl Tree {
     }
 
     /// An item and the blocks that implement something for it, each with its module.
-    pub(super) fn item_with_impls(&self, place: Place) -> Vec<(usize, &Item)> {
+    pub(crate) fn item_with_impls(&self, place: Place) -> Vec<(usize, &Item)> {
         let Place::Item { module, index } = place else { return Vec::new() };
         let is_for_it = |(module, item): &(usize, &Item)| {
             let Item::Impl(block) = item else { return false };
@@ -158,7 +163,7 @@ impl Tree {
     }
 
     /// The place that a path names in a module.
-    pub(super) fn resolve(&self, module: usize, path: &[String]) -> Option<Place> {
+    pub(crate) fn resolve(&self, module: usize, path: &[String]) -> Option<Place> {
         self.resolve_at(module, path, 0)
     }
 

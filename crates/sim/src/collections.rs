@@ -70,6 +70,9 @@ impl Guest for Clients {
             let mut console = Console::new(&client, &self.log, false);
             while client.workload.is_open() {
                 if !self.is_strong {
+                    if client.workload.has_pipelines() && client.rng.u8(..3) == 0 {
+                        merging::send_pipeline(&mut client.rng, &mut console).await;
+                    }
                     merging::step(&mut client.rng, &mut console).await;
                 } else if let Err(violation) = ordered::step(&mut client, &mut console).await {
                     self.broken.lock().get_or_insert(violation);

@@ -237,6 +237,11 @@ impl History {
         operations.len() - 1
     }
 
+    /// The number that the next operation will get.
+    pub(crate) fn next_number(&self) -> usize {
+        self.0.lock().len()
+    }
+
     /// Notes how an operation ended.
     ///
     /// # Panics

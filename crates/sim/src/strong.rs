@@ -74,7 +74,8 @@ fn apply_rules(world: &World, clients: &Clients, plan: &Plan, storm_ms: u64) -> 
     let terms = Terms { jump_back_ms: world.journal.now_ms(), ..terms };
     // These rules decide every history, also one that is too long for the search.
     check::check(&operations, &terms)?;
-    let decided = linearizable::check_bucket(&operations, STRONG, &terms)?;
+    let pipelines = world.workload.ordered_pipelines.lock();
+    let decided = linearizable::check_bucket(&operations, &pipelines, STRONG, &terms)?;
     world.journal.count("keys linearizable", decided.keys);
     world.journal.count("keys undecided", decided.undecided);
     clients.accounts.check(until_ms)?;
@@ -91,4 +92,27 @@ fn keys_in(shard: u8, shards: u8, beginning: &'static str) -> impl Iterator<Item
 
 fn key_in(shard: u8, shards: u8, beginning: &'static str) -> Bytes {
     keys_in(shard, shards, beginning).next().expect("each shard has keys")
+}
+
+#[cfg(test)]
+mod tests {
+    use slipring_model::Bug;
+
+    use super::*;
+
+    #[test]
+    fn pipelines_keep_their_order_and_bugs_in_it_are_caught() {
+        let plan = serde_json::from_str(r#"{"faults": [[0, "Pipeline"]]}"#).unwrap();
+        let options = Options { plan: Some(plan), storm_ms: 1_500, ..Options::default() };
+        let report = run_strong(1, &options);
+        assert_eq!(report.verdict, Ok(()));
+        assert!(report.counts.contains_key("ordered pipelines"), "{report}");
+        assert_eq!(report.counts.get("keys undecided"), None);
+        for bug in [Bug::ReadOvertakesWrite, Bug::WriteOvertakesRead] {
+            Bug::plant(Some(bug));
+            let verdict = run_strong(1, &options).verdict;
+            Bug::plant(None);
+            assert_eq!(verdict.map_err(|violation| violation.checker), Err("linearizable"), "{bug:?}");
+        }
+    }
 }

@@ -8,6 +8,7 @@ mod strong;
 
 use std::any::Any;
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -34,17 +35,19 @@ const COUNTERS: usize = 3;
 /// The beginning of each key of a counter.
 const COUNTER: &str = "counter";
 /// Between two operations of one client, in milliseconds.
-const REST_MS: std::ops::Range<u64> = 5..70;
+const REST_MS: Range<u64> = 5..70;
 /// The commands of a pipeline.
-const PIPELINE: std::ops::Range<usize> = 2..12;
+const PIPELINE: Range<usize> = 2..12;
 /// Hosts that may be probed, with those that join.
 const HOSTS_PROBED: usize = 16;
 /// Lifetimes of values that expire, in milliseconds.
-const TTL_MS: std::ops::Range<u64> = 50..2_000;
+const TTL_MS: Range<u64> = 50..2_000;
 
 /// The state that the clients of a run share.
 pub(crate) struct Workload {
     pub(crate) history: History,
+    /// The ranges of the history that one connection sent to one shard, as a pipeline.
+    pub(crate) ordered_pipelines: Mutex<Vec<Range<usize>>>,
     pub(crate) journal: Arc<Journal>,
     is_open: AtomicBool,
     is_resting: AtomicBool,
@@ -74,6 +77,7 @@ impl Workload {
     pub(crate) fn new(journal: Arc<Journal>) -> Self {
         Self {
             history: History::default(),
+            ordered_pipelines: Mutex::default(),
             journal,
             is_open: AtomicBool::new(false),
             is_resting: AtomicBool::new(false),
@@ -110,6 +114,10 @@ impl Workload {
     /// Lets Redis clients also send pipelines from now on.
     pub(crate) fn pipeline(&self) {
         self.pipelines.store(true, Ordering::Relaxed);
+    }
+
+    pub(crate) fn has_pipelines(&self) -> bool {
+        self.pipelines.load(Ordering::Relaxed)
     }
 
     /// Keeps a value until the run is over.
@@ -174,7 +182,7 @@ impl Client {
                 return;
             }
             let (bucket, key) = self.draw_key();
-            let pipelines = self.redis.is_some() && self.workload.pipelines.load(Ordering::Relaxed);
+            let pipelines = self.redis.is_some() && self.workload.has_pipelines();
             match bucket {
                 BucketKind::Buffered | BucketKind::Fsync | BucketKind::Cache | BucketKind::Single
                     if pipelines && self.rng.bool() =>
@@ -222,11 +230,16 @@ impl Client {
             self.keep_one_shard(bucket, &mut actions);
             return self.send_with_many_keys(bucket, actions).await;
         }
+        self.perform_all(bucket, &Vec::from_iter(actions)).await;
+    }
+
+    /// Sends actions on keys as one pipeline. They get the next numbers in the history.
+    async fn perform_all(&mut self, bucket: BucketKind, actions: &[(String, Action)]) {
         let numbers: Vec<_> =
             actions.iter().map(|(key, action)| self.begin(bucket, key, action, false)).collect();
-        let outcomes = self.redis.as_mut().expect("a Redis client").perform_all(bucket, &actions).await;
+        let outcomes = self.redis.as_mut().expect("a Redis client").perform_all(bucket, actions).await;
         self.workload.journal.count("pipelines", 1);
-        for ((number, action), outcome) in numbers.into_iter().zip(actions.values()).zip(outcomes) {
+        for ((number, (_, action)), outcome) in numbers.into_iter().zip(actions).zip(outcomes) {
             self.end(number, action, excused(bucket, outcome));
         }
     }

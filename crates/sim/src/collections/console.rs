@@ -114,24 +114,25 @@ impl Console {
 
     /// Sends a command. Returns its reply, unless that is an error.
     pub(crate) async fn ask(&mut self, words: &[impl AsRef<str> + Sync]) -> Option<Vec<String>> {
-        let words: Vec<&str> = words.iter().map(AsRef::as_ref).collect();
-        let (client, asked_ms, is_last) = (self.name.clone(), self.journal.now_ms(), self.is_last);
-        let mut exchange = Exchange {
-            client,
+        let words = words.iter().map(AsRef::as_ref).collect();
+        self.ask_all(&[words]).await.pop()?.ok()
+    }
+
+    /// Sends commands as one pipeline. Returns the replies that arrive before the connection ends.
+    pub(crate) async fn ask_all(&mut self, commands: &[Vec<&str>]) -> Vec<Result<Vec<String>, String>> {
+        let first = self.log.lock().len();
+        self.log.lock().extend(commands.iter().map(|words| Exchange {
+            client: self.name.clone(),
             words: words.iter().map(|word| (*word).to_owned()).collect(),
-            asked_ms,
+            asked_ms: self.journal.now_ms(),
             answer: None,
-            is_last,
-        };
-        let index = {
-            let mut log = self.log.lock();
-            log.push(exchange.clone());
-            log.len() - 1
-        };
-        let reply = self.redis.ask_any(self.bucket, &words).await;
-        exchange.answer = reply.clone().map(|reply| (self.journal.now_ms(), reply));
-        self.journal.note(format_args!("{exchange}"));
-        *self.log.lock().get_mut(index).expect("it was added") = exchange;
-        reply?.ok()
+            is_last: self.is_last,
+        }));
+        let replies = self.redis.ask_all(self.bucket, commands).await;
+        for (index, exchange) in self.log.lock().iter_mut().skip(first).take(commands.len()).enumerate() {
+            exchange.answer = replies.get(index).map(|reply| (self.journal.now_ms(), reply.clone()));
+            self.journal.note(format_args!("{exchange}"));
+        }
+        replies
     }
 }

@@ -80,6 +80,19 @@ pub(super) async fn step(rng: &mut Rng, console: &mut Console) {
     }
 }
 
+/// Sends one pipeline with a script and a command of each type. Their keys have different hash tags.
+pub(super) async fn send_pipeline(rng: &mut Rng, console: &mut Console) {
+    let member = console.fresh();
+    let typed = TYPES.map(|of| {
+        let template = rng.choice([of.add, of.add, of.count, of.list]).expect("there are some");
+        words(template, "growing", &member)
+    });
+    let mut commands = vec![vec!["EVAL", INCREASE, "1", "counters"], vec!["HGET", "counters", "n"]];
+    commands.extend(typed.iter().map(|words| words.iter().map(String::as_str).collect()));
+    rng.shuffle(&mut commands);
+    console.ask_all(&commands).await;
+}
+
 pub(super) fn last_reads() -> Vec<Vec<String>> {
     let templates = TYPES.iter().flat_map(|of| [of.list, of.count]);
     let of_keys = templates.map(|template| words(template, "growing", ""));

@@ -79,7 +79,7 @@ impl Redis {
     pub(crate) async fn perform_all(
         &mut self,
         bucket: BucketKind,
-        actions: &BTreeMap<String, Action>,
+        actions: &[(String, Action)],
     ) -> Vec<Outcome> {
         let commands: Vec<_> =
             actions.iter().flat_map(|(key, action)| command(key, action).expect("a command")).collect();
@@ -91,7 +91,7 @@ impl Redis {
             }
         }
         let mut replies = replies.into_iter();
-        actions.values().map(|action| self.conclude(bucket, action, replies.next().flatten())).collect()
+        actions.iter().map(|(_, action)| self.conclude(bucket, action, replies.next().flatten())).collect()
     }
 
     /// Performs writes of values as one `MSET`, or deletions as one `DEL`. Returns the outcome that each of them has.
@@ -125,26 +125,31 @@ impl Redis {
         bucket: BucketId,
         words: &[&str],
     ) -> Option<Result<Vec<String>, String>> {
+        self.ask_all(bucket, &[words.to_vec()]).await.pop()
+    }
+
+    /// Sends any commands as one pipeline. Returns the replies that arrive before the connection ends.
+    pub(crate) async fn ask_all(
+        &mut self,
+        bucket: BucketId,
+        commands: &[Vec<&str>],
+    ) -> Vec<Result<Vec<String>, String>> {
         let Some(connection) = self.connection(bucket).await else {
-            return Some(Err("NOREPLICAS the client has no connection".to_owned()));
+            return vec![Err("NOREPLICAS the client has no connection".to_owned()); commands.len()];
         };
-        let (mut reply, mut missing, mut leaves) = (connection.ask(&encode(words)).await, 1, Vec::new());
-        while let Some(part) = reply {
-            match part {
-                Reply::Error(text) => return Some(Err(text)),
-                Reply::Array(count) => missing += count,
-                Reply::Integer(number) => leaves.push(number.to_string()),
-                Reply::Simple(text) => leaves.push(text),
-                Reply::Bulk(text) => leaves.extend(text),
+        let pipeline = Vec::from_iter(commands.iter().flat_map(|words| encode(words)));
+        let mut replies = Vec::new();
+        if connection.stream.write_all(&pipeline).await.is_ok() {
+            while replies.len() < commands.len()
+                && let Some(reply) = connection.flat_reply().await
+            {
+                replies.push(reply);
             }
-            missing -= 1;
-            if missing == 0 {
-                return Some(Ok(leaves));
-            }
-            reply = connection.reply().await;
         }
-        self.connections.remove(&bucket);
-        None
+        if replies.len() < commands.len() {
+            self.connections.remove(&bucket);
+        }
+        replies
     }
 
     fn conclude(&mut self, bucket: BucketKind, action: &Action, reply: Option<Reply>) -> Outcome {
@@ -204,6 +209,23 @@ impl Connection {
             Some((other, _)) => Some(Reply::Error(format!("TRANSACTION {other:?}"))),
             None => self.reply().await,
         }
+    }
+
+    /// Reads a reply with its nested arrays. Returns its strings and numbers, or its error.
+    async fn flat_reply(&mut self) -> Option<Result<Vec<String>, String>> {
+        let mut leaves = Vec::new();
+        let mut missing = 1;
+        while missing > 0 {
+            match self.reply().await? {
+                Reply::Error(text) => return Some(Err(text)),
+                Reply::Array(count) => missing += count,
+                Reply::Integer(number) => leaves.push(number.to_string()),
+                Reply::Simple(text) => leaves.push(text),
+                Reply::Bulk(text) => leaves.extend(text),
+            }
+            missing -= 1;
+        }
+        Some(Ok(leaves))
     }
 
     async fn reply(&mut self) -> Option<Reply> {

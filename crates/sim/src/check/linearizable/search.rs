@@ -1,9 +1,9 @@
 //! The search for an order: depth first, remembering where it has been.
 //!
-//! The calls and answers of a key are a list in the order of their times. The walk goes along the list and places the first
+//! The calls and answers are a list in the order of their times. The walk goes along the list and places the first
 //! call with a step that fits the state. A placed call leaves the list with its answer, and the walk begins again. If the
 //! walk comes to an answer before its call is placed, it takes the last placed call back and tries the next one. Each set of
-//! placed calls is tried once with each state.
+//! placed calls is tried once with each state. A call of a pipeline fits only after its predecessor is placed.
 //!
 //! Invariant: an answer at the same time as a call comes after it, so operations that touch count as concurrent.
 //! Source: Wing and Gong, "Testing and Verifying Concurrent Objects" (1993); Lowe, "Testing for
@@ -26,6 +26,16 @@ pub struct Span<'h> {
     pub step: Step<'h>,
 }
 
+/// An operation in a search over several keys.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Call<'h> {
+    pub(super) span: Span<'h>,
+    /// The number of its key, from 0.
+    pub(super) key: usize,
+    /// The index of the call that must take effect first, although their times overlap.
+    pub(super) predecessor: Option<usize>,
+}
+
 /// The result of a search.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
@@ -43,44 +53,71 @@ pub enum Verdict {
 /// Looks for an order of `spans`, trying at most `steps_max` times to place one of them.
 #[must_use]
 pub fn search(spans: &[Span<'_>], steps_max: u64) -> Verdict {
-    let mut list = List::new(spans);
-    let mut placed = Placed(vec![0; spans.len().div_ceil(64)]);
-    let mut been: BTreeSet<(Placed, State<'_>)> = BTreeSet::new();
-    let mut stack: Vec<(usize, State<'_>)> = Vec::new();
-    let (mut state, mut steps, mut furthest) = (State::Absent, 0, None);
+    let calls = Vec::from_iter(spans.iter().map(|&span| Call { span, key: 0, predecessor: None }));
+    search_calls(&calls, steps_max)
+}
+
+/// Looks for one order of all calls, in which each follows its predecessor.
+pub(super) fn search_calls(calls: &[Call<'_>], steps_max: u64) -> Verdict {
+    let keys = calls.iter().map(|call| call.key + 1).max().unwrap_or(0);
+    let mut list = List::new(&Vec::from_iter(calls.iter().map(|call| call.span)));
+    let mut prefix =
+        Prefix { placed: Placed(vec![0; calls.len().div_ceil(64)]), states: vec![State::Absent; keys] };
+    let mut visited = BTreeSet::new();
+    let mut stack = Vec::new();
+    let mut steps = 0;
+    let mut furthest = None;
     let mut at = list.first();
     while list.answers_left > 0 {
         let event = list.event(at.expect("an answer is left and the walk stops at it"));
+        let call = calls.get(event.span).expect("events number the calls they were made of");
         if event.is_call {
             steps += 1;
             if steps > steps_max {
                 return Verdict::Undecided;
             }
-            let after = span(spans, event.span).step;
-            let after = state.after(&after).filter(|after| been.insert((placed.with(event.span), *after)));
-            let Some(after) = after else {
+            if let Some(longer) = prefix.followed_by(event.span, call)
+                && visited.insert(longer.clone())
+            {
+                stack.push((event.at, prefix));
+                prefix = longer;
+                list.lift(event.at);
+                at = list.first();
+            } else {
                 at = list.next(event.at);
-                continue;
-            };
-            stack.push((event.at, state));
-            (state, placed) = (after, placed.with(event.span));
-            list.lift(event.at);
-            at = list.first();
+            }
         } else {
-            furthest = furthest.max(Some((event.at, span(spans, event.span).place)));
-            let Some((call, before)) = stack.pop() else {
+            furthest = furthest.max(Some((event.at, call.span.place)));
+            let Some((last_call, shorter)) = stack.pop() else {
                 return Verdict::Broken { stuck_at: furthest.map(|(_, place)| place) };
             };
-            (state, placed) = (before, placed.without(list.event(call).span));
-            list.unlift(call);
-            at = list.next(call);
+            prefix = shorter;
+            list.unlift(last_call);
+            at = list.next(last_call);
         }
     }
     Verdict::Linearizable
 }
 
-fn span<'s, 'h>(spans: &'s [Span<'h>], number: usize) -> &'s Span<'h> {
-    spans.get(number).expect("events number the spans they were made of")
+/// The beginning of an order: its calls, and the state of each key after them.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+struct Prefix<'h> {
+    placed: Placed,
+    states: Vec<State<'h>>,
+}
+
+impl<'h> Prefix<'h> {
+    /// Returns `None` if the call with this index cannot come next.
+    fn followed_by(&self, index: usize, call: &Call<'h>) -> Option<Self> {
+        if call.predecessor.is_some_and(|predecessor| !self.placed.contains(predecessor)) {
+            return None;
+        }
+        let state = self.states.get(call.key)?.after(&call.span.step)?;
+        let mut longer = self.clone();
+        longer.placed.insert(index);
+        *longer.states.get_mut(call.key)? = state;
+        Some(longer)
+    }
 }
 
 /// Which spans are placed, a bit each.
@@ -88,18 +125,12 @@ fn span<'s, 'h>(spans: &'s [Span<'h>], number: usize) -> &'s Span<'h> {
 struct Placed(Vec<u64>);
 
 impl Placed {
-    fn with(&self, number: usize) -> Self {
-        self.flipped(number)
+    fn contains(&self, number: usize) -> bool {
+        self.0.get(number / 64).is_some_and(|word| word & (1 << (number % 64)) != 0)
     }
 
-    fn without(&self, number: usize) -> Self {
-        self.flipped(number)
-    }
-
-    fn flipped(&self, number: usize) -> Self {
-        let mut words = self.0.clone();
-        *words.get_mut(number / 64).expect("there is a bit for each span") ^= 1 << (number % 64);
-        Self(words)
+    fn insert(&mut self, number: usize) {
+        *self.0.get_mut(number / 64).expect("there is a bit for each span") |= 1 << (number % 64);
     }
 }
 

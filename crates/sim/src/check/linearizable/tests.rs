@@ -1,4 +1,4 @@
-//! Histories of one key that have an order and that have none.
+//! Histories that have an order and that have none.
 
 use super::*;
 use crate::check::samples::{acked, get, operation, refused, set, unknown};
@@ -108,9 +108,56 @@ fn expired_value_never_returns_and_never_goes_early() {
     let is_kept = |reads: &[Operation], skew_ms| {
         let write = operation(Action::Set { value: "a".to_owned(), expires_at: Some(100) }, 0, acked(10));
         let terms = Terms { skew_ms, ..Terms::default() };
-        check_bucket(&[&[write], reads].concat(), BucketKind::Fsync, &terms).is_ok()
+        check_bucket(&[&[write], reads].concat(), &[], BucketKind::Fsync, &terms).is_ok()
     };
     assert!(is_kept(&[get(Some("a"), 20, 30), get(None, 100, 110)], 0));
     assert!(!is_kept(&[get(None, 80, 90)], 0) && is_kept(&[get(None, 80, 90)], 10));
     assert!(!is_kept(&[get(None, 100, 110), get(Some("a"), 120, 130)], 1_000));
+}
+
+/// Whether concurrent pipelines have an order. Without the order of the pipelines, the history must be linearizable.
+fn are_in_order(pipelines: &[&[Operation]]) -> bool {
+    let mut history = Vec::new();
+    let mut ranges = Vec::new();
+    for pipeline in pipelines {
+        ranges.push(history.len()..history.len() + pipeline.len());
+        history.extend_from_slice(pipeline);
+    }
+    assert!(check_bucket(&history, &[], BucketKind::Fsync, &Terms::default()).is_ok());
+    check_bucket(&history, &ranges, BucketKind::Fsync, &Terms::default()).is_ok()
+}
+
+fn on_flag(operation: Operation) -> Operation {
+    Operation { key: "flag".to_owned(), ..operation }
+}
+
+#[test]
+fn no_operation_overtakes_another_of_its_pipeline() {
+    let write = |value| set(value, 0, acked(10));
+    let read = |value| get(value, 0, 10);
+    assert!(are_in_order(&[&[read(None), write("a"), read(Some("a"))]]));
+    assert!(!are_in_order(&[&[write("a"), read(None)]]));
+    assert!(!are_in_order(&[&[read(Some("a")), write("a")]]));
+    assert!(!are_in_order(&[&[write("a"), write("b")], &[get(Some("a"), 20, 30)]]));
+    assert!(!are_in_order(&[&[write("a")], &[read(Some("a")), read(None)]]));
+    assert!(are_in_order(&[&[write("a"), read(Some("b"))], &[write("b")]]), "a pipeline is not isolated");
+}
+
+#[test]
+fn order_of_a_pipeline_holds_across_keys() {
+    let write = || set("a", 0, acked(10));
+    let read = |value| get(value, 0, 10);
+    let writer = [write(), on_flag(write())];
+    assert!(are_in_order(&[&writer, &[read(None), on_flag(read(Some("a")))]]));
+    assert!(!are_in_order(&[&writer, &[on_flag(read(Some("a"))), read(None)]]));
+    assert!(!are_in_order(&[&[write(), on_flag(read(None))], &[on_flag(write()), read(None)]]));
+}
+
+#[test]
+fn order_of_a_pipeline_skips_operations_that_fail() {
+    assert!(are_in_order(&[&[set("a", 0, unknown(10)), get(None, 0, 10)], &[get(Some("a"), 20, 30)]]));
+    assert!(!are_in_order(&[&[get(Some("a"), 0, 10), set("a", 0, unknown(10))]]));
+    for failure in [refused(10), unknown(10)] {
+        assert!(!are_in_order(&[&[set("a", 0, acked(10)), set("b", 0, failure), get(None, 0, 10)]]));
+    }
 }

@@ -1,0 +1,110 @@
+"""Each row of the command table has the reply and the side effects of Redis 7.4, wherever the command runs.
+
+`rejection` and `without_known_differences` contain the exceptions, all of which the manual lists.
+"""
+
+import functools
+import re
+from contextlib import closing
+
+import pytest
+
+import strong
+from command_cases import CASES, STRONG_ONLY, WITHOUT_PEER
+from command_effects import FORMS, Server
+from conftest import Cluster
+from wire import Wire
+
+# These concern the node of the client, and a script may run on another node.
+NOT_IN_SCRIPTS = {"COMMAND", "FLUSHALL", "INFO", "LASTSAVE", "LOLWUT", "MEMORY", "PUBSUB", "SELECT", "SLOWLOG"}
+
+
+@pytest.fixture(scope="module")
+def cluster():
+    """One node, with a time limit for a slow machine."""
+    cluster = Cluster(1, ("--request-timeout-ms", "30000"))
+    yield cluster
+    cluster.close()
+
+
+@pytest.fixture(scope="module")
+def databases(cluster):
+    return {"quorum": 0, "cache": 1, "strong": strong.create(cluster, "strong")}
+
+
+def test_each_row_has_a_case(cluster):
+    with closing(Wire(cluster.nodes[0].redis_port)) as wire:
+        rows = {name.decode() for name in wire.ask("COMMAND", "LIST")}
+    covered = {"|".join(words[:length]).lower() for words in CASES for length in (1, 2)}
+    assert len(rows) > 300
+    assert rows - covered == set(), "add these to command_cases.py"
+
+
+@functools.cache
+def effects_in_redis(port, form, is_observed):
+    with closing(Server(port, 0, is_observed)) as server:
+        return {words: server.run(words, form) for words in CASES if words not in WITHOUT_PEER}
+
+
+def rejection(words, form, kind):
+    """A part of the error, if a node rejects a case that Redis runs."""
+    name = words[0]
+    if form == "script":
+        is_for_server = (name in NOT_IN_SCRIPTS and words[1:2] != ("USAGE",)) or words[1:] == ("HELP",)
+        if is_for_server or words in WITHOUT_PEER:
+            return "not allowed from script"
+        if kind != "strong" and name in ("KEYS", "SCAN", "RANDOMKEY", "DBSIZE", "FLUSHDB"):
+            return "only the keys that it declares"
+        if name.startswith("BZ"):
+            return None
+    if form == "multi" and name.startswith("SLIPRING."):
+        return "not allowed inside a transaction"
+    return "strong" if kind != "strong" and words in STRONG_ONLY else None
+
+
+def without_known_differences(words, kind, effects):
+    """A node invalidates a key whenever it stores a change, even one that Redis does not regard as a change."""
+    if "invalidated" not in effects:
+        return effects
+    invalidated = effects["invalidated"]
+    if words[0] in ("FLUSHDB", "FLUSHALL") and invalidated == {"all"}:
+        invalidated = {"@str"}
+    if words[0] in ("XSETID", "XREADGROUP", "XACK", "XCLAIM", "XAUTOCLAIM", "XGROUP"):
+        invalidated = invalidated - {"@stream"}
+    if words == ("SADD", "@set", "a") and kind != "strong":
+        invalidated = invalidated - {"@set"}
+    return effects | {"invalidated": invalidated}
+
+
+def differences(server, words, form, kind, in_redis):
+    """Each aspect of a case that differs, with the found and the expected value."""
+    found = server.run(words, form)
+    error = rejection(words, form, kind)
+    if error and not (in_redis and re.search("from script|inside MULTI", in_redis["error"])):
+        if error not in found["error"]:
+            return {"error": (found["error"], error)}
+        # An unknown command on the same keys shows the state after no effect.
+        unknown = server.run(("NOSUCH", *words[1:]), form)
+        expected = {aspect: unknown.get(aspect) for aspect in ("data", "events", "invalidated")}
+    elif words in WITHOUT_PEER:
+        expected = {"reply": server.run(words, "direct")["reply"]}
+    else:
+        found = without_known_differences(words, kind, found)
+        expected = without_known_differences(words, kind, in_redis)
+    # The reply contains the error, where its text must be equal.
+    aspects = expected.keys() - {"error"}
+    return {aspect: (found[aspect], expected[aspect]) for aspect in aspects if found.get(aspect) != expected[aspect]}
+
+
+@pytest.mark.parametrize("kind", ["quorum", "cache", "strong"])
+@pytest.mark.parametrize("form", FORMS)
+@pytest.mark.parametrize("is_observed", [True, False], ids=["observed", "plain"])
+def test_each_case_has_the_effects_of_redis(cluster, databases, redis_7_4, is_observed, form, kind):
+    in_redis = effects_in_redis(redis_7_4, form, is_observed)
+    lines = []
+    with closing(Server(cluster.nodes[0].redis_port, databases[kind], is_observed)) as server:
+        for words in CASES:
+            for aspect, (found, expected) in differences(server, words, form, kind, in_redis.get(words)).items():
+                lines.append(f"{' '.join(words)}: {aspect}: {found}, expected {expected}")
+    if lines:
+        pytest.fail("\n".join(lines), pytrace=False)

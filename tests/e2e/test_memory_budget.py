@@ -252,3 +252,14 @@ def test_logs_of_many_shards_share_their_pool():
             client(node, 2 + index).set("key", PAGE[:120_000])
         pool_bytes = metric(node, "memory_budget_bytes") / 8
         assert pool_bytes / 2 < metric(node, "memory_budget_used_bytes", pool="shards") < 2 * pool_bytes
+
+
+@needs_root
+@pytest.mark.parametrize("preset", ["strong", "durable"])
+def test_idle_small_node_reads_many_short_keys_at_once(preset):
+    with small_cluster(1, 256) as cluster:
+        node = cluster.nodes[0]
+        create(node, "short", preset)
+        to = client(node, bucket(node, "short")["number"])
+        to.set("key:29999", "last")
+        assert to.mget(f"key:{number}" for number in range(30_000)) == [None] * 29_999 + [b"last"]

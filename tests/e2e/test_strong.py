@@ -173,7 +173,7 @@ def test_transaction_over_two_shards_does_nothing(cluster, sharded):
 
 
 def test_transaction_that_cannot_be_whole_is_refused(db):
-    assert "after all commands with keys" in send(db, "MULTI", "FLUSHDB", "SET a 1", "EXEC")[-1]
+    assert "after all commands with keys" in send(db, "MULTI", "FLUSHALL", "SET a 1", "EXEC")[-1]
     assert "another bucket" in send(db, "WATCH a", "SELECT 0", "MULTI", "SET a 1", "EXEC")[-1]
     assert db.get("a") is None
 

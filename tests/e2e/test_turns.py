@@ -15,6 +15,7 @@ from http.client import HTTPConnection
 import pytest
 import redis
 from conftest import PATIENCE, Cluster, Node, answered, freeze, http, slipring, wait_until
+from operated import metric
 from test_grpc import Client as GrpcClient
 
 KEYS = [f"turn:{number}" for number in range(600)]
@@ -127,7 +128,19 @@ def hot_bucket(cluster, name, preset):
     return bucket
 
 
-@pytest.mark.parametrize("preset", ["durable", "strong"])
+@pytest.mark.parametrize("others", [0, 2])
+def test_commands_on_a_hot_key_share_their_log_entries(cluster, others):
+    def entries():
+        return sum(metric(node, "shard_entries_total") for node in cluster.nodes)
+
+    bucket = hot_bucket(cluster, f"entries{others}", "strong")
+    commands = [command for key in KEYS for command in [("INCR", "hot"), *[("SET", f"{key}:{n}", "v") for n in range(others)]]]
+    before = entries()
+    assert pipelined(bucket, commands)[:: others + 1] == list(range(1, len(KEYS) + 1))
+    assert 0 < entries() - before < len(KEYS) / 4
+
+
+@pytest.mark.parametrize("preset", ["durable"])
 @pytest.mark.parametrize("others", [0, 2])
 def test_commands_on_a_hot_key_share_their_round_trips(cluster, preset, others):
     def requests():

@@ -31,9 +31,10 @@ use std::sync::LazyLock;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use slipring_node::{Builder, ServiceCommand};
-use slipring_resp::{Command, decimal};
+use slipring_resp::{Command, Sink, decimal};
 
-use super::executor::EXECUTOR;
+use super::executor;
+use super::executor::keyless::Keyless;
 use super::session::{Handler, Session};
 use super::spec::catalogue::Catalogue;
 use super::spec::flags::ANY_TIME;
@@ -108,7 +109,6 @@ pub(crate) fn catalogue(services: &[ServiceCommand]) -> Result<&'static Catalogu
         services::add(&mut specs, Box::leak(Box::new(command.clone())), id)?;
     }
     services::check_names(&specs)?;
-    collections::extend_strings(&mut specs);
     let catalogue: &Catalogue = Box::leak(Box::new(Catalogue::new(specs, refusing)));
     catalogues.insert(ids, catalogue);
     Ok(catalogue)
@@ -119,45 +119,22 @@ pub(crate) fn catalogue(services: &[ServiceCommand]) -> Result<&'static Catalogu
 #[must_use]
 pub fn install(builder: Builder) -> Builder {
     let strings: Vec<ServiceCommand> = ServiceCommand::all_of(&slipring_kv::KV).collect();
-    EXECUTOR.catalogue.get_or_init(|| catalogue(&strings).expect("the built-in commands are valid"));
-    builder.internal(&EXECUTOR)
+    executor::install(builder, || catalogue(&strings).expect("the built-in commands are valid"))
 }
 
-/// A command and its handler.
-#[derive(Clone, Copy)]
-pub(crate) struct Found {
-    pub(crate) spec: &'static Spec,
-    pub(crate) handler: Handler,
-    /// Whether the first word of a command is enough to find this row.
-    has_one_word: bool,
+/// The handler of a row that belongs to no service.
+pub(crate) fn handler(spec: &Spec) -> Handler {
+    *HANDLERS.get(spec.id).expect("each row has a handler")
 }
 
-impl Found {
-    /// The row of a command of a service that has no subcommands.
-    pub(crate) fn of_service(spec: &'static Spec) -> Option<Self> {
-        Some(Self { spec, handler: Handler::Service(spec.service?), has_one_word: true })
+/// Runs a command that scripts have too.
+fn run_keyless(session: &mut Session, command: &Command, run: Keyless) {
+    let mut out = std::mem::take(&mut session.writer.out);
+    let result = run(command, session, &mut Sink { out: &mut out, is_resp3: session.writer.is_resp3 });
+    session.writer.out = out;
+    if let Err(text) = result {
+        session.writer.error(text);
     }
-}
-
-/// Finds the row as [`find`] does. Looks first at the `last` command of the connection, because many send the same one
-/// again and again.
-#[inline]
-pub(crate) fn find_after(last: Option<Found>, catalogue: &'static Catalogue, command: &Command) -> Found {
-    let name = command.first().map(AsRef::as_ref).unwrap_or_default();
-    let is_same = |found: &Found| found.has_one_word && found.spec.name.as_bytes().eq_ignore_ascii_case(name);
-    last.filter(is_same).unwrap_or_else(|| find(catalogue, command))
-}
-
-/// Finds the row of a command or its subcommand. Returns a row that refuses the command if there is none.
-pub(crate) fn find(catalogue: &'static Catalogue, command: &Command) -> Found {
-    let spec = catalogue.find(command);
-    let handler = match spec.service {
-        Some(service) => Handler::Service(service),
-        None => *HANDLERS.get(spec.id).expect("each row has a handler"),
-    };
-    let has_one_word =
-        spec.subcommands.is_empty() && !spec.name.as_bytes().contains(&b'|') && catalogue.is_listed(spec);
-    Found { spec, handler, has_one_word }
 }
 
 /// An argument by its index. Handlers run only if the number of arguments matches the arity.

@@ -7,17 +7,17 @@ use std::time::Duration;
 
 use slipring_model::limits;
 use slipring_node::stalls_of;
-use slipring_resp::{Command, Parser, ProtocolError};
+use slipring_resp::{Command, ProtocolError};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::blocking::Wait;
-use super::commands::{self, Found};
 use super::input::{Input, READ_BYTES, STRANGER_BYTES_MAX, Transfer, send_now};
+use super::reader::Reader;
 use super::reply::error_text;
 use super::server::reports::Closing;
-use super::session::{SMALL_BYTES, Series, Session, login, quota};
+use super::session::{Obstacle, Part, SMALL_BYTES, Session, login, quota};
 
 /// The time limit for the next byte in or out of a connection that holds memory.
 const STALL_TIME: Duration = Duration::from_secs(60);
@@ -42,14 +42,14 @@ pub(super) async fn serve(
     mut session: Session,
     mut stopping: watch::Receiver<bool>,
 ) -> std::io::Result<()> {
-    let mut parser = Parser::default();
+    let mut reader = Reader::new(session.server.catalogue);
     let mut input = Input::new(session.node.client_memory().bytes_max(), stopping.clone());
     let mut room = READ_BYTES.0;
     let mut stranger_since = None;
     // One future serves the whole connection. A new one for each read would take two locks.
     let mut stopped = pin!(stopping.wait_for(|is_stopping| *is_stopping));
     while !session.is_closing && !input.has_ended {
-        let missing = parser.missing(&input.buffer);
+        let missing = reader.parser.missing(&input.buffer);
         stranger_since = login::is_missing(&mut session).then(|| stranger_since.unwrap_or_else(Instant::now));
         if session.is_closing {
             break;
@@ -61,7 +61,7 @@ pub(super) async fn serve(
             break;
         }
         input.make_room(missing, room);
-        if !session.count_input(input.buffer.capacity() + parser.held_bytes()) {
+        if !session.count_input(input.buffer.capacity() + reader.parser.held_bytes()) {
             session.registration.client.report(Closing::Memory, "");
             let refusal = error_text(&session.no_room(false));
             let error = format!("{refusal}; the node closes this connection");
@@ -93,16 +93,16 @@ pub(super) async fn serve(
             Ok(read) => read,
             Err(line) => {
                 session.push_line(&line);
-                push(&mut parser, &mut input, &mut session, &mut stream).await?;
+                push(&mut reader, &mut input, &mut session, &mut stream).await?;
                 continue;
             }
         };
         room = if read == spare { READ_BYTES.1 } else { READ_BYTES.0 };
         session.writer.counts.input_bytes += read as u64;
         session.begin();
-        run_all(&mut parser, &mut input, &mut session, &mut stream).await?;
+        run_all(&mut reader, &mut input, &mut session, &mut stream).await?;
         // A client that sends without a pause receives pushed lines here.
-        push(&mut parser, &mut input, &mut session, &mut stream).await?;
+        push(&mut reader, &mut input, &mut session, &mut stream).await?;
     }
     stream.shutdown().await?;
     linger(&mut stream).await
@@ -120,7 +120,7 @@ fn admit_large(session: &mut Session) -> Result<(), String> {
 
 /// Sends waiting lines. Then runs the commands that have arrived during that time.
 async fn push(
-    parser: &mut Parser,
+    reader: &mut Reader,
     input: &mut Input,
     session: &mut Session,
     stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
@@ -133,7 +133,7 @@ async fn push(
     flush(session, input, stream).await?;
     if input.buffer.len() > before {
         session.begin();
-        run_all(parser, input, session, stream).await?;
+        run_all(reader, input, session, stream).await?;
     }
     Ok(())
 }
@@ -175,77 +175,68 @@ async fn stalled(patience: Option<Duration>) {
 
 /// Runs every complete command in the buffer and sends the replies.
 async fn run_all(
-    parser: &mut Parser,
+    reader: &mut Reader,
     input: &mut Input,
     session: &mut Session,
     stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
 ) -> std::io::Result<()> {
-    let (mut count, mut turn_end, mut series) = (0, 0, Series::default());
+    let mut count = 0;
+    // The node has made room for the commands up to this count.
+    let mut admitted_to = 0;
     while !session.is_closing {
-        if (!series.is_over() || !input.buffer.is_empty()) && session.staleness.needs_review(&session.node) {
+        if reader.is_empty() && !input.buffer.is_empty() {
+            if let Err(ProtocolError(message)) = reader.fill(&mut input.buffer) {
+                end_with(&format!("ERR {message}"), Closing::Protocol, session, input, stream).await?;
+                break;
+            }
+            if count == 0
+                && input.buffer.is_empty()
+                && let [single] = reader.window()
+            {
+                if session.redirects(single.spec, &single.words) {
+                    reader.advance(1);
+                    continue;
+                }
+                session.prefetch_shared(single).await;
+            } else if count >= admitted_to && !reader.positions().is_empty() {
+                admitted_to = count + wait_for_room(reader, count == 0, session, input, stream).await?;
+            }
+            session.prefetch(reader.positions());
+        }
+        if (!reader.is_empty() || !input.buffer.is_empty()) && session.staleness.needs_review(&session.node) {
             Box::pin(input.review_stall(session, stream)).await?;
             continue;
         }
-        if series.is_over() && parser.is_idle() && !input.buffer.is_empty() {
-            series.fill(session, &mut input.buffer);
-            if count >= turn_end {
-                turn_end = count + begin_turn(&series, count == 0, session, input, stream).await?;
+        if reader.is_empty() {
+            let unparsed = input.buffer.len();
+            if session.pushes.tracking.is_some() {
+                // The client must not use its cache between the reply to its write and the message about it.
+                finish_replies(session, input, stream).await?;
+                session.push_waiting();
             }
-            if count == 0 && input.buffer.is_empty() {
-                series.prefetch_shared(session).await;
+            session.yield_before_sending().await;
+            settle(session, input, stream).await?;
+            // The bytes received during the flush may contain whole commands.
+            if input.buffer.len() != unparsed {
+                continue;
             }
+            if unparsed == 0 && reader.parser.is_idle() {
+                session.staleness.catch_up();
+            }
+            break;
         }
-        if let ran @ 1.. = series.run(session) {
-            count += ran;
-            session.pause_if_due().await;
-            if session.writer.out.len() >= limits::REPLY_BYTES_MAX {
-                settle(session, input, stream).await?;
-            }
-            continue;
+        let progress = session.run(reader.window()).await;
+        reader.advance(progress.commands);
+        count += progress.commands;
+        if let Some(obstacle) = progress.obstacle {
+            overcome(obstacle, session, input, stream).await?;
+        } else if let Some(blocked) = session.blocked.take() {
+            Box::pin(wait(Wait::begin(session, blocked), session, input, stream)).await?;
+        } else if let Some(queued) = session.transaction.due() {
+            Box::pin(run_transaction(queued, session, input, stream)).await?;
         }
-        match next_command(&mut series, parser, session, input, stream).await? {
-            Ok(Some(mut command)) => {
-                let found = commands::find_after(session.meter.command, session.server.catalogue, &command);
-                if session.staleness.is_stale() && session.is_too_stale(found.spec) {
-                    // The further commands of the pipeline may rely on this one.
-                    let error = error_text(&stalls_of(&session.node).refuse());
-                    end_with(&error, Closing::Stalled, session, input, stream).await?;
-                    break;
-                }
-                let is_single = count == 0 && input.buffer.is_empty() && series.is_over();
-                if is_single && session.redirects(found.spec, &command) {
-                    continue;
-                }
-                run_one(found, &mut command, session, input, stream).await?;
-                session.meter.command = Some(found);
-                count += 1;
-                if let Some(commands) = session.transaction.due() {
-                    run_queue(commands, session, input, stream).await?;
-                    session.transaction.end();
-                }
-                session.show_exec();
-                session.end_choice(found.spec);
-            }
-            Ok(None) => {
-                let waiting = input.buffer.len();
-                if session.pushes.tracking.is_some() {
-                    // The client must not use its cache between the reply to its write and the message about it.
-                    finish_replies(session, input, stream).await?;
-                    session.push_waiting();
-                }
-                session.yield_before_sending().await;
-                settle(session, input, stream).await?;
-                // The bytes received during the flush may contain whole commands.
-                if input.buffer.len() == waiting {
-                    if waiting == 0 && parser.is_idle() {
-                        session.staleness.catch_up();
-                    }
-                    break;
-                }
-            }
-            Err(ProtocolError(message)) => {
-                end_with(&format!("ERR {message}"), Closing::Protocol, session, input, stream).await?;
-            }
+        if session.writer.out.len() >= limits::REPLY_BYTES_MAX {
+            settle(session, input, stream).await?;
         }
     }
     quota::end_refusals(session);
@@ -253,25 +244,40 @@ async fn run_all(
         settle(session, input, stream).await?;
     }
     if let Some(last) = session.meter.command.filter(|_| count > 0) {
-        session.account(last.spec);
+        session.show(last);
         input.shrink();
     }
     Ok(())
 }
 
-/// The next command that runs on its own. If its key is hot, it gets a batch.
-async fn next_command(
-    series: &mut Series,
-    parser: &mut Parser,
+/// Waits until the next command can start, or ends the connection.
+async fn overcome(
+    obstacle: Obstacle,
     session: &mut Session,
     input: &mut Input,
     stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
-) -> std::io::Result<Result<Option<Command>, ProtocolError>> {
-    if let Some(key) = series.hot_key().filter(|key| session.needs_hot_batch(key)) {
-        finish_pending(session, input, stream).await?;
-        session.open_hot_batch(key);
+) -> std::io::Result<()> {
+    match obstacle {
+        Obstacle::PendingReplies => {
+            let began = Instant::now();
+            finish_replies(session, input, stream).await?;
+            // After a short wait, one system call sends these replies together with the later ones.
+            if began.elapsed() > SHORT_TIME {
+                flush(session, input, stream).await?;
+            }
+        }
+        Obstacle::Pause(spec) => {
+            settle(session, input, stream).await?;
+            session.server.pause.pass(spec).await;
+        }
+        Obstacle::Stale => {
+            // The further commands of the pipeline may rely on this one.
+            let error = error_text(&stalls_of(&session.node).refuse());
+            end_with(&error, Closing::Stalled, session, input, stream).await?;
+        }
     }
-    Ok(series.pop().map_or_else(|| parser.next(&mut input.buffer), |command| Ok(Some(command))))
+    session.begin();
+    Ok(())
 }
 
 /// Ends a connection with an error, after the replies to its earlier commands.
@@ -289,106 +295,48 @@ async fn end_with(
 }
 
 /// Waits behind the pipelines of other connections, if the node is overloaded. Returns the number of commands until the next call.
-async fn begin_turn(
-    series: &Series,
+async fn wait_for_room(
+    reader: &Reader,
     is_first: bool,
     session: &mut Session,
     input: &mut Input,
     stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
 ) -> std::io::Result<usize> {
-    if !series.must_queue(session) {
-        return Ok(if series.is_over() { 0 } else { limits::TURN_REQUESTS_MAX });
+    if !quota::must_queue(session, reader.positions().len()) {
+        return Ok(limits::TURN_REQUESTS_MAX);
     }
     settle(session, input, stream).await?;
     if is_first {
         // The first read may have brought only a part of the pipeline. The rest would have to queue again.
         session.writer.counts.input_bytes += input.top_up(stream).await? as u64;
     }
-    Ok(series.queue(session, input.buffer.len()).await)
+    let commands = reader.estimate_commands(input.buffer.len()).min(limits::TURN_REQUESTS_MAX);
+    quota::queue(session, commands).await;
+    Ok(commands)
 }
 
-/// Runs the commands of EXEC.
-async fn run_queue(
-    commands: Vec<Command>,
+/// Runs the commands of EXEC, and waits for their replies.
+async fn run_transaction(
+    queued: Vec<Command>,
     session: &mut Session,
     input: &mut Input,
     stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
 ) -> std::io::Result<()> {
-    let catalogue = session.server.catalogue;
-    let is_strong = session.is_transaction_strong();
-    if !is_strong && !session.can_run_together(&commands) {
-        for mut queued in commands {
-            run_one(commands::find(catalogue, &queued), &mut queued, session, input, stream).await?;
-        }
-        return Ok(());
-    }
-    for queued in &commands {
-        let spec = commands::find(catalogue, queued).spec;
-        if session.server.pause.holds(spec) {
-            settle(session, input, stream).await?;
-            session.server.pause.pass(spec).await;
-            session.begin();
-        }
-    }
-    if is_strong {
-        finish_replies(session, input, stream).await?;
-        for part in session.commit(commands).await {
-            if let Some(mut queued) = session.queue_part(part) {
-                run_one(commands::find(catalogue, &queued), &mut queued, session, input, stream).await?;
+    for part in session.exec(queued).await {
+        match part {
+            Part::Reply(reply) => session.requeue(reply),
+            Part::Command(mut command) => {
+                while let Some(obstacle) = session.run(std::slice::from_mut(&mut command)).await.obstacle {
+                    overcome(obstacle, session, input, stream).await?;
+                }
             }
         }
-    } else {
-        session.run_together(commands).await;
+        if session.writer.out.len() >= limits::REPLY_BYTES_MAX {
+            settle(session, input, stream).await?;
+        }
     }
-    // The next MULTI waits for these replies anyway, but it needs no system call to send them first.
-    finish_replies(session, input, stream).await
-}
-
-/// Runs one command. First waits for the pending commands that must come before it, and for the end of a pause.
-/// Takes the arguments.
-async fn run_one(
-    found: Found,
-    command: &mut Command,
-    session: &mut Session,
-    input: &mut Input,
-    stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
-) -> std::io::Result<()> {
-    let spec = found.spec;
-    let joins_batch = session.joins_batch(spec, command);
-    if !joins_batch {
-        session.send_batch();
-    }
-    if session.server.pause.holds(spec) {
-        settle(session, input, stream).await?;
-        session.server.pause.pass(spec).await;
-        session.begin();
-    } else if !joins_batch && session.comes_after_pending(spec, command) {
-        finish_pending(session, input, stream).await?;
-    }
-    session.run(found, command).await;
-    // The arguments hold the input buffer, which is counted only up to here.
-    command.clear();
-    if let Some(blocked) = session.blocked.take() {
-        Box::pin(wait(Wait::begin(session, blocked), session, input, stream)).await?;
-    }
-    if session.writer.out.len() >= limits::REPLY_BYTES_MAX {
-        settle(session, input, stream).await?;
-    }
-    Ok(())
-}
-
-/// Waits for all pending replies before the next command. One system call sends them with the later ones, unless the wait is long.
-async fn finish_pending(
-    session: &mut Session,
-    input: &mut Input,
-    stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
-) -> std::io::Result<()> {
-    let began = Instant::now();
     finish_replies(session, input, stream).await?;
-    if began.elapsed() > SHORT_TIME {
-        flush(session, input, stream).await?;
-    }
-    session.begin();
+    session.end_exec();
     Ok(())
 }
 
@@ -425,13 +373,17 @@ async fn finish_replies(
     input: &mut Input,
     stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
 ) -> std::io::Result<()> {
-    session.share_turn().await;
-    while session.settle_one().await {
+    if session.has_pending_replies() {
+        session.start_requests().await;
+    }
+    while session.has_pending_replies() {
+        session.settle_some().await;
         review_pause(session, input, stream).await?;
         if session.writer.out.len() >= limits::REPLY_BYTES_MAX {
             flush(session, input, stream).await?;
         }
     }
+    session.end_pipeline();
     Ok(())
 }
 
@@ -454,6 +406,9 @@ async fn flush(
     input: &mut Input,
     stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
 ) -> std::io::Result<()> {
+    // A client that has a reply must find its command in the statistics.
+    session.writer.counts.output_bytes += session.writer.out.len() as u64;
+    session.publish_counts();
     let mut sent = 0;
     while sent < session.writer.out.len() {
         if let Some(bytes) = send_now(stream, session.writer.out.get(sent..).unwrap_or_default()).await? {
@@ -477,7 +432,6 @@ async fn flush(
             sent += bytes;
         }
     }
-    session.writer.counts.output_bytes += sent as u64;
     session.writer.out.clear();
     if session.writer.out.capacity() > SMALL_BYTES {
         session.writer.out = Vec::new();

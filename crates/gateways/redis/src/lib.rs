@@ -3,12 +3,14 @@
 //! Each connection has one task. The task parses all complete commands in its buffer, runs them, and writes all replies
 //! at once. A command that this node can answer alone needs no task and no wait.
 
+mod admit;
 mod blocking;
 mod commands;
 mod connection;
 mod executor;
 mod input;
 mod port;
+mod reader;
 mod reference;
 mod reply;
 mod server;

@@ -9,7 +9,7 @@ use super::spec::flags::Combination;
 use super::write::{Counts, Writer};
 
 /// Writes the reply of a service, or the error of the platform.
-#[inline]
+#[inline(always)]
 pub(crate) fn write(result: Result<RedisOutcome, Error>, writer: &mut Writer) {
     match result {
         Err(error) => writer.error(error_text(&error)),
@@ -63,12 +63,12 @@ fn write_reply(reply: &RedisReply, writer: &mut Writer) {
 }
 
 /// Counts a read in the statistics, and notes the earliest expiry for client-side caching.
-#[inline]
+#[inline(always)]
 fn count(lookup: Option<Lookup>, counts: &mut Counts) {
     match lookup {
         Some(Lookup::Found { expires_at }) => {
             counts.hits += 1;
-            counts.expires_at = counts.expires_at.into_iter().chain(expires_at).min();
+            counts.note_expiry(expires_at);
         }
         Some(Lookup::Missing) => counts.misses += 1,
         None => {}

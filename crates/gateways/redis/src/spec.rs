@@ -8,11 +8,10 @@ use std::slice::ChunksExact;
 
 use bytes::Bytes;
 use slipring_node::{RequestGroup, ServiceCommand};
-use slipring_resp::Command;
 use slipring_types::{Find, Group, KeySpec};
 
 use flags::{
-    BLOCKING, Flags, INSERTS_OTHER, MULTI_SHARD, PUBSUB, READONLY, READS_OTHERS, REPLACES_OTHER,
+    BLOCKING, FAST, Flags, INSERTS_OTHER, MULTI_SHARD, PUBSUB, READONLY, READS_OTHERS, REPLACES_OTHER,
     WHILE_SUBSCRIBED, WRITE,
 };
 use grammar::{Argument, Keys};
@@ -82,10 +81,73 @@ pub(crate) struct Spec {
     pub(crate) typed: Option<&'static slipring_types::Command>,
     /// The keys, if they do not follow from the grammar.
     pub(crate) key_specs: &'static [KeySpec],
+    pub(crate) facts: Facts,
+}
+
+/// The facts that the request path needs for each command. The catalogue derives them once from the rest of the row.
+#[derive(Default)]
+pub(crate) struct Facts {
+    /// Whether this is the row of a command, not one that rejects unknown commands.
+    pub(crate) is_listed: bool,
+    /// Whether its first argument is its only key.
+    pub(crate) has_one_key: bool,
+    /// Whether it may start while earlier commands are pending: it makes requests on keys, and never blocks.
+    pub(crate) is_pipelined: bool,
+    /// Whether it takes about as long as any other short command. A slow read needs a duration of its own.
+    pub(crate) is_brief: bool,
+    /// Whether it is `EXEC`.
+    pub(crate) is_exec: bool,
+    /// The name in upper case. Absent if a second word belongs to the name.
+    upper_name: Option<String>,
+    is_of_strings: bool,
+    is_of_any_kind: bool,
+    needs_executor: bool,
+    needs_order: bool,
+    has_movable_keys: bool,
 }
 
 impl Spec {
+    /// Derives the facts of a complete row, and those of its subcommands.
+    fn derive_facts(&mut self) {
+        let is_of_strings = self.service.is_some_and(|command| command.service == "kv");
+        let is_generic = self.group == CommandGroup::Generic && !self.has(MULTI_SHARD);
+        let needs_executor = self.service.is_none() && (self.typed.is_some() || !self.key_specs.is_empty());
+        let has_movable_keys = self.key_specs.iter().any(|(find, _)| !matches!(find, Find::Range(..)));
+        let is_pipelined = (needs_executor || self.service.is_some()) && !self.has(BLOCKING);
+        let has_one_key = is_pipelined && self.keys.first == 1 && self.keys.last == 1 && !has_movable_keys;
+        let has_one_word = self.subcommands.is_empty() && !self.name.contains('|');
+        self.facts = Facts {
+            is_listed: true,
+            has_one_key,
+            is_pipelined,
+            is_brief: has_one_key && (self.has(FAST) || self.has(WRITE) && !needs_executor),
+            is_exec: self.name == "exec",
+            upper_name: has_one_word.then(|| self.name.to_ascii_uppercase()),
+            is_of_strings,
+            is_of_any_kind: is_of_strings && (is_generic || self.name == "memory|usage"),
+            needs_executor,
+            needs_order: self.is_of_lists() || self.has(BLOCKING) || self.name.starts_with("fcall"),
+            has_movable_keys,
+        };
+        self.subcommands.iter_mut().for_each(Self::derive_facts);
+    }
+
+    /// The row's own copy of a word that is its whole name, in upper or in lower case.
+    #[inline]
+    pub(crate) fn spelling(&self, word: &[u8]) -> Option<&[u8]> {
+        let upper = self.facts.upper_name.as_ref()?.as_bytes();
+        if upper == word { Some(upper) } else { Some(self.name.as_bytes()).filter(|lower| *lower == word) }
+    }
+
+    /// Whether a word points to a result of [`Self::spelling`].
+    #[inline]
+    pub(crate) fn owns_name(&self, word: &[u8]) -> bool {
+        self.facts.upper_name.as_ref().is_some_and(|upper| upper.as_ptr() == word.as_ptr())
+            || self.name.as_ptr() == word.as_ptr()
+    }
+
     /// Whether the command accepts this number of arguments, including the name.
+    #[inline]
     pub(crate) fn accepts(&self, length: usize) -> bool {
         usize::try_from(self.arity).map_or(length as i64 >= -self.arity, |exact| length == exact)
     }
@@ -95,6 +157,7 @@ impl Spec {
         self.name.rsplit('|').next().unwrap_or_default()
     }
 
+    #[inline]
     pub(crate) fn has(&self, flags: Flags) -> bool {
         self.flags & flags != 0
     }
@@ -117,25 +180,27 @@ impl Spec {
     }
 
     /// Whether one request has all keys.
+    #[inline]
     pub(crate) fn is_one_request(&self) -> bool {
         self.has(READS_OTHERS | REPLACES_OTHER | INSERTS_OTHER)
     }
 
     /// Whether the key-value service has the command for strings, and the executor for keys of any kind.
+    #[inline]
     pub(crate) fn is_of_any_kind(&self) -> bool {
-        self.service.is_some()
-            && (self.typed.is_some() || self.group == CommandGroup::Generic && !self.has(MULTI_SHARD))
-            && self.is_of_strings()
+        self.facts.is_of_any_kind
     }
 
     /// Whether the key-value service has the command.
+    #[inline]
     pub(crate) fn is_of_strings(&self) -> bool {
-        self.service.is_some_and(|command| command.service == "kv")
+        self.facts.is_of_strings
     }
 
     /// Whether only the executor runs the command.
+    #[inline]
     pub(crate) fn needs_executor(&self) -> bool {
-        self.service.is_none() && (self.typed.is_some() || !self.key_specs.is_empty())
+        self.facts.needs_executor
     }
 
     /// Whether it is a command for lists or streams.
@@ -145,17 +210,18 @@ impl Spec {
 
     /// Whether it is a command of the executor that needs one order of all writes.
     pub(crate) fn needs_order(&self) -> bool {
-        self.is_of_lists() || self.has(BLOCKING) || self.name.starts_with("fcall")
+        self.facts.needs_order
     }
 
-    /// Whether the command may use keys that it does not name.
+    /// Whether the command may use keys that it does not name, and is no script: `SORT` with its patterns.
+    #[inline]
     pub(crate) fn has_hidden_keys(&self) -> bool {
-        self.group == CommandGroup::Scripting || self.group == CommandGroup::Typed(Group::Generic)
+        self.group == CommandGroup::Typed(Group::Generic)
     }
 
     /// Whether the places of its keys depend on the arguments.
     pub(crate) fn has_movable_keys(&self) -> bool {
-        self.key_specs.iter().any(|(find, _)| !matches!(find, Find::Range(..)))
+        self.facts.has_movable_keys
     }
 
     /// Takes the keys from these specs.
@@ -174,6 +240,7 @@ impl Spec {
     }
 
     /// Whether the command changes subscriptions. Its replies are pushed lines, so that clients get them in any case.
+    #[inline]
     pub(crate) fn confirms(&self) -> bool {
         self.has(PUBSUB) && self.has(WHILE_SUBSCRIBED)
     }
@@ -190,15 +257,22 @@ impl Spec {
 }
 
 /// The keys that a command names.
-pub(crate) fn keys<'c>(spec: &Spec, command: &'c Command) -> impl Iterator<Item = &'c Bytes> {
-    let (fixed, movable) =
-        if spec.has_movable_keys() { (Keys::default(), spec.key_specs) } else { (spec.keys, &[][..]) };
-    keys_at(fixed, command)
-        .chain(movable.iter().flat_map(|(find, _)| find.indices(command)).filter_map(|at| command.get(at)))
+pub(crate) fn keys<'c>(spec: &Spec, command: &'c [Bytes]) -> impl Iterator<Item = &'c Bytes> {
+    let mut movable = Vec::new();
+    let mut fixed = spec.keys;
+    if spec.has_movable_keys() {
+        fixed = Keys::default();
+        for (find, _) in spec.key_specs {
+            movable.extend(find.indices(command));
+        }
+    }
+    let mut fixed = keys_at(fixed, command);
+    let mut movable = movable.into_iter();
+    std::iter::from_fn(move || fixed.next().or_else(|| movable.find_map(|at| command.get(at))))
 }
 
 /// The channels that a command names. `true` marks patterns.
-pub(crate) fn channels<'c>(spec: &Spec, command: &'c Command) -> Vec<(&'c [u8], bool)> {
+pub(crate) fn channels<'c>(spec: &Spec, command: &'c [Bytes]) -> Vec<(&'c [u8], bool)> {
     let named = match spec.name.as_str() {
         "publish" | "spublish" => 1..2,
         "subscribe" | "ssubscribe" | "psubscribe" => 1..command.len(),
@@ -209,23 +283,26 @@ pub(crate) fn channels<'c>(spec: &Spec, command: &'c Command) -> Vec<(&'c [u8], 
 }
 
 /// The keys at some positions of a command.
-pub(crate) fn keys_at(at: Keys, command: &Command) -> impl Iterator<Item = &Bytes> {
+pub(crate) fn keys_at(at: Keys, command: &[Bytes]) -> impl Iterator<Item = &Bytes> {
     let Keys { first, last, step } = at;
-    let length = command.len() as i64;
-    let last = if last < 0 { length + last } else { last.min(length - 1) };
-    let (first, count) = if first == 0 || last < first { (0, 0) } else { (first, (last - first) / step + 1) };
-    command.iter().skip(first as usize).step_by(step.max(1) as usize).take(count as usize)
+    let last = if last < 0 { command.len() as i64 + last } else { last };
+    let mut next = first;
+    std::iter::from_fn(move || {
+        let key = command.get(next as usize).filter(|_| first > 0 && next <= last);
+        next += step.max(1);
+        key
+    })
 }
 
 /// The requests of a command of a service: the key of each, and its arguments.
-pub(crate) fn requests<'c>(spec: &Spec, command: &'c Command) -> ChunksExact<'c, Bytes> {
+pub(crate) fn requests<'c>(spec: &Spec, command: &'c [Bytes]) -> ChunksExact<'c, Bytes> {
     let arguments = command.get(spec.keys.first as usize..).unwrap_or_default();
     let step = if spec.keys.are_many() { spec.keys.step as usize } else { arguments.len() };
     arguments.chunks_exact(step.max(1))
 }
 
 /// The arguments of a command that is one request, with the first key before all others.
-pub(crate) fn one_request(spec: &Spec, command: &Command) -> Vec<Bytes> {
+pub(crate) fn one_request(spec: &Spec, command: &[Bytes]) -> Vec<Bytes> {
     let words = spec.name.split('|').count();
     let mut arguments = command.get(words..).unwrap_or_default().to_vec();
     let key = spec.keys.first as usize - words;

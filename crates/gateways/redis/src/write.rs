@@ -1,9 +1,8 @@
-//! Encodes replies in the version of the protocol that the client chose: RESP2 or RESP3.
+//! A connection's replies, and their statistics.
 
 use std::collections::BTreeMap;
 
-/// The most bytes of framing around a string.
-const FRAMING_BYTES: usize = 32;
+use slipring_resp::Sink;
 
 /// The first words of the errors that the log shows. Other errors are mistakes in commands, and may quote their arguments.
 pub(crate) const REFUSALS: [&str; 9] = [
@@ -48,37 +47,36 @@ pub(crate) struct Counts {
 }
 
 impl Writer {
+    #[inline(always)]
+    pub(crate) fn sink(&mut self) -> Sink<'_> {
+        Sink { out: &mut self.out, is_resp3: self.is_resp3 }
+    }
+
     pub(crate) fn simple(&mut self, text: &str) {
-        self.out.push(b'+');
-        self.line(text.as_bytes());
+        self.sink().simple(text);
     }
 
     /// Writes an error. Line breaks, which would end it early, become spaces.
     pub(crate) fn error(&mut self, text: impl AsRef<[u8]>) {
         let text = text.as_ref();
         self.counts.add_error(text);
-        self.out.push(b'-');
-        self.out.extend(text.iter().map(|byte| if matches!(byte, b'\r' | b'\n') { b' ' } else { *byte }));
-        self.out.extend_from_slice(b"\r\n");
+        self.sink().error(text);
     }
 
     pub(crate) fn integer(&mut self, number: i64) {
-        self.prefixed(b':', number);
+        self.sink().integer(number);
     }
 
     pub(crate) fn bulk(&mut self, bytes: &[u8]) {
-        // Without this, a large value could double the buffer.
-        self.out.reserve(bytes.len() + FRAMING_BYTES);
-        self.prefixed(b'$', bytes.len() as i64);
-        self.line(bytes);
+        self.sink().bulk(bytes);
     }
 
     pub(crate) fn null(&mut self) {
-        self.out.extend_from_slice(if self.is_resp3 { b"_\r\n" } else { b"$-1\r\n" });
+        self.sink().null();
     }
 
     pub(crate) fn null_array(&mut self) {
-        self.out.extend_from_slice(if self.is_resp3 { b"_\r\n" } else { b"*-1\r\n" });
+        self.sink().null_array();
     }
 
     pub(crate) fn optional(&mut self, bytes: Option<&[u8]>) {
@@ -89,21 +87,17 @@ impl Writer {
     }
 
     pub(crate) fn array(&mut self, length: usize) {
-        self.prefixed(b'*', length as i64);
+        self.sink().array(length);
     }
 
     /// Begins a map with `pairs` entries. In RESP2 this is a flat array.
     pub(crate) fn map(&mut self, pairs: usize) {
-        if self.is_resp3 {
-            self.prefixed(b'%', pairs as i64);
-        } else {
-            self.array(pairs * 2);
-        }
+        self.sink().map(pairs);
     }
 
     /// Begins a push message, which answers no command. In RESP2 this is an array.
     pub(crate) fn push(&mut self, length: usize) {
-        self.prefixed(if self.is_resp3 { b'>' } else { b'*' }, length as i64);
+        self.sink().push(length);
     }
 
     /// Writes a push message of some strings.
@@ -113,22 +107,16 @@ impl Writer {
     }
 
     pub(crate) fn set(&mut self, length: usize) {
-        self.prefixed(if self.is_resp3 { b'~' } else { b'*' }, length as i64);
+        self.sink().set(length);
     }
 
     /// Writes text for people to read.
     pub(crate) fn verbatim(&mut self, text: &str) {
-        if self.is_resp3 {
-            self.prefixed(b'=', text.len() as i64 + 4);
-            self.out.extend_from_slice(b"txt:");
-            self.line(text.as_bytes());
-        } else {
-            self.bulk(text.as_bytes());
-        }
+        self.sink().verbatim(*b"txt", text.as_bytes());
     }
 
     pub(crate) fn ok(&mut self) {
-        self.out.extend_from_slice(b"+OK\r\n");
+        self.sink().ok();
     }
 
     /// Writes an array of simple strings.
@@ -142,28 +130,17 @@ impl Writer {
         self.array(items.len());
         items.iter().for_each(|item| self.bulk(item.as_ref()));
     }
-
-    fn line(&mut self, bytes: &[u8]) {
-        self.out.extend_from_slice(bytes);
-        self.out.extend_from_slice(b"\r\n");
-    }
-
-    fn prefixed(&mut self, prefix: u8, number: i64) {
-        let digit = |power: u16| b'0' + (number as u16 / power % 10) as u8;
-        match number {
-            0..10 => self.out.extend_from_slice(&[prefix, digit(1), b'\r', b'\n']),
-            10..100 => self.out.extend_from_slice(&[prefix, digit(10), digit(1), b'\r', b'\n']),
-            100..1000 => self.out.extend_from_slice(&[prefix, digit(100), digit(10), digit(1), b'\r', b'\n']),
-            _ => {
-                self.out.push(prefix);
-                push_decimal(&mut self.out, number);
-                self.out.extend_from_slice(b"\r\n");
-            }
-        }
-    }
 }
 
 impl Counts {
+    /// Notes the expiry of a value that the current command has read.
+    #[inline(always)]
+    pub(crate) fn note_expiry(&mut self, expires_at: Option<u64>) {
+        if let Some(at_ms) = expires_at {
+            self.expires_at = Some(self.expires_at.map_or(at_ms, |earlier| earlier.min(at_ms)));
+        }
+    }
+
     pub(crate) fn add_error(&mut self, text: &[u8]) {
         self.error_count += 1;
         let word = text.split(|byte| *byte == b' ').next().unwrap_or_default();
@@ -178,37 +155,9 @@ impl Counts {
     }
 }
 
-/// Appends a decimal number, faster than the formatting of the standard library.
-pub(crate) fn push_decimal(out: &mut Vec<u8>, number: i64) {
-    let mut digits = [0; 20];
-    let mut rest = number.unsigned_abs();
-    let mut used = 0;
-    for digit in digits.iter_mut().rev() {
-        *digit = b'0' + (rest % 10) as u8;
-        rest /= 10;
-        used += 1;
-        if rest == 0 {
-            break;
-        }
-    }
-    if number < 0 {
-        out.push(b'-');
-    }
-    out.extend(digits.iter().skip(digits.len() - used));
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn decimal_equals_standard_formatting() {
-        for number in [0, 7, -1, 10, 1234567890, i64::MAX, i64::MIN] {
-            let mut out = Vec::new();
-            push_decimal(&mut out, number);
-            assert_eq!(String::from_utf8(out).expect("digits"), number.to_string());
-        }
-    }
 
     #[test]
     fn large_value_does_not_double_the_buffer() {

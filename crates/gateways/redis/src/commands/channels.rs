@@ -10,6 +10,7 @@ use slipring_resp::Command;
 
 use super::row::{Row, family, row};
 use super::{argument, help_row, too_many};
+use crate::executor::keyless;
 use crate::reply::error_text;
 use crate::session::Handler::{Now, Wait};
 use crate::session::{self, Session, View};
@@ -116,6 +117,9 @@ const NAMES_MAX: usize = 1_000;
 const LONG_NAME: &str = "ERR the name of a channel has at most 4096 bytes";
 
 async fn subscribe(session: &mut Session, command: &Command, kind: TopicKind) {
+    if kind == TopicKind::Sharded && session.transaction.is_running() {
+        return session.writer.error("ERR SSUBSCRIBE isn't allowed for a DENY BLOCKING client");
+    }
     let word = argument(command, 0).to_ascii_lowercase();
     for name in command.iter().skip(1) {
         // A copy, so that the name does not keep a large input buffer in memory.
@@ -142,7 +146,7 @@ async fn unsubscribe(session: &mut Session, command: &Command, kind: TopicKind) 
 }
 
 fn publish(session: &mut Session, command: &Command, kind: TopicKind) {
-    let (topic, message) = (Topic { kind, name: argument(command, 1) }, argument(command, 2));
+    let (topic, message) = keyless::publication(command, kind);
     let bytes = message.len();
     match session.node.channels().publish(topic, message) {
         Ok(Receivers::Counted(count)) => session.writer.integer(count as i64),

@@ -21,7 +21,7 @@ pub(super) fn add(specs: &mut Vec<Spec>, handlers: &mut Vec<Handler>) {
     specs.extend(
         FAMILIES.iter().map(|family| family.read(CommandGroup::Typed(Group::Stream), None, handlers)),
     );
-    for (group, command) in all().filter(|(_, command)| !command.summary.is_empty()) {
+    for (group, command) in all() {
         let (family, name) =
             command.name.split_once('|').map_or((None, command.name), |(family, name)| (Some(family), name));
         let row =
@@ -33,16 +33,6 @@ pub(super) fn add(specs: &mut Vec<Spec>, handlers: &mut Vec<Handler>) {
         match specs.iter_mut().find(|spec| Some(spec.name.as_str()) == family) {
             Some(family) => family.subcommands.push(spec),
             None => specs.push(spec),
-        }
-    }
-}
-
-/// Gives the commands of the key-value service their functions for keys of any kind.
-pub(super) fn extend_strings(specs: &mut [Spec]) {
-    for spec in specs {
-        extend_strings(&mut spec.subcommands);
-        if spec.is_of_strings() {
-            spec.typed = all().map(|(_, command)| command).find(|command| command.name == spec.name);
         }
     }
 }

@@ -9,9 +9,10 @@ use slipring_resp::{Command, decimal};
 use super::row::{Row, row};
 use super::{NOT_INTEGER, SYNTAX, argument, client, shown, word};
 use crate::REDIS_VERSION;
+use crate::executor::keyless;
 use crate::server::clients::Label;
 use crate::session::Handler::{Now, Wait};
-use crate::session::{Choices, Session, Transaction, View, login, wrong_arity};
+use crate::session::{Choices, Session, Transaction, View, login};
 use crate::spec::flags::{
     ALL_SHARDS, ALL_SUCCEEDED, ALLOW_BUSY, ANY_TIME, DIFFERS, FAST, NEVER_QUEUED, NO_AUTH, PLAIN, SECRET,
     WHILE_SUBSCRIBED,
@@ -71,14 +72,12 @@ const NO_LOGIN: &str = "NOAUTH HELLO must be called with the client already auth
 fn ping(session: &mut Session, command: &Command) {
     match command.len() {
         1 | 2 if session.only_subscribes() => session.writer.bulks(&[&b"pong"[..], &argument(command, 1)]),
-        1 => session.writer.simple("PONG"),
-        2 => session.writer.bulk(&argument(command, 1)),
-        _ => session.writer.error(wrong_arity("ping")),
+        _ => echo(session, command),
     }
 }
 
 fn echo(session: &mut Session, command: &Command) {
-    session.writer.bulk(&argument(command, 1));
+    super::run_keyless(session, command, keyless::ping);
 }
 
 fn quit(session: &mut Session, _command: &Command) {

@@ -115,11 +115,11 @@ async fn call(session: &mut Session, command: &Command) {
             name: function.name.clone().into(),
             is_function: true,
             keys,
-            permissions: None,
+            ..Script::default()
         };
         Ok((script, Some(function.flags)))
     });
-    scripts::run(session, command, found);
+    scripts::run(session, session.server.catalogue.find(command), command, found);
 }
 
 async fn manage(session: &mut Session, command: &Command) -> Result<(), String> {
@@ -237,10 +237,10 @@ async fn ask(session: &mut Session, task: Task) -> Result<Response, String> {
     let request = Request {
         is_read: matches!(task, Task::ReadFunctions { .. }),
         task,
-        words: Vec::new(),
+        words: Command::new(),
         is_resp3: false,
     };
-    Response::only(session.send(Bytes::from_static(OWN_RECORD_KEY), request).await)
+    Response::only(session.send(Bytes::from_static(OWN_RECORD_KEY), vec![request]).await)
         .map_err(|error| error_text(&error))
 }
 

@@ -1,10 +1,13 @@
 //! Commands for keys of any type. A service brings most of them.
 
 use futures::future::BoxFuture;
-use slipring_resp::{Command, decimal};
+use slipring_model::bucket::Durability;
+use slipring_resp::Command;
 
 use super::row::{Row, family, row};
-use super::{argument, help_row, number};
+use super::{argument, help_row, run_keyless};
+use crate::executor::keyless;
+use crate::executor::message::WriteAcks;
 use crate::reply::error_text;
 use crate::session::Handler::{Now, Wait};
 use crate::session::Session;
@@ -24,9 +27,19 @@ pub(super) const ROWS: &[Row] = &[
     row(
         "wait",
         "numreplicas timeout",
-        DIFFERS | NOSCRIPT | CONNECTION | ALL_SHARDS | MINIMUM,
-        Now(wait),
+        DIFFERS | CONNECTION | ALL_SHARDS | MINIMUM,
+        Now(|session, command| run_keyless(session, command, keyless::wait)),
         ("3.0.0", "Returns at once the number of replicas, without the coordinator, that have every write."),
+    ),
+    row(
+        "waitaof",
+        "numlocal numreplicas timeout",
+        DIFFERS | CONNECTION | ALL_SHARDS | MINIMUM,
+        Now(|session, command| run_keyless(session, command, keyless::wait_for_disks)),
+        (
+            "7.2.0",
+            "Returns at once 1 and the number of WAIT if the bucket syncs each write, and otherwise two zeros.",
+        ),
     ),
 ];
 
@@ -39,20 +52,20 @@ fn explain<'s>(session: &'s mut Session, command: &'s Command) -> BoxFuture<'s, 
     })
 }
 
-/// The reply to a write comes after its acknowledgements, so none are outstanding when WAIT runs.
-fn wait(session: &mut Session, command: &Command) {
-    if number(session, command, 1).is_none() {
-        return;
+impl keyless::Context for Session {
+    fn now_ms(&self) -> u64 {
+        self.node.wall_ms()
     }
-    match decimal(&argument(command, 2)) {
-        None => return session.writer.error("ERR timeout is not an integer or out of range"),
-        Some(..0) => return session.writer.error("ERR timeout is negative"),
-        Some(_) => {}
+
+    fn write_acks(&self) -> WriteAcks {
+        let layout = self.node.layout();
+        let Some(entry) = layout.buckets().get(&self.bucket) else { return WriteAcks::default() };
+        let replicas = layout.replicas(self.bucket, slipring_model::PartitionId(0)).len() as u8;
+        let usual = entry.policy.quorum(replicas).w;
+        let acks = self.choices.fewest_write_acks.map_or(usual, |fewest| fewest.min(usual));
+        WriteAcks {
+            other_replicas: acks.saturating_sub(1),
+            are_synced: entry.policy.durability == Durability::Fsync,
+        }
     }
-    let layout = session.node.layout();
-    let replicas = layout.replicas(session.bucket, slipring_model::PartitionId(0)).len() as u8;
-    let quorum = layout.buckets().get(&session.bucket).map(|entry| entry.policy.quorum(replicas));
-    let usual = quorum.map_or(1, |quorum| quorum.w);
-    let acks = session.choices.fewest_write_acks.map_or(usual, |fewest| fewest.min(usual));
-    session.writer.integer(i64::from(acks) - 1);
 }

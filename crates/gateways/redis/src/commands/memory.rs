@@ -44,7 +44,7 @@ fn doctor(session: &mut Session, _command: &Command) {
 }
 
 fn allocator(session: &mut Session, _command: &Command) {
-    session.writer.bulk(b"Stats not supported for the current allocator");
+    session.writer.verbatim("Stats not supported for the current allocator");
 }
 
 fn purge(session: &mut Session, _command: &Command) {

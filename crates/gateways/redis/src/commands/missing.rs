@@ -29,7 +29,6 @@ pub(crate) const MISSING: &[Missing] = &[
         "each database is a bucket with its own settings; write the value there with DUMP, SELECT and RESTORE, then delete it here",
     ),
     missing("server", "bgrewriteaof bgsave save", SAVED),
-    missing("generic", "waitaof", SAVED),
     missing("server", "failover", "every replica accepts writes, so no failover is needed"),
     missing("server", "psync replconf replicaof slaveof sync", JOIN),
     missing("server", "restore-asking", "the cluster moves partitions by itself; use RESTORE"),

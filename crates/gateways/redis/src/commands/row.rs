@@ -7,7 +7,7 @@ use slipring_types::KeySpec;
 
 use crate::session::Handler;
 use crate::spec::flags::Flags;
-use crate::spec::{CommandGroup, Spec, grammar};
+use crate::spec::{CommandGroup, Facts, Spec, grammar};
 
 pub(super) struct Row {
     name: &'static str,
@@ -83,6 +83,7 @@ impl Row {
             service: None,
             typed: None,
             key_specs: &[],
+            facts: Facts::default(),
         }
         .with_keys(self.key_specs)
     }

@@ -8,9 +8,12 @@ use slipring_types::{Find, KeySpec};
 
 use super::row::{Row, family, row};
 use super::{NOT_INTEGER, argument, help_row, word};
+use crate::executor::keyless::Context;
 use crate::executor::message::{Request, Script, Task};
-use crate::session::Handler::{self, Now, Wait};
+use crate::server::scripts::is_valid_flush;
+use crate::session::Handler::{self, Now};
 use crate::session::Session;
+use crate::spec::Spec;
 use crate::spec::flags::*;
 
 pub(super) const ROWS: &[Row] = &[
@@ -76,7 +79,7 @@ const SCRIPT: &[Row] = &[
     ),
 ];
 
-const EVAL: Handler = Wait(|session, command| Box::pin(async move { eval(session, command) }));
+const EVAL: Handler = Handler::Script(eval);
 const EVERYWHERE: Flags = NOSCRIPT | ALL_NODES | ALL_SUCCEEDED;
 pub(super) const RUNS: Flags = NOSCRIPT | STALE | SKIP_MONITOR | NO_MANDATORY_KEYS;
 pub(super) const KILLS: Flags = DIFFERS | NOSCRIPT | ALLOW_BUSY | ALL_SHARDS | ONE_SUCCEEDED;
@@ -96,10 +99,10 @@ pub(super) fn count_keys(command: &Command, not_integer: &'static str) -> Result
 /// Runs a script or a function, or replies with the error that it was found with.
 pub(super) fn run(
     session: &mut Session,
+    spec: &Spec,
     command: &Command,
     found: Result<(Script, Option<ScriptFlags>), String>,
 ) {
-    let spec = session.server.catalogue.find(command);
     let found = found.and_then(|(script, flags)| match flags {
         Some(flags) if spec.has(READONLY) && !flags.no_writes => {
             Err("ERR Can not execute a script with write flag using *_ro command.".to_owned())
@@ -108,11 +111,23 @@ pub(super) fn run(
     });
     let (script, is_read) = match found {
         Ok(found) => found,
-        Err(error) => return session.in_order(|session| session.writer.error(error)),
+        Err(error) => return session.writer.error(error),
     };
     let permissions = session.choices.login.limited().map(|caller| caller.permissions(session.bucket));
-    let (words, is_resp3) = (command.iter().skip(3).cloned().collect(), session.writer.is_resp3);
-    let request = Request { task: Task::Script(Script { permissions, ..script }), words, is_resp3, is_read };
+    let script = Script {
+        is_observed: session.observes_scripts(),
+        may_flush: permissions.is_none() && session.bucket_kind().shards == Some(1),
+        write_acks: session.write_acks(),
+        subscribers: session.node.channels().subscriber_counter(),
+        permissions,
+        ..script
+    };
+    let request = Request {
+        task: Task::Script(script),
+        words: command.iter().skip(3).cloned().collect(),
+        is_resp3: session.writer.is_resp3,
+        is_read,
+    };
     session.submit(spec, command, request);
 }
 
@@ -120,21 +135,37 @@ pub(super) fn kill(session: &mut Session, _command: &Command) {
     session.writer.error("NOTBUSY No scripts in execution right now.");
 }
 
-fn eval(session: &mut Session, command: &Command) {
+fn eval(session: &mut Session, spec: &Spec, command: &Command) {
+    let found = find(session, spec, command);
+    run(session, spec, command, found);
+}
+
+fn find(
+    session: &mut Session,
+    spec: &Spec,
+    command: &Command,
+) -> Result<(Script, Option<ScriptFlags>), String> {
     const UNKNOWN: &str = "NOSCRIPT No matching script. Please use EVAL.";
-    let (text, is_digest, scripts) =
-        (argument(command, 1), word(command, 0).starts_with("evalsha"), &session.server.scripts);
-    let keys = if is_digest && text.len() != 40 { Err(UNKNOWN) } else { count_keys(command, NOT_INTEGER) };
-    let found = keys.map_err(str::to_owned).and_then(|keys| {
-        let script = if is_digest {
-            scripts.get(&text).ok_or(UNKNOWN)?
-        } else {
-            run_for(text.len(), || scripts.add(&text, false))?
-        };
-        let name = Bytes::copy_from_slice(&script.sha);
-        Ok((Script { code: script.body, name, is_function: false, keys, permissions: None }, script.flags))
-    });
-    run(session, command, found);
+    let text = argument(command, 1);
+    let is_digest = spec.name.starts_with("evalsha");
+    if is_digest && text.len() != 40 {
+        return Err(UNKNOWN.to_owned());
+    }
+    let keys = count_keys(command, NOT_INTEGER)?;
+    let scripts = &session.server.scripts;
+    let script = if is_digest {
+        session.transaction.scripts.get(scripts, &text).ok_or(UNKNOWN)?
+    } else {
+        session.transaction.scripts.note_eval(&text);
+        // A comparison with the connection's last script costs much less than the digest.
+        match session.last_script.and_then(|sha| scripts.get(&sha)).filter(|last| last.body == text) {
+            Some(last) => last,
+            None => run_for(text.len(), || scripts.add(&text, false))?,
+        }
+    };
+    session.last_script = Some(script.sha);
+    let name = Bytes::copy_from_slice(&script.sha);
+    Ok((Script { code: script.body, name, keys, ..Script::default() }, script.flags))
 }
 
 fn load(session: &mut Session, command: &Command) {
@@ -154,7 +185,7 @@ fn exists(session: &mut Session, command: &Command) {
 }
 
 fn flush(session: &mut Session, command: &Command) {
-    if !matches!((command.len(), word(command, 2).as_str()), (2, _) | (3, "async" | "sync")) {
+    if !is_valid_flush(command) {
         return session.writer.error("ERR SCRIPT FLUSH only support SYNC|ASYNC option");
     }
     session.server.scripts.clear();

@@ -8,6 +8,7 @@ use slipring_resp::{Command, decimal};
 use super::row::{Row, family, row};
 use super::{NOT_INTEGER, SYNTAX, argument, help_row, info, word};
 use crate::REDIS_VERSION;
+use crate::executor::keyless;
 use crate::session::Handler::{Now, Wait};
 use crate::session::Session;
 use crate::spec::flags::{
@@ -107,9 +108,8 @@ const LOADS: u64 = ADMIN | NOSCRIPT | NO_ASYNC_LOADING;
 /// The longest DEBUG SLEEP.
 const SLEEP_SECONDS_MAX: f64 = 60.0;
 
-fn time(session: &mut Session, _command: &Command) {
-    let now_ms = session.node.wall_ms();
-    session.writer.bulks(&[(now_ms / 1000).to_string(), (now_ms % 1000 * 1000).to_string()]);
+fn time(session: &mut Session, command: &Command) {
+    super::run_keyless(session, command, keyless::time);
 }
 
 fn time_in_seconds(session: &mut Session, _command: &Command) {
@@ -125,6 +125,9 @@ fn role(session: &mut Session, _command: &Command) {
 }
 
 fn monitor(session: &mut Session, _command: &Command) {
+    if session.transaction.is_running() {
+        return session.writer.error("ERR MONITOR isn't allowed for DENY BLOCKING client");
+    }
     session.monitor();
     session.writer.ok();
 }

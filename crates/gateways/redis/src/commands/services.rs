@@ -6,7 +6,7 @@ use slipring_node::ServiceCommand;
 
 use crate::spec::catalogue::PACKED_LETTERS;
 use crate::spec::flags::{BITMAPS, GENERIC, READONLY, STRINGS, WRITE};
-use crate::spec::{CommandGroup, Spec, grammar};
+use crate::spec::{CommandGroup, Facts, Spec, grammar};
 
 /// The error for a command that a server cannot offer.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -59,6 +59,7 @@ pub(super) fn add(
         service: Some(command),
         typed: None,
         key_specs: &[],
+        facts: Facts::default(),
     };
     let keys_begin = if spec.is_one_request() { words..words + 2 } else { words..words + 1 };
     if !keys_begin.contains(&spec.keys.first) || spec.arguments.first().is_some_and(|first| first.is_optional)

@@ -172,11 +172,11 @@ pub(super) fn caching(session: &mut Session, command: &Command) {
             mode.next = choice;
             return session.writer.ok();
         }
-        (Some(TrackingMode { opts_in: true, .. } | TrackingMode { opts_out: true, .. }), None) => SYNTAX,
-        (Some(TrackingMode { opts_in: true, .. }), _) => {
+        (Some(_), None) => SYNTAX,
+        (Some(_), Some(false)) => {
             "ERR CLIENT CACHING NO is only valid when tracking is enabled in OPTOUT mode."
         }
-        (Some(TrackingMode { opts_out: true, .. }), _) => {
+        (Some(_), Some(true)) => {
             "ERR CLIENT CACHING YES is only valid when tracking is enabled in OPTIN mode."
         }
         _ => {

@@ -66,6 +66,9 @@ fn discard(session: &mut Session, _command: &Command) {
 }
 
 fn unwatch(session: &mut Session, _command: &Command) {
-    session.transaction = Transaction::default();
+    // Within EXEC, the watched keys are gone already.
+    if !session.transaction.is_running() {
+        session.transaction = Transaction::default();
+    }
     session.writer.ok();
 }

@@ -5,7 +5,6 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use slipring_node::ClientMemory;
-use slipring_resp::Command;
 
 use super::listeners::Listener;
 
@@ -32,6 +31,7 @@ impl Monitors {
         self.change(|listeners| listeners.retain(|listener| listener.client.id != client));
     }
 
+    #[inline]
     pub(crate) fn is_empty(&self) -> bool {
         self.count.load(Relaxed) == 0
     }
@@ -48,7 +48,7 @@ impl Monitors {
 }
 
 /// The line for a command: the time, the database and the address of its client, and the arguments.
-pub(crate) fn line(wall_ms: u64, (database, address): (u32, &str), command: &Command) -> Bytes {
+pub(crate) fn line(wall_ms: u64, database: u32, address: &str, command: &[Bytes]) -> Bytes {
     let (seconds, micros) = (wall_ms / 1000, wall_ms % 1000 * 1000);
     let mut line = format!("+{seconds}.{micros:06} [{database} {address}]").into_bytes();
     let mut room = SHOWN_BYTES_MAX;
@@ -67,6 +67,25 @@ pub(crate) fn line(wall_ms: u64, (database, address): (u32, &str), command: &Com
     line.into()
 }
 
+/// `AUTH` or `HELLO` without its credentials. Whatever follows a malformed option may be a password too.
+pub(crate) fn redact(words: &[Bytes]) -> Vec<Bytes> {
+    let is = |at: usize, word: &[u8]| words.get(at).is_some_and(|given| given.eq_ignore_ascii_case(word));
+    let has_options = is(0, b"hello") && words.get(1).is_some_and(|version| version.len() == 1);
+    let hidden = Bytes::from_static(b"(redacted)");
+    let mut shown: Vec<Bytes> = words.iter().take(if has_options { 2 } else { 1 }).cloned().collect();
+    while has_options && let Some(rest) = words.get(shown.len()..) {
+        match rest {
+            [option, name, ..] if is(shown.len(), b"setname") => shown.extend([option.clone(), name.clone()]),
+            [option, _, _, ..] if is(shown.len(), b"auth") => {
+                shown.extend([option.clone(), hidden.clone(), hidden.clone()])
+            }
+            _ => break,
+        }
+    }
+    shown.resize(words.len(), hidden);
+    shown
+}
+
 /// Appends a byte with the escapes of redis-cli.
 fn add_escaped(line: &mut Vec<u8>, byte: u8) {
     match byte {
@@ -83,22 +102,37 @@ fn add_escaped(line: &mut Vec<u8>, byte: u8) {
 
 #[cfg(test)]
 mod tests {
+    use slipring_resp::Command;
+
     use super::*;
 
     #[test]
     fn line_shows_every_byte_of_a_command() {
         let command: Command = ["SET", "a\"b\\\r\n\x07", "\u{e9} x"].map(Bytes::from).into_iter().collect();
-        let line = line(1_700_000_000_123, (3, "127.0.0.1:5"), &command);
+        let line = line(1_700_000_000_123, 3, "127.0.0.1:5", &command);
         let expected =
             "+1700000000.123000 [3 127.0.0.1:5] \"SET\" \"a\\\"b\\\\\\r\\n\\a\" \"\\xc3\\xa9 x\"\r\n";
         assert_eq!(String::from_utf8_lossy(&line), expected);
     }
 
     #[test]
+    fn no_password_is_shown() {
+        for (command, expected) in [
+            ("AUTH setname secret", "AUTH ? ?"),
+            ("HELLO 3 AUTH ada secret SETNAME app", "HELLO 3 AUTH ? ? SETNAME app"),
+            ("HELLO 3 AUTH secret", "HELLO 3 ? ?"),
+            ("HELLO AUTH ada secret", "HELLO ? ? ?"),
+        ] {
+            let words: Vec<Bytes> = command.split(' ').map(Bytes::from).collect();
+            assert_eq!(redact(&words).join(&b' '), expected.replace('?', "(redacted)").as_bytes());
+        }
+    }
+
+    #[test]
     fn long_arguments_are_truncated() {
         let length = |bytes: usize| {
             let command: Command = [vec![b'a'; bytes], b"b".to_vec()].map(Bytes::from).into_iter().collect();
-            let line = line(0, (0, ""), &command);
+            let line = line(0, 0, "", &command);
             (line.len(), line.ends_with(b" ...\r\n"))
         };
         let most = length(SHOWN_BYTES_MAX);

@@ -6,7 +6,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
 use crate::spec::Spec;
-use crate::spec::flags::{MAY_WRITE, WRITE};
+use crate::spec::flags::{MAY_WRITE, PUBLISHES, WRITE};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Span {
@@ -44,6 +44,7 @@ impl Pause {
     }
 
     /// Whether a pause may be active.
+    #[inline]
     pub(crate) fn is_set(&self) -> bool {
         self.is_set.load(Relaxed)
     }
@@ -69,8 +70,8 @@ impl Pause {
         }
     }
 
-    /// The end of the pause, if it delays the command. CLIENT commands never wait, because CLIENT UNPAUSE ends the
-    /// pause.
+    /// The end of the pause, if it delays the command. CLIENT commands do not wait, because CLIENT UNPAUSE ends the
+    /// pause. A second CLIENT PAUSE does, as in Redis: otherwise a long pause of writes would prolong a short pause of all commands.
     fn held_until(&self, spec: &Spec) -> Option<Instant> {
         let span = (*self.span.borrow())?;
         if span.until <= Instant::now() {
@@ -84,7 +85,8 @@ impl Pause {
             });
             return None;
         }
-        let is_held = (span.takes_all || spec.has(WRITE | MAY_WRITE)) && !spec.name.starts_with("client");
+        let is_exempt = spec.name.starts_with("client") && spec.name != "client|pause";
+        let is_held = (span.takes_all || spec.has(WRITE | MAY_WRITE | PUBLISHES)) && !is_exempt;
         is_held.then_some(span.until)
     }
 }

@@ -7,6 +7,9 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use slipring_model::BucketId;
 use slipring_scripts::{Library, SOURCE_BYTES_MAX, Script};
+use slipring_tasks::run_for;
+
+use crate::spec::Spec;
 
 /// The most bytes of scripts from `SCRIPT LOAD`, and of those from `EVAL`. The oldest go first, and clients send them again.
 const BYTES_MAX: usize = 32 * 1024 * 1024;
@@ -28,6 +31,54 @@ pub(crate) struct Scripts {
 pub(crate) struct Functions {
     pub(crate) version: u64,
     pub(crate) libraries: Vec<Library>,
+}
+
+/// The effect of the `SCRIPT` commands so far in a transaction. They run after its commit, but a later `EVALSHA` must see them.
+#[derive(Default)]
+pub(crate) struct QueuedScripts {
+    loaded: BTreeMap<[u8; 40], Bytes>,
+    is_flushed: bool,
+}
+
+impl QueuedScripts {
+    /// Notes a command that runs after the commit.
+    pub(crate) fn note(&mut self, spec: &Spec, words: &[Bytes]) {
+        match (spec.name.as_str(), words) {
+            ("script|load", [_, _, body]) => self.add(body),
+            ("script|flush", _) if is_valid_flush(words) => {
+                *self = Self { loaded: BTreeMap::new(), is_flushed: true }
+            }
+            _ => {}
+        }
+    }
+
+    /// Notes the script of an `EVAL`.
+    pub(crate) fn note_eval(&mut self, body: &Bytes) {
+        if self.is_flushed {
+            self.add(body);
+        }
+    }
+
+    /// The script with a digest, as the next command of the transaction sees it.
+    pub(crate) fn get(&self, scripts: &Scripts, sha: &[u8]) -> Option<Script> {
+        let known = scripts.get(sha).filter(|_| !self.is_flushed);
+        known.or_else(|| {
+            let body = self.loaded.get(sha.to_ascii_lowercase().as_slice())?;
+            run_for(body.len(), || Script::compile(body.clone())).ok()
+        })
+    }
+
+    fn add(&mut self, body: &Bytes) {
+        self.loaded.insert(slipring_scripts::sha1_hex(body), body.clone());
+    }
+}
+
+/// Whether a `SCRIPT FLUSH` has valid options.
+pub(crate) fn is_valid_flush(words: &[Bytes]) -> bool {
+    match words {
+        [_, _, mode] => mode.eq_ignore_ascii_case(b"async") || mode.eq_ignore_ascii_case(b"sync"),
+        _ => words.len() == 2,
+    }
 }
 
 #[derive(Default)]

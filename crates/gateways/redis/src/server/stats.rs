@@ -130,6 +130,15 @@ impl Stats {
         }
     }
 
+    /// Counts the calls of a command in a script. Their time belongs to the script, and they are no requests of the node.
+    pub(crate) fn add_from_script(&self, command: usize, calls: u32, failed: u32, rejected: u32) {
+        if let Some(counters @ Counters { buckets: [shortest, ..], .. }) = self.commands.get(command) {
+            shortest.fetch_add(calls.into(), Relaxed);
+            counters.failed.fetch_add(failed.into(), Relaxed);
+            counters.rejected.fetch_add(rejected.into(), Relaxed);
+        }
+    }
+
     /// Adds the counts of a connection.
     pub(crate) fn add(&self, counts: Counts) {
         for (total, more) in [

@@ -15,7 +15,7 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use slipring_model::BucketId;
+use slipring_model::{BucketId, Position};
 use slipring_node::{ClientMemory, Held};
 
 use super::clients::Client;
@@ -27,6 +27,11 @@ use crate::write::Writer;
 const KEYS_MAX: usize = 1_000_000;
 /// The approximate memory of a key apart from its bytes.
 const KEY_BYTES: usize = 128;
+
+/// The most memory for keys whose broadcasts wait. Further keys get a message each.
+const HELD_BYTES_MAX: usize = 1024 * 1024;
+/// The number of classes of keys for which the table knows the last change.
+const STAMPS: u64 = 4096;
 
 /// A key of a bucket.
 type Key = (BucketId, Bytes);
@@ -51,6 +56,22 @@ struct Table {
     held: Option<Held>,
     /// Whether a task calls [`Tracking::sweep`].
     is_watched: bool,
+    /// The keys of running writes with several keys, each with its writer. Their broadcasts wait, and then share a message.
+    held_back: BTreeMap<Key, u64>,
+    held_back_bytes: usize,
+    /// The keys among them that are sure to change, by writer. The copy on this node may change only after the writer's reply.
+    expected: BTreeMap<u64, Expected>,
+    change_count: u64,
+    /// The count at the last change of each class of keys, and at the last invalidation of all keys.
+    stamps: BTreeMap<(u64, Evidence), u64>,
+    stamp_of_all: u64,
+}
+
+#[derive(Default)]
+struct Expected {
+    keys: BTreeSet<Key>,
+    /// Whether the writer has its replies, so that the last of these changes releases its broadcasts.
+    is_answered: bool,
 }
 
 #[derive(Default)]
@@ -69,6 +90,15 @@ pub(crate) enum Copies {
     Elsewhere,
 }
 
+/// How the node has learned that a key may have changed.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Evidence {
+    /// Its own copy has changed.
+    Change,
+    /// A client of this node has had the reply to a write, which only other copies may have stored.
+    Write,
+}
+
 /// The channel on which subscribers with RESP2 receive the messages of other clients.
 const CHANNEL: &[u8] = b"__redis__:invalidate";
 
@@ -81,13 +111,17 @@ struct Tracker {
     prefixes: Vec<Key>,
     /// The keys that a client with NOLOOP writes now, and whether a message was withheld. The first change counts as its own.
     own_writes: BTreeMap<Key, bool>,
+    /// The changed keys whose broadcast is held back.
+    unsent: BTreeSet<Key>,
 }
 
 impl Tracking {
+    #[inline]
     pub(crate) fn is_empty(&self) -> bool {
         self.count() == 0
     }
 
+    #[inline]
     pub(crate) fn count(&self) -> usize {
         self.count.load(Relaxed)
     }
@@ -103,8 +137,16 @@ impl Tracking {
         redirect: Option<Weak<Client>>,
     ) -> bool {
         let mut table = self.table.lock();
-        let tracker =
-            Tracker { memory: memory.clone(), prefixes, redirect, listener, own_writes: BTreeMap::new() };
+        // The client's former tracker may have unsent keys.
+        table.release_broadcasts(|_| true);
+        let tracker = Tracker {
+            memory: memory.clone(),
+            prefixes,
+            redirect,
+            listener,
+            own_writes: BTreeMap::new(),
+            unsent: BTreeSet::new(),
+        };
         table.held.get_or_insert_with(|| memory.held());
         table.clients.insert(tracker.listener.client.id, tracker);
         self.count.store(table.clients.len(), Relaxed);
@@ -138,6 +180,70 @@ impl Tracking {
         self.table.lock().read(client, key, copies);
     }
 
+    /// The number of changes so far, for [`Self::has_read`].
+    pub(crate) fn change_count(&self) -> u64 {
+        self.table.lock().change_count
+    }
+
+    /// Notes that a script of a client has read a key, at some time after `since` changes.
+    pub(crate) fn has_read(&self, client: u64, key: Key, copies: Copies, since: u64) {
+        let mut table = self.table.lock();
+        let stamp = |evidence| table.stamps.get(&(class_of(&key), evidence)).copied().unwrap_or(0);
+        let written_at = if copies == Copies::OnlyHere { 0 } else { stamp(Evidence::Write) };
+        let changed_at = stamp(Evidence::Change).max(written_at).max(table.stamp_of_all);
+        if changed_at <= since {
+            table.read(client, key, copies);
+        } else if let Some(tracker) = table.clients.get(&client) {
+            // The change may have followed the read, while the client was not yet among the readers.
+            tracker.invalidate(&Lines::of_key(&key));
+        }
+    }
+
+    /// Holds back the broadcasts for the keys of a write, until its client releases them or the next sweep does. Returns `false`
+    /// if no client gets broadcasts.
+    pub(crate) fn hold_broadcasts(
+        &self,
+        writer: u64,
+        keys: impl Iterator<Item = Key>,
+        changes_all: bool,
+    ) -> bool {
+        let mut table = self.table.lock();
+        if table.clients.values().all(|tracker| tracker.prefixes.is_empty()) {
+            return false;
+        }
+        if table.expected.get(&writer).is_some_and(|expected| expected.is_answered) {
+            table.release_broadcasts(|holder| holder == writer);
+        }
+        for key in keys {
+            if table.held_back_bytes >= HELD_BYTES_MAX {
+                break;
+            }
+            // The first writer keeps the key. Otherwise a row of writers could delay its message again and again.
+            if !table.held_back.contains_key(&key) {
+                table.held_back_bytes += KEY_BYTES + key.1.len();
+                if changes_all {
+                    table.expected.entry(writer).or_default().keys.insert(key.clone());
+                }
+                table.held_back.insert(key, writer);
+            }
+        }
+        true
+    }
+
+    /// Sends the broadcasts that a client has held back, as soon as its sure changes have arrived.
+    pub(crate) fn release_broadcasts(&self, writer: u64) {
+        let mut table = self.table.lock();
+        match table.expected.get_mut(&writer).filter(|expected| !expected.keys.is_empty()) {
+            Some(expected) => expected.is_answered = true,
+            None => table.release_broadcasts(|holder| holder == writer),
+        }
+    }
+
+    /// Notes that a write of a client has failed.
+    pub(crate) fn expect_no_changes(&self, writer: u64) {
+        self.table.lock().expected.remove(&writer);
+    }
+
     /// Withholds the next message about a key from a client that is about to change it.
     pub(crate) fn begin_own_write(&self, client: u64, key: Key) {
         if let Some(tracker) = self.table.lock().clients.get_mut(&client) {
@@ -151,7 +257,7 @@ impl Tracking {
             && tracker.own_writes.remove(key) == Some(true)
             && has_failed
         {
-            tracker.invalidate(&Lines::new(Some(&key.1)));
+            tracker.invalidate(&Lines::of_key(key));
         }
     }
 
@@ -161,6 +267,7 @@ impl Tracking {
             return;
         }
         let (mut table, key) = (self.table.lock(), (bucket, Bytes::copy_from_slice(key)));
+        table.stamp(&key, Evidence::Write);
         if table.keys.get(&key).is_some_and(|readers| readers.has_other_copies) {
             // A client with prefixes gets its message when the copy on this node changes.
             table.invalidate(&key, false);
@@ -170,6 +277,7 @@ impl Tracking {
     /// Sends messages after this node has cleared a bucket, if it may not see the changes.
     pub(crate) fn cleared(&self) {
         let mut table = self.table.lock();
+        table.stamp_all();
         if table.keys.values().any(|readers| readers.has_other_copies) {
             table.invalidate_all(false);
         }
@@ -198,6 +306,7 @@ impl Tracking {
     pub(crate) fn sweep(&self, now_ms: u64, saw_all: bool) -> bool {
         let mut table = self.table.lock();
         table.is_watched = !table.clients.is_empty();
+        table.release_broadcasts(|_| true);
         if !saw_all {
             table.invalidate_all(true);
             return table.is_watched;
@@ -248,7 +357,45 @@ impl Table {
     }
 
     fn changed(&mut self, key: &Key) {
+        self.stamp(key, Evidence::Change);
         self.invalidate(key, true);
+        if let Some(&writer) = self.held_back.get(key)
+            && let Some(expected) = self.expected.get_mut(&writer)
+        {
+            expected.keys.remove(key);
+            if expected.keys.is_empty() && expected.is_answered {
+                self.release_broadcasts(|holder| holder == writer);
+            }
+        }
+    }
+
+    fn stamp(&mut self, key: &Key, evidence: Evidence) {
+        self.change_count += 1;
+        self.stamps.insert((class_of(key), evidence), self.change_count);
+    }
+
+    fn stamp_all(&mut self) {
+        self.change_count += 1;
+        self.stamp_of_all = self.change_count;
+    }
+
+    /// Sends the keys of some writers, in one message for each prefix, as Redis does.
+    fn release_broadcasts(&mut self, is_released: impl Fn(u64) -> bool) {
+        self.expected.retain(|writer, _| !is_released(*writer));
+        for (key, _) in self.held_back.extract_if(.., |_, writer| is_released(*writer)) {
+            self.held_back_bytes -= KEY_BYTES + key.1.len();
+        }
+        for tracker in self.clients.values_mut() {
+            let mut due: Vec<Key> =
+                tracker.unsent.extract_if(.., |key| !self.held_back.contains_key(key)).collect();
+            for (bucket, prefix) in &tracker.prefixes {
+                let matching = due.extract_if(.., |key| key.0 == *bucket && key.1.starts_with(prefix));
+                let keys: Vec<Bytes> = matching.map(|key| key.1).collect();
+                if !keys.is_empty() {
+                    tracker.invalidate(&Lines::new(Some(&keys)));
+                }
+            }
+        }
     }
 
     /// Sends a message to the readers of a key. `with_prefixes` adds the clients with a matching prefix.
@@ -275,19 +422,24 @@ impl Table {
         if readers.is_empty() && self.clients.values().all(|tracker| tracker.prefixes.is_empty()) {
             return;
         }
-        let lines = Lines::new(Some(&key.1));
-        for (_, tracker) in self.clients.iter_mut().filter(|(id, tracker)| wants(id, tracker)) {
+        let lines = Lines::of_key(key);
+        for (id, tracker) in self.clients.iter_mut().filter(|(id, tracker)| wants(id, tracker)) {
             if let Some(is_withheld @ false) = tracker.own_writes.get_mut(key) {
                 *is_withheld = true;
             } else {
                 tracker.own_writes.remove(key);
-                tracker.invalidate(&lines);
+                if self.held_back.contains_key(key) && !readers.contains(id) {
+                    tracker.unsent.insert(key.clone());
+                } else {
+                    tracker.invalidate(&lines);
+                }
             }
         }
     }
 
     /// Invalidates all keys that clients have read. If `has_missed_changes`, it also notifies clients with prefixes.
     fn invalidate_all(&mut self, has_missed_changes: bool) {
+        self.stamp_all();
         let has_keys = !std::mem::take(&mut self.keys).is_empty();
         self.remote = Default::default();
         self.ends.clear();
@@ -302,6 +454,10 @@ impl Table {
         };
         self.clients.values().filter(relies_on).for_each(|tracker| tracker.invalidate(&lines));
     }
+}
+
+fn class_of(key: &Key) -> u64 {
+    Position::of(&key.1).0 % STAMPS
 }
 
 impl Tracker {
@@ -340,24 +496,28 @@ impl Tracker {
     }
 }
 
-/// The invalidation message for a key, or for all keys, in both versions of the protocol.
+/// The invalidation message for some keys, or for all keys, in both versions of the protocol.
 struct Lines<'k> {
-    key: Option<&'k Bytes>,
+    keys: Option<&'k [Bytes]>,
     encoded: [OnceCell<Bytes>; 2],
 }
 
 impl<'k> Lines<'k> {
-    fn new(key: Option<&'k Bytes>) -> Self {
-        Self { key, encoded: Default::default() }
+    fn new(keys: Option<&'k [Bytes]>) -> Self {
+        Self { keys, encoded: Default::default() }
+    }
+
+    fn of_key(key: &'k Key) -> Self {
+        Self::new(Some(std::slice::from_ref(&key.1)))
     }
 
     fn of(&self, is_resp3: bool) -> &Bytes {
         let [resp2, resp3] = &self.encoded;
-        if is_resp3 { resp3 } else { resp2 }.get_or_init(|| invalidation(self.key, is_resp3))
+        if is_resp3 { resp3 } else { resp2 }.get_or_init(|| invalidation(self.keys, is_resp3))
     }
 }
 
-fn invalidation(key: Option<&Bytes>, is_resp3: bool) -> Bytes {
+fn invalidation(keys: Option<&[Bytes]>, is_resp3: bool) -> Bytes {
     let mut writer = Writer { is_resp3, ..Writer::default() };
     if is_resp3 {
         writer.push(2);
@@ -367,8 +527,8 @@ fn invalidation(key: Option<&Bytes>, is_resp3: bool) -> Bytes {
         writer.bulk(b"message");
         writer.bulk(CHANNEL);
     }
-    match key {
-        Some(key) => writer.bulks(&[key]),
+    match keys {
+        Some(keys) => writer.bulks(keys),
         None => writer.null(),
     }
     writer.out.into()
@@ -473,6 +633,36 @@ mod tests {
         assert_eq!(received(&mut client), ["user:1", "x"]);
         assert!(fixture.server.tracking.sweep(0, false));
         assert_eq!(received(&mut client), ["*"], "any key may have changed");
+    }
+
+    #[test]
+    fn change_during_a_script_invalidates_the_key_that_it_read() {
+        let fixture = Fixture::new();
+        let tracking = &fixture.server.tracking;
+        let (id, mut client) = fixture.client(&[]);
+        tracking.changed(BUCKET, b"quiet");
+        let since = tracking.change_count();
+        tracking.changed(BUCKET, b"raced");
+        tracking.has_read(id, key("quiet"), Copies::OnlyHere, since);
+        tracking.has_read(id, key("raced"), Copies::OnlyHere, since);
+        assert_eq!(received(&mut client), ["raced"]);
+        tracking.changed(BUCKET, b"quiet");
+        assert_eq!(received(&mut client), ["quiet"]);
+    }
+
+    #[test]
+    fn sweep_sends_the_broadcasts_of_a_writer_that_has_gone() {
+        let fixture = Fixture::new();
+        let tracking = &fixture.server.tracking;
+        let (_, mut client) = fixture.client(&[""]);
+        assert!(tracking.hold_broadcasts(77, [key("held"), key("unchanged")].into_iter(), true));
+        tracking.changed(BUCKET, b"held");
+        tracking.changed(BUCKET, b"other");
+        tracking.release_broadcasts(78);
+        assert_eq!(received(&mut client), ["other"]);
+        tracking.sweep(0, true);
+        assert_eq!(received(&mut client), ["held"]);
+        assert_eq!(tracking.table.lock().held_back_bytes, 0);
     }
 
     #[test]

@@ -1,196 +1,253 @@
-//! Batches: consecutive commands of a pipeline that go to the executor as one request.
+//! Batches: commands of a pipeline that go to the executor as one request. A single command is a batch of one.
 //!
-//! The commands of a batch have one shard or one hash tag, and run in order. So those on one key share a round trip and a sync.
-//! Commands for strings join only the batch of a hot key, because they cost less in a turn.
+//! The commands of a batch have one shard or one hash tag, and run in order. So they share a round trip, and the pages that they change.
 //!
 //! Invariant: each command runs at most once. If a batch has had no effect, its commands run again one by one, so that the error of one
 //! is not that of the others.
 
-use std::collections::VecDeque;
+use std::mem::take;
 
 use bytes::Bytes;
-use slipring_model::{Error, ErrorKind, Slot, limits};
-use slipring_node::{Call, CallOptions};
-use slipring_resp::Command;
+use slipring_model::{Error, ErrorKind};
+use slipring_node::{Address, Mailbox, RequestDelivery as Delivery};
 
 use super::Session;
-use super::waiting::Content;
+use super::route::KeyGroup;
 use crate::executor::EXECUTOR;
 use crate::executor::message::{Request, Response};
-use crate::spec::flags::BLOCKING;
-use crate::spec::{Spec, keys};
 
-/// A batch takes no more commands once it has so many, or so many bytes.
-const COMMANDS_MAX: usize = 64;
+/// The most commands of a batch in a quorum bucket.
+const QUORUM_COMMANDS_MAX: usize = 64;
+/// The same in a strong bucket, where all further commands for the shard wait for a full batch.
+const SHARD_COMMANDS_MAX: usize = 256;
+/// A batch takes no more commands once it has so many bytes.
 const BYTES_MAX: usize = 256 * 1024;
+/// An idle connection keeps the memory for so many batches.
+const BATCHES_KEPT: usize = 32;
 
-/// The batches of one connection with unwritten replies, in order.
+/// The index of a batch in its pipeline.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) struct BatchId(u32);
+
+/// The batches of one pipeline.
 #[derive(Default)]
 pub(super) struct Batches {
-    sent: VecDeque<Batch>,
-    open: Option<Batch>,
+    all: Vec<Batch>,
+    /// The batches that take more commands: one for each shard, or a single one in a quorum bucket.
+    open: Vec<BatchId>,
+    mailbox: Mailbox<Vec<Response>>,
 }
 
-struct Batch {
+pub(super) struct Batch {
+    pub(super) id: BatchId,
+    /// Whether it takes the string commands on a hot key, and stays open beside those on other keys.
+    pub(super) is_hot: bool,
+    is_for_shard: bool,
     /// The first key of its first command.
     key: Bytes,
-    /// The shard or the slot of its keys.
-    place: u16,
+    group: KeyGroup,
     bytes: usize,
-    /// The commands without a response.
+    /// The commands that may have to be sent, or sent again.
     requests: Vec<Request>,
-    pending: Option<Call<Vec<Response>>>,
+    /// The number of commands in the last attempt.
+    sent: usize,
+    answer: Option<Delivery<Vec<Response>>>,
     responses: std::vec::IntoIter<Response>,
-    /// The failure that all of `requests` share.
+    /// The failure of the last attempt.
     failure: Option<Error>,
-    /// Whether they must run one by one.
+    /// Whether the commands must run one by one.
     is_divided: bool,
-    /// Whether it takes the commands for strings on its first key. No other pending command uses that key.
-    is_hot: bool,
 }
 
 impl Batch {
-    fn new(key: Bytes, place: u16) -> Self {
-        Self {
-            key,
-            place,
-            bytes: 0,
-            requests: Vec::new(),
-            pending: None,
-            responses: Vec::new().into_iter(),
-            failure: None,
-            is_divided: false,
-            is_hot: false,
+    pub(super) fn has_room(&self) -> bool {
+        let commands_max = if self.is_for_shard { SHARD_COMMANDS_MAX } else { QUORUM_COMMANDS_MAX };
+        self.requests.len() < commands_max && self.bytes < BYTES_MAX
+    }
+
+    /// Whether some commands may need a second request: the executor stops after a while, and a failed batch is divided.
+    /// A later request for the same shard would overtake these commands.
+    pub(super) fn may_run_in_parts(&self) -> bool {
+        self.requests.len() > 1
+    }
+
+    /// The commands of the next attempt.
+    fn next_attempt(&mut self) -> Vec<Request> {
+        self.sent = if self.is_divided { 1 } else { self.requests.len() };
+        if self.may_run_in_parts() {
+            self.requests.split_at(self.sent).0.to_vec()
+        } else {
+            take(&mut self.requests)
         }
     }
 
-    fn takes(&self, place: u16) -> bool {
-        self.place == place && self.requests.len() < COMMANDS_MAX && self.bytes < BYTES_MAX
+    /// Takes the result of the last attempt. Returns the bytes of its responses.
+    fn receive(&mut self, result: Result<Vec<Response>, Error>) -> usize {
+        let answered = match result {
+            Ok(responses) if (1..=self.sent).contains(&responses.len()) => {
+                self.responses = responses.into_iter();
+                self.responses.len()
+            }
+            Err(error) if self.sent > 1 && !is_shared(&error) => {
+                self.is_divided = true;
+                0
+            }
+            failed => {
+                self.failure = Some(failed.err().unwrap_or_else(Response::missing));
+                self.sent
+            }
+        };
+        if !self.requests.is_empty() {
+            self.requests.drain(..answered);
+        }
+        self.responses.as_slice().iter().map(Response::bytes).sum()
+    }
+}
+
+impl Batches {
+    #[inline]
+    pub(super) fn has_open(&self) -> bool {
+        !self.open.is_empty()
+    }
+
+    pub(super) fn open_for(&self, group: KeyGroup) -> Option<&Batch> {
+        self.open.iter().filter_map(|id| self.all.get(id.0 as usize)).find(|batch| batch.group == group)
+    }
+
+    /// Marks the newest batch as that of a hot key.
+    pub(super) fn mark_hot(&mut self) {
+        if let Some(batch) = self.all.last_mut() {
+            batch.is_hot = true;
+        }
+    }
+
+    /// Forgets the batches, which must have given all their responses.
+    #[inline]
+    pub(super) fn clear(&mut self) {
+        assert!(self.open.is_empty(), "an open batch has a pending reply");
+        if !self.all.is_empty() {
+            self.all.clear();
+            self.all.shrink_to(BATCHES_KEPT);
+        }
+    }
+
+    fn get(&mut self, id: BatchId) -> &mut Batch {
+        self.all.get_mut(id.0 as usize).expect("a batch stays until its pipeline is empty")
     }
 }
 
 impl Session {
-    /// Whether a command follows the pending ones on its keys within their batch, so that it need not wait for them.
-    #[inline]
-    pub(crate) fn joins_batch(&self, spec: &Spec, command: &Command) -> bool {
-        let Some(open) = &self.waiting.batches.open else { return false };
-        let is_hot = open.is_hot
-            && spec.is_of_strings()
-            && keys(spec, command).eq([&open.key])
-            && command.iter().map(Bytes::len).sum::<usize>() <= limits::TURN_ITEM_BYTES_MAX;
-        let follows_all = open.requests.len() == self.waiting.len()
-            && !spec.has(BLOCKING)
-            && (spec.needs_executor() || spec.is_of_any_kind());
-        (is_hot || follows_all) && open.takes(self.place_of(keys(spec, command).next()))
-    }
-
-    /// Whether the commands on a key would wait for each other, and a batch would spare them that.
-    pub(crate) fn needs_hot_batch(&self, key: &Bytes) -> bool {
-        let is_its_own = |open: &Batch| open.is_hot && open.key == key && open.takes(open.place);
-        self.waiting.touches(key)
-            && !self.waiting.batches.open.as_ref().is_some_and(is_its_own)
-            && self.choices.options == CallOptions::default()
-            && self.node.gains_from_batch(self.bucket, key)
-    }
-
-    /// Opens the batch for a hot key. The session must have all its replies.
-    pub(crate) fn open_hot_batch(&mut self, key: Bytes) {
-        let place = self.place_of(Some(&key));
-        self.waiting.batches.open = Some(Batch { is_hot: true, ..Batch::new(key, place) });
-    }
-
-    /// As [`Self::send_batch`], but the batch of a hot key stays open beside commands on other keys.
-    #[inline]
-    pub(super) fn send_batch_unless_hot(&mut self) {
-        if self.waiting.batches.open.as_ref().is_some_and(|open| !open.is_hot) {
-            self.send_batch();
+    /// Adds a command to the open batch of its keys, or to a new one.
+    pub(super) fn add_to_batch(&mut self, group: KeyGroup, key: Option<&Bytes>, request: Request) -> BatchId {
+        let open = self.pipeline.batches.open_for(group).filter(|batch| batch.has_room());
+        if let Some(id) = open.map(|batch| batch.id) {
+            let batch = self.pipeline.batches.get(id);
+            if let Some(key) = key {
+                // The batch itself counts as its first write, or else as its first read.
+                let is_read = request.is_read || batch.requests.iter().all(|earlier| earlier.is_read);
+                self.node.note_shared_use(self.bucket, key, is_read);
+            }
+            batch.bytes += request.bytes();
+            batch.requests.push(request);
+            return id;
         }
-    }
-
-    /// Sends the batch that is open for more commands.
-    #[inline]
-    pub(crate) fn send_batch(&mut self) {
-        if let Some(mut batch) = self.waiting.batches.open.take().filter(|open| !open.requests.is_empty()) {
-            batch.pending = Some(self.send_all(&batch.key, &batch.requests));
-            self.waiting.batches.sent.push_back(batch);
-        }
-    }
-
-    /// Adds a command to a batch, and queues its reply.
-    pub(super) fn add_to_batch(&mut self, key: Option<&Bytes>, request: Request) {
-        let place = self.place_of(key);
-        if self.waiting.batches.open.as_ref().is_some_and(|open| !open.takes(place)) {
-            self.send_batch();
-        }
-        self.waiting.push(Content::Batched { is_write: !request.is_read });
-        let open = self
-            .waiting
-            .batches
-            .open
-            .get_or_insert_with(|| Batch::new(key.cloned().unwrap_or_default(), place));
-        if let Some(key) = key.filter(|_| !open.requests.is_empty()) {
-            // The batch itself counts as its first write, or else as its first read.
-            let is_read = request.is_read || open.requests.iter().all(|earlier| earlier.is_read);
-            self.node.note_shared_use(self.bucket, key, is_read);
-        }
-        open.bytes += request.bytes();
-        open.requests.push(request);
-    }
-
-    /// Waits for the response to the oldest command in a batch.
-    pub(super) async fn next_of_batch(&mut self) -> Result<Response, Error> {
-        self.send_batch();
-        let mut batch = self.waiting.batches.sent.pop_front().expect("each such reply has its batch");
-        if batch.responses.len() == 0 && batch.failure.is_none() {
-            self.run_batch(&mut batch).await;
-        }
-        let result = batch.responses.next().ok_or_else(|| {
-            batch.requests.remove(0);
-            batch.failure.clone().expect("a batch that has run has responses or a failure")
+        self.submit_open(|batch| !batch.is_for_shard || batch.group == group);
+        let id = BatchId(self.pipeline.batches.all.len() as u32);
+        let is_for_shard = self.bucket_kind().shards.is_some();
+        self.pipeline.batches.open.push(id);
+        self.pipeline.batches.all.push(Batch {
+            id,
+            is_hot: false,
+            is_for_shard,
+            key: key.cloned().unwrap_or_default(),
+            group,
+            bytes: request.bytes(),
+            requests: vec![request],
+            sent: 0,
+            answer: None,
+            responses: Vec::new().into_iter(),
+            failure: None,
+            is_divided: false,
         });
-        self.release(result.as_ref().map_or(0, Response::bytes));
-        if batch.is_divided {
-            batch.failure = None;
-        }
-        if batch.responses.len() + batch.requests.len() > 0 {
-            self.waiting.batches.sent.push_front(batch);
-        }
-        result
+        id
     }
 
-    /// Gets the responses to some of the first commands. The executor leaves the others if it has worked for a while.
-    async fn run_batch(&mut self, batch: &mut Batch) {
-        loop {
-            let count = if batch.is_divided { 1 } else { batch.requests.len() };
-            let requests = batch.requests.split_at(count).0;
-            let pending = batch.pending.take().unwrap_or_else(|| self.send_all(&batch.key, requests));
-            match pending.await {
-                Ok(responses) if (1..=count).contains(&responses.len()) => {
-                    batch.requests.drain(..responses.len());
-                    self.waiting.value_bytes += responses.iter().map(Response::bytes).sum::<usize>();
-                    return batch.responses = responses.into_iter();
-                }
-                Err(error) if count > 1 && !is_shared(&error) => batch.is_divided = true,
-                failed => return batch.failure = Some(failed.err().unwrap_or_else(Response::missing)),
+    /// Submits all open batches.
+    pub(super) fn submit_batches(&mut self) {
+        self.submit_open(|_| true);
+    }
+
+    /// Submits the batches that must precede a request to a service. The route has found the others to be independent of it.
+    #[inline(always)]
+    pub(super) fn submit_earlier_batches(&mut self) {
+        if self.pipeline.batches.has_open() {
+            self.submit_open(
+                |batch| if batch.is_for_shard { !batch.may_run_in_parts() } else { !batch.is_hot },
+            );
+        }
+    }
+
+    fn submit_open(&mut self, is_due: impl Fn(&Batch) -> bool) {
+        let mut at = 0;
+        while let Some(&id) = self.pipeline.batches.open.get(at) {
+            if is_due(self.pipeline.batches.get(id)) {
+                self.pipeline.batches.open.remove(at);
+                self.submit_batch(id);
+            } else {
+                at += 1;
             }
         }
     }
 
-    fn send_all(&self, key: &Bytes, requests: &[Request]) -> Call<Vec<Response>> {
-        if requests.iter().any(|request| !request.is_read)
-            && let Err(error) = self.staleness.check_write(&self.node)
-        {
-            return Call::Ready(Err(error));
-        }
-        self.node.call(&EXECUTOR, self.bucket, key.clone(), requests.to_vec(), self.choices.options)
+    fn submit_batch(&mut self, id: BatchId) {
+        let pipeline = &mut self.pipeline;
+        let batch = pipeline.batches.all.get_mut(id.0 as usize).expect("the batch was open");
+        pipeline.in_flight.has_submitted = true;
+        pipeline.in_flight.is_sealed |= batch.is_for_shard && batch.may_run_in_parts();
+        let requests = batch.next_attempt();
+        let answer = match self.staleness.check_requests(&self.node, &requests) {
+            Ok(()) => {
+                let arrival = &pipeline.turn.arrival();
+                let options = &self.choices.options;
+                let address =
+                    Address { arrival, bucket: self.bucket, key: &batch.key, position: None, options };
+                pipeline.turn.submit(&pipeline.batches.mailbox, &EXECUTOR, address, requests, Ok)
+            }
+            Err(error) => Delivery::Ready(Err(error)),
+        };
+        batch.answer = Some(answer);
     }
 
-    fn place_of(&self, key: Option<&Bytes>) -> u16 {
-        let slot = || Slot::of(key.map_or(&[], |key| key));
-        match self.node.shard_count(self.bucket) {
-            Some(1) => 0,
-            Some(shards) => slot().start().shard(shards).into(),
-            None => slot().0,
+    /// The response to the oldest command of a batch, if it has arrived.
+    pub(super) fn try_next_of_batch(&mut self, id: BatchId) -> Option<Result<Response, Error>> {
+        let batch = self.pipeline.batches.get(id);
+        if let Some(response) = batch.responses.next() {
+            self.pipeline.release(response.bytes());
+            return Some(Ok(response));
+        }
+        if batch.is_divided { batch.failure.take() } else { batch.failure.clone() }.map(Err)
+    }
+
+    /// Waits for the response to the oldest command of a batch.
+    pub(super) async fn next_of_batch(&mut self, id: BatchId) -> Result<Response, Error> {
+        loop {
+            let batch = self.pipeline.batches.get(id);
+            let result = match batch.answer.take() {
+                Some(answer) => answer.wait(&self.pipeline.batches.mailbox).await,
+                // The turn takes no request while it has unanswered ones, so a further attempt goes alone.
+                None => {
+                    let requests = batch.next_attempt();
+                    let key = batch.key.clone();
+                    match self.staleness.check_requests(&self.node, &requests) {
+                        Ok(()) => self.send(key, requests).await,
+                        Err(error) => Err(error),
+                    }
+                }
+            };
+            self.pipeline.value_bytes += self.pipeline.batches.get(id).receive(result);
+            if let Some(result) = self.try_next_of_batch(id) {
+                return result;
+            }
         }
     }
 }

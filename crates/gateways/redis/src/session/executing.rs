@@ -4,12 +4,15 @@ use bytes::Bytes;
 use slipring_model::Error;
 use slipring_node::{Call, WakeUp};
 use slipring_resp::Command;
+use smallvec::{SmallVec, smallvec};
 
-use super::handler::Rest;
-use super::waiting::Content;
-use super::{SMALL_BYTES, Session, copy, login};
+use super::pipeline::Source;
+use super::pushes::ScriptTrace;
+use super::route::KeyGroup;
+use super::{Session, copy, login};
 use crate::executor::EXECUTOR;
 use crate::executor::message::{Request, Response, Task};
+use crate::reader::Parsed;
 use crate::reply::error_text;
 use crate::spec::flags::{BLOCKING, READONLY};
 use crate::spec::{Spec, keys};
@@ -25,13 +28,16 @@ pub(crate) struct Blocked {
     pub(crate) nothing: Response,
 }
 
-impl Session {
-    /// Whether the selected bucket has collections and scripts.
-    pub(crate) fn has_executor(&self) -> bool {
-        self.node.check_collections(self.bucket).is_ok()
-    }
+/// An attempt of a command that may block.
+#[derive(Clone, Copy)]
+struct Waiting<'w> {
+    wake_up: &'w WakeUp,
+    /// Whether it has blocked before.
+    is_retry: bool,
+}
 
-    /// Whether it also has lists, streams, blocking commands and functions.
+impl Session {
+    /// Whether the selected bucket has lists, streams, blocking commands and functions.
     pub(crate) fn is_strong(&self) -> bool {
         self.node.is_strong_bucket_of(self.bucket, "kv")
     }
@@ -50,74 +56,98 @@ impl Session {
         )
     }
 
-    /// Whether one of the commands of a transaction must go to the executor.
-    pub(super) fn needs_executor(&self, commands: &[Command]) -> bool {
-        let mut specs = commands.iter().map(|command| self.server.catalogue.find(command));
-        self.has_executor() && specs.any(|spec| spec.needs_executor() || spec.is_of_any_kind())
+    /// Checks that the selected bucket has a command of the executor.
+    pub(super) fn check_bucket(&mut self, spec: &Spec) -> Result<(), String> {
+        let kind = self.bucket_kind();
+        if kind.has_executor && (kind.shards.is_some() || !spec.needs_order()) {
+            return Ok(());
+        }
+        if spec.needs_order() {
+            return Err(self.needs_strong_bucket(&spec.name));
+        }
+        let name = spec.name.to_uppercase();
+        self.node
+            .check_collections(self.bucket)
+            .map_err(|problem| format!("ERR {name} cannot run in this bucket, because {problem}"))
     }
 
-    /// Whether a command of the key-value service goes to the executor.
-    ///
-    /// In a quorum bucket, the requests of that service share their messages with those on other keys. So a command such as `EXPIRE`
-    /// asks it first, and the executor only if the key is a collection.
-    #[inline]
-    pub(super) fn prefers_executor(&self, spec: &Spec, command: &Command) -> bool {
-        if self.transaction.uses_executor {
-            return spec.is_of_strings();
+    /// Whether a command waits if it finds nothing.
+    pub(super) fn may_block(&self, Parsed { spec, words, .. }: &Parsed) -> bool {
+        spec.has(BLOCKING)
+            && !self.transaction.is_running()
+            && (!spec.name.starts_with("xread")
+                || words.iter().any(|word| word.eq_ignore_ascii_case(b"block")))
+    }
+
+    /// Starts a command that does not block.
+    pub(super) fn execute(&mut self, command: &Parsed) {
+        self.submit(command.spec, &command.words, self.request_for(command.spec, &command.words, None));
+        if command.is_hot {
+            self.pipeline.batches.mark_hot();
         }
-        let may_make_collection = || spec.is_one_request() || spec.name == "restore";
-        spec.is_of_any_kind() && self.has_executor() && (self.is_strong() || may_make_collection())
-            || spec.is_of_strings() && self.joins_batch(spec, command)
+    }
+
+    /// Adds the request for a command to a batch, or to the collected transaction, and defers the reply.
+    pub(crate) fn submit(&mut self, spec: &Spec, words: &[Bytes], request: Request) {
+        let listed: SmallVec<[&Bytes; 4]>;
+        let first_argument = words.get(1);
+        let named = if spec.facts.has_one_key {
+            first_argument.as_slice()
+        } else {
+            listed = keys(spec, words).collect();
+            &listed
+        };
+        let group = match KeyGroup::of(self.bucket_kind().shards, named.iter().copied()) {
+            Ok(group) => group,
+            Err(refusal) => return self.writer.error(refusal),
+        };
+        let first_key = named.first().copied();
+        let is_write = !request.is_read;
+        if let Some(transaction) = &mut self.transaction.collected {
+            let requests = vec![request];
+            let call = match self.staleness.check_requests(&self.node, &requests) {
+                Ok(()) => transaction.add(&EXECUTOR, first_key.cloned().unwrap_or_default(), requests),
+                Err(error) => {
+                    transaction.refuse(error.clone());
+                    Call::Ready(Err(error))
+                }
+            };
+            return self.pipeline.defer(Source::Step { call, is_write });
+        }
+        let id = self.add_to_batch(group, first_key, request);
+        let destination = self.destination(spec);
+        let in_flight = &mut self.pipeline.in_flight;
+        for key in named {
+            in_flight.add(destination, key, Some(id));
+        }
+        if named.is_empty() {
+            // A script without keys runs at the place of the empty key.
+            in_flight.add(destination, &[], Some(id));
+        }
+        in_flight.is_sealed |= spec.has_hidden_keys() && !destination.is_ordered;
+        self.pipeline.defer(Source::Batch { id, is_write });
+    }
+
+    /// Sends requests to the executor at once, in no order with those of the pipeline.
+    pub(crate) fn send(&self, key: Bytes, requests: Vec<Request>) -> Call<Vec<Response>> {
+        self.node.call(&EXECUTOR, self.bucket, key, requests, self.choices.options)
     }
 
     /// Runs a command that has met a collection, and writes its reply.
-    pub(super) async fn execute_instead(&mut self, spec: &Spec, command: &Command) {
-        let request = self.request_for(spec, command, None);
-        let (is_write, key) = (!request.is_read, keys(spec, command).next().cloned().unwrap_or_default());
-        let result = self.send(key, request).await;
-        self.write_response(Response::only(result), is_write);
-    }
-
-    /// Runs a command for collections.
-    pub(super) fn execute_command<'s>(&'s mut self, spec: &'static Spec, command: &'s Command) -> Rest<'s> {
-        let may_block = spec.has(BLOCKING) && !self.transaction.is_running();
-        if may_block
-            && (!spec.name.starts_with("xread")
-                || command.iter().any(|word| word.eq_ignore_ascii_case(b"block")))
-        {
-            return Some(Box::pin(self.begin_to_block(spec, command)));
-        }
-        self.submit(spec, command, self.request_for(spec, command, None));
-        None
-    }
-
-    /// Adds the request for a command to a batch, or to the transaction of EXEC.
-    pub(crate) fn submit(&mut self, spec: &Spec, command: &Command, request: Request) {
-        let is_alone = self.transaction.together.is_none();
-        if is_alone && self.check_together(self.bucket, keys(spec, command)).is_ok() {
-            self.add_to_batch(keys(spec, command).next(), request);
-        } else {
-            let (is_write, pending) = (!request.is_read, self.send_for(spec, command, request));
-            self.waiting.push(Content::Executed { pending, is_write });
-        }
-        self.waiting.has_hidden_keys |= is_alone && spec.has_hidden_keys();
-        keys(spec, command).for_each(|key| self.waiting.touch(std::slice::from_ref(key)));
-    }
-
-    /// Sends a request that belongs to no transaction to the shard of a key.
-    pub(crate) fn send(&self, key: Bytes, request: Request) -> Call<Vec<Response>> {
-        self.node.call(&EXECUTOR, self.bucket, key, vec![request], self.choices.options)
+    pub(super) async fn execute_alone(&mut self, spec: &Spec, words: &Command) {
+        let result = self.attempt(spec, words, None).await;
+        self.write_response(Response::only(result), !spec.has(READONLY));
     }
 
     /// Runs a command that has blocked once more.
     pub(crate) async fn try_again(&mut self, blocked: &Blocked) -> Result<Response, Error> {
-        let request = self.request_for(blocked.spec, &blocked.command, Some((&blocked.wake_up, true)));
-        Response::only(self.send_for(blocked.spec, &blocked.command, request).await)
+        let waiting = Waiting { wake_up: &blocked.wake_up, is_retry: true };
+        Response::only(self.attempt(blocked.spec, &blocked.command, Some(waiting)).await)
     }
 
     /// Keeps only the keys of one kind.
     pub(crate) async fn keep_kind(&mut self, keys: &mut Vec<Bytes>, kind: &str) -> Result<(), Error> {
-        if !self.has_executor() {
+        if !self.bucket_kind().has_executor {
             keys.retain(|_| kind == "string");
             return Ok(());
         }
@@ -126,11 +156,11 @@ impl Session {
         for some in std::mem::take(keys).chunks(slipring_model::limits::PAGE_RECORDS_MAX) {
             let request = |key: &Bytes| Request {
                 task: task.clone(),
-                words: vec!["type".into(), key.clone()],
+                words: smallvec!["type".into(), key.clone()],
                 is_resp3: false,
                 is_read: true,
             };
-            let calls: Vec<_> = some.iter().map(|key| self.send(key.clone(), request(key))).collect();
+            let calls: Vec<_> = some.iter().map(|key| self.send(key.clone(), vec![request(key)])).collect();
             for (key, call) in some.iter().zip(calls) {
                 keys.extend((Response::only(call.await)?.reply == wanted).then(|| key.clone()));
             }
@@ -148,23 +178,35 @@ impl Session {
             // The channels count and log a refusal, and the script has its reply already.
             drop(self.node.channels().publish(topic, message));
         }
-        if let Some(command) = response.denied.map(Command::from_vec) {
-            login::denial(self, self.server.catalogue.find(&command), &command);
+        if let Some(words) = &response.denied {
+            login::denial(self, self.server.catalogue.find(words), words);
         }
-        let (counts, reply) = (&mut self.writer.counts, &response.reply);
-        (counts.hits, counts.misses) = (counts.hits + response.hits, counts.misses + response.misses);
-        counts.expires_at = counts.expires_at.into_iter().chain(response.expires_at).min();
-        reply.strip_prefix(b"-").inspect(|text| counts.add_error(text.trim_ascii_end()));
-        if reply.len() > SMALL_BYTES {
-            // The reply and its copy in the buffer count before the copy exists.
-            self.waiting.value_bytes += 2 * reply.len();
-            let has_room = self.has_room_for_reply(is_write);
-            self.waiting.value_bytes -= 2 * reply.len();
-            if !has_room {
-                return self.writer.error(error_text(&self.no_room(is_write)));
+        let mut script_calls = 0;
+        for call in &response.calls {
+            script_calls += call.count as usize;
+            if let Some(spec) = self.server.catalogue.named(&call.name) {
+                self.server.stats.add_from_script(spec.id, call.count, call.failed, call.rejected);
+                if call.count > 0 && spec.name == "flushdb" {
+                    self.server.tracking.cleared();
+                }
             }
         }
-        self.writer.out.extend_from_slice(reply);
+        if script_calls > 0 && self.observes_scripts() {
+            let is_whole = response.trace.len() >= script_calls;
+            self.pushes.script_trace = Some(ScriptTrace { calls: response.trace, is_whole });
+        }
+        let counts = &mut self.writer.counts;
+        counts.hits += response.hits;
+        counts.misses += response.misses;
+        counts.note_expiry(response.expires_at);
+        if let Some(text) = response.reply.strip_prefix(b"-") {
+            counts.add_error(text.trim_ascii_end());
+        }
+        if self.has_room_to_copy(response.reply.len(), is_write) {
+            self.writer.out.extend_from_slice(&response.reply);
+        } else {
+            self.write_no_room(is_write);
+        }
     }
 
     /// Writes the last reply of a command that has blocked.
@@ -173,60 +215,45 @@ impl Session {
         self.write_response(result, true);
         self.track_write(blocked.spec, &blocked.command, false);
         if self.choices.reply_mode.is_silent() {
-            self.hide(before);
+            self.drop_reply(before);
         }
         self.begin();
     }
 
-    async fn begin_to_block(&mut self, spec: &'static Spec, command: &Command) {
+    /// Makes the first attempt of a blocking command. No reply may be pending.
+    pub(super) async fn begin_to_block(&mut self, spec: &'static Spec, command: &Command) {
+        if let Err(refusal) = KeyGroup::of(self.bucket_kind().shards, keys(spec, command)) {
+            return self.writer.error(refusal);
+        }
         let wake_up = self.node.waiter();
-        let request = self.request_for(spec, command, Some((&wake_up, false)));
-        match Response::only(self.send_for(spec, command, request).await) {
+        let waiting = Waiting { wake_up: &wake_up, is_retry: false };
+        match Response::only(self.attempt(spec, command, Some(waiting)).await) {
             Ok(mut nothing @ Response { blocked: Some(_), .. }) => {
                 let (timeout_ms, again) = nothing.blocked.take().unwrap_or_default();
                 // A copy, because the arguments would keep the whole input buffer in memory.
                 let command = copy(&again.map_or_else(|| command.clone(), Command::from_vec));
                 self.blocked = Some(Box::new(Blocked { spec, command, wake_up, timeout_ms, nothing }));
             }
-            result => self.in_order(|session| session.write_response(result, true)),
+            result => self.write_response(result, true),
         }
     }
 
-    /// `waiting` has the waiter of a command that may block, and whether it has done so.
-    fn request_for(&self, spec: &Spec, command: &Command, waiting: Option<(&WakeUp, bool)>) -> Request {
+    fn attempt(&self, spec: &Spec, words: &Command, waiting: Option<Waiting<'_>>) -> Call<Vec<Response>> {
+        let key = keys(spec, words).next().cloned().unwrap_or_default();
+        self.send(key, vec![self.request_for(spec, words, waiting)])
+    }
+
+    fn request_for(&self, spec: &Spec, words: &Command, waiting: Option<Waiting<'_>>) -> Request {
         let is_limited = spec.has_hidden_keys()
             && self.choices.login.limited().is_some_and(|caller| !caller.reads_all(self.bucket));
-        let (waiter, is_retry) =
-            (waiting.map(|(wake_up, _)| wake_up.waiter), waiting.is_some_and(|(_, is_retry)| is_retry));
-        // A waiter must run in the order of the writes, or it could miss the wake-up of one that is not committed yet.
-        let is_read = spec.has(READONLY) && waiter.is_none();
+        let waiter = waiting.map(|waiting| waiting.wake_up.waiter);
+        let is_retry = waiting.is_some_and(|waiting| waiting.is_retry);
         Request {
             task: Task::Command { waiter, is_retry, is_limited },
-            words: command.to_vec(),
+            words: words.clone(),
             is_resp3: self.writer.is_resp3,
-            is_read,
-        }
-    }
-
-    fn send_for(&mut self, spec: &Spec, command: &Command, request: Request) -> Call<Vec<Response>> {
-        let key = keys(spec, command).next().cloned().unwrap_or_default();
-        let is_waiter = matches!(request.task, Task::Command { waiter: Some(_), .. });
-        if !request.is_read
-            && !is_waiter
-            && let Err(error) = self.staleness.check_write(&self.node)
-        {
-            self.transaction.together.iter_mut().for_each(|transaction| transaction.refuse(error.clone()));
-            return Call::Ready(Err(error));
-        }
-        if let Err(refusal) = self.check_together(self.bucket, keys(spec, command)) {
-            return Call::Ready(Ok(vec![Response {
-                reply: format!("-{refusal}\r\n").into(),
-                ..Response::default()
-            }]));
-        }
-        match &mut self.transaction.together {
-            Some(transaction) => transaction.add(&EXECUTOR, key, vec![request]),
-            None => self.send(key, request),
+            // A waiter must run in the order of the writes, or it could miss the wake-up of one that is not committed yet.
+            is_read: spec.has(READONLY) && waiter.is_none(),
         }
     }
 }

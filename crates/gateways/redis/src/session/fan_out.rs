@@ -1,99 +1,252 @@
-//! The memory of commands with many arguments. Seven bytes of input can become a request that takes a hundred times as much.
+//! Commands of a service with several keys, such as `MSET`: one request for each key, and one reply to all of them.
 //!
-//! A command holds this memory in the node's budget before it runs, and until its connection has no pending reply.
-//!
-//! Invariant: `EXEC` holds the memory of all its commands, so none of them is rejected here while others run.
+//! Invariant: in one shard of a strong bucket, the requests form a transaction, so no client sees a part of a command.
 
-use slipring_model::limits;
-use slipring_node::{Held, REQUEST_BYTES};
-use slipring_resp::Command;
+use std::collections::BTreeMap;
+use std::slice::ChunksExact;
 
-use super::Session;
-use crate::reply::error_text;
-use crate::spec::flags::Combination;
-use crate::spec::{Spec, requests};
+use bytes::Bytes;
+use slipring_model::{BucketId, Error, ErrorKind, Parts, limits};
+use slipring_node::{RedisAnswer, RedisOutcome, RedisTarget, ServiceCommand};
+use slipring_service::RedisReply;
 
-/// The memory of an argument in a command, and in the copies of its request.
-const ARGUMENT_BYTES: usize = 128;
-/// A response up to this size counts nowhere else.
-const SMALL_RESPONSE_BYTES: usize = 1024;
-/// The limit on pending replies covers commands with so few arguments.
-const FEW_ARGUMENTS: usize = 4;
-/// The first bytes of a connection do not count, so that small commands run while the budget is full.
-const FREE_BYTES: usize = 32 * 1024;
-/// With so many bytes, a pipeline waits for its replies.
-const PIPELINE_BYTES_MAX: usize = 2 * 1024 * 1024;
+use super::pipeline::Source;
+use super::route::KeyGroup;
+use super::{SMALL_BYTES, Session, wrong_arity};
+use crate::reply::{self, error_text};
+use crate::spec::flags::{ALL_OR_NONE, Combination, WRITE};
+use crate::spec::{Spec, keys, requests};
 
-/// The memory of the pending commands of one connection.
-#[derive(Default)]
+/// The most requests of one command that run at the same time, outside of a transaction.
+pub(super) const REQUESTS_AT_ONCE: usize = limits::TRANSACTION_REQUESTS_MAX;
+/// The same limit on a busy node.
+const REQUESTS_AT_ONCE_IF_BUSY: usize = 32;
+
+/// The answers to the requests of one command.
 pub(super) struct FanOut {
-    bytes: usize,
-    held: Option<Held>,
-    is_of_transaction: bool,
-}
-
-impl FanOut {
-    /// Whether the next command must wait for the pending ones.
-    pub(super) fn is_full(&self) -> bool {
-        self.bytes >= PIPELINE_BYTES_MAX && !self.is_of_transaction
-    }
+    answers: Vec<RedisAnswer>,
+    /// The first answers, up to this number, are ready.
+    ready: usize,
 }
 
 impl Session {
-    /// Holds the memory of a command. Returns the error if there is no room.
-    #[inline]
-    pub(super) fn hold_fan_out(&mut self, spec: &Spec, command: &Command) -> Option<String> {
-        let is_exec = self.transaction.is_open() && spec.name == "exec";
-        let bytes = if is_exec {
-            self.cost_of_transaction()
-        } else if command.len() <= FEW_ARGUMENTS
-            || self.transaction.is_running()
-            || self.transaction.queues(spec)
+    /// Starts a command with one request for each key.
+    pub(super) async fn fan_out(&mut self, spec: &Spec, service: &ServiceCommand, words: &[Bytes]) {
+        let requests = requests(spec, words);
+        if !requests.remainder().is_empty() {
+            return self.writer.error(wrong_arity(&spec.name));
+        }
+        if keys(spec, words).any(|key| key.len() > limits::KEY_BYTES_MAX) {
+            // The request of that key would fail only after those of other keys have run.
+            return self.writer.error("ERR the key is longer than 4096 bytes");
+        }
+        self.submit_earlier_batches();
+        let own_bucket = self.node.bucket_instead(service, self.bucket);
+        if spec.has(ALL_OR_NONE) {
+            return match self.find_bucket(service, own_bucket).await {
+                Ok(bucket) => self.request_all_or_none(bucket, spec, service, requests),
+                Err(error) => self.writer.error(error_text(&error)),
+            };
+        }
+        let mut is_atomic = false;
+        if requests.len() > 1
+            && own_bucket.is_none()
+            && self.transaction.collected.is_none()
+            && let shards @ Some(_) = self.bucket_kind().shards
         {
-            return None;
-        } else {
-            cost(spec, command)
-        };
-        self.release_fan_out();
-        let fan_out = &mut self.waiting.fan_out;
-        let total = fan_out.bytes + bytes;
-        if total > FREE_BYTES {
-            let held = fan_out.held.get_or_insert_with(|| self.node.memory_budget().execution().held());
-            if !held.try_set(total - FREE_BYTES) {
-                return Some(error_text(&held.refusal()));
+            match KeyGroup::of(shards, keys(spec, words)) {
+                Err(refusal) if spec.has(WRITE) => return self.writer.error(refusal),
+                shard => is_atomic = shard.is_ok(),
             }
         }
-        fan_out.bytes = total;
-        fan_out.is_of_transaction = is_exec;
+        if is_atomic {
+            self.transaction.collected = Some(self.node.transaction(self.bucket).with(self.choices.options));
+        }
+        self.request_each(spec, service, requests).await;
+        if let Some(transaction) = self.transaction.collected.take_if(|_| is_atomic) {
+            self.pipeline.turn.add_transaction(transaction);
+        }
+    }
+
+    /// The selected bucket, or the service's own one, which may have to be created first.
+    async fn find_bucket(&mut self, service: &ServiceCommand, own: Option<&str>) -> Result<BucketId, Error> {
+        let Some(name) = own else { return Ok(self.bucket) };
+        // Earlier commands must not wait for the creation.
+        self.pipeline.turn.run();
+        let bucket = self.node.bucket_for(service.service, name).await?;
+        bucket.ok_or_else(|| Error::unavailable("the bucket of the service is missing; nothing was done"))
+    }
+
+    /// Submits one request for each key, in short time slices.
+    async fn request_each(
+        &mut self,
+        spec: &Spec,
+        service: &ServiceCommand,
+        requests: ChunksExact<'_, Bytes>,
+    ) {
+        let mut fan_out = FanOut { answers: Vec::with_capacity(requests.len()), ready: 0 };
+        let is_write = spec.has(WRITE);
+        // The requests of a transaction run only after the last one was added.
+        let may_wait = self.transaction.collected.is_none();
+        let mut is_pending = false;
+        for arguments in requests {
+            if is_pending && may_wait {
+                let running = fan_out.answers.len() - fan_out.ready;
+                let is_full = running >= REQUESTS_AT_ONCE
+                    || running >= REQUESTS_AT_ONCE_IF_BUSY && self.node.is_load_high();
+                // A write that is refused once runs later. So a second write to its key must wait for it.
+                if is_full
+                    || is_write && arguments.first().is_some_and(|key| self.pipeline.in_flight.is_busy(key))
+                {
+                    self.pipeline.turn.run();
+                    self.collect_answers(&mut fan_out, is_write).await;
+                }
+            }
+            fan_out.answers.push(match self.request(spec, service, arguments) {
+                RedisAnswer::Ready(result) => {
+                    RedisAnswer::Ready(result.and_then(|outcome| self.counted(outcome, is_write)))
+                }
+                pending => {
+                    is_pending = true;
+                    self.note_request(spec, arguments);
+                    pending
+                }
+            });
+            // The reply is this error in any case, and each further key would cost a read.
+            if !is_write && matches!(fan_out.answers.last(), Some(RedisAnswer::Ready(Err(_)))) {
+                break;
+            }
+            self.time_slice.step().await;
+        }
+        // Values that are many bytes together are written one after another, as fast as the client takes them.
+        if is_pending || self.pipeline.value_bytes > SMALL_BYTES {
+            return self.pipeline.defer(Source::FanOut(fan_out));
+        }
+        let rest = self.write_fan_out(spec, fan_out).await;
+        assert!(rest.is_none(), "a small reply is written at once");
+    }
+
+    /// Submits one request for each key, and changes all keys or none.
+    fn request_all_or_none(
+        &mut self,
+        bucket: BucketId,
+        spec: &Spec,
+        service: &ServiceCommand,
+        requests: ChunksExact<'_, Bytes>,
+    ) {
+        // Of two requests for one key, the last one counts.
+        let numbered =
+            requests.enumerate().filter_map(|(at, arguments)| Some((arguments.first()?, (at, arguments))));
+        let by_key: BTreeMap<&Bytes, _> = numbered.collect();
+        if let Err(refusal) = KeyGroup::of(self.node.shard_count(bucket), by_key.keys().copied()) {
+            return self.writer.error(refusal);
+        }
+        let in_order: BTreeMap<usize, &[Bytes]> = by_key.into_values().collect();
+        let options = self.choices.options;
+        // Only the EXEC of a strong bucket collects such a command, and it becomes a part of that transaction.
+        let mut own = None;
+        let transaction = match &mut self.transaction.collected {
+            Some(outer) => outer,
+            None => own.insert(self.node.transaction(bucket).with(options).all_or_none()),
+        };
+        let mut answers = Vec::with_capacity(in_order.len());
+        for arguments in in_order.values() {
+            let target =
+                RedisTarget { bucket, options: &options, transaction: Some(&mut *transaction), turn: None };
+            match self.node.call_redis(service, target, arguments) {
+                // The arguments are wrong, so nothing runs.
+                RedisAnswer::Ready(refused) => {
+                    transaction.remove_last(answers.len());
+                    return reply::write(refused, &mut self.writer);
+                }
+                pending => answers.push(pending),
+            }
+        }
+        if let Some(own) = own {
+            self.pipeline.turn.add_transaction(own);
+        } else if let Some(outer) = &mut self.transaction.collected {
+            outer.group_last(answers.len());
+        }
+        for arguments in in_order.values() {
+            self.note_request(spec, arguments);
+        }
+        self.pipeline.defer(Source::FanOut(FanOut { answers, ready: 0 }));
+    }
+
+    /// Counts the memory of an answer, if there is enough for it.
+    fn counted(&mut self, outcome: RedisOutcome, is_write: bool) -> Result<RedisOutcome, Error> {
+        let bytes = outcome.reply.held_bytes();
+        self.pipeline.value_bytes += bytes;
+        if bytes == 0 || self.has_room_for_reply(is_write && bytes > SMALL_BYTES) {
+            return Ok(outcome);
+        }
+        self.pipeline.release(bytes);
+        Err(self.no_room(is_write))
+    }
+
+    /// Waits for the answers to the requests so far, which must have started.
+    async fn collect_answers(&mut self, fan_out: &mut FanOut, is_write: bool) {
+        for answer in fan_out.answers.iter_mut().skip(fan_out.ready) {
+            if !matches!(answer, RedisAnswer::Ready(_)) {
+                let nothing = RedisAnswer::Ready(Ok(RedisOutcome { reply: RedisReply::Null, lookup: None }));
+                let result = std::mem::replace(answer, nothing).wait(self.pipeline.turn.mailbox()).await;
+                *answer = RedisAnswer::Ready(result.and_then(|outcome| self.counted(outcome, is_write)));
+            }
+            self.time_slice.step().await;
+        }
+        fan_out.ready = fan_out.answers.len();
+    }
+
+    /// Waits for all answers, and writes the reply in short time slices. Returns the elements of a large array instead of writing them.
+    pub(super) async fn write_fan_out(&mut self, spec: &Spec, mut fan_out: FanOut) -> Option<Source> {
+        self.collect_answers(&mut fan_out, spec.has(WRITE)).await;
+        let ready = |answer| if let RedisAnswer::Ready(result) = answer { Some(result) } else { None };
+        let results: Vec<_> = fan_out.answers.into_iter().filter_map(ready).collect();
+        let bytes: usize = results.iter().flatten().map(|outcome| outcome.reply.held_bytes()).sum();
+        let combination = spec.combination();
+        let may_fail_in_part = spec.has(WRITE) && !spec.has(ALL_OR_NONE);
+        let checked = if may_fail_in_part { check_parts(&results, combination) } else { Ok(()) };
+        match checked.and_then(|()| results.into_iter().collect::<Result<Vec<_>, _>>()) {
+            Err(error) => self.writer.error(error_text(&error)),
+            Ok(outcomes) if combination != Combination::Array => {
+                reply::write_combined(&outcomes, combination, &mut self.writer);
+            }
+            Ok(outcomes) => {
+                self.writer.array(outcomes.len());
+                if bytes > SMALL_BYTES {
+                    return Some(Source::Elements(outcomes.into_iter()));
+                }
+                for outcome in outcomes {
+                    reply::write(Ok(outcome), &mut self.writer);
+                    self.time_slice.step().await;
+                }
+            }
+        }
+        self.pipeline.release(bytes);
         None
-    }
-
-    /// Frees that memory if no command is pending.
-    #[inline]
-    pub(super) fn release_fan_out(&mut self) {
-        if self.waiting.len() == 0 && !self.transaction.is_running() {
-            self.waiting.fan_out = FanOut::default();
-        }
-    }
-
-    fn cost_of_transaction(&self) -> usize {
-        let commands = self.transaction.commands();
-        let costs = commands.iter().map(|command| cost(self.server.catalogue.find(command), command));
-        if self.is_transaction_strong() || commands.len() <= limits::TRANSACTION_REQUESTS_MAX {
-            return costs.sum();
-        }
-        // These commands run as a pipeline, so only some of them are pending at a time.
-        let largest = costs.clone().max().unwrap_or(0);
-        costs.sum::<usize>().min(largest * limits::PIPELINE_IN_FLIGHT_MAX)
     }
 }
 
-fn cost(spec: &Spec, command: &Command) -> usize {
-    let has_many = spec.service.is_some()
-        && spec.keys.are_many()
-        && !spec.is_one_request()
-        && spec.accepts(command.len());
-    let count = if has_many { requests(spec, command).len() } else { 1 };
-    let response = if spec.combination() == Combination::Array { SMALL_RESPONSE_BYTES } else { 0 };
-    command.len() * ARGUMENT_BYTES + count * (REQUEST_BYTES + response)
+/// Fails with an unknown outcome if some requests of a write have failed, and others may have had an effect.
+fn check_parts(results: &[Result<RedisOutcome, Error>], combination: Combination) -> Result<(), Error> {
+    let is_done = |outcome: &RedisOutcome| !matches!(outcome.reply, RedisReply::Error(_));
+    let has_effect = |result: &Result<RedisOutcome, Error>| {
+        result.as_ref().map_or_else(|error| error.kind == ErrorKind::OutcomeUnknown, is_done)
+    };
+    if !results.iter().any(has_effect) {
+        return Ok(());
+    }
+    let mut parts = Parts::default();
+    for result in results {
+        match result {
+            // An array shows the error of a service at the place of its key.
+            Ok(RedisOutcome { reply: RedisReply::Error(_), .. }) if combination == Combination::Array => {}
+            Ok(RedisOutcome { reply: RedisReply::Error(text), .. }) => {
+                parts.note_error(Error::new(ErrorKind::Invalid, text.clone()));
+            }
+            Ok(_) => parts.note_done(),
+            Err(error) => parts.note_error(error.clone()),
+        }
+    }
+    parts.outcome("keys")
 }

@@ -5,9 +5,7 @@ use slipring_node::ServiceCommand;
 use slipring_resp::Command;
 
 use super::Session;
-
-/// The part of a command that must wait. Most commands have none, so they need no future.
-pub(crate) type Rest<'s> = Option<BoxFuture<'s, ()>>;
+use crate::spec::Spec;
 
 #[derive(Clone, Copy)]
 pub(crate) enum Handler {
@@ -17,6 +15,8 @@ pub(crate) enum Handler {
     Service(&'static ServiceCommand),
     /// Sends the command to the executor of its shard.
     Executor,
+    /// Finds a script, and sends it to the executor.
+    Script(fn(&mut Session, &Spec, &Command)),
     /// Waits for other nodes before it replies.
     Wait(for<'s> fn(&'s mut Session, &'s Command) -> BoxFuture<'s, ()>),
 }

@@ -13,12 +13,11 @@ use slipring_node::{Node, TopicKind};
 use slipring_resp::Command;
 
 use super::{Session, quota, topics};
+use crate::admit::{Origin, Rejection, admit};
 use crate::server::denials::{Denial, Reason};
 use crate::server::reports::Closing;
 use crate::spec::Spec;
 use crate::spec::flags::{ADMIN, MAY_WRITE, NO_AUTH, READONLY, WRITE};
-
-pub(crate) const NO_LOGIN: &str = "NOAUTH Authentication required.";
 
 /// The user of one connection.
 #[derive(Clone, Default)]
@@ -123,48 +122,47 @@ pub(crate) fn is_missing(session: &mut Session) -> bool {
     session.choices.login.caller.is_none()
 }
 
-/// Whether the user of the session may do everything.
-pub(super) fn is_free(session: &mut Session) -> bool {
-    renew(session);
-    session.choices.login.is_free
+/// Checks a well-formed command against the permissions that the session has last read.
+#[inline(always)]
+pub(super) fn authorize(session: &Session, spec: &Spec, words: &[Bytes]) -> Result<(), Rejection> {
+    let login = &session.choices.login;
+    if login.is_free || spec.has(NO_AUTH) {
+        return Ok(());
+    }
+    let caller = login.caller().ok_or(Rejection::NoLogin)?;
+    if Mutant::UncheckedMget.is_planted() && spec.name == "mget" {
+        return Ok(());
+    }
+    check(session, caller, spec, words).map_err(Rejection::Denied)
 }
 
-/// The error for a command that the user of the session may not run. `None` if it may run, or is invalid.
-pub(crate) fn denial(session: &mut Session, spec: &Spec, command: &Command) -> Option<String> {
-    if is_free(session) || spec.has(NO_AUTH) {
-        return None;
-    }
-    if !spec.accepts(command.len()) || !session.server.catalogue.is_listed(spec) {
-        return None;
-    }
-    let Some(caller) = session.choices.login.caller.clone() else { return Some(NO_LOGIN.to_owned()) };
-    if Mutant::UncheckedMget.is_planted() && spec.name == "mget" {
-        return None;
-    }
-    let denied = check(session, &caller, spec, command).err()?;
-    let (reason, object, error) = match denied {
-        Denied::Command | Denied::Bucket => {
-            let error = format!("NOPERM this user has no permissions to run the '{}' command", spec.name);
-            (Reason::Command, spec.name.clone().into_bytes(), error)
+/// Returns the error reply for a rejected command. A lack of permissions also goes to `ACL LOG`.
+#[cold]
+pub(super) fn report(session: &Session, spec: &Spec, rejection: Rejection) -> String {
+    let error = rejection.text(spec);
+    if let (Rejection::Denied(denied), Some(caller)) = (rejection, session.choices.login.caller()) {
+        let (reason, object) = match denied {
+            Denied::Command | Denied::Bucket => (Reason::Command, spec.name.clone().into_bytes()),
+            Denied::Key(key) => (Reason::Key, key),
+            Denied::Channel(channel) => (Reason::Channel, channel),
+        };
+        note(session, caller.name(), reason, object);
+        if spec.has(ADMIN) {
+            caller.note_refusal(&spec.name);
         }
-        Denied::Key(key) => {
-            let error = "NOPERM this user has no permissions to access one of the keys used as arguments";
-            (Reason::Key, key, error.to_owned())
-        }
-        Denied::Channel(channel) => {
-            let error = "NOPERM this user has no permissions to access one of the channels used as arguments";
-            (Reason::Channel, channel, error.to_owned())
-        }
-    };
-    note(session, caller.name(), reason, object);
-    if spec.has(ADMIN) {
-        caller.note_refusal(&spec.name);
     }
-    Some(error)
+    error
+}
+
+/// Checks a command again with the present permissions. Reports a rejection, and returns its error reply.
+pub(crate) fn denial(session: &mut Session, spec: &Spec, words: &[Bytes]) -> Option<String> {
+    renew(session);
+    let rejection = admit(spec, words, Origin::Client, || authorize(session, spec, words)).err()?;
+    Some(report(session, spec, rejection))
 }
 
 /// Whether the user of the session may run a command.
-pub(crate) fn may_run(session: &mut Session, spec: &Spec, command: &Command) -> bool {
+pub(crate) fn may_run(session: &mut Session, spec: &Spec, command: &[Bytes]) -> bool {
     renew(session);
     let login = &session.choices.login;
     login.is_free || login.caller().is_some_and(|caller| check(session, caller, spec, command).is_ok())
@@ -175,7 +173,7 @@ pub(crate) fn check(
     session: &Session,
     caller: &Caller,
     spec: &Spec,
-    command: &Command,
+    command: &[Bytes],
 ) -> Result<(), Denied> {
     if spec.has(NO_AUTH) {
         return Ok(());

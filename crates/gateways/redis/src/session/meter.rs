@@ -1,4 +1,4 @@
-//! Measures the commands of a connection, for statistics and logs.
+//! Completes the commands of a connection: their statistics, their traces, the slow log, and what other clients learn of them.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -7,33 +7,32 @@ use slipring_node::OpenSpan;
 use slipring_resp::Command;
 use tokio::time::Instant;
 
-use super::{Mark, Session};
-use crate::commands::Found;
+use super::Session;
+use crate::reader::Parsed;
 use crate::server::stats::Tally;
 use crate::spec::Spec;
 
-/// Measures consecutive commands. Reads the clock once for each, or for each series.
+/// Measures consecutive commands. Reads the clock once for each burst.
 pub(crate) struct Meter {
     /// The last command.
-    pub(crate) command: Option<Found>,
-    /// The end time of the last command.
+    pub(crate) command: Option<&'static Spec>,
+    /// The end time of the last burst.
     pub(super) last: Instant,
     tally: Tally,
-    /// The trace of the command that runs, if it is recorded.
-    pub(super) span: Option<OpenSpan>,
 }
 
-/// A running command.
-pub(super) struct Run {
-    pub(super) spec: &'static Spec,
-    pub(super) command: Command,
-    pub(super) began: Instant,
-    pub(super) span: Option<OpenSpan>,
+/// Equal commands that have had their replies at the same time, and are not in the statistics yet.
+pub(super) struct Cohort {
+    spec: &'static Spec,
+    began: Instant,
+    took: Duration,
+    is_slow: bool,
+    calls: u64,
 }
 
 impl Meter {
     pub(super) fn begin() -> Self {
-        Self { command: None, last: Instant::now(), tally: Tally::default(), span: None }
+        Self { command: None, last: Instant::now(), tally: Tally::default() }
     }
 
     /// Starts the measurement of the next command.
@@ -43,62 +42,105 @@ impl Meter {
     }
 }
 
-/// Ends the span of a command.
-pub(super) fn end(span: Option<OpenSpan>, has_failed: bool) {
-    if let Some(mut span) = span.filter(|_| has_failed) {
-        span.fail("the reply is an error".to_owned());
-    }
-}
-
-/// Measures the first `count` commands of one kind that have run together. Each counts with the duration `each`. The slow log cannot tell which
-/// of them was slow, so it gets all with the duration `whole`.
-pub(super) fn note_many(
-    session: &mut Session,
-    spec: &Spec,
-    (count, commands): (usize, impl Iterator<Item = Command>),
-    (each, whole): (Duration, Duration),
-) {
-    let Session { meter, server, registration, node, .. } = session;
-    meter.tally.add(&server.stats, spec.id, (count as u64, each));
-    if server.settings.is_slow(whole) || server.settings.is_latency_event(whole) {
-        commands.take(count).for_each(|command| {
-            server.log_if_slow((spec, &command), whole, &registration.client, || node.wall_ms())
-        });
-    }
-}
-
 impl Session {
-    /// Measures the command that has just run. If it waits for other nodes, the measurement ends with its reply.
-    pub(super) fn measure(&mut self, spec: &'static Spec, command: &mut Command, before: Mark) {
-        let began = self.meter.last;
-        let (now, span) = (self.meter.restart(), self.meter.span.take());
-        if self.waiting.is_pending(before.waiting) {
-            let command = std::mem::take(command);
-            self.waiting.attach(before.waiting, Run { spec, command, began, span });
-        } else {
-            let has_failed = self.writer.counts.error_count > before.errors;
-            end(span, has_failed);
-            self.note((spec, command), now.saturating_duration_since(began), has_failed);
-        }
-    }
-
-    pub(super) fn note(&mut self, (spec, command): (&Spec, &Command), took: Duration, has_failed: bool) {
-        self.track_end(spec, command);
-        self.track_write(spec, command, has_failed);
-        self.meter.tally.add(&self.server.stats, spec.id, (1, took));
+    /// Completes a command that has run and has its reply.
+    #[inline(always)]
+    pub(super) fn complete(
+        &mut self,
+        spec: &Spec,
+        words: &Command,
+        has_failed: bool,
+        span: Option<Box<OpenSpan>>,
+    ) {
         if has_failed {
             self.server.stats.fail(spec.id);
         }
-        let wall_ms = || self.node.wall_ms();
-        self.server.log_if_slow((spec, command), took, &self.registration.client, wall_ms);
+        if let Some(mut span) = span
+            && has_failed
+        {
+            span.fail("the reply is an error".to_owned());
+        }
+        if !self.server.monitors.is_empty() {
+            self.tell_monitors(spec, words);
+        }
+        if !self.server.tracking.is_empty() {
+            self.track_expiry(spec, words);
+            // A whole trace tells which of its keys a script has written.
+            if !self.pushes.script_trace.as_ref().is_some_and(|trace| trace.is_whole) {
+                self.track_write(spec, words, has_failed);
+            }
+            if self.pipeline.is_empty() && !self.transaction.is_running() {
+                self.release_broadcasts();
+            }
+        }
+        self.writer.counts.expires_at = None;
     }
 
-    /// Adds all counts to the statistics of the server, and updates CLIENT LIST.
-    pub(crate) fn account(&mut self, last: &Spec) {
+    /// Measures the commands of a burst that had their replies at once. Each counts with an equal share of its duration. The slow
+    /// log cannot tell which of them was slow, so it gets all with the whole duration.
+    pub(super) fn measure_burst(&mut self, commands: &[Parsed]) {
+        let Some(last) = commands.last() else { return };
+        self.meter.command = Some(last.spec);
+        let began = self.meter.last;
+        let took = self.meter.restart().saturating_duration_since(began);
+        let share = took / commands.len() as u32;
+        let is_slow = self.is_slow(took);
+        let mut calls = 0;
+        let mut rest = commands;
+        while let [command, later @ ..] = rest {
+            calls += u64::from(command.is_answered);
+            if calls > 0 && later.first().is_none_or(|next| next.spec.id != command.spec.id) {
+                self.meter.tally.add(&self.server.stats, command.spec.id, (calls, share));
+                calls = 0;
+            }
+            if is_slow && command.is_answered {
+                self.log_slow(command.spec, &command.words, took);
+            }
+            rest = later;
+        }
+    }
+
+    /// Measures a command whose reply was pending. It joins the cohort, or begins the next one.
+    #[inline(always)]
+    pub(super) fn measure_pending(
+        &mut self,
+        cohort: &mut Option<Cohort>,
+        spec: &'static Spec,
+        words: &Command,
+        began: Instant,
+    ) {
+        if cohort.as_ref().is_some_and(|cohort| cohort.spec.id != spec.id || cohort.began != began) {
+            self.end_cohort(cohort);
+        }
+        let cohort = cohort.get_or_insert_with(|| {
+            let took = began.elapsed();
+            Cohort { spec, began, took, is_slow: self.is_slow(took), calls: 0 }
+        });
+        cohort.calls += 1;
+        if cohort.is_slow {
+            self.log_slow(spec, words, cohort.took);
+        }
+    }
+
+    pub(super) fn end_cohort(&mut self, cohort: &mut Option<Cohort>) {
+        if let Some(Cohort { spec, calls, took, .. }) = cohort.take() {
+            self.meter.tally.add(&self.server.stats, spec.id, (calls, took));
+        }
+    }
+
+    fn is_slow(&self, took: Duration) -> bool {
+        self.server.settings.is_slow(took) || self.server.settings.is_latency_event(took)
+    }
+
+    fn log_slow(&self, spec: &Spec, words: &Command, took: Duration) {
+        self.server.log_if_slow((spec, words), took, &self.registration.client, || self.node.wall_ms());
+    }
+
+    /// Adds all counts to the statistics of the server.
+    pub(crate) fn publish_counts(&mut self) {
         self.meter.tally.settle(&self.server.stats);
         self.server.clients.reports().reply(&self.writer.counts, &self.registration.client.ends.peer);
         self.server.stats.add(std::mem::take(&mut self.writer.counts));
-        self.show(last);
     }
 
     /// Updates the entry of this connection in CLIENT LIST.

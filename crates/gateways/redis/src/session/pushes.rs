@@ -1,5 +1,6 @@
 //! Pushed lines: commands of other clients for MONITOR, changed keys for CLIENT TRACKING, and messages for subscribers.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -10,9 +11,10 @@ use slipring_resp::Command;
 use super::subscriptions::Subscribed;
 use super::{Session, login};
 use crate::server::listeners::{Listener, Listening};
+use crate::server::monitors;
 use crate::server::tracking::Copies;
-use crate::spec::flags::{MAY_WRITE, READONLY, WRITE};
-use crate::spec::{Spec, keys};
+use crate::spec::flags::{ADMIN, BLOCKING, MAY_WRITE, READONLY, SECRET, WRITE};
+use crate::spec::{CommandGroup, Spec, keys};
 
 /// The commands that change their keys whenever they succeed, or leave them absent.
 const SURE_WRITES: [&str; 14] = [
@@ -31,6 +33,8 @@ const SURE_WRITES: [&str; 14] = [
     "setex",
     "unlink",
 ];
+/// The protocol level from which every node traces scripts.
+const SCRIPT_TRACE_LEVEL: u8 = 13;
 /// The options with which SET may change nothing.
 const CONDITIONS: [&[u8]; 3] = [b"nx", b"xx", b"ifeq"];
 
@@ -42,7 +46,20 @@ pub(crate) struct Pushes {
     /// The end of the pushed lines among the replies to the current command.
     pub(super) pushed_to: usize,
     /// The EXEC that runs. Monitors get it after its commands.
-    pub(super) exec: Option<Box<Command>>,
+    exec: Option<Box<Command>>,
+    /// The calls of the script whose reply was just written.
+    pub(super) script_trace: Option<ScriptTrace>,
+    /// The number of changes that tracking had seen before the oldest pending script.
+    changes_before_scripts: Option<u64>,
+    /// Whether tracking holds back the broadcasts for keys of the pending commands.
+    holds_broadcasts: bool,
+}
+
+/// The commands that a script has called.
+pub(super) struct ScriptTrace {
+    pub(super) calls: Vec<Vec<Bytes>>,
+    /// Whether no call is missing. The executor limits the size of a trace.
+    pub(super) is_whole: bool,
 }
 
 /// The options of CLIENT TRACKING, which select the keys that the node tracks.
@@ -76,6 +93,7 @@ impl Pushes {
 
 impl Session {
     /// Whether the connection accepts only commands for subscriptions. RESP2 cannot tell messages from other replies.
+    #[inline]
     pub(crate) fn only_subscribes(&self) -> bool {
         !self.writer.is_resp3 && !self.pushes.subscribed.is_empty()
     }
@@ -92,8 +110,74 @@ impl Session {
         self.registration.client.activity.is_monitor.store(true, Relaxed);
     }
 
+    /// Shows a command to clients in MONITOR, unless it is unknown or manages the server.
+    pub(super) fn tell_monitors(&mut self, spec: &Spec, words: &Command) {
+        if spec.facts.is_exec && self.transaction.is_under_way() {
+            self.pushes.exec = Some(Box::new(words.clone()));
+        } else if spec.facts.is_listed && !spec.has(ADMIN) {
+            let redacted = spec.has(SECRET).then(|| monitors::redact(words));
+            self.send_to_monitors(&self.registration.client.ends.peer, redacted.as_deref().unwrap_or(words));
+        }
+    }
+
+    /// Ends EXEC, after all its replies. As in Redis, monitors see it after its commands.
+    pub(crate) fn end_exec(&mut self) {
+        self.transaction.end();
+        if let Some(exec) = self.pushes.exec.take() {
+            self.send_to_monitors(&self.registration.client.ends.peer, &exec);
+        }
+        if let Some(mode) = &mut self.pushes.tracking {
+            mode.next = None;
+        }
+        self.end_pipeline();
+    }
+
+    fn send_to_monitors(&self, client: &str, words: &[Bytes]) {
+        let line = monitors::line(self.node.wall_ms(), self.bucket.0, client, words);
+        self.server.monitors.send(&line, self.node.client_memory());
+    }
+
+    /// Whether the response to a script must list its calls.
+    pub(crate) fn observes_scripts(&self) -> bool {
+        !self.server.monitors.is_empty() || self.pushes.tracking.is_some()
+    }
+
+    /// Shows and tracks the calls of a script, as if its client had sent them.
+    pub(super) fn complete_script(&mut self, script: &Spec, words: &[Bytes], is_tracked: bool) {
+        let Some(trace) = self.pushes.script_trace.take() else { return };
+        let mut read = BTreeSet::new();
+        if !trace.is_whole {
+            read.extend(keys(script, words));
+        }
+        for call in &trace.calls {
+            let spec = self.server.catalogue.find(call);
+            if !self.server.monitors.is_empty() {
+                self.send_to_monitors("lua", call);
+            }
+            self.track_write(spec, call, false);
+            if spec.has(READONLY) {
+                read.extend(keys(spec, call));
+            }
+        }
+        let expires_at = self.writer.counts.expires_at.take();
+        let Some(since) = self.pushes.changes_before_scripts.filter(|_| is_tracked) else { return };
+        for key in read {
+            let at = (self.bucket, Bytes::copy_from_slice(key));
+            self.server.tracking.has_read(
+                self.registration.client.id,
+                at.clone(),
+                self.copies_of(key),
+                since,
+            );
+            if let Some(at_ms) = expires_at {
+                self.server.tracking.expires(at, at_ms);
+            }
+        }
+    }
+
     /// Stops all pushed lines.
     pub(crate) fn end_pushes(&mut self) {
+        self.end_tracked_commands();
         self.pushes = Pushes::default();
         self.registration.client.activity.subscriptions.iter().for_each(|count| count.store(0, Relaxed));
         self.registration.client.activity.is_monitor.store(false, Relaxed);
@@ -138,44 +222,90 @@ impl Session {
         self.recount();
     }
 
-    /// Tracks the keys that a command is about to read, or to write with NOLOOP.
-    pub(super) fn track(&mut self, spec: &Spec, command: &Command) {
+    /// Prepares client-side caching for a command that is about to run.
+    pub(super) fn track(&mut self, spec: &Spec, command: &[Bytes]) {
         // The node does not know the author of a change. If the command may change nothing, the next change may be foreign.
         if self.pushes.tracking.is_some_and(|mode| mode.has_noloop) && is_sure_write(spec, command) {
             let written = keys(spec, command).map(|key| (self.bucket, Bytes::copy_from_slice(key)));
             written.for_each(|key| self.server.tracking.begin_own_write(self.registration.client.id, key));
         }
-        let Some(mode) = self.pushes.tracking.filter(|mode| !mode.is_broadcast) else { return };
-        if !spec.has(READONLY) || !mode.next.unwrap_or(!mode.opts_in) {
+        let client = self.registration.client.id;
+        let tracking = &self.server.tracking;
+        let named = || keys(spec, command).map(|key| (self.bucket, Bytes::copy_from_slice(key)));
+        if spec.has(WRITE | MAY_WRITE)
+            && !spec.has(BLOCKING)
+            && (!spec.facts.has_one_key || self.transaction.is_running())
+        {
+            self.pushes.holds_broadcasts |= tracking.hold_broadcasts(client, named(), spec.name == "mset");
+        }
+        if !self.tracks_reads() {
             return;
         }
-        let (client, tracking) = (self.registration.client.id, &self.server.tracking);
-        for key in keys(spec, command) {
-            let at = (self.bucket, Bytes::copy_from_slice(key));
-            let nodes = self.node.preference_list(self.bucket, key);
-            let copies = match (nodes.contains(&self.node.id()), nodes.len()) {
-                (false, _) => Copies::Elsewhere,
-                (true, 1) => Copies::OnlyHere,
-                (true, _) => Copies::AlsoHere,
-            };
-            tracking.read(client, at, copies);
+        if spec.group == CommandGroup::Scripting {
+            self.pushes.changes_before_scripts.get_or_insert_with(|| tracking.change_count());
+            // From this level on, the response tells the keys that the script has read.
+            if self.node.layout().level() >= SCRIPT_TRACE_LEVEL {
+                return;
+            }
+        }
+        if spec.has(READONLY) {
+            for key in named() {
+                let copies = self.copies_of(&key.1);
+                tracking.read(client, key, copies);
+            }
         }
     }
 
-    /// Resets the choice of `CLIENT CACHING` after the next command, or after the transaction that begins there.
-    pub(crate) fn end_choice(&mut self, last: &Spec) {
-        let goes_on = self.transaction.is_open() || last.name == "client|caching";
-        if let Some(mode) = self.pushes.tracking.as_mut().filter(|_| !goes_on) {
+    /// Whether the client caches the keys that the current command reads.
+    #[inline]
+    pub(super) fn tracks_reads(&self) -> bool {
+        self.pushes.tracking.is_some_and(|mode| !mode.is_broadcast && mode.next.unwrap_or(!mode.opts_in))
+    }
+
+    fn copies_of(&self, key: &Bytes) -> Copies {
+        let nodes = self.node.preference_list(self.bucket, key);
+        match (nodes.contains(&self.node.id()), nodes.len()) {
+            (false, _) => Copies::Elsewhere,
+            (true, 1) => Copies::OnlyHere,
+            (true, _) => Copies::AlsoHere,
+        }
+    }
+
+    /// Notes that no command is pending.
+    #[inline]
+    pub(super) fn end_tracked_commands(&mut self) {
+        self.pushes.changes_before_scripts = None;
+        self.release_broadcasts();
+    }
+
+    /// Sends the broadcasts that have waited for the end of the pending commands.
+    #[inline]
+    pub(super) fn release_broadcasts(&mut self) {
+        if std::mem::take(&mut self.pushes.holds_broadcasts) {
+            self.server.tracking.release_broadcasts(self.registration.client.id);
+        }
+    }
+
+    /// Resets the choice of `CLIENT CACHING` after the next command, unless a transaction begins there.
+    #[inline(always)]
+    pub(super) fn end_choice(&mut self, last: &Spec) {
+        if let Some(mode) = &mut self.pushes.tracking
+            && !self.transaction.is_under_way()
+            && last.name != "client|caching"
+        {
             mode.next = None;
         }
     }
 
     /// Invalidates the keys of a write that has its reply. Even a write that has failed may have had an effect.
     #[inline]
-    pub(super) fn track_write(&self, spec: &Spec, command: &Command, has_failed: bool) {
+    pub(super) fn track_write(&self, spec: &Spec, command: &[Bytes], has_failed: bool) {
         let tracking = &self.server.tracking;
         if !spec.has(WRITE | MAY_WRITE) || tracking.is_empty() {
             return;
+        }
+        if has_failed && self.pushes.holds_broadcasts {
+            tracking.expect_no_changes(self.registration.client.id);
         }
         if spec.name.starts_with("flush") {
             tracking.cleared();
@@ -189,7 +319,7 @@ impl Session {
     }
 
     /// Notes the expiry of the value that a command has read.
-    pub(super) fn track_end(&mut self, spec: &Spec, command: &Command) {
+    pub(super) fn track_expiry(&mut self, spec: &Spec, command: &[Bytes]) {
         let Some(at_ms) = self.writer.counts.expires_at.take() else { return };
         if self.pushes.tracking.is_some_and(|mode| !mode.is_broadcast) {
             let ends = keys(spec, command).map(|key| (self.bucket, Bytes::copy_from_slice(key)));
@@ -198,7 +328,7 @@ impl Session {
     }
 }
 
-fn is_sure_write(spec: &Spec, command: &Command) -> bool {
+fn is_sure_write(spec: &Spec, command: &[Bytes]) -> bool {
     let is_condition = |word: &Bytes| CONDITIONS.iter().any(|condition| word.eq_ignore_ascii_case(condition));
     SURE_WRITES.contains(&spec.name.as_str())
         && !(spec.name == "set" && command.iter().skip(3).any(is_condition))

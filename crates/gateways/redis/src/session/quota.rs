@@ -5,21 +5,31 @@
 
 use slipring_model::{Error, ErrorKind};
 
-use super::{Memory, Session};
+use super::{Memory, Session, login};
 use crate::reply::error_text;
 use crate::server::reports::Closing;
 use crate::spec::Spec;
-use crate::spec::flags::{NO_AUTH, PUBLISHES, READONLY, WRITE};
+use crate::spec::flags::{MAY_WRITE, NO_AUTH, PUBLISHES, READONLY, WRITE};
 
+/// A pipeline with so few commands never waits behind other pipelines.
+const UNQUEUED_MAX: usize = 2;
 const NO_TURN: &str = "this node is too busy for this part of a pipeline; this command was not run: back off, and repeat only the refused commands";
 
 /// Counts a command. Returns its error if the node, the connection or its user is at a limit.
+#[inline(always)]
 pub(super) fn refusal(session: &mut Session, spec: &Spec) -> Option<String> {
-    if session.memory.refusals > 0 && spec.has(READONLY | WRITE) && !session.transaction.is_running() {
+    if session.memory.has_limits || session.memory.refusals > 0 { count(session, spec) } else { None }
+}
+
+fn count(session: &mut Session, spec: &Spec) -> Option<String> {
+    if session.memory.refusals > 0
+        && spec.has(READONLY | WRITE | MAY_WRITE)
+        && !session.transaction.is_running()
+    {
         session.memory.refusals -= 1;
         return Some(error_text(&Error::new(ErrorKind::Overloaded, NO_TURN)));
     }
-    if session.node.quotas().is_none() && session.memory.rate.is_none() || spec.has(NO_AUTH) {
+    if !session.memory.has_limits || spec.has(NO_AUTH) {
         return None;
     }
     take_seat(session).err().or_else(|| {
@@ -30,6 +40,24 @@ pub(super) fn refusal(session: &mut Session, spec: &Spec) -> Option<String> {
         let error = rate.as_ref().and_then(|rate| rate.count_request().err());
         error.or_else(|| seat.as_ref()?.count_request().err()).map(|error| error_text(&error))
     })
+}
+
+/// Whether a pipeline of so many commands must wait behind those of other connections.
+#[inline]
+pub(crate) fn must_queue(session: &mut Session, commands: usize) -> bool {
+    // Commands within MULTI, and those before a login, make no requests.
+    commands > UNQUEUED_MAX
+        && session.pipeline.turn.is_queueing()
+        && !session.transaction.is_open()
+        && !login::is_missing(session)
+}
+
+/// Waits until the node has room for so many commands. If the wait is too long, the session refuses them. No reply may be pending.
+pub(crate) async fn queue(session: &mut Session, commands: usize) {
+    if !session.pipeline.turn.queue(commands).await {
+        session.memory.refusals = commands;
+    }
+    session.begin();
 }
 
 /// Ends the refusals of a pipeline, because the input has no further command.

@@ -83,25 +83,18 @@ impl Session {
         moved.is_some()
     }
 
-    /// Whether [`Session::redirects`] may redirect the next command.
-    pub(super) fn may_redirect(&mut self) -> bool {
-        self.view == View::Cluster && self.redirections.are_due(self.meter.last, || basis(&self.node))
-    }
-
     fn redirection(&mut self, spec: &Spec, command: &Command) -> Option<String> {
-        let is_read = spec.has(READONLY) && spec.accepts(command.len());
+        let now = self.meter.last;
         if self.view != View::Cluster
+            || !self.redirections.are_due(now, || basis(&self.node))
             || self.transaction.is_open()
-            || !is_read
+            || !spec.has(READONLY)
+            || !spec.accepts(command.len())
             || !login::may_run(self, spec, command)
         {
             return None;
         }
-        let now = Instant::now();
         let node = &self.node;
-        if !self.redirections.are_due(now, || basis(node)) {
-            return None;
-        }
         let slot = Slot::of(keys(spec, command).next()?);
         let layout = node.layout();
         let master = master_of(node, &layout, self.bucket, slot)?;

@@ -16,6 +16,7 @@ pub(crate) enum ReplyMode {
 
 impl ReplyMode {
     /// Begins the next command.
+    #[inline]
     pub(crate) fn next(&mut self) {
         *self = match *self {
             Self::SkipNext => Self::Skip,

@@ -8,6 +8,7 @@
 use slipring_model::Error;
 use slipring_node::{Node, StallCounts, is_waking, stalls_of};
 
+use crate::executor::message::Request;
 use crate::spec::Spec;
 use crate::spec::flags::{ADMIN, BLOCKING, MAY_WRITE, PUBLISHES, WRITE};
 
@@ -89,6 +90,11 @@ impl Staleness {
             Some(Socket::Drained) if spec.has(BLOCKING) => false,
             Some(_) => spec.has(WRITE | MAY_WRITE | PUBLISHES | ADMIN),
         }
+    }
+
+    /// As [`Self::check_write`], for requests to the executor.
+    pub(super) fn check_requests(&self, node: &Node, requests: &[Request]) -> Result<(), Error> {
+        if requests.iter().all(|request| request.is_read) { Ok(()) } else { self.check_write(node) }
     }
 
     /// Checks a write that has waited for earlier requests, just before it begins.

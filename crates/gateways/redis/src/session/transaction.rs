@@ -1,7 +1,4 @@
-//! Transactions: MULTI queues commands, and EXEC runs them in order.
-//!
-//! In a quorum bucket, commands with one hash tag run together, isolated from other clients. Others run one by one. For a strong
-//! bucket, see `strong.rs`.
+//! The queue of a transaction, from `MULTI` to `EXEC`.
 //!
 //! A queued command has no effect before EXEC, and none at all after an error in the queue. Queued commands are copies,
 //! so that a small one does not keep a large input buffer in memory.
@@ -11,14 +8,14 @@
 use std::mem::take;
 
 use bytes::Bytes;
-use slipring_model::{Slot, limits};
+use slipring_model::Error;
 use slipring_resp::Command;
 
-use super::strong::Watched;
-use super::{Handler, Session, copy};
-use crate::commands::{self, Found};
-use crate::spec::flags::{ALL_OR_NONE, NEVER_QUEUED, NO_MULTI};
-use crate::spec::{Spec, keys, requests};
+use super::watch::Watched;
+use super::{Session, copy};
+use crate::server::scripts::QueuedScripts;
+use crate::spec::Spec;
+use crate::spec::flags::NEVER_QUEUED;
 
 /// The most memory that the queued commands of one connection take.
 pub(super) const QUEUE_BYTES_MAX: usize = 64 * 1024 * 1024;
@@ -38,10 +35,11 @@ pub(crate) struct Transaction {
     bytes: usize,
     is_running: bool,
     /// Collects the requests of EXEC while they run together.
-    pub(super) together: Option<slipring_node::Transaction>,
+    pub(super) collected: Option<slipring_node::Transaction>,
     pub(super) watched: Watched,
     /// Whether those requests all go to the executor, because some of them must.
     pub(super) uses_executor: bool,
+    pub(crate) scripts: QueuedScripts,
 }
 
 #[derive(Default)]
@@ -62,16 +60,31 @@ enum State {
 
 impl Transaction {
     /// Whether the connection is between MULTI and EXEC.
+    #[inline]
     pub(crate) fn is_open(&self) -> bool {
         matches!(self.state, State::Queueing(_) | State::Aborted | State::Refused)
     }
 
     /// Whether the commands of EXEC run now.
-    pub(super) fn is_running(&self) -> bool {
+    #[inline]
+    pub(crate) fn is_running(&self) -> bool {
         self.is_running
     }
 
+    /// Whether the connection is between MULTI and the last command of EXEC.
+    pub(super) fn is_under_way(&self) -> bool {
+        self.is_open() || self.is_running || matches!(self.state, State::Due(_))
+    }
+
+    /// Tells the collected transaction that one of its requests was rejected.
+    pub(super) fn refuse_step(&mut self, error: &Error) {
+        if let Some(transaction) = &mut self.collected {
+            transaction.refuse(error.clone());
+        }
+    }
+
     /// Whether a command must be queued.
+    #[inline]
     pub(crate) fn queues(&self, spec: &Spec) -> bool {
         self.is_open() && !spec.has(NEVER_QUEUED)
     }
@@ -154,7 +167,8 @@ impl Transaction {
         match &mut self.state {
             State::Due(commands) => {
                 let commands = take(commands);
-                (self.state, self.is_running) = (State::None, true);
+                self.state = State::None;
+                self.is_running = true;
                 Some(commands)
             }
             _ => None,
@@ -163,7 +177,9 @@ impl Transaction {
 
     /// Ends EXEC, after all its commands have run.
     pub(crate) fn end(&mut self) {
-        (self.bytes, self.is_running, self.watched) = (0, false, Watched::default());
+        self.bytes = 0;
+        self.is_running = false;
+        self.watched = Watched::default();
     }
 
     /// Queues a copy of a command. If the queue would exceed its limit, aborts the transaction and returns `false`.
@@ -187,23 +203,10 @@ fn cost(command: &Command) -> usize {
 }
 
 impl Session {
-    /// Whether a command must not run, because it has waited through a stall. EXEC counts as the commands of its queue.
-    pub(crate) fn is_too_stale(&self, spec: &Spec) -> bool {
-        match &self.transaction.state {
-            State::Queueing(commands) if spec.name == "exec" => {
-                commands.iter().any(|command| self.staleness.rejects(self.server.catalogue.find(command)))
-            }
-            _ => self.staleness.rejects(spec),
-        }
-    }
-
-    /// Queues a command with a valid number of arguments.
-    pub(crate) fn queue(&mut self, spec: &Spec, command: &Command) {
+    /// Queues an admitted command.
+    pub(crate) fn queue(&mut self, command: &Command) {
         if matches!(self.transaction.state, State::Refused) {
             self.writer.error(COMMAND_REFUSED);
-        } else if spec.has(NO_MULTI) {
-            self.transaction.abort();
-            self.writer.error("ERR Command not allowed inside a transaction");
         } else if self.transaction.keep(command) {
             self.writer.simple("QUEUED");
         } else {
@@ -217,56 +220,13 @@ impl Session {
 
     /// Refuses an invalid command, and aborts its transaction.
     pub(crate) fn refuse_unqueued(&mut self, spec: &Spec, error: &[u8]) {
-        if spec.name == "exec" {
+        if spec.facts.is_exec {
             self.transaction = Transaction::default();
             let problem = error.strip_prefix(b"ERR ").unwrap_or(error);
             return self.writer.error([b"EXECABORT Transaction discarded because of: ", problem].concat());
         }
         self.transaction.abort();
         self.writer.error(error);
-    }
-}
-
-impl Session {
-    /// Whether the commands of EXEC can run together: each calls the service of the bucket, and all keys are in one slot.
-    pub(crate) fn can_run_together(&self, commands: &[Command]) -> bool {
-        let (mut slot, mut count) = (None, 0);
-        let mut is_fit = |command: &Command| {
-            let Found { spec, handler, .. } = commands::find(self.server.catalogue, command);
-            if spec.needs_executor() {
-                count += 1;
-                return keys(spec, command).all(|key| *slot.get_or_insert(Slot::of(key)) == Slot::of(key))
-                    && keys(spec, command).next().is_some();
-            }
-            let Handler::Service(service) = handler else { return false };
-            let mut requests = requests(spec, command);
-            count += requests.len();
-            !spec.has(ALL_OR_NONE)
-                && self.node.bucket_instead(service, self.bucket).is_none()
-                && keys(spec, command).all(|key| *slot.get_or_insert(Slot::of(key)) == Slot::of(key))
-                && !requests.any(|arguments| service.is_search(arguments))
-        };
-        commands.iter().all(&mut is_fit)
-            && count <= limits::TRANSACTION_REQUESTS_MAX
-            && self.transaction.bytes() <= limits::TRANSACTION_BYTES_MAX
-    }
-
-    /// Runs the commands of EXEC as one transaction of the node.
-    pub(crate) async fn run_together(&mut self, commands: Vec<Command>) {
-        self.transaction.together = Some(self.node.transaction(self.bucket).with(self.choices.options));
-        self.transaction.uses_executor = self.needs_executor(&commands);
-        for mut command in commands {
-            self.run(commands::find(self.server.catalogue, &command), &mut command).await;
-        }
-        self.transaction.uses_executor = false;
-        let Some(transaction) = self.transaction.together.take() else { return };
-        match self.node.traces().begin_request(None, || "exec".to_owned()) {
-            None => transaction.run(),
-            Some(span) => {
-                span.within(async { transaction.run() }).await;
-                self.waiting.attach_span(span);
-            }
-        }
     }
 }
 

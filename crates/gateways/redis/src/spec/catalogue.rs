@@ -1,7 +1,7 @@
 //! All commands of one server, found by name.
 
+use bytes::Bytes;
 use slipring_node::RequestGroup;
-use slipring_resp::Command;
 
 use super::Spec;
 
@@ -24,6 +24,7 @@ impl Catalogue {
     /// Sorts the commands. `refusing` are the rows for an unknown command and an unknown subcommand.
     pub(crate) fn new(mut specs: Vec<Spec>, refusing: [Spec; 2]) -> Self {
         let [unknown, unknown_subcommand] = refusing;
+        specs.iter_mut().for_each(Spec::derive_facts);
         let all = || specs.iter().flat_map(Spec::with_subcommands).chain([&unknown, &unknown_subcommand]);
         let mut names = vec![String::new(); all().map(|spec| spec.id + 1).max().unwrap_or_default()];
         for spec in specs.iter().flat_map(Spec::with_subcommands) {
@@ -37,7 +38,7 @@ impl Catalogue {
     }
 
     /// The row of a command or its subcommand. If there is none, a row that refuses the command.
-    pub(crate) fn find(&self, command: &Command) -> &Spec {
+    pub(crate) fn find(&self, command: &[Bytes]) -> &Spec {
         let name = command.first().map(AsRef::as_ref).unwrap_or_default();
         match (self.command(name), command.get(1)) {
             (None, _) => &self.unknown,
@@ -87,7 +88,7 @@ impl Catalogue {
 
     /// Whether this is the row of a command, not one that refuses unknown commands.
     pub(crate) fn is_listed(&self, spec: &Spec) -> bool {
-        spec.id != self.unknown.id && spec.id != self.unknown_subcommand.id
+        spec.facts.is_listed
     }
 
     /// The name of the command or subcommand with this id.

@@ -11,7 +11,6 @@ use std::iter::repeat;
 use bytes::Bytes;
 use slipring_model::BucketId;
 use slipring_node::accounts::{Caller, Command as Named, Demand, Denied, KeyUse};
-use slipring_resp::Command;
 use slipring_types::{Find, Group, KeySpec};
 
 use super::grammar::Keys;
@@ -190,7 +189,7 @@ impl Spec {
     }
 
     /// The keys that a command names, each with its use.
-    fn used_keys<'c>(&self, command: &'c Command) -> Vec<(&'c Bytes, Flags)> {
+    fn used_keys<'c>(&self, command: &'c [Bytes]) -> Vec<(&'c Bytes, Flags)> {
         if !self.key_specs.is_empty() {
             let of_spec = |(find, flags): &KeySpec| {
                 find.indices(command).into_iter().filter_map(|at| command.get(at)).zip(repeat(*flags))
@@ -205,7 +204,7 @@ impl Spec {
     }
 
     /// The same, with the names of the uses.
-    pub(crate) fn named_uses<'c>(&self, command: &'c Command) -> Vec<(&'c Bytes, Vec<&'static str>)> {
+    pub(crate) fn named_uses<'c>(&self, command: &'c [Bytes]) -> Vec<(&'c Bytes, Vec<&'static str>)> {
         self.used_keys(command).into_iter().map(|(key, flags)| (key, named(KEY_FLAGS, flags))).collect()
     }
 
@@ -226,7 +225,7 @@ impl Spec {
     }
 
     /// The use of the key if it depends on the options: SET may read the old value, and BITFIELD may only read.
-    fn exact_flags(&self, command: &Command) -> Option<Flags> {
+    fn exact_flags(&self, command: &[Bytes]) -> Option<Flags> {
         let has =
             |from, word: &[u8]| command.iter().skip(from).any(|option| option.eq_ignore_ascii_case(word));
         match self.name.as_str() {
@@ -239,7 +238,7 @@ impl Spec {
     }
 
     /// The keys that a command names, and the permission that each of them needs.
-    pub(crate) fn needs<'c>(&self, command: &'c Command) -> Vec<(&'c [u8], KeyUse)> {
+    pub(crate) fn needs<'c>(&self, command: &'c [Bytes]) -> Vec<(&'c [u8], KeyUse)> {
         let of_key = |(key, flags): (&'c Bytes, Flags)| {
             let used = KeyUse { reads: flags & ACCESS != 0, writes: flags & (UPDATE | INSERT | DELETE) != 0 };
             // A service may name no use.
@@ -254,7 +253,7 @@ impl Spec {
         &self,
         caller: &Caller,
         bucket: Option<BucketId>,
-        command: &Command,
+        command: &[Bytes],
     ) -> Result<(), Denied> {
         let (categories, first) =
             (self.categories(), command.get(self.name.split('|').count()).map(AsRef::as_ref));

@@ -192,7 +192,7 @@ async fn commands_let_others_run_after_every_step() {
     assert_steps("SET of 2 MB", set_large, large_value_parts).await;
     assert_steps("GET of 2 MB", plain("GET large"), large_value_parts).await;
 
-    // Inline commands form no series, so each one is a step.
+    // Inline commands are parsed one at a time, so each one is a step.
     assert_steps("PING", b"PING\r\n".repeat(100_000), 100_000).await;
     for words in ["COMMAND", "DBSIZE", "CLUSTER SLOTS", "APPEND large value", "SETRANGE large 5 value"] {
         assert_steps(words, format!("{words}\r\n").repeat(20).into_bytes(), 20).await;

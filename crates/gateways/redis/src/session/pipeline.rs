@@ -1,0 +1,329 @@
+//! The pipeline of a connection: the commands whose replies wait for other nodes, for the disk, or for earlier replies.
+//!
+//! Invariant: replies are written, and their commands completed, in the order of the commands.
+
+use std::collections::VecDeque;
+use std::mem::take;
+use std::pin::Pin;
+use std::sync::atomic::Ordering::Relaxed;
+
+use slipring_model::limits;
+use slipring_node::{Call, OpenSpan, RedisAnswer, RedisOutcome, Turn};
+use slipring_resp::Command;
+use slipring_tasks::{Company, let_others_run};
+use tokio::time::Instant;
+
+use super::batches::{BatchId, Batches};
+use super::fan_out::FanOut;
+use super::request_memory::RequestMemory;
+use super::route::InFlight;
+use super::run::Fate;
+use super::services::has_met_collection;
+use super::{SMALL_BYTES, Session};
+use crate::executor::message::Response;
+use crate::reader::{Parsed, WINDOW_COMMANDS_MAX};
+use crate::reply;
+use crate::spec::Spec;
+use crate::spec::flags::WRITE;
+
+/// An idle connection keeps the memory for so many pending replies.
+const REPLIES_KEPT: usize = 32;
+
+pub(super) struct Pipeline {
+    /// Collects the requests that have not started. It runs before each wait for a reply.
+    pub(super) turn: Turn<RedisOutcome>,
+    replies: VecDeque<PendingReply>,
+    /// The source of the reply to the running command, if its handler has not written one.
+    pub(super) deferred: Option<Source>,
+    pub(super) in_flight: InFlight,
+    pub(super) batches: Batches,
+    pub(super) request_memory: RequestMemory,
+    /// The bytes of values and finished replies that wait.
+    pub(super) value_bytes: usize,
+    /// Whether other connections are usually ready together with this one.
+    company: Company,
+}
+
+/// A command whose reply is not written yet.
+pub(crate) struct PendingReply {
+    source: Source,
+    spec: &'static Spec,
+    words: Command,
+    began: Instant,
+    span: Option<Box<OpenSpan>>,
+    fate: Fate,
+    /// Whether to drop the reply, as for `CLIENT REPLY OFF`.
+    is_hidden: bool,
+    /// Whether the client caches the keys that the command reads.
+    is_tracked: bool,
+}
+
+/// Where a reply comes from.
+pub(super) enum Source {
+    /// It is finished, and waits for earlier replies.
+    Written {
+        reply: Vec<u8>,
+        has_failed: bool,
+    },
+    Service(RedisAnswer),
+    FanOut(FanOut),
+    /// The rest of a large array.
+    Elements(std::vec::IntoIter<RedisOutcome>),
+    /// The next response of a batch for the executor.
+    Batch {
+        id: BatchId,
+        is_write: bool,
+    },
+    /// The executor, as a step of a transaction.
+    Step {
+        call: Call<Vec<Response>>,
+        is_write: bool,
+    },
+    /// Other nodes count the receivers of a message of so many bytes.
+    Receivers {
+        count: Count,
+        bytes: usize,
+    },
+}
+
+type Count = Pin<Box<dyn Future<Output = u64> + Send + Sync>>;
+
+impl PendingReply {
+    /// The same command, after its transaction has failed. It is still settled, so that its memory is released.
+    pub(super) fn discarded(self) -> Self {
+        Self { fate: Fate::Discarded, is_hidden: true, ..self }
+    }
+}
+
+impl Pipeline {
+    pub(super) fn new(turn: Turn<RedisOutcome>) -> Self {
+        Self {
+            turn,
+            replies: VecDeque::new(),
+            deferred: None,
+            in_flight: InFlight::default(),
+            batches: Batches::default(),
+            request_memory: RequestMemory::default(),
+            value_bytes: 0,
+            company: Company::default(),
+        }
+    }
+
+    #[inline]
+    pub(super) fn is_empty(&self) -> bool {
+        self.replies.is_empty()
+    }
+
+    #[inline]
+    pub(super) fn is_full(&self) -> bool {
+        self.replies.len() >= limits::PIPELINE_IN_FLIGHT_MAX
+            || self.value_bytes >= limits::REPLY_BYTES_MAX
+            || self.request_memory.is_full()
+    }
+
+    /// Lets the reply to the running command come later.
+    #[inline(always)]
+    pub(super) fn defer(&mut self, source: Source) {
+        assert!(self.deferred.is_none(), "a command has one reply");
+        self.deferred = Some(source);
+    }
+
+    /// Subtracts values that were written or dropped.
+    pub(super) fn release(&mut self, bytes: usize) {
+        self.value_bytes = self.value_bytes.saturating_sub(bytes);
+    }
+
+    /// Takes the last reply out of the pipeline. Its bytes still count.
+    pub(super) fn withhold_last(&mut self) -> Option<PendingReply> {
+        self.replies.pop_back()
+    }
+
+    pub(super) fn hide_last(&mut self) {
+        if let Some(last) = self.replies.back_mut() {
+            last.is_hidden = true;
+        }
+    }
+
+    /// Keeps the span of a transaction until its last reply is written.
+    pub(super) fn attach_span(&mut self, span: OpenSpan) {
+        if let Some(last) = self.replies.back_mut() {
+            last.span = Some(Box::new(span));
+        }
+    }
+}
+
+impl Session {
+    /// Adds the running command to the pipeline, with its deferred reply.
+    pub(super) fn enqueue(&mut self, command: &mut Parsed, fate: Fate, span: Option<Box<OpenSpan>>) {
+        let is_tracked = self.tracks_reads();
+        self.pipeline.replies.push_back(PendingReply {
+            source: self.pipeline.deferred.take().expect("the command has deferred its reply"),
+            spec: command.spec,
+            words: take(&mut command.words),
+            began: self.meter.last,
+            span,
+            fate,
+            is_hidden: self.choices.reply_mode.is_silent(),
+            is_tracked,
+        });
+    }
+
+    /// Returns a withheld reply to the pipeline.
+    pub(crate) fn requeue(&mut self, reply: PendingReply) {
+        self.pipeline.replies.push_back(reply);
+        // The messages of a script leave with its reply, and a later `PUBLISH` must not overtake them.
+        self.pipeline.in_flight.is_sealed = true;
+    }
+
+    /// Replies with a number once other nodes have counted. Until then, `bytes` of the sent message count.
+    pub(crate) fn reply_with_count(&mut self, count: Count, bytes: usize) {
+        self.pipeline.value_bytes += bytes;
+        self.pipeline.defer(Source::Receivers { count, bytes });
+        self.recount();
+    }
+
+    pub(crate) fn has_pending_replies(&self) -> bool {
+        !self.pipeline.is_empty()
+    }
+
+    /// Lets the other ready connections run before this one sends finished replies. So the replies of all leave in a row, and the
+    /// system wakes a client with many connections only once.
+    pub(crate) async fn yield_before_sending(&mut self) {
+        if self.has_pending_replies() || !(1..=SMALL_BYTES).contains(&self.writer.out.len()) {
+            return;
+        }
+        let before = self.server.finished_batches.fetch_add(1, Relaxed);
+        if self.pipeline.company.try_next() {
+            let_others_run().await;
+            self.pipeline.company.note(self.server.finished_batches.load(Relaxed) != before.wrapping_add(1));
+        }
+    }
+
+    /// Starts the pending requests together with those of other connections. All replies must be settled before the next command.
+    pub(crate) async fn start_requests(&mut self) {
+        self.submit_batches();
+        self.pipeline.turn.run_shared().await;
+    }
+
+    /// Frees what the pending commands have held. The pipeline must be empty.
+    pub(crate) fn end_pipeline(&mut self) {
+        self.pipeline.turn.run();
+        self.pipeline.turn.make_way();
+        self.pipeline.in_flight.clear();
+        self.pipeline.batches.clear();
+        if self.pipeline.replies.capacity() > REPLIES_KEPT {
+            self.pipeline.replies.shrink_to(REPLIES_KEPT);
+        }
+        if !self.transaction.is_running() {
+            self.pipeline.request_memory = RequestMemory::default();
+            self.end_tracked_commands();
+        }
+    }
+
+    /// Waits for some of the first replies, and writes them.
+    pub(crate) async fn settle_some(&mut self) {
+        let output_max = self.writer.out.len() + SMALL_BYTES;
+        let mut cohort = None;
+        for _ in 0..WINDOW_COMMANDS_MAX {
+            let Some(mut reply) = self.pipeline.replies.pop_front() else { break };
+            let before = self.mark();
+            let mut has_failed = matches!(reply.source, Source::Written { has_failed: true, .. });
+            let kept_counts =
+                (reply.fate == Fate::Discarded).then(|| Box::new(take(&mut self.writer.counts)));
+            let mut rest = None;
+            if !self.try_write(&mut reply) {
+                rest = self.wait_and_write(reply.source, reply.spec, &reply.words).await;
+                self.end_cohort(&mut cohort);
+            }
+            has_failed |= self.writer.counts.error_count > before.errors;
+            if let Some(counts) = kept_counts {
+                self.writer.counts = *counts;
+                self.track_write(reply.spec, &reply.words, true);
+            } else if reply.fate == Fate::Ran {
+                let expires_at = self.writer.counts.expires_at;
+                self.complete(reply.spec, &reply.words, has_failed, reply.span.take());
+                if self.pushes.script_trace.is_some() {
+                    self.writer.counts.expires_at = expires_at;
+                    self.complete_script(reply.spec, &reply.words, reply.is_tracked);
+                }
+                self.measure_pending(&mut cohort, reply.spec, &reply.words, reply.began);
+            }
+            if reply.is_hidden {
+                self.writer.out.truncate(before.written);
+            }
+            if let Some(source) = rest {
+                self.pipeline.replies.push_front(PendingReply {
+                    source,
+                    words: Command::new(),
+                    fate: Fate::NotRun,
+                    ..reply
+                });
+            }
+            if self.writer.out.len() > output_max {
+                break;
+            }
+        }
+        self.end_cohort(&mut cohort);
+        self.recount();
+        self.time_slice.step().await;
+    }
+
+    /// Writes a reply of the usual kinds if it has arrived. Returns whether it did.
+    #[inline]
+    fn try_write(&mut self, reply: &mut PendingReply) -> bool {
+        match &mut reply.source {
+            Source::Service(RedisAnswer::Posted(ticket)) => {
+                let Some(result) = self.pipeline.turn.mailbox().try_take(ticket) else { return false };
+                if has_met_collection(reply.spec, &result) {
+                    reply.source = Source::Service(RedisAnswer::Ready(result));
+                    return false;
+                }
+                self.write_outcome(result, reply.spec.has(WRITE));
+            }
+            Source::Batch { id, is_write } => {
+                let Some(result) = self.try_next_of_batch(*id) else { return false };
+                self.write_response(result, *is_write);
+            }
+            Source::Written { reply, .. } => {
+                self.pipeline.release(reply.len());
+                self.writer.out.extend_from_slice(reply);
+            }
+            _ => return false,
+        }
+        true
+    }
+
+    /// Waits for a reply and writes it. Returns the rest of a reply that is written in parts.
+    async fn wait_and_write(&mut self, source: Source, spec: &Spec, words: &Command) -> Option<Source> {
+        match source {
+            Source::Written { .. } => unreachable!("a finished reply needs no wait"),
+            Source::Service(answer) => {
+                let result = answer.wait(self.pipeline.turn.mailbox()).await;
+                if has_met_collection(spec, &result) && self.bucket_kind().has_executor {
+                    // The key is still busy, so no later command has used it.
+                    Box::pin(self.execute_alone(spec, words)).await;
+                } else {
+                    self.write_outcome(result, spec.has(WRITE));
+                }
+            }
+            Source::FanOut(fan_out) => return self.write_fan_out(spec, fan_out).await,
+            Source::Elements(mut rest) => {
+                let outcome = rest.next()?;
+                self.pipeline.release(outcome.reply.held_bytes());
+                reply::write(Ok(outcome), &mut self.writer);
+                return Some(Source::Elements(rest));
+            }
+            Source::Batch { id, is_write } => {
+                let result = self.next_of_batch(id).await;
+                self.write_response(result, is_write);
+            }
+            Source::Step { call, is_write } => self.write_response(Response::only(call.await), is_write),
+            Source::Receivers { count, bytes } => {
+                let count = count.await;
+                self.pipeline.release(bytes);
+                self.writer.integer(count as i64);
+            }
+        }
+        None
+    }
+}

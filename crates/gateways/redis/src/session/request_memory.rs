@@ -1,0 +1,98 @@
+//! The memory of commands with many arguments. Seven bytes of input can become a request that takes a hundred times as much.
+//!
+//! A command holds this memory in the node's budget before it runs, and until its connection has no pending reply.
+//!
+//! Invariant: `EXEC` holds the memory of all its commands, so none of them is rejected here while others run.
+
+use bytes::Bytes;
+use slipring_model::limits;
+use slipring_node::{Held, REQUEST_BYTES};
+
+use super::Session;
+use super::fan_out::REQUESTS_AT_ONCE;
+use crate::reply::error_text;
+use crate::spec::flags::{ALL_OR_NONE, Combination};
+use crate::spec::{Spec, requests};
+
+/// The memory of an argument in a command, and in the copies of its request.
+const ARGUMENT_BYTES: usize = 128;
+/// A response up to this size counts nowhere else until the connection has taken it.
+const SMALL_RESPONSE_BYTES: usize = 1024;
+/// Most responses are far smaller. So those of one command count for at most the budget divided by this, and an idle node has room.
+const RESPONSES_SHARE: usize = 3;
+/// The limit on pending replies covers commands with so few arguments.
+const FEW_ARGUMENTS: usize = 4;
+/// The first bytes of a connection do not count, so that small commands run while the budget is full.
+const FREE_BYTES: usize = 32 * 1024;
+/// With so many bytes, a pipeline waits for its replies.
+const PIPELINE_BYTES_MAX: usize = 2 * 1024 * 1024;
+
+/// The memory of the pending commands of one connection.
+#[derive(Default)]
+pub(super) struct RequestMemory {
+    bytes: usize,
+    held: Option<Held>,
+    is_of_transaction: bool,
+}
+
+impl RequestMemory {
+    /// Whether the next command must wait for the pending ones.
+    #[inline]
+    pub(super) fn is_full(&self) -> bool {
+        self.bytes >= PIPELINE_BYTES_MAX && !self.is_of_transaction
+    }
+}
+
+impl Session {
+    /// Holds the memory of a command that is about to run. Returns the error reply if there is no room.
+    #[inline(always)]
+    pub(super) fn hold_request_memory(&mut self, spec: &Spec, words: &[Bytes]) -> Result<(), String> {
+        let is_covered = words.len() <= FEW_ARGUMENTS && !spec.facts.is_exec || self.transaction.is_running();
+        if is_covered { Ok(()) } else { self.hold(spec, words) }
+    }
+
+    fn hold(&mut self, spec: &Spec, words: &[Bytes]) -> Result<(), String> {
+        let bytes = if spec.facts.is_exec { self.cost_of_transaction() } else { self.cost(spec, words) };
+        if self.pipeline.is_empty() {
+            self.pipeline.request_memory = RequestMemory::default();
+        }
+        let memory = &mut self.pipeline.request_memory;
+        let total = memory.bytes + bytes;
+        if total > FREE_BYTES {
+            let held = memory.held.get_or_insert_with(|| self.node.memory_budget().execution().held());
+            if !held.try_set(total - FREE_BYTES) {
+                return Err(error_text(&held.refusal()));
+            }
+        }
+        memory.bytes = total;
+        memory.is_of_transaction = spec.facts.is_exec;
+        Ok(())
+    }
+
+    fn cost_of_transaction(&self) -> usize {
+        let commands = self.transaction.commands();
+        let costs = commands.iter().map(|words| self.cost(self.server.catalogue.find(words), words));
+        if self.is_transaction_strong() || commands.len() <= limits::TRANSACTION_REQUESTS_MAX {
+            return costs.sum();
+        }
+        // These commands run as a pipeline, so only some of them are pending at a time.
+        let largest = costs.clone().max().unwrap_or(0);
+        costs.sum::<usize>().min(largest * limits::PIPELINE_IN_FLIGHT_MAX)
+    }
+
+    fn cost(&self, spec: &Spec, words: &[Bytes]) -> usize {
+        let has_many = spec.service.is_some() && spec.keys.are_many() && !spec.is_one_request();
+        let mut running = if has_many { requests(spec, words).len() } else { 1 };
+        let mut responses_max = usize::MAX;
+        if running > REQUESTS_AT_ONCE {
+            responses_max = self.node.memory_budget().bytes_max() / RESPONSES_SHARE;
+            // Only a transaction has all its requests at once.
+            if self.node.shard_count(self.bucket).is_none() && !spec.has(ALL_OR_NONE) {
+                running = REQUESTS_AT_ONCE;
+            }
+        }
+        let responses =
+            if spec.combination() == Combination::Array { running * SMALL_RESPONSE_BYTES } else { 0 };
+        words.len() * ARGUMENT_BYTES + running * REQUEST_BYTES + responses.min(responses_max)
+    }
+}

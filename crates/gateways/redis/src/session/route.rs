@@ -1,0 +1,297 @@
+//! Decides which handler runs a command, and whether it may start while earlier commands are pending.
+//!
+//! A shard runs the requests that a connection submits together in their order, so commands for a strong bucket rarely wait. A quorum
+//! bucket gives requests no order, so a command waits for those on its keys, unless it joins their batch.
+//!
+//! Invariant: commands of a connection on one shard, or on one key of a quorum bucket, take effect in their order.
+
+use std::collections::HashMap;
+use std::hash::BuildHasher;
+
+use bytes::Bytes;
+use foldhash::fast::RandomState;
+use slipring_model::{BucketId, Slot};
+use slipring_node::CallOptions;
+
+use super::batches::BatchId;
+use super::run::Obstacle;
+use super::{Handler, Session};
+use crate::commands;
+use crate::reader::Parsed;
+use crate::spec::flags::{PUBLISHES, WRITE};
+use crate::spec::{Spec, keys};
+
+/// A key is hot if so many later commands of the window use it. Fewer would not repay the cost of a batch.
+const HOT_COMMANDS_MIN: usize = 2;
+/// An idle connection keeps the memory for so many busy keys.
+const KEYS_KEPT: usize = 112;
+
+const CROSS_SLOT: &str = "CROSSSLOT Keys in request don't hash to the same slot";
+const CROSS_SHARD: &str = "CROSSSLOT Keys in request don't hash to the same shard; nothing was done: give them the same hash \
+                           tag, or use a bucket with one shard";
+
+/// What the selected bucket offers.
+#[derive(Clone, Copy)]
+pub(crate) struct BucketKind {
+    /// Present for a strong bucket.
+    pub(crate) shards: Option<u8>,
+    /// Whether it has collections and scripts.
+    pub(super) has_executor: bool,
+}
+
+/// The keys that one request can use: a shard of a strong bucket, or a slot of a quorum bucket.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) struct KeyGroup(u16);
+
+/// The bucket that gets the requests of a command.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) struct Destination {
+    /// Absent if a service's own bucket does not exist yet.
+    bucket: Option<BucketId>,
+    /// Whether its shards keep the order of requests.
+    pub(super) is_ordered: bool,
+}
+
+/// The pending requests of a connection, as far as later commands must respect them.
+#[derive(Default)]
+pub(super) struct InFlight {
+    /// The destination of the last request.
+    destination: Option<Destination>,
+    /// The hashes of the busy keys in quorum buckets, each with its batch. Two keys with one hash only cause a needless wait.
+    keys: HashMap<u64, Option<BatchId>, RandomState>,
+    /// Whether some requests are outside of the open batches.
+    pub(super) has_submitted: bool,
+    /// Whether every further command must wait.
+    pub(super) is_sealed: bool,
+}
+
+impl KeyGroup {
+    /// The group of all these keys, or the error reply if they have several.
+    pub(super) fn of<'k>(
+        shards: Option<u8>,
+        keys: impl IntoIterator<Item = &'k Bytes>,
+    ) -> Result<Self, &'static str> {
+        if shards == Some(1) {
+            return Ok(Self(0));
+        }
+        let of_key = |key: &[u8]| {
+            let slot = Slot::of(key);
+            Self(shards.map_or(slot.0, |shards| slot.start().shard(shards).into()))
+        };
+        let mut keys = keys.into_iter();
+        let first = of_key(keys.next().map_or(&[], |key| key));
+        if keys.all(|key| of_key(key) == first) {
+            return Ok(first);
+        }
+        Err(if shards.is_some() { CROSS_SHARD } else { CROSS_SLOT })
+    }
+}
+
+impl InFlight {
+    /// Notes a pending request on a key.
+    #[inline]
+    pub(super) fn add(&mut self, destination: Destination, key: &[u8], batch: Option<BatchId>) {
+        self.destination = Some(destination);
+        self.has_submitted |= batch.is_none();
+        if !destination.is_ordered {
+            self.keys.insert(self.keys.hasher().hash_one(key), batch);
+        }
+    }
+
+    #[inline]
+    pub(super) fn is_busy(&self, key: &[u8]) -> bool {
+        self.keys.contains_key(&self.keys.hasher().hash_one(key))
+    }
+
+    fn batch_of(&self, key: &[u8]) -> Option<BatchId> {
+        *self.keys.get(&self.keys.hasher().hash_one(key))?
+    }
+
+    pub(super) fn clear(&mut self) {
+        if self.destination.take().is_some() {
+            self.keys.clear();
+            self.keys.shrink_to(KEYS_KEPT);
+        }
+        self.has_submitted = false;
+        self.is_sealed = false;
+    }
+}
+
+impl Session {
+    /// The kind of the selected bucket. A burst asks the node once.
+    #[inline]
+    pub(crate) fn bucket_kind(&mut self) -> BucketKind {
+        *self.bucket_kind.get_or_insert_with(|| BucketKind {
+            shards: self.node.shard_count(self.bucket),
+            has_executor: self.node.check_collections(self.bucket).is_ok(),
+        })
+    }
+
+    #[inline(always)]
+    pub(super) fn destination(&mut self, spec: &Spec) -> Destination {
+        if let Some(service) = spec.service.filter(|service| service.own_bucket.is_some())
+            && let Some(name) = self.node.bucket_instead(service, self.bucket)
+        {
+            let bucket = self.node.bucket_named(name);
+            return Destination {
+                bucket,
+                is_ordered: bucket.and_then(|id| self.node.shard_count(id)).is_some(),
+            };
+        }
+        let kind = self.bucket_kind();
+        // An application answers the string commands for its bucket by itself, in any order.
+        let is_ordered = kind.shards.is_some() && (kind.has_executor || !spec.is_of_strings());
+        Destination { bucket: Some(self.bucket), is_ordered }
+    }
+
+    /// The handler with which a command can start now. `later` are the commands behind it.
+    #[inline(always)]
+    pub(super) fn route(&mut self, command: &mut Parsed, later: &[Parsed]) -> Result<Handler, Obstacle> {
+        if self.staleness.is_stale() || self.server.pause.is_set() {
+            self.check_holds(command.spec)?;
+        }
+        let handler = self.usual_handler(command);
+        if self.pipeline.is_empty() || self.transaction.collected.is_some() {
+            return Ok(handler);
+        }
+        self.route_behind_pending(command, handler).ok_or_else(|| {
+            command.is_hot = self.is_hot(command, later);
+            Obstacle::PendingReplies
+        })
+    }
+
+    /// Checks for a stall and for `CLIENT PAUSE`. `EXEC` counts as the commands of its queue, and nothing holds these up afterwards.
+    #[cold]
+    fn check_holds(&self, spec: &'static Spec) -> Result<(), Obstacle> {
+        if self.transaction.is_running() {
+            return Ok(());
+        }
+        let queued = if spec.facts.is_exec { self.transaction.commands() } else { &[] };
+        let catalogue = self.server.catalogue;
+        let mut specs = queued.iter().map(|words| catalogue.find(words)).chain([spec]);
+        if specs.clone().any(|spec| self.staleness.rejects(spec)) {
+            return Err(Obstacle::Stale);
+        }
+        specs.find(|spec| self.server.pause.holds(spec)).map_or(Ok(()), |held| Err(Obstacle::Pause(held)))
+    }
+
+    #[inline(always)]
+    fn usual_handler(&mut self, command: &Parsed) -> Handler {
+        let spec = command.spec;
+        let Some(service) = spec.service else {
+            let is_collected = self.transaction.uses_executor && !spec.needs_executor();
+            return if is_collected { Handler::Executor } else { commands::handler(spec) };
+        };
+        let prefers_executor = command.is_hot
+            || self.transaction.uses_executor && spec.is_of_strings()
+            || spec.is_of_any_kind() && self.expects_collection(spec);
+        if prefers_executor { Handler::Executor } else { Handler::Service(service) }
+    }
+
+    /// Whether a command for keys of any type goes straight to the executor.
+    ///
+    /// In a quorum bucket, a request on the header of a key costs much less. So `EXPIRE` and its like try that first.
+    fn expects_collection(&mut self, spec: &Spec) -> bool {
+        let kind = self.bucket_kind();
+        kind.has_executor && (kind.shards.is_some() || spec.is_one_request() || spec.name == "restore")
+    }
+
+    /// Returns `None` if the command must wait for the pending replies.
+    #[inline]
+    fn route_behind_pending(&mut self, command: &Parsed, handler: Handler) -> Option<Handler> {
+        let spec = command.spec;
+        let InFlight { destination: earlier, has_submitted, is_sealed, .. } = self.pipeline.in_flight;
+        if is_sealed || self.pipeline.is_full() {
+            return None;
+        }
+        if !spec.facts.is_pipelined {
+            // The receivers of a message may read the keys that earlier commands write.
+            return (spec.has(PUBLISHES) && earlier.is_none()).then_some(handler);
+        }
+        // The submitted requests have not started, and must not age while a handler waits for other nodes.
+        if has_submitted && matches!(handler, Handler::Wait(_)) {
+            return None;
+        }
+        // A request for another bucket may start the earlier ones, and a shard orders only those that start together.
+        let destination = self.destination(spec);
+        if earlier
+            .is_some_and(|earlier| earlier != destination && (earlier.is_ordered || destination.is_ordered))
+        {
+            return None;
+        }
+        let is_independent = match command.words.get(1) {
+            Some(key) if spec.facts.has_one_key && !self.pipeline.batches.has_open() => {
+                destination.is_ordered || !self.pipeline.in_flight.is_busy(key)
+            }
+            _ => false,
+        };
+        if is_independent {
+            self.unless_overloaded(handler)
+        } else if destination.bucket != Some(self.bucket) && destination.is_ordered {
+            None
+        } else if destination.is_ordered {
+            self.route_to_shard(command, handler)
+        } else {
+            self.route_to_quorum(command, handler)
+        }
+    }
+
+    fn route_to_shard(&mut self, command: &Parsed, handler: Handler) -> Option<Handler> {
+        let spec = command.spec;
+        let shard = KeyGroup::of(self.bucket_kind().shards, keys(spec, &command.words)).ok()?;
+        let Some(batch) = self.pipeline.batches.open_for(shard) else {
+            return self.unless_overloaded(handler);
+        };
+        if batch.has_room() && !matches!(handler, Handler::Service(_)) {
+            return Some(handler);
+        }
+        if !batch.may_run_in_parts() {
+            return self.unless_overloaded(handler);
+        }
+        // No request may follow this batch, so the command joins it or waits. The executor limits the reply to `MGET`.
+        let fits = spec.is_of_strings() && command.is_small && (spec.facts.has_one_key || spec.has(WRITE));
+        (fits && batch.has_room()).then_some(Handler::Executor)
+    }
+
+    fn route_to_quorum(&self, command: &Parsed, handler: Handler) -> Option<Handler> {
+        let spec = command.spec;
+        if spec.has_hidden_keys() {
+            return None;
+        }
+        let in_flight = &self.pipeline.in_flight;
+        let mut busy = keys(spec, &command.words).filter(|key| in_flight.is_busy(key)).peekable();
+        if busy.peek().is_none() {
+            return self.unless_overloaded(handler);
+        }
+        let slot = KeyGroup::of(None, keys(spec, &command.words)).ok()?;
+        let batch = self.pipeline.batches.open_for(slot).filter(|batch| batch.has_room())?;
+        if !busy.all(|key| in_flight.batch_of(key) == Some(batch.id)) {
+            return None;
+        }
+        if !matches!(handler, Handler::Service(_)) {
+            return Some(handler);
+        }
+        let is_hot_string = batch.is_hot
+            && spec.is_of_strings()
+            && command.is_small
+            && keys(spec, &command.words).count() == 1;
+        (is_hot_string || spec.is_of_any_kind()).then_some(Handler::Executor)
+    }
+
+    /// On a busy node, each connection has one request at a time.
+    #[inline]
+    fn unless_overloaded(&self, handler: Handler) -> Option<Handler> {
+        (!self.node.is_load_high()).then_some(handler)
+    }
+
+    /// Whether string commands on one key would wait for each other, and a batch would spare them that.
+    fn is_hot(&self, command: &Parsed, later: &[Parsed]) -> bool {
+        let Some(key) = command.words.get(1).filter(|_| command.position.is_some()) else { return false };
+        command.spec.is_of_strings()
+            && command.is_small
+            && self.pipeline.in_flight.is_busy(key)
+            && later.iter().filter(|other| other.position == command.position).count() >= HOT_COMMANDS_MIN
+            && self.choices.options == CallOptions::default()
+            && self.node.gains_from_batch(self.bucket, key)
+    }
+}

@@ -174,6 +174,30 @@ impl PackedEngine {
         Ok(())
     }
 
+    /// Visits the subkeys and cells of all members of a key, if that needs no scan. Returns whether it has.
+    ///
+    /// The caller must exclude writes to the key.
+    ///
+    /// # Errors
+    /// As [`Engine::read`].
+    pub fn visit_packed_members(
+        &self,
+        header: &[u8],
+        visit: &mut dyn FnMut(&[u8], &[u8]),
+    ) -> Result<bool, Error> {
+        let own = Position::of(header);
+        let place = RecordKey { bucket: self.bucket, position: pack_position(own), key: header };
+        if own == place.position || self.may_have_loose_member(place) {
+            return Ok(false);
+        }
+        for (subkey, cell) in self.read_pack(place)?.unwrap_or_default().records() {
+            if let Some(subkey) = subkey {
+                visit(subkey, cell);
+            }
+        }
+        Ok(true)
+    }
+
     fn read_pack(&self, at: RecordKey<'_>) -> Result<Option<codec::Decoded>, Error> {
         let mut pack = None;
         self.engine.read(at, &mut |bytes| pack = bytes.map(codec::decode))?;

@@ -163,6 +163,12 @@ impl<I: KeyIndex> Indexes<I> {
 impl<I: KeyIndex> Cached<I> {
     fn read_piece(&mut self, bucket: &Bucket, header: &[u8]) -> Result<(), Error> {
         let Some((position, name)) = self.cursor.take() else { return Ok(()) };
+        if name.is_empty()
+            && position == *position.of_cells().start()
+            && self.read_pack(bucket, position, header)?
+        {
+            return self.settle(header);
+        }
         let mut records = 0;
         let mut bytes = 0;
         let mut failure = None;
@@ -184,6 +190,22 @@ impl<I: KeyIndex> Cached<I> {
         };
         bucket.engine.scan(bucket.id, position.of_cells(), Some((position, &name)), visit).map_err(stored)?;
         failure.map_or_else(|| self.settle(header), Err)
+    }
+
+    /// Reads a small key by one lookup, because a scan must ask every table on the disk. Returns whether that was possible.
+    fn read_pack(&mut self, bucket: &Bucket, position: Position, header: &[u8]) -> Result<bool, Error> {
+        let Some(packed) = &bucket.packed else { return Ok(false) };
+        let mut failure = None;
+        let visit = &mut |subkey: &[u8], record: &[u8]| {
+            let at = position.of_cell(subkey);
+            let cell = Cell::decode(record)
+                .inspect_err(|_| bucket.note_damage(at, &record_name::of_cell(header, subkey)));
+            if let Err(error) = self.index.load(at, subkey, cell.ok(), record.len()) {
+                failure = Some(error);
+            }
+        };
+        let is_read = packed.visit_packed_members(header, visit).map_err(stored)?;
+        failure.map_or(Ok(is_read), Err)
     }
 
     fn settle(&mut self, header: &[u8]) -> Result<(), Error> {

@@ -71,15 +71,18 @@ impl Summary {
     }
 
     /// Notes the change of a cell. A default cell stands for an absent one. Each comes with the length of its record.
-    pub fn note(&mut self, at: Position, subkey: &[u8], [before, after]: [(Cell<'_>, usize); 2]) {
-        let [before, after] = [before, after].map(|(cell, length)| (cell.after(&self.cleared), length));
-        let [gone, come] = [&before, &after].map(|(cell, length)| match cell.siblings.is_empty() {
-            true => Slice::default(),
-            false => Slice {
-                digest: xxh3_64_with_seed(subkey, cell.digest()),
-                bytes: (subkey.len() + length) as u64,
-            },
-        });
+    pub fn note<'c>(&mut self, at: Position, subkey: &[u8], [before, after]: [(Cell<'c>, usize); 2]) {
+        let living = |(cell, length): (Cell<'c>, usize)| {
+            let cell = cell.after(&self.cleared);
+            let mut share = Slice::default();
+            if !cell.siblings.is_empty() {
+                share.digest = xxh3_64_with_seed(subkey, cell.digest());
+                share.bytes = (subkey.len() + length) as u64;
+            }
+            (cell, share)
+        };
+        let (before, gone) = living(before);
+        let (after, come) = living(after);
         let number = (at.0 as u32 >> SLICE_BITS) as u16;
         let (slice, difference) =
             (self.slices.entry(number).or_default(), come.digest.wrapping_sub(gone.digest));
@@ -91,8 +94,8 @@ impl Summary {
             self.slices.remove(&number);
         }
         self.digest = self.digest.wrapping_add(difference);
-        self.held.join(&after.0.context);
-        match (before.0.has_value(), after.0.has_value()) {
+        self.held.join(&after.context);
+        match (before.has_value(), after.has_value()) {
             (false, true) => *self.occupied.entry(number).or_default() += 1,
             (true, false) => match self.occupied.get_mut(&number) {
                 Some(count @ 2..) => *count -= 1,
@@ -101,7 +104,8 @@ impl Summary {
             _ => {}
         }
         if self.index.is_some() {
-            let [before, after] = [before, after].map(|(cell, _)| Member::of(self.kind, subkey, &cell, 0));
+            let before = Member::of(self.kind, subkey, &before, 0);
+            let after = Member::of(self.kind, subkey, &after, 0);
             if before != after {
                 self.pending.extend(after.or(before.map(|before| Member { is_removed: true, ..before })));
             }

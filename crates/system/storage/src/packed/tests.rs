@@ -88,6 +88,7 @@ fn draw_record(rng: &mut Rng, headers: &[Vec<u8>], members: usize) -> Record {
 fn packed_engine_behaves_like_a_plain_one() {
     let headers = headers();
     let mut steps_with_packs = 0;
+    let mut members_without_scan = 0;
     for seed in 0..40 {
         let rng = &mut Rng::with_seed(seed);
         let members = rng.usize(1..2 * MEMBERS_MAX);
@@ -131,6 +132,22 @@ fn packed_engine_behaves_like_a_plain_one() {
                 packed.read_cached(at(name), &mut cache, keep).expect("read");
                 assert_eq!(Ok(found), read(&plain, at(name)), "seed {seed}, step {step}");
             }
+            let header = record_name::split(&name).0;
+            let mut visited = Vec::new();
+            let visit = &mut |subkey: &[u8], cell: &[u8]| {
+                visited.push((
+                    position.of_cell(subkey),
+                    record_name::of_cell(header, subkey),
+                    Some(cell.to_vec()),
+                ));
+            };
+            if packed.visit_packed_members(header, visit).expect("read") {
+                let mut expected = scan(&plain, position.of_cells(), None, usize::MAX);
+                expected.retain(|(_, name, _)| name != header && record_name::split(name).0 == header);
+                visited.sort();
+                assert_eq!(visited, expected, "seed {seed}, step {step}");
+                members_without_scan += visited.len();
+            }
             for range in [start..=end, start..=start, position.of_cells()] {
                 let after = rng.bool().then_some((position, name.as_slice()));
                 let limit = rng.usize(1..100);
@@ -146,6 +163,7 @@ fn packed_engine_behaves_like_a_plain_one() {
         assert_eq!(all(packed.inner()), [], "seed {seed}");
     }
     assert!(steps_with_packs > 3_000, "{steps_with_packs}");
+    assert!(members_without_scan > 100, "{members_without_scan}");
 }
 
 #[test]

@@ -20,8 +20,7 @@ pub(crate) struct Scenario {
 
 #[rustfmt::skip]
 pub(crate) const SCENARIOS: &[Scenario] = &[
-    // Seed 49 shows a known bug (see the changelog), and fails in the full run. Return to 64 usual seeds once it is fixed.
-    Scenario { name: "quorum", flags: &[], usual_seeds: 49, seeds: 2000, seeds_per_part: 250 },
+    Scenario { name: "quorum", flags: &[], usual_seeds: 64, seeds: 2000, seeds_per_part: 250 },
     Scenario { name: "strong", flags: &["--strong"], usual_seeds: 24, seeds: 1000, seeds_per_part: 250 },
     Scenario { name: "degraded", flags: &["--degraded"], usual_seeds: 0, seeds: 500, seeds_per_part: 250 },
     Scenario { name: "clocks", flags: &["--clocks"], usual_seeds: 0, seeds: 500, seeds_per_part: 250 },

@@ -103,7 +103,10 @@ pub struct WriteCoordinator {
     acked: SmallVec<[NodeId; 3]>,
     is_persisted: bool,
     waiting: SmallVec<[NodeId; 3]>,
-    has_been_overtaken: bool,
+    /// The replicas that hold a winning value.
+    overtaken_at: Vec<NodeId>,
+    was_readable: bool,
+    waits_for_late_answers: bool,
     is_settled: bool,
     is_finished: bool,
 }
@@ -119,10 +122,29 @@ impl WriteCoordinator {
             acked: SmallVec::new(),
             is_persisted: false,
             waiting,
-            has_been_overtaken: false,
+            overtaken_at: Vec::new(),
+            was_readable: false,
+            waits_for_late_answers: false,
             is_settled: false,
             is_finished: false,
         }
+    }
+
+    /// A machine that asks these quorums for the same write again.
+    #[must_use]
+    pub fn retry(&self, quorums: Quorums) -> Self {
+        Self { was_readable: self.may_have_been_read(), ..Self::new(self.me, quorums) }
+    }
+
+    /// Whether a quorum may have shown the write to a reader. Silent replicas may hold it as their winning value.
+    #[must_use]
+    pub fn may_have_been_read(&self) -> bool {
+        self.was_readable || self.quorums.is_met(|node| !self.overtaken_at.contains(&node))
+    }
+
+    /// Ignores `AnswersLate` from now on, because only the missing answers can decide this write.
+    pub fn wait_for_late_answers(&mut self) {
+        self.waits_for_late_answers = true;
     }
 
     /// Whether the client has its answer.
@@ -190,6 +212,7 @@ impl WriteCoordinator {
             WriteInput::Persisted => self.is_persisted = true,
             WriteInput::Acked { from } => self.acked(from),
             WriteInput::Overtaken { from } => self.overtaken(from, effects),
+            WriteInput::AnswersLate if self.waits_for_late_answers => {}
             WriteInput::AnswersLate => self.repeat_unless(|_| false, effects),
             WriteInput::Failed { from } => self.failed(from, effects),
             WriteInput::DeadlinePassed => self.deadline_passed(effects),
@@ -214,17 +237,17 @@ impl WriteCoordinator {
 
     fn overtaken(&mut self, from: NodeId, effects: &mut Vec<WriteEffect>) {
         if self.stop_waiting_for(from) && !self.is_settled {
-            if !self.has_been_overtaken {
+            if self.overtaken_at.is_empty() {
                 effects.push(WriteEffect::StartTimer);
             }
-            self.has_been_overtaken = true;
+            self.overtaken_at.push(from);
         }
     }
 
     /// Ends this run of an overtaken write, unless its holders and the nodes in `may_yet` can still form a
     /// quorum.
     fn repeat_unless(&mut self, may_yet: impl Fn(NodeId) -> bool, effects: &mut Vec<WriteEffect>) {
-        let is_open = self.has_been_overtaken && !self.is_settled && !self.is_finished;
+        let is_open = !self.overtaken_at.is_empty() && !self.is_settled && !self.is_finished;
         let may_hold = |node| node == self.me || self.is_held_by(node) || may_yet(node);
         if is_open && !self.quorums.is_met(may_hold) {
             self.is_finished = true;
@@ -242,7 +265,7 @@ impl WriteCoordinator {
             self.is_settled = true;
             effects.push(WriteEffect::Settle(WriteOutcome::Stored));
         }
-        if self.has_been_overtaken {
+        if !self.overtaken_at.is_empty() {
             let waiting = self.waiting.clone();
             self.repeat_unless(|node| waiting.contains(&node), effects);
         }
@@ -445,6 +468,26 @@ mod tests {
             late[2..],
             [WriteEffect::Settle(WriteOutcome::Unknown { acked: acked(1, 2) }), WriteEffect::Finish]
         );
+    }
+
+    #[test]
+    fn write_may_have_been_read_until_each_quorum_has_a_winning_value() {
+        let quorums = of(&[A, B, C], 2);
+        let mut machine = WriteCoordinator::new(A, quorums.clone());
+        let mut effects = Vec::new();
+        machine.wait_for_late_answers();
+        machine.handle(WriteInput::Overtaken { from: B }, &mut effects);
+        machine.handle(WriteInput::AnswersLate, &mut effects);
+        assert_eq!(effects, [WriteEffect::StartTimer]);
+        assert!(machine.may_have_been_read());
+
+        let mut retried = machine.retry(quorums);
+        for from in [B, C] {
+            machine.handle(WriteInput::Overtaken { from }, &mut effects);
+            retried.handle(WriteInput::Overtaken { from }, &mut effects);
+        }
+        assert!(!machine.may_have_been_read());
+        assert!(retried.may_have_been_read(), "the winning value may have arrived between the two attempts");
     }
 
     #[test]

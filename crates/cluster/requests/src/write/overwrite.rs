@@ -5,6 +5,10 @@
 //! returns the value instead of an acknowledgement, and the coordinator merges it. If no quorum can acknowledge the
 //! write as it is, the request runs again on top of the merged value.
 //!
+//! The winning value may also be newer, and come from a client that has already read this write. A second run would
+//! replace it. So a write that may have been read runs again only if the winner's clock is clearly ahead. Otherwise its
+//! outcome is unknown.
+//!
 //! A write that first read a quorum has seen every value acknowledged before it began. A value that wins over it is
 //! concurrent, so either order is correct. Such a write never runs again, because its response would no longer be
 //! valid.
@@ -13,9 +17,10 @@
 //! an id of its own.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
-use slipring_model::{Dot, Error, ErrorKind, NodeId, Position, limits};
+use slipring_model::{Dot, Error, ErrorKind, Moment, NodeId, Position, limits};
 use slipring_replica::{Refusal, damaged};
 use slipring_replication::{WriteCoordinator, WriteInput};
 use slipring_service::Cell;
@@ -30,6 +35,12 @@ impl Requests {
     pub(crate) fn overtaken(self: &Arc<Self>, id: u64, from: NodeId, cell: &Bytes) {
         let awaited = self.in_flight.with(id, |entry| match entry {
             Entry::Write(write) if write.overwrite.is_some() && write.machine.awaits(from) => {
+                let is_skewed = |overwrite: Overwrite| {
+                    Cell::decode(cell).is_ok_and(|cell| self.is_winner_ahead(&cell, overwrite.deadline))
+                };
+                if !write.overwrite.is_some_and(is_skewed) {
+                    write.machine.wait_for_late_answers();
+                }
                 (Some((write.bucket, write.key.clone(), write.epoch)), false)
             }
             _ => (None, false),
@@ -66,6 +77,7 @@ impl Requests {
         }
         overwrite.runs += 1;
         self.metrics.writes_repeated.inc();
+        let previous_dot = overwrite.dot;
         (entry.cell, overwrite.dot) = match self.run_again(target, &mut entry, overwrite) {
             Ok(again) => again,
             Err(Refusal::Stale) => {
@@ -78,7 +90,12 @@ impl Requests {
             }
             Err(Refusal::Failed(error)) => return self.give_up_overwrite(entry, &error.message),
         };
-        entry.machine = WriteCoordinator::new(self.local.me, target.place.write_quorums(entry.write_acks));
+        let quorums = target.place.write_quorums(entry.write_acks);
+        entry.machine = if overwrite.dot == previous_dot {
+            entry.machine.retry(quorums)
+        } else {
+            WriteCoordinator::new(self.local.me, quorums)
+        };
         (entry.asked, entry.epoch, entry.overwrite) = (Nodes::new(), view.epoch(), Some(overwrite));
         self.launch(target.bucket, entry, overwrite.deadline);
     }
@@ -104,6 +121,10 @@ impl Requests {
         } else if cell.is_after(dot) {
             return Ok((own, dot));
         }
+        let has_lost = cell.winner() != Some(dot);
+        if has_lost && entry.machine.may_have_been_read() && !self.is_winner_ahead(&cell, deadline) {
+            return Err(Error::unavailable("another write to the key won, and their order is unknown").into());
+        }
         let Some(operation) = entry.operation.as_mut() else { return Ok((own, dot)) };
         let demands = Demands { is_alone: false, write_acks: entry.write_acks, deadline };
         let executed = self.execute_operation(target, &entry.key, demands, operation.as_mut())?;
@@ -111,6 +132,17 @@ impl Requests {
         Ok(match (executed.cell, executed.overwrite) {
             (Some(cell), Some(dot)) => (cell, dot),
             _ => (own, dot),
+        })
+    }
+
+    /// Whether the winning value is stamped further ahead of this node's clock than the request with this deadline is
+    /// old. The clocks then differ by more than the time in which a reader could have seen the request.
+    fn is_winner_ahead(&self, cell: &Cell<'_>, deadline: Moment) -> bool {
+        let age = self.local.timeouts.request.saturating_sub(deadline.since(self.local.now()));
+        let wall_ms = self.local.peering.time.wall_ms();
+        let winner = cell.winner();
+        cell.siblings.iter().find(|sibling| Some(sibling.dot) == winner).is_some_and(|winner| {
+            Duration::from_millis(winner.stamp.unix_ms().saturating_sub(wall_ms)) > age
         })
     }
 

@@ -213,6 +213,16 @@ def test_large_key_is_followed_member_by_member(node, source, preset):
         assert following.switch_over()["ok"]
 
 
+def test_large_key_is_indexed_before_the_switch(node, source):
+    server, bucket = source(), Bucket(node, "durable")
+    server.do("SADD", "set", *range(10_000))
+    bucket.do("CONFIG", "RESETSTAT")
+    with Following(bucket, server.url) as following:
+        following.expect("following")
+        assert b"cmdstat_scard" in bucket.do("INFO", "commandstats")
+        assert following.switch_over()["ok"]
+
+
 def test_commands_between_databases_are_followed(node, source):
     server, first, second = source(), Bucket(node), Bucket(node)
     other = client(server.port, 1)

@@ -25,6 +25,9 @@ use crate::server::Lost;
 /// The pause while nothing has changed, and that after a failure or a comparison of all keys.
 const IDLE_PAUSE: Duration = Duration::from_millis(20);
 const LONG_PAUSE: Duration = Duration::from_secs(1);
+/// The indexes of large keys may take so many times as long as the first copy, up to a limit.
+const INDEX_COPY_TIMES: u32 = 4;
+const INDEX_TIME_MAX: Duration = Duration::from_secs(600);
 
 /// The import from a running source.
 pub(crate) struct Follower<'f> {
@@ -78,9 +81,10 @@ impl<'f> Follower<'f> {
 
     /// Copies the source, and follows it until a signal unless `is_once`. Then compares both sides.
     pub(crate) fn run(&mut self, is_once: bool) -> anyhow::Result<Comparison> {
+        let began = Instant::now();
         let first = self.persist(|follower| follower.read_all(false))?;
         (self.snapshot, self.has_unfit) = (None, !first.unfit.is_empty());
-        self.build_indexes(&first)?;
+        self.build_indexes(&first, began.elapsed())?;
         self.interrupts.enter(if is_once { Phase::Finishing } else { Phase::Following });
         if !is_once {
             let advice = "to switch over, stop the writers of the source, and then press Ctrl-C";
@@ -104,11 +108,14 @@ impl<'f> Follower<'f> {
     }
 
     /// A quorum bucket indexes a large key when it is first counted. In the final comparison, the writers would wait for that.
-    fn build_indexes(&mut self, copied: &Report) -> anyhow::Result<()> {
+    fn build_indexes(&mut self, copied: &Report, copy_time: Duration) -> anyhow::Result<()> {
         self.mirror.progress.waiting("indexing large keys");
         for (bucket, keys) in &copied.large_keys {
+            let mut target = Fetcher::new(self.mirror.target.server.another())?;
+            // Without the index, a search for changed members fails. The key is then copied whole, and needs a new index.
+            target.server.limit += INDEX_TIME_MAX.min(INDEX_COPY_TIMES * copy_time);
             // After a timeout, the node continues to build the index.
-            let _ = Fetcher::new(self.mirror.target.server.another())?.measure(*bucket, keys);
+            let _ = target.measure(*bucket, keys);
         }
         Ok(())
     }

@@ -98,7 +98,7 @@ impl<'l> Loader<'l> {
         if self.postpones {
             replay::postpone(&mut piece);
         }
-        if piece.is_first && !piece.is_last {
+        if piece.is_first && (!piece.is_last || has_many_members(&piece.value)) {
             self.report.note_large_key(bucket.number, &piece.key);
         }
         if piece.is_last {
@@ -246,4 +246,15 @@ pub(crate) fn end_postponement(
         progress.0.inc(keys.len() as u64);
     }
     pipeline.flush()
+}
+
+/// Whether a quorum bucket takes a noticeable time to index the value.
+fn has_many_members(value: &Value) -> bool {
+    const MANY: usize = 10_000;
+    match value {
+        Value::Set(members) => members.len() >= MANY,
+        Value::SortedSet(members) => members.len() >= MANY,
+        Value::Hash(fields) => fields.len() >= MANY,
+        _ => false,
+    }
 }

@@ -12,7 +12,7 @@ const EXAMPLES_MAX: usize = 5;
 /// The most reasons in a report. A damaged file may name any number of databases.
 const REASONS_MAX: usize = 100;
 /// The most large keys that a report remembers for one bucket.
-const LARGE_KEYS_MAX: usize = 100;
+const LARGE_KEYS_MAX: usize = 1000;
 
 pub(crate) const MISSING_MESSAGES: Misfit = Misfit::NeedsJson("queues");
 pub(crate) const MISSING_SIBLINGS: Misfit = Misfit::NeedsJson("the older siblings of a key");
@@ -26,7 +26,7 @@ pub(crate) struct Report {
     pub(crate) commands: u64,
     pub(crate) libraries: u64,
     pub(crate) unfit: BTreeMap<Misfit, Sample>,
-    /// Some of the keys that came in several pieces, by the numbers of their buckets.
+    /// Some of the keys that have many members or several pieces, by the numbers of their buckets.
     pub(crate) large_keys: BTreeMap<u32, Vec<Bytes>>,
 }
 

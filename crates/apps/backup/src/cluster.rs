@@ -81,7 +81,7 @@ impl<'s> Session<'s> {
         step: &Step,
         limit: Duration,
     ) -> Result<A, Error> {
-        let question = postcard::to_stdvec(&(self.epoch, step)).expect("steps are plain data");
+        let question = step.question(self.epoch);
         let (mut failed_at, mut rest) = (None, RESTS.0);
         loop {
             let error = match self.cluster.step(&question) {

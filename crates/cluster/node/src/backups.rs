@@ -49,6 +49,14 @@ pub enum Step {
     Damage(String),
 }
 
+impl Step {
+    /// The question for a node, which must have at least this epoch.
+    #[must_use]
+    pub fn question(&self, epoch: u64) -> Bytes {
+        encode(&(epoch, self))
+    }
+}
+
 /// A setting that a new cluster has already, with its default value.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub enum Setting {

@@ -1,7 +1,9 @@
 //! The records of a bucket of keys, for an export. Unlike a scan, they include siblings, cells, and keys that one replica lacks.
 
-use slipring_accounts::{KeyUse, Right, check};
-use slipring_model::{BucketId, Error, ErrorKind, Position, record_name};
+use slipring_accounts::{KeyUse, Right, check, sees};
+use slipring_model::bucket::OnFull;
+use slipring_model::{BucketId, Cursor, Error, ErrorKind, Position, record_name};
+use slipring_requests::{Region, ScanPage};
 use slipring_tasks::Boxed;
 use slipring_wire::SavedPage;
 
@@ -47,6 +49,55 @@ impl Node {
                 may_read
             });
             Ok((page, forbidden))
+        })
+    }
+
+    /// Like [`Node::scan_region`], but also finds the keys that one replica lacks. In a quorum bucket, bytes limit a page
+    /// instead of `count`.
+    ///
+    /// # Errors
+    /// `Unavailable`: too few replicas answer to find every acknowledged write.
+    #[doc(hidden)]
+    pub fn scan_quorum<'a>(
+        &'a self,
+        bucket: BucketId,
+        region: &'a Region,
+        cursor: Cursor,
+        count: usize,
+    ) -> Boxed<'a, Result<ScanPage, Error>> {
+        Boxed::new(async move {
+            // The leader of a shard has every key, and the replicas of a cache differ on purpose.
+            let is_cache = self
+                .layout()
+                .buckets()
+                .get(&bucket)
+                .is_some_and(|entry| entry.policy.on_full == OnFull::Evict);
+            if is_cache || self.shard_count(bucket).is_some() {
+                return self.scan_region(bucket, region, cursor, count).await;
+            }
+            check(Right::List, Some(bucket), &[], &[])?;
+            self.check_no_application(bucket)?;
+            let now_ms = self.wall_ms();
+            let mut names = Vec::new();
+            let mut next = Some(cursor.position());
+            // A cursor is coarser than a position, so a page must pass all positions of its own cursor.
+            while let Some(from) = next.filter(|from| *from <= cursor.last_position()) {
+                let page = self.running.repair.backup().page(bucket, from).await?;
+                let live = page.records.into_iter().filter(|record| record.is_live(now_ms));
+                names.extend(live.map(|record| record.name).filter(|name| !record_name::is_cell(name)));
+                next = page.next;
+            }
+            let next = next.map(Cursor::of);
+            let mut keys = Vec::new();
+            for name in names {
+                let position = Position::of(&name);
+                let key = record_name::key_of(&name);
+                let is_on_page = next.is_none_or(|next| position < next.position());
+                if is_on_page && region.contains(position) && sees(bucket, &key) {
+                    keys.push(key.into_owned().into());
+                }
+            }
+            Ok(ScanPage { keys, cursor: next.unwrap_or(Cursor::START) })
         })
     }
 }

@@ -78,7 +78,7 @@ const MODULES: &[(&str, &str)] = &[
     ("queue", "limits header receipt refusal record saved request queue service tests"),
     (
         "transfer",
-        "cluster progress report server buckets fetch pipeline file loader patch sink records compare loss feed interrupts follow export import",
+        "progress cluster report server buckets fetch pipeline file loader patch sink records compare loss feed interrupts follow export import",
     ),
     ("traces", "sampler traces"),
     ("channels", "counts peers demand hub channels inbox key_events"),

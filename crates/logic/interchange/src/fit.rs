@@ -73,6 +73,12 @@ pub enum Misfit {
     /// The user may not read the key.
     #[error("the user may not read some keys; use another --user")]
     Forbidden,
+    /// The node cannot list the keys that only other replicas store.
+    #[error(
+        "buckets that may have more keys, because only one replica was scanned; use a node of 0.1.3 or later, or \
+         `slipring export` as an administrator"
+    )]
+    OneReplica,
 }
 
 impl From<Skip> for Misfit {

@@ -8,7 +8,11 @@ use bytes::Bytes;
 use serde_json::Value;
 use slipring_interchange::native::{Native, NodeRequest, Page};
 use slipring_interchange::{Bucket, quoted};
-use slipring_model::Position;
+use slipring_model::{BucketId, Position};
+
+use crate::progress::now_ms;
+
+const UNREADABLE: &str = "cannot read the answer of the node; use its release of slipring";
 
 /// The cluster that keys are imported into, or exported from.
 pub trait Cluster {
@@ -33,6 +37,10 @@ pub trait Cluster {
 pub trait Nodes {
     /// Sends an encoded request, and repeats it on other nodes after a failure. The error may be [`Unsupported`].
     fn step(&mut self, request: &[u8]) -> anyhow::Result<Vec<u8>>;
+
+    /// Reads a quorum bucket as a backup does. A node of 0.1.2 offers that, but only to administrators.
+    /// The answer encodes the records and the next position.
+    fn backup_page(&mut self, bucket: BucketId, from: Position) -> anyhow::Result<Vec<u8>>;
 }
 
 /// The node has no steps for transfers, or the user may not take them.
@@ -41,16 +49,22 @@ pub struct Unsupported(pub String);
 
 impl dyn Nodes + '_ {
     pub(crate) fn read(&mut self, bucket: &Bucket, from: Position) -> anyhow::Result<Page> {
-        let answer = self
-            .step(&postcard::to_stdvec(&(&bucket.name, NodeRequest::Read(from)))?)
-            .with_context(|| {
-                format!(
-                    "cannot read all of bucket \"{}\" (--scan exports the keys that one replica lists)",
-                    bucket.name
-                )
-            })?;
-        postcard::from_bytes(&answer)
-            .context("cannot read the answer of the node; use its release of slipring")
+        let page = match self.step(&postcard::to_stdvec(&(&bucket.name, NodeRequest::Read(from)))?) {
+            Ok(answer) => postcard::from_bytes(&answer).context(UNREADABLE),
+            Err(error) if error.is::<Unsupported>() && bucket.shards.is_none() => {
+                self.backup_page(BucketId(bucket.number), from).and_then(|answer| {
+                    let (records, next) = postcard::from_bytes(&answer).context(UNREADABLE)?;
+                    Ok(Page { records, next, forbidden_keys: 0, now_ms: now_ms() })
+                })
+            }
+            Err(error) => Err(error),
+        };
+        page.with_context(|| {
+            format!(
+                "cannot read all of bucket \"{}\" (--scan exports the keys that one replica lists)",
+                bucket.name
+            )
+        })
     }
 
     pub(crate) fn write(&mut self, bucket: &Bucket, native: Native) -> anyhow::Result<()> {

@@ -45,18 +45,21 @@ impl Mirror<'_> {
     pub(crate) fn scan(&mut self, is_check: bool) -> anyhow::Result<Report> {
         self.begin(if is_check { "checking" } else { "importing" })?;
         let mut loader = Loader::new(self.buckets, (!is_check).then_some(&mut self.pipeline));
+        let mut partial_scans = 0;
         for (database, _) in self.buckets.all() {
-            let mut scan = Scan::new();
+            let mut scan = Scan::of_source(&mut self.source.server)?;
             while let Some(keys) = scan.next(&mut self.source.server, database)? {
                 self.source.fetch(database, &keys, &mut |fetched| loader.take_fetched(database, fetched))?;
                 self.progress.0.inc(keys.len() as u64);
             }
+            partial_scans += u64::from(scan.is_partial);
         }
         self.source
             .libraries(self.buckets.all().map(|(database, _)| database))?
             .into_iter()
             .try_for_each(|code| loader.take(Item::Record(Record::Library(code))))?;
         let mut report = loader.finish()?;
+        report.reject_unnamed(Misfit::OneReplica, partial_scans);
         self.note_other_databases(&mut report)?;
         self.note_siblings(&mut report)?;
         Ok(report)
@@ -105,12 +108,13 @@ impl Mirror<'_> {
         self.begin("comparing")?;
         let mut found = Comparison::default();
         for (database, bucket) in self.buckets.all() {
-            let mut scan = Scan::new();
+            let mut scan = Scan::of_source(&mut self.source.server)?;
             while let Some(keys) = scan.next(&mut self.source.server, database)? {
                 let differing = self.differing((database, bucket), &keys, &mut found.report)?;
                 self.settle((database, bucket), &differing, remedy, &mut found.differences)?;
                 self.progress.0.inc(keys.len() as u64);
             }
+            found.report.reject_unnamed(Misfit::OneReplica, scan.is_partial.into());
             let mut scan = Scan::new();
             while let Some(keys) = scan.next(&mut self.target.server, bucket.number)? {
                 let questions: Vec<_> = keys.iter().map(|key| on("EXISTS", key)).collect();
@@ -176,7 +180,7 @@ impl Mirror<'_> {
     /// The source may be a node, whose Redis port shows only the latest sibling. Its buckets with siblings have no hashes.
     fn note_siblings(&mut self, report: &mut Report) -> anyhow::Result<()> {
         let source = &mut self.source.server;
-        if source.info("server")?.iter().all(|(name, _)| name != "slipring_version") {
+        if !source.is_node()? {
             return Ok(());
         }
         for (database, _) in self.buckets.all() {

@@ -18,7 +18,7 @@ use slipring_model::Position;
 
 use crate::buckets::Buckets;
 use crate::cluster::{Cluster, Unsupported};
-use crate::fetch::Fetcher;
+use crate::fetch::{Fetcher, Scan};
 use crate::progress::Progress;
 use crate::records::BucketExport;
 use crate::report::{MISSING_SIBLINGS, Report};
@@ -118,9 +118,7 @@ impl Export {
             let first = match needs_records.then(|| export.window(Position(0))).transpose() {
                 Err(error) if error.is::<Unsupported>() => {
                     let cause = error.root_cause();
-                    progress.0.suspend(|| {
-                        note!("slipring: the export uses SCAN, which asks only one replica, because {cause}")
-                    });
+                    progress.0.suspend(|| note!("slipring: the export uses SCAN, because {cause}"));
                     if bucket.has_siblings {
                         // Any key may have siblings, also one that is not counted.
                         let count = export.fetcher.server.key_count(bucket.number)?.max(1);
@@ -133,7 +131,8 @@ impl Export {
             match first {
                 first if self.unsent => export.unsent(client, first)?,
                 Some(first) => export.all(first)?,
-                None => export.scanned()?,
+                None if needs_records && bucket.shards.is_none() => export.scanned(Scan::of_quorum())?,
+                None => export.scanned(Scan::new())?,
             }
         }
         if sink.needs_redis_7_4 {

@@ -72,22 +72,62 @@ impl Measured<'_> {
     }
 }
 
-/// The place of a scan. It has ended if this is `None`.
-pub(crate) struct Scan(Option<Bytes>);
+/// A pass over all keys of a database.
+pub(crate) struct Scan {
+    /// `None` after the last page.
+    cursor: Option<Bytes>,
+    asks_quorum: bool,
+    /// Whether the scan should have asked a quorum, and may have missed keys because the node cannot do that.
+    pub(crate) is_partial: bool,
+}
 
 impl Scan {
     pub(crate) fn new() -> Self {
-        Self(Some("0".into()))
+        Self { cursor: Some("0".into()), asks_quorum: false, is_partial: false }
+    }
+
+    /// A scan that finds every acknowledged key, even if the server is a node that has missed writes.
+    pub(crate) fn of_source(server: &mut Server) -> anyhow::Result<Self> {
+        Ok(if server.is_node()? { Self::of_quorum() } else { Self::new() })
+    }
+
+    /// As [`Self::of_source`], for a server that is known to be a node.
+    pub(crate) fn of_quorum() -> Self {
+        Self { asks_quorum: true, ..Self::new() }
     }
 
     /// The next page of keys.
     pub(crate) fn next(&mut self, server: &mut Server, database: u32) -> anyhow::Result<Option<Vec<Bytes>>> {
-        let Some(cursor) = &self.0 else { return Ok(None) };
-        let reply = server.ask(database, command([&"SCAN", cursor, &"COUNT", &PAGE_KEYS.to_string()]))?;
+        let Some(cursor) = &self.cursor else { return Ok(None) };
+        let mut question = command([&"SCAN", cursor, &"COUNT", &PAGE_KEYS.to_string()]);
+        if self.asks_quorum {
+            question.extend(command([&"REPLICAS", &"QUORUM"]));
+        }
+        let reply = match server.try_ask(database, question)? {
+            // A node before 0.1.3 lacks the option.
+            reply if self.asks_quorum && reply.is_error("ERR") => {
+                self.asks_quorum = false;
+                self.is_partial = may_miss_keys(server, database)?;
+                return self.next(server, database);
+            }
+            reply @ Reply::Error(_) => anyhow::bail!("{} refuses SCAN: {}", server.address(), reply.text()),
+            reply => reply,
+        };
         let keys;
-        (self.0, keys) = scanned(reply)?;
+        (self.cursor, keys) = scanned(reply)?;
         Ok(Some(keys))
     }
+}
+
+/// Whether a plain SCAN of a node may miss keys that its bucket must keep.
+fn may_miss_keys(node: &mut Server, database: u32) -> anyhow::Result<bool> {
+    let placement = node.try_ask(database, command([&"SLIPRING.EXPLAIN", &""]))?.text();
+    let has_field = |name: &str| placement.lines().any(|line| line.starts_with(name));
+    let is_strong = has_field("shard:");
+    let has_one_replica = has_field("replica0:") && !has_field("replica1:");
+    let memory = node.try_ask(database, command([&"INFO", &"memory"]))?.text();
+    let is_cache = memory.contains("maxmemory_policy:allkeys");
+    Ok(!is_strong && !has_one_replica && !is_cache)
 }
 
 impl Fetcher {

@@ -71,11 +71,11 @@ impl BucketExport<'_, '_> {
     }
 
     /// Exports the keys that the Redis port shows.
-    pub(crate) fn scanned(&mut self) -> anyhow::Result<()> {
-        let mut scan = Scan::new();
+    pub(crate) fn scanned(&mut self, mut scan: Scan) -> anyhow::Result<()> {
         while let Some(keys) = scan.next(&mut self.fetcher.server, self.bucket.number)? {
             self.fetch(&keys)?;
         }
+        self.sink.report.reject_unnamed(Misfit::OneReplica, scan.is_partial.into());
         Ok(())
     }
 

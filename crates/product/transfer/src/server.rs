@@ -178,6 +178,17 @@ impl Server {
             .collect())
     }
 
+    /// Whether the server is a node of Slipring.
+    pub(crate) fn is_node(&mut self) -> anyhow::Result<bool> {
+        let info = self.info("server")?;
+        if info.iter().all(|(name, _)| name != "redis_version") {
+            // The user may not run INFO, but only a node knows this command.
+            let reply = self.try_ask(0, command([&"SLIPRING.ACKS"]))?;
+            return Ok(!matches!(reply, Reply::Error(_)) || reply.is_error("NOPERM"));
+        }
+        Ok(info.iter().any(|(name, _)| name == "slipring_version"))
+    }
+
     pub(crate) fn has_succeeded(&mut self) {
         self.failing_since = None;
     }

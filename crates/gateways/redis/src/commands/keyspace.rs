@@ -95,11 +95,13 @@ struct Filter {
     count: usize,
     /// The name of a kind in lower case.
     kind: Option<String>,
+    /// Whether the scan must also find the keys that one replica lacks.
+    needs_quorum: bool,
 }
 
 impl Filter {
     fn read(command: &Command) -> Result<Self, String> {
-        let mut filter = Self { pattern: None, count: 10, kind: None };
+        let mut filter = Self { pattern: None, count: 10, kind: None, needs_quorum: false };
         for at in (2..command.len()).step_by(2) {
             match (word(command, at).as_str(), command.get(at + 1)) {
                 ("match", Some(value)) => {
@@ -110,6 +112,7 @@ impl Filter {
                     Some(_) => return Err(SYNTAX.to_owned()),
                     None => return Err(NOT_INTEGER.to_owned()),
                 },
+                ("replicas", Some(_)) if word(command, at + 1) == "quorum" => filter.needs_quorum = true,
                 ("type", Some(_)) => filter.kind = Some(word(command, at + 1)),
                 _ => return Err(SYNTAX.to_owned()),
             }
@@ -128,7 +131,12 @@ fn scan<'s>(session: &'s mut Session, command: &'s Command) -> BoxFuture<'s, ()>
             Ok(filter) => filter,
             Err(error) => return session.writer.error(error),
         };
-        match session.node.scan_region(session.bucket, &session.region(), cursor, filter.count).await {
+        let region = session.region();
+        let scanned = match filter.needs_quorum {
+            true => session.node.scan_quorum(session.bucket, &region, cursor, filter.count).await,
+            false => session.node.scan_region(session.bucket, &region, cursor, filter.count).await,
+        };
+        match scanned {
             Err(error) => session.writer.error(error_text(&error)),
             Ok(page) => {
                 let mut found = Vec::new();

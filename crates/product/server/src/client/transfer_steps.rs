@@ -3,6 +3,8 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{anyhow, bail};
+use slipring_model::{BucketId, Position};
+use slipring_node::backup::Step;
 use slipring_transfer::{Nodes, Unsupported};
 
 use crate::client::members::Members;
@@ -26,22 +28,30 @@ impl Client {
     }
 }
 
+impl Nodes for TransferSteps<'_> {
+    fn step(&mut self, request: &[u8]) -> anyhow::Result<Vec<u8>> {
+        self.ask("/v1/transfers/steps", request)
+    }
+
+    fn backup_page(&mut self, bucket: BucketId, from: Position) -> anyhow::Result<Vec<u8>> {
+        self.ask("/v1/backups/steps", &Step::Page(bucket, from).question(0))
+    }
+}
+
 impl TransferSteps<'_> {
-    fn attempt(&mut self, request: &[u8]) -> anyhow::Result<Answer> {
+    fn attempt(&mut self, path: &str, request: &[u8]) -> anyhow::Result<Answer> {
         let port = if self.is_checked { self.members.port() } else { self.members.connect()? };
-        let route = ("POST", "/v1/transfers/steps");
+        let route = ("POST", path);
         let response =
             port.with_timeout(|_| self.limit).ask_as("application/octet-stream", route, request)?;
         self.is_checked = true;
         Ok(Answer { status: response.status().as_u16(), body: response.into_body() })
     }
-}
 
-impl Nodes for TransferSteps<'_> {
-    fn step(&mut self, request: &[u8]) -> anyhow::Result<Vec<u8>> {
+    fn ask(&mut self, path: &str, request: &[u8]) -> anyhow::Result<Vec<u8>> {
         let mut first_failure = None;
         loop {
-            let error = match self.attempt(request) {
+            let error = match self.attempt(path, request) {
                 Ok(answer) => match answer.status {
                     200 => return Ok(answer.body),
                     403 | 404 if self.members.is_at_named() => return Err(Unsupported(answer.error()).into()),

@@ -12,6 +12,7 @@ from conftest import answered, slipring, wait_until
 from operated import metric
 from purging import client, create
 from test_backup import MIB, flip
+from test_watch import changes, events
 
 pytestmark = pytest.mark.feature_69
 
@@ -264,3 +265,52 @@ def test_refusals_name_the_options_that_work(node, tmp_path):
     slipring("bucket", "delete", "ledger", node=node)
     backup("create", tmp_path, node=node)
     assert f"--backup {second['id']}" in refusal("restore", tmp_path, "--bucket", "ledger", node=node)
+
+
+def test_deletion_through_any_node_waits_for_the_archive(tmp_path):
+    with running(3, "--membership", "local") as cluster:
+        cluster.wait_until_three_vote()
+        for node in cluster.nodes:
+            create(cluster.nodes, f"ledger{node.index}", "--preset", "strong", "--set", "shards=2")
+        schedule(cluster.nodes[0], tmp_path)
+        for node in cluster.nodes:
+            bucket = client(node, f"ledger{node.index}")
+            for number in range(10):
+                answered(lambda bucket=bucket, number=number: bucket.set(number, "last"))
+            slipring("bucket", "delete", f"ledger{node.index}", node=node)
+        deleted = [f"ledger{node.index}" for node in cluster.nodes]
+    with running(1) as cluster:
+        (node,) = cluster.nodes
+        for name in deleted:
+            backup("restore", tmp_path, "--bucket", name, "--as", f"{name}-copy", "--at", "latest", node=node)
+            assert client(node, f"{name}-copy").dbsize() == 10
+
+
+def test_broken_archive_keeps_the_bucket_until_the_schedule_ends(node, tmp_path):
+    target = tmp_path / "volume"
+    target.mkdir()
+    bucket = strong_bucket(node, "ledger")
+    create([node], "carts")
+    schedule(node, target)
+    target.rename(tmp_path / "away")
+    bucket.set("key", "last")
+    rejected = slipring("bucket", "delete", "ledger", node=node, check=False)
+    assert rejected.returncode != 0 and "schedule --off" in rejected.stderr
+    assert bucket.get("key") == b"last"
+    slipring("bucket", "delete", "carts", node=node)
+    backup("schedule", "--off", node=node)
+    slipring("bucket", "delete", "ledger", node=node)
+
+
+def test_restore_ends_a_watch_that_has_seen_no_change(node, tmp_path):
+    bucket = strong_bucket(node, "ledger")
+    backup("create", tmp_path, node=node)
+    bucket.delete("key")
+    with events(node, "ledger/quiet") as stream:
+        revision = next(stream)["revision"]
+        backup("restore", tmp_path, "--bucket", "ledger", node=node)
+        bucket.set("quiet", "after")
+        (event,) = changes(stream, 1)
+        assert event["type"] == "error" and "restored from a backup" in str(event), event
+    resumed = slipring("watch", "quiet", "--bucket", "ledger", "--after", str(revision), node=node, check=False)
+    assert resumed.returncode != 0 and "restored from a backup" in resumed.stderr

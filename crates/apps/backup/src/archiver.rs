@@ -17,7 +17,7 @@ use crate::blobs;
 use crate::cluster::{Progress, Session};
 use crate::error::Error;
 use crate::files::FILE_BYTES;
-use crate::follow::LogFollower;
+use crate::follow::{COMMIT_MS, LogFollower};
 use crate::manifest::{Content, Log, Manifest, Part, SavedBucket, Summary, next_id};
 
 /// The longest time between two writes of the segment.
@@ -66,11 +66,13 @@ struct ArchivedShard {
     retry_at: Instant,
     /// Whether the last round has left entries unread.
     is_behind: bool,
+    /// All writes that were acknowledged before this moment have been read.
+    caught_up_at: Option<Instant>,
 }
 
 impl ArchivedShard {
     fn new(bucket: BucketId, number: u8, state: ShardState) -> Self {
-        Self { bucket, number, state, retry_at: Instant::now(), is_behind: false }
+        Self { bucket, number, state, retry_at: Instant::now(), is_behind: false, caught_up_at: None }
     }
 }
 
@@ -161,6 +163,9 @@ impl<'a> Archiver<'a> {
             let share_bytes = FILE_BYTES / if shard.is_behind { behind_count } else { shard_count };
             let caught_up = follower.catch_up(&mut self.session, files, share_bytes as u64);
             shard.is_behind = matches!(caught_up, Ok(false));
+            if matches!(caught_up, Ok(true)) {
+                shard.caught_up_at = Some(began);
+            }
             match caught_up {
                 Ok(true) if follower.log.last == before => {}
                 Ok(true) => rest = rest.min(BUSY_REST),
@@ -231,6 +236,14 @@ impl<'a> Archiver<'a> {
     /// The Unix millisecond up to which the target has every log. `None` while it lacks one.
     pub(crate) fn until_ms(&self) -> Option<u64> {
         self.segment.parts().map(|part| Some(part.log.as_ref()?.until_ms)).min().flatten()
+    }
+
+    /// Whether it has read the writes to a bucket that were acknowledged before a moment. [`Self::commit`] stores them.
+    pub(crate) fn has_read(&self, bucket: BucketId, moment: Instant) -> bool {
+        let shards = self.shards.iter().filter(|shard| shard.bucket == bucket);
+        // A restore ends at the last moment that all shards cover, and that lags behind their entries.
+        let covered_at = moment + Duration::from_millis(COMMIT_MS);
+        shards.map(|shard| shard.caught_up_at).min().flatten() >= Some(covered_at)
     }
 
     /// As in [`Content`].

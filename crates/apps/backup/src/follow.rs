@@ -12,7 +12,7 @@ use crate::manifest::Log;
 /// The bytes of an entry besides its records, about.
 const ENTRY_BYTES: usize = 32;
 /// An entry gets its time before its commit. The archive grows, so it must not claim a moment whose entries may still follow.
-const COMMIT_MS: u64 = 2_000;
+pub(crate) const COMMIT_MS: u64 = 2_000;
 
 pub(crate) struct LogFollower {
     bucket: BucketId,

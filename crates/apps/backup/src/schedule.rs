@@ -1,6 +1,7 @@
 //! The backups that a cluster takes by itself. The leader of the layout group takes them, and ends one if it loses the lead.
 
 mod archiving;
+mod deletions;
 
 use std::path::Path;
 use std::time::Duration;

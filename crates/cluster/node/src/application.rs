@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use slipring_model::{Error, ErrorKind};
+use slipring_model::{BucketId, Error, ErrorKind};
 use slipring_ring::Changes;
 use slipring_service::RedisReply;
 
@@ -38,5 +38,10 @@ pub trait Application: Any + Send + Sync {
     /// The reason why a change of the nodes' roles would lose data of the application. Force overrides it.
     fn objection(self: Arc<Self>, _changes: Changes) -> BoxFuture<'static, Option<String>> {
         Box::pin(std::future::ready(None))
+    }
+
+    /// Runs before this node proposes to delete a bucket of any service. An error rejects the deletion.
+    fn prepare_deletion(self: Arc<Self>, _bucket: BucketId) -> BoxFuture<'static, Result<(), Error>> {
+        Box::pin(std::future::ready(Ok(())))
     }
 }

@@ -194,6 +194,11 @@ impl Node {
                 Command::DeleteBucket { name } => self.bucket_named(&name.to_string()),
                 _ => None,
             };
+            if let Some(bucket) = deleted {
+                for application in self.running.applications() {
+                    application.prepare_deletion(bucket).await?;
+                }
+            }
             let routing = &self.running.local.routing;
             let applied =
                 history::propose(routing, self.running.repair.global(), command, self.wall_ms()).await?;

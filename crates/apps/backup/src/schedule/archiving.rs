@@ -1,11 +1,13 @@
 //! Runs the archiver on the leader, beside the backups of the schedule.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use slipring_node::Node;
 use slipring_ring::BackupSchedule;
 use tokio::sync::watch;
 
+use super::deletions::Deletions;
 use super::{INTERVAL, Own, ReadKey, leads, open, stall_limit};
 use crate::archiver::{Archiver, archived_buckets};
 use crate::cluster::Session;
@@ -33,6 +35,7 @@ pub(super) fn duty(node: &Node) -> Option<BackupSchedule> {
 }
 
 pub(super) async fn run(node: &Node, read_key: ReadKey, state: &watch::Sender<Archived>) {
+    let deletions = Deletions::register(node);
     let mut watchdog = Watchdog::default();
     let mut rest = INTERVAL;
     loop {
@@ -48,7 +51,8 @@ pub(super) async fn run(node: &Node, read_key: ReadKey, state: &watch::Sender<Ar
             let own = Own::of(node);
             let schedule = schedule.clone();
             let state = state.clone();
-            move |pulse| archive(own(pulse), &schedule, read_key, &state)
+            let deletions = Arc::clone(&deletions);
+            move |pulse| archive(own(pulse), &schedule, read_key, &state, &deletions)
         };
         let outcome = watchdog.run(&schedule.target, stall_limit(&schedule), work).await;
         let is_stuck = outcome.is_err() && state.borrow().until_ms == until_ms;
@@ -68,6 +72,7 @@ fn archive(
     schedule: &BackupSchedule,
     read_key: ReadKey,
     state: &watch::Sender<Archived>,
+    deletions: &Deletions,
 ) -> Result<(), Error> {
     let archive = open(&own, schedule, read_key)?;
     let node = own.node.clone();
@@ -78,6 +83,7 @@ fn archive(
         // A write would create the folder again, beside the volume that is gone.
         archive.target.check_exists()?;
         let rest = archiver.round(&node.layout(), &|| node.wall_ms(), &mut own)?;
+        deletions.flush(&mut archiver)?;
         state.send_modify(|state| {
             state.has_run = true;
             state.until_ms = archiver.until_ms().filter(|until_ms| *until_ms > 0).or(state.until_ms);

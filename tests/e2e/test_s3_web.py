@@ -74,6 +74,7 @@ def test_bucket_in_an_unknown_host_name_is_rejected(open_port):
     for host, method, target, body in [
         (f"{bucket}.proxy.test", "PUT", "/other/k", b"v"),
         (f"{bucket}.node.test", "PUT", f"/{bucket}/k", b"v"),
+        ("misspelled.node.test", "PUT", f"/{bucket}/k", b"v"),
         (f"{bucket}.localhost", "DELETE", f"/{bucket}", b""),
         ("missing.proxy.test", "PUT", "/photo", b"a photo"),
         ("missing.proxy.test", "PUT", "/photo?x-id=PutObject", b""),
@@ -90,7 +91,9 @@ def test_bucket_in_an_unknown_host_name_is_rejected(open_port):
 def test_path_style_works_through_a_proxy_without_a_domain(open_port):
     bucket = open_port.new_bucket()
     assert open_port.ask("PUT", f"/{bucket}/k", b"v").status == 200
-    assert open_port.ask("GET", f"/{bucket}/k", headers={"host": "s3.localhost"}).body == b"v"
+    assert open_port.ask("PUT", "/s3").status == 200
+    for host in ("s3.localhost", "s3.node.test", "s3.proxy.test", "store.localhost", f"{bucket}.proxy.test"):
+        assert open_port.ask("GET", f"/{bucket}/k", headers={"host": host}).body == b"v", host
 
 
 def test_domain_is_a_plain_name_and_gets_a_certificate(tmp_path):

@@ -58,10 +58,18 @@ impl Addressing {
             }
             return Ok(Some(label));
         }
-        // Path-style clients of proxies such as `s3.localhost`, or `backups.example.com` for the bucket `backups`, must keep working.
-        let is_named_after_bucket =
-            path.split('/').nth(1) == Some(label) && !is_among(&self.node_names, parent);
-        let looks_virtual = parent.parse::<Ipv4Addr>().is_ok() || is_bucket(label) && !is_named_after_bucket;
+        let looks_virtual = if parent.parse::<Ipv4Addr>().is_ok() {
+            true
+        } else if !is_hostable(label) {
+            // Otherwise, whoever creates the bucket `s3` would lock out all clients of `s3.example.com`.
+            false
+        } else if is_among(&self.node_names, parent) {
+            // The parent is an endpoint, so an unknown label is a misspelled bucket. But all local proxies share `localhost`.
+            parent != "localhost" || is_bucket(label)
+        } else {
+            // A proxy may be named after its bucket, as in `backups.example.com/backups`.
+            is_bucket(label) && path.split('/').nth(1) != Some(label)
+        };
         if is_among(&self.node_names, host) || self.domains.is_empty() && !looks_virtual {
             return Ok(None);
         }
@@ -71,6 +79,11 @@ impl Addressing {
              with --s3-domain {host:.253}"
         )))
     }
+}
+
+/// Whether clients put a bucket of this name into the host. For names that break Amazon's rules, they use the path.
+fn is_hostable(label: &str) -> bool {
+    label.len() >= 3 && !label.contains('_')
 }
 
 /// The host of a request in lower case and without its port. For an IPv6 address, it is a fragment without a dot.
@@ -98,7 +111,9 @@ mod tests {
             Addressing::new(domains.iter().map(ToString::to_string).collect(), vec!["node.test".to_owned()]);
         let (head, ()) =
             http::Request::get("/a/b").header("host", host).body(()).expect("a request").into_parts();
-        let target = addressing.target(&head, &|name| ["photos", "node", "10", "a"].contains(&name)).ok()?;
+        let target = addressing
+            .target(&head, &|name| ["photos", "node", "10", "s3", "my_files"].contains(&name))
+            .ok()?;
         Some(format!("{} {}", target.bucket, target.key))
     }
 
@@ -118,10 +133,10 @@ mod tests {
 
     #[test]
     fn likely_bucket_is_rejected_without_a_domain() {
-        for host in ["proxy.example", "s3.node.test", "a.example"] {
+        for host in ["proxy.example", "s3.node.test", "s3.example", "my_files.example"] {
             assert_eq!(resolve(&[], host).as_deref(), Some("a b"), "{host}");
         }
-        for host in ["photos.proxy.example", "a.node.test", "missing.10.0.0.1"] {
+        for host in ["photos.proxy.example", "photos.node.test", "fotos.node.test", "missing.10.0.0.1"] {
             assert_eq!(resolve(&[], host), None, "{host}");
         }
     }

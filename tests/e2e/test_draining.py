@@ -18,6 +18,7 @@ import leases
 import s3
 import strong
 import test_grpc
+from backups import backup
 from conftest import wait_until
 from operated import metric
 from test_room import MIB, RESERVE, SmallDisks
@@ -302,6 +303,20 @@ def test_log_alone_does_not_keep_the_disk_full():
         # The log would keep 64 MiB of these writes to one key.
         for _ in range(1000):
             wait_until("the write fits", functools.partial(store, redis_strings, ports, 0))
+
+
+def test_log_held_for_a_broken_archive_does_not_keep_the_disk_full(tmp_path):
+    target = tmp_path / "volume"
+    target.mkdir()
+    with small_cluster(1) as (_, ports):
+        backup("schedule", target, "--every", "1h", node=ports.node)
+        wait_until("a backup ends", lambda: backup("status", node=ports.node)["last"])
+        target.rename(tmp_path / "away")
+        # The archive would hold 256 MiB of these writes to one key, for ten minutes.
+        for _ in range(2000):
+            wait_until("the write fits", functools.partial(store, redis_strings, ports, 0))
+        (tmp_path / "away").rename(target)
+        wait_until("the archive reports its gap", lambda: "has a gap" in ports.node.log.read_text())
 
 
 def leave_free(cluster, mib):

@@ -209,14 +209,14 @@ def grpc_queue(ports, _):
 
 
 def http_locks(ports, _):
-    path = f"/v1/locks/{text(500)}?bucket={BUCKET}"
+    path = f"/v1/locks/{text()}?bucket={BUCKET}"
     token = ports.http("POST", path, ttl_ms=HOUR, holder=text(256))["token"]
     yield
     ports.http("DELETE", f"{path}&token={token}")
 
 
 def grpc_locks(ports, _):
-    name = text(500).encode()
+    name = text().encode()
     token = ports.grpc("Locks/Acquire", name=name, ttl_ms=HOUR, holder=text(256)).token
     yield
     ports.grpc("Locks/Release", name=name, token=token)
@@ -250,9 +250,6 @@ WAYS = [
 ]
 
 
-LONG_KEYS = pytest.mark.xfail(reason="a known bug: deletions of long keys use up the reserve before a merge frees room")
-
-
 def store(way, ports, number):
     """Returns the way, ready to remove its data, or None if the disk is full."""
     stored = way(ports, number)
@@ -282,14 +279,11 @@ def fill(way, ports):
         (redis_list, 3),
         (redis_quorum_hash, 3),
         (http_queue, 3),
-        pytest.param(redis_long_keys, 1, marks=LONG_KEYS),
+        (redis_long_keys, 1),
     ],
 )
 def test_disk_is_filled_drained_and_written_again(way, size):
-    with small_cluster(size) as (cluster, ports):
-        if way in (http_locks, grpc_locks):
-            # Locks are too small to fill the whole disk soon.
-            leave_free(cluster, 30)
+    with small_cluster(size) as (_, ports):
         backlog = fill(way, ports)
         assert len(backlog) > 50
         for stored in backlog:

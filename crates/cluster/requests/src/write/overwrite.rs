@@ -141,9 +141,10 @@ impl Requests {
         let age = self.local.timeouts.request.saturating_sub(deadline.since(self.local.now()));
         let wall_ms = self.local.peering.time.wall_ms();
         let winner = cell.winner();
-        cell.siblings.iter().find(|sibling| Some(sibling.dot) == winner).is_some_and(|winner| {
-            Duration::from_millis(winner.stamp.unix_ms().saturating_sub(wall_ms)) > age
-        })
+        cell.siblings
+            .iter()
+            .find(|sibling| Some(sibling.dot) == winner)
+            .is_some_and(|winner| Duration::from_millis(winner.stamp.unix_ms().saturating_sub(wall_ms)) > age)
     }
 
     fn repeat_when_adopted(self: &Arc<Self>, entry: Box<WriteEntry>, epoch: u64) {

@@ -153,6 +153,17 @@ impl Levels {
         leveled(1, self.file_bytes().max(least + least / 16)).with_level_ratio_policy(vec![ANY_GROWTH])
     }
 
+    /// Whether the top is so large that its files may soon have to sink.
+    pub(super) fn is_top_filling(&self) -> bool {
+        self.top() < LAST && self.bytes(self.top()) > self.top_bytes_max() / 2
+    }
+
+    /// As [`Self::first`], but cuts the top into about as many files as the first level has.
+    pub(super) fn first_into_small_files(&self) -> Leveled {
+        let bytes = self.bytes(self.top()) / self.level(0).len().max(1) as u64;
+        leveled(1, bytes + bytes / 16 + 1).with_level_ratio_policy(vec![ANY_GROWTH])
+    }
+
     /// Merges a few tables of the lowest level above the last one. Every level is too large, and the lowest one wins the tie.
     pub(super) fn lowest(&self) -> Leveled {
         leveled(0, self.last_file_bytes())
@@ -175,6 +186,8 @@ impl Levels {
     fn part_bytes(&self, parts: u64) -> u64 {
         let largest = self.above(LAST + 1).flatten().map(|table| table.metadata.file_size).max().unwrap_or(0);
         let usual = (self.bytes(LAST) / FILES).clamp(self.sizes.table, self.sizes.file_max);
+        // The library counts only the records of a file, but the reserve must also hold its indexes.
+        let usual = usual * usual / self.with_indexes(usual).max(1);
         usual.min(self.bytes(LAST).max(2 * self.sizes.spare) / parts).max(largest / LARGEST_SHARE)
     }
 }

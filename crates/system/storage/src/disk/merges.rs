@@ -15,12 +15,15 @@ use slipring_tasks::warn_limited;
 
 use super::levels::{BLOCK_BYTES, LAST, Levels, Run, index_bytes, is_compressed};
 use super::sizes::Sizes;
+use super::store::COUNT_KEY;
 use crate::disk_space::DiskSpace;
 
 /// With so many tables in its first level, the store gets no further one.
 const UNMERGED_MAX: u64 = 12;
 /// The disk is tight if it has no room for so many more tables. The store then gets a table only when no merge is due.
 const TIGHT_TABLES: u64 = 8;
+/// On a tight disk, a merge of the first level cuts the top into so many files.
+const TIGHT_TOP_FILES: usize = 12;
 /// The log may grow by so many tables during a merge.
 const LOG_TABLES: u64 = 2;
 /// The bytes that a record takes in a table besides its key and its value, at most.
@@ -54,7 +57,11 @@ impl Merges<'_> {
         levels.level(0).iter().flatten().count() as u64 >= UNMERGED_MAX
             || levels.bytes(0) >= UNMERGED_MAX * self.sizes.table
             || levels.is_top_heavy()
-            || !self.space.has_room(levels.with_indexes(TIGHT_TABLES * self.sizes.table))
+            || self.is_tight(&levels)
+    }
+
+    fn is_tight(&self, levels: &Levels) -> bool {
+        !self.space.has_room(levels.with_indexes(TIGHT_TABLES * self.sizes.table))
     }
 
     /// Runs the next merge. Returns `false` if none is due, or none has room.
@@ -67,8 +74,38 @@ impl Merges<'_> {
         if is_top_heavy && levels.can_sink() && self.run(levels.lowest())? {
             return Ok(true);
         }
-        Ok(self.run(levels.usual())?
-            || (is_top_heavy || levels.is_first_due()) && self.run(levels.first())?)
+        if self.run(levels.usual())? {
+            return Ok(true);
+        }
+        // On a full disk, each further table takes room from the merge of the first level, and also adds to its result.
+        let is_urgent = !self.space.has_room(0) && !levels.level(0).is_empty();
+        if !(is_top_heavy || is_urgent || levels.is_first_due()) {
+            return Ok(false);
+        }
+        Ok(self.merge_first_level()? || is_urgent && levels.can_sink() && self.run(levels.lowest())?)
+    }
+
+    /// Merges the first level at any size. Returns `false` if it is empty, or the disk lacks the room.
+    ///
+    /// Tombstones disappear only by sinking, and a file sinks by rewriting all files below it. So a tight disk needs
+    /// small files in the top. The library writes at most as many as it finds in the first level, so this adds tiny
+    /// tables there. Each holds a copy of the newest batch number, and so changes nothing, also after a crash.
+    pub(super) fn merge_first_level(&self) -> Result<bool> {
+        let levels = self.levels();
+        if levels.level(0).is_empty() || !self.is_tight(&levels) || !levels.is_top_filling() {
+            return self.run(levels.first());
+        }
+        if !self.prepare(&levels.first())? {
+            return Ok(false);
+        }
+        if let Some(batch_number) = self.tree.get(COUNT_KEY, SeqNo::MAX)? {
+            for _ in levels.level(0).len()..TIGHT_TOP_FILES {
+                let mut ingestion = self.tree.ingestion()?;
+                ingestion.write(COUNT_KEY, batch_number.clone())?;
+                ingestion.finish()?;
+            }
+        }
+        self.run(self.levels().first_into_small_files())
     }
 
     /// Merges all tables, so that only the newest record of each key is left. Does nothing without room.
@@ -88,10 +125,20 @@ impl Merges<'_> {
 
     /// Runs the merge that a strategy chooses. Returns `false` if it chooses none, or one without room.
     pub(super) fn run(&self, strategy: Leveled) -> Result<bool> {
+        let is_possible = self.prepare(&strategy)?;
+        if is_possible {
+            // Readers have snapshots with tables of their own, so no merge has to keep an old record for them.
+            self.tree.compact(Arc::new(strategy), SeqNo::MAX)?;
+        }
+        Ok(is_possible)
+    }
+
+    /// Borrows the room for the merge that a strategy chooses. Returns `false` as [`Self::run`] does.
+    fn prepare(&self, strategy: &Leveled) -> Result<bool> {
         #[allow(clippy::default_trait_access, reason = "the library exports no name for this type")]
         let choice =
             strategy.choose(&self.tree.current_version(), self.tree.tree_config(), &Default::default());
-        let is_possible = match choice {
+        Ok(match choice {
             Choice::DoNothing => false,
             Choice::Move(_) | Choice::Drop(_) => true,
             Choice::Merge(input) => {
@@ -100,12 +147,7 @@ impl Merges<'_> {
                 let runs: Vec<Run> = self.levels().above(LAST + 1).map(chosen).collect();
                 self.borrow_room(&runs, input.dest_level == LAST, input.canonical_level >= COMPRESSING_LEVEL)?
             }
-        };
-        if is_possible {
-            // Readers have snapshots with tables of their own, so no merge has to keep an old record for them.
-            self.tree.compact(Arc::new(strategy), SeqNo::MAX)?;
-        }
-        Ok(is_possible)
+        })
     }
 
     /// The bytes that a merge may write.

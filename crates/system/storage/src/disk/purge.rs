@@ -59,7 +59,7 @@ impl Purge {
         });
         if is_worth {
             if !levels.level(0).is_empty() {
-                return merges.run(levels.first());
+                return merges.merge_first_level();
             }
             if !levels.level(LAST - 1).is_empty() && !lift(merges, &levels)? {
                 return merges.run(levels.lowest());

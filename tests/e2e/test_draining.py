@@ -18,6 +18,7 @@ import leases
 import s3
 import strong
 import test_grpc
+from backups import backup
 from conftest import wait_until
 from operated import metric
 from test_room import MIB, RESERVE, SmallDisks
@@ -208,14 +209,14 @@ def grpc_queue(ports, _):
 
 
 def http_locks(ports, _):
-    path = f"/v1/locks/{text(500)}?bucket={BUCKET}"
+    path = f"/v1/locks/{text()}?bucket={BUCKET}"
     token = ports.http("POST", path, ttl_ms=HOUR, holder=text(256))["token"]
     yield
     ports.http("DELETE", f"{path}&token={token}")
 
 
 def grpc_locks(ports, _):
-    name = text(500).encode()
+    name = text().encode()
     token = ports.grpc("Locks/Acquire", name=name, ttl_ms=HOUR, holder=text(256)).token
     yield
     ports.grpc("Locks/Release", name=name, token=token)
@@ -249,9 +250,6 @@ WAYS = [
 ]
 
 
-LONG_KEYS = pytest.mark.xfail(reason="a known bug: deletions of long keys use up the reserve before a merge frees room")
-
-
 def store(way, ports, number):
     """Returns the way, ready to remove its data, or None if the disk is full."""
     stored = way(ports, number)
@@ -281,14 +279,11 @@ def fill(way, ports):
         (redis_list, 3),
         (redis_quorum_hash, 3),
         (http_queue, 3),
-        pytest.param(redis_long_keys, 1, marks=LONG_KEYS),
+        (redis_long_keys, 1),
     ],
 )
 def test_disk_is_filled_drained_and_written_again(way, size):
-    with small_cluster(size) as (cluster, ports):
-        if way in (http_locks, grpc_locks):
-            # Locks are too small to fill the whole disk soon.
-            leave_free(cluster, 30)
+    with small_cluster(size) as (_, ports):
         backlog = fill(way, ports)
         assert len(backlog) > 50
         for stored in backlog:
@@ -302,6 +297,20 @@ def test_log_alone_does_not_keep_the_disk_full():
         # The log would keep 64 MiB of these writes to one key.
         for _ in range(1000):
             wait_until("the write fits", functools.partial(store, redis_strings, ports, 0))
+
+
+def test_log_held_for_a_broken_archive_does_not_keep_the_disk_full(tmp_path):
+    target = tmp_path / "volume"
+    target.mkdir()
+    with small_cluster(1) as (_, ports):
+        backup("schedule", target, "--every", "1h", node=ports.node)
+        wait_until("a backup ends", lambda: backup("status", node=ports.node)["last"])
+        target.rename(tmp_path / "away")
+        # The archive would hold 256 MiB of these writes to one key, for ten minutes.
+        for _ in range(2000):
+            wait_until("the write fits", functools.partial(store, redis_strings, ports, 0))
+        (tmp_path / "away").rename(target)
+        wait_until("the archive reports its gap", lambda: "has a gap" in ports.node.log.read_text())
 
 
 def leave_free(cluster, mib):

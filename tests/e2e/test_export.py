@@ -97,6 +97,20 @@ def test_rights_limit_both_commands(node, tmp_path):
     assert "must not" in failure(other, "import", path, *login) and other.do("DBSIZE") == 0
 
 
+@pytest.mark.parametrize("preset", ["strong", "durable"])
+def test_live_import_reports_keys_hidden_from_its_user(node, preset):
+    old, new = Bucket(node, preset), Bucket(node, preset)
+    old.do("SET", "own:key", 1)
+    old.do("ACL", "SETUSER", "tenant", "on", ">a-long-password", "~own:*", "+@all")
+    live = ("import", f"redis://tenant:a-long-password@{node.redis}/{old.number}", "--once", "--replace")
+    new.run(*live)
+    old.do("MSET", "own:key", 2, "secret", 3)
+    message = failure(new, *live)
+    assert "may read all keys" in message and "secret" not in message
+    new.run(*live, "--skip-unfit")
+    assert new.do("MGET", "own:key", "secret") == [b"2", None]
+
+
 def test_invalid_input_changes_nothing(node, tmp_path):
     bucket, path = Bucket(node), tmp_path / "edited.jsonl"
     for kind, value, cause in [

@@ -56,7 +56,8 @@ impl Node {
     /// instead of `count`.
     ///
     /// # Errors
-    /// `Unavailable`: too few replicas answer to find every acknowledged write.
+    /// `Unavailable`: too few replicas answer to find every acknowledged write. `Forbidden`: the page has a key that the
+    /// caller may not see.
     #[doc(hidden)]
     pub fn scan_quorum<'a>(
         &'a self,
@@ -72,11 +73,12 @@ impl Node {
                 .buckets()
                 .get(&bucket)
                 .is_some_and(|entry| entry.policy.on_full == OnFull::Evict);
-            if is_cache || self.shard_count(bucket).is_some() {
-                return self.scan_region(bucket, region, cursor, count).await;
-            }
             check(Right::List, Some(bucket), &[], &[])?;
             self.check_no_application(bucket)?;
+            if is_cache || self.shard_count(bucket).is_some() {
+                self.running.shards.confirm_leaders(bucket, region).await?;
+                return check_visible(bucket, self.running.ranges.scan(bucket, region, cursor, count).await?);
+            }
             let now_ms = self.wall_ms();
             let mut names = Vec::new();
             let mut next = Some(cursor.position());
@@ -93,11 +95,20 @@ impl Node {
                 let position = Position::of(&name);
                 let key = record_name::key_of(&name);
                 let is_on_page = next.is_none_or(|next| position < next.position());
-                if is_on_page && region.contains(position) && sees(bucket, &key) {
+                if is_on_page && region.contains(position) {
                     keys.push(key.into_owned().into());
                 }
             }
-            Ok(ScanPage { keys, cursor: next.unwrap_or(Cursor::START) })
+            check_visible(bucket, ScanPage { keys, cursor: next.unwrap_or(Cursor::START) })
         })
     }
+}
+
+/// A scan that promises all keys must fail where a plain scan would hide some.
+fn check_visible(bucket: BucketId, page: ScanPage) -> Result<ScanPage, Error> {
+    if page.keys.iter().all(|key| sees(bucket, key)) {
+        return Ok(page);
+    }
+    let message = "the bucket has keys that this user may not see; use a plain SCAN, or another user";
+    Err(Error::new(ErrorKind::Forbidden, message))
 }

@@ -75,7 +75,8 @@ pub enum Misfit {
     Forbidden,
     /// The node cannot list the keys that only other replicas store.
     #[error(
-        "buckets that may have more keys, because only one replica was scanned; use a node of 0.1.3 or later, or \
+        "buckets that may have more keys, because only one replica was scanned for the user's keys; use a node of 0.1.3 or later \
+         with a user who may read all keys, or \
          `slipring export` as an administrator"
     )]
     OneReplica,

@@ -77,7 +77,7 @@ pub(crate) struct Scan {
     /// `None` after the last page.
     cursor: Option<Bytes>,
     asks_quorum: bool,
-    /// Whether the scan should have asked a quorum, and may have missed keys because the node cannot do that.
+    /// Whether the scan should have asked a quorum, and may have missed keys because the node or the user cannot do that.
     pub(crate) is_partial: bool,
 }
 
@@ -108,6 +108,12 @@ impl Scan {
             reply if self.asks_quorum && reply.is_error("ERR") => {
                 self.asks_quorum = false;
                 self.is_partial = may_miss_keys(server, database)?;
+                return self.next(server, database);
+            }
+            // The user may see only some keys, which a plain scan still lists.
+            reply if self.asks_quorum && reply.is_error("NOPERM") => {
+                self.asks_quorum = false;
+                self.is_partial = true;
                 return self.next(server, database);
             }
             reply @ Reply::Error(_) => anyhow::bail!("{} refuses SCAN: {}", server.address(), reply.text()),

@@ -3,7 +3,7 @@
 mod folder;
 #[cfg(any(test, feature = "fuzzing"))]
 mod memory;
-mod s3;
+pub(crate) mod s3;
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -149,3 +149,12 @@ impl Store for S3 {
 fn signed<'a, A: S3Action<'a>>(action: &A) -> Builder {
     Request::builder().method(A::METHOD.to_str()).uri(action.sign(SIGNED_FOR).as_str())
 }
+
+/// Reads a text as each source of credentials does.
+#[cfg(any(test, feature = "fuzzing"))]
+pub(crate) fn parse_credentials(text: &str) {
+    let _ = profiles::Profiles::default().add(text);
+    for parse in [AccessKey::from_json, AccessKey::from_xml] {
+        drop(parse("the input", text).map(|key| key.expires_soon()));
+    }
+}

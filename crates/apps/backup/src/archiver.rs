@@ -27,11 +27,11 @@ const COMMIT_ENTRIES: usize = 100_000;
 /// A segment ends with so many files, or after this time. Pruning removes whole segments.
 const SEGMENT_FILES: usize = 512;
 const SEGMENT_TIME: Duration = Duration::from_secs(3_600);
-/// The rest after a round that has found no entry, and after one that has read them all.
-const IDLE_REST: Duration = Duration::from_secs(1);
-const BUSY_REST: Duration = Duration::from_millis(100);
+/// The delay after a round that has found no entry, and after one that has read them all.
+const IDLE_DELAY: Duration = Duration::from_secs(1);
+const BUSY_DELAY: Duration = Duration::from_millis(100);
 /// A shard that has failed is left out for so many times the duration of its attempt, so that the other shards keep up.
-const FAILURE_RESTS: u32 = 10;
+const FAILURE_DELAY_FACTOR: u32 = 10;
 /// The least milliseconds between backups that gaps cause. More of them would let pruning remove the older history.
 const GAP_BACKUP_MS: u64 = 300_000;
 /// The longest time for reading the rest of the logs after the end of a schedule.
@@ -121,7 +121,7 @@ impl<'a> Archiver<'a> {
         Ok(archiver)
     }
 
-    /// Reads a share of each log. Returns the rest before the next round.
+    /// Reads a share of each log. Returns the delay before the next round.
     pub(crate) fn round(
         &mut self,
         layout: &Layout,
@@ -138,7 +138,7 @@ impl<'a> Archiver<'a> {
         let files = self.archive.files(&self.segment.summary.chain);
         let shard_count = self.shards.len();
         let behind_count = self.shards.iter().filter(|shard| shard.is_behind).count();
-        let mut rest = IDLE_REST;
+        let mut delay = IDLE_DELAY;
         let mut buffered_bytes = 0;
         let mut broken = Vec::new();
         for shard in self.shards.iter_mut().filter(|shard| shard.retry_at <= Instant::now()) {
@@ -147,7 +147,7 @@ impl<'a> Archiver<'a> {
                 let Ok(follower) =
                     LogFollower::begin(&mut self.session, shard.bucket, shard.number, LogReader::Schedule)
                 else {
-                    shard.retry_at = Instant::now() + began.elapsed() * FAILURE_RESTS;
+                    shard.retry_at = Instant::now() + began.elapsed() * FAILURE_DELAY_FACTOR;
                     continue;
                 };
                 let earliest_ms = match (&shard.state, layout.backups().scheduled_ms) {
@@ -168,14 +168,16 @@ impl<'a> Archiver<'a> {
             }
             match caught_up {
                 Ok(true) if follower.log.last == before => {}
-                Ok(true) => rest = rest.min(BUSY_REST),
-                Ok(false) => rest = Duration::ZERO,
+                Ok(true) => delay = delay.min(BUSY_DELAY),
+                Ok(false) => delay = Duration::ZERO,
                 Err(error) if error.is_conflict() => {
                     progress
                         .warn(&format!("the archived log of bucket {} has a gap: {error}", shard.bucket.0));
                     broken.push((shard.bucket, shard.number));
                 }
-                Err(Error::Cluster(_)) => shard.retry_at = Instant::now() + began.elapsed() * FAILURE_RESTS,
+                Err(Error::Cluster(_)) => {
+                    shard.retry_at = Instant::now() + began.elapsed() * FAILURE_DELAY_FACTOR
+                }
                 Err(error) => return Err(error),
             }
             buffered_bytes += follower.unreported_bytes;
@@ -201,7 +203,7 @@ impl<'a> Archiver<'a> {
             self.begin_segment(layout, now_ms())?;
             return Ok(Duration::ZERO);
         }
-        Ok(rest)
+        Ok(delay)
     }
 
     /// Stores the rest of each log, because the schedule has ended or has no strong bucket left.

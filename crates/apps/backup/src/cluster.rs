@@ -4,14 +4,14 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
-use slipring_model::{ErrorKind, Position};
+use slipring_model::{Backoff, ErrorKind, Position};
 use slipring_node::backup::{Catalogue, Step};
 use slipring_ring::{BackupChange, INTENTS_LEVEL};
 
 use crate::error::Error;
 
-/// The rest before a step is repeated. It doubles up to the second one.
-const RESTS: (Duration, Duration) = (Duration::from_millis(20), Duration::from_secs(1));
+/// The delays before a step is repeated.
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_secs(1));
 
 /// Any node of a cluster.
 pub trait Cluster {
@@ -82,7 +82,8 @@ impl<'s> Session<'s> {
         limit: Duration,
     ) -> Result<A, Error> {
         let question = step.question(self.epoch);
-        let (mut failed_at, mut rest) = (None, RESTS.0);
+        let mut failed_at = None;
+        let mut backoff = BACKOFF;
         loop {
             let error = match self.cluster.step(&question) {
                 Ok(answer) => return postcard::from_bytes(&answer).map_err(|_| foreign()),
@@ -98,8 +99,7 @@ impl<'s> Session<'s> {
             if !may_pass || failed_at.get_or_insert_with(Instant::now).elapsed() >= self.patience.min(limit) {
                 return Err(Error::Cluster(error));
             }
-            std::thread::sleep(rest);
-            rest = RESTS.1.min(2 * rest);
+            std::thread::sleep(backoff.next_delay());
         }
     }
 

@@ -32,7 +32,7 @@ const LAYERS_MAX: usize = 16;
 const INCREMENTS_MAX: u32 = 1_000;
 /// The least time between two notes of the progress. Large manifests are written less often.
 const NOTE_INTERVAL: Duration = Duration::from_millis(250);
-const NOTE_RESTS: u32 = 20;
+const NOTE_DELAY_FACTOR: u32 = 20;
 /// A shard is read so often if its log outruns the backup, or its snapshot expires.
 const SHARD_ATTEMPTS: usize = 3;
 /// The most bytes of the log between two pages of a shard. Without this limit, fast writers would leave no time for pages.
@@ -456,7 +456,7 @@ impl Taking<'_> {
         if count != self.note.1 {
             self.write_note()?;
         }
-        self.note = (Instant::now() + NOTE_INTERVAL.max(began.elapsed() * NOTE_RESTS), count);
+        self.note = (Instant::now() + NOTE_INTERVAL.max(began.elapsed() * NOTE_DELAY_FACTOR), count);
         Ok(())
     }
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 use aws_lc_rs::digest;
 use bytes::Bytes;
 use prometheus_client::metrics::gauge::Gauge;
-use slipring_model::ErrorKind;
+use slipring_model::{Backoff, ErrorKind};
 use slipring_node::Node;
 use slipring_ring::{BackupChange, BackupSchedule, Backups, FailedBackup};
 use tokio::runtime::Handle;
@@ -53,10 +53,17 @@ struct Own {
 }
 
 /// The wait after a partial backup. It doubles, because a lost blob fails every attempt, and each attempt reads all other data.
-struct Backoff {
+struct Retry {
     schedule: BackupSchedule,
     began_at: Instant,
-    wait_ms: u64,
+    doublings: u32,
+}
+
+impl Retry {
+    fn delay(&self) -> Duration {
+        let interval = Duration::from_millis(self.schedule.every_ms);
+        Backoff::new(Duration::from_millis(RETRY_MS), interval).delay_after(self.doublings)
+    }
 }
 
 /// Takes the backups of the schedule and archives the logs, until the node stops. `read_key` reads a key file.
@@ -83,7 +90,7 @@ async fn measure(node: &Node, archived: watch::Receiver<Archived>) {
 
 async fn take_backups(node: &Node, read_key: ReadKey, mut archived: watch::Receiver<Archived>) {
     let mut watchdog = Watchdog::default();
-    let mut backoff: Option<Backoff> = None;
+    let mut retry: Option<Retry> = None;
     loop {
         tokio::time::sleep(INTERVAL).await;
         if archiving::duty(node).is_some() {
@@ -94,15 +101,11 @@ async fn take_backups(node: &Node, read_key: ReadKey, mut archived: watch::Recei
         else {
             continue;
         };
-        backoff = backoff.filter(|backoff| backoff.schedule == schedule);
-        if backoff
-            .as_ref()
-            .is_some_and(|backoff| backoff.began_at.elapsed() < Duration::from_millis(backoff.wait_ms))
-        {
+        retry = retry.filter(|retry| retry.schedule == schedule);
+        if retry.as_ref().is_some_and(|retry| retry.began_at.elapsed() < retry.delay()) {
             continue;
         }
-        let wait_ms =
-            backoff.take().map_or(RETRY_MS, |last| last.wait_ms.saturating_mul(2)).min(schedule.every_ms);
+        let doublings = retry.take().map_or(0, |last| last.doublings.saturating_add(1));
         let began_at = Instant::now();
         let own = Own::of(node);
         let taken = schedule.clone();
@@ -110,7 +113,7 @@ async fn take_backups(node: &Node, read_key: ReadKey, mut archived: watch::Recei
         let error = match watchdog.run(&schedule.target, stall_limit(&schedule), work).await {
             Ok(missing) if missing.is_empty() => continue,
             Ok(missing) => {
-                backoff = Some(Backoff { schedule: schedule.clone(), began_at, wait_ms });
+                retry = Some(Retry { schedule: schedule.clone(), began_at, doublings });
                 Error::Refused(format!("the backup lacks {}", missing.join("; ")))
             }
             Err(error) => error,

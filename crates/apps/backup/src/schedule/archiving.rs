@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use slipring_model::Backoff;
 use slipring_node::Node;
 use slipring_ring::BackupSchedule;
 use tokio::sync::watch;
@@ -14,8 +15,8 @@ use crate::cluster::Session;
 use crate::error::Error;
 use crate::watchdog::Watchdog;
 
-/// The rest after a failure doubles up to this time.
-const REST_MAX: Duration = Duration::from_secs(15);
+/// The delay after a failure doubles up to this time.
+const BACKOFF_MAX: Duration = Duration::from_secs(15);
 
 /// The state of the archive, as far as this node has written it.
 #[derive(Clone, Copy, Default)]
@@ -37,12 +38,12 @@ pub(super) fn duty(node: &Node) -> Option<BackupSchedule> {
 pub(super) async fn run(node: &Node, read_key: ReadKey, state: &watch::Sender<Archived>) {
     let deletions = Deletions::register(node);
     let mut watchdog = Watchdog::default();
-    let mut rest = INTERVAL;
+    let mut backoff = Backoff::new(INTERVAL, BACKOFF_MAX);
     loop {
-        tokio::time::sleep(rest).await;
+        tokio::time::sleep(backoff.delay()).await;
         let Some(schedule) = duty(node) else {
             state.send_replace(Archived::default());
-            rest = INTERVAL;
+            backoff.reset();
             continue;
         };
         let until_ms = state.borrow().until_ms.or(Some(node.wall_ms()));
@@ -56,7 +57,11 @@ pub(super) async fn run(node: &Node, read_key: ReadKey, state: &watch::Sender<Ar
         };
         let outcome = watchdog.run(&schedule.target, stall_limit(&schedule), work).await;
         let is_stuck = outcome.is_err() && state.borrow().until_ms == until_ms;
-        rest = if is_stuck { REST_MAX.min(2 * rest) } else { INTERVAL };
+        if is_stuck {
+            backoff.increase();
+        } else {
+            backoff.reset();
+        }
         state.send_modify(|state| state.has_run = outcome.is_err());
         if let Err(error) = outcome
             && leads(node)
@@ -82,14 +87,14 @@ fn archive(
     while duty(&node).as_ref() == Some(schedule) {
         // A write would create the folder again, beside the volume that is gone.
         archive.target.check_exists()?;
-        let rest = archiver.round(&node.layout(), &|| node.wall_ms(), &mut own)?;
+        let delay = archiver.round(&node.layout(), &|| node.wall_ms(), &mut own)?;
         deletions.flush(&mut archiver)?;
         state.send_modify(|state| {
             state.has_run = true;
             state.until_ms = archiver.until_ms().filter(|until_ms| *until_ms > 0).or(state.until_ms);
             state.backup_due_ms = archiver.backup_due_ms();
         });
-        std::thread::sleep(rest);
+        std::thread::sleep(delay);
     }
     let stored = match leads(&node) {
         true => archiver.drain(&node.layout(), &|| node.wall_ms(), &mut own),

@@ -11,6 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::{Request, Response, StatusCode};
 use slipring_http_client::{Limits, send_over};
+use slipring_model::Backoff;
 use slipring_security::trusting;
 use tokio::net::TcpStream;
 use tokio::runtime::Runtime;
@@ -20,7 +21,7 @@ use tokio_rustls::rustls::pki_types::ServerName;
 
 /// The attempts of one request. The backoff between two doubles.
 const ATTEMPTS: u32 = 6;
-const FIRST_BACKOFF: Duration = Duration::from_millis(200);
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(30));
 /// The longest page of a list, or text of an error.
 const XML_BYTES_MAX: u64 = 8 * 1024 * 1024;
 /// The most characters that an error quotes from a field of a response.
@@ -60,7 +61,7 @@ impl Client {
         let mut cause = String::new();
         for attempt in 0..ATTEMPTS {
             if attempt > 0 {
-                std::thread::sleep(FIRST_BACKOFF * (1 << (attempt - 1)));
+                std::thread::sleep(BACKOFF.delay_after(attempt - 1));
             }
             let request = head.clone().map(|()| body.to_vec());
             match self.runtime.block_on(self.attempt(request, authority, tls, bytes_max)) {

@@ -7,9 +7,6 @@ mod future;
 mod signature;
 
 use std::collections::BTreeSet;
-use std::path::Path;
-
-use anyhow::Result;
 
 use crate::tree::{Place, Tree};
 
@@ -21,8 +18,8 @@ const INTERNAL: [&str; 4] = ["Engine", "Peering", "Requests", "TransportFactory"
 const HIDDEN: &str = "slipring::service::keyspace";
 
 /// All entries of a checkout.
-pub(crate) fn offered(checkout: &Path) -> Result<BTreeSet<String>> {
-    Ok(describe(&Tree::of_workspace(checkout)?, &OFFERED))
+pub(crate) fn offered(tree: &Tree) -> BTreeSet<String> {
+    describe(tree, &OFFERED)
 }
 
 fn describe(tree: &Tree, crates: &[&str]) -> BTreeSet<String> {

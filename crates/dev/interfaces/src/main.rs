@@ -24,6 +24,7 @@ use xtask::shell::root;
 use node::Node;
 use pages::Page;
 use record::Record;
+use tree::Tree;
 
 #[derive(Parser)]
 enum Task {
@@ -43,28 +44,32 @@ enum Task {
 fn main() -> Result<()> {
     let folder = root().join("tests/offered");
     match Task::parse() {
-        Task::Generate => generated::write(),
+        Task::Generate => generated::write(&Tree::of_workspace(&root())?),
         Task::Check { binary } => {
-            generated::check()?;
+            let tree = Tree::of_workspace(&root())?;
+            generated::check(&tree)?;
             let node = Node::start(&binary)?;
-            record::check(&offered(&binary, &node, &root())?, &folder)?;
+            record::check(&offered(&binary, &node, &root(), &tree)?, &folder)?;
             pages::check(&pages::generate(&binary, &node)?)
         }
         Task::Add { binary, checkout } => {
             let node = Node::start(&binary)?;
+            let tree = Tree::of_workspace(checkout.as_ref().unwrap_or(&root()))?;
             if let Some(checkout) = checkout {
                 // An earlier release lacks the entries of later ones.
-                return offered(&binary, &node, &checkout)?.iter().try_for_each(|record| record.add(&folder));
+                return offered(&binary, &node, &checkout, &tree)?
+                    .iter()
+                    .try_for_each(|record| record.add(&folder));
             }
-            record::update(&offered(&binary, &node, &root())?, &folder)?;
+            record::update(&offered(&binary, &node, &root(), &tree)?, &folder)?;
             pages::generate(&binary, &node)?.iter().try_for_each(Page::write)
         }
     }
 }
 
-fn offered(binary: &Path, node: &Node, checkout: &Path) -> Result<Vec<Record>> {
+fn offered(binary: &Path, node: &Node, checkout: &Path, tree: &Tree) -> Result<Vec<Record>> {
     Ok(vec![
-        Record { name: "library", entries: library::offered(checkout)? },
+        Record { name: "library", entries: library::offered(tree) },
         Record { name: "grpc", entries: proto::offered(checkout)? },
         Record { name: "commands", entries: commands::offered(binary)? },
         Record { name: "redis", entries: node.redis()? },

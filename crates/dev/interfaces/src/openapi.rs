@@ -45,23 +45,22 @@ const DESCRIPTION: &str = "Every node serves every request. Every error is JSON:
 const LINE_BYTES_MAX: usize = 200;
 
 /// Each document with its path.
-pub(crate) fn generate() -> Result<Vec<(PathBuf, Vec<u8>)>> {
-    let tree = Tree::of_workspace(&root())?;
+pub(crate) fn generate(tree: &Tree) -> Result<Vec<(PathBuf, Vec<u8>)>> {
     let file = |folder: &str, document: &Value| {
         (root().join(folder).join("openapi.json"), format!("{}\n", to_text(document, 0)).into_bytes())
     };
 
-    let mut schemas = Schemas::new(&tree);
+    let mut schemas = Schemas::new(tree);
     // The port merges all documents, so the others can refer to this component.
-    schemas.of_name(module_at(&tree, "slipring_http/failure")?, "ErrorReply", Direction::Response)?;
-    let mut port = document(schemas, module_at(&tree, "slipring_http/router")?)?;
+    schemas.of_name(module_at(tree, "slipring_http/failure")?, "ErrorReply", Direction::Response)?;
+    let mut port = document(schemas, module_at(tree, "slipring_http/router")?)?;
     let info = json!({ "title": "Slipring", "version": "1", "description": DESCRIPTION });
     merge(&mut port, json!({ "openapi": "3.1.0", "info": info }));
 
     let mut files = vec![file("crates/gateways/http/src", &port)];
     for application in APPLICATIONS {
-        let module = module_at(&tree, &format!("slipring_apps/{application}"))?;
-        let document = document(Schemas::new(&tree), module)?;
+        let module = module_at(tree, &format!("slipring_apps/{application}"))?;
+        let document = document(Schemas::new(tree), module)?;
         files.push(file(&format!("crates/apps/routes/src/{application}"), &document));
     }
     Ok(files)

@@ -105,7 +105,9 @@ def test_replies_match_their_schemas(node):
             assert problems(operation["requestBody"], body) == [], request
             data = json.dumps(body).encode()
         status, reply, headers = http(node, method, re.sub("[{}]", "", path), data=data)
-        assert status == expected, (request, reply)
+        # The probes fail while a new bucket has no leader or no survey. That reply has a schema too.
+        is_probe = path in ("/readyz", "/v1/cluster/ok-to-stop")
+        assert status == expected or (is_probe and status == 503), (request, reply)
         response = operation["responses"][str(status)]
         is_json = headers.get("content-type") == "application/json"
         assert is_json == ("application/json" in response.get("content", {})), request

@@ -51,10 +51,11 @@ def rejection(words, form, kind):
     name = words[0]
     if form == "script":
         is_for_server = (name in NOT_IN_SCRIPTS and words[1:2] != ("USAGE",)) or words[1:] == ("HELP",)
-        if is_for_server or words in WITHOUT_PEER:
-            return "not allowed from script"
-        if kind != "strong" and name in ("KEYS", "SCAN", "RANDOMKEY", "DBSIZE", "FLUSHDB"):
+        if is_for_server or words in WITHOUT_PEER or (name == "FLUSHDB" and kind != "strong"):
+            return "from script"
+        if kind != "strong" and name in ("KEYS", "SCAN", "RANDOMKEY", "DBSIZE"):
             return "only the keys that it declares"
+        # These never block in a script, so they need no strong bucket.
         if name.startswith("BZ"):
             return None
     if form == "multi" and name.startswith("SLIPRING."):

@@ -128,7 +128,9 @@ def test_publish_in_a_script_counts_the_subscribers_of_all_nodes(ring, wires):
 
     listeners = [Wire(node.redis_port) for node in ring.nodes]
     for listener in listeners:
-        listener.pipeline(["SUBSCRIBE", "counted"], ["PSUBSCRIBE", "count*"], ["SSUBSCRIBE", "counted"])
+        listener.ask("SUBSCRIBE", "counted")
+        listener.ask("PSUBSCRIBE", "count*")
+        listener.ask("SSUBSCRIBE", "counted")
     wait_until("all subscribers count", lambda: all_count([6, 3]))
     for listener in listeners:
         listener.close()

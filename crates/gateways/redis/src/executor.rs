@@ -19,6 +19,7 @@ use slipring_node::{Builder, SubscriberCounter};
 use slipring_service::keyspace::{Indexer, KeyUse, Keyspace, Members};
 use slipring_service::{Access, Cells, Consistency, Context, Service};
 use slipring_types::{Client, Effects};
+use smallvec::SmallVec;
 
 use crate::spec::catalogue::Catalogue;
 use message::{Request, Response, Task};
@@ -33,7 +34,7 @@ const BATCH_STEPS_MAX: u64 = 2048;
 const BATCH_BYTES_MAX: usize = 64 * 1024;
 
 /// The room that a reply begins with. Most need no more.
-const REPLY_BYTES: usize = 64;
+const REPLY_BYTES: usize = 32;
 
 /// The service for the requests of a node's own clients.
 pub(crate) static EXECUTOR: Executor = Executor { subscribers: OnceLock::new() };
@@ -79,19 +80,28 @@ impl Service for Executor {
         keys: &Keyspace<'_>,
     ) -> Result<Vec<Response>, Error> {
         let mut responses = Vec::with_capacity(requests.len());
-        let mut bytes = 0;
+        // All replies of a batch share one buffer.
+        let mut replies = Vec::with_capacity(REPLY_BYTES * (requests.len() + 1));
+        let mut reply_lengths = SmallVec::<[usize; 16]>::new();
+        let mut other_bytes = 0;
         for request in requests {
             let mut response = Response::default();
-            run(request, keys, &mut response)?;
-            bytes += response.bytes();
+            let start = replies.len();
+            run(request, keys, &mut response, &mut replies)?;
+            reply_lengths.push(replies.len() - start);
+            other_bytes += response.bytes();
             responses.push(response);
             if responses.len() == requests.len()
                 || keys.steps() >= BATCH_STEPS_MAX
-                || bytes >= BATCH_BYTES_MAX
+                || replies.len() + other_bytes >= BATCH_BYTES_MAX
             {
                 break;
             }
             keys.end_command();
+        }
+        let mut replies = Bytes::from(replies);
+        for (response, length) in responses.iter_mut().zip(&reply_lengths) {
+            response.reply = replies.split_to(*length);
         }
         Ok(responses)
     }
@@ -147,9 +157,13 @@ fn table() -> &'static Table {
     TABLE.get().expect("a node has the service only after `install`")
 }
 
-fn run(request: &Request, keys: &Keyspace<'_>, response: &mut Response) -> Result<(), Error> {
+fn run(
+    request: &Request,
+    keys: &Keyspace<'_>,
+    response: &mut Response,
+    reply: &mut Vec<u8>,
+) -> Result<(), Error> {
     let mut effects = Effects::default();
-    let mut reply = Vec::with_capacity(REPLY_BYTES);
     match &request.task {
         &Task::Command { waiter, is_retry, is_limited } => {
             let command = table().on_keys(&request.words).ok_or_else(|| {
@@ -160,11 +174,9 @@ fn run(request: &Request, keys: &Keyspace<'_>, response: &mut Response) -> Resul
             })?;
             let client =
                 Client { is_resp3: request.is_resp3, waiter, is_retry, is_limited, is_visible: None };
-            command.run(keys, &request.words, &client, &mut effects, &mut reply)?;
+            command.run(keys, &request.words, &client, &mut effects, reply)?;
         }
-        Task::Script(script) => {
-            effects = host::run_script(table(), keys, request, script, response, &mut reply)?
-        }
+        Task::Script(script) => effects = host::run_script(table(), keys, request, script, response, reply)?,
         Task::ReadFunctions { unless } => {
             let mut record = keys.own_record()?;
             response.version = record.try_get_u64().unwrap_or(0);
@@ -179,7 +191,6 @@ fn run(request: &Request, keys: &Keyspace<'_>, response: &mut Response) -> Resul
             }
         }
     }
-    response.reply = reply.into();
     response.hits = effects.hits;
     response.misses = effects.misses;
     response.expires_at = effects.expires_at;

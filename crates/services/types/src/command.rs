@@ -58,7 +58,7 @@ pub enum Find {
 impl Find {
     /// The indices of the keys. There are none if the command is malformed.
     #[must_use]
-    pub fn indices(self, words: &[Bytes]) -> Vec<usize> {
+    pub fn indices(self, words: &[Bytes]) -> SmallVec<[usize; 2]> {
         let is = |at: usize, option: &str| {
             words.get(at).is_some_and(|word| word.eq_ignore_ascii_case(option.as_bytes()))
         };
@@ -84,7 +84,7 @@ impl Find {
                 return (from + 1..words.len()).filter(|at| is(at - 1, option)).collect();
             }
         };
-        if range.end <= words.len() { range.collect() } else { Vec::new() }
+        if range.end <= words.len() { range.collect() } else { SmallVec::new() }
     }
 }
 

@@ -92,7 +92,9 @@ pub(crate) fn put_number(out: &mut Vec<u8>, mut number: u64) {
 #[inline]
 pub(crate) fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
     put_number(out, bytes.len() as u64);
-    out.extend_from_slice(bytes);
+    if !bytes.is_empty() {
+        out.extend_from_slice(bytes);
+    }
 }
 
 /// Some numbers, and then bytes up to the end.

@@ -86,8 +86,12 @@ impl<'k> Hash<'k> {
             None => joined(&[0], value),
             Some(at) => record(&[at], value).into(),
         };
-        let before = self.table.put(&mut self.pages, name, &stored)?;
-        let was_there = self.forget(name, before)?;
+        let was_there = if self.has_expiring_fields() {
+            let before = self.table.put(&mut self.pages, name, &stored)?;
+            self.forget(name, before)?
+        } else {
+            !self.table.insert(&mut self.pages, name, &stored)?
+        };
         self.pages.note_member(name, Some(value), expires_at);
         if let Some(at) = expires_at {
             self.ends.put(&mut self.pages, &join_number(at, name), &[])?;

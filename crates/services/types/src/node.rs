@@ -146,6 +146,15 @@ impl<'n> Iterator for Entries<'n> {
 
     #[inline(always)]
     fn next(&mut self) -> Option<Entry<'n>> {
+        // In most entries, each length has one byte.
+        if let [key_bytes @ ..0x80, rest @ ..] = self.rest
+            && let Some((key, [value_bytes @ ..0x80, rest @ ..])) =
+                rest.split_at_checked(usize::from(*key_bytes))
+        {
+            let (value, rest) = rest.split_at_checked(usize::from(*value_bytes))?;
+            self.rest = rest;
+            return Some((key, value));
+        }
         Some((take_bytes(&mut self.rest)?, take_bytes(&mut self.rest)?))
     }
 }

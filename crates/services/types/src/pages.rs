@@ -40,6 +40,7 @@ pub(crate) struct Pages<'k> {
 
 impl<'k> Pages<'k> {
     /// Opens a key, which may be absent. Also returns the rest of its header, which is empty then.
+    #[inline(always)]
     pub(crate) fn open(keys: &'k Keyspace<'k>, key: &Bytes, kind: Kind) -> Done<(Self, Bytes)> {
         let mut rest = Bytes::new();
         let mut exists = false;
@@ -122,6 +123,9 @@ impl<'k> Pages<'k> {
         if self.changed.len() == FEW_PAGES {
             return self.more_changed.insert(number, page);
         }
+        if self.changed.capacity() == 0 {
+            self.changed = Vec::with_capacity(FEW_PAGES);
+        }
         self.changed.push((number, page));
         None
     }
@@ -145,7 +149,10 @@ impl<'k> Pages<'k> {
         if keys.merges && matches!(self.kind, Kind::List | Kind::Stream) {
             return Err(members::needs_order());
         }
-        while let Some((number, mut page)) = self.changed.pop().or_else(|| self.more_changed.pop_first()) {
+        if !self.more_changed.is_empty() {
+            self.changed.extend(std::mem::take(&mut self.more_changed));
+        }
+        while let Some((number, mut page)) = self.changed.pop() {
             // The memory budget counts only the length.
             if page.capacity() > page.len() + 4 * SPARE_BYTES {
                 page.shrink_to_fit();

@@ -58,6 +58,28 @@ impl Table {
             return self.tree.put_at(pages, cursor, &hashed(member), value);
         }
         self.tree.put_at(pages, cursor, member, value)?;
+        self.grow_if_needed(pages, member, value)
+    }
+
+    /// As [`Table::put`], for a caller that needs no old value. Returns whether the member is new.
+    #[inline]
+    pub(crate) fn insert(
+        &mut self,
+        pages: &mut Pages<'_>,
+        member: &[u8],
+        value: &[u8],
+    ) -> Result<bool, Error> {
+        if !self.is_large
+            && let Some(is_new) = self.tree.put_in_root(pages, member, value)?
+        {
+            return self.grow_if_needed(pages, member, value).map(|()| is_new);
+        }
+        Ok(self.put(pages, member, value)?.is_none())
+    }
+
+    /// Makes a small table large if its last write has exceeded a limit.
+    #[inline(always)]
+    fn grow_if_needed(&mut self, pages: &mut Pages<'_>, member: &[u8], value: &[u8]) -> Result<(), Error> {
         // The value of a field has its expiry before it.
         if self.len() > SMALL_COUNT_MAX || member.len().max(value.len().saturating_sub(1)) > SMALL_BYTES_MAX {
             let all = self.tree.entries(pages, 0..self.len())?;

@@ -23,6 +23,9 @@ use crate::node::{
 };
 use crate::pages::{Pages, SPARE_BYTES};
 
+/// Few trees have more pages between the root and an entry.
+const USUAL_DEPTH: usize = 4;
+
 /// Gets entries until it returns `false`.
 pub(crate) type Visit<'v> = dyn FnMut(&[u8], &[u8]) -> Result<bool, Error> + 'v;
 
@@ -80,9 +83,12 @@ impl Tree {
 
     /// A header with some trees, and then some numbers.
     pub(crate) fn header(trees: &[&Self], numbers: &[u64]) -> Vec<u8> {
-        let mut out = Vec::with_capacity(
-            16 + 4 * numbers.len() + trees.iter().map(|tree| tree.root().len()).sum::<usize>(),
-        );
+        // The spare room also takes the numbers that `Pages::save` puts in front.
+        let mut capacity = 16 + 4 * numbers.len();
+        for tree in trees {
+            capacity += tree.root().len();
+        }
+        let mut out = Vec::with_capacity(capacity);
         for tree in trees {
             put_number(&mut out, tree.len as u64);
             put_bytes(&mut out, tree.root());
@@ -127,6 +133,33 @@ impl Tree {
         })?;
         let cursor = self.seek_ranks(pages, rank, usize::from(found.is_some()))?;
         Ok(Cursor { value: found, ..cursor })
+    }
+
+    /// Writes a key into a root that is a leaf without an order, and copies no old value. Returns whether the key is new, or `None`
+    /// without a change if the tree has pages.
+    #[inline]
+    pub(crate) fn put_in_root(
+        &mut self,
+        pages: &mut Pages<'_>,
+        key: &[u8],
+        value: &[u8],
+    ) -> Result<Option<bool>, Error> {
+        if height(self.root()) > 0 {
+            return Ok(None);
+        }
+        let mut entries = Entries::of(self.root());
+        let mut start = entries.offset();
+        while entries.next().is_some_and(|(stored, _)| stored != key) {
+            start = entries.offset();
+        }
+        let in_root = start..entries.offset();
+        let is_new = in_root.is_empty();
+        self.replace(
+            pages,
+            &mut Cursor { in_root, count: usize::from(!is_new), ..Cursor::default() },
+            &[(key, value)],
+        )?;
+        Ok(Some(is_new))
     }
 
     pub(crate) fn rank(&self, pages: &Pages<'_>, key: &[u8]) -> Result<usize, Error> {
@@ -279,7 +312,13 @@ impl Tree {
             node = parent;
         }
         self.own_root = node;
-        if self.own_root.len() > NODE_BYTES || cursor.count > 0 { self.adjust_height(pages) } else { Ok(()) }
+        if self.own_root.len() > NODE_BYTES
+            || cursor.count > 0 && (self.len == 0 || height(&self.own_root) > 0)
+        {
+            self.adjust_height(pages)
+        } else {
+            Ok(())
+        }
     }
 
     /// Visits all pages with their numbers.
@@ -460,6 +499,9 @@ impl Cursor {
 
     #[inline(always)]
     fn descend<'p>(&mut self, pages: &'p Pages<'_>, page: u64) -> Result<Node<'p>, Error> {
+        if self.path.is_empty() {
+            self.path = Vec::with_capacity(USUAL_DEPTH);
+        }
         self.path.push(Step { page, stored: None, selected: 0..0 });
         pages.get(page)
     }

@@ -237,7 +237,7 @@ async fn ask(session: &mut Session, task: Task) -> Result<Response, String> {
     let request = Request {
         is_read: matches!(task, Task::ReadFunctions { .. }),
         task,
-        words: Command::new(),
+        words: [].into(),
         is_resp3: false,
     };
     Response::only(session.send(Bytes::from_static(OWN_RECORD_KEY), vec![request]).await)

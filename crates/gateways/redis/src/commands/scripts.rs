@@ -124,7 +124,7 @@ pub(super) fn run(
     };
     let request = Request {
         task: Task::Script(script),
-        words: command.iter().skip(3).cloned().collect(),
+        words: command.get(3..).unwrap_or_default().into(),
         is_resp3: session.writer.is_resp3,
         is_read,
     };

@@ -163,6 +163,9 @@ impl Host<'_> {
     }
 
     fn has_declared(&self, spec: &Spec, words: &[Bytes]) -> bool {
+        if spec.facts.has_one_key {
+            return words.get(1).is_some_and(|key| self.declared.contains(key));
+        }
         keys(spec, words).all(|key| self.declared.contains(key))
     }
 

@@ -1,11 +1,12 @@
 //! Commands for collections from inside the process, for the handles of the library.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use slipring_model::{BucketId, Error, ErrorKind};
 use slipring_node::{CallOptions, Node};
-use slipring_resp::{Command, Digits, Element, Elements};
+use slipring_resp::{Digits, Element, Elements};
 use tokio::time::{Instant, timeout};
 
 use super::message::{Request, Response, Task};
@@ -28,7 +29,7 @@ pub async fn run_command(
     node.check_collections(bucket)
         .map_err(|problem| invalid(format!("the bucket has no collections, because {problem}")))?;
     let table = TABLE.get().ok_or_else(|| invalid("the node has no Redis commands".to_owned()))?;
-    let words = Command::from_vec(words);
+    let words = Arc::<[Bytes]>::from(words);
     let spec = table.catalogue.find(&words);
     let key = words.get(1).cloned().unwrap_or_default();
     let wake_up = spec.has(BLOCKING).then(|| node.waiter());
@@ -40,7 +41,8 @@ pub async fn run_command(
             is_retry,
             is_limited: false,
         };
-        let request = Request { task, words: words.clone(), is_resp3: false, is_read: spec.has(READONLY) };
+        let request =
+            Request { task, words: Arc::clone(&words), is_resp3: false, is_read: spec.has(READONLY) };
         let response =
             Response::only(node.call(&EXECUTOR, bucket, key.clone(), vec![request], options).await)?;
         let left = response

@@ -1,19 +1,20 @@
 //! The requests and responses of the executor. Nodes exchange them, so new variants must come at the end, and new fields
 //! travel in the trailer of `codec`.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use slipring_model::{Error, ErrorKind};
 use slipring_node::{SubscriberCounter, Topic};
-use slipring_resp::Command;
 use slipring_service::keyspace::Waiter;
 
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct Request {
     pub(crate) task: Task,
-    /// The command, or the keys and the arguments of a script.
+    /// The command, or the keys and the arguments of a script. All attempts share them.
     #[serde(with = "words")]
-    pub(crate) words: Command,
+    pub(crate) words: Arc<[Bytes]>,
     pub(crate) is_resp3: bool,
     pub(crate) is_read: bool,
 }
@@ -137,14 +138,16 @@ pub(super) fn traced_bytes(words: &[Bytes]) -> usize {
 
 /// Words travel as a sequence.
 mod words {
-    use serde::{Deserialize, Deserializer, Serializer};
-    use slipring_resp::Command;
+    use std::sync::Arc;
 
-    pub(super) fn serialize<S: Serializer>(words: &Command, serializer: S) -> Result<S::Ok, S::Error> {
+    use bytes::Bytes;
+    use serde::{Deserialize, Deserializer, Serializer};
+
+    pub(super) fn serialize<S: Serializer>(words: &[Bytes], serializer: S) -> Result<S::Ok, S::Error> {
         serializer.collect_seq(words)
     }
 
-    pub(super) fn deserialize<'d, D: Deserializer<'d>>(deserializer: D) -> Result<Command, D::Error> {
-        Vec::deserialize(deserializer).map(Command::from_vec)
+    pub(super) fn deserialize<'d, D: Deserializer<'d>>(deserializer: D) -> Result<Arc<[Bytes]>, D::Error> {
+        Vec::<Bytes>::deserialize(deserializer).map(Arc::from)
     }
 }

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use slipring_model::Error;
 use slipring_node::{Call, WakeUp};
 use slipring_resp::Command;
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 use super::pipeline::Source;
 use super::pushes::ScriptTrace;
@@ -156,7 +156,7 @@ impl Session {
         for some in std::mem::take(keys).chunks(slipring_model::limits::PAGE_RECORDS_MAX) {
             let request = |key: &Bytes| Request {
                 task: task.clone(),
-                words: smallvec!["type".into(), key.clone()],
+                words: ["type".into(), key.clone()].into(),
                 is_resp3: false,
                 is_read: true,
             };
@@ -250,7 +250,7 @@ impl Session {
         let is_retry = waiting.is_some_and(|waiting| waiting.is_retry);
         Request {
             task: Task::Command { waiter, is_retry, is_limited },
-            words: words.clone(),
+            words: words.as_slice().into(),
             is_resp3: self.writer.is_resp3,
             // A waiter must run in the order of the writes, or it could miss the wake-up of one that is not committed yet.
             is_read: spec.has(READONLY) && waiter.is_none(),

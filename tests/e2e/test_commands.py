@@ -11,7 +11,7 @@ import redis
 from conftest import wait_until
 
 # Only here, or with arguments that redis-server 7.0 does not have.
-NEWER = {"cl.throttle", "client|capa", "client|no-touch", "client|setinfo", "cluster|myshardid", "slipring.acks", "slipring.explain"}
+NEWER = {"cl.throttle", "client|capa", "client|no-touch", "client|setinfo", "cluster|myshardid", "slipring.acks", "slipring.explain", "waitaof"}
 # Commands of these groups follow Redis 7.4.
 TYPED = {"hash", "list", "set", "sorted-set", "stream", "geo", "hyperloglog", "scripting"}
 

@@ -322,6 +322,7 @@ async fn run_transaction(
     input: &mut Input,
     stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
 ) -> std::io::Result<()> {
+    let began = Instant::now();
     for part in session.exec(queued).await {
         match part {
             Part::Reply(reply) => session.requeue(reply),
@@ -337,6 +338,7 @@ async fn run_transaction(
     }
     finish_replies(session, input, stream).await?;
     session.end_exec();
+    session.measure_exec(began);
     Ok(())
 }
 

@@ -4,9 +4,11 @@ use std::panic::catch_unwind;
 
 use slipring_node::ServiceCommand;
 
-use crate::spec::catalogue::PACKED_LETTERS;
 use crate::spec::flags::{BITMAPS, GENERIC, READONLY, STRINGS, WRITE};
 use crate::spec::{CommandGroup, Facts, Spec, grammar};
+
+/// The most letters in the name of a command or subcommand.
+const NAME_LETTERS_MAX: usize = 16;
 
 /// The error for a command that a server cannot offer.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -27,7 +29,7 @@ pub(super) fn add(
 ) -> Result<(), InvalidCommand> {
     let wrong = |reason| InvalidCommand { name: command.name.to_owned(), reason };
     let is_letter = |letter: u8| matches!(letter, b'a'..=b'z' | b'0'..=b'9' | b'.' | b'-' | b'_');
-    let is_word = |word: &str| (1..=PACKED_LETTERS).contains(&word.len()) && word.bytes().all(is_letter);
+    let is_word = |word: &str| (1..=NAME_LETTERS_MAX).contains(&word.len()) && word.bytes().all(is_letter);
     let family = command.name.split_once('|');
     if !family.map_or(is_word(command.name), |(family, sub)| is_word(family) && is_word(sub)) {
         return Err(wrong("its name must have 1 to 16 lower-case letters, digits, dots or hyphens"));

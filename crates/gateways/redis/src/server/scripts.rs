@@ -103,9 +103,11 @@ impl Scripts {
 
     /// The script with a digest, in any case.
     pub(crate) fn get(&self, sha: &[u8]) -> Option<Script> {
-        let mut sha: [u8; 40] = sha.try_into().ok()?;
-        sha.make_ascii_lowercase();
-        [&self.loaded, &self.evaluated].iter().find_map(|cache| cache.lock().by_sha.get(&sha).cloned())
+        let find = |sha: &[u8; 40]| {
+            [&self.loaded, &self.evaluated].iter().find_map(|cache| cache.lock().by_sha.get(sha).cloned())
+        };
+        let sha: &[u8; 40] = sha.try_into().ok()?;
+        find(sha).or_else(|| find(&sha.map(|digit| digit.to_ascii_lowercase())))
     }
 
     /// Compiles and keeps a script, unless it is known.

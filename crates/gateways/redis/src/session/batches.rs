@@ -22,6 +22,8 @@ const QUORUM_COMMANDS_MAX: usize = 64;
 const SHARD_COMMANDS_MAX: usize = 256;
 /// A batch takes no more commands once it has so many bytes.
 const BYTES_MAX: usize = 256 * 1024;
+/// A batch with a second command gets room for so many more.
+const USUAL_COMMANDS: usize = 15;
 /// An idle connection keeps the memory for so many batches.
 const BATCHES_KEPT: usize = 32;
 
@@ -148,6 +150,9 @@ impl Session {
                 self.node.note_shared_use(self.bucket, key, is_read);
             }
             batch.bytes += request.bytes();
+            if batch.requests.len() == 1 {
+                batch.requests.reserve(USUAL_COMMANDS);
+            }
             batch.requests.push(request);
             return id;
         }

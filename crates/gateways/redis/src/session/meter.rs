@@ -128,6 +128,15 @@ impl Session {
         }
     }
 
+    /// Measures EXEC, after the replies to all its commands.
+    pub(crate) fn measure_exec(&mut self, began: Instant) {
+        let took = self.meter.restart().saturating_duration_since(began);
+        self.meter.command = self.server.catalogue.command(b"EXEC");
+        if let Some(exec) = self.meter.command {
+            self.meter.tally.add(&self.server.stats, exec.id, (1, took));
+        }
+    }
+
     fn is_slow(&self, took: Duration) -> bool {
         self.server.settings.is_slow(took) || self.server.settings.is_latency_event(took)
     }

@@ -233,7 +233,8 @@ impl Session {
             if self.pipeline.is_empty() && self.transaction.collected.is_none() {
                 if fate == Fate::Ran {
                     self.complete(spec, &command.words, has_failed, span);
-                    command.is_answered = true;
+                    // EXEC is measured after its queue.
+                    command.is_answered = !spec.facts.is_exec || !self.transaction.is_under_way();
                 }
                 return self.end_choice(spec);
             }

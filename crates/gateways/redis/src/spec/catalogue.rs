@@ -5,14 +5,16 @@ use slipring_node::RequestGroup;
 
 use super::Spec;
 
-/// The letters of a name that are compared as one number.
-pub(crate) const PACKED_LETTERS: usize = 16;
+/// The hash table has so many slots for each command, so that most names are found at the first try.
+const SLOTS_PER_COMMAND: usize = 4;
+/// The most letters of a name that its hash depends on.
+const HASHED_LETTERS: usize = 16;
 
 /// The commands of one server, and the two rows that refuse unknown ones.
 pub(crate) struct Catalogue {
-    /// The names of commands as numbers, sorted.
-    packed: Vec<u128>,
-    /// The commands, in the same order.
+    /// A hash table with linear probing, of indices into `specs`. Its size is a power of two, and it is never full.
+    slots: Vec<Option<u32>>,
+    /// The commands, sorted by name.
     specs: Vec<Spec>,
     /// The names of commands and subcommands by their ids.
     names: Vec<String>,
@@ -33,8 +35,14 @@ impl Catalogue {
             }
         }
         specs.sort_by(|one, other| one.name.cmp(&other.name));
-        let packed = specs.iter().map(|spec| pack_beginning(spec.name.as_bytes())).collect();
-        Self { packed, specs, names, unknown, unknown_subcommand }
+        let mut slots = vec![None; (specs.len() * SLOTS_PER_COMMAND).next_power_of_two()];
+        for (spec, index) in specs.iter().zip(0..) {
+            let start = hash(spec.name.as_bytes()) & (slots.len() - 1);
+            let (before, after) = slots.split_at_mut(start);
+            let free = after.iter_mut().chain(before).find(|slot| slot.is_none());
+            *free.expect("the table has more slots than commands") = Some(index);
+        }
+        Self { slots, specs, names, unknown, unknown_subcommand }
     }
 
     /// The row of a command or its subcommand. If there is none, a row that refuses the command.
@@ -51,16 +59,16 @@ impl Catalogue {
 
     /// The command with this name, in any case.
     pub(crate) fn command(&self, name: &[u8]) -> Option<&Spec> {
-        let packed = pack_beginning(name);
-        let at = self.packed.partition_point(|known| *known < packed);
-        // Only long names share their beginning.
-        let candidates =
-            self.packed.iter().zip(&self.specs).skip(at).take_while(|(known, _)| **known == packed);
-        let is_it = |spec: &&Spec| {
-            spec.name.len() == name.len()
-                && (name.len() <= PACKED_LETTERS || spec.name.as_bytes().eq_ignore_ascii_case(name))
-        };
-        candidates.map(|(_, spec)| spec).find(is_it)
+        let mut at = hash(name);
+        loop {
+            at &= self.slots.len() - 1;
+            let index = (*self.slots.get(at)?)?;
+            let spec = self.specs.get(index as usize)?;
+            if spec.spelling(name).is_some() || spec.name.as_bytes().eq_ignore_ascii_case(name) {
+                return Some(spec);
+            }
+            at += 1;
+        }
     }
 
     /// The command or subcommand with this full name, such as `client|list`.
@@ -97,10 +105,13 @@ impl Catalogue {
     }
 }
 
-/// Packs the first letters of a name into a number, in lower case. Numbers sort like names.
-fn pack_beginning(name: &[u8]) -> u128 {
-    let (mut letters, length) = ([0; PACKED_LETTERS], name.len().min(PACKED_LETTERS));
-    letters.split_at_mut(length).0.copy_from_slice(name.split_at(length).0);
-    letters.make_ascii_lowercase();
-    u128::from_be_bytes(letters)
+/// A hash that ignores the case of letters.
+#[inline]
+fn hash(name: &[u8]) -> usize {
+    const LOWER_CASE_BIT: u8 = 0x20;
+    let mut hash = 0_usize;
+    for letter in name.get(..HASHED_LETTERS).unwrap_or(name) {
+        hash = hash.wrapping_mul(31).wrapping_add(usize::from(letter | LOWER_CASE_BIT));
+    }
+    hash
 }

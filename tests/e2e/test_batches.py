@@ -168,3 +168,21 @@ def test_pipeline_that_needs_several_jobs_keeps_its_order(cluster, numbers):
     for node in cluster.nodes:
         replies = pipeline(Wire(node.redis_port, numbers["strong"]), commands)
         assert replies == [reply for value in values for reply in (OK, value)]
+
+
+@pytest.mark.parametrize("kind", ["default", "strong", "sharded"])
+def test_mixed_pipeline_on_many_tags_replies_as_redis_does(cluster, numbers, redis_7_4, kind):
+    templates = [
+        *["HINCRBY @h f 1", "HGET @h f", "HGET @h page", "HSET @h page PAGE", "INCR @s", "GET @s"] * 3,
+        *["SET @s 5 EX 1000", "SET @t PAGE", "MSET @s 1 @t 2", "MSETNX @s 3 @t 4", "DEL @h @t", "MGET @s {0}mix:s"],
+        *["EXPIRE @h 1000", "PERSIST @h", "TYPE @h", "RENAME @s @t", "STRLEN @t", "GET", "PUBLISH nobody x"],
+        "EVAL return(redis.call('INCR',KEYS[1])) 1 @s",
+    ]
+    rng = random.Random(3)
+    number = strong.create(cluster, "mixed", "shards=4") if kind == "sharded" else numbers[kind]
+    redis = Wire(redis_7_4)
+    redis.ask("FLUSHALL")
+    for node in cluster.nodes:
+        lines = [line.replace("@", f"{{{rng.randrange(4)}}}mix:") for line in rng.choices(templates, k=400)]
+        commands = [line.replace("PAGE", "x" * rng.choice([1, 1, 40_000])).split() for line in lines]
+        assert pipeline(Wire(node.redis_port, number), commands) == pipeline(redis, commands)

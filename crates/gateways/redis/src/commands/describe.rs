@@ -72,7 +72,7 @@ fn info(session: &mut Session, command: &Command) {
     for name in command.iter().skip(2) {
         match session.server.catalogue.named(name) {
             Some(spec) => entry(spec, &mut session.writer),
-            None => session.writer.null_array(),
+            None => session.writer.null(),
         }
     }
 }

@@ -258,6 +258,8 @@ impl Session {
                     fate: Fate::NotRun,
                     ..reply
                 });
+                // Each element of a large array is a step of the time slice.
+                break;
             }
             if self.writer.out.len() > output_max {
                 break;

@@ -5,6 +5,9 @@ use slipring_service::{Access, Cells, Context, Service};
 use super::*;
 use crate::operation::Typed;
 
+/// The first byte of each request and response of a service.
+const CODEC_VERSION: u8 = 1;
+
 /// An empty request is a read.
 struct Echo;
 
@@ -49,7 +52,7 @@ fn outcomes(pipeline: &Pipeline, count: usize) -> Vec<Result<Vec<u8>, Error>> {
 #[test]
 fn old_leader_gets_one_request_and_its_repeat_keeps_that_format() {
     let mut pipeline = pipeline(&[1, 2]);
-    let expected = Bytes::from_static(b"\0\0\0\0\x01\0\0\0e\x01\0\0\0k\x02\0\0\0\x01x");
+    let expected = Bytes::from_static(b"\0\0\0\0\x01\0\0\0e\x01\0\0\0k\x03\0\0\0\x01\x01x");
     for level in [LIST_LEVEL - 1, LIST_LEVEL] {
         assert_eq!(pipeline.encode(level), Ok((Encoding::Single, expected.clone())));
         assert_eq!(pipeline.attempted(), 1);
@@ -73,7 +76,7 @@ fn response_has_each_outcome_and_receipt_ends_at_the_last_change() {
         let mut leader = sent(&kinds);
         let mut encoded = leader.begin_response();
         for ((request, kind), number) in leader.requests_mut().zip(&kinds).zip(0..) {
-            request.take_response(vec![1, 0, 0, 0, number].into()).expect("a response");
+            request.take_response(vec![2, 0, 0, 0, CODEC_VERSION, number].into()).expect("a response");
             if *kind == FAILURE {
                 request.set_outcome(Err(Error::unavailable(number.to_string())));
             }
@@ -95,7 +98,7 @@ fn response_has_each_outcome_and_receipt_ends_at_the_last_change() {
 
 #[test]
 fn invalid_response_leaves_all_sent_requests_unknown() {
-    let one = [SUCCEEDED, 5, 0, 0, 0, 1, 0, 0, 0, 7];
+    let one = [SUCCEEDED, 6, 0, 0, 0, 2, 0, 0, 0, CODEC_VERSION, 7];
     for bytes in [vec![], vec![9], vec![FAILED], [&one[..], &[SUCCEEDED]].concat(), one.repeat(3)] {
         let mut origin = sent(&[1, 1]);
         assert_eq!(

@@ -64,6 +64,9 @@ def test_commands_are_described_as_redis_describes_them(raw, typed):
     theirs += typed[0]
     ours, theirs = ({name: facts for entry in all for name, facts in described(entry).items()} for all in (ours, theirs))
     assert {name for name in ours if name not in theirs} == NEWER
+    # Redis 7.4 allows WAIT in scripts, and 7.0 does not.
+    arity, flags, *rest = theirs["wait"]
+    theirs["wait"] = (arity, [flag for flag in flags if flag != "noscript"], *rest)
     # Redis has an entry for the unknown keys that SORT reads, and none for the place of the key that it stores.
     assert {name for name in ours if name in theirs and ours[name] != theirs[name]} == {"sort", "sort_ro"}
     assert all(ours[name][0] == theirs[name][0] and ours[name][2:5] == theirs[name][2:5] for name in ("sort", "sort_ro"))

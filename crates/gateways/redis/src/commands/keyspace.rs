@@ -138,6 +138,10 @@ fn scan<'s>(session: &'s mut Session, command: &'s Command) -> BoxFuture<'s, ()>
         };
         match scanned {
             Err(error) => session.writer.error(error_text(&error)),
+            // The node does not know the user of this port, so it cannot tell that a complete scan would hide keys.
+            Ok(page) if filter.needs_quorum && hides_some(session, &page.keys) => session.writer.error(
+                "NOPERM the bucket has keys that this user may not see; use a plain SCAN, or another user",
+            ),
             Ok(page) => {
                 let mut found = Vec::new();
                 select(session, page.keys, filter.pattern.as_mut(), &mut found).await;
@@ -152,6 +156,11 @@ fn scan<'s>(session: &'s mut Session, command: &'s Command) -> BoxFuture<'s, ()>
             }
         }
     })
+}
+
+fn hides_some(session: &Session, keys: &[Bytes]) -> bool {
+    let caller = session.choices.login.limited();
+    caller.is_some_and(|caller| !keys.iter().all(|key| caller.sees(session.bucket, key)))
 }
 
 /// Adds the matching keys that the user may see to `found`, in short time slices.

@@ -6,7 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 import strong
-from conftest import wait_until
+from conftest import Node, wait_until
 from operated import metric
 from test_merging import KEY, MERGING, create, is_for_quorum
 from test_types import comparable, is_comparable, together
@@ -160,6 +160,16 @@ def test_slow_script_leaves_its_batch_and_runs_once(cluster):
     commands = [["EVAL", script, 1, f"slow{number}", 2_000_000 if number == 10 else 1] for number in range(20)]
     for count, node in enumerate(cluster.nodes, start=1):
         assert pipeline(Wire(node.redis_port), commands) == [count] * 20
+
+
+def test_scripts_on_the_only_copy_do_not_share_a_timeout(tmp_path):
+    script = "local stop = os.clock() + 0.06 while os.clock() < stop do end return redis.call('INCR', KEYS[1])"
+    commands = [["EVAL", script, 1, number] for number in range(25)]
+    node = Node(tmp_path, 0, extra=("--request-timeout-ms", "1000")).start()
+    try:
+        assert pipeline(Wire(node.redis_port), [*commands, ["INCR", "last"]]) == [1] * 26
+    finally:
+        node.kill()
 
 
 def test_pipeline_that_needs_several_jobs_keeps_its_order(cluster, numbers):

@@ -14,7 +14,7 @@ use slipring_node::{Address, Mailbox, RequestDelivery as Delivery};
 use super::Session;
 use super::route::KeyGroup;
 use crate::executor::EXECUTOR;
-use crate::executor::message::{Request, Response};
+use crate::executor::message::{Request, Response, Task};
 
 /// The most commands of a batch in a quorum bucket.
 const QUORUM_COMMANDS_MAX: usize = 64;
@@ -210,6 +210,7 @@ impl Session {
         pipeline.in_flight.has_submitted = true;
         pipeline.in_flight.is_sealed |= batch.is_for_shard && batch.may_run_in_parts();
         let requests = batch.next_attempt();
+        let has_script = requests.iter().any(|request| matches!(request.task, Task::Script(_)));
         let answer = match self.staleness.check_requests(&self.node, &requests) {
             Ok(()) => {
                 let arrival = &pipeline.turn.arrival();
@@ -221,6 +222,11 @@ impl Session {
             Err(error) => Delivery::Ready(Err(error)),
         };
         batch.answer = Some(answer);
+        // The only copy runs its requests one after another. If a script waited for later ones to join it, it would use up
+        // their timeouts.
+        if has_script && !batch.is_for_shard && !self.node.gains_from_batch(self.bucket, &batch.key) {
+            pipeline.turn.run();
+        }
     }
 
     /// The response to the oldest command of a batch, if it has arrived.

@@ -133,9 +133,8 @@ def test_only_node_refuses_while_its_disk_hangs(tmp_path):
                 client(node).set("second", 1)
             setting.unlink()
             replies = first.makefile("rb")
-            assert replies.readline() == b"+OK\r\n" and replies.readline().startswith(b"-NOREPLICAS ")
-            # More of the pipeline may have waited in the socket.
-            first.sendall(b"INCR first\r\n")
+            assert replies.readline() == b"+OK\r\n"
+            # More of the pipeline may have waited in the socket, so the node also closes the connection.
             assert replies.read().startswith(b"-NOREPLICAS this node stood still")
         assert answered(lambda: client(node).get("first")) == b"1"
     finally:

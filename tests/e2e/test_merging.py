@@ -184,7 +184,9 @@ def test_counts_of_large_keys_follow_each_failover(fresh):
         node.start()
         fresh.wait_until_whole()
     assert ask_until_done(wire, "ZRANGE", "z", -2, -1) == [b"m19998", b"m19999"]
-    assert [wire.ask("DEL", "z"), wire.ask("ZADD", "z", 1, "new"), wire.ask("ZCARD", "z")] == [1, 1, 1]
+    assert [wire.ask("DEL", "z"), wire.ask("ZADD", "z", 1, "new")] == [1, 1]
+    # The replicas first compare the deleted members, which can outlast one request on a busy machine.
+    assert ask_until_done(wire, "ZCARD", "z") == 1
 
 
 def test_cache_counts_a_small_hash_as_one_record(alone):

@@ -21,12 +21,29 @@ use crate::spec::{Spec, keys, requests};
 pub(super) const REQUESTS_AT_ONCE: usize = limits::TRANSACTION_REQUESTS_MAX;
 /// The same limit on a busy node.
 const REQUESTS_AT_ONCE_IF_BUSY: usize = 32;
+/// A read of more keys than this first fetches a sample, to learn the size of their values.
+const UNSAMPLED_KEYS_MAX: usize = 128;
+const SAMPLE_KEYS: usize = 8;
+/// It then asks for about so many bytes at a time. Replicas hash each value, and their other messages wait for that.
+const WINDOW_BYTES: usize = 4 * 1024 * 1024;
 
 /// The answers to the requests of one command.
 pub(super) struct FanOut {
     answers: Vec<RedisAnswer>,
     /// The first answers, up to this number, are ready.
     ready: usize,
+}
+
+impl FanOut {
+    /// The number of keys to read next, judged by the last `count` answers. `None` if the read has failed.
+    fn next_window(&self, count: usize) -> Option<usize> {
+        let mut bytes = 1;
+        for answer in self.answers.iter().rev().take(count) {
+            let RedisAnswer::Ready(Ok(outcome)) = answer else { return None };
+            bytes += outcome.reply.held_bytes();
+        }
+        Some((WINDOW_BYTES.saturating_mul(count) / bytes).clamp(1, REQUESTS_AT_ONCE))
+    }
 }
 
 impl Session {
@@ -89,17 +106,23 @@ impl Session {
         // The requests of a transaction run only after the last one was added.
         let may_wait = self.transaction.collected.is_none();
         let mut is_pending = false;
+        let is_sampled = !is_write && requests.len() > UNSAMPLED_KEYS_MAX;
+        let mut window = if is_sampled { SAMPLE_KEYS } else { REQUESTS_AT_ONCE };
         for arguments in requests {
             if is_pending && may_wait {
                 let running = fan_out.answers.len() - fan_out.ready;
-                let is_full = running >= REQUESTS_AT_ONCE
-                    || running >= REQUESTS_AT_ONCE_IF_BUSY && self.node.is_load_high();
+                let is_full =
+                    running >= window || running >= REQUESTS_AT_ONCE_IF_BUSY && self.node.is_load_high();
                 // A write that is refused once runs later. So a second write to its key must wait for it.
                 if is_full
                     || is_write && arguments.first().is_some_and(|key| self.pipeline.in_flight.is_busy(key))
                 {
                     self.pipeline.turn.run();
                     self.collect_answers(&mut fan_out, is_write).await;
+                    if !is_write {
+                        let Some(next) = fan_out.next_window(running) else { break };
+                        window = next;
+                    }
                 }
             }
             fan_out.answers.push(match self.request(spec, service, arguments) {

@@ -239,7 +239,7 @@ def test_empty_bucket_costs_under_200_kb_up_to_the_limit(preset):
             wait_until("each costs under 200 kB", lambda limit=limit: heap_bytes(node) < limit, timeout=30)
         assert client(node, 255).set("page", PAGE)
         assert node.terminate() == 0
-        assert client(node.start(), 255).get("page") == PAGE
+        assert client(node.start(), 255).get("page") == (None if preset == "cache" else PAGE)
 
 
 @needs_root

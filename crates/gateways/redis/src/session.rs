@@ -51,7 +51,7 @@ pub(crate) use pushes::TrackingMode;
 use redirect::Redirections;
 pub(crate) use reply_mode::ReplyMode;
 use route::BucketKind;
-pub(crate) use run::Obstacle;
+pub(crate) use route::Obstacle;
 pub(crate) use staleness::Socket;
 use staleness::Staleness;
 pub(crate) use subscriptions::{confirm, subscribe, topics, unsubscribe};

@@ -11,14 +11,13 @@ use slipring_node::{RedisAnswer, RedisOutcome, RedisTarget, ServiceCommand};
 use slipring_service::RedisReply;
 
 use super::pipeline::Source;
+use super::request_memory::REQUESTS_AT_ONCE;
 use super::route::KeyGroup;
 use super::{SMALL_BYTES, Session, wrong_arity};
 use crate::reply::{self, error_text};
 use crate::spec::flags::{ALL_OR_NONE, Combination, WRITE};
 use crate::spec::{Spec, keys, requests};
 
-/// The most requests of one command that run at the same time, outside of a transaction.
-pub(super) const REQUESTS_AT_ONCE: usize = limits::TRANSACTION_REQUESTS_MAX;
 /// The same limit on a busy node.
 const REQUESTS_AT_ONCE_IF_BUSY: usize = 32;
 /// A read of more keys than this first fetches a sample, to learn the size of their values.

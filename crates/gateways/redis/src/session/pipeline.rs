@@ -7,9 +7,10 @@ use std::mem::take;
 use std::pin::Pin;
 use std::sync::atomic::Ordering::Relaxed;
 
-use slipring_model::limits;
+use slipring_model::{Error, limits};
 use slipring_node::{Call, OpenSpan, RedisAnswer, RedisOutcome, Turn};
 use slipring_resp::Command;
+use slipring_service::{Lookup, RedisReply};
 use slipring_tasks::{Company, let_others_run};
 use tokio::time::Instant;
 
@@ -17,8 +18,6 @@ use super::batches::{BatchId, Batches};
 use super::fan_out::FanOut;
 use super::request_memory::RequestMemory;
 use super::route::InFlight;
-use super::run::Fate;
-use super::services::has_met_collection;
 use super::{SMALL_BYTES, Session};
 use crate::executor::message::Response;
 use crate::reader::{Parsed, WINDOW_COMMANDS_MAX};
@@ -56,6 +55,16 @@ pub(crate) struct PendingReply {
     is_hidden: bool,
     /// Whether the client caches the keys that the command reads.
     is_tracked: bool,
+}
+
+/// What has become of a command.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Fate {
+    Ran,
+    /// It was rejected, or queued for `EXEC`.
+    NotRun,
+    /// It was a part of a transaction that has failed.
+    Discarded,
 }
 
 /// Where a reply comes from.
@@ -150,6 +159,16 @@ impl Pipeline {
             last.span = Some(Box::new(span));
         }
     }
+}
+
+/// Whether the key-value service has found a key that it cannot use, for a command that works on any type.
+#[inline(always)]
+pub(super) fn has_met_collection(spec: &Spec, result: &Result<RedisOutcome, Error>) -> bool {
+    spec.is_of_any_kind()
+        && matches!(
+            result,
+            Ok(RedisOutcome { reply: RedisReply::Error(_), lookup: Some(Lookup::Found { .. }) })
+        )
 }
 
 impl Session {

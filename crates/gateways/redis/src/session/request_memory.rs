@@ -9,11 +9,12 @@ use slipring_model::limits;
 use slipring_node::{Held, REQUEST_BYTES};
 
 use super::Session;
-use super::fan_out::REQUESTS_AT_ONCE;
 use crate::reply::error_text;
 use crate::spec::flags::{ALL_OR_NONE, Combination};
 use crate::spec::{Spec, requests};
 
+/// The most requests of one command that run at the same time, outside of a transaction.
+pub(super) const REQUESTS_AT_ONCE: usize = limits::TRANSACTION_REQUESTS_MAX;
 /// The memory of an argument in a command, and in the copies of its request.
 const ARGUMENT_BYTES: usize = 128;
 /// A response up to this size counts nowhere else until the connection has taken it.

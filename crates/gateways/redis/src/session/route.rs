@@ -14,7 +14,6 @@ use slipring_model::{BucketId, Slot};
 use slipring_node::CallOptions;
 
 use super::batches::BatchId;
-use super::run::Obstacle;
 use super::{Handler, Session};
 use crate::commands;
 use crate::reader::Parsed;
@@ -29,6 +28,17 @@ const KEYS_KEPT: usize = 112;
 const CROSS_SLOT: &str = "CROSSSLOT Keys in request don't hash to the same slot";
 const CROSS_SHARD: &str = "CROSSSLOT Keys in request don't hash to the same shard; nothing was done: give them the same hash \
                            tag, or use a bucket with one shard";
+
+/// What keeps a command from starting.
+#[derive(Clone, Copy)]
+pub(crate) enum Obstacle {
+    /// It must wait for all pending replies.
+    PendingReplies,
+    /// `CLIENT PAUSE` delays this command.
+    Pause(&'static Spec),
+    /// It has waited through a stall of the node, and must not run.
+    Stale,
+}
 
 /// What the selected bucket offers.
 #[derive(Clone, Copy)]

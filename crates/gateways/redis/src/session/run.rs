@@ -8,7 +8,8 @@
 use slipring_model::Mutant;
 use slipring_node::{Arrival, OpenSpan};
 
-use super::pipeline::Source;
+use super::pipeline::{Fate, Source};
+use super::route::Obstacle;
 use super::{Handler, Mark, SMALL_BYTES, Session, login, quota};
 use crate::admit::{Origin, admit};
 use crate::reader::{Parsed, WINDOW_COMMANDS_MAX};
@@ -24,31 +25,11 @@ pub(crate) struct Progress {
     pub(crate) obstacle: Option<Obstacle>,
 }
 
-#[derive(Clone, Copy)]
-pub(crate) enum Obstacle {
-    /// It must wait for all pending replies.
-    PendingReplies,
-    /// `CLIENT PAUSE` delays this command.
-    Pause(&'static Spec),
-    /// It has waited through a stall of the node, and must not run.
-    Stale,
-}
-
 /// An admitted command that needs a future to start.
 struct Suspended {
     handler: Handler,
     span: Option<Box<OpenSpan>>,
     before: Mark,
-}
-
-/// What has become of a command.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Fate {
-    Ran,
-    /// It was rejected, or queued for `EXEC`.
-    NotRun,
-    /// It was a part of a transaction that has failed.
-    Discarded,
 }
 
 impl Session {

@@ -3,26 +3,16 @@
 use bytes::Bytes;
 use slipring_model::{Error, limits};
 use slipring_node::{Arrival, RedisAnswer, RedisOutcome, RedisTarget, RedisTurn, ServiceCommand};
-use slipring_service::{Lookup, RedisReply};
+use slipring_service::RedisReply;
 use slipring_tasks::run_for;
 
-use super::pipeline::Source;
+use super::pipeline::{Source, has_met_collection};
 use super::route::KeyGroup;
 use super::{SMALL_BYTES, Session};
 use crate::reader::Parsed;
 use crate::reply;
 use crate::spec::flags::WRITE;
 use crate::spec::{Spec, keys, one_request};
-
-/// Whether the key-value service has found a key that it cannot use, for a command that works on any type.
-#[inline(always)]
-pub(super) fn has_met_collection(spec: &Spec, result: &Result<RedisOutcome, Error>) -> bool {
-    spec.is_of_any_kind()
-        && matches!(
-            result,
-            Ok(RedisOutcome { reply: RedisReply::Error(_), lookup: Some(Lookup::Found { .. }) })
-        )
-}
 
 impl Session {
     /// Starts a command that is one request. `arrival` is that of the burst.

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use slipring_model::{Mutant, NodeId};
-use slipring_ring::{Command, Layout, MoveId, TableId};
+use slipring_ring::{Command, Layout, MoveId, NodeState, TableId};
 use slipring_wire::{Reply, Request};
 use tokio::time::Instant;
 
@@ -34,12 +34,27 @@ impl Moves {
             if arrived.is_empty() || Instant::now() < due && arrived.len() < view.layout.moves().count() {
                 continue;
             }
+            if self.needs_leaving_voters(&view.layout) {
+                continue;
+            }
             due = Instant::now() + COLLECTED_FOR;
             tracing::info!(partitions = arrived.len(), "partitions have arrived");
             if let Err(error) = self.local.routing.propose(Command::Arrived { moves: arrived }).await {
                 tracing::info!(%error, "the layout group has not agreed on the arrivals yet");
             }
         }
+    }
+
+    /// Whether the majority of the layout group still depends on leaving nodes that are about to hand their votes over.
+    /// The last arrival stops these nodes, and the others could then never agree on anything again.
+    fn needs_leaving_voters(&self, layout: &Layout) -> bool {
+        let voters = self.local.routing.group().status().voters;
+        let next_voters = layout.voters();
+        let stays = |node: &&NodeId| {
+            next_voters.contains(node)
+                || layout.nodes().get(node).is_none_or(|entry| entry.role.state != NodeState::Leaving)
+        };
+        voters.iter().filter(stays).count() <= voters.len() / 2
     }
 
     fn is_idle_mutant(&self) -> bool {

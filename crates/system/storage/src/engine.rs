@@ -17,6 +17,17 @@ pub struct RecordKey<'a> {
     pub key: &'a [u8],
 }
 
+impl RecordKey<'_> {
+    /// Whether this is the place of a Raft entry: its bucket has the highest bit set, and its key is empty.
+    ///
+    /// The disk engine keeps such records only in its WAL, with an index in memory, so the caller must bound their number.
+    /// To replace an entry, remove it first. One batch may do both.
+    #[must_use]
+    pub fn is_raft_entry(&self) -> bool {
+        self.key.is_empty() && self.bucket.0 >> 31 == 1
+    }
+}
+
 /// One change to one record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Write<'a> {
@@ -64,6 +75,18 @@ pub trait Engine: Send + Sync + 'static {
     /// Any disk error. If the outcome is unknown, the engine refuses further writes.
     fn apply(&self, writes: &[Write<'_>]) -> Result<(), Error>;
 
+    /// As [`Engine::apply`], but without the WAL, for writes that the caller can repeat from its Raft entries. It may remove
+    /// entries, but must not add any.
+    ///
+    /// Only a flush makes the batch durable. A crash leaves all batches up to the last flush, and only the logged ones after it.
+    /// So a logged write that depends on an unlogged one needs a [`Engine::checkpoint`] between them.
+    ///
+    /// # Errors
+    /// As [`Engine::apply`].
+    fn apply_unlogged(&self, writes: &[Write<'_>]) -> Result<(), Error> {
+        self.apply(writes)
+    }
+
     /// Visits a bucket's records of a range of positions in order, strictly after `after`, until `with`
     /// returns `false`. `with` gets `None` for a corrupt record, and must not call the engine.
     ///
@@ -91,14 +114,41 @@ pub trait Engine: Send + Sync + 'static {
         self.scan(bucket, range, None, with).map(|()| None)
     }
 
-    /// Syncs all writes applied before the call. Does nothing in memory.
+    /// Syncs all logged writes applied before the call. Does nothing in memory.
     ///
     /// # Errors
     /// Any disk error. A power failure may then lose the writes since the last sync.
     fn sync(&self) -> Result<(), Error>;
 
-    /// Durably marks the store as one that may contain the packs of a [`crate::PackedEngine`], so that a release without packs
-    /// refuses to open it. May wait for the disk.
+    /// As [`Engine::sync`], and also waits for the mark, so that no [torn tail](Engine::torn_tails) can include these writes.
+    ///
+    /// # Errors
+    /// As [`Engine::sync`].
+    fn sync_marked(&self) -> Result<(), Error> {
+        self.sync()
+    }
+
+    /// As [`Engine::sync_marked`], for the unlogged writes too. That takes a flush, which may last seconds.
+    ///
+    /// # Errors
+    /// As [`Engine::sync`].
+    fn checkpoint(&self) -> Result<(), Error> {
+        self.sync_marked()
+    }
+
+    /// About the bytes that the next sync must write. Never waits.
+    fn unsynced_bytes(&self) -> u64 {
+        0
+    }
+
+    /// How many starts have dropped an unreadable end of the WAL. Such an end is a torn write, or damage to the batches of the
+    /// last sync, which the caller may have acknowledged. The number is durable, and constant while the engine is open.
+    fn torn_tails(&self) -> u64 {
+        0
+    }
+
+    /// Durably raises the store to format 2, which earlier releases refuse to open. It allows the packs of a
+    /// [`crate::PackedEngine`]. Until then, every batch is logged, and every sync is marked. May wait for the disk.
     ///
     /// # Errors
     /// Any disk error. No pack may be written then.

@@ -1,6 +1,7 @@
 //! Stores on simulated disks that fail on demand, for simulations and for tests of power failures.
 
 mod files;
+mod history;
 
 use std::collections::BTreeSet;
 use std::io;
@@ -15,9 +16,8 @@ use slipring_model::{BucketId, Mutant, Position, Room, Space};
 
 use crate::{Engine, Error, MemoryEngine, RecordKey, Unreadable, Write};
 use files::Files;
+use history::{Before, History, OwnedKey, Stage};
 
-/// The key of a record, owned.
-type OwnedKey = (BucketId, Position, Vec<u8>);
 /// A write, owned.
 type OwnedWrite = (OwnedKey, Option<Vec<u8>>);
 
@@ -27,7 +27,7 @@ const RECORD_BYTES_WORTH_FLIPPING: usize = 16;
 /// An engine that keeps the content of a disk in memory, and loses unsynced writes at a power failure.
 ///
 /// As with a checksummed journal, a batch is on disk completely or not at all, and only after all earlier
-/// ones.
+/// logged ones. Every crash takes the unlogged batches since the last flush.
 #[derive(Clone, Default)]
 pub struct FaultyEngine(Arc<FaultyState>);
 
@@ -36,8 +36,9 @@ struct FaultyState {
     now: MemoryEngine,
     /// If present, it gets each write too, and answers all reads.
     files: RwLock<Option<Files>>,
-    /// Batches since the last sync, oldest first.
-    unsynced: Mutex<Vec<Vec<Before>>>,
+    history: Mutex<History>,
+    has_format_2: AtomicBool,
+    torn_tails: AtomicU64,
     failure: Mutex<Option<Error>>,
     /// Which writes the disk accepts.
     room: Mutex<Room>,
@@ -51,13 +52,6 @@ struct FaultyState {
     is_hung: AtomicBool,
     /// The writes so far.
     writes: AtomicU64,
-}
-
-/// A record's state before a batch changed it.
-struct Before {
-    at: OwnedKey,
-    record: Option<Vec<u8>>,
-    was_damaged: bool,
 }
 
 impl FaultyEngine {
@@ -80,26 +74,49 @@ impl FaultyEngine {
     /// The number of batches since the last sync.
     #[must_use]
     pub fn unsynced(&self) -> usize {
-        self.0.unsynced.lock().len()
+        self.0.history.lock().count(Stage::Logged)
     }
 
     /// Simulates a power failure: of the batches since the last sync only the first `kept` remain. Returns
     /// the number of lost ones.
     pub fn lose_power(&self, kept: usize) -> usize {
-        let mut unsynced = std::mem::take(&mut *self.0.unsynced.lock());
-        let lost = unsynced.split_off(kept.min(unsynced.len()));
-        for Before { at, record, was_damaged } in lost.iter().rev().flat_map(|batch| batch.iter().rev()) {
-            let (bucket, position, key) = (at.0, at.1, &at.2);
-            let write = Write { at: RecordKey { bucket, position, key }, record: record.as_deref() };
-            self.store(&[write]);
-            if *was_damaged {
-                self.0.damaged.lock().insert(at.clone());
-            }
-        }
-        lost.len()
+        let lost = self.unsynced().saturating_sub(kept);
+        self.lose(Stage::Logged, kept);
+        self.0.history.lock().flush();
+        lost
     }
 
-    /// A disk with the same content, in memory.
+    /// Simulates a power failure that also damages the batches of the last sync, unless the mark or a flush has followed it.
+    /// Returns the number of those batches.
+    pub fn lose_last_sync(&self) -> usize {
+        let lost = self.0.history.lock().count(Stage::Synced);
+        self.lose(Stage::Synced, 0);
+        self.tear_tail();
+        lost
+    }
+
+    /// Lets the next start find a torn write at the end of the WAL.
+    pub fn tear_tail(&self) {
+        self.0.torn_tails.fetch_add(self.has_format_2().into(), Ordering::Relaxed);
+    }
+
+    fn lose(&self, last: Stage, kept: usize) {
+        let restored = self.0.history.lock().lose(last, kept);
+        for before in restored {
+            self.store(&[Write { at: before.key(), record: before.record.as_deref() }]);
+            if before.was_damaged {
+                self.0.damaged.lock().insert(before.at);
+            } else {
+                self.0.damaged.lock().remove(&before.at);
+            }
+        }
+    }
+
+    fn has_format_2(&self) -> bool {
+        self.0.has_format_2.load(Ordering::Relaxed)
+    }
+
+    /// A disk with the same files, in memory. It lacks the unlogged batches.
     #[must_use]
     pub fn copy(&self) -> Self {
         let copy = Self::new();
@@ -108,6 +125,10 @@ impl FaultyEngine {
             copy.store(&[Write { at, record: Some(&record) }]);
         }
         *copy.0.damaged.lock() = self.0.damaged.lock().clone();
+        *copy.0.history.lock() = self.0.history.lock().clone();
+        copy.0.has_format_2.store(self.has_format_2(), Ordering::Relaxed);
+        copy.0.torn_tails.store(self.torn_tails(), Ordering::Relaxed);
+        copy.lose_power(usize::MAX);
         copy
     }
 
@@ -134,7 +155,7 @@ impl FaultyEngine {
             return;
         }
         // Only synced records reach a table.
-        self.0.unsynced.lock().clear();
+        self.0.history.lock().flush();
         let keys = self.records().into_iter().map(|(bucket, position, key, _)| (bucket, position, key));
         self.0.damaged.lock().extend(keys.filter(|at| at.0 == bucket && range.contains(&at.1)));
         let places = (bucket, *range.start())..=(bucket, *range.end());
@@ -162,11 +183,44 @@ impl FaultyEngine {
         *self.0.room.lock() = room;
     }
 
-    /// Simulates a restart of the process: an interrupted write is lost.
+    /// Simulates a restart of the process: an interrupted write and the unlogged batches are lost.
     pub fn restart(&self) {
+        self.lose(Stage::Unlogged, 0);
+        if self.has_format_2() {
+            // On a disk that fails, the batches stay unsynced.
+            let _ = self.sync_marked();
+        }
         *self.0.cut_short.lock() = None;
         let mut files = self.0.files.write();
         *files = files.take().map(Files::reopen);
+    }
+
+    fn apply_at(&self, stage: Stage, writes: &[Write<'_>]) -> Result<(), Error> {
+        let mut batch = Vec::with_capacity(writes.len());
+        for write in writes {
+            let at = (write.at.bucket, write.at.position, write.at.key.to_vec());
+            let mut before = None;
+            self.0.now.read(write.at, &mut |record| before = record.map(<[u8]>::to_vec))?;
+            let was_damaged = self.0.damaged.lock().remove(&at);
+            batch.push(Before { at, record: before, was_damaged });
+        }
+        let mut history = self.0.history.lock();
+        if history.is_flush_due() && self.check().is_ok() {
+            history.flush();
+        }
+        history.push(stage, batch);
+        self.0.writes.fetch_add(1, Ordering::Relaxed);
+        self.store(writes);
+        Ok(())
+    }
+
+    fn sync_with(&self, advance: impl FnOnce(&mut History)) -> Result<(), Error> {
+        self.check()?;
+        self.check_full(&[])?;
+        if !Mutant::SyncNothing.is_planted() {
+            advance(&mut self.0.history.lock());
+        }
+        Ok(())
     }
 
     fn store(&self, writes: &[Write<'_>]) {
@@ -236,18 +290,11 @@ impl Engine for FaultyEngine {
 
     fn apply(&self, writes: &[Write<'_>]) -> Result<(), Error> {
         self.check_full(writes)?;
-        let mut batch = Vec::with_capacity(writes.len());
-        for write in writes {
-            let at = (write.at.bucket, write.at.position, write.at.key.to_vec());
-            let mut before = None;
-            self.0.now.read(write.at, &mut |record| before = record.map(<[u8]>::to_vec))?;
-            let was_damaged = self.0.damaged.lock().remove(&at);
-            batch.push(Before { at, record: before, was_damaged });
-        }
-        self.0.unsynced.lock().push(batch);
-        self.0.writes.fetch_add(1, Ordering::Relaxed);
-        self.store(writes);
-        Ok(())
+        self.apply_at(Stage::Logged, writes)
+    }
+
+    fn apply_unlogged(&self, writes: &[Write<'_>]) -> Result<(), Error> {
+        if self.has_format_2() { self.apply_at(Stage::Unlogged, writes) } else { self.apply(writes) }
     }
 
     fn scan(
@@ -276,11 +323,24 @@ impl Engine for FaultyEngine {
     }
 
     fn sync(&self) -> Result<(), Error> {
-        self.check()?;
-        self.check_full(&[])?;
-        if !Mutant::SyncNothing.is_planted() {
-            self.0.unsynced.lock().clear();
-        }
+        let stage = if self.has_format_2() { Stage::Synced } else { Stage::Marked };
+        self.sync_with(|history| history.sync(stage))
+    }
+
+    fn sync_marked(&self) -> Result<(), Error> {
+        self.sync_with(|history| history.sync(Stage::Marked))
+    }
+
+    fn checkpoint(&self) -> Result<(), Error> {
+        self.sync_with(History::flush)
+    }
+
+    fn torn_tails(&self) -> u64 {
+        self.0.torn_tails.load(Ordering::Relaxed)
+    }
+
+    fn allow_packs(&self) -> Result<(), Error> {
+        self.0.has_format_2.store(true, Ordering::Relaxed);
         Ok(())
     }
 
@@ -297,7 +357,7 @@ impl Engine for FaultyEngine {
     }
 
     fn drop_unreadable(&self, part: &Unreadable) -> Result<(), Error> {
-        self.sync()?;
+        self.checkpoint()?;
         let is_lost = |at: &OwnedKey| part.places.contains(&(at.0, at.1));
         let lost: Vec<OwnedKey> = self.0.damaged.lock().extract_if(.., is_lost).collect();
         for (bucket, position, key) in &lost {

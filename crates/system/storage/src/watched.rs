@@ -45,6 +45,14 @@ impl Engine for WatchedEngine {
         applied
     }
 
+    fn apply_unlogged(&self, writes: &[Write<'_>]) -> Result<(), Error> {
+        let applied = self.engine.apply_unlogged(writes);
+        for write in writes {
+            self.observer.changed(write.at);
+        }
+        applied
+    }
+
     fn scan(
         &self,
         bucket: BucketId,
@@ -66,6 +74,22 @@ impl Engine for WatchedEngine {
 
     fn sync(&self) -> Result<(), Error> {
         self.engine.sync()
+    }
+
+    fn sync_marked(&self) -> Result<(), Error> {
+        self.engine.sync_marked()
+    }
+
+    fn checkpoint(&self) -> Result<(), Error> {
+        self.engine.checkpoint()
+    }
+
+    fn unsynced_bytes(&self) -> u64 {
+        self.engine.unsynced_bytes()
+    }
+
+    fn torn_tails(&self) -> u64 {
+        self.engine.torn_tails()
     }
 
     fn allow_packs(&self) -> Result<(), Error> {

@@ -18,7 +18,7 @@ const MODULES: &[(&str, &str)] = &[
     ),
     (
         "backup",
-        "error key watchdog target files layers manifest cluster blobs archive verify prune omissions timeline follow archiver replay create restore schedule fuzzing",
+        "error key watchdog target files splices layers manifest cluster blobs archive verify prune omissions timeline follow archiver replay create restore schedule fuzzing",
     ),
     (
         "blobs",
@@ -131,19 +131,19 @@ const MODULES: &[(&str, &str)] = &[
     ("replication", "exchange hint quorums read tree unsent write"),
     (
         "requests",
-        "absences tenures failure target hot_keys metrics operation+batching/list local_node call batching/mailbox in_flight+batching/members batching/batch batching/forming batching/prefetch batching/shared acks copies execution+requests+strong+on_demand+memory claims batching/read_set batching/replica read write batching/write batching/read batching/forward batching/start durability ranges replies permission admission search commit entrance transaction turn batching own_writes",
+        "time_slice absences tenures failure target hot_keys metrics operation+batching/list local_node protocol call batching/mailbox params batch in_flight batching/forming batching/prefetch batching/shared acks copies execution+requests+strong+on_demand+memory claims batching/read_set batching/replica read write forward batching/start durability ranges replies permission admission search commit entrance transaction turn batching own_writes",
     ),
     ("resp", "parse sink reply"),
     ("ring", "placement layout objections succession"),
     ("samples", "layouts"),
     (
         "server",
-        "give_back limit_files machine_memory open_files audit_log table owner panics local_socket threads initial_password port_tls certificate http announced+settings log reload join_token disk_key data_dir inputs ports s3_port loading reachable client demo shell top transfer recover start cli",
+        "huge_pages give_back limit_files machine_memory open_files audit_log table owner panics local_socket threads initial_password port_tls certificate http announced+settings log reload join_token disk_key data_dir inputs ports s3_port loading reachable client demo shell top transfer recover start cli",
     ),
     ("shard", "voters log message raft"),
     (
         "shards",
-        "clock holds message watch_index metrics generations waiters wake_ups host store job queues replica+shard admin forward fill backup watch unsafe_recovery reachability receive supervise shards",
+        "clock holds message watch_index metrics generations waiters wake_ups host store job queues replica+shard admin forward fill poll backup watch unsafe_recovery reachability node_heartbeats receive supervise shards",
     ),
     ("slipring", "bucket node+builder handles collections logs"),
     ("accounts", "vocabulary glob rights passwords selector tokens users gates logins caller accounts"),
@@ -158,14 +158,17 @@ const MODULES: &[(&str, &str)] = &[
     ),
     (
         "storage",
-        "files ballast disk_space engine faults journal lock machine_memory manifest memory open_files private seal sealed_file format_numbers error format meta_check meta_file mark meta watched packed disk migration data_dir",
+        "files ballast disk_space engine faults journal lock machine_memory fields lsm_files memory open_files private seal sealed_file format_numbers error format meta_check meta_file mark meta watched packed disk migration data_dir",
     ),
-    ("tasks", "block_in_place company let_others_run lock log_limit boxed opaque incidents tasks"),
+    (
+        "tasks",
+        "block_in_place brief_wait coarse_sleep company let_others_run lock log_limit boxed opaque incidents tasks",
+    ),
     ("telemetry", "incident messages collector variables config connection delivery spans metrics export"),
     ("transport", "cluster_link identity incident keepalive link transport tcp"),
     (
         "wire",
-        "frame greeting backup batch claim inspect usage publish purge reply request sorted message question status",
+        "frame greeting backup batch claim inspect usage publish purge reply request sorted message order question status",
     ),
     (
         "xtask",

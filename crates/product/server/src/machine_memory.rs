@@ -66,11 +66,6 @@ pub(crate) fn clients_share(memory: u64) -> u64 {
     (memory / 4).min((memory - LOADED_BYTES) / 3)
 }
 
-/// The default for copies of hot records on disk.
-pub(crate) fn disk_cache_share(memory: u64) -> u64 {
-    memory / 16
-}
-
 /// The bytes that may wait for one peer.
 pub(crate) fn peer_queue_bytes() -> usize {
     let share = bytes().and_then(|memory| usize::try_from(memory / 16).ok());

@@ -136,7 +136,7 @@ impl Settings {
     /// The memory for copies of hot records on disk.
     pub(crate) fn disk_cache_bytes(&self) -> u64 {
         match self.disk_cache.0 {
-            0 => machine_memory::bytes().map_or(64 << 20, machine_memory::disk_cache_share),
+            0 => machine_memory::bytes().map_or(64 << 20, slipring_storage::record_cache_share),
             set => set,
         }
     }

@@ -1,4 +1,4 @@
-//! The disk engine: a log and tables in memory for the newest records, and an embedded store for all others.
+//! The disk engine: a WAL (`disk/log.rs`) in front of an LSM tree (`disk/tree.rs`).
 //!
 //! The engine numbers its batches, and keeps the newest number in a mark next to the log. A lower number at the next start
 //! proves that the last writes are lost, or everything. Every record carries a checksum.
@@ -8,14 +8,11 @@
 //! (`disk/reopen.rs`).
 
 mod accesses;
-mod batch;
 mod cache;
 mod flusher;
 mod format_0;
 mod health;
-mod levels;
 mod log;
-mod merges;
 mod purge;
 mod record;
 mod records;
@@ -24,10 +21,15 @@ mod salvage;
 mod scan;
 mod sealed;
 mod sizes;
-mod snapshot;
 mod store;
-mod tables;
-mod upkeep;
+mod version;
+mod values;
+mod tree;
+mod sstable;
+mod scheduler;
+mod memtable;
+mod fjall_store;
+mod compaction;
 
 use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
@@ -50,16 +52,16 @@ use cache::Cache;
 use flusher::Flusher;
 pub(crate) use format_0::Format0;
 use health::Health;
-use records::{Records, SEALED_LOG};
+use log::Background;
+use records::{Records, SEALED_LOG, Unflushed};
 use reopen::Retry;
 use sizes::Sizes;
+pub use sizes::record_cache_share;
 use store::Store;
 
 /// A brief scan passes about so many removals in the tables.
 const BRIEF_REMOVALS: usize = 1024;
 
-/// Batches between marks if nothing is synced.
-const BATCHES_PER_MARK: u64 = 1000;
 /// The rest of a writer while the store is behind.
 const BEHIND_REST: Duration = Duration::from_millis(5);
 
@@ -68,12 +70,16 @@ pub struct DiskEngine {
     dir: PathBuf,
     /// Absent only while the files are opened again.
     open: ArcSwapOption<Open>,
-    mark: Mutex<Mark>,
+    /// Present only during that time.
+    unflushed: Mutex<Option<Unflushed>>,
+    mark: Arc<Mutex<Mark>>,
+    torn_tails: u64,
     health: Arc<Health>,
     cache: Arc<Cache>,
     ballast: Option<Ballast>,
-    /// The data directory of the node, until its format allows packs.
-    unmarked_directory: Mutex<Option<PathBuf>>,
+    /// The data directory of the node.
+    data_directory: Option<PathBuf>,
+    has_format_2: Mutex<bool>,
     retry: Mutex<Retry>,
     /// The result of the last search for damage. A search reads all tables, and its repair may need many attempts.
     unreadable: Mutex<Option<Unreadable>>,
@@ -81,22 +87,28 @@ pub struct DiskEngine {
     seal: Option<Arc<Seal>>,
 }
 
-/// The open files, and the thread that works on them.
+/// The open files, and the threads that work on them.
 struct Open {
     records: Arc<Records>,
     flusher: Flusher,
+    _background: Background,
 }
 
 impl Open {
-    fn new(
-        dir: &Path,
-        mark: &mut Mark,
-        shared: (&Arc<Health>, &Arc<Cache>),
-        seal: Option<&Arc<Seal>>,
-    ) -> Result<Self, Error> {
-        let records = Arc::new(Records::open(dir, mark, shared, seal, sizes_of(shared.0))?);
+    fn start(records: Records) -> Result<Self, Error> {
+        let records = Arc::new(records);
+        let background = Background::start(Arc::clone(&records.log))?;
         let flusher = Flusher::start(Arc::clone(&records))?;
-        Ok(Self { records, flusher })
+        Ok(Self { records, flusher, _background: background })
+    }
+
+    fn flush_if_due(&self) {
+        if self.records.log.has_shrunk() {
+            self.records.tree.request_flush();
+        }
+        if self.records.tree.is_full() {
+            self.flusher.wake();
+        }
     }
 }
 
@@ -133,21 +145,23 @@ impl DiskEngine {
         let health = Arc::new(Health::of(dir));
         let has_store = Self::is_in(dir)?;
         let mark_path = dir.join(if seal.is_some() { "sealed-mark" } else { "mark" });
-        let mut mark = match Mark::open(&mark_path) {
+        let mark = match Mark::open(&mark_path) {
             // The mark is synced before the store is created. So if only the store exists, the mark was lost.
             Err(Error::Damaged { .. }) if !has_store => Mark::create(&mark_path)?,
             mark => mark?,
         };
         let cache = Arc::new(Cache::new(sizes_of(&health).cache));
-        let open = Open::new(dir, &mut mark, (&health, &cache), seal.as_ref())?;
+        let mark = Arc::new(Mutex::new(mark));
+let records = Records::open(dir, &mark, &health, &cache, seal.as_ref(), sizes_of(&health), None)?;
+let torn_tails = mark.lock().torn_tails();
         let engine = Self {
             dir: dir.to_owned(),
-            open: ArcSwapOption::from_pointee(open),
-            mark: Mutex::new(mark),
+            open: ArcSwapOption::from_pointee(Open::start(records)?),
+            unflushed: Mutex::default(), mark, torn_tails,
             health,
             cache,
             ballast: data_directory.map(Ballast::of),
-            unmarked_directory: Mutex::new(data_directory.map(Path::to_owned)),
+            data_directory: data_directory.map(Path::to_owned), has_format_2: Mutex::new(false),
             retry: Mutex::default(),
             unreadable: Mutex::default(),
             seal,
@@ -195,20 +209,9 @@ impl DiskEngine {
         self.health.check()?;
         let open = self.opened()?;
         self.wait_for_store(&open)?;
-        self.health.change(|| {
-            let number = open.records.apply(writes)?;
-            if open.records.is_full() {
-                open.flusher.wake();
-            }
-            match number.is_multiple_of(BATCHES_PER_MARK) {
-                // A sync holds the mark while the disk writes it, and marks its own progress.
-                true => self
-                    .mark
-                    .try_lock()
-                    .map_or(Ok(()), |mut mark| self.health.accesses.run(|| mark.reached(number))),
-                false => Ok(()),
-            }
-        })
+        self.health.change(|| open.records.apply(writes))?;
+        open.flush_if_due();
+        Ok(())
     }
 
     /// Waits while the store is too far behind. Fails if it has stopped, or if too many threads wait for the disk.
@@ -217,7 +220,7 @@ impl DiskEngine {
             if is_crowded() {
                 return Err(Error::Overloaded { place: self.dir.display().to_string() });
             }
-            if !open.records.is_behind() {
+            if !open.records.tree.is_behind() {
                 return Ok(());
             }
             self.health.check()?;
@@ -239,13 +242,26 @@ impl Engine for DiskEngine {
 
     fn prefetch(&self, bucket: BucketId, positions: &[Position]) {
         if let Some(open) = self.open.load().as_ref() {
-            open.records.prefetch(bucket, positions);
+            open.records.tree.prefetch(bucket, positions);
         }
     }
 
     fn apply(&self, writes: &[Write<'_>]) -> Result<(), Error> {
         let bytes = writes.iter().map(|write| write.at.key.len() + write.record.map_or(0, <[u8]>::len));
         self.health.space.spend(bytes.sum::<usize>() as u64, || self.apply_in_turn(writes))
+    }
+
+    fn apply_unlogged(&self, writes: &[Write<'_>]) -> Result<(), Error> {
+        let open = self.opened()?;
+        if !open.records.log.is_segmented() {
+            return self.apply(writes);
+        }
+        if open.records.tree.is_behind() {
+            self.wait_for_store(&open)?;
+        }
+        open.records.log.apply_unlogged(writes, &open.records.tree);
+        open.flush_if_due();
+        Ok(())
     }
 
     fn scan(
@@ -264,26 +280,61 @@ impl Engine for DiskEngine {
         range: RangeInclusive<Position>,
         with: &mut dyn FnMut(Position, &[u8], Option<&[u8]>) -> bool,
     ) -> Result<Option<Position>, Error> {
-        access_disk(|| self.opened()?.records.scan_past(BRIEF_REMOVALS, bucket, &range, None, with))
+        let open = self.opened()?;
+        if open.records.has_entries(bucket, &range) {
+            return self.scan(bucket, range, None, with).map(|()| None);
+        }
+        access_disk(|| open.records.tree.scan_past(BRIEF_REMOVALS, bucket, &range, None, with))
     }
 
     fn sync(&self) -> Result<(), Error> {
         self.health.check()?;
-        self.opened()?.records.sync(|last| self.mark.lock().synced(last))
+        self.opened()?.records.log.sync()
+    }
+
+    fn unsynced_bytes(&self) -> u64 {
+        self.open.load().as_ref().map_or(0, |open| open.records.log.unsynced_bytes())
+    }
+
+    fn sync_marked(&self) -> Result<(), Error> {
+        self.sync()?;
+        self.opened()?.records.log.move_mark()
+    }
+
+    fn checkpoint(&self) -> Result<(), Error> {
+        self.sync_marked()?;
+        let open = self.opened()?;
+        if open.records.log.has_unlogged() {
+            self.health.change(|| open.records.flush_memtable(&AtomicBool::new(false)))?;
+            open.flusher.wake();
+        }
+        Ok(())
+    }
+
+    fn torn_tails(&self) -> u64 {
+        self.torn_tails
     }
 
     fn allow_packs(&self) -> Result<(), Error> {
-        let mut directory = self.unmarked_directory.lock();
-        if let Some(path) = directory.as_deref() {
-            format::note_packs(path)?;
+        let mut has_format_2 = self.has_format_2.lock();
+        if *has_format_2 {
+            return Ok(());
         }
-        *directory = None;
+        // The number comes first: an earlier release would overlook a segment.
+        if let Some(directory) = &self.data_directory {
+            format::note_packs(directory)?;
+        }
+        let open = self.opened()?;
+        if !open.records.log.is_segmented() {
+            open.records.log.start_segments()?;
+        }
+        *has_format_2 = true;
         Ok(())
     }
 
     fn batches(&self) -> Option<u64> {
         let open = self.opened().ok().filter(|_| self.health.check().is_ok())?;
-        Some(open.records.last())
+        Some(open.records.log.batches())
     }
 
     fn room(&self, growth: u64) -> Room {
@@ -323,8 +374,8 @@ impl Engine for DiskEngine {
 
 impl Drop for DiskEngine {
     fn drop(&mut self) {
-        // At this point no caller can handle a failure, and no acknowledgement depends on this sync.
-        let _ = self.sync();
+        // At this point no caller can handle a failure, and no acknowledgement depends on this step.
+        let _ = self.checkpoint();
     }
 }
 

@@ -1,7 +1,7 @@
 //! The free space of the disk: measured at intervals, and adjusted by the bytes written since.
 //!
 //! With less free space than the reserve, writes that grow the data are refused. With less than half of it,
-//! all writes are. The store's own flushes and merges borrow from the reserve, which refuses no write. If the store
+//! all writes are. The store's own flushes and compactions borrow from the reserve, which refuses no write. If the store
 //! needs more than the reserve for them, writes that grow the data are refused earlier.
 
 use std::path::{Path, PathBuf};
@@ -31,14 +31,12 @@ pub(crate) struct DiskSpace {
     waiting: AtomicU64,
     /// The operator's setting; 0 for the default.
     set: AtomicU64,
-    /// The bytes that the store needs to go on with its merges.
+    /// The bytes that the store needs to go on with its compactions.
     needed: AtomicU64,
     /// The most bytes that the store is writing now, and removes or replaces at the end.
     lent: AtomicU64,
     /// Whether writes are refused. This ends at slightly more free space than it began.
     is_scarce: AtomicBool,
-    /// Whether free space fell below the reserve since the last call of `take_was_scarce`.
-    was_scarce: AtomicBool,
 }
 
 impl DiskSpace {
@@ -54,7 +52,6 @@ impl DiskSpace {
             needed: AtomicU64::new(0),
             lent: AtomicU64::new(0),
             is_scarce: AtomicBool::new(false),
-            was_scarce: AtomicBool::new(false),
         };
         space.measure();
         space
@@ -97,7 +94,7 @@ impl DiskSpace {
             self.free.store(expected.clamp(free, free.saturating_add(lent)), Ordering::Relaxed);
         }
         if self.room(0) != Room::Ample {
-            self.note_scarce();
+            self.is_scarce.store(true, Ordering::Relaxed);
         } else if !self.is_near_reserve() {
             self.is_scarce.store(false, Ordering::Relaxed);
         }
@@ -108,18 +105,13 @@ impl DiskSpace {
     pub(crate) fn admit(&self, growth: u64) -> Room {
         let room = self.room(growth);
         if room != Room::Ample && self.is_near_reserve() {
-            self.note_scarce();
+            self.is_scarce.store(true, Ordering::Relaxed);
         }
         room
     }
 
     fn is_near_reserve(&self) -> bool {
         self.free() < with_margin(self.kept(0))
-    }
-
-    fn note_scarce(&self) {
-        self.is_scarce.store(true, Ordering::Relaxed);
-        self.was_scarce.store(true, Ordering::Relaxed);
     }
 
     /// Runs a write of so many bytes. They count from now on, or all writes that wait together would get the same room.
@@ -154,17 +146,12 @@ impl DiskSpace {
         judge(self.free().saturating_sub(growth), self.kept(growth) / 4 * 3, self.reserve() / 2)
     }
 
-    /// The bytes that must stay free after a write. The store copies the write twice: into a table, and in a merge.
+    /// The bytes that must stay free after a write. The store copies the write twice: into a table, and in a compaction.
     fn kept(&self, growth: u64) -> u64 {
         match self.needed.load(Ordering::Relaxed) {
             0 => self.reserve(),
             needed => self.reserve().max(needed.saturating_add(growth.saturating_mul(2))),
         }
-    }
-
-    /// Whether free space was below the reserve since the last call.
-    pub(crate) fn take_was_scarce(&self) -> bool {
-        self.was_scarce.swap(false, Ordering::Relaxed)
     }
 
     pub(crate) fn space(&self) -> Space {

@@ -6,7 +6,7 @@
 //! |---|---|
 //! | 0 | in the store and its journal; a key is the name of its record |
 //! | 1 | in a log and the store; names of records are escaped, and `data/owner` names their node |
-//! | 2 | as in 1, and a small key may be one packed record |
+//! | 2 | as in 1, but the log has reused segments, which alone hold Raft entries; a small key may be one packed record |
 
 use std::io::{self, Read as _};
 use std::path::Path;

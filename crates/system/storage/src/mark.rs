@@ -19,6 +19,8 @@ use crate::files::sync_entries;
 const SLOT_BYTES: u64 = 4096;
 /// Identifies the format; its last byte is the version.
 const MAGIC: [u8; 8] = *b"slipmrk2";
+/// Only format 2 counts torn tails, so earlier releases never meet this version.
+const MAGIC_WITH_TORN_TAILS: [u8; 8] = *b"slipmrk3";
 
 /// The file and the newest entry in it.
 #[derive(Debug)]
@@ -40,6 +42,22 @@ struct Entry {
     synced: u64,
     /// The boot during which the entry was written.
     boot: u64,
+    torn_tails: u64,
+}
+
+impl Entry {
+    fn encode(self) -> Vec<u8> {
+        let has_torn_tails = self.torn_tails > 0;
+        let mut bytes = if has_torn_tails { MAGIC_WITH_TORN_TAILS } else { MAGIC }.to_vec();
+        bytes.extend(
+            [self.generation, self.reached, self.synced, self.boot].map(u64::to_le_bytes).as_flattened(),
+        );
+        if has_torn_tails {
+            bytes.extend(self.torn_tails.to_le_bytes());
+        }
+        bytes.extend(xxh3_64(&bytes).to_le_bytes());
+        bytes
+    }
 }
 
 impl Mark {
@@ -88,6 +106,12 @@ impl Mark {
         self.boot != 0 && self.newest.boot == self.boot
     }
 
+    /// Acts as if the system had rebooted so often since the last entry.
+    #[cfg(test)]
+    pub(crate) fn pass_boots(&mut self, count: u64) {
+        self.boot = self.newest.boot.wrapping_add(count);
+    }
+
     /// Accepts the loss of unsynced batches: the store continues from `batches`.
     pub(crate) fn resume(&mut self, batches: u64) {
         self.newest.reached = batches;
@@ -95,22 +119,39 @@ impl Mark {
 
     /// Records that the operating system has this many batches. When this returns, it has the entry too.
     pub(crate) fn reached(&mut self, batches: u64) -> Result<(), Error> {
-        self.write(Entry { reached: batches.max(self.newest.reached), ..self.newest })
+        self.write(Entry { reached: batches.max(self.newest.reached), boot: self.boot, ..self.newest })
     }
 
     /// Records that this many batches are synced. When this returns, the entry is synced too.
     pub(crate) fn synced(&mut self, batches: u64) -> Result<(), Error> {
         let newest = self.newest;
         let reached = batches.max(newest.reached);
-        self.write(Entry { reached, synced: batches.max(newest.synced), ..newest })?;
+        self.write(Entry { reached, synced: batches.max(newest.synced), boot: self.boot, ..newest })?;
+        self.sync()
+    }
+
+    /// See [`crate::Engine::torn_tails`].
+    pub(crate) fn torn_tails(&self) -> u64 {
+        self.newest.torn_tails
+    }
+
+    pub(crate) fn count_torn_tail(&mut self) {
+        self.newest.torn_tails += 1;
+    }
+
+    /// Syncs that count. The entry keeps its boot, because the log still shows the power failure.
+    pub(crate) fn save_torn_tails(&mut self) -> Result<(), Error> {
+        self.write(self.newest)?;
+        self.sync()
+    }
+
+    fn sync(&self) -> Result<(), Error> {
         self.file.sync_data().map_err(|error| Error::io(&self.path, &error))
     }
 
     fn write(&mut self, entry: Entry) -> Result<(), Error> {
-        let entry = Entry { generation: self.newest.generation + 1, boot: self.boot, ..entry };
-        let numbers = [entry.generation, entry.reached, entry.synced, entry.boot];
-        let mut slot = [&MAGIC[..], numbers.map(u64::to_le_bytes).as_flattened()].concat();
-        slot.extend_from_slice(&xxh3_64(&slot).to_le_bytes());
+        let entry = Entry { generation: self.newest.generation + 1, ..entry };
+        let mut slot = entry.encode();
         slot.resize(SLOT_BYTES as usize, 0);
         let at = entry.generation % 2 * SLOT_BYTES;
         self.file.write_all_at(&slot, at).map_err(|error| Error::io(&self.path, &error))?;
@@ -121,21 +162,15 @@ impl Mark {
 
 /// The entry in a slot; `None` if the slot is empty or torn.
 fn read_slot(file: &File, slot: u64) -> io::Result<Option<Entry>> {
-    let mut bytes = [0; 48];
-    match file.read_exact_at(&mut bytes, slot * SLOT_BYTES) {
+    let mut words = [[0; 8]; 7];
+    match file.read_exact_at(words.as_flattened_mut(), slot * SLOT_BYTES) {
         Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Ok(None),
         result => result?,
     }
-    let (body, sum) = bytes.split_at(40);
-    if xxh3_64(body).to_le_bytes() != sum || !body.starts_with(&MAGIC) {
-        return Ok(None);
-    }
-    let mut numbers = body
-        .chunks_exact(8)
-        .skip(1)
-        .map(|chunk| u64::from_le_bytes(chunk.try_into().expect("chunks_exact gives chunks of eight bytes")));
-    let mut next = || numbers.next().expect("a slot holds four numbers");
-    Ok(Some(Entry { generation: next(), reached: next(), synced: next(), boot: next() }))
+    let [magic, generation, reached, synced, boot, fifth, _] = words.map(u64::from_le_bytes);
+    let torn_tails = if magic.to_le_bytes() == MAGIC_WITH_TORN_TAILS { fifth } else { 0 };
+    let entry = Entry { generation, reached, synced, boot, torn_tails };
+    Ok(words.as_flattened().starts_with(&entry.encode()).then_some(entry))
 }
 
 /// The id of the current boot; 0 if the system reports none.

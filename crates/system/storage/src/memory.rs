@@ -104,6 +104,12 @@ impl MemoryEngine {
         }
     }
 
+    /// Calls `with` if the engine has the record.
+    #[inline]
+    pub(crate) fn get<R>(&self, at: RecordKey<'_>, with: impl FnOnce(&[u8]) -> R) -> Option<R> {
+        self.shard_of(&at)?.lock().get((at.position, at.key)).map(with)
+    }
+
     /// The bytes in use.
     pub(crate) fn used(&self) -> u64 {
         self.used.load(Ordering::Relaxed)

@@ -8,13 +8,15 @@ use std::time::Duration;
 
 use rustix::io::Errno;
 use rustix::process::{Resource, getrlimit};
+use slipring_model::Backoff;
 
 /// The minimum and maximum of tables that stay open for reads.
 const TABLES: (u64, u64) = (16, 900);
 /// Further open files for flushes, compactions and the journal.
 const WORK_FILES: usize = 64;
 /// The pauses between the attempts of a read.
-const RESTS_MS: [u64; 6] = [1, 2, 5, 10, 20, 40];
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(1), Duration::from_millis(32));
+const RETRIES: u32 = 7;
 
 /// The most files that the store opens in a process with this limit of open files.
 #[must_use]
@@ -61,13 +63,11 @@ pub(crate) fn are_files_short() -> bool {
 }
 
 /// Repeats a read while the system refuses it temporarily, until the attempts are used up.
-pub(crate) fn patiently<T>(mut read: impl FnMut() -> Result<T, fjall::Error>) -> Result<T, fjall::Error> {
-    for rest in RESTS_MS {
+pub(crate) fn patiently<T>(mut read: impl FnMut() -> lsm_tree::Result<T>) -> lsm_tree::Result<T> {
+    for retry in 0..RETRIES {
         match read() {
-            Err(fjall::Error::Io(error) | fjall::Error::Storage(fjall::LsmError::Io(error)))
-                if is_passing(&error) =>
-            {
-                std::thread::sleep(Duration::from_millis(rest));
+            Err(lsm_tree::Error::Io(error)) if is_passing(&error) => {
+                std::thread::sleep(BACKOFF.delay_after(retry));
             }
             result => return result,
         }
@@ -88,11 +88,11 @@ mod tests {
 
     #[test]
     fn read_is_retried_while_no_file_is_free() {
-        let refusal = |code: Errno| fjall::Error::Io(io::Error::from_raw_os_error(code.raw_os_error()));
+        let refusal = |code: Errno| lsm_tree::Error::Io(io::Error::from_raw_os_error(code.raw_os_error()));
         for (code, refusals, is_read) in [
             (Errno::MFILE, 1, true),
-            (Errno::NFILE, RESTS_MS.len(), true),
-            (Errno::MFILE, RESTS_MS.len() + 1, false),
+            (Errno::NFILE, RETRIES, true),
+            (Errno::MFILE, RETRIES + 1, false),
             (Errno::IO, 1, false),
         ] {
             let mut left = refusals;

@@ -207,7 +207,7 @@ settings! {
         /// of the memory of the machine, or of the control group, after a deduction of 256MiB, but at least one eighth.
         memory_limit: ByteSize = ByteSize::default(), SIZE, "SLIPRING_MEMORY_LIMIT";
         /// The memory for copies of hot records of buckets on disk. At least 1MiB. 0 means a sixteenth of the memory of the
-        /// machine, or of the control group.
+        /// machine, or of the control group. The share grows beyond 8 GiB.
         disk_cache: ByteSize = ByteSize::default(), SIZE, "SLIPRING_DISK_CACHE";
         /// The disk space to keep free. With less free space the node accepts only deletions, and with less than half of it
         /// no writes. At least 1MiB. 0 means 5% of the disk, from 16MiB to 2GiB, but at most a quarter of the disk.

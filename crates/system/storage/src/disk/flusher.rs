@@ -1,4 +1,4 @@
-//! The thread that moves full tables to the store, and merges the tables of the store.
+//! The thread that runs flushes, compactions and purges.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -7,11 +7,11 @@ use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use super::records::Records;
-use super::upkeep::Upkeep;
+use super::scheduler::Scheduler;
 use crate::Error;
 
-/// The rest of the thread while it has no work.
-const REST: Duration = Duration::from_secs(1);
+/// Without work, the thread sleeps so long unless it is woken.
+const IDLE_SLEEP: Duration = Duration::from_secs(1);
 
 /// The thread. It ends when this is dropped.
 pub(super) struct Flusher {
@@ -29,9 +29,11 @@ impl Flusher {
         Ok(Self { thread: Some(thread), is_over })
     }
 
-    /// Makes the thread look for a full table.
+    /// Makes the thread look for a full memtable.
     pub(super) fn wake(&self) {
-        self.thread.iter().for_each(|thread| thread.thread().unpark());
+        if let Some(thread) = &self.thread {
+            thread.thread().unpark();
+        }
     }
 }
 
@@ -45,19 +47,14 @@ impl Drop for Flusher {
 }
 
 fn run(records: &Records, is_over: &AtomicBool) {
-    let mut upkeep = Upkeep::new(Instant::now());
+    let mut scheduler = Scheduler::new(Instant::now());
     while !is_over.load(Ordering::Relaxed) {
         // The engine keeps a failure, and reports it to the next writer. The tables stay as they are then, and the records are
         // opened again once its cause is over.
-        if records.health.merge(|| contain(|| upkeep.step(records, Instant::now(), is_over))) != Ok(true) {
-            thread::park_timeout(REST);
-            let released = contain(|| {
-                records.release_merged();
-                Ok(())
-            });
-            if let Err(error) = released {
-                records.health.stop(&error);
-            }
+        if records.health.merge(|| contain(|| scheduler.step(records, Instant::now(), is_over))) != Ok(true) {
+            thread::park_timeout(IDLE_SLEEP);
+            // A disk that has stopped the engine may need the space of obsolete tables.
+            records.tree.writer().release_retired();
         }
     }
 }

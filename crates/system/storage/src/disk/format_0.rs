@@ -5,9 +5,10 @@ use std::path::{Path, PathBuf};
 
 use fjall::{AbstractTree, Database, Keyspace};
 
+use super::fjall_store::{COUNT_KEY, RECORDS, failure, open_keyspace};
 use super::record::{record_key, unseal};
 use super::records::LOG;
-use super::store::{COUNT_KEY, RECORDS, Store, failure, last_batch, open_keyspace};
+use super::store::{MANIFEST, Store};
 use crate::mark::Mark;
 use crate::{Error, RecordKey, journal};
 
@@ -27,14 +28,16 @@ impl Format0 {
     /// Only format 0 writes the store's journal. A log alone proves nothing, because a release without this migration creates
     /// one before it refuses the directory.
     pub(crate) fn is_in(dir: &Path) -> Result<bool, Error> {
-        Ok(Store::is_in(dir)? && (!dir.join(LOG).exists() || journal::has_batches(&dir.join(RECORDS))?))
+        let is_of_fjall = Store::is_in(dir)? && !dir.join(RECORDS).join(MANIFEST).exists();
+        Ok(is_of_fjall && (!dir.join(LOG).exists() || journal::has_batches(&dir.join(RECORDS))?))
     }
 
     /// Opens the store, and checks that it has lost no write.
     pub(crate) fn open(dir: &Path) -> Result<Self, Error> {
         let mark = Mark::open(&dir.join("mark"))?;
         let (database, records) = open_keyspace(dir, &mark, CACHE_BYTES)?;
-        let batches = last_batch(dir, &records)?;
+        let count = records.get(COUNT_KEY).map_err(|error| failure(dir, error))?;
+        let batches = count.and_then(|bytes| bytes.as_ref().try_into().ok()).map_or(0, u64::from_be_bytes);
         if batches < mark.floor() {
             let detail = format!("it has lost its last writes, {} batches or more", mark.floor() - batches);
             return Err(Error::Damaged { place: dir.display().to_string(), detail });

@@ -10,10 +10,9 @@ use arc_swap::ArcSwapOption;
 use slipring_model::Room;
 
 use super::accesses::Accesses;
-use super::store;
+use super::sstable;
 use crate::Error;
 use crate::disk_space::DiskSpace;
-use crate::open_files::are_files_short;
 
 /// The bytes that a disk must accept to count as not full.
 const PROBE_BYTES: usize = 64 * 1024;
@@ -27,8 +26,8 @@ pub(super) struct Health {
     pub(super) accesses: Accesses,
     /// Whether the store has reported a damaged table.
     has_damage: AtomicBool,
-    /// The damage at which a merge of tables has failed. Writes go on while memory has room for them, so that they can repair it.
-    unmerged: ArcSwapOption<Error>,
+    /// The damage at which a compaction has failed. Writes go on while memory has room for them, so that they can repair it.
+    compaction_failure: ArcSwapOption<Error>,
 }
 
 impl Health {
@@ -40,7 +39,7 @@ impl Health {
             stopped: ArcSwapOption::empty(),
             accesses: Accesses::default(),
             has_damage: AtomicBool::new(false),
-            unmerged: ArcSwapOption::empty(),
+            compaction_failure: ArcSwapOption::empty(),
         }
     }
 
@@ -61,18 +60,23 @@ impl Health {
 
     /// Accepts writes again.
     pub(super) fn resume(&self) {
-        self.unmerged.store(None);
+        self.compaction_failure.store(None);
         self.stopped.store(None);
+    }
+
+    /// Lets flushes and compactions run again after a repair.
+    pub(super) fn resume_compactions(&self) {
+        self.compaction_failure.store(None);
     }
 
     pub(super) fn has_damage(&self) -> bool {
         self.has_damage.load(Ordering::Acquire)
     }
 
-    /// Notes that all tables are readable. If a merge has failed nevertheless, the store must be opened again.
+    /// Notes that all tables are readable. If a compaction has failed nevertheless, the store must be opened again.
     pub(super) fn clear_damage(&self) {
         self.has_damage.store(false, Ordering::Release);
-        if let Some(cause) = self.unmerged.load().as_deref() {
+        if let Some(cause) = self.compaction_failure.load().as_deref() {
             self.stop(&Error::Interrupted {
                 place: self.dir.display().to_string(),
                 detail: cause.to_string(),
@@ -80,12 +84,12 @@ impl Health {
         }
     }
 
-    /// Moves records between tables, as [`Health::change`] does. Damage stops only further merges.
+    /// Moves records between tables, as [`Health::change`] does. Damage stops only further flushes and compactions.
     pub(super) fn merge<R>(&self, merge: impl FnOnce() -> Result<R, Error>) -> Result<R, Error> {
         self.check_merging()?;
         self.change(|| match merge() {
             Err(damage @ Error::Damaged { .. }) if self.has_damage() => {
-                self.unmerged.store(Some(Arc::new(damage.clone())));
+                self.compaction_failure.store(Some(Arc::new(damage.clone())));
                 Ok(Err(damage))
             }
             result => result.map(Ok),
@@ -95,7 +99,10 @@ impl Health {
     /// # Errors
     /// The reason why the store takes over no more records.
     pub(super) fn check_merging(&self) -> Result<(), Error> {
-        self.unmerged.load().as_deref().map_or(Ok(()), |damage| Err(Error::Stopped(damage.to_string())))
+        self.compaction_failure
+            .load()
+            .as_deref()
+            .map_or(Ok(()), |damage| Err(Error::Stopped(damage.to_string())))
     }
 
     /// The error for a write that has not got its turn at the disk.
@@ -140,29 +147,18 @@ impl Health {
         });
     }
 
-    /// Converts an error of the store. If one of the store's own threads has failed, the store does not report why.
-    pub(super) fn failure(&self, error: fjall::Error) -> Error {
-        if !matches!(error, fjall::Error::Poisoned) {
-            let error = store::failure(&self.dir, error);
-            if matches!(error, Error::Damaged { .. }) {
-                self.has_damage.store(true, Ordering::Release);
-            }
-            return error;
-        }
-        let place = self.dir.display().to_string();
-        self.space.measure();
-        match self.probe() {
-            Err(error) => Error::io(&self.dir, &error),
-            Ok(()) if self.space.take_was_scarce() => Error::Full { place },
-            Ok(()) if are_files_short() => Error::NoFiles { place },
-            // The cause may have passed since. The log has all writes, so the store can be opened again.
-            Ok(()) => Error::Interrupted { place, detail: "a thread of the store has failed".to_owned() },
-        }
+    /// Converts an error of an access to tables.
+    pub(super) fn failure(&self, error: &lsm_tree::Error) -> Error {
+        let error = sstable::failure(&self.dir, error);
+        self.note_damage(&error);
+        error
     }
 
-    /// An error of the operating system.
-    pub(super) fn io(&self, error: &io::Error) -> Error {
-        Error::io(&self.dir, error)
+    /// Asks for a search of the tables if an access to them has met damage.
+    pub(super) fn note_damage(&self, error: &Error) {
+        if matches!(error, Error::Damaged { .. }) {
+            self.has_damage.store(true, Ordering::Release);
+        }
     }
 
     /// The error for corrupt bytes among the records.

@@ -1,15 +1,15 @@
 //! Reopening of the store in the running process, once a full disk has room or files are free again.
 //!
-//! The engine accepts no writes after a failure of the store or of a sync. Reopening does the same as a start of the
-//! process: it reads the log, so that all applied writes are present.
+//! The engine accepts no writes after a failure of the store or of a sync. Reopening reads the files as a start of the
+//! process does, but keeps the memtables, because only they have the unlogged batches.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use slipring_model::Room;
+use slipring_model::{Backoff, Room};
 
-use super::health::unsure;
-use super::{DiskEngine, Open};
+use super::records::Records;
+use super::{DiskEngine, Open, sizes_of};
 use crate::Error;
 use crate::open_files::are_files_short;
 
@@ -24,18 +24,21 @@ const LASTED: Duration = Duration::from_secs(60);
 /// The time of the last opening, and the wait before the next one.
 #[derive(Default)]
 pub(super) struct Retry {
-    last: Option<(Instant, Duration)>,
+    last: Option<(Instant, Backoff)>,
 }
 
 impl Retry {
     /// Whether an attempt is allowed now. If so, records it.
     fn begin(&mut self, now: Instant) -> bool {
-        let rest = match self.last {
-            Some((last, rest)) if now.duration_since(last) < rest => return false,
-            Some((last, rest)) if now.duration_since(last) < LASTED => (rest * 2).min(RESTS.1),
-            _ => RESTS.0,
-        };
-        self.last = Some((now, rest));
+        let mut backoff = Backoff::new(RESTS.0, RESTS.1);
+        if let Some((last, before)) = self.last.filter(|(last, _)| now.duration_since(*last) < LASTED) {
+            if now.duration_since(last) < before.delay() {
+                return false;
+            }
+            backoff = before;
+            backoff.increase();
+        }
+        self.last = Some((now, backoff));
         true
     }
 }
@@ -64,30 +67,26 @@ impl DiskEngine {
         self.open_again().map(|()| true)
     }
 
-    /// Changes the files of the store while it is closed.
-    pub(super) fn reopen_around(&self, change: impl FnOnce() -> Result<(), Error>) -> Result<(), Error> {
-        // Holding this keeps other attempts away from the closed store.
-        let _only = self.retry.lock();
-        if !self.close() {
-            return Err(self.health.overloaded());
-        }
-        let (stopped, changed) = (self.health.stopped(), change());
-        let opened = self.open_again().inspect_err(|error| self.health.stop(&unsure(error.clone())));
-        // This opening has not checked that the cause of an earlier failure is over.
-        stopped.iter().for_each(|cause| self.health.stop(cause));
-        opened.and(changed)
-    }
-
     fn open_again(&self) -> Result<(), Error> {
         let health = &self.health;
-        let mut mark = self.mark.lock();
-        health.space.take_was_scarce();
-        let open = Open::new(&self.dir, &mut mark, (health, &self.cache), self.seal.as_ref());
+        let mut unflushed = self.unflushed.lock();
+        let seal = self.seal.as_ref();
+        let records = Records::open(
+            &self.dir,
+            &self.mark,
+            health,
+            &self.cache,
+            seal,
+            sizes_of(health),
+            unflushed.as_ref(),
+        );
+        let open = records.and_then(Open::start);
         self.open.store(Some(Arc::new(open.inspect_err(|error| {
             if !error.passes() && !matches!(error, Error::InUse { .. }) {
                 health.stop(error);
             }
         })?)));
+        *unflushed = None;
         health.resume();
         Ok(())
     }
@@ -98,7 +97,12 @@ impl DiskEngine {
         let began = Instant::now();
         loop {
             match Arc::try_unwrap(open) {
-                Ok(_closed) => return true,
+                Ok(closed) => {
+                    // A flush must not go on beside this.
+                    drop(closed.flusher);
+                    *self.unflushed.lock() = Some(closed.records.unflushed());
+                    return true;
+                }
                 Err(used) if began.elapsed() > CALLS_PATIENCE => {
                     self.open.store(Some(used));
                     return false;

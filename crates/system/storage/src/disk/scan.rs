@@ -1,13 +1,16 @@
-//! Records in order, from the tables and the store together.
+//! Records in order, from the memtables and the tables together.
 
 use std::cmp::Ordering;
 use std::ops::RangeInclusive;
 
+use lsm_tree::Slice;
 use slipring_model::{BucketId, Position};
 
-use super::record::{end_key, record_key, store_key, unseal};
-use super::records::Records;
-use super::tables::Tables;
+use super::memtable::Chunk;
+use super::record::{PLACE_BYTES, SUM_BYTES, end_key, record_key, store_key, unseal};
+use super::sealed::TableScan;
+use super::tree::{Tree, View};
+use super::version::Merge;
 use crate::{Error, RecordKey};
 
 /// The receiver of a scan, as in [`crate::Engine::scan`].
@@ -15,17 +18,24 @@ type Visitor<'v> = &'v mut dyn FnMut(Position, &[u8], Option<&[u8]>) -> bool;
 
 /// One pass over a range of a bucket.
 struct Scan<'s> {
-    tables: &'s Tables,
+    view: &'s View,
     bucket: BucketId,
     /// The key of the last visited record, or the one after which the scan begins. Empty before the first.
     after: Vec<u8>,
     with: Visitor<'s>,
-    /// The removals that it may still pass, and the position at which it has ended for them.
-    removals: usize,
+    /// The tombstones that it may still pass, and the position at which it has ended for them.
+    tombstones_left: usize,
     rest: Option<Position>,
 }
 
-impl Records {
+/// The result of visiting the memtables up to a key of the tables.
+enum Reached {
+    Key,
+    ShadowedKey,
+    End,
+}
+
+impl Tree {
     /// Visits records as [`crate::Engine::scan`] does.
     pub(super) fn scan(
         &self,
@@ -37,84 +47,116 @@ impl Records {
         self.scan_past(usize::MAX, bucket, range, after, with).map(drop)
     }
 
-    /// Also ends after so many removals in the tables, and then returns the position of the rest.
+    /// Also ends after so many tombstones in the memtables, and then returns the position of the rest.
     pub(super) fn scan_past(
         &self,
-        removals: usize,
+        tombstones_left: usize,
         bucket: BucketId,
         range: &RangeInclusive<Position>,
         after: Option<(Position, &[u8])>,
         with: Visitor<'_>,
     ) -> Result<Option<Position>, Error> {
-        let tables = self.tables.load_full();
+        let view = self.view.load_full();
         let after = after.filter(|(position, _)| position >= range.start());
         let after = after.map(|(position, key)| store_key(RecordKey { bucket, position, key }));
-        let mut start = after
-            .clone()
-            .unwrap_or_else(|| store_key(RecordKey { bucket, position: *range.start(), key: &[] }));
-        if after.is_some() {
+        let start = match &after {
             // The next possible key has one more zero byte.
-            start.push(0);
-        }
-        let end = end_key(bucket, *range.end());
-        if start >= end {
+            Some(after) => [after, &[0][..]].concat(),
+            None => store_key(RecordKey { bucket, position: *range.start(), key: &[] }),
+        };
+        let end = Slice::from(end_key(bucket, *range.end()));
+        if *start >= *end {
             return Ok(None);
         }
+        let failed = |error| self.health.failure(&error);
+        // Sealed names have another order than names, so a sealed position is read from its start.
+        let from = Slice::from(if self.seal.is_some() { start.split_at(PLACE_BYTES).0 } else { &start });
+        let entries = Merge::range(&view.version.runs, &from, &end).map_err(failed)?;
+        let mut tables = TableScan::new(&view.version, entries, self.seal.as_deref());
         let mut scan =
-            Scan { tables: &tables, bucket, after: after.unwrap_or_default(), with, removals, rest: None };
-        for record in tables.stored.range(&start..&end) {
-            let record = record.map_err(|error| self.health.failure(error.into()))?;
-            let key = &record.key.user_key;
-            let at = record_key(key).ok_or_else(|| self.health.damaged("it holds an invalid key"))?;
-            match scan.newer(*range.start()..=at.position, Some(key)) {
-                Some(true) => {}
-                Some(false) if scan.visit(key, &record.value) => {}
-                _ => return Ok(scan.rest),
+            Scan { view: &view, bucket, after: after.unwrap_or_default(), with, tombstones_left, rest: None };
+        while let Some(found) = tables.pop().map_err(failed)? {
+            let key = found.key;
+            let at = record_key(&key).ok_or_else(|| self.health.damaged("it holds an invalid key"))?;
+            if *key < *start {
+                continue;
+            }
+            let goes_on = match scan.visit_memtables(&(*range.start()..=at.position), Some(&key)) {
+                Reached::Key => {
+                    let value = tables.value(&key, found.entry).map_err(failed)?;
+                    scan.advance(&key) && (scan.with)(at.position, at.key, unseal(&value))
+                }
+                Reached::ShadowedKey => true,
+                Reached::End => false,
+            };
+            if !goes_on {
+                return Ok(scan.rest);
             }
         }
-        scan.newer(range.clone(), None);
+        scan.visit_memtables(range, None);
         Ok(scan.rest)
     }
 }
 
 impl Scan<'_> {
-    /// Visits the records of the tables up to the key `until` of a record in the store. Returns whether the tables have that
-    /// key as well, or `None` if the scan has ended.
-    fn newer(&mut self, range: RangeInclusive<Position>, until: Option<&[u8]>) -> Option<bool> {
-        while !self.tables.are_empty() {
-            let after = record_key(&self.after).map(|at| (at.position, at.key));
-            let piece = self.tables.piece(self.bucket, &range, after);
-            for (key, record) in &piece.records {
-                let order = until.map(|until| key.as_slice().cmp(until));
+    /// Visits the records of the memtables up to and including the key `until`.
+    fn visit_memtables(&mut self, range: &RangeInclusive<Position>, until: Option<&[u8]>) -> Reached {
+        loop {
+            let active = self.view.active.chunk(self.bucket, range, &self.after);
+            let frozen =
+                self.view.frozen.as_ref().map(|frozen| frozen.chunk(self.bucket, range, &self.after));
+            let frozen = frozen.unwrap_or_default();
+            // Beyond the end of a chunk that continues, the records of its memtable are unknown.
+            let known = active.continues_after.iter().chain(&frozen.continues_after).min();
+            let is_known = |key: &[u8]| known.is_none_or(|known| key <= known.as_slice());
+            for (key, record) in newest(&active, &frozen).take_while(|(key, _)| is_known(key)) {
+                let order = until.map(|until| key.cmp(until));
                 if order == Some(Ordering::Greater) {
-                    return Some(false);
+                    return Reached::Key;
                 }
-                if !self.visit(key, record) {
-                    return None;
+                if !self.advance(key) || !self.visit(key, record) {
+                    return Reached::End;
                 }
                 if order == Some(Ordering::Equal) {
-                    return Some(true);
+                    return Reached::ShadowedKey;
                 }
             }
-            if !piece.has_more {
-                break;
+            if known.is_none() {
+                return Reached::Key;
             }
         }
-        Some(false)
     }
 
-    /// Passes on one record, unless it was removed. Returns whether the scan goes on.
-    fn visit(&mut self, key: &[u8], record: &[u8]) -> bool {
-        if self.removals == 0 {
+    /// Moves on to a key. Returns `false` if the scan ends before it, because it has passed too many tombstones.
+    fn advance(&mut self, key: &[u8]) -> bool {
+        if self.tombstones_left == 0 {
             let [last, next] = [&self.after, key].map(|key| record_key(key).map(|at| at.position));
             if next != last {
                 self.rest = next;
                 return false;
             }
         }
-        self.removals = self.removals.saturating_sub(record.is_empty().into());
-        self.after.clear();
-        self.after.extend_from_slice(key);
-        record.is_empty() || record_key(key).is_none_or(|at| (self.with)(at.position, at.key, unseal(record)))
+        key.clone_into(&mut self.after);
+        true
     }
+
+    /// Passes on a record of a memtable, unless it is a tombstone. Returns whether the scan goes on.
+    fn visit(&mut self, key: &[u8], record: &[u8]) -> bool {
+        if record.is_empty() {
+            self.tombstones_left = self.tombstones_left.saturating_sub(1);
+            return true;
+        }
+        record_key(key).is_none_or(|at| (self.with)(at.position, at.key, record.get(SUM_BYTES..)))
+    }
+}
+
+/// The records of two chunks in order. The newer chunk shadows the older one.
+fn newest<'c>(newer: &'c Chunk, older: &'c Chunk) -> impl Iterator<Item = (&'c [u8], &'c [u8])> {
+    let mut newer = newer.records().peekable();
+    let mut older = older.records().peekable();
+    std::iter::from_fn(move || {
+        let Some((next, _)) = newer.peek().copied() else { return older.next() };
+        older.next_if(|(key, _)| *key == next);
+        older.next_if(|(key, _)| *key < next).or_else(|| newer.next())
+    })
 }

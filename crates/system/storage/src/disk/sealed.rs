@@ -4,32 +4,19 @@
 //! finds it. Sealed names have another order than names. So records of one position are sorted when they are stored, and
 //! again when they are read; few records share a position.
 
-use std::iter::Peekable;
-use std::ops::Range;
-use std::sync::Arc;
-use std::vec::IntoIter;
-
-use fjall::Slice;
-use lsm_tree::InternalValue;
+use lsm_tree::{Result, Slice};
 
 use super::record::PLACE_BYTES;
+use super::sstable::{DAMAGED, Entry, Value};
+use super::version::{Merge, Version, lookup};
 use crate::seal::Seal;
-
-/// Records of the store in order.
-pub(super) type Stored = Box<dyn Iterator<Item = lsm_tree::Result<InternalValue>>>;
-
-/// Reads the records from one key up to another one.
-pub(super) type ReadRange = Arc<dyn Fn(Range<&[u8]>) -> Stored + Send + Sync>;
 
 /// The most bytes of records at one position that a scan keeps while it sorts them. It reads further ones again.
 const KEPT_BYTES_MAX: usize = 1024 * 1024;
 
-/// Stands for a record that does not open. It has no valid checksum, so it counts as damaged.
-const DAMAGED: &[u8] = &[0];
-
 impl Seal {
     /// The sealed form of a key. A key without a position stays as it is.
-    pub(super) fn key(&self, key: &[u8]) -> Vec<u8> {
+    fn key(&self, key: &[u8]) -> Vec<u8> {
         let Some((place, name)) = key.split_first_chunk::<PLACE_BYTES>() else { return key.to_vec() };
         let mut sealed = place.to_vec();
         self.names.seal(*place, &[], name, &mut sealed);
@@ -49,34 +36,40 @@ impl Seal {
         }
         sealed
     }
+}
 
-    /// Opens a record; `key` is sealed.
-    pub(super) fn open_record(&self, key: &[u8], sealed: &[u8]) -> Slice {
-        if sealed.is_empty() {
-            return sealed.into();
-        }
-        let record = key.first_chunk().and_then(|place| self.records.open(*place, key, sealed));
-        record.map_or_else(|| DAMAGED.into(), Slice::from)
-    }
+/// Reads the newest record of a key from the tables.
+pub(super) fn read_value(version: &Version, seal: Option<&Seal>, key: &[u8]) -> Result<Option<Value>> {
+    let sealed = seal.map(|seal| seal.key(key));
+    let entry = lookup(&version.runs, sealed.as_deref().unwrap_or(key))?;
+    entry.filter(|entry| !entry.is_tombstone()).map(|entry| open_value(seal, entry)).transpose()
+}
+
+fn open_value(seal: Option<&Seal>, entry: Entry<'_>) -> Result<Value> {
+    let Some(seal) = seal else { return entry.into_value() };
+    let key = entry.key().clone();
+    let sealed = entry.into_value()?;
+    let record = key.first_chunk().and_then(|place| seal.records.open(*place, &key, &sealed));
+    Ok(Value::Owned(record.unwrap_or_else(|| DAMAGED.to_vec())))
 }
 
 /// Writes one record to the store; an empty one is a removal.
-type Write<'w> = &'w mut dyn FnMut(&[u8], &[u8]) -> Result<(), fjall::Error>;
+type Write<'w> = &'w mut dyn FnMut(&[u8], &[u8]) -> Result<()>;
 
-/// Records on their way to the store.
-pub(super) struct Intake<'s> {
+/// Seals the records of a flush, if the directory is sealed.
+pub(super) struct Sealer<'s> {
     seal: Option<&'s Seal>,
     /// The sealed records of the last position.
     position: Vec<(Vec<u8>, Vec<u8>)>,
 }
 
-impl<'s> Intake<'s> {
+impl<'s> Sealer<'s> {
     pub(super) fn new(seal: Option<&'s Seal>) -> Self {
         Self { seal, position: Vec::new() }
     }
 
     /// Adds a record, which must come after all earlier ones.
-    pub(super) fn add(&mut self, key: &[u8], record: &[u8], write: Write<'_>) -> Result<(), fjall::Error> {
+    pub(super) fn add(&mut self, key: &[u8], record: &[u8], write: Write<'_>) -> Result<()> {
         let Some(seal) = self.seal else { return write(key, record) };
         if self.position.last().is_some_and(|(last, _)| last.get(..PLACE_BYTES) != key.get(..PLACE_BYTES)) {
             self.finish(write)?;
@@ -88,80 +81,70 @@ impl<'s> Intake<'s> {
     }
 
     /// Writes the records of the last position.
-    pub(super) fn finish(&mut self, write: Write<'_>) -> Result<(), fjall::Error> {
+    pub(super) fn finish(&mut self, write: Write<'_>) -> Result<()> {
         self.position.sort_unstable();
         self.position.drain(..).try_for_each(|(key, record)| write(&key, &record))
     }
 }
 
-/// Opens the records of a range, and sorts them.
-pub(super) struct Opened {
-    stored: Peekable<Stored>,
-    read: ReadRange,
-    seal: Arc<Seal>,
-    /// Earlier keys are left out.
-    start: Vec<u8>,
-    /// The open records of the last position. Those with a sealed key have to be read again.
-    position: IntoIter<(InternalValue, Option<Slice>)>,
+/// The records of a range of the tables, in the order of their open keys. It reads a value only on demand.
+pub(super) struct TableScan<'v> {
+    version: &'v Version,
+    entries: Merge<'v>,
+    seal: Option<&'v Seal>,
+    /// The remaining records of a sealed position, the next one last.
+    position: Vec<Found<'v>>,
 }
 
-impl Opened {
-    /// `keys` must begin with the first key at the position of the key `start`.
-    pub(super) fn new(read: &ReadRange, keys: Range<&[u8]>, seal: Arc<Seal>, start: &[u8]) -> Self {
-        let (stored, read, position) = (read(keys).peekable(), Arc::clone(read), Vec::new().into_iter());
-        Self { stored, read, seal, start: start.to_owned(), position }
-    }
-
-    /// Reads and opens one record again.
-    fn read_again(&self, sealed: &[u8]) -> lsm_tree::Result<Slice> {
-        // The next possible key has one more zero byte.
-        let found = (self.read)(sealed..&[sealed, &[0]].concat()).next().transpose()?;
-        Ok(found.map_or_else(|| DAMAGED.into(), |found| self.seal.open_record(sealed, &found.value)))
-    }
-
-    /// Reads all records of the next position.
-    fn read_position(&mut self) -> lsm_tree::Result<Vec<(InternalValue, Option<Slice>)>> {
-        let (mut found, mut bytes) = (Vec::new(), 0);
-        // Every key begins with the empty one.
-        let mut place = Vec::new();
-        let is_here = |record: &lsm_tree::Result<InternalValue>, place: &[u8]| {
-            record.as_ref().map_or(true, |record| record.key.user_key.starts_with(place))
-        };
-        while let Some(record) = self.stored.next_if(|record| is_here(record, &place)) {
-            let mut record = record?;
-            let sealed = record.key.user_key;
-            place = sealed.get(..PLACE_BYTES).unwrap_or_default().to_vec();
-            bytes += record.value.len();
-            let is_kept = bytes <= KEPT_BYTES_MAX;
-            record.value =
-                if is_kept { self.seal.open_record(&sealed, &record.value) } else { Slice::empty() };
-            // A scan reports an empty key as damage.
-            record.key.user_key = self.seal.open_key(&sealed).unwrap_or_default().into();
-            found.push((record, (!is_kept).then_some(sealed)));
-        }
-        found.sort_unstable_by(|(one, _), (other, _)| one.key.user_key.cmp(&other.key.user_key));
-        found.retain(|(record, _)| record.key.user_key.is_empty() || *record.key.user_key >= *self.start);
-        Ok(found)
-    }
+/// A record that a scan has found.
+pub(super) struct Found<'v> {
+    /// Empty if it does not open.
+    pub(super) key: Slice,
+    /// `None` if the record has to be looked up again.
+    pub(super) entry: Option<Entry<'v>>,
 }
 
-impl Iterator for Opened {
-    type Item = lsm_tree::Result<InternalValue>;
+impl<'v> TableScan<'v> {
+    pub(super) fn new(version: &'v Version, entries: Merge<'v>, seal: Option<&'v Seal>) -> Self {
+        Self { version, entries, seal, position: Vec::new() }
+    }
 
-    fn next(&mut self) -> Option<Self::Item> {
-        loop {
-            if let Some((mut record, unread)) = self.position.next() {
-                let value = unread.map(|sealed| self.read_again(&sealed)).transpose();
-                return Some(value.map(|value| {
-                    record.value = value.unwrap_or(record.value);
-                    record
-                }));
-            }
-            self.stored.peek()?;
-            match self.read_position() {
-                Ok(found) => self.position = found.into_iter(),
-                Err(error) => return Some(Err(error)),
+    pub(super) fn pop(&mut self) -> Result<Option<Found<'v>>> {
+        while self.position.is_empty()
+            && let Some(entry) = self.entries.pop()?
+        {
+            match self.seal {
+                _ if entry.is_tombstone() => {}
+                None => return Ok(Some(Found { key: entry.key().clone(), entry: Some(entry) })),
+                Some(seal) => self.read_position(seal, entry)?,
             }
         }
+        Ok(self.position.pop())
+    }
+
+    pub(super) fn value(&self, key: &[u8], entry: Option<Entry<'_>>) -> Result<Value> {
+        match entry {
+            Some(entry) => open_value(self.seal, entry),
+            None => Ok(read_value(self.version, self.seal, key)?.unwrap_or(Value::Owned(DAMAGED.to_vec()))),
+        }
+    }
+
+    /// Reads and sorts the records at the position of `first`.
+    fn read_position(&mut self, seal: &Seal, first: Entry<'v>) -> Result<()> {
+        let place = first.key().first_chunk::<PLACE_BYTES>().copied().unwrap_or_default();
+        let mut bytes = 0;
+        let mut next = Some(first);
+        while let Some(entry) = next.take() {
+            if !entry.is_tombstone() {
+                bytes += entry.stored.value.len();
+                let key = seal.open_key(entry.key()).unwrap_or_default().into();
+                self.position.push(Found { key, entry: (bytes <= KEPT_BYTES_MAX).then_some(entry) });
+            }
+            if self.entries.heads().flatten().any(|head| head.key().starts_with(&place)) {
+                next = self.entries.pop()?;
+            }
+        }
+        self.position.sort_unstable_by(|one, other| other.key.cmp(&one.key));
+        Ok(())
     }
 }

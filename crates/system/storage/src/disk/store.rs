@@ -1,44 +1,54 @@
-//! The open embedded store, and the checks before each opening.
+//! The files of the LSM tree: its tables, and the manifest that names those of the current version.
+//!
+//! The manifest has a checksum, the flush marker, and the runs with their tables. A store of format 1 has the manifest of fjall
+//! instead. The tables of both formats are in the same folder, so the migration copies nothing.
+//!
+//! Invariant: a table is synced before a manifest names it, and is removed only after a synced manifest has omitted it.
 
+use std::collections::HashSet;
 use std::fs::{File, TryLockError};
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 
-use fjall::{AbstractTree, AnyTree, Database, Keyspace, KeyspaceCreateOptions};
-use lsm_tree::config::{
-    BloomConstructionPolicy as Bloom, CompressionPolicy, FilterPolicy, FilterPolicyEntry, PartitioningPolicy,
-    RestartIntervalPolicy,
-};
-use lsm_tree::{Cache, CompressionType, Config, DescriptorTable, SeqNo, SequenceNumberCounter};
-use slipring_model::Position;
+use xxhash_rust::xxh3::xxh3_64;
 
-use super::record::{record_key, unseal};
-use super::sealed::Intake;
-use super::snapshot::Snapshot;
-use super::tables::piece_of;
-use crate::files::sync_folders;
+use super::fjall_store::{self, COUNT_KEY, LOCK, RECORDS, VERSION};
+use super::sstable::{Sstable, TableFolder, VALUES, failure};
+use super::version::{Run, Version, copy_newest, lookup};
+use crate::Error;
+use crate::fields::Fields;
+use crate::files::{self, sync_folders};
 use crate::lock::Lock;
+use crate::lsm_files::{self, CURRENT, KEYSPACES, NAMES_TREE, TABLES, damaged, unreadable};
 use crate::mark::Mark;
-use crate::open_files::tables_of_process;
 use crate::private::restrict;
-use crate::seal::Seal;
-use crate::{Error, MemoryEngine, RecordKey, journal, manifest};
 
-pub(super) const RECORDS: &str = "records";
-const LOCK: &str = "lock";
-/// The key of the number of the last batch. Shorter than any record's key, so it comes first.
-pub(super) const COUNT_KEY: &[u8] = &[0];
+pub(super) const MANIFEST: &str = "manifest";
 
-/// The length of the file that names the version of the store's format.
-const VERSION_BYTES: u64 = 4;
-
-/// The tree of the records. The store closes when this is dropped.
+/// The open files. One thread at a time changes them.
 pub(super) struct Store {
-    pub(super) tree: AnyTree,
+    pub(super) version: Arc<Version>,
+    pub(super) tables: TableFolder,
+    path: PathBuf,
+    keyspace: PathBuf,
+    next_run_id: u64,
+    has_fjall_files: bool,
     _lock: Lock,
-    seal: Option<Arc<Seal>>,
+}
+
+/// A table in a manifest.
+#[derive(Default)]
+struct Listed<'m> {
+    id: u64,
+    value_file_bytes: u64,
+    /// Empty unless the table is trimmed.
+    first: &'m [u8],
+}
+
+struct Manifest<'m> {
+    flush_marker: &'m [u8],
+    runs: Vec<Vec<Listed<'m>>>,
 }
 
 impl Store {
@@ -48,189 +58,199 @@ impl Store {
         store.try_exists().map_err(|error| Error::io(&store, &error))
     }
 
-    /// Opens the store in `dir` with a cache of blocks, and creates it if there is none. Also returns the number of the last
-    /// batch in it.
-    pub(super) fn open(
-        dir: &Path,
-        mark: &Mark,
-        seal: Option<&Arc<Seal>>,
-        cache_bytes: u64,
-    ) -> Result<(Self, u64), Error> {
-        let (database, records) = open_keyspace(dir, mark, 0)?;
-        let (stored, next) = (last_batch(dir, &records)?, database.seqno());
-        let folder = records.tree.tree_config().path.clone();
-        // A keyspace keeps the options of its creation for good, so the store opens the tree of the keyspace by itself.
-        drop((records, database));
+    /// Opens the store in `dir`. If there is none, creates one of format 1, because a new node may join release 0.1.2.
+    pub(super) fn open(dir: &Path, mark: &Mark, block_cache_bytes: u64) -> Result<Self, Error> {
+        let path = dir.join(RECORDS);
+        let manifest = path.join(MANIFEST);
+        let is_format_2 = has_format_2(&path)?;
+        if !is_format_2 {
+            fjall_store::open_keyspace(dir, mark, 0)?;
+        }
         let lock = lock(dir)?;
-        let tree =
-            tree_config(&folder, next, cache_bytes).open().map_err(|error| failure(dir, error.into()))?;
-        Ok((Self { tree, _lock: lock, seal: seal.cloned() }, stored))
+        let keyspace = lsm_files::records_keyspace(&path)?;
+        let tables = TableFolder::new(keyspace.join(TABLES), is_format_2, block_cache_bytes);
+        let version = Arc::default();
+        let mut store =
+            Self { version, tables, path, keyspace, next_run_id: 0, has_fjall_files: true, _lock: lock };
+        if is_format_2 {
+            // After a crash, the name of the newest manifest may not be on disk yet, and the files that it omits are removed below.
+            sync_folders(dir)?;
+            let bytes = std::fs::read(&manifest).map_err(|error| unreadable(&manifest, &error))?;
+            store.load(decode(&bytes).ok_or_else(|| damaged(&manifest, "its checksum is wrong"))?)?;
+            store.remove_fjall_files();
+        } else {
+            store.load_format_1()?;
+        }
+        store.remove_orphans();
+        restrict(dir);
+        Ok(store)
     }
 
-    /// The present content. May wait for the disk.
-    pub(super) fn snapshot(&self) -> Arc<Snapshot> {
-        Arc::new(Snapshot::of(&self.tree, self.seal.as_ref()))
+    /// A run that is newer than all others.
+    pub(super) fn new_run(&mut self, tables: Vec<Sstable>) -> Run {
+        self.next_run_id += 1;
+        Run { id: self.next_run_id, tables }
     }
 
-    /// Takes over all records of a table, the last of which came with the batch `last`. Passes each key and record to `seen`.
-    /// Returns `false` if it has stopped early because of `is_over`. It has taken nothing then.
-    pub(super) fn take(
-        &self,
-        table: &MemoryEngine,
-        last: u64,
-        is_over: &AtomicBool,
-        seen: &mut dyn FnMut(RecordKey<'_>, Option<&[u8]>),
-    ) -> Result<bool, fjall::Error> {
-        let mut ingestion = self.tree.ingestion()?;
-        ingestion.write(COUNT_KEY, last.to_be_bytes())?;
-        let mut write = |key: &[u8], record: &[u8]| match record.is_empty() {
-            true => Ok(ingestion.write_tombstone(key)?),
-            false => Ok(ingestion.write(key, record)?),
+    /// Durably replaces the version. After an error, a start finds either of the two.
+    pub(super) fn commit(&mut self, mut next: Version) -> Result<(), Error> {
+        next.runs.retain(|run| !run.tables.is_empty());
+        let (path, manifest) = if self.tables.is_format_2 {
+            (self.path.join(MANIFEST), encode(&next))
+        } else {
+            self.rewrite_trimmed(&mut next).map_err(|error| failure(&self.path, &error))?;
+            (self.keyspace.join(CURRENT), fjall_store::write_manifest(&self.keyspace, &next)?)
         };
-        let mut intake = Intake::new(self.seal.as_deref());
-        let mut buckets = table.buckets();
-        buckets.sort_unstable();
-        for bucket in buckets {
-            let (mut after, mut has_more) = (Vec::new(), true);
-            while has_more {
-                let place = record_key(&after).map(|at| (at.position, at.key));
-                let piece = piece_of(table, bucket, &(Position(0)..=Position(u64::MAX)), place);
-                for (key, record) in &piece.records {
-                    if is_over.load(Ordering::Relaxed) {
-                        return Ok(false);
-                    }
-                    seen(record_key(key).expect("a table has whole keys"), unseal(record));
-                    intake.add(key, record, &mut write)?;
-                }
-                has_more = piece.has_more;
-                after = piece.records.into_iter().next_back().map_or(Vec::new(), |(key, _)| key);
+        let written = files::write(&path, &manifest);
+        // New tables may fill the disk, so a failure keeps them only if the new manifest may be in place.
+        let may_be_in_place = || match std::fs::read(&path) {
+            Ok(found) => found == manifest,
+            Err(error) => error.kind() != io::ErrorKind::NotFound,
+        };
+        if written.is_ok() {
+            for table in self.version.tables() {
+                table.set_in_manifest(false);
             }
         }
-        intake.finish(&mut write)?;
-        ingestion.finish()?;
-        Ok(true)
-    }
-
-    /// Runs a change of the tables. If it fails, removes the files that it has begun, because they may fill the disk.
-    pub(super) fn change<R>(
-        &self,
-        change: impl FnOnce() -> Result<R, fjall::Error>,
-    ) -> Result<R, fjall::Error> {
-        let tree = &self.tree;
-        let (folder, first, version) =
-            (&tree.tree_config().path, tree.next_table_id(), tree.current_version().id());
-        let changed = change().inspect_err(|_| manifest::remove_unnamed(folder, first..tree.next_table_id()));
-        if tree.current_version().id() != version {
-            restrict(folder);
+        if written.is_ok() || may_be_in_place() {
+            for table in next.tables() {
+                table.set_in_manifest(true);
+            }
         }
-        changed
+        written?;
+        self.version = Arc::new(next);
+        self.remove_fjall_files();
+        Ok(())
     }
 
-    /// Drops the store's earlier lists of tables. Otherwise they keep the files of merged tables until the next two flushes.
-    /// Readers do not need them: each has a snapshot with a list of its own.
-    pub(super) fn forget_merged(&self) -> Result<(), fjall::Error> {
-        let tree = &self.tree;
-        Ok(tree.get_version_history_lock().maintenance(&tree.tree_config().path, SeqNo::MAX)?)
+    /// Format 1 cannot express a trimmed table, so this copies the rest of each.
+    fn rewrite_trimmed(&self, version: &mut Version) -> lsm_tree::Result<()> {
+        for table in
+            version.runs.iter_mut().flat_map(|run| &mut run.tables).filter(|table| table.is_trimmed())
+        {
+            let mut rest = self.tables.create(table.compression())?;
+            copy_newest(table.read_all(), &mut rest)?;
+            *table = rest.finish()?.expect("a trimmed table has its first key");
+        }
+        Ok(())
     }
 
-    /// The bytes of all tables, and the number of their records with overwritten and removed ones.
-    pub(super) fn size(&self) -> (u64, u64) {
-        (self.tree.disk_space(), self.tree.approximate_len() as u64)
+    fn load(&mut self, manifest: Manifest<'_>) -> Result<(), Error> {
+        expect_present(&self.tables.path)?;
+        let mut version = Version { runs: Vec::new(), flush_marker: manifest.flush_marker.to_vec() };
+        for run in manifest.runs {
+            let tables = run.iter().map(|listed| self.open_table(listed)).collect::<Result<_, _>>()?;
+            version.runs.push(self.new_run(tables));
+        }
+        self.version = Arc::new(version);
+        Ok(())
+    }
+
+    fn load_format_1(&mut self) -> Result<(), Error> {
+        let manifest = lsm_files::Manifest::read(&self.keyspace)?;
+        let runs = manifest.ok_or_else(|| damaged(&self.keyspace.join(CURRENT), "it is gone"))?.runs;
+        let listed = |run: &Vec<u64>| run.iter().map(|id| Listed { id: *id, ..Listed::default() }).collect();
+        self.load(Manifest { flush_marker: &[], runs: runs.iter().map(listed).collect() })?;
+        let count = lookup(&self.version.runs, COUNT_KEY).map_err(|error| failure(&self.path, &error))?;
+        let marker = count.map(|count| count.stored.value.to_vec());
+        Arc::make_mut(&mut self.version).flush_marker = marker.unwrap_or_default();
+        Ok(())
+    }
+
+    fn open_table(&self, listed: &Listed<'_>) -> Result<Sstable, Error> {
+        let path = self.tables.path.join(listed.id.to_string());
+        expect_present(&path)?;
+        if listed.value_file_bytes > 0 {
+            expect_present(&path.with_extension(VALUES))?;
+        }
+        let opened = self.tables.open(listed.id, listed.value_file_bytes);
+        let mut table = opened.map_err(|error| failure(&path, &error))?;
+        if !listed.first.is_empty() {
+            table.first = listed.first.into();
+        }
+        Ok(table)
+    }
+
+    /// Removes the tables that a crash has left unfinished or obsolete.
+    fn remove_orphans(&self) {
+        let named: HashSet<u64> = self.version.tables().map(Sstable::id).collect();
+        for path in names_in(&self.tables.path) {
+            let id = path.file_stem().and_then(|stem| stem.to_str()?.parse().ok());
+            if id.is_some_and(|id| !named.contains(&id)) {
+                remove(&path);
+            }
+        }
+    }
+
+    /// Removes the journals, manifests and other keyspaces of fjall, once the own manifest is durable.
+    fn remove_fjall_files(&mut self) {
+        if !self.tables.is_format_2 || !std::mem::take(&mut self.has_fjall_files) {
+            return;
+        }
+        for path in
+            [&self.keyspace, &self.path.join(KEYSPACES), &self.path].into_iter().flat_map(|at| names_in(at))
+        {
+            if !self.tables.path.starts_with(&path) && !path.ends_with(MANIFEST) && !path.ends_with(LOCK) {
+                remove(&path);
+            }
+        }
     }
 }
 
-/// Opens the keyspace that has the records, and creates it if there is none. Only format 0 has records in its journal.
-pub(super) fn open_keyspace(
-    dir: &Path,
-    mark: &Mark,
-    cache_bytes: u64,
-) -> Result<(Database, Keyspace), Error> {
-    let path = dir.join(RECORDS);
-    if path.try_exists().map_err(|error| Error::io(&path, &error))? {
-        // The store treats the files that it finds as durable, and removes those that they replace. After
-        // a crash, some names may not be on disk yet.
-        sync_folders(dir)?;
-        inspect(&path, mark)?;
-    }
-    let failed = |error: fjall::Error| failure(dir, error);
-    let database = Database::builder(&path)
-        // A thread of the store would merge tables without a look at the free space.
-        .worker_threads_unchecked(0)
-        .cache_size(cache_bytes)
-        .max_cached_files(Some(tables_of_process()))
-        .open()
-        .map_err(failed)?;
-    let records = database.keyspace("records", KeyspaceCreateOptions::default).map_err(failed)?;
-    restrict(dir);
-    // The store does not sync the names of its own folders.
-    sync_folders(dir)?;
-    Ok((database, records))
+/// Whether a store has a manifest, or has lost it. fjall would take the latter for an unfinished store.
+fn has_format_2(store: &Path) -> Result<bool, Error> {
+    let exists = |path: PathBuf| path.try_exists().map_err(|error| Error::io(&path, &error));
+    let has_fjall_files = exists(store.join(VERSION))? || exists(store.join(KEYSPACES).join(NAMES_TREE))?;
+    Ok(exists(store.join(MANIFEST))? || !has_fjall_files && exists(lsm_files::records_keyspace(store)?)?)
 }
 
-/// The number of the last batch in a keyspace.
-pub(super) fn last_batch(dir: &Path, records: &Keyspace) -> Result<u64, Error> {
-    let stored = records.get(COUNT_KEY).map_err(|error| failure(dir, error))?;
-    Ok(stored.and_then(|bytes| Some(u64::from_be_bytes(bytes.as_ref().try_into().ok()?))).unwrap_or(0))
-}
-
-/// Takes the lock that an open keyspace has.
+/// Takes the lock that earlier releases also take.
 fn lock(dir: &Path) -> Result<Lock, Error> {
     let path = dir.join(RECORDS).join(LOCK);
-    let file = File::open(&path).map_err(|error| Error::io(&path, &error))?;
-    Lock::take(file).map_err(|error| match error {
-        TryLockError::WouldBlock => failure(dir, fjall::Error::Locked),
+    let file = File::options().create(true).append(true).open(&path);
+    Lock::take(file.map_err(|error| Error::io(&path, &error))?).map_err(|error| match error {
+        TryLockError::WouldBlock => Error::InUse { place: dir.display().to_string() },
         TryLockError::Error(error) => Error::io(&path, &error),
     })
 }
 
-/// The options for new tables. Each table describes its own form, so they may change between releases.
-fn tree_config(folder: &Path, next: SeqNo, cache_bytes: u64) -> Config {
-    let bloom = FilterPolicyEntry::Bloom;
-    let filters = [bloom(Bloom::FalsePositiveRate(0.0001)), bloom(Bloom::BitsPerKey(10.0))];
-    let [none, lz4] = [CompressionType::None, CompressionType::Lz4];
-    Config::new(folder, SequenceNumberCounter::new(next), SequenceNumberCounter::new(next))
-        .use_cache(Arc::new(Cache::with_capacity_bytes(cache_bytes)))
-        .use_descriptor_table(Some(Arc::new(DescriptorTable::new(tables_of_process()))))
-        .data_block_compression_policy(CompressionPolicy::new([none, none, lz4]))
-        .data_block_restart_interval_policy(RestartIntervalPolicy::new([10, 16]))
-        .filter_policy(FilterPolicy::new(filters))
-        // The whole filter or index of a table is too large for the cache of blocks, so each lookup would read it again.
-        .filter_block_partitioning_policy(PartitioningPolicy::all(true))
-        .index_block_partitioning_policy(PartitioningPolicy::all(true))
+fn expect_present(path: &Path) -> Result<(), Error> {
+    path.metadata().map(drop).map_err(|error| unreadable(path, &error))
 }
 
-/// Checks the store's files before the store reads them.
-fn inspect(store: &Path, mark: &Mark) -> Result<(), Error> {
-    let failed = |error: io::Error| Error::io(store, &error);
-    // The last file that the creation of a store writes. The store never syncs it again.
-    let version = store.join("version");
-    let length = match version.metadata() {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => None,
-        metadata => Some(metadata.map_err(failed)?.len()),
-    };
-    // A shorter file shows that the creation was interrupted, unless the store had records since.
-    if length.is_some_and(|length| length >= VERSION_BYTES || mark.floor() > 0) {
-        File::open(&version).and_then(|file| file.sync_all()).map_err(failed)?;
-        // The file is empty, and the store does not open without it.
-        File::options().create(true).append(true).open(store.join(LOCK)).map_err(failed)?;
-        manifest::inspect(store, mark.floor() > 0)?;
-        return journal::inspect(store, !mark.is_of_this_boot());
-    }
-    if mark.floor() > 0 {
-        return Err(Error::Damaged { place: version.display().to_string(), detail: "it is gone".to_owned() });
-    }
-    // The process died during the creation of the store, so the store has no records.
-    std::fs::remove_dir_all(store).map_err(failed)
+fn names_in(folder: &Path) -> Vec<PathBuf> {
+    std::fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.path()).collect()
 }
 
-/// Converts an error of the store.
-pub(super) fn failure(dir: &Path, error: fjall::Error) -> Error {
-    let place = dir.display().to_string();
-    match error {
-        fjall::Error::Io(error) => Error::io(dir, &error),
-        fjall::Error::Storage(fjall::LsmError::Io(error)) => Error::io(dir, &error),
-        fjall::Error::Locked => Error::InUse { place },
-        fjall::Error::Poisoned => Error::Stopped(format!("an earlier write to {place} failed")),
-        other => Error::Damaged { place, detail: other.to_string() },
+/// Removes a file or a folder. After a failure, the next start tries again.
+fn remove(path: &Path) {
+    let _ = if path.is_dir() { std::fs::remove_dir_all(path) } else { std::fs::remove_file(path) };
+}
+
+fn encode(version: &Version) -> Vec<u8> {
+    let counted = |bytes: &[u8]| [&(bytes.len() as u32).to_le_bytes(), bytes].concat();
+    let mut body = counted(&version.flush_marker);
+    for run in &version.runs {
+        body.extend((run.tables.len() as u32).to_le_bytes());
+        for table in &run.tables {
+            body.extend(table.id().to_le_bytes());
+            body.extend(table.value_file_bytes.to_le_bytes());
+            body.extend(counted(if table.is_trimmed() { &table.first } else { &[] }));
+        }
     }
+    [&xxh3_64(&body).to_le_bytes()[..], &body].concat()
+}
+
+fn decode(bytes: &[u8]) -> Option<Manifest<'_>> {
+    let mut fields = Fields(bytes);
+    if fields.u64()? != xxh3_64(fields.0) {
+        return None;
+    }
+    let mut manifest = Manifest { flush_marker: fields.counted()?, runs: Vec::new() };
+    while let Some(tables) = fields.u32() {
+        let table =
+            |_| Some(Listed { id: fields.u64()?, value_file_bytes: fields.u64()?, first: fields.counted()? });
+        manifest.runs.push((0..tables).map(table).collect::<Option<_>>()?);
+    }
+    Some(manifest)
 }

@@ -2,11 +2,11 @@
 
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::AtomicBool;
 use std::sync::mpsc::channel;
 use std::time::Duration;
 
-use fjall::AbstractTree;
+use parking_lot::Mutex;
 use slipring_model::{BucketId, Mutant, Position};
 use slipring_tasks::BLOCKED_MAX;
 
@@ -16,14 +16,37 @@ use super::health::Health;
 use super::records::Records;
 use super::sizes::Sizes;
 use crate::mark::Mark;
+use crate::seal::Seal;
 use crate::{Engine, Error, RecordKey, Write};
 
 const AT: RecordKey<'_> = RecordKey { bucket: BucketId(0), position: Position(0), key: b"key" };
 
 fn open(folder: &Path) -> Records {
-    let mut mark = Mark::create(&folder.join("mark")).expect("created");
-    let shared = (Arc::new(Health::of(folder)), Arc::new(Cache::new(1 << 20)));
-    Records::open(folder, &mut mark, (&shared.0, &shared.1), None, Sizes::of(None, None)).expect("opened")
+    let records = open_with(folder, Sizes::of(None, None), None);
+    use_format_2(&records);
+    records
+}
+
+/// Opens records without their threads. New ones have format 1.
+pub(super) fn open_with(folder: &Path, sizes: Sizes, seal: Option<&Arc<Seal>>) -> Records {
+    let mark = folder.join("mark");
+    let mark = Arc::new(Mutex::new(Mark::open(&mark).or_else(|_| Mark::create(&mark)).expect("a mark")));
+    let health = Arc::new(Health::of(folder));
+    Records::open(folder, &mark, &health, &Arc::new(Cache::new(sizes.cache)), seal, sizes, None)
+        .expect("opened")
+}
+
+pub(super) fn use_format_2(records: &Records) {
+    if !records.log.is_segmented() {
+        records.log.start_segments().expect("the disk works");
+    }
+}
+
+pub(super) fn compact_fully(records: &Records) -> Result<(), Error> {
+    let mut writer = records.tree.writer();
+    writer.plan_full_compaction();
+    while writer.compact()? {}
+    Ok(())
 }
 
 fn read(records: &Records, at: RecordKey<'_>) -> Vec<u8> {
@@ -50,10 +73,10 @@ fn reads_do_not_wait_while_the_store_changes_its_tables() {
     let records = open(folder.path());
     records.apply(&[Write { at: AT, record: Some(b"value") }]).expect("applied");
     records.flush(&AtomicBool::new(false)).expect("flushed");
-    records.cache.clear();
+    records.tree.cache.clear();
     let (done, found) = channel();
     std::thread::scope(|threads| {
-        let changing = records.store.tree.get_version_history_lock();
+        let changing = records.tree.writer();
         threads.spawn(|| done.send((read(&records, AT), scan(&records))));
         let found = found.recv_timeout(Duration::from_secs(10));
         drop(changing);
@@ -62,32 +85,15 @@ fn reads_do_not_wait_while_the_store_changes_its_tables() {
 }
 
 #[test]
-fn second_sync_waits_until_the_first_one_has_ended() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let records = open(folder.path());
-    let (done, second) = channel();
-    std::thread::scope(|threads| {
-        let synced = records.sync(|_| {
-            threads.spawn(|| done.send(records.sync(|_| Ok(()))));
-            // The first one has the files of earlier batches, so the second one cannot know whether they are on disk.
-            assert!(second.recv_timeout(Duration::from_millis(200)).is_err());
-            Ok(())
-        });
-        assert_eq!((synced, second.recv()), (Ok(()), Ok(Ok(()))));
-    });
-}
-
-#[test]
 fn full_table_grows_at_a_pace_up_to_twice_its_size() {
     let folder = tempfile::tempdir().expect("a folder");
-    let engine = DiskEngine::open(folder.path()).expect("opened");
-    let records = Arc::clone(&engine.opened().expect("it is open").records);
-    let _hanging = records.flushing.lock();
+    let tree = open(folder.path()).tree;
+    let limit = tree.sizes.wal(0, tree.health.space.free());
     let is_behind_at = |percent: u64| {
-        records.logged.store(records.sizes.spare.min(records.sizes.log()) * percent / 100, Ordering::Relaxed);
-        records.is_behind()
+        tree.count_logged(limit * percent / 100 - tree.view.load().active.replay_bytes());
+        tree.is_behind()
     };
-    assert!(!is_behind_at(120) && is_behind_at(190));
+    assert!(!is_behind_at(120) && is_behind_at(145));
     let began = std::time::Instant::now();
     while is_behind_at(145) {
         assert!(began.elapsed() < Duration::from_secs(30), "writers still wait");
@@ -110,8 +116,8 @@ fn hanging_store_leaves_threads_for_other_requests() {
     let engine = Arc::new(DiskEngine::open(folder.path()).expect("opened"));
     let records = Arc::clone(&engine.opened().expect("it is open").records);
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).build().expect("a runtime");
-    let hanging = records.flushing.lock();
-    records.logged.store(2 * records.sizes.log(), Ordering::Relaxed);
+    let hanging = records.tree.writer();
+    records.tree.count_logged(4 * records.tree.sizes.memtable);
     let (refuse, refusals) = channel();
     for _ in 0..2 * BLOCKED_MAX {
         let (engine, refuse) = (Arc::clone(&engine), refuse.clone());
@@ -138,7 +144,7 @@ fn store_merges_tables_as_fast_as_it_gets_them() {
             records.apply(&[Write { at, record: Some(&value) }]).expect("applied");
         }
         records.flush(&AtomicBool::new(false)).expect("flushed");
-        let unmerged = records.store.tree.level_table_count(0).unwrap_or(0);
+        let unmerged = records.tree.view.load().version.runs.len();
         assert!(unmerged <= 12, "{unmerged} tables in round {round}");
     }
 }
@@ -152,11 +158,11 @@ fn slow_read_leaves_no_old_record_in_the_cache() {
         records.flush(&AtomicBool::new(false)).expect("flushed");
     };
     write(b"old");
-    let tables = records.tables.load_full();
+    let tables = records.tree.view.load_full();
     write(b"new");
-    records.remember(&tables, at, b"old");
+    records.tree.fill_cache(&tables, at, b"old");
     assert_eq!(read(&records, at), b"new");
-    records.remember(&records.tables.load_full(), at, b"copy");
+    records.tree.fill_cache(&records.tree.view.load_full(), at, b"copy");
     assert_eq!(read(&records, at), b"copy", "otherwise the copy counts");
 }
 
@@ -171,7 +177,8 @@ fn bytes_in(path: &Path) -> u64 {
 fn space_of_old_records_comes_back() {
     const VALUE_BYTES: u64 = 100_000;
     let (folder, never) = (tempfile::tempdir().expect("a folder"), AtomicBool::new(false));
-    let records = open(folder.path());
+    // In format 1, the WAL keeps no segments for reuse.
+    let records = open_with(folder.path(), Sizes::of(None, None), None);
     let empty = bytes_in(folder.path());
     let write_all = |record: Option<&[u8]>| {
         for at in (0..200).map(|key| RecordKey { position: Position(key), ..AT }) {
@@ -179,8 +186,8 @@ fn space_of_old_records_comes_back() {
         }
     };
     let compacted = || {
-        records.compact(&never).expect("compacted");
-        (0..2).for_each(|_| records.release_merged());
+        records.flush(&never).expect("flushed");
+        compact_fully(&records).expect("compacted");
         bytes_in(folder.path()).saturating_sub(empty) / VALUE_BYTES
     };
     let mut value = vec![0; VALUE_BYTES as usize];
@@ -195,7 +202,7 @@ fn space_of_old_records_comes_back() {
     assert_eq!(compacted(), 0);
     drop(records);
     let records = open(folder.path());
-    assert_eq!((records.last(), scan(&records).len()), (800, 0));
+    assert_eq!((records.log.batches(), scan(&records).len()), (800, 0));
 }
 
 #[test]
@@ -205,7 +212,8 @@ fn small_store_keeps_few_overwritten_records() {
     for value in 0..12 {
         records.apply(&[Write { at: AT, record: Some(&[value]) }]).expect("applied");
         records.flush(&AtomicBool::new(false)).expect("flushed");
-        assert!(records.store.tree.level_table_count(0).unwrap_or(0) < 3, "after {value} overwrites");
+        while records.tree.writer().compact().expect("compacted") {}
+        assert!(records.tree.view.load().version.runs.len() <= 3, "after {value} overwrites");
     }
     assert_eq!(read(&records, AT), [11]);
 }
@@ -233,11 +241,16 @@ fn lookup_needs_no_whole_filter_or_index() {
         let records = open(folder.path());
         records.apply(&[Write { at: AT, record: Some(&[value]) }]).expect("applied");
         records.flush(&AtomicBool::new(false)).expect("flushed");
-        records.cache.clear();
+        records.tree.cache.clear();
         assert_eq!(read(&records, AT), [value]);
-        let tables = records.store.tree.current_version();
+        let view = records.tree.view.load();
         assert!(
-            tables.iter_tables().all(|table| table.regions.filter_tli.and(table.regions.index).is_some())
+            view.version.tables().all(|table| table
+                .blocks
+                .regions
+                .filter_tli
+                .and(table.blocks.regions.index)
+                .is_some())
         );
     }
 }

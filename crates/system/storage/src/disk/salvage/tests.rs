@@ -2,7 +2,11 @@
 
 use std::os::unix::fs::FileExt;
 
+use std::path::Path;
+use std::result::Result;
+
 use super::*;
+use crate::disk::tests::compact_fully;
 use crate::{RecordKey, Write};
 
 const KEYS: u64 = 3_000;
@@ -33,14 +37,16 @@ fn read(engine: &DiskEngine, number: u64) -> Result<Option<Vec<u8>>, Error> {
 /// An engine with an old table and a newer one, in which one bit of the records is flipped at some percent of their bytes.
 fn damaged(folder: &Path, percents: &[u64]) -> DiskEngine {
     let engine = DiskEngine::open(folder).expect("opened");
+    engine.allow_packs().expect("the disk works");
     write(&engine, 0..KEYS, 1);
     engine.flush().expect("flushed");
-    engine.opened().expect("open").records.merge(|merges| merges.all()).expect("compacted");
     write(&engine, (0..KEYS).filter(|number| number % 3 != 1), 2);
-    engine.opened().expect("open").records.move_table(&AtomicBool::new(false)).expect("flushed");
-    let tables = engine.opened().expect("open").records.store.tables();
+    engine.flush().expect("flushed");
+    let tables: Vec<_> =
+        engine.opened().expect("open").records.tree.view.load().version.tables().cloned().collect();
     assert_eq!(tables.len(), 2);
-    let (path, bytes) = (tables[0].path.to_path_buf(), *tables[0].regions.tli.offset());
+    let path = tables[1].blocks.path.to_path_buf();
+    let bytes = *tables[1].blocks.regions.tli.offset();
     drop((tables, engine));
     let file = std::fs::File::options().read(true).write(true).open(path).expect("a table");
     for at in percents.iter().map(|percent| bytes * percent / 100) {
@@ -53,9 +59,14 @@ fn damaged(folder: &Path, percents: &[u64]) -> DiskEngine {
 
 #[test]
 fn rewritten_table_loses_only_its_unreadable_part() {
-    for (percents, is_restored) in
-        [(&[50][..], true), (&[50], false), (&[99], false), (&[20, 70], true), (&[20, 70], false)]
-    {
+    for (percents, is_restored) in [
+        (&[50][..], true),
+        (&[0], false),
+        (&[50], false),
+        (&[99], false),
+        (&[20, 70], true),
+        (&[20, 70], false),
+    ] {
         let folder = tempfile::tempdir().expect("a folder");
         let engine = damaged(folder.path(), percents);
         assert!((0..KEYS).any(|number| read(&engine, number).is_err()) && engine.has_damaged_table());
@@ -78,7 +89,7 @@ fn rewritten_table_loses_only_its_unreadable_part() {
         };
         check(&engine);
         engine.flush().expect("flushed");
-        engine.opened().expect("open").records.merge(|merges| merges.all()).expect("merged");
+        compact_fully(&engine.opened().expect("open").records).expect("merged");
         drop(engine);
         check(&DiskEngine::open(folder.path()).expect("opened again"));
     }
@@ -89,7 +100,7 @@ fn failed_merge_leaves_room_for_the_repair() {
     let folder = tempfile::tempdir().expect("a folder");
     let engine = damaged(folder.path(), &[50]);
     let open = engine.opened().expect("open");
-    let merge = || open.records.merge(|merges| merges.all());
+    let merge = || compact_fully(&open.records);
     assert!(engine.health.merge(merge).is_err() && engine.has_damaged_table());
     drop(open);
     write(&engine, 0..KEYS, 2);

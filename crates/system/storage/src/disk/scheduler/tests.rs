@@ -1,29 +1,33 @@
-//! Tests of merges and purges, in a store with tiny tables.
+//! Tests of compactions and purges, in a store with tiny tables.
 
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
-use fjall::AbstractTree;
 use slipring_model::{BucketId, Position};
 
-use super::super::cache::Cache;
-use super::super::health::Health;
-use super::super::levels::LAST;
-use super::super::sizes::Sizes;
 use super::*;
+use crate::disk::fjall_store::{COUNT_KEY, open_keyspace};
+use crate::disk::record::{record_key, unseal};
+use crate::disk::sizes::Sizes;
+use crate::disk::tests::{open_with, use_format_2};
 use crate::mark::Mark;
 use crate::seal::Seal;
 use crate::{RecordKey, Write};
 
 const TABLE_BYTES: u64 = 16 * 1024;
-const TINY: Sizes =
-    Sizes { table: TABLE_BYTES, file_max: TABLE_BYTES, spare: TABLE_BYTES, blocks: 1 << 20, cache: 0 };
+const TINY: Sizes = Sizes {
+    memtable: TABLE_BYTES,
+    file_max: 2 * TABLE_BYTES,
+    allowance: 4 * TABLE_BYTES,
+    block_cache: 1 << 20,
+    cache: 0,
+};
 
 /// A store, and the records that it should have.
 struct Store {
     records: Records,
-    upkeep: Upkeep,
+    scheduler: Scheduler,
     now: Instant,
     model: BTreeMap<u64, Vec<u8>>,
 }
@@ -38,15 +42,24 @@ fn at(key: u64) -> RecordKey<'static> {
 
 impl Store {
     fn open(folder: &Path, sizes: Sizes, seal: Option<&Arc<Seal>>, model: BTreeMap<u64, Vec<u8>>) -> Self {
-        let mark = folder.join("mark");
-        let mut mark = Mark::open(&mark).or_else(|_| Mark::create(&mark)).expect("a mark");
-        let (health, cache, now) = (Arc::new(Health::of(folder)), Arc::new(Cache::new(1)), Instant::now());
-        let records = Records::open(folder, &mut mark, (&health, &cache), seal, sizes).expect("opened");
-        Self { records, upkeep: Upkeep::new(now), now, model }
+        let store = Self::open_as_it_is(folder, sizes, seal, model);
+        use_format_2(&store.records);
+        store
+    }
+
+    fn open_as_it_is(
+        folder: &Path,
+        sizes: Sizes,
+        seal: Option<&Arc<Seal>>,
+        model: BTreeMap<u64, Vec<u8>>,
+    ) -> Self {
+        let records = open_with(folder, sizes, seal);
+        let now = Instant::now();
+        Self { records, scheduler: Scheduler::new(now), now, model }
     }
 
     fn step(&mut self) -> bool {
-        self.upkeep.step(&self.records, self.now, &AtomicBool::new(false)).expect("the disk works")
+        self.scheduler.step(&self.records, self.now, &AtomicBool::new(false)).expect("the disk works")
     }
 
     fn write(&mut self, key: u64, bytes: Option<usize>) {
@@ -62,24 +75,23 @@ impl Store {
     fn fill(&mut self, count: u64, bytes: usize) {
         for key in 0..count {
             self.write(key.wrapping_mul(0x9e37_79b9_7f4a_7c15), Some(bytes));
-            while self.records.is_full() {
+            while self.records.tree.is_full() {
                 while self.step() {}
             }
         }
     }
 
-    /// Lets much time pass. Returns the most bytes that one step has added to the last level.
+    /// Lets much time pass. Returns the most bytes that one step has written.
     fn settle(&mut self) -> u64 {
         let mut most = 0;
         for _ in 0..6 {
-            self.now += INTERVALS[2];
+            self.now += LONG_INTERVAL;
             loop {
-                let before = self.last_level();
+                let before = self.tables();
                 if !self.step() {
                     break;
                 }
-                let added = self.last_level().into_iter().filter(|table| !before.contains(table));
-                most = most.max(added.map(|(_, bytes)| bytes).sum());
+                most = most.max(self.added_since(&before));
             }
         }
         most
@@ -87,16 +99,19 @@ impl Store {
 
     /// The bytes of log and store just before a change removes the files that it has replaced.
     fn peak_of(&self, change: impl FnOnce(&Records)) -> u64 {
-        let (before, first) = (self.records.size().0, self.records.store.tree.next_table_id());
+        let bytes = self.records.tree.disk_bytes();
+        let before = self.tables();
         change(&self.records);
-        let levels = super::super::levels::Levels::of(&self.records.store.tree, self.records.sizes);
-        let new = levels.above(LAST + 1).flatten().filter(|table| table.id() >= first);
-        before + new.map(|table| table.metadata.file_size).sum::<u64>()
+        bytes + self.added_since(&before)
     }
 
-    fn last_level(&self) -> Vec<(u64, u64)> {
-        let levels = super::super::levels::Levels::of(&self.records.store.tree, self.records.sizes);
-        levels.level(LAST).iter().flatten().map(|table| (table.id(), table.metadata.file_size)).collect()
+    /// The bytes of each table, by its number.
+    fn tables(&self) -> BTreeMap<u64, u64> {
+        self.records.tree.view.load().version.tables().map(|table| (table.id(), table.disk_bytes())).collect()
+    }
+
+    fn added_since(&self, before: &BTreeMap<u64, u64>) -> u64 {
+        self.tables().iter().filter(|(id, _)| !before.contains_key(id)).map(|(_, bytes)| bytes).sum()
     }
 
     fn assert_whole(&self, absent: impl Iterator<Item = u64>) {
@@ -123,7 +138,8 @@ fn removed_records_return_their_space_in_small_steps() {
         let mut store = Store::open(folder.path(), TINY, None, BTreeMap::new());
         store.fill(600, VALUE_BYTES);
         store.settle();
-        let (keys, full): (Vec<u64>, _) = (store.model.keys().copied().collect(), store.records.size().0);
+        let (keys, full): (Vec<u64>, _) =
+            (store.model.keys().copied().collect(), store.records.tree.disk_bytes());
         let (mut rng, mut removed) = (fastrand::Rng::with_seed(1), Vec::new());
         // With so few removals in a table, only the thorough purge of a disk with little room finds all.
         store.records.health.space.set_reserve(u64::MAX / 4);
@@ -132,7 +148,7 @@ fn removed_records_return_their_space_in_small_steps() {
             removed.iter().for_each(|key| store.write(*key, removal));
             let most = store.settle();
             assert!(most <= 12 * TABLE_BYTES, "one step wrote {most} bytes");
-            let left = store.records.size().0;
+            let left = store.records.tree.disk_bytes();
             assert!(left * 100 <= full * percent_left, "{left} of {full} bytes are left");
             store.assert_whole(removed.iter().copied());
         }
@@ -150,12 +166,19 @@ fn store_equals_a_map_whichever_step_a_stop_interrupts() {
             let removed_percent = if round % 20 < 12 { 10 } else { 90 };
             for _ in 0..rng.usize(..80) {
                 let is_removal = rng.u32(..100) < removed_percent;
-                store.write(rng.u64(..400), if is_removal { rng.bool().then_some(20) } else { Some(3_000) });
-                if store.records.is_full() {
+                store.write(
+                    rng.u64(..400),
+                    if is_removal {
+                        rng.bool().then_some(20)
+                    } else {
+                        Some(if rng.u32(..40) == 0 { 40_000 } else { 3_000 })
+                    },
+                );
+                if store.records.tree.is_full() {
                     store.step();
                 }
             }
-            store.now += INTERVALS[2];
+            store.now += LONG_INTERVAL;
             (0..rng.usize(..40)).for_each(|_| _ = store.step());
             if rng.u32(..4) == 0 {
                 let Store { records, model, .. } = store;
@@ -167,14 +190,74 @@ fn store_equals_a_map_whichever_step_a_stop_interrupts() {
     }
 }
 
+/// Release 0.1.2 reads its tables through fjall, and compacts them by their sequence numbers.
 #[test]
-fn growing_store_keeps_most_records_in_its_last_level() {
+fn fjall_reads_each_version_of_format_1_and_the_migration_keeps_all() {
+    let folder = folder();
+    let mut rng = fastrand::Rng::with_seed(7);
+    let mut store = Store::open_as_it_is(folder.path(), TINY, None, BTreeMap::new());
+    for round in 0..12 {
+        for _ in 0..6 {
+            for _ in 0..10 {
+                store.write(rng.u64(..200), [None, Some(500), Some(500), Some(40_000)][rng.usize(..4)]);
+            }
+            store.records.flush(&AtomicBool::new(false)).expect("flushed");
+            store.step();
+        }
+        let Store { records, model, .. } = store;
+        let batches = records.log.batches();
+        drop(records);
+        let mark = Mark::open(&folder.path().join("mark")).expect("a mark");
+        let (database, keyspace) = open_keyspace(folder.path(), &mark, 0).expect("opened");
+        if round % 4 == 1 {
+            keyspace.major_compact().expect("compacted");
+        }
+        assert_eq!(keyspace.get(COUNT_KEY).expect("read"), Some(batches.to_be_bytes().into()));
+        let found = keyspace.iter().skip(1).map(|found| {
+            let (key, record) = found.into_inner().expect("read");
+            (record_key(&key).expect("a key").position.0, unseal(&record).expect("whole").to_vec())
+        });
+        assert!(found.eq(model.clone()), "round {round}");
+        drop((keyspace, database));
+        store = Store::open_as_it_is(folder.path(), TINY, None, model);
+        store.assert_whole(0..200);
+    }
+    use_format_2(&store.records);
+    store.fill(2_000, 1_000);
+    assert!(store.records.tree.view.load().version.tables().any(|table| table.value_file_bytes > 0));
+    assert!(!folder.path().join("records/version").exists());
+    let Store { records, model, .. } = store;
+    drop(records);
+    Store::open(folder.path(), TINY, None, model).assert_whole(0..200);
+}
+
+#[test]
+fn compaction_leaves_the_tables_of_unchanged_ranges() {
+    let folder = folder();
+    let mut store = Store::open(folder.path(), TINY, None, BTreeMap::new());
+    let compact = |store: &Store| {
+        store.records.flush(&AtomicBool::new(false)).expect("flushed");
+        crate::disk::tests::compact_fully(&store.records).expect("compacted");
+    };
+    store.fill(1_000, 1_000);
+    compact(&store);
+    let before = store.tables();
+    for key in [1, u64::MAX / 2, u64::MAX] {
+        store.write(key, Some(10));
+    }
+    compact(&store);
+    assert!(store.added_since(&before) < 8 * TABLE_BYTES);
+    store.assert_whole(0..0);
+}
+
+#[test]
+fn growing_store_keeps_most_records_in_its_base_run() {
     let folder = folder();
     let mut store = Store::open(folder.path(), TINY, None, BTreeMap::new());
     store.fill(4_000, 1_000);
-    let last = store.last_level();
-    assert!(last.iter().map(|(_, bytes)| bytes).sum::<u64>() > store.records.size().0 / 5 * 4);
-    assert!(last.iter().all(|(_, bytes)| *bytes < 3 * TABLE_BYTES), "{last:?}");
+    let version = Arc::clone(&store.records.tree.view.load().version);
+    assert!(version.base_bytes() * 14 >= version.disk_bytes() * 10 && version.runs.len() <= 10);
+    assert!(version.tables().all(|table| table.disk_bytes() < 3 * TABLE_BYTES));
     store.assert_whole(0..0);
 }
 
@@ -182,7 +265,7 @@ fn growing_store_keeps_most_records_in_its_last_level() {
 fn overwrites_need_about_twice_the_room_of_the_records() {
     const RECORD_BYTES: usize = 1_000;
     // As in a store of some hundred megabytes, the tables in memory are large against the store.
-    let sizes = Sizes { table: 1 << 20, file_max: 1 << 20, spare: 1 << 16, ..TINY };
+    let sizes = Sizes { memtable: 1 << 20, file_max: 1 << 20, allowance: 1 << 18, ..TINY };
     for count in [1_000, 3_000, 8_000] {
         let (folder, mut rng) = (folder(), fastrand::Rng::with_seed(count));
         let mut store = Store::open(folder.path(), sizes, None, BTreeMap::new());
@@ -190,13 +273,13 @@ fn overwrites_need_about_twice_the_room_of_the_records() {
         let (keys, mut most): (Vec<u64>, _) = (store.model.keys().copied().collect(), 0);
         for _ in 0..2 * count {
             store.write(keys[rng.usize(..keys.len())], Some(RECORD_BYTES));
-            if store.records.is_full() {
+            if store.records.tree.is_full() {
                 let stop = AtomicBool::new(false);
-                most = most.max(store.peak_of(|records| records.move_table(&stop).expect("moved")));
+                most = most.max(store.peak_of(|records| records.flush_memtable(&stop).expect("moved")));
                 let mut goes_on = true;
                 while goes_on {
                     let merge =
-                        |records: &Records| goes_on = records.merge(|all| all.next()).expect("merged");
+                        |records: &Records| goes_on = records.tree.writer().compact().expect("merged");
                     most = most.max(store.peak_of(merge));
                 }
             }
@@ -216,8 +299,8 @@ fn long_log_is_replayed_in_little_memory() {
         let Store { records, model, .. } = store;
         drop(records);
         store = Store::open(folder.path(), TINY, None, model);
-        assert!(store.records.tables.load().active.used() < 2 * TABLE_BYTES);
-        assert_eq!(store.records.last(), 500);
+        assert!(store.records.tree.view.load().active.memory_bytes() < 2 * TABLE_BYTES);
+        assert_eq!(store.records.log.batches(), 500);
         store.assert_whole(0..300);
     }
 }

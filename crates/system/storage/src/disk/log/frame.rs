@@ -1,0 +1,106 @@
+//! The frame around each batch in a file.
+//!
+//! | format | frame; bytes of little-endian numbers in brackets |
+//! |---|---|
+//! | 1 | length of the body (4), number (8), checksum of the body (8), checksum of these (4), body |
+//! | 2 | length (4), number (8), checksum of the body (8), last synced batch (8), checksum of these (4), body, padding |
+//!
+//! In format 2, each write ends with an *end marker*, which the next frame overwrites. A start that finds the marker knows that
+//! no later batch was synced. Headers and markers depend on the segment's name, so old content of the file never counts.
+
+use slipring_model::Bug;
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
+
+use super::folder::{Kind, LogFile, Name};
+use crate::Error;
+
+pub(super) const MARKER_BYTES: usize = 8;
+/// Frames in a segment begin at multiples of this. So a marker lies within one sector, and a search for headers is fast.
+pub(super) const ALIGNMENT: usize = 8;
+
+pub(super) const fn header_bytes(is_segment: bool) -> usize {
+    if is_segment { 32 } else { 24 }
+}
+
+/// The header of a batch.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Header {
+    /// The length of the body.
+    pub(super) length: u32,
+    /// Each batch has the next number.
+    pub(super) number: u64,
+    /// In a sealed log, the checksum is that of the sealed bytes. Otherwise it would tell something about the writes.
+    pub(super) sum: u64,
+    /// The last batch that was synced when this one was written. 0 in format 1.
+    pub(super) synced: u64,
+}
+
+impl Header {
+    /// Writes the header to the start of a frame.
+    pub(super) fn encode(self, file: Name, frame: &mut [u8]) {
+        let (header, _) = frame.split_at_mut(header_bytes(file.is_segment()));
+        let (fields, check) = header.split_last_chunk_mut().expect("a header ends with its checksum");
+        let (length, numbers) = fields.split_at_mut(4);
+        length.copy_from_slice(&self.length.to_le_bytes());
+        for (place, number) in numbers.as_chunks_mut().0.iter_mut().zip([self.number, self.sum, self.synced])
+        {
+            *place = number.to_le_bytes();
+        }
+        *check = (checksum(file, fields) as u32).to_le_bytes();
+    }
+
+    /// The header at the start of `bytes`, if there is a whole one.
+    pub(super) fn decode(file: Name, bytes: &[u8]) -> Option<Self> {
+        let (fields, check) = bytes.get(..header_bytes(file.is_segment()))?.split_last_chunk()?;
+        if u32::from_le_bytes(*check) != checksum(file, fields) as u32 {
+            return None;
+        }
+        let (length, numbers) = fields.split_first_chunk()?;
+        let mut numbers = numbers.as_chunks().0.iter().map(|number| u64::from_le_bytes(*number));
+        Some(Self {
+            length: u32::from_le_bytes(*length),
+            number: numbers.next()?,
+            sum: numbers.next()?,
+            synced: numbers.next().unwrap_or(0),
+        })
+    }
+
+    /// The number that a header at the start of `bytes` would have.
+    pub(super) fn peek_number(bytes: &[u8]) -> Option<u64> {
+        Some(u64::from_le_bytes(*bytes.get(4..)?.first_chunk()?))
+    }
+
+    /// The length of the frame.
+    pub(super) fn frame_bytes(self, file: Name) -> usize {
+        let bytes = header_bytes(file.is_segment()) + self.length as usize;
+        if file.is_segment() { bytes.next_multiple_of(ALIGNMENT) } else { bytes }
+    }
+
+    /// The body of a frame, unless it is corrupt.
+    pub(super) fn body(self, file: Name, frame: &[u8]) -> Option<&[u8]> {
+        let body = frame.get(header_bytes(file.is_segment())..)?.get(..self.length as usize)?;
+        (xxh3_64(body) == self.sum).then_some(body)
+    }
+}
+
+pub(super) fn end_marker(segment: Name, offset: u64) -> [u8; MARKER_BYTES] {
+    checksum(segment, &offset.to_le_bytes()).to_le_bytes()
+}
+
+/// Makes `offset` the end of the batches in a file, and removes all that follows.
+pub(super) fn end_at(file: &LogFile, offset: u64) -> Result<(), Error> {
+    if !file.name.is_segment() {
+        return file.truncate(offset);
+    }
+    file.truncate(offset + MARKER_BYTES as u64)?;
+    file.write(offset, &end_marker(file.name, offset))
+}
+
+fn checksum(file: Name, bytes: &[u8]) -> u64 {
+    match file.kind {
+        Kind::Segment { salt } if !Bug::AcceptOldContent.is_planted() => {
+            xxh3_64_with_seed(bytes, file.number ^ u64::from(salt) << 32)
+        }
+        _ => xxh3_64(bytes),
+    }
+}

@@ -38,7 +38,7 @@ const ENTRIES_KEPT: u64 = 200;
 /// How the group keeps time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Settings {
-    /// Between two heartbeats of the leader, in milliseconds. Every member wakes five times in this time.
+    /// Between two heartbeats of the leader, in milliseconds.
     pub heartbeat_ms: u64,
     /// Without a heartbeat for this long, drawn between the two, members elect another leader; milliseconds.
     pub election_ms: (u64, u64),
@@ -223,7 +223,8 @@ impl<M: Machine> Group<M> {
         let failed = |error: &dyn std::fmt::Display| Answer::Failed(error.to_string());
         match call {
             Call::Append(rpc) => {
-                self.raft.append_entries(rpc).await.map_or_else(|error| failed(&error), Answer::Append)
+                let appended = self.raft.append_entries(rpc).await;
+                appended.map_or_else(|error| failed(&error), |result| Answer::Append(result.into()))
             }
             Call::Vote(rpc) => self.raft.vote(rpc).await.map_or_else(|error| failed(&error), Answer::Vote),
             Call::PreVote(rpc) => {

@@ -1,7 +1,7 @@
 //! The messages between members of a group.
 
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest,
+    AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, TransferLeaderRequest,
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use serde::{Deserialize, Serialize};
@@ -75,7 +75,7 @@ impl<M: Machine> Call<M> {
 #[derive(Serialize, Deserialize)]
 #[serde(bound = "")]
 pub(crate) enum Answer<M: Machine> {
-    Append(AppendEntriesResponse<Types<M>>),
+    Append(Appended),
     Vote(VoteResponse<Types<M>>),
     Snapshot(SnapshotResponse<Types<M>>),
     Transfer(TransferLeaderResponse<Types<M>>),
@@ -87,6 +87,26 @@ pub(crate) enum Answer<M: Machine> {
     },
     Failed(String),
     Greeted,
+}
+
+/// The answer to [`Call::Append`]. All releases send these names.
+#[derive(Serialize, Deserialize)]
+pub(crate) enum Appended {
+    /// The member has all entries of the call.
+    Success,
+    /// It lacks the entry before them.
+    Conflict,
+    HigherVote(Vote),
+}
+
+impl<M: Machine> From<AppendResult<Types<M>>> for Appended {
+    fn from(result: AppendResult<Types<M>>) -> Self {
+        match result {
+            Ok(_) => Self::Success,
+            Err(AppendError::Conflict { .. }) => Self::Conflict,
+            Err(AppendError::HigherVote(vote)) => Self::HigherVote(vote),
+        }
+    }
 }
 
 /// Snapshots in messages: in JSON they are texts that hold JSON, in MessagePack plain values.

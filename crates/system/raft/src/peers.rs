@@ -11,7 +11,7 @@ use std::time::Duration;
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::RPCOption;
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest,
+    AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, TransferLeaderRequest,
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::{OptionalSend, RaftNetworkFactory, RaftNetworkV2};
@@ -23,7 +23,7 @@ use crate::courier::{Courier, CourierError};
 use crate::encoding::{decode, encode};
 use crate::lineage::Ancestry;
 use crate::machine::Machine;
-use crate::messages::{Answer, Call, Parcel};
+use crate::messages::{Answer, Appended, Call, Parcel};
 use crate::store::Store;
 use crate::types::{LogId, Snapshot, Types, Vote};
 
@@ -113,18 +113,24 @@ impl<M: Machine> RaftNetworkV2<Types<M>> for Peer {
         &mut self,
         rpc: AppendEntriesRequest<Types<M>>,
         option: RPCOption,
-    ) -> Result<AppendEntriesResponse<Types<M>>, RPCError<Types<M>>> {
+    ) -> Result<AppendResult<Types<M>>, RPCError<Types<M>>> {
         let heartbeat = rpc.entries.is_empty().then_some((rpc.vote, rpc.prev_log_id, rpc.leader_commit));
         if heartbeat.as_ref().is_some_and(|heartbeat| self.is_quiet(heartbeat)) {
-            return Ok(AppendEntriesResponse::Success);
+            return Ok(Ok(rpc.prev_log_id));
         }
+        let previous = rpc.prev_log_id;
+        let last = rpc.entries.last().map(|entry| entry.log_id).or(previous);
         let sent = Instant::now();
-        match self.call(Call::<M>::Append(rpc), &option).await? {
-            Answer::Append(response) => {
-                let is_accepted = matches!(response, AppendEntriesResponse::Success);
-                self.accepted = heartbeat.filter(|_| is_accepted).map(|heartbeat| (heartbeat, sent));
-                Ok(response)
+        self.accepted = None;
+        match (self.call(Call::<M>::Append(rpc), &option).await?, previous) {
+            (Answer::Append(Appended::Success), _) => {
+                self.accepted = heartbeat.map(|heartbeat| (heartbeat, sent));
+                Ok(Ok(last))
             }
+            (Answer::Append(Appended::Conflict), Some(log_id)) => {
+                Ok(Err(AppendError::Conflict { log_id, hint: None }))
+            }
+            (Answer::Append(Appended::HigherVote(vote)), _) => Ok(Err(AppendError::HigherVote(vote))),
             _ => Err(RPCError::Network(unexpected())),
         }
     }

@@ -5,7 +5,7 @@ use std::fmt;
 use std::marker::PhantomData;
 
 use openraft::impls::{BoxedErrorSource, InlineBatch, ProgressResponder, leader_id_adv};
-use openraft::{EntryPayload, OptionalSend, RaftTypeConfig};
+use openraft::{ChangeMembers, EntryPayload, OptionalSend, RaftTypeConfig};
 use openraft_rt::deterministic_rng::DeterministicRng;
 use openraft_rt_tokio::TokioRuntime;
 use serde::{Deserialize, Serialize};
@@ -16,10 +16,11 @@ use crate::machine::Machine;
 pub(crate) type LeaderId = leader_id_adv::LeaderId<u64, u64>;
 pub(crate) type LogId = openraft::LogId<LeaderId>;
 pub(crate) type Vote = openraft::Vote<LeaderId>;
-pub(crate) type StoredMembership = openraft::StoredMembership<LeaderId, u64, NodeId>;
-pub(crate) type SnapshotMeta = openraft::SnapshotMeta<LeaderId, u64, NodeId>;
-pub(crate) type Snapshot<M> = openraft::Snapshot<LeaderId, u64, NodeId, Option<<M as Machine>::Snapshot>>;
-pub(crate) type Payload<M> = EntryPayload<ProposalOf<M>, u64, NodeId>;
+type Membership = openraft::Membership<u64, NodeId>;
+pub(crate) type StoredMembership = openraft::StoredMembership<LeaderId, Membership>;
+pub(crate) type SnapshotMeta = openraft::SnapshotMeta<LeaderId, Membership>;
+pub(crate) type Snapshot<M> = openraft::Snapshot<LeaderId, Membership, Option<<M as Machine>::Snapshot>>;
+pub(crate) type Payload<M> = EntryPayload<ProposalOf<M>, Membership>;
 pub(crate) type Entry<M> = openraft::Entry<LeaderId, Payload<M>>;
 pub(crate) type ProposalOf<M> = Proposal<<M as Machine>::Snapshot, <M as Machine>::Command>;
 /// The library's draws come from a seed, so that a simulation repeats them.
@@ -54,6 +55,8 @@ impl<M: Machine> RaftTypeConfig for Types<M> {
     type Term = u64;
     type LeaderId = LeaderId;
     type Vote = Vote;
+    type Membership = Membership;
+    type MembershipEdit = ChangeMembers<u64, NodeId>;
     type Payload = Payload<M>;
     type Entry = Entry<M>;
     type Responder<T>

@@ -207,7 +207,11 @@ impl Host {
         }
         let cells = &self.disks.cells;
         let kept = if rng.bool() { rng.usize(..=cells.unsynced()) } else { 0 };
-        cells.lose_power(kept)
+        let lost = cells.lose_power(kept);
+        if lost > 0 && rng.bool() {
+            cells.tear_tail();
+        }
+        lost
     }
 
     /// Keeps a copy of the disks, if a node is up.
@@ -283,7 +287,7 @@ fn deliver(inbox: &Arc<dyn Inbox>, delivery: Delivery) {
         Delivery::Frame { from, bytes } => {
             let frame = Frame::decode(bytes).expect("a node's own frame");
             assert!(frame.unknown.is_empty(), "a node's own requests are known");
-            inbox.messages(from, frame.messages);
+            inbox.messages(from, &mut frame.messages.into_iter());
         }
         Delivery::Task(task) => drop(tokio::spawn(task)),
         Delivery::Question { asker, answerer, request, reply } => {

@@ -127,8 +127,8 @@ impl Inbox for Receiver {
         }
     }
 
-    fn messages(&self, from: NodeId, messages: Vec<Message>) {
-        let Some(node) = self.node() else { return };
+    fn messages(&self, from: NodeId, messages: &mut dyn Iterator<Item = Message>) {
+        let Some(node) = self.node() else { return messages.for_each(drop) };
         let standing = node.peering().standing(from);
         let mut turn = None;
         for message in messages {
@@ -238,8 +238,8 @@ impl Running {
     ) {
         let reply = match request.sort() {
             Sorted::Execute(execute) => return turn.coordinate(from, id, execute, trace),
-            Sorted::ExecuteMany(many) => return turn.coordinate_many(from, id, &many),
-            Sorted::TransactMany(many) => return turn.coordinate_transactions(from, id, &many),
+            Sorted::ExecuteMany(many) => return turn.coordinate_many(from, id, &many, false),
+            Sorted::TransactMany(many) => return turn.coordinate_many(from, id, &many, true),
             Sorted::Copy(request) => return self.copies.serve(from, id, request, trace),
             Sorted::Batch(request) => return self.copies.serve_batch(from, id, &request),
             Sorted::Range(request) => self.ranges.serve(request).unwrap_or_else(Reply::from),
@@ -328,7 +328,7 @@ impl Running {
             MemberRequest::Room(rooms) => return self.record_room(from, rooms),
             MemberRequest::Publish(message) => Reply::Count(self.channels.receive(&message)),
             MemberRequest::SubscriberCounts(report) => {
-                self.channels.record_subscribers(from, report);
+                slipring_channels::SubscriberCounter::of(&self.channels).record(from, report);
                 Reply::Done
             }
             MemberRequest::SkipEvents(skip) => {

@@ -111,7 +111,11 @@ impl Peering {
     /// # Errors
     /// [`SendError`]: the message was not sent and will not be.
     pub fn try_send(&self, to: NodeId, message: Message) -> Result<(), SendError> {
-        self.transport.send(to, message)
+        if message.is_urgent() {
+            self.transport.send_urgent(to, message)
+        } else {
+            self.transport.send(to, message)
+        }
     }
 
     /// Answers a request of a peer.

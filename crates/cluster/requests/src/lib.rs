@@ -3,8 +3,8 @@
 //! Reading order: every request comes through `entrance`, alone or in a `turn`, and passes `admission`. Then `commit` chooses
 //! between a quorum and Raft.
 //!
-//! For a quorum, `batching` lets requests share their messages, and `execution` runs their services. `read` and `write` drive
-//! the requests that go on alone, and `replies` passes the answers of peers to them. `copies` and `ranges` are the replica's side.
+//! For a quorum, `batching` puts requests into a `batch`. `forward`, `read` and `write` drive it, `execution` runs its services,
+//! and `replies` passes the answers of peers to it. `copies` and `ranges` are the replica's side.
 //! `tenures` and `claims` give the writes of a partition one coordinator at a time.
 //!
 //! For Raft, requests leave this crate as a `requests::pipeline`.
@@ -12,6 +12,7 @@
 mod absences;
 mod acks;
 mod admission;
+mod batch;
 mod batching;
 mod call;
 mod claims;
@@ -21,6 +22,7 @@ mod durability;
 mod entrance;
 mod execution;
 mod failure;
+mod forward;
 mod hot_keys;
 mod in_flight;
 mod local_node;
@@ -29,7 +31,9 @@ mod metrics;
 mod on_demand;
 mod operation;
 mod own_writes;
+mod params;
 mod permission;
+mod protocol;
 mod ranges;
 mod read;
 mod replies;
@@ -37,16 +41,16 @@ mod requests;
 mod search;
 mod target;
 mod tenures;
+mod time_slice;
 mod transaction;
 mod turn;
 mod write;
 
 pub use batching::mailbox::{Delivery, Mailbox, Ticket};
 pub use batching::peer::PeerBatch;
-pub use batching::write::regroup;
 pub use call::{Call, CallOptions, Pending};
 pub use copies::Copies;
-pub use entrance::{Address, call, call_with_ttl};
+pub use entrance::{Address, call};
 pub use hot_keys::{HOT_KEYS_WINDOW, HotKeys};
 pub use local_node::arrival::Arrival;
 pub use local_node::routing::Routing;
@@ -58,11 +62,13 @@ pub use operation::events::EventSink;
 pub use operation::forwarder::{check_room_for_response, send_past_queue};
 pub use operation::services::Services;
 pub use own_writes::{Replaced, clear_ended, reconcile, restore};
+pub use protocol::needs_strong;
 pub use ranges::{Counted, Ranges, Region, ScanPage, ShardLeaders};
 pub use requests::pipeline::{EncodedOutcomes, Encoding, Pipeline, ShardAddress, ShardRouter};
-pub use requests::strong::{Progress, ShardRequest, needs_strong};
+pub use requests::strong::{Progress, ShardRequest};
 pub use requests::{HintSink, Requests};
 pub use search::first_here;
 pub use slipring_clients::{ClientMemory, Held};
 pub use transaction::Transaction;
-pub use turn::{Turn, call_shared};
+pub use turn::{Turn, add_to_turn, call_in_turn, call_shared, measured_turn, submit_to_turn};
+pub use write::replicate::regroup;

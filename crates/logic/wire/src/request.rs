@@ -80,6 +80,8 @@ pub enum Request {
     /// The sender needs no events of keys for a while.
     SkipEvents(SkipEvents),
     /// A message about a shard of a strong bucket, opaque here. Since version 12. If it has an answer, that is `Executed`.
+    ///
+    /// The bytes begin with the bucket and the number of the shard.
     Shard(Bytes),
     /// Compare whole keys. Since version 12.
     Compare(Compare),

@@ -2,6 +2,8 @@
 
 mod block_in_place;
 mod boxed;
+mod brief_wait;
+mod coarse_sleep;
 mod company;
 mod incidents;
 mod let_others_run;
@@ -14,6 +16,8 @@ pub use block_in_place::{
     BLOCKED_MAX, DiskSeries, LARGE_BYTES, access_disk, block_in_place, is_crowded, limit_blocked, run_for,
 };
 pub use boxed::Boxed;
+pub use brief_wait::{WaitTimes, note_spare_worker};
+pub use coarse_sleep::{COARSE_TICK, coarse_sleep};
 pub use company::Company;
 pub use incidents::{IncidentCounts, Registry};
 pub use let_others_run::let_others_run;

@@ -2,7 +2,7 @@
 //!
 //! The receiver grants credit for messages that it has handled, so at most one window of messages is
 //! unhandled. Further messages wait here. If the queue is full, the sender gets `Overloaded`.
-//! Urgent messages have a queue of their own, and need no credit.
+//! Urgent messages have a queue of their own, and need no credit. Small messages may overtake a large one while it travels.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use slipring_model::limits;
-use slipring_wire::{Hello, Message};
+use slipring_wire::{Hello, Message, Overtaking};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
@@ -23,6 +23,8 @@ const CREDIT_WINDOW: u32 = 16 * 1024;
 pub(crate) const PIECE_BYTES: usize = 128 * 1024;
 /// The most urgent messages that wait for one peer.
 const URGENT_MESSAGES_MAX: usize = 16 * limits::SHARDS_MAX;
+/// With so many messages held behind a large one, no more overtake it. This bounds the search.
+const HELD_MESSAGES_MAX: usize = 1024;
 
 /// A connection with a peer.
 pub(crate) struct Link {
@@ -51,6 +53,10 @@ struct Queue {
     bytes: usize,
     bytes_max: usize,
     outstanding: u32,
+    /// Set while a message of several pieces travels.
+    overtaking: Option<Overtaking>,
+    /// The number of messages at the front that may not overtake it.
+    held: usize,
 }
 
 /// The content of the next frame.
@@ -68,6 +74,31 @@ impl Queue {
         // The peer returns credit for every message.
         self.outstanding = self.outstanding.saturating_add(count as u32);
         messages.extend(self.urgent.drain(..count));
+    }
+
+    /// Takes messages that may overtake the large one. They get about as much of the link as it does.
+    fn take_overtaking(&mut self) -> Vec<Message> {
+        let mut messages = Vec::new();
+        let Some(overtaking) = &mut self.overtaking else { return messages };
+        let mut bytes = 0;
+        while bytes < PIECE_BYTES
+            && messages.len() < limits::FRAME_MESSAGES_MAX
+            && self.outstanding < CREDIT_WINDOW
+            && self.held < HELD_MESSAGES_MAX
+            && let Some(next) = self.messages.get(self.held)
+        {
+            let weight = next.weight();
+            if weight > PIECE_BYTES || !overtaking.allows(next) {
+                overtaking.hold(next);
+                self.held += 1;
+                continue;
+            }
+            bytes += weight;
+            self.bytes -= weight;
+            self.outstanding += 1;
+            messages.extend(self.messages.remove(self.held));
+        }
+        messages
     }
 
     fn is_full(&self) -> bool {
@@ -128,11 +159,12 @@ impl Link {
         Ok(())
     }
 
-    /// Takes the urgent messages for one frame.
-    pub(crate) fn take_urgent(&self) -> Vec<Message> {
-        let mut messages = Vec::new();
-        self.queue.lock().move_urgent(&mut messages);
-        messages
+    /// Takes the content of a frame that goes before the next piece of a long one.
+    pub(crate) fn take_between_pieces(&self) -> Outgoing {
+        let mut queue = self.queue.lock();
+        let mut messages = queue.take_overtaking();
+        queue.move_urgent(&mut messages);
+        Outgoing { credit: self.handled.swap(0, Ordering::Relaxed), messages, is_long: false }
     }
 
     /// Whether the queue accepts no more messages for now.
@@ -153,6 +185,8 @@ impl Link {
             _ => true,
         });
         queue.bytes -= bytes;
+        // Messages that were not examined may have moved to the front.
+        queue.held = 0;
         withdrawn
     }
 
@@ -173,10 +207,23 @@ impl Link {
         let mut queue = self.queue.lock();
         let mut messages = Vec::with_capacity(queue.messages.len().min(limits::FRAME_MESSAGES_MAX));
         let mut bytes = 0;
-        while queue.outstanding < CREDIT_WINDOW && messages.len() < limits::FRAME_MESSAGES_MAX {
-            let Some(weight) = queue.messages.front().map(Message::weight) else { break };
-            if !messages.is_empty() && bytes + weight > limits::FRAME_BYTES_MAX / 2 {
+        queue.overtaking = None;
+        queue.held = 0;
+        while queue.overtaking.is_none()
+            && queue.outstanding < CREDIT_WINDOW
+            && messages.len() < limits::FRAME_MESSAGES_MAX
+        {
+            let Some(next) = queue.messages.front() else { break };
+            let weight = next.weight();
+            // The peer handles only whole frames, so a large message has its own.
+            let is_large = weight > PIECE_BYTES;
+            if !messages.is_empty() && (is_large || bytes + weight > limits::FRAME_BYTES_MAX / 2) {
                 break;
+            }
+            if is_large {
+                let mut overtaking = Overtaking::default();
+                overtaking.hold(next);
+                queue.overtaking = Some(overtaking);
             }
             bytes += weight;
             queue.bytes -= weight;
@@ -249,8 +296,10 @@ impl Link {
 
 #[cfg(test)]
 mod tests {
-    use slipring_model::{NodeId, StorageId};
-    use slipring_wire::{PROTOCOL_VERSION, PROTOCOL_VERSIONS, Reply};
+    use std::collections::BTreeMap;
+
+    use slipring_model::{BucketId, NodeId, StorageId};
+    use slipring_wire::{PROTOCOL_VERSION, PROTOCOL_VERSIONS, Packed, Reply, Request, Store, StoreMany};
 
     use super::*;
 
@@ -300,10 +349,98 @@ mod tests {
         while link.push(message(0)).is_ok() {}
         link.push_urgent(message(1)).expect("room");
         assert!(link.take().expect("messages").is_long);
-        assert_eq!(link.take_urgent(), [message(1)]);
+        assert_eq!(link.take_between_pieces().messages, [message(1)]);
         while link.take().is_some() {}
         link.push_urgent(message(2)).expect("room");
         assert_eq!(link.take().expect("the urgent message").messages, [message(2)]);
+    }
+
+    /// A message on one of six subjects.
+    fn about(subject: u8, id: u64, bytes: usize) -> Message {
+        let bucket = BucketId(1);
+        let key = format!("{{{subject}}}{id}");
+        let cell = vec![0; bytes];
+        let request = match subject {
+            0 | 1 => Request::Shard([&[1, subject], &cell[..]].concat().into()),
+            2 => {
+                return Message::Reply {
+                    id: u64::MAX,
+                    reply: Reply::ExecutedOne { index: id as u32, response: cell.into() },
+                };
+            }
+            _ if id.is_multiple_of(2) => {
+                Request::Store(Store { bucket, epoch: 1, key: key.into(), cell: cell.into() })
+            }
+            _ => {
+                let cells = Packed::of([[key.as_bytes(), &cell[..]]].into_iter());
+                Request::StoreMany(StoreMany { bucket, epoch: 1, is_overwrite: true, cells })
+            }
+        };
+        Message::request(id, request)
+    }
+
+    fn ids(outgoing: &Outgoing) -> Vec<u64> {
+        let id = |message: &Message| match message {
+            Message::Reply { reply: Reply::ExecutedOne { index, .. }, .. } => u64::from(*index),
+            Message::Request { id, .. } | Message::Reply { id, .. } => *id,
+        };
+        outgoing.messages.iter().map(id).collect()
+    }
+
+    #[test]
+    fn other_keys_overtake_a_large_value_up_to_a_barrier() {
+        let link = link();
+        let barrier = Message::request(5, Request::Goodbye);
+        let large = about(3, 1, PIECE_BYTES);
+        for next in
+            [about(3, 0, 1), large, about(3, 2, 1), about(4, 3, 1), about(0, 4, 1), barrier, about(5, 6, 1)]
+        {
+            link.push(next).expect("room");
+        }
+        assert_eq!(ids(&link.take().expect("the small message")), [0]);
+        assert_eq!(ids(&link.take().expect("the large message")), [1]);
+        assert_eq!(ids(&link.take_between_pieces()), [3, 4]);
+        assert_eq!(ids(&link.take().expect("the rest")), [2, 5, 6]);
+    }
+
+    #[test]
+    fn messages_on_one_subject_arrive_once_and_in_order() {
+        for seed in 0..50 {
+            let mut rng = fastrand::Rng::with_seed(seed);
+            let link = link();
+            let mut sent = BTreeMap::new();
+            let mut travelling = Vec::new();
+            let mut arrived = Vec::new();
+            for id in 0..400 {
+                match rng.u8(..10) {
+                    0 => {
+                        arrived.append(&mut travelling);
+                        travelling.extend(link.take().iter().flat_map(ids));
+                    }
+                    1 => {
+                        let withdrawn = link.withdraw(&BTreeSet::from([id - rng.u64(..=id.min(9))]));
+                        sent.retain(|id, _| !withdrawn.contains(id));
+                    }
+                    2 | 3 => arrived.extend(ids(&link.take_between_pieces())),
+                    _ => {
+                        let subject = rng.u8(..6);
+                        let bytes = if rng.u8(..12) == 0 { PIECE_BYTES } else { 1 };
+                        link.push(about(subject, id, bytes)).expect("room");
+                        sent.insert(id, subject);
+                    }
+                }
+            }
+            arrived.append(&mut travelling);
+            while let Some(outgoing) = link.take() {
+                arrived.extend(ids(&outgoing));
+            }
+            assert!(!arrived.is_sorted(), "seed {seed} has no overtaking");
+            assert_eq!(link.queue.lock().bytes, 0);
+            for subject in 0..6 {
+                let is_about = |id: &&u64| sent[*id] == subject;
+                assert!(arrived.iter().filter(is_about).eq(sent.keys().filter(is_about)), "seed {seed}");
+            }
+        }
     }
 
     #[test]
@@ -318,7 +455,7 @@ mod tests {
     #[test]
     fn request_that_has_not_left_is_taken_back() {
         let link = link();
-        let request = |id| Message::request(id, slipring_wire::Request::Status);
+        let request = |id| Message::request(id, Request::Status);
         (1..=3).for_each(|id| link.push(request(id)).expect("room"));
         link.push(message(2)).expect("room");
         assert_eq!(link.withdraw(&BTreeSet::from([2, 9])), BTreeSet::from([2]));
@@ -330,7 +467,7 @@ mod tests {
     #[test]
     fn closed_link_names_requests_that_have_not_left() {
         let link = link();
-        let request = |id| Message::request(id, slipring_wire::Request::Status);
+        let request = |id| Message::request(id, Request::Status);
         link.push(request(1)).expect("room");
         assert!(link.take().is_some());
         [request(2), message(3), request(4)].into_iter().for_each(|next| link.push(next).expect("room"));

@@ -88,6 +88,7 @@ pub(crate) struct Shared {
     peers: Mutex<BTreeMap<NodeId, Peer>>,
     /// Held while a link changes and the inbox learns of it. Taken before `peers`.
     reporting: Mutex<()>,
+    link_ended: Notify,
     stopping: watch::Sender<bool>,
 }
 
@@ -132,6 +133,7 @@ impl TcpTransport {
             dials_from: listener.local_addr().ok().and_then(|address| source(address.ip())),
             peers: Mutex::default(),
             reporting: Mutex::default(),
+            link_ended: Notify::new(),
             stopping: watch::Sender::new(false),
         });
         slipring_tasks::spawn(server::run(Arc::clone(&shared), listener));
@@ -250,6 +252,17 @@ impl Shared {
             }
             drop(peers);
             self.inbox.disconnected(link.peer.node, unsent);
+            self.link_ended.notify_waiters();
+        }
+    }
+
+    async fn wait_until_disconnected(&self, peer: NodeId) {
+        loop {
+            let ended = self.link_ended.notified();
+            if !self.is_connected(peer) {
+                return;
+            }
+            ended.await;
         }
     }
 

@@ -11,7 +11,8 @@ use thiserror::Error;
 
 use crate::cluster_link::{ClusterLink, LinkListener};
 
-/// Carries messages between nodes. Messages to one peer arrive in order or not at all, except that urgent ones may overtake others.
+/// Carries messages between nodes. Messages to one peer arrive in order or not at all, except that urgent ones may overtake others,
+/// and small ones may [overtake](slipring_wire::Overtaking) a large one.
 pub trait Transport: Send + Sync + 'static {
     /// Queues a message for a peer. Never blocks.
     ///
@@ -85,8 +86,8 @@ pub trait Inbox: Send + Sync + 'static {
     /// `unsent` holds the ids of the requests that never left the queue.
     fn disconnected(&self, peer: NodeId, unsent: BTreeSet<u64>);
 
-    /// The messages of one frame, in order.
-    fn messages(&self, from: NodeId, messages: Vec<Message>);
+    /// Messages of one frame, in order. The inbox must take all of them.
+    fn messages(&self, from: NodeId, messages: &mut dyn Iterator<Item = Message>);
 
     /// A node that is not a peer has asked a question.
     fn asked(&self, hello: &Hello, request: Request) -> BoxFuture<'static, Reply>;

@@ -98,7 +98,9 @@ impl Inbox for Deaf {
 
     fn disconnected(&self, _: NodeId, _: BTreeSet<u64>) {}
 
-    fn messages(&self, _: NodeId, _: Vec<Message>) {}
+    fn messages(&self, _: NodeId, messages: &mut dyn Iterator<Item = Message>) {
+        messages.for_each(drop);
+    }
 
     fn asked(&self, _: &Hello, _: Request) -> BoxFuture<'static, Reply> {
         Box::pin(std::future::ready(Reply::RolledBack))
@@ -118,7 +120,8 @@ impl Inbox for Liar {
 
     fn disconnected(&self, _: NodeId, _: BTreeSet<u64>) {}
 
-    fn messages(&self, from: NodeId, messages: Vec<Message>) {
+    fn messages(&self, from: NodeId, messages: &mut dyn Iterator<Item = Message>) {
+        let messages = Vec::from_iter(messages);
         let Some(transport) = self.transport.get() else { return };
         if from != self.victim && !self.lies_to_all.load(Ordering::Acquire) {
             return;

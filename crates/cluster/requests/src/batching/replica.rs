@@ -4,12 +4,13 @@ use std::sync::Arc;
 
 use slipring_model::bucket::Durability;
 use slipring_model::{Error, ErrorKind, Mutant, NodeId, Position, limits};
-use slipring_replica::{Refusal, Waiter, Writer, transaction};
+use slipring_replica::{Class, Refusal, Waiter, Writer, transaction};
 use slipring_service::Scope;
 use slipring_wire::{Ack, BatchRequest, DigestMany, Reply, StoreMany};
 
 use crate::batching::read_set::ReadSet;
 use crate::copies::{Copies, check_fence, held, refused};
+use crate::time_slice::TimeSlice;
 
 /// The most bytes of winning cells in one reply. The coordinator asks for further ones alone.
 const WINNING_BYTES_MAX: usize = limits::TRANSACTION_BYTES_MAX;
@@ -21,7 +22,7 @@ impl Copies {
         let reply =
             self.local.peering.check_may_serve().map_err(Refusal::from).and_then(|()| match request {
                 BatchRequest::DigestScopes(request) => self.digest_read_sets(request).map(Some),
-                BatchRequest::Digest(request) => self.digest_many(request).map(Some),
+                BatchRequest::Digest(request) => self.digest_many(from, id, request),
                 BatchRequest::Store(request) => self.store_many((from, id), request),
             });
         if let Some(reply) = reply.unwrap_or_else(|refusal| Some(refused(&self.local, refusal))) {
@@ -29,19 +30,57 @@ impl Copies {
         }
     }
 
-    fn digest_many(&self, DigestMany { bucket, epoch, keys }: &DigestMany) -> Result<Reply, Refusal> {
-        let (keys, header) = (keys.rows().ok_or_else(malformed)?, Scope::default());
-        let (view, positions) = (self.local.routing.load(), positions(&keys));
+    /// Returns no reply if the digests need more than one time slice.
+    fn digest_many(&self, from: NodeId, id: u64, request: &DigestMany) -> Result<Option<Reply>, Refusal> {
+        let mut digests = Vec::new();
+        if let Some(reply) = self.digest_some(request, &mut digests)? {
+            return Ok(Some(reply));
+        }
+        let copies = Self::new(self.local.clone());
+        let request = request.clone();
+        self.local.peering.tasks.spawn("digests of large values", async move {
+            let local = &copies.local;
+            let reply = loop {
+                match local
+                    .stores
+                    .budget
+                    .run(Class::Asked, || copies.digest_some(&request, &mut digests))
+                    .await
+                {
+                    Ok(None) => {}
+                    Ok(Some(reply)) => break reply,
+                    Err(refusal) => break refused(local, refusal),
+                }
+            };
+            local.peering.answer(from, id, reply);
+        });
+        Ok(None)
+    }
+
+    /// Adds digests for one time slice. Returns the reply once it has all.
+    fn digest_some(
+        &self,
+        DigestMany { bucket, epoch, keys }: &DigestMany,
+        digests: &mut Vec<Option<u64>>,
+    ) -> Result<Option<Reply>, Refusal> {
+        let keys = keys.rows().ok_or_else(malformed)?;
+        let positions = positions(&keys);
+        let view = self.local.routing.load();
         if let Some(known) = view.bucket(*bucket) {
             known.bucket.prefetch(&positions);
         }
-        let mut digests = Vec::with_capacity(keys.len());
-        for ([key], at) in keys.into_iter().zip(&positions) {
+        digests.reserve(keys.len() - digests.len());
+        let header = Scope::default();
+        let mut slice = TimeSlice::default();
+        for ([key], at) in keys.into_iter().zip(&positions).skip(digests.len()) {
+            if slice.is_over() {
+                return Ok(None);
+            }
             digests.push(transaction::digest(&held(&view, *bucket, *at)?.bucket, *at, key, &header)?);
         }
         let now = self.local.routing.load();
         positions.iter().try_for_each(|at| check_fence(&now, *bucket, *at, *epoch))?;
-        Ok(Reply::DigestMany(digests))
+        Ok(Some(Reply::DigestMany(std::mem::take(digests))))
     }
 
     /// A row gets no digest if it is empty, or if one of its whole keys differs.

@@ -79,6 +79,10 @@ pub(super) async fn keep_dialling(shared: Arc<Shared>, peer: NodeId, hastened: A
                 }
             }
         }
+        if shared.is_connected(peer) {
+            shared.wait_until_disconnected(peer).await;
+            backoff.reset();
+        }
         tokio::select! {
             () = sleep(backoff.delay().mul_f64(0.75 + 0.5 * fastrand::f64())) => {}
             () = hastened.notified() => backoff.reset(),

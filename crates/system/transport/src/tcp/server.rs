@@ -48,7 +48,7 @@ async fn accept(shared: &Arc<Shared>, listener: TcpListener) {
 /// Disconnects guests in time.
 async fn keep_the_lobby(shared: &Shared) {
     loop {
-        sleep(LOBBY_INTERVAL).await;
+        slipring_tasks::coarse_sleep(LOBBY_INTERVAL).await;
         shared.let_members_through();
     }
 }

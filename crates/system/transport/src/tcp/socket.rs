@@ -117,13 +117,18 @@ impl Incoming {
 /// The sending half of a connection.
 pub(super) struct Outgoing {
     writer: Box<dyn AsyncWrite + Send + Unpin>,
-    patience: Duration,
+    patience: Option<Duration>,
 }
 
 impl Outgoing {
     /// Fails once the other side takes no byte for longer than `patience`.
     pub(super) fn new(writer: impl AsyncWrite + Send + Unpin + 'static, patience: Duration) -> Self {
-        Self { writer: Box::new(writer), patience }
+        Self { writer: Box::new(writer), patience: Some(patience) }
+    }
+
+    /// Leaves it to the caller to notice that the other side is gone.
+    pub(super) fn remove_timeout(&mut self) {
+        self.patience = None;
     }
 
     pub(super) async fn send(&mut self, frame: Bytes) -> Result<(), Failed> {
@@ -152,19 +157,24 @@ impl Outgoing {
 
     async fn write(&mut self, mut bytes: impl Buf) -> Result<(), Failed> {
         while bytes.has_remaining() {
-            match timeout(self.patience, self.writer.write_buf(&mut bytes)).await {
-                Ok(Ok(1..)) => {}
-                Ok(_) => return Err(closed()),
-                Err(_) => return Err(silent()),
+            if within(self.patience, self.writer.write_buf(&mut bytes)).await? == 0 {
+                return Err(closed());
             }
         }
         // TLS may still hold the end of the last record.
-        match timeout(self.patience, self.writer.flush()).await {
-            Ok(Ok(())) => Ok(()),
-            Ok(Err(_)) => Err(closed()),
-            Err(_) => Err(silent()),
-        }
+        within(self.patience, self.writer.flush()).await
     }
+}
+
+async fn within<R>(
+    patience: Option<Duration>,
+    write: impl Future<Output = std::io::Result<R>>,
+) -> Result<R, Failed> {
+    let written = match patience {
+        Some(patience) => timeout(patience, write).await.map_err(|_| silent())?,
+        None => write.await,
+    };
+    written.map_err(|_| closed())
 }
 
 fn silent() -> Failed {

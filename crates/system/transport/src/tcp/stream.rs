@@ -3,10 +3,11 @@
 
 use std::sync::Arc;
 use std::time::Duration;
+use std::vec::IntoIter;
 
 use bytes::Bytes;
 use slipring_model::ErrorKind;
-use slipring_tasks::let_others_run;
+use slipring_tasks::{coarse_sleep, let_others_run};
 use slipring_wire::{Frame, Message, Reply};
 use tokio::time::{Instant, sleep};
 
@@ -19,6 +20,10 @@ use crate::link::{Link, PIECE_BYTES};
 
 /// The most reads before answers are sent.
 const READS_AT_ONCE: u8 = 8;
+/// After handling messages for so long, the task sends their answers and a sign of life.
+const TIME_SLICE: Duration = Duration::from_millis(20);
+/// The pause between two time slices. After a mere yield, the runtime might not look at its sockets and timers.
+const SLICE_PAUSE: Duration = Duration::from_millis(1);
 /// The first protocol version that accepts a frame in pieces.
 const PIECES_VERSION: u8 = 13;
 
@@ -45,6 +50,8 @@ pub(super) async fn run(
     }
     drop(proven.choice);
     let _connected = Connected(shared, link);
+    // A busy peer may read nothing for long. While it speaks, it lives.
+    outgoing.remove_timeout();
     let reason = tokio::select! {
         biased;
         reason = read(shared, link, &mut incoming) => reason,
@@ -85,7 +92,7 @@ async fn write(shared: &Shared, link: &Link, outgoing: &mut Outgoing) -> String 
     }
 }
 
-/// Sends a frame in pieces, and the urgent messages before each piece.
+/// Sends a frame in pieces, and before each piece the messages that overtake it.
 async fn write_long(
     shared: &Shared,
     link: &Link,
@@ -93,9 +100,11 @@ async fn write_long(
     mut rest: Bytes,
 ) -> Result<(), Failed> {
     while !rest.is_empty() {
-        let urgent = link.take_urgent();
-        if !urgent.is_empty() {
-            outgoing.send(Frame::new(shared.cluster(), 0, urgent).encode_as(link.version)).await?;
+        let next = link.take_between_pieces();
+        if !next.messages.is_empty() || next.credit > 0 {
+            outgoing
+                .send(Frame::new(shared.cluster(), next.credit, next.messages).encode_as(link.version))
+                .await?;
         }
         if link.version < PIECES_VERSION {
             return outgoing.send(rest).await;
@@ -106,7 +115,10 @@ async fn write_long(
 }
 
 async fn read(shared: &Shared, link: &Link, incoming: &mut Incoming) -> String {
-    let (mut reads, mut last_wait) = (0, Instant::now());
+    let mut reads = 0;
+    let mut last_wait = Instant::now();
+    let mut slice_end = None;
+    let mut unhandled = Vec::new().into_iter();
     loop {
         let now = Instant::now();
         // This node was paused and sent nothing, so the peer has given up the connection and all requests on it. To run them
@@ -114,15 +126,30 @@ async fn read(shared: &Shared, link: &Link, incoming: &mut Incoming) -> String {
         if now - last_wait > shared.settings.silence {
             return "this node was paused".to_owned();
         }
-        match incoming.take() {
-            Ok(Some(bytes)) => match receive(shared, link, bytes) {
-                Ok(()) => continue,
+        // A short frame can name thousands of large values.
+        if slice_end.take_if(|end| now >= *end).is_some() {
+            last_wait = now;
+            link.keep_alive();
+            // The peer's frames wait unread, so this time is not its silence.
+            link.heard();
+            sleep(SLICE_PAUSE).await;
+            continue;
+        }
+        if unhandled.len() == 0 {
+            match next_messages(shared, link, incoming) {
+                Ok(messages) => unhandled = messages.into_iter(),
                 Err(reason) => return reason,
-            },
-            Ok(None) => {}
-            Err(failed) => return failed.reason(),
+            }
+        }
+        if let Err(reason) = check_open(shared, link) {
+            return reason;
+        }
+        if unhandled.len() > 0 {
+            handle_until(shared, link, &mut unhandled, *slice_end.get_or_insert(now + TIME_SLICE));
+            continue;
         }
         last_wait = now;
+        slice_end = None;
         reads += 1;
         if reads == READS_AT_ONCE {
             reads = 0;
@@ -135,32 +162,46 @@ async fn read(shared: &Shared, link: &Link, incoming: &mut Incoming) -> String {
     }
 }
 
-/// Passes the messages of one frame on.
-fn receive(shared: &Shared, link: &Link, bytes: Bytes) -> Result<(), String> {
-    check_open(shared, link)?;
+/// Passes messages to the inbox until a time slice ends.
+fn handle_until(shared: &Shared, link: &Link, messages: &mut IntoIter<Message>, end: Instant) {
+    let before = messages.len();
+    let next = || if messages.len() > 0 && Instant::now() < end { messages.next() } else { None };
+    shared.inbox.messages(link.peer.node, &mut std::iter::from_fn(next));
+    link.handled(before - messages.len());
+}
+
+/// The messages of the next frame that has any. Empty if no such frame has arrived.
+fn next_messages(shared: &Shared, link: &Link, incoming: &mut Incoming) -> Result<Vec<Message>, String> {
+    while let Some(bytes) = incoming.take().map_err(|failed| failed.reason())? {
+        let messages = open_frame(shared, link, bytes)?;
+        if !messages.is_empty() {
+            return Ok(messages);
+        }
+    }
+    Ok(Vec::new())
+}
+
+/// Takes the credit of a frame, and rejects its unknown requests. Returns the other messages.
+fn open_frame(shared: &Shared, link: &Link, bytes: Bytes) -> Result<Vec<Message>, String> {
     let frame = Frame::decode_as(link.version, bytes).map_err(|error| error.to_string())?;
     if shared.cluster.get().is_some_and(|ours| *ours != frame.cluster) {
         return Err("a frame came from another cluster".to_owned());
     }
     link.credited(frame.credit);
-    let count = frame.messages.len() + frame.unknown.len();
     for id in frame.unknown {
+        link.handled(1);
         let message = "this node's version does not know that request".to_owned();
         // If the peer's queue is full, it gets no answer.
         let _ = link.push(Message::Reply { id, reply: Reply::Failed { kind: ErrorKind::Invalid, message } });
     }
-    if !frame.messages.is_empty() {
-        shared.inbox.messages(link.peer.node, frame.messages);
-    }
-    link.handled(count);
-    Ok(())
+    Ok(frame.messages)
 }
 
 /// Keeps a connection alive. Returns if the peer is silent for too long.
 async fn watch(settings: &Settings, link: &Link) {
     let mut silence = Duration::ZERO;
     while silence < settings.silence {
-        sleep(settings.ping).await;
+        coarse_sleep(settings.ping).await;
         link.keep_alive();
         silence = if link.take_heard() { Duration::ZERO } else { silence + settings.ping };
     }

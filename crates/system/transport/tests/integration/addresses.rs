@@ -35,8 +35,8 @@ impl Inbox for Counter {
         self.0.disconnected.fetch_add(1, Ordering::SeqCst);
     }
 
-    fn messages(&self, _: NodeId, messages: Vec<Message>) {
-        self.0.messages.fetch_add(messages.len(), Ordering::SeqCst);
+    fn messages(&self, _: NodeId, messages: &mut dyn Iterator<Item = Message>) {
+        self.0.messages.fetch_add(messages.count(), Ordering::SeqCst);
     }
 
     fn asked(&self, _: &Hello, _: Request) -> BoxFuture<'static, Reply> {

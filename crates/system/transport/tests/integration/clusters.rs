@@ -22,6 +22,7 @@ struct Seen {
     disconnected: Mutex<u32>,
     messages: Mutex<usize>,
     questions: Mutex<u32>,
+    time_per_message: Mutex<Duration>,
     /// The task that gets the next message stands still until the sender of this channel is gone.
     hang: Mutex<Option<std::sync::mpsc::Receiver<()>>>,
 }
@@ -37,8 +38,11 @@ impl Inbox for Counter {
         *self.0.disconnected.lock() += 1;
     }
 
-    fn messages(&self, _: NodeId, messages: Vec<Message>) {
-        *self.0.messages.lock() += messages.len();
+    fn messages(&self, _: NodeId, messages: &mut dyn Iterator<Item = Message>) {
+        for _ in messages {
+            std::thread::sleep(*self.0.time_per_message.lock());
+            *self.0.messages.lock() += 1;
+        }
         let hang = self.0.hang.lock().take();
         hang.inspect(|hang| tokio::task::block_in_place(|| _ = hang.recv()));
     }
@@ -160,6 +164,20 @@ async fn nodes_that_dial_each_other_at_once_connect_once() {
         one.transport.shutdown();
         other.transport.shutdown();
     }
+}
+
+#[tokio::test]
+async fn frame_that_takes_longer_than_the_silence_keeps_its_connection() {
+    let busy = side(1, Some(OURS)).await;
+    let other = side(2, Some(OURS)).await;
+    *busy.seen.time_per_message.lock() = Settings::default().silence / 40;
+    meet(&other, &busy);
+    wait_until("the pair is connected", || other.transport.is_connected(busy.node)).await;
+    for id in 0..45 {
+        other.transport.send(busy.node, Message::request(id, Request::Status)).expect("it is connected");
+    }
+    wait_until("all messages are handled", || *busy.seen.messages.lock() == 45).await;
+    assert_eq!((*busy.seen.disconnected.lock(), *other.seen.disconnected.lock()), (0, 0));
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -38,8 +38,8 @@ impl Inbox for Ear {
         self.0.disconnected.lock().push(peer);
     }
 
-    fn messages(&self, from: NodeId, messages: Vec<Message>) {
-        self.0.messages.lock().extend(messages.iter().map(|_| from));
+    fn messages(&self, from: NodeId, messages: &mut dyn Iterator<Item = Message>) {
+        self.0.messages.lock().extend(messages.map(|_| from));
     }
 
     fn asked(&self, hello: &Hello, _: Request) -> BoxFuture<'static, Reply> {

@@ -1,11 +1,14 @@
 """Strong buckets with slow disks, narrow links, a cut link and a restored disk."""
 
 import contextlib
+import itertools
 import shutil
 import signal
 import subprocess
 import time
+from concurrent.futures import ThreadPoolExecutor
 
+import pytest
 from test_strong_disks import HangingDisks
 
 from conftest import Cluster, answered, http, wait_until
@@ -55,6 +58,52 @@ def test_large_value_on_narrow_links_causes_no_election():
         assert db.set("large", value)
         assert db.get("large") == value
         assert elections(cluster) == before
+
+
+@pytest.mark.parametrize("kind", ["quorum", "strong"])
+def test_other_keys_overtake_a_large_value_on_narrow_links(kind):
+    with contextlib.closing(CuttableCluster(3, LONG_TIMEOUT)) as cluster, ThreadPoolExecutor() as threads:
+        large = create(cluster, "large") if kind == "strong" else 0
+        numbers = [0, create(cluster, "strong")]
+        first, *_ = roles(cluster)
+        others = [client(n, db, host=host(n.index), socket_timeout=None) for n in cluster.nodes for db in numbers]
+        before = elections(cluster)
+        cluster.links.wait_until_open = lambda _link: time.sleep(0.02)
+        db = client(first, large, host=host(first.index), socket_timeout=None)
+        value = bytes(range(251)) * (15 * MIB // 251)
+        writing = threads.submit(db.pipeline(transaction=False).set("large", value).set("large", "last").execute)
+        ends = [time.monotonic()]
+        while not writing.done():
+            others[len(ends) % len(others)].incr("count")
+            ends.append(time.monotonic())
+        # A request behind the value would wait for a whole trip, and the value makes at most two.
+        longest = max(end - began for began, end in itertools.pairwise(ends))
+        print(f"{len(ends)} requests in {ends[-1] - ends[0]:.1f} s, the longest in {longest:.2f} s")
+        assert longest < (ends[-1] - ends[0]) / 3
+        assert writing.result() == [True, True]
+        assert db.get("large") == b"last"
+        assert elections(cluster) == before
+
+
+def test_sleeping_shard_expires_keys_and_replaces_a_frozen_leader():
+    with contextlib.closing(Cluster(3)) as cluster:
+        number = create(cluster, "strong")
+        first, second, _ = roles(cluster)
+
+        def is_asleep():
+            return all(metric(n, "shard_replicas_sleeping") == metric(n, "shard_replicas") for n in cluster.nodes)
+
+        db = client(second, number)
+        assert db.set("lease", "value", ex=5)
+        entries = metric(first, "shard_entries_total")
+        wait_until("the expiry has its entry", lambda: metric(first, "shard_entries_total") > entries)
+        wait_until("all replicas sleep", is_asleep)
+        first.process.send_signal(signal.SIGSTOP)
+        try:
+            assert answered(lambda: db.get("lease") or b"gone") == b"gone"
+        finally:
+            first.process.send_signal(signal.SIGCONT)
+        wait_until("all replicas sleep again", is_asleep)
 
 
 def test_node_that_is_cut_from_a_leader_is_not_ready():

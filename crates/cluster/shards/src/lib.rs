@@ -15,6 +15,8 @@ mod host;
 mod job;
 mod message;
 mod metrics;
+mod node_heartbeats;
+mod poll;
 mod queues;
 mod reachability;
 mod receive;

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use slipring_model::{BucketId, Error, Moment, Position};
 use slipring_service::SavedRecord;
-use slipring_shard::Envelope;
+use slipring_shard::{EntryId, Envelope};
 
 use crate::holds::LogHold;
 
@@ -78,6 +78,10 @@ pub(crate) enum Body {
     },
     /// A backup reports how far it has saved the log. Supported since version 13.
     Hold(LogHold),
+    /// A question of a replica in doubt. The answer is a `PolledLog`. Only a cluster with version 13 has such replicas.
+    Poll,
+    /// The sender's replicas of these shards sleep after these entries. Since version 13.
+    NodeHeartbeat(Vec<(ShardId, EntryId)>),
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -181,7 +185,7 @@ impl Body {
     pub(crate) fn is_urgent(&self) -> bool {
         match self {
             Self::Raft(envelope) => envelope.message.is_urgent(),
-            other => matches!(other, Self::FindLeader | Self::Leads { .. }),
+            other => matches!(other, Self::FindLeader | Self::Leads { .. } | Self::NodeHeartbeat(_)),
         }
     }
 }

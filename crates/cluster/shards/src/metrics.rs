@@ -8,6 +8,7 @@ use prometheus_client::registry::Registry;
 pub(crate) struct Metrics {
     pub(crate) elections: Counter,
     pub(crate) entries: Counter,
+    pub(crate) entry_bytes: Counter,
     pub(crate) write_stalls: Counter,
     pub(crate) repeats: Counter,
     pub(crate) repeats_found: Counter,
@@ -23,6 +24,7 @@ pub(crate) struct Metrics {
     pub(crate) led: Gauge,
     pub(crate) leaderless: Gauge,
     pub(crate) filling: Gauge,
+    pub(crate) sleeping: Gauge,
     pub(crate) clock_lag: Gauge,
 }
 
@@ -32,6 +34,7 @@ impl Metrics {
         for (name, help, counter) in [
             ("shard_elections", "Times that this node began to lead a shard", &all.elections),
             ("shard_entries", "Entries with changes that this node made as a leader", &all.entries),
+            ("shard_entry_bytes", "Bytes of the changes and receipts in these entries", &all.entry_bytes),
             (
                 "shard_write_stalls",
                 "Turns in which writes waited for the removal of deleted or expired data",
@@ -67,6 +70,11 @@ impl Metrics {
             ("shard_replicas_leading", "Those that lead", &all.led),
             ("shard_replicas_leaderless", "Those that vote and know no leader", &all.leaderless),
             ("shard_replicas_filling", "Those that still fetch records", &all.filling),
+            (
+                "shard_replicas_sleeping",
+                "Those that are idle and share the heartbeat of their node",
+                &all.sleeping,
+            ),
             (
                 "shard_clock_lag_seconds",
                 "The most whole seconds by which a shard that this node leads is behind the agreed time",

@@ -10,7 +10,7 @@ use std::mem::take;
 
 use bytes::Bytes;
 use slipring_model::{Error, Moment, NodeId};
-use slipring_shard::{EntryId, Envelope};
+use slipring_shard::{EntryId, Envelope, Sleep};
 
 use crate::job::{Answers, Job};
 use crate::message::{Body, Doubt, Sum};
@@ -26,7 +26,9 @@ pub(crate) struct Leader {
 pub(crate) enum Event {
     Tick,
     Raft(NodeId, Envelope),
+    HeardSleeping(NodeId, EntryId),
     Sum(Sum),
+    Polled(Vec<slipring_shard::PolledLog>),
     Disconnected(NodeId),
     /// The waiter that a change of this key has woken was gone.
     Unwoken(Bytes),
@@ -56,8 +58,23 @@ pub(crate) struct Keepalive {
     pub(crate) until: Moment,
 }
 
+/// A replica that needs no ticks. Its next step ends this.
+pub(crate) struct Sleeping {
+    pub(crate) sleep: Sleep,
+    pub(crate) alarm: Alarm,
+    /// The layout that it knows.
+    pub(crate) epoch: u64,
+}
+
+/// A sleep ends after so many ticks, or at this agreed time.
+pub(crate) struct Alarm {
+    pub(crate) ticks: u32,
+    pub(crate) time_ms: u64,
+}
+
 #[derive(Default)]
 pub(crate) struct Queues {
+    pub(crate) sleeping: Option<Sleeping>,
     pub(crate) keepalive: Option<Keepalive>,
     pub(crate) leader: Option<Leader>,
     /// The highest term that had a leader, and the highest committed index, as far as this node knows.

@@ -45,6 +45,11 @@ pub(crate) fn receive(shard: &Arc<Shard>, (from, id): (NodeId, u64), body: Body)
         Body::Save { from: first, applied } => {
             answer(shard, (from, id), crate::backup::save(own(), first, applied))
         }
+        Body::Poll => {
+            let polled = own();
+            answer(shard, (from, id), async move { crate::poll::serve(&polled) });
+        }
+        Body::NodeHeartbeat(_) => unreachable!("the caller takes the messages for several shards"),
         Body::Hold(hold) => crate::backup::note_hold(shard, hold),
         Body::Report { epoch } => {
             let report = shard.report.lock().clone();

@@ -15,6 +15,9 @@ mod open;
 mod pages;
 mod propose;
 mod receipts;
+mod recovery;
+mod sleep;
+mod splices;
 mod time;
 mod upkeep;
 mod watched_keys;
@@ -35,10 +38,11 @@ use crate::job::Answers;
 use crate::message::{Body, Sum};
 use crate::queues::{Event, Leader};
 use crate::shard::{Report, Shard};
-use crate::store::{Applied, Batch, State, Store};
+use crate::store::{Applied, Batch, Recovery, State, Store};
 use leading::Leading;
-pub(crate) use long_run::check_moment;
+pub(crate) use long_run::{GRACE, check_moment};
 pub(crate) use pages::{no_other_copy, overlap};
+pub(crate) use recovery::salvage_entries;
 
 /// The shard of a replica, and the layout for one piece of its work.
 pub(crate) struct ReplicaContext<'s> {
@@ -63,6 +67,11 @@ pub(crate) struct Replica {
     whole_at: u64,
     kept_from: u64,
     is_state_changed: bool,
+    /// As it was last stored.
+    recovery: Recovery,
+    /// The state that the last checkpoint has made durable, as far as this replica knows.
+    checkpointed: Applied,
+    wants_checkpoint: bool,
     /// A range that differs from the leader's.
     differing: Option<RangeInclusive<Position>>,
     /// The keys of this range must be counted again once the records are whole.
@@ -79,6 +88,7 @@ pub(crate) struct Replica {
     epoch: u64,
     target: Vec<NodeId>,
     leading: Option<Leading>,
+    own_splices: Option<splices::OwnSplices>,
     heard_time: Option<time::HeardTime>,
     /// The failure of a write outside of a step. The next step ends with it.
     failure: Option<Error>,
@@ -86,8 +96,15 @@ pub(crate) struct Replica {
 
 /// The next duties of the task that runs a replica.
 pub(crate) struct Stepped {
-    pub(crate) must_sync: bool,
+    pub(crate) sync: Option<SyncKind>,
     pub(crate) has_more: bool,
+}
+
+/// Whether a sync also waits for the mark of the WAL.
+#[derive(Clone, Copy)]
+pub(crate) enum SyncKind {
+    Plain,
+    Marked,
 }
 
 impl<'s> ReplicaContext<'s> {
@@ -122,6 +139,8 @@ impl Replica {
     /// A write has failed, and the replica must be closed.
     pub(crate) fn step(&mut self, ctx: &ReplicaContext<'_>, is_synced: bool) -> Result<Stepped, Error> {
         self.failure.take().map_or(Ok(()), Err)?;
+        let sleeping = ctx.shard.queues.lock().sleeping.take();
+        let has_slept = self.wake(ctx, sleeping);
         if is_synced {
             self.input(Input::Synced);
         }
@@ -134,7 +153,7 @@ impl Replica {
             true => events.into_iter().for_each(|event| self.handle(ctx, event)),
             false => self.input(Input::Suspended),
         }
-        self.renew_keepalive(ctx, has_ticked);
+        self.renew_keepalive(ctx, has_ticked || has_slept);
         self.raft.count_answers();
         self.persist(ctx)?;
         let mut answers = ctx.shard.answers();
@@ -152,11 +171,14 @@ impl Replica {
         self.follow_role(ctx, &mut answers);
         // The only voter confirms its own rounds at once.
         has_more |= self.answer_confirmed(ctx, &mut answers);
-        Ok(Stepped { must_sync: self.raft.begin_sync(), has_more })
+        self.fall_asleep(ctx);
+        let kind = if self.raft.needs_marked_sync() { SyncKind::Marked } else { SyncKind::Plain };
+        Ok(Stepped { sync: self.raft.begin_sync().then_some(kind), has_more })
     }
 
     /// Ends the lead, before the replica is dropped.
     pub(crate) fn close(mut self, shard: &Shard, view: &View) {
+        shard.queues.lock().sleeping = None;
         self.input(Input::Suspended);
         ReplicaContext::of(shard, view)
             .inspect(|ctx| self.follow_role(ctx, &mut Answers::new(&shard.host, shard.id)));
@@ -168,7 +190,7 @@ impl Replica {
     }
 
     /// Whether it leads, and has an entry that is not applied.
-    pub(crate) fn is_proposaling(&self) -> bool {
+    pub(crate) fn has_pending_proposal(&self) -> bool {
         self.leading.is_some() && self.raft.applied().0 != self.raft.log().last()
     }
 
@@ -209,8 +231,14 @@ impl Replica {
 
     fn handle(&mut self, ctx: &ReplicaContext<'_>, event: Event) {
         match event {
+            // A new log cannot repeat the changes that are only in memory. The leader sends this message again.
+            Event::Raft(_, Envelope { message: Message::Restart(_), .. }) if !self.is_checkpointed() => {
+                self.request_checkpoint(ctx);
+            }
+            Event::Polled(answers) => self.input(Input::Polled(answers)),
             Event::Raft(from, envelope) => self.input(Input::Received(from, envelope)),
             Event::Disconnected(node) => self.input(Input::Disconnected(node)),
+            Event::HeardSleeping(from, last) => self.input(Input::HeardSleeping(from, last)),
             Event::Sum(sum) => self.sum = Some(sum),
             Event::Unwoken(name) => {
                 self.leading.iter_mut().for_each(|leading| leading.wake(ctx, &name, true))
@@ -221,7 +249,7 @@ impl Replica {
                 self.examine(ctx);
                 self.input(Input::Ticked { time_ms: ctx.local.peering.time.agreed_ms() });
                 self.tick_leader(ctx);
-                if self.range_to_fetch(ctx).is_some() {
+                if self.wants_checkpoint || self.range_to_fetch(ctx).is_some() {
                     ctx.shard.wake_filler.notify_one();
                 }
             }
@@ -336,11 +364,13 @@ impl Replica {
             // Earlier pages may belong to another history, with higher indices. All of them are fetched again.
             self.whole_at = 0;
             self.lose(ctx, ctx.range());
-            batch.applied(&self.applied());
+            self.checkpointed = self.applied();
+            batch.applied(&self.checkpointed);
         }
         if std::mem::take(&mut self.is_state_changed) {
             batch.state(&self.state());
         }
+        self.update_recovery(ctx, &mut batch);
         batch
     }
 
@@ -365,6 +395,8 @@ impl Replica {
         {
             tracing::warn!(shard = %ctx.shard.id, index, "an applied entry is damaged, so the log begins after it");
             self.raft.skip_damage(index);
+            // A start could not apply it again.
+            self.request_checkpoint(ctx);
         }
         found.ok().flatten()
     }

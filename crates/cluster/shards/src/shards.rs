@@ -16,8 +16,9 @@ use slipring_requests::{
 };
 use slipring_ring::MoveId;
 use slipring_service::keyspace::Waiter;
+use slipring_shard::NODE_HEARTBEAT_TICKS;
 use slipring_storage::Unreadable;
-use slipring_tasks::{Boxed, warn_limited};
+use slipring_tasks::{Boxed, coarse_sleep, warn_limited};
 use slipring_wire::OwnShard;
 use tokio::sync::Notify;
 use tokio::time::sleep;
@@ -28,6 +29,7 @@ use crate::host::ShardHost;
 use crate::job::Task;
 use crate::message::{Body, ShardId};
 use crate::metrics::Metrics;
+use crate::node_heartbeats::{self, SleepTick};
 use crate::queues::Event;
 use crate::replica::{ReplicaContext, no_other_copy, overlap};
 use crate::shard::{Report, Shard};
@@ -38,7 +40,7 @@ use crate::{admin, fill, forward, reachability, receive, supervise, unsafe_recov
 /// The interval of heartbeats. One timer serves all shards, so that their messages share frames.
 const TICK: Duration = Duration::from_millis(100);
 /// The interval at which a node looks for shards that need an unsafe recovery, and for leaders that it cannot reach.
-const RECOVERY_INTERVAL: Duration = Duration::from_secs(1);
+const RECOVERY_TICKS: u32 = 10;
 /// A node that stops waits so long for its successors.
 const HAND_OVER_PATIENCE: Duration = Duration::from_secs(1);
 
@@ -129,7 +131,16 @@ impl Shards {
             return warn_limited!(peer = %from.short(), "a message about a shard cannot be read; upgrade the older node");
         };
         let buckets = self.buckets.load();
-        match buckets.get(&shard.bucket).and_then(|all| all.get(usize::from(shard.number))) {
+        let find = |id: ShardId| buckets.get(&id.bucket)?.get(usize::from(id.number));
+        if let Body::NodeHeartbeat(replicas) = body {
+            for (id, last) in replicas {
+                if let Some(shard) = find(id) {
+                    node_heartbeats::receive(shard, from, last);
+                }
+            }
+            return;
+        }
+        match find(shard) {
             Some(shard) => receive::receive(shard, (from, id), body),
             // This node has another layout. The sender repeats all messages that are no questions.
             None if id != 0 => {
@@ -328,6 +339,8 @@ impl Shards {
         let buckets = self.buckets.load();
         let lag_ms = buckets.values().flatten().map(|shard| shard.lag_ms.load(Ordering::Relaxed)).max();
         metrics.clock_lag.set((lag_ms.unwrap_or(0) / 1_000).cast_signed());
+        let sleeping = buckets.values().flatten().filter(|shard| shard.queues.lock().sleeping.is_some());
+        metrics.sleeping.set(sleeping.count() as i64);
         metrics.filling.set(count(&|own| !own.is_whole));
     }
 
@@ -373,26 +386,37 @@ impl Shards {
 
     async fn run_timer(self: Arc<Self>) {
         let local = &self.host.local;
-        for half_tick in (0..2 * RECOVERY_INTERVAL.as_millis() / TICK.as_millis()).rev().cycle() {
+        let mut has_jobs = false;
+        for ticks in (0..RECOVERY_TICKS).rev().cycle() {
             if self.buckets.load().is_empty() {
                 self.has_any.notified().await;
             }
-            sleep(TICK / 2).await;
-            for shard in self.buckets.load().values().flatten() {
-                shard.end_late(local.now());
-                if half_tick % 2 == 0 {
-                    shard.tick();
-                    shard.watches.lock().tick();
+            let next_tick = coarse_sleep(TICK);
+            if std::mem::take(&mut has_jobs) {
+                sleep(TICK / 2).await;
+                for shard in self.buckets.load().values().flatten() {
+                    shard.end_late(local.now());
                 }
-                if half_tick == 0 {
+            }
+            next_tick.await;
+            let mut sleep_tick = SleepTick::begin(&self.host, ticks % NODE_HEARTBEAT_TICKS == 0);
+            for shard in self.buckets.load().values().flatten() {
+                shard.watches.lock().tick();
+                if !sleep_tick.take_for(shard) {
+                    has_jobs |= shard.queues.lock().len() > 0;
+                    shard.end_late(local.now());
+                    shard.tick();
+                }
+                if ticks == 0 {
                     reachability::probe(shard);
                 }
-                if half_tick == 0 && shard.leader().is_none() {
+                if ticks == 0 && shard.leader().is_none() {
                     let look = unsafe_recovery::attempt(Arc::clone(shard));
                     // The next interval tries again.
                     local.peering.tasks.spawn("unsafe recovery of a shard", async { drop(look.await) });
                 }
             }
+            sleep_tick.finish();
         }
     }
 

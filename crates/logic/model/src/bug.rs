@@ -28,10 +28,22 @@ pub enum Bug {
     FixedElectionTimeout,
     /// Votes and heartbeats wait behind the entries on a connection.
     HeartbeatsBehindData,
+    /// A sleeping replica does not notice that the heartbeats of a node have stopped.
+    SleepThroughSilence,
     /// A read of a shard does not wait for the earlier writes of its pipeline.
     ReadOvertakesWrite,
     /// A write to a shard takes effect before an earlier read of its pipeline.
     WriteOvertakesRead,
+    /// A replica applies a splice to whichever version of the page it has.
+    SpliceWrongVersion,
+    /// A segment of the WAL is reused before the flush that replaces it.
+    ReuseSegmentEarly,
+    /// A start accepts the batches that a reused segment had before.
+    AcceptOldContent,
+    /// A replica whose log ends at a torn write votes as if it had never acknowledged that write.
+    TrustTornLog,
+    /// A vote counts before its sync is marked, so damage can take it unnoticed.
+    VoteBeforeMark,
 }
 
 #[cfg(feature = "mutants")]

@@ -12,5 +12,5 @@ mod voters;
 
 pub use log::{Base, Body, Entry, EntryId, Log, Totals};
 pub use message::{Envelope, HEARTBEAT_LEVEL, Health, Message};
-pub use raft::{Aim, Effect, Input, Raft, Vote};
+pub use raft::{Aim, Effect, Input, NODE_HEARTBEAT_TICKS, PolledLog, Raft, Sleep, Vote};
 pub use voters::{Member, Voters};

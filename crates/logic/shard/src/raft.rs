@@ -5,11 +5,13 @@
 //!
 //! Invariant: a vote or an entry counts only once it is on disk. Safety depends on no clock while disks keep what they have synced.
 
+mod doubt;
 mod election;
 mod follower;
 mod leader;
 mod membership;
 mod resync;
+mod sleep;
 mod timing;
 
 use std::collections::BTreeSet;
@@ -22,9 +24,12 @@ use slipring_model::{Mutant, NodeId};
 use crate::log::{Base, Body, Entry, EntryId, Log, Totals};
 use crate::message::{Envelope, HEARTBEAT_LEVEL, Health, Message};
 use crate::voters::{Absent, Member, Voters};
+use doubt::Doubt;
+pub use doubt::PolledLog;
 use election::Candidacy;
 use follower::Following;
 use leader::Leading;
+pub use sleep::{NODE_HEARTBEAT_TICKS, Sleep};
 use timing::Timing;
 
 /// A follower begins an election after so many ticks without its leader, plus up to half as many. A leader steps down after as
@@ -66,6 +71,8 @@ pub enum Input {
     },
     /// A message has arrived.
     Received(NodeId, Envelope),
+    /// The heartbeat of a node says that its replica [sleeps](Sleep) after this entry.
+    HeardSleeping(NodeId, EntryId),
     /// The connection to a node has ended.
     Disconnected(NodeId),
     /// The sync that [`Raft::begin_sync`] has asked for is complete.
@@ -78,6 +85,8 @@ pub enum Input {
     Upgraded(u8),
     /// This node may not take part for now.
     Suspended,
+    /// These nodes have answered a poll of a replica that [is in doubt](Raft::is_in_doubt).
+    Polled(Vec<PolledLog>),
 }
 
 /// A task for the owner.
@@ -118,6 +127,8 @@ enum Role {
 struct Durable {
     vote: Option<Vote>,
     index: u64,
+    /// The index of the latest change of voters.
+    voters_index: u64,
 }
 
 /// The machine of one replica.
@@ -140,6 +151,8 @@ pub struct Raft {
     excused_ticks: u32,
     /// Whether the log begins at its base because an earlier entry is damaged.
     is_cut_by_damage: bool,
+    doubt: Option<Doubt>,
+    led_term: Option<u64>,
     aim: Aim,
     absent: Absent,
     health: Health,
@@ -158,13 +171,15 @@ impl Raft {
             commit: applied,
             applied,
             role: Role::Follower(Following::default()),
-            synced: Durable { vote: None, index: 0 },
+            synced: Durable { vote: None, index: 0, voters_index: 0 },
             syncing: None,
             timer: 0,
             timing: Timing::default(),
             level: 0,
             excused_ticks: 0,
             is_cut_by_damage: false,
+            doubt: None,
+            led_term: None,
             aim: Aim::default(),
             absent: Absent::default(),
             health: Health::default(),
@@ -186,6 +201,7 @@ impl Raft {
                 self.ticked(effects);
             }
             Input::Received(from, envelope) => self.received(from, envelope, effects),
+            Input::HeardSleeping(from, last) => self.heard_node_heartbeat(from, last),
             Input::Disconnected(node) => self.disconnected(node),
             Input::Synced => self.end_sync(),
             Input::Upgraded(level) => self.level = level,
@@ -196,7 +212,9 @@ impl Raft {
             }
             Input::Examined(health) => self.health = health,
             Input::Suspended => self.step_down(),
+            Input::Polled(answers) => self.polled(&answers),
         }
+        self.settle_doubt();
         self.assert_invariants();
     }
 
@@ -213,7 +231,11 @@ impl Raft {
 
     /// Whether the owner must begin a sync now. It must have stored all effects.
     pub fn begin_sync(&mut self) -> bool {
-        let now = Durable { vote: Some(self.vote), index: self.log.last().index };
+        let now = Durable {
+            vote: Some(self.vote),
+            index: self.log.last().index,
+            voters_index: self.log.voters_index(),
+        };
         let is_due = self.syncing.is_none() && self.synced != now;
         if is_due {
             self.syncing = Some(now);
@@ -233,6 +255,11 @@ impl Raft {
         effects: &mut Vec<Effect>,
     ) -> EntryId {
         self.append_own(totals, Body::Changes { changes, receipts }, effects)
+    }
+
+    /// Notes, before the first input, that the entries up to an index were committed before the start.
+    pub fn restore_commit(&mut self, index: u64) {
+        self.commit_up_to(index);
     }
 
     /// Notes that the owner has applied the next committed entry.
@@ -281,6 +308,7 @@ impl Raft {
         self.enter_term(id.term, effects);
         let voters = Voters { members: vec![self.me], epoch: self.aim.epoch };
         self.restart(Base { id, totals: Totals { revision, ..totals }, voters }, effects);
+        self.settle_doubt();
         self.timer = 0;
     }
 
@@ -330,6 +358,12 @@ impl Raft {
         self.log.voters().members.contains(&self.me)
     }
 
+    /// Whether no other replica votes.
+    #[must_use]
+    pub fn is_only_voter(&self) -> bool {
+        self.log.voters().members == [self.me]
+    }
+
     /// A message that only keeps its receivers from an election. The owner sends it while it is too busy for the machine.
     #[must_use]
     pub fn keepalive(&self) -> Option<(Vec<NodeId>, Envelope)> {
@@ -362,6 +396,7 @@ impl Raft {
         assert!(self.synced.index <= last.index, "a removed entry does not count as synced");
         if let Role::Leader(_) = self.role {
             assert_eq!(self.vote.candidate, Some(self.me), "a leader has its own vote");
+            assert!(!self.is_in_doubt(), "a leader has every committed entry");
             assert_eq!(last.term, self.vote.term, "the log of a leader ends in its term");
         }
     }
@@ -401,7 +436,7 @@ impl Raft {
                 self.answered(sender, (is_accepted, index), (synced, round), health, effects);
             }
             Message::Restart(base) => self.told_to_restart(from, base, effects),
-            Message::TakeOver if self.is_voter() && self.leader() == Some(from) => {
+            Message::TakeOver if self.may_campaign() && self.leader() == Some(from) => {
                 self.campaign(effects);
             }
             Message::TakeOver => {}
@@ -462,7 +497,8 @@ impl Raft {
     }
 
     fn append_own(&mut self, totals: Totals, body: Body, effects: &mut Vec<Effect>) -> EntryId {
-        assert!(matches!(self.role, Role::Leader(_)), "only a leader makes entries");
+        let Role::Leader(leading) = &mut self.role else { unreachable!("only a leader makes entries") };
+        leading.idle_ticks = 0;
         let id = EntryId { term: self.vote.term, index: self.log.last().index + 1 };
         let entry = Entry { id, totals, body };
         self.log.push(&entry);

@@ -1,4 +1,4 @@
-//! Strong runs under one lasting fault: slow syncs, narrow links, long round trips, little CPU, a cut link or a restored disk.
+//! Strong runs under one lasting fault: slow syncs, narrow links, long round trips, little CPU, a cut link, a restored disk or torn logs.
 //!
 //! A storm may cause any election and any rejection, so it cannot judge them. Here every write must succeed, and leaders must stay.
 
@@ -25,12 +25,14 @@ const HOSTS: [usize; 3] = [0, 1, 2];
 const SETTLING_MS: u64 = 4_000;
 /// The time in which a node notices a change of its links, and asks the other replicas twice.
 const READINESS_MS: u64 = 6_000;
+/// The shortest election timeout, and one tick.
+const SILENCE_MS: u64 = 1_100;
 
 type Course = fn(&mut World, &mut Progress, &mut Rng) -> Result<(), Violation>;
 
 /// The seed, modulo their number, selects one.
-const COURSES: [Course; 6] =
-    [slow_syncs, narrow_links, long_round_trips, little_cpu, cut_link, restored_disk];
+const COURSES: [Course; 7] =
+    [slow_syncs, narrow_links, long_round_trips, little_cpu, cut_link, restored_disk, torn_logs];
 
 /// Runs one seed. The same seed and bug give the same report.
 #[must_use]
@@ -66,7 +68,7 @@ pub fn run_all(seeds: Range<u64>, threads: usize, each: impl FnMut(Report) + Sen
 
 fn slow_syncs(world: &mut World, progress: &mut Progress, rng: &mut Rng) -> Result<(), Violation> {
     for host in HOSTS {
-        // A sync of the real engine makes two system calls, and each may take a second.
+        // The sync of a vote makes two system calls, and each may take a second.
         let fault = Fault::SlowDisk { host, by_ms: rng.u64(1_000..=2_000), for_ms: 10 * TIMEOUT_MS };
         world.schedule(0, Event::Begin(fault));
     }
@@ -111,8 +113,31 @@ fn serve_and_fail_over(world: &mut World, progress: &mut Progress, rng: &mut Rng
     progress.write_steadily(world, &others(leader))
 }
 
+/// Sleeping followers give up a silent leader within the election timeout, before their connections to it end.
+fn silence_idle_leader(world: &mut World) -> Result<(), Violation> {
+    let terms = progress::terms(world);
+    world.run_for(SETTLING_MS)?;
+    progress::check_stable(world, &terms)?;
+    let leader = leader(world)?;
+    let id = world.node(leader).map(|node| node.id());
+    for follower in others(leader) {
+        cut(world, leader, follower, SILENCE_MS);
+    }
+    world.run_for(SILENCE_MS)?;
+    let mut replicas =
+        others(leader).into_iter().filter_map(|host| world.node(host)).flat_map(|node| node.shards());
+    if let Some(replica) = replicas.find(|replica| replica.leader == id) {
+        return Err(Violation::new(
+            "failover",
+            format!("shard {} keeps a leader that is silent for {SILENCE_MS} ms", replica.shard),
+        ));
+    }
+    world.run_for(2 * SETTLING_MS)
+}
+
 /// A node is ready exactly if it reaches all leaders, and then it serves.
 fn cut_link(world: &mut World, progress: &mut Progress, rng: &mut Rng) -> Result<(), Violation> {
+    silence_idle_leader(world)?;
     let leader = leader(world)?;
     let [follower, third] = shuffled(others(leader), rng);
     let terms = progress::terms(world);
@@ -167,6 +192,45 @@ fn restored_disk(world: &mut World, progress: &mut Progress, rng: &mut Rng) -> R
     world.run_for(SETTLING_MS)?;
     world.has_two_histories = false;
     world.shard_views = ShardViews::default();
+    Ok(())
+}
+
+/// A follower loses its last sync, with writes that only it and the leader had. It must not elect the third replica while that
+/// leader is away. Afterwards all nodes lose their power at once, and each finds a torn write.
+fn torn_logs(world: &mut World, progress: &mut Progress, rng: &mut Rng) -> Result<(), Violation> {
+    let leader = leader(world)?;
+    let [damaged, away] = shuffled(others(leader), rng);
+    for _ in 0..rng.u8(1..60) {
+        progress.write(world, &HOSTS)?;
+    }
+    world.kill(away, false);
+    // The first write waits for the elections, so the last sync has no vote.
+    for _ in 0..rng.u8(2..5) {
+        progress.write(world, &[leader])?;
+    }
+    let lost = world.host(damaged).disks.cells.lose_last_sync();
+    world.journal.count("synced batches lost", lost as u64);
+    world.kill(damaged, true);
+    world.kill(leader, rng.bool());
+    world.start(damaged);
+    world.start(away);
+    world.run_for(2 * SETTLING_MS)?;
+    if rng.bool() {
+        // The doubt must outlast a restart.
+        world.kill(damaged, false);
+        world.start(damaged);
+        world.run_for(2 * SETTLING_MS)?;
+    }
+    world.start(leader);
+    await_ready(world, &HOSTS)?;
+    progress.write(world, &HOSTS)?;
+    for host in HOSTS {
+        world.kill(host, true);
+        world.host(host).disks.cells.tear_tail();
+    }
+    for host in HOSTS {
+        world.start(host);
+    }
     Ok(())
 }
 

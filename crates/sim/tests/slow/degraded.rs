@@ -4,14 +4,16 @@ use slipring_model::Bug;
 use slipring_sim::degraded::run;
 
 /// Seeds that are so far apart have the same kind of fault.
-const COURSES: usize = 6;
+const COURSES: usize = 7;
 const SEEDS_PER_HUNT: usize = 12;
 /// Each bug, the seed that last caught it, and the checker that must catch it.
-const HUNTS: [(Bug, u64, &str); 4] = [
-    (Bug::FixedElectionTimeout, 6, "progress"),
-    (Bug::HeartbeatsBehindData, 19, "stability"),
-    (Bug::TrustCommittedEntries, 35, "shards"),
+const HUNTS: [(Bug, u64, &str); 6] = [
+    (Bug::SleepThroughSilence, 4, "failover"),
+    (Bug::FixedElectionTimeout, 7, "progress"),
+    (Bug::HeartbeatsBehindData, 22, "stability"),
+    (Bug::TrustCommittedEntries, 40, "shards"),
     (Bug::RepeatTerms, 5, "no_lost_write"),
+    (Bug::TrustTornLog, 6, "shards"),
 ];
 
 #[test]

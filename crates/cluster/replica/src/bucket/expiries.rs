@@ -126,6 +126,11 @@ impl Expiries {
         (end, at.0) <= self.announced
     }
 
+    /// There is no work to do before this time.
+    pub(super) fn next_due_ms(&self) -> u64 {
+        if self.reading.is_some() { 0 } else { self.earliest_ms().unwrap_or(u64::MAX).min(self.known_before) }
+    }
+
     /// Whether there is work to do at `now_ms`.
     pub(super) fn is_due(&self, now_ms: u64) -> bool {
         self.reading.is_some()

@@ -6,6 +6,7 @@ use slipring_model::{Bug, Error, Mutant, PartitionId, Position, record_name};
 use slipring_tasks::lock;
 
 use super::live::Counts;
+use super::scan::PieceSize;
 use super::write_set::{Effect, WriteSet};
 use super::{Bucket, Partition};
 use crate::budget::{Backlog, Budget, Class, PIECE_RECORDS};
@@ -146,6 +147,16 @@ impl Bucket {
         Backlog { due, kept }
     }
 
+    /// No value of a range expires before this Unix millisecond, unless the range changes.
+    pub fn next_expiry_ms(&self, range: &std::ops::RangeInclusive<Position>) -> u64 {
+        if !self.is_counted() {
+            return 0;
+        }
+        let indices = range.start().partition(self.bits).index()..=range.end().partition(self.bits).index();
+        let partitions = self.partitions.get(indices).unwrap_or_default();
+        partitions.iter().map(|partition| lock(partition).expiries.next_due_ms()).min().unwrap_or(0)
+    }
+
     /// The earliest expiry time among the stored values of a partition, in Unix milliseconds.
     pub fn earliest_expiry_ms(&self, partition: PartitionId) -> Option<u64> {
         self.partition(partition.start(self.bits)).expiries.earliest_ms()
@@ -212,18 +223,13 @@ impl Bucket {
     ) -> Result<bool, Error> {
         let (start, end) = (id.start(self.bits), id.end(self.bits));
         let Some(from) = partition.expiries.read_on(now_ms, start) else { return Ok(false) };
-        let (mut visited, mut last, mut next) = (0, None, None);
-        let read = self.engine.scan(self.id, from..=end, None, &mut |position, key, record| {
-            if visited >= PIECE_RECORDS && last != Some(position) {
-                next = Some(position);
-                return false;
-            }
-            (visited, last) = (visited + 1, Some(position));
-            let ends = self.decode(position, key, record).and_then(|cell| cell.first_end());
-            ends.into_iter().for_each(|end| partition.expiries.add(end, position, key));
-            true
-        });
-        read.map_err(stored).inspect_err(|_| partition.expiries.doubt())?;
+        let read =
+            self.scan_piece(from..=end, PieceSize::of_records(PIECE_RECORDS), |position, key, record| {
+                let ends = self.decode(position, key, record).and_then(|cell| cell.first_end());
+                ends.into_iter().for_each(|end| partition.expiries.add(end, position, key));
+                true
+            });
+        let next = read.inspect_err(|_| partition.expiries.doubt())?;
         partition.expiries.read_until(next);
         Ok(next.is_some())
     }

@@ -12,13 +12,14 @@ use slipring_tasks::warn_limited;
 use super::apply::run_again;
 use super::new_ttls::NewTtls;
 use super::pages::sum_of;
+use super::sleep::{EXPIRY_MARGIN_MS, SLEEP_TICKS_MAX};
 use super::time::LeaderTime;
 use super::upkeep::Upkeep;
 use super::watched_keys::RecentDeletions;
 use super::{Replica, ReplicaContext};
 use crate::job::Answers;
 use crate::message::{Body, Sum};
-use crate::queues::{Leader, Proof};
+use crate::queues::{Alarm, Leader, Proof};
 use crate::waiters::Waiters;
 
 /// A bucket compares one page in so many ticks.
@@ -38,7 +39,10 @@ pub(super) struct Leading {
     new_ttls: NewTtls,
     /// The position of the next sum.
     compared: Position,
+    /// Whether the last sum has reached the end of the shard, and no entry has followed it.
+    has_compared_all: bool,
     waiters: Waiters,
+    /// The ticks since the last sum.
     ticks: u32,
 }
 
@@ -68,6 +72,7 @@ impl Replica {
             events: Vec::new(),
             new_ttls: NewTtls::new(shard.id.of),
             compared: *ctx.range().start(),
+            has_compared_all: false,
             waiters: Waiters::default(),
             ticks: 0,
         });
@@ -98,16 +103,18 @@ impl Replica {
         let Some(leading) = &mut self.leading else { return };
         leading.upkeep.tick();
         leading.waiters.tick();
-        leading.ticks = (leading.ticks + 1) % (TICKS_PER_SUM * u32::from(ctx.shard.id.of));
-        if leading.ticks != 0 {
+        leading.ticks += 1;
+        if leading.ticks_to_sum(ctx) > 0 {
             return;
         }
+        leading.ticks = 0;
         let (from, range) = (leading.compared, ctx.range());
         // The bucket notes damage, and this replica repairs it once another one leads.
         let Ok(page) = ctx.bucket.brief_page(from..=*range.end()) else {
             return leading.compared = *range.start();
         };
         leading.compared = page.next.unwrap_or(*range.start());
+        leading.has_compared_all = page.next.is_none();
         let to = page.next.map_or(*range.end(), |next| Position(next.0 - 1));
         let is_bare = |record: &[u8]| Cell::decode(record).is_ok_and(|cell| cell.is_bare());
         if page.records.iter().any(|(name, record)| record_name::is_cell(name) || is_bare(record)) {
@@ -119,6 +126,25 @@ impl Replica {
 }
 
 impl Leading {
+    /// The next work of an idle leader. `None` if it has work now.
+    pub(super) fn alarm(&self, ctx: &ReplicaContext<'_>) -> Option<Alarm> {
+        if !self.upkeep.is_idle() || !self.waiters.is_empty() || self.time.may_lag() {
+            return None;
+        }
+        let to_sum = if self.has_compared_all { u32::MAX } else { self.ticks_to_sum(ctx).saturating_sub(1) };
+        let time_ms = ctx.bucket.next_expiry_ms(&ctx.range()).saturating_sub(EXPIRY_MARGIN_MS);
+        Some(Alarm { ticks: to_sum.min(SLEEP_TICKS_MAX), time_ms })
+    }
+
+    /// Notes the ticks of a sleep.
+    pub(super) fn skip(&mut self, ticks: u32) {
+        self.ticks = self.ticks.saturating_add(ticks);
+    }
+
+    fn ticks_to_sum(&self, ctx: &ReplicaContext<'_>) -> u32 {
+        (TICKS_PER_SUM * u32::from(ctx.shard.id.of)).saturating_sub(self.ticks)
+    }
+
     /// Adds the removal of expired values and dead cells to a proposal.
     pub(super) fn upkeep(&mut self, ctx: &ReplicaContext<'_>, proposal: &mut Proposal<'_>, now_ms: u64) {
         let time = &ctx.local.peering.time;
@@ -162,6 +188,7 @@ impl Leading {
         self.events = std::mem::take(&mut proposed.events);
         self.deletions.note(proposed);
         self.upkeep.note(proposed);
+        self.has_compared_all = false;
         self.expired = std::mem::take(&mut proposed.expired);
     }
 

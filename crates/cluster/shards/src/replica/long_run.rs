@@ -18,7 +18,7 @@ use crate::queues::{Keepalive, Leader};
 /// The time of the first attempt.
 const MOMENT: Duration = Duration::from_millis(5);
 /// A step may take so long, besides the time of its long requests. After that the disk may hang, and another replica should lead.
-const GRACE: Duration = Duration::from_secs(3);
+pub(crate) const GRACE: Duration = Duration::from_secs(3);
 
 /// Fails once a moment has passed since `began`.
 pub(crate) fn check_moment(local: &LocalNode, began: Moment) -> Result<(), Error> {

@@ -97,6 +97,11 @@ impl Replica {
 }
 
 impl LeaderTime {
+    /// Whether the clock, or the log's note of it, may be behind the agreed time.
+    pub(super) fn may_lag(&self) -> bool {
+        self.is_lag_logged || self.clock.may_lag()
+    }
+
     /// Notes the leases in the next entry, and appends the lag to its receipts.
     pub(super) fn note(&mut self, proposed: &Proposed, receipts: &mut Vec<u8>) {
         if self.clock.may_lag()

@@ -65,6 +65,11 @@ impl Upkeep {
         self.is_due || self.debt >= PAGE_UNITS
     }
 
+    /// Whether only the next expiry will bring work.
+    pub(super) fn is_idle(&self) -> bool {
+        !self.is_due() && self.sweeps.is_empty() && self.patrol.is_none()
+    }
+
     /// Whether writes must wait for a later proposal.
     pub(super) fn holds_writes(&self) -> bool {
         self.debt > DEBT_MAX

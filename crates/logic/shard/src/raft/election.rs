@@ -36,13 +36,17 @@ impl Raft {
             following.leader =
                 following.leader.filter(|_| following.silent_ticks < self.timing.election_ticks() - 1);
         }
-        if self.timer == 0 && self.is_voter() && !self.is_storing_vote() {
+        if self.timer == 0 && self.may_campaign() && !self.is_storing_vote() {
             self.begin_trial(effects);
         }
     }
 
     /// A process that is killed closes its connections, so the election need not wait for the timer.
     pub(super) fn disconnected(&mut self, node: NodeId) {
+        if let Role::Leader(leading) = &mut self.role {
+            // That follower has forgotten its leader, and a node heartbeat would not remind it.
+            leading.idle_ticks = 0;
+        }
         if let Role::Follower(following) = &mut self.role
             && following.leader.take_if(|leader| *leader == node).is_some()
         {
@@ -66,6 +70,11 @@ impl Raft {
         self.vote.candidate.is_some()
             && self.synced.vote.is_some_and(|synced| synced != self.vote)
             && !Bug::FixedElectionTimeout.is_planted()
+    }
+
+    /// A candidate needs its own vote.
+    pub(super) fn may_campaign(&self) -> bool {
+        self.is_voter() && !self.is_in_doubt()
     }
 
     fn begin_trial(&mut self, effects: &mut Vec<Effect>) {
@@ -111,7 +120,7 @@ impl Raft {
             true => self.leader().is_none_or(|leader| leader == candidate.node) && !self.is_storing_vote(),
             false => self.vote.candidate.is_none_or(|chosen| chosen == candidate) && self.leader().is_none(),
         };
-        let is_granted = is_free && last >= self.log.last();
+        let is_granted = is_free && last >= self.vote_floor();
         if is_granted && !is_trial {
             if self.vote.candidate.is_none() {
                 self.set_vote(Vote { candidate: Some(candidate), ..self.vote }, effects);

@@ -11,6 +11,8 @@ use crate::message::Message;
 pub(super) struct Following {
     pub(super) leader: Option<NodeId>,
     pub(super) silent_ticks: u32,
+    /// Whether the last sign of the leader was a node heartbeat that names the end of this log.
+    pub(super) is_leader_asleep: bool,
     /// The log equals the leader's up to here.
     matched: u64,
     round: u64,
@@ -138,7 +140,7 @@ impl Raft {
     }
 
     /// Notes a message of the leader.
-    fn hear(&mut self, leader: NodeId) -> &mut Following {
+    pub(super) fn hear(&mut self, leader: NodeId) -> &mut Following {
         self.timer = self.patience();
         if !matches!(self.role, Role::Follower(_)) {
             self.role = Role::Follower(Following::default());
@@ -148,6 +150,7 @@ impl Raft {
             self.timing.note_delay(following.silent_ticks);
         }
         (following.leader, following.silent_ticks, following.candidate) = (Some(leader), 0, None);
+        following.is_leader_asleep = false;
         following
     }
 }

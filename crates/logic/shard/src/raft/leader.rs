@@ -31,7 +31,9 @@ pub(super) struct Leading {
     /// The round whose round trip is being measured.
     timed: Option<TimedRound>,
     /// The ticks since a quorum last answered.
-    silent_ticks: u32,
+    pub(super) silent_ticks: u32,
+    /// The ticks since the last entry, read or lost connection.
+    pub(super) idle_ticks: u32,
     /// The ticks since the election.
     pub(super) ticks: u32,
     /// The follower that should take over, and the tick at which this began.
@@ -94,6 +96,7 @@ impl Raft {
     /// Begins a round, and returns its number.
     pub fn begin_round(&mut self) -> u64 {
         let Role::Leader(leading) = &mut self.role else { return u64::MAX };
+        leading.idle_ticks = 0;
         leading.round += 1;
         leading.round
     }
@@ -126,6 +129,7 @@ impl Raft {
 
     pub(super) fn begin_to_lead(&mut self, effects: &mut Vec<Effect>) {
         assert!(self.is_voter(), "only a voter leads");
+        self.led_term = Some(self.vote.term);
         self.role = Role::Leader(Leading {
             first: self.log.last().index + 1,
             peers: BTreeMap::new(),
@@ -134,6 +138,7 @@ impl Raft {
             tick_round: 0,
             timed: None,
             silent_ticks: 0,
+            idle_ticks: 0,
             ticks: 0,
             successor: None,
             has_asked_successor: false,
@@ -159,6 +164,7 @@ impl Raft {
         let Role::Leader(leading) = &mut self.role else { return };
         leading.round += 1;
         leading.ticks = leading.ticks.saturating_add(1);
+        leading.idle_ticks = leading.idle_ticks.saturating_add(1);
         let last_round = std::mem::replace(&mut leading.tick_round, leading.round);
         leading.timed.get_or_insert(TimedRound { round: leading.round, began_tick: leading.ticks });
         leading.silent_ticks += u32::from(!is_excused);
@@ -251,7 +257,11 @@ impl Raft {
         // The log of a replica without all records is no copy of a write. It only helps to begin the term.
         let counted =
             |peer: &Progress| if peer.health.is_whole { peer.synced } else { peer.synced.min(leading.first) };
-        let commit = self.agreed(leading, self.synced_index(), counted);
+        let mut commit = self.agreed(leading, self.synced_index(), counted);
+        // A replica in doubt polls the voters that it knows. So a new voter must not have the only other copy of an entry.
+        if commit < self.log.voters_index() {
+            commit = commit.min(self.synced_index());
+        }
         let confirmed = self.agreed(leading, leading.round, |peer| peer.round);
         // An entry of an earlier term can still be replaced, even if a quorum has it.
         if commit >= leading.first {

@@ -2,6 +2,8 @@
 
 mod degraded;
 mod group;
+mod sleeping;
+mod torn;
 
 use super::*;
 use group::{Group, node};

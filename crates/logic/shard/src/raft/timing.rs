@@ -33,6 +33,11 @@ impl Timing {
         }
     }
 
+    /// Notes the ticks of a sleep.
+    pub(super) fn skip(&mut self, ticks: u32) {
+        self.delay_ticks = self.delay_ticks.saturating_sub(ticks / DECAY_TICKS);
+    }
+
     pub(super) fn begin_sync(&mut self) {
         self.sync_began = self.ticks;
     }

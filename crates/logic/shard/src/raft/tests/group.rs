@@ -17,14 +17,22 @@ pub(super) struct Disk {
     vote: Vote,
     base: Base,
     entries: BTreeMap<u64, Entry>,
+    is_in_doubt: bool,
 }
 
 struct Host {
     raft: Raft,
+    sleep: Option<Sleep>,
     written: Disk,
     syncing: Option<Disk>,
     synced: Disk,
+    /// The part of `synced` whose damage would not pass for a torn write.
+    marked: Disk,
+    is_sync_marked: bool,
     sync_due_ms: u64,
+    /// The nodes that its poll has yet to ask, and the answers so far.
+    unpolled: Vec<NodeId>,
+    polled: Vec<PolledLog>,
 }
 
 #[derive(Clone)]
@@ -46,6 +54,9 @@ pub(super) struct Group {
     /// The rounds that wait, each with its node, its term, and the last index that was committed before it.
     reads: Vec<(usize, u64, u64, u64)>,
     pub(super) restarts: u64,
+    /// Whether idle replicas sleep in `run`.
+    pub(super) may_sleep: bool,
+    pub(super) delivered: u64,
     has_restored: bool,
     now_ms: u64,
     /// The ticks that a sync of each node takes in `run`.
@@ -69,6 +80,8 @@ impl Group {
             leaders: BTreeMap::new(),
             reads: Vec::new(),
             restarts: 0,
+            may_sleep: false,
+            delivered: 0,
             has_restored: false,
             now_ms: TIME_MS,
             sync_ticks: [0; NODES],
@@ -87,7 +100,35 @@ impl Group {
     }
 
     pub(super) fn raft(&mut self, at: usize) -> &mut Raft {
-        &mut self.hosts[at].raft
+        let host = &mut self.hosts[at];
+        if let Some(sleep) = host.sleep.take() {
+            host.raft.wake(&sleep, self.now_ms);
+        }
+        &mut host.raft
+    }
+
+    pub(super) fn sleepers(&self) -> usize {
+        self.hosts.iter().filter(|host| host.sleep.is_some()).count()
+    }
+
+    /// Passes a tick to a replica or to its sleep.
+    fn tick(&mut self, at: usize) {
+        let Some(sleep) = self.hosts[at].sleep.as_mut().filter(|sleep| !sleep.is_over()) else {
+            return self.input(at, Input::Ticked { time_ms: self.now_ms });
+        };
+        sleep.tick();
+        let is_due = (self.now_ms / TICK_MS + at as u64).is_multiple_of(NODE_HEARTBEAT_TICKS.into());
+        let last = sleep.last();
+        let receivers: Vec<usize> = sleep.peers().map(|node| usize::from(node.0[0])).collect();
+        for to in receivers {
+            if !is_due || self.cut.contains(&at) || self.cut.contains(&to) {
+                continue;
+            }
+            match &mut self.hosts[to].sleep {
+                Some(sleep) => sleep.hear(node(at), last),
+                None => self.input(to, Input::HeardSleeping(node(at), last)),
+            }
+        }
     }
 
     pub(super) fn leader(&self) -> Option<usize> {
@@ -132,6 +173,46 @@ impl Group {
         self.hosts[at] = self.open(Member { generation: me.generation + 1, ..me }, self.empty());
     }
 
+    /// Cuts the power of a node during a write that was not synced.
+    pub(super) fn tear(&mut self, at: usize) {
+        self.hosts[at] = self.open(self.hosts[at].raft.me(), Disk { is_in_doubt: true, ..self.disk(at) });
+    }
+
+    /// Cuts the power of a node, and damages the writes of its last sync.
+    pub(super) fn lose_last_sync(&mut self, at: usize) {
+        self.hosts[at].synced = self.hosts[at].marked.clone();
+        self.tear(at);
+    }
+
+    /// Sometimes tears a log, or continues a poll. Only the disk that also loses whole logs has damage, and never as the only copy.
+    pub(super) fn disturb_tails(&mut self) {
+        let at = self.draw(NODES);
+        let has_copies = self.hosts.iter().all(|host| host.raft.log().voters().members.len() > 1);
+        match self.draw(1000) {
+            ..100 => self.poll(at),
+            100..103 => self.tear(at),
+            103..112 if has_copies => self.lose_last_sync(2),
+            _ => {}
+        }
+    }
+
+    /// Asks one node, so the answers of one poll are of different times.
+    fn poll(&mut self, at: usize) {
+        if !self.hosts[at].raft.is_in_doubt() {
+            return;
+        }
+        let Some(node) = self.hosts[at].unpolled.pop() else {
+            let answers = std::mem::take(&mut self.hosts[at].polled);
+            self.hosts[at].unpolled = self.raft(at).nodes_to_poll();
+            return self.input(at, Input::Polled(answers));
+        };
+        let other = usize::from(node.0[0]);
+        if !self.cut.contains(&at) && !self.cut.contains(&other) {
+            let answer = self.raft(other).answer_poll();
+            self.hosts[at].polled.push(answer);
+        }
+    }
+
     pub(super) fn disk(&self, at: usize) -> Disk {
         self.hosts[at].synced.clone()
     }
@@ -163,7 +244,8 @@ impl Group {
             if at == 0 {
                 self.now_ms += TICK_MS;
             }
-            self.input(at, Input::Ticked { time_ms: self.now_ms });
+            self.tick(at);
+            self.poll(at);
             for step in 0.. {
                 assert!(step < 10_000, "the messages never end");
                 let is_synced = |host: &Host| host.syncing.is_some() && host.sync_due_ms <= self.now_ms;
@@ -227,17 +309,31 @@ impl Group {
 
     fn empty(&self) -> Disk {
         let base = Base { voters: self.founders.clone(), ..Base::default() };
-        Disk { vote: Vote::default(), base, entries: BTreeMap::new() }
+        Disk { vote: Vote::default(), base, entries: BTreeMap::new(), is_in_doubt: false }
     }
 
     fn open(&mut self, me: Member, disk: Disk) -> Host {
         let mut log = Log::new(disk.base.clone());
         disk.entries.values().for_each(|entry| log.push(entry));
         let mut raft = Raft::new(me, (disk.vote, log, disk.base.id.index), self.draw(1 << 30) as u64);
+        if disk.is_in_doubt {
+            raft.doubt_tail();
+        }
         raft.handle(Input::Aimed(self.aim.clone()), &mut Vec::new());
         raft.handle(Input::Examined(Health::GOOD), &mut Vec::new());
         raft.handle(Input::Upgraded(HEARTBEAT_LEVEL), &mut Vec::new());
-        Host { raft, written: disk.clone(), syncing: None, synced: disk, sync_due_ms: 0 }
+        Host {
+            raft,
+            sleep: None,
+            written: disk.clone(),
+            syncing: None,
+            synced: disk.clone(),
+            marked: disk,
+            is_sync_marked: false,
+            sync_due_ms: 0,
+            unpolled: Vec::new(),
+            polled: Vec::new(),
+        }
     }
 
     fn draw(&mut self, count: usize) -> usize {
@@ -250,13 +346,16 @@ impl Group {
     fn deliver(&mut self, nth: usize) {
         let Packet { from, to, envelope, .. } = self.network.remove(nth);
         if !self.cut.contains(&from) && !self.cut.contains(&to) {
+            self.delivered += 1;
             self.input(to, Input::Received(node(from), envelope));
         }
     }
 
     fn sync(&mut self, at: usize) {
         if let Some(disk) = self.hosts[at].syncing.take() {
-            self.hosts[at].synced = disk;
+            let host = &mut self.hosts[at];
+            let before = std::mem::replace(&mut host.synced, disk);
+            host.marked = if host.is_sync_marked { host.synced.clone() } else { before };
             self.input(at, Input::Synced);
         }
     }
@@ -281,7 +380,7 @@ impl Group {
     }
 
     fn finish(&mut self, at: usize, mut effects: Vec<Effect>) {
-        let Host { raft, written, syncing, sync_due_ms, .. } = &mut self.hosts[at];
+        let Host { raft, written, syncing, is_sync_marked, sync_due_ms, .. } = &mut self.hosts[at];
         raft.flush(&mut effects);
         for effect in effects {
             match effect {
@@ -316,10 +415,13 @@ impl Group {
                 "two entries are committed at one index"
             );
         }
+        written.is_in_doubt = raft.is_in_doubt();
         if raft.begin_sync() {
+            *is_sync_marked = raft.needs_marked_sync();
             *syncing = Some(written.clone());
             *sync_due_ms = self.now_ms + self.sync_ticks[at] * TICK_MS;
         }
+        self.hosts[at].sleep = self.hosts[at].raft.sleep().filter(|_| self.may_sleep);
         self.check(at);
     }
 

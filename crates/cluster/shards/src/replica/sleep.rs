@@ -1,0 +1,34 @@
+//! Lets an idle replica sleep between its steps. The node's timer takes its ticks until it has work again.
+
+use super::{Replica, ReplicaContext};
+use crate::queues::{Alarm, Sleeping};
+
+/// A sleeping leader gets one tick in so many, and a follower one in twice as many, to examine their health.
+pub(super) const SLEEP_TICKS_MAX: u32 = 100;
+/// A leader wakes so long before a value expires, because the clock of its shard may be a second ahead of the agreed time.
+pub(super) const EXPIRY_MARGIN_MS: u64 = 1_200;
+
+impl Replica {
+    /// Ends the sleep, if there is one. Returns whether there was.
+    pub(super) fn wake(&mut self, ctx: &ReplicaContext<'_>, sleeping: Option<Sleeping>) -> bool {
+        let Some(Sleeping { sleep, .. }) = sleeping else { return false };
+        self.raft.wake(&sleep, ctx.local.peering.time.agreed_ms());
+        if let Some(leading) = &mut self.leading {
+            leading.skip(sleep.ticks());
+        }
+        true
+    }
+
+    /// Falls asleep, unless some work needs ticks.
+    pub(super) fn fall_asleep(&self, ctx: &ReplicaContext<'_>) {
+        let Some(sleep) = self.raft.sleep() else { return };
+        if self.wants_checkpoint || self.paused_ticks > 0 || self.range_to_fetch(ctx).is_some() {
+            return;
+        }
+        let alarm = match &self.leading {
+            Some(leading) => leading.alarm(ctx),
+            None => Some(Alarm { ticks: 2 * SLEEP_TICKS_MAX, time_ms: u64::MAX }),
+        };
+        ctx.shard.queues.lock().sleeping = alarm.map(|alarm| Sleeping { sleep, alarm, epoch: self.epoch });
+    }
+}

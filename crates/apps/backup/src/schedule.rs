@@ -12,6 +12,7 @@ use prometheus_client::metrics::gauge::Gauge;
 use slipring_model::{Backoff, ErrorKind};
 use slipring_node::Node;
 use slipring_ring::{BackupChange, BackupSchedule, Backups, FailedBackup};
+use slipring_tasks::coarse_sleep;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -84,7 +85,7 @@ async fn measure(node: &Node, archived: watch::Receiver<Archived>) {
     loop {
         let lag_ms = archived.borrow().until_ms.map_or(0, |until_ms| node.wall_ms().saturating_sub(until_ms));
         lag.set((lag_ms / 1_000).cast_signed());
-        tokio::time::sleep(INTERVAL).await;
+        coarse_sleep(INTERVAL).await;
     }
 }
 
@@ -92,7 +93,7 @@ async fn take_backups(node: &Node, read_key: ReadKey, mut archived: watch::Recei
     let mut watchdog = Watchdog::default();
     let mut retry: Option<Retry> = None;
     loop {
-        tokio::time::sleep(INTERVAL).await;
+        coarse_sleep(INTERVAL).await;
         if archiving::duty(node).is_some() {
             drop(tokio::time::timeout(ARCHIVER_PATIENCE, archived.wait_for(|state| state.has_run)).await);
         }

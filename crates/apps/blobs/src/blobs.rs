@@ -12,6 +12,7 @@ use slipring_node::accounts::{Right, check, check_add};
 use slipring_node::{Application, Builder, Node};
 use slipring_ring::{Changes, Command, NodeChange, NodeState};
 use slipring_service::{RedisReply, Service};
+use slipring_tasks::coarse_sleep;
 use tokio::sync::oneshot;
 
 use crate::backup::Backups;
@@ -293,7 +294,7 @@ impl Application for Blobs {
                 if buckets.iter().all(|census| census.is_current) {
                     break;
                 }
-                tokio::time::sleep(TICK).await;
+                coarse_sleep(TICK).await;
             }
             buckets.into_iter().find_map(|census| match (census.is_current, census.unreadable) {
                 (false, _) => Some(format!("the blobs of bucket {} are not checked yet", census.bucket)),

@@ -10,6 +10,7 @@ use std::time::Duration;
 use slipring_catalog::{Coding, Extent, Request, ShardId};
 use slipring_erasure::Table;
 use slipring_model::{Error, ErrorKind, Mutant};
+use slipring_tasks::coarse_sleep;
 use tokio::time::Instant;
 
 use crate::catalog::{Damage, Records};
@@ -44,7 +45,7 @@ pub(crate) async fn run_sweep(host: Arc<BlobHost>) {
             Incident::BackgroundTask.note(format_args!("note of the files: {error}"));
         }
         host.metrics.held_bytes.set(host.holder.usage().bytes as i64);
-        tokio::time::sleep(TICK).await;
+        coarse_sleep(TICK).await;
     }
 }
 
@@ -60,7 +61,7 @@ pub(crate) async fn watch_disk(host: Arc<BlobHost>) {
         }
         host.metrics.has_disk_fault.set(fault.is_some().into());
         known = fault;
-        tokio::time::sleep(TICK).await;
+        coarse_sleep(TICK).await;
     }
 }
 

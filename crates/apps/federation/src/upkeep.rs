@@ -12,7 +12,8 @@ use futures::{StreamExt, TryStreamExt, stream};
 use slipring_acceptor::{Claim, RESERVED, Record};
 use slipring_model::Error;
 use slipring_names::Member;
-use tokio::time::{Instant, sleep, timeout};
+use slipring_tasks::coarse_sleep;
+use tokio::time::{Instant, timeout};
 
 use crate::federation::Federation;
 use crate::limits::{BACKGROUND_NAMES_MAX, DECISION_TIME, INTERVAL};
@@ -77,7 +78,7 @@ impl Federation {
         let mut has_work = noted(last) == Some(true);
         loop {
             if !std::mem::take(&mut has_work) {
-                sleep(INTERVAL).await;
+                coarse_sleep(INTERVAL).await;
             }
             if let Some(state) = self.store.copy().filter(|_| self.store.is_leader()) {
                 return state;

@@ -6,7 +6,7 @@ use futures::future::join3;
 use slipring_federation::{Witness, Witnesses};
 use slipring_logstore::LOG_STORE;
 use slipring_node::Builder;
-use tokio::time::sleep;
+use slipring_tasks::coarse_sleep;
 
 use crate::limits::INTERVAL;
 use crate::logs::Logs;
@@ -30,13 +30,13 @@ pub fn install(builder: Builder) -> Builder {
 async fn work(logs: Arc<Logs>) {
     let store = &*logs.store;
     loop {
-        sleep(INTERVAL).await;
+        coarse_sleep(INTERVAL).await;
         let Some(lead) = store.lead() else { continue };
         let store = &store.bound_to(lead.0);
         // The memory of the workers belongs to one term, because another term may follow a forced recovery.
         let term_ends = async {
             while store.lead() == Some(lead) {
-                sleep(INTERVAL).await;
+                coarse_sleep(INTERVAL).await;
             }
         };
         tokio::select! {

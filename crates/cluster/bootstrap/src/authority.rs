@@ -13,7 +13,7 @@ use slipring_peering::{NodeTrust, Peering, opens};
 use slipring_ring::{Command, Layout, NodeState, SealedAuthority, TRUST_LEVEL, TrustChange};
 use slipring_security::{Authority, Secret};
 use slipring_storage::MetaStore;
-use slipring_tasks::Boxed;
+use slipring_tasks::{Boxed, coarse_sleep};
 use slipring_wire::WhichMembers;
 
 use crate::bootstrap::Bootstrap;
@@ -33,7 +33,7 @@ const CONNECTION_DELAY: Duration = Duration::from_millis(50);
 pub fn run(peering: Arc<Peering>, group: LayoutGroup) -> Boxed<'static, ()> {
     Boxed::new(async move {
         loop {
-            tokio::time::sleep(INTERVAL).await;
+            coarse_sleep(INTERVAL).await;
             let Some(layout) = peering.layout().filter(|_| group.is_leader()) else { continue };
             let Some(change) = next_change(&peering, &layout) else { continue };
             if !matches!(change, TrustChange::Begin(_)) && !all_follow(&peering, &layout).await {

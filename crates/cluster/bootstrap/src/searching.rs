@@ -13,7 +13,7 @@ use slipring_membership::founding::Standing;
 use slipring_model::{Backoff, Mutant, NodeId};
 use slipring_peering::Peering;
 use slipring_ring::{Layout, NodeEntry, NodeState};
-use slipring_tasks::Boxed;
+use slipring_tasks::{Boxed, coarse_sleep};
 use slipring_wire::{Members, WhichMembers};
 
 use crate::bootstrap::{Bootstrap, Protection};
@@ -36,7 +36,7 @@ pub fn run(bootstrap: Arc<Bootstrap>, sources: Arc<dyn Discovery>) -> Boxed<'sta
         let mut search_at = None;
         let mut backoff = BACKOFF;
         loop {
-            tokio::time::sleep(INTERVAL).await;
+            coarse_sleep(INTERVAL).await;
             let Some(layout) = peering.layout() else { continue };
             let (reached, missed) = divide(&layout, peering.own.id, |node| peering.is_reachable(node));
             if missed.is_empty() || Mutant::NeverSearch.is_planted() {

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use slipring_raft::{Group, Members};
 use slipring_ring::Layout;
+use slipring_tasks::coarse_sleep;
 use tokio::sync::watch;
 
 use crate::machine::LayoutMachine;
@@ -30,7 +31,7 @@ pub(crate) async fn follow(
         tokio::select! {
             biased;
             changed = layouts.changed() => if changed.is_err() { return },
-            () = tokio::time::sleep(INTERVAL) => {}
+            () = coarse_sleep(INTERVAL) => {}
         }
     }
 }

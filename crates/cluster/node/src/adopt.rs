@@ -11,7 +11,7 @@ use slipring_peering::{NO_MEMBER, outdates, proof_of};
 use slipring_repair::HeldPartitions;
 use slipring_replica::{Bucket, Stores, View};
 use slipring_ring::{Layout, NodeEntry, NodeState};
-use slipring_tasks::{block_in_place, warn_limited};
+use slipring_tasks::{block_in_place, coarse_sleep, warn_limited};
 
 use crate::running::Running;
 
@@ -44,6 +44,11 @@ pub(crate) fn prepare(
     before: Option<&View>,
     layout: &Arc<Layout>,
 ) -> Result<Arc<View>, String> {
+    if layout.requires_intents()
+        && let Err(error) = stores.disk.allow_packs()
+    {
+        warn_limited!(%error, "the data directory keeps format 1 for now; the next layout or start tries again");
+    }
     let mut buckets: BTreeMap<BucketId, Arc<Bucket>> = BTreeMap::new();
     for (id, entry) in layout.buckets() {
         let known = before.and_then(|view| view.bucket(*id)).map(|known| Arc::clone(&known.bucket));
@@ -179,7 +184,7 @@ impl Running {
     /// in its cluster stays, so that its data can be read.
     pub(crate) async fn run_group_watch(self: Arc<Self>) {
         loop {
-            tokio::time::sleep(GROUP_WATCH_INTERVAL).await;
+            coarse_sleep(GROUP_WATCH_INTERVAL).await;
             let has_peers = self.local.view().layout.nodes().len() > 1;
             if let Some(reason) = self.local.routing.group().failure().filter(|_| has_peers) {
                 return self
@@ -197,7 +202,7 @@ impl Running {
         let local = &self.local;
         let mut last = local.me;
         loop {
-            tokio::time::sleep(GREETING_INTERVAL).await;
+            coarse_sleep(GREETING_INTERVAL).await;
             let view = local.view();
             let is_there = |node: &&NodeId| **node != local.me && local.peering.is_reachable(**node);
             let members = || view.layout.nodes().keys().filter(is_there);

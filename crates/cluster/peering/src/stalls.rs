@@ -14,7 +14,7 @@ use prometheus_client::metrics::counter::Counter;
 use prometheus_client::registry::Registry;
 use slipring_model::{Error, Moment};
 
-/// The interval at which the node notes that it runs.
+/// The interval at which the node notes that it runs, after a pause.
 pub const STALL_TICK: Duration = Duration::from_millis(50);
 /// After a pause, requests count as old for so many ticks. The ticks of a busy node take longer, as does its reading.
 const WAKING_TICKS: u32 = 4;

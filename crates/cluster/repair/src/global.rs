@@ -32,9 +32,9 @@ use slipring_model::{BucketId, Error, Moment};
 use slipring_replica::{BucketView, View};
 use slipring_requests::{LocalNode, Requests};
 use slipring_ring::{Amendment, Proposal, Seat};
-use slipring_tasks::Boxed;
+use slipring_tasks::{Boxed, coarse_sleep};
 use slipring_wire::OwnLag;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 use crate::anti_entropy::AntiEntropy;
 use crate::hints::Hints;
@@ -218,13 +218,17 @@ impl Global {
                 while workers.next().await.is_some() {}
                 std::future::pending::<()>().await;
             };
-            drop(timeout(INTERVAL / 5, working).await);
+            tokio::select! {
+                biased;
+                () = working => {}
+                () = coarse_sleep(INTERVAL / 5) => {}
+            }
         }
     }
 
     async fn follow_upgrades(&self) {
         loop {
-            sleep(INTERVAL).await;
+            coarse_sleep(INTERVAL).await;
             if self.local.routing.group().is_leader()
                 && let Err(error) = self.upgrade_buckets().await
             {

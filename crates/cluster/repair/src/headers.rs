@@ -11,6 +11,7 @@ use futures::StreamExt;
 use slipring_model::{BucketId, Error, ErrorKind};
 use slipring_replica::{Class, PIECE_RECORDS, View};
 use slipring_requests::{LocalNode, Requests, reconcile};
+use slipring_tasks::coarse_sleep;
 
 use crate::upkeep::is_first_up;
 
@@ -27,7 +28,7 @@ type Key = (BucketId, Bytes);
 pub(crate) async fn run(local: LocalNode, requests: Arc<Requests>, clock_lead_ms: impl Fn() -> u64) {
     let mut doubted: BTreeSet<Key> = BTreeSet::new();
     loop {
-        tokio::time::sleep(INTERVAL).await;
+        coarse_sleep(INTERVAL).await;
         let view = local.view();
         for bucket in view.quorum_buckets().map(|view| &view.bucket) {
             doubted.extend(bucket.doubted.take().notes.into_iter().map(|(name, _)| (bucket.id, name)));

@@ -16,7 +16,7 @@ use prometheus_client::metrics::counter::Counter;
 use slipring_model::{BucketId, Error, NodeId, Position, record_name};
 use slipring_replica::{BucketView, Class, Place, View};
 use slipring_requests::LocalNode;
-use slipring_tasks::warn_limited;
+use slipring_tasks::{coarse_sleep, warn_limited};
 use slipring_wire::{Fetch, Page, Pull};
 
 /// The interval between two searches for damage.
@@ -29,7 +29,7 @@ pub(crate) async fn run(local: LocalNode, healed: Counter) {
     // The last key that was tried in each bucket. A key that cannot be healed must not delay the others.
     let mut tried: BTreeMap<BucketId, (Position, Bytes)> = BTreeMap::new();
     loop {
-        tokio::time::sleep(INTERVAL).await;
+        coarse_sleep(INTERVAL).await;
         if !local.peering.may_serve() {
             continue;
         }

@@ -19,7 +19,7 @@ use slipring_replica::{BucketView, Class, PIECE_RECORDS, View, is_damage, stored
 use slipring_replication::{HINTS, Hint};
 use slipring_requests::{HintSink, LocalNode};
 use slipring_storage::{Engine, RecordKey, Write};
-use slipring_tasks::{lock, lock_unless_crowded, warn_limited};
+use slipring_tasks::{coarse_sleep, lock, lock_unless_crowded, warn_limited};
 use slipring_wire::Store;
 use tokio::sync::Notify;
 
@@ -223,7 +223,7 @@ impl Hints {
             tokio::select! {
                 biased;
                 () = self.wake.notified() => {}
-                () = tokio::time::sleep(RETRY_AFTER) => {}
+                () = coarse_sleep(RETRY_AFTER) => {}
             }
             let targets: Vec<NodeId> = lock(&self.log.counts).keys().copied().collect();
             for target in targets {

@@ -20,7 +20,7 @@ use slipring_model::{Moment, Mutant, NodeId, Room, limits};
 use slipring_replica::{Class, Place, View};
 use slipring_requests::LocalNode;
 use slipring_ring::Replica;
-use slipring_tasks::warn_limited;
+use slipring_tasks::{coarse_sleep, warn_limited};
 use tokio::sync::Notify;
 
 use crate::anti_entropy::AntiEntropy;
@@ -179,7 +179,7 @@ impl SyncTracker {
             tokio::select! {
                 biased;
                 () = self.comparisons.wake.notified() => {}
-                () = tokio::time::sleep(RETRY_AFTER) => {}
+                () = coarse_sleep(RETRY_AFTER) => {}
             }
             let is_open = self.local.peering.may_serve() && !Mutant::SkipExchange.is_planted();
             let view = self.local.view();

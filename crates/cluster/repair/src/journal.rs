@@ -19,7 +19,7 @@ use slipring_model::{BucketId, Dot, Error, record_name};
 use slipring_replica::{Bucket, Class, PIECE_RECORDS, View};
 use slipring_requests::{LocalNode, Replaced, Requests, clear_ended, restore};
 use slipring_service::{Cell, Content, Rules, Sibling};
-use slipring_tasks::{Boxed, lock, warn_limited};
+use slipring_tasks::{Boxed, coarse_sleep, lock, warn_limited};
 use slipring_wire::{ListConflicts, LostValue, Restore, Winner};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -65,7 +65,7 @@ impl Journal {
     pub(crate) async fn run(self: Arc<Self>, requests: Arc<Requests>) {
         let mut endings = BTreeSet::new();
         loop {
-            tokio::time::sleep(INTERVAL).await;
+            coarse_sleep(INTERVAL).await;
             let view = self.local.view();
             if self.local.peering.may_serve()
                 && let Err(error) = self.maintain(&view, &requests, &mut endings).await

@@ -12,7 +12,7 @@ use slipring_model::{Moment, NodeId};
 use slipring_peering::{MemberState, MemberStatus};
 use slipring_requests::LocalNode;
 use slipring_ring::{Change, Command, Layout, NodeChange, NodeState, objection};
-use slipring_tasks::block_in_place;
+use slipring_tasks::{block_in_place, coarse_sleep};
 
 /// The interval between two checks by the leader.
 const INTERVAL: Duration = Duration::from_millis(500);
@@ -43,7 +43,7 @@ impl Watch {
 pub(crate) async fn run(local: LocalNode, after: Duration) {
     let mut watch = Watch::default();
     loop {
-        tokio::time::sleep(INTERVAL).await;
+        coarse_sleep(INTERVAL).await;
         let (group, peering, view) = (local.routing.group(), &local.peering, local.view());
         if !group.is_leader() || !peering.may_serve() {
             watch = Watch::default();

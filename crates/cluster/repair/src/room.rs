@@ -12,6 +12,7 @@ use slipring_model::bucket::EngineKind;
 use slipring_peering::has_more;
 use slipring_replica::Class;
 use slipring_requests::LocalNode;
+use slipring_tasks::coarse_sleep;
 use slipring_wire::StoreRooms;
 
 use crate::in_sync::SyncTracker;
@@ -31,7 +32,7 @@ pub(crate) async fn run(local: LocalNode, in_sync: Arc<SyncTracker>) {
         tokio::select! {
             biased;
             () = local.stores.refused() => tokio::time::sleep(INTERVAL / 10).await,
-            () = tokio::time::sleep(INTERVAL) => {}
+            () = coarse_sleep(INTERVAL) => {}
         }
         let disk = Arc::clone(&local.stores.disk);
         match local.stores.syncer.on_disk(move || disk.check_room()).await {
@@ -57,7 +58,7 @@ pub(crate) async fn shrink_caches(local: LocalNode) {
         let memory = local.stores.memory.space();
         let is_needed = memory.free < memory.limit / NEEDED_SHARE;
         if !is_needed && !local.view().buckets().any(|bucket| bucket.bucket.is_resizing()) {
-            tokio::time::sleep(INTERVAL).await;
+            coarse_sleep(INTERVAL).await;
             continue;
         }
         // A split replaces the buckets, so each round asks for them again.

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use slipring_requests::LocalNode;
 use slipring_ring::{Amendment, INTENTS_LEVEL, Proposal};
+use slipring_tasks::coarse_sleep;
 
 /// The interval between two looks at the members' versions.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -24,7 +25,7 @@ pub(crate) async fn run(local: LocalNode) {
                 }
             }
         }
-        tokio::time::sleep(INTERVAL).await;
+        coarse_sleep(INTERVAL).await;
     }
     std::future::pending().await
 }

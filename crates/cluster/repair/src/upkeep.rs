@@ -11,7 +11,7 @@ use slipring_model::{BucketId, Error, EventClass, PartitionId, Position, record_
 use slipring_replica::{BucketView, Class, DropTimes, View};
 use slipring_requests::LocalNode;
 use slipring_service::KeyEvent;
-use slipring_tasks::warn_limited;
+use slipring_tasks::{coarse_sleep, warn_limited};
 
 use crate::in_sync::SyncTracker;
 
@@ -27,7 +27,7 @@ const EVENT_DELAY_MS: u64 = 2_000;
 pub(crate) async fn scrub(local: LocalNode, interval: Duration) {
     let mut next: u16 = 0;
     loop {
-        tokio::time::sleep(interval).await;
+        coarse_sleep(interval).await;
         let view = local.view();
         let partition = PartitionId(next % view.layout.partition_count());
         next = next.wrapping_add(1);
@@ -47,7 +47,7 @@ pub(crate) async fn count_keys(local: LocalNode) {
                 warn_limited!(bucket = %bucket.bucket.name, %error, "keys could not be counted yet");
             }
         }
-        tokio::time::sleep(COUNT_INTERVAL).await;
+        coarse_sleep(COUNT_INTERVAL).await;
     }
 }
 
@@ -73,7 +73,7 @@ pub(crate) async fn drop_expired(
 ) {
     let local = &in_sync.local;
     loop {
-        tokio::time::sleep(interval).await;
+        coarse_sleep(interval).await;
         let view = local.view();
         for bucket in view.quorum_buckets() {
             let evicted = bucket.bucket.take_evicted_names(view.layout.key_events().has(EventClass::Evicted));
@@ -97,6 +97,13 @@ async fn drop_expired_of(
     dropped: &Counter,
 ) -> Result<(), Error> {
     let local = &in_sync.local;
+    // In a global bucket, each round also notes whether values wait for a purge.
+    let all = Position(0)..=Position(u64::MAX);
+    if !bucket.bucket.spec.is_global()
+        && bucket.bucket.next_expiry_ms(&all) > drop_times(local, delay_ms).now_ms
+    {
+        return Ok(());
+    }
     let is_mine = |partition: PartitionId| {
         bucket.places.get(partition.index()).is_some_and(|place| place.mine.is_some())
     };

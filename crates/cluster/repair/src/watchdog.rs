@@ -10,11 +10,12 @@ use slipring_model::Mutant;
 use slipring_peering::STALL_TICK;
 use slipring_requests::LocalNode;
 use slipring_shards::Shards;
+use slipring_tasks::{COARSE_TICK, coarse_sleep};
 use tokio::time::sleep;
 
 /// A shorter stall is none, even if requests have a shorter time limit.
 const STALL_MIN: Duration = Duration::from_secs(1);
-const DISK_TICK: Duration = Duration::from_millis(250);
+const DISK_TICK: Duration = Duration::from_millis(200);
 /// A sync may take so many times as long as a write, because a busy disk has much to write for it.
 const SYNC_STALLS: u32 = 10;
 /// A partition that stays locked for so many stalls, on a disk that answers, ends the node.
@@ -34,7 +35,8 @@ pub(crate) async fn pauses(local: LocalNode) {
     loop {
         local.peering.stalls.set_only_node(is_only_node(&local));
         local.peering.stalls.tick(local.now(), stall(&local));
-        sleep(STALL_TICK).await;
+        let is_waking = local.peering.stalls.is_waking(local.now());
+        coarse_sleep(if is_waking { STALL_TICK } else { COARSE_TICK }).await;
     }
 }
 
@@ -43,7 +45,7 @@ pub(crate) async fn disk(local: LocalNode) {
     let (stores, limit) = (&local.stores, stall(&local));
     let (mut probing, mut syncing, mut sync) = (Duration::ZERO, Duration::ZERO, None);
     loop {
-        sleep(DISK_TICK).await;
+        coarse_sleep(DISK_TICK).await;
         let now = stores.syncer.under_way();
         syncing = if now.is_some() && now == sync { syncing + DISK_TICK } else { Duration::ZERO };
         sync = now;
@@ -64,7 +66,7 @@ pub(crate) async fn disk(local: LocalNode) {
 pub(crate) async fn services(local: LocalNode, shards: Arc<Shards>) {
     let (stalls, patience) = (&local.peering.stalls, stall(&local) * STUCK_STALLS);
     loop {
-        sleep(stall(&local)).await;
+        coarse_sleep(stall(&local)).await;
         let view = local.view();
         for bucket in view
             .buckets()

@@ -166,7 +166,18 @@ const EDGES: &[(&str, &[&str])] = &[
     ("slipring-blobs", &["model", "ring", "service", "erasure", "catalog", "tasks", "node", "logs"]),
     (
         "slipring-backup",
-        &["model", "formats", "interchange", "ring", "service", "security", "http-client", "node", "blobs"],
+        &[
+            "model",
+            "tasks",
+            "formats",
+            "interchange",
+            "ring",
+            "service",
+            "security",
+            "http-client",
+            "node",
+            "blobs",
+        ],
     ),
     (
         "slipring-apps",
@@ -193,7 +204,7 @@ const EDGES: &[(&str, &[&str])] = &[
     ),
     ("slipring-s3", &["model", "tasks", "node", "http", "blobs"]),
     ("slipring-telemetry", &["model", "http-client", "tasks", "node"]),
-    ("slipring-client", &["input", "accounts", "security", "discovery"]),
+    ("slipring-client", &["input", "resp", "accounts", "security", "discovery"]),
     (
         "slipring-transfer",
         &["input", "model", "formats", "interchange", "service", "queue", "security", "client"],

@@ -7,6 +7,7 @@ use std::hint::black_box;
 use std::time::Duration;
 
 use slipring_node::ClientMemory;
+use slipring_tasks::coarse_sleep;
 
 /// The interval between two checks.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -21,7 +22,9 @@ const ROUNDS: u32 = 8;
 pub(crate) async fn run(memory: ClientMemory) {
     let mut rounds = 0;
     loop {
-        tokio::time::sleep(INTERVAL).await;
+        coarse_sleep(INTERVAL).await;
+        #[cfg(target_os = "linux")]
+        crate::huge_pages::follow_heap();
         if memory.take_peak() >= memory.bytes() + DROP_BYTES {
             rounds = ROUNDS;
         }

@@ -16,6 +16,8 @@ mod demo;
 mod disk_key;
 mod give_back;
 mod http;
+#[cfg(target_os = "linux")]
+mod huge_pages;
 mod initial_password;
 mod inputs;
 mod join_token;
@@ -46,5 +48,7 @@ use std::process::ExitCode;
 /// Runs the command line of this process, and returns its exit code.
 pub fn main() -> ExitCode {
     machine_memory::spare_memory();
+    #[cfg(target_os = "linux")]
+    huge_pages::defer();
     cli::main()
 }

@@ -18,6 +18,10 @@ use tokio::runtime::{Builder, Handle, Runtime};
 
 /// The time between two probes, and the time limit of each.
 const INTERVAL: Duration = Duration::from_millis(20);
+/// The time between two looks at an idle node.
+const IDLE_INTERVAL: Duration = Duration::from_millis(100);
+/// A node is idle while its workers run for less than this between two looks.
+const IDLE_WORK: Duration = Duration::from_millis(2);
 /// The spare thread rests again after so many intervals without a stuck worker.
 const CALM_INTERVALS: u32 = 50;
 /// The time in which other threads must take the tasks of a thread that wants to rest.
@@ -58,6 +62,7 @@ impl Threads {
         let (of_hook, of_watch) = (Arc::clone(&spare), Arc::clone(&spare));
         let blocked = crate::machine_memory::blocked_threads();
         slipring_tasks::limit_blocked(blocked);
+        slipring_tasks::note_spare_worker();
         let runtime = Builder::new_multi_thread()
             // The threads beyond the limit serve the requests that need no disk.
             .max_blocking_threads(blocked + blocked / 3)
@@ -141,15 +146,21 @@ impl Spare {
 /// Sends probes until the runtime ends.
 fn watch(runtime: &Handle, spare: &Spare) {
     let (mut probe, mut needed_for) = (runtime.spawn(async {}), 0);
+    let mut is_idle = false;
     while spare.set_needed(needed_for > 0) {
         let before = progress(runtime);
-        std::thread::sleep(INTERVAL);
+        std::thread::sleep(if is_idle { IDLE_INTERVAL } else { INTERVAL });
+        let now = progress(runtime);
+        let work: Duration =
+            now.iter().zip(&before).map(|(now, before)| now.busy.saturating_sub(before.busy)).sum();
         // While the spare thread works, it also runs the probes.
         let is_stuck = |(now, before): (Progress, Progress)| now == before && !now.is_parked();
-        let is_still_stuck = needed_for > 0 && progress(runtime).into_iter().zip(before).any(is_stuck);
+        let is_still_stuck = needed_for > 0 && now.into_iter().zip(before).any(is_stuck);
         let has_run = probe.is_finished();
         needed_for = if !has_run || is_still_stuck { CALM_INTERVALS } else { needed_for.saturating_sub(1) };
-        if has_run && !spare.are_others_idle(runtime) {
+        let are_parked = spare.are_others_idle(runtime);
+        is_idle = has_run && are_parked && work < IDLE_WORK;
+        if has_run && !are_parked {
             probe = runtime.spawn(async {});
         }
     }

@@ -6,6 +6,7 @@ use std::time::Duration;
 use slipring_model::Backoff;
 use slipring_node::Node;
 use slipring_ring::BackupSchedule;
+use slipring_tasks::coarse_sleep;
 use tokio::sync::watch;
 
 use super::deletions::Deletions;
@@ -40,7 +41,7 @@ pub(super) async fn run(node: &Node, read_key: ReadKey, state: &watch::Sender<Ar
     let mut watchdog = Watchdog::default();
     let mut backoff = Backoff::new(INTERVAL, BACKOFF_MAX);
     loop {
-        tokio::time::sleep(backoff.delay()).await;
+        coarse_sleep(backoff.delay()).await;
         let Some(schedule) = duty(node) else {
             state.send_replace(Archived::default());
             backoff.reset();

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use slipring_model::{Mutant, NodeId};
 use slipring_ring::{Command, Layout, MoveId, NodeState, TableId};
+use slipring_tasks::coarse_sleep;
 use slipring_wire::{Reply, Request};
 use tokio::time::Instant;
 
@@ -25,7 +26,7 @@ impl Moves {
     pub(super) async fn run_driver(self: Arc<Self>) {
         let mut due = Instant::now();
         loop {
-            tokio::time::sleep(INTERVAL).await;
+            coarse_sleep(INTERVAL).await;
             let view = self.local.view();
             if !view.layout.is_moving() || !self.local.routing.group().is_leader() || self.is_idle_mutant() {
                 continue;

@@ -16,13 +16,17 @@ const RETRY_AFTER: Duration = Duration::from_millis(500);
 impl Moves {
     /// Removes leftovers until the node stops.
     pub(super) async fn run_wiper(self: Arc<Self>) {
+        let mut adopted = self.local.routing.epochs();
+        let mut may_have_leftovers = true;
         loop {
             tokio::select! {
                 biased;
                 () = self.held.wake_wiper.notified() => {}
-                () = tokio::time::sleep(RETRY_AFTER) => {}
+                Ok(()) = adopted.changed() => {}
+                () = tokio::time::sleep(RETRY_AFTER), if may_have_leftovers => {}
             }
             let (view, leftovers) = self.leftovers_now();
+            may_have_leftovers = !leftovers.is_empty();
             if !leftovers.is_empty()
                 && let Err(error) = self.wipe(&view, &leftovers).await
             {
